@@ -161,10 +161,11 @@ type Demand struct {
 	Cwd  []byte     `cbor:"3,keyasint"`
 	Not  []ids.Node `cbor:"4,keyasint,omitempty"` // nodes that refused it or are unreachable
 
-	CPUs   float64    `cbor:"5,keyasint,omitempty"` // that it will keep busy; 0: unknown
-	Memory uint64     `cbor:"6,keyasint,omitempty"` // bytes that must be free; 0: unknown
-	Labels []Label    `cbor:"7,keyasint,omitempty"` // that the node must have
-	NotOn  []ids.Node `cbor:"8,keyasint,omitempty"` // nodes that the user excluded
+	CPUs   float64    `cbor:"5,keyasint,omitempty"`  // that it will keep busy; 0: unknown
+	Memory uint64     `cbor:"6,keyasint,omitempty"`  // bytes that must be free; 0: unknown
+	Labels []Label    `cbor:"7,keyasint,omitempty"`  // that the node must have
+	NotOn  []ids.Node `cbor:"8,keyasint,omitempty"`  // nodes that the user excluded
+	Only   ids.Node   `cbor:"40,keyasint,omitempty"` // Root.Host
 
 	Processor string `cbor:"9,keyasint,omitempty"` // architecture, once the job has started
 
@@ -210,6 +211,9 @@ type Root struct {
 	Fixed bool   `cbor:"4,keyasint,omitempty"` // Dir holds an image
 
 	Processor string `cbor:"6,keyasint,omitempty"` // architecture of its programs; "": unknown
+
+	Mounts []Mount  `cbor:"40,keyasint,omitempty"`
+	Host   ids.Node `cbor:"41,keyasint,omitempty"` // the node whose own paths are among Mounts, or 0
 }
 
 // Resumed identifies the checkpoint from which a job resumed.

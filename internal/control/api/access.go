@@ -110,7 +110,9 @@ var access = map[string]rule{
 	HTTPS_Import_FullMethodName:   everyone,
 	HTTPS_Remove_FullMethodName:   everyone,
 
-	Images_Uses_FullMethodName: everyone, // of the caller's own images
+	Images_Uses_FullMethodName:          everyone, // of the caller's own images
+	Images_VolumeStore_FullMethodName:   everyone,
+	Images_RemoveVolumes_FullMethodName: everyone,
 
 	Transactions_Run_FullMethodName:    everyone, // the kernel checks permissions in the view
 	Transactions_Status_FullMethodName: everyone,

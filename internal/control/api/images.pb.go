@@ -20,6 +20,174 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type VolumeStoreRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeStoreRequest) Reset() {
+	*x = VolumeStoreRequest{}
+	mi := &file_images_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeStoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeStoreRequest) ProtoMessage() {}
+
+func (x *VolumeStoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_images_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeStoreRequest.ProtoReflect.Descriptor instead.
+func (*VolumeStoreRequest) Descriptor() ([]byte, []int) {
+	return file_images_proto_rawDescGZIP(), []int{0}
+}
+
+type VolumeStoreResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Directory     string                 `protobuf:"bytes,1,opt,name=directory,proto3" json:"directory,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeStoreResponse) Reset() {
+	*x = VolumeStoreResponse{}
+	mi := &file_images_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeStoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeStoreResponse) ProtoMessage() {}
+
+func (x *VolumeStoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_images_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeStoreResponse.ProtoReflect.Descriptor instead.
+func (*VolumeStoreResponse) Descriptor() ([]byte, []int) {
+	return file_images_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *VolumeStoreResponse) GetDirectory() string {
+	if x != nil {
+		return x.Directory
+	}
+	return ""
+}
+
+type RemoveVolumesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Names         []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveVolumesRequest) Reset() {
+	*x = RemoveVolumesRequest{}
+	mi := &file_images_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveVolumesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveVolumesRequest) ProtoMessage() {}
+
+func (x *RemoveVolumesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_images_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveVolumesRequest.ProtoReflect.Descriptor instead.
+func (*RemoveVolumesRequest) Descriptor() ([]byte, []int) {
+	return file_images_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *RemoveVolumesRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+type RemoveVolumesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Removed       []string               `protobuf:"bytes,1,rep,name=removed,proto3" json:"removed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveVolumesResponse) Reset() {
+	*x = RemoveVolumesResponse{}
+	mi := &file_images_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveVolumesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveVolumesResponse) ProtoMessage() {}
+
+func (x *RemoveVolumesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_images_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveVolumesResponse.ProtoReflect.Descriptor instead.
+func (*RemoveVolumesResponse) Descriptor() ([]byte, []int) {
+	return file_images_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RemoveVolumesResponse) GetRemoved() []string {
+	if x != nil {
+		return x.Removed
+	}
+	return nil
+}
+
 type ImageUsesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -28,7 +196,7 @@ type ImageUsesRequest struct {
 
 func (x *ImageUsesRequest) Reset() {
 	*x = ImageUsesRequest{}
-	mi := &file_images_proto_msgTypes[0]
+	mi := &file_images_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -40,7 +208,7 @@ func (x *ImageUsesRequest) String() string {
 func (*ImageUsesRequest) ProtoMessage() {}
 
 func (x *ImageUsesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_images_proto_msgTypes[0]
+	mi := &file_images_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -53,7 +221,7 @@ func (x *ImageUsesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageUsesRequest.ProtoReflect.Descriptor instead.
 func (*ImageUsesRequest) Descriptor() ([]byte, []int) {
-	return file_images_proto_rawDescGZIP(), []int{0}
+	return file_images_proto_rawDescGZIP(), []int{4}
 }
 
 type ImageUsesResponse struct {
@@ -65,7 +233,7 @@ type ImageUsesResponse struct {
 
 func (x *ImageUsesResponse) Reset() {
 	*x = ImageUsesResponse{}
-	mi := &file_images_proto_msgTypes[1]
+	mi := &file_images_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -77,7 +245,7 @@ func (x *ImageUsesResponse) String() string {
 func (*ImageUsesResponse) ProtoMessage() {}
 
 func (x *ImageUsesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_images_proto_msgTypes[1]
+	mi := &file_images_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -90,7 +258,7 @@ func (x *ImageUsesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageUsesResponse.ProtoReflect.Descriptor instead.
 func (*ImageUsesResponse) Descriptor() ([]byte, []int) {
-	return file_images_proto_rawDescGZIP(), []int{1}
+	return file_images_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ImageUsesResponse) GetUses() []*ImageUse {
@@ -110,7 +278,7 @@ type ImageUse struct {
 
 func (x *ImageUse) Reset() {
 	*x = ImageUse{}
-	mi := &file_images_proto_msgTypes[2]
+	mi := &file_images_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -122,7 +290,7 @@ func (x *ImageUse) String() string {
 func (*ImageUse) ProtoMessage() {}
 
 func (x *ImageUse) ProtoReflect() protoreflect.Message {
-	mi := &file_images_proto_msgTypes[2]
+	mi := &file_images_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -135,7 +303,7 @@ func (x *ImageUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageUse.ProtoReflect.Descriptor instead.
 func (*ImageUse) Descriptor() ([]byte, []int) {
-	return file_images_proto_rawDescGZIP(), []int{2}
+	return file_images_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ImageUse) GetDirectory() string {
@@ -156,15 +324,24 @@ var File_images_proto protoreflect.FileDescriptor
 
 const file_images_proto_rawDesc = "" +
 	"\n" +
-	"\fimages.proto\x12\aunum.v1\"\x12\n" +
+	"\fimages.proto\x12\aunum.v1\"\x14\n" +
+	"\x12VolumeStoreRequest\"3\n" +
+	"\x13VolumeStoreResponse\x12\x1c\n" +
+	"\tdirectory\x18\x01 \x01(\tR\tdirectory\",\n" +
+	"\x14RemoveVolumesRequest\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"1\n" +
+	"\x15RemoveVolumesResponse\x12\x18\n" +
+	"\aremoved\x18\x01 \x03(\tR\aremoved\"\x12\n" +
 	"\x10ImageUsesRequest\":\n" +
 	"\x11ImageUsesResponse\x12%\n" +
 	"\x04uses\x18\x01 \x03(\v2\x11.unum.v1.ImageUseR\x04uses\"8\n" +
 	"\bImageUse\x12\x1c\n" +
 	"\tdirectory\x18\x01 \x01(\tR\tdirectory\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by2G\n" +
+	"\x02by\x18\x02 \x01(\tR\x02by2\xe1\x01\n" +
 	"\x06Images\x12=\n" +
-	"\x04Uses\x12\x19.unum.v1.ImageUsesRequest\x1a\x1a.unum.v1.ImageUsesResponseB2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
+	"\x04Uses\x12\x19.unum.v1.ImageUsesRequest\x1a\x1a.unum.v1.ImageUsesResponse\x12H\n" +
+	"\vVolumeStore\x12\x1b.unum.v1.VolumeStoreRequest\x1a\x1c.unum.v1.VolumeStoreResponse\x12N\n" +
+	"\rRemoveVolumes\x12\x1d.unum.v1.RemoveVolumesRequest\x1a\x1e.unum.v1.RemoveVolumesResponseB2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
 
 var (
 	file_images_proto_rawDescOnce sync.Once
@@ -178,18 +355,26 @@ func file_images_proto_rawDescGZIP() []byte {
 	return file_images_proto_rawDescData
 }
 
-var file_images_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_images_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_images_proto_goTypes = []any{
-	(*ImageUsesRequest)(nil),  // 0: unum.v1.ImageUsesRequest
-	(*ImageUsesResponse)(nil), // 1: unum.v1.ImageUsesResponse
-	(*ImageUse)(nil),          // 2: unum.v1.ImageUse
+	(*VolumeStoreRequest)(nil),    // 0: unum.v1.VolumeStoreRequest
+	(*VolumeStoreResponse)(nil),   // 1: unum.v1.VolumeStoreResponse
+	(*RemoveVolumesRequest)(nil),  // 2: unum.v1.RemoveVolumesRequest
+	(*RemoveVolumesResponse)(nil), // 3: unum.v1.RemoveVolumesResponse
+	(*ImageUsesRequest)(nil),      // 4: unum.v1.ImageUsesRequest
+	(*ImageUsesResponse)(nil),     // 5: unum.v1.ImageUsesResponse
+	(*ImageUse)(nil),              // 6: unum.v1.ImageUse
 }
 var file_images_proto_depIdxs = []int32{
-	2, // 0: unum.v1.ImageUsesResponse.uses:type_name -> unum.v1.ImageUse
-	0, // 1: unum.v1.Images.Uses:input_type -> unum.v1.ImageUsesRequest
-	1, // 2: unum.v1.Images.Uses:output_type -> unum.v1.ImageUsesResponse
-	2, // [2:3] is the sub-list for method output_type
-	1, // [1:2] is the sub-list for method input_type
+	6, // 0: unum.v1.ImageUsesResponse.uses:type_name -> unum.v1.ImageUse
+	4, // 1: unum.v1.Images.Uses:input_type -> unum.v1.ImageUsesRequest
+	0, // 2: unum.v1.Images.VolumeStore:input_type -> unum.v1.VolumeStoreRequest
+	2, // 3: unum.v1.Images.RemoveVolumes:input_type -> unum.v1.RemoveVolumesRequest
+	5, // 4: unum.v1.Images.Uses:output_type -> unum.v1.ImageUsesResponse
+	1, // 5: unum.v1.Images.VolumeStore:output_type -> unum.v1.VolumeStoreResponse
+	3, // 6: unum.v1.Images.RemoveVolumes:output_type -> unum.v1.RemoveVolumesResponse
+	4, // [4:7] is the sub-list for method output_type
+	1, // [1:4] is the sub-list for method input_type
 	1, // [1:1] is the sub-list for extension type_name
 	1, // [1:1] is the sub-list for extension extendee
 	0, // [0:1] is the sub-list for field type_name
@@ -206,7 +391,7 @@ func file_images_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_images_proto_rawDesc), len(file_images_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

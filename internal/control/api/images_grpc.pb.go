@@ -18,7 +18,9 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Images_Uses_FullMethodName = "/unum.v1.Images/Uses"
+	Images_Uses_FullMethodName          = "/unum.v1.Images/Uses"
+	Images_VolumeStore_FullMethodName   = "/unum.v1.Images/VolumeStore"
+	Images_RemoveVolumes_FullMethodName = "/unum.v1.Images/RemoveVolumes"
 )
 
 // ImagesClient is the client API for Images service.
@@ -29,6 +31,10 @@ const (
 type ImagesClient interface {
 	// Uses says what needs the caller's images. It fails unless the cluster state and all live nodes answer.
 	Uses(ctx context.Context, in *ImageUsesRequest, opts ...grpc.CallOption) (*ImageUsesResponse, error)
+	// VolumeStore creates the directory for the named volumes of the caller's containers.
+	VolumeStore(ctx context.Context, in *VolumeStoreRequest, opts ...grpc.CallOption) (*VolumeStoreResponse, error)
+	// RemoveVolumes deletes named volumes, unless a service or job uses one of them. A missing one is no error.
+	RemoveVolumes(ctx context.Context, in *RemoveVolumesRequest, opts ...grpc.CallOption) (*RemoveVolumesResponse, error)
 }
 
 type imagesClient struct {
@@ -49,6 +55,26 @@ func (c *imagesClient) Uses(ctx context.Context, in *ImageUsesRequest, opts ...g
 	return out, nil
 }
 
+func (c *imagesClient) VolumeStore(ctx context.Context, in *VolumeStoreRequest, opts ...grpc.CallOption) (*VolumeStoreResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VolumeStoreResponse)
+	err := c.cc.Invoke(ctx, Images_VolumeStore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *imagesClient) RemoveVolumes(ctx context.Context, in *RemoveVolumesRequest, opts ...grpc.CallOption) (*RemoveVolumesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemoveVolumesResponse)
+	err := c.cc.Invoke(ctx, Images_RemoveVolumes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ImagesServer is the server API for Images service.
 // All implementations must embed UnimplementedImagesServer
 // for forward compatibility.
@@ -57,6 +83,10 @@ func (c *imagesClient) Uses(ctx context.Context, in *ImageUsesRequest, opts ...g
 type ImagesServer interface {
 	// Uses says what needs the caller's images. It fails unless the cluster state and all live nodes answer.
 	Uses(context.Context, *ImageUsesRequest) (*ImageUsesResponse, error)
+	// VolumeStore creates the directory for the named volumes of the caller's containers.
+	VolumeStore(context.Context, *VolumeStoreRequest) (*VolumeStoreResponse, error)
+	// RemoveVolumes deletes named volumes, unless a service or job uses one of them. A missing one is no error.
+	RemoveVolumes(context.Context, *RemoveVolumesRequest) (*RemoveVolumesResponse, error)
 	mustEmbedUnimplementedImagesServer()
 }
 
@@ -69,6 +99,12 @@ type UnimplementedImagesServer struct{}
 
 func (UnimplementedImagesServer) Uses(context.Context, *ImageUsesRequest) (*ImageUsesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Uses not implemented")
+}
+func (UnimplementedImagesServer) VolumeStore(context.Context, *VolumeStoreRequest) (*VolumeStoreResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method VolumeStore not implemented")
+}
+func (UnimplementedImagesServer) RemoveVolumes(context.Context, *RemoveVolumesRequest) (*RemoveVolumesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveVolumes not implemented")
 }
 func (UnimplementedImagesServer) mustEmbedUnimplementedImagesServer() {}
 func (UnimplementedImagesServer) testEmbeddedByValue()                {}
@@ -109,6 +145,42 @@ func _Images_Uses_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Images_VolumeStore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(VolumeStoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ImagesServer).VolumeStore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Images_VolumeStore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ImagesServer).VolumeStore(ctx, req.(*VolumeStoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Images_RemoveVolumes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveVolumesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ImagesServer).RemoveVolumes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Images_RemoveVolumes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ImagesServer).RemoveVolumes(ctx, req.(*RemoveVolumesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Images_ServiceDesc is the grpc.ServiceDesc for Images service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -119,6 +191,14 @@ var Images_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Uses",
 			Handler:    _Images_Uses_Handler,
+		},
+		{
+			MethodName: "VolumeStore",
+			Handler:    _Images_VolumeStore_Handler,
+		},
+		{
+			MethodName: "RemoveVolumes",
+			Handler:    _Images_RemoveVolumes_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -91,6 +91,7 @@ type ServiceSpec struct {
 	Grace         *durationpb.Duration   `protobuf:"bytes,15,opt,name=grace,proto3" json:"grace,omitempty"`
 	HostNetwork   bool                   `protobuf:"varint,16,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
 	Patience      *durationpb.Duration   `protobuf:"bytes,17,opt,name=patience,proto3" json:"patience,omitempty"` // the wait for an unresponsive node; unset: a few seconds
+	Mounts        []string               `protobuf:"bytes,40,rep,name=mounts,proto3" json:"mounts,omitempty"`     // as for --mount, with absolute paths
 	Hosts         []string               `protobuf:"bytes,50,rep,name=hosts,proto3" json:"hosts,omitempty"`       // NAME or NAME:PORT, with the replicas' port for HTTP
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -245,6 +246,13 @@ func (x *ServiceSpec) GetPatience() *durationpb.Duration {
 	return nil
 }
 
+func (x *ServiceSpec) GetMounts() []string {
+	if x != nil {
+		return x.Mounts
+	}
+	return nil
+}
+
 func (x *ServiceSpec) GetHosts() []string {
 	if x != nil {
 		return x.Hosts
@@ -312,6 +320,7 @@ type ServiceProgram struct {
 	Cwd           []byte                 `protobuf:"bytes,3,opt,name=cwd,proto3" json:"cwd,omitempty"`
 	Root          string                 `protobuf:"bytes,4,opt,name=root,proto3" json:"root,omitempty"`
 	RootIsImage   bool                   `protobuf:"varint,5,opt,name=root_is_image,json=rootIsImage,proto3" json:"root_is_image,omitempty"`
+	Volumes       []string               `protobuf:"bytes,40,rep,name=volumes,proto3" json:"volumes,omitempty"` // that the image declares
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -379,6 +388,13 @@ func (x *ServiceProgram) GetRootIsImage() bool {
 		return x.RootIsImage
 	}
 	return false
+}
+
+func (x *ServiceProgram) GetVolumes() []string {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
 }
 
 type PutServiceRequest struct {
@@ -479,6 +495,7 @@ type ServiceChange struct {
 	Failures      uint64                 `protobuf:"varint,2,opt,name=failures,proto3" json:"failures,omitempty"` // ServiceFailure.count at that time
 	Created       bool                   `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`
 	Differences   []string               `protobuf:"bytes,4,rep,name=differences,proto3" json:"differences,omitempty"` // of Put, for people
+	Remarks       []string               `protobuf:"bytes,40,rep,name=remarks,proto3" json:"remarks,omitempty"`        // likewise
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -537,6 +554,13 @@ func (x *ServiceChange) GetCreated() bool {
 func (x *ServiceChange) GetDifferences() []string {
 	if x != nil {
 		return x.Differences
+	}
+	return nil
+}
+
+func (x *ServiceChange) GetRemarks() []string {
+	if x != nil {
+		return x.Remarks
 	}
 	return nil
 }
@@ -759,6 +783,7 @@ type Service struct {
 	Restarts        uint64                 `protobuf:"varint,14,opt,name=restarts,proto3" json:"restarts,omitempty"`                      // of replicas that failed or lost their node
 	RestartWhy      string                 `protobuf:"bytes,15,opt,name=restart_why,json=restartWhy,proto3" json:"restart_why,omitempty"` // of the latest
 	RestartTime     *timestamppb.Timestamp `protobuf:"bytes,16,opt,name=restart_time,json=restartTime,proto3" json:"restart_time,omitempty"`
+	Volumes         []string               `protobuf:"bytes,40,rep,name=volumes,proto3" json:"volumes,omitempty"` // the names of those that it mounts, including its image's
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -901,6 +926,13 @@ func (x *Service) GetRestartWhy() string {
 func (x *Service) GetRestartTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.RestartTime
+	}
+	return nil
+}
+
+func (x *Service) GetVolumes() []string {
+	if x != nil {
+		return x.Volumes
 	}
 	return nil
 }
@@ -1197,7 +1229,7 @@ var File_services_proto protoreflect.FileDescriptor
 
 const file_services_proto_rawDesc = "" +
 	"\n" +
-	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xaa\x04\n" +
+	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc2\x04\n" +
 	"\vServiceSpec\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\fR\acommand\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
@@ -1216,17 +1248,19 @@ const file_services_proto_rawDesc = "" +
 	"\x0ehealth_timeout\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\rhealthTimeout\x12/\n" +
 	"\x05grace\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\x05grace\x12!\n" +
 	"\fhost_network\x18\x10 \x01(\bR\vhostNetwork\x125\n" +
-	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12\x14\n" +
+	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12\x16\n" +
+	"\x06mounts\x18( \x03(\tR\x06mounts\x12\x14\n" +
 	"\x05hosts\x182 \x03(\tR\x05hosts\"=\n" +
 	"\vServicePort\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\rR\x06public\x12\x16\n" +
-	"\x06target\x18\x02 \x01(\rR\x06target\"\x80\x01\n" +
+	"\x06target\x18\x02 \x01(\rR\x06target\"\x9a\x01\n" +
 	"\x0eServiceProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\fR\x04argv\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
 	"\x03cwd\x18\x03 \x01(\fR\x03cwd\x12\x12\n" +
 	"\x04root\x18\x04 \x01(\tR\x04root\x12\"\n" +
-	"\rroot_is_image\x18\x05 \x01(\bR\vrootIsImage\"\xbc\x02\n" +
+	"\rroot_is_image\x18\x05 \x01(\bR\vrootIsImage\x12\x18\n" +
+	"\avolumes\x18( \x03(\tR\avolumes\"\xbc\x02\n" +
 	"\x11PutServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
 	"\x04mode\x18\x02 \x01(\x0e2\x1f.unum.v1.PutServiceRequest.ModeR\x04mode\x12\x1a\n" +
@@ -1240,12 +1274,13 @@ const file_services_proto_rawDesc = "" +
 	"\n" +
 	"\x06CREATE\x10\x01\x12\n" +
 	"\n" +
-	"\x06UPDATE\x10\x02\"\x81\x01\n" +
+	"\x06UPDATE\x10\x02\"\x9b\x01\n" +
 	"\rServiceChange\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x1a\n" +
 	"\bfailures\x18\x02 \x01(\x04R\bfailures\x12\x18\n" +
 	"\acreated\x18\x03 \x01(\bR\acreated\x12 \n" +
-	"\vdifferences\x18\x04 \x03(\tR\vdifferences\"!\n" +
+	"\vdifferences\x18\x04 \x03(\tR\vdifferences\x12\x18\n" +
+	"\aremarks\x18( \x03(\tR\aremarks\"!\n" +
 	"\vServiceName\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"E\n" +
 	"\x13ScaleServiceRequest\x12\x12\n" +
@@ -1256,7 +1291,7 @@ const file_services_proto_rawDesc = "" +
 	"\x06output\x18\x02 \x01(\bR\x06output\"Z\n" +
 	"\x14ListServicesResponse\x12,\n" +
 	"\bservices\x18\x01 \x03(\v2\x10.unum.v1.ServiceR\bservices\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x96\x04\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xb0\x04\n" +
 	"\aService\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x14\n" +
@@ -1275,7 +1310,8 @@ const file_services_proto_rawDesc = "" +
 	"\brestarts\x18\x0e \x01(\x04R\brestarts\x12\x1f\n" +
 	"\vrestart_why\x18\x0f \x01(\tR\n" +
 	"restartWhy\x12=\n" +
-	"\frestart_time\x18\x10 \x01(\v2\x1a.google.protobuf.TimestampR\vrestartTime\"x\n" +
+	"\frestart_time\x18\x10 \x01(\v2\x1a.google.protobuf.TimestampR\vrestartTime\x12\x18\n" +
+	"\avolumes\x18( \x03(\tR\avolumes\"x\n" +
 	"\x0eServiceReplica\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +

@@ -25,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/job/migrate/inspect"
 	"github.com/unum-os/unum/internal/job/migrate/waits"
 	"github.com/unum-os/unum/internal/job/ringbuf"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/job/shim"
 )
 
@@ -118,6 +119,7 @@ type Root struct {
 	Fixed bool // it is read-only
 	// Layered says that it is an image from a registry, over which the job gets a writable layer.
 	Layered bool
+	Mounts  *mounts.Set // only if Layered
 
 	// Users and Groups map the IDs in its account files to this node's, where they differ.
 	Users, Groups map[uint32]uint32

@@ -2,6 +2,7 @@ package jobapi
 
 import (
 	"io"
+	"time"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -24,6 +25,25 @@ type ImageConfig struct {
 	Home       string    `cbor:"6,keyasint"`
 	Size       int64     `cbor:"7,keyasint"`           // bytes of the files in all layers
 	Volumes    []string  `cbor:"8,keyasint,omitempty"` // directories whose content the image expects to last
+
+	Format      int               `cbor:"9,keyasint,omitempty"`  // ImageFormat, or 0 if release 0.3 stored it without the following fields
+	UserName    string            `cbor:"10,keyasint,omitempty"` // USER[:GROUP], from which User is derived
+	StopSignal  int               `cbor:"11,keyasint,omitempty"` // 0: SIGTERM
+	Healthcheck *ImageHealthcheck `cbor:"12,keyasint,omitempty"`
+	Shell       []string          `cbor:"13,keyasint,omitempty"` // for CMD-SHELL; empty: /bin/sh -c
+}
+
+// ImageFormat is the version of a stored image. Version 1 has volumes, health checks, set-ID bits and capabilities.
+const ImageFormat = 1
+
+// ImageHealthcheck is an image's HEALTHCHECK, with Docker's field names. Zero values mean Docker's defaults.
+type ImageHealthcheck struct {
+	Test          []string      `cbor:"1,keyasint,omitempty"` // NONE, CMD or CMD-SHELL, and the command
+	Interval      time.Duration `cbor:"2,keyasint,omitempty"`
+	Timeout       time.Duration `cbor:"3,keyasint,omitempty"`
+	StartPeriod   time.Duration `cbor:"4,keyasint,omitempty"`
+	StartInterval time.Duration `cbor:"5,keyasint,omitempty"`
+	Retries       int           `cbor:"6,keyasint,omitempty"`
 }
 
 // ImageConfigSuffix turns the path of an image's directory into that of its ImageConfig.

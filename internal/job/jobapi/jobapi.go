@@ -209,6 +209,8 @@ type Ask struct {
 	SetEnv []string `cbor:"-"`
 	// Image is for the front end, which turns it into Root, Fixed and Program.
 	Image Image `cbor:"-"`
+	// Mounts need an image.
+	Mounts []jobstate.Mount `cbor:"43,keyasint,omitempty"`
 
 	// Net gives the command its own address on the LAN: Address, or else one of the pool.
 	Net     bool   `cbor:"80,keyasint,omitempty"`

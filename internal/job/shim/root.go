@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/fsuser"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/rootfs/deps"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 )
 
 // maxTop bounds the names in a job's root directory: each is a mount.
@@ -23,7 +24,8 @@ type Root struct {
 	Named bool   `cbor:"2,keyasint,omitempty"` // by its user, who must be able to reach it
 	Fixed bool   `cbor:"3,keyasint,omitempty"` // nothing in it can be changed
 	// Layered gives the job a writable layer over it.
-	Layered bool `cbor:"100,keyasint,omitempty"`
+	Layered bool        `cbor:"100,keyasint,omitempty"`
+	Mounts  *mounts.Set `cbor:"101,keyasint,omitempty"`
 
 	// Users and Groups have this node's numbers for those in its accounts, where they are others.
 	Users  map[uint32]uint32 `cbor:"4,keyasint,omitempty"`
@@ -96,6 +98,9 @@ func (sp *Spec) enter() error {
 		}
 	}
 	if err := errors.Join(renumber(top, "passwd", r.Users, r.Groups), renumber(top, "group", r.Groups, nil)); err != nil {
+		return err
+	}
+	if err := r.Mounts.Attach(int(from.Fd()), top); err != nil {
 		return err
 	}
 	if err := errors.Join(unix.MountSetattr(top, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}), unix.Fchdir(top)); err != nil {

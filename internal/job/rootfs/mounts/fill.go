@@ -1,0 +1,240 @@
+package mounts
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/job/rootfs/attrs"
+)
+
+// latePrefix begins the name of the directory that has the content for an existing volume. It remains as a mark.
+const latePrefix = ".filled-"
+
+// filler creates one source. The owner may interfere with both the image and the copy, so it works on descriptors
+// and uses root's rights only on files that it has found to be the owner's.
+type filler struct {
+	*Set
+	model      *file // the image's directory, or nil
+	wantsFile  bool  // the image has no directory but a file there
+	privileged bool  // programs keep their set-ID bits and capabilities
+}
+
+// volume opens a named volume.
+func (c *filler) volume(store file, name string) (file, error) {
+	if unix.Faccessat(store.fd, name, unix.F_OK, 0) == unix.ENOENT {
+		_ = unix.Unlinkat(store.fd, latePrefix+name, unix.AT_REMOVEDIR) // of an earlier volume, if any
+	}
+	v, err := c.open(store, name, true)
+	if err != nil || !v.isDir() || !c.mapping().Owns(v.Uid) {
+		return v, err
+	}
+	if err = c.fillLate(store, latePrefix+name, v); err != nil {
+		v.close()
+	}
+	return v, err
+}
+
+// fillLate fills a volume that is empty, for example because another image used it first.
+func (c *filler) fillLate(store file, mark string, v file) error {
+	content, err := store.child(mark)
+	if errors.Is(err, fs.ErrNotExist) {
+		if c.model == nil || !isEmpty(v) {
+			return nil
+		}
+		if v.Uid == c.Owner.UID && v.Mode&0o777 == 0o755 {
+			if err := c.setAttributes(*c.model, v); err != nil {
+				return err
+			}
+		}
+		if isEmpty(*c.model) {
+			return nil
+		}
+		if err = c.create(store, mark); err == nil {
+			content, err = store.child(mark)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	defer content.close()
+	if !content.isDir() || !c.mapping().Owns(content.Uid) {
+		return pathError("open", content.path, unix.EPERM)
+	}
+	entries, err := content.list()
+	for _, e := range entries {
+		if failed := content.rename(e.Name(), v, e.Name()); errors.Is(failed, fs.ErrExist) {
+			c.remove(content, e.Name())
+		} else if !errors.Is(failed, fs.ErrNotExist) { // else another replica has moved it
+			err = errors.Join(err, failed)
+		}
+	}
+	return err
+}
+
+func isEmpty(dir file) bool {
+	f, err := os.Open(dir.proc())
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	_, err = f.Readdirnames(1)
+	return err == io.EOF
+}
+
+func workPrefix(name string) string {
+	return fmt.Sprintf(".unum-fill-%.8x-", sha256.Sum256([]byte(name)))
+}
+
+// create makes a copy of the model, unless another start does so first.
+func (c *filler) create(dir file, name string) error {
+	prefix := workPrefix(name)
+	work := prefix + rand.Text()
+	err := c.copy(*c.model, dir, work)
+	if err == nil {
+		err = syncAll(dir)
+	}
+	if err == nil {
+		err = dir.rename(work, dir, name)
+	}
+	if err != nil && unix.Faccessat(dir.fd, name, unix.F_OK, 0) != nil {
+		c.sweep(dir, work)
+		return fmt.Errorf("fill %s/%s from the image: %w", dir.path, name, err)
+	}
+	c.sweep(dir, prefix)
+	return nil
+}
+
+// syncAll makes the files below dir durable. A disk needs syncfs, and the shared file system any fsync.
+func syncAll(dir file) error {
+	f, err := os.Open(dir.proc())
+	if err != nil {
+		return err
+	}
+	return errors.Join(unix.Syncfs(int(f.Fd())), f.Sync(), f.Close())
+}
+
+// copy copies directories, files, links and pipes. Hard links become separate files.
+func (c *filler) copy(from, dir file, name string) error {
+	if !c.mapping().Owns(from.Uid) {
+		return fmt.Errorf("%s belongs to another user", from.path)
+	}
+	var create func() error
+	switch from.kind() {
+	case unix.S_IFDIR:
+		create = func() error { return unix.Mkdirat(dir.fd, name, 0o700) }
+	case unix.S_IFREG, unix.S_IFIFO:
+		create = func() error { return unix.Mknodat(dir.fd, name, from.kind()|0o600, 0) }
+	case unix.S_IFLNK:
+		target, err := from.readlink()
+		if err != nil {
+			return err
+		}
+		create = func() error { return unix.Symlinkat(target, dir.fd, name) }
+	default:
+		return nil
+	}
+	if err := c.asOwner(create); err != nil {
+		return err
+	}
+	to, err := dir.child(name)
+	if err != nil {
+		return err
+	}
+	defer to.close()
+	switch {
+	case to.Uid != c.Owner.UID || to.kind() != from.kind() || to.isDir() && (to.Mode&0o077 != 0 || !isEmpty(to)):
+		err = fmt.Errorf("%s was replaced meanwhile", to.path)
+	case from.isDir():
+		err = c.copyEntries(from, to)
+	case from.kind() == unix.S_IFREG:
+		err = copyContent(from, to)
+	}
+	if err != nil {
+		return err
+	}
+	return c.setAttributes(from, to)
+}
+
+func (c *filler) copyEntries(from, to file) error {
+	entries, err := from.list()
+	for _, e := range entries {
+		f, err := from.child(e.Name())
+		if err != nil {
+			return err
+		}
+		err = c.copy(f, to, e.Name())
+		if f.close(); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+func copyContent(from, to file) error {
+	r, err := os.Open(from.proc())
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	w, err := os.OpenFile(to.proc(), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(w, r)
+	return errors.Join(err, w.Close())
+}
+
+func (c *filler) setAttributes(from, to file) error {
+	if err := unix.Fchownat(to.fd, "", int(from.Uid), int(from.Gid), unix.AT_EMPTY_PATH); err != nil || to.kind() == unix.S_IFLNK {
+		return pathError("chown", to.path, err)
+	}
+	mode := from.Mode & 0o7777
+	if !to.isDir() && !c.privileged {
+		mode &^= unix.S_ISUID | unix.S_ISGID
+	}
+	err := errors.Join(unix.Chmod(to.proc(), mode), unix.UtimesNano(to.proc(), []unix.Timespec{from.Atim, from.Mtim}))
+	if value := make([]byte, 24); err == nil && c.privileged && mode&0o111 != 0 {
+		if n, none := unix.Getxattr(from.proc(), attrs.CapabilityName, value); none == nil {
+			err = unix.Setxattr(to.proc(), attrs.CapabilityName, value[:n], 0)
+		}
+	}
+	return pathError("set the attributes of", to.path, err)
+}
+
+// sweep removes work directories. What remains only takes space, so it ignores failures.
+func (c *filler) sweep(dir file, prefix string) {
+	if dir.Uid != c.Owner.UID || dir.Mode&0o022 != 0 && dir.Mode&unix.S_ISVTX == 0 { // others could give any directory such a name
+		return
+	}
+	entries, _ := dir.list()
+	for _, e := range entries {
+		if aside := prefix + rand.Text(); strings.HasPrefix(e.Name(), prefix) && dir.rename(e.Name(), dir, aside) == nil {
+			c.remove(dir, aside)
+		}
+	}
+}
+
+// remove deletes a tree in one of the owner's directories, except for the content of other users' directories.
+func (s *Set) remove(dir file, name string) {
+	if unix.Unlinkat(dir.fd, name, 0) != unix.EISDIR {
+		return
+	}
+	if f, err := dir.child(name); err == nil {
+		defer f.close()
+		if f.isDir() && s.mapping().Owns(f.Uid) {
+			entries, _ := f.list()
+			for _, e := range entries {
+				s.remove(f, e.Name())
+			}
+		}
+	}
+	_ = unix.Unlinkat(dir.fd, name, unix.AT_REMOVEDIR)
+}
