@@ -106,10 +106,13 @@ func (x *Secret) GetSchedules() []string {
 }
 
 type SetSecretRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"` // a name or cluster UID; empty: the caller
-	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	User  string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"` // a name or cluster UID; empty: the caller
+	Value []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	// by_content appends a keyed digest of the value to the name, so that each value is a secret of its own.
+	ByContent     bool `protobuf:"varint,21,opt,name=by_content,json=byContent,proto3" json:"by_content,omitempty"`
+	DryRun        bool `protobuf:"varint,22,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -165,9 +168,24 @@ func (x *SetSecretRequest) GetValue() []byte {
 	return nil
 }
 
+func (x *SetSecretRequest) GetByContent() bool {
+	if x != nil {
+		return x.ByContent
+	}
+	return false
+}
+
+func (x *SetSecretRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
 type SetSecretResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Services      []string               `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"` // whose running replicas keep the old value
+	Name          string                 `protobuf:"bytes,21,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -207,6 +225,13 @@ func (x *SetSecretResponse) GetServices() []string {
 		return x.Services
 	}
 	return nil
+}
+
+func (x *SetSecretResponse) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
 }
 
 type ListSecretsRequest struct {
@@ -388,13 +413,17 @@ const file_secrets_proto_rawDesc = "" +
 	"\x03uid\x18\x03 \x01(\rR\x03uid\x124\n" +
 	"\achanged\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\achanged\x12\x1a\n" +
 	"\bservices\x18\x05 \x03(\tR\bservices\x12\x1c\n" +
-	"\tschedules\x18\x06 \x03(\tR\tschedules\"P\n" +
+	"\tschedules\x18\x06 \x03(\tR\tschedules\"\x88\x01\n" +
 	"\x10SetSecretRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"/\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\x12\x1d\n" +
+	"\n" +
+	"by_content\x18\x15 \x01(\bR\tbyContent\x12\x17\n" +
+	"\adry_run\x18\x16 \x01(\bR\x06dryRun\"C\n" +
 	"\x11SetSecretResponse\x12\x1a\n" +
-	"\bservices\x18\x01 \x03(\tR\bservices\"\x14\n" +
+	"\bservices\x18\x01 \x03(\tR\bservices\x12\x12\n" +
+	"\x04name\x18\x15 \x01(\tR\x04name\"\x14\n" +
 	"\x12ListSecretsRequest\"@\n" +
 	"\x13ListSecretsResponse\x12)\n" +
 	"\asecrets\x18\x01 \x03(\v2\x0f.unum.v1.SecretR\asecrets\"=\n" +

@@ -22,6 +22,55 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type ServiceDependency_Condition int32
+
+const (
+	ServiceDependency_STARTED   ServiceDependency_Condition = 0
+	ServiceDependency_HEALTHY   ServiceDependency_Condition = 1
+	ServiceDependency_COMPLETED ServiceDependency_Condition = 2
+)
+
+// Enum value maps for ServiceDependency_Condition.
+var (
+	ServiceDependency_Condition_name = map[int32]string{
+		0: "STARTED",
+		1: "HEALTHY",
+		2: "COMPLETED",
+	}
+	ServiceDependency_Condition_value = map[string]int32{
+		"STARTED":   0,
+		"HEALTHY":   1,
+		"COMPLETED": 2,
+	}
+)
+
+func (x ServiceDependency_Condition) Enum() *ServiceDependency_Condition {
+	p := new(ServiceDependency_Condition)
+	*p = x
+	return p
+}
+
+func (x ServiceDependency_Condition) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ServiceDependency_Condition) Descriptor() protoreflect.EnumDescriptor {
+	return file_services_proto_enumTypes[0].Descriptor()
+}
+
+func (ServiceDependency_Condition) Type() protoreflect.EnumType {
+	return &file_services_proto_enumTypes[0]
+}
+
+func (x ServiceDependency_Condition) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ServiceDependency_Condition.Descriptor instead.
+func (ServiceDependency_Condition) EnumDescriptor() ([]byte, []int) {
+	return file_services_proto_rawDescGZIP(), []int{4, 0}
+}
+
 type PutServiceRequest_Mode int32
 
 const (
@@ -55,11 +104,11 @@ func (x PutServiceRequest_Mode) String() string {
 }
 
 func (PutServiceRequest_Mode) Descriptor() protoreflect.EnumDescriptor {
-	return file_services_proto_enumTypes[0].Descriptor()
+	return file_services_proto_enumTypes[1].Descriptor()
 }
 
 func (PutServiceRequest_Mode) Type() protoreflect.EnumType {
-	return &file_services_proto_enumTypes[0]
+	return &file_services_proto_enumTypes[1]
 }
 
 func (x PutServiceRequest_Mode) Number() protoreflect.EnumNumber {
@@ -68,7 +117,7 @@ func (x PutServiceRequest_Mode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PutServiceRequest_Mode.Descriptor instead.
 func (PutServiceRequest_Mode) EnumDescriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{3, 0}
+	return file_services_proto_rawDescGZIP(), []int{7, 0}
 }
 
 // ServiceSpec is a version as its user describes it.
@@ -91,8 +140,11 @@ type ServiceSpec struct {
 	Grace         *durationpb.Duration   `protobuf:"bytes,15,opt,name=grace,proto3" json:"grace,omitempty"`
 	HostNetwork   bool                   `protobuf:"varint,16,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
 	Patience      *durationpb.Duration   `protobuf:"bytes,17,opt,name=patience,proto3" json:"patience,omitempty"` // the wait for an unresponsive node; unset: a few seconds
-	Mounts        []string               `protobuf:"bytes,40,rep,name=mounts,proto3" json:"mounts,omitempty"`     // as for --mount, with absolute paths
-	Hosts         []string               `protobuf:"bytes,50,rep,name=hosts,proto3" json:"hosts,omitempty"`       // NAME or NAME:PORT, with the replicas' port for HTTP
+	App           *ServiceMembership     `protobuf:"bytes,21,opt,name=app,proto3" json:"app,omitempty"`
+	DependsOn     []*ServiceDependency   `protobuf:"bytes,22,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
+	Restart       string                 `protobuf:"bytes,23,opt,name=restart,proto3" json:"restart,omitempty"` // always (the default), on-failure, on-failure:ATTEMPTS or no
+	Mounts        []string               `protobuf:"bytes,40,rep,name=mounts,proto3" json:"mounts,omitempty"`   // as for --mount, with absolute paths
+	Hosts         []string               `protobuf:"bytes,50,rep,name=hosts,proto3" json:"hosts,omitempty"`     // NAME or NAME:PORT, with the replicas' port for HTTP
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -246,6 +298,27 @@ func (x *ServiceSpec) GetPatience() *durationpb.Duration {
 	return nil
 }
 
+func (x *ServiceSpec) GetApp() *ServiceMembership {
+	if x != nil {
+		return x.App
+	}
+	return nil
+}
+
+func (x *ServiceSpec) GetDependsOn() []*ServiceDependency {
+	if x != nil {
+		return x.DependsOn
+	}
+	return nil
+}
+
+func (x *ServiceSpec) GetRestart() string {
+	if x != nil {
+		return x.Restart
+	}
+	return ""
+}
+
 func (x *ServiceSpec) GetMounts() []string {
 	if x != nil {
 		return x.Mounts
@@ -312,6 +385,282 @@ func (x *ServicePort) GetTarget() uint32 {
 	return 0
 }
 
+// ServiceMembership places a service in an application.
+type ServiceMembership struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Service       string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"` // the key in the Compose file
+	Networks      []*ServiceAttachment   `protobuf:"bytes,3,rep,name=networks,proto3" json:"networks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServiceMembership) Reset() {
+	*x = ServiceMembership{}
+	mi := &file_services_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServiceMembership) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServiceMembership) ProtoMessage() {}
+
+func (x *ServiceMembership) ProtoReflect() protoreflect.Message {
+	mi := &file_services_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServiceMembership.ProtoReflect.Descriptor instead.
+func (*ServiceMembership) Descriptor() ([]byte, []int) {
+	return file_services_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ServiceMembership) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ServiceMembership) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ServiceMembership) GetNetworks() []*ServiceAttachment {
+	if x != nil {
+		return x.Networks
+	}
+	return nil
+}
+
+// ServiceAttachment connects a service to one of its owner's private networks.
+type ServiceAttachment struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Aliases       []string               `protobuf:"bytes,2,rep,name=aliases,proto3" json:"aliases,omitempty"`    // all names of the service there
+	Internal      bool                   `protobuf:"varint,3,opt,name=internal,proto3" json:"internal,omitempty"` // no route to the outside
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServiceAttachment) Reset() {
+	*x = ServiceAttachment{}
+	mi := &file_services_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServiceAttachment) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServiceAttachment) ProtoMessage() {}
+
+func (x *ServiceAttachment) ProtoReflect() protoreflect.Message {
+	mi := &file_services_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServiceAttachment.ProtoReflect.Descriptor instead.
+func (*ServiceAttachment) Descriptor() ([]byte, []int) {
+	return file_services_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ServiceAttachment) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ServiceAttachment) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *ServiceAttachment) GetInternal() bool {
+	if x != nil {
+		return x.Internal
+	}
+	return false
+}
+
+// ServiceDependency delays a version's start until another service of the same owner meets a condition.
+type ServiceDependency struct {
+	state         protoimpl.MessageState      `protogen:"open.v1"`
+	Service       string                      `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Condition     ServiceDependency_Condition `protobuf:"varint,2,opt,name=condition,proto3,enum=unum.v1.ServiceDependency_Condition" json:"condition,omitempty"`
+	Optional      bool                        `protobuf:"varint,3,opt,name=optional,proto3" json:"optional,omitempty"` // its absence or failure delays nothing
+	Restart       bool                        `protobuf:"varint,4,opt,name=restart,proto3" json:"restart,omitempty"`   // Put makes a new version if the dependency has one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServiceDependency) Reset() {
+	*x = ServiceDependency{}
+	mi := &file_services_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServiceDependency) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServiceDependency) ProtoMessage() {}
+
+func (x *ServiceDependency) ProtoReflect() protoreflect.Message {
+	mi := &file_services_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServiceDependency.ProtoReflect.Descriptor instead.
+func (*ServiceDependency) Descriptor() ([]byte, []int) {
+	return file_services_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ServiceDependency) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ServiceDependency) GetCondition() ServiceDependency_Condition {
+	if x != nil {
+		return x.Condition
+	}
+	return ServiceDependency_STARTED
+}
+
+func (x *ServiceDependency) GetOptional() bool {
+	if x != nil {
+		return x.Optional
+	}
+	return false
+}
+
+func (x *ServiceDependency) GetRestart() bool {
+	if x != nil {
+		return x.Restart
+	}
+	return false
+}
+
+// AppSource says how an application was last applied.
+type AppSource struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dir           []byte                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
+	Files         [][]byte               `protobuf:"bytes,2,rep,name=files,proto3" json:"files,omitempty"`
+	EnvFiles      [][]byte               `protobuf:"bytes,3,rep,name=env_files,json=envFiles,proto3" json:"env_files,omitempty"`
+	Profiles      []string               `protobuf:"bytes,4,rep,name=profiles,proto3" json:"profiles,omitempty"`
+	Services      []string               `protobuf:"bytes,5,rep,name=services,proto3" json:"services,omitempty"` // all that were to be recorded
+	Stamp         uint64                 `protobuf:"varint,6,opt,name=stamp,proto3" json:"stamp,omitempty"`      // the same in all services that one apply has recorded
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AppSource) Reset() {
+	*x = AppSource{}
+	mi := &file_services_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AppSource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AppSource) ProtoMessage() {}
+
+func (x *AppSource) ProtoReflect() protoreflect.Message {
+	mi := &file_services_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AppSource.ProtoReflect.Descriptor instead.
+func (*AppSource) Descriptor() ([]byte, []int) {
+	return file_services_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *AppSource) GetDir() []byte {
+	if x != nil {
+		return x.Dir
+	}
+	return nil
+}
+
+func (x *AppSource) GetFiles() [][]byte {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *AppSource) GetEnvFiles() [][]byte {
+	if x != nil {
+		return x.EnvFiles
+	}
+	return nil
+}
+
+func (x *AppSource) GetProfiles() []string {
+	if x != nil {
+		return x.Profiles
+	}
+	return nil
+}
+
+func (x *AppSource) GetServices() []string {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+func (x *AppSource) GetStamp() uint64 {
+	if x != nil {
+		return x.Stamp
+	}
+	return 0
+}
+
 // ServiceProgram is what a ServiceSpec runs once its image is pulled.
 type ServiceProgram struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -327,7 +676,7 @@ type ServiceProgram struct {
 
 func (x *ServiceProgram) Reset() {
 	*x = ServiceProgram{}
-	mi := &file_services_proto_msgTypes[2]
+	mi := &file_services_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -339,7 +688,7 @@ func (x *ServiceProgram) String() string {
 func (*ServiceProgram) ProtoMessage() {}
 
 func (x *ServiceProgram) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[2]
+	mi := &file_services_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -352,7 +701,7 @@ func (x *ServiceProgram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceProgram.ProtoReflect.Descriptor instead.
 func (*ServiceProgram) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{2}
+	return file_services_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ServiceProgram) GetArgv() [][]byte {
@@ -406,13 +755,14 @@ type PutServiceRequest struct {
 	Program       *ServiceProgram        `protobuf:"bytes,5,opt,name=program,proto3" json:"program,omitempty"` // required with an image, except in a dry run
 	DryRun        bool                   `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	FromVersion   uint64                 `protobuf:"varint,7,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"` // if set, it must be the current version
+	Source        *AppSource             `protobuf:"bytes,21,opt,name=source,proto3" json:"source,omitempty"`                              // unset: unchanged
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PutServiceRequest) Reset() {
 	*x = PutServiceRequest{}
-	mi := &file_services_proto_msgTypes[3]
+	mi := &file_services_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -424,7 +774,7 @@ func (x *PutServiceRequest) String() string {
 func (*PutServiceRequest) ProtoMessage() {}
 
 func (x *PutServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[3]
+	mi := &file_services_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -437,7 +787,7 @@ func (x *PutServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutServiceRequest.ProtoReflect.Descriptor instead.
 func (*PutServiceRequest) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{3}
+	return file_services_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PutServiceRequest) GetName() string {
@@ -489,6 +839,13 @@ func (x *PutServiceRequest) GetFromVersion() uint64 {
 	return 0
 }
 
+func (x *PutServiceRequest) GetSource() *AppSource {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
 type ServiceChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`   // the current one after the change
@@ -502,7 +859,7 @@ type ServiceChange struct {
 
 func (x *ServiceChange) Reset() {
 	*x = ServiceChange{}
-	mi := &file_services_proto_msgTypes[4]
+	mi := &file_services_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -514,7 +871,7 @@ func (x *ServiceChange) String() string {
 func (*ServiceChange) ProtoMessage() {}
 
 func (x *ServiceChange) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[4]
+	mi := &file_services_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -527,7 +884,7 @@ func (x *ServiceChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceChange.ProtoReflect.Descriptor instead.
 func (*ServiceChange) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{4}
+	return file_services_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ServiceChange) GetVersion() uint64 {
@@ -574,7 +931,7 @@ type ServiceName struct {
 
 func (x *ServiceName) Reset() {
 	*x = ServiceName{}
-	mi := &file_services_proto_msgTypes[5]
+	mi := &file_services_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -586,7 +943,7 @@ func (x *ServiceName) String() string {
 func (*ServiceName) ProtoMessage() {}
 
 func (x *ServiceName) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[5]
+	mi := &file_services_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -599,7 +956,7 @@ func (x *ServiceName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceName.ProtoReflect.Descriptor instead.
 func (*ServiceName) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{5}
+	return file_services_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ServiceName) GetName() string {
@@ -619,7 +976,7 @@ type ScaleServiceRequest struct {
 
 func (x *ScaleServiceRequest) Reset() {
 	*x = ScaleServiceRequest{}
-	mi := &file_services_proto_msgTypes[6]
+	mi := &file_services_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -631,7 +988,7 @@ func (x *ScaleServiceRequest) String() string {
 func (*ScaleServiceRequest) ProtoMessage() {}
 
 func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[6]
+	mi := &file_services_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -644,7 +1001,7 @@ func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceRequest.ProtoReflect.Descriptor instead.
 func (*ScaleServiceRequest) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{6}
+	return file_services_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ScaleServiceRequest) GetName() string {
@@ -671,7 +1028,7 @@ type ListServicesRequest struct {
 
 func (x *ListServicesRequest) Reset() {
 	*x = ListServicesRequest{}
-	mi := &file_services_proto_msgTypes[7]
+	mi := &file_services_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -683,7 +1040,7 @@ func (x *ListServicesRequest) String() string {
 func (*ListServicesRequest) ProtoMessage() {}
 
 func (x *ListServicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[7]
+	mi := &file_services_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -696,7 +1053,7 @@ func (x *ListServicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServicesRequest.ProtoReflect.Descriptor instead.
 func (*ListServicesRequest) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{7}
+	return file_services_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListServicesRequest) GetName() string {
@@ -723,7 +1080,7 @@ type ListServicesResponse struct {
 
 func (x *ListServicesResponse) Reset() {
 	*x = ListServicesResponse{}
-	mi := &file_services_proto_msgTypes[8]
+	mi := &file_services_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -735,7 +1092,7 @@ func (x *ListServicesResponse) String() string {
 func (*ListServicesResponse) ProtoMessage() {}
 
 func (x *ListServicesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[8]
+	mi := &file_services_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -748,7 +1105,7 @@ func (x *ListServicesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServicesResponse.ProtoReflect.Descriptor instead.
 func (*ListServicesResponse) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{8}
+	return file_services_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListServicesResponse) GetServices() []*Service {
@@ -766,31 +1123,33 @@ func (x *ListServicesResponse) GetStale() bool {
 }
 
 type Service struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	Name            string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Uid             uint32                 `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"` // of the owner, on this machine
-	Owner           string                 `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
-	State           string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"` // running, starting, updating, degraded, failed, stopping, stopped or removing
-	Wanted          uint32                 `protobuf:"varint,5,opt,name=wanted,proto3" json:"wanted,omitempty"`
-	Healthy         uint32                 `protobuf:"varint,6,opt,name=healthy,proto3" json:"healthy,omitempty"`
-	Version         uint64                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
-	PreviousVersion uint64                 `protobuf:"varint,8,opt,name=previous_version,json=previousVersion,proto3" json:"previous_version,omitempty"`
-	Spec            *ServiceSpec           `protobuf:"bytes,9,opt,name=spec,proto3" json:"spec,omitempty"` // others than the owner and administrators get no env, secrets or health
-	Replicas        []*ServiceReplica      `protobuf:"bytes,10,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	Failure         *ServiceFailure        `protobuf:"bytes,11,opt,name=failure,proto3" json:"failure,omitempty"`                         // the latest
-	Waiting         string                 `protobuf:"bytes,12,opt,name=waiting,proto3" json:"waiting,omitempty"`                         // why no replica is started
-	Problems        []string               `protobuf:"bytes,13,rep,name=problems,proto3" json:"problems,omitempty"`                       // of its ports and address
-	Restarts        uint64                 `protobuf:"varint,14,opt,name=restarts,proto3" json:"restarts,omitempty"`                      // of replicas that failed or lost their node
-	RestartWhy      string                 `protobuf:"bytes,15,opt,name=restart_why,json=restartWhy,proto3" json:"restart_why,omitempty"` // of the latest
-	RestartTime     *timestamppb.Timestamp `protobuf:"bytes,16,opt,name=restart_time,json=restartTime,proto3" json:"restart_time,omitempty"`
-	Volumes         []string               `protobuf:"bytes,40,rep,name=volumes,proto3" json:"volumes,omitempty"` // the names of those that it mounts, including its image's
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Name             string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Uid              uint32                 `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"` // of the owner, on this machine
+	Owner            string                 `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
+	State            string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"` // running, starting, updating, degraded, failed, completed, exited, stopping, stopped or removing
+	Wanted           uint32                 `protobuf:"varint,5,opt,name=wanted,proto3" json:"wanted,omitempty"`
+	Healthy          uint32                 `protobuf:"varint,6,opt,name=healthy,proto3" json:"healthy,omitempty"`
+	Version          uint64                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
+	PreviousVersion  uint64                 `protobuf:"varint,8,opt,name=previous_version,json=previousVersion,proto3" json:"previous_version,omitempty"`
+	Spec             *ServiceSpec           `protobuf:"bytes,9,opt,name=spec,proto3" json:"spec,omitempty"` // others than the owner and administrators get no env, secrets or health
+	Replicas         []*ServiceReplica      `protobuf:"bytes,10,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	Failure          *ServiceFailure        `protobuf:"bytes,11,opt,name=failure,proto3" json:"failure,omitempty"`                         // the latest
+	Waiting          string                 `protobuf:"bytes,12,opt,name=waiting,proto3" json:"waiting,omitempty"`                         // why no replica is started
+	Problems         []string               `protobuf:"bytes,13,rep,name=problems,proto3" json:"problems,omitempty"`                       // of its ports and address
+	Restarts         uint64                 `protobuf:"varint,14,opt,name=restarts,proto3" json:"restarts,omitempty"`                      // of replicas that failed or lost their node
+	RestartWhy       string                 `protobuf:"bytes,15,opt,name=restart_why,json=restartWhy,proto3" json:"restart_why,omitempty"` // of the latest
+	RestartTime      *timestamppb.Timestamp `protobuf:"bytes,16,opt,name=restart_time,json=restartTime,proto3" json:"restart_time,omitempty"`
+	Source           *AppSource             `protobuf:"bytes,21,opt,name=source,proto3" json:"source,omitempty"`                                              // only for the owner and administrators
+	AwaitsDependency bool                   `protobuf:"varint,22,opt,name=awaits_dependency,json=awaitsDependency,proto3" json:"awaits_dependency,omitempty"` // waiting says which
+	Volumes          []string               `protobuf:"bytes,40,rep,name=volumes,proto3" json:"volumes,omitempty"`                                            // the names of those that it mounts, including its image's
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_services_proto_msgTypes[9]
+	mi := &file_services_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -802,7 +1161,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[9]
+	mi := &file_services_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -815,7 +1174,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{9}
+	return file_services_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Service) GetName() string {
@@ -930,6 +1289,20 @@ func (x *Service) GetRestartTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Service) GetSource() *AppSource {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
+func (x *Service) GetAwaitsDependency() bool {
+	if x != nil {
+		return x.AwaitsDependency
+	}
+	return false
+}
+
 func (x *Service) GetVolumes() []string {
 	if x != nil {
 		return x.Volumes
@@ -950,7 +1323,7 @@ type ServiceReplica struct {
 
 func (x *ServiceReplica) Reset() {
 	*x = ServiceReplica{}
-	mi := &file_services_proto_msgTypes[10]
+	mi := &file_services_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -962,7 +1335,7 @@ func (x *ServiceReplica) String() string {
 func (*ServiceReplica) ProtoMessage() {}
 
 func (x *ServiceReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[10]
+	mi := &file_services_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -975,7 +1348,7 @@ func (x *ServiceReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceReplica.ProtoReflect.Descriptor instead.
 func (*ServiceReplica) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{10}
+	return file_services_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ServiceReplica) GetJob() uint64 {
@@ -1029,7 +1402,7 @@ type ServiceFailure struct {
 
 func (x *ServiceFailure) Reset() {
 	*x = ServiceFailure{}
-	mi := &file_services_proto_msgTypes[11]
+	mi := &file_services_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1041,7 +1414,7 @@ func (x *ServiceFailure) String() string {
 func (*ServiceFailure) ProtoMessage() {}
 
 func (x *ServiceFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[11]
+	mi := &file_services_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1054,7 +1427,7 @@ func (x *ServiceFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceFailure.ProtoReflect.Descriptor instead.
 func (*ServiceFailure) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{11}
+	return file_services_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ServiceFailure) GetCount() uint64 {
@@ -1123,7 +1496,7 @@ type ServiceLogsRequest struct {
 
 func (x *ServiceLogsRequest) Reset() {
 	*x = ServiceLogsRequest{}
-	mi := &file_services_proto_msgTypes[12]
+	mi := &file_services_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1508,7 @@ func (x *ServiceLogsRequest) String() string {
 func (*ServiceLogsRequest) ProtoMessage() {}
 
 func (x *ServiceLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[12]
+	mi := &file_services_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1521,7 @@ func (x *ServiceLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceLogsRequest.ProtoReflect.Descriptor instead.
 func (*ServiceLogsRequest) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{12}
+	return file_services_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ServiceLogsRequest) GetName() string {
@@ -1176,7 +1549,7 @@ type ServiceOutput struct {
 
 func (x *ServiceOutput) Reset() {
 	*x = ServiceOutput{}
-	mi := &file_services_proto_msgTypes[13]
+	mi := &file_services_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1188,7 +1561,7 @@ func (x *ServiceOutput) String() string {
 func (*ServiceOutput) ProtoMessage() {}
 
 func (x *ServiceOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[13]
+	mi := &file_services_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1201,7 +1574,7 @@ func (x *ServiceOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceOutput.ProtoReflect.Descriptor instead.
 func (*ServiceOutput) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{13}
+	return file_services_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ServiceOutput) GetJob() uint64 {
@@ -1229,7 +1602,7 @@ var File_services_proto protoreflect.FileDescriptor
 
 const file_services_proto_rawDesc = "" +
 	"\n" +
-	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc2\x04\n" +
+	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc5\x05\n" +
 	"\vServiceSpec\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\fR\acommand\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
@@ -1248,19 +1621,47 @@ const file_services_proto_rawDesc = "" +
 	"\x0ehealth_timeout\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\rhealthTimeout\x12/\n" +
 	"\x05grace\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\x05grace\x12!\n" +
 	"\fhost_network\x18\x10 \x01(\bR\vhostNetwork\x125\n" +
-	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12\x16\n" +
+	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12,\n" +
+	"\x03app\x18\x15 \x01(\v2\x1a.unum.v1.ServiceMembershipR\x03app\x129\n" +
+	"\n" +
+	"depends_on\x18\x16 \x03(\v2\x1a.unum.v1.ServiceDependencyR\tdependsOn\x12\x18\n" +
+	"\arestart\x18\x17 \x01(\tR\arestart\x12\x16\n" +
 	"\x06mounts\x18( \x03(\tR\x06mounts\x12\x14\n" +
 	"\x05hosts\x182 \x03(\tR\x05hosts\"=\n" +
 	"\vServicePort\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\rR\x06public\x12\x16\n" +
-	"\x06target\x18\x02 \x01(\rR\x06target\"\x9a\x01\n" +
+	"\x06target\x18\x02 \x01(\rR\x06target\"y\n" +
+	"\x11ServiceMembership\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\x126\n" +
+	"\bnetworks\x18\x03 \x03(\v2\x1a.unum.v1.ServiceAttachmentR\bnetworks\"]\n" +
+	"\x11ServiceAttachment\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aaliases\x18\x02 \x03(\tR\aaliases\x12\x1a\n" +
+	"\binternal\x18\x03 \x01(\bR\binternal\"\xdd\x01\n" +
+	"\x11ServiceDependency\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12B\n" +
+	"\tcondition\x18\x02 \x01(\x0e2$.unum.v1.ServiceDependency.ConditionR\tcondition\x12\x1a\n" +
+	"\boptional\x18\x03 \x01(\bR\boptional\x12\x18\n" +
+	"\arestart\x18\x04 \x01(\bR\arestart\"4\n" +
+	"\tCondition\x12\v\n" +
+	"\aSTARTED\x10\x00\x12\v\n" +
+	"\aHEALTHY\x10\x01\x12\r\n" +
+	"\tCOMPLETED\x10\x02\"\x9e\x01\n" +
+	"\tAppSource\x12\x10\n" +
+	"\x03dir\x18\x01 \x01(\fR\x03dir\x12\x14\n" +
+	"\x05files\x18\x02 \x03(\fR\x05files\x12\x1b\n" +
+	"\tenv_files\x18\x03 \x03(\fR\benvFiles\x12\x1a\n" +
+	"\bprofiles\x18\x04 \x03(\tR\bprofiles\x12\x1a\n" +
+	"\bservices\x18\x05 \x03(\tR\bservices\x12\x14\n" +
+	"\x05stamp\x18\x06 \x01(\x04R\x05stamp\"\x9a\x01\n" +
 	"\x0eServiceProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\fR\x04argv\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
 	"\x03cwd\x18\x03 \x01(\fR\x03cwd\x12\x12\n" +
 	"\x04root\x18\x04 \x01(\tR\x04root\x12\"\n" +
 	"\rroot_is_image\x18\x05 \x01(\bR\vrootIsImage\x12\x18\n" +
-	"\avolumes\x18( \x03(\tR\avolumes\"\xbc\x02\n" +
+	"\avolumes\x18( \x03(\tR\avolumes\"\xe8\x02\n" +
 	"\x11PutServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
 	"\x04mode\x18\x02 \x01(\x0e2\x1f.unum.v1.PutServiceRequest.ModeR\x04mode\x12\x1a\n" +
@@ -1268,7 +1669,8 @@ const file_services_proto_rawDesc = "" +
 	"\x04spec\x18\x04 \x01(\v2\x14.unum.v1.ServiceSpecR\x04spec\x121\n" +
 	"\aprogram\x18\x05 \x01(\v2\x17.unum.v1.ServiceProgramR\aprogram\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12!\n" +
-	"\ffrom_version\x18\a \x01(\x04R\vfromVersion\")\n" +
+	"\ffrom_version\x18\a \x01(\x04R\vfromVersion\x12*\n" +
+	"\x06source\x18\x15 \x01(\v2\x12.unum.v1.AppSourceR\x06source\")\n" +
 	"\x04Mode\x12\t\n" +
 	"\x05APPLY\x10\x00\x12\n" +
 	"\n" +
@@ -1291,7 +1693,7 @@ const file_services_proto_rawDesc = "" +
 	"\x06output\x18\x02 \x01(\bR\x06output\"Z\n" +
 	"\x14ListServicesResponse\x12,\n" +
 	"\bservices\x18\x01 \x03(\v2\x10.unum.v1.ServiceR\bservices\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xb0\x04\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x89\x05\n" +
 	"\aService\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x14\n" +
@@ -1310,7 +1712,9 @@ const file_services_proto_rawDesc = "" +
 	"\brestarts\x18\x0e \x01(\x04R\brestarts\x12\x1f\n" +
 	"\vrestart_why\x18\x0f \x01(\tR\n" +
 	"restartWhy\x12=\n" +
-	"\frestart_time\x18\x10 \x01(\v2\x1a.google.protobuf.TimestampR\vrestartTime\x12\x18\n" +
+	"\frestart_time\x18\x10 \x01(\v2\x1a.google.protobuf.TimestampR\vrestartTime\x12*\n" +
+	"\x06source\x18\x15 \x01(\v2\x12.unum.v1.AppSourceR\x06source\x12+\n" +
+	"\x11awaits_dependency\x18\x16 \x01(\bR\x10awaitsDependency\x12\x18\n" +
 	"\avolumes\x18( \x03(\tR\avolumes\"x\n" +
 	"\x0eServiceReplica\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
@@ -1355,58 +1759,69 @@ func file_services_proto_rawDescGZIP() []byte {
 	return file_services_proto_rawDescData
 }
 
-var file_services_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_services_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_services_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_services_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_services_proto_goTypes = []any{
-	(PutServiceRequest_Mode)(0),   // 0: unum.v1.PutServiceRequest.Mode
-	(*ServiceSpec)(nil),           // 1: unum.v1.ServiceSpec
-	(*ServicePort)(nil),           // 2: unum.v1.ServicePort
-	(*ServiceProgram)(nil),        // 3: unum.v1.ServiceProgram
-	(*PutServiceRequest)(nil),     // 4: unum.v1.PutServiceRequest
-	(*ServiceChange)(nil),         // 5: unum.v1.ServiceChange
-	(*ServiceName)(nil),           // 6: unum.v1.ServiceName
-	(*ScaleServiceRequest)(nil),   // 7: unum.v1.ScaleServiceRequest
-	(*ListServicesRequest)(nil),   // 8: unum.v1.ListServicesRequest
-	(*ListServicesResponse)(nil),  // 9: unum.v1.ListServicesResponse
-	(*Service)(nil),               // 10: unum.v1.Service
-	(*ServiceReplica)(nil),        // 11: unum.v1.ServiceReplica
-	(*ServiceFailure)(nil),        // 12: unum.v1.ServiceFailure
-	(*ServiceLogsRequest)(nil),    // 13: unum.v1.ServiceLogsRequest
-	(*ServiceOutput)(nil),         // 14: unum.v1.ServiceOutput
-	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(ServiceDependency_Condition)(0), // 0: unum.v1.ServiceDependency.Condition
+	(PutServiceRequest_Mode)(0),      // 1: unum.v1.PutServiceRequest.Mode
+	(*ServiceSpec)(nil),              // 2: unum.v1.ServiceSpec
+	(*ServicePort)(nil),              // 3: unum.v1.ServicePort
+	(*ServiceMembership)(nil),        // 4: unum.v1.ServiceMembership
+	(*ServiceAttachment)(nil),        // 5: unum.v1.ServiceAttachment
+	(*ServiceDependency)(nil),        // 6: unum.v1.ServiceDependency
+	(*AppSource)(nil),                // 7: unum.v1.AppSource
+	(*ServiceProgram)(nil),           // 8: unum.v1.ServiceProgram
+	(*PutServiceRequest)(nil),        // 9: unum.v1.PutServiceRequest
+	(*ServiceChange)(nil),            // 10: unum.v1.ServiceChange
+	(*ServiceName)(nil),              // 11: unum.v1.ServiceName
+	(*ScaleServiceRequest)(nil),      // 12: unum.v1.ScaleServiceRequest
+	(*ListServicesRequest)(nil),      // 13: unum.v1.ListServicesRequest
+	(*ListServicesResponse)(nil),     // 14: unum.v1.ListServicesResponse
+	(*Service)(nil),                  // 15: unum.v1.Service
+	(*ServiceReplica)(nil),           // 16: unum.v1.ServiceReplica
+	(*ServiceFailure)(nil),           // 17: unum.v1.ServiceFailure
+	(*ServiceLogsRequest)(nil),       // 18: unum.v1.ServiceLogsRequest
+	(*ServiceOutput)(nil),            // 19: unum.v1.ServiceOutput
+	(*durationpb.Duration)(nil),      // 20: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),    // 21: google.protobuf.Timestamp
 }
 var file_services_proto_depIdxs = []int32{
-	2,  // 0: unum.v1.ServiceSpec.ports:type_name -> unum.v1.ServicePort
-	15, // 1: unum.v1.ServiceSpec.health_timeout:type_name -> google.protobuf.Duration
-	15, // 2: unum.v1.ServiceSpec.grace:type_name -> google.protobuf.Duration
-	15, // 3: unum.v1.ServiceSpec.patience:type_name -> google.protobuf.Duration
-	0,  // 4: unum.v1.PutServiceRequest.mode:type_name -> unum.v1.PutServiceRequest.Mode
-	1,  // 5: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
-	3,  // 6: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
-	10, // 7: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
-	1,  // 8: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
-	11, // 9: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
-	12, // 10: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
-	16, // 11: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
-	16, // 12: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
-	4,  // 13: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
-	8,  // 14: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
-	7,  // 15: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
-	6,  // 16: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
-	6,  // 17: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
-	13, // 18: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
-	5,  // 19: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
-	9,  // 20: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
-	5,  // 21: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
-	5,  // 22: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
-	5,  // 23: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
-	14, // 24: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
-	19, // [19:25] is the sub-list for method output_type
-	13, // [13:19] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	3,  // 0: unum.v1.ServiceSpec.ports:type_name -> unum.v1.ServicePort
+	20, // 1: unum.v1.ServiceSpec.health_timeout:type_name -> google.protobuf.Duration
+	20, // 2: unum.v1.ServiceSpec.grace:type_name -> google.protobuf.Duration
+	20, // 3: unum.v1.ServiceSpec.patience:type_name -> google.protobuf.Duration
+	4,  // 4: unum.v1.ServiceSpec.app:type_name -> unum.v1.ServiceMembership
+	6,  // 5: unum.v1.ServiceSpec.depends_on:type_name -> unum.v1.ServiceDependency
+	5,  // 6: unum.v1.ServiceMembership.networks:type_name -> unum.v1.ServiceAttachment
+	0,  // 7: unum.v1.ServiceDependency.condition:type_name -> unum.v1.ServiceDependency.Condition
+	1,  // 8: unum.v1.PutServiceRequest.mode:type_name -> unum.v1.PutServiceRequest.Mode
+	2,  // 9: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
+	8,  // 10: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
+	7,  // 11: unum.v1.PutServiceRequest.source:type_name -> unum.v1.AppSource
+	15, // 12: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
+	2,  // 13: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
+	16, // 14: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
+	17, // 15: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
+	21, // 16: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
+	7,  // 17: unum.v1.Service.source:type_name -> unum.v1.AppSource
+	21, // 18: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
+	9,  // 19: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
+	13, // 20: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
+	12, // 21: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
+	11, // 22: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
+	11, // 23: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
+	18, // 24: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
+	10, // 25: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
+	14, // 26: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
+	10, // 27: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
+	10, // 28: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
+	10, // 29: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
+	19, // 30: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
+	25, // [25:31] is the sub-list for method output_type
+	19, // [19:25] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_services_proto_init() }
@@ -1419,8 +1834,8 @@ func file_services_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_services_proto_rawDesc), len(file_services_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   14,
+			NumEnums:      2,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -31,6 +31,9 @@ type Service struct {
 	Blocked string  `cbor:"11,keyasint,omitempty"` // why the user may not start another replica
 
 	Restarts Restarts `cbor:"20,keyasint,omitzero"`
+
+	Source Source `cbor:"21,keyasint,omitzero"`
+	Awaits string `cbor:"22,keyasint,omitempty"` // describes the dependency that delays the current version
 }
 
 // Restarts counts the replicas that have failed or lost their node, and describes the latest.
@@ -68,6 +71,12 @@ type Version struct {
 	UID           uint32        `cbor:"14,keyasint,omitempty"` // that it runs as
 	// Holds names what else no two services may share, as in "disk /unum/a.img".
 	Holds []string `cbor:"11,keyasint,omitempty"`
+
+	App       Membership    `cbor:"21,keyasint,omitzero"`
+	DependsOn []Dependency  `cbor:"22,keyasint,omitempty"` // sorted by service
+	Restart   RestartPolicy `cbor:"23,keyasint,omitzero"`
+	Run       Run           `cbor:"24,keyasint,omitzero"`
+	Repeats   bool          `cbor:"25,keyasint,omitempty"` // it restarts Service.Previous, and replaces that once proven
 
 	Proven bool `cbor:"12,keyasint,omitempty"` // its rollout has completed, so a failure no longer rolls it back
 	Failed bool `cbor:"13,keyasint,omitempty"` // its rollout has failed, and has not completed since
