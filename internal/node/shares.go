@@ -19,7 +19,7 @@ func (n *Node) openShares(*cleanup) error {
 	host, _, _ := net.SplitHostPort(n.file.Addr())
 	short, _, _ := strings.Cut(cfg.Hostname, ".")
 	n.tls = &pki.ServerCerts{CA: ca, Now: cfg.Clock.Wall, CertFile: cfg.Gateways.TLSCert, KeyFile: cfg.Gateways.TLSKey,
-		Hosts: append([]string{cfg.Hostname, short, short + ".local", host, "localhost"}, cfg.Gateways.TLSNames...)}
+		Hosts: append([]string{cfg.Hostname, short, short + ".local", short + ".unum", n.id.String() + ".unum", host, "localhost"}, cfg.Gateways.TLSNames...)}
 	n.svc.floating = vip.New(vip.Config{Self: n.id, State: n.state, RPC: n.ep, Log: n.part("vip")})
 	n.shares = shares.New(shares.Config{
 		Self: n.id, Mount: cfg.Mount, Settings: cfg.Gateways, Secret: f.key, Certs: n.tls, Log: n.part("shares"), Clock: cfg.Clock,

@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/node/alert"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/shares"
+	"github.com/unum-os/unum/internal/service/https/certs"
 	"github.com/unum-os/unum/internal/service/owned"
 	"github.com/unum-os/unum/internal/service/power"
 	"github.com/unum-os/unum/internal/service/schedulestate"
@@ -25,7 +26,8 @@ import (
 )
 
 // kinds are the kinds of objects in a document, in the order of their restoration.
-var kinds = []state.ObjectKind{state.SecretObject, state.PowerObject, state.AlertObject, state.ServiceObject, state.ScheduleObject}
+var kinds = []state.ObjectKind{state.SecretObject, state.PowerObject, state.AlertObject, state.HostGrantObject, state.CertificateObject,
+	state.ServiceObject, state.ScheduleObject}
 
 // transientKey reports whether a key describes the cluster's own nodes, or is exported in another form.
 func transientKey(key string) bool {
@@ -197,7 +199,8 @@ func (e *exporter) objects() error {
 		if err != nil {
 			return err
 		}
-		if kind == state.SecretObject && e.withholds("secrets", len(all)) || kind == state.AlertObject && e.withholds("alerts", len(all)) {
+		if kind == state.SecretObject && e.withholds("secrets", len(all)) || kind == state.AlertObject && e.withholds("alerts", len(all)) ||
+			kind == state.CertificateObject && e.withholds("HTTPS certificates and ACME settings", len(all)) {
 			continue
 		}
 		for _, o := range all {
@@ -219,6 +222,8 @@ func (e *exporter) object(o *state.Object) (keep bool, err error) {
 		o.Value, err = secret.Unseal(*e.Key, *o)
 	case state.AlertObject:
 		o.Value, err = alert.Unseal(*e.Key, *o)
+	case state.CertificateObject:
+		o.Value, err = certs.Unseal(*e.Key, *o)
 	case state.PowerObject:
 		return power.IsSettings(*o), nil
 	case state.ServiceObject:
@@ -234,7 +239,12 @@ func (e *exporter) object(o *state.Object) (keep bool, err error) {
 }
 
 func describe(o state.Object) string {
-	if o.Kind == state.AlertObject {
+	switch o.Kind {
+	case state.HostGrantObject:
+		return "grant of " + o.Name
+	case state.CertificateObject:
+		return "certificate " + o.Name
+	case state.AlertObject:
 		return "alert " + owned.Name(o)
 	}
 	if name := owned.Name(o); name != "" {

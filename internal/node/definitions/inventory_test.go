@@ -19,12 +19,13 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/driver/vm"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/service/https/certs"
 	"github.com/unum-os/unum/internal/service/schedulestate"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // storedTypes are the roots of the records whose fields the inventory lists. Types that they contain are found.
-var storedTypes = []any{Document{}, state.Info{}, state.Member{}, state.Volume{}, state.Key{}, queuestate.Task{},
+var storedTypes = []any{Document{}, state.Info{}, state.Member{}, state.Volume{}, state.Key{}, queuestate.Task{}, certs.Record{}, certs.Grant{},
 	servicestate.Service{}, schedulestate.Schedule{}, proto.Launch{}, vm.Machine{}}
 
 // privateTypes are more such records, by file.

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/job/driver/vm"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/node/alert"
+	"github.com/unum-os/unum/internal/service/https/certs"
 	"github.com/unum-os/unum/internal/service/schedulestate"
 	"github.com/unum-os/unum/internal/service/secret"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -42,6 +43,8 @@ func (r *Restore) adaptObject(ctx context.Context, o *state.Object) (err error) 
 	case state.SecretObject:
 		r.checkUser(o.Owner)
 		o.Value, err = secret.Seal(r.Key, *o)
+	case state.CertificateObject:
+		o.Value, err = certs.Seal(r.Key, *o)
 	case state.AlertObject:
 		var last uint64
 		if last, err = r.Site.LastHealthEvent(); err == nil {

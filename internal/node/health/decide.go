@@ -3,6 +3,7 @@ package health
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -505,6 +506,9 @@ func (d *decision) machine() {
 	d.serviceNetwork(in.ServiceNetwork)
 	if names := in.FailingSchedules; len(names) > 0 {
 		d.say(ScheduleFailing, "schedules", "", "the last run failed or was skipped for %s: %.200s", many(len(names), "schedule", "schedules"), strings.Join(names, ", "))
+	}
+	for _, host := range slices.Sorted(maps.Keys(in.HostCertificates)) {
+		d.say(HostCertificate, host, "", "%s: %s", host, in.HostCertificates[host])
 	}
 	for _, to := range in.FailedBackups {
 		d.say(BackupFailed, to, "", "the last backup to %.200s failed", to)

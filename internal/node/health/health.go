@@ -63,6 +63,7 @@ const (
 	ScheduleFailing Code = "schedule-failing"
 	BackupFailed    Code = "backup-failed"
 	BackupOverdue   Code = "backup-overdue"
+	HostCertificate Code = "https-certificate"
 	ShareDown       Code = "share-down"
 	ServiceDegraded Code = "service-degraded"
 	ServicePort     Code = "service-port"
@@ -120,6 +121,7 @@ var table = []Kind{
 	{LeaderFailing, Warning, "the leader of the cluster state has failed at one of its duties for 30 seconds, such as scheduling the queue or controlling the services", "see the daemon's log on that node; it keeps retrying, and another node takes over if you restart it"},
 	{BackupFailed, Warning, "the last backup to a destination failed or was skipped", "sudo unum backup status shows why; the next successful backup there clears this"},
 	{BackupOverdue, Warning, "a scheduled backup has not succeeded by its next planned time, or within 12 hours", "sudo unum backup status; unum queue shows whether its job is waiting for a node"},
+	{HostCertificate, Warning, "the certificate of a service's host name could not be obtained or renewed, or is about to expire", "sudo unum https list shows why; then unum https renew HOST, or unum https import"},
 	{ScheduleFailing, Warning, "the last run of a schedule failed or was skipped", "unum schedule list shows why; the next successful run clears this, and unum schedule run NAME starts one"},
 	{ShareDown, Warning, "this node cannot serve a share: its port is in use, the certificate is unusable, its directory was removed, or no node holds its floating address", "unum share list shows which nodes serve it; the daemon keeps retrying"},
 	{ServiceDegraded, Warning, "a service or a virtual machine lacks replicas: they fail, find no node, or exceed their user's limit", "unum service list NAME shows the cause"},

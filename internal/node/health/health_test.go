@@ -242,6 +242,7 @@ func TestDecide(t *testing.T) {
 		{"leader", func(in *Input) { in.FailingLoops = map[string]error{"queue": errors.New("no space")} }, []string{"leader-failing queue;cannot manage the queue: no space;log"}},
 		{"failed backup", func(in *Input) { in.FailedBackups = []string{"/b"} }, []string{"backup-failed /b;backup to /b failed;unum backup status"}},
 		{"overdue backup", func(in *Input) { in.OverdueBackups = []string{"/b"} }, []string{"backup-overdue /b;to /b is overdue;unum backup status"}},
+		{"host certificate", func(in *Input) { in.HostCertificates = map[string]string{"a.test": "it expired"} }, []string{"https-certificate a.test;a.test: it expired;unum https list"}},
 		{"schedule", func(in *Input) { in.FailingSchedules = []string{"ana/report"} }, []string{"schedule-failing schedules;1 schedule: ana/report;unum schedule list"}},
 		{"power", func(in *Input) { in.Members[1].PowerFailure = "did not wake" }, []string{"power-failed n2;did not wake;unum power auto"}},
 		{"share", func(in *Input) { in.Shares = []ShareProblem{{"photos", []string{"port in use"}}} }, []string{"share-down share photos;port in use;unum share list"}},

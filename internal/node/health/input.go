@@ -164,7 +164,8 @@ type Input struct {
 	FailingSchedules []string              // as USER/NAME
 	FailedBackups    []string              // their destinations
 	OverdueBackups   []string
-	FailingLoops     map[string]error // of the leader, by name
+	HostCertificates map[string]string // problems, by host name
+	FailingLoops     map[string]error  // of the leader, by name
 
 	Shares []ShareProblem
 	Narrow map[string]string // by volume: why its stripes lack nodes

@@ -1,0 +1,134 @@
+package certs
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"strconv"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/service/https/hostname"
+)
+
+// Grant is the value of a state.HostGrantObject.
+type Grant struct {
+	UID  uint32 `cbor:"1,keyasint"`
+	User string `cbor:"2,keyasint,omitempty"` // because a UID can be reused
+
+	mod uint64
+}
+
+func (g Grant) user() string { return api.Text(cmp.Or(g.User, fmt.Sprint(g.UID))) }
+
+// grants holds all grants by pattern.
+type grants map[string]Grant
+
+func (s *Service) grants() (grants, error) {
+	objects, err := s.cfg.State.View().Objects(state.HostGrantObject)
+	all := grants{}
+	for _, o := range objects {
+		g := Grant{mod: o.Mod}
+		if err := wire.Unmarshal(o.Value, &g); err != nil {
+			return nil, errs.Wrap(err, "read the grant of", o.Name)
+		}
+		all[o.Name] = g
+	}
+	return all, err
+}
+
+// of returns the most specific pattern for a host, and whether that belongs to the user.
+func (all grants) of(host string, uid uint32) (pattern string, granted bool) {
+	for _, p := range hostname.Patterns(host) {
+		if g, ok := all[p]; ok {
+			return p, g.UID == uid
+		}
+	}
+	return "", false
+}
+
+// MayUse refuses a host name that the caller may not give to a service, or that another service has.
+func (s *Service) MayUse(ctx context.Context, service, host string) error {
+	uid, rights, snap, err := s.caller(ctx)
+	if err != nil {
+		return err
+	}
+	if other := snap.hosts[host]; other != nil && other.Name != service {
+		return errs.E(errs.Exists, "", "", "host %s is in use by service %s", host, other.Name).WithRemedy("choose another name; unum https list shows those in use")
+	}
+	all, err := s.grants()
+	if err != nil || rights.Admin() {
+		return err
+	}
+	pattern, granted := all.of(host, uid)
+	// A wildcard does not grant a node's name, under which a service could pose as its console.
+	label, _, _ := strings.Cut(host, ".")
+	if _, err := s.cfg.Resolve(label); !granted || pattern != host && !errs.Has(err, errs.NotFound) || s.cfg.Users.CheckUser(uid, all[pattern].User) != nil {
+		return errs.E(errs.Permission, "", "", "you may not use the host name %s", host).
+			WithRemedy("ask an administrator to run: unum https allow %s %s", host, Grant{UID: uid, User: s.cfg.Users.UserName(uid)}.user())
+	}
+	return nil
+}
+
+// Allow implements api.HTTPSServer.
+func (s *Service) Allow(ctx context.Context, req *api.HostGrant) (*api.HTTPSChange, error) {
+	return s.changeGrant(ctx, "allow host", req.Pattern, func(all grants, pattern string) error {
+		n, notNumber := strconv.ParseUint(req.User, 10, 32)
+		uid := uint32(n)
+		if notNumber != nil {
+			user, err := s.cfg.Users.FindUser(ctx, req.User)
+			if err != nil {
+				return err
+			}
+			uid = user.UID
+		}
+		if g, ok := all[pattern]; ok && g.UID != uid {
+			return errs.E(errs.Exists, "", "", "%s is granted to user %s", pattern, g.user()).WithRemedy("unum https disallow '%s'", pattern)
+		}
+		all[pattern] = Grant{UID: uid, User: s.cfg.Users.UserName(uid)}
+		return nil
+	})
+}
+
+// Disallow implements api.HTTPSServer.
+func (s *Service) Disallow(ctx context.Context, req *api.HTTPSName) (*api.HTTPSChange, error) {
+	return s.changeGrant(ctx, "disallow host", req.Name, func(all grants, pattern string) error {
+		if _, ok := all[pattern]; !ok {
+			return errs.E(errs.NotFound, "", "", "there is no grant of %s", pattern).WithRemedy("unum https list")
+		}
+		delete(all, pattern)
+		return nil
+	})
+}
+
+// changeGrant refuses an edit that would leave a service with a name that it takes from its owner.
+func (s *Service) changeGrant(ctx context.Context, act, text string, edit func(all grants, pattern string) error) (*api.HTTPSChange, error) {
+	pattern, err := hostname.ParsePattern(text)
+	if err != nil {
+		return nil, err
+	}
+	return &api.HTTPSChange{Names: []string{pattern}}, s.change(ctx, act, func(snap *snapshot, c *state.ObjectChange) error {
+		before, err := s.grants()
+		if err != nil {
+			return err
+		}
+		after := maps.Clone(before)
+		if err := edit(after, pattern); err != nil {
+			return err
+		}
+		for host, service := range snap.hosts {
+			_, had := before.of(host, service.Owner)
+			if _, has := after.of(host, service.Owner); had && !has && service.Owner != 0 {
+				return errs.E(errs.Busy, "", "", "service %s uses %s, which its owner would lose", service.Name, host).
+					WithRemedy("remove that service, or take the name from it with unum service update %s --host ''", service.Name)
+			}
+		}
+		g, kept := after[pattern]
+		c.Object, c.Delete = state.Object{Kind: state.HostGrantObject, Name: pattern, Mod: before[pattern].mod, Value: wire.MustMarshal(g)}, !kept
+		return nil
+	})
+}
