@@ -14,6 +14,7 @@ import (
 	"context"
 	"crypto/tls"
 	"log/slog"
+	"math"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -213,16 +214,14 @@ func (s *Service) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{
 		metric.Counter("unum_https_certificates_issued_total", "Certificates that this node has obtained by ACME.", &s.issued),
 		metric.Counter("unum_https_orders_failed_total", "ACME orders of this node that have failed.", &s.failed),
-		metric.Gauges("unum_https_certificate_expiry_timestamp_seconds", "When the first certificate in use expires.", "source", func(yield func(string, float64)) {
-			snap, now, first := s.current.Load(), s.cfg.Clock.Wall(), map[string]int64{}
+		metric.Gauge("unum_https_certificate_expiry_timestamp_seconds", "When the first imported or ACME certificate in use expires; +Inf without any.", func() float64 {
+			snap, now, first := s.current.Load(), s.cfg.Clock.Wall(), math.Inf(1)
 			for host := range snap.hosts {
-				if c, source := snap.choose(host, now); c != nil && (first[source] == 0 || c.Leaf.NotAfter.Unix() < first[source]) {
-					first[source] = c.Leaf.NotAfter.Unix()
+				if c, _ := snap.choose(host, now); c != nil {
+					first = min(first, float64(c.Leaf.NotAfter.Unix()))
 				}
 			}
-			for source, end := range first {
-				yield(source, float64(end))
-			}
+			return first
 		}),
 	}
 }

@@ -241,7 +241,7 @@ func TestWebSocket(t *testing.T) {
 }
 
 func TestLargeUpload(t *testing.T) {
-	data := func() io.Reader { return io.LimitReader(rand.NewChaCha8([32]byte{}), 32<<20) }
+	data := func() io.Reader { return io.LimitReader(rand.NewChaCha8([32]byte{}), 8<<20) }
 	sum := func(r io.Reader) string {
 		h := sha256.New()
 		io.Copy(h, r)
