@@ -97,14 +97,15 @@ func parseItems(name, dir string, r io.Reader) ([]item, error) {
 	var services, schedules []item
 	root.fields("", map[string]func(value){
 		"service": func(all value) {
-			public := map[uint32]string{}
+			public := map[string]string{}
 			for _, v := range all.entries("[service.NAME]") {
 				s := parseService(v, dir)
 				for _, p := range s.req.Spec.Ports {
-					if other, taken := public[p.Public]; taken {
+					key := fmt.Sprintln(p.Address, p.Public, p.Udp)
+					if other, taken := public[key]; taken {
 						v.check(fmt.Errorf("port %d is already given to service %q", p.Public, other))
 					}
-					public[p.Public] = v.key()
+					public[key] = v.key()
 				}
 				services = append(services, s)
 			}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -37,7 +36,7 @@ func newSpecFlags(cmd *cobra.Command, update bool) *specFlags {
 	if !update {
 		s.healthTimeout, s.grace = serviceapi.DefaultHealthTimeout, serviceapi.DefaultGrace
 	}
-	f.StringSliceVarP(&s.ports, "port", "p", nil, "lead from a TCP port of every node to a port of the replicas, as `PUBLIC:PORT` or one number; repeatable")
+	f.StringSliceVarP(&s.ports, "port", "p", nil, "forward a port of every node to the replicas, as `PUBLIC:PORT`, one number, 53/udp, 127.0.0.1:8080:80 or 7000-7009; repeatable")
 	f.StringSliceVar(&s.hosts, "host", nil, "serve HTTPS for a host name on every node, as `NAME[:PORT]`; PORT is the replicas' (default: their first, or 80); repeatable")
 	f.StringVar(&s.address, "address", "", "also serve the ports at this floating `IP` address (administrators)")
 	f.StringVar(&s.health, "health", "", "check health by an HTTP request for this `PATH` on the first port, instead of by connecting")
@@ -109,23 +108,6 @@ func absolute(base, path string) ([]byte, error) {
 		base, err = filepath.EvalSymlinks(base)
 	}
 	return []byte(filepath.Join(base, path)), errs.Wrap(err, "find the working directory", "")
-}
-
-// ParsePorts reads the values of --port.
-func ParsePorts(texts []string) (ports []*api.ServicePort, _ error) {
-	for _, text := range texts {
-		first, second, both := strings.Cut(strings.TrimSuffix(text, "/tcp"), ":")
-		if !both {
-			second = first
-		}
-		public, err1 := strconv.ParseUint(first, 10, 16)
-		target, err2 := strconv.ParseUint(second, 10, 16)
-		if err1 != nil || err2 != nil || public == 0 || target == 0 {
-			return nil, errs.E(errs.Invalid, "", "", "invalid port %q: want PUBLIC:PORT or one TCP port, from 1 to 65535", text)
-		}
-		ports = append(ports, &api.ServicePort{Public: uint32(public), Target: uint32(target)})
-	}
-	return ports, nil
 }
 
 func convert[To, From string | []byte](list []From) []To {

@@ -16,6 +16,19 @@ type Network struct {
 	Address string      `cbor:"2,keyasint,omitempty"` // IPv4
 	MAC     []byte      `cbor:"3,keyasint,omitempty"` // on the LAN; a migration keeps it
 	Claim   uint64      `cbor:"4,keyasint,omitempty"` // revision of the LAN address's claim
+	Member  *Member     `cbor:"5,keyasint,omitempty"` // set in the request for an application's private network
+}
+
+// Member is the place of a replica in its application's networks.
+type Member struct {
+	Address    string   `cbor:"1,keyasint,omitempty"` // of its service, as peers see it
+	Internal   bool     `cbor:"2,keyasint,omitempty"` // it reaches only its peers
+	DNS        []string `cbor:"3,keyasint,omitempty"` // name servers instead of the node's
+	Search     []string `cbor:"4,keyasint,omitempty"` // for resolv.conf
+	Options    []string `cbor:"5,keyasint,omitempty"` // likewise
+	ExtraHosts []string `cbor:"6,keyasint,omitempty"` // NAME=ADDRESS
+	Subnets    []string `cbor:"7,keyasint,omitempty"` // in which it or its peers have static addresses
+	Static     []string `cbor:"8,keyasint,omitempty"` // its own
 }
 
 // OnLAN reports whether n, which may be nil, has an address on the nodes' network.

@@ -68,7 +68,7 @@ func (x ServiceDependency_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ServiceDependency_Condition.Descriptor instead.
 func (ServiceDependency_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{4, 0}
+	return file_services_proto_rawDescGZIP(), []int{5, 0}
 }
 
 type PutServiceRequest_Mode int32
@@ -117,7 +117,7 @@ func (x PutServiceRequest_Mode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PutServiceRequest_Mode.Descriptor instead.
 func (PutServiceRequest_Mode) EnumDescriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{7, 0}
+	return file_services_proto_rawDescGZIP(), []int{8, 0}
 }
 
 // ServiceSpec is a version as its user describes it.
@@ -139,6 +139,7 @@ type ServiceSpec struct {
 	HealthTimeout *durationpb.Duration   `protobuf:"bytes,14,opt,name=health_timeout,json=healthTimeout,proto3" json:"health_timeout,omitempty"`
 	Grace         *durationpb.Duration   `protobuf:"bytes,15,opt,name=grace,proto3" json:"grace,omitempty"`
 	HostNetwork   bool                   `protobuf:"varint,16,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
+	Network       *ServiceNetwork        `protobuf:"bytes,45,opt,name=network,proto3" json:"network,omitempty"`
 	Patience      *durationpb.Duration   `protobuf:"bytes,17,opt,name=patience,proto3" json:"patience,omitempty"` // the wait for an unresponsive node; unset: a few seconds
 	App           *ServiceMembership     `protobuf:"bytes,21,opt,name=app,proto3" json:"app,omitempty"`
 	DependsOn     []*ServiceDependency   `protobuf:"bytes,22,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
@@ -291,6 +292,13 @@ func (x *ServiceSpec) GetHostNetwork() bool {
 	return false
 }
 
+func (x *ServiceSpec) GetNetwork() *ServiceNetwork {
+	if x != nil {
+		return x.Network
+	}
+	return nil
+}
+
 func (x *ServiceSpec) GetPatience() *durationpb.Duration {
 	if x != nil {
 		return x.Patience
@@ -337,6 +345,8 @@ type ServicePort struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Public        uint32                 `protobuf:"varint,1,opt,name=public,proto3" json:"public,omitempty"`
 	Target        uint32                 `protobuf:"varint,2,opt,name=target,proto3" json:"target,omitempty"`
+	Udp           bool                   `protobuf:"varint,3,opt,name=udp,proto3" json:"udp,omitempty"`
+	Address       string                 `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"` // the only one on which the public port is open; empty: all
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -385,6 +395,105 @@ func (x *ServicePort) GetTarget() uint32 {
 	return 0
 }
 
+func (x *ServicePort) GetUdp() bool {
+	if x != nil {
+		return x.Udp
+	}
+	return false
+}
+
+func (x *ServicePort) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+// ServiceNetwork holds the network settings of an application's service.
+type ServiceNetwork struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dns           []string               `protobuf:"bytes,1,rep,name=dns,proto3" json:"dns,omitempty"` // name servers instead of the node's
+	DnsSearch     []string               `protobuf:"bytes,2,rep,name=dns_search,json=dnsSearch,proto3" json:"dns_search,omitempty"`
+	DnsOptions    []string               `protobuf:"bytes,3,rep,name=dns_options,json=dnsOptions,proto3" json:"dns_options,omitempty"`
+	ExtraHosts    []string               `protobuf:"bytes,4,rep,name=extra_hosts,json=extraHosts,proto3" json:"extra_hosts,omitempty"` // NAME=ADDRESS or NAME=host-gateway
+	Subnets       []string               `protobuf:"bytes,5,rep,name=subnets,proto3" json:"subnets,omitempty"`                         // of those of its networks in which any service has a static address
+	Addresses     []string               `protobuf:"bytes,6,rep,name=addresses,proto3" json:"addresses,omitempty"`                     // its own static addresses
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServiceNetwork) Reset() {
+	*x = ServiceNetwork{}
+	mi := &file_services_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServiceNetwork) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServiceNetwork) ProtoMessage() {}
+
+func (x *ServiceNetwork) ProtoReflect() protoreflect.Message {
+	mi := &file_services_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServiceNetwork.ProtoReflect.Descriptor instead.
+func (*ServiceNetwork) Descriptor() ([]byte, []int) {
+	return file_services_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ServiceNetwork) GetDns() []string {
+	if x != nil {
+		return x.Dns
+	}
+	return nil
+}
+
+func (x *ServiceNetwork) GetDnsSearch() []string {
+	if x != nil {
+		return x.DnsSearch
+	}
+	return nil
+}
+
+func (x *ServiceNetwork) GetDnsOptions() []string {
+	if x != nil {
+		return x.DnsOptions
+	}
+	return nil
+}
+
+func (x *ServiceNetwork) GetExtraHosts() []string {
+	if x != nil {
+		return x.ExtraHosts
+	}
+	return nil
+}
+
+func (x *ServiceNetwork) GetSubnets() []string {
+	if x != nil {
+		return x.Subnets
+	}
+	return nil
+}
+
+func (x *ServiceNetwork) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 // ServiceMembership places a service in an application.
 type ServiceMembership struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -397,7 +506,7 @@ type ServiceMembership struct {
 
 func (x *ServiceMembership) Reset() {
 	*x = ServiceMembership{}
-	mi := &file_services_proto_msgTypes[2]
+	mi := &file_services_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -409,7 +518,7 @@ func (x *ServiceMembership) String() string {
 func (*ServiceMembership) ProtoMessage() {}
 
 func (x *ServiceMembership) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[2]
+	mi := &file_services_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -422,7 +531,7 @@ func (x *ServiceMembership) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceMembership.ProtoReflect.Descriptor instead.
 func (*ServiceMembership) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{2}
+	return file_services_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ServiceMembership) GetName() string {
@@ -458,7 +567,7 @@ type ServiceAttachment struct {
 
 func (x *ServiceAttachment) Reset() {
 	*x = ServiceAttachment{}
-	mi := &file_services_proto_msgTypes[3]
+	mi := &file_services_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -470,7 +579,7 @@ func (x *ServiceAttachment) String() string {
 func (*ServiceAttachment) ProtoMessage() {}
 
 func (x *ServiceAttachment) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[3]
+	mi := &file_services_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -483,7 +592,7 @@ func (x *ServiceAttachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAttachment.ProtoReflect.Descriptor instead.
 func (*ServiceAttachment) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{3}
+	return file_services_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ServiceAttachment) GetName() string {
@@ -520,7 +629,7 @@ type ServiceDependency struct {
 
 func (x *ServiceDependency) Reset() {
 	*x = ServiceDependency{}
-	mi := &file_services_proto_msgTypes[4]
+	mi := &file_services_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -532,7 +641,7 @@ func (x *ServiceDependency) String() string {
 func (*ServiceDependency) ProtoMessage() {}
 
 func (x *ServiceDependency) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[4]
+	mi := &file_services_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -545,7 +654,7 @@ func (x *ServiceDependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceDependency.ProtoReflect.Descriptor instead.
 func (*ServiceDependency) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{4}
+	return file_services_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ServiceDependency) GetService() string {
@@ -591,7 +700,7 @@ type AppSource struct {
 
 func (x *AppSource) Reset() {
 	*x = AppSource{}
-	mi := &file_services_proto_msgTypes[5]
+	mi := &file_services_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -603,7 +712,7 @@ func (x *AppSource) String() string {
 func (*AppSource) ProtoMessage() {}
 
 func (x *AppSource) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[5]
+	mi := &file_services_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -616,7 +725,7 @@ func (x *AppSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppSource.ProtoReflect.Descriptor instead.
 func (*AppSource) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{5}
+	return file_services_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AppSource) GetDir() []byte {
@@ -676,7 +785,7 @@ type ServiceProgram struct {
 
 func (x *ServiceProgram) Reset() {
 	*x = ServiceProgram{}
-	mi := &file_services_proto_msgTypes[6]
+	mi := &file_services_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -688,7 +797,7 @@ func (x *ServiceProgram) String() string {
 func (*ServiceProgram) ProtoMessage() {}
 
 func (x *ServiceProgram) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[6]
+	mi := &file_services_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -701,7 +810,7 @@ func (x *ServiceProgram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceProgram.ProtoReflect.Descriptor instead.
 func (*ServiceProgram) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{6}
+	return file_services_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ServiceProgram) GetArgv() [][]byte {
@@ -762,7 +871,7 @@ type PutServiceRequest struct {
 
 func (x *PutServiceRequest) Reset() {
 	*x = PutServiceRequest{}
-	mi := &file_services_proto_msgTypes[7]
+	mi := &file_services_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -774,7 +883,7 @@ func (x *PutServiceRequest) String() string {
 func (*PutServiceRequest) ProtoMessage() {}
 
 func (x *PutServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[7]
+	mi := &file_services_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -787,7 +896,7 @@ func (x *PutServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutServiceRequest.ProtoReflect.Descriptor instead.
 func (*PutServiceRequest) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{7}
+	return file_services_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PutServiceRequest) GetName() string {
@@ -859,7 +968,7 @@ type ServiceChange struct {
 
 func (x *ServiceChange) Reset() {
 	*x = ServiceChange{}
-	mi := &file_services_proto_msgTypes[8]
+	mi := &file_services_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -871,7 +980,7 @@ func (x *ServiceChange) String() string {
 func (*ServiceChange) ProtoMessage() {}
 
 func (x *ServiceChange) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[8]
+	mi := &file_services_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -884,7 +993,7 @@ func (x *ServiceChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceChange.ProtoReflect.Descriptor instead.
 func (*ServiceChange) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{8}
+	return file_services_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ServiceChange) GetVersion() uint64 {
@@ -931,7 +1040,7 @@ type ServiceName struct {
 
 func (x *ServiceName) Reset() {
 	*x = ServiceName{}
-	mi := &file_services_proto_msgTypes[9]
+	mi := &file_services_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -943,7 +1052,7 @@ func (x *ServiceName) String() string {
 func (*ServiceName) ProtoMessage() {}
 
 func (x *ServiceName) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[9]
+	mi := &file_services_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -956,7 +1065,7 @@ func (x *ServiceName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceName.ProtoReflect.Descriptor instead.
 func (*ServiceName) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{9}
+	return file_services_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ServiceName) GetName() string {
@@ -976,7 +1085,7 @@ type ScaleServiceRequest struct {
 
 func (x *ScaleServiceRequest) Reset() {
 	*x = ScaleServiceRequest{}
-	mi := &file_services_proto_msgTypes[10]
+	mi := &file_services_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -988,7 +1097,7 @@ func (x *ScaleServiceRequest) String() string {
 func (*ScaleServiceRequest) ProtoMessage() {}
 
 func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[10]
+	mi := &file_services_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1001,7 +1110,7 @@ func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceRequest.ProtoReflect.Descriptor instead.
 func (*ScaleServiceRequest) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{10}
+	return file_services_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ScaleServiceRequest) GetName() string {
@@ -1028,7 +1137,7 @@ type ListServicesRequest struct {
 
 func (x *ListServicesRequest) Reset() {
 	*x = ListServicesRequest{}
-	mi := &file_services_proto_msgTypes[11]
+	mi := &file_services_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1040,7 +1149,7 @@ func (x *ListServicesRequest) String() string {
 func (*ListServicesRequest) ProtoMessage() {}
 
 func (x *ListServicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[11]
+	mi := &file_services_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1053,7 +1162,7 @@ func (x *ListServicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServicesRequest.ProtoReflect.Descriptor instead.
 func (*ListServicesRequest) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{11}
+	return file_services_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListServicesRequest) GetName() string {
@@ -1080,7 +1189,7 @@ type ListServicesResponse struct {
 
 func (x *ListServicesResponse) Reset() {
 	*x = ListServicesResponse{}
-	mi := &file_services_proto_msgTypes[12]
+	mi := &file_services_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1092,7 +1201,7 @@ func (x *ListServicesResponse) String() string {
 func (*ListServicesResponse) ProtoMessage() {}
 
 func (x *ListServicesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[12]
+	mi := &file_services_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1105,7 +1214,7 @@ func (x *ListServicesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServicesResponse.ProtoReflect.Descriptor instead.
 func (*ListServicesResponse) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{12}
+	return file_services_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListServicesResponse) GetServices() []*Service {
@@ -1149,7 +1258,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_services_proto_msgTypes[13]
+	mi := &file_services_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1270,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[13]
+	mi := &file_services_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1283,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{13}
+	return file_services_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Service) GetName() string {
@@ -1323,7 +1432,7 @@ type ServiceReplica struct {
 
 func (x *ServiceReplica) Reset() {
 	*x = ServiceReplica{}
-	mi := &file_services_proto_msgTypes[14]
+	mi := &file_services_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1335,7 +1444,7 @@ func (x *ServiceReplica) String() string {
 func (*ServiceReplica) ProtoMessage() {}
 
 func (x *ServiceReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[14]
+	mi := &file_services_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1348,7 +1457,7 @@ func (x *ServiceReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceReplica.ProtoReflect.Descriptor instead.
 func (*ServiceReplica) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{14}
+	return file_services_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ServiceReplica) GetJob() uint64 {
@@ -1402,7 +1511,7 @@ type ServiceFailure struct {
 
 func (x *ServiceFailure) Reset() {
 	*x = ServiceFailure{}
-	mi := &file_services_proto_msgTypes[15]
+	mi := &file_services_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1523,7 @@ func (x *ServiceFailure) String() string {
 func (*ServiceFailure) ProtoMessage() {}
 
 func (x *ServiceFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[15]
+	mi := &file_services_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1427,7 +1536,7 @@ func (x *ServiceFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceFailure.ProtoReflect.Descriptor instead.
 func (*ServiceFailure) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{15}
+	return file_services_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ServiceFailure) GetCount() uint64 {
@@ -1496,7 +1605,7 @@ type ServiceLogsRequest struct {
 
 func (x *ServiceLogsRequest) Reset() {
 	*x = ServiceLogsRequest{}
-	mi := &file_services_proto_msgTypes[16]
+	mi := &file_services_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1508,7 +1617,7 @@ func (x *ServiceLogsRequest) String() string {
 func (*ServiceLogsRequest) ProtoMessage() {}
 
 func (x *ServiceLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[16]
+	mi := &file_services_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1521,7 +1630,7 @@ func (x *ServiceLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceLogsRequest.ProtoReflect.Descriptor instead.
 func (*ServiceLogsRequest) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{16}
+	return file_services_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ServiceLogsRequest) GetName() string {
@@ -1549,7 +1658,7 @@ type ServiceOutput struct {
 
 func (x *ServiceOutput) Reset() {
 	*x = ServiceOutput{}
-	mi := &file_services_proto_msgTypes[17]
+	mi := &file_services_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1561,7 +1670,7 @@ func (x *ServiceOutput) String() string {
 func (*ServiceOutput) ProtoMessage() {}
 
 func (x *ServiceOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[17]
+	mi := &file_services_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1574,7 +1683,7 @@ func (x *ServiceOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceOutput.ProtoReflect.Descriptor instead.
 func (*ServiceOutput) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{17}
+	return file_services_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ServiceOutput) GetJob() uint64 {
@@ -1602,7 +1711,7 @@ var File_services_proto protoreflect.FileDescriptor
 
 const file_services_proto_rawDesc = "" +
 	"\n" +
-	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc5\x05\n" +
+	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf8\x05\n" +
 	"\vServiceSpec\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\fR\acommand\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
@@ -1620,17 +1729,30 @@ const file_services_proto_rawDesc = "" +
 	"\x06health\x18\r \x01(\tR\x06health\x12@\n" +
 	"\x0ehealth_timeout\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\rhealthTimeout\x12/\n" +
 	"\x05grace\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\x05grace\x12!\n" +
-	"\fhost_network\x18\x10 \x01(\bR\vhostNetwork\x125\n" +
+	"\fhost_network\x18\x10 \x01(\bR\vhostNetwork\x121\n" +
+	"\anetwork\x18- \x01(\v2\x17.unum.v1.ServiceNetworkR\anetwork\x125\n" +
 	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12,\n" +
 	"\x03app\x18\x15 \x01(\v2\x1a.unum.v1.ServiceMembershipR\x03app\x129\n" +
 	"\n" +
 	"depends_on\x18\x16 \x03(\v2\x1a.unum.v1.ServiceDependencyR\tdependsOn\x12\x18\n" +
 	"\arestart\x18\x17 \x01(\tR\arestart\x12\x16\n" +
 	"\x06mounts\x18( \x03(\tR\x06mounts\x12\x14\n" +
-	"\x05hosts\x182 \x03(\tR\x05hosts\"=\n" +
+	"\x05hosts\x182 \x03(\tR\x05hosts\"i\n" +
 	"\vServicePort\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\rR\x06public\x12\x16\n" +
-	"\x06target\x18\x02 \x01(\rR\x06target\"y\n" +
+	"\x06target\x18\x02 \x01(\rR\x06target\x12\x10\n" +
+	"\x03udp\x18\x03 \x01(\bR\x03udp\x12\x18\n" +
+	"\aaddress\x18\x04 \x01(\tR\aaddress\"\xbb\x01\n" +
+	"\x0eServiceNetwork\x12\x10\n" +
+	"\x03dns\x18\x01 \x03(\tR\x03dns\x12\x1d\n" +
+	"\n" +
+	"dns_search\x18\x02 \x03(\tR\tdnsSearch\x12\x1f\n" +
+	"\vdns_options\x18\x03 \x03(\tR\n" +
+	"dnsOptions\x12\x1f\n" +
+	"\vextra_hosts\x18\x04 \x03(\tR\n" +
+	"extraHosts\x12\x18\n" +
+	"\asubnets\x18\x05 \x03(\tR\asubnets\x12\x1c\n" +
+	"\taddresses\x18\x06 \x03(\tR\taddresses\"y\n" +
 	"\x11ServiceMembership\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x126\n" +
@@ -1760,68 +1882,70 @@ func file_services_proto_rawDescGZIP() []byte {
 }
 
 var file_services_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_services_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_services_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_services_proto_goTypes = []any{
 	(ServiceDependency_Condition)(0), // 0: unum.v1.ServiceDependency.Condition
 	(PutServiceRequest_Mode)(0),      // 1: unum.v1.PutServiceRequest.Mode
 	(*ServiceSpec)(nil),              // 2: unum.v1.ServiceSpec
 	(*ServicePort)(nil),              // 3: unum.v1.ServicePort
-	(*ServiceMembership)(nil),        // 4: unum.v1.ServiceMembership
-	(*ServiceAttachment)(nil),        // 5: unum.v1.ServiceAttachment
-	(*ServiceDependency)(nil),        // 6: unum.v1.ServiceDependency
-	(*AppSource)(nil),                // 7: unum.v1.AppSource
-	(*ServiceProgram)(nil),           // 8: unum.v1.ServiceProgram
-	(*PutServiceRequest)(nil),        // 9: unum.v1.PutServiceRequest
-	(*ServiceChange)(nil),            // 10: unum.v1.ServiceChange
-	(*ServiceName)(nil),              // 11: unum.v1.ServiceName
-	(*ScaleServiceRequest)(nil),      // 12: unum.v1.ScaleServiceRequest
-	(*ListServicesRequest)(nil),      // 13: unum.v1.ListServicesRequest
-	(*ListServicesResponse)(nil),     // 14: unum.v1.ListServicesResponse
-	(*Service)(nil),                  // 15: unum.v1.Service
-	(*ServiceReplica)(nil),           // 16: unum.v1.ServiceReplica
-	(*ServiceFailure)(nil),           // 17: unum.v1.ServiceFailure
-	(*ServiceLogsRequest)(nil),       // 18: unum.v1.ServiceLogsRequest
-	(*ServiceOutput)(nil),            // 19: unum.v1.ServiceOutput
-	(*durationpb.Duration)(nil),      // 20: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),    // 21: google.protobuf.Timestamp
+	(*ServiceNetwork)(nil),           // 4: unum.v1.ServiceNetwork
+	(*ServiceMembership)(nil),        // 5: unum.v1.ServiceMembership
+	(*ServiceAttachment)(nil),        // 6: unum.v1.ServiceAttachment
+	(*ServiceDependency)(nil),        // 7: unum.v1.ServiceDependency
+	(*AppSource)(nil),                // 8: unum.v1.AppSource
+	(*ServiceProgram)(nil),           // 9: unum.v1.ServiceProgram
+	(*PutServiceRequest)(nil),        // 10: unum.v1.PutServiceRequest
+	(*ServiceChange)(nil),            // 11: unum.v1.ServiceChange
+	(*ServiceName)(nil),              // 12: unum.v1.ServiceName
+	(*ScaleServiceRequest)(nil),      // 13: unum.v1.ScaleServiceRequest
+	(*ListServicesRequest)(nil),      // 14: unum.v1.ListServicesRequest
+	(*ListServicesResponse)(nil),     // 15: unum.v1.ListServicesResponse
+	(*Service)(nil),                  // 16: unum.v1.Service
+	(*ServiceReplica)(nil),           // 17: unum.v1.ServiceReplica
+	(*ServiceFailure)(nil),           // 18: unum.v1.ServiceFailure
+	(*ServiceLogsRequest)(nil),       // 19: unum.v1.ServiceLogsRequest
+	(*ServiceOutput)(nil),            // 20: unum.v1.ServiceOutput
+	(*durationpb.Duration)(nil),      // 21: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),    // 22: google.protobuf.Timestamp
 }
 var file_services_proto_depIdxs = []int32{
 	3,  // 0: unum.v1.ServiceSpec.ports:type_name -> unum.v1.ServicePort
-	20, // 1: unum.v1.ServiceSpec.health_timeout:type_name -> google.protobuf.Duration
-	20, // 2: unum.v1.ServiceSpec.grace:type_name -> google.protobuf.Duration
-	20, // 3: unum.v1.ServiceSpec.patience:type_name -> google.protobuf.Duration
-	4,  // 4: unum.v1.ServiceSpec.app:type_name -> unum.v1.ServiceMembership
-	6,  // 5: unum.v1.ServiceSpec.depends_on:type_name -> unum.v1.ServiceDependency
-	5,  // 6: unum.v1.ServiceMembership.networks:type_name -> unum.v1.ServiceAttachment
-	0,  // 7: unum.v1.ServiceDependency.condition:type_name -> unum.v1.ServiceDependency.Condition
-	1,  // 8: unum.v1.PutServiceRequest.mode:type_name -> unum.v1.PutServiceRequest.Mode
-	2,  // 9: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
-	8,  // 10: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
-	7,  // 11: unum.v1.PutServiceRequest.source:type_name -> unum.v1.AppSource
-	15, // 12: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
-	2,  // 13: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
-	16, // 14: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
-	17, // 15: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
-	21, // 16: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
-	7,  // 17: unum.v1.Service.source:type_name -> unum.v1.AppSource
-	21, // 18: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
-	9,  // 19: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
-	13, // 20: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
-	12, // 21: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
-	11, // 22: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
-	11, // 23: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
-	18, // 24: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
-	10, // 25: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
-	14, // 26: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
-	10, // 27: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
-	10, // 28: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
-	10, // 29: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
-	19, // 30: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
-	25, // [25:31] is the sub-list for method output_type
-	19, // [19:25] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	21, // 1: unum.v1.ServiceSpec.health_timeout:type_name -> google.protobuf.Duration
+	21, // 2: unum.v1.ServiceSpec.grace:type_name -> google.protobuf.Duration
+	4,  // 3: unum.v1.ServiceSpec.network:type_name -> unum.v1.ServiceNetwork
+	21, // 4: unum.v1.ServiceSpec.patience:type_name -> google.protobuf.Duration
+	5,  // 5: unum.v1.ServiceSpec.app:type_name -> unum.v1.ServiceMembership
+	7,  // 6: unum.v1.ServiceSpec.depends_on:type_name -> unum.v1.ServiceDependency
+	6,  // 7: unum.v1.ServiceMembership.networks:type_name -> unum.v1.ServiceAttachment
+	0,  // 8: unum.v1.ServiceDependency.condition:type_name -> unum.v1.ServiceDependency.Condition
+	1,  // 9: unum.v1.PutServiceRequest.mode:type_name -> unum.v1.PutServiceRequest.Mode
+	2,  // 10: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
+	9,  // 11: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
+	8,  // 12: unum.v1.PutServiceRequest.source:type_name -> unum.v1.AppSource
+	16, // 13: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
+	2,  // 14: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
+	17, // 15: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
+	18, // 16: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
+	22, // 17: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
+	8,  // 18: unum.v1.Service.source:type_name -> unum.v1.AppSource
+	22, // 19: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
+	10, // 20: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
+	14, // 21: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
+	13, // 22: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
+	12, // 23: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
+	12, // 24: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
+	19, // 25: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
+	11, // 26: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
+	15, // 27: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
+	11, // 28: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
+	11, // 29: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
+	11, // 30: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
+	20, // 31: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
+	26, // [26:32] is the sub-list for method output_type
+	20, // [20:26] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_services_proto_init() }
@@ -1835,7 +1959,7 @@ func file_services_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_services_proto_rawDesc), len(file_services_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2,7 +2,6 @@ package view
 
 import (
 	"cmp"
-	"fmt"
 	"strings"
 	"time"
 
@@ -92,9 +91,7 @@ func ToServiceJSON(p *api.Service) ServiceJSON {
 		key, value, _ := strings.Cut(string(e), "=")
 		s.Env[key] = value
 	}
-	for _, port := range spec.Ports {
-		s.Ports = append(s.Ports, fmt.Sprintf("%d:%d", port.Public, port.Target))
-	}
+	s.Ports = append(s.Ports, api.PortTexts(spec.Ports)...)
 	for _, r := range p.Replicas {
 		s.Replicas = append(s.Replicas, ServiceReplicaJSON{r.Job, node(r.Node), r.Version, r.State, r.Why})
 	}

@@ -2,7 +2,6 @@ package view
 
 import (
 	"cmp"
-	"fmt"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
@@ -32,8 +31,6 @@ func ToVMJSON(p *api.VM) VMJSON {
 	if p.Node != 0 {
 		m.Node = ids.Node(p.Node).String()
 	}
-	for _, port := range p.Ports {
-		m.Ports = append(m.Ports, fmt.Sprintf("%d:%d", port.Public, port.Target))
-	}
+	m.Ports = append(m.Ports, api.PortTexts(p.Ports)...)
 	return m
 }

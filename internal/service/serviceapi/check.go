@@ -24,8 +24,6 @@ const (
 	maxReplicas = 200
 	// minMemory is the least memory that a version may state, in bytes. Less means that the unit was forgotten.
 	minMemory = 1 << 20
-	// maxPorts bounds the ports of a version.
-	maxPorts = 16
 	// firstUserPort is the lowest public port that needs no administrator.
 	firstUserPort = 1024
 	// maxVersion bounds an encoded version in bytes, so that three fit into a record with room for the controller's part.
@@ -124,8 +122,6 @@ func checkVersion(v *servicestate.Version) error {
 	switch size := len(wire.MustMarshal(v)); {
 	case size > maxVersion:
 		return errs.E(errs.TooLarge, "", "", "the command and its environment are too large: they take %d bytes to store, and the limit is %d", size, maxVersion)
-	case len(v.Ports) > maxPorts:
-		return invalid("%d ports: the limit is %d", len(v.Ports), maxPorts)
 	case v.FirstPort() == 0 && v.Health != "":
 		return invalid("a health check needs a port")
 	case !v.Listens() && v.Address != "":
@@ -137,28 +133,14 @@ func checkVersion(v *servicestate.Version) error {
 	case v.HealthTimeout < time.Second || v.HealthTimeout > maxPeriod:
 		return invalid("invalid health timeout %v: want 1s to %v", v.HealthTimeout, maxPeriod)
 	}
-	for i, p := range v.Ports {
-		switch {
-		case p.Public == 0 || p.Target == 0:
-			return invalid("invalid port %d:%d: want numbers from 1 to 65535", p.Public, p.Target)
-		case hasPublic(v.Ports[:i], p.Public):
-			return invalid("public port %d is given twice", p.Public)
-		case v.HostNetwork && hasPublic(v.Ports, p.Target):
-			return invalid("in the host's network, the replicas cannot listen on the public port %d; give them another, as in 80:8080", p.Target)
-		}
-	}
-	return nil
-}
-
-func hasPublic(ports []servicestate.Port, n uint16) bool {
-	return slices.ContainsFunc(ports, func(p servicestate.Port) bool { return p.Public == n })
+	return checkPorts(v)
 }
 
 // privileged says what in v needs an administrator, or returns "". An owner keeps the ports and the address that an
 // administrator has granted.
 func privileged(was, v *servicestate.Version, owner uint32) string {
 	for _, p := range v.Ports {
-		if p.Public < firstUserPort && !hasPublic(was.Ports, p.Public) {
+		if p.Public < firstUserPort && !slices.ContainsFunc(was.Ports, func(o servicestate.Port) bool { return o.Binding().Covers(p.Binding()) }) {
 			return fmt.Sprint("use a public port below ", firstUserPort)
 		}
 		if v.HostNetwork && p.Target < firstUserPort && !(was.HostNetwork && slices.Contains(was.Ports, p)) {

@@ -158,8 +158,8 @@ func (sv *Server) prepare(ctx context.Context, s *servicestate.Service, v *servi
 		return nil, invalid("a WebAssembly module has no network, so it cannot have ports")
 	}
 	l.Restart, l.Memory, l.Limits = &jobstate.Demand{CPUs: a.CPUs, Memory: a.Memory, Labels: a.Labels}, a.Memory, a.Limits()
-	if v.Listens() && !v.HostNetwork {
-		l.Net = &jobstate.Network{Mode: jobstate.PrivateNetwork}
+	if err := sv.setNetwork(s, v, l); err != nil {
+		return nil, err
 	}
 	l.Secrets = spec.Secrets
 	sv.addDefaultEnv(s, v, l)

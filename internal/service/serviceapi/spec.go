@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"math"
 	"net/netip"
 	"path/filepath"
 	"slices"
@@ -75,11 +74,11 @@ func fromAPI(p *api.ServiceSpec) (v servicestate.Version, err error) {
 		}
 		v.Address = address.Unmap().String()
 	}
-	for _, port := range p.Ports {
-		if max(port.Public, port.Target) > math.MaxUint16 {
-			return v, invalid("invalid port %d:%d: want numbers from 1 to 65535", port.Public, port.Target)
-		}
-		v.Ports = append(v.Ports, servicestate.Port{Public: uint16(port.Public), Target: uint16(port.Target)})
+	if v.Ports, err = Ports(p.Ports); err != nil {
+		return v, err
+	}
+	if v.Network, err = networkFromAPI(p.Network); err != nil {
+		return v, err
 	}
 	if err := setHosts(&v, p.Hosts); err != nil {
 		return v, err
@@ -96,9 +95,7 @@ func toAPI(v *servicestate.Version, private bool) *api.ServiceSpec {
 	p := &api.ServiceSpec{Command: s.Command, Dir: s.Dir, Image: s.Image, User: s.User, Cpus: s.CPUs, Memory: s.Memory, Limit: s.Limit, Labels: s.Labels,
 		Address: v.Address, HostNetwork: v.HostNetwork, Grace: durationpb.New(v.Grace), HealthTimeout: durationpb.New(v.HealthTimeout),
 		Patience: api.FromPatience(s.Patience)}
-	for _, port := range v.Ports {
-		p.Ports = append(p.Ports, &api.ServicePort{Public: uint32(port.Public), Target: uint32(port.Target)})
-	}
+	p.Ports, p.Network = portsToAPI(v.Ports), networkToAPI(&v.Network)
 	p.Hosts = hostTexts(v)
 	if private {
 		p.Env, p.Secrets, p.Health = s.Env, s.Secrets, v.Health
@@ -109,12 +106,10 @@ func toAPI(v *servicestate.Version, private bool) *api.ServiceSpec {
 // settings lists a version's settings except the variables, by their keys in a file for unum apply.
 func settings(v *servicestate.Version) [][2]string {
 	s, quote := &v.Spec, func(x any) string { return fmt.Sprintf("%q", x) }
-	var ports []string
-	for _, p := range v.Ports {
-		ports = append(ports, fmt.Sprintf("%d:%d", p.Public, p.Target))
-	}
+	ports := api.PortTexts(portsToAPI(v.Ports))
 	return [][2]string{{"image", quote(s.Image)}, {"command", quote(s.Command)}, {"dir", quote(s.Dir)}, {"user", quote(s.User)},
 		{"ports", fmt.Sprint(ports)}, {"hosts", fmt.Sprint(hostTexts(v))}, {"address", quote(v.Address)}, {"host-network", fmt.Sprint(v.HostNetwork)},
+		{"network", networkText(&v.Network)},
 		{"health", quote(v.Health)}, {"health-timeout", v.HealthTimeout.String()}, {"grace", v.Grace.String()}, {"patience", cmp.Or(s.Patience.String(), patience.Unset)},
 		{"cpus", fmt.Sprint(s.CPUs)}, {"mem", units.Size(s.Memory).String()}, {"limit", fmt.Sprint(s.Limit)},
 		{"labels", quote(s.Labels)}, {"secrets", quote(s.Secrets)}}

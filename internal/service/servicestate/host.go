@@ -33,8 +33,10 @@ func (v *Version) HasHost(name string) bool {
 
 // FirstPort returns the replicas' TCP port for the health check and $PORT, or 0.
 func (v *Version) FirstPort() uint16 {
-	if len(v.Ports) > 0 {
-		return v.Ports[0].Target
+	for _, p := range v.Ports {
+		if !p.UDP {
+			return p.Target
+		}
 	}
 	if len(v.Hosts) > 0 {
 		return v.Hosts[0].Port

@@ -22,13 +22,10 @@ func Decode(o state.Object) (*Service, error) {
 
 // Object returns the object that holds s.
 func (s *Service) Object() state.Object {
-	var holds []string
+	holds := s.portHolds()
 	for _, v := range s.Active() {
-		for _, p := range v.Ports {
-			holds = append(holds, fmt.Sprint("port ", p.Public))
-			if v.HostNetwork { // the proxy would otherwise reach another service, or itself
-				holds = append(holds, fmt.Sprint("port ", p.Target))
-			}
+		if v.Network.Address != "" {
+			holds = append(holds, fmt.Sprintf("private address %s of user %d", v.Network.Address, s.Owner))
 		}
 		if v.Address != "" {
 			holds = append(holds, "address "+v.Address)

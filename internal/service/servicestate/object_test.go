@@ -11,12 +11,12 @@ import (
 )
 
 var sample = &Service{VM: true, Wanted: 2, Latest: 3, Removing: true, Crashes: 1, Blocked: "limit",
-	Current: Version{Number: 3, Launch: []byte{1}, Ports: []Port{{80, 8000}}, Address: "192.0.2.1", Health: "/", Grace: 1, HealthTimeout: 2,
+	Current: Version{Number: 3, Launch: []byte{1}, Ports: []Port{{Public: 80, Target: 8000}}, Address: "192.0.2.1", Health: "/", Grace: 1, HealthTimeout: 2,
 		HostNetwork: true, Home: 1, UID: 7, Holds: []string{"disk d"}, Failed: true,
 		Spec: Spec{Command: [][]byte{{'c'}}, Env: [][]byte{[]byte("A=b")}, Dir: []byte("/"), Image: "i", User: "u", Secrets: []string{"s"},
 			CPUs: 0.5, Memory: 9, Limit: true, Labels: []string{"k=v"}}},
-	Previous: &Version{Number: 1, Launch: []byte{2}, Ports: []Port{{81, 8000}}, Proven: true},
-	Older:    []Version{{Number: 2, Launch: []byte{3}, Ports: []Port{{82, 8000}}}},
+	Previous: &Version{Number: 1, Launch: []byte{2}, Ports: []Port{{Public: 81, Target: 8000}}, Proven: true},
+	Older:    []Version{{Number: 2, Launch: []byte{3}, Ports: []Port{{Public: 82, Target: 8000}}}},
 	Replicas: []Replica{{Job: 5, Version: 2, Retiring: true, Ready: true, Replace: true}},
 	Failure:  Failure{Count: 1, Version: 3, Job: 4, Node: 2, Why: "ended", Time: 6, RolledBack: true}}
 

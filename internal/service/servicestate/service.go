@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/patience"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 )
 
 // Service keeps a number of jobs running under one name. A virtual machine is a service with one such job.
@@ -53,11 +54,12 @@ func (s *Service) Subject() string {
 
 // Version is what an update replaces.
 type Version struct {
-	Number  uint64 `cbor:"1,keyasint"`
-	Launch  []byte `cbor:"2,keyasint"` // an encoded proto.Launch, without a job ID
-	Ports   []Port `cbor:"3,keyasint,omitempty"`
-	Hosts   []Host `cbor:"50,keyasint,omitempty"`
-	Address string `cbor:"4,keyasint,omitempty"` // floating
+	Number  uint64          `cbor:"1,keyasint"`
+	Launch  []byte          `cbor:"2,keyasint"` // an encoded proto.Launch, without a job ID
+	Ports   []Port          `cbor:"3,keyasint,omitempty"`
+	Hosts   []Host          `cbor:"50,keyasint,omitempty"`
+	Address string          `cbor:"4,keyasint,omitempty"` // floating
+	Network jobstate.Member `cbor:"45,keyasint,omitzero"`
 	// Health is the path of an HTTP request to the first port. Without one, a replica is healthy when that port
 	// accepts connections, and without ports when it runs.
 	Health string `cbor:"5,keyasint,omitempty"`
@@ -99,12 +101,6 @@ type Spec struct {
 	Labels  []string `cbor:"10,keyasint,omitempty"` // KEY=VALUE, sorted
 
 	Patience patience.Choice `cbor:"11,keyasint,omitempty"`
-}
-
-// Port leads from a TCP port of every node to a port of the replicas.
-type Port struct {
-	Public uint16 `cbor:"1,keyasint"`
-	Target uint16 `cbor:"2,keyasint"`
 }
 
 // Replica is one job of a service. The job's record says where it runs. A replica stays in the service's record

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"math"
 	"net/netip"
 	"path/filepath"
 	"slices"
@@ -26,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/service/serviceapi"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
@@ -64,11 +64,14 @@ func (sv *Server) record(ctx context.Context, req *api.CreateVMRequest) (_ *serv
 	}
 	m := vm.Machine{Hardware: vm.Hardware, CPUs: int(req.Cpus), Memory: int64(req.Memory), MAC: jobnet.NewMAC(),
 		Seed: &vm.Seed{Instance: "unum-" + rand.Text(), Hostname: req.Name, Keys: req.SshKeys}}
-	for _, p := range req.Ports {
-		if max(p.Public, p.Target) > math.MaxUint16 {
-			return nil, errs.E(errs.Invalid, "", "", "invalid port %d:%d", p.Public, p.Target)
+	if v.Ports, err = serviceapi.Ports(req.Ports); err != nil {
+		return nil, err
+	}
+	for _, p := range v.Ports {
+		if p.UDP {
+			return nil, errs.E(errs.Invalid, "", "", "port %v: only TCP is forwarded to a virtual machine", p.Binding()).WithRemedy("give it an address of its own with --net")
 		}
-		v.Ports, m.Ports = append(v.Ports, servicestate.Port{Public: uint16(p.Public), Target: uint16(p.Target)}), append(m.Ports, uint16(p.Target))
+		m.Ports = append(m.Ports, p.Target)
 	}
 	slices.Sort(m.Ports)
 	m.Ports = slices.Compact(m.Ports)
