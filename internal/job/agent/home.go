@@ -193,6 +193,8 @@ func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok
 		return failed(err), false
 	} else if err := r.chooseRoot(); err != nil {
 		return failed(err), false
+	} else if err := r.chooseMounts(ctx); err != nil {
+		return r.hindered(err, aMajority), false
 	} else if err := r.chooseNetwork(ctx, peer); err != nil {
 		return r.hindered(err, aMajority), false
 	} else if r.l.Job, err = h.cfg.Registry.NewID(ctx); err != nil {
@@ -286,7 +288,7 @@ func (r *run) end(ctx context.Context, ev jobapi.Event) {
 func (r *run) place(ctx context.Context) jobapi.Event {
 	h := r.h
 	d := jobstate.Demand{UID: r.l.UID, Argv: r.l.Program.Argv, Cwd: r.l.Program.Cwd, CPUs: r.ask.CPUs, Memory: r.ask.Memory, Labels: r.ask.Labels}
-	d.Processor = r.l.Processor(r.processor)
+	d.Processor, d.Only = r.l.Processor(r.processor), r.l.Root.Pin()
 	for _, name := range r.ask.NotOn {
 		n, err := h.cfg.Resolve(name)
 		if err != nil {
@@ -294,7 +296,7 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 		}
 		d.NotOn = append(d.NotOn, n)
 	}
-	wants := &jobstate.Demand{NotOn: d.NotOn, CPUs: d.CPUs, Memory: d.Memory, Labels: d.Labels}
+	wants := &jobstate.Demand{Only: d.Only, NotOn: d.NotOn, CPUs: d.CPUs, Memory: d.Memory, Labels: d.Labels}
 	if r.ask.Restart {
 		r.l.Restart = wants
 	}
@@ -499,6 +501,8 @@ func (r *run) remark(m *proto.ToHome) string {
 	switch {
 	case m.Borrows != 0 && r.ask.Detach:
 		return fmt.Sprintf("the job runs on node %s with the files of %s, and ends if that node goes down; --root here or a root in /unum avoids this", r.h.nodeName(r.node), r.h.nodeName(m.Borrows))
+	case r.ask.Again == nil && r.ask.On == "" && r.l.Root.Pin() != 0:
+		return fmt.Sprintf("the job stays on node %s, because it mounts a path outside /unum", r.h.nodeName(r.node))
 	case r.ask.Again != nil, m.Borrows != 0, r.l.Root != nil && r.l.Like == nil:
 		return ""
 	case r.l.Like != nil && r.l.Like.Dir != "": // it is the same directory

@@ -20,7 +20,10 @@ func (h *Home) Prepare(ctx context.Context, peer socket.Cred, a *jobapi.Ask) (*p
 	if err := h.vouch(ctx, &r.l); err != nil {
 		return nil, err
 	}
-	return &r.l, r.chooseRoot()
+	if err := r.chooseRoot(); err != nil {
+		return nil, err
+	}
+	return &r.l, r.chooseMounts(ctx)
 }
 
 // API returns the Jobs service of the control API.

@@ -155,8 +155,11 @@ func (j *job) giveRoot(spec *driver.Spec, root *jobstate.Root, unlike string) (e
 	switch m := j.m; {
 	case root.Processor != "" && root.Processor != runtime.GOARCH:
 		return errs.E(errs.NotSupported, "", "", "%s", policy.OtherProcessor(runtime.GOARCH, root.Processor))
+	case root.Host != 0 && root.Host != m.cfg.Self:
+		return errs.E(errs.NotSupported, "", "", "the job mounts a path of node %v", root.Host)
 	case root.Dir != "":
 		spec.Root, whose = treeRoot(root), "those in "+root.Dir
+		spec.Root.Mounts = mountsOf(&j.l, root)
 	case root.Node == m.cfg.Self:
 	case !m.lendsRoots():
 		return errs.E(errs.NotSupported, "", "", "a command can use the files of another node only if the shared file system is mounted at /unum")

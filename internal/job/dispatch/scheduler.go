@@ -183,6 +183,11 @@ func (sc *Scheduler) processorFor(d jobstate.Demand) string {
 func (sc *Scheduler) Place(ctx context.Context, d jobstate.Demand) (ids.Node, []byte, error) {
 	now := clock.Now()
 	loads := sc.OwnCandidates(now)
+	if d.Only != 0 {
+		if loads = slices.DeleteFunc(loads, func(l policy.Load) bool { return l.Node != d.Only }); len(loads) == 0 {
+			return 0, nil, errs.E(errs.Busy, "place the command", "", "it mounts a path of node %v, which is unavailable", d.Only)
+		}
+	}
 	if known := sc.cfg.Cluster.Known(); len(d.Labels) > 0 {
 		loads = slices.DeleteFunc(loads, func(l policy.Load) bool { return lacksLabel(known[l.Node], &l, d.Labels) })
 		if len(loads) == 0 {

@@ -29,6 +29,7 @@ Flags:
                        entry point, variables and directory; arguments replace its Cmd
       --entrypoint PROGRAM  with --image: replace its entry point; "" removes it
       --workdir DIR    with --image: start in this directory
+      --mount SOURCE:TARGET[:ro]  with --image: mount a named volume or a path; repeatable
       --not-on NODE    exclude this node; repeatable, or a comma-separated list
       --label KEY=VALUE  run on a node with this label (unum up --labels); repeatable.
                        processor=arm64 or processor=amd64 selects the architecture
@@ -155,6 +156,11 @@ func parse(args []string) (o options, help bool, err error) {
 		case "--entrypoint":
 			o.ask.Image.Entrypoint = new(string)
 			*o.ask.Image.Entrypoint, err = value()
+		case "--mount":
+			var text string
+			if text, err = value(); err == nil {
+				err = AddMount(&o.ask.Mounts, text)
+			}
 		case "--workdir":
 			o.ask.Image.Workdir, err = value()
 		case "--not-on":

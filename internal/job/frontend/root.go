@@ -33,6 +33,8 @@ var Program string
 func ResolveRoot(ctx context.Context, a *jobapi.Ask) error {
 	if a.Image != (jobapi.Image{}) {
 		return resolveImage(ctx, a)
+	} else if len(a.Mounts) > 0 && !a.Fixed {
+		return errs.E(errs.Invalid, "", "", "--mount needs --image")
 	}
 	what, want := "--root "+a.Root, "want here, home, a directory in /unum or an archive"
 	if a.Root == "" && (a.On == "" || isWorker(a)) { // who names a node means its files, whatever his shell has

@@ -393,7 +393,7 @@ func (d *Dump) rootGoes(root *jobstate.Root) error {
 	switch {
 	case root == nil:
 	case root.Layered():
-		return checkImageTool()
+		return cmp.Or(checkMounts(root), checkImageTool())
 	case root.Dir != "": // CRIU would be root among a user's libraries and settings
 		return errs.E(errs.NotSupported, "", "", "it uses %s as its root", root.Dir)
 	case d.copyFile != nil:

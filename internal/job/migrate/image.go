@@ -5,8 +5,17 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/job/shim"
 )
+
+// checkMounts refuses a job with mounts whose files exist only on its node. root may be nil.
+func checkMounts(root *jobstate.Root) error {
+	if root == nil {
+		return nil
+	}
+	return mounts.CheckMovable(root.Mounts)
+}
 
 // checkImageTool refuses a CRIU that would load an image's libraries.
 func checkImageTool() error {

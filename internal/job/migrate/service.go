@@ -219,6 +219,9 @@ func immobile(j Source) error {
 	if j.Record().Local.InTransaction {
 		return ErrTransaction
 	}
+	if err := checkMounts(j.Record().Local.Root); err != nil {
+		return err
+	}
 	if b := j.Batch(); b != nil && b.Immobile != "" {
 		return errs.E(errs.NotSupported, "", "", "%s", b.Immobile)
 	}

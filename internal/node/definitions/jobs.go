@@ -1,6 +1,7 @@
 package definitions
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/queueserver"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 
@@ -156,9 +158,16 @@ func (r *Restore) adaptLaunch(b []byte) (*proto.Launch, error) {
 	if l.Client = 0; l.As != nil {
 		l.As.Home, l.As.Seen = r.people.ToLocal.IDs(l.As.Tree), r.people.Version
 	}
+	if old := l.Root.Pin(); old != 0 {
+		l.Root.Host = append(r.sameNodes([]ids.Node{old}), r.Self)[0]
+		for i, m := range l.Root.Mounts { // no backup has these files, and an empty directory must not pass for them
+			l.Root.Mounts[i].Create = m.Create && mounts.HostPaths(l.Root.Mounts[i:i+1]) == nil
+		}
+		r.note("%s needs %q on node %v; backups contain only /unum", cmp.Or(l.Name, "a job"), mounts.HostPaths(l.Root.Mounts), l.Root.Host)
+	}
 	for _, d := range []*jobstate.Demand{l.Restart, l.Wants} {
 		if d != nil {
-			d.NotOn = r.sameNodes(d.NotOn)
+			d.NotOn, d.Only = r.sameNodes(d.NotOn), l.Root.Pin()
 		}
 	}
 	return l, nil

@@ -25,7 +25,7 @@ func (n *Node) Suits(d *jobstate.Demand) bool {
 		return n.Labels[l.Key] != l.Value
 	}
 	return d.Memory <= n.Memory && (d.Processor == policy.AnyProcessor || cmp.Or(d.Processor, n.Processor) == n.Processor) && !slices.ContainsFunc(d.Labels, lacks) &&
-		!slices.Contains(d.NotOn, n.ID) && !slices.Contains(d.Not, n.ID)
+		cmp.Or(d.Only, n.ID) == n.ID && !slices.Contains(d.NotOn, n.ID) && !slices.Contains(d.Not, n.ID)
 }
 
 // spare returns the nodes that could be brought back, the quickest first and those that have failed last.

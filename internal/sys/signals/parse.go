@@ -1,6 +1,7 @@
 package signals
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 
@@ -23,6 +24,11 @@ func Parse(s string) (int, error) {
 	}
 	if n := unix.SignalNum(name); n != 0 {
 		return int(n), nil
+	}
+	if offset, ok := strings.CutPrefix(name, "SIGRTMIN"); ok { // numbered as by glibc and Docker
+		if n, err := strconv.Atoi(cmp.Or(offset, "0")); err == nil && n >= 0 && n <= 30 {
+			return 34 + n, nil
+		}
 	}
 	return 0, errs.E(errs.Invalid, "", "", "unknown signal %q", s)
 }

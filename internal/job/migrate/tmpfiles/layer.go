@@ -71,6 +71,10 @@ func (l Layer) has(path string, resolve uint64) bool {
 	defer f.Close()
 	found, err := os.Readlink(pathOf(f))
 	found, ok := strings.CutPrefix(found, "/"+jobapi.LayerUpper+"/")
+	if resolve == 0 { // other callers know the file's device
+		table, err := l.mounts()
+		ok = ok && err == nil && table.shared("/"+found) == ""
+	}
 	return err == nil && ok && found != "dev" // the job sees the node's /dev
 }
 
@@ -98,12 +102,19 @@ func isOpaque(dir *os.File) bool {
 
 // Unpack repeats the changes of a bundle in a new layer, like Own.Unpack. The job has no process yet.
 func (l Layer) Unpack(r io.Reader, held []string, group func(uint32) uint32) error {
+	table, err := l.mounts()
+	if err != nil {
+		return err
+	}
 	var dirs []*tar.Header
 	if err := readBundle(r, group, func(h *tar.Header, data io.Reader) error {
+		if at := table.shared(h.Name); at != "" && at != h.Name && h.Typeflag != tar.TypeDir {
+			return errs.E(errs.Busy, "", "", "the mount at %s would hide the job's files", at)
+		}
 		if h.Typeflag == tar.TypeDir {
 			dirs = append(dirs, h)
 		}
-		return errs.Wrap(l.at(h.Name, func(path string) error { return l.place(path, h, data) }), "", h.Name)
+		return errs.Wrap(l.at(h.Name, func(path string) error { return l.place(table, path, h, data) }), "", h.Name)
 	}); err != nil {
 		return err
 	}
@@ -132,13 +143,13 @@ func (l Layer) at(name string, f func(path string) error) error {
 }
 
 // place applies one entry. It changes directories and top-level files in place, because mounts refer to them.
-func (l Layer) place(path string, h *tar.Header, data io.Reader) error {
+func (l Layer) place(table mountTable, path string, h *tar.Header, data io.Reader) error {
 	top := filepath.Dir(h.Name) == "/"
 	if h.Typeflag == tar.TypeDir && (!top || h.Name == "/dev" || l.Copies(h.Name)) {
 		// The change of owner moves the name to the upper layer, so its type is then certain.
 		pinned := os.Lchown(path, h.Uid, h.Gid) == nil
 		if st, err := os.Lstat(path); pinned && err == nil && st.IsDir() {
-			return updateDir(path, h)
+			return updateDir(table, path, h)
 		}
 	}
 	switch {
@@ -149,7 +160,9 @@ func (l Layer) place(path string, h *tar.Header, data io.Reader) error {
 			return err
 		}
 		return setAttributes(path, h)
-	case top:
+	case !top && table.needs(h.Name) && h.Typeflag == tar.TypeReg && h.Size == 0: // a mount point
+		return nil
+	case top, table.needs(h.Name):
 		return errs.E(errs.Busy, "", "", "the image has changed")
 	}
 	if err := os.RemoveAll(path); err != nil || h.Typeflag == tar.TypeChar {
@@ -161,13 +174,9 @@ func (l Layer) place(path string, h *tar.Header, data io.Reader) error {
 	return create(path, h, data)
 }
 
-func updateDir(path string, h *tar.Header) (err error) {
+func updateDir(table mountTable, path string, h *tar.Header) (err error) {
 	if h.PAXRecords[recordOpaque] != "" {
-		var entries []os.DirEntry
-		entries, err = os.ReadDir(path)
-		for _, e := range entries {
-			err = errors.Join(err, os.RemoveAll(path+"/"+e.Name()))
-		}
+		err = table.empty(path, h.Name)
 	}
 	return errors.Join(err, setAttributes(path, h))
 }

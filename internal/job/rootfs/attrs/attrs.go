@@ -35,11 +35,8 @@ type Entry struct {
 
 const lineFormat = "%d %d %o %q %q\n"
 
-// Append adds the entry to a list, unless it needs none.
+// Append adds the entry to a list of them.
 func (e Entry) Append(list []byte) []byte {
-	if e.UID|e.GID == 0 && !e.Privileged() {
-		return list
-	}
 	return fmt.Appendf(list, lineFormat, e.UID, e.GID, e.Mode, e.Capabilities, e.Path)
 }
 

@@ -18,6 +18,7 @@
 //
 //	sha256.DIGEST-PROCESSOR        its files
 //	sha256.DIGEST-PROCESSOR.config its jobapi.ImageConfig; commands that start a job hold a shared lock on it
+//	sha256.DIGEST-PROCESSOR.attrs  its list of package attrs
 //	.ref-HASH                      a symbolic link whose text is that directory's name, a space and a reference
 //
 // A stamp is a hash of a file's device, inode, size, mtime and ctime, and of the kernel's boot ID,
@@ -28,13 +29,14 @@
 //
 // Directories, files, holes, hard and symbolic links, named pipes, modes and modification times are
 // preserved, and so are owners if root unpacks. Set-ID bits, devices and extended attributes, including
-// capabilities, are dropped. The root directory belongs to the user and has mode 755. If it has /etc,
+// capabilities, are dropped, except that root's images from a registry keep set-ID bits and capabilities.
+// The root directory belongs to the user and has mode 755. If it has /etc,
 // then hosts and resolv.conf exist there and are not symbolic links.
 //
 // # Invariants
 //
 //   - A directory gets its final name by a single rename, after all of it is durable, and never
-//     changes afterwards.
+//     changes afterwards, except that an Outdated image gains those attributes.
 //   - A work directory is renamed before it is removed. A process that lost its lock with its node's
 //     session therefore cannot publish a half-removed directory.
 //   - Symbolic links are resolved in memory, as they will be inside the root. The kernel follows none.

@@ -19,6 +19,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
 const (
@@ -83,6 +84,9 @@ type configuration struct {
 		Env, Entrypoint, Cmd []string
 		User, WorkingDir     string
 		Volumes              map[string]struct{}
+		StopSignal           string
+		Healthcheck          *jobapi.ImageHealthcheck
+		Shell                []string
 	}
 	RootFS v1.RootFS
 }

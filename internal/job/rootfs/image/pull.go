@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	fileattrs "github.com/unum-os/unum/internal/job/rootfs/attrs"
 )
 
 // Source is a repository of a registry. Pull verifies all that it returns.
@@ -54,6 +55,7 @@ type pull struct {
 	processor string
 	report    func(Progress)
 	progress  Progress
+	entries   []fileattrs.Entry
 }
 
 func (p *pull) run(ctx context.Context, store, ref string) (string, error) {
@@ -77,19 +79,8 @@ func (p *pull) run(ctx context.Context, store, ref string) (string, error) {
 		return "", err
 	}
 	defer removeAll(work)
-	if !isPulled(dir) {
-		root := filepath.Join(work, "root")
-		config, err := p.unpack(ctx, m, root)
-		if err == nil {
-			err = errors.Join(unix.Syncfs(int(lock.Fd())), syncDir(root), lock.Sync()) // as in add
-		}
-		if err == nil {
-			err = replaceFile(config, filepath.Join(work, "config"), dir+jobapi.ImageConfigSuffix)
-		}
-		if err == nil && !isDir(dir) {
-			err = os.Rename(root, dir)
-		}
-		if err != nil {
+	if !isPulled(dir) || Outdated(dir) {
+		if err := p.install(ctx, m, work, dir, lock); err != nil {
 			return "", err
 		}
 	}
@@ -97,6 +88,32 @@ func (p *pull) run(ctx context.Context, store, ref string) (string, error) {
 		return "", err
 	}
 	return dir, syncDir(store)
+}
+
+// install unpacks an image in work and publishes it as dir. If that exists, jobs may use it, so it only gains attributes.
+func (p *pull) install(ctx context.Context, m *manifest, work, dir string, lock *os.File) error {
+	root := filepath.Join(work, "root")
+	config, err := p.unpack(ctx, m, root)
+	if err := cmp.Or(err, closeStore(filepath.Dir(dir))); err != nil {
+		return err
+	}
+	if isDir(dir) {
+		root = dir
+	}
+	list, err := keepAttributes(root, p.entries)
+	if err == nil {
+		err = errors.Join(unix.Syncfs(int(lock.Fd())), syncDir(root), lock.Sync()) // as in add
+	}
+	if err == nil {
+		err = replaceFile(list, filepath.Join(work, "attrs"), dir+fileattrs.Suffix)
+	}
+	if err == nil {
+		err = replaceFile(config, filepath.Join(work, "config"), dir+jobapi.ImageConfigSuffix)
+	}
+	if err == nil && !isDir(dir) {
+		err = os.Rename(root, dir)
+	}
+	return err
 }
 
 func decodeBytes(b []byte, name string, v any) error {
@@ -193,7 +210,11 @@ func (p *pull) unpack(ctx context.Context, m *manifest, root string) ([]byte, er
 			return nil, err
 		}
 	}
-	out := jobapi.ImageConfig{Entrypoint: c.Entrypoint, Cmd: c.Cmd, Env: c.Env, WorkingDir: c.WorkingDir, Size: t.bytes, Volumes: volumes}
+	out := jobapi.ImageConfig{Entrypoint: c.Entrypoint, Cmd: c.Cmd, Env: c.Env, WorkingDir: c.WorkingDir, Size: t.bytes, Volumes: volumes,
+		Format: jobapi.ImageFormat, UserName: c.User, Healthcheck: c.Healthcheck, Shell: c.Shell}
+	if out.StopSignal, err = stopSignal(c.StopSignal); err != nil {
+		return nil, err
+	}
 	if out.User, out.Home, err = resolveUser(c.User, t.text("etc/passwd"), t.text("etc/group")); err != nil {
 		return nil, err
 	}
@@ -204,7 +225,9 @@ func (p *pull) unpack(ctx context.Context, m *manifest, root string) ([]byte, er
 	if err != nil {
 		return nil, err
 	}
-	return b, t.finish()
+	err = t.finish()
+	p.entries = t.root.listed(nil)
+	return b, err
 }
 
 // lay downloads a layer to this machine's disk, because it must be verified before it is decoded.

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	fileattrs "github.com/unum-os/unum/internal/job/rootfs/attrs"
 )
 
 const refPrefix = ".ref-"
@@ -28,6 +29,8 @@ type Pulled struct {
 	Dir       string    `json:"directory"`
 	Size      int64     `json:"size_bytes"`
 	Time      time.Time `json:"pulled"`
+
+	format int
 }
 
 func pulledDir(store string, d digest.Digest, processor string) string {
@@ -36,6 +39,12 @@ func pulledDir(store string, d digest.Digest, processor string) string {
 
 func isPulled(dir string) bool {
 	return isDir(dir) && (&Pulled{Dir: dir}).describe() == nil
+}
+
+// Outdated reports whether an earlier release stored an image. Pull adds what it lacks.
+func Outdated(dir string) bool {
+	im := Pulled{Dir: dir}
+	return im.describe() == nil && im.format < jobapi.ImageFormat
 }
 
 func refPath(store, ref, processor string) string {
@@ -101,7 +110,7 @@ func (im *Pulled) describe() error {
 		return err
 	}
 	c, err := jobapi.ReadImageConfig(f)
-	im.Size, im.Time = c.Size, st.ModTime()
+	im.Size, im.Time, im.format = c.Size, st.ModTime(), c.Format
 	return err
 }
 
@@ -139,5 +148,5 @@ func (im *Pulled) Remove(unused func() error) error {
 			err = errors.Join(err, os.Remove(path))
 		}
 	}
-	return errors.Join(err, os.Remove(config.Name()), config.Close(), removeAll(aside), syncDir(store))
+	return errors.Join(err, os.RemoveAll(im.Dir+fileattrs.Suffix), os.Remove(config.Name()), config.Close(), removeAll(aside), syncDir(store))
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	fileattrs "github.com/unum-os/unum/internal/job/rootfs/attrs"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
 
@@ -57,13 +58,14 @@ type node struct {
 	link     string           // a symbolic link's target
 	device   bool             // it is not on the disk
 	layer    int              // the last that has it, or something in it
-	attrs                     // a directory's, which it gets at the end
+	attrs                     // a directory gets them at the end
 }
 
 type attrs struct {
 	mode     uint32
 	uid, gid int // -1: the user's
 	mtime    time.Time
+	stated   *fileattrs.Entry // nil if the archive simply gives it to root
 }
 
 func (n *node) path() string {
@@ -292,11 +294,15 @@ func (t *tree) put(p string, h *tar.Header, content io.Reader) error {
 		}
 		a.uid, a.gid = h.Uid, h.Gid
 	}
+	if e := (fileattrs.Entry{UID: uint32(h.Uid), GID: uint32(h.Gid), Mode: uint32(h.Mode & 0o7777),
+		Capabilities: fileattrs.Capabilities(h.PAXRecords["SCHILY.xattr."+fileattrs.CapabilityName])}); e.UID|e.GID != 0 || e.Privileged() {
+		a.stated = &e
+	}
 	dir, err := t.find(parent, true)
 	if err != nil {
 		return err
 	}
-	n := &node{}
+	n := &node{attrs: a}
 	var create func(fd int) error
 	switch h.Typeflag {
 	case tar.TypeDir, 'D': // of GNU tar -g
@@ -378,7 +384,7 @@ func (t *tree) link(dir *node, name, target string) error {
 		t.touch(old)
 		return nil
 	}
-	if err := t.enter(dir, name, &node{link: old.link, device: old.device}); err != nil || old.device {
+	if err := t.enter(dir, name, &node{link: old.link, device: old.device, attrs: old.attrs}); err != nil || old.device {
 		return err
 	}
 	if from.children[base] != old {

@@ -56,6 +56,19 @@ func HostPaths(list []jobstate.Mount) (paths []string) {
 	return paths
 }
 
+// CheckMovable refuses mounts that a migration or a checkpoint cannot carry.
+func CheckMovable(list []jobstate.Mount) error {
+	if paths := HostPaths(list); len(paths) > 0 {
+		return errs.E(errs.NotSupported, "", "", "it mounts %s, which is local to its node", paths[0])
+	}
+	for _, m := range list {
+		if m.Kind == jobstate.TmpfsMount {
+			return errs.E(errs.NotSupported, "", "", "it has a tmpfs at %s; its writable layer is in memory too, and can move", m.Target)
+		}
+	}
+	return nil
+}
+
 // Volumes returns the sorted names of the volumes in a list.
 func Volumes(list []jobstate.Mount) (names []string) {
 	for _, m := range list {

@@ -25,10 +25,13 @@ type guard struct {
 	Options
 	plain bool // the registry itself may be reached without TLS
 	next  http.RoundTripper
+
+	address string // of the registry, unless it has a name
 }
 
 func newGuard(host string, o Options) *guard {
-	return &guard{o, o.PlainHTTP || isLoopback(&url.URL{Host: host}), remote.DefaultTransport}
+	u := &url.URL{Host: host}
+	return &guard{o, o.PlainHTTP || isLoopback(u), remote.DefaultTransport, addressOf(u.Hostname())}
 }
 
 func isLoopback(u *url.URL) bool {
@@ -37,7 +40,7 @@ func isLoopback(u *url.URL) bool {
 }
 
 func (g *guard) RoundTrip(req *http.Request) (*http.Response, error) {
-	if req.URL.Scheme != "https" && !g.PlainHTTP && !(g.plain && isLoopback(req.URL)) {
+	if req = g.unalias(req); req.URL.Scheme != "https" && !g.PlainHTTP && !(g.plain && isLoopback(req.URL)) {
 		return nil, errPlain
 	}
 	b := &watchedBody{stall: g.stall()}
@@ -48,6 +51,7 @@ func (g *guard) RoundTrip(req *http.Request) (*http.Response, error) {
 		b.cancel(nil)
 		return nil, err
 	}
+	g.aliasRealm(resp.Header)
 	b.body, resp.Body = resp.Body, b
 	return resp, nil
 }
