@@ -140,7 +140,8 @@ type ServiceSpec struct {
 	Grace         *durationpb.Duration   `protobuf:"bytes,15,opt,name=grace,proto3" json:"grace,omitempty"`
 	HostNetwork   bool                   `protobuf:"varint,16,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
 	Network       *ServiceNetwork        `protobuf:"bytes,45,opt,name=network,proto3" json:"network,omitempty"`
-	Patience      *durationpb.Duration   `protobuf:"bytes,17,opt,name=patience,proto3" json:"patience,omitempty"` // the wait for an unresponsive node; unset: a few seconds
+	Patience      *durationpb.Duration   `protobuf:"bytes,17,opt,name=patience,proto3" json:"patience,omitempty"`   // the wait for an unresponsive node; unset: a few seconds
+	Container     *ContainerOptions      `protobuf:"bytes,30,opt,name=container,proto3" json:"container,omitempty"` // only for the owner and administrators
 	App           *ServiceMembership     `protobuf:"bytes,21,opt,name=app,proto3" json:"app,omitempty"`
 	DependsOn     []*ServiceDependency   `protobuf:"bytes,22,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
 	Restart       string                 `protobuf:"bytes,23,opt,name=restart,proto3" json:"restart,omitempty"` // always (the default), on-failure, on-failure:ATTEMPTS or no
@@ -302,6 +303,13 @@ func (x *ServiceSpec) GetNetwork() *ServiceNetwork {
 func (x *ServiceSpec) GetPatience() *durationpb.Duration {
 	if x != nil {
 		return x.Patience
+	}
+	return nil
+}
+
+func (x *ServiceSpec) GetContainer() *ContainerOptions {
+	if x != nil {
+		return x.Container
 	}
 	return nil
 }
@@ -1711,7 +1719,7 @@ var File_services_proto protoreflect.FileDescriptor
 
 const file_services_proto_rawDesc = "" +
 	"\n" +
-	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf8\x05\n" +
+	"\x0eservices.proto\x12\aunum.v1\x1a\x10containers.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb1\x06\n" +
 	"\vServiceSpec\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\fR\acommand\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
@@ -1731,7 +1739,8 @@ const file_services_proto_rawDesc = "" +
 	"\x05grace\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\x05grace\x12!\n" +
 	"\fhost_network\x18\x10 \x01(\bR\vhostNetwork\x121\n" +
 	"\anetwork\x18- \x01(\v2\x17.unum.v1.ServiceNetworkR\anetwork\x125\n" +
-	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12,\n" +
+	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\x127\n" +
+	"\tcontainer\x18\x1e \x01(\v2\x19.unum.v1.ContainerOptionsR\tcontainer\x12,\n" +
 	"\x03app\x18\x15 \x01(\v2\x1a.unum.v1.ServiceMembershipR\x03app\x129\n" +
 	"\n" +
 	"depends_on\x18\x16 \x03(\v2\x1a.unum.v1.ServiceDependencyR\tdependsOn\x12\x18\n" +
@@ -1860,14 +1869,15 @@ const file_services_proto_rawDesc = "" +
 	"\rServiceOutput\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x0e\n" +
 	"\x02fd\x18\x02 \x01(\x05R\x02fd\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data2\xfa\x02\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data2\xaf\x03\n" +
 	"\bServices\x129\n" +
 	"\x03Put\x12\x1a.unum.v1.PutServiceRequest\x1a\x16.unum.v1.ServiceChange\x12C\n" +
 	"\x04List\x12\x1c.unum.v1.ListServicesRequest\x1a\x1d.unum.v1.ListServicesResponse\x12=\n" +
 	"\x05Scale\x12\x1c.unum.v1.ScaleServiceRequest\x1a\x16.unum.v1.ServiceChange\x128\n" +
 	"\bRollback\x12\x14.unum.v1.ServiceName\x1a\x16.unum.v1.ServiceChange\x126\n" +
 	"\x06Remove\x12\x14.unum.v1.ServiceName\x1a\x16.unum.v1.ServiceChange\x12=\n" +
-	"\x04Logs\x12\x1b.unum.v1.ServiceLogsRequest\x1a\x16.unum.v1.ServiceOutput0\x01B2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
+	"\x04Logs\x12\x1b.unum.v1.ServiceLogsRequest\x1a\x16.unum.v1.ServiceOutput0\x01\x123\n" +
+	"\x04Exec\x12\x12.unum.v1.ExecInput\x1a\x13.unum.v1.ExecOutput(\x010\x01B2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
 
 var (
 	file_services_proto_rawDescOnce sync.Once
@@ -1906,7 +1916,10 @@ var file_services_proto_goTypes = []any{
 	(*ServiceLogsRequest)(nil),       // 19: unum.v1.ServiceLogsRequest
 	(*ServiceOutput)(nil),            // 20: unum.v1.ServiceOutput
 	(*durationpb.Duration)(nil),      // 21: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),    // 22: google.protobuf.Timestamp
+	(*ContainerOptions)(nil),         // 22: unum.v1.ContainerOptions
+	(*timestamppb.Timestamp)(nil),    // 23: google.protobuf.Timestamp
+	(*ExecInput)(nil),                // 24: unum.v1.ExecInput
+	(*ExecOutput)(nil),               // 25: unum.v1.ExecOutput
 }
 var file_services_proto_depIdxs = []int32{
 	3,  // 0: unum.v1.ServiceSpec.ports:type_name -> unum.v1.ServicePort
@@ -1914,38 +1927,41 @@ var file_services_proto_depIdxs = []int32{
 	21, // 2: unum.v1.ServiceSpec.grace:type_name -> google.protobuf.Duration
 	4,  // 3: unum.v1.ServiceSpec.network:type_name -> unum.v1.ServiceNetwork
 	21, // 4: unum.v1.ServiceSpec.patience:type_name -> google.protobuf.Duration
-	5,  // 5: unum.v1.ServiceSpec.app:type_name -> unum.v1.ServiceMembership
-	7,  // 6: unum.v1.ServiceSpec.depends_on:type_name -> unum.v1.ServiceDependency
-	6,  // 7: unum.v1.ServiceMembership.networks:type_name -> unum.v1.ServiceAttachment
-	0,  // 8: unum.v1.ServiceDependency.condition:type_name -> unum.v1.ServiceDependency.Condition
-	1,  // 9: unum.v1.PutServiceRequest.mode:type_name -> unum.v1.PutServiceRequest.Mode
-	2,  // 10: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
-	9,  // 11: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
-	8,  // 12: unum.v1.PutServiceRequest.source:type_name -> unum.v1.AppSource
-	16, // 13: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
-	2,  // 14: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
-	17, // 15: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
-	18, // 16: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
-	22, // 17: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
-	8,  // 18: unum.v1.Service.source:type_name -> unum.v1.AppSource
-	22, // 19: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
-	10, // 20: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
-	14, // 21: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
-	13, // 22: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
-	12, // 23: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
-	12, // 24: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
-	19, // 25: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
-	11, // 26: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
-	15, // 27: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
-	11, // 28: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
-	11, // 29: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
-	11, // 30: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
-	20, // 31: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
-	26, // [26:32] is the sub-list for method output_type
-	20, // [20:26] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	22, // 5: unum.v1.ServiceSpec.container:type_name -> unum.v1.ContainerOptions
+	5,  // 6: unum.v1.ServiceSpec.app:type_name -> unum.v1.ServiceMembership
+	7,  // 7: unum.v1.ServiceSpec.depends_on:type_name -> unum.v1.ServiceDependency
+	6,  // 8: unum.v1.ServiceMembership.networks:type_name -> unum.v1.ServiceAttachment
+	0,  // 9: unum.v1.ServiceDependency.condition:type_name -> unum.v1.ServiceDependency.Condition
+	1,  // 10: unum.v1.PutServiceRequest.mode:type_name -> unum.v1.PutServiceRequest.Mode
+	2,  // 11: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
+	9,  // 12: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
+	8,  // 13: unum.v1.PutServiceRequest.source:type_name -> unum.v1.AppSource
+	16, // 14: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
+	2,  // 15: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
+	17, // 16: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
+	18, // 17: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
+	23, // 18: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
+	8,  // 19: unum.v1.Service.source:type_name -> unum.v1.AppSource
+	23, // 20: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
+	10, // 21: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
+	14, // 22: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
+	13, // 23: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
+	12, // 24: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
+	12, // 25: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
+	19, // 26: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
+	24, // 27: unum.v1.Services.Exec:input_type -> unum.v1.ExecInput
+	11, // 28: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
+	15, // 29: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
+	11, // 30: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
+	11, // 31: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
+	11, // 32: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
+	20, // 33: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
+	25, // 34: unum.v1.Services.Exec:output_type -> unum.v1.ExecOutput
+	28, // [28:35] is the sub-list for method output_type
+	21, // [21:28] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_services_proto_init() }
@@ -1953,6 +1969,7 @@ func file_services_proto_init() {
 	if File_services_proto != nil {
 		return
 	}
+	file_containers_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -24,6 +24,7 @@ const (
 	Services_Rollback_FullMethodName = "/unum.v1.Services/Rollback"
 	Services_Remove_FullMethodName   = "/unum.v1.Services/Remove"
 	Services_Logs_FullMethodName     = "/unum.v1.Services/Logs"
+	Services_Exec_FullMethodName     = "/unum.v1.Services/Exec"
 )
 
 // ServicesClient is the client API for Services service.
@@ -41,6 +42,8 @@ type ServicesClient interface {
 	Remove(ctx context.Context, in *ServiceName, opts ...grpc.CallOption) (*ServiceChange, error)
 	// Logs streams the output of the replicas, and of the last one that failed.
 	Logs(ctx context.Context, in *ServiceLogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ServiceOutput], error)
+	// Exec runs a command in the container of a replica, for the owner or root.
+	Exec(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecInput, ExecOutput], error)
 }
 
 type servicesClient struct {
@@ -120,6 +123,19 @@ func (c *servicesClient) Logs(ctx context.Context, in *ServiceLogsRequest, opts 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Services_LogsClient = grpc.ServerStreamingClient[ServiceOutput]
 
+func (c *servicesClient) Exec(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecInput, ExecOutput], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Services_ServiceDesc.Streams[1], Services_Exec_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ExecInput, ExecOutput]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Services_ExecClient = grpc.BidiStreamingClient[ExecInput, ExecOutput]
+
 // ServicesServer is the server API for Services service.
 // All implementations must embed UnimplementedServicesServer
 // for forward compatibility.
@@ -135,6 +151,8 @@ type ServicesServer interface {
 	Remove(context.Context, *ServiceName) (*ServiceChange, error)
 	// Logs streams the output of the replicas, and of the last one that failed.
 	Logs(*ServiceLogsRequest, grpc.ServerStreamingServer[ServiceOutput]) error
+	// Exec runs a command in the container of a replica, for the owner or root.
+	Exec(grpc.BidiStreamingServer[ExecInput, ExecOutput]) error
 	mustEmbedUnimplementedServicesServer()
 }
 
@@ -162,6 +180,9 @@ func (UnimplementedServicesServer) Remove(context.Context, *ServiceName) (*Servi
 }
 func (UnimplementedServicesServer) Logs(*ServiceLogsRequest, grpc.ServerStreamingServer[ServiceOutput]) error {
 	return status.Error(codes.Unimplemented, "method Logs not implemented")
+}
+func (UnimplementedServicesServer) Exec(grpc.BidiStreamingServer[ExecInput, ExecOutput]) error {
+	return status.Error(codes.Unimplemented, "method Exec not implemented")
 }
 func (UnimplementedServicesServer) mustEmbedUnimplementedServicesServer() {}
 func (UnimplementedServicesServer) testEmbeddedByValue()                  {}
@@ -285,6 +306,13 @@ func _Services_Logs_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Services_LogsServer = grpc.ServerStreamingServer[ServiceOutput]
 
+func _Services_Exec_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(ServicesServer).Exec(&grpc.GenericServerStream[ExecInput, ExecOutput]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Services_ExecServer = grpc.BidiStreamingServer[ExecInput, ExecOutput]
+
 // Services_ServiceDesc is the grpc.ServiceDesc for Services service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -318,6 +346,12 @@ var Services_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "Logs",
 			Handler:       _Services_Logs_Handler,
 			ServerStreams: true,
+		},
+		{
+			StreamName:    "Exec",
+			Handler:       _Services_Exec_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
 		},
 	},
 	Metadata: "services.proto",

@@ -50,6 +50,9 @@ func fromAPI(p *api.ServiceSpec) (v servicestate.Version, err error) {
 	if p.Grace != nil {
 		v.Grace = p.Grace.AsDuration()
 	}
+	if v.Spec.Container, err = containerOf(p); err != nil {
+		return v, err
+	}
 	if v.Spec.Patience, err = api.ToPatience(p.Patience); err != nil {
 		return v, err
 	}
@@ -98,6 +101,7 @@ func toAPI(v *servicestate.Version, private bool) *api.ServiceSpec {
 	p.Ports, p.Network = portsToAPI(v.Ports), networkToAPI(&v.Network)
 	p.Hosts = hostTexts(v)
 	if private {
+		p.Container = ContainerToAPI(&s.Container)
 		p.Env, p.Secrets, p.Health = s.Env, s.Secrets, v.Health
 	}
 	return p
@@ -128,6 +132,7 @@ func differences(was, v *servicestate.Version) (lines []string) {
 			lines = append(lines, now[0]+": "+before[i][1]+" -> "+now[1])
 		}
 	}
+	lines = append(lines, containerDifferences(&was.Spec.Container, &v.Spec.Container)...)
 	if old, now := rootOf(was), rootOf(v); was.Spec.Image == v.Spec.Image && now != "" && now != old {
 		lines = append(lines, "image: its content has changed")
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/container"
 )
 
 // Service keeps a number of jobs running under one name. A virtual machine is a service with one such job.
@@ -101,6 +102,8 @@ type Spec struct {
 	Labels  []string `cbor:"10,keyasint,omitempty"` // KEY=VALUE, sorted
 
 	Patience patience.Choice `cbor:"11,keyasint,omitempty"`
+
+	Container container.Options `cbor:"30,keyasint,omitzero"`
 }
 
 // Replica is one job of a service. The job's record says where it runs. A replica stays in the service's record
