@@ -141,6 +141,9 @@ func (a *usersAPI) Put(ctx context.Context, req *api.PutUserRequest) (*api.PutUs
 	if u == nil {
 		return nil, errs.E(errs.Invalid, "put user", "", "no user was given")
 	}
+	if err := a.checkRename(ctx, u); err != nil {
+		return nil, err
+	}
 	_, err := a.cfg.Callers.Do(ctx, state.Command{PutUser: &state.User{Name: u.Name, UID: u.Uid, GID: u.Gid, Groups: u.Groups, Admin: u.Admin, Disabled: u.Disabled}})
 	return &api.PutUserResponse{}, err
 }
