@@ -144,9 +144,12 @@ type ServiceSpec struct {
 	Container     *ContainerOptions      `protobuf:"bytes,30,opt,name=container,proto3" json:"container,omitempty"` // only for the owner and administrators
 	App           *ServiceMembership     `protobuf:"bytes,21,opt,name=app,proto3" json:"app,omitempty"`
 	DependsOn     []*ServiceDependency   `protobuf:"bytes,22,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
-	Restart       string                 `protobuf:"bytes,23,opt,name=restart,proto3" json:"restart,omitempty"` // always (the default), on-failure, on-failure:ATTEMPTS or no
-	Mounts        []string               `protobuf:"bytes,40,rep,name=mounts,proto3" json:"mounts,omitempty"`   // as for --mount, with absolute paths
-	Hosts         []string               `protobuf:"bytes,50,rep,name=hosts,proto3" json:"hosts,omitempty"`     // NAME or NAME:PORT, with the replicas' port for HTTP
+	Restart       string                 `protobuf:"bytes,23,opt,name=restart,proto3" json:"restart,omitempty"`                  // always (the default), on-failure, on-failure:ATTEMPTS or no
+	Entrypoint    [][]byte               `protobuf:"bytes,24,rep,name=entrypoint,proto3" json:"entrypoint,omitempty"`            // replaces the image's entry point and command; one empty word: none
+	MaxCpus       float64                `protobuf:"fixed64,25,opt,name=max_cpus,json=maxCpus,proto3" json:"max_cpus,omitempty"` // limits that do not affect placement
+	MaxMemory     uint64                 `protobuf:"varint,26,opt,name=max_memory,json=maxMemory,proto3" json:"max_memory,omitempty"`
+	Mounts        []string               `protobuf:"bytes,40,rep,name=mounts,proto3" json:"mounts,omitempty"` // as for --mount, with absolute paths
+	Hosts         []string               `protobuf:"bytes,50,rep,name=hosts,proto3" json:"hosts,omitempty"`   // NAME or NAME:PORT, with the replicas' port for HTTP
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -333,6 +336,27 @@ func (x *ServiceSpec) GetRestart() string {
 		return x.Restart
 	}
 	return ""
+}
+
+func (x *ServiceSpec) GetEntrypoint() [][]byte {
+	if x != nil {
+		return x.Entrypoint
+	}
+	return nil
+}
+
+func (x *ServiceSpec) GetMaxCpus() float64 {
+	if x != nil {
+		return x.MaxCpus
+	}
+	return 0
+}
+
+func (x *ServiceSpec) GetMaxMemory() uint64 {
+	if x != nil {
+		return x.MaxMemory
+	}
+	return 0
 }
 
 func (x *ServiceSpec) GetMounts() []string {
@@ -631,6 +655,7 @@ type ServiceDependency struct {
 	Condition     ServiceDependency_Condition `protobuf:"varint,2,opt,name=condition,proto3,enum=unum.v1.ServiceDependency_Condition" json:"condition,omitempty"`
 	Optional      bool                        `protobuf:"varint,3,opt,name=optional,proto3" json:"optional,omitempty"` // its absence or failure delays nothing
 	Restart       bool                        `protobuf:"varint,4,opt,name=restart,proto3" json:"restart,omitempty"`   // Put makes a new version if the dependency has one
+	Version       uint64                      `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`   // for Put: the one whose rollback fails this update too; 0: its current one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -693,6 +718,13 @@ func (x *ServiceDependency) GetRestart() bool {
 	return false
 }
 
+func (x *ServiceDependency) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 // AppSource says how an application was last applied.
 type AppSource struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -701,7 +733,7 @@ type AppSource struct {
 	EnvFiles      [][]byte               `protobuf:"bytes,3,rep,name=env_files,json=envFiles,proto3" json:"env_files,omitempty"`
 	Profiles      []string               `protobuf:"bytes,4,rep,name=profiles,proto3" json:"profiles,omitempty"`
 	Services      []string               `protobuf:"bytes,5,rep,name=services,proto3" json:"services,omitempty"` // all that were to be recorded
-	Stamp         uint64                 `protobuf:"varint,6,opt,name=stamp,proto3" json:"stamp,omitempty"`      // the same in all services that one apply has recorded
+	Stamp         uint64                 `protobuf:"varint,6,opt,name=stamp,proto3" json:"stamp,omitempty"`      // counts the applies that have changed something; Put stores a source only if this changes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -864,17 +896,18 @@ func (x *ServiceProgram) GetVolumes() []string {
 }
 
 type PutServiceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Mode          PutServiceRequest_Mode `protobuf:"varint,2,opt,name=mode,proto3,enum=unum.v1.PutServiceRequest_Mode" json:"mode,omitempty"`
-	Replicas      uint32                 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	Spec          *ServiceSpec           `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
-	Program       *ServiceProgram        `protobuf:"bytes,5,opt,name=program,proto3" json:"program,omitempty"` // required with an image, except in a dry run
-	DryRun        bool                   `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	FromVersion   uint64                 `protobuf:"varint,7,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"` // if set, it must be the current version
-	Source        *AppSource             `protobuf:"bytes,21,opt,name=source,proto3" json:"source,omitempty"`                              // unset: unchanged
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Mode           PutServiceRequest_Mode `protobuf:"varint,2,opt,name=mode,proto3,enum=unum.v1.PutServiceRequest_Mode" json:"mode,omitempty"`
+	Replicas       uint32                 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Spec           *ServiceSpec           `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
+	Program        *ServiceProgram        `protobuf:"bytes,5,opt,name=program,proto3" json:"program,omitempty"` // required with an image, except in a dry run
+	DryRun         bool                   `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	FromVersion    uint64                 `protobuf:"varint,7,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"`          // if set, it must be the current version
+	Source         *AppSource             `protobuf:"bytes,21,opt,name=source,proto3" json:"source,omitempty"`                                       // unset: unchanged
+	PlannedSecrets []string               `protobuf:"bytes,22,rep,name=planned_secrets,json=plannedSecrets,proto3" json:"planned_secrets,omitempty"` // a dry run assumes that they exist
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PutServiceRequest) Reset() {
@@ -959,6 +992,13 @@ func (x *PutServiceRequest) GetFromVersion() uint64 {
 func (x *PutServiceRequest) GetSource() *AppSource {
 	if x != nil {
 		return x.Source
+	}
+	return nil
+}
+
+func (x *PutServiceRequest) GetPlannedSecrets() []string {
+	if x != nil {
+		return x.PlannedSecrets
 	}
 	return nil
 }
@@ -1719,7 +1759,7 @@ var File_services_proto protoreflect.FileDescriptor
 
 const file_services_proto_rawDesc = "" +
 	"\n" +
-	"\x0eservices.proto\x12\aunum.v1\x1a\x10containers.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb1\x06\n" +
+	"\x0eservices.proto\x12\aunum.v1\x1a\x10containers.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8b\a\n" +
 	"\vServiceSpec\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\fR\acommand\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
@@ -1744,7 +1784,13 @@ const file_services_proto_rawDesc = "" +
 	"\x03app\x18\x15 \x01(\v2\x1a.unum.v1.ServiceMembershipR\x03app\x129\n" +
 	"\n" +
 	"depends_on\x18\x16 \x03(\v2\x1a.unum.v1.ServiceDependencyR\tdependsOn\x12\x18\n" +
-	"\arestart\x18\x17 \x01(\tR\arestart\x12\x16\n" +
+	"\arestart\x18\x17 \x01(\tR\arestart\x12\x1e\n" +
+	"\n" +
+	"entrypoint\x18\x18 \x03(\fR\n" +
+	"entrypoint\x12\x19\n" +
+	"\bmax_cpus\x18\x19 \x01(\x01R\amaxCpus\x12\x1d\n" +
+	"\n" +
+	"max_memory\x18\x1a \x01(\x04R\tmaxMemory\x12\x16\n" +
 	"\x06mounts\x18( \x03(\tR\x06mounts\x12\x14\n" +
 	"\x05hosts\x182 \x03(\tR\x05hosts\"i\n" +
 	"\vServicePort\x12\x16\n" +
@@ -1769,12 +1815,13 @@ const file_services_proto_rawDesc = "" +
 	"\x11ServiceAttachment\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaliases\x18\x02 \x03(\tR\aaliases\x12\x1a\n" +
-	"\binternal\x18\x03 \x01(\bR\binternal\"\xdd\x01\n" +
+	"\binternal\x18\x03 \x01(\bR\binternal\"\xf7\x01\n" +
 	"\x11ServiceDependency\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12B\n" +
 	"\tcondition\x18\x02 \x01(\x0e2$.unum.v1.ServiceDependency.ConditionR\tcondition\x12\x1a\n" +
 	"\boptional\x18\x03 \x01(\bR\boptional\x12\x18\n" +
-	"\arestart\x18\x04 \x01(\bR\arestart\"4\n" +
+	"\arestart\x18\x04 \x01(\bR\arestart\x12\x18\n" +
+	"\aversion\x18\x05 \x01(\x04R\aversion\"4\n" +
 	"\tCondition\x12\v\n" +
 	"\aSTARTED\x10\x00\x12\v\n" +
 	"\aHEALTHY\x10\x01\x12\r\n" +
@@ -1792,7 +1839,7 @@ const file_services_proto_rawDesc = "" +
 	"\x03cwd\x18\x03 \x01(\fR\x03cwd\x12\x12\n" +
 	"\x04root\x18\x04 \x01(\tR\x04root\x12\"\n" +
 	"\rroot_is_image\x18\x05 \x01(\bR\vrootIsImage\x12\x18\n" +
-	"\avolumes\x18( \x03(\tR\avolumes\"\xe8\x02\n" +
+	"\avolumes\x18( \x03(\tR\avolumes\"\x91\x03\n" +
 	"\x11PutServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
 	"\x04mode\x18\x02 \x01(\x0e2\x1f.unum.v1.PutServiceRequest.ModeR\x04mode\x12\x1a\n" +
@@ -1801,7 +1848,8 @@ const file_services_proto_rawDesc = "" +
 	"\aprogram\x18\x05 \x01(\v2\x17.unum.v1.ServiceProgramR\aprogram\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12!\n" +
 	"\ffrom_version\x18\a \x01(\x04R\vfromVersion\x12*\n" +
-	"\x06source\x18\x15 \x01(\v2\x12.unum.v1.AppSourceR\x06source\")\n" +
+	"\x06source\x18\x15 \x01(\v2\x12.unum.v1.AppSourceR\x06source\x12'\n" +
+	"\x0fplanned_secrets\x18\x16 \x03(\tR\x0eplannedSecrets\")\n" +
 	"\x04Mode\x12\t\n" +
 	"\x05APPLY\x10\x00\x12\n" +
 	"\n" +

@@ -97,6 +97,10 @@ func (r *Restore) adaptService(ctx context.Context, o *state.Object) error {
 	s.Replicas, s.Older, s.Crashes, s.Blocked = nil, nil, 0, ""
 	s.Failure, s.Restarts = servicestate.Failure{}, servicestate.Restarts{}
 	for _, v := range s.Versions() {
+		// Dependencies order the start again. What has completed has left its result in the files.
+		if v.Run.Released, v.Run.Job = false, 0; v.Run.Failed {
+			v.Run = servicestate.Run{}
+		}
 		l, err := r.adaptLaunch(v.Launch)
 		if err == nil && s.VM {
 			err = r.adaptMachine(ctx, s, v, l)

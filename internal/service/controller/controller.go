@@ -123,23 +123,27 @@ func (l *term) round(ctx context.Context) (wait time.Duration, err error) {
 	}
 	was := l.services
 	l.services, wait = map[string]*tracked{}, idleEvery
+	peers := map[string]rollout.Peer{}
+	for _, s := range all {
+		peers[s.Name] = rollout.Peer{Service: s.Service, Replicas: s.Observed}
+	}
 	for _, s := range all {
 		t := cmp.Or(was[s.Name], &tracked{})
 		l.services[s.Name] = t
-		if stopped := s.Disabled && len(s.Replicas) == 0; !stopped && !rollout.Settled(s.Service) {
+		if idle := s.Awaits != "" || s.Disabled && len(s.Replicas) == 0; !idle && !rollout.Settled(s.Service) {
 			wait = busyEvery
 		}
 		l.followRetirements(ctx, s, t)
 		l.planMoves(ctx, s, t)
-		if e := l.step(ctx, s, t); !errs.Has(e, errs.Stale) && !errs.Has(e, errs.NotFound) && !stateclient.Retryable(e) {
+		if e := l.step(ctx, s, t, peers); !errs.Has(e, errs.Stale) && !errs.Has(e, errs.NotFound) && !stateclient.Retryable(e) {
 			err = errors.Join(err, errs.Wrap(e, "", s.Name))
 		}
 	}
 	return wait, err
 }
 
-func (l *term) step(ctx context.Context, s *Status, t *tracked) error {
-	in := rollout.Inputs{Now: time.Duration(clock.Awake()), Wall: l.cfg.Clock.Wall().UnixNano(), Disabled: s.Disabled, Replicas: s.Observed}
+func (l *term) step(ctx context.Context, s *Status, t *tracked, peers map[string]rollout.Peer) error {
+	in := rollout.Inputs{Now: time.Duration(clock.Awake()), Wall: l.cfg.Clock.Wall().UnixNano(), Disabled: s.Disabled, Replicas: s.Observed, Peers: peers}
 	plan := t.planner.Step(s.Service, in)
 	if plan.Next.Failure.Count != s.Failure.Count { // explanations are too costly for every round
 		l.Explain(ctx, s)

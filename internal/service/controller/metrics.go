@@ -25,7 +25,9 @@ func (c *Controller) Summaries() (out []Summary) {
 	for _, s := range all {
 		sum, waits := Summary{Name: s.Name, VM: s.VM}, false
 		if !s.Removing && !s.Disabled {
-			sum.Wanted = int(s.Wanted)
+			if sum.Wanted = s.Needed(); s.Current.Run.Failed {
+				sum.Wanted = int(s.Wanted)
+			}
 		}
 		for _, r := range s.Replicas {
 			switch o := s.Observed[r.Job]; {

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/service/probe"
 	"github.com/unum-os/unum/internal/service/rollout"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -80,6 +81,8 @@ func observe(s *servicestate.Service, r *servicestate.Replica, j *jobstate.Job) 
 	default:
 		o.Why, o.Clean = fmt.Sprintf("exited with code %d", j.Code), j.Code == 0
 	}
+	ours := j.Code == jobapi.CodeFailed && j.Text != "" // the node has failed, not the program
+	o.Exited = j.State == jobstate.Exited && !ours || j.State == jobstate.Killed && j.Code == jobapi.CodeSignal+int(syscall.SIGKILL)
 	if o.Condition == rollout.Ended && j.Text != "" {
 		o.Why += ": " + j.Text
 	}

@@ -8,6 +8,7 @@
 //     only after it has been fenced.
 //   - A healthy outgoing replica retires only if the wanted number of healthy ones remains. Where no extra replica
 //     can run, that is one fewer.
+//   - Until its dependencies have been met, a version starts no replica and retires none.
 //
 // Failures: everything that safety needs is in the record. A new leader starts with an empty Planner, which only
 // restarts the timers.
@@ -55,6 +56,7 @@ type Observation struct {
 	Condition Condition
 	Node      ids.Node
 	Why       string // it waits, is unhealthy or has ended
+	Exited    bool   // its program has ended, as opposed to its node or its start having failed
 	Clean     bool   // it has exited with code 0
 	Move      bool   // it should leave its node, and another could take it
 
@@ -68,6 +70,7 @@ type Inputs struct {
 	Wall     int64         // only recorded
 	Disabled bool          // the service's user is
 	Replicas map[ids.Job]Observation
+	Peers    map[string]Peer // by name; at least the dependencies that exist
 }
 
 // Plan is the result of a step. The caller stores Next only if the record has not changed meanwhile.
@@ -117,11 +120,14 @@ func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 	s := step{service.Clone(), in}
 	s.Replicas = slices.DeleteFunc(s.Replicas, func(r servicestate.Replica) bool { return r.Retiring && s.condition(&r) == Fenced })
 	stable := p.judge(s)
-	wanted := int(s.Wanted)
+	wanted := s.Needed()
 	if s.Removing || in.Disabled {
 		wanted = 0
 	}
-	start := s.converge(wanted)
+	if s.Awaits = ""; s.Wanted == 0 {
+		s.Current.Run = servicestate.Run{}
+	}
+	start := (wanted == 0 || s.release()) && s.converge(wanted)
 	if !start {
 		s.Blocked = ""
 	}
@@ -130,6 +136,9 @@ func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 		if stable {
 			s.Crashes = 0
 		}
+	}
+	if s.Wanted > 0 && s.meets(servicestate.Completed) {
+		s.Current.Proven, s.Current.Failed, s.Crashes = true, false, 0
 	}
 	prune(s.Service)
 	paused := p.failure.observe(s.Failure.Count, in.Now) < Pause(s.Crashes)
@@ -183,6 +192,8 @@ func (s step) judgeReplica(r *servicestate.Replica, o Observation, lasted time.D
 		r.Ready = r.Ready || lasted >= MinHealthy
 	case o.Condition >= Ended && o.Clean && s.VM: // the guest has powered off
 		r.Retiring, s.Wanted = true, 0
+	case s.finishes(r, o):
+		s.finish(r, o)
 	case o.Condition >= Ended && o.Clean && !r.Ready:
 		s.fail(r, o.Why+"; a service's command must stay in the foreground")
 	case o.Condition >= Ended:
@@ -212,7 +223,7 @@ func (s step) fail(r *servicestate.Replica, why string) {
 	s.Failure = servicestate.Failure{Count: s.Failure.Count + 1, Version: r.Version, Job: r.Job, Node: s.in.Replicas[r.Job].Node, Why: why, Time: s.in.Wall}
 	if s.onTrial(r.Version) {
 		s.Current.Failed = true
-		s.Failure.RolledBack = s.Previous != nil && !s.Previous.Failed && Rollback(s.Service)
+		s.Failure.RolledBack = s.Previous != nil && !s.Previous.Failed && wasRunning(s.Previous) && Rollback(s.Service)
 	}
 }
 

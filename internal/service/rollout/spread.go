@@ -74,5 +74,5 @@ func Settled(s *servicestate.Service) bool {
 			return false
 		}
 	}
-	return len(s.Replicas) == int(s.Wanted) && !s.Removing && (s.Current.Proven || s.Wanted == 0)
+	return len(s.Replicas) == s.Needed() && !s.Removing && (s.Current.Proven || s.Needed() == 0)
 }

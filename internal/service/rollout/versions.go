@@ -26,6 +26,12 @@ func Update(s *servicestate.Service, v servicestate.Version) {
 	prune(s)
 }
 
+// Restart is Update for a version with the settings of the current one. It does not use up the rollback.
+func Restart(s *servicestate.Service, v servicestate.Version) {
+	v.Repeats = s.Current.Proven || s.Current.Repeats || s.Previous == nil
+	Update(s, v)
+}
+
 // Rollback returns to the previous version, and reports whether there is one. After a completed rollout, this
 // is an update like any other, which can fail and be rolled back in turn.
 func Rollback(s *servicestate.Service) bool {
@@ -34,6 +40,7 @@ func Rollback(s *servicestate.Service) bool {
 	}
 	was := s.Current
 	s.Current, s.Crashes, s.Blocked = *s.Previous, 0, ""
+	s.Current.Run = servicestate.Run{Released: s.Current.Run.Released}
 	if s.Current.Failed = false; was.Proven {
 		s.Previous, s.Current.Proven = &was, false
 	} else {
@@ -45,6 +52,11 @@ func Rollback(s *servicestate.Service) bool {
 
 // prune drops what nobody needs of older versions.
 func prune(s *servicestate.Service) {
+	if s.Current.Repeats && s.Current.Proven {
+		if s.Current.Repeats = false; s.Previous != nil {
+			s.Previous, s.Earlier, s.Older = s.Earlier, nil, append(s.Older, *s.Previous)
+		}
+	}
 	if s.Earlier != nil && s.Current.Proven {
 		s.Earlier, s.Older = nil, append(s.Older, *s.Earlier)
 	}

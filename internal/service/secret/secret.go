@@ -6,6 +6,7 @@ package secret
 
 import (
 	"context"
+	"encoding/hex"
 	"slices"
 	"strings"
 
@@ -25,6 +26,8 @@ const (
 	MaxValue = 64 << 10
 	// MaxPerJob bounds the secrets of one job, which its shim gets in one message.
 	MaxPerJob = 32
+	// DigestLength is the number of hexadecimal digits that end the name of a secret which is named by its content.
+	DigestLength = 12
 )
 
 // Server implements api.SecretsServer.
@@ -83,17 +86,28 @@ func (s *Server) Open(owner uint32, names []string) (map[string][]byte, error) {
 
 // Set implements api.SecretsServer.
 func (s *Server) Set(ctx context.Context, req *api.SetSecretRequest) (*api.SetSecretResponse, error) {
-	resp := &api.SetSecretResponse{}
-	return resp, s.Store.Change(ctx, "set", req.User, req.Name, func(c *state.ObjectChange) error {
-		switch {
-		case len(req.Value) == 0: // probably from a command that has failed
-			return errs.E(errs.Invalid, "", "", "the value is empty")
-		case len(req.Value) > MaxValue:
-			return errs.E(errs.TooLarge, "", "", "the value exceeds %d KiB", MaxValue>>10)
+	switch {
+	case len(req.Value) == 0 && !req.ByContent: // probably from a command that has failed
+		return nil, errs.E(errs.Invalid, "set secret", "", "the value is empty")
+	case len(req.Value) > MaxValue:
+		return nil, errs.E(errs.TooLarge, "set secret", "", "the value exceeds %d KiB", MaxValue>>10)
+	}
+	resp := &api.SetSecretResponse{Name: req.Name}
+	if req.ByContent {
+		o, err := s.Store.Get(ctx, req.User, req.Name)
+		if err != nil {
+			return nil, err
 		}
+		sum := s.Key.Derive("secret name", append([]byte(o.Name+"\x00"), req.Value...)) // keyed, so that a name confirms no guess
+		resp.Name += "." + hex.EncodeToString(sum[:])[:DigestLength]
+	}
+	if req.DryRun {
+		return resp, owned.CheckName(resp.Name)
+	}
+	return resp, s.Store.Change(ctx, "set", req.User, resp.Name, func(c *state.ObjectChange) error {
 		o := &c.Object
 		r := record{Changed: s.Clock.Wall().Unix(), User: s.Store.Users.UserName(o.Owner)}
-		r.seal(cipherFor(s.Key, o.Owner, req.Name), req.Value)
+		r.seal(cipherFor(s.Key, o.Owner, resp.Name), req.Value)
 		o.Value = wire.MustMarshal(r)
 		used, err := findUses(s.Store.State.View())
 		resp.Services = used.services[o.Name]

@@ -84,6 +84,9 @@ func (sv *Server) describe(s *controller.Status, private bool) *api.Service {
 	}
 	p := &api.Service{Name: s.Name, Uid: people.ToLocal.Of(idmap.User, s.Owner), Owner: api.Text(people.Name(idmap.User, s.Owner)),
 		Wanted: s.Wanted, Version: s.Current.Number, Spec: toAPI(&s.Current, private), Waiting: why(waiting(s))}
+	if p.AwaitsDependency = s.Awaits != ""; private && s.Current.App.Name != "" {
+		p.Source = describeSource(&s.Source)
+	}
 	if s.Previous != nil {
 		p.PreviousVersion = s.Previous.Number
 	}
@@ -113,9 +116,11 @@ func waiting(s *controller.Status) string {
 	case s.Removing:
 	case s.Disabled:
 		return "its user is disabled"
+	case s.Awaits != "":
+		return s.Awaits
 	case s.Blocked != "":
 		return s.Blocked
-	case pause > 0 && len(s.Replicas) < int(s.Wanted):
+	case pause > 0 && len(s.Replicas) < s.Needed():
 		return fmt.Sprintf("after %d failures in a row, the pause before the next start is %v", s.Crashes, pause)
 	}
 	return ""
@@ -145,11 +150,17 @@ func serviceState(s *controller.Status, healthy uint32) string {
 		return "stopping"
 	case off:
 		return "stopped"
-	case rollout.Settled(s.Service) && healthy == s.Wanted:
+	case s.Needed() == 0 && len(s.Replicas) > 0:
+		return "stopping"
+	case s.Needed() == 0 && s.Current.Run.Failed:
+		return "exited"
+	case s.Needed() == 0:
+		return "completed"
+	case rollout.Settled(s.Service) && int(healthy) == s.Needed() && !s.Current.Run.Failed:
 		return "running"
 	case s.Current.Failed:
 		return "failed"
-	case !s.Current.Proven && s.Latest == 1:
+	case !s.Current.Proven && s.Latest == 1, s.Awaits != "" && healthy == 0:
 		return "starting"
 	case !s.Current.Proven, healthy >= s.Wanted:
 		return "updating"

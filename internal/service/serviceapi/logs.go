@@ -96,11 +96,11 @@ func (sv *Server) Logs(req *api.ServiceLogsRequest, out grpc.ServerStreamingServ
 	return err
 }
 
-// logged returns the jobs of a service that have output: the last that failed, and the replicas.
+// logged returns the jobs of a service that have output: the last that failed, the last that finished, and the replicas.
 func (sv *Server) logged(s *servicestate.Service) []ids.Job {
-	jobs := []ids.Job{s.Failure.Job}
+	jobs := slices.Compact([]ids.Job{s.Failure.Job, s.Current.Run.Job})
 	for _, r := range s.Replicas {
-		if r.Job != s.Failure.Job {
+		if !slices.Contains(jobs, r.Job) {
 			jobs = append(jobs, r.Job)
 		}
 	}

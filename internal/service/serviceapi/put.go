@@ -53,6 +53,9 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if err != nil {
 		return nil, err
 	}
+	if err := sv.joinApp(was, &v); err != nil {
+		return nil, err
+	}
 	l, err := sv.prepare(ctx, was, &v, req)
 	if err != nil {
 		return nil, err
@@ -63,16 +66,24 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if resp.Created {
 		act = "create service"
 	}
-	updated := len(resp.Differences) > 0 || req.Mode == api.PutServiceRequest_UPDATE
-	if updated {
+	if len(resp.Differences) > 0 {
 		rollout.Update(s, v)
+	} else if resp.Differences = reasonsToRepeat(was, &v); len(resp.Differences) > 0 || req.Mode == api.PutServiceRequest_UPDATE {
+		rollout.Restart(s, v)
+	}
+	updated := s.Latest != was.Latest
+	if err := setSource(s, req.Source); err != nil {
+		return nil, err
+	}
+	if req.DryRun {
+		s = withoutSecrets(s, req.PlannedSecrets)
 	}
 	if req.Mode != api.PutServiceRequest_UPDATE && req.Replicas != s.Wanted {
 		s.Wanted = req.Replicas
 		resp.Differences = append(resp.Differences, fmt.Sprintf("replicas: %d -> %d", was.Wanted, s.Wanted))
 	}
 	resp.Version = s.Current.Number
-	if err := sv.check(ctx, was, s); err != nil || !updated && s.Wanted == was.Wanted {
+	if err := sv.check(ctx, was, s); err != nil || !updated && s.Wanted == was.Wanted && s.Source.Stamp == was.Source.Stamp {
 		return resp, err
 	}
 	if updated && s.Wanted > 0 {
@@ -158,6 +169,9 @@ func (sv *Server) prepare(ctx context.Context, s *servicestate.Service, v *servi
 		return nil, invalid("a WebAssembly module has no network, so it cannot have ports")
 	}
 	l.Restart, l.Memory, l.Limits = &jobstate.Demand{CPUs: a.CPUs, Memory: a.Memory, Labels: a.Labels}, a.Memory, a.Limits()
+	if !spec.Limit && (spec.MaxCPUs > 0 || spec.MaxMemory > 0) {
+		l.Limits = (&jobapi.Ask{Limit: true, CPUs: spec.MaxCPUs, Memory: spec.MaxMemory}).Limits()
+	}
 	if err := sv.setNetwork(s, v, l); err != nil {
 		return nil, err
 	}
@@ -217,7 +231,7 @@ func (sv *Server) addDefaultEnv(s *servicestate.Service, v *servicestate.Version
 	}
 	add("PATH", defaultPath)
 	add("UNUM_SERVICE", s.Name)
-	if port := v.FirstPort(); port != 0 {
+	if port := v.FirstPort(); port != 0 && v.App.Name == "" { // some images obey it, and Docker does not set it
 		add("PORT", fmt.Sprint(port))
 	}
 	if v.Spec.Image != "" { // it has its own accounts and locales

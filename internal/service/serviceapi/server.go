@@ -176,6 +176,7 @@ func (sv *Server) change(ctx context.Context, name, act string, edit func(*servi
 func (sv *Server) Scale(ctx context.Context, req *api.ScaleServiceRequest) (*api.ServiceChange, error) {
 	return sv.change(ctx, req.Name, "scale service", func(s *servicestate.Service) error {
 		s.Wanted, s.Crashes = req.Replicas, 0
+		s.Current.Run = servicestate.Run{Released: s.Current.Run.Released && s.Wanted > 0}
 		return nil
 	})
 }

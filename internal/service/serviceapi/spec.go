@@ -83,6 +83,9 @@ func fromAPI(p *api.ServiceSpec) (v servicestate.Version, err error) {
 	if v.Network, err = networkFromAPI(p.Network); err != nil {
 		return v, err
 	}
+	if err := setApp(&v, p); err != nil {
+		return v, err
+	}
 	if err := setHosts(&v, p.Hosts); err != nil {
 		return v, err
 	}
@@ -100,6 +103,7 @@ func toAPI(v *servicestate.Version, private bool) *api.ServiceSpec {
 		Patience: api.FromPatience(s.Patience)}
 	p.Ports, p.Network = portsToAPI(v.Ports), networkToAPI(&v.Network)
 	p.Hosts = hostTexts(v)
+	describeApp(p, v)
 	if private {
 		p.Container = ContainerToAPI(&s.Container)
 		p.Env, p.Secrets, p.Health = s.Env, s.Secrets, v.Health
@@ -124,8 +128,8 @@ func differences(was, v *servicestate.Version) (lines []string) {
 	if was.Number == 0 {
 		was = &servicestate.Version{Grace: DefaultGrace, HealthTimeout: DefaultHealthTimeout}
 	}
-	before := settings(was)
-	for i, now := range settings(v) {
+	before := append(settings(was), appSettings(was)...)
+	for i, now := range append(settings(v), appSettings(v)...) {
 		if now != before[i] && was.Number == 0 {
 			lines = append(lines, now[0]+": "+now[1])
 		} else if now != before[i] {

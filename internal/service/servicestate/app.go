@@ -25,7 +25,7 @@ type Source struct {
 	Files    [][]byte `cbor:"2,keyasint,omitempty"`
 	EnvFiles [][]byte `cbor:"3,keyasint,omitempty"`
 	Profiles []string `cbor:"4,keyasint,omitempty"`
-	// Services names all that were to be recorded, and Stamp is random for each apply. They reveal an interrupted apply.
+	// Services names all that were to be recorded, and Stamp counts the applies that have changed something. They reveal an interrupted apply.
 	Services []string `cbor:"5,keyasint,omitempty"`
 	Stamp    uint64   `cbor:"6,keyasint,omitempty"`
 }
@@ -72,3 +72,6 @@ type Run struct {
 	Failed   bool    `cbor:"3,keyasint,omitempty"` // one of them has
 	Job      ids.Job `cbor:"4,keyasint,omitempty"` // the last of them
 }
+
+// Needed returns the wanted replicas, less those that have finished.
+func (s *Service) Needed() int { return max(int(s.Wanted)-int(s.Current.Run.Finished), 0) }

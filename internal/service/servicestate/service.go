@@ -101,6 +101,10 @@ type Spec struct {
 	Limit   bool     `cbor:"9,keyasint,omitempty"`
 	Labels  []string `cbor:"10,keyasint,omitempty"` // KEY=VALUE, sorted
 
+	Entrypoint [][]byte `cbor:"21,keyasint,omitempty"`
+	MaxCPUs    float64  `cbor:"22,keyasint,omitempty"` // limits that do not affect placement
+	MaxMemory  uint64   `cbor:"23,keyasint,omitempty"`
+
 	Patience patience.Choice `cbor:"11,keyasint,omitempty"`
 
 	Container container.Options `cbor:"30,keyasint,omitzero"`

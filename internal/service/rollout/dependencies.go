@@ -1,0 +1,89 @@
+package rollout
+
+import (
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/service/servicestate"
+)
+
+// Peer is another service, with what is known about its replicas.
+type Peer struct {
+	Service  *servicestate.Service
+	Replicas map[ids.Job]Observation
+}
+
+// verdict is the state of one dependency.
+type verdict uint8
+
+const (
+	met     verdict = iota
+	pending         // it is on its way
+	absent          // it does not exist, or is stopped
+	broken
+)
+
+// release reports whether the current version may start. Once it may, its dependencies no longer matter, so that
+// their failures do not spread. An update whose dependency fails is rolled back before it has stopped anything.
+func (s step) release() bool {
+	v := &s.Current
+	if v.Run.Released || len(v.DependsOn) == 0 && v.Restart.When == servicestate.Always {
+		return true
+	}
+	_, outgoing := s.split()
+	for _, d := range v.DependsOn {
+		switch state, why := s.judgeDependency(d, len(outgoing) > 0); {
+		case state == met, d.Optional && state != pending:
+		case state == broken && s.onTrial(v.Number) && s.Previous != nil && wasRunning(s.Previous) && !s.Previous.Failed:
+			s.Awaits = ""
+			s.fail(&servicestate.Replica{Version: v.Number}, "was not started: its dependency "+d.Service+" "+why)
+			return false
+		case s.Awaits == "":
+			s.Awaits = "its dependency " + d.Service + " " + why
+		}
+	}
+	v.Run.Released = s.Awaits == ""
+	return v.Run.Released
+}
+
+// judgeDependency says whether d is met, or why not. serving says that an older version of the dependent service runs.
+func (s step) judgeDependency(d servicestate.Dependency, serving bool) (verdict, string) {
+	peer := s.in.Peers[d.Service]
+	if peer.Service == nil || peer.Service.Owner != s.Owner || peer.Service.Removing {
+		return absent, "does not exist"
+	}
+	p := step{peer.Service, Inputs{Replicas: peer.Replicas}}
+	switch {
+	case p.Wanted == 0:
+		return absent, "is stopped"
+	case p.Current.Number < d.Version && p.Latest >= d.Version && !s.Current.Proven:
+		return broken, "was rolled back"
+	case serving && p.onTrial(p.Current.Number): // waiting costs nothing, and it may yet be rolled back
+		return pending, "is being updated"
+	case p.meets(d.Condition):
+		return met, ""
+	case p.Current.Run.Failed, p.Current.Failed && p.Current.Restart.When != servicestate.OnFailure:
+		return broken, "has failed"
+	case p.Needed() == 0:
+		return broken, "has exited"
+	case d.Condition == servicestate.Completed:
+		return pending, "has not completed yet"
+	case d.Condition == servicestate.Healthy:
+		return pending, "is not healthy yet"
+	}
+	return pending, "has not started yet"
+}
+
+func (s step) meets(c servicestate.Condition) bool {
+	current, _ := s.split()
+	switch c {
+	case servicestate.Completed: // the replicas leave the record once their writes are durable
+		return s.Needed() == 0 && !s.Current.Run.Failed && len(s.Replicas) == 0
+	case servicestate.Healthy:
+		return s.good(current) > 0
+	}
+	for _, r := range current {
+		if c := s.condition(r); c == Healthy || c == Unhealthy {
+			return true
+		}
+	}
+	return s.Current.Run.Finished > 0
+}
