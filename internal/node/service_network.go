@@ -16,7 +16,7 @@ import (
 func (n *Node) openServiceNetwork(*cleanup) error {
 	s, dial := &n.svc, n.job.manager.DialJob
 	s.endpoints = &endpoints.Watcher{State: n.state, Log: n.part("endpoints")}
-	s.probe = probe.New(probe.Config{RPC: n.ep, Services: &s.endpoints.Current, Dial: dial, Accepts: n.job.manager.JobAccepts, Log: n.part("probe")})
+	s.probe = probe.New(probe.Config{RPC: n.ep, Services: &s.endpoints.Current, Dial: dial, Listening: n.job.manager.JobListening, Log: n.part("probe")})
 	s.proxy = proxy.New(proxy.Config{
 		RPC: n.ep, Services: &s.endpoints.Current, Sync: s.endpoints.Sync, Healthy: s.probe.Healthy, Dial: dial,
 		Running: n.tracker.Running, Down: n.tracker.Down, Majority: watchedCluster{n}.Majority, Patience: n.catalog.Patience, Log: n.part("proxy"),
@@ -31,6 +31,7 @@ func (n *Node) openServiceNetwork(*cleanup) error {
 		cfg.ImageFile = n.cfg.dir().Join(datadir.FileHosts)
 	}
 	s.names = names.New(cfg)
+	n.job.manager.Networks().Serve(s.proxy, s.names.Resolve)
 	return nil
 }
 

@@ -23,20 +23,25 @@ const releaseLimit = 2 * time.Second
 
 var errNoAddresses = errs.E(errs.NotSupported, "", "", "this node assigns no addresses to jobs")
 
-// DialJob connects to a TCP port of a job on this node, and returns a *net.TCPConn. For a job without its own
-// network, that is a port of the node's loopback.
-func (m *Manager) DialJob(ctx context.Context, id ids.Job, port uint16) (net.Conn, error) {
+// Networks returns the node's side of its jobs' networks.
+func (m *Manager) Networks() *jobnet.Host { return m.networks }
+
+// DialJob is jobnet.Network.DialFor for a job on this node.
+func (m *Manager) DialJob(ctx context.Context, id ids.Job, call jobnet.Call) (net.Conn, error) {
 	n, err := m.networkOf(id)
 	if err != nil {
 		return nil, err
 	}
-	return n.Dial(ctx, port)
+	return n.DialFor(ctx, call)
 }
 
-// JobAccepts is jobnet.Network.Accepting for a job on this node.
-func (m *Manager) JobAccepts(id ids.Job, port uint16) bool {
+// JobListening is jobnet.Network.Listening for a job on this node.
+func (m *Manager) JobListening(id ids.Job) (map[uint16]bool, error) {
 	n, err := m.networkOf(id)
-	return err == nil && n.Accepting(port)
+	if err != nil {
+		return nil, err
+	}
+	return n.Listening()
 }
 
 // networkOf returns nil for a job in the node's network.
@@ -161,7 +166,7 @@ func (j *job) recoverNetwork() {
 	if spec == nil || j.task.PID() == 0 {
 		return
 	}
-	n, err := j.m.networks.Recover(j.task.PID(), *spec)
+	n, err := j.m.networks.Recover(j.l.Job, j.task.PID(), *spec)
 	if j.network.Store(n); err != nil { // nobody could reach it
 		j.kill(j.m.killed(errs.Line(err)))
 	}

@@ -29,7 +29,8 @@ const (
 	queryTimeout = 10 * time.Second // for a query over UDP, or a TCP connection
 )
 
-// relay makes the node's loopback name servers, such as systemd-resolved, answer at the same addresses in a namespace.
+// relay answers DNS on a namespace's loopback: for the node's name servers at such addresses, like systemd-resolved,
+// or as a member's resolver.
 type relay struct {
 	ns      *netns.Namespace
 	ctx     context.Context
@@ -50,10 +51,14 @@ func (r *relay) close() {
 }
 
 // loopbackServers returns the name servers in a resolv.conf that are on the IPv4 loopback.
-func loopbackServers(conf string) (servers []netip.Addr) {
+func loopbackServers(conf string) []netip.Addr {
+	return slices.DeleteFunc(nameServers(conf), func(a netip.Addr) bool { return !a.Is4() || !a.IsLoopback() })
+}
+
+func nameServers(conf string) (servers []netip.Addr) {
 	for line := range strings.Lines(conf) {
 		if f := strings.Fields(line); len(f) >= 2 && f[0] == "nameserver" {
-			if a, err := netip.ParseAddr(f[1]); err == nil && a.Is4() && a.IsLoopback() {
+			if a, err := netip.ParseAddr(f[1]); err == nil {
 				servers = append(servers, a)
 			}
 		}
@@ -68,7 +73,7 @@ func (r *relay) follow(path string) error {
 		if slices.Contains(r.servers, server) {
 			continue
 		}
-		if err := r.ns.Do(func() error { return r.listen(server) }); err != nil {
+		if err := r.ns.Do(func() error { return r.forward(server) }); err != nil {
 			return err
 		}
 		r.servers = append(r.servers, server)
@@ -76,11 +81,43 @@ func (r *relay) follow(path string) error {
 	return nil
 }
 
-func (r *relay) listen(server netip.Addr) error {
+func (r *relay) forward(server netip.Addr) error {
+	var node *Network
+	return r.listen(server, func(ctx context.Context, query []byte) []byte {
+		c, err := node.dialDNS(ctx, server, true)
+		if err != nil {
+			return nil
+		}
+		c.Write(query)
+		answer := make([]byte, maxDatagram)
+		n, _ := c.Read(answer)
+		return answer[:n]
+	}, func(ctx context.Context, client net.Conn) {
+		if c, err := node.dialDNS(ctx, server, false); err == nil {
+			r.wg.Go(func() {
+				io.Copy(c, client)
+				c.(*net.TCPConn).CloseWrite()
+			})
+			io.Copy(client, c)
+		}
+	})
+}
+
+// dialDNS returns a connection that ends with ctx.
+func (n *Network) dialDNS(ctx context.Context, server netip.Addr, udp bool) (net.Conn, error) {
+	c, err := n.dial(ctx, Call{Port: dnsPort, UDP: udp}, netip.Addr{}, server)
+	if err == nil {
+		context.AfterFunc(ctx, func() { c.Close() })
+	}
+	return c, err
+}
+
+// listen serves an address of the current namespace. If a query fails, the job's resolver tries again.
+func (r *relay) listen(server netip.Addr, answer func(context.Context, []byte) []byte, stream func(context.Context, net.Conn)) error {
 	if err := redirect(server); err != nil {
 		return err
 	}
-	at, to := netip.AddrPortFrom(server, relayPort).String(), netip.AddrPortFrom(server, dnsPort).String()
+	at := netip.AddrPortFrom(server, relayPort).String()
 	udp, err := net.ListenPacket("udp4", at)
 	if err != nil {
 		return err
@@ -91,8 +128,8 @@ func (r *relay) listen(server netip.Addr) error {
 	if err != nil {
 		return errors.Join(err, udp.Close())
 	}
-	r.wg.Go(func() { r.serveUDP(udp, to) })
-	r.wg.Go(func() { r.serveTCP(tcp, to) })
+	r.wg.Go(func() { r.serveUDP(udp, answer) })
+	r.wg.Go(func() { r.serveTCP(tcp, stream) })
 	r.wg.Go(func() {
 		<-r.ctx.Done()
 		udp.Close()
@@ -116,9 +153,8 @@ func redirect(server netip.Addr) error {
 	return c.Flush()
 }
 
-// exchange calls talk in the background with a connection to the server, and then done. If that fails, the job's
-// resolver tries again.
-func (r *relay) exchange(network, to string, talk func(server net.Conn), done func()) {
+// exchange calls talk in the background, and done when that has ended or taken too long.
+func (r *relay) exchange(talk func(context.Context), done func()) {
 	select {
 	case r.queries <- struct{}{}:
 	default:
@@ -130,14 +166,11 @@ func (r *relay) exchange(network, to string, talk func(server net.Conn), done fu
 		ctx, cancel := context.WithTimeout(r.ctx, queryTimeout)
 		defer cancel()
 		context.AfterFunc(ctx, done)
-		if server, err := new(net.Dialer).DialContext(ctx, network, to); err == nil {
-			context.AfterFunc(ctx, func() { server.Close() })
-			talk(server)
-		}
+		talk(ctx)
 	})
 }
 
-func (r *relay) serveUDP(c net.PacketConn, to string) {
+func (r *relay) serveUDP(c net.PacketConn, answer func(context.Context, []byte) []byte) {
 	for buf := make([]byte, maxDatagram); r.ctx.Err() == nil; {
 		n, from, err := c.ReadFrom(buf)
 		if err != nil {
@@ -145,29 +178,21 @@ func (r *relay) serveUDP(c net.PacketConn, to string) {
 			continue
 		}
 		query := bytes.Clone(buf[:n])
-		r.exchange("udp", to, func(server net.Conn) {
-			server.Write(query)
-			answer := make([]byte, maxDatagram)
-			if n, err := server.Read(answer); err == nil {
-				c.WriteTo(answer[:n], from)
+		r.exchange(func(ctx context.Context) {
+			if a := answer(ctx, query); len(a) > 0 {
+				c.WriteTo(a, from)
 			}
 		}, func() {})
 	}
 }
 
-func (r *relay) serveTCP(l net.Listener, to string) {
+func (r *relay) serveTCP(l net.Listener, stream func(context.Context, net.Conn)) {
 	for r.ctx.Err() == nil {
 		c, err := l.Accept()
 		if err != nil {
 			clock.Sleep(r.ctx, tendEvery)
 			continue
 		}
-		r.exchange("tcp", to, func(server net.Conn) {
-			r.wg.Go(func() {
-				io.Copy(server, c)
-				server.(*net.TCPConn).CloseWrite()
-			})
-			io.Copy(c, server)
-		}, func() { c.Close() })
+		r.exchange(func(ctx context.Context) { stream(ctx, c) }, func() { c.Close() })
 	}
 }

@@ -62,7 +62,7 @@ func removeFirewall() error {
 // ensureFirewall installs nodeTable unless it exists.
 func ensureFirewall() error {
 	c := new(nftables.Conn)
-	if _, err := c.ListTableOfFamily(nodeTable.Name, nodeTable.Family); err == nil {
+	if _, err := c.ListChain(nodeTable, "segment-size"); err == nil { // the table of release 0.3 lacks it
 		return nil
 	}
 	clearTable(c, nodeTable)
@@ -81,6 +81,12 @@ func ensureFirewall() error {
 	in := chain("to-jobs", nftables.ChainTypeFilter, nftables.ChainHookPostrouting, nftables.ChainPriorityFilter)
 	addRule(c, in, toJob, connection(expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED), accept)
 	addRule(c, in, toJob, drop)
+
+	// A job's link cannot have the MTU of every route, and many paths drop large packets silently.
+	const optionMSS = 2
+	addRule(c, chain("segment-size", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityMangle), fromJob, flags(flagSYN, flagSYN), clause{
+		&expr.Rt{Key: expr.RtTCPMSS, Register: 1}, &expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 2, Size: 2},
+		&expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: optionMSS, Offset: 2, Len: 2}})
 
 	addRule(c, chain("outbound", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource), fromJob, clause{&expr.Masq{}})
 	return errs.Wrap(c.Flush(), "install the nftables rules for private networks", "")

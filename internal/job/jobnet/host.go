@@ -31,8 +31,10 @@ type Config struct {
 
 // Host is the node's side of its jobs' networks.
 type Host struct {
-	cfg  Config
-	wake chan struct{}
+	cfg   Config
+	wake  chan struct{}
+	peers Peers
+	names Names
 
 	mu       sync.Mutex // guards what follows, and is held while the node's rules change
 	networks map[*Network]bool
@@ -44,6 +46,12 @@ func NewHost(cfg Config) *Host {
 	cfg.Subnet, cfg.ResolvConf = cmp.Or(cfg.Subnet, DefaultSubnet), cmp.Or(cfg.ResolvConf, "/etc/resolv.conf")
 	return &Host{cfg: cfg, wake: make(chan struct{}, 1), networks: map[*Network]bool{}, routing: hasRouting()}
 }
+
+// Serve names what connects the members of applications. It must precede the first network.
+func (h *Host) Serve(peers Peers, names Names) { h.peers, h.names = peers, names }
+
+// gateway stands for the node inside private networks. No interface has that address.
+func (h *Host) gateway() netip.Addr { return h.cfg.Subnet.Addr().Next() }
 
 // Run maintains the networks until ctx ends, and removes the node's rules when no network needs them.
 func (h *Host) Run(ctx context.Context) {
@@ -91,11 +99,11 @@ func (h *Host) Create(job ids.Job, pid int, spec jobstate.Network) (*Network, er
 	if err != nil {
 		return nil, errs.Wrap(err, "create the job's network", "")
 	}
-	n := &Network{host: h, ns: ns, spec: spec}
+	n := &Network{host: h, ns: ns, spec: spec, job: job}
 	switch err = prepareNamespace(ns); {
 	case err != nil:
 	case spec.Mode == jobstate.PrivateNetwork:
-		err = n.connectPrivate(job)
+		err = n.connectPrivate()
 	case spec.Mode == jobstate.LANNetwork:
 		err = n.connectLAN()
 	default:
@@ -112,12 +120,12 @@ func (h *Host) Create(job ids.Job, pid int, spec jobstate.Network) (*Network, er
 }
 
 // Recover returns a network that an earlier daemon has created, given its Spec. The gate stays as it is until Open.
-func (h *Host) Recover(pid int, spec jobstate.Network) (*Network, error) {
+func (h *Host) Recover(job ids.Job, pid int, spec jobstate.Network) (*Network, error) {
 	ns, err := netns.Of(pid)
 	if err != nil {
 		return nil, errs.Wrap(err, "recover the job's network", "")
 	}
-	n := &Network{host: h, ns: ns, spec: spec}
+	n := &Network{host: h, ns: ns, spec: spec, job: job}
 	if n.addr, err = netip.ParseAddr(spec.Address); err == nil {
 		err = n.attach()
 	}

@@ -21,8 +21,9 @@ const (
 	mainLink = "eth0"  // in the job
 	nodeLink = "node0" // in a LAN job, to its own node
 
-	privatePrefix = "unump"
-	lanPrefix     = "unuml"
+	privatePrefix  = "unump"
+	lanPrefix      = "unuml"
+	internalPrefix = "unumi" // in the job
 )
 
 // The ends of every veth pair have these addresses and use no ARP.
@@ -36,7 +37,7 @@ func linkName(prefix string, addr netip.Addr) string {
 }
 
 func ipNet(addr netip.Addr, bits int) *net.IPNet {
-	return &net.IPNet{IP: addr.AsSlice(), Mask: net.CIDRMask(bits, 32)}
+	return &net.IPNet{IP: addr.AsSlice(), Mask: net.CIDRMask(bits, addr.BitLen())}
 }
 
 // sysctl reads a setting of the thread's namespace; "" if there is none.

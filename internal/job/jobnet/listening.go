@@ -3,6 +3,7 @@ package jobnet
 import (
 	"encoding/binary"
 	"net/netip"
+	"slices"
 
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
@@ -17,22 +18,20 @@ const (
 	diagPort      = 4  // offset of the local port
 	diagAddress   = 8  // offset of the local address
 	diagQueued    = 56 // offset of the length of the accept queue
+	diagBacklog   = 60 // offset of its limit
 )
 
-// Accepting reports whether Dial would reach a listening socket at which no connection waits to be accepted. The
-// job does not notice the question. The answer is false if the kernel cannot tell.
-func (n *Network) Accepting(port uint16) (yes bool) {
+// Listening returns the TCP ports at which Dial would reach a socket, and whether each has space for another
+// connection. The job does not notice the question.
+func (n *Network) Listening() (ports map[uint16]bool, err error) {
+	ports = map[uint16]bool{}
 	if n == nil {
-		return accepting(netip.Addr{}, port)
+		return ports, listening(ports, n.serverAddrs())
 	}
-	err := n.ns.Do(func() error {
-		yes = accepting(n.addr, port)
-		return nil
-	})
-	return err == nil && yes
+	return ports, n.ns.Do(func() error { return listening(ports, n.serverAddrs()) })
 }
 
-func accepting(own netip.Addr, port uint16) bool {
+func listening(ports map[uint16]bool, own []netip.Addr) error {
 	for _, family := range []struct{ number, addrLen byte }{{unix.AF_INET, 4}, {unix.AF_INET6, 16}} {
 		// The library's own query would list every connection too.
 		query := make([]byte, diagRequestSize)
@@ -40,16 +39,19 @@ func accepting(own netip.Addr, port uint16) bool {
 		binary.NativeEndian.PutUint32(query[diagStates:], 1<<unix.BPF_TCP_LISTEN)
 		req := nl.NewNetlinkRequest(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP)
 		req.AddRawData(query)
-		sockets, _ := req.Execute(unix.NETLINK_INET_DIAG, nl.SOCK_DIAG_BY_FAMILY)
+		sockets, err := req.Execute(unix.NETLINK_INET_DIAG, nl.SOCK_DIAG_BY_FAMILY)
+		if err != nil {
+			return err
+		}
 		for _, s := range sockets {
-			if len(s) < diagReplySize || binary.BigEndian.Uint16(s[diagPort:]) != port {
+			if len(s) < diagReplySize {
 				continue
 			}
 			at, _ := netip.AddrFromSlice(s[diagAddress:][:family.addrLen])
-			if at = at.Unmap(); at.IsUnspecified() || at == own || at == netip.AddrFrom4([4]byte{127, 0, 0, 1}) || at == netip.IPv6Loopback() {
-				return binary.NativeEndian.Uint32(s[diagQueued:]) == 0
+			if port := binary.BigEndian.Uint16(s[diagPort:]); at.IsUnspecified() || slices.Contains(own, at.Unmap()) {
+				ports[port] = ports[port] || binary.NativeEndian.Uint32(s[diagQueued:]) <= binary.NativeEndian.Uint32(s[diagBacklog:])
 			}
 		}
 	}
-	return false
+	return nil
 }

@@ -3,13 +3,13 @@ package jobnet
 import (
 	"context"
 	"errors"
-	"net"
 	"net/netip"
 	"sync"
 	"syscall"
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/sys/netns"
 )
@@ -21,78 +21,58 @@ type Network struct {
 	ns   *netns.Namespace
 	spec jobstate.Network
 	addr netip.Addr
+	job  ids.Job
+	ipv6 bool // it can be shown IPv6 clients
 
 	mu     sync.Mutex // guards what follows, and is held while the namespace changes
 	closed bool
 	dns    *relay
-	lan    *lan // nil for a private network
+	peers  *interceptor // of an application's member
+	lan    *lan         // nil for a private network
 }
 
 // Spec returns the network's description, with its addresses.
 func (n *Network) Spec() *jobstate.Network { return new(n.spec) }
 
+func (n *Network) private() bool { return n != nil && n.spec.Mode == jobstate.PrivateNetwork }
+
 // attach opens what the daemon keeps in the namespace.
 func (n *Network) attach() (err error) {
 	if n.spec.OnLAN() {
-		if err := n.attachLAN(); err != nil {
-			return err
-		}
+		err = n.attachLAN()
+	} else {
+		err = n.ns.Do(n.steer)
 	}
-	n.dns = newRelay(n.ns)
+	if err != nil {
+		return err
+	}
+	if n.dns = newRelay(n.ns); n.spec.Member != nil {
+		return n.ns.Do(n.attachMember)
+	}
 	if err := n.dns.follow(n.host.cfg.ResolvConf); err != nil { // tend tries again
 		n.host.cfg.Log.Warn("cannot relay a job's DNS queries", "addr", n.addr, "err", err)
 	}
 	return nil
 }
 
+func (n *Network) attachMember() (err error) {
+	if n.host.peers == nil {
+		return errors.New("this node does not connect applications")
+	}
+	if n.peers, err = newInterceptor(n.job, n.host.peers); err != nil {
+		return err
+	}
+	return n.dns.listen(resolverAddr, func(ctx context.Context, query []byte) []byte { return n.resolve(ctx, query, true) }, n.resolveStream)
+}
+
 func (n *Network) tend() error {
 	err := n.change(n.tendLAN)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.closed || n.dns == nil {
+	if n.closed || n.dns == nil || n.spec.Member != nil {
 		return err
 	}
 	return errors.Join(err, n.dns.follow(n.host.cfg.ResolvConf))
-}
-
-// Dial connects to a TCP port of the job, and returns a *net.TCPConn. It tries the loopback addresses last, because
-// many servers trust their local clients.
-func (n *Network) Dial(ctx context.Context, port uint16) (net.Conn, error) {
-	addrs := []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()}
-	if n != nil {
-		addrs = append([]netip.Addr{n.addr}, addrs...)
-	}
-	c, refused := n.dial(ctx, netip.AddrPortFrom(addrs[0], port))
-	if !errors.Is(refused, syscall.ECONNREFUSED) {
-		return c, refused
-	}
-	for _, addr := range addrs[1:] {
-		if c, err := n.dial(ctx, netip.AddrPortFrom(addr, port)); err == nil {
-			return c, nil
-		}
-	}
-	return nil, refused
-}
-
-func (n *Network) dial(ctx context.Context, to netip.AddrPort) (c net.Conn, err error) {
-	d := net.Dialer{KeepAlive: -1} // both ends are on this machine
-	if n == nil {
-		return d.DialContext(ctx, "tcp", to.String())
-	}
-	err = n.ns.Visit(func(leave func()) (err error) {
-		left := false
-		d.Control = func(_, _ string, _ syscall.RawConn) error { // the socket exists
-			if left { // Go retries after a connection to itself, and that socket would be the node's
-				return syscall.ECONNREFUSED
-			}
-			left = true
-			leave()
-			return nil
-		}
-		c, err = d.DialContext(ctx, "tcp", to.String())
-		return err
-	})
-	return c, err
 }
 
 // Remove disconnects the network and closes it. Closed sockets can keep a namespace and its links for minutes.
@@ -117,6 +97,9 @@ func (n *Network) close(remove bool) {
 	}
 	if n.dns != nil {
 		n.dns.close()
+	}
+	if n.peers != nil {
+		n.peers.close()
 	}
 	if n.lan != nil {
 		n.lan.close()

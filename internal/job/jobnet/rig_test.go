@@ -181,8 +181,10 @@ func (r *rig) job(spec jobstate.Network) (machine, *Network) {
 // restart replaces the daemon.
 func (r *rig) restart(m machine, n *Network) *Network {
 	n.Close()
+	old := r.Host
 	r.Host = NewHost(r.cfg)
-	n, err := r.Recover(m.cmd.Process.Pid, *n.Spec())
+	r.Serve(old.peers, old.names)
+	n, err := r.Recover(n.job, m.cmd.Process.Pid, *n.Spec())
 	must(m.t, err)
 	m.t.Cleanup(n.Remove)
 	return n

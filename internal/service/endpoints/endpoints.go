@@ -7,6 +7,7 @@ package endpoints
 
 import (
 	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync/atomic"
@@ -20,11 +21,15 @@ import (
 type Service struct {
 	Name     string
 	Owner    uint32
-	Stopped  bool       // no replica is wanted
-	Ports    []uint16   // the public ports of the current version, then those that only older replicas have
-	Address  netip.Addr // floating; zero: none
-	LAN      netip.Addr // of a virtual machine; zero: none
-	Replicas []Replica  // those that run
+	Stopped  bool                   // no replica is wanted
+	Ports    []servicestate.Binding // the public ports of the current version, then those that only older replicas have
+	Hosts    []string               // likewise
+	Address  netip.Addr             // floating; zero: none
+	LAN      netip.Addr             // of a virtual machine; zero: none
+	Replicas []Replica              // those that run
+
+	Member  Member             // of the current version
+	Members map[ids.Job]Member // of all replicas, also those that are starting
 }
 
 // Instance identifies one run of a replica.
@@ -40,24 +45,77 @@ type Replica struct {
 	Service  string
 	Retiring bool
 	Ports    []servicestate.Port
+	Hosts    []servicestate.Host
+	AnyPort  bool   // it need not listen on its first port, only on one of them
 	Health   string // see servicestate.Version
 }
 
-// Target returns the replica's port for a public port, or 0 if it takes no new connections there.
-func (r *Replica) Target(public uint16) uint16 {
+// Entrance is how a client addresses a service. One field is set.
+type Entrance struct {
+	Public servicestate.Binding
+	Host   string
+	Peer   uint16 // any port of the replicas, from a private network
+}
+
+// Target returns the replica's port behind an entrance, or 0 if it takes no new connections there.
+func (r *Replica) Target(e Entrance) uint16 {
+	if r.Retiring {
+		return 0
+	}
 	for _, p := range r.Ports {
-		if p.Public == public && !r.Retiring {
+		if p.Public == e.Public.Port && p.Binding().Overlaps(e.Public) {
 			return p.Target
 		}
 	}
-	return 0
+	for _, h := range r.Hosts {
+		if h.Name == e.Host {
+			return h.Port
+		}
+	}
+	return e.Peer
 }
 
 // Table lists all services.
 type Table struct {
 	Services []Service
-	ByPort   map[uint16]*Service
+	ByName   map[string]*Service
+	ByPort   map[servicestate.Binding]*Service // no two keys overlap
+	ByHost   map[string]*Service
 	ByJob    map[ids.Job]*Replica
+
+	bindings map[uint16][]servicestate.Binding // the keys of ByPort
+	members  map[ids.Job]Member
+	networks map[network][]Peer
+}
+
+// Holders returns the services whose public ports overlap b.
+func (t *Table) Holders(b servicestate.Binding) (all []*Service) {
+	for _, held := range t.bindings[b.Port] {
+		if held.Overlaps(b) {
+			all = append(all, t.ByPort[held])
+		}
+	}
+	return all
+}
+
+func (t *Table) add(s *Service) {
+	t.ByName[s.Name] = s
+	for _, b := range s.Ports {
+		if t.Holders(b) == nil {
+			t.ByPort[b], t.bindings[b.Port] = s, append(t.bindings[b.Port], b)
+		}
+	}
+	for _, host := range s.Hosts {
+		t.ByHost[host] = cmp.Or(t.ByHost[host], s)
+	}
+	for i := range s.Replicas {
+		t.ByJob[s.Replicas[i].Job] = &s.Replicas[i]
+	}
+	for _, in := range s.Member.Networks {
+		key := network{s.Owner, in.Name}
+		t.networks[key] = append(t.networks[key], Peer{s, in})
+	}
+	maps.Copy(t.members, s.Members)
 }
 
 // Current holds the latest Table. The zero value holds an empty one.
@@ -77,17 +135,16 @@ func (c *Current) Changed() <-chan struct{} { return c.changed.Wait() }
 // Set replaces the table. Services that were created concurrently may claim the same port; all nodes then give it
 // to the owner with the lowest UID, and among that owner's services to the first.
 func (c *Current) Set(services ...Service) {
-	t := &Table{Services: slices.Clone(services), ByPort: map[uint16]*Service{}, ByJob: map[ids.Job]*Replica{}}
+	t := &Table{Services: slices.Clone(services), ByName: map[string]*Service{}, ByPort: map[servicestate.Binding]*Service{},
+		ByHost: map[string]*Service{}, ByJob: map[ids.Job]*Replica{},
+		bindings: map[uint16][]servicestate.Binding{}, members: map[ids.Job]Member{}, networks: map[network][]Peer{}}
+	var ranked []*Service
 	for i := range t.Services {
-		s := &t.Services[i]
-		for _, port := range s.Ports {
-			if other := t.ByPort[port]; other == nil || s.Owner < other.Owner {
-				t.ByPort[port] = s
-			}
-		}
-		for j := range s.Replicas {
-			t.ByJob[s.Replicas[j].Job] = &s.Replicas[j]
-		}
+		ranked = append(ranked, &t.Services[i])
+	}
+	slices.SortStableFunc(ranked, func(a, b *Service) int { return cmp.Compare(a.Owner, b.Owner) })
+	for _, s := range ranked {
+		t.add(s)
 	}
 	c.table.Store(t)
 	c.changed.Notify()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -86,7 +87,8 @@ func derive(v state.View, record *servicestate.Service) (Service, error) {
 			s.LAN, _ = netip.ParseAddr(addr)
 		}
 	}
-	s.addPorts(record.Current.Ports)
+	s.Member, s.Members = memberOf(s.Owner, &record.Current), map[ids.Job]Member{}
+	s.addEntrances(&record.Current)
 	for _, r := range record.Replicas {
 		job, err := v.Job(r.Job)
 		if err != nil && !errs.Has(err, errs.NotFound) {
@@ -96,19 +98,28 @@ func derive(v state.View, record *servicestate.Service) (Service, error) {
 		if version == nil {
 			continue
 		}
-		s.addPorts(version.Ports)
+		if s.Members[r.Job] = memberOf(s.Owner, version); version != &record.Current {
+			s.addEntrances(version)
+		}
 		if job.State == jobstate.Running {
 			s.Replicas = append(s.Replicas, Replica{Instance: Instance{job.ID, job.Incarnation, job.Node}, Service: s.Name,
-				Retiring: r.Retiring, Ports: version.Ports, Health: version.Health})
+				Retiring: r.Retiring, Ports: version.Ports, Hosts: version.Hosts, AnyPort: version.App.Name != "", Health: version.Health})
 		}
 	}
 	return s, nil
 }
 
-func (s *Service) addPorts(ports []servicestate.Port) {
-	for _, p := range ports {
-		if !slices.Contains(s.Ports, p.Public) {
-			s.Ports = append(s.Ports, p.Public)
+// addEntrances adds those that the versions before it lack.
+func (s *Service) addEntrances(v *servicestate.Version) {
+	before := s.Ports
+	for _, p := range v.Ports {
+		if b := p.Binding(); !slices.ContainsFunc(before, b.Overlaps) {
+			s.Ports = append(s.Ports, b)
+		}
+	}
+	for _, h := range v.Hosts {
+		if !slices.Contains(s.Hosts, h.Name) {
+			s.Hosts = append(s.Hosts, h.Name)
 		}
 	}
 }

@@ -67,7 +67,9 @@ func (p *Publisher) serve(ctx context.Context) error {
 }
 
 // reply answers a query with authority, or refuses it. It never asks another server.
-func (z *zone) reply(query *dns.Msg, udp bool) *dns.Msg {
+func (z *zone) reply(query *dns.Msg, udp bool) *dns.Msg { return reply(query, udp, z.answer) }
+
+func reply(query *dns.Msg, udp bool, answer func(*dns.Msg, dns.Question)) *dns.Msg {
 	m, edns := new(dns.Msg).SetReply(query), query.IsEdns0()
 	switch {
 	case query.Opcode != dns.OpcodeQuery:
@@ -77,7 +79,7 @@ func (z *zone) reply(query *dns.Msg, udp bool) *dns.Msg {
 	case edns != nil && edns.Version() != 0:
 		m.Rcode = dns.RcodeBadVers
 	default:
-		z.answer(m, query.Question[0])
+		answer(m, query.Question[0])
 	}
 	size := dns.MinMsgSize
 	if edns != nil {

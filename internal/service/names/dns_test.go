@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/service/endpoints"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // example is n1 in a cluster where n3 is dead, n4 is drained, n5 is a witness, n6 is a client, and n1 cannot open
@@ -28,9 +29,9 @@ func example(addr string) *Publisher {
 	}
 	members[4].Role, members[5].Role = state.RoleWitness, state.RoleClient
 	services := new(endpoints.Current)
-	services.Set(endpoints.Service{Name: "web", Ports: []uint16{80}}, endpoints.Service{Name: "db", Ports: []uint16{5432}},
-		endpoints.Service{Name: "shop", Ports: []uint16{81}, Address: netip.MustParseAddr("10.0.0.50")},
-		endpoints.Service{Name: "beta", Ports: []uint16{82}}, endpoints.Service{Name: "vm", LAN: netip.MustParseAddr("10.0.0.60")})
+	services.Set(endpoints.Service{Name: "web", Ports: []servicestate.Binding{{Port: 80}}}, endpoints.Service{Name: "db", Ports: []servicestate.Binding{{Port: 5432}}},
+		endpoints.Service{Name: "shop", Ports: []servicestate.Binding{{Port: 81}}, Address: netip.MustParseAddr("10.0.0.50")},
+		endpoints.Service{Name: "beta", Ports: []servicestate.Binding{{Port: 82}}}, endpoints.Service{Name: "vm", LAN: netip.MustParseAddr("10.0.0.60")})
 	return New(Config{Self: 1, Services: services, Members: func() []state.Member { return members },
 		Alive: func(n ids.Node) bool { return n != 3 }, Drained: func(n ids.Node) bool { return n == 4 },
 		Blocked:        func() map[string][]string { return map[string][]string{"db": {"in use"}} },

@@ -1,5 +1,5 @@
 // Package names gives services and nodes names in the domain "unum", through the node's hosts file and an optional
-// DNS server.
+// DNS server. It also tells the replicas of an application the names of their peers.
 //
 // Nothing is stored in the cluster: each node derives the names from the services and members that it knows. The
 // hosts file has them only while the cluster has a service and the daemon runs. Lines of others are never written.
@@ -23,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/service/endpoints"
 )
 
@@ -123,7 +124,9 @@ func (p *Publisher) build() *zone {
 		n := node{id: m.ID, hostname: m.Hostname, addr: addr.Unmap().WithZone(""), alive: p.cfg.Alive(m.ID), drained: p.cfg.Drained(m.ID),
 			proxies: m.Role == state.RoleStore, blocked: s.blocked[m.ID]}
 		if m.ID == p.cfg.Self {
-			n.blocked = p.cfg.Blocked()
+			if n.blocked = p.cfg.Blocked(); n.addr.Is6() {
+				n.ipv4 = jobnet.NodeAddress()
+			}
 		}
 		if addr.IsValid() && m.Role != state.RoleClient { // a client is not trusted to choose a name or an address
 			nodes = append(nodes, n)

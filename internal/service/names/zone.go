@@ -15,6 +15,7 @@ type node struct {
 	id             ids.Node
 	hostname       string
 	addr           netip.Addr
+	ipv4           netip.Addr // of this node if addr is IPv6, which private networks lack
 	alive, drained bool
 	proxies        bool                // it opens the services' ports
 	blocked        map[string][]string // but not those of these services
@@ -23,6 +24,7 @@ type node struct {
 // A zone is all names at one moment. It never changes.
 type zone struct {
 	entries map[string]entry // by first label, for DNS
+	local   map[string]entry // the same as hosts, for the members of applications
 	hosts   []string         // the lines for this node's hosts file
 }
 
@@ -39,11 +41,17 @@ type target struct {
 
 // newZone gives each name to the first that claims it: node IDs, then host names, then services.
 func newZone(self ids.Node, nodes []node, services []endpoints.Service) *zone {
-	z := &zone{entries: map[string]entry{}}
+	z := &zone{entries: map[string]entry{}, local: map[string]entry{}}
 	add := func(label string, e entry, local []target) {
 		if _, taken := z.entries[label]; taken || !validLabel(label) {
 			return
 		}
+		for _, n := range nodes {
+			if n.ipv4.IsValid() && slices.Contains(local, target{n.id.String(), n.addr}) {
+				local = append([]target{{n.id.String(), n.ipv4}}, local...)
+			}
+		}
+		z.local[label] = entry{local, e.ports}
 		if z.entries[label] = e; len(services) > 0 {
 			for _, t := range local {
 				z.hosts = append(z.hosts, t.addr.String()+" "+label+"."+domain)
@@ -63,7 +71,13 @@ func newZone(self ids.Node, nodes []node, services []endpoints.Service) *zone {
 	}
 	for _, s := range services {
 		public, local := serviceTargets(self, live, &s)
-		add(strings.ToLower(s.Name), entry{public, s.Ports}, local)
+		e := entry{targets: public}
+		for _, b := range s.Ports {
+			if !b.UDP && (b.Wildcard() || b.Addr == s.Address) {
+				e.ports = append(e.ports, b.Port)
+			}
+		}
+		add(strings.ToLower(s.Name), e, local)
 	}
 	return z
 }

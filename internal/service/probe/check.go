@@ -7,11 +7,15 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/service/endpoints"
 )
 
@@ -24,17 +28,19 @@ const (
 
 // check returns why a replica fails its health check, or nil.
 func (c Config) check(ctx context.Context, r *endpoints.Replica) error {
-	if len(r.Ports) == 0 {
+	ports := checkedPorts(r)
+	if len(ports) == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkLimit)
 	defer cancel()
-	port := r.Ports[0].Target
-	// MariaDB and others block an address that keeps connecting without a login, and all clients share this one.
-	if r.Health == "" && c.Accepts != nil && c.Accepts(r.Job, port) {
-		return nil
+	if r.Health == "" {
+		if known, err := c.listens(ctx, r.Job, ports); known {
+			return err
+		}
 	}
-	conn, err := c.Dial(ctx, r.Job, port)
+	port := ports[0]
+	conn, err := c.Dial(ctx, r.Job, jobnet.Call{Port: port})
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return fmt.Errorf("nothing listens on its port %d", port)
 	} else if err != nil {
@@ -45,6 +51,41 @@ func (c Config) check(ctx context.Context, r *endpoints.Replica) error {
 		return nil
 	}
 	return get(ctx, conn, port, r.Health)
+}
+
+// checkedPorts returns the TCP ports of which one must be open. An HTTP check uses the first.
+func checkedPorts(r *endpoints.Replica) (ports []uint16) {
+	for _, p := range r.Ports {
+		if !p.UDP {
+			ports = append(ports, p.Target)
+		}
+	}
+	for _, h := range r.Hosts {
+		ports = append(ports, h.Port)
+	}
+	if !r.AnyPort {
+		return ports[:min(len(ports), 1)]
+	}
+	return ports
+}
+
+// listens looks for a listening socket, unless the kernel cannot list them. It does not connect, because MariaDB and
+// others block an address that keeps connecting without a login.
+func (c Config) listens(ctx context.Context, job ids.Job, ports []uint16) (known bool, _ error) {
+	for {
+		open, err := c.Listening(job)
+		if err != nil {
+			return false, err
+		}
+		switch full := slices.IndexFunc(ports, func(p uint16) bool { _, ok := open[p]; return ok }); {
+		case slices.ContainsFunc(ports, func(p uint16) bool { return open[p] }):
+			return true, nil
+		case full < 0:
+			return true, fmt.Errorf("nothing listens on its port %d", ports[0])
+		case !clock.Sleep(ctx, firstPause):
+			return true, fmt.Errorf("it does not accept the connections to its port %d", ports[full])
+		}
+	}
 }
 
 // get makes one HTTP request on conn. A redirect passes, and is not followed.

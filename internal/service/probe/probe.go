@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/service/endpoints"
 )
 
@@ -40,17 +41,17 @@ type Health struct {
 	Incarnation ids.Incarnation `cbor:"4,keyasint,omitempty"`
 }
 
-// A Dialer connects to a TCP port of a job on this node.
-type Dialer func(ctx context.Context, job ids.Job, port uint16) (net.Conn, error)
+// A Dialer connects to a port of a job on this node.
+type Dialer func(ctx context.Context, job ids.Job, call jobnet.Call) (net.Conn, error)
 
 // Config holds the dependencies of a Prober.
 type Config struct {
 	RPC      *rpc.Endpoint
 	Services *endpoints.Current
 	Dial     Dialer
-	// Accepts reports, without connecting, that a job listens on a port and keeps up with its clients. It may be nil.
-	Accepts func(job ids.Job, port uint16) bool
-	Log     *slog.Logger
+	// Listening is jobnet.Network.Listening for a job on this node.
+	Listening func(job ids.Job) (map[uint16]bool, error)
+	Log       *slog.Logger
 }
 
 // Prober checks this node's replicas.

@@ -9,9 +9,11 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
@@ -45,27 +47,39 @@ func TestCheck(t *testing.T) {
 		{open, "/broken", "status 503"}, {open, "/header", "no valid HTTP response"}, {open, "/a\r\nX: y", "not valid"},
 		{open, "/silent", "no response within"},
 	} {
-		dial := func(context.Context, ids.Job, uint16) (net.Conn, error) { return net.Dial("tcp", c.addr) }
-		err := Config{Dial: dial}.check(ctx, &endpoints.Replica{Ports: []servicestate.Port{{Public: 1, Target: 80}}, Health: c.path})
+		dial := func(context.Context, ids.Job, jobnet.Call) (net.Conn, error) { return net.Dial("tcp", c.addr) }
+		unknown := func(ids.Job) (map[uint16]bool, error) { return nil, errors.ErrUnsupported }
+		err := Config{Dial: dial, Listening: unknown}.check(ctx, &endpoints.Replica{Ports: []servicestate.Port{{Public: 1, Target: 80}}, Health: c.path})
 		if !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%q: got %v, want %s", c.path, err, c.want)
 		}
 	}
 }
 
-func TestOnlyADoubtfulPortIsDialed(t *testing.T) {
-	for _, c := range []struct {
-		path           string
-		accepts, dials bool
-	}{{"", true, false}, {"", false, true}, {"/", true, true}} {
+func TestDefaultCheckNeverConnects(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		cfg := Config{
-			Dial:    func(context.Context, ids.Job, uint16) (net.Conn, error) { return nil, errors.New("dialed") },
-			Accepts: func(ids.Job, uint16) bool { return c.accepts },
+			Dial:      func(context.Context, ids.Job, jobnet.Call) (net.Conn, error) { return nil, errors.New("dialed") },
+			Listening: func(ids.Job) (map[uint16]bool, error) { return map[uint16]bool{80: true, 81: false}, nil },
 		}
-		if err := cfg.check(t.Context(), &endpoints.Replica{Ports: []servicestate.Port{{Target: 80}}, Health: c.path}); (err != nil) != c.dials {
-			t.Errorf("%+v: %v", c, err)
+		type ports = []servicestate.Port
+		for _, c := range []struct {
+			endpoints.Replica
+			want string
+		}{
+			{endpoints.Replica{Ports: ports{{Target: 53, UDP: true}, {Target: 80}}}, "<nil>"},
+			{endpoints.Replica{Ports: ports{{Target: 53, UDP: true}}}, "<nil>"},
+			{endpoints.Replica{Ports: ports{{Target: 81}}}, "does not accept"},
+			{endpoints.Replica{Ports: ports{{Target: 443}, {Target: 80}}}, "nothing listens on its port 443"},
+			{endpoints.Replica{Ports: ports{{Target: 443}, {Target: 80}}, AnyPort: true}, "<nil>"},
+			{endpoints.Replica{Hosts: []servicestate.Host{{Port: 82}}}, "nothing listens on its port 82"},
+			{endpoints.Replica{Ports: ports{{Target: 80}}, Health: "/"}, "dialed"},
+		} {
+			if err := cfg.check(t.Context(), &c.Replica); !strings.Contains(fmt.Sprint(err), c.want) {
+				t.Errorf("%+v: %v", c, err)
+			}
 		}
-	}
+	})
 }
 
 func TestOnlyFailuresInARowCount(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"maps"
 	"net/netip"
 	"slices"
@@ -14,13 +15,18 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/vip"
+	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 const (
-	methodCheck   = "proxy.check"   // []uint16 -> nothing; class Exists if the node cannot open one of the ports
+	methodCheck   = "proxy.check"   // []servicestate.Port -> nothing; class Exists if the node cannot open one of the ports
 	methodBlocked = "proxy.blocked" // nothing -> the result of Blocked
+	methodHas     = "proxy.has"     // an IP address as text -> whether the node has it
 )
+
+// maxPublicPorts bounds the public ports of all services, each of which takes a descriptor of every daemon.
+const maxPublicPorts = 8192
 
 // askNodesLimit bounds a question to all nodes, of which one may have just died.
 const askNodesLimit = 2 * time.Second
@@ -50,16 +56,19 @@ func (p *Proxy) CheckPorts(ctx context.Context, service string, ports []services
 	if err := p.cfg.Sync(ctx); err != nil {
 		return err
 	}
-	var fresh []uint16
+	var fresh []servicestate.Port
+	table := p.cfg.Services.Table()
 	for _, port := range ports {
-		if s := p.cfg.Services.Table().ByPort[port.Public]; s == nil {
-			fresh = append(fresh, port.Public)
-		} else if s.Name != service {
-			return errs.E(errs.Exists, "", "", "%s", takenBy(port.Public, s.Name)).WithRemedy("choose another public port")
+		if taken := takenByOther(table, service, port.Binding()); taken != "" {
+			return errs.E(errs.Exists, "", "", "%s", taken).WithRemedy("choose another public port")
+		} else if table.Holders(port.Binding()) == nil {
+			fresh = append(fresh, port)
 		}
 	}
 	if len(fresh) == 0 {
 		return nil
+	} else if len(table.ByPort)+len(fresh) > maxPublicPorts {
+		return errs.E(errs.NoSpace, "", "", "the cluster's services have %d public ports, and the limit is %d", len(table.ByPort), maxPublicPorts)
 	}
 	answers := askNodes(ctx, p, func(ctx context.Context, n ids.Node) error {
 		_, err := p.cfg.RPC.Call(ctx, n, methodCheck, fresh, nil, nil)
@@ -73,31 +82,61 @@ func (p *Proxy) CheckPorts(ctx context.Context, service string, ports []services
 	return ctx.Err()
 }
 
-func takenBy(port uint16, service string) string {
-	return fmt.Sprintf("port %d is in use by service %s", port, service)
+// takenByOther says which other service has a port, or returns "".
+func takenByOther(table *endpoints.Table, service string, b servicestate.Binding) string {
+	for _, s := range table.Holders(b) {
+		if s.Name != service {
+			return fmt.Sprintf("port %v is in use by service %s", b, s.Name)
+		}
+	}
+	return ""
 }
 
 func (p *Proxy) serveCheck(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
-	var numbers []uint16
-	if err := wire.Unmarshal(req, &numbers); err != nil {
+	var ports []servicestate.Port
+	if err := wire.Unmarshal(req, &ports); err != nil {
 		return nil, nil, err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, number := range numbers {
-		if pt := p.ports[number]; pt != nil {
-			if l, _ := pt.status(); l != nil { // for a service that the caller knows to be removed
-				continue
-			}
-		}
-		l, err := p.listen(number)
-		if err != nil {
+	for _, port := range ports {
+		err := p.bind(port.Binding(), sockets{}, func(l io.Closer) { l.Close() })
+		if err != nil && !p.hasOpen(port.Binding()) { // for a service that the caller knows to be removed
 			return nil, nil, errs.E(errs.Exists, "", "", "%w", err).
-				WithRemedy("choose another public port; ss -ltnp 'sport = %d' on %v shows the program", number, p.self)
+				WithRemedy("choose another public port; ss -ltunp 'sport = %d' on %v shows the program", port.Public, p.self)
 		}
-		l.Close()
 	}
 	return nil, nil, nil
+}
+
+// hasOpen needs mu.
+func (p *Proxy) hasOpen(b servicestate.Binding) bool {
+	for held, pt := range p.ports {
+		if held.Overlaps(b) && pt.problem() == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// CheckNodeAddress refuses an address that no live node has, so that a port bound to it would be open nowhere.
+func (p *Proxy) CheckNodeAddress(ctx context.Context, addr netip.Addr) error {
+	for _, has := range askNodes(ctx, p, func(ctx context.Context, n ids.Node) (has bool) {
+		_, err := p.cfg.RPC.Call(ctx, n, methodHas, addr.String(), nil, &has)
+		return has || err != nil
+	}) {
+		if has {
+			return nil
+		}
+	}
+	return errs.E(errs.Invalid, "", "", "no live node has the address %v", addr).WithRemedy("bind the port to a node's address or the service's own, or to none")
+}
+
+func serveHas(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+	var addr string
+	own, err := ownAddrs()
+	err = cmp.Or(err, wire.Unmarshal(req, &addr))
+	return slices.ContainsFunc(own, func(a netip.Addr) bool { return a.String() == addr }), nil, err
 }
 
 // CheckAddress refuses a floating address that is unusable, or that a machine, a share or another service has. It
@@ -152,7 +191,7 @@ func (p *Proxy) CheckAddress(ctx context.Context, service, address string) error
 func (p *Proxy) Blocked() map[string][]string {
 	blocked := map[string][]string{}
 	for _, pt := range p.allPorts() {
-		if _, err := pt.status(); err != nil {
+		if err := pt.problem(); err != nil {
 			blocked[pt.service] = append(blocked[pt.service], err.Error())
 			slices.Sort(blocked[pt.service])
 		}
@@ -178,8 +217,8 @@ func (p *Proxy) LocalProblems() map[string][]string {
 	problems, table := p.Blocked(), p.cfg.Services.Table()
 	for _, s := range table.Services {
 		for _, port := range s.Ports {
-			if other := table.ByPort[port].Name; other != s.Name {
-				problems[s.Name] = append(problems[s.Name], takenBy(port, other))
+			if taken := takenByOther(table, s.Name, port); taken != "" {
+				problems[s.Name] = append(problems[s.Name], taken)
 			}
 		}
 		if s.Address.IsValid() && !p.held(s.Address) {

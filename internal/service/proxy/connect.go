@@ -3,10 +3,12 @@ package proxy
 import (
 	"context"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/service/endpoints"
 )
 
@@ -29,6 +31,7 @@ const (
 // A target is a replica, with what one port knows about it.
 type target struct {
 	endpoints.Instance
+	port   uint16                    // of the replica
 	legs   atomic.Int64              // including attempts
 	failed atomic.Pointer[time.Time] // the last failure, or retry after one; nil after a success
 	slow   atomic.Pointer[time.Time] // when an attempt last had to be hedged
@@ -37,15 +40,15 @@ type target struct {
 
 func within(d time.Duration, t *time.Time) bool { return t != nil && time.Since(*t) < d }
 
-// pick returns the best target besides those that are being tried, or nil.
-func (pt *port) pick(trying []*target) (best *target) {
+// pick returns the best target besides those that are being tried or are ruled out, or nil.
+func (pt *port) pick(trying, out []*target) (best *target) {
 	p, targets := pt.proxy, pt.routes.Load().targets
 	var least int64
 	first := rand.IntN(max(len(targets), 1))
 	for i := range targets {
 		t := targets[(first+i)%len(targets)]
 		failed := t.failed.Load()
-		if within(retryAfter, failed) || slices.Contains(trying, t) {
+		if within(retryAfter, failed) || slices.Contains(trying, t) || slices.Contains(out, t) {
 			continue
 		}
 		cost := t.legs.Load()
@@ -69,7 +72,8 @@ func (pt *port) pick(trying []*target) (best *target) {
 // A leg is a connection to a target. Its end is nil if the attempt failed.
 type leg struct {
 	end
-	target *target
+	target   *target
+	ruledOut bool // the failure is a prompt answer to a peer, not a fault
 }
 
 func (l leg) release(clean bool) {
@@ -86,9 +90,12 @@ func (l leg) hangUp() {
 // maxAttempts bounds the concurrent attempts of one connection.
 const maxAttempts = 3
 
-// connect returns a leg to the replica that accepts first, or false if none does in time.
-func (pt *port) connect(ctx context.Context, abandoned func() bool) (leg, bool) {
-	var trying []*target
+// connect returns a leg to the replica that accepts first, or declined if none does in time. A peer gets an unhealthy
+// replica if no healthy one listens, and notListening if none does.
+func (pt *port) connect(ctx context.Context, client netip.Addr, abandoned func() bool) (leg, error) {
+	var trying, out []*target
+	req := request{Call: jobnet.Call{Client: client, Peer: pt.via.Peer != 0}}
+	req.anyHealth = req.Peer && len(pt.routes.Load().targets) == 1
 	results := make(chan leg, maxAttempts)
 	defer func() {
 		for range trying {
@@ -105,47 +112,59 @@ func (pt *port) connect(ctx context.Context, abandoned func() bool) (leg, bool) 
 		if time.Since(began) >= pt.proxy.wait && abandoned() { // such requests would pile up during a long outage
 			break
 		}
+		if len(out) > 0 && !slices.ContainsFunc(pt.routes.Load().targets, func(t *target) bool { return !slices.Contains(out, t) }) {
+			if req.anyHealth {
+				return leg{}, notListening
+			}
+			req.anyHealth, out = true, nil
+		}
 		if len(trying) < maxAttempts {
-			if t := pt.pick(trying); t != nil {
+			if t := pt.pick(trying, out); t != nil {
 				trying = append(trying, t)
 				t.legs.Add(1)
-				go func() { results <- pt.attempt(ctx, t) }()
+				go func(req request) { results <- pt.attempt(ctx, t, req) }(req)
 			}
 		}
 		select {
 		case l := <-results:
 			trying = slices.DeleteFunc(trying, func(t *target) bool { return t == l.target })
 			if l.end != nil {
-				return l, true
+				return l, nil
+			} else if l.ruledOut {
+				out = append(out, l.target)
 			}
 		case now := <-hedge.C:
 			for _, t := range trying {
 				t.slow.Store(&now)
 			}
 		case <-ctx.Done():
-			return leg{}, false
+			return leg{}, ctx.Err()
 		}
 	}
-	return leg{}, false
+	return leg{}, declined
 }
 
-func (pt *port) attempt(ctx context.Context, t *target) leg {
+func (pt *port) attempt(ctx context.Context, t *target, req request) leg {
 	ctx, cancel := context.WithTimeout(ctx, attemptLimit)
 	defer cancel()
 	p := pt.proxy
 	var e end
 	var err error
-	if t.Node == p.self {
-		e, err = p.dialLocal(ctx, t.Job, pt.number)
+	if req.job, req.Port = t.Job, t.port; t.Node == p.self {
+		e, err = p.dialLocal(ctx, req)
 	} else {
-		e, err = p.dialRemote(ctx, t.Instance, pt.number)
+		e, err = p.dialRemote(ctx, t.Node, req)
 	}
-	if err != nil {
+	if req.Peer && (err == notListening || err == unhealthy) {
+		t.failed.Store(nil)
+		t.legs.Add(-1)
+		return leg{target: t, ruledOut: true}
+	} else if err != nil {
 		p.cfg.Log.Debug("a replica did not accept a connection", "service", pt.service, "job", t.Job, "err", err)
 		t.failed.Store(new(time.Now()))
 		t.legs.Add(-1)
 		return leg{target: t}
 	}
 	t.failed.Store(nil)
-	return leg{e, t}
+	return leg{end: e, target: t}
 }

@@ -1,21 +1,24 @@
 // Package proxy opens the public ports of all services on this node, and connects each client to a healthy replica.
-// It also competes for the services' floating addresses.
+// It also connects the services of an application to each other, and competes for floating addresses.
 //
 // # Terms
 //
-// A session is a client's connection. A target is a replica behind one public port. A leg is a connection to a
-// target: a socket if the replica is local, and otherwise a tunnel to its node.
+// A session is a client's connection. A target is a replica behind one port. A leg is a connection to a
+// target: a socket if the replica is local, and otherwise a tunnel to its node. A flow is the UDP counterpart of a
+// session. A peer is a client in one of the service's private networks.
 //
 // # Invariants
 //
 //   - No byte is read from a client before a replica has accepted, and none is sent to two replicas.
 //   - Every connection to a replica passes through the replica's node, which alone checks its health and counts it.
+//   - A peer is identified by the namespace that it sends from, never by the source of its packets.
 //   - A session changes its leg only between two HTTP exchanges, or before the first byte.
 //   - An end of file is passed on only if the other side sent one. Any other end is a reset, also if the daemon dies.
 //
 // # Locks
 //
-// Proxy.mu precedes port.mu. All other locks are leaves, and none is held while waiting for the network.
+// A stream's locks precede Proxy.mu, which precedes port.mu. All others are leaves. Only a stream's are held while
+// waiting for the network.
 //
 // # Failure
 //

@@ -114,7 +114,10 @@ func (p *Proxy) deferConnections(service string, addr netip.Addr) (undo func()) 
 	}
 	each := func(f func(fd int) error) {
 		for _, pt := range p.allPorts() {
-			if l, _ := pt.status(); l != nil && pt.service == service {
+			if pt.service != service {
+				continue
+			}
+			for _, l := range pt.listeners() {
 				raw, _ := l.SyscallConn() // fails only for nil
 				if err := control(raw, f); err != nil {
 					p.cfg.Log.Debug("cannot change the filter of a port", "service", service, "err", err)

@@ -2,19 +2,20 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"net"
 	"sync"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/service/endpoints"
 )
 
 // methodDrain waits until a retiring replica has no connections: ids.Job -> nothing.
 const methodDrain = "proxy.drain"
-
-var errNotServing = errs.E(errs.Unavailable, "", "", "the replica takes no connections")
 
 // localReplicas counts the connections to this node's replicas.
 type localReplicas struct {
@@ -44,20 +45,32 @@ func (l *localReplicas) count(job ids.Job) int {
 	return l.open[job]
 }
 
-// dialLocal connects to a replica on this node, if it is healthy and not retiring.
-func (p *Proxy) dialLocal(ctx context.Context, job ids.Job, public uint16) (_ end, err error) {
+// serving returns the replica on this node that a request names, if it may have the connection.
+func (p *Proxy) serving(req request) (*endpoints.Replica, error) {
+	r := p.cfg.Services.Table().ByJob[req.job]
+	if r == nil || r.Retiring || r.Node != p.self {
+		return nil, declined
+	} else if !req.anyHealth && !p.cfg.Healthy(r.Instance) {
+		return nil, unhealthy
+	}
+	return r, nil
+}
+
+func (p *Proxy) dialLocal(ctx context.Context, req request) (_ end, err error) {
+	job := req.job
 	done := p.local.add(job) // before the table is read, so that Drain misses no connection
 	defer func() {
 		if err != nil {
 			done()
 		}
 	}()
-	r := p.cfg.Services.Table().ByJob[job]
-	if r == nil || r.Target(public) == 0 || !p.cfg.Healthy(r.Instance) {
-		return nil, errNotServing
+	if _, err := p.serving(req); err != nil {
+		return nil, err
 	}
-	c, err := p.cfg.Dial(ctx, job, r.Target(public))
-	if err != nil {
+	c, err := p.cfg.Dial(ctx, job, req.Call)
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		return nil, notListening
+	} else if err != nil {
 		return nil, err
 	}
 	tcp, ok := c.(*net.TCPConn)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/vip"
+	"github.com/unum-os/unum/internal/service/endpoints"
 )
 
 // Connections wait through an outage for the patience. They end earlier if the cluster state shows that their
@@ -22,7 +24,15 @@ func (p *Proxy) checkOutages() {
 	if !p.cfg.Majority() {
 		p.noQuorum.Store(new(time.Now()))
 	}
+	p.disconnectLostPeers()
 	p.endSessions((*session).stranded, abort)
+	for _, pt := range p.privatePorts() {
+		for key := range pt.streams.Range {
+			if s := key.(*stream); p.givenUp(s.leg.target) {
+				go s.abort() // it may wait for a Close
+			}
+		}
+	}
 }
 
 // mayWait reports whether a new connection may still wait for a replica. None can start without a quorum.
@@ -49,7 +59,11 @@ func (s *session) stranded() bool {
 	s.mu.Lock()
 	p, t, detached := s.port.proxy, s.leg.target, s.detached
 	s.mu.Unlock()
-	if t == nil || detached || !t.gone.Load() {
+	return t != nil && !detached && p.givenUp(t)
+}
+
+func (p *Proxy) givenUp(t *target) bool {
+	if !t.gone.Load() {
 		return false
 	}
 	r := p.cfg.Services.Table().ByJob[t.Job]
@@ -92,6 +106,28 @@ func (p *Proxy) takenOver(ctx context.Context, addr netip.Addr) bool {
 type origin struct {
 	node    ids.Node
 	service string
+}
+
+// peerOrigin is origin for a client in the service's application.
+type peerOrigin struct {
+	node    ids.Node
+	service string
+	client  netip.Addr
+}
+
+// disconnectLostPeers resets the connections of peers that were given up on an unreachable node. They may hold locks
+// in a database, for which their replacements wait.
+func (p *Proxy) disconnectLostPeers() {
+	table := p.cfg.Services.Table()
+	for c, value := range p.inbound.Range {
+		from, ok := value.(peerOrigin)
+		if s := table.ByName[from.service]; ok && s != nil && p.unreachable(from.node) {
+			client := table.PeerAt(s.Member, from.client)
+			if client == nil || !slices.ContainsFunc(client.Replicas, func(r endpoints.Replica) bool { return r.Node == from.node }) {
+				c.(net.Conn).Close()
+			}
+		}
+	}
 }
 
 // checkTakeovers disconnects the local replicas from an unreachable node that has lost their service's address.

@@ -3,11 +3,10 @@ package proxy
 import (
 	"context"
 	"errors"
-	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -19,51 +18,32 @@ import (
 	"github.com/unum-os/unum/internal/service/endpoints"
 )
 
-const (
-	// acceptPause is the pause after a failed accept, which usually lacks a descriptor.
-	acceptPause = 50 * time.Millisecond
-	// keepAliveSeconds is the time before and between the probes that find vanished clients.
-	keepAliveSeconds = 15
-)
+// acceptPause is the pause after a failed accept, which usually lacks a descriptor.
+const acceptPause = 50 * time.Millisecond
 
-// A port is one service's public port on this node.
+// A port is one entrance of a service on this node.
 type port struct {
 	proxy   *Proxy
-	number  uint16
+	via     endpoints.Entrance
 	service string
 	owner   uint32
 	routes  atomic.Pointer[routes]
+	streams sync.Map // a set of *stream
 
 	mu       sync.Mutex
-	listener *net.TCPListener
-	err      error // why there is no listener
+	sockets  sockets
+	err      error // why one is missing
 	sessions map[*session]bool
+}
+
+func (p *Proxy) newPort(s *endpoints.Service, via endpoints.Entrance) *port {
+	return &port{proxy: p, via: via, service: s.Name, owner: s.Owner, sockets: sockets{}, sessions: map[*session]bool{}}
 }
 
 // routes are the targets of a port. They are replaced as a whole.
 type routes struct {
 	service *endpoints.Service
 	targets []*target
-}
-
-// listen opens a public port. Connections inherit its options, which saves system calls for each.
-func (p *Proxy) listen(number uint16) (*net.TCPListener, error) {
-	config := net.ListenConfig{KeepAlive: -1, Control: func(_, _ string, c syscall.RawConn) error {
-		return control(c, func(fd int) error {
-			return errors.Join(unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}),
-				unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1),
-				unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, keepAliveSeconds),
-				unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, keepAliveSeconds))
-		})
-	}}
-	config.SetMultipathTCP(false) // it has no socket filters
-	l, err := config.Listen(context.Background(), "tcp", net.JoinHostPort(p.cfg.Host, strconv.Itoa(int(number))))
-	if errors.Is(err, unix.EADDRINUSE) {
-		return nil, fmt.Errorf("port %d is in use on %v", number, p.self)
-	} else if err != nil {
-		return nil, fmt.Errorf("port %d cannot be opened on %v: %w", number, p.self, err)
-	}
-	return l.(*net.TCPListener), nil
 }
 
 func control(c syscall.RawConn, f func(fd int) error) (err error) {
@@ -77,38 +57,51 @@ func control(c syscall.RawConn, f func(fd int) error) (err error) {
 func (pt *port) open(ctx context.Context) {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	if pt.listener != nil {
-		return
-	}
-	l, err := pt.proxy.listen(pt.number)
-	if err == nil {
-		pt.proxy.wg.Go(func() { pt.accept(ctx, l) })
-	} else if pt.err == nil {
+	err := pt.proxy.bind(pt.via.Public, pt.sockets, func(l io.Closer) {
+		if udp, ok := l.(*net.UDPConn); ok {
+			pt.proxy.wg.Go(func() { pt.receive(udp) })
+		} else {
+			pt.proxy.wg.Go(func() { pt.accept(ctx, l.(*net.TCPListener)) })
+		}
+	})
+	if err != nil && pt.err == nil {
 		pt.proxy.cfg.Log.Warn("cannot open the port of a service; retrying", "service", pt.service, "err", err)
 	}
-	pt.listener, pt.err = l, err
+	pt.err = err
 }
 
 // close stops listening. The sessions continue.
 func (pt *port) close() {
-	if l, _ := pt.status(); l != nil {
-		l.Close()
-	}
-}
-
-func (pt *port) status() (*net.TCPListener, error) {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	return pt.listener, pt.err
+	pt.sockets.close()
+}
+
+// problem returns why the port is not open, or nil.
+func (pt *port) problem() error {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	return pt.err
+}
+
+func (pt *port) listeners() (all []*net.TCPListener) {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	for _, s := range pt.sockets {
+		if l, ok := s.(*net.TCPListener); ok {
+			all = append(all, l)
+		}
+	}
+	return all
 }
 
 // queued reports whether the kernel has completed connections that are not accepted yet.
 func (pt *port) queued() (waiting bool) {
-	if l, _ := pt.status(); l != nil {
+	for _, l := range pt.listeners() {
 		raw, _ := l.SyscallConn() // fails only for nil
 		raw.Control(func(fd uintptr) {
 			info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
-			waiting = err == nil && info.Unacked > 0 // a listener's queue length
+			waiting = waiting || err == nil && info.Unacked > 0 // a listener's queue length
 		})
 	}
 	return waiting
@@ -132,18 +125,23 @@ func (pt *port) accept(ctx context.Context, l *net.TCPListener) {
 			c.Close()
 			continue
 		}
-		s := &session{port: pt, client: newSocket(c, nil)}
-		pt.mu.Lock()
-		pt.sessions[s] = true
-		pt.mu.Unlock()
-		p.wg.Go(func() {
-			s.run(ctx)
-			pt.mu.Lock()
-			delete(pt.sessions, s)
-			pt.mu.Unlock()
-			p.limits.leave(pt.service, client)
-		})
+		pt.serve(ctx, c, client, leg{}, func() { p.limits.leave(pt.service, client) })
 	}
+}
+
+// serve starts a session, which may have its first leg already, and calls done after it.
+func (pt *port) serve(ctx context.Context, c *net.TCPConn, from netip.Addr, first leg, done func()) {
+	s := &session{port: pt, client: newSocket(c, nil), from: from}
+	pt.mu.Lock()
+	pt.sessions[s] = true
+	pt.mu.Unlock()
+	pt.proxy.wg.Go(func() {
+		s.run(ctx, first)
+		pt.mu.Lock()
+		delete(pt.sessions, s)
+		pt.mu.Unlock()
+		done()
+	})
 }
 
 func addrOf(a net.Addr) netip.Addr {
@@ -162,10 +160,10 @@ func (pt *port) route(s *endpoints.Service) {
 	}
 	next := &routes{service: s}
 	for _, r := range s.Replicas {
-		if r.Target(pt.number) == 0 {
+		t := &target{Instance: r.Instance, port: r.Target(pt.via)}
+		if t.port == 0 {
 			continue
 		}
-		t := &target{Instance: r.Instance}
 		if i := slices.IndexFunc(old, func(t *target) bool { return t.Instance == r.Instance }); i >= 0 {
 			t = old[i]
 			old = slices.Delete(old, i, i+1)
@@ -181,6 +179,11 @@ func (pt *port) route(s *endpoints.Service) {
 	}
 	for _, s := range pt.allSessions() {
 		s.reconsider()
+	}
+	for key := range pt.streams.Range {
+		if s := key.(*stream); s.leg.target.gone.Load() {
+			s.retired()
+		}
 	}
 }
 

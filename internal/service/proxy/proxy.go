@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/vip"
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/probe"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // Config holds the dependencies of a Proxy.
@@ -49,27 +50,33 @@ type Proxy struct {
 	wait     time.Duration // replicaWait; tests shorten it
 	limits   *limits
 	local    localReplicas
+	udp      *datagrams
 	pools    sync.Map                  // ids.Node to *pool
 	inbound  sync.Map                  // the net.Conn of a tunnel in use to its origin
 	noQuorum atomic.Pointer[time.Time] // when this node last lacked one
 	wg       sync.WaitGroup
 
 	accepted, refused, unserved, moved atomic.Uint64 // sessions
+	dropped                            atomic.Uint64 // datagrams
 
-	mu     sync.Mutex
-	ctx    context.Context // of the sessions; nil unless ports may be opened
-	ports  map[uint16]*port
-	closed []*port // that may still have sessions
+	mu      sync.Mutex
+	ctx     context.Context // of the sessions; nil unless ports may be opened
+	ports   map[servicestate.Binding]*port
+	private map[privateKey]*privatePort
+	closed  []*port // that may still have sessions
 }
 
 // New creates a Proxy and registers its handlers.
 func New(cfg Config) *Proxy {
-	p := &Proxy{cfg: cfg, self: cfg.RPC.Self(), wait: replicaWait, limits: newLimits(), ports: map[uint16]*port{}}
+	p := &Proxy{cfg: cfg, self: cfg.RPC.Self(), wait: replicaWait, limits: newLimits(),
+		ports: map[servicestate.Binding]*port{}, private: map[privateKey]*privatePort{}}
+	p.udp = newDatagrams(p)
 	p.local.open = map[ids.Job]int{}
 	cfg.RPC.HandleTunnel(p.serveTunnel)
 	cfg.RPC.Handle(methodDrain, p.serveDrain)
 	cfg.RPC.Handle(methodCheck, p.serveCheck)
 	cfg.RPC.Handle(methodBlocked, p.serveBlocked)
+	cfg.RPC.Handle(methodHas, serveHas)
 	return p
 }
 
@@ -88,11 +95,12 @@ func (p *Proxy) Run(ctx context.Context) error {
 		p.follow()
 		floating.follow(ctx)
 		var retry <-chan time.Time
-		if len(p.cfg.Services.Table().Services)+len(p.closedPorts()) > 0 {
+		if len(p.cfg.Services.Table().Services)+len(p.closedPorts())+len(p.privatePorts()) > 0 {
 			p.checkOutages()
 			floating.checkTakeovers()
 			retry = time.After(retryEvery)
 		}
+		p.udp.expire(false)
 		p.closeIdleTunnels(retry == nil)
 		select {
 		case <-changed:
@@ -110,6 +118,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	p.finish(func(*session) bool { return true })
 	abort()
 	p.wg.Wait()
+	p.udp.expire(true)
 	p.closeIdleTunnels(true)
 	return nil
 }
@@ -122,23 +131,24 @@ func (p *Proxy) follow() {
 		return
 	}
 	table := p.cfg.Services.Table()
-	for number, pt := range p.ports {
-		if s := table.ByPort[number]; s == nil || s.Name != pt.service || s.Owner != pt.owner {
+	for binding, pt := range p.ports {
+		if s := table.ByPort[binding]; s == nil || s.Name != pt.service || s.Owner != pt.owner {
 			pt.close()
 			pt.route(&endpoints.Service{Stopped: true})
-			delete(p.ports, number)
+			delete(p.ports, binding)
 			p.closed = append(p.closed, pt)
 		}
 	}
-	for number, s := range table.ByPort {
-		pt := p.ports[number]
+	for binding, s := range table.ByPort {
+		pt := p.ports[binding]
 		if pt == nil {
-			pt = &port{proxy: p, number: number, service: s.Name, owner: s.Owner, sessions: map[*session]bool{}}
-			p.ports[number] = pt
+			pt = p.newPort(s, endpoints.Entrance{Public: binding})
+			p.ports[binding] = pt
 		}
 		pt.route(s)
 		pt.open(p.ctx)
 	}
+	p.followPrivate(table)
 }
 
 func (p *Proxy) allPorts() []*port {
@@ -163,5 +173,6 @@ func (p *Proxy) Collectors() []prometheus.Collector {
 		metric.Counter("unum_proxy_connections_refused_total", "Connections reset because they exceeded a limit.", &p.refused),
 		metric.Counter("unum_proxy_connections_unserved_total", "Connections reset because no replica accepted them.", &p.unserved),
 		metric.Counter("unum_proxy_connections_moved_total", "Idle connections taken off a replica that was retiring or gone.", &p.moved),
+		metric.Counter("unum_proxy_datagrams_dropped_total", "UDP datagrams that found no replica, or no space on their way.", &p.dropped),
 	}
 }

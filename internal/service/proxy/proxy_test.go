@@ -105,7 +105,7 @@ func TestLocalFirstThenSpread(t *testing.T) {
 	pt.routes.Store(&routes{targets: []*target{{Instance: endpoints.Instance{Node: 1}}, {Instance: endpoints.Instance{Node: 2}}}})
 	var got [3]int
 	for i := range localBonus + 20 {
-		best := pt.pick(nil)
+		best := pt.pick(nil, nil)
 		best.legs.Add(1)
 		if got[best.Node]++; i < localBonus && best.Node != 2 {
 			t.Errorf("connection %d left the node", i)
@@ -393,7 +393,7 @@ func TestPortInUse(t *testing.T) {
 	squatter := must(net.Listen("tcp", loopback(3, second).String()))
 	check("db", second, "in use on n3")
 
-	r.service.Ports = []uint16{r.public, second}
+	r.service.Ports = []servicestate.Binding{{Port: r.public}, {Port: second}}
 	r.publish()
 	if got := fmt.Sprint(p.Problems(t.Context())); got != fmt.Sprintf("map[web:[port %d is in use on n3]]", second) {
 		t.Error(got)

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/probe"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -26,6 +28,8 @@ type rig struct {
 	*testing.T
 	table   endpoints.Current
 	service endpoints.Service
+	others  []endpoints.Service         // without ports
+	called  atomic.Pointer[jobnet.Call] // the latest
 	public  uint16
 	nodes   [4]struct {
 		*Proxy
@@ -46,6 +50,7 @@ func newRig(t *testing.T, adjust ...func(*Proxy)) *rig {
 	t.Parallel()
 	r := &rig{T: t, public: netip.MustParseAddrPort(testenv.Address(t)).Port()}
 	ca, log := must(pki.NewCA("test")), slog.New(slog.DiscardHandler)
+	var node *jobnet.Network
 	all := []ids.Node{1, 2, 3}
 	for _, id := range all {
 		n := &r.nodes[id]
@@ -53,12 +58,14 @@ func newRig(t *testing.T, adjust ...func(*Proxy)) *rig {
 		cert := must(ca.Sign(must(csr, err), id, pki.RoleStore, time.Now()))
 		ep := must(rpc.New(rpc.Config{Self: id, Cert: must(pki.NewHolder(ca.Trust(), cert, key)), ListenAddr: "127.0.0.1:0", Log: log,
 			Resolve: func(to ids.Node) []string { return []string{r.nodes[to].cfg.RPC.Addr().String()} }}))
-		dial := func(_ context.Context, _ ids.Job, port uint16) (net.Conn, error) {
+		dial := func(_ context.Context, _ ids.Job, call jobnet.Call) (net.Conn, error) {
 			n.frozen.RLock()
 			defer n.frozen.RUnlock()
-			return net.Dial("tcp", loopback(1, port).String())
+			r.called.Store(&call)
+			return node.DialFor(t.Context(), call)
 		}
-		n.prober = probe.New(probe.Config{RPC: ep, Services: &r.table, Dial: dial, Log: log})
+		n.prober = probe.New(probe.Config{RPC: ep, Services: &r.table, Dial: dial, Log: log,
+			Listening: func(ids.Job) (map[uint16]bool, error) { return node.Listening() }})
 		n.Proxy = New(Config{Host: loopback(id, 0).Addr().String(), RPC: ep, Services: &r.table, Healthy: n.prober.Healthy, Dial: dial, Log: log,
 			Majority: func() bool { return true }, Patience: func() time.Duration { return time.Hour },
 			Sync: func(context.Context) error { return nil }, Running: func() []ids.Node { return all }, Down: func(ids.Node) bool { return false }})
@@ -72,7 +79,7 @@ func newRig(t *testing.T, adjust ...func(*Proxy)) *rig {
 		r.start(n.prober.Run)
 		n.stop = r.start(n.Run)
 	}
-	r.service = endpoints.Service{Name: "web", Ports: []uint16{r.public}}
+	r.service = endpoints.Service{Name: "web", Ports: []servicestate.Binding{{Port: r.public}}}
 	r.publish()
 	return r
 }
@@ -94,7 +101,7 @@ func (r *rig) start(run func(context.Context) error) (stop func()) {
 func (r *rig) publish() {
 	s := r.service
 	s.Replicas = slices.Clone(s.Replicas)
-	r.table.Set(s)
+	r.table.Set(append(slices.Clip(r.others), s)...)
 	for id := 1; id < len(r.nodes); id++ {
 		testenv.Await(r, "the proxy has the port", func() bool { r.nodes[id].follow(); return len(r.nodes[id].allPorts()) == len(s.Ports) })
 	}

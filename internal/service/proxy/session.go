@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -9,10 +10,11 @@ import (
 	"github.com/unum-os/unum/internal/service/proxy/httpframe"
 )
 
-// A session is a client's connection to a public port.
+// A session is a client's connection to a public port or a peer.
 type session struct {
 	port   *port
 	client *socket
+	from   netip.Addr
 
 	mu       sync.Mutex
 	http     httpframe.Tracker
@@ -32,11 +34,13 @@ const (
 	abort             // it is reset
 )
 
-func (s *session) run(ctx context.Context) {
+func (s *session) run(ctx context.Context, l leg) {
 	defer context.AfterFunc(ctx, func() { s.end(abort) })()
-	for {
-		l, ok := s.port.connect(ctx, s.abandoned)
-		if !ok {
+	for ; ; l = (leg{}) {
+		if l.end == nil {
+			l, _ = s.port.connect(ctx, s.from, s.abandoned)
+		}
+		if l.end == nil {
 			s.port.proxy.unserved.Add(1)
 			s.client.release(s.detached && s.unsent == nil) // an idle connection has lost nothing
 			return
@@ -161,7 +165,7 @@ func (p *Proxy) finish(selected func(*session) bool) {
 
 // endSessions reports whether it found any.
 func (p *Proxy) endSessions(selected func(*session) bool, how ending) (found bool) {
-	for _, pt := range append(p.allPorts(), p.closedPorts()...) {
+	for _, pt := range slices.Concat(p.allPorts(), p.closedPorts(), p.privatePorts()) {
 		for _, s := range pt.allSessions() {
 			if selected(s) {
 				s.end(how)

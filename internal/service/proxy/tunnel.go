@@ -11,7 +11,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/rpc"
-	"github.com/unum-os/unum/internal/service/endpoints"
 )
 
 const (
@@ -19,14 +18,6 @@ const (
 	maxIdleTunnels = 128
 	// idleTunnelLimit is how long they wait. The other node closes them after twice that.
 	idleTunnelLimit = 30 * time.Second
-	// requestSize is the size in bytes of a request for a connection: the job and the public port.
-	requestSize = 8 + 2
-)
-
-// The answers to a request.
-const (
-	declined byte = iota
-	accepted
 )
 
 // A tunnel carries one connection between two nodes. Each direction is a sequence of chunks with their lengths, and a
@@ -61,13 +52,19 @@ func (t *tunnel) Read(p []byte) (n int, err error) {
 }
 
 func (t *tunnel) send(b []byte) error {
+	if t.sentEOF { // the other node would take it for a request
+		return net.ErrClosed
+	}
 	binary.BigEndian.PutUint32(b, uint32(len(b)-headroom))
 	_, err := t.Write(b)
 	return err
 }
 
 func (t *tunnel) CloseWrite() error {
-	t.sentEOF = true
+	if t.sentEOF {
+		return nil
+	}
+	defer func() { t.sentEOF = true }()
 	return t.send(make([]byte, headroom))
 }
 
@@ -125,6 +122,17 @@ func (pl *pool) get(ctx context.Context, ep *rpc.Endpoint, n ids.Node) (c net.Co
 	}
 }
 
+// dial opens a tunnel that is known to work.
+func (pl *pool) dial(ctx context.Context, ep *rpc.Endpoint, n ids.Node) (net.Conn, error) {
+	select {
+	case pl.dialing <- struct{}{}:
+		defer func() { <-pl.dialing }()
+		return ep.Tunnel(ctx, n)
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
 // closeIdleTunnels closes those that have waited too long, or all.
 func (p *Proxy) closeIdleTunnels(all bool) {
 	for _, v := range p.pools.Range {
@@ -144,19 +152,18 @@ func (p *Proxy) closeIdleTunnels(all bool) {
 }
 
 // dialRemote returns a tunnel on which a replica of another node has accepted a connection. ctx has a deadline.
-func (p *Proxy) dialRemote(ctx context.Context, in endpoints.Instance, public uint16) (end, error) {
-	pl := p.pool(in.Node)
-	request := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(make([]byte, 0, requestSize), uint64(in.Job)), public)
+func (p *Proxy) dialRemote(ctx context.Context, node ids.Node, req request) (end, error) {
+	pl, request := p.pool(node), req.append(make([]byte, 0, requestSize))
 	deadline, _ := ctx.Deadline()
 	for time.Now().Before(deadline) {
-		c, reused, err := pl.get(ctx, p.cfg.RPC, in.Node)
+		c, reused, err := pl.get(ctx, p.cfg.RPC, node)
 		if err != nil {
 			return nil, err
 		}
 		c.SetDeadline(deadline)
-		var answer [1]byte
+		var got [1]byte
 		if _, err = c.Write(request); err == nil {
-			_, err = io.ReadFull(c, answer[:])
+			_, err = io.ReadFull(c, got[:])
 		}
 		if err != nil {
 			if c.Close(); reused { // the node may have restarted since
@@ -165,13 +172,13 @@ func (p *Proxy) dialRemote(ctx context.Context, in endpoints.Instance, public ui
 			return nil, err
 		}
 		c.SetDeadline(time.Time{})
-		if answer[0] != accepted {
+		if answer(got[0]) != accepted {
 			pl.put(idleTunnel{c, time.Now()})
-			return nil, errNotServing
+			return nil, answer(got[0])
 		}
 		return &tunnel{Conn: c, pool: pl}, nil
 	}
-	return nil, errs.E(errs.Timeout, "", in.Node.String(), "no answer in time")
+	return nil, errs.E(errs.Timeout, "", node.String(), "no answer in time")
 }
 
 // serveTunnel connects another node's clients to local replicas, one after the other.
@@ -183,33 +190,41 @@ func (p *Proxy) serveTunnel(ctx context.Context, from ids.Node, c net.Conn) {
 			return
 		}
 		c.SetDeadline(time.Time{})
-		if !p.serveRequest(ctx, from, c, ids.Job(binary.BigEndian.Uint64(request[:])), binary.BigEndian.Uint16(request[8:])) {
+		if req := parseRequest(request); req.UDP {
+			p.udp.serveLink(from, c)
+			return
+		} else if !p.serveRequest(ctx, from, c, req) {
 			return
 		}
 	}
 }
 
 // serveRequest reports whether the tunnel can carry another connection afterwards.
-func (p *Proxy) serveRequest(ctx context.Context, from ids.Node, c net.Conn, job ids.Job, public uint16) bool {
-	answer := func(a byte) bool {
-		_, err := c.Write([]byte{a})
+func (p *Proxy) serveRequest(ctx context.Context, from ids.Node, c net.Conn, req request) bool {
+	reply := func(a answer) bool {
+		_, err := c.Write([]byte{byte(a)})
 		return err == nil
 	}
-	r := p.cfg.Services.Table().ByJob[job]
+	r := p.cfg.Services.Table().ByJob[req.job]
 	if r == nil || !p.limits.enter(r.Service, netip.Addr{}) {
-		return answer(declined)
+		return reply(declined)
 	}
 	defer p.limits.leave(r.Service, netip.Addr{})
 	limited, cancel := context.WithTimeout(ctx, attemptLimit)
-	replica, err := p.dialLocal(limited, job, public)
+	replica, err := p.dialLocal(limited, req)
 	cancel()
 	if err != nil {
-		return answer(declined)
+		why, _ := err.(answer) // or declined
+		return reply(why)
 	}
 	defer context.AfterFunc(ctx, func() { replica.Close() })()
-	p.inbound.Store(c, origin{from, r.Service})
+	if req.Peer {
+		p.inbound.Store(c, peerOrigin{from, r.Service, req.Client})
+	} else {
+		p.inbound.Store(c, origin{from, r.Service})
+	}
 	defer p.inbound.Delete(c)
-	clean := answer(accepted) && new(relay).run(&tunnel{Conn: c}, replica, nil, nil)
+	clean := reply(accepted) && new(relay).run(&tunnel{Conn: c}, replica, nil, nil)
 	replica.release(clean)
 	return clean
 }

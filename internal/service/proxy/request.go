@@ -1,0 +1,64 @@
+package proxy
+
+import (
+	"encoding/binary"
+	"net/netip"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/job/jobnet"
+)
+
+// A request asks a replica's node for a connection. The client's node has decided that the client may have it.
+type request struct {
+	job ids.Job
+	jobnet.Call
+	anyHealth bool // the replica need not be healthy
+}
+
+// requestSize is the size in bytes of a request: job, port, flags and client.
+const requestSize = 8 + 2 + 1 + 16
+
+func (r *request) flags() [3]*bool { return [...]*bool{&r.UDP, &r.Peer, &r.anyHealth} }
+
+func (r request) append(b []byte) []byte {
+	var flags byte
+	for bit, set := range r.flags() {
+		if *set {
+			flags |= 1 << bit
+		}
+	}
+	client := r.Client.As16()
+	b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(b, uint64(r.job)), r.Port)
+	return append(append(b, flags), client[:]...)
+}
+
+func parseRequest(b [requestSize]byte) (r request) {
+	r.job, r.Port = ids.Job(binary.BigEndian.Uint64(b[:])), binary.BigEndian.Uint16(b[8:])
+	for bit, set := range r.flags() {
+		*set = b[10]&(1<<bit) != 0
+	}
+	if client := netip.AddrFrom16([16]byte(b[11:])); client != netip.IPv6Unspecified() {
+		r.Client = client.Unmap()
+	}
+	return r
+}
+
+// An answer is the byte that a request gets. All but accepted are also errors.
+type answer byte
+
+const (
+	declined answer = iota
+	accepted
+	unhealthy
+	notListening
+)
+
+func (a answer) Error() string {
+	switch a {
+	case unhealthy:
+		return "the replica is not healthy"
+	case notListening:
+		return "nothing listens on the replica's port"
+	}
+	return "the replica takes no connections"
+}
