@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/alertcmd"
 	"github.com/unum-os/unum/internal/cli/backupcmd"
 	_ "github.com/unum-os/unum/internal/cli/gopath" // before others look into the caller's home
+	"github.com/unum-os/unum/internal/cli/httpscmd"
 	"github.com/unum-os/unum/internal/cli/imagecmd"
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
 	"github.com/unum-os/unum/internal/cli/powercmd"
@@ -100,7 +101,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand(), imagecmd.Command(input))...)
 	group("queue", "Queue jobs", slices.Concat(submitCommands(), queueCommands(), slurmCommands())...)
 	group("services", "Keep services running", append(servicecmd.Commands(exit), vmcmd.Command(),
-		schedulecmd.Command(asks, complete(schedulecmd.Names)), secretcmd.Command(asks, complete(secretcmd.Names)))...)
+		schedulecmd.Command(asks, complete(schedulecmd.Names)), secretcmd.Command(asks, complete(secretcmd.Names)), httpscmd.Command(asks, asksLong))...)
 	group("placement", "Place and move jobs", append(priceCommands(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
 		balanceCommand(), powercmd.Command(nodeNames), policyCommand(), simCommand())...)
 	group("files", "Manage files and volumes", volumeCommand(), backupcmd.Command(askOn), txcmd.Command(exit), dfCommand(), duCommand(), fsckCommand(), reliabilitycmd.Command(asksLong), lostCommand())

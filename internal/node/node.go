@@ -169,7 +169,7 @@ func (n *Node) open(undo *cleanup) error {
 		fence := func(*cleanup) error {
 			return n.recovery.FenceWithout(func(b ids.BlockName) bool { return n.fs.segments.Has(b) })
 		}
-		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openJobs, n.openPower, n.openMount, n.openShares, n.openSchedules, n.openServiceNetwork, n.openServices, n.openBackups, n.openConsole} {
+		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openJobs, n.openPower, n.openMount, n.openShares, n.openSchedules, n.openHTTPS, n.openServiceNetwork, n.openServices, n.openBackups, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}
@@ -202,7 +202,7 @@ func (n *Node) open(undo *cleanup) error {
 		FUSE: n.fs.mount, Lost: n.fs.lost, Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.fs.mounted.Load,
 		Shares: n.shares, UserMount: n.fs.user, Proxy: n.svc.proxy, Names: n.svc.names, Services: n.svc.controller,
 		MetricsError: func() error { return n.metrics.Err() }, FailingSchedules: n.svc.schedules.Failing, Loops: n.state.Loops(),
-		BackupProblems: n.svc.backups.Problems,
+		BackupProblems: n.svc.backups.Problems, HostCertificates: n.svc.certs.Problems,
 	})
 	apiserver.Register(n.calls, n.apiConfig())
 	api.RegisterOfflineServer(n.calls, n.offlineAPI())
@@ -382,6 +382,7 @@ func (n *Node) parts() []part {
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"outages", j.judge.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run}, {"power", n.svc.power.Run},
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"schedules", n.svc.schedules.Serve}, {"history", n.console.history.Run}, {"console", n.console.server.Run},
+		{"certificates", n.svc.certs.Run}, {"https", n.svc.router.Run},
 		{"endpoints", n.svc.endpoints.Run}, {"probe", n.svc.probe.Run}, {"names", n.svc.names.Run}, {"proxy", n.svc.proxy.Run},
 		{"services", n.svc.controller.Run}, {"observer", n.events.observer.Run}, {"alerts", n.events.alerts.Run},
 		{"shares", n.shares.Run}, // stops early, so that a floating address moves while this node still votes
@@ -490,7 +491,8 @@ func (n *Node) newMetrics() (*metric.Server, error) {
 	}
 	if n.file.Role == state.RoleStore {
 		cs = slices.Concat(cs, n.fs.segments.Collectors(), n.fs.blocks.Collectors(), n.fs.servers.Collectors(), n.fs.tree.Collectors(), n.fs.mount.Collectors(), n.job.manager.Collectors(),
-			n.fs.tx.Collectors(), n.shares.Collectors(), n.svc.proxy.Collectors(), n.svc.controller.Collectors(), n.svc.power.Collectors(), n.svc.backups.Collectors())
+			n.fs.tx.Collectors(), n.shares.Collectors(), n.svc.proxy.Collectors(), n.svc.controller.Collectors(), n.svc.power.Collectors(), n.svc.backups.Collectors(),
+			n.svc.router.Collectors(), n.svc.certs.Collectors())
 	}
 	if n.file.Role != state.RoleWitness {
 		cs = append(cs, n.fs.cache.Collectors()...)

@@ -20,7 +20,7 @@ func (n *Node) openServiceNetwork(*cleanup) error {
 	s.proxy = proxy.New(proxy.Config{
 		RPC: n.ep, Services: &s.endpoints.Current, Sync: s.endpoints.Sync, Healthy: s.probe.Healthy, Dial: dial,
 		Running: n.tracker.Running, Down: n.tracker.Down, Majority: watchedCluster{n}.Majority, Patience: n.catalog.Patience, Log: n.part("proxy"),
-		Floating: s.floating, View: n.state.View, Vacate: n.job.addresses.Vacate, MayHold: n.mayHoldAddresses,
+		Router: s.router, Floating: s.floating, View: n.state.View, Vacate: n.job.addresses.Vacate, MayHold: n.mayHoldAddresses,
 	})
 	cfg := names.Config{
 		Self: n.id, Services: &s.endpoints.Current, Members: n.catalog.Members, Alive: n.tracker.Alive, Drained: n.catalog.Drained,

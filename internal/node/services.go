@@ -5,6 +5,8 @@ import (
 	"github.com/unum-os/unum/internal/node/backups"
 	"github.com/unum-os/unum/internal/service/controller"
 	"github.com/unum-os/unum/internal/service/endpoints"
+	"github.com/unum-os/unum/internal/service/https/certs"
+	"github.com/unum-os/unum/internal/service/https/router"
 	"github.com/unum-os/unum/internal/service/names"
 	"github.com/unum-os/unum/internal/service/power"
 	"github.com/unum-os/unum/internal/service/probe"
@@ -24,6 +26,8 @@ type serviceParts struct {
 	endpoints *endpoints.Watcher
 	probe     *probe.Prober
 	proxy     *proxy.Proxy
+	router    *router.Router
+	certs     *certs.Service
 	names     *names.Publisher
 	secrets   *secret.Server
 	schedules *schedule.Server

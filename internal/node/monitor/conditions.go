@@ -86,6 +86,7 @@ type Config struct {
 	Loops    *leader.Runner
 
 	FailingSchedules func() []string
+	HostCertificates func() map[string]string
 	BackupProblems   func() (failed, overdue []string)
 }
 
@@ -193,6 +194,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 		in.ServiceNetwork = health.ServiceNetwork{Unreachable: mo.cfg.Proxy.LocalProblems(), Names: mo.cfg.Names.Problems()}
 		in.FailingSchedules = mo.cfg.FailingSchedules()
 		in.FailedBackups, in.OverdueBackups = mo.cfg.BackupProblems()
+		in.HostCertificates = mo.cfg.HostCertificates()
 		in.FailingLoops = mo.cfg.Loops.Failing()
 	}
 	if um := mo.cfg.UserMount; um != nil {

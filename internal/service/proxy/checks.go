@@ -192,8 +192,10 @@ func (p *Proxy) Blocked() map[string][]string {
 	blocked := map[string][]string{}
 	for _, pt := range p.allPorts() {
 		if err := pt.problem(); err != nil {
-			blocked[pt.service] = append(blocked[pt.service], err.Error())
-			slices.Sort(blocked[pt.service])
+			for _, name := range pt.dependents() {
+				blocked[name] = append(blocked[name], err.Error())
+				slices.Sort(blocked[name])
+			}
 		}
 	}
 	return blocked
@@ -216,7 +218,7 @@ func (p *Proxy) BlockedOnNodes(ctx context.Context) map[ids.Node]map[string][]st
 func (p *Proxy) LocalProblems() map[string][]string {
 	problems, table := p.Blocked(), p.cfg.Services.Table()
 	for _, s := range table.Services {
-		for _, port := range s.Ports {
+		for _, port := range neededPorts(&s) {
 			if taken := takenByOther(table, s.Name, port); taken != "" {
 				problems[s.Name] = append(problems[s.Name], taken)
 			}
@@ -230,7 +232,7 @@ func (p *Proxy) LocalProblems() map[string][]string {
 
 // Problems is LocalProblems for all live nodes.
 func (p *Proxy) Problems(ctx context.Context) map[string][]string {
-	if len(p.cfg.Services.Table().ByPort) == 0 {
+	if len(wantedPorts(p.cfg.Services.Table())) == 0 {
 		return p.LocalProblems()
 	}
 	answers := p.BlockedOnNodes(ctx)

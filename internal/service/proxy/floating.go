@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -99,38 +100,54 @@ const handshakeWait = 100 * time.Millisecond
 // deferConnections makes a service's ports ignore new connections to addr, until undo is called. Clients repeat their
 // SYN after a second, and then reach the next holder.
 func (p *Proxy) deferConnections(service string, addr netip.Addr) (undo func()) {
+	set := func(on bool) {
+		for _, pt := range p.allPorts() {
+			if pt.service == service || pt.isWeb() {
+				pt.setDeferred(addr, on)
+			}
+		}
+	}
+	set(true)
+	return func() { set(false) }
+}
+
+// setDeferred changes one address of the port's filter. A web port may hand over several at once.
+func (pt *port) setDeferred(addr netip.Addr, on bool) {
+	listeners := pt.listeners()
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if pt.deferred = slices.DeleteFunc(pt.deferred, func(a netip.Addr) bool { return a == addr }); on {
+		pt.deferred = append(pt.deferred, addr)
+	}
+	for _, l := range listeners {
+		raw, _ := l.SyscallConn() // fails only for nil
+		if err := control(raw, func(fd int) error { return dropSYNs(fd, pt.deferred) }); err != nil {
+			pt.proxy.cfg.Log.Debug("cannot change the filter of a port", "service", pt.service, "err", err)
+		}
+	}
+}
+
+func dropSYNs(fd int, to []netip.Addr) error {
+	if len(to) == 0 {
+		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0)
+	}
 	const (
 		tcpFlags, syn = 13, 0x02
 		ipHeader      = 1<<32 - 0x100000 // SKF_NET_OFF; plain offsets count from the TCP header
 		ipDestination = ipHeader + 16
 	)
+	drop, pass := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: ^uint32(0)}
 	filter := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: tcpFlags},
-		{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: syn, Jf: 3},
+		{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: syn, Jt: 1},
+		pass,
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: ipDestination},
-		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: binary.BigEndian.Uint32(addr.AsSlice()), Jf: 1},
-		{Code: unix.BPF_RET | unix.BPF_K, K: 0},
-		{Code: unix.BPF_RET | unix.BPF_K, K: ^uint32(0)},
 	}
-	each := func(f func(fd int) error) {
-		for _, pt := range p.allPorts() {
-			if pt.service != service {
-				continue
-			}
-			for _, l := range pt.listeners() {
-				raw, _ := l.SyscallConn() // fails only for nil
-				if err := control(raw, f); err != nil {
-					p.cfg.Log.Debug("cannot change the filter of a port", "service", service, "err", err)
-				}
-			}
-		}
+	for _, addr := range to {
+		filter = append(filter, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: binary.BigEndian.Uint32(addr.AsSlice()), Jf: 1}, drop)
 	}
-	each(func(fd int) error {
-		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
-	})
-	return func() {
-		each(func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) })
-	}
+	filter = append(filter, pass)
+	return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
 }
 
 // held reports whether a live node holds addr.

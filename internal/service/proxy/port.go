@@ -34,6 +34,7 @@ type port struct {
 	sockets  sockets
 	err      error // why one is missing
 	sessions map[*session]bool
+	deferred []netip.Addr // see deferConnections
 }
 
 func (p *Proxy) newPort(s *endpoints.Service, via endpoints.Entrance) *port {
@@ -132,6 +133,10 @@ func (pt *port) accept(ctx context.Context, l *net.TCPListener) {
 // serve starts a session, which may have its first leg already, and calls done after it.
 func (pt *port) serve(ctx context.Context, c *net.TCPConn, from netip.Addr, first leg, done func()) {
 	s := &session{port: pt, client: newSocket(c, nil), from: from}
+	if pt.isWeb() {
+		s.client.linger() // TLS and HTTP show whether a response is complete
+		s.web = pt.proxy.cfg.Router.NewClient(c)
+	}
 	pt.mu.Lock()
 	pt.sessions[s] = true
 	pt.mu.Unlock()

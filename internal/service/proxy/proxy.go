@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/vip"
 	"github.com/unum-os/unum/internal/service/endpoints"
+	"github.com/unum-os/unum/internal/service/https/router"
 	"github.com/unum-os/unum/internal/service/probe"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
@@ -35,6 +36,7 @@ type Config struct {
 	Majority func() bool          // whether this node reaches a quorum
 	Patience func() time.Duration // must be quick
 	Log      *slog.Logger
+	Router   *router.Router // only host names need it
 
 	// Only floating addresses need these.
 	Floating *vip.Manager
@@ -131,15 +133,16 @@ func (p *Proxy) follow() {
 		return
 	}
 	table := p.cfg.Services.Table()
+	wanted := wantedPorts(table)
 	for binding, pt := range p.ports {
-		if s := table.ByPort[binding]; s == nil || s.Name != pt.service || s.Owner != pt.owner {
+		if s := wanted[binding]; s == nil || s.Name != pt.service || s.Owner != pt.owner {
 			pt.close()
 			pt.route(&endpoints.Service{Stopped: true})
 			delete(p.ports, binding)
 			p.closed = append(p.closed, pt)
 		}
 	}
-	for binding, s := range table.ByPort {
+	for binding, s := range wanted {
 		pt := p.ports[binding]
 		if pt == nil {
 			pt = p.newPort(s, endpoints.Entrance{Public: binding})

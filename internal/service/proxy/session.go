@@ -7,7 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/service/https/router"
 	"github.com/unum-os/unum/internal/service/proxy/httpframe"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // A session is a client's connection to a public port or a peer.
@@ -15,6 +17,7 @@ type session struct {
 	port   *port
 	client *socket
 	from   netip.Addr
+	web    *router.Client // on a web port
 
 	mu       sync.Mutex
 	http     httpframe.Tracker
@@ -36,6 +39,10 @@ const (
 
 func (s *session) run(ctx context.Context, l leg) {
 	defer context.AfterFunc(ctx, func() { s.end(abort) })()
+	if s.web != nil {
+		s.web.Serve(s.port.via.Public.Port == servicestate.HTTPSPort)
+		return
+	}
 	for ; ; l = (leg{}) {
 		if l.end == nil {
 			l, _ = s.port.connect(ctx, s.from, s.abandoned)
@@ -126,6 +133,10 @@ func (s *session) detachIfDue() {
 func (s *session) reconsider() { s.end(notEnding) }
 
 func (s *session) end(how ending) {
+	if s.web != nil {
+		s.endWeb(how)
+		return
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ending = max(s.ending, how); s.ending != abort {

@@ -3,7 +3,6 @@ package serviceapi
 import (
 	"cmp"
 	"context"
-	"slices"
 
 	"github.com/unum-os/unum/internal/service/https/hostname"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -44,12 +43,12 @@ func hostTexts(v *servicestate.Version) (texts []string) {
 // checkHosts refuses host names that are taken or not granted. An owner keeps those that the service has.
 func (sv *Server) checkHosts(ctx context.Context, was, s *servicestate.Service) error {
 	for _, h := range s.Current.Hosts {
-		if slices.ContainsFunc(was.Current.Hosts, func(o servicestate.Host) bool { return o.Name == h.Name }) {
+		if was.Current.HasHost(h.Name) {
 			continue
 		}
-		if err := sv.cfg.Callers.RequireAdmin(ctx, "use a host name"); err != nil {
+		if err := sv.cfg.MayUseHost(ctx, s.Name, h.Name); err != nil {
 			return err
 		}
 	}
-	return nil
+	return sv.cfg.Network.CheckWebPorts(ctx, s.Name, &s.Current)
 }

@@ -34,6 +34,7 @@ type Callers interface {
 // Network knows whether the nodes can serve ports and addresses.
 type Network interface {
 	CheckPorts(ctx context.Context, service string, ports []servicestate.Port) error
+	CheckWebPorts(ctx context.Context, service string, v *servicestate.Version) error
 	CheckAddress(ctx context.Context, service, address string) error
 	Problems(context.Context) map[string][]string
 }
@@ -47,6 +48,8 @@ type Config struct {
 	Home       *agent.Home
 	Network    Network
 
+	// MayUseHost refuses a host name that the caller may not give to a service.
+	MayUseHost func(ctx context.Context, service, host string) error
 	// MostMemory returns the memory of the largest node, if that is known.
 	MostMemory func() (bytes uint64, known bool)
 	// People returns this node's translation of user IDs.
