@@ -14,6 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/cli/slurm/links"
 	"github.com/unum-os/unum/internal/job/batch"
+	"github.com/unum-os/unum/internal/job/driver/runc/monitor"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/shim"
@@ -28,6 +29,9 @@ func main() {
 		case os.Args[0] == taskrunner.Name:
 			proctitle.Set()
 			os.Exit(taskrunner.Work())
+		case os.Args[0] == monitor.Name:
+			proctitle.Set()
+			os.Exit(monitor.Main())
 		case os.Args[0] == batch.Name:
 			os.Exit(batch.Launch())
 		case os.Args[0] == jobapi.WasmName:

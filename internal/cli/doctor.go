@@ -102,7 +102,7 @@ func doctorCommand() *cobra.Command {
 cannot run without the items marked as needed. Items marked as wanted affect only some features.
 
 --fix applies the safe fixes: it loads the FUSE module, mounts cgroups, installs the Debian
-packages that the lab needs, fetches a private copy of CRIU from Debian, creates directories and
+packages that containers and the lab need, fetches a private copy of CRIU from Debian, creates directories and
 excludes /unum from updatedb. It prints each step first, and checks everything again afterwards.
 
 The exit code is 1 if a needed item is missing or the running daemon is unhealthy, otherwise 0.`,

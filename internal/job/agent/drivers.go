@@ -6,8 +6,10 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/process"
+	"github.com/unum-os/unum/internal/job/driver/runc"
 	"github.com/unum-os/unum/internal/job/driver/vm"
 	"github.com/unum-os/unum/internal/job/driver/wasm"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -26,6 +28,7 @@ func (m *Manager) newDrivers() (err error) {
 	m.drivers = map[string]driver.Driver{
 		"":                m.process,
 		vm.Name:           &vm.Driver{Self: cfg.Self, Process: m.process, Patience: cfg.Patience, Mount: cfg.Mount, Local: func(ino ids.Inode) bool { return cfg.Tree != nil && cfg.Tree.Local(ino) }},
+		container.Driver:  &runc.Driver{Self: cfg.Self, Process: m.process, Log: cfg.Log, Dir: cfg.Dir, Mount: cfg.Mount},
 		jobapi.WasmDriver: wasm.Driver{Driver: m.process},
 	}
 	return err

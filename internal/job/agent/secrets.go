@@ -6,6 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
@@ -16,7 +17,7 @@ func (j *job) addSecrets(spec *driver.Spec) (err error) {
 		return nil
 	}
 	// The shim of an attached job would go on to serve another.
-	if j.m.cfg.Secrets == nil || !j.l.Detach || j.l.Driver != "" && j.l.Driver != jobapi.WasmDriver {
+	if j.m.cfg.Secrets == nil || !j.l.Detach || !slices.Contains([]string{"", jobapi.WasmDriver, container.Driver}, j.l.Driver) {
 		return errs.E(errs.NotSupported, "", "", "only detached Linux and WebAssembly programs can have secrets")
 	}
 	spec.Program.Rlimits = append(slices.Clip(spec.Program.Rlimits), jobapi.Rlimit{Resource: unix.RLIMIT_CORE})

@@ -1,6 +1,7 @@
 package container
 
 import (
+	"cmp"
 	"math"
 	"net/netip"
 	"path"
@@ -8,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"golang.org/x/sys/unix"
+	"github.com/unum-os/unum/internal/sys/signals"
 )
 
 // Device is a device of the node, or a directory of them, and its path in the container.
@@ -70,24 +71,8 @@ func ParseUlimit(text string) (Ulimit, error) {
 	return u, nil
 }
 
-// firstRealTime and lastRealTime are the C library's SIGRTMIN and SIGRTMAX.
-const firstRealTime, lastRealTime = 34, 64
-
-// ParseSignal reads a signal's name or number. An empty text gives 0.
-func ParseSignal(text string) (int, error) {
-	name := strings.TrimPrefix(strings.ToUpper(text), "SIG")
-	n := int(unix.SignalNum("SIG" + name))
-	for prefix, base := range map[string]int{"": 0, "RTMIN": firstRealTime, "RTMAX": lastRealTime} {
-		rest, found := strings.CutPrefix(name, prefix)
-		if offset, err := strconv.ParseInt(rest, 10, 8); found && (err == nil || rest == "") {
-			n = base + int(offset)
-		}
-	}
-	if text != "" && (n < 1 || n > lastRealTime) {
-		return 0, invalid("unknown signal %.100q", text)
-	}
-	return n, nil
-}
+// ParseSignal reads Options.StopSignal. An empty text gives 0.
+func ParseSignal(text string) (int, error) { return signals.Parse(cmp.Or(text, "0")) }
 
 // Security is the meaning of Options.SecurityOptions.
 type Security struct {

@@ -3,7 +3,7 @@
 //
 // Each driver is a package below this one; driver/process runs Linux processes. To add a driver, implement
 // Driver and Task, and list it in drivers.go of package agent. A job's launch specification selects the driver
-// by name. A Task may also implement Recyclable, Pausable, Suspendable, Broadcaster, Migratable, Live and Machine;
+// by name. A Task may also implement Recyclable, Pausable, Suspendable, Broadcaster, Migratable, Live, Machine and Container;
 // the agent does without the features of those that it lacks.
 //
 // A task goes through these calls, of which all but Reap may be omitted after a failure:
@@ -89,6 +89,8 @@ type Spec struct {
 	User    idmap.IDs // this node's IDs
 	Root    *Root     // nil: the node's files
 	Limits  jobstate.Limits
+	Network *jobstate.Network // nil: the node's
+	Server  bool              // it is a replica of a service
 
 	Options  []byte     // proto.Launch.Options
 	Incoming []byte     // from Live.Describe: the task does not run, but waits for Receive

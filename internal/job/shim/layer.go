@@ -6,7 +6,6 @@ import (
 	"io"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,20 +28,10 @@ func fdPath(dir int, name string) string { return "/proc/self/fd/" + strconv.Ito
 
 // mountLayer mounts the overlay in top, and returns it with its names. It gives root's job the image's user.
 func (sp *Spec) mountLayer(top int) (*os.File, []string, error) {
-	// The file system keeps other users' directories out of the stores, but a user could have prepared a whole tree.
-	if stores := filepath.Dir(filepath.Dir(sp.Root.Dir)); !protected(stores, unix.S_IFDIR) {
-		return nil, nil, fmt.Errorf("%s must be a directory that only root can change", stores)
-	}
-	lower, owner := -1, sp.Who()
-	reader := owner
-	if filepath.Base(filepath.Dir(sp.Root.Dir)) == "0" { // the home has checked that root chose it, for a service of another user
-		reader = idmap.IDs{}
-	}
-	if err := fsuser.As(reader, func() (err error) {
-		lower, err = unix.Openat2(unix.AT_FDCWD, sp.Root.Dir+"/.", &unix.OpenHow{Flags: unix.O_RDONLY | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
-		return err
-	}); err != nil {
-		return nil, nil, &os.PathError{Op: "open the image", Path: sp.Root.Dir, Err: err}
+	owner := sp.Who()
+	lower, err := OpenImage(sp.Root.Dir, owner)
+	if err != nil {
+		return nil, nil, err
 	}
 	defer unix.Close(lower)
 	if owner.UID == 0 {
@@ -76,7 +65,7 @@ func (sp *Spec) mountLayer(top int) (*os.File, []string, error) {
 		unix.Close(v)
 	}
 	if owner.UID != 0 {
-		addAccounts(int(dir.Fd()), owner, sp.Program.Getenv("HOME"))
+		AddAccounts(int(dir.Fd()), owner, sp.Program.Getenv("HOME"))
 	}
 	return dir, names, nil
 }
@@ -135,9 +124,9 @@ func mountSharedMemory(top int) error {
 	return nil
 }
 
-// addAccounts names the job's user and group if the image does not, because programs such as initdb need that.
+// AddAccounts names the job's user and group if the image does not, because programs such as initdb need that.
 // Most do not, so it ignores failures.
-func addAccounts(root int, who idmap.IDs, home string) {
+func AddAccounts(root int, who idmap.IDs, home string) {
 	add := func(path string, id uint32, entry string) {
 		fd, err := unix.Openat2(root, path, &unix.OpenHow{Flags: unix.O_RDWR | unix.O_APPEND | unix.O_CREAT | unix.O_NONBLOCK | unix.O_CLOEXEC,
 			Mode: 0o644, Resolve: unix.RESOLVE_NO_SYMLINKS})

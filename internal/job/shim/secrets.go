@@ -6,10 +6,24 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
 )
 
 // secretsDir is where a job finds its secrets.
 const secretsDir = "/run/secrets"
+
+// nobody is the conventional ID of a user without rights.
+const nobody = 65534
+
+// SecretPermissions returns the owner and mode of a job's secrets, which only its processes can reach. A server that
+// starts as root often reads them as another user. Root does not own them then, because ssh would refuse such a key.
+func SecretPermissions(user idmap.IDs, server bool) (uid, gid, mode uint32) {
+	if user.UID == 0 && server {
+		return nobody, 0, 0o444
+	}
+	return user.UID, user.GID, 0o400
+}
 
 // mountSecrets puts the secrets into this thread's mount namespace. The node gets at most the empty mount point.
 // It uses descriptors only: the files are written as root, and the owner of an image can change its paths meanwhile.
@@ -22,6 +36,7 @@ func (sp *Spec) mountSecrets() error {
 		return &os.PathError{Op: "mount", Path: secretsDir, Err: err}
 	}
 	defer unix.Close(dir)
+	uid, gid, mode := SecretPermissions(sp.Who(), sp.Server)
 	for name, value := range sp.Secrets {
 		path := filepath.Join(secretsDir, name)
 		fd, err := unix.Openat(dir, name, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o400)
@@ -30,7 +45,7 @@ func (sp *Spec) mountSecrets() error {
 		}
 		f := os.NewFile(uintptr(fd), path)
 		_, err = f.Write(value)
-		if err := errors.Join(err, f.Chown(int(sp.UID), int(sp.GID)), f.Close()); err != nil {
+		if err := errors.Join(err, f.Chown(int(uid), int(gid)), unix.Fchmod(fd, mode), f.Close()); err != nil {
 			return err
 		}
 	}

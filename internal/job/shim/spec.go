@@ -72,6 +72,7 @@ type Spec struct {
 	Cgroup   string         `cbor:"150,keyasint,omitempty"` // the job's directory in the unified hierarchy, if it has one
 
 	Secrets map[string][]byte `cbor:"110,keyasint,omitempty"` // by file name
+	Server  bool              `cbor:"111,keyasint,omitempty"` // see SecretPermissions
 
 	Look bool `cbor:"9,keyasint,omitempty"`  // see first whether the node has what it needs: another may
 	Away bool `cbor:"10,keyasint,omitempty"` // it was typed on another node

@@ -7,8 +7,11 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/container"
+	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // ContainerFromAPI converts options, which may be nil. It does not check them.
@@ -59,6 +62,17 @@ func containerOf(p *api.ServiceSpec) (container.Options, error) {
 		}
 	}
 	return o, o.Check()
+}
+
+// setContainer makes a launch with an image a container's. Its user and network are final.
+func setContainer(s *servicestate.Service, v *servicestate.Version, l *proto.Launch) error {
+	c := container.Launch{Options: v.Spec.Container, Name: s.Name, Owner: l.UID}
+	if l.Root.Layered() && l.Driver == "" {
+		l.Driver, l.Options = container.Driver, wire.MustMarshal(c)
+	} else if l.Root != nil && !c.Options.IsZero() { // a dry run has no root
+		return invalid("container settings need an image from a registry")
+	}
+	return c.Check(l.UID == 0, l.Net != nil)
 }
 
 // containerDifferences describes how two sets of options differ. It hides the health command, which often has a password.

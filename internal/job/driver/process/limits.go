@@ -99,6 +99,23 @@ func (t *task) limit(l jobstate.Limits, allowance uint64) error {
 	return err
 }
 
+// LimitProcesses bounds the processes and threads of a task that has started. The error is a *driver.StartError.
+func (t *task) LimitProcesses(most int) error {
+	t.control.Lock()
+	defer t.control.Unlock()
+	_, cg := t.parts()
+	err := errors.New("the pids cgroup controller is not available to its jobs")
+	if dir := cg.with(func(d unified.Dir) bool { return d.Has("pids.max") }); dir != "" {
+		if err = t.separate(); err == nil {
+			err = dir.Write("pids.max", strconv.Itoa(most))
+		}
+	}
+	if err != nil {
+		return t.d.cannotLimit("process", err)
+	}
+	return nil
+}
+
 // isLimited reports whether this daemon or an earlier one has limited the task.
 func (t *task) isLimited() bool {
 	t.mu.Lock()

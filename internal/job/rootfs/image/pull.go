@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/rootfs/accounts"
 	fileattrs "github.com/unum-os/unum/internal/job/rootfs/attrs"
 )
 
@@ -215,7 +216,7 @@ func (p *pull) unpack(ctx context.Context, m *manifest, root string) ([]byte, er
 	if out.StopSignal, err = stopSignal(c.StopSignal); err != nil {
 		return nil, err
 	}
-	if out.User, out.Home, err = resolveUser(c.User, t.text("etc/passwd"), t.text("etc/group")); err != nil {
+	if out.User, out.Home, err = accounts.Read(t.fd).ForJob(c.User); err != nil {
 		return nil, err
 	}
 	b, err := wire.Marshal(out)

@@ -223,30 +223,6 @@ func removePulled(p puller) {
 	}
 }
 
-const (
-	samplePasswd = "root:x:0:0::/root:/bin/sh\nbroken\nweb:x:33:34::/srv:/bin/sh"
-	sampleGroup  = "ssl:x:50:db,web\nmail:x:8:\n"
-)
-
-func TestResolveUser(t *testing.T) {
-	for spec, want := range map[string]string{"": "0 0 [] /root", "web": "33 34 [50] /srv", "33": "33 34 [50] /srv", "web:mail": "33 8 [] /srv",
-		"1001": "1001 1001 [] /", "1001:0": "1001 0 [] /", "nobody": "", "web:none": "", "4294967295": "", "-1": ""} {
-		who, home, err := resolveUser(spec, samplePasswd, sampleGroup)
-		if got := fmt.Sprint(who.UID, who.GID, who.Groups, " ", home); (err != nil) != (want == "") || err == nil && got != want {
-			t.Errorf("%q: %s, %v; want %q", spec, got, err, want)
-		}
-	}
-}
-
-func FuzzResolveUser(f *testing.F) {
-	f.Add("web:mail", samplePasswd, sampleGroup)
-	f.Fuzz(func(t *testing.T, spec, passwd, group string) {
-		if who, _, err := resolveUser(spec, passwd, group); err == nil && (who.UID+1 == 0 || who.GID+1 == 0) {
-			t.Errorf("%v would leave the job with root's IDs", who)
-		}
-	})
-}
-
 func FuzzImageConfig(f *testing.F) {
 	golden := must(hex.DecodeString("a70181616502816163038163413d3104622f7705a30101020203810306622f680709"))
 	want := jobapi.ImageConfig{Entrypoint: []string{"e"}, Cmd: []string{"c"}, Env: []string{"A=1"}, WorkingDir: "/w", User: idmap.IDs{UID: 1, GID: 2, Groups: []uint32{3}}, Home: "/h", Size: 9}

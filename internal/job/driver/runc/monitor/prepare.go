@@ -1,0 +1,171 @@
+package monitor
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/job/container"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+	"github.com/unum-os/unum/internal/job/shim"
+)
+
+// preparation collects what runc is to bind into the container.
+type preparation struct {
+	*monitor
+	binds []mounts.Staged
+}
+
+// prepare does all that precedes runc.
+func (m *monitor) prepare() (result Prepared, err error) {
+	p := &preparation{monitor: m}
+	identify := func() (err error) {
+		result.User, result.Home, err = m.firstUser()
+		return err
+	}
+	for _, step := range []func() error{mountBundle, m.mountRoot, identify, m.tuneNetwork, p.addDevices, p.addNameFiles, p.addShared,
+		p.addMounts, p.addSecrets, protectCgroups} {
+		if err := step(); err != nil {
+			return result, err
+		}
+	}
+	result.Binds = p.binds
+	return result, nil
+}
+
+func (p *preparation) bind(source, target string) {
+	p.binds = append(p.binds, mounts.Staged{Path: source, Target: target})
+}
+
+func mountNew(kind, dir string, flags uintptr) error {
+	err := cmp.Or(os.MkdirAll(dir, 0o755), unix.Mount(kind, dir, kind, flags, "mode=755"))
+	if err != nil {
+		return &fs.PathError{Op: "mount", Path: dir, Err: err}
+	}
+	return nil
+}
+
+func restrict(dir string, attributes uint64) error {
+	if err := unix.MountSetattr(unix.AT_FDCWD, dir, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attributes}); err != nil {
+		return &fs.PathError{Op: "restrict the mount", Path: dir, Err: err}
+	}
+	return nil
+}
+
+func mountBundle() error { return mountNew("tmpfs", bundle, unix.MS_NOSUID) }
+
+// protectCgroups keeps runc from moving the container out of the job's cgroup.
+func protectCgroups() error { return restrict("/sys", unix.MOUNT_ATTR_RDONLY) }
+
+// addDevices creates the standard devices, because those that runc creates in a nodev /dev would not work.
+func (p *preparation) addDevices() error {
+	for name, number := range map[string][2]uint32{"null": {1, 3}, "zero": {1, 5}, "full": {1, 7}, "random": {1, 8}, "urandom": {1, 9}, "tty": {5, 0}} {
+		node := bundle + "/" + name
+		if err := cmp.Or(unix.Mknod(node, unix.S_IFCHR, int(unix.Mkdev(number[0], number[1]))), unix.Chmod(node, 0o666)); err != nil {
+			return &fs.PathError{Op: "create", Path: "/dev/" + name, Err: err}
+		}
+		p.bind(node, "/dev/"+name)
+	}
+	return nil
+}
+
+func (p *preparation) addShared() error {
+	if p.Shared == "" {
+		return nil
+	}
+	const dir = bundle + "/shared"
+	if err := cmp.Or(os.Mkdir(dir, 0o755), unix.Mount(p.Shared, dir, "", unix.MS_BIND|unix.MS_REC, "")); err != nil {
+		return &fs.PathError{Op: "mount", Path: p.Shared, Err: err}
+	}
+	p.bind(dir, path.Clean(jobapi.Tree))
+	return restrict(dir, unix.MOUNT_ATTR_NODEV)
+}
+
+func (p *preparation) addMounts() error {
+	const dir = bundle + "/mounts"
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	staged, err := p.Mounts.Stage(p.root, dir)
+	p.binds = append(p.binds, staged...)
+	return err
+}
+
+// secretFiles returns a file for every secret.
+func (p *preparation) secretFiles() []container.SecretFile {
+	files := slices.Clone(p.Options.SecretFiles)
+	for _, name := range slices.Sorted(maps.Keys(p.Secrets)) {
+		if slices.ContainsFunc(files, func(f container.SecretFile) bool { return f.Secret == name }) {
+			continue
+		}
+		f := container.SecretFile{Secret: name, Target: "/run/secrets/" + name}
+		if !p.Options.Confined {
+			f.UID, f.GID, f.Mode = shim.SecretPermissions(p.User, true)
+		}
+		files = append(files, f)
+	}
+	return files
+}
+
+// addSecrets keeps the secrets in memory that is never swapped out.
+func (p *preparation) addSecrets() error {
+	const dir = bundle + "/secrets"
+	if err := mountNew("ramfs", dir, unix.MS_NOSUID|unix.MS_NODEV); err != nil {
+		return err
+	}
+	for i, f := range p.secretFiles() {
+		value, ok := p.Secrets[f.Secret]
+		if !ok {
+			return fmt.Errorf("the job has no secret %q", f.Secret)
+		}
+		if err := p.addFile(fmt.Sprint(dir, "/", i), f.Target, value, f.UID, f.GID, cmp.Or(f.Mode, 0o444)); err != nil {
+			return err
+		}
+	}
+	return restrict(dir, unix.MOUNT_ATTR_RDONLY)
+}
+
+func (p *preparation) addFile(source, target string, content []byte, uid, gid, mode uint32) error {
+	uid, gid = p.mapping().Of(uid, gid)
+	p.bind(source, target)
+	return cmp.Or(os.WriteFile(source, content, 0o600), os.Chown(source, int(uid), int(gid)), unix.Chmod(source, mode))
+}
+
+func (p *preparation) addNameFiles() error {
+	for name, text := range map[string]string{"hostname": p.Options.Hostname + "\n", "resolv.conf": p.Resolver, "hosts": p.Hosts} {
+		if err := p.addFile(bundle+"/"+name, "/etc/"+name, []byte(text), 0, 0, 0o644); err != nil {
+			return err
+		}
+	}
+	if p.MoreHosts == "" {
+		return nil
+	}
+	return p.followHosts(bundle + "/hosts")
+}
+
+// tuneNetwork applies Docker's settings and the container's to a private network, which runc takes for the node's.
+func (m *monitor) tuneNetwork() error {
+	if !m.PrivateNetwork {
+		return nil
+	}
+	defaults := []string{"net.ipv4.ip_unprivileged_port_start=0", "net.ipv4.ping_group_range=0 2147483647"}
+	all, err := container.ParseAll(append(defaults, m.Options.Sysctls...), container.ParseSysctl)
+	for _, s := range all {
+		if !s.OfNetwork() {
+			continue
+		}
+		if err := os.WriteFile("/proc/sys/"+strings.ReplaceAll(s.Key, ".", "/"), []byte(s.Value), 0); err != nil {
+			return fmt.Errorf("set the sysctl %s: %w", s.Key, errors.Unwrap(err))
+		}
+	}
+	return err
+}

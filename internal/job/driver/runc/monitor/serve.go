@@ -1,0 +1,118 @@
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/shim"
+)
+
+const (
+	// maxCommands bounds the commands of unum service exec in one container.
+	maxCommands = 64
+	// heartbeat is the pause between two empty Outputs. They reveal a caller that has left behind unread input.
+	heartbeat = 5 * time.Second
+	// hangupGrace is how long a command may outlive its caller, and how long its last output may delay the container's end.
+	hangupGrace = 2 * time.Second
+	// acceptRetry is the pause after a failure to accept a connection.
+	acceptRetry = time.Second
+)
+
+// serve answers the daemon. Nobody else can reach the socket.
+func (m *monitor) serve(l net.Listener) {
+	for {
+		conn, err := l.Accept()
+		if err != nil {
+			time.Sleep(acceptRetry)
+			continue
+		}
+		go func() {
+			defer conn.Close()
+			var req Request
+			switch err := shim.Read(conn, &req); {
+			case err != nil:
+			case req.Exec == nil:
+				shim.Write(conn, m.verdict.Load())
+			default:
+				m.session(conn, req.Exec)
+			}
+		}()
+	}
+}
+
+// session runs a command for a caller.
+func (m *monitor) session(conn net.Conn, c *Command) {
+	m.sessions.RLock()
+	defer m.sessions.RUnlock()
+	ctx, hangUp := context.WithCancel(context.Background())
+	defer hangUp()
+	var sending sync.Mutex
+	send := func(out Output) {
+		sending.Lock()
+		defer sending.Unlock()
+		if shim.Write(conn, out) != nil {
+			hangUp()
+		}
+	}
+	go func() {
+		for clock.Sleep(ctx, heartbeat) {
+			send(Output{})
+		}
+	}()
+	defer m.commands.Add(-1)
+	if m.commands.Add(1) > maxCommands {
+		send(Refusal(jobapi.CodeFailed, fmt.Errorf("the container already runs %d commands", maxCommands)))
+		return
+	}
+	p, err := m.runCommand(ctx, c)
+	if err != nil {
+		send(Refusal(jobapi.CodeNotExecutable, err))
+		return
+	}
+	defer p.close()
+	go func() {
+		defer hangUp()
+		for in := new(Input); shim.Read(conn, in) == nil; in = new(Input) {
+			p.feed(in)
+		}
+	}()
+	defer context.AfterFunc(ctx, func() { m.hangUp(p) })()
+	code := p.relay(func(fd int, data []byte) { send(Output{FD: fd, Data: data}) })
+	send(Output{Ended: true, Code: code})
+}
+
+// Refusal is the only Output of a command that has not started.
+func Refusal(code int, why error) Output {
+	return Output{FD: 2, Data: []byte("unum: " + errs.Line(why) + "\n"), Ended: true, Code: code}
+}
+
+// hangUp ends a command whose caller has gone. Its input stays open, so that it cannot take a part for the whole.
+func (m *monitor) hangUp(p *process) {
+	m.children.signal(-p.pid, unix.SIGHUP)
+	select {
+	case <-p.ended:
+	case <-time.After(hangupGrace):
+		m.children.signal(-p.pid, unix.SIGKILL)
+	}
+}
+
+// awaitSessions lets the callers hear how their commands have ended with the container.
+func (m *monitor) awaitSessions() {
+	idle := make(chan struct{})
+	go func() {
+		m.sessions.Lock()
+		close(idle)
+	}()
+	select {
+	case <-idle:
+	case <-time.After(hangupGrace):
+	}
+}
