@@ -14,9 +14,10 @@ func (n *Node) openServices(*cleanup) error {
 		Home: j.home, Manager: j.manager, Alive: n.runsReplicas, Health: s.probe.Status, Drain: s.proxy.Drain, Events: n.events.recorder,
 	})
 	s.api = serviceapi.New(serviceapi.Config{
-		Self: n.id, State: n.state, Callers: n.callers, Controller: s.controller, Home: j.home, Network: s.proxy, MayUseHost: s.certs.MayUse,
+		Self: n.id, RPC: n.ep, State: n.state, Callers: n.callers, Controller: s.controller, Home: j.home, Network: s.proxy, MayUseHost: s.certs.MayUse,
 		MostMemory: j.scheduler.MostMemory, People: n.fs.people.Map, Resolve: n.catalog.ByName, Secure: jobFiles{n.fs.tree, &n.fs}.Secure,
 	})
+	serviceapi.ServeExec(n.ep, j.manager)
 	api.RegisterServicesServer(n.calls, s.api)
 	n.openVMs()
 	return nil

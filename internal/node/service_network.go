@@ -16,7 +16,8 @@ import (
 func (n *Node) openServiceNetwork(*cleanup) error {
 	s, dial := &n.svc, n.job.manager.DialJob
 	s.endpoints = &endpoints.Watcher{State: n.state, Log: n.part("endpoints")}
-	s.probe = probe.New(probe.Config{RPC: n.ep, Services: &s.endpoints.Current, Dial: dial, Listening: n.job.manager.JobListening, Log: n.part("probe")})
+	s.probe = probe.New(probe.Config{RPC: n.ep, Services: &s.endpoints.Current, Dial: dial, Listening: n.job.manager.JobListening,
+		Command: n.job.manager.ContainerHealth, Log: n.part("probe")})
 	s.proxy = proxy.New(proxy.Config{
 		RPC: n.ep, Services: &s.endpoints.Current, Sync: s.endpoints.Sync, Healthy: s.probe.Healthy, Dial: dial,
 		Running: n.tracker.Running, Down: n.tracker.Down, Majority: watchedCluster{n}.Majority, Patience: n.catalog.Patience, Log: n.part("proxy"),

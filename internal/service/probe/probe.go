@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/service/endpoints"
 )
@@ -51,7 +52,9 @@ type Config struct {
 	Dial     Dialer
 	// Listening is jobnet.Network.Listening for a job on this node.
 	Listening func(job ids.Job) (map[uint16]bool, error)
-	Log       *slog.Logger
+	// Command returns the result of a container's health command. It may be nil.
+	Command func(context.Context, ids.Job) (container.Verdict, error)
+	Log     *slog.Logger
 }
 
 // Prober checks this node's replicas.
@@ -68,6 +71,7 @@ type result struct {
 	since    time.Time
 	why      string
 	failures int
+	starting bool // its container has had no verdict yet
 }
 
 // New creates a Prober and registers its handler.
@@ -119,7 +123,7 @@ func (p *Prober) watch(ctx context.Context, job ids.Job, res *result) {
 			delays.Wait(ctx)
 			continue
 		}
-		err := p.cfg.check(ctx, r)
+		err := p.cfg.examine(ctx, r)
 		p.mu.Lock()
 		changed := ctx.Err() == nil && res.note(err)
 		p.mu.Unlock()
@@ -139,6 +143,7 @@ func (p *Prober) watch(ctx context.Context, job ids.Job, res *result) {
 
 // note counts one check, and reports whether it changed the replica's health.
 func (r *result) note(err error) bool {
+	r.noteCommand(err)
 	was := r.healthy
 	if err == nil {
 		r.healthy, r.failures, r.why = true, 0, ""
@@ -170,7 +175,7 @@ func (p *Prober) serveStatus(context.Context, ids.Node, []byte, []byte) (any, []
 	defer p.mu.Unlock()
 	all := map[ids.Job]Health{}
 	for in, r := range p.replicas {
-		all[in.Job] = Health{Healthy: r.healthy, Since: time.Since(r.since), Why: r.why, Incarnation: in.Incarnation}
+		all[in.Job] = Health{Healthy: r.healthy, Since: r.age(), Why: r.why, Incarnation: in.Incarnation}
 	}
 	return all, nil, nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
@@ -42,6 +43,7 @@ type Network interface {
 // Config holds the dependencies of a Server.
 type Config struct {
 	Self       ids.Node
+	RPC        *rpc.Endpoint
 	State      *stateclient.Client
 	Callers    Callers
 	Controller *controller.Controller
