@@ -727,15 +727,16 @@ func (x *ServiceDependency) GetVersion() uint64 {
 
 // AppSource says how an application was last applied.
 type AppSource struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Dir           []byte                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
-	Files         [][]byte               `protobuf:"bytes,2,rep,name=files,proto3" json:"files,omitempty"`
-	EnvFiles      [][]byte               `protobuf:"bytes,3,rep,name=env_files,json=envFiles,proto3" json:"env_files,omitempty"`
-	Profiles      []string               `protobuf:"bytes,4,rep,name=profiles,proto3" json:"profiles,omitempty"`
-	Services      []string               `protobuf:"bytes,5,rep,name=services,proto3" json:"services,omitempty"` // all that were to be recorded
-	Stamp         uint64                 `protobuf:"varint,6,opt,name=stamp,proto3" json:"stamp,omitempty"`      // counts the applies that have changed something; Put stores a source only if this changes
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Dir             []byte                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
+	Files           [][]byte               `protobuf:"bytes,2,rep,name=files,proto3" json:"files,omitempty"`
+	EnvFiles        [][]byte               `protobuf:"bytes,3,rep,name=env_files,json=envFiles,proto3" json:"env_files,omitempty"`
+	Profiles        []string               `protobuf:"bytes,4,rep,name=profiles,proto3" json:"profiles,omitempty"`
+	Services        []string               `protobuf:"bytes,5,rep,name=services,proto3" json:"services,omitempty"`                                      // all that were to be recorded
+	Stamp           uint64                 `protobuf:"varint,6,opt,name=stamp,proto3" json:"stamp,omitempty"`                                           // counts the applies that have changed something; Put stores a source only if this changes
+	ExternalVolumes []string               `protobuf:"bytes,7,rep,name=external_volumes,json=externalVolumes,proto3" json:"external_volumes,omitempty"` // they are not the application's to create or remove
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *AppSource) Reset() {
@@ -808,6 +809,13 @@ func (x *AppSource) GetStamp() uint64 {
 		return x.Stamp
 	}
 	return 0
+}
+
+func (x *AppSource) GetExternalVolumes() []string {
+	if x != nil {
+		return x.ExternalVolumes
+	}
+	return nil
 }
 
 // ServiceProgram is what a ServiceSpec runs once its image is pulled.
@@ -1825,14 +1833,15 @@ const file_services_proto_rawDesc = "" +
 	"\tCondition\x12\v\n" +
 	"\aSTARTED\x10\x00\x12\v\n" +
 	"\aHEALTHY\x10\x01\x12\r\n" +
-	"\tCOMPLETED\x10\x02\"\x9e\x01\n" +
+	"\tCOMPLETED\x10\x02\"\xc9\x01\n" +
 	"\tAppSource\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\fR\x03dir\x12\x14\n" +
 	"\x05files\x18\x02 \x03(\fR\x05files\x12\x1b\n" +
 	"\tenv_files\x18\x03 \x03(\fR\benvFiles\x12\x1a\n" +
 	"\bprofiles\x18\x04 \x03(\tR\bprofiles\x12\x1a\n" +
 	"\bservices\x18\x05 \x03(\tR\bservices\x12\x14\n" +
-	"\x05stamp\x18\x06 \x01(\x04R\x05stamp\"\x9a\x01\n" +
+	"\x05stamp\x18\x06 \x01(\x04R\x05stamp\x12)\n" +
+	"\x10external_volumes\x18\a \x03(\tR\x0fexternalVolumes\"\x9a\x01\n" +
 	"\x0eServiceProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\fR\x04argv\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +

@@ -180,7 +180,8 @@ func setSource(s *servicestate.Service, p *api.AppSource) error {
 	if p == nil {
 		return nil
 	}
-	s.Source = servicestate.Source{Dir: p.Dir, Files: p.Files, EnvFiles: p.EnvFiles, Profiles: p.Profiles, Services: p.Services, Stamp: p.Stamp}
+	s.Source = servicestate.Source{Dir: p.Dir, Files: p.Files, EnvFiles: p.EnvFiles, Profiles: p.Profiles, Services: p.Services, Stamp: p.Stamp,
+		ExternalVolumes: p.ExternalVolumes}
 	if size := len(wire.MustMarshal(s.Source)); size > maxSource {
 		return errs.E(errs.TooLarge, "", "", "the names of the application's files and services take %d bytes; the limit is %d", size, maxSource)
 	}
@@ -188,7 +189,8 @@ func setSource(s *servicestate.Service, p *api.AppSource) error {
 }
 
 func describeSource(s *servicestate.Source) *api.AppSource {
-	return &api.AppSource{Dir: s.Dir, Files: s.Files, EnvFiles: s.EnvFiles, Profiles: s.Profiles, Services: s.Services, Stamp: s.Stamp}
+	return &api.AppSource{Dir: s.Dir, Files: s.Files, EnvFiles: s.EnvFiles, Profiles: s.Profiles, Services: s.Services, Stamp: s.Stamp,
+		ExternalVolumes: s.ExternalVolumes}
 }
 
 // withoutSecrets returns a copy of s that does not need the secrets which a dry run only plans to set.

@@ -28,6 +28,8 @@ type Source struct {
 	// Services names all that were to be recorded, and Stamp counts the applies that have changed something. They reveal an interrupted apply.
 	Services []string `cbor:"5,keyasint,omitempty"`
 	Stamp    uint64   `cbor:"6,keyasint,omitempty"`
+
+	ExternalVolumes []string `cbor:"7,keyasint,omitempty"` // they are not the application's to remove
 }
 
 // Dependency delays the start of a version until another service of the same owner meets a condition.
