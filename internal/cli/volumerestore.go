@@ -15,7 +15,8 @@ func volumeRestore() *cobra.Command {
 		Use: "restore VOLUME SNAPSHOT", Short: "Roll a volume back to a snapshot", Args: cobra.ExactArgs(2),
 		Long: `Roll a volume back to a snapshot. The command first takes a snapshot of the current state and
 keeps it, so you can undo the rollback by restoring that one. It rewrites the files that differ,
-one by one, so nobody should use the volume meanwhile. Volumes mounted inside it are not changed.
+one by one, so nobody should use the volume meanwhile. Volumes mounted inside it are not changed,
+and container images that were pulled since the snapshot are kept.
 If the command is interrupted, repeat it. It needs root on a storage node.`,
 		Example: "  sudo unum volume restore src 2026-12-21T18:50:00",
 		RunE: func(cmd *cobra.Command, args []string) error {

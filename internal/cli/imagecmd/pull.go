@@ -31,6 +31,7 @@ type request struct {
 	registry.Options
 	platform string
 	refresh  bool     // ask the registry even if the image is stored
+	complete bool     // add what an image of an earlier release lacks
 	progress *os.File // may be nil
 }
 
@@ -48,6 +49,9 @@ func (r *request) run(ctx context.Context, ref string) (dir string, err error) {
 		return "", err
 	}
 	if dir := image.Find(store, src.Ref(), processor); dir != "" && !r.refresh {
+		if r.complete && image.Outdated(dir) {
+			_ = image.Complete(ctx, src, dir, src.Ref(), processor) // it still runs as before, and the caller warns
+		}
 		return dir, nil
 	}
 	if r.progress == nil {
@@ -126,7 +130,7 @@ the defaults are Docker Hub and the tag latest.`,
 }
 
 func locateCommand() *cobra.Command {
-	var progress bool
+	var progress, complete bool
 	cmd := &cobra.Command{
 		Use:     frontend.ImageLocate + " REF PROCESSOR",
 		Short:   "Pull an image unless it is stored, and print its directory",
@@ -134,7 +138,7 @@ func locateCommand() *cobra.Command {
 		Hidden:  true,
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			r := request{platform: args[1]}
+			r := request{platform: args[1], complete: complete}
 			if progress {
 				r.progress = os.NewFile(3, "progress")
 			}
@@ -145,6 +149,7 @@ func locateCommand() *cobra.Command {
 			return err
 		},
 	}
+	cmd.Flags().BoolVar(&complete, "complete", false, "fetch what an earlier release did not store")
 	cmd.Flags().BoolVar(&progress, "progress", false, "show the progress on descriptor 3")
 	return cmd
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/service/appfiles"
 )
 
 // item is a service or a schedule of a file.
@@ -127,6 +128,9 @@ const commandExample = `["./server", "--quiet"] or ["sh", "-c", "exec ./server $
 type serviceItem struct {
 	value
 	req *api.PutServiceRequest
+
+	dir    string
+	mounts []string // as written
 }
 
 func parseService(table value, dir string) *serviceItem {
@@ -139,6 +143,7 @@ func parseService(table value, dir string) *serviceItem {
 		"dir":            func(v value) { spec.Dir = []byte(v.text()) },
 		"user":           func(v value) { spec.User = v.word() },
 		"env":            func(v value) { spec.Env = convert[[]byte](v.pairs()) },
+		"mounts":         func(v value) { spec.Mounts = v.words(`["data:/var/lib/data", "./app.conf:/etc/app.conf:ro"]`) },
 		"secrets":        func(v value) { spec.Secrets = v.words(`["password"]`) },
 		"labels":         func(v value) { spec.Labels = v.pairs() },
 		"cpus":           func(v value) { spec.Cpus = v.number() },
@@ -158,7 +163,7 @@ func parseService(table value, dir string) *serviceItem {
 		},
 	})
 	table.check(completeDir(spec, dir))
-	return &serviceItem{table, req}
+	return &serviceItem{table, req, dir, spec.Mounts}
 }
 
 func (s *serviceItem) plan(in *invocation, dryRun bool) error {
@@ -167,6 +172,9 @@ func (s *serviceItem) plan(in *invocation, dryRun bool) error {
 			return err
 		}
 	}
+	if _, err := appfiles.Place(in.ctx, in.daemon, "", s.dir, []*api.ServiceSpec{s.req.Spec}, true); err != nil {
+		return err
+	}
 	s.req.DryRun = true
 	change, err := in.daemon.Services.Put(in.ctx, s.req)
 	if err != nil {
@@ -174,13 +182,17 @@ func (s *serviceItem) plan(in *invocation, dryRun bool) error {
 	}
 	in.printPlan("service "+s.key(), change.Created, change.Differences)
 	if dryRun && s.req.Spec.Image != "" {
+		in.remark(change.Remarks)
 		printf(in.out, "  (a dry run does not check the image's content)\n")
 	}
 	return nil
 }
 
 func (s *serviceItem) apply(in *invocation) error {
-	s.req.DryRun = false
+	s.req.DryRun, s.req.Spec.Mounts = false, s.mounts
+	if err := in.placeMounts(s.req.Spec, s.dir); err != nil {
+		return err
+	}
 	return in.put(s.req)
 }
 

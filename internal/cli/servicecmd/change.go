@@ -42,7 +42,7 @@ func updateCommand(exit Exit) *cobra.Command {
 single replica stops first. If a new replica fails, the service returns to the version that last worked.
 
 Settings that are not given stay as they are, so without flags this restarts the service, for example
-after its program or a secret has changed. --port, --secret and --label replace the whole list, and an
+after its program or a secret has changed. --port, --mount, --secret and --label replace the whole list, and an
 empty value removes a setting.` + exitCodes,
 		Example: "  unum service update web -- ./server-2.0\n  unum service update web -e LOG=debug\n  unum service update web"}
 	flags := newSpecFlags(cmd, true)
@@ -81,22 +81,14 @@ func (in *invocation) resolve(req *api.PutServiceRequest) error {
 	if spec.Image == "" {
 		return nil
 	}
-	return errs.Wrap(in.warnOfVolumes(req.Name, a.Root), "use the image", spec.Image)
-}
-
-// warnOfVolumes names the directories in which the image at root expects its data to last.
-func (in *invocation) warnOfVolumes(service, root string) error {
-	f, err := os.Open(root + jobapi.ImageConfigSuffix)
+	f, err := os.Open(a.Root + jobapi.ImageConfigSuffix)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
 	c, err := jobapi.ReadImageConfig(f)
-	if len(c.Volumes) > 0 {
-		printf(in.errOut, "unum: warning: what %s writes to its image's VOLUME (%s) is lost whenever a replica restarts; make the program keep its data under /unum\n",
-			service, strings.Join(c.Volumes, ", "))
-	}
-	return err
+	req.Program.Volumes = c.Volumes
+	return errs.Wrap(err, "use the image", spec.Image)
 }
 
 func (in *invocation) put(req *api.PutServiceRequest) error {
@@ -105,7 +97,11 @@ func (in *invocation) put(req *api.PutServiceRequest) error {
 			return err
 		}
 	}
+	if err := in.placeMounts(req.Spec, "."); err != nil {
+		return err
+	}
 	change, err := in.daemon.Services.Put(in.ctx, req)
+	in.remark(change.GetRemarks())
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,7 @@ type specFlags struct {
 
 	image, dir, user, address, health  string
 	ports, env, unset, secrets, labels []string
-	hosts                              []string
+	hosts, mounts                      []string
 	cpus                               float64
 	memory                             units.Size
 	limit, hostNetwork                 bool
@@ -44,6 +44,7 @@ func newSpecFlags(cmd *cobra.Command, update bool) *specFlags {
 	f.Var((*units.Duration)(&s.grace), "grace", "time for a stopping replica's connections to end, and again between SIGTERM and SIGKILL")
 	f.Var(&s.patience, "patience", "wait this long for an unresponsive node before its replicas restart elsewhere (default: a few seconds)")
 	f.StringVar(&s.image, "image", "", "run in the container image `REF`")
+	f.StringArrayVar(&s.mounts, "mount", nil, "with --image: mount a named volume or a path, as `SOURCE:TARGET[:ro]`, or type=tmpfs,target=DIR; repeatable")
 	f.StringVar(&s.dir, "dir", "", "working `DIRECTORY`")
 	f.StringVar(&s.user, "user", "", "run as this `USER` (administrators)")
 	f.StringArrayVarP(&s.env, "env", "e", nil, "set an environment variable, as `KEY=VALUE`; repeatable")
@@ -71,6 +72,7 @@ func (s *specFlags) apply(spec *api.ServiceSpec, args []string) (err error) {
 		"image": func() { spec.Image = s.image }, "user": func() { spec.User = s.user }, "dir": func() { spec.Dir = []byte(s.dir) },
 		"address": func() { spec.Address = s.address }, "health": func() { spec.Health = s.health },
 		"host":   func() { spec.Hosts = s.hosts },
+		"mount":  func() { spec.Mounts = slices.DeleteFunc(s.mounts, func(m string) bool { return m == "" }) },
 		"secret": func() { spec.Secrets = s.secrets }, "label": func() { spec.Labels = s.labels },
 		"cpus": func() { spec.Cpus = s.cpus }, "mem": func() { spec.Memory = uint64(s.memory) }, "limit": func() { spec.Limit = s.limit },
 		"health-timeout": func() { spec.HealthTimeout = durationpb.New(s.healthTimeout) }, "grace": func() { spec.Grace = durationpb.New(s.grace) },

@@ -69,6 +69,7 @@ why it waits, why it last restarted, and its last failure with the end of that r
 func printDetails(w io.Writer, p *api.Service, s *view.ServiceJSON) {
 	fmt.Fprintln(w)
 	for _, row := range [][2]string{{"directory", s.Dir}, {"user", s.User}, {"address", s.Address}, {"health check", s.Health},
+		{"mounts", strings.Join(s.Mounts, " ")}, {"volumes", strings.Join(s.Volumes, " ")},
 		{"variables", strings.Join(slices.Sorted(maps.Keys(s.Env)), " ")}, {"secrets", strings.Join(s.Secrets, " ")},
 		{"labels", strings.Join(s.Labels, " ")}, {"waiting", s.Waiting}} {
 		if row[1] != "" {

@@ -345,12 +345,12 @@ func (r *Receiver) discard(to string) error {
 // back makes the volume what it was in a snapshot, also when the command is told to end.
 func (r *Receiver) back(to string) error {
 	ctx := context.WithoutCancel(r.ctx)
-	return r.now(ctx, func(name string) error { return r.backFrom(ctx, name, to, func(bool) {}) })
+	return r.now(ctx, func(name string) error { return r.backFrom(ctx, name, to, nil, func(bool) {}) })
 }
 
 // backFrom makes the volume, which is as it was in one snapshot, what it was in an earlier one. begin is
 // called before anything is changed, and told whether an earlier attempt was cut off.
-func (r *Receiver) backFrom(ctx context.Context, from, to string, begin func(cut bool)) error {
+func (r *Receiver) backFrom(ctx context.Context, from, to string, spare func(string) bool, begin func(cut bool)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the stream, wherever it is
 	in := backup.NewReader(Open(ctx, r.Client, &api.SendRequest{Volume: r.Volume, Snapshot: to, Since: from, Back: true}))
@@ -362,6 +362,7 @@ func (r *Receiver) backFrom(ctx context.Context, from, to string, begin func(cut
 	if err != nil {
 		return err
 	}
+	t.Spare = spare
 	begin(t.Cut())
 	return errors.Join(t.Apply(ctx, in, h), t.Close())
 }

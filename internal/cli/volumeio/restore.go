@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/control/api"
 )
@@ -36,8 +37,12 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 	if err != nil {
 		return err
 	}
+	var spare func(string) bool
+	if r.id == ids.RootInode.Volume() {
+		spare = newImages(string(snapshots[i].Path))
+	}
 	begun := false
-	err = r.backFrom(r.ctx, before.Name, to, func(cut bool) {
+	err = r.backFrom(r.ctx, before.Name, to, spare, func(cut bool) {
 		begun = true
 		how := "as it was before this restore, and is kept"
 		if cut {

@@ -35,6 +35,8 @@ type Target struct {
 	Owners idmap.Way
 	// Outline, if set, gets a record of what Apply does, for Unexplained.
 	Outline io.Writer
+	// Spare, if set, selects paths that are not removed.
+	Spare func(path string) bool
 
 	root   *os.File
 	mark   *os.File // see marker.go; nil while there is none
@@ -119,7 +121,7 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 	if err := t.begin(); err != nil {
 		return err
 	}
-	a := &applier{ctx: ctx, owners: t.Owners, r: r, mark: int(t.mark.Fd()), base: t.fd()}
+	a := &applier{spare: t.Spare, ctx: ctx, owners: t.Owners, r: r, mark: int(t.mark.Fd()), base: t.fd()}
 	if t.Outline != nil {
 		a.outline = &outline{w: t.Outline, content: h.Since != nil}
 	}
@@ -203,12 +205,13 @@ func (t *Target) moveUp(from int) error {
 
 // applier does what a backup says.
 type applier struct {
-	ctx  context.Context
-	r    *Reader
-	mark int // the directory where files are that have no name at the moment
-	base int // the directory in which paths begin
-	top  *File
-	buf  []byte
+	spare func(path string) bool
+	ctx   context.Context
+	r     *Reader
+	mark  int // the directory where files are that have no name at the moment
+	base  int // the directory in which paths begin
+	top   *File
+	buf   []byte
 
 	outline *outline
 	annex   *os.File // see images.go
@@ -570,6 +573,9 @@ func (a *applier) step(s *step) error {
 	number := strconv.FormatUint(s.Number, 10)
 	switch s.Act {
 	case actRemove:
+		if a.spare != nil && a.spare(p) {
+			return nil
+		}
 		return removeAll(dir, name)
 	case actTake:
 		err := renameAt(dir, name, a.mark, number)

@@ -6,6 +6,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
@@ -73,6 +74,9 @@ func (h *Home) SetMounts(ctx context.Context, l *proto.Launch, list []jobstate.M
 	_, err := h.VolumeStore(ctx, VolumeOwner(l), l.GID)
 	return err
 }
+
+// Files returns the shared file system, once VolumeStore has succeeded.
+func (h *Home) Files() *inproc.Tree { return h.cfg.Shelf.Files }
 
 // VolumeStore creates the directory for the volumes of a user with these cluster IDs, and returns its path.
 func (h *Home) VolumeStore(ctx context.Context, uid, gid uint32) (string, error) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path"
@@ -51,7 +52,7 @@ func resolveImage(ctx context.Context, a *jobapi.Ask) error {
 	case im.Workdir != "" && !path.IsAbs(im.Workdir):
 		return errs.E(errs.Invalid, "", "", "--workdir %q: want an absolute path", im.Workdir)
 	}
-	dir, err := storeImage(ctx, ImageLocate, "--", a.Image.Ref, processor(a))
+	dir, err := storeImage(ctx, ImageLocate, fmt.Sprint("--complete=", a.Restart), "--", a.Image.Ref, processor(a))
 	if err != nil {
 		return err
 	}
@@ -61,6 +62,9 @@ func resolveImage(ctx context.Context, a *jobapi.Ask) error {
 	}
 	if err != nil {
 		return errs.Wrap(err, "use the image", a.Image.Ref)
+	}
+	if a.Restart && c.Format < jobapi.ImageFormat {
+		fmt.Fprintf(os.Stderr, "unum: warning: an earlier release stored %s without its volumes, health check and stop signal, and fetching them failed; try: unum image pull %[1]s\n", a.Image.Ref)
 	}
 	a.Root, a.Fixed, a.Image = dir, true, jobapi.Image{}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -45,22 +46,27 @@ func (s *Server) Uses(ctx context.Context, _ *api.ImageUsesRequest) (*api.ImageU
 			}
 		}
 	}
+	return resp, s.search(ctx, search)
+}
+
+// search visits the records of all that runs an image, or can do so later.
+func (s *Server) search(ctx context.Context, search func(record []byte, kind, name any)) error {
 	if err := s.State.Sync(ctx); err != nil {
-		return nil, err
+		return err
 	}
 	if err := s.State.Snapshot(func(v state.View) error { return searchState(v, search) }); err != nil {
-		return nil, err
+		return err
 	}
 	for range 2 { // a job that is migrating can be missing from one round of answers
 		jobs, err := s.Home.ImageJobs(ctx)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		for _, j := range jobs {
-			search([]byte(j.Local.Root.Dir), "job", uint64(j.ID))
+			search(wire.MustMarshal(j.Local.Root), "job", uint64(j.ID))
 		}
 	}
-	return resp, nil
+	return nil
 }
 
 // searchState visits all that can start a job later.

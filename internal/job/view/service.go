@@ -23,6 +23,8 @@ type ServiceJSON struct {
 	Dir             string               `json:"dir,omitempty"`
 	User            string               `json:"user,omitempty"`
 	Env             map[string]string    `json:"env,omitempty"`
+	Mounts          []string             `json:"mounts,omitempty"`
+	Volumes         []string             `json:"volumes,omitempty"`
 	Secrets         []string             `json:"secrets,omitempty"`
 	Labels          []string             `json:"labels,omitempty"`
 	CPUs            float64              `json:"cpus,omitempty"`
@@ -81,6 +83,7 @@ func ToServiceJSON(p *api.Service) ServiceJSON {
 	spec := p.Spec
 	s := ServiceJSON{Name: p.Name, Owner: cmp.Or(p.Owner, userName(map[uint32]string{}, p.Uid)), State: p.State, Wanted: p.Wanted, Healthy: p.Healthy, Version: p.Version,
 		PreviousVersion: p.PreviousVersion, Command: []string{}, Image: spec.Image, Dir: string(spec.Dir), User: spec.User, Env: map[string]string{},
+		Mounts: spec.Mounts, Volumes: p.Volumes,
 		Secrets: spec.Secrets, Labels: spec.Labels, CPUs: spec.Cpus, Memory: spec.Memory, Limit: spec.Limit, Ports: []string{}, Address: spec.Address,
 		HostNetwork: spec.HostNetwork, Health: spec.Health, HealthTimeout: spec.HealthTimeout.AsDuration().Seconds(), Grace: spec.Grace.AsDuration().Seconds(),
 		Replicas: []ServiceReplicaJSON{}, Waiting: p.Waiting, Problems: p.Problems, Hosts: spec.Hosts}

@@ -8,6 +8,7 @@
 //     only after it has been fenced.
 //   - A healthy outgoing replica retires only if the wanted number of healthy ones remains. Where no extra replica
 //     can run, that is one fewer.
+//   - As an exception, all replicas with another Version.Writer retire and are fenced before a new one starts.
 //   - Until its dependencies have been met, a version starts no replica and retires none.
 //
 // Failures: everything that safety needs is in the record. A new leader starts with an empty Planner, which only
@@ -248,7 +249,7 @@ func (s step) converge(wanted int) (start bool) {
 	for _, outgoing = s.split(); len(outgoing) > 0 && s.good(current)+len(outgoing) > floor; _, outgoing = s.split() {
 		s.leastUseful(outgoing).Retiring = true
 	}
-	if s.unplaced(current) >= maxUnplaced {
+	if s.stopOtherWriters() || s.unplaced(current) >= maxUnplaced {
 		return false
 	}
 	if !surge {

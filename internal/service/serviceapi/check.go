@@ -1,6 +1,7 @@
 package serviceapi
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/url"
@@ -56,7 +57,7 @@ func (sv *Server) check(ctx context.Context, was, s *servicestate.Service) error
 	case !updated && s.Wanted <= was.Wanted:
 		return nil
 	}
-	if err := sv.checkLimit(s); err != nil || !updated {
+	if err := cmp.Or(checkUnnamedVolumes(s), sv.checkLimit(s)); err != nil || !updated {
 		return err
 	}
 	v := &s.Current

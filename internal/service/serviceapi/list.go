@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/service/controller"
 	"github.com/unum-os/unum/internal/service/rollout"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -87,6 +88,7 @@ func (sv *Server) describe(s *controller.Status, private bool) *api.Service {
 	if p.AwaitsDependency = s.Awaits != ""; private && s.Current.App.Name != "" {
 		p.Source = describeSource(&s.Source)
 	}
+	p.Volumes = mounts.Volumes(mountedBy(&s.Current).Mounts)
 	if s.Previous != nil {
 		p.PreviousVersion = s.Previous.Number
 	}

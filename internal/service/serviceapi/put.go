@@ -60,9 +60,13 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if err != nil {
 		return nil, err
 	}
+	remarks, err := sv.setMounts(ctx, was, &v, l, req)
+	if err != nil {
+		return nil, err
+	}
 	sv.SetLaunch(was, &v, l)
 	s, act := was.Clone(), "update service"
-	resp := &api.ServiceChange{Created: was.Mod == 0, Failures: was.Failure.Count, Differences: differences(&was.Current, &v)}
+	resp := &api.ServiceChange{Remarks: remarks, Created: was.Mod == 0, Failures: was.Failure.Count, Differences: differences(&was.Current, &v)}
 	if resp.Created {
 		act = "create service"
 	}

@@ -102,7 +102,7 @@ func toAPI(v *servicestate.Version, private bool) *api.ServiceSpec {
 		Address: v.Address, HostNetwork: v.HostNetwork, Grace: durationpb.New(v.Grace), HealthTimeout: durationpb.New(v.HealthTimeout),
 		Patience: api.FromPatience(s.Patience)}
 	p.Ports, p.Network = portsToAPI(v.Ports), networkToAPI(&v.Network)
-	p.Hosts = hostTexts(v)
+	p.Hosts, p.Mounts = hostTexts(v), s.Mounts
 	describeApp(p, v)
 	if private {
 		p.Container = ContainerToAPI(&s.Container)
@@ -120,7 +120,7 @@ func settings(v *servicestate.Version) [][2]string {
 		{"network", networkText(&v.Network)},
 		{"health", quote(v.Health)}, {"health-timeout", v.HealthTimeout.String()}, {"grace", v.Grace.String()}, {"patience", cmp.Or(s.Patience.String(), patience.Unset)},
 		{"cpus", fmt.Sprint(s.CPUs)}, {"mem", units.Size(s.Memory).String()}, {"limit", fmt.Sprint(s.Limit)},
-		{"labels", quote(s.Labels)}, {"secrets", quote(s.Secrets)}}
+		{"mounts", quote(s.Mounts)}, {"labels", quote(s.Labels)}, {"secrets", quote(s.Secrets)}}
 }
 
 // differences describes how v differs from was, which is zero for a new service. It shows no variable's value.

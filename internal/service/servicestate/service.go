@@ -80,6 +80,8 @@ type Version struct {
 	Restart   RestartPolicy `cbor:"23,keyasint,omitzero"`
 	Run       Run           `cbor:"24,keyasint,omitzero"`
 	Repeats   bool          `cbor:"25,keyasint,omitempty"` // it restarts Service.Previous, and replaces that once proven
+	// Writer identifies its image if it writes to a mount. Versions with different ones never run together.
+	Writer string `cbor:"40,keyasint,omitempty"`
 
 	Proven bool `cbor:"12,keyasint,omitempty"` // its rollout has completed, so a failure no longer rolls it back
 	Failed bool `cbor:"13,keyasint,omitempty"` // its rollout has failed, and has not completed since
@@ -106,6 +108,8 @@ type Spec struct {
 	MaxMemory  uint64   `cbor:"23,keyasint,omitempty"`
 
 	Patience patience.Choice `cbor:"11,keyasint,omitempty"`
+
+	Mounts []string `cbor:"40,keyasint,omitempty"` // in the long form of --mount
 
 	Container container.Options `cbor:"30,keyasint,omitzero"`
 }

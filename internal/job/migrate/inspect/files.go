@@ -152,7 +152,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 		s.terminals.add(p, fd, path, has(path))
 	case inTree && s.onDisk(path) && format == unix.S_IFREG && fd >= 0 && !f.Write && !f.Nameless && !locks(p, fd):
 		f.Place, f.Changed = Disk, st.Ctime.Sec*1e9+int64(st.Ctime.Nsec)
-	case format == unix.S_IFCHR, format == unix.S_IFBLK, format == unix.S_IFSOCK, format == unix.S_IFLNK && !inTree, inTree && hasPrefix(path+"/", s.treePath+"/@/"):
+	case format == unix.S_IFCHR, format == unix.S_IFBLK, format == unix.S_IFSOCK, format == unix.S_IFLNK && !inTree, inTree && hasPrefix(s.sharedPath(&f)+"/", s.treePath+"/@/"):
 		return cannot("%s", has(path))
 	case f.Nameless && format != unix.S_IFREG:
 		return cannot("%s, which was removed", has(path))
@@ -186,6 +186,9 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	}
 	if !f.Nameless && !s.mounts[f.Mount] && !hasPrefix(path, "/dev/pts/") {
 		return cannot("%s, which was opened outside the job", has(path))
+	}
+	if shared := s.sharedPath(&f); f.Place == Tree && shared != string(f.Path) {
+		f.Source = []byte(shared)
 	}
 	key := fileKey{path, f.Mount, f.Ino}
 	if i, ok := s.seen[key]; ok {
@@ -223,4 +226,12 @@ func access(p *process, link string, fd int) (read, write bool) {
 		return false, false
 	}
 	return st.Mode&unix.S_IRUSR != 0, st.Mode&unix.S_IWUSR != 0
+}
+
+// sharedPath returns the path of a shared file without the job's bind mounts.
+func (s *surveyor) sharedPath(f *File) string {
+	if m := s.binds[f.Mount]; m != nil {
+		return filepath.Join(s.treePath, m.Root, strings.TrimPrefix(string(f.Path), m.Mountpoint))
+	}
+	return string(f.Path)
 }

@@ -135,15 +135,16 @@ func (s *surveyor) surroundings(j Job, program *process) error {
 	}
 	groups, _ := os.ReadFile(shim.path("cgroup"))
 	s.Groups = strings.Fields(string(groups))
-	b, err := os.ReadFile(program.path("mountinfo"))
+	table, err := procinfo.Mounts(program.path("mountinfo"))
 	if err != nil {
 		return errs.E(errs.NotFound, "", "", "the job is exiting")
 	}
-	s.mounts = map[uint64]bool{}
-	for line := range strings.Lines(string(b)) {
-		id, _, _ := strings.Cut(line, " ")
-		n, _ := strconv.ParseUint(id, 10, 64)
-		s.mounts[n] = true
+	s.mounts, s.binds = map[uint64]bool{}, map[uint64]*procinfo.Mount{}
+	for _, m := range table {
+		s.mounts[uint64(m.ID)] = true
+		if m.FSType == "fuse.unum" && m.Mountpoint != s.treePath {
+			s.binds[uint64(m.ID)] = m
+		}
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/handoff"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // Place says how a file comes to another node.
@@ -39,6 +40,7 @@ type File struct {
 	Mapped   bool   `cbor:"14,keyasint,omitempty"`
 	Relinked bool   `cbor:"15,keyasint,omitempty"` // it was opened under a name that is removed; Path is another one
 	Changed  int64  `cbor:"16,keyasint,omitempty"` // the change time of a Disk's file, whose inode number differs between nodes
+	Source   []byte `cbor:"17,keyasint,omitempty"` // its path in the shared file system, if Path leads through a bind mount
 
 	Via     string `cbor:"-"` // a link in /proc that leads to it
 	version version
@@ -109,10 +111,11 @@ type surveyor struct {
 	images    uint64
 	shares    bool
 	layer     tmpfiles.Layer
-	tree      uint64            // its device
-	mounts    map[uint64]bool   // of the job
-	spaces    map[string]string // the namespaces that each process is to be in
-	seen      map[fileKey]int   // in Files
+	tree      uint64                     // its device
+	mounts    map[uint64]bool            // of the job
+	binds     map[uint64]*procinfo.Mount // those that show the shared file system at another path
+	spaces    map[string]string          // the namespaces that each process is to be in
+	seen      map[fileKey]int            // in Files
 	still     bool
 	links     links
 	datagrams datagrams

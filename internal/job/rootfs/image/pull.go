@@ -19,6 +19,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/rootfs/accounts"
 	fileattrs "github.com/unum-os/unum/internal/job/rootfs/attrs"
@@ -51,7 +52,15 @@ func Pull(ctx context.Context, src Source, store, ref, processor string, report 
 	return dir, errs.Wrap(err, "pull", ref)
 }
 
+// Complete adds what an Outdated image lacks. Its reference keeps its meaning.
+func Complete(ctx context.Context, src Source, dir, ref, processor string) error {
+	p := &pull{src: src, processor: processor, report: func(Progress) {}, stored: jobstate.ImageDigest(dir)}
+	_, err := p.run(ctx, filepath.Dir(dir), ref)
+	return err
+}
+
 type pull struct {
+	stored    string // the digest to fetch instead of the reference's
 	src       Source
 	processor string
 	report    func(Progress)
@@ -61,7 +70,7 @@ type pull struct {
 
 func (p *pull) run(ctx context.Context, store, ref string) (string, error) {
 	_, pinned, _ := strings.Cut(ref, "@")
-	m, id, err := p.choose(ctx, digest.Digest(pinned))
+	m, id, err := p.choose(ctx, digest.Digest(cmp.Or(p.stored, pinned)))
 	if err != nil {
 		return "", err
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/unum-os/unum/internal/job/rootfs/attrs"
 )
 
-// latePrefix begins the name of the directory that has the content for an existing volume. It remains as a mark.
-const latePrefix = ".filled-"
+// LatePrefix begins the name of the directory that has the content for an existing volume. It remains as a mark.
+const LatePrefix = ".filled-"
 
 // filler creates one source. The owner may interfere with both the image and the copy, so it works on descriptors
 // and uses root's rights only on files that it has found to be the owner's.
@@ -30,13 +30,13 @@ type filler struct {
 // volume opens a named volume.
 func (c *filler) volume(store file, name string) (file, error) {
 	if unix.Faccessat(store.fd, name, unix.F_OK, 0) == unix.ENOENT {
-		_ = unix.Unlinkat(store.fd, latePrefix+name, unix.AT_REMOVEDIR) // of an earlier volume, if any
+		_ = unix.Unlinkat(store.fd, LatePrefix+name, unix.AT_REMOVEDIR) // of an earlier volume, if any
 	}
 	v, err := c.open(store, name, true)
 	if err != nil || !v.isDir() || !c.mapping().Owns(v.Uid) {
 		return v, err
 	}
-	if err = c.fillLate(store, latePrefix+name, v); err != nil {
+	if err = c.fillLate(store, LatePrefix+name, v); err != nil {
 		v.close()
 	}
 	return v, err

@@ -1,0 +1,131 @@
+package imageserver
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/job/container"
+	"github.com/unum-os/unum/internal/job/rootfs/attrs"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+)
+
+// removedPrefix begins the name of a volume that is being deleted, so that no job finds a part of it.
+const removedPrefix = ".removed-"
+
+// maxDepth bounds the nesting of the directories that are deleted.
+const maxDepth = 2048
+
+// VolumeStore implements api.ImagesServer.
+func (s *Server) VolumeStore(ctx context.Context, _ *api.VolumeStoreRequest) (*api.VolumeStoreResponse, error) {
+	dir, err := s.Home.VolumeStore(ctx, api.Peer(ctx).UID, api.Peer(ctx).GID)
+	return &api.VolumeStoreResponse{Directory: dir}, err
+}
+
+// RemoveVolumes implements api.ImagesServer. Users cannot delete the files of their containers' other accounts themselves.
+func (s *Server) RemoveVolumes(ctx context.Context, req *api.RemoveVolumesRequest) (*api.RemoveVolumesResponse, error) {
+	if _, err := s.VolumeStore(ctx, nil); err != nil {
+		return nil, err
+	}
+	if err := s.checkUnused(ctx, req.Names); err != nil {
+		return nil, err
+	}
+	r, resp := remover{s.Home.Files(), api.Peer(ctx).UID}, &api.RemoveVolumesResponse{}
+	store, err := r.Lookup(ctx, ids.RootInode, mounts.StoresName)
+	if err == nil {
+		store, err = r.Lookup(ctx, store.Ino, fmt.Sprint(r.uid))
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range req.Names {
+		if found, err := r.removeVolume(ctx, store.Ino, name); err != nil {
+			return nil, errs.Wrap(err, "remove the volume", name)
+		} else if found {
+			resp.Removed = append(resp.Removed, name)
+		}
+	}
+	return resp, r.Sync(ctx, store.Ino)
+}
+
+// checkUnused looks for records with one of the caller's images and the first two fields of a jobstate.Mount.
+func (s *Server) checkUnused(ctx context.Context, names []string) (busy error) {
+	images, err := s.Home.ImagesDir(ctx, api.LocalPeer(ctx))
+	for _, name := range names {
+		err = cmp.Or(err, mounts.CheckName(name))
+	}
+	if err != nil {
+		return err
+	}
+	err = s.search(ctx, func(record []byte, kind, user any) {
+		for _, name := range names {
+			fields := slices.Concat(wire.MustMarshal(jobstate.VolumeMount), wire.MustMarshal(2), wire.MustMarshal(name))
+			if busy == nil && bytes.Contains(record, fields) && bytes.Contains(record, []byte(images+"/")) {
+				busy = errs.E(errs.Busy, "", "", "volume %s is used by %v %v", name, kind, user)
+			}
+		}
+	})
+	return cmp.Or(err, busy)
+}
+
+// remover deletes files with the rights of a user and that user's containers.
+type remover struct {
+	*inproc.Tree
+	uid uint32
+}
+
+func (r remover) removeVolume(ctx context.Context, store ids.Inode, name string) (found bool, err error) {
+	for _, leftover := range []string{removedPrefix + name, mounts.LatePrefix + name} {
+		if err := r.removeAll(ctx, store, leftover, 0); err != nil {
+			return false, err
+		}
+	}
+	a, err := r.Lookup(ctx, store, name)
+	if errs.Has(err, errs.NotFound) {
+		return false, nil
+	} else if err == nil && a.Ino.Volume() != store.Volume() {
+		return false, errMountPoint
+	}
+	if err := r.Rename(ctx, store, name, store, removedPrefix+name); err != nil {
+		return false, err
+	}
+	return true, r.removeAll(ctx, store, removedPrefix+name, 0)
+}
+
+var errMountPoint = errs.E(errs.Busy, "", "", "a volume of the shared file system is mounted there").WithRemedy("unum volume list")
+
+func (r remover) removeAll(ctx context.Context, dir ids.Inode, name string, depth int) error {
+	a, err := r.Lookup(ctx, dir, name)
+	switch {
+	case errs.Has(err, errs.NotFound):
+		return nil
+	case err != nil:
+		return err
+	case a.Ino.Volume() != dir.Volume():
+		return errMountPoint
+	case a.Mode&unix.S_IFMT == unix.S_IFDIR && depth < maxDepth && r.owns(a.Uid):
+		names, err := r.List(ctx, a.Ino)
+		for i := 0; err == nil && i < len(names); i++ {
+			err = r.removeAll(ctx, a.Ino, names[i], depth+1)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return errs.Wrap(r.Remove(ctx, dir, name), "", name)
+}
+
+func (r remover) owns(uid uint32) bool {
+	first, count := container.Subordinate(r.uid)
+	return r.uid == 0 || uid == r.uid || attrs.Range{First: first, Count: count}.Has(uid)
+}

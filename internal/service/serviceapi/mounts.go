@@ -1,0 +1,121 @@
+package serviceapi
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+	"github.com/unum-os/unum/internal/service/controller"
+	"github.com/unum-os/unum/internal/service/servicestate"
+)
+
+// mountedBy returns the root of a version, or a zero one.
+func mountedBy(v *servicestate.Version) jobstate.Root {
+	if l, err := controller.Launch(v); err == nil && l.Root != nil {
+		return *l.Root
+	}
+	return jobstate.Root{}
+}
+
+// setMounts gives a new version of s its mounts and its image's volumes, and returns remarks for the user.
+func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *servicestate.Version, l *proto.Launch, req *api.PutServiceRequest) (remarks []string, _ error) {
+	list, err := mounts.ParseAll(req.Spec.Mounts)
+	if err != nil {
+		return nil, err
+	} else if len(list) > 0 && v.Spec.Image == "" {
+		return nil, invalid("mounts need an image; other services see their node's files and /unum")
+	}
+	v.Spec.Mounts = mounts.Format(list)
+	old, wanted := mountedBy(&s.Current), req.Replicas
+	if req.Mode == api.PutServiceRequest_UPDATE {
+		wanted = s.Wanted
+	}
+	l.Replica = &jobstate.Replica{Owner: s.Owner}
+	store, given := mounts.Store(agent.VolumeOwner(l)), list
+	list = slices.DeleteFunc(mounts.ForService(s.Name, list, req.Program.GetVolumes()), func(m jobstate.Mount) bool {
+		switch {
+		case slices.Contains(given, m), slices.Contains(old.Mounts, m):
+		case wanted > 1:
+			remarks = append(remarks, fmt.Sprintf("each replica of %s has its own %s, which is lost when it restarts; mount a named volume to share and keep it", s.Name, m.Target))
+			return true
+		default:
+			remarks = append(remarks, fmt.Sprintf("%s keeps %s in %s/%s", s.Name, m.Target, store, m.Source))
+		}
+		return false
+	})
+	host := old.Host // its files are there, whichever node makes the update
+	if len(list) == 0 || req.Program == nil {
+		return append(remarks, sv.pinRemark(s.Name, list, host)...), mounts.Check(list)
+	}
+	if err := sv.cfg.Home.SetMounts(ctx, l, list, host); err != nil {
+		return nil, err
+	}
+	if l.Restart.Only = l.Root.Host; slices.ContainsFunc(list, mounts.Writes) {
+		v.Writer = jobstate.ImageDigest(l.Root.Dir)
+	}
+	return append(remarks, sv.pinRemark(s.Name, list, host)...), sv.checkRivals(s, v, list, req.Program)
+}
+
+func (sv *Server) pinRemark(name string, list []jobstate.Mount, host ids.Node) []string {
+	paths := mounts.HostPaths(list)
+	if len(paths) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s runs only on node %v and cannot fail over, because it mounts %s from outside /unum", name, cmp.Or(host, sv.cfg.Self), strings.Join(paths, ", "))}
+}
+
+// checkUnnamedVolumes refuses several replicas on a volume that nobody has asked them to share.
+func checkUnnamedVolumes(s *servicestate.Service) error {
+	for _, m := range mountedBy(&s.Current).Mounts {
+		if s.Wanted > 1 && !slices.Contains(s.Current.Spec.Mounts, m.String()) {
+			return errs.E(errs.Invalid, "", "", "%d replicas would write to the same files in %s", s.Wanted, m.Target).
+				WithRemedy("mount %s:%s, if the program allows that; or mount a tmpfs there", m.Source, m.Target)
+		}
+	}
+	return nil
+}
+
+// checkRivals refuses a data directory on which another service runs another version of the same program, as after a
+// database's service was renamed. Services that already share it can be updated one by one.
+func (sv *Server) checkRivals(s *servicestate.Service, v *servicestate.Version, list []jobstate.Mount, p *api.ServiceProgram) error {
+	all, err := new(servicestate.Reader).Read(sv.cfg.State.View())
+	for _, m := range list {
+		same := func(o jobstate.Mount) bool { return mounts.Writes(o) && o.Source == m.Source && o.Subpath == m.Subpath }
+		isData := slices.ContainsFunc(p.Volumes, func(dir string) bool { return mounts.Within(dir, m.Target) })
+		if !isData || !mounts.Writes(m) || slices.ContainsFunc(mountedBy(&s.Current).Mounts, same) {
+			continue
+		}
+		for _, other := range all {
+			o := &other.Current
+			if other.Owner == s.Owner && (other.Wanted > 0 || len(other.Replicas) > 0) && o.Writer != v.Writer &&
+				repository(o.Spec.Image) == repository(v.Spec.Image) && sameProgram(o, p.Argv) && slices.ContainsFunc(mountedBy(o).Mounts, same) {
+				return errs.E(errs.Busy, "", "", "service %s runs another version of this image on %s", other.Name, m.Source).
+					WithRemedy("unum service remove %s, which keeps its data", other.Name)
+			}
+		}
+	}
+	return err
+}
+
+func sameProgram(v *servicestate.Version, argv [][]byte) bool {
+	l, err := controller.Launch(v)
+	return err == nil && slices.EqualFunc(l.Program.Argv, argv, bytes.Equal)
+}
+
+// repository returns the last part of an image's name.
+func repository(ref string) string {
+	ref, _, _ = strings.Cut(ref, "@")
+	name, _, _ := strings.Cut(path.Base(ref), ":")
+	return name
+}
