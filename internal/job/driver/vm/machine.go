@@ -140,7 +140,7 @@ func (b *boot) command(mount string, incoming bool) []string {
 	}
 	network := "user,id=net,ipv6=off"
 	for _, p := range m.Ports {
-		network += fmt.Sprintf(",hostfwd=tcp:127.0.0.1:%d-:%d", p, p)
+		network += fmt.Sprintf(",hostfwd=tcp::%d-:%d", p, p) // on the loopback, the guest would not see its clients' addresses
 	}
 	if m.Address().IsValid() {
 		network = fmt.Sprintf("tap,id=net,fd=%d", tapFD)

@@ -84,8 +84,12 @@ func (t *task) start(spec *driver.Spec) error {
 	limit := t.d.Patience.AtLeast(driver.StartTimeout)
 	ctx, cancel := context.WithTimeoutCause(context.Background(), limit, errs.E(errs.Timeout, "", "", "QEMU was not ready after %v", limit))
 	defer cancel()
-	if err := t.checkDisk(ctx, b.Machine.Disk); err != nil || spec.Incoming != nil {
+	if err := t.checkDisk(ctx, b.Machine.Disk); err != nil {
 		return t.explain(err)
+	}
+	_ = t.lengthenQueues() // a policy against ptrace may forbid it, which only slows bursts of clients
+	if spec.Incoming != nil {
+		return nil
 	}
 	if err := t.call(ctx, "cont", nil, nil); err != nil {
 		return t.explain(err)
