@@ -1,11 +1,16 @@
 package members
 
 import (
+	"cmp"
 	"maps"
 	"net"
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/vip"
@@ -71,7 +76,7 @@ func relocated(addr string, others []string) string {
 		}
 	}
 	if now == "" {
-		if found, err := Complete("", ""); err == nil && !isLocal(addr) && isLocal(found) {
+		if found, err := Complete("", ""); err == nil && !isLocal(addr) && isLocal(found) && (!isIPv6(found) || isIPv6(addr)) {
 			now, _, _ = net.SplitHostPort(found)
 		}
 	}
@@ -80,6 +85,9 @@ func relocated(addr string, others []string) string {
 	}
 	return net.JoinHostPort(now, port)
 }
+
+// isIPv6 keeps a node of an IPv4 cluster from moving to IPv6 while it waits for DHCP.
+func isIPv6(addr string) bool { return strings.HasPrefix(addr, "[") }
 
 // WithSeed puts addr at the front of a bounded list of seed addresses.
 func WithSeed(seeds []string, addr string) []string {
@@ -154,7 +162,18 @@ func Complete(addr, to string) (string, error) {
 			return net.JoinHostPort(a.Prefix.Addr().String(), port), nil
 		}
 	}
-	return net.JoinHostPort("127.0.0.1", port), nil
+	return net.JoinHostPort(cmp.Or(stableIPv6(), "127.0.0.1"), port), nil
+}
+
+// stableIPv6 returns an IPv6 address of this machine that does not rotate, or "".
+func stableIPv6() string {
+	list, _ := netlink.AddrList(nil, netlink.FAMILY_V6) // IPv6 may be disabled
+	for _, a := range list {
+		if a.IP.IsGlobalUnicast() && a.Flags&(unix.IFA_F_TEMPORARY|unix.IFA_F_DEPRECATED|unix.IFA_F_DADFAILED) == 0 {
+			return a.IP.String()
+		}
+	}
+	return ""
 }
 
 // ListenAddr returns the address to listen on for an advertised one: its port on all interfaces.
