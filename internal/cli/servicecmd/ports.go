@@ -9,7 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 )
 
-var portSyntax = regexp.MustCompile(`^(?:(?:(\d+\.[\d.]+):|\[([[:xdigit:]:.]+)\]:)?(\d+)(?:-(\d+))?:)?(\d+)(?:-(\d+))?(?:/tcp|(/udp))?$`)
+var portSyntax = regexp.MustCompile(`^(?:(?:(\d+\.[\d.]+):|\[([[:xdigit:]]*:[[:xdigit:]:.]+)\]:)?(\d+)(?:-(\d+))?:)?(\d+)(?:-(\d+))?(?:/tcp|(/udp))?$`)
 
 // ParsePorts reads values of the form [[ADDRESS:]PUBLIC:]PORT[/udp], in which the ports may be ranges.
 func ParsePorts(texts []string) (ports []*api.ServicePort, _ error) {

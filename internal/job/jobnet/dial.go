@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"net"
 	"net/netip"
@@ -18,12 +19,16 @@ type Call struct {
 	UDP    bool
 	Client netip.Addr // the source that a job with a private network sees; zero: its own address
 	Peer   bool       // Client is the address of a service in the job's application
+	Guest  bool       // the job is a virtual machine
 }
 
 var (
 	localhost = netip.AddrFrom4([4]byte{127, 0, 0, 1})
-	// standIns has the sources of clients whose own address cannot be shown. It is reserved, and not private.
-	standIns = netip.MustParsePrefix("240.0.0.0/5")
+	// standIns has the sources of clients whose own address cannot be shown. It is reserved for benchmarks, so
+	// it is neither private nor on the Internet.
+	standIns = netip.MustParsePrefix("198.18.0.0/15")
+	// guestSubnet is QEMU's network for a guest, which would look for a client in it on its own link.
+	guestSubnet = netip.MustParsePrefix("10.0.2.0/24")
 )
 
 // Dial connects to a TCP port of the job on nobody's behalf.
@@ -81,14 +86,14 @@ func (n *Network) source(call Call) netip.Addr {
 	case call.Peer:
 		return client
 	case m != nil && (inAny(subnetsOf(m), client) || m.Internal && call.UDP): // the latter has no route to others
+	case call.Guest && guestSubnet.Contains(client):
 	case client == localhost, client == netip.IPv6Loopback(), client == n.addr:
 		return n.host.gateway()
 	case client.Is4() && (client.IsGlobalUnicast() || client.IsLinkLocalUnicast()):
 		return client
 	}
 	sum := sha256.Sum256(client.AsSlice())
-	sum[0] = standIns.Addr().As4()[0] | sum[0]>>standIns.Bits()
-	return netip.AddrFrom4([4]byte(sum[:]))
+	return addr4(binary.BigEndian.Uint32(standIns.Addr().AsSlice()) | binary.BigEndian.Uint32(sum[:])>>standIns.Bits())
 }
 
 // dial connects from any address, or from the job's own if that is zero.

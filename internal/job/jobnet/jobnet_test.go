@@ -248,11 +248,11 @@ func TestChecks(t *testing.T) {
 	if private, lan := CheckKernel(); private != nil || lan != nil || r.settings() != before {
 		t.Errorf("%v, %v, with the settings:\n%s", private, lan, r.settings())
 	}
-	a, _ := r.job(private)
+	a, n := r.job(private)
 	blocked := func(want string) {
 		t.Helper()
-		if got, err := BlockingFirewall(); got != want || err != nil {
-			t.Errorf("%q, %v; want %q", got, err, want)
+		if forward, input, err := BlockingFirewall(); forward+input != want || err != nil {
+			t.Errorf("%q, %q, %v; want %q", forward, input, err, want)
 		}
 	}
 	blocked("")
@@ -263,4 +263,14 @@ func TestChecks(t *testing.T) {
 	r.node.sh(`nft 'add rule ip filter FORWARD iifname "unump*" accept; add rule ip filter FORWARD oifname "unump*" accept'`)
 	blocked("")
 	a.reaches("192.0.2.2:2049", "192.0.2.1")
+
+	r.node.sh(`nft 'add chain ip filter mine; add chain ip filter INPUT { type filter hook input priority 0; }
+		add rule ip filter INPUT jump mine; add rule ip filter INPUT tcp dport 23 drop'`)
+	blocked("")
+	r.node.sh(`nft 'add rule ip filter INPUT counter reject; add rule ip filter INPUT iifname "unump*" accept'`)
+	blocked("chain INPUT of table filter")
+	a.misses("192.0.2.1:2049", 0)
+	r.node.sh(`nft 'add rule ip filter mine iifname "unump*" accept'`)
+	blocked("")
+	a.reaches("192.0.2.1:2049", n.spec.Address)
 }

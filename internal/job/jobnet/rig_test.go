@@ -89,14 +89,13 @@ func (m machine) listen(addr string) (l net.Listener) {
 }
 
 // serve tells each client its address.
-func (m machine) serve(addr string) {
-	l := m.listen(addr)
-	go func() {
-		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
-			fmt.Fprint(c, c.RemoteAddr().(*net.TCPAddr).IP)
-			c.Close()
-		}
-	}()
+func (m machine) serve(addr string) { go tellAddresses(m.listen(addr)) }
+
+func tellAddresses(l net.Listener) {
+	for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+		fmt.Fprint(c, c.RemoteAddr().(*net.TCPAddr).IP)
+		c.Close()
+	}
 }
 
 func (m machine) dial(addr string, from int, limit time.Duration) (c net.Conn, err error) {

@@ -43,6 +43,7 @@ type Instance struct {
 type Replica struct {
 	Instance
 	Service  string
+	VM       bool
 	Retiring bool
 	Ports    []servicestate.Port
 	Hosts    []servicestate.Host

@@ -64,9 +64,11 @@ func (p *Proxy) dialLocal(ctx context.Context, req request) (_ end, err error) {
 			done()
 		}
 	}()
-	if _, err := p.serving(req); err != nil {
+	r, err := p.serving(req)
+	if err != nil {
 		return nil, err
 	}
+	req.Guest = r.VM
 	c, err := p.cfg.Dial(ctx, job, req.Call)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return nil, notListening

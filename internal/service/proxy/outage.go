@@ -118,8 +118,8 @@ type peerOrigin struct {
 // disconnectLostPeers resets the connections of peers that were given up on an unreachable node. They may hold locks
 // in a database, for which their replacements wait.
 func (p *Proxy) disconnectLostPeers() {
-	table := p.cfg.Services.Table()
 	for c, value := range p.inbound.Range {
+		table := p.cfg.Services.Table()
 		from, ok := value.(peerOrigin)
 		if s := table.ByName[from.service]; ok && s != nil && p.unreachable(from.node) {
 			client := table.PeerAt(s.Member, from.client)

@@ -1,6 +1,7 @@
 package serviceapi
 
 import (
+	"context"
 	"math"
 	"net/netip"
 	"slices"
@@ -61,6 +62,23 @@ func checkPorts(v *servicestate.Version) error {
 			return invalid("in the host's network, the replicas cannot listen on the public port %d; give them another, as in 80:8080", p.Target)
 		}
 		seen = append(seen, p.Binding())
+	}
+	return nil
+}
+
+// checkBound refuses a mistyped address. One that the service uses already may belong to a node that is down.
+func (sv *Server) checkBound(ctx context.Context, was, v *servicestate.Version) error {
+	known := map[string]bool{v.Address: true}
+	for _, p := range was.Ports {
+		known[p.Address] = known[p.Address] || p.Address != was.Address
+	}
+	for _, p := range v.Ports {
+		if b := p.Binding(); !known[p.Address] && !b.Wildcard() && !b.Addr.IsLoopback() {
+			if err := sv.cfg.Network.CheckNodeAddress(ctx, b.Addr); err != nil {
+				return err
+			}
+			known[p.Address] = true
+		}
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ package serviceapi
 
 import (
 	"context"
+	"net/netip"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
@@ -37,6 +38,7 @@ type Network interface {
 	CheckPorts(ctx context.Context, service string, ports []servicestate.Port) error
 	CheckWebPorts(ctx context.Context, service string, v *servicestate.Version) error
 	CheckAddress(ctx context.Context, service, address string) error
+	CheckNodeAddress(context.Context, netip.Addr) error
 	Problems(context.Context) map[string][]string
 }
 
