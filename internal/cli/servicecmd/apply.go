@@ -136,7 +136,7 @@ type serviceItem struct {
 func parseService(table value, dir string) *serviceItem {
 	spec := new(api.ServiceSpec)
 	req := &api.PutServiceRequest{Name: table.key(), Replicas: 1, Spec: spec}
-	table.fields("[service.NAME]", map[string]func(value){
+	table.fields("[service.NAME]", withContainerKeys(spec, map[string]func(value){
 		"command":        func(v value) { spec.Command = convert[[]byte](v.words(commandExample)) },
 		"replicas":       func(v value) { req.Replicas = v.count() },
 		"image":          func(v value) { spec.Image = v.text() },
@@ -161,7 +161,7 @@ func parseService(table value, dir string) *serviceItem {
 			spec.Ports, err = ParsePorts(v.words(`["8080:80"]`))
 			v.check(err)
 		},
-	})
+	}))
 	table.check(completeDir(spec, dir))
 	return &serviceItem{table, req, dir, spec.Mounts}
 }

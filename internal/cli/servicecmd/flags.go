@@ -54,6 +54,7 @@ func newSpecFlags(cmd *cobra.Command, update bool) *specFlags {
 	f.Var(&s.memory, "mem", "free memory that a replica needs to start, as in 512MiB; it is not reserved")
 	f.BoolVar(&s.limit, "limit", false, "enforce --cpus and --mem")
 	f.BoolVar(&s.hostNetwork, "host-network", false, "use the node's network instead of a private one; with ports, a node then runs at most one replica")
+	addContainerFlags(f)
 	if update {
 		f.StringSliceVar(&s.unset, "unset-env", nil, "remove the environment variable `KEY`; repeatable")
 	}
@@ -86,6 +87,7 @@ func (s *specFlags) apply(spec *api.ServiceSpec, args []string) (err error) {
 	if err != nil {
 		return err
 	}
+	applyContainerFlags(s.cmd.Flags(), spec)
 	for i, variable := range slices.Concat(s.unset, s.env) {
 		key, _, _ := strings.Cut(variable, "=")
 		if spec.Env = slices.DeleteFunc(spec.Env, func(e []byte) bool { return bytes.HasPrefix(e, []byte(key+"=")) }); i >= len(s.unset) {

@@ -180,6 +180,9 @@ func (sv *Server) prepare(ctx context.Context, s *servicestate.Service, v *servi
 		return nil, err
 	}
 	l.Secrets = spec.Secrets
+	if err := setContainer(s, v, l); err != nil {
+		return nil, err
+	}
 	sv.addDefaultEnv(s, v, l)
 	return l, nil
 }
