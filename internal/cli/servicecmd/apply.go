@@ -1,17 +1,18 @@
 package servicecmd
 
 import (
+	"bytes"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
-	"path/filepath"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/service/app"
 	"github.com/unum-os/unum/internal/service/appfiles"
+	"github.com/unum-os/unum/internal/service/compose"
 )
 
 // item is a service or a schedule of a file.
@@ -23,10 +24,16 @@ type item interface {
 }
 
 func applyCommand(exit Exit) *cobra.Command {
-	cmd := &cobra.Command{Use: "apply FILE", Short: "Create or update the services and schedules of a TOML file", Args: cobra.ExactArgs(1),
-		Long: `Make the services and schedules of a TOML file exist as it describes them; - is standard input. The command
-checks the whole file and shows what differs. It then changes the services in the order of the file, each
-once the one before is healthy, and stops at the first failure. It removes nothing.
+	cmd := &cobra.Command{Use: "apply [FILE... | DIRECTORY]", Short: "Create or update the services of a Compose or TOML file", Args: cobra.ArbitraryArgs, SuggestFor: []string{"compose"},
+		Long: `Make the services of a file exist as it describes them; - is standard input. The command checks the whole
+file and shows what differs before it changes anything.
+
+A Compose file becomes an application, as with docker compose up -d --wait. Later files override earlier
+ones. A directory, by default the current one, stands for its compose.yaml and compose.override.yaml.
+Variables come from the environment and .env. Each key that is not honoured is named with its line.
+
+A TOML file has services and schedules. They change in the order of the file, each once the one before is
+healthy, until the first failure. Nothing is removed.
 
   [service.web]
   command = ["./server", "--listen", ":8000"]
@@ -41,14 +48,39 @@ once the one before is healthy, and stops at the first failure. It removes nothi
 
 The keys are named after the flags of unum service create and unum schedule add. Commands run in the
 file's directory by default.` + exitCodes,
-		Example: "  unum apply shop.toml --dry-run\n  unum apply shop.toml"}
-	dryRun := cmd.Flags().Bool("dry-run", false, "only show what would change, without pulling images")
+		Example: "  unum apply compose.yaml --dry-run\n  unum apply compose.yaml production.yaml --profile metrics\n  unum apply shop.toml"}
+	var input compose.Input
+	var o app.Options
+	f := cmd.Flags()
+	f.BoolVar(&o.DryRun, "dry-run", false, "only show what would change, without pulling images")
+	f.StringVar(&input.Name, "name", "", "Compose: the application's `NAME` (default: the key name, or the directory's name)")
+	f.StringSliceVar(&input.Profiles, "profile", nil, "Compose: also apply the services of this `PROFILE`; repeatable")
+	f.StringArrayVar(&input.EnvFiles, "env-file", nil, "Compose: read variables from `FILE` instead of .env; repeatable")
+	f.BoolVar(&input.AllowUnset, "allow-unset", false, "Compose: take an undefined variable as empty, instead of refusing it")
+	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "Compose: remove the application's services that the files no longer have")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		items, err := readItems(args[0], cmd.InOrStdin())
+		if len(args) == 0 {
+			args = []string{"."}
+		}
+		src, err := readSource(args[0], cmd.InOrStdin())
 		if err != nil {
 			return err
 		}
-		return run(exit, func(in *invocation, _ []string) error { return in.applyAll(items, *dryRun) })(cmd, args)
+		if src.isCompose() {
+			a, err := src.load(cmd.Context(), input, args[1:])
+			if err != nil {
+				return err
+			}
+			return run(exit, func(in *invocation, _ []string) error { return in.applyApp(a, o) })(cmd, args)
+		}
+		if len(args) > 1 || slices.ContainsFunc([]string{"name", "profile", "env-file", "allow-unset", "remove-orphans"}, f.Changed) {
+			return errs.E(errs.Invalid, "", src.name, "a TOML file takes neither further files nor the flags for Compose")
+		}
+		items, err := parseItems(src.name, src.dir, bytes.NewReader(src.text))
+		if err != nil {
+			return err
+		}
+		return run(exit, func(in *invocation, _ []string) error { return in.applyAll(items, o.DryRun) })(cmd, args)
 	}
 	return waiting(cmd)
 }
@@ -71,22 +103,6 @@ func (in *invocation) applyAll(items []item, dryRun bool) error {
 		}
 	}
 	return nil
-}
-
-func readItems(path string, stdin io.Reader) ([]item, error) {
-	if path == "-" {
-		return parseItems("standard input", ".", stdin)
-	}
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	dir := filepath.Dir(path)
-	if st, err := f.Stat(); err == nil && st.Mode()&fs.ModeNamedPipe != 0 || dir == "/dev" { // as from <(COMMAND)
-		dir = "."
-	}
-	return parseItems(path, dir, f)
 }
 
 // parseItems returns a file's services and then its schedules. Relative directories start from dir.

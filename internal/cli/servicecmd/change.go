@@ -1,17 +1,14 @@
 package servicecmd
 
 import (
-	"cmp"
-	"os"
 	"strconv"
-	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/service/app"
 )
 
 const exitCodes = "\n\nExit code: 0 once all replicas are healthy; 1 if one fails first; 125 if the change is refused."
@@ -59,36 +56,8 @@ empty value removes a setting.` + exitCodes,
 	return waiting(cmd)
 }
 
-// resolve pulls the image of a request, if it has one, and sets its program.
 func (in *invocation) resolve(req *api.PutServiceRequest) error {
-	spec := req.Spec
-	if len(spec.Command) == 0 && spec.Image == "" { // the daemon says what is missing
-		return nil
-	}
-	a := jobapi.Ask{Program: jobapi.Program{Argv: spec.Command, Env: spec.Env, Cwd: []byte(cmp.Or(string(spec.Dir), "/"))},
-		Detach: true, Restart: true, Root: jobapi.RootHere, Image: jobapi.Image{Ref: spec.Image}, SetEnv: convert[string](spec.Env)}
-	for _, label := range spec.Labels {
-		key, value, _ := strings.Cut(label, "=")
-		a.Labels = append(a.Labels, jobapi.Label{Key: key, Value: value})
-	}
-	if err := frontend.ResolveRoot(in.ctx, &a); err != nil {
-		return err
-	}
-	if len(spec.Dir) > 0 { // it overrides the image's
-		a.Program.Cwd = spec.Dir
-	}
-	req.Program = &api.ServiceProgram{Argv: a.Program.Argv, Env: a.Program.Env, Cwd: a.Program.Cwd, Root: a.Root, RootIsImage: a.Fixed}
-	if spec.Image == "" {
-		return nil
-	}
-	f, err := os.Open(a.Root + jobapi.ImageConfigSuffix)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	c, err := jobapi.ReadImageConfig(f)
-	req.Program.Volumes = c.Volumes
-	return errs.Wrap(err, "use the image", spec.Image)
+	return app.Local{}.Resolve(in.ctx, req)
 }
 
 func (in *invocation) put(req *api.PutServiceRequest) error {

@@ -1,4 +1,4 @@
-// Package servicecmd implements the subcommands service and apply.
+// Package servicecmd implements the subcommands service, app and apply.
 package servicecmd
 
 import (
@@ -34,7 +34,7 @@ replica. A service with one replica never runs twice, so it can keep a database 
 		sub.ValidArgsFunction = names
 	}
 	cmd.AddCommand(createCommand(exit), volumesCommand(exit))
-	return []*cobra.Command{cmd, applyCommand(exit)}
+	return []*cobra.Command{cmd, applyCommand(exit), appCommand(exit)}
 }
 
 // invocation is one run of a subcommand.
@@ -98,17 +98,24 @@ func (in *invocation) get(name string, output bool) (*api.Service, error) {
 var errNoName = errs.E(errs.Invalid, "", "", "the service's name is empty")
 
 func names(cmd *cobra.Command, args []string, _ string) (out []cobra.Completion, _ cobra.ShellCompDirective) {
+	for _, s := range completable(cmd, args) {
+		out = append(out, cobra.CompletionWithDesc(s.Name, s.State))
+	}
+	return out, cobra.ShellCompDirectiveNoFileComp
+}
+
+// completable returns the services for completing a first argument. Without an answer, nothing is offered.
+func completable(cmd *cobra.Command, args []string) []*api.Service {
 	ctx, cancel := context.WithTimeout(cmd.Context(), completeLimit)
 	defer cancel()
 	if len(args) > 0 {
-		return nil, cobra.ShellCompDirectiveNoFileComp
+		return nil
 	}
-	if c, err := api.Dial(ctx, socket.Path()); err == nil {
-		defer c.Close()
-		resp, _ := c.Services.List(ctx, &api.ListServicesRequest{}) // without an answer, nothing is offered
-		for _, s := range resp.GetServices() {
-			out = append(out, cobra.CompletionWithDesc(s.Name, s.State))
-		}
+	c, err := api.Dial(ctx, socket.Path())
+	if err != nil {
+		return nil
 	}
-	return out, cobra.ShellCompDirectiveNoFileComp
+	defer c.Close()
+	resp, _ := c.Services.List(ctx, &api.ListServicesRequest{})
+	return resp.GetServices()
 }

@@ -10,9 +10,11 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/control/api"
@@ -99,33 +101,53 @@ func logsCommand(exit Exit) *cobra.Command {
 		Example: "  unum service logs web\n  unum service logs -f web"}
 	follow := cmd.Flags().BoolP("follow", "f", false, "keep printing, also for later replicas, until the service is removed")
 	cmd.RunE = run(exit, func(in *invocation, args []string) error {
-		pieces, err := in.daemon.Services.Logs(in.ctx, &api.ServiceLogsRequest{Name: args[0], Follow: *follow})
-		stdout, stderr := &prefixer{w: in.out}, &prefixer{w: in.errOut}
-		for err == nil {
-			var p *api.ServiceOutput
-			switch p, err = pieces.Recv(); {
-			case err != nil:
-			case p.Fd == 0:
-				err = stderr.endLine()
-				printf(in.errOut, "unum: job %d: %s\n", p.Job, string(p.Data))
-			case p.Fd == 1:
-				err = stdout.write(p.Job, p.Data)
-			default:
-				err = stderr.write(p.Job, p.Data)
-			}
-		}
-		if unwritten := errors.Join(stdout.endLine(), stderr.endLine()); err == io.EOF {
-			return unwritten
-		}
-		return err
+		return in.printLogs(map[string]string{args[0]: ""}, *follow)
 	})
 	return cmd
 }
 
+// printLogs prints the output of services. labels maps the name of each to the start of its lines.
+func (in *invocation) printLogs(labels map[string]string, follow bool) error {
+	var printing sync.Mutex
+	stdout, stderr := &prefixer{w: in.out}, &prefixer{w: in.errOut}
+	show := func(label string, p *api.ServiceOutput) error {
+		printing.Lock()
+		defer printing.Unlock()
+		switch stdout.label, stderr.label = label, label; p.Fd {
+		case 0:
+			defer printf(in.errOut, "unum: job %d: %s\n", p.Job, string(p.Data))
+			return stderr.endLine()
+		case 1:
+			return stdout.write(p.Job, p.Data)
+		}
+		return stderr.write(p.Job, p.Data)
+	}
+	var readers errgroup.Group
+	if !follow {
+		readers.SetLimit(1)
+	}
+	for _, name := range slices.Sorted(maps.Keys(labels)) {
+		readers.Go(func() error {
+			pieces, err := in.daemon.Services.Logs(in.ctx, &api.ServiceLogsRequest{Name: name, Follow: follow})
+			for err == nil {
+				var p *api.ServiceOutput
+				if p, err = pieces.Recv(); err == nil {
+					err = show(labels[name], p)
+				} else if err == io.EOF {
+					return nil
+				}
+			}
+			return err
+		})
+	}
+	return cmp.Or(readers.Wait(), errors.Join(stdout.endLine(), stderr.endLine()))
+}
+
 // prefixer merges the output of jobs. A line never holds that of two.
 type prefixer struct {
-	w    io.Writer
-	open uint64 // the job whose line is unfinished, or 0
+	w     io.Writer
+	label string // precedes the job's ID
+	open  uint64 // the job whose line is unfinished, or 0
 }
 
 func (p *prefixer) write(job uint64, data []byte) error {
@@ -135,7 +157,7 @@ func (p *prefixer) write(job uint64, data []byte) error {
 			if p.open != 0 {
 				out = append(out, '\n')
 			}
-			out = fmt.Appendf(out, "%d | ", job)
+			out = fmt.Appendf(out, "%s%d | ", p.label, job)
 		}
 		if out, p.open = append(out, line...), job; line[len(line)-1] == '\n' {
 			p.open = 0

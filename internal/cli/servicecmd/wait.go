@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,9 +29,18 @@ func (in *invocation) await(name string, change *api.ServiceChange) error {
 		return nil
 	}
 	s, err := in.settle(name, change.Version, change.Failures)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	return in.conclude(s, change)
+}
+
+// conclude tells the user what has become of a change, and returns errFailed unless it has taken effect.
+func (in *invocation) conclude(s *api.Service, change *api.ServiceChange) error {
+	switch name := s.Name; {
+	case s.Version == change.Version && s.State == "completed":
+		printf(in.out, "service %s has completed: version %d\n", name, s.Version)
+		return nil
 	case s.Version == change.Version && reached(s):
 		printf(in.out, "service %s is %s: version %d, %d of %d replicas healthy\n", name, s.State, s.Version, s.Healthy, s.Wanted)
 		for _, problem := range s.Problems {
@@ -51,10 +61,14 @@ func reached(s *api.Service) bool {
 	return s.State == "running" || s.State == "stopped" && s.Wanted == 0
 }
 
+func atRest(s *api.Service) bool {
+	return slices.Contains([]string{"running", "completed", "exited", "stopped", "removing"}, s.State)
+}
+
 // settle waits until a service is at rest, has another version, or has had another failure.
 func (in *invocation) settle(name string, version, failures uint64) (*api.Service, error) {
 	return in.watch(name, func(s *api.Service) bool {
-		return reached(s) || s.State == "stopped" || s.State == "removing" || s.Version != version || s.Failure.GetCount() != failures
+		return atRest(s) || s.Version != version || s.Failure.GetCount() != failures
 	})
 }
 
@@ -65,7 +79,9 @@ func (in *invocation) reportFailure(s *api.Service, version uint64) {
 	}
 	printf(in.errOut, "unum: service %s: ", s.Name)
 	printFailure(in.errOut, s.Failure)
-	if s.Version == version {
+	if s.Version == version && (s.State == "exited" || s.State == "stopping") {
+		printf(in.errOut, "unum: the service stays down, because its restart policy is %q\n", s.Spec.Restart)
+	} else if s.Version == version {
 		printf(in.errOut, "unum: the service keeps trying; see unum service list %s, or update or remove it\n", s.Name)
 	} else if back, err := in.settle(s.Name, s.Version, s.Failure.GetCount()); err == nil {
 		printf(in.errOut, "unum: service %s is rolled back to version %d, and is %s\n", s.Name, back.Version, back.State)
@@ -103,6 +119,9 @@ func (in *invocation) watch(name string, done func(*api.Service) bool) (*api.Ser
 		}
 		if s.GetWaiting() != "" {
 			show("waiting", s.Waiting)
+		}
+		if s.GetState() == "running" { // the caller waits for its end, which may take any time
+			progress = time.Now()
 		}
 		if time.Since(progress) > patience {
 			printf(in.errOut, "unum: service %s has made no progress for %v, and keeps trying\ntry: unum service list %[1]s\n", name, patience)

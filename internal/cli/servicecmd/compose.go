@@ -1,0 +1,106 @@
+package servicecmd
+
+import (
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/service/app"
+	"github.com/unum-os/unum/internal/service/compose"
+)
+
+// toleratedCrashes is how often a service may fail and restart before apply gives up on it. Many programs exit until
+// their database answers. The pauses add up to half a minute.
+const toleratedCrashes = 6
+
+func (in *invocation) user() app.User { return app.User{Daemon: in.daemon, UID: uint32(os.Geteuid())} }
+
+func (in *invocation) applyApp(a *compose.App, o app.Options) error {
+	plan, err := in.user().Plan(in.ctx, a, app.Local{Daemon: in.daemon}, o)
+	if err != nil {
+		return err
+	}
+	for _, s := range plan.Orphans {
+		printf(in.out, "service %s: remove\n", s.Name)
+	}
+	for _, s := range plan.Steps {
+		differences := s.Change.Differences
+		if s.Change.Created && !o.DryRun { // they would repeat the file
+			differences = nil
+		}
+		in.printPlan("service "+s.Request.Name, s.Change.Created, differences)
+	}
+	in.remark(plan.Remarks)
+	if o.DryRun {
+		printf(in.out, "(a dry run does not check the images' content)\n")
+		return nil
+	}
+	if err := plan.Record(in.ctx); err != nil || in.detach {
+		return err
+	}
+	return in.awaitApp(a.Name, plan.Steps)
+}
+
+// awaitApp follows the services in the order of their start, and tells the user what became of each.
+func (in *invocation) awaitApp(name string, steps []app.Step) error {
+	var failed []string
+	for _, step := range steps {
+		ok, err := in.awaitStep(step, mustComplete(steps, step.Request.Name), failed)
+		if err != nil {
+			return err
+		}
+		if !ok {
+			failed = append(failed, step.Request.Name)
+		}
+	}
+	a, err := in.user().Find(in.ctx, name)
+	if err != nil {
+		return err
+	}
+	for _, s := range a.Services { // one may have failed while a later one started
+		applied := slices.Contains(a.Source.GetServices(), s.Name)
+		if applied && !slices.Contains(failed, s.Name) && slices.Contains([]string{"exited", "failed", "degraded"}, s.State) {
+			printf(in.errOut, "unum: service %s is now %s\n", s.Name, s.State)
+			failed = append(failed, s.Name)
+		}
+	}
+	if len(failed) > 0 {
+		printf(in.errOut, "unum: application %s: these services do not run as the files say: %s\ntry: unum app logs %[1]s\n", name, strings.Join(failed, ", "))
+		return errFailed
+	}
+	printf(in.out, "application %s is %s\n", name, a.State())
+	return nil
+}
+
+// mustComplete reports whether another service waits for this one's end.
+func mustComplete(steps []app.Step, name string) bool {
+	return slices.ContainsFunc(steps, func(s app.Step) bool {
+		return slices.ContainsFunc(s.Request.Spec.DependsOn, func(d *api.ServiceDependency) bool {
+			return d.Service == name && d.Condition == api.ServiceDependency_COMPLETED
+		})
+	})
+}
+
+// awaitStep reports whether a service has reached its new version. failed are the earlier ones that have not.
+func (in *invocation) awaitStep(step app.Step, toEnd bool, failed []string) (ok bool, _ error) {
+	name, change := step.Request.Name, step.Change
+	doomed := slices.ContainsFunc(step.Request.Spec.DependsOn, func(d *api.ServiceDependency) bool {
+		return !d.Optional && slices.Contains(failed, d.Service)
+	})
+	s, err := in.watch(name, func(s *api.Service) bool {
+		switch {
+		case s.Version != change.Version:
+			return true
+		case s.State == "running":
+			return !toEnd
+		case s.AwaitsDependency:
+			return doomed && s.Healthy == 0 // otherwise it is about to be rolled back
+		}
+		return atRest(s) || s.Failure.GetCount()-change.Failures > toleratedCrashes
+	})
+	if err != nil {
+		return false, err
+	}
+	return in.conclude(s, change) == nil, nil
+}
