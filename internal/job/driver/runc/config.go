@@ -44,7 +44,7 @@ func (c *plan) config(prepared *monitor.Prepared) (*specs.Spec, error) {
 			s.Linux.Sysctl[sysctl.Key] = sysctl.Value
 		}
 	}
-	if c.hasUserNamespace() {
+	if c.HasUserNamespace() {
 		s.Linux.Namespaces = append(s.Linux.Namespaces, specs.LinuxNamespace{Type: specs.UserNamespace})
 		s.Linux.UIDMappings, s.Linux.GIDMappings = c.idMaps()
 	}
@@ -115,7 +115,7 @@ func (c *plan) systemMounts() []specs.Mount {
 	dev, sys := special("tmpfs", "/dev", "nosuid,nodev,mode=755,size=64m"), special("sysfs", "/sys", inert+",ro")
 	if c.Options.Privileged {
 		dev, sys = special("tmpfs", "/dev", "nosuid,mode=755,size=64m"), special("sysfs", "/sys", inert)
-	} else if c.hasUserNamespace() { // only the owner of the network may mount a new one; the monitor's is read-only
+	} else if c.HasUserNamespace() { // only the owner of the network may mount a new one; the monitor's is read-only
 		sys = bind("/sys", "/sys")
 	}
 	shm := special("tmpfs", "/dev/shm", inert+",mode=1777")

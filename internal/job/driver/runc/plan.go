@@ -53,7 +53,7 @@ func (d *Driver) plan(spec *driver.Spec) (*plan, error) {
 	}
 	if !l.Options.Confined {
 		c.Shared = d.Mount
-	} else if user, _, _ := strings.Cut(l.Options.User, ":"); c.hasUserNamespace() && user != fmt.Sprint(c.User.UID) {
+	} else if user, _, _ := strings.Cut(l.Options.User, ":"); c.HasUserNamespace() && user != fmt.Sprint(c.User.UID) {
 		c.Subordinate.First, c.Subordinate.Count = container.Subordinate(l.Owner)
 	}
 	if spec.Root.Mounts != nil {
@@ -65,10 +65,8 @@ func (d *Driver) plan(spec *driver.Spec) (*plan, error) {
 	return c, nil
 }
 
-func (c *plan) hasUserNamespace() bool { return c.User.UID != 0 && !shim.PulledByRoot(c.Image) }
-
 func (c *plan) findRuntime(data string) (err error) {
-	if most, err := os.ReadFile("/proc/sys/user/max_user_namespaces"); c.hasUserNamespace() && (err != nil || string(most) == "0\n") {
+	if most, err := os.ReadFile("/proc/sys/user/max_user_namespaces"); c.HasUserNamespace() && (err != nil || string(most) == "0\n") {
 		return errors.New("an ordinary user's container needs user namespaces (sysctl user.max_user_namespaces)")
 	}
 	c.Runc, err = Find()

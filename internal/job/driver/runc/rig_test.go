@@ -158,8 +158,8 @@ func (r *rig) prints(o container.Options, script, want string, edits ...func(*dr
 	r.Helper()
 	j := r.start(o, script, edits...)
 	j.wait()
-	if r.same(j.output("stdout"), want); r.Failed() {
-		r.Log(j.output("stderr"))
+	if r.same(j.output("out"), want); r.Failed() {
+		r.Log(j.output("err"))
 	}
 }
 
@@ -181,7 +181,7 @@ func (j *job) output(stream string) string {
 
 func (j *job) await(text string) *job {
 	j.r.Helper()
-	testenv.Await(j.r, "the output "+text, func() bool { return strings.Contains(j.output("stdout"), text) })
+	testenv.Await(j.r, "the output "+text, func() bool { return strings.Contains(j.output("out"), text) })
 	return j
 }
 

@@ -57,7 +57,7 @@ func TestExec(t *testing.T) {
 		r.same(j.exec(command{}, "until grep later /etc/hosts; do sleep 0.1; done"), "10.0.0.2 later.unum | | 0")
 		r.same(j.exec(command{}, "kill 1; sleep 100"), "| | 137")
 		j.wait()
-		r.same(j.output("stdout"), "ready waiting hangup")
+		r.same(j.output("out"), "ready waiting hangup")
 	}
 }
 
@@ -71,7 +71,7 @@ func TestHealth(t *testing.T) {
 	j.awaitHealth(container.Healthy)
 	r.sh("rm shared/well")
 	r.same(j.awaitHealth(container.Unhealthy).Why, "its health command ended with exit code 1")
-	testenv.Await(t, "the check's output", func() bool { return strings.Contains(j.output("stderr"), "No such file") })
+	testenv.Await(t, "the check's output", func() bool { return strings.Contains(j.output("err"), "No such file") })
 	j.Kill()
 
 	r.start(options{Health: container.Health{Test: []string{"NONE"}}}, idle).awaitHealth(container.Unchecked)
@@ -115,7 +115,7 @@ func TestLimits(t *testing.T) {
 	r := newRig(t, idmap.IDs{})
 	j := r.start(options{}, "dd if=/dev/zero of=/tmp/big bs=1M count=80 && echo written; dd if=/dev/zero of=/dev/null bs=80M count=1",
 		func(s *driver.Spec) { s.Limits.Memory = 16 << 20 })
-	r.same(fmt.Sprint(j.wait().OverLimit, " ", j.output("stdout")), "true written")
+	r.same(fmt.Sprint(j.wait().OverLimit, " ", j.output("out")), "true written")
 
 	j = r.start(options{PidsLimit: 5}, "trap 'exit 15' TERM; mkfifo /f; (for i in $(seq 50); do sleep 100 & done) || echo limited; read a <> /f")
 	r.same(j.await("limited").stop(), "15")

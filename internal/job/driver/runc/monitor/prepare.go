@@ -67,10 +67,16 @@ func mountBundle() error { return mountNew("tmpfs", bundle, unix.MS_NOSUID) }
 func protectCgroups() error { return restrict("/sys", unix.MOUNT_ATTR_RDONLY) }
 
 // addDevices creates the standard devices, because those that runc creates in a nodev /dev would not work.
+// In a user namespace, runc binds the node's.
 func (p *preparation) addDevices() error {
+	if p.HasUserNamespace() {
+		return nil
+	}
 	for name, number := range map[string][2]uint32{"null": {1, 3}, "zero": {1, 5}, "full": {1, 7}, "random": {1, 8}, "urandom": {1, 9}, "tty": {5, 0}} {
 		node := bundle + "/" + name
-		if err := cmp.Or(unix.Mknod(node, unix.S_IFCHR, int(unix.Mkdev(number[0], number[1]))), unix.Chmod(node, 0o666)); err != nil {
+		if err := cmp.Or(unix.Mknod(node, unix.S_IFCHR, int(unix.Mkdev(number[0], number[1]))), unix.Chmod(node, 0o666)); err == unix.EPERM {
+			return nil // the whole node is in one
+		} else if err != nil {
 			return &fs.PathError{Op: "create", Path: "/dev/" + name, Err: err}
 		}
 		p.bind(node, "/dev/"+name)

@@ -13,6 +13,7 @@
 package monitor
 
 import (
+	"github.com/unum-os/unum/internal/job/shim"
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/rootfs/attrs"
@@ -54,6 +55,9 @@ type Plan struct {
 
 // SingleUser reports whether all of the container's processes run as the job's user, without capabilities.
 func (p *Plan) SingleUser() bool { return p.User.UID != 0 && p.Subordinate.Count == 0 }
+
+// HasUserNamespace reports whether the container gets one, because its user controls the image.
+func (p *Plan) HasUserNamespace() bool { return p.User.UID != 0 && !shim.PulledByRoot(p.Image) }
 
 func (p *Plan) mapping() attrs.Mapping {
 	return attrs.Mapping{User: p.User, Subordinate: p.Subordinate}
