@@ -19,6 +19,8 @@ type world struct {
 	in      Inputs // in.Replicas has every job that is not fenced yet
 	starts  []time.Duration
 	limit   int // of the user's jobs; 0: none
+
+	mayPause bool // its versions cannot run together
 }
 
 func newWorld(t rapid.TB, wanted uint32, behaviour string) *world {
@@ -48,7 +50,7 @@ func (w *world) decide() {
 	}
 	floor = min(floor, w.serving())
 	plan := w.planner.Step(w.s, w.in)
-	if w.s = plan.Next; w.serving() < floor && !w.in.Disabled {
+	if w.s = plan.Next; w.serving() < floor && !w.in.Disabled && !w.mayPause {
 		w.t.Fatalf("only %d of %d replicas still serve: %+v", w.serving(), floor, w.s)
 	}
 	for job, o := range w.in.Replicas {

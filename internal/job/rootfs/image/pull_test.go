@@ -85,7 +85,8 @@ func TestPull(t *testing.T) {
 	for _, part := range []struct {
 		name string
 		run  func(puller)
-	}{{"credentials", pullCredentials}, {"tags", pullTags}, {"platforms", pullPlatforms}, {"faults", pullFaults}, {"concurrent", pullConcurrently}, {"remove", removePulled}} {
+	}{{"credentials", pullCredentials}, {"tags", pullTags}, {"platforms", pullPlatforms}, {"faults", pullFaults}, {"concurrent", pullConcurrently}, {"remove", removePulled},
+		{"attributes", pullAttributes}} {
 		t.Run(part.name, func(t *testing.T) {
 			check(registry.Login(t.Context(), reg.Host, registrytest.User, registrytest.Password, registry.Options{}))
 			part.run(puller{T: t, reg: reg, store: t.TempDir(), report: func(Progress) {}})

@@ -1,0 +1,130 @@
+package mounts
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/rootfs/attrs"
+)
+
+// rig is a directory with user 4711's image, store and home. The user's containers have the IDs from 90001 on.
+type rig struct {
+	*testing.T
+	dir string
+}
+
+const listing = `list() (cd $1; find . -printf '%P %y %m %U %G %l\n' -type f -printf '%P %T@\n' -exec cksum {} + | sort); `
+
+func newRig(t *testing.T) rig {
+	testenv.Root(t, "mounts")
+	r := rig{t, t.TempDir()}
+	r.sh(`chmod 755 . ..; mkdir -p image/data/sub image/empty image/etc image/dev store home other; ln -s /data image/link; echo image > image/etc/conf
+		cd image/data; for i in $(seq 40); do echo $i > f$i; done; echo deep > sub/f; ln -s /nowhere l; mkfifo p; cd ../..
+		chown -hR 4711:4711 image store home; chown -hR 90033:90034 image/data image/empty; chmod 2750 image/data; chmod 500 image/data/sub
+		echo private > other/f; chown -R 4712 other; chmod 700 other store`)
+	return r
+}
+
+func (r rig) sh(script string) {
+	r.Helper()
+	cmd := exec.Command("sh", "-exc", "umask 022; "+listing+script)
+	cmd.Dir = r.dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		r.Errorf("%v: %s", err, out)
+	}
+}
+
+// start mounts in the image, in a namespace of its own, and runs a script there. @ stands for the rig's directory.
+func (r rig) start(script string, texts ...string) error {
+	s := &Set{List: parsed(r.T, texts...), Store: r.dir + "/store", Owner: idmap.IDs{UID: 4711, GID: 4711}, Subordinate: attrs.Range{First: 90001, Count: 999}}
+	for i, m := range s.List {
+		s.List[i].Source = strings.Replace(m.Source, "@", r.dir, 1)
+	}
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // the thread ends with its namespace
+		done <- func() error {
+			if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+				return err
+			}
+			image, err := os.Open(filepath.Join(r.dir, "image"))
+			if err := errors.Join(err, unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")); err != nil {
+				return err
+			}
+			defer image.Close()
+			if err = s.Attach(int(image.Fd()), int(image.Fd())); err == nil {
+				r.sh(script)
+			}
+			return err
+		}()
+	}()
+	return <-done
+}
+
+func (r rig) starts(script string, texts ...string) {
+	r.Helper()
+	if err := r.start(script, texts...); err != nil {
+		r.Errorf("%q: %v", texts, err)
+	}
+}
+
+func TestFill(t *testing.T) {
+	const complete = "list image/data | diff want -"
+	for name, before := range map[string]string{
+		"new":         "",
+		"empty":       "install -d -o 4711 store/v",
+		"interrupted": "install -d -o 4711 store/" + workPrefix("v") + "X store/" + workPrefix("v") + "X/half",
+		"half moved":  "cp -a image/data store/v; install -d -o 4711 store/.filled-v; mv store/v/f1* store/.filled-v",
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t)
+			r.sh("list image/data > want; " + before)
+			var replicas sync.WaitGroup
+			for range 4 {
+				replicas.Go(func() { r.starts(complete, "v:/link") })
+			}
+			replicas.Wait()
+			r.sh("list store/v | diff want -; test -z $(ls -A store | grep unum-fill); rm store/v/f1; echo new > store/v/f2; list store/v > want")
+			r.starts(complete, "v:/data")
+		})
+	}
+}
+
+func TestKindsOfMounts(t *testing.T) {
+	r := newRig(t)
+	r.sh("echo mine > home/conf; ln -s conf home/current; chmod u+s image/data/f1")
+	r.starts("test $(stat -c %u store/e) = 90033; test -z $(ls image/data)", "e:/empty", "n:/data:nocopy")
+	r.starts("grep deep home/a/b/sub/f; test ! -u home/a/b/f1; test $(stat -c %u home/a) = 4711", "@/home/a/b:/data")
+	r.starts("grep mine image/etc/conf; ! touch image/etc/conf", "@/home/current:/etc/conf:ro")
+	r.starts("grep mine image/new/dir/conf; test $(stat -c %u store/outer/dir) = 4711", "@/home/conf:/new/dir/conf", "outer:/new")
+	r.starts(`test "$(stat -c '%a %u' image/t)" = '750 90005'; ! head -c 2M /dev/zero > image/t/f`, "type=tmpfs,target=/t,size=1M,mode=750,uid=5")
+	r.starts("test ! -e image/zone", "/usr/share/zoneinfo/none:/zone")
+}
+
+func TestRefusedMounts(t *testing.T) {
+	r := newRig(t)
+	r.sh(`ln -s ../other/f home/mine; ln -s . home/theirs; chown -h 4712 home/theirs; ln -s loop home/loop; ln -s dev image/devices
+		mkdir store/v; ln -s ../../home store/v/out; ln other/f image/data/foreign`)
+	for text, want := range map[string]string{
+		"@/other:/x": "permission denied", "@/other/f:/x": "permission denied", "@/home/mine:/x": "permission denied", "@/new:/x": "permission denied",
+		"@/home/theirs:/x": "another user's symbolic link", "v:/x:subpath=out": "leaves its directory", "@/home/loop:/x": "too many levels",
+		"type=bind,src=@/home/none,dst=/x": "no such file", "@/home/typo:/etc/conf": "no such file", "v:/etc/conf": "is a directory",
+		"w:/data": "belongs to another user", "v:/devices/x": "/dev is reserved", "v:/etc": "/etc is reserved",
+	} {
+		if err := r.start("", text); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: %v; want %q", text, err, want)
+		}
+	}
+	r.sh("test $(ls -A store) = v; test ! -e home/typo")
+}
