@@ -85,6 +85,9 @@ func (sv *Server) check(ctx context.Context, was, s *servicestate.Service) error
 	if len(v.Ports) == 0 {
 		return nil
 	}
+	if err := sv.checkBound(ctx, &was.Current, v); err != nil {
+		return err
+	}
 	return sv.cfg.Network.CheckPorts(ctx, s.Name, v.Ports)
 }
 
