@@ -110,8 +110,10 @@ func (s *starting) startUnit(ctx context.Context, c node.Config, spec daemon.Spe
 	}
 	spec.Argv = append(spec.Argv, "--log-file", spec.Log)
 	spec.Env = s.env
-	if criu, set := os.LookupEnv("UNUM_CRIU"); set {
-		spec.Env = []string{"UNUM_CRIU=" + criu}
+	for _, name := range []string{"UNUM_CRIU", "UNUM_RUNC"} {
+		if path, set := os.LookupEnv(name); set {
+			spec.Env = append(spec.Env, name+"="+path)
+		}
 	}
 	b, err := json.Marshal(oneTime{s.lost, s.peer})
 	if err == nil {

@@ -33,7 +33,7 @@ replica. A service with one replica never runs twice, so it can keep a database 
 	for _, sub := range cmd.Commands() {
 		sub.ValidArgsFunction = names
 	}
-	cmd.AddCommand(createCommand(exit), volumesCommand(exit))
+	cmd.AddCommand(createCommand(exit), execCommand(exit), volumesCommand(exit))
 	return []*cobra.Command{cmd, applyCommand(exit), appCommand(exit)}
 }
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -35,10 +36,13 @@ func RunsAs(r *jobstate.Job, k idmap.Kind, tree uint32) bool {
 func (h *Home) vouch(ctx context.Context, l *proto.Launch) error {
 	caller := idmap.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}
 	m, err := proto.OrSameIDs(h.cfg.People).Sure(ctx, func(idmap.Map) idmap.IDs { return caller })
-	if err == nil {
-		l.SetUser(caller, m)
+	if err != nil {
+		return err
 	}
-	return err
+	if l.SetUser(caller, m); l.As.Name == "" && container.IsSubordinate(l.UID) { // it would escape its user's limits
+		return errs.E(errs.Permission, "", "", "the UID %d is reserved for containers, and cannot start jobs", l.UID)
+	}
+	return nil
 }
 
 // restoredAt says whose job it is that goes on from a checkpoint, with this node as its home.

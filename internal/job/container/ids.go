@@ -1,6 +1,11 @@
 package container
 
-import "github.com/unum-os/unum/internal/auth/idmap"
+import (
+	"cmp"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/errs"
+)
 
 // The upper half of the ID space, which neither useradd, SSSD nor systemd assigns, is divided into slots. The owners
 // of files in volumes depend on these numbers, so they must never change.
@@ -26,4 +31,20 @@ func Subordinate(uid uint32) (first, count uint32) {
 		return 0, 0
 	}
 	return firstSlot + uid*slotSize + 1, slotSize - 1
+}
+
+// IsSubordinate reports whether an ID lies in a slot.
+func IsSubordinate(id uint32) bool {
+	return id >= firstSlot && (id-firstSlot)/slotSize < directSlots+idmap.MaxClaims
+}
+
+// CheckSubordinate refuses a user's IDs if an account has one of them. name returns the account of an ID, or "".
+func CheckSubordinate(uid uint32, name func(idmap.Kind, uint32) string) error {
+	first, count := Subordinate(uid)
+	for id := first; id < first+count; id++ {
+		if other := cmp.Or(name(idmap.User, id), name(idmap.Group, id)); other != "" {
+			return errs.E(errs.Permission, "", "", "the user's containers would have the ID %d, which belongs to the account %q", id, other)
+		}
+	}
+	return nil
 }

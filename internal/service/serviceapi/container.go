@@ -65,14 +65,17 @@ func containerOf(p *api.ServiceSpec) (container.Options, error) {
 }
 
 // setContainer makes a launch with an image a container's. Its user and network are final.
-func setContainer(s *servicestate.Service, v *servicestate.Version, l *proto.Launch) error {
+func (sv *Server) setContainer(s *servicestate.Service, v *servicestate.Version, l *proto.Launch) error {
 	c := container.Launch{Options: v.Spec.Container, Name: s.Name, Owner: l.UID}
 	if l.Root.Layered() && l.Driver == "" {
 		l.Driver, l.Options = container.Driver, wire.MustMarshal(c)
 	} else if l.Root != nil && !c.Options.IsZero() { // a dry run has no root
 		return invalid("container settings need an image from a registry")
 	}
-	return c.Check(l.UID == 0, l.Net != nil)
+	if err := c.Check(l.UID == 0, l.Net != nil); err != nil || !c.Options.Confined {
+		return err
+	}
+	return container.CheckSubordinate(l.UID, sv.cfg.People().Name)
 }
 
 // containerDifferences describes how two sets of options differ. It hides the health command, which often has a password.

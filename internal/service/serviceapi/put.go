@@ -180,7 +180,7 @@ func (sv *Server) prepare(ctx context.Context, s *servicestate.Service, v *servi
 		return nil, err
 	}
 	l.Secrets = spec.Secrets
-	if err := setContainer(s, v, l); err != nil {
+	if err := sv.setContainer(s, v, l); err != nil {
 		return nil, err
 	}
 	sv.addDefaultEnv(s, v, l)
