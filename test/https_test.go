@@ -222,6 +222,12 @@ func (c *cluster) httpsImports() {
 	c.qWant("n2", "unum https remove own; "+curlVia("n3", "ca.pem")+"https://"+shopHost, "two")
 }
 
+// preparePebble makes the ACME server's own certificate, and starts its name server.
+func (c *cluster) preparePebble() {
+	c.q("n1", opensslPair("pebble", "DNS:n1")+"; setsid -f pebble-challtestsrv -dns01 127.0.0.1:8053 -management 127.0.0.1:8055 -http01 '' -https01 '' "+
+		"-tlsalpn01 '' -defaultIPv6 '' -defaultIPv4 "+c.labNodes()[2].Addr.String()+" >/dev/null 2>&1")
+}
+
 // startPebble runs an ACME server on n1, with a new root in acme.pem. It finds all names at n3.
 func (c *cluster) startPebble(validity time.Duration) {
 	c.q("n1", fmt.Sprintf(`echo '{"pebble": {"listenAddress": ":14000", "managementListenAddress": ":15000", "certificate": "pebble.pem",
@@ -247,8 +253,7 @@ func TestHTTPSByACME(t *testing.T) {
 			c.qUntil("n1", curlVia(n, "acme.pem")+"https://"+shopHost, "one")
 		}
 	}
-	c.q("n1", opensslPair("pebble", "DNS:n1")+"; setsid -f pebble-challtestsrv -dns01 127.0.0.1:8053 -management 127.0.0.1:8055 -http01 '' -https01 '' "+
-		"-tlsalpn01 '' -defaultIPv6 '' -defaultIPv4 "+c.labNodes()[2].Addr.String()+" >/dev/null 2>&1")
+	c.preparePebble()
 	c.startPebble(time.Hour)
 	c.q("n1", "unum service create shop -e V=one --host nas.lan --host "+shopHost+siteArgs)
 	c.qFails("n1", "unum https renew "+shopHost, 125, "not ordered")

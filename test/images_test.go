@@ -54,9 +54,13 @@ func untilLogged(word string) string {
 
 func TestImagesAndModules(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Images)
+	t.Parallel()
+	upWithImages(t).runParts([]imagesPart{{"run", imagesRun}, {"move", imagesMove}, {"remove", imagesInUse}, {"service", imageService}, {"servers", imagesOfServers}, {"wasm", wasmJobs}})
+}
+
+func upWithImages(t *testing.T) images {
 	needRoot(t)
 	testenv.Program(t, "busybox")
-	t.Parallel()
 	home, err := os.MkdirTemp("/var/tmp", "unum-images")
 	if err != nil {
 		t.Fatal(err)
@@ -73,11 +77,17 @@ func TestImagesAndModules(t *testing.T) {
 	c.says("unum run --on n1 --detach docker-registry serve "+c.reg.Config+" > /dev/null; until curl -s --noproxy '*' http://$reg/; do sleep 0.05; done", "")
 	c.fails("$zora run --image $app", 125, "try: unum image login")
 	c.says("echo "+registrytest.Password+" | $zora image login $reg -u ana", "logged in to "+c.reg.Host+"\n")
-	for _, part := range []struct {
-		name string
-		run  func(images)
-	}{{"run", imagesRun}, {"move", imagesMove}, {"remove", imagesInUse}, {"service", imageService}, {"servers", imagesOfServers}, {"wasm", wasmJobs}} {
-		t.Run(part.name, func(t *testing.T) {
+	return c
+}
+
+type imagesPart struct {
+	name string
+	run  func(images)
+}
+
+func (c images) runParts(parts []imagesPart) {
+	for _, part := range parts {
+		c.t.Run(part.name, func(t *testing.T) {
 			c := c
 			c.cluster = c.in(t)
 			part.run(c)

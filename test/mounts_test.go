@@ -1,0 +1,69 @@
+package test
+
+import (
+	"fmt"
+	"testing"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/container"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
+)
+
+func TestMounts(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Images)
+	t.Parallel()
+	upWithImages(t).runParts([]imagesPart{{"jobs", mountsOfJobs}, {"move", mountsMove}, {"services", mountsOfServices}, {"pin", mountsPin}, {"snapshot", imagesOutliveRestore}})
+}
+
+func mountsOfJobs(c images) {
+	c.says(`for n in n1 n2; do $zora run --on $n --image $app --mount v:/srv "cat kept; echo $n >> kept" & done > /dev/null; wait
+		$zora submit --wait --out /dev/null --image $app --mount v:/v 'echo queued >> /v/kept' > /dev/null
+		sort /unum/.volumes/4711/v/kept; ls -A /unum/.volumes/4711`, "image\nn1\nn2\nqueued\nv\n")
+	c.says("unum run --image $app --mount v:/srv 'cat kept; stat -c %u . old/f'", "image\n4833\n4833\n")
+	c.fails("$zora run --image $app --mount v:/srv:ro 'rm -f kept'", 1, "Read-only")
+	c.fails("$zora run --image $app --mount /unum/.volumes/0/v:/x :", 125, "permission denied")
+	c.fails(asZora+"ln -s . link; unum run --image $app --mount ./link:/x :", 125, "another user's symbolic link")
+	c.fails("unum run --mount v:/x true", 125, "needs --image")
+}
+
+func mountsMove(c images) {
+	testenv.CRIU(c.t, criu.Find)
+	c.says(`set -e; echo conf > conf; j=$($zora run --on n1 --detach --image $app --mount m:/srv --mount ./conf:/var/a/b/conf:ro --mount ./out:/out --mount /etc/localtime:/etc/localtime \
+		'exec 4> log; echo before >&4; trap "end=1" USR1; echo ready; until [ "$end" ]; do sleep 0.1 || :; done; echo after >&4; cat log /var/a/b/conf > /out/f'); `+untilLogged("ready")+`
+		{ unum migrate $j n2; unum checkpoint $j; unum kill -KILL $j; unum wait $j || :; } > /dev/null
+		j=$(unum restore $j --on n1); unum kill -USR1 $j; unum wait $j; cat out/f`, "before\nafter\nconf\n")
+	for mount, why := range map[string]string{"/tmp:/x": "local to its node", "type=tmpfs,target=/x": "has a tmpfs"} {
+		c.says("j=$(unum run --on n1 --detach --image $app --mount "+mount+" 'sleep 999'); unum migrate $j n2 2>&1 | grep -c '"+why+"'; unum kill $j", "1\n")
+	}
+}
+
+func mountsOfServices(c images) {
+	for _, tag := range []string{"1", "2"} {
+		c.push("db:"+tag, v1.Config{Volumes: map[string]struct{}{"/srv": {}}, Env: []string{"V=" + tag}, StopSignal: "KILL",
+			Cmd: []string{"sh", "-c", "echo $V $(cat /conf) >> /srv/kept; exec sleep 999"}})
+	}
+	c.says(`set -e; cd /tmp; apply() { echo $2 > conf; printf '[service.db]\nimage = "%s"\nmounts = ["./conf:/conf:ro"]' $reg/db:$1 | $zora apply - >&2; }
+		apply 1 a; apply 1 a; apply 1 b; $zora service remove db >&2; apply 2 b; cat /unum/.volumes/4711/db._srv/kept`, "image\n1 a\n1 b\n2 b\n")
+	c.fails("$zora service scale db 2", 125, "would write to the same files")
+	c.fails("$zora service create old --image $reg/db:1 --mount db._srv:/srv", 125, "service db runs another version")
+	c.fails("$zora service volumes --remove db._srv", 125, "used by service db")
+	c.fails("unum service volumes --remove db._srv", 125, "you have no volume")
+	subordinate, _ := container.Subordinate(4711)
+	c.says(`set -e; $zora service remove db >&2; chown -R `+fmt.Sprint(subordinate)+` /unum/.volumes/4711/db._srv
+		$zora service volumes --remove db._srv; ! ls -A /unum/.volumes/4711 | grep db`, "volume db._srv is removed\n")
+}
+
+// mountsPin: a node's path keeps a service there, even if another node updates it.
+func mountsPin(c images) {
+	c.says(`unum service create pin --replicas 2 --grace 0s --image $app --mount /tmp:/x -- 'echo $UNUM_NODE >> /x/pin; sleep 999' 2>&1 | grep -c 'only on node n1'`, "1\n")
+	c.must("n2", "UNUM service update pin && UNUM service remove pin")
+	c.says("unum submit --wait --out /dev/null --on n2 --image $app --mount /tmp:/x '! ls /x/pin' > /dev/null && xargs < /tmp/pin", "n1 n1 n1 n1\n")
+}
+
+func imagesOutliveRestore(c images) {
+	c.push("app:late", v1.Config{Cmd: []string{"echo", "late"}})
+	c.says(`set -e; { unum volume snapshot root old; unum image pull $reg/app:late; touch new; unum volume restore root old; } >&2
+		test ! -e new; DOCKER_CONFIG=/none unum run --image $reg/app:late`, "late\n")
+}
