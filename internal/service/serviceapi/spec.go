@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/service/controller"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
@@ -139,6 +140,9 @@ func differences(was, v *servicestate.Version) (lines []string) {
 	lines = append(lines, containerDifferences(&was.Spec.Container, &v.Spec.Container)...)
 	if old, now := rootOf(was), rootOf(v); was.Spec.Image == v.Spec.Image && now != "" && now != old {
 		lines = append(lines, "image: its content has changed")
+	}
+	if old, now := mounts.Volumes(mountedBy(was).Mounts), mounts.Volumes(mountedBy(v).Mounts); len(lines) == 0 && rootOf(v) != "" && !slices.Equal(old, now) {
+		lines = append(lines, fmt.Sprintf("volumes: %v -> %v", old, now)) // the image's own
 	}
 	old := map[string][]byte{}
 	for _, e := range was.Spec.Env {

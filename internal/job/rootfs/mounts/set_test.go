@@ -28,6 +28,7 @@ const listing = `list() (cd $1; find . -printf '%P %y %m %U %G %l\n' -type f -pr
 
 func newRig(t *testing.T) rig {
 	testenv.Root(t, "mounts")
+	t.Setenv("TMPDIR", "/dev/shm") // filling syncs the whole file system
 	r := rig{t, t.TempDir()}
 	r.sh(`chmod 755 . ..; mkdir -p image/data/sub image/empty image/etc image/dev store home other; ln -s /data image/link; echo image > image/etc/conf
 		cd image/data; for i in $(seq 40); do echo $i > f$i; done; echo deep > sub/f; ln -s /nowhere l; mkfifo p; cd ../..
