@@ -8,11 +8,8 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/app"
 	"github.com/unum-os/unum/internal/service/compose"
+	"github.com/unum-os/unum/internal/service/rollout"
 )
-
-// toleratedCrashes is how often a service may fail and restart before apply gives up on it. Many programs exit until
-// their database answers. The pauses add up to half a minute.
-const toleratedCrashes = 6
 
 func (in *invocation) user() app.User { return app.User{Daemon: in.daemon, UID: uint32(os.Geteuid())} }
 
@@ -97,7 +94,7 @@ func (in *invocation) awaitStep(step app.Step, toEnd bool, failed []string) (ok 
 		case s.AwaitsDependency:
 			return doomed && s.Healthy == 0 // otherwise it is about to be rolled back
 		}
-		return atRest(s) || s.Failure.GetCount()-change.Failures > toleratedCrashes
+		return atRest(s) || s.Failure.GetCount()-change.Failures > rollout.ToleratedCrashes
 	})
 	if err != nil {
 		return false, err

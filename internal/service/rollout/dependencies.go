@@ -23,6 +23,7 @@ const (
 
 // release reports whether the current version may start. Once it may, its dependencies no longer matter, so that
 // their failures do not spread. An update whose dependency fails is rolled back before it has stopped anything.
+// Any other version then counts as failed, so that its own dependents learn of it, and keeps waiting.
 func (s step) release() bool {
 	v := &s.Current
 	if v.Run.Released || len(v.DependsOn) == 0 && v.Restart.When == servicestate.Always {
@@ -32,7 +33,7 @@ func (s step) release() bool {
 	for _, d := range v.DependsOn {
 		switch state, why := s.judgeDependency(d, len(outgoing) > 0); {
 		case state == met, d.Optional && state != pending:
-		case state == broken && s.onTrial(v.Number) && s.Previous != nil && wasRunning(s.Previous) && !s.Previous.Failed:
+		case state == broken && s.onTrial(v.Number):
 			s.Awaits = ""
 			s.fail(&servicestate.Replica{Version: v.Number}, "was not started: its dependency "+d.Service+" "+why)
 			return false
@@ -40,7 +41,9 @@ func (s step) release() bool {
 			s.Awaits = "its dependency " + d.Service + " " + why
 		}
 	}
-	v.Run.Released = s.Awaits == ""
+	if s.Awaits == "" {
+		v.Run.Released, v.Failed = true, false
+	}
 	return v.Run.Released
 }
 
@@ -60,7 +63,7 @@ func (s step) judgeDependency(d servicestate.Dependency, serving bool) (verdict,
 		return pending, "is being updated"
 	case p.meets(d.Condition):
 		return met, ""
-	case p.Current.Run.Failed, p.Current.Failed && p.Current.Restart.When != servicestate.OnFailure:
+	case p.Current.Run.Failed, p.Current.Failed && !p.retrying():
 		return broken, "has failed"
 	case p.Needed() == 0:
 		return broken, "has exited"
@@ -71,6 +74,12 @@ func (s step) judgeDependency(d servicestate.Dependency, serving bool) (verdict,
 	}
 	return pending, "has not started yet"
 }
+
+// ToleratedCrashes is how often a service may fail and restart before those that wait for it give up. Many programs
+// exit until their database answers. The pauses add up to half a minute.
+const ToleratedCrashes = 6
+
+func (s step) retrying() bool { return s.Awaits == "" && s.Crashes <= ToleratedCrashes }
 
 func (s step) meets(c servicestate.Condition) bool {
 	current, _ := s.split()
