@@ -31,7 +31,7 @@ func TestSingleReplicaNeverRunsTwice(t *testing.T) {
 		runs++
 		c.wantSingleRuns(n, runs)
 	}
-	end("unum service update -d single; unum service update -d single; unum service update single")
+	end("unum service update -d single -e V=2; unum service update -d single; unum service update single")
 	end("unum service rollback single")
 	end("unum drain $node; unum undrain $node")
 	end("unum kill -KILL $job")

@@ -63,7 +63,8 @@ func original(t testing.TB) *rig {
 	r.put(state.Object{Kind: state.PowerObject, Name: "settings"})
 	r.put(state.Object{Kind: state.PowerObject, Name: "n1"})
 	r.put((&servicestate.Service{Name: "web", Owner: 1000, Wanted: 2, Replicas: []servicestate.Replica{{Job: 9}},
-		Current: servicestate.Version{Launch: launch(nil), Home: 3, Address: "192.0.2.8", Spec: servicestate.Spec{Secrets: []string{"db"}}}}).Object())
+		Current: servicestate.Version{Launch: launch(nil), Home: 3, Address: "192.0.2.8",
+			Run: servicestate.Run{Released: true, Finished: 1, Job: 8}, Spec: servicestate.Spec{Secrets: []string{"db"}}}}).Object())
 	r.put((&servicestate.Service{Name: "going", Removing: true}).Object())
 	machine := vm.Machine{Disk: vm.Disk{Path: "disk.img", Inode: 77}, Seed: &vm.Seed{Address: "192.0.2.9/24"}}
 	r.put((&servicestate.Service{Name: "guest", VM: true, Wanted: 1, Current: servicestate.Version{Launch: launch(wire.MustMarshal(machine))}}).Object())
@@ -136,6 +137,7 @@ func checkRestored(t *testing.T, r *rig, was *Document) {
 
 	web, guest := must(servicestate.Get(r.view(), "web")), must(servicestate.Get(r.view(), "guest"))
 	same(t, "service", []any{web.Owner, web.Wanted, web.Replicas, web.Current.Home, web.Current.Address, decode[proto.Launch](web.Current.Launch).As.Home.UID}, "[1000 2 [] n1 192.0.2.8 1001]")
+	same(t, "progress, without the release by its dependencies", web.Current.Run, servicestate.Run{Finished: 1})
 	inode := uint64(r.inodes["disk.img"])
 	same(t, "machine", []any{guest.Wanted, decode[vm.Machine](decode[proto.Launch](guest.Current.Launch).Options).Disk.Inode, guest.Current.Holds},
 		[]any{1, inode, []string{vmapi.DiskHold(inode), "address 192.0.2.9"}})

@@ -103,7 +103,10 @@ func (r *rig) publish() {
 	s.Replicas = slices.Clone(s.Replicas)
 	r.table.Set(append(slices.Clip(r.others), s)...)
 	for id := 1; id < len(r.nodes); id++ {
-		testenv.Await(r, "the proxy has the port", func() bool { r.nodes[id].follow(); return len(r.nodes[id].allPorts()) == len(wantedPorts(r.table.Table())) })
+		testenv.Await(r, "the proxy has the port", func() bool {
+			r.nodes[id].follow()
+			return len(r.nodes[id].allPorts()) == len(wantedPorts(r.table.Table()))
+		})
 	}
 }
 
