@@ -159,6 +159,8 @@ var access = map[string]rule{
 	VMs_Stop_FullMethodName:    everyone,
 	VMs_Remove_FullMethodName:  everyone,
 	VMs_Console_FullMethodName: everyone,
+	VMs_Screen_FullMethodName:  everyone,
+	VMs_Set_FullMethodName:     everyone,
 
 	Events_List_FullMethodName:   everyone,
 	Alerts_Add_FullMethodName:    everyone, // the service admits the cluster's administrators

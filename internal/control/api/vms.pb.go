@@ -31,9 +31,13 @@ type CreateVMRequest struct {
 	SshKeys       []string               `protobuf:"bytes,6,rep,name=ssh_keys,json=sshKeys,proto3" json:"ssh_keys,omitempty"`
 	Ports         []*ServicePort         `protobuf:"bytes,7,rep,name=ports,proto3" json:"ports,omitempty"`
 	Lan           bool                   `protobuf:"varint,8,opt,name=lan,proto3" json:"lan,omitempty"`
-	Address       string                 `protobuf:"bytes,9,opt,name=address,proto3" json:"address,omitempty"`    // with lan; empty: one of the pool
-	Grace         *durationpb.Duration   `protobuf:"bytes,10,opt,name=grace,proto3" json:"grace,omitempty"`       // between the power button and a forced stop
-	Patience      *durationpb.Duration   `protobuf:"bytes,11,opt,name=patience,proto3" json:"patience,omitempty"` // the wait for an unresponsive node; unset: a minute
+	Address       string                 `protobuf:"bytes,9,opt,name=address,proto3" json:"address,omitempty"`                       // with lan; empty: one of the pool
+	Grace         *durationpb.Duration   `protobuf:"bytes,10,opt,name=grace,proto3" json:"grace,omitempty"`                          // between the power button and a forced stop
+	Patience      *durationpb.Duration   `protobuf:"bytes,11,opt,name=patience,proto3" json:"patience,omitempty"`                    // the wait for an unresponsive node; unset: a minute
+	MoreDisks     [][]byte               `protobuf:"bytes,12,rep,name=more_disks,json=moreDisks,proto3" json:"more_disks,omitempty"` // like disk; format applies to all
+	Cdroms        [][]byte               `protobuf:"bytes,13,rep,name=cdroms,proto3" json:"cdroms,omitempty"`                        // ISO images, named like disk
+	Firmware      string                 `protobuf:"bytes,14,opt,name=firmware,proto3" json:"firmware,omitempty"`                    // bios or uefi; empty: uefi if the first disk needs it
+	Boot          string                 `protobuf:"bytes,15,opt,name=boot,proto3" json:"boot,omitempty"`                            // what the firmware tries first: disk (default) or cdrom
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -145,6 +149,191 @@ func (x *CreateVMRequest) GetPatience() *durationpb.Duration {
 	return nil
 }
 
+func (x *CreateVMRequest) GetMoreDisks() [][]byte {
+	if x != nil {
+		return x.MoreDisks
+	}
+	return nil
+}
+
+func (x *CreateVMRequest) GetCdroms() [][]byte {
+	if x != nil {
+		return x.Cdroms
+	}
+	return nil
+}
+
+func (x *CreateVMRequest) GetFirmware() string {
+	if x != nil {
+		return x.Firmware
+	}
+	return ""
+}
+
+func (x *CreateVMRequest) GetBoot() string {
+	if x != nil {
+		return x.Boot
+	}
+	return ""
+}
+
+// SetVMRequest has fields of CreateVMRequest. Those that are unset stay as they are.
+type SetVMRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Restart       bool                   `protobuf:"varint,2,opt,name=restart,proto3" json:"restart,omitempty"` // without it, the machine must be stopped
+	Cpus          *uint32                `protobuf:"varint,3,opt,name=cpus,proto3,oneof" json:"cpus,omitempty"`
+	Memory        *uint64                `protobuf:"varint,4,opt,name=memory,proto3,oneof" json:"memory,omitempty"`
+	AddDisks      [][]byte               `protobuf:"bytes,5,rep,name=add_disks,json=addDisks,proto3" json:"add_disks,omitempty"` // they take the places of the removed ones first
+	RemoveDisks   [][]byte               `protobuf:"bytes,6,rep,name=remove_disks,json=removeDisks,proto3" json:"remove_disks,omitempty"`
+	Format        string                 `protobuf:"bytes,7,opt,name=format,proto3" json:"format,omitempty"` // of the added disks
+	Cdroms        [][]byte               `protobuf:"bytes,8,rep,name=cdroms,proto3" json:"cdroms,omitempty"` // they replace the current ones
+	Eject         bool                   `protobuf:"varint,9,opt,name=eject,proto3" json:"eject,omitempty"`
+	Firmware      string                 `protobuf:"bytes,10,opt,name=firmware,proto3" json:"firmware,omitempty"`
+	Boot          string                 `protobuf:"bytes,11,opt,name=boot,proto3" json:"boot,omitempty"`
+	Ports         []*ServicePort         `protobuf:"bytes,12,rep,name=ports,proto3" json:"ports,omitempty"` // they replace the current ones
+	NoPorts       bool                   `protobuf:"varint,13,opt,name=no_ports,json=noPorts,proto3" json:"no_ports,omitempty"`
+	Grace         *durationpb.Duration   `protobuf:"bytes,14,opt,name=grace,proto3" json:"grace,omitempty"`
+	Patience      *durationpb.Duration   `protobuf:"bytes,15,opt,name=patience,proto3" json:"patience,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetVMRequest) Reset() {
+	*x = SetVMRequest{}
+	mi := &file_vms_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetVMRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetVMRequest) ProtoMessage() {}
+
+func (x *SetVMRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_vms_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetVMRequest.ProtoReflect.Descriptor instead.
+func (*SetVMRequest) Descriptor() ([]byte, []int) {
+	return file_vms_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SetVMRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetVMRequest) GetRestart() bool {
+	if x != nil {
+		return x.Restart
+	}
+	return false
+}
+
+func (x *SetVMRequest) GetCpus() uint32 {
+	if x != nil && x.Cpus != nil {
+		return *x.Cpus
+	}
+	return 0
+}
+
+func (x *SetVMRequest) GetMemory() uint64 {
+	if x != nil && x.Memory != nil {
+		return *x.Memory
+	}
+	return 0
+}
+
+func (x *SetVMRequest) GetAddDisks() [][]byte {
+	if x != nil {
+		return x.AddDisks
+	}
+	return nil
+}
+
+func (x *SetVMRequest) GetRemoveDisks() [][]byte {
+	if x != nil {
+		return x.RemoveDisks
+	}
+	return nil
+}
+
+func (x *SetVMRequest) GetFormat() string {
+	if x != nil {
+		return x.Format
+	}
+	return ""
+}
+
+func (x *SetVMRequest) GetCdroms() [][]byte {
+	if x != nil {
+		return x.Cdroms
+	}
+	return nil
+}
+
+func (x *SetVMRequest) GetEject() bool {
+	if x != nil {
+		return x.Eject
+	}
+	return false
+}
+
+func (x *SetVMRequest) GetFirmware() string {
+	if x != nil {
+		return x.Firmware
+	}
+	return ""
+}
+
+func (x *SetVMRequest) GetBoot() string {
+	if x != nil {
+		return x.Boot
+	}
+	return ""
+}
+
+func (x *SetVMRequest) GetPorts() []*ServicePort {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *SetVMRequest) GetNoPorts() bool {
+	if x != nil {
+		return x.NoPorts
+	}
+	return false
+}
+
+func (x *SetVMRequest) GetGrace() *durationpb.Duration {
+	if x != nil {
+		return x.Grace
+	}
+	return nil
+}
+
+func (x *SetVMRequest) GetPatience() *durationpb.Duration {
+	if x != nil {
+		return x.Patience
+	}
+	return nil
+}
+
 type VM struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -161,13 +350,18 @@ type VM struct {
 	Ports         []*ServicePort         `protobuf:"bytes,12,rep,name=ports,proto3" json:"ports,omitempty"`
 	Address       string                 `protobuf:"bytes,13,opt,name=address,proto3" json:"address,omitempty"`
 	Why           string                 `protobuf:"bytes,14,opt,name=why,proto3" json:"why,omitempty"` // it does not run
+	Firmware      string                 `protobuf:"bytes,15,opt,name=firmware,proto3" json:"firmware,omitempty"`
+	Boot          string                 `protobuf:"bytes,16,opt,name=boot,proto3" json:"boot,omitempty"`
+	Disks         []string               `protobuf:"bytes,17,rep,name=disks,proto3" json:"disks,omitempty"` // all of them; these three only for the owner and administrators
+	Cdroms        []string               `protobuf:"bytes,18,rep,name=cdroms,proto3" json:"cdroms,omitempty"`
+	Variables     string                 `protobuf:"bytes,19,opt,name=variables,proto3" json:"variables,omitempty"` // the file of the UEFI variables
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_vms_proto_msgTypes[1]
+	mi := &file_vms_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -179,7 +373,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_vms_proto_msgTypes[1]
+	mi := &file_vms_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -192,7 +386,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_vms_proto_rawDescGZIP(), []int{1}
+	return file_vms_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *VM) GetName() string {
@@ -293,6 +487,41 @@ func (x *VM) GetWhy() string {
 	return ""
 }
 
+func (x *VM) GetFirmware() string {
+	if x != nil {
+		return x.Firmware
+	}
+	return ""
+}
+
+func (x *VM) GetBoot() string {
+	if x != nil {
+		return x.Boot
+	}
+	return ""
+}
+
+func (x *VM) GetDisks() []string {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
+func (x *VM) GetCdroms() []string {
+	if x != nil {
+		return x.Cdroms
+	}
+	return nil
+}
+
+func (x *VM) GetVariables() string {
+	if x != nil {
+		return x.Variables
+	}
+	return ""
+}
+
 type ListVMsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // empty: all
@@ -302,7 +531,7 @@ type ListVMsRequest struct {
 
 func (x *ListVMsRequest) Reset() {
 	*x = ListVMsRequest{}
-	mi := &file_vms_proto_msgTypes[2]
+	mi := &file_vms_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -314,7 +543,7 @@ func (x *ListVMsRequest) String() string {
 func (*ListVMsRequest) ProtoMessage() {}
 
 func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_vms_proto_msgTypes[2]
+	mi := &file_vms_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -327,7 +556,7 @@ func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMsRequest) Descriptor() ([]byte, []int) {
-	return file_vms_proto_rawDescGZIP(), []int{2}
+	return file_vms_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ListVMsRequest) GetName() string {
@@ -347,7 +576,7 @@ type ListVMsResponse struct {
 
 func (x *ListVMsResponse) Reset() {
 	*x = ListVMsResponse{}
-	mi := &file_vms_proto_msgTypes[3]
+	mi := &file_vms_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -359,7 +588,7 @@ func (x *ListVMsResponse) String() string {
 func (*ListVMsResponse) ProtoMessage() {}
 
 func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_vms_proto_msgTypes[3]
+	mi := &file_vms_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -372,7 +601,7 @@ func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMsResponse) Descriptor() ([]byte, []int) {
-	return file_vms_proto_rawDescGZIP(), []int{3}
+	return file_vms_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ListVMsResponse) GetMachines() []*VM {
@@ -398,7 +627,7 @@ type StartVMRequest struct {
 
 func (x *StartVMRequest) Reset() {
 	*x = StartVMRequest{}
-	mi := &file_vms_proto_msgTypes[4]
+	mi := &file_vms_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -410,7 +639,7 @@ func (x *StartVMRequest) String() string {
 func (*StartVMRequest) ProtoMessage() {}
 
 func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_vms_proto_msgTypes[4]
+	mi := &file_vms_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -423,7 +652,7 @@ func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartVMRequest.ProtoReflect.Descriptor instead.
 func (*StartVMRequest) Descriptor() ([]byte, []int) {
-	return file_vms_proto_rawDescGZIP(), []int{4}
+	return file_vms_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *StartVMRequest) GetName() string {
@@ -443,7 +672,7 @@ type StopVMRequest struct {
 
 func (x *StopVMRequest) Reset() {
 	*x = StopVMRequest{}
-	mi := &file_vms_proto_msgTypes[5]
+	mi := &file_vms_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -455,7 +684,7 @@ func (x *StopVMRequest) String() string {
 func (*StopVMRequest) ProtoMessage() {}
 
 func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_vms_proto_msgTypes[5]
+	mi := &file_vms_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -468,7 +697,7 @@ func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMRequest.ProtoReflect.Descriptor instead.
 func (*StopVMRequest) Descriptor() ([]byte, []int) {
-	return file_vms_proto_rawDescGZIP(), []int{5}
+	return file_vms_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *StopVMRequest) GetName() string {
@@ -494,7 +723,7 @@ type StopVMResponse struct {
 
 func (x *StopVMResponse) Reset() {
 	*x = StopVMResponse{}
-	mi := &file_vms_proto_msgTypes[6]
+	mi := &file_vms_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -506,7 +735,7 @@ func (x *StopVMResponse) String() string {
 func (*StopVMResponse) ProtoMessage() {}
 
 func (x *StopVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_vms_proto_msgTypes[6]
+	mi := &file_vms_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -519,7 +748,7 @@ func (x *StopVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMResponse.ProtoReflect.Descriptor instead.
 func (*StopVMResponse) Descriptor() ([]byte, []int) {
-	return file_vms_proto_rawDescGZIP(), []int{6}
+	return file_vms_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *StopVMResponse) GetForced() bool {
@@ -539,7 +768,7 @@ type VMInput struct {
 
 func (x *VMInput) Reset() {
 	*x = VMInput{}
-	mi := &file_vms_proto_msgTypes[7]
+	mi := &file_vms_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -551,7 +780,7 @@ func (x *VMInput) String() string {
 func (*VMInput) ProtoMessage() {}
 
 func (x *VMInput) ProtoReflect() protoreflect.Message {
-	mi := &file_vms_proto_msgTypes[7]
+	mi := &file_vms_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -564,7 +793,7 @@ func (x *VMInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMInput.ProtoReflect.Descriptor instead.
 func (*VMInput) Descriptor() ([]byte, []int) {
-	return file_vms_proto_rawDescGZIP(), []int{7}
+	return file_vms_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VMInput) GetName() string {
@@ -593,7 +822,7 @@ type VMOutput struct {
 
 func (x *VMOutput) Reset() {
 	*x = VMOutput{}
-	mi := &file_vms_proto_msgTypes[8]
+	mi := &file_vms_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -605,7 +834,7 @@ func (x *VMOutput) String() string {
 func (*VMOutput) ProtoMessage() {}
 
 func (x *VMOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_vms_proto_msgTypes[8]
+	mi := &file_vms_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -618,7 +847,7 @@ func (x *VMOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMOutput.ProtoReflect.Descriptor instead.
 func (*VMOutput) Descriptor() ([]byte, []int) {
-	return file_vms_proto_rawDescGZIP(), []int{8}
+	return file_vms_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VMOutput) GetData() []byte {
@@ -653,7 +882,7 @@ var File_vms_proto protoreflect.FileDescriptor
 
 const file_vms_proto_rawDesc = "" +
 	"\n" +
-	"\tvms.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x0eservices.proto\"\xd8\x02\n" +
+	"\tvms.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x0eservices.proto\"\xbf\x03\n" +
 	"\x0fCreateVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\fR\x04disk\x12\x16\n" +
@@ -666,7 +895,31 @@ const file_vms_proto_rawDesc = "" +
 	"\aaddress\x18\t \x01(\tR\aaddress\x12/\n" +
 	"\x05grace\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x05grace\x125\n" +
-	"\bpatience\x18\v \x01(\v2\x19.google.protobuf.DurationR\bpatience\"\xce\x02\n" +
+	"\bpatience\x18\v \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12\x1d\n" +
+	"\n" +
+	"more_disks\x18\f \x03(\fR\tmoreDisks\x12\x16\n" +
+	"\x06cdroms\x18\r \x03(\fR\x06cdroms\x12\x1a\n" +
+	"\bfirmware\x18\x0e \x01(\tR\bfirmware\x12\x12\n" +
+	"\x04boot\x18\x0f \x01(\tR\x04boot\"\xeb\x03\n" +
+	"\fSetVMRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\arestart\x18\x02 \x01(\bR\arestart\x12\x17\n" +
+	"\x04cpus\x18\x03 \x01(\rH\x00R\x04cpus\x88\x01\x01\x12\x1b\n" +
+	"\x06memory\x18\x04 \x01(\x04H\x01R\x06memory\x88\x01\x01\x12\x1b\n" +
+	"\tadd_disks\x18\x05 \x03(\fR\baddDisks\x12!\n" +
+	"\fremove_disks\x18\x06 \x03(\fR\vremoveDisks\x12\x16\n" +
+	"\x06format\x18\a \x01(\tR\x06format\x12\x16\n" +
+	"\x06cdroms\x18\b \x03(\fR\x06cdroms\x12\x14\n" +
+	"\x05eject\x18\t \x01(\bR\x05eject\x12\x1a\n" +
+	"\bfirmware\x18\n" +
+	" \x01(\tR\bfirmware\x12\x12\n" +
+	"\x04boot\x18\v \x01(\tR\x04boot\x12*\n" +
+	"\x05ports\x18\f \x03(\v2\x14.unum.v1.ServicePortR\x05ports\x12\x19\n" +
+	"\bno_ports\x18\r \x01(\bR\anoPorts\x12/\n" +
+	"\x05grace\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\x05grace\x125\n" +
+	"\bpatience\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\bpatienceB\a\n" +
+	"\x05_cpusB\t\n" +
+	"\a_memory\"\xca\x03\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x14\n" +
@@ -682,7 +935,12 @@ const file_vms_proto_rawDesc = "" +
 	"\x06format\x18\v \x01(\tR\x06format\x12*\n" +
 	"\x05ports\x18\f \x03(\v2\x14.unum.v1.ServicePortR\x05ports\x12\x18\n" +
 	"\aaddress\x18\r \x01(\tR\aaddress\x12\x10\n" +
-	"\x03why\x18\x0e \x01(\tR\x03why\"$\n" +
+	"\x03why\x18\x0e \x01(\tR\x03why\x12\x1a\n" +
+	"\bfirmware\x18\x0f \x01(\tR\bfirmware\x12\x12\n" +
+	"\x04boot\x18\x10 \x01(\tR\x04boot\x12\x14\n" +
+	"\x05disks\x18\x11 \x03(\tR\x05disks\x12\x16\n" +
+	"\x06cdroms\x18\x12 \x03(\tR\x06cdroms\x12\x1c\n" +
+	"\tvariables\x18\x13 \x01(\tR\tvariables\"$\n" +
 	"\x0eListVMsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"P\n" +
 	"\x0fListVMsResponse\x12'\n" +
@@ -702,14 +960,16 @@ const file_vms_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x1c\n" +
 	"\tdelivered\x18\x03 \x01(\rR\tdelivered\x12\x1c\n" +
-	"\tdiscarded\x18\x04 \x01(\bR\tdiscarded2\xc8\x02\n" +
+	"\tdiscarded\x18\x04 \x01(\bR\tdiscarded2\xa6\x03\n" +
 	"\x03VMs\x12/\n" +
 	"\x06Create\x12\x18.unum.v1.CreateVMRequest\x1a\v.unum.v1.VM\x129\n" +
 	"\x04List\x12\x17.unum.v1.ListVMsRequest\x1a\x18.unum.v1.ListVMsResponse\x12-\n" +
 	"\x05Start\x12\x17.unum.v1.StartVMRequest\x1a\v.unum.v1.VM\x127\n" +
 	"\x04Stop\x12\x16.unum.v1.StopVMRequest\x1a\x17.unum.v1.StopVMResponse\x129\n" +
 	"\x06Remove\x12\x16.unum.v1.StopVMRequest\x1a\x17.unum.v1.StopVMResponse\x122\n" +
-	"\aConsole\x12\x10.unum.v1.VMInput\x1a\x11.unum.v1.VMOutput(\x010\x01B2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
+	"\aConsole\x12\x10.unum.v1.VMInput\x1a\x11.unum.v1.VMOutput(\x010\x01\x121\n" +
+	"\x06Screen\x12\x10.unum.v1.VMInput\x1a\x11.unum.v1.VMOutput(\x010\x01\x12)\n" +
+	"\x03Set\x12\x15.unum.v1.SetVMRequest\x1a\v.unum.v1.VMB2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
 
 var (
 	file_vms_proto_rawDescOnce sync.Once
@@ -723,43 +983,51 @@ func file_vms_proto_rawDescGZIP() []byte {
 	return file_vms_proto_rawDescData
 }
 
-var file_vms_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_vms_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_vms_proto_goTypes = []any{
 	(*CreateVMRequest)(nil),     // 0: unum.v1.CreateVMRequest
-	(*VM)(nil),                  // 1: unum.v1.VM
-	(*ListVMsRequest)(nil),      // 2: unum.v1.ListVMsRequest
-	(*ListVMsResponse)(nil),     // 3: unum.v1.ListVMsResponse
-	(*StartVMRequest)(nil),      // 4: unum.v1.StartVMRequest
-	(*StopVMRequest)(nil),       // 5: unum.v1.StopVMRequest
-	(*StopVMResponse)(nil),      // 6: unum.v1.StopVMResponse
-	(*VMInput)(nil),             // 7: unum.v1.VMInput
-	(*VMOutput)(nil),            // 8: unum.v1.VMOutput
-	(*ServicePort)(nil),         // 9: unum.v1.ServicePort
-	(*durationpb.Duration)(nil), // 10: google.protobuf.Duration
+	(*SetVMRequest)(nil),        // 1: unum.v1.SetVMRequest
+	(*VM)(nil),                  // 2: unum.v1.VM
+	(*ListVMsRequest)(nil),      // 3: unum.v1.ListVMsRequest
+	(*ListVMsResponse)(nil),     // 4: unum.v1.ListVMsResponse
+	(*StartVMRequest)(nil),      // 5: unum.v1.StartVMRequest
+	(*StopVMRequest)(nil),       // 6: unum.v1.StopVMRequest
+	(*StopVMResponse)(nil),      // 7: unum.v1.StopVMResponse
+	(*VMInput)(nil),             // 8: unum.v1.VMInput
+	(*VMOutput)(nil),            // 9: unum.v1.VMOutput
+	(*ServicePort)(nil),         // 10: unum.v1.ServicePort
+	(*durationpb.Duration)(nil), // 11: google.protobuf.Duration
 }
 var file_vms_proto_depIdxs = []int32{
-	9,  // 0: unum.v1.CreateVMRequest.ports:type_name -> unum.v1.ServicePort
-	10, // 1: unum.v1.CreateVMRequest.grace:type_name -> google.protobuf.Duration
-	10, // 2: unum.v1.CreateVMRequest.patience:type_name -> google.protobuf.Duration
-	9,  // 3: unum.v1.VM.ports:type_name -> unum.v1.ServicePort
-	1,  // 4: unum.v1.ListVMsResponse.machines:type_name -> unum.v1.VM
-	0,  // 5: unum.v1.VMs.Create:input_type -> unum.v1.CreateVMRequest
-	2,  // 6: unum.v1.VMs.List:input_type -> unum.v1.ListVMsRequest
-	4,  // 7: unum.v1.VMs.Start:input_type -> unum.v1.StartVMRequest
-	5,  // 8: unum.v1.VMs.Stop:input_type -> unum.v1.StopVMRequest
-	5,  // 9: unum.v1.VMs.Remove:input_type -> unum.v1.StopVMRequest
-	7,  // 10: unum.v1.VMs.Console:input_type -> unum.v1.VMInput
-	1,  // 11: unum.v1.VMs.Create:output_type -> unum.v1.VM
-	3,  // 12: unum.v1.VMs.List:output_type -> unum.v1.ListVMsResponse
-	1,  // 13: unum.v1.VMs.Start:output_type -> unum.v1.VM
-	6,  // 14: unum.v1.VMs.Stop:output_type -> unum.v1.StopVMResponse
-	6,  // 15: unum.v1.VMs.Remove:output_type -> unum.v1.StopVMResponse
-	8,  // 16: unum.v1.VMs.Console:output_type -> unum.v1.VMOutput
-	11, // [11:17] is the sub-list for method output_type
-	5,  // [5:11] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	10, // 0: unum.v1.CreateVMRequest.ports:type_name -> unum.v1.ServicePort
+	11, // 1: unum.v1.CreateVMRequest.grace:type_name -> google.protobuf.Duration
+	11, // 2: unum.v1.CreateVMRequest.patience:type_name -> google.protobuf.Duration
+	10, // 3: unum.v1.SetVMRequest.ports:type_name -> unum.v1.ServicePort
+	11, // 4: unum.v1.SetVMRequest.grace:type_name -> google.protobuf.Duration
+	11, // 5: unum.v1.SetVMRequest.patience:type_name -> google.protobuf.Duration
+	10, // 6: unum.v1.VM.ports:type_name -> unum.v1.ServicePort
+	2,  // 7: unum.v1.ListVMsResponse.machines:type_name -> unum.v1.VM
+	0,  // 8: unum.v1.VMs.Create:input_type -> unum.v1.CreateVMRequest
+	3,  // 9: unum.v1.VMs.List:input_type -> unum.v1.ListVMsRequest
+	5,  // 10: unum.v1.VMs.Start:input_type -> unum.v1.StartVMRequest
+	6,  // 11: unum.v1.VMs.Stop:input_type -> unum.v1.StopVMRequest
+	6,  // 12: unum.v1.VMs.Remove:input_type -> unum.v1.StopVMRequest
+	8,  // 13: unum.v1.VMs.Console:input_type -> unum.v1.VMInput
+	8,  // 14: unum.v1.VMs.Screen:input_type -> unum.v1.VMInput
+	1,  // 15: unum.v1.VMs.Set:input_type -> unum.v1.SetVMRequest
+	2,  // 16: unum.v1.VMs.Create:output_type -> unum.v1.VM
+	4,  // 17: unum.v1.VMs.List:output_type -> unum.v1.ListVMsResponse
+	2,  // 18: unum.v1.VMs.Start:output_type -> unum.v1.VM
+	7,  // 19: unum.v1.VMs.Stop:output_type -> unum.v1.StopVMResponse
+	7,  // 20: unum.v1.VMs.Remove:output_type -> unum.v1.StopVMResponse
+	9,  // 21: unum.v1.VMs.Console:output_type -> unum.v1.VMOutput
+	9,  // 22: unum.v1.VMs.Screen:output_type -> unum.v1.VMOutput
+	2,  // 23: unum.v1.VMs.Set:output_type -> unum.v1.VM
+	16, // [16:24] is the sub-list for method output_type
+	8,  // [8:16] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_vms_proto_init() }
@@ -768,13 +1036,14 @@ func file_vms_proto_init() {
 		return
 	}
 	file_services_proto_init()
+	file_vms_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vms_proto_rawDesc), len(file_vms_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,6 +24,8 @@ const (
 	VMs_Stop_FullMethodName    = "/unum.v1.VMs/Stop"
 	VMs_Remove_FullMethodName  = "/unum.v1.VMs/Remove"
 	VMs_Console_FullMethodName = "/unum.v1.VMs/Console"
+	VMs_Screen_FullMethodName  = "/unum.v1.VMs/Screen"
+	VMs_Set_FullMethodName     = "/unum.v1.VMs/Set"
 )
 
 // VMsClient is the client API for VMs service.
@@ -42,6 +44,10 @@ type VMsClient interface {
 	Remove(ctx context.Context, in *StopVMRequest, opts ...grpc.CallOption) (*StopVMResponse, error)
 	// Console connects the owner or root to the serial port, wherever the machine moves, until it stops.
 	Console(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[VMInput, VMOutput], error)
+	// Screen connects the owner or root to the guest's VNC server, which asks for no password. It ends when the guest moves.
+	Screen(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[VMInput, VMOutput], error)
+	// Set changes a machine. If it restarts the guest and QEMU refuses the new settings, the old ones return.
+	Set(ctx context.Context, in *SetVMRequest, opts ...grpc.CallOption) (*VM, error)
 }
 
 type vMsClient struct {
@@ -115,6 +121,29 @@ func (c *vMsClient) Console(ctx context.Context, opts ...grpc.CallOption) (grpc.
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type VMs_ConsoleClient = grpc.BidiStreamingClient[VMInput, VMOutput]
 
+func (c *vMsClient) Screen(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[VMInput, VMOutput], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &VMs_ServiceDesc.Streams[1], VMs_Screen_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[VMInput, VMOutput]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type VMs_ScreenClient = grpc.BidiStreamingClient[VMInput, VMOutput]
+
+func (c *vMsClient) Set(ctx context.Context, in *SetVMRequest, opts ...grpc.CallOption) (*VM, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VM)
+	err := c.cc.Invoke(ctx, VMs_Set_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // VMsServer is the server API for VMs service.
 // All implementations must embed UnimplementedVMsServer
 // for forward compatibility.
@@ -131,6 +160,10 @@ type VMsServer interface {
 	Remove(context.Context, *StopVMRequest) (*StopVMResponse, error)
 	// Console connects the owner or root to the serial port, wherever the machine moves, until it stops.
 	Console(grpc.BidiStreamingServer[VMInput, VMOutput]) error
+	// Screen connects the owner or root to the guest's VNC server, which asks for no password. It ends when the guest moves.
+	Screen(grpc.BidiStreamingServer[VMInput, VMOutput]) error
+	// Set changes a machine. If it restarts the guest and QEMU refuses the new settings, the old ones return.
+	Set(context.Context, *SetVMRequest) (*VM, error)
 	mustEmbedUnimplementedVMsServer()
 }
 
@@ -158,6 +191,12 @@ func (UnimplementedVMsServer) Remove(context.Context, *StopVMRequest) (*StopVMRe
 }
 func (UnimplementedVMsServer) Console(grpc.BidiStreamingServer[VMInput, VMOutput]) error {
 	return status.Error(codes.Unimplemented, "method Console not implemented")
+}
+func (UnimplementedVMsServer) Screen(grpc.BidiStreamingServer[VMInput, VMOutput]) error {
+	return status.Error(codes.Unimplemented, "method Screen not implemented")
+}
+func (UnimplementedVMsServer) Set(context.Context, *SetVMRequest) (*VM, error) {
+	return nil, status.Error(codes.Unimplemented, "method Set not implemented")
 }
 func (UnimplementedVMsServer) mustEmbedUnimplementedVMsServer() {}
 func (UnimplementedVMsServer) testEmbeddedByValue()             {}
@@ -277,6 +316,31 @@ func _VMs_Console_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type VMs_ConsoleServer = grpc.BidiStreamingServer[VMInput, VMOutput]
 
+func _VMs_Screen_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(VMsServer).Screen(&grpc.GenericServerStream[VMInput, VMOutput]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type VMs_ScreenServer = grpc.BidiStreamingServer[VMInput, VMOutput]
+
+func _VMs_Set_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetVMRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VMsServer).Set(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VMs_Set_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VMsServer).Set(ctx, req.(*SetVMRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // VMs_ServiceDesc is the grpc.ServiceDesc for VMs service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -304,11 +368,21 @@ var VMs_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "Remove",
 			Handler:    _VMs_Remove_Handler,
 		},
+		{
+			MethodName: "Set",
+			Handler:    _VMs_Set_Handler,
+		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "Console",
 			Handler:       _VMs_Console_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "Screen",
+			Handler:       _VMs_Screen_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
 		},
