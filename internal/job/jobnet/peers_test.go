@@ -194,6 +194,8 @@ func TestMemberReachesPeers(t *testing.T) {
 			m.misses("192.0.2.1:2049", 0)
 		} else {
 			m.reaches("192.0.2.2:2049", "192.0.2.1")
+			r.node.sh("nft flush ruleset")
+			r.node.misses(n.spec.Address+":80", 0)
 		}
 	}
 }

@@ -92,6 +92,8 @@ func (n *Network) installSteering() error {
 	toDaemon := clause{&expr.Immediate{Register: 1, Data: resolverAddr.AsSlice()}, &expr.Immediate{Register: 2, Data: be16(peersPort)},
 		&expr.TProxy{Family: unix.NFPROTO_IPV4, TableFamily: unix.NFPROTO_IPV4, RegAddr: 1, RegPort: 2}}
 	in := chain("peers", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityMangle)
+	// The node has this rule too, but a reload of its firewall removes that for a moment.
+	addRule(c, in, meta(expr.MetaKeyIIFNAME, []byte(mainLink)...), connection(expr.CtStateBitNEW), drop)
 	// Without a daemon, the job's own servers would otherwise answer for its peers.
 	addRule(c, in, marked(markToPeer), udp, toDaemon, accept)
 	addRule(c, in, marked(markToPeer), drop)
