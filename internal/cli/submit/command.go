@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
@@ -74,6 +75,7 @@ func (c *Command) AddFlags(fs *pflag.FlagSet) {
 		{"image", "REF", "run a container image from a registry, as unum run does; the command is optional"},
 		{"entrypoint", "PROGRAM", "with --image: replace its entry point"},
 		{"workdir", "DIR", "with --image: start in this directory"},
+		{"mount", "SOURCE:TARGET", "with --image: mount a named volume or a path, read-only with :ro; repeatable"},
 		{"env", "KEY=VALUE", "set an environment variable; repeatable"},
 		{"secret", "NAME", "give the job this secret, as the file /run/secrets/NAME; repeatable"},
 		{"wait", boolean, "wait for the job, and exit with its code"},
@@ -246,6 +248,8 @@ func (j *job) setFlag(name, v string) (err error) {
 		j.image.Ref = v
 	case "entrypoint":
 		j.image.Entrypoint = &v
+	case "mount":
+		return frontend.AddMount(&j.mounts, v)
 	case "workdir":
 		j.image.Workdir = v
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 )
 
 // Types of file systems that package unix lacks.
@@ -59,7 +60,8 @@ func needsShell(path string) bool { return strings.Contains(path, "$") || string
 
 // resolveRoot sets the request's root. A queued job cannot borrow this machine's files, so for those it runs here.
 func (j *job) resolveRoot(ctx context.Context, p *jobapi.Program) error {
-	a := jobapi.Ask{Root: j.root, On: strings.Join(j.req.On, ","), Program: *p, Image: j.image}
+	a := jobapi.Ask{Root: j.root, On: strings.Join(j.req.On, ","), Program: *p, Image: j.image, Mounts: j.mounts}
+	j.req.Mounts = mounts.Format(j.mounts)
 	if filepath.IsAbs(string(j.dir)) { // a module is looked for there
 		a.Program.Cwd = j.dir
 	}

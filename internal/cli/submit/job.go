@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/frontend"
@@ -44,6 +45,7 @@ type job struct {
 	dir         []byte // the working directory, if it is not the current one
 	root        string
 	image       jobapi.Image
+	mounts      []jobstate.Mount
 	local       bool     // the job must run on this node
 	cleanEnv    bool     // it inherits only the basic variables
 	setEnv      []string // KEY=VALUE

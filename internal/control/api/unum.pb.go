@@ -9350,8 +9350,9 @@ func (x *ResourceLimit) GetHard() uint64 {
 }
 
 type SubmitRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Token []byte                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"` // 16 random bytes: repeating a request with the same token returns the same ID; empty: the daemon chooses
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Mounts []string               `protobuf:"bytes,140,rep,name=mounts,proto3" json:"mounts,omitempty"` // as for --mount, with absolute paths
+	Token  []byte                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`     // 16 random bytes: repeating a request with the same token returns the same ID; empty: the daemon chooses
 	// The program.
 	Argv        [][]byte          `protobuf:"bytes,2,rep,name=argv,proto3" json:"argv,omitempty"`
 	Script      []byte            `protobuf:"bytes,3,opt,name=script,proto3" json:"script,omitempty"` // if set, the daemon stores and runs it; argv[0] is then only its name
@@ -9431,6 +9432,13 @@ func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use SubmitRequest.ProtoReflect.Descriptor instead.
 func (*SubmitRequest) Descriptor() ([]byte, []int) {
 	return file_unum_proto_rawDescGZIP(), []int{145}
+}
+
+func (x *SubmitRequest) GetMounts() []string {
+	if x != nil {
+		return x.Mounts
+	}
+	return nil
 }
 
 func (x *SubmitRequest) GetToken() []byte {
@@ -13716,8 +13724,9 @@ const file_unum_proto_rawDesc = "" +
 	"\rResourceLimit\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\x05R\bresource\x12\x12\n" +
 	"\x04soft\x18\x02 \x01(\x04R\x04soft\x12\x12\n" +
-	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\x8e\f\n" +
-	"\rSubmitRequest\x12\x14\n" +
+	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xa7\f\n" +
+	"\rSubmitRequest\x12\x17\n" +
+	"\x06mounts\x18\x8c\x01 \x03(\tR\x06mounts\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x12\n" +
 	"\x04argv\x18\x02 \x03(\fR\x04argv\x12\x16\n" +
 	"\x06script\x18\x03 \x01(\fR\x06script\x12\x10\n" +

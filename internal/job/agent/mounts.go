@@ -44,9 +44,6 @@ func (r *run) chooseMounts(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if err := mounts.CheckMovable(r.ask.Mounts); err != nil && r.ask.Every > 0 {
-		return errs.Wrap(err, "checkpoint the job", "")
-	}
 	return r.h.SetMounts(ctx, &r.l, r.ask.Mounts, host)
 }
 
@@ -57,6 +54,9 @@ func (h *Home) SetMounts(ctx context.Context, l *proto.Launch, list []jobstate.M
 	}
 	if err := mounts.Check(list); err != nil {
 		return err
+	}
+	if err := mounts.CheckMovable(list); err != nil && l.Every > 0 {
+		return errs.Wrap(err, "checkpoint the job", "")
 	}
 	switch paths := mounts.HostPaths(list); {
 	case len(paths) == 0:

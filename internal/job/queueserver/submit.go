@@ -113,6 +113,9 @@ func (s *Server) build(ctx context.Context, req *api.SubmitRequest) (*queuestate
 	if err != nil {
 		return nil, nil, err
 	}
+	if err := s.addMounts(ctx, &sub.Request, l, req.Mounts); err != nil {
+		return nil, nil, err
+	}
 	if err := s.addSecrets(ctx, l, req.Secrets); err != nil {
 		return nil, nil, err
 	}
