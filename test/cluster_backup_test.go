@@ -176,12 +176,13 @@ func (c backupLab) customers(first int, confirmed map[int]string) (cr *crowd, se
 // The ticket shop, a VM, a share and two users are backed up under load. One restore brings them back on a smaller cluster.
 func TestClusterIsRestored(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Backup)
+	reg := buildImages(t, ticketImages...)
 	t.Parallel()
 	c := upForBackups(t, t.TempDir(), 3, "--disk-size", "4G")
 	example, _ := filepath.Abs("../examples/tickets")
-	c.ok(`unum user add ana --uid 4001 --groups 4100; unum user add ben --uid 4002
-		unum volume create tickets; cp -r `+example+`/. /unum/tickets; chown postgres /unum/tickets
-		head -c 24 /dev/urandom | base64 | unum secret set tickets-password; unum apply /unum/tickets/tickets.toml
+	c.ok(reg.serve(c.cluster)+`unum user add ana --uid 4001 --groups 4100; unum user add ben --uid 4002
+		unum volume create tickets; cp -r `+example+`/. /unum/tickets
+		head -c 24 /dev/urandom | base64 | unum secret set tickets-password; unum apply /unum/tickets/compose.yaml
 		mkdir /unum/data; echo for-the-group > /unum/data/note; chgrp 4100 /unum/data/note; chmod 640 /unum/data/note
 		unum share add data /unum/data --webdav; unum key create ana > ana.sh; unum key create ben > ben.sh`, "")
 	guest := c.tinyGuest("box")

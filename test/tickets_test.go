@@ -14,6 +14,8 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
+var ticketImages = []string{"postgres:15", "python:3.11-slim"}
+
 // crowd buys seats through all nodes of a lab.
 type crowd struct {
 	t     *testing.T
@@ -66,14 +68,15 @@ func (cr *crowd) sold() int {
 // once; in the torture tier, every minute for five minutes.
 func TestTicketShop(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
+	reg := buildImages(t, ticketImages...)
 	t.Parallel()
 	buyers := testenv.Pick(10, 10, 100)
 	c := up(t, 3, "--disk-size", "4G")
 	c.lab("connect")
 	example, _ := filepath.Abs("../examples/tickets")
-	c.must("n1", `set -e; cp -r `+example+` /unum/tickets; chown postgres /unum/tickets
+	c.must("n1", reg.serve(c)+`set -e
 		head -c 24 /dev/urandom | base64 | UNUM secret set tickets-password
-		UNUM apply /unum/tickets/tickets.toml`)
+		UNUM apply `+example+`/compose.yaml`)
 	cr := &crowd{t: t, nodes: c.labNodes(), confirmed: map[int]string{}, latest: time.Now(),
 		web: http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}}
 	ctx, leave := context.WithCancel(t.Context())

@@ -32,7 +32,7 @@ def database() -> Iterator[Any]:
     db = pool.get()
     try:
         if db is None or db.closed:
-            db = psycopg2.connect(host="tickets-db.unum", port=15432, dbname="postgres", user="shop",
+            db = psycopg2.connect(host="db", dbname="postgres", user="shop",
                                   password=PASSWORD, connect_timeout=5)
             db.autocommit = True
         with closing(db.cursor()) as cursor:
@@ -102,4 +102,4 @@ class Server(ThreadingHTTPServer):
     request_queue_size = 512
 
 
-Server(("", int(os.environ["PORT"])), Shop).serve_forever()
+Server(("", 8000), Shop).serve_forever()
