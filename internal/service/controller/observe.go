@@ -70,7 +70,7 @@ func observe(s *servicestate.Service, r *servicestate.Replica, j *jobstate.Job) 
 		o.Condition, o.Why = rollout.Waiting, fmt.Sprintf("it starts once it has certainly stopped on %v", j.Before[len(j.Before)-1])
 	case j.State == jobstate.Waiting:
 		o.Condition, o.Why = rollout.Waiting, j.Past
-	case j.State == jobstate.Running && (s.VM || v != nil && !v.Listens()):
+	case j.State == jobstate.Running && (s.VM || v != nil && !v.Listens() && v.Spec.Image == ""): // a container may have a health command
 		o.Condition = rollout.Healthy
 	case j.State == jobstate.Running:
 		o.Condition = rollout.Unknown
