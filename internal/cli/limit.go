@@ -3,13 +3,13 @@ package cli
 import (
 	"context"
 	"os"
-	"os/user"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/auth/passwd"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cli/userlimit"
@@ -84,7 +84,7 @@ in a limit, 0 means no limit.`,
 // limitUser returns the local UID of a user's name or number.
 func limitUser(name string) (uint32, error) {
 	number := name
-	if u, err := user.Lookup(name); err == nil {
+	if u, err := passwd.ByName(name); err == nil {
 		number = u.Uid
 	}
 	uid, err := strconv.ParseUint(number, 10, 32)

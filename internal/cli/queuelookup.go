@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"io"
-	"os/user"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/auth/passwd"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/control/api"
@@ -83,7 +83,7 @@ func ofUser[T owned](name string, items []T) ([]T, error) {
 		return items, nil
 	}
 	number := name
-	if u, err := user.Lookup(name); err == nil {
+	if u, err := passwd.ByName(name); err == nil {
 		number = u.Uid
 	}
 	uid, err := strconv.ParseUint(number, 10, 32)

@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/user"
 	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/unum-os/unum/internal/auth/passwd"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
@@ -229,7 +229,7 @@ func accountFlag(cmd *cobra.Command) func() (*uint32, error) {
 			return nil, nil
 		}
 		number := *name
-		if u, err := user.Lookup(*name); err == nil {
+		if u, err := passwd.ByName(*name); err == nil {
 			number = u.Uid
 		}
 		uid, err := strconv.ParseUint(number, 10, 31)

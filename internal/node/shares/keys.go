@@ -5,14 +5,13 @@ import (
 	"context"
 	"crypto/rand"
 	"math"
-	"os/user"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/auth/passwd"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -79,24 +78,16 @@ func (s *Service) FindUser(ctx context.Context, name string) (socket.Cred, error
 
 // localAccount returns the IDs that an account has on this machine.
 func localAccount(name string) (c socket.Cred, err error) {
-	u, err := user.Lookup(name)
-	if err != nil {
-		return c, errs.E(errs.NotFound, "", "", "neither the cluster nor this machine's /etc/passwd has such a user").
+	u, err := passwd.ByName(name)
+	if errs.Has(err, errs.NotFound) {
+		return c, errs.E(errs.NotFound, "", "", "neither the cluster nor this machine has such a user").
 			WithRemedy("run the command on a node where the user has an account, or add the user with unum user add")
 	}
-	groups, err := u.GroupIds()
 	if err != nil {
 		return c, err
 	}
-	var numbers []uint32
-	for _, text := range append([]string{u.Uid, u.Gid}, groups...) {
-		n, err := strconv.ParseUint(text, 10, 32)
-		if err != nil {
-			return c, errs.E(errs.Invalid, "", "", "the account has the invalid ID %q", text)
-		}
-		numbers = append(numbers, uint32(n))
-	}
-	return socket.Cred{UID: numbers[0], GID: numbers[1], Groups: numbers[2:]}, nil
+	local, err := u.IDs()
+	return socket.Cred{UID: local.UID, GID: local.GID, Groups: local.Groups}, err
 }
 
 func keyToAPI(k *state.AccessKey) *api.AccessKey {

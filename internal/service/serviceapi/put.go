@@ -3,9 +3,7 @@ package serviceapi
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"os/user"
 	"runtime"
 	"slices"
 	"strconv"
@@ -13,11 +11,11 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/auth/passwd"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -213,20 +211,14 @@ func (sv *Server) setUser(ctx context.Context, s *servicestate.Service, name str
 
 // lookupUser returns the IDs of an account of this machine, given its name or UID.
 func lookupUser(name string) (idmap.IDs, error) {
-	u, err := user.Lookup(name)
-	if err != nil {
-		u, err = user.LookupId(name)
+	u, err := passwd.ByName(name)
+	if uid, bad := strconv.ParseUint(name, 10, 32); err != nil && bad == nil {
+		u, err = passwd.ByUID(uint32(uid))
 	}
 	if err != nil {
-		return idmap.IDs{}, errs.E(errs.NotFound, "", "", "this machine has no user %q", state.Cut(name, state.MaxText))
+		return idmap.IDs{}, err
 	}
-	groups, err := u.GroupIds()
-	var numbers []uint32
-	for _, text := range append([]string{u.Uid, u.Gid}, groups...) {
-		n, bad := strconv.ParseUint(text, 10, 32)
-		numbers, err = append(numbers, uint32(n)), errors.Join(err, bad)
-	}
-	return idmap.IDs{UID: numbers[0], GID: numbers[1], Groups: numbers[2:]}, errs.Wrap(err, "look up user", name)
+	return u.IDs()
 }
 
 // addDefaultEnv adds the variables that neither the user nor the image has set.
@@ -252,7 +244,7 @@ func (sv *Server) addDefaultEnv(s *servicestate.Service, v *servicestate.Version
 // StandardEnv returns the environment that a local user's services get instead of the caller's.
 func StandardEnv(uid uint32) map[string]string {
 	env := map[string]string{"PATH": defaultPath, "LANG": "C.UTF-8"}
-	if u, err := user.LookupId(fmt.Sprint(uid)); err == nil {
+	if u, err := passwd.ByUID(uid); err == nil {
 		env["HOME"], env["USER"], env["LOGNAME"] = u.HomeDir, u.Username, u.Username
 	}
 	return env
