@@ -4,6 +4,8 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/node/health"
 	"github.com/unum-os/unum/internal/node/members"
 )
 
@@ -167,6 +170,45 @@ func TestJumpPastTheCertificate(t *testing.T) {
 		t.Fatal("it holds already")
 	}
 	again("back") // who asked less than a minute ago asks when it starts
+}
+
+// A machine without a real-time clock can start weeks in the past.
+func TestStatusNamesAClockFarBehind(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	var wrong clock.Shifted
+	cfg1, cfg2 := config(t), config(t)
+	cfg2.Clock = &wrong
+	if err := Found(cfg1); err != nil {
+		t.Fatal(err)
+	}
+	n1, _ := start(t, cfg1)
+	settled(t, n1, 1)
+	tok, err := n1.callers.NewToken(asRoot(t.Context(), n1), 0, 0, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := Join(t.Context(), cfg2, cfg1.Addr, tok); err != nil {
+		t.Fatal(err)
+	}
+	n2, stop := start(t, cfg2)
+	settled(t, n2, 2)
+	stop()
+	if err := wrong.Set(-30*24*time.Hour, 0); err != nil {
+		t.Fatal(err)
+	}
+	n2, _ = start(t, cfg2)
+	blamesClock := func(code health.Code) bool {
+		return slices.ContainsFunc(n2.monitor.Conditions(), func(c health.Condition) bool {
+			return c.Code == code && strings.Contains(c.Text, "clock") && strings.Contains(c.Remedy, "clock")
+		})
+	}
+	testenv.Await(t, "status names the clock", func() bool { return blamesClock(health.NoQuorum) && blamesClock(health.ClockDiffers) })
+	if err := wrong.Set(0, 0); err != nil {
+		t.Fatal(err)
+	}
+	settled(t, n2, 2)
+	testenv.Await(t, "the condition ends", func() bool { return !blamesClock(health.ClockDiffers) })
 }
 
 // A lab sets the clocks of a node by a file.

@@ -59,6 +59,7 @@ func Decide(in Input) []Condition {
 	d.power()
 	d.reach()
 	d.clocks()
+	d.futureCertificates()
 	d.machine()
 	d.people()
 	Sort(d.cs)
@@ -129,10 +130,11 @@ func (d *decision) quorum(g Group) {
 	}
 	var missing []string
 	var start []string
-	denied, astray := false, false
+	denied, astray, invalid := false, false, false
 	for _, v := range g.Voters {
 		if m := d.member(v); !d.alive(v) {
 			denied = denied || m.Denies
+			invalid = invalid || m.Invalid != 0
 			astray = astray || m.astray()
 			missing = append(missing, m.name()+" "+m.silence())
 			if how := m.revive(); how != "" && !slices.Contains(start, how) {
@@ -153,6 +155,8 @@ func (d *decision) quorum(g Group) {
 		d.say(NoQuorum, g.subject(), "wait: an election takes a second or two", "%s and are electing one", have)
 	case len(missing) == 0:
 		d.say(NoQuorum, g.subject(), "check that the nodes can reach each other in both directions, and read their logs", "%s and have elected none for %v", have, g.Leaderless.Round(time.Second))
+	case invalid:
+		d.say(NoQuorum, g.subject(), compareClocks, "%s; %s", have, strings.Join(missing, "; "))
 	case denied:
 		d.say(NoQuorum, g.subject(), askedWhy, "%s; %s", have, strings.Join(missing, "; "))
 	case len(g.Voters) == 2:
@@ -373,6 +377,9 @@ func (d *decision) members() {
 			if astray > 1 && m.astray() {
 				remedy += ", or " + nameOne
 			}
+			if m.Invalid != 0 {
+				remedy = compareClocks
+			}
 			d.say(MemberDead, m.ID.String(), remedy, "%s is %s", m.name(), m.silence())
 			continue
 		}
@@ -424,6 +431,17 @@ func (d *decision) reach() {
 		default:
 			d.say(Unreachable, worst.String(), fmt.Sprintf("open TCP port %s on %s", port(first.Addr), name),
 				"%s cannot be reached at %s from %s", name, first.Addr, strings.Join(names, ", "))
+		}
+	}
+}
+
+// futureCertificates reports clocks that are too far apart to connect and compare them. An expired
+// certificate proves nothing about clocks: its node may have been off.
+func (d *decision) futureCertificates() {
+	for _, m := range d.in.Members {
+		if m.Invalid < 0 {
+			d.say(ClockDiffers, fmt.Sprintf("%v, %v", d.in.Self, m.ID), compareClocks,
+				"the clock of %s is at least %s the one that issued the certificate of %s, so they cannot connect", d.here(), ahead(m.Invalid.Round(time.Minute)), m.name())
 		}
 	}
 }

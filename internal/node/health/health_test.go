@@ -159,6 +159,13 @@ func TestDecide(t *testing.T) {
 			in.die(2, time.Second)
 			in.Members[1].Addr, in.Members[1].Denies, in.Groups[0].Leader = "b:7400", true, 0
 		}, []string{"no-quorum group 1;n2 (b) refusing this node at b:7400;wait: this node is asking why", "member-dead n2;n2 (b) is refusing this node;wait", "two-nodes cluster;"}},
+		{"this clock is a month behind", func(in *Input) {
+			in.shrink(2)
+			in.die(2, time.Minute)
+			in.Members[1].Invalid, in.Groups[0].Leader = -700*time.Hour, 0
+		}, []string{"no-quorum group 1;not yet valid by this node's clock;run date", "member-dead n2;not yet valid;run date", "two-nodes cluster;", "clock-differs n1, n2;at least 700h0m0s behind;run date"}},
+		{"an expired certificate", func(in *Input) { in.die(3, 3*time.Second); in.Members[2].Invalid = time.Hour },
+			[]string{"member-dead n3;has expired by this node's clock;run date"}},
 		{"removed, which explains all else", func(in *Input) {
 			in.shrink(2)
 			in.die(2, time.Minute)

@@ -25,6 +25,9 @@ type Member struct {
 	Release  int           // below 0: it runs an older version of unum, above 0: a newer one
 	Silent   time.Duration // for how long it has been dead
 	Never    bool          // it has not been heard of since this node started
+	// Invalid is how long ago its certificate expired by this node's clock, or, if negative, how long it is
+	// until it becomes valid. It is 0 unless that is why this node cannot connect.
+	Invalid time.Duration
 	// Displaced is the member that answers at its address in its place; 0: none.
 	Displaced ids.Node
 	// Successor is the last member that came after it at its address, which may
@@ -55,6 +58,10 @@ func (m Member) silence() string {
 		return "running an older version of unum"
 	case m.Release > 0:
 		return "running a newer version of unum"
+	case m.Invalid < 0:
+		return "answering with a certificate that is not yet valid by this node's clock"
+	case m.Invalid > 0:
+		return "answering with a certificate that has expired by this node's clock"
 	case m.Denies:
 		return "refusing this node at " + m.Addr
 	case m.Lives:
@@ -101,6 +108,10 @@ const nameOne = "unum up --peer ADDR here if addresses have changed (use the sam
 // askedWhy is what to do about a member that is there and refuses this node: never to go
 // on without it, for it may have gone on without this one.
 const askedWhy = "wait: this node is asking why it is refused and will report the reason within seconds; if it does not, compare the two nodes' clocks"
+
+// compareClocks is the remedy for a member whose certificate is invalid at this time. The member is up, so
+// the remedy must not be to continue without it.
+const compareClocks = "run date here and on the other nodes, and correct the clock that is wrong (timedatectl set-ntp true); certificates are renewed automatically"
 
 func port(addr string) string { return addr[strings.LastIndex(addr, ":")+1:] }
 

@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"os"
 	"slices"
@@ -126,7 +127,11 @@ func (mo *Monitor) Conditions() []health.Condition {
 		x.Displaced, x.Successor = mo.cfg.Tracker.Displacer(m.ID), mo.cfg.Catalog.Successor(m)
 		x.Silent, x.Never = mo.cfg.Tracker.Silence(m.ID)
 		x.PowerFailure = mo.cfg.Catalog.Power(m.ID).Failure
-		if f, failing := mo.cfg.RPC.Failing(m.ID); failing && !x.Alive {
+		f, failing := mo.cfg.RPC.Failing(m.ID)
+		if failing {
+			x.Invalid = outsideValidity(f.Err, mo.cfg.Clock.Wall())
+		}
+		if failing && !x.Alive {
 			var other *rpc.OtherVersion
 			switch {
 			case !errors.As(f.Err, &other):
@@ -139,7 +144,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 			if at := mo.cfg.Addresses.Resolve(m.ID); len(at) > 0 {
 				x.Addr = at[0]
 			}
-			x.Lives = f.For >= members.MissedFor && mo.cfg.Addresses.HeardOf(m.ID, f.For)
+			x.Lives = x.Invalid == 0 && f.For >= members.MissedFor && mo.cfg.Addresses.HeardOf(m.ID, f.For)
 		}
 		for _, l := range loads {
 			if l.Node == m.ID {
@@ -290,4 +295,14 @@ func (mo *Monitor) wantedVoters() int {
 		storing = able
 	}
 	return voters.Seats(storing, witness)
+}
+
+// outsideValidity returns how far now is after (positive) or before (negative) the validity period of the
+// certificate that err rejects. It returns 0 for other errors.
+func outsideValidity(err error, now time.Time) time.Duration {
+	var invalid x509.CertificateInvalidError
+	if !errors.As(err, &invalid) || invalid.Reason != x509.Expired {
+		return 0
+	}
+	return min(now.Sub(invalid.Cert.NotBefore), 0) + max(now.Sub(invalid.Cert.NotAfter), 0)
 }
