@@ -90,7 +90,7 @@ func (m *Machine) timeout(context.Context) Finding {
 
 // passthrough is since Linux 6.9, where it was built in.
 func (m *Machine) passthrough(context.Context) Finding {
-	f := Finding{Code: "fuse-passthrough", Severity: Info, Effect: "none in this version; a later version could use it to serve open files without the daemon",
+	f := Finding{Code: "fuse-passthrough", Severity: Info, Effect: "files in session volumes are read through the daemon, which is slower",
 		Remedy: "install Linux 6.9 or newer with CONFIG_FUSE_PASSTHROUGH=y"}
 	rel := release()
 	if !atLeast(rel, 6, 9) {
@@ -193,14 +193,37 @@ func (m *Machine) cgroups(context.Context) Finding {
 		}
 	}
 	f.OK, f.Text = judge(v1, v2, strings.Fields(string(ctl)))
+	cmdline, _ := os.ReadFile("/proc/cmdline")
+	known, _ := os.ReadFile("/proc/cgroups")
 	switch {
 	case f.OK:
+	case memoryDisabled(string(cmdline), string(known)):
+		f.Text += ": the kernel was started with its memory controller disabled"
+		f.Effect = "memory is not accounted for, and jobs with a memory limit fail here"
+		f.Remedy = "on a Raspberry Pi, add cgroup_enable=memory to the line in /boot/firmware/cmdline.txt; elsewhere, remove cgroup_disable=memory from the kernel's command line; then reboot"
 	case v2 == "" && len(v1) == 0:
 		f.Fix = [][]string{{"mount", "-t", "cgroup2", "none", "/sys/fs/cgroup"}}
 	default:
 		f.Remedy = "mount -t cgroup -o NAME none /sys/fs/cgroup/NAME for each one that is missing, or boot with systemd.unified_cgroup_hierarchy=1"
 	}
 	return f
+}
+
+// memoryDisabled reads /proc/cmdline and /proc/cgroups. Older Raspberry Pi kernels disable the controller without
+// a parameter, and newer kernels may omit it from /proc/cgroups.
+func memoryDisabled(cmdline, cgroups string) (disabled bool) {
+	for line := range strings.Lines(cgroups) {
+		if f := strings.Fields(line); len(f) == 4 && f[0] == "memory" {
+			return f[3] == "0"
+		}
+	}
+	for word := range strings.FieldsSeq(cmdline) {
+		name, list, _ := strings.Cut(word, "=")
+		if (name == "cgroup_disable" || name == "cgroup_enable") && slices.Contains(strings.Split(list, ","), "memory") {
+			disabled = name == "cgroup_disable"
+		}
+	}
+	return disabled
 }
 
 // hierarchies lists the controllers of version 1 that are mounted, and where

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/job/migrate/criu"
+	"github.com/unum-os/unum/internal/job/shim"
 )
 
 const withoutCRIU = "jobs cannot be moved, and a node that is drained must wait for its jobs"
@@ -34,11 +35,27 @@ func (m *Machine) criu(ctx context.Context) []Finding {
 	if fs[1].OK {
 		fs = append(fs, criuProcessor(ctx))
 	}
+	fs = append(fs, criuForImages(tool))
 	if criu.ScalableVectors() > 0 {
 		fs = append(fs, Finding{Code: "criu-sve", Severity: Info, Text: "this processor has SVE, whose registers CRIU does not save",
 			Effect: "a move or a checkpoint is refused while a thread is using them", Remedy: "start the kernel with arm64.nosve"})
 	}
 	return append(fs, criuNotes("/run"))
+}
+
+// criuForImages offers to make the private copy from a CRIU that the distribution has installed.
+func criuForImages(tool criu.Tool) Finding {
+	f := Finding{Code: "criu-images", Severity: Wanted, Text: "CRIU is not Unum's private copy, so it would load an image's libraries",
+		Effect: "jobs with an image cannot be moved or checkpointed"}
+	switch {
+	case shim.SelfContained(tool.Argv):
+		f.OK, f.Text = true, "CRIU has its own libraries, as jobs with an image require"
+	case os.Getenv(criu.Env) != "":
+		f.Remedy = "unset " + criu.Env + ", put that program in PATH, and run sudo unum doctor --fix"
+	default:
+		f.Remedy, f.Mend = "sudo unum doctor --fix", tool.Copy
+	}
+	return f
 }
 
 // criuProcessor asks what a node asks before its first move.

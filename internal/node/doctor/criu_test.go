@@ -39,7 +39,8 @@ func TestCRIUIsAdvice(t *testing.T) {
 func TestRealCRIU(t *testing.T) {
 	testenv.CRIU(t, criu.Find)
 	fs := new(Machine).criu(t.Context())
-	if !find(t, fs, "criu").OK || !find(t, fs, "criu-check").OK || !find(t, fs, "criu-processor").OK {
+	if !find(t, fs, "criu").OK || !find(t, fs, "criu-check").OK || !find(t, fs, "criu-processor").OK ||
+		find(t, fs, "criu-images").OK != strings.Contains(fs[0].Text, "/unum/criu/") {
 		t.Errorf("%+v", fs)
 	}
 }
@@ -56,6 +57,16 @@ func TestCRIUThatCannotDescribeTheProcessor(t *testing.T) {
 	t.Setenv(criu.Env, path)
 	if f := find(t, new(Machine).criu(t.Context()), "criu-processor"); f.OK || !strings.Contains(f.Effect, "cannot be moved") {
 		t.Errorf("%+v", f)
+	}
+}
+
+func TestCRIUForImages(t *testing.T) {
+	installed := criu.Tool{Argv: []string{"/usr/sbin/criu"}}
+	for env, fixable := range map[string]bool{"": true, "/usr/sbin/criu": false} {
+		t.Setenv(criu.Env, env)
+		if f := criuForImages(installed); f.OK || f.Fixable() != fixable {
+			t.Errorf("%s=%s: %+v", criu.Env, env, f)
+		}
 	}
 }
 

@@ -53,3 +53,27 @@ func TestToolsOutsideThePath(t *testing.T) {
 		t.Errorf("%+v", f)
 	}
 }
+
+func TestMemoryControllerDisabled(t *testing.T) {
+	for _, c := range []struct {
+		cmdline, cgroups string
+		want             bool
+	}{
+		{"rootwait\n", "cpu\t0\t80\t1\nmemory\t0\t80\t0\n", true},
+		{"cgroup_disable=memory rootwait\n", "cpu\t0\t80\t1\n", true},
+		{"cgroup_disable=cpuset,memory\n", "", true},
+		{"cgroup_disable=memory cgroup_enable=memory\n", "", false},
+		{"cgroup_disable=cpuset cgroup_no_v1=memory\n", "", false},
+		{"quiet\n", "memory\t0\t80\t1\n", false},
+	} {
+		if memoryDisabled(c.cmdline, c.cgroups) != c.want {
+			t.Errorf("%+v", c)
+		}
+	}
+}
+
+func TestPassthroughNamesItsUse(t *testing.T) {
+	if f := new(Machine).passthrough(t.Context()); !strings.Contains(f.Effect, "session volumes") {
+		t.Errorf("%+v", f)
+	}
+}

@@ -31,11 +31,16 @@ const (
 // machine where it cannot be done.
 func Install(ctx context.Context, out io.Writer) error { return install(ctx, Private, out) }
 
-func install(ctx context.Context, dir string, out io.Writer) error {
+// Copy is like Install, but copies an installed CRIU and its libraries. It needs neither Debian nor a network.
+func (t Tool) Copy(ctx context.Context, out io.Writer) error {
+	return install(ctx, Private, out, t.Argv[0])
+}
+
+func install(ctx context.Context, dir string, out io.Writer, from ...string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, installTime, errs.E(errs.Timeout, "install", "CRIU", "not finished after %v", installTime))
 	defer cancel()
 	var complaints bytes.Buffer
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", installScript, "install.sh", dir)
+	cmd := exec.CommandContext(ctx, "/bin/sh", append([]string{"-c", installScript, "install.sh", dir}, from...)...)
 	cmd.Stdout, cmd.Stderr = out, &complaints
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // so that apt ends with it
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }

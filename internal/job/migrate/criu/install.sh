@@ -3,6 +3,7 @@
 # libraries and loader. `unum doctor --fix` carries this file, and scripts/deps runs it.
 #
 #   install.sh [DIR]     makes the copy, unless a good one is in DIR
+#   install.sh DIR CRIU  likewise, but from that installed program, on any distribution
 #   install.sh --found   ends with 0 if the machine has a good CRIU, private or not
 #
 # DIR has criu, lib/ and lib/ld.so, which find.go relies on. After a failure the last line
@@ -29,6 +30,53 @@ if [ "${1:-}" = --found ]; then
 fi
 dir=${1:-$private}
 
+# One at a time: who comes second finds the work done, and what lies in $work is a dead one's.
+begin() {
+  mkdir -p "${dir%/*}"
+  exec 9<"${dir%/*}"
+  flock 9
+  if good_copy "$dir"; then
+    echo "CRIU $v is in $dir"
+    exit 0
+  fi
+  work=$dir.new
+  trap 'rm -rf "$work"' EXIT
+  trap 'exit 1' HUP INT TERM
+}
+
+finish() {
+  find "$work/copy" ! -type l -exec sync {} +
+  [ ! -e "$dir" ] || mv -T "$dir" "$work/broken"
+  mv -T "$work/copy" "$dir"
+  echo "CRIU $v is in $dir"
+  exit 0
+}
+
+# The copy runs as root among an image's files, so it must look for no code outside its own directory.
+if [ $# -gt 1 ]; then
+  printf '%s\n' 'glibc 2.34' "$(getconf GNU_LIBC_VERSION)" | sort -V -C ||
+    fail "a copy of $2 needs glibc 2.34 or newer, which looks up users without loading modules" 3
+  needed=$(ldd "$2") || fail "$2 is not a dynamically linked program" 3
+  begin
+  lib=$work/copy/lib
+  rm -rf "$work"
+  mkdir -p "$lib"
+  install "$2" "$work/copy/criu"
+  echo "$needed" | while read -r name _ path _; do
+    case $name:$path in
+      /*) install "$name" "$lib/ld.so" ;;
+      *:/*) install "$path" "$lib/$name" ;;
+    esac
+    # glibc loads this one on demand.
+    if [ "$name" = libc.so.6 ]; then install "${path%/*}/libgcc_s.so.1" "$lib"; fi
+  done
+  good_copy "$work/copy" || fail "the copy of $2 does not run, or is older than $least"
+  if LD_DEBUG=libs "$lib/ld.so" --library-path "$lib" --list "$work/copy/criu" 2>&1 | grep 'trying file=' | grep -qvF "=$lib/"; then
+    fail "$2 looks for libraries in fixed directories: build it without an RPATH" 3
+  fi
+  finish
+fi
+
 command -v apt-get >/dev/null || cannot "this machine has no apt"
 [ -r "$keyring" ] || cannot "this machine lacks Debian's keys"
 arch=$(dpkg --print-architecture)
@@ -50,17 +98,7 @@ fi
 mirrors=$(echo "$sources" | sed -n '/^cdrom:/d; s,/* .*,,p' | awk '!seen[$0]++')
 [ -n "$mirrors" ] || cannot "this machine uses no mirror of Debian"
 
-# One at a time: who comes second finds the work done, and what lies in $work is a dead one's.
-mkdir -p "${dir%/*}"
-exec 9<"${dir%/*}"
-flock 9
-if good_copy "$dir"; then
-  echo "CRIU $v is in $dir"
-  exit 0
-fi
-work=$dir.new
-trap 'rm -rf "$work"' EXIT
-trap 'exit 1' HUP INT TERM
+begin
 
 # fetch MIRROR SUITE leaves a copy in $work/copy. With no package known as installed, apt
 # brings all that CRIU stands on. Of the machine's settings those of the network hold; its
@@ -104,11 +142,7 @@ for mirror; do
     echo "fetching CRIU from Debian $suite"
     fetch "$mirror" "$suite" || continue
     good_copy "$work/copy" || { echo "that one does not run here, or is older than $least"; continue; }
-    find "$work/copy" ! -type l -exec sync {} +
-    [ ! -e "$dir" ] || mv -T "$dir" "$work/broken"
-    mv -T "$work/copy" "$dir"
-    echo "CRIU $v is in $dir"
-    exit 0
+    finish
   done
 done
 fail "no CRIU $least or newer could be fetched from this machine's mirror of Debian"

@@ -176,3 +176,26 @@ func TestInstallIsGivenUp(t *testing.T) {
 	}
 	m.expect("")
 }
+
+// TestCopyOfInstalledProgram: the copy outlives the original's libraries. One that would search an image is refused.
+func TestCopyOfInstalledProgram(t *testing.T) {
+	testenv.Program(t, "gcc")
+	for tags, version := range map[string]string{"--enable-new-dtags": "4.2", "--disable-new-dtags": ""} {
+		m := &mirror{t: t, root: t.TempDir(), dir: t.TempDir() + "/unum/criu"}
+		m.write("lib.c", `const char *version(void) { return "Version: 4.2"; }`)
+		m.write("main.c", `int puts(const char *); const char *version(void); int main(void) { puts(version()); }`)
+		build := exec.Command("sh", "-ec", `gcc -shared -fPIC -o libv.so lib.c; gcc -o criu main.c -L. -lv -Wl,-rpath,"$PWD",`+tags)
+		build.Dir = m.root
+		if out, err := build.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		err := install(t.Context(), m.dir, io.Discard, m.root+"/criu")
+		if version != "" && err != nil || version == "" && !strings.Contains(fmt.Sprint(err), "RPATH") {
+			t.Errorf("%s: %v", tags, err)
+		}
+		if err := os.RemoveAll(m.root); err != nil {
+			t.Fatal(err)
+		}
+		m.expect(version)
+	}
+}
