@@ -41,12 +41,16 @@ test-full: build
 	@scripts/deps full
 	@$(SELECT) scripts/test full $(TESTFLAGS)
 
-# The package on two emulated Debian 12 machines. Needs root; not part of CI.
+# The package on two emulated machines of each Debian release. Needs root; not part of CI.
 GUESTS ?= /var/cache/unum-guests
+DEBIAN ?= 12 13
 test-guests: build
 	@scripts/deps guests
-	test/guests/mkimage $(GUESTS)
-	deb=$$(packaging/build-deb bin) && UNUM_DEB=$$deb UNUM_GUESTS=$(abspath $(GUESTS)) $(GO) test -v -count=1 -timeout 2h ./test/guests $(TESTFLAGS)
+	deb=$$(packaging/build-deb bin) && failed=0 && for release in $(DEBIAN); do \
+	  echo "Debian $$release"; image=$(abspath $(GUESTS))/$$release; \
+	  test/guests/mkimage $$image $$release && \
+	  UNUM_DEB=$$deb UNUM_GUESTS=$$image UNUM_DEBIAN=$$release $(GO) test -v -count=1 -timeout 2h ./test/guests $(TESTFLAGS) || failed=1; \
+	done && exit $$failed
 
 # The quick tests of the concurrent packages under the race detector, which needs cgo.
 RACE = $(addprefix ./internal/,cluster/rpc cluster/gossip cluster/multiraft store/segment store/block fs/server service/proxy)

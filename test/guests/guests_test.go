@@ -20,6 +20,9 @@ func TestStockDebian(t *testing.T) {
 	if image == "" {
 		t.Skip("boots emulated machines: make test-guests")
 	}
+	if debian.kernel == "" {
+		t.Fatal("UNUM_DEBIAN must name the image's release: 12 or 13")
+	}
 	privateRun(t)
 	w := &world{alpha: newGuest(t, "alpha", 1), beta: newGuest(t, "beta", 2), witnessDir: t.TempDir()}
 	t.Cleanup(func() {
@@ -44,6 +47,7 @@ func TestStockDebian(t *testing.T) {
 		{"memory", w.memory, false},
 		{"cpu", w.cpu, false},
 		{"limits", w.limits, false},
+		{"compose", w.compose, false},
 		{"restart", w.restart, false},
 		{"crash", w.crash, false},
 		{"one-time-flag", w.oneTimeFlag, false},
@@ -80,11 +84,22 @@ func (w *world) install(t *testing.T) {
 				g.boot(t)
 				g.put(t, deb, "unum.deb")
 				g.put(t, "../../bin/unum", "/opt/unum")
-				g.must(t, "chmod +x /opt/unum; dpkg --force-unsafe-io -i unum.deb; test -f /usr/share/doc/unum/docs/operations/install.md; uname -r; stat -fc %T /sys/fs/cgroup", "\n6.1.", "cgroup2fs")
+				g.must(t, "chmod +x /opt/unum; dpkg --force-unsafe-io -i unum.deb; test -f /usr/share/doc/unum/docs/operations/install.md; uname -r; stat -fc %T /sys/fs/cgroup", "\n"+debian.kernel, "cgroup2fs")
+				g.must(t, "dpkg-query -W -f '${Depends}' unum", "runc")
+				if debian.ufw {
+					g.enableFirewall(t)
+				}
 			})
 		})
 	}
 	wg.Wait()
+}
+
+// enableFirewall opens only ssh and what the manual asks for.
+func (g *guest) enableFirewall(t *testing.T) {
+	g.must(t, "ufw allow 22/tcp; ufw allow 7400/tcp; ufw --force enable; ufw status verbose", "Status: active", "deny (incoming)")
+	g.must(t, "unum doctor | grep net-firewall", "the firewall drops")
+	g.must(t, "ufw route allow in on unump+; ufw allow in on unump+; unum doctor", "ok      net-firewall")
 }
 
 // failedStart: a daemon that cannot start leaves the unit as it was, and systemd reads odd flags as typed.
@@ -116,7 +131,7 @@ func (w *world) start(t *testing.T) {
 }
 
 func (w *world) doctor(t *testing.T) {
-	w.beta.must(t, asAna+"unum doctor", "Linux 6.6", "Linux 6.9", "ok      lab-tc", "ok      device-number", "ok      lab-mkfs.ext4", "ok      cgroups", "ok      criu:", "ok      service")
+	w.beta.must(t, asAna+"unum doctor", append(debian.doctor, "ok      runc", "ok      lab-tc", "ok      device-number", "ok      lab-mkfs.ext4", "ok      cgroups", "ok      criu:", "ok      service")...)
 }
 
 // names: Linux 6.1 cannot expire a name, so it caches names briefly and a recall waits for them.
@@ -259,6 +274,10 @@ func (g *guest) local(t *testing.T, script string) string {
 
 // restart: Linux 6.1 cannot keep the mount, so each job moves, is reattached, or ends with the reason.
 func (w *world) restart(t *testing.T) {
+	if debian.keepsMount {
+		w.outlives(t, "restart", "systemctl restart unum")
+		return
+	}
 	moves := w.alpha.counter(t, w.beta, "restart")
 	holds := w.beta.local(t, "exec 3> /unum/held; sleep 1001")
 	waits := w.beta.local(t, "until test -e /tmp/restarted; do sleep 2; done; echo again > /unum/reattached")
@@ -271,8 +290,24 @@ func (w *world) restart(t *testing.T) {
 	w.beta.expect(t, "unum down --keep", 125, "Linux 6.9")
 }
 
-// crash: the mount dies with the daemon.
+// outlives: a job keeps its open file while a command replaces the daemon.
+func (w *world) outlives(t *testing.T, name, command string) {
+	file := "/unum/" + name
+	job := w.beta.local(t, "exec > "+file+"; echo before; sync "+file+"; touch /tmp/"+name+"; while test -e /tmp/"+name+"; do sleep 2; done; echo after")
+	w.beta.until(t, "test -e /tmp/"+name)
+	old := w.beta.must(t, "cat /run/unum/unum.pid")
+	w.beta.must(t, command)
+	w.beta.until(t, "test $(cat /run/unum/unum.pid) != "+old+" && unum status --healthy && "+underUnit)
+	w.beta.must(t, "rm /tmp/"+name+"; unum wait "+job)
+	w.alpha.must(t, "cat "+file, "before\nafter")
+}
+
+// crash: on Linux 6.1, the mount dies with the daemon.
 func (w *world) crash(t *testing.T) {
+	if debian.keepsMount {
+		w.outlives(t, "crash", "kill -KILL $(cat /run/unum/unum.pid)")
+		return
+	}
 	job := w.beta.local(t, "exec sleep 1002")
 	w.beta.must(t, "kill -KILL $(cat /run/unum/unum.pid)")
 	w.beta.until(t, "! pgrep -fx 'sleep 1002' && unum status --healthy")

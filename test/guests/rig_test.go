@@ -1,4 +1,4 @@
-// Package guests runs tests on emulated Debian 12 machines with the stock kernel, systemd and control
+// Package guests runs tests on emulated Debian machines with the stock kernel, systemd and control
 // groups of version 2: the Debian package on two, and the kernel's NFS client on one. make test-guests runs it.
 package guests
 
@@ -16,6 +16,17 @@ import (
 
 // image is the directory that mkimage has filled, and deb the package to install.
 var image, deb = os.Getenv("UNUM_GUESTS"), os.Getenv("UNUM_DEB")
+
+// debian describes the release in the image.
+var debian = map[string]struct {
+	kernel     string
+	keepsMount bool     // while the daemon restarts
+	ufw        bool     // the tests enable it
+	doctor     []string // what it says about the kernel
+}{
+	"12": {kernel: "6.1.", doctor: []string{"Linux 6.6", "Linux 6.9"}},
+	"13": {kernel: "6.12.", keepsMount: true, ufw: true, doctor: []string{"ok      kernel-names", "ok      kernel-restart"}},
+}[os.Getenv("UNUM_DEBIAN")]
 
 // patience bounds each step. Emulation on a busy host is slow, so no test asserts a time.
 const patience = 5 * time.Minute
