@@ -7,8 +7,8 @@ import (
 
 // The ports that every node opens while any service has a host.
 const (
-	HTTPPort  = 80
-	HTTPSPort = 443
+	HTTPPort  = 80  // redirects, and answers ACME challenges
+	HTTPSPort = 443 // forwards to the replicas
 )
 
 // Host routes the HTTPS requests for a name to a port of the replicas.
