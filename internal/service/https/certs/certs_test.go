@@ -119,7 +119,8 @@ func TestImportedFiles(t *testing.T) {
 }
 
 func FuzzParsePair(f *testing.F) {
-	f.Add(pair(30, shop))
+	chain, key := pair(30, shop)
+	f.Add(chain, key)
 	f.Fuzz(func(_ *testing.T, chain, key []byte) { parsePair(chain, key, today) })
 }
 
