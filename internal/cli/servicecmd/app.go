@@ -137,9 +137,9 @@ func printAppDetails(w io.Writer, a *app.JSON) {
 
 func appLogsCommand(exit Exit) *cobra.Command {
 	cmd := &cobra.Command{Use: "logs APP [SERVICE...]", Short: "Print the output of an application's services", Args: cobra.MinimumNArgs(1),
-		Long:    "Print the output of an application's services, or of those named. Each line begins with its service and its job's ID.",
-		Example: "  unum app logs shop\n  unum app logs -f shop web db"}
-	follow := cmd.Flags().BoolP("follow", "f", false, "keep printing, also for later replicas, until the services are removed")
+		Long:    "Print the output of an application's services, or of those named, in order of time.\nEach line begins with its service and its job's ID.",
+		Example: "  unum app logs shop\n  unum app logs -f -t --tail 20 shop web db"}
+	flags := newLogFlags(cmd)
 	cmd.RunE = onApp(exit, func(in *invocation, a *app.App, chosen []string) error {
 		for _, name := range chosen {
 			if !slices.ContainsFunc(a.Services, func(s *api.Service) bool { return s.Spec.App.Service == name || s.Name == name }) {
@@ -152,7 +152,7 @@ func appLogsCommand(exit Exit) *cobra.Command {
 				labels[s.Name] = key + " "
 			}
 		}
-		return in.printLogs(labels, *follow)
+		return in.printLogs(labels, flags)
 	})
 	return cmd
 }

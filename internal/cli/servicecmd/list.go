@@ -1,20 +1,16 @@
 package servicecmd
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/control/api"
@@ -93,83 +89,4 @@ func printDetails(w io.Writer, p *api.Service, s *view.ServiceJSON) {
 			printf(w, "version %d was rolled back\n", f.Version)
 		}
 	}
-}
-
-func logsCommand(exit Exit) *cobra.Command {
-	cmd := &cobra.Command{Use: "logs NAME", Short: "Print the output of the replicas", Args: cobra.ExactArgs(1),
-		Long:    "Print the output of the last replica that failed, and of the present ones. Each line begins with its job's ID.",
-		Example: "  unum service logs web\n  unum service logs -f web"}
-	follow := cmd.Flags().BoolP("follow", "f", false, "keep printing, also for later replicas, until the service is removed")
-	cmd.RunE = run(exit, func(in *invocation, args []string) error {
-		return in.printLogs(map[string]string{args[0]: ""}, *follow)
-	})
-	return cmd
-}
-
-// printLogs prints the output of services. labels maps the name of each to the start of its lines.
-func (in *invocation) printLogs(labels map[string]string, follow bool) error {
-	var printing sync.Mutex
-	stdout, stderr := &prefixer{w: in.out}, &prefixer{w: in.errOut}
-	show := func(label string, p *api.ServiceOutput) error {
-		printing.Lock()
-		defer printing.Unlock()
-		switch stdout.label, stderr.label = label, label; p.Fd {
-		case 0:
-			defer printf(in.errOut, "unum: job %d: %s\n", p.Job, string(p.Data))
-			return stderr.endLine()
-		case 1:
-			return stdout.write(p.Job, p.Data)
-		}
-		return stderr.write(p.Job, p.Data)
-	}
-	var readers errgroup.Group
-	if !follow {
-		readers.SetLimit(1)
-	}
-	for _, name := range slices.Sorted(maps.Keys(labels)) {
-		readers.Go(func() error {
-			pieces, err := in.daemon.Services.Logs(in.ctx, &api.ServiceLogsRequest{Name: name, Follow: follow})
-			for err == nil {
-				var p *api.ServiceOutput
-				if p, err = pieces.Recv(); err == nil {
-					err = show(labels[name], p)
-				} else if err == io.EOF {
-					return nil
-				}
-			}
-			return err
-		})
-	}
-	return cmp.Or(readers.Wait(), errors.Join(stdout.endLine(), stderr.endLine()))
-}
-
-// prefixer merges the output of jobs. A line never holds that of two.
-type prefixer struct {
-	w     io.Writer
-	label string // precedes the job's ID
-	open  uint64 // the job whose line is unfinished, or 0
-}
-
-func (p *prefixer) write(job uint64, data []byte) error {
-	var out []byte
-	for line := range bytes.Lines(data) {
-		if p.open != job {
-			if p.open != 0 {
-				out = append(out, '\n')
-			}
-			out = fmt.Appendf(out, "%s%d | ", p.label, job)
-		}
-		if out, p.open = append(out, line...), job; line[len(line)-1] == '\n' {
-			p.open = 0
-		}
-	}
-	_, err := p.w.Write(out)
-	return err
-}
-
-func (p *prefixer) endLine() error {
-	if p.open == 0 {
-		return nil
-	}
-	return p.write(p.open, []byte("\n"))
 }

@@ -1654,7 +1654,9 @@ func (x *ServiceFailure) GetOutput() []byte {
 type ServiceLogsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Follow        bool                   `protobuf:"varint,2,opt,name=follow,proto3" json:"follow,omitempty"` // until the service is removed
+	Follow        bool                   `protobuf:"varint,2,opt,name=follow,proto3" json:"follow,omitempty"` // until the services are removed
+	MoreNames     []string               `protobuf:"bytes,3,rep,name=more_names,json=moreNames,proto3" json:"more_names,omitempty"`
+	Tail          *uint32                `protobuf:"varint,4,opt,name=tail,proto3,oneof" json:"tail,omitempty"` // begin with this many lines of each service
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1703,11 +1705,27 @@ func (x *ServiceLogsRequest) GetFollow() bool {
 	return false
 }
 
+func (x *ServiceLogsRequest) GetMoreNames() []string {
+	if x != nil {
+		return x.MoreNames
+	}
+	return nil
+}
+
+func (x *ServiceLogsRequest) GetTail() uint32 {
+	if x != nil && x.Tail != nil {
+		return *x.Tail
+	}
+	return 0
+}
+
 type ServiceOutput struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
 	Fd            int32                  `protobuf:"varint,2,opt,name=fd,proto3" json:"fd,omitempty"` // 1 or 2; 0: data is a sentence about the output
 	Data          []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	Service       string                 `protobuf:"bytes,4,opt,name=service,proto3" json:"service,omitempty"`
+	Time          *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"` // when its lines began; missing if unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1759,6 +1777,20 @@ func (x *ServiceOutput) GetFd() int32 {
 func (x *ServiceOutput) GetData() []byte {
 	if x != nil {
 		return x.Data
+	}
+	return nil
+}
+
+func (x *ServiceOutput) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ServiceOutput) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
 	}
 	return nil
 }
@@ -1919,14 +1951,20 @@ const file_services_proto_rawDesc = "" +
 	"\x04time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1f\n" +
 	"\vrolled_back\x18\a \x01(\bR\n" +
 	"rolledBack\x12\x16\n" +
-	"\x06output\x18\b \x01(\fR\x06output\"@\n" +
+	"\x06output\x18\b \x01(\fR\x06output\"\x81\x01\n" +
 	"\x12ServiceLogsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06follow\x18\x02 \x01(\bR\x06follow\"E\n" +
+	"\x06follow\x18\x02 \x01(\bR\x06follow\x12\x1d\n" +
+	"\n" +
+	"more_names\x18\x03 \x03(\tR\tmoreNames\x12\x17\n" +
+	"\x04tail\x18\x04 \x01(\rH\x00R\x04tail\x88\x01\x01B\a\n" +
+	"\x05_tail\"\x8f\x01\n" +
 	"\rServiceOutput\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x0e\n" +
 	"\x02fd\x18\x02 \x01(\x05R\x02fd\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data2\xaf\x03\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\x12\x18\n" +
+	"\aservice\x18\x04 \x01(\tR\aservice\x12.\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time2\xaf\x03\n" +
 	"\bServices\x129\n" +
 	"\x03Put\x12\x1a.unum.v1.PutServiceRequest\x1a\x16.unum.v1.ServiceChange\x12C\n" +
 	"\x04List\x12\x1c.unum.v1.ListServicesRequest\x1a\x1d.unum.v1.ListServicesResponse\x12=\n" +
@@ -2000,25 +2038,26 @@ var file_services_proto_depIdxs = []int32{
 	23, // 18: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
 	8,  // 19: unum.v1.Service.source:type_name -> unum.v1.AppSource
 	23, // 20: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
-	10, // 21: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
-	14, // 22: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
-	13, // 23: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
-	12, // 24: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
-	12, // 25: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
-	19, // 26: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
-	24, // 27: unum.v1.Services.Exec:input_type -> unum.v1.ExecInput
-	11, // 28: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
-	15, // 29: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
-	11, // 30: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
-	11, // 31: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
-	11, // 32: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
-	20, // 33: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
-	25, // 34: unum.v1.Services.Exec:output_type -> unum.v1.ExecOutput
-	28, // [28:35] is the sub-list for method output_type
-	21, // [21:28] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	23, // 21: unum.v1.ServiceOutput.time:type_name -> google.protobuf.Timestamp
+	10, // 22: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
+	14, // 23: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
+	13, // 24: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
+	12, // 25: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
+	12, // 26: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
+	19, // 27: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
+	24, // 28: unum.v1.Services.Exec:input_type -> unum.v1.ExecInput
+	11, // 29: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
+	15, // 30: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
+	11, // 31: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
+	11, // 32: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
+	11, // 33: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
+	20, // 34: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
+	25, // 35: unum.v1.Services.Exec:output_type -> unum.v1.ExecOutput
+	29, // [29:36] is the sub-list for method output_type
+	22, // [22:29] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_services_proto_init() }
@@ -2027,6 +2066,7 @@ func file_services_proto_init() {
 		return
 	}
 	file_containers_proto_init()
+	file_services_proto_msgTypes[17].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

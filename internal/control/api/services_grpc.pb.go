@@ -40,7 +40,7 @@ type ServicesClient interface {
 	Scale(ctx context.Context, in *ScaleServiceRequest, opts ...grpc.CallOption) (*ServiceChange, error)
 	Rollback(ctx context.Context, in *ServiceName, opts ...grpc.CallOption) (*ServiceChange, error)
 	Remove(ctx context.Context, in *ServiceName, opts ...grpc.CallOption) (*ServiceChange, error)
-	// Logs streams the output of the replicas, and of the last one that failed.
+	// Logs streams the output of the replicas, and of the last one that failed, in order of time.
 	Logs(ctx context.Context, in *ServiceLogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ServiceOutput], error)
 	// Exec runs a command in the container of a replica, for the owner or root.
 	Exec(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecInput, ExecOutput], error)
@@ -149,7 +149,7 @@ type ServicesServer interface {
 	Scale(context.Context, *ScaleServiceRequest) (*ServiceChange, error)
 	Rollback(context.Context, *ServiceName) (*ServiceChange, error)
 	Remove(context.Context, *ServiceName) (*ServiceChange, error)
-	// Logs streams the output of the replicas, and of the last one that failed.
+	// Logs streams the output of the replicas, and of the last one that failed, in order of time.
 	Logs(*ServiceLogsRequest, grpc.ServerStreamingServer[ServiceOutput]) error
 	// Exec runs a command in the container of a replica, for the owner or root.
 	Exec(grpc.BidiStreamingServer[ExecInput, ExecOutput]) error

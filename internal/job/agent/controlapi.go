@@ -71,7 +71,7 @@ func (a *jobsAPI) Wait(ctx context.Context, req *api.WaitRequest) (*api.WaitResp
 }
 
 func (a *jobsAPI) Logs(req *api.LogsRequest, out grpc.ServerStreamingServer[api.LogsResponse]) error {
-	has := &seen{ids.Incarnation(req.Incarnation), [2]int64{int64(req.Stdout), int64(req.Stderr)}}
+	has := &seen{incarnation: ids.Incarnation(req.Incarnation), at: [2]int64{int64(req.Stdout), int64(req.Stderr)}}
 	return a.h.output(out.Context(), ids.Job(req.Job), a.user(out.Context(), req.Job), req.Follow, has, func(fd int, data []byte) error {
 		piece := &api.LogsResponse{Fd: int32(fd), Data: data, Incarnation: uint64(has.incarnation)}
 		if fd == 0 {

@@ -313,6 +313,7 @@ func (h *Home) Logs(ctx context.Context, id ids.Job, uid uint32, follow bool, ou
 type seen struct {
 	incarnation ids.Incarnation
 	at          [2]int64
+	view        logView
 }
 
 // output is Logs for one who has seen some of it, of which it keeps count. Who follows a
@@ -370,7 +371,7 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 // on from a checkpoint he keeps what he has of the time before.
 func (h *Home) anew(ctx context.Context, rec *jobstate.Job, has *seen) string {
 	was := *has
-	if *has = (seen{incarnation: rec.Runs()}); rec.Past == "" {
+	if *has = (seen{incarnation: rec.Runs(), view: was.view}); rec.Past == "" {
 		return ""
 	}
 	now := h.told(ctx, *rec).Record
@@ -419,7 +420,7 @@ func (h *Home) next(ctx context.Context, rec *jobstate.Job, away bool) (jobstate
 // logs gives the output that is on the node of rec, but for what somebody has.
 func (h *Home) logs(ctx context.Context, rec *jobstate.Job, req proto.LogsReq, has *seen, out func(fd int, data []byte) error) error {
 	id := rec.ID
-	req.Job, req.From = id, has.at
+	req.Job, req.From, req.Times, req.Tail = id, has.at, has.view.times, has.view.tail
 	dctx, cancel := context.WithTimeout(ctx, proto.DialTimeout)
 	conn, err := h.cfg.RPC.Dial(dctx, rec.Node, proto.StreamLogs)
 	cancel()
@@ -444,6 +445,9 @@ func (h *Home) logs(ctx context.Context, rec *jobstate.Job, req proto.LogsReq, h
 		}
 		switch f.Type {
 		case proto.LogOut, proto.LogErr:
+			if len(f.Header) == 0 || wire.Unmarshal(f.Header, &has.view.time) != nil {
+				has.view.time = 0
+			}
 			if err := out(int(f.Type), f.Body); err != nil {
 				return err
 			}
@@ -452,6 +456,11 @@ func (h *Home) logs(ctx context.Context, rec *jobstate.Job, req proto.LogsReq, h
 			var m proto.Gap
 			if err := wire.Unmarshal(f.Header, &m); err != nil || m.Stream < 0 || m.Stream >= len(has.at) {
 				return errs.E(errs.Corrupt, "", "", "node %s sent an invalid output message", h.nodeName(rec.Node))
+			}
+			if m.Skipped {
+				has.at[m.Stream] += m.Bytes
+				has.view.tail = nil
+				continue
 			}
 			where, fate := "the beginning", "is no longer kept"
 			if has.at[m.Stream] > 0 {

@@ -340,12 +340,11 @@ func (s peerServer) logs(ctx context.Context, conn net.Conn, r proto.LogsReq) er
 	if r.UID != 0 && r.UID != mt.Record.Spec.UID {
 		return errs.E(errs.Permission, "", "", "job %d belongs to another user", r.Job)
 	}
-	var streams [2]*logs.Reader
-	for i, name := range logs.Streams {
-		streams[i] = logs.NewReader(dir, name, r.From[i])
-		defer streams[i].Close()
+	if err := skipToTail(conn, dir, &r); err != nil {
+		return errs.Wrap(err, "", "")
 	}
-	buf := make([]byte, proto.CopyBuf)
+	output := logs.NewOutput(dir, r.From, r.Times)
+	defer output.Close()
 	t := time.NewTicker(followTick)
 	defer t.Stop()
 	for {
@@ -355,27 +354,8 @@ func (s peerServer) logs(ctx context.Context, conn net.Conn, r proto.LogsReq) er
 		if j != nil {
 			over, ended = j.over, closed(j.over)
 		}
-		for i, log := range streams {
-			end, err := log.End()
-			if err != nil {
-				return errs.Wrap(err, "", "")
-			}
-			// What comes meanwhile is for the next round: a job may write faster than this.
-			for log.At() < end {
-				n, gone, err := log.Read(buf[:min(end-log.At(), proto.CopyBuf)])
-				if err != nil && err != io.EOF {
-					return errs.Wrap(err, "", "")
-				}
-				if gone > 0 && wire.WriteFrame(conn, proto.LogGone, wire.MustMarshal(proto.Gap{Stream: i, Bytes: gone}), nil) != nil {
-					return nil
-				}
-				if n == 0 {
-					break
-				}
-				if wire.WriteFrame(conn, byte(proto.LogOut+i), nil, buf[:n]) != nil {
-					return nil
-				}
-			}
+		if err := output.Copy(func(c logs.Chunk) error { return sendChunk(conn, c) }); err != nil {
+			return errs.Wrap(err, "", "")
 		}
 		if ended || !r.Follow {
 			return nil
@@ -389,6 +369,38 @@ func (s peerServer) logs(ctx context.Context, conn net.Conn, r proto.LogsReq) er
 		case <-ctx.Done():
 		}
 	}
+}
+
+// skipToTail advances r.From as r.Tail says, and tells the reader.
+func skipToTail(conn net.Conn, dir string, r *proto.LogsReq) error {
+	if r.Tail == nil {
+		return nil
+	}
+	for i, name := range logs.Streams {
+		from, err := logs.Tail(dir, name, *r.Tail)
+		if err != nil {
+			return err
+		}
+		gap := proto.Gap{Stream: i, Bytes: max(from-r.From[i], 0), Skipped: true}
+		if err := wire.WriteFrame(conn, proto.LogGone, wire.MustMarshal(gap), nil); err != nil {
+			return err
+		}
+		r.From[i] += gap.Bytes
+	}
+	return nil
+}
+
+func sendChunk(conn net.Conn, c logs.Chunk) error {
+	if c.Gone > 0 {
+		if err := wire.WriteFrame(conn, proto.LogGone, wire.MustMarshal(proto.Gap{Stream: c.Stream, Bytes: c.Gone}), nil); err != nil || len(c.Data) == 0 {
+			return err
+		}
+	}
+	var header []byte
+	if c.Time != 0 {
+		header = wire.MustMarshal(c.Time)
+	}
+	return wire.WriteFrame(conn, byte(proto.LogOut+c.Stream), header, c.Data)
 }
 
 // awaitClose waits, not for ever, until the peer has read and closed.

@@ -5,6 +5,9 @@
 // is a file with part of a stream: `out` starts at offset 0 and `out.N` at offset N. A job with little
 // stored output has only `out`.
 //
+// A replica also has the streams `out-times` and `err-times`, with one mark for each write: its offset and its time.
+// Output without a mark has no time. Marks are copied to other nodes, but are not part of a migration.
+//
 // Invariants:
 //   - At most Bound.Most bytes of a stream are kept.
 //   - While the disk has less than Bound.Spare free, a stream releases space and uses no more, except

@@ -32,8 +32,9 @@ var Streams = [2]string{"out", "err"}
 
 // Bound says how much is kept.
 type Bound struct {
-	Most  int64 `cbor:"1,keyasint"` // bytes of a stream
-	Spare int64 `cbor:"2,keyasint"` // bytes of the disk that are for others
+	Most  int64 `cbor:"1,keyasint"`           // bytes of a stream
+	Spare int64 `cbor:"2,keyasint"`           // bytes of the disk that are for others
+	Times bool  `cbor:"3,keyasint,omitempty"` // Open also records the time of each write
 }
 
 const (

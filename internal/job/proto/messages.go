@@ -214,6 +214,10 @@ type LogsReq struct {
 	From   [2]int64 `cbor:"4,keyasint,omitempty"` // offsets in stdout and stderr
 
 	Copy bool `cbor:"40,keyasint,omitempty"` // of another node's job (package logcopy)
+
+	// Release 0.3 ignores these two.
+	Times bool    `cbor:"55,keyasint,omitempty"` // merge the streams; a frame's header is its time, in Unix nanoseconds
+	Tail  *uint32 `cbor:"56,keyasint,omitempty"` // skip all but this many lines of each stream
 }
 
 // Frame types of a logs stream: output of descriptor 1, of 2, the end, a refusal, or a
@@ -228,8 +232,9 @@ const (
 
 // Gap is what LogGone says.
 type Gap struct {
-	Stream int   `cbor:"1,keyasint"` // 0 is stdout, 1 stderr
-	Bytes  int64 `cbor:"2,keyasint"`
+	Stream  int   `cbor:"1,keyasint"` // 0 is stdout, 1 stderr
+	Bytes   int64 `cbor:"2,keyasint"`
+	Skipped bool  `cbor:"55,keyasint,omitempty"` // because of LogsReq.Tail
 }
 
 // Refuse encodes an error.

@@ -298,12 +298,12 @@ func (k keys) Write(p []byte) (int, error) {
 // keepIn has what the program of a detached job prints written to the job's directory.
 func (e *ends) keepIn(dir int, b logs.Bound) {
 	for i, name := range logs.Streams {
-		e.kept[i] = lazyLog(sync.OnceValue(func() *logs.Writer { return logs.NewWriter(dir, name, b) }))
+		e.kept[i] = lazyLog(sync.OnceValue(func() io.Writer { return logs.Open(dir, name, b) }))
 	}
 }
 
 // lazyLog opens a log at its first write, because the earlier output of a live task arrives after its start.
-type lazyLog func() *logs.Writer
+type lazyLog func() io.Writer
 
 func (l lazyLog) Write(b []byte) (int, error) { return l().Write(b) }
 

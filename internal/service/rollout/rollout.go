@@ -119,7 +119,7 @@ type step struct {
 // Step returns what to do next for a service, which it does not modify.
 func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 	s := step{service.Clone(), in}
-	s.Replicas = slices.DeleteFunc(s.Replicas, func(r servicestate.Replica) bool { return r.Retiring && s.condition(&r) == Fenced })
+	s.dropFenced()
 	stable := p.judge(s)
 	wanted := s.Needed()
 	if s.Removing || in.Disabled {

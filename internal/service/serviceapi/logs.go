@@ -2,18 +2,23 @@ package serviceapi
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"iter"
 	"slices"
-	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/service/logmerge"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
@@ -23,6 +28,10 @@ const (
 	tailLines = 10
 	// logsPoll is how often a follower looks for new replicas.
 	logsPoll = 250 * time.Millisecond
+	// maxTail bounds the memory for the last lines of all services in one request, in bytes.
+	maxTail = 64 << 20
+	// maxLogPiece bounds the data of one message, in bytes.
+	maxLogPiece = 64 << 10
 )
 
 // lastOutput returns the end of a job's stdout and then of its stderr, or nothing if it cannot be read in time.
@@ -48,62 +57,143 @@ func (sv *Server) lastOutput(ctx context.Context, job ids.Job) (out []byte) {
 
 // Logs implements api.ServicesServer.
 func (sv *Server) Logs(req *api.ServiceLogsRequest, out grpc.ServerStreamingServer[api.ServiceOutput]) error {
-	var readers sync.WaitGroup
-	defer readers.Wait()
-	ctx, cancel := context.WithCancel(out.Context())
-	defer cancel()
+	ctx := out.Context()
 	sv.sync(ctx)
-	s, err := sv.Managed(ctx, req.Name, false)
-	if err != nil {
-		return err
-	}
-	var sending sync.Mutex
-	read := func(job ids.Job) error {
-		send := func(fd int, data []byte) error {
-			sending.Lock()
-			defer sending.Unlock()
-			return out.Send(&api.ServiceOutput{Job: uint64(job), Fd: int32(fd), Data: data})
+	names := slices.Compact(slices.Sorted(slices.Values(append(req.MoreNames, req.Name))))
+	r := &logReader{sv: sv, req: req, out: out, logs: map[ids.Job]*agent.TimedLog{}}
+	var backlogs []iter.Seq[logmerge.Piece]
+	for _, name := range names {
+		s, err := sv.Managed(ctx, name, false)
+		if err != nil {
+			return err
 		}
-		err := sv.cfg.Home.Logs(ctx, job, 0, req.Follow, send) // as root, because the job's user may differ from the owner
-		if err != nil && ctx.Err() == nil {
-			send(0, []byte(errs.Line(err)))
-		}
-		return err
-	}
-	if !req.Follow {
-		for _, job := range sv.logged(s) {
-			if read(job) != nil && job != s.Failure.Job {
-				err = errs.E(errs.IO, "", "", "the output of some replicas is unavailable")
+		backlog := r.backlog(ctx, s)
+		if req.Tail != nil {
+			if backlog, err = logmerge.Tail(backlog, *req.Tail, maxTail/len(names)); err != nil {
+				return err
 			}
 		}
-		return err
+		backlogs = append(backlogs, backlog)
 	}
-	for seen := map[ids.Job]bool{}; err == nil; s, err = sv.Managed(ctx, req.Name, false) {
-		for _, job := range sv.logged(s) {
-			if !seen[job] {
-				seen[job] = true
-				readers.Go(func() { read(job) })
-			}
-		}
-		if !clock.Sleep(ctx, logsPoll) {
-			return ctx.Err()
+	for p := range logmerge.Merge(backlogs) {
+		if err := r.send(p); err != nil {
+			return err
 		}
 	}
-	if errs.Has(err, errs.NotFound) { // it has been removed, so the readers end by themselves
-		readers.Wait()
+	if req.Follow {
+		return r.follow(ctx, names)
+	}
+	return r.incomplete
+}
+
+// logReader is one call of Logs.
+type logReader struct {
+	sv         *Server
+	req        *api.ServiceLogsRequest
+	out        grpc.ServerStreamingServer[api.ServiceOutput]
+	logs       map[ids.Job]*agent.TimedLog // where the backlog ended; followers do not change the map
+	incomplete error
+}
+
+func (r *logReader) send(p logmerge.Piece) error {
+	for data := range slices.Chunk(p.Data, maxLogPiece) {
+		m := &api.ServiceOutput{Service: p.Service, Job: uint64(p.Job), Fd: int32(p.FD), Data: data}
+		if p.Time != 0 {
+			m.Time = timestamppb.New(time.Unix(0, p.Time))
+		}
+		if err := r.out.Send(m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// read yields a job's output, and then a sentence about any error that no later pass will retry.
+func (r *logReader) read(ctx context.Context, service string, job ids.Job, follow bool, yield func(logmerge.Piece) bool) error {
+	p, wanted := logmerge.Piece{Service: service, Job: job}, true
+	pass := func(fd int, at int64, data []byte) error {
+		p.FD, p.Time, p.Data = fd, at, bytes.Clone(data)
+		if wanted = wanted && yield(p); !wanted {
+			return context.Canceled
+		}
 		return nil
+	}
+	err := cmp.Or(r.logs[job], r.sv.cfg.Home.TimedLog(job, nil)).Read(ctx, follow, pass)
+	if err != nil && ctx.Err() == nil && follow == r.req.Follow {
+		pass(0, p.Time, []byte(errs.Line(err)))
 	}
 	return err
 }
 
-// logged returns the jobs of a service that have output: the last that failed, the last that finished, and the replicas.
-func (sv *Server) logged(s *servicestate.Service) []ids.Job {
-	jobs := slices.Compact([]ids.Job{s.Failure.Job, s.Current.Run.Job})
-	for _, r := range s.Replicas {
-		if !slices.Contains(jobs, r.Job) {
-			jobs = append(jobs, r.Job)
+// backlog returns what a service has written so far.
+func (r *logReader) backlog(ctx context.Context, s *servicestate.Service) iter.Seq[logmerge.Piece] {
+	var sources []iter.Seq[logmerge.Piece]
+	for _, job := range r.sv.logged(s) {
+		r.logs[job] = r.sv.cfg.Home.TimedLog(job, r.req.Tail)
+		sources = append(sources, func(yield func(logmerge.Piece) bool) {
+			err := r.read(ctx, s.Name, job, false, yield)
+			if expired := errs.Has(err, errs.NotFound) && slices.Contains(s.Stopped, job); err != nil && job != s.Failure.Job && !expired {
+				r.incomplete = errs.E(errs.IO, "", "", "the output of some replicas is unavailable")
+			}
+		})
+	}
+	return logmerge.Merge(sources)
+}
+
+// follow sends new output until all the services are removed.
+func (r *logReader) follow(ctx context.Context, names []string) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	readers, reading := errgroup.WithContext(ctx)
+	pieces := make(chan logmerge.Piece)
+	for _, name := range names {
+		readers.Go(func() error {
+			return r.sv.watchLogged(reading, name, func(job ids.Job) {
+				readers.Go(func() error {
+					r.read(reading, name, job, true, func(p logmerge.Piece) bool { pieces <- p; return true })
+					return nil // read has told the user, and the other replicas continue
+				})
+			})
+		})
+	}
+	go func() {
+		err = readers.Wait()
+		close(pieces)
+	}()
+	sendErr := logmerge.Live(ctx, pieces, r.send)
+	cancel()
+	for range pieces { // until the readers have ended
+	}
+	return cmp.Or(sendErr, err)
+}
+
+// watchLogged reports each job of a service that has output, until the service is removed.
+func (sv *Server) watchLogged(ctx context.Context, name string, found func(ids.Job)) error {
+	for seen := map[ids.Job]bool{}; ctx.Err() == nil; clock.Sleep(ctx, logsPoll) {
+		s, err := sv.Managed(ctx, name, false)
+		if errs.Has(err, errs.NotFound) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		for _, job := range sv.logged(s) {
+			if !seen[job] {
+				seen[job] = true
+				found(job)
+			}
 		}
 	}
+	return ctx.Err()
+}
+
+// logged returns the jobs of a service that have output: the last that failed, finished or stopped, and the replicas.
+func (sv *Server) logged(s *servicestate.Service) []ids.Job {
+	jobs := append([]ids.Job{s.Failure.Job, s.Current.Run.Job}, s.Stopped...)
+	for _, r := range s.Replicas {
+		jobs = append(jobs, r.Job)
+	}
+	slices.Sort(jobs)
+	jobs = slices.Compact(jobs)
 	return slices.DeleteFunc(jobs, func(id ids.Job) bool {
 		j, err := sv.cfg.State.View().Job(id)
 		return errs.Has(err, errs.NotFound) || err == nil && (j.State == jobstate.Waiting || j.Node == 0)

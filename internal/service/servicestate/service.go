@@ -36,6 +36,8 @@ type Service struct {
 
 	Source Source `cbor:"21,keyasint,omitzero"`
 	Awaits string `cbor:"22,keyasint,omitempty"` // describes the dependency that delays the current version
+
+	Stopped []ids.Job `cbor:"60,keyasint,omitempty"` // the last replicas, until others start; their output is still shown
 }
 
 // Restarts counts the replicas that have failed or lost their node, and describes the latest.
@@ -177,7 +179,7 @@ func (s *Service) Active() []*Version {
 // Clone returns a copy that the caller may change, except for the slices within versions.
 func (s *Service) Clone() *Service {
 	c := *s
-	c.Replicas, c.Older = slices.Clone(s.Replicas), slices.Clone(s.Older)
+	c.Replicas, c.Older, c.Stopped = slices.Clone(s.Replicas), slices.Clone(s.Older), slices.Clone(s.Stopped)
 	if s.Previous != nil {
 		c.Previous = new(*s.Previous)
 	}

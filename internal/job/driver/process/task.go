@@ -162,6 +162,7 @@ func (t *task) Start(spec *driver.Spec) (driver.Started, error) {
 func (t *task) shimSpec(spec *driver.Spec) *shim.Spec {
 	s := shimSpec(spec)
 	s.Job, s.Socket, s.Numbers, s.Output = uint64(t.id), t.d.cfg.Socket, t.numbers, t.d.cfg.Output
+	s.Output.Times = spec.Server
 	s.Hosts = t.d.cfg.Dir + "/" + shim.HostsFile
 	if t.cg.canFreeze() {
 		s.Cgroup = t.cg.file(".")

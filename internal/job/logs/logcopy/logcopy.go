@@ -58,6 +58,7 @@ type request struct {
 	Stream uint8        `cbor:"3,keyasint"`
 	From   int64        `cbor:"4,keyasint"`           // where the bytes belong; beyond the end they begin the copy anew
 	Whole  bool         `cbor:"5,keyasint,omitempty"` // the job prints no more
+	Times  []byte       `cbor:"6,keyasint,omitempty"` // from logs.Times
 }
 
 // Status says what a node has of a job's output.
@@ -215,6 +216,8 @@ func (c *Copier) sendCopy(ctx context.Context, to ids.Node, r jobstate.Job, whol
 			if len(data) == 0 && has.Ends[i] < ends[i] {
 				req.Stream = uint8(i)
 				req.From, data = tailPart(dir, i, has.Ends[i], ends[i])
+				times, reach := logs.Times(dir, logs.Streams[i], req.From, req.From+int64(len(data)))
+				req.Times, data = times, data[:reach-req.From]
 			}
 		}
 		if req.Whole = whole && has.Ends[0] >= ends[0] && has.Ends[1] >= ends[1]; len(data) == 0 && !whole && has.Record.Incarnation != 0 {
@@ -298,6 +301,9 @@ func (c *Copier) handleCopy(ctx context.Context, from ids.Node, req, data []byte
 	if fits && len(data) > 0 {
 		b := c.cfg.Output
 		b.Most = min(b.Most, Most)
+		if err := logs.ExtendTimes(dir, logs.Streams[r.Stream], b, r.Times); err != nil {
+			return nil, nil, err
+		}
 		if err := logs.Extend(dir, logs.Streams[r.Stream], b, r.From, data); err != nil {
 			return nil, nil, err
 		}
