@@ -96,6 +96,9 @@ func (r *reader) parserError(err error) {
 	if unknown := group(`additional properties '([^']*)'`, text); unknown != "" {
 		k.at(unknown).refuse("unknown key %+q", unknown)
 		return
+	} else if strings.HasSuffix(text, " false schema") {
+		k.refuse("unknown key")
+		return
 	} else if first := group(`cycle detected: (\S+) ->`, text); first != "" {
 		k = r.at("services", first, "depends_on")
 	} else if service := group(`service "?([\w.-]+)`, text); service != "" && path == "" {
@@ -117,8 +120,11 @@ func mentions(text, lastWord string, e entry) bool {
 // syntaxError describes an error of the parser for YAML or variables, with the likely cause if that is invisible.
 func syntaxError(file, text string, err error) error {
 	at, cause := place{file: file}, strings.TrimPrefix(err.Error(), "yaml: ")
-	at.line, _ = strconv.Atoi(group(`.*line (\d+)`, cause))
-	cause = strings.TrimPrefix(cause, fmt.Sprintf("line %d: ", at.line))
+	at.line, _ = strconv.Atoi(group(`.*line (\d+)[:,]`, cause))
+	if regexp.MustCompile(`^while parsing a (block|flow)`).MatchString(cause) { // these count from 0
+		at.line++
+	}
+	cause = cmp.Or(group(`.*line \d+(?:, column \d+)?: (.*)`, cause), cause)
 	for i, line := range strings.Split(text, "\n") {
 		switch indent := line[:len(line)-len(strings.TrimLeft(line, " \t\u00a0"))]; {
 		case !utf8.ValidString(line):

@@ -45,36 +45,51 @@ func (x *index) add(file, text string) error {
 		} else if err != nil {
 			return err
 		}
-		if !x.walk(file, "", &document, 0) {
-			return errors.New("the file is too large or too deep once its aliases are expanded")
+		if err := x.walk(file, "", &document, 0); err != nil {
+			return err
 		}
 	}
 }
 
-func (x *index) walk(file, path string, n *yaml.Node, depth int) bool {
+func (x *index) walk(file, path string, n *yaml.Node, depth int) error {
 	if x.visits++; x.visits > maxEntries || depth > maxDepth {
-		return false
+		return errors.New("the file is too large or too deep once its aliases are expanded")
 	}
 	switch n.Kind {
 	case yaml.AliasNode:
 		return x.walk(file, path, n.Alias, depth+1)
+	case yaml.MappingNode:
+		return x.walkMapping(file, path, n, depth)
 	case yaml.ScalarNode:
 		x.entries = append(x.entries, entry{place{file, n.Line}, path, n.Value})
 	}
-	for i, child := range n.Content {
-		below := path
-		if n.Kind == yaml.MappingNode && i%2 == 0 {
-			continue
-		} else if n.Kind == yaml.MappingNode && n.Content[i-1].Value != "<<" {
-			key := n.Content[i-1]
+	for _, child := range n.Content {
+		if err := x.walk(file, path, child, depth+1); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (x *index) walkMapping(file, path string, n *yaml.Node, depth int) error {
+	seen := map[string]bool{}
+	for pair := range slices.Chunk(n.Content, 2) {
+		key, below := pair[0], path
+		switch {
+		case seen[key.Value]:
+			return fmt.Errorf("line %d: the key %q is given twice", key.Line, key.Value)
+		case strings.HasPrefix(key.Value, "\u00a0"): // pasted from a web page
+			return fmt.Errorf("line %d: the key begins with a no-break space", key.Line)
+		case key.Value != "<<":
 			below = join(path, key.Value)
 			x.entries = append(x.entries, entry{place: place{file, key.Line}, path: below})
 		}
-		if !x.walk(file, below, child, depth+1) {
-			return false
+		seen[key.Value] = true
+		if err := x.walk(file, below, pair[1], depth+1); err != nil {
+			return err
 		}
 	}
-	return true
+	return nil
 }
 
 func join(path, key string) string { return strings.TrimPrefix(path+"."+key, ".") }
