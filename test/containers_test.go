@@ -17,7 +17,7 @@ func TestContainers(t *testing.T) {
 	t.Parallel()
 	c := upWithImages(t)
 	c.lab("add")
-	c.push("box:1", v1.Config{StopSignal: "SIGINT", Cmd: []string{"sh", "-c", "touch /well; trap 'echo stopped > /data/end; exit' INT; sleep 999 & wait"},
+	c.push("box:1", v1.Config{StopSignal: "SIGINT", Cmd: []string{"sh", "-c", "sleep ${SLOW:-0}; touch /well; trap 'echo stopped > /data/end; exit' INT; sleep 999 & wait"},
 		Healthcheck: &v1.HealthConfig{Test: []string{"CMD", "ls", "/well"}, Interval: time.Second, StartPeriod: time.Minute, Retries: 1}})
 	c.runParts([]imagesPart{{"placement", containerPlacement}, {"exec", containerExec}, {"daemon", containerOutlivesDaemon}, {"fence", containerIsFenced}})
 }
@@ -48,13 +48,13 @@ func containerPlacement(c images) {
 	c.fails("$zora service exec plain ls", 125, "another user")
 	c.says("unum service remove plain > /dev/null; unum doctor | grep -c 'runc is not installed'", "1\n")
 	c.must("n2", showRunc)
-	c.says(create+"> /dev/null", "")
+	c.says(create+"-e SLOW=8 --health-timeout 5s > /dev/null", "") // the image's start period comes first
 	c.awaitBox("n2", "healthy")
 }
 
 func containerExec(c images) {
 	c.says(inBox+"sh -c 'hostname; id -u; ls /unum || echo confined; exit 7' 2> /dev/null; echo $?", "box\n0\nconfined\n7\n")
-	c.says("head -c 5000000 /dev/urandom > big; unum service exec -i box cat < big | cmp - big; yes | "+inBox+"-i head -1", "y\n")
+	c.says("head -c 5000000 /dev/urandom > big; unum service exec -i box cat < big | cmp - big; yes | "+inBox+"-i busybox head -1", "y\n")
 	c.says(inBox+"sh -c 'mkdir -m 700 /data/db; chown web /data/db'; "+inBox+"-u web -w /data/db -e A=b -- sh -c 'echo $A > f; chmod 600 f; ln f g; cat g'", "b\n")
 	c.says(`printf 'stty size; exit 3\n' | script -qec "stty rows 31 cols 91; unum service exec -it box sh" /dev/null > typed; echo $?; grep -c '31 91' typed`, "3\n1\n")
 	c.fails(inBox+"typo", 126, "not found")
@@ -66,7 +66,7 @@ func containerExec(c images) {
 }
 
 func containerOutlivesDaemon(c images) {
-	c.says("$zora service update box --patience 2m > /dev/null; cat /unum/.volumes/4711/box/end; "+inBox+"touch /kept", "stopped\n")
+	c.says("$zora service update box --patience 2m --health-timeout 2m -e SLOW=0 > /dev/null; cat /unum/.volumes/4711/box/end; "+inBox+"touch /kept", "stopped\n")
 	c.lab("restart", "n2")
 	c.awaitBox("n2", "healthy")
 	c.says(inBox+"rm /kept /well", "")

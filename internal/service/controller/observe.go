@@ -112,6 +112,7 @@ func (c *Controller) addHealth(ctx context.Context, all []*Status) {
 					o.Condition, o.Why = rollout.Healthy, ""
 				} else if err == nil {
 					o.Condition, o.Why = rollout.Unhealthy, cmp.Or(health[job].Why, "it has not been checked yet")
+					o.Starting = health[job].Starting
 				}
 			}
 			s.Observed[job] = o

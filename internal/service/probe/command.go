@@ -3,7 +3,6 @@ package probe
 import (
 	"context"
 	"errors"
-	"time"
 
 	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/service/endpoints"
@@ -35,18 +34,7 @@ func (c Config) examine(ctx context.Context, r *endpoints.Replica) error {
 // noteCommand precedes note. A container counts its own retries, and has its own time to start.
 func (r *result) noteCommand(err error) {
 	f, _ := errors.AsType[commandFailure](err)
-	if r.starting {
-		r.since = time.Now()
-	}
 	if r.starting = f.Condition == container.Starting; f.Condition == container.Unhealthy {
 		r.failures = maxFailures
 	}
-}
-
-// age returns Health.Since.
-func (r *result) age() time.Duration {
-	if r.starting {
-		return 0
-	}
-	return time.Since(r.since)
 }

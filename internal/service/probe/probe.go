@@ -40,6 +40,7 @@ type Health struct {
 	Since       time.Duration   `cbor:"2,keyasint,omitempty"` // how long it has been healthy or unhealthy
 	Why         string          `cbor:"3,keyasint,omitempty"` // it is unhealthy; never a text of the replica's
 	Incarnation ids.Incarnation `cbor:"4,keyasint,omitempty"`
+	Starting    bool            `cbor:"5,keyasint,omitempty"` // its container has had no verdict yet
 }
 
 // A Dialer connects to a port of a job on this node.
@@ -71,7 +72,7 @@ type result struct {
 	since    time.Time
 	why      string
 	failures int
-	starting bool // its container has had no verdict yet
+	starting bool
 }
 
 // New creates a Prober and registers its handler.
@@ -175,7 +176,7 @@ func (p *Prober) serveStatus(context.Context, ids.Node, []byte, []byte) (any, []
 	defer p.mu.Unlock()
 	all := map[ids.Job]Health{}
 	for in, r := range p.replicas {
-		all[in.Job] = Health{Healthy: r.healthy, Since: r.age(), Why: r.why, Incarnation: in.Incarnation}
+		all[in.Job] = Health{Healthy: r.healthy, Starting: r.starting, Since: time.Since(r.since), Why: r.why, Incarnation: in.Incarnation}
 	}
 	return all, nil, nil
 }

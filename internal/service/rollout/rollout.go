@@ -59,6 +59,7 @@ type Observation struct {
 	Why       string // it waits, is unhealthy or has ended
 	Exited    bool   // its program has ended, as opposed to its node or its start having failed
 	Clean     bool   // it has exited with code 0
+	Starting  bool   // it is unhealthy, but its container still has time to start
 	Move      bool   // it should leave its node, and another could take it
 
 	Restarts uint64 // of its job
@@ -171,6 +172,9 @@ func (p *Planner) judge(s step) (stable bool) {
 		}
 		t := cmp.Or(p.replicas[r.Job], new(timer[Condition]))
 		p.replicas[r.Job] = t
+		if o.Starting {
+			t.since = s.in.Now
+		}
 		lasted := t.observe(o.Condition, s.in.Now)
 		stable = stable && lasted >= stableAfter
 		s.judgeReplica(r, o, lasted)
