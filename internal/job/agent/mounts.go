@@ -28,6 +28,8 @@ func mountsOf(l *proto.Launch, root *jobstate.Root) *mounts.Set {
 	s := &mounts.Set{List: root.Mounts, Store: mounts.Store(VolumeOwner(l))}
 	if VolumeOwner(l) != 0 {
 		s.Owner = l.As.Here
+	} else if l.UID != 0 {
+		s.RunsAs = l.As.Here
 	}
 	return s
 }

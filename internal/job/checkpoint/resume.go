@@ -1,7 +1,6 @@
 package checkpoint
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -305,7 +304,7 @@ func (r *Resumption) findFiles(ctx context.Context, anew map[ids.Inode]ids.Inode
 		if f.Place != inspect.Tree {
 			continue
 		}
-		path, was := cmp.Or(string(f.Source), string(f.Path)), inproc.Numbered(f.Ino)
+		path, was := f.SharedPath(), inproc.Numbered(f.Ino)
 		a, err := s.walk(ctx, inproc.Who{}, path, 0)
 		if err != nil {
 			return errs.Wrap(err, "find a file that the job needs", "")

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -85,7 +86,14 @@ type remover struct {
 }
 
 func (r remover) removeVolume(ctx context.Context, store ids.Inode, name string) (found bool, err error) {
-	for _, leftover := range []string{removedPrefix + name, mounts.LatePrefix + name} {
+	names, err := r.List(ctx, store)
+	if err != nil {
+		return false, err
+	}
+	names = slices.DeleteFunc(names, func(n string) bool {
+		return !strings.HasPrefix(n, mounts.WorkPrefix(name)) && !strings.HasPrefix(n, mounts.WorkPrefix(mounts.LatePrefix+name))
+	})
+	for _, leftover := range append(names, removedPrefix+name, mounts.LatePrefix+name) {
 		if err := r.removeAll(ctx, store, leftover, 0); err != nil {
 			return false, err
 		}

@@ -43,7 +43,7 @@ func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *ser
 	}
 	l.Replica = &jobstate.Replica{Owner: s.Owner}
 	store, given := mounts.Store(agent.VolumeOwner(l)), list
-	list = slices.DeleteFunc(mounts.ForService(s.Name, list, req.Program.GetVolumes()), func(m jobstate.Mount) bool {
+	list = slices.DeleteFunc(mounts.ForService(s.Name, list, old.Mounts, req.Program.GetVolumes()), func(m jobstate.Mount) bool {
 		switch {
 		case slices.Contains(given, m), slices.Contains(old.Mounts, m):
 		case wanted > 1:
@@ -54,6 +54,11 @@ func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *ser
 		}
 		return false
 	})
+	for _, name := range mounts.Volumes(old.Mounts) {
+		if req.Program != nil && !slices.Contains(mounts.Volumes(list), name) {
+			remarks = append(remarks, fmt.Sprintf("%s no longer mounts the volume %s; its files remain in %s/%[2]s", s.Name, name, store))
+		}
+	}
 	host := old.Host // its files are there, whichever node makes the update
 	if len(list) == 0 || req.Program == nil {
 		return append(remarks, sv.pinRemark(s.Name, list, host)...), mounts.Check(list)

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"path/filepath"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -45,6 +46,9 @@ type File struct {
 	Via     string `cbor:"-"` // a link in /proc that leads to it
 	version version
 }
+
+// SharedPath returns the path that a file of the shared file system has outside the job.
+func (f *File) SharedPath() string { return cmp.Or(string(f.Source), string(f.Path)) }
 
 // Survey is what a job holds.
 type Survey struct {

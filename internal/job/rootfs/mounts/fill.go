@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -17,6 +18,9 @@ import (
 
 // LatePrefix begins the name of the directory that has the content for an existing volume. It remains as a mark.
 const LatePrefix = ".filled-"
+
+// abandonedAfter is the age at which an unfinished copy is removed although no other has succeeded.
+const abandonedAfter = 30 * time.Minute
 
 // filler creates one source. The owner may interfere with both the image and the copy, so it works on descriptors
 // and uses root's rights only on files that it has found to be the owner's.
@@ -89,13 +93,15 @@ func isEmpty(dir file) bool {
 	return err == io.EOF
 }
 
-func workPrefix(name string) string {
+// WorkPrefix begins the names of the unfinished copies for a name.
+func WorkPrefix(name string) string {
 	return fmt.Sprintf(".unum-fill-%.8x-", sha256.Sum256([]byte(name)))
 }
 
 // create makes a copy of the model, unless another start does so first.
 func (c *filler) create(dir file, name string) error {
-	prefix := workPrefix(name)
+	prefix := WorkPrefix(name)
+	c.sweep(dir, prefix, abandonedAfter)
 	work := prefix + rand.Text()
 	err := c.copy(*c.model, dir, work)
 	if err == nil {
@@ -105,10 +111,10 @@ func (c *filler) create(dir file, name string) error {
 		err = dir.rename(work, dir, name)
 	}
 	if err != nil && unix.Faccessat(dir.fd, name, unix.F_OK, 0) != nil {
-		c.sweep(dir, work)
+		c.sweep(dir, work, 0)
 		return fmt.Errorf("fill %s/%s from the image: %w", dir.path, name, err)
 	}
-	c.sweep(dir, prefix)
+	c.sweep(dir, prefix, 0)
 	return nil
 }
 
@@ -141,7 +147,7 @@ func (c *filler) copy(from, dir file, name string) error {
 	default:
 		return nil
 	}
-	if err := c.asOwner(create); err != nil {
+	if err := c.asOwnerIn(dir, create); err != nil {
 		return err
 	}
 	to, err := dir.child(name)
@@ -150,7 +156,7 @@ func (c *filler) copy(from, dir file, name string) error {
 	}
 	defer to.close()
 	switch {
-	case to.Uid != c.Owner.UID || to.kind() != from.kind() || to.isDir() && (to.Mode&0o077 != 0 || !isEmpty(to)):
+	case to.Uid != c.Owner.UID && !c.Subordinate.Has(to.Uid) || to.kind() != from.kind() || to.isDir() && (to.Mode&0o077 != 0 || !isEmpty(to)):
 		err = fmt.Errorf("%s was replaced meanwhile", to.path)
 	case from.isDir():
 		err = c.copyEntries(from, to)
@@ -193,6 +199,11 @@ func copyContent(from, to file) error {
 }
 
 func (c *filler) setAttributes(from, to file) error {
+	if c.RunsAs.UID != 0 {
+		from.Uid, from.Gid = c.RunsAs.UID, c.RunsAs.GID
+	} else if c.Owner.UID != 0 && !c.Subordinate.Has(from.Gid) {
+		from.Gid = c.Owner.GID
+	}
 	if err := unix.Fchownat(to.fd, "", int(from.Uid), int(from.Gid), unix.AT_EMPTY_PATH); err != nil || to.kind() == unix.S_IFLNK {
 		return pathError("chown", to.path, err)
 	}
@@ -209,14 +220,21 @@ func (c *filler) setAttributes(from, to file) error {
 	return pathError("set the attributes of", to.path, err)
 }
 
-// sweep removes work directories. What remains only takes space, so it ignores failures.
-func (c *filler) sweep(dir file, prefix string) {
-	if dir.Uid != c.Owner.UID || dir.Mode&0o022 != 0 && dir.Mode&unix.S_ISVTX == 0 { // others could give any directory such a name
+// sweep removes work directories of at least that age. What remains only takes space, so it ignores failures.
+func (c *filler) sweep(dir file, prefix string, age time.Duration) {
+	if dir.Uid != c.Owner.UID && !c.Subordinate.Has(dir.Uid) || dir.Mode&0o022 != 0 && dir.Mode&unix.S_ISVTX == 0 { // others could give any directory such a name
 		return
 	}
 	entries, _ := dir.list()
 	for _, e := range entries {
-		if aside := prefix + rand.Text(); strings.HasPrefix(e.Name(), prefix) && dir.rename(e.Name(), dir, aside) == nil {
+		if !strings.HasPrefix(e.Name(), prefix) {
+			continue
+		}
+		var st unix.Stat_t
+		if age > 0 && (unix.Fstatat(dir.fd, e.Name(), &st, unix.AT_SYMLINK_NOFOLLOW) != nil || time.Since(time.Unix(st.Ctim.Unix())) < age) {
+			continue
+		}
+		if aside := prefix + rand.Text(); dir.rename(e.Name(), dir, aside) == nil {
 			c.remove(dir, aside)
 		}
 	}

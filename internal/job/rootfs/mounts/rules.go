@@ -86,11 +86,13 @@ func Writes(m jobstate.Mount) bool {
 }
 
 // ForService adds the volumes that an image declares, unless a mount contains them, and names the anonymous ones.
-func ForService(service string, list []jobstate.Mount, declared []string) []jobstate.Mount {
+// A declared volume among the previous mounts has data, so only a mount at its very target replaces it.
+func ForService(service string, list, previous []jobstate.Mount, declared []string) []jobstate.Mount {
 	all := slices.Clone(list)
 	for _, dir := range declared {
 		dir = path.Join("/", dir)
-		covers := func(m jobstate.Mount) bool { return dir == m.Target || Writes(m) && Within(dir, m.Target) }
+		used := slices.Contains(Volumes(previous), anonymous(service, dir))
+		covers := func(m jobstate.Mount) bool { return !used && Writes(m) && Within(dir, m.Target) }
 		if !slices.ContainsFunc(list, covers) && !transient(dir) && !slices.ContainsFunc(all, func(m jobstate.Mount) bool { return m.Target == dir }) {
 			all = append(all, jobstate.Mount{Kind: jobstate.VolumeMount, Target: dir})
 		}

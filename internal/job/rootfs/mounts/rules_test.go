@@ -43,8 +43,8 @@ func FuzzParse(f *testing.F) {
 
 // These names are a format: another one would give a service an empty volume.
 func TestDeclaredVolumes(t *testing.T) {
-	list := ForService("db", parsed(t, "all:/srv", "conf:/etc:ro", "/a/b"), []string{"/srv/data", "/etc/x/", "etc/x", "/a_b", "/run/db", "/sys/fs/cgroup"})
-	if got := fmt.Sprint(Volumes(list), Check(list)); got != "[all conf db..328ff01fbf3d95bf db._a_b db._etc_x] <nil>" {
+	list := ForService("db", parsed(t, "all:/srv", "conf:/etc:ro", "/a/b"), parsed(t, "db._srv_old:/srv/old"), []string{"/srv/old", "/srv/data", "/etc/x/", "etc/x", "/a_b", "/run/db", "/sys/fs/cgroup"})
+	if got := fmt.Sprint(Volumes(list), Check(list)); got != "[all conf db..328ff01fbf3d95bf db._a_b db._etc_x db._srv_old] <nil>" {
 		t.Error(got)
 	}
 }

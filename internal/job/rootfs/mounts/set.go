@@ -24,6 +24,7 @@ type Set struct {
 	Store       string           `cbor:"2,keyasint"`
 	Owner       idmap.IDs        `cbor:"3,keyasint"`          // this node's IDs
 	Subordinate attrs.Range      `cbor:"4,keyasint,omitzero"` // of a container with a user namespace
+	RunsAs      idmap.IDs        `cbor:"5,keyasint,omitzero"` // if root's service runs as another user, who then gets the new files
 }
 
 func (s *Set) mapping() attrs.Mapping {
@@ -31,6 +32,14 @@ func (s *Set) mapping() attrs.Mapping {
 }
 
 func (s *Set) asOwner(f func() error) error { return fsuser.As(s.Owner, f) }
+
+// asOwnerIn is asOwner for a name in dir, which the owner's container may have given to one of its accounts.
+func (s *Set) asOwnerIn(dir file, f func() error) error {
+	if s.Subordinate.Has(dir.Uid) {
+		return fsuser.As(idmap.IDs{UID: dir.Uid, GID: s.Owner.GID}, f)
+	}
+	return s.asOwner(f)
+}
 
 // Staged is a mount that a container runtime is to bind recursively from Path.
 type Staged struct {
@@ -73,6 +82,16 @@ func (s *Set) each(image int, attach func(m jobstate.Mount, tree int, kind uint3
 		return err
 	}
 	defer unix.Umask(unix.Umask(0o022))
+	for _, m := range s.List { // a new subpath must not keep its volume from being filled
+		part := func(o jobstate.Mount) bool { return o.Source == m.Source && o.Subpath != "" }
+		if m.Subpath == "" && slices.ContainsFunc(s.List, part) {
+			f, err := s.source(image, m)
+			if err != nil {
+				return fmt.Errorf("mount %s: %w", m.Target, err)
+			}
+			f.close()
+		}
+	}
 	for _, m := range slices.SortedFunc(slices.Values(s.List), func(a, b jobstate.Mount) int { return strings.Compare(a.Target, b.Target) }) {
 		if standard(m) {
 			m.ReadOnly, m.Create = true, false

@@ -21,7 +21,8 @@ import (
 // rig is a directory with user 4711's image, store and home. The user's containers have the IDs from 90001 on.
 type rig struct {
 	*testing.T
-	dir string
+	dir     string
+	forRoot bool // root owns the service, which runs as that user
 }
 
 const listing = `list() (cd $1; find . -printf '%P %y %m %U %G %l\n' -type f -printf '%P %T@\n' -exec cksum {} + | sort); `
@@ -29,7 +30,7 @@ const listing = `list() (cd $1; find . -printf '%P %y %m %U %G %l\n' -type f -pr
 func newRig(t *testing.T) rig {
 	testenv.Root(t, "mounts")
 	t.Setenv("TMPDIR", "/dev/shm") // filling syncs the whole file system
-	r := rig{t, t.TempDir()}
+	r := rig{T: t, dir: t.TempDir()}
 	r.sh(`chmod 755 . ..; mkdir -p image/data/sub image/empty image/etc image/dev store home other; ln -s /data image/link; echo image > image/etc/conf
 		cd image/data; for i in $(seq 40); do echo $i > f$i; done; echo deep > sub/f; ln -s /nowhere l; mkfifo p; cd ../..
 		chown -hR 4711:4711 image store home; chown -hR 90033:90034 image/data image/empty; chmod 2750 image/data; chmod 500 image/data/sub
@@ -49,6 +50,9 @@ func (r rig) sh(script string) {
 // start mounts in the image, in a namespace of its own, and runs a script there. @ stands for the rig's directory.
 func (r rig) start(script string, texts ...string) error {
 	s := &Set{List: parsed(r.T, texts...), Store: r.dir + "/store", Owner: idmap.IDs{UID: 4711, GID: 4711}, Subordinate: attrs.Range{First: 90001, Count: 999}}
+	if r.forRoot {
+		s = &Set{List: s.List, Store: s.Store, RunsAs: s.Owner}
+	}
 	for i, m := range s.List {
 		s.List[i].Source = strings.Replace(m.Source, "@", r.dir, 1)
 	}
@@ -85,7 +89,7 @@ func TestFill(t *testing.T) {
 	for name, before := range map[string]string{
 		"new":         "",
 		"empty":       "install -d -o 4711 store/v",
-		"interrupted": "install -d -o 4711 store/" + workPrefix("v") + "X store/" + workPrefix("v") + "X/half",
+		"interrupted": "install -d -o 4711 store/" + WorkPrefix("v") + "X store/" + WorkPrefix("v") + "X/half",
 		"half moved":  "cp -a image/data store/v; install -d -o 4711 store/.filled-v; mv store/v/f1* store/.filled-v",
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -111,6 +115,16 @@ func TestKindsOfMounts(t *testing.T) {
 	r.starts("grep mine image/new/dir/conf; test $(stat -c %u store/outer/dir) = 4711", "@/home/conf:/new/dir/conf", "outer:/new")
 	r.starts(`test "$(stat -c '%a %u' image/t)" = '750 90005'; ! head -c 2M /dev/zero > image/t/f`, "type=tmpfs,target=/t,size=1M,mode=750,uid=5")
 	r.starts("test ! -e image/zone", "/usr/share/zoneinfo/none:/zone")
+}
+
+func TestOwnersOfNewFiles(t *testing.T) {
+	r := newRig(t)
+	r.sh("chgrp 42 image/data/sub")
+	r.starts("ls store/v/f1 store/v/part; test $(stat -c %g store/v/sub) = 4711", "v:/a:subpath=part,create", "v:/data")
+	r.starts("ls store/v/inner/sub/f", "v:/data:subpath=inner,create") // only an account of the container can enter v
+	r.sh("chown 0 store")
+	r.forRoot = true
+	r.starts("test $(find store/a store/b -printf '%U:%G\\n' | sort -u) = 4711:4711", "a:/data", "b:/new")
 }
 
 func TestRefusedMounts(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 
 // source opens what a mount shows, and creates it if need be.
 func (s *Set) source(image int, m jobstate.Mount) (file, error) {
-	fill := &filler{Set: s, privileged: s.Owner.UID == 0 && m.Kind == jobstate.VolumeMount}
+	fill := &filler{Set: s, privileged: s.Owner.UID == 0 && s.RunsAs.UID == 0 && m.Kind == jobstate.VolumeMount}
 	switch model, err := inImage(image, m.Target); {
 	case err == nil:
 		defer model.close()
@@ -58,7 +58,7 @@ func (c *filler) open(root file, path string, create bool) (file, error) {
 		case last && c.model != nil:
 			err = c.create(dir, name)
 		default:
-			err = c.asOwner(func() error { return pathError("create", f.path, unix.Mkdirat(dir.fd, name, 0o755)) })
+			err = pathError("create", f.path, c.mkdir(dir, name))
 		}
 		if err != nil && !errors.Is(err, fs.ErrExist) {
 			return f, err
@@ -67,8 +67,23 @@ func (c *filler) open(root file, path string, create bool) (file, error) {
 	}}.walk(root, path)
 }
 
+func (s *Set) mkdir(dir file, name string) error {
+	if err := s.asOwnerIn(dir, func() error { return unix.Mkdirat(dir.fd, name, 0o755) }); err != nil || s.RunsAs.UID == 0 {
+		return err
+	}
+	f, err := dir.child(name)
+	if err != nil {
+		return err
+	}
+	defer f.close()
+	if !f.isDir() || f.Uid != 0 || !isEmpty(f) { // it was replaced meanwhile
+		return unix.EEXIST
+	}
+	return unix.Fchownat(f.fd, "", int(s.RunsAs.UID), int(s.RunsAs.GID), unix.AT_EMPTY_PATH)
+}
+
 func (s *Set) lookup(dir file, name string) (f file, err error) {
-	err = s.asOwner(func() error {
+	err = s.asOwnerIn(dir, func() error {
 		f, err = dir.child(name)
 		return err
 	})
