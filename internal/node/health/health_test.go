@@ -163,7 +163,7 @@ func TestDecide(t *testing.T) {
 			in.shrink(2)
 			in.die(2, time.Minute)
 			in.Members[1].Invalid, in.Groups[0].Leader = -700*time.Hour, 0
-		}, []string{"no-quorum group 1;not yet valid by this node's clock;run date", "member-dead n2;not yet valid;run date", "two-nodes cluster;", "clock-differs n1, n2;at least 700h0m0s behind;run date"}},
+		}, []string{"no-quorum group 1;not yet valid by this node's clock;run date", "member-dead n2;not yet valid;run date", "clock-differs n1, n2;at least 700h0m0s behind;run date", "two-nodes cluster;"}},
 		{"an expired certificate", func(in *Input) { in.die(3, 3*time.Second); in.Members[2].Invalid = time.Hour },
 			[]string{"member-dead n3;has expired by this node's clock;run date"}},
 		{"removed, which explains all else", func(in *Input) {
