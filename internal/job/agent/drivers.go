@@ -28,7 +28,7 @@ func (m *Manager) newDrivers() (err error) {
 	m.drivers = map[string]driver.Driver{
 		"":                m.process,
 		vm.Name:           &vm.Driver{Self: cfg.Self, Process: m.process, Patience: cfg.Patience, Mount: cfg.Mount, Local: func(ino ids.Inode) bool { return cfg.Tree != nil && cfg.Tree.Local(ino) }},
-		container.Driver:  &runc.Driver{Self: cfg.Self, Process: m.process, Log: cfg.Log, Dir: cfg.Dir, Mount: cfg.Mount},
+		container.Driver:  &runc.Driver{Self: cfg.Self, Process: m.process, Log: cfg.Log, Dir: cfg.Dir, Mount: cfg.Mount, Space: cfg.Output},
 		jobapi.WasmDriver: wasm.Driver{Driver: m.process},
 	}
 	return err

@@ -17,10 +17,14 @@ import (
 	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/driver/runc/monitor"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+	"github.com/unum-os/unum/internal/job/shim"
 )
 
 // defaultShm is Docker's size of /dev/shm, in bytes.
 const defaultShm = 64 << 20
+
+// maxGroups is how many single IDs are sure to fit into the kernel's map, which is one page of text.
+const maxGroups = 170
 
 // initPath is where a container finds its init.
 const initPath = "/dev/init"
@@ -47,9 +51,14 @@ func (c *plan) config(prepared *monitor.Prepared) (*specs.Spec, error) {
 	if c.HasUserNamespace() {
 		s.Linux.Namespaces = append(s.Linux.Namespaces, specs.LinuxNamespace{Type: specs.UserNamespace})
 		s.Linux.UIDMappings, s.Linux.GIDMappings = c.idMaps()
+		if len(s.Linux.GIDMappings) > maxGroups {
+			return nil, fmt.Errorf("its user must have fewer than %d groups, unless it is confined", maxGroups)
+		}
 	}
 	if c.Options.Privileged {
 		s.Linux.Devices = nodeDevices()
+	} else if c.SingleUser() && !c.Options.Confined { // like any job of that user, who cannot ask for devices
+		s.Linux.Devices = slices.DeleteFunc(nodeDevices(), c.deniesUser)
 	}
 	if !security.Unmasked {
 		s.Linux.ReadonlyPaths = []string{"/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"}
@@ -93,13 +102,31 @@ func (c *plan) idMaps() (users, groups []specs.LinuxIDMapping) {
 		others := span{ContainerID: 1, HostID: c.Subordinate.First, Size: c.Subordinate.Count}
 		return []span{{HostID: c.User.UID, Size: 1}, others}, []span{{HostID: c.User.GID, Size: 1}, others}
 	}
-	// Only runc is root here. Its capabilities apply to no files but the user's, however many groups are mapped.
-	root := span{HostID: container.Spare, Size: 1}
-	users = []span{root, {ContainerID: c.User.UID, HostID: c.User.UID, Size: 1}}
-	if c.User.GID == 0 || slices.Contains(c.User.Groups, 0) {
-		root.HostID = 0
+	// Only runc is root here. It looks up even numeric groups by name in the container's /etc/group, so no group but the
+	// user's may be mapped.
+	spare := span{HostID: container.Spare, Size: 1}
+	users = []span{spare, {ContainerID: c.User.UID, HostID: c.User.UID, Size: 1}}
+	if shim.PulledByRoot(c.Image) { // runc creates mount points in it
+		users[0].HostID = 0
 	}
-	return users, []span{root, {ContainerID: 1, HostID: 1, Size: container.Spare - 1}}
+	own := c.ownGroups()
+	if own[0] != 0 {
+		groups = []span{spare}
+	}
+	for _, gid := range own {
+		groups = append(groups, span{ContainerID: gid, HostID: gid, Size: 1})
+	}
+	return users, groups
+}
+
+// ownGroups returns all groups of the job's user, sorted.
+func (c *plan) ownGroups() []uint32 {
+	return slices.Compact(slices.Sorted(slices.Values(append([]uint32{c.User.GID}, c.User.Groups...))))
+}
+
+// deniesUser reports whether the mode of a device gives the job's user no access.
+func (c *plan) deniesUser(d specs.LinuxDevice) bool {
+	return *d.UID != c.User.UID && !slices.Contains(c.ownGroups(), *d.GID) && *d.FileMode&0o006 == 0
 }
 
 func bind(source, target string, options ...string) specs.Mount {
@@ -122,8 +149,12 @@ func (c *plan) systemMounts() []specs.Mount {
 	if c.Options.Confined || c.Options.ShmSize > 0 {
 		shm.Options = append(shm.Options, fmt.Sprint("size=", cmp.Or(c.Options.ShmSize, defaultShm)))
 	}
+	pts := special("devpts", "/dev/pts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620")
+	if !c.SingleUser() {
+		pts.Options = append(pts.Options, "gid=5")
+	}
 	return []specs.Mount{special("proc", "/proc", inert), dev, sys, shm, special("cgroup", "/sys/fs/cgroup", inert+",ro"),
-		special("devpts", "/dev/pts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5"), special("mqueue", "/dev/mqueue", inert)}
+		pts, special("mqueue", "/dev/mqueue", inert)}
 }
 
 // mounts returns the container's mounts with parents first. Of two with one target, the later replaces the earlier.
@@ -136,22 +167,23 @@ func (c *plan) mounts(staged []mounts.Staged) []specs.Mount {
 		all = append(all, bind(m.Path, m.Target))
 	}
 	for _, d := range c.devices {
-		all = append(all, bind(d.Source, d.Target))
+		all = append(all, bind(d.Source, d.Target, "ro")) // that prevents mknod in a directory, but no I/O
 	}
 	slices.Reverse(all)
 	slices.SortStableFunc(all, func(a, b specs.Mount) int { return strings.Compare(a.Destination, b.Destination) })
 	return slices.CompactFunc(all, func(a, b specs.Mount) bool { return a.Destination == b.Destination })
 }
 
-// nodeDevices lists the devices of a privileged container.
+// nodeDevices lists the devices that a container can have.
 func nodeDevices() (list []specs.LinuxDevice) {
 	filepath.WalkDir("/dev", func(path string, e fs.DirEntry, err error) error {
 		var st unix.Stat_t
 		switch {
 		case err != nil, path == "/dev/console", path == "/dev/ptmx":
-		case e.IsDir() && (path == "/dev/pts" || path == "/dev/shm" || path == "/dev/mqueue"):
+		case unix.Lstat(path, &st) != nil:
+		case e.IsDir() && (st.Mode&unix.S_IXOTH == 0 || path == "/dev/pts" || path == "/dev/shm" || path == "/dev/mqueue"):
 			return fs.SkipDir
-		case e.Type()&fs.ModeDevice != 0 && unix.Lstat(path, &st) == nil:
+		case e.Type()&fs.ModeDevice != 0:
 			kind := "b"
 			if e.Type()&fs.ModeCharDevice != 0 {
 				kind = "c"

@@ -3,6 +3,7 @@ package runc
 import (
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 
@@ -93,6 +94,32 @@ func TestOrdinaryUser(t *testing.T) {
 func TestRootsImageForAnotherUser(t *testing.T) {
 	r := newRig(t, idmap.IDs{})
 	r.prints(options{}, "/setid -u; "+status, "4001 0000000000000000 1 2", func(s *driver.Spec) { s.User = ana })
+}
+
+func TestImageCannotChooseGroups(t *testing.T) {
+	for _, puller := range []idmap.IDs{{}, ana} {
+		r := newRig(t, puller)
+		for _, gid := range []string{"0", "42"} {
+			r.sh("echo 4200:x:" + gid + ": > " + r.imageDir() + "/etc/group; echo leak > shared/f; chgrp " + gid + " shared/f; chmod 640 shared/f")
+			if j, err := r.try(options{}, "cat /unum/f || echo denied", func(s *driver.Spec) { s.User = ana }); err == nil {
+				j.wait()
+				r.same(j.output("out"), "denied")
+			} else if !strings.Contains(err.Error(), "setgroups") {
+				t.Error(err)
+			}
+		}
+	}
+}
+
+func TestDirectoryOfDevices(t *testing.T) {
+	r := newRig(t, idmap.IDs{})
+	dir := strings.TrimSpace(r.sh("d=$(mktemp -d /dev/unum-test-XXXXXX); chmod 755 $d; mknod -m 660 $d/z c 1 5; chgrp 4200 $d/z; echo $d"))
+	defer os.RemoveAll(dir)
+	r.prints(options{Devices: []string{dir + ":/a"}}, "for d in /a /b; do echo > $d/z && echo io; mknod $d/n c 1 5 || echo ro; done; head -c1 /c/zero || echo nodev",
+		"io ro io ro nodev", func(s *driver.Spec) {
+			s.Root.Mounts = &mounts.Set{List: []jobstate.Mount{{Kind: jobstate.BindMount, Source: dir, Target: "/b"}, {Kind: jobstate.BindMount, Source: "/dev", Target: "/c"}}}
+		})
+	newRig(t, ana).prints(options{TTY: true}, "head -c2 "+dir+"/z | wc -c", "2")
 }
 
 func TestRefusals(t *testing.T) {

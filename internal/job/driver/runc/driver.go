@@ -16,6 +16,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -25,7 +26,9 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/job/driver"
+	"github.com/unum-os/unum/internal/job/driver/runc/monitor"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/logs"
 )
 
 // Env is the daemon's variable that names another runc.
@@ -36,8 +39,9 @@ type Driver struct {
 	Self    ids.Node
 	Process driver.Driver
 	Log     *slog.Logger
-	Dir     string // the node's data directory
-	Mount   string // of the shared file system
+	Dir     string     // the node's data directory
+	Mount   string     // of the shared file system
+	Space   logs.Bound // says when the data directory is nearly full
 
 	stale    map[string]bool // the layers that Open has found, and no recovered task uses
 	stopping context.Context
@@ -110,6 +114,7 @@ func (d *Driver) Recover(id ids.Job, dir string, h driver.Handle) (driver.Task, 
 // Serve implements driver.Driver.
 func (d *Driver) Serve(ctx context.Context) {
 	context.AfterFunc(ctx, d.stop)
+	go d.guardSpace(ctx)
 	for layer := range d.stale {
 		d.remove(layer)
 	}
@@ -149,4 +154,13 @@ func (d *Driver) Check(id ids.Job, spec *driver.Spec) error {
 
 func (d *Driver) refusal(lacks bool, why error) error {
 	return &driver.StartError{Code: jobapi.CodeFailed, Lacks: lacks, Text: fmt.Sprintf("node %v cannot start the container: %s", d.Self, errs.Line(why))}
+}
+
+func dialMonitor(ctx context.Context, layer string) (net.Conn, error) {
+	dir, err := os.Open(layer)
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+	return new(net.Dialer).DialContext(ctx, "unix", monitor.SocketPath(dir))
 }

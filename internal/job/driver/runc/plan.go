@@ -53,7 +53,7 @@ func (d *Driver) plan(spec *driver.Spec) (*plan, error) {
 	}
 	if !l.Options.Confined {
 		c.Shared = d.Mount
-	} else if user, _, _ := strings.Cut(l.Options.User, ":"); c.HasUserNamespace() && user != fmt.Sprint(c.User.UID) {
+	} else if user, _, _ := strings.Cut(l.Options.User, ":"); c.HasUserNamespace() && !shim.PulledByRoot(c.Image) && user != fmt.Sprint(c.User.UID) {
 		c.Subordinate.First, c.Subordinate.Count = container.Subordinate(l.Owner)
 	}
 	if spec.Root.Mounts != nil {

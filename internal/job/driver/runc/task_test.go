@@ -121,6 +121,15 @@ func TestLimits(t *testing.T) {
 	r.same(j.await("limited").stop(), "15")
 }
 
+func TestLargestLayerIsEvicted(t *testing.T) {
+	r := newRig(t, idmap.IDs{})
+	small := r.start(options{}, "head -c 2000000 /dev/zero > /f; "+traps).await("ready")
+	r.d.evictLargest(t.Context(), 3<<20)
+	large := r.start(options{}, "head -c 4500000 /dev/zero > /f; "+traps).await("ready")
+	r.d.evictLargest(t.Context(), 1<<20)
+	r.same(fmt.Sprint(large.wait().Status.Code, strings.Contains(large.output("err"), "written 4 MiB"), " ", small.stop()), "137 true 15")
+}
+
 func TestNextDaemon(t *testing.T) {
 	r := newRig(t, idmap.IDs{})
 	r.image.StopSignal = int(unix.SIGINT)

@@ -79,7 +79,7 @@ func (m *monitor) start(daemon *os.File, signals chan<- os.Signal) (_ *process, 
 	first, err := m.runContainer()
 	if err == nil {
 		m.watchHealth()
-		go m.serve(listener)
+		go m.serve(listener, first)
 	}
 	return first, err
 }

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
@@ -103,7 +104,22 @@ func (p *preparation) addMounts() error {
 	}
 	staged, err := p.Mounts.Stage(p.root, dir)
 	p.binds = append(p.binds, staged...)
+	for _, s := range staged {
+		err = cmp.Or(err, p.restrictDevices(s))
+	}
 	return err
+}
+
+// restrictDevices keeps a mount of the node's /dev from giving the container other devices than those that it names.
+func (p *preparation) restrictDevices(s mounts.Staged) error {
+	i := slices.IndexFunc(p.Mounts.List, func(m jobstate.Mount) bool { return m.Target == s.Target })
+	switch source := p.Mounts.List[i].Source; {
+	case p.Options.Privileged, !mounts.Within(source, "/dev"):
+		return nil
+	case source == "/dev", mounts.Within(source, "/dev/shm"), mounts.Within(source, "/dev/hugepages"):
+		return restrict(s.Path, unix.MOUNT_ATTR_NODEV)
+	}
+	return restrict(s.Path, unix.MOUNT_ATTR_RDONLY) // its devices can still be written
 }
 
 // secretFiles returns a file for every secret.

@@ -13,7 +13,6 @@
 package monitor
 
 import (
-	"github.com/unum-os/unum/internal/job/shim"
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/rootfs/attrs"
@@ -56,8 +55,8 @@ type Plan struct {
 // SingleUser reports whether all of the container's processes run as the job's user, without capabilities.
 func (p *Plan) SingleUser() bool { return p.User.UID != 0 && p.Subordinate.Count == 0 }
 
-// HasUserNamespace reports whether the container gets one, because its user controls the image.
-func (p *Plan) HasUserNamespace() bool { return p.User.UID != 0 && !shim.PulledByRoot(p.Image) }
+// HasUserNamespace reports whether the container gets one. Without it, the image could choose the user's groups.
+func (p *Plan) HasUserNamespace() bool { return p.User.UID != 0 }
 
 func (p *Plan) mapping() attrs.Mapping {
 	return attrs.Mapping{User: p.User, Subordinate: p.Subordinate}
@@ -76,10 +75,11 @@ type Prepared struct {
 	Binds []mounts.Staged `cbor:"3,keyasint"` // each has its flags already; of two with one target, the later counts
 }
 
-// Request asks for a command. Without one, the answer is a container.Verdict. A monitor outlives its daemon's release,
+// Request has at most one field set. Without any, the answer is a container.Verdict. A monitor outlives an upgrade,
 // so fields may be added to this and the following messages, but not changed.
 type Request struct {
 	Exec *Command `cbor:"1,keyasint,omitempty"`
+	Kill string   `cbor:"2,keyasint,omitempty"` // ends the container, with this reason in its log
 }
 
 // Command is a further process in the container. The caller then sends Inputs, and gets Outputs until one has Ended.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
 	"sync"
 	"time"
 
@@ -27,7 +28,7 @@ const (
 )
 
 // serve answers the daemon. Nobody else can reach the socket.
-func (m *monitor) serve(l net.Listener) {
+func (m *monitor) serve(l net.Listener, first *process) {
 	for {
 		conn, err := l.Accept()
 		if err != nil {
@@ -39,6 +40,9 @@ func (m *monitor) serve(l net.Listener) {
 			var req Request
 			switch err := shim.Read(conn, &req); {
 			case err != nil:
+			case req.Kill != "":
+				fmt.Fprintln(os.Stderr, "unum: ending the container:", req.Kill)
+				m.children.signal(first.pid, unix.SIGKILL)
 			case req.Exec == nil:
 				shim.Write(conn, m.verdict.Load())
 			default:
