@@ -33,7 +33,7 @@ func Command() *cobra.Command {
 		Long: `A virtual machine is a QEMU guest with its disk in /unum. It runs as a job, so unum migrate, unum drain and the
 balancer move it while it runs. If its node fails, it boots on another.`,
 		Example: "  unum vm create dev --disk /unum/dev.qcow2 --cpus 2 --mem 2G --ssh-key ~/.ssh/id_ed25519.pub --port 2222:22\n  unum vm console dev"}
-	cmd.AddCommand(listCommand(), startCommand(), stopCommand(), removeCommand(), consoleCommand())
+	cmd.AddCommand(listCommand(), startCommand(), stopCommand(), removeCommand(), consoleCommand(), screenCommand(), setCommand())
 	for _, sub := range cmd.Commands() {
 		sub.ValidArgsFunction = names
 	}
@@ -107,7 +107,7 @@ func listCommand() *cobra.Command {
 				job = fmt.Sprint(m.Job)
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\t%s\t%s\n", m.Name, cell(m.Owner), m.State, job, cell(m.Node), m.CPUs, units.Short(int64(m.Memory)),
-				cell(m.Accelerator), cell(m.Address+strings.Join(m.Ports, ",")), cell(m.Disk))
+				cell(m.Accelerator), cell(m.Address+strings.Join(m.Ports, ",")), cell(cmp.Or(strings.Join(append(m.Disks, m.CDROMs...), ","), m.Disk)))
 		}
 		err = w.Flush()
 		for _, m := range list {

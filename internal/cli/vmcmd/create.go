@@ -30,11 +30,15 @@ func createCommand() *cobra.Command {
 		Long: `Create an x86-64 virtual machine and boot it from a raw or qcow2 image in /unum, which the guest changes in place.
 A guest with cloud-init gets its host name, the SSH keys and, with --net, its address.`,
 		Example: "  unum vm create dev --disk /unum/dev.qcow2 --cpus 2 --mem 2G --ssh-key ~/.ssh/id_ed25519.pub --port 2222:22\n" +
+			"  unum vm create desk --disk /unum/empty.img --cdrom /unum/installer.iso --firmware uefi\n" +
 			"  sudo unum vm create nas --disk /unum/nas.img --net=192.168.1.50"}
 	var grace time.Duration
 	f := cmd.Flags()
-	disk := f.String("disk", "", "the image `FILE` to boot from")
-	format := f.String("format", "", "the disk's format, raw or qcow2 (default: detected once, now)")
+	disks := f.StringArray("disk", nil, "an image `FILE`; the guest boots from the first (repeatable)")
+	cdroms := f.StringArray("cdrom", nil, "an ISO `FILE`, which boots if the first disk does not (up to two)")
+	firmware := f.String("firmware", "", "bios or uefi (default: bios, unless the first disk needs uefi)")
+	boot := f.String("boot", "disk", bootUsage)
+	format := f.String("format", "", "the disks' format, raw or qcow2 (default: detected once, now)")
 	cpus := f.Uint32("cpus", 1, "the number `N` of virtual processors")
 	memory := units.Size(1 << 30)
 	f.Var(&memory, "mem", "the guest's memory")
@@ -48,7 +52,7 @@ A guest with cloud-init gets its host name, the SSH keys and, with --net, its ad
 	asJSON := f.Bool("json", false, "as JSON")
 	cmd.RunE = run(func(cmd *cobra.Command, vms api.VMsClient, name string) (err error) {
 		req := &api.CreateVMRequest{Name: name, Format: api.Text(*format), Cpus: *cpus, Memory: uint64(memory), Lan: f.Changed("net"), Grace: durationpb.New(grace),
-			Patience: api.FromPatience(wait)}
+			Patience: api.FromPatience(wait), Firmware: api.Text(*firmware), Boot: api.Text(*boot)}
 		if req.Lan && *address == "" {
 			return errs.E(errs.Invalid, "", "--net", "want --net=IP, or --net alone for an address of the pool")
 		} else if *address != fromPool {
@@ -57,8 +61,15 @@ A guest with cloud-init gets its host name, the SSH keys and, with --net, its ad
 		if req.Ports, err = servicecmd.ParsePorts(*ports); err != nil {
 			return err
 		}
-		if req.Disk, err = resolve(*disk); err != nil {
-			return errs.Wrap(err, "", "--disk")
+		paths, err := resolveAll("--disk", *disks)
+		if err != nil {
+			return err
+		} else if len(paths) == 0 {
+			return errs.E(errs.Invalid, "", "--disk", "a virtual machine needs a disk image in /unum").WithRemedy("truncate -s 20G FILE makes an empty one")
+		}
+		req.Disk, req.MoreDisks = paths[0], paths[1:]
+		if req.Cdroms, err = resolveAll("--cdrom", *cdroms); err != nil {
+			return err
 		}
 		for _, path := range *keyFiles {
 			keys, err := readKeys(path)
@@ -76,10 +87,24 @@ A guest with cloud-init gets its host name, the SSH keys and, with --net, its ad
 	return cmd
 }
 
+const bootUsage = "what the firmware tries first, disk or cdrom"
+
+// resolveAll resolves the values of a flag.
+func resolveAll(flag string, paths []string) (resolved [][]byte, _ error) {
+	for _, path := range paths {
+		r, err := resolve(path)
+		if err != nil {
+			return nil, errs.Wrap(err, "", flag)
+		}
+		resolved = append(resolved, r)
+	}
+	return resolved, nil
+}
+
 // resolve returns the absolute path of a file, without symbolic links.
 func resolve(path string) ([]byte, error) {
 	if path == "" {
-		return nil, errs.E(errs.Invalid, "", "", "a virtual machine needs a disk image in /unum")
+		return nil, errs.E(errs.Invalid, "", "", "the file's name is empty")
 	}
 	if !filepath.IsAbs(path) {
 		dir, err := os.Getwd()

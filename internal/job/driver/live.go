@@ -37,4 +37,6 @@ type Machine interface {
 	Accelerator() string
 	// Console connects to the guest's serial port, and closes the previous connection. The result is a Unix socket.
 	Console() (net.Conn, error)
+	// Screen opens another connection to the guest's VNC server, which asks for no password.
+	Screen(context.Context) (net.Conn, error)
 }

@@ -96,6 +96,9 @@ func (r *Restore) adaptService(ctx context.Context, o *state.Object) error {
 	}
 	s.Replicas, s.Older, s.Crashes, s.Blocked = nil, nil, 0, ""
 	s.Failure, s.Restarts = servicestate.Failure{}, servicestate.Restarts{}
+	if s.VM { // its earlier disks may be gone
+		s.Previous, s.Earlier = nil, nil
+	}
 	for _, v := range s.Versions() {
 		// Dependencies order the start again. What has completed has left its result in the files.
 		if v.Run.Released, v.Run.Job = false, 0; v.Run.Failed {
@@ -128,22 +131,22 @@ func (r *Restore) adaptService(ctx context.Context, o *state.Object) error {
 	return nil
 }
 
-// adaptMachine finds a virtual machine's disk and claims its address. Without either, the machine stays stopped.
+// adaptMachine finds a virtual machine's files and claims its address. Without either, the machine stays stopped.
 func (r *Restore) adaptMachine(ctx context.Context, s *servicestate.Service, v *servicestate.Version, l *proto.Launch) error {
 	var m vm.Machine
 	if err := wire.Unmarshal(l.Options, &m); err != nil {
 		return err
 	}
-	v.Holds = nil
-	switch file, err := r.Site.Lookup(ctx, m.Disk.Path, false); {
-	case outage(ctx, err):
-		return err
-	case err != nil:
-		s.Wanted, m.Disk.Inode = 0, 0
-		r.note("%s cannot start, and must be created again: disk %s: %s", s.Subject(), path.Join(r.Mount, m.Disk.Path), errs.Line(err))
-	default:
-		m.Disk.Inode = uint64(file.Ino.Shown())
-		v.Holds = append(v.Holds, vmapi.DiskHold(m.Disk.Inode))
+	for _, d := range m.Files() {
+		switch file, err := r.Site.Lookup(ctx, d.Path, false); {
+		case outage(ctx, err):
+			return err
+		case err != nil:
+			s.Wanted, d.Inode = 0, 0
+			r.note("%s cannot start until unum vm set replaces a file: disk %s: %s", s.Subject(), path.Join(r.Mount, d.Path), errs.Line(err))
+		default:
+			d.Inode = uint64(file.Ino.Shown())
+		}
 	}
 	if address := m.Address(); address.IsValid() {
 		switch err := r.Site.ClaimAddress(ctx, s.Name, address.String()); {
@@ -153,10 +156,8 @@ func (r *Restore) adaptMachine(ctx context.Context, s *servicestate.Service, v *
 			s.Wanted, l.Net = 0, &jobstate.Network{Mode: jobstate.PrivateNetwork}
 			m.Seed.Address, m.Seed.Gateway, m.Seed.Nameservers = "", "", nil
 			r.note("%s is stopped and off the LAN; create it again with its disk and another address: %s", s.Subject(), errs.Line(err))
-		default:
-			v.Holds = append(v.Holds, vmapi.AddressHold(address.String()))
 		}
 	}
-	l.Options = wire.MustMarshal(m)
+	l.Options, v.Holds = wire.MustMarshal(m), vmapi.Holds(&m)
 	return nil
 }

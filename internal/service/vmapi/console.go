@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // streamConsole leads to a guest's serial port. The caller sends a consoleHello and then plain input. The guest's
@@ -132,19 +133,12 @@ func (sv *Server) Console(stream consoleStream) error {
 		}
 	}()
 	sv.sync(ctx)
-	peer := api.Peer(ctx)
 	for again := false; ; again = true {
-		s, err := sv.cfg.Services.Managed(ctx, first.Name, true)
-		if err == nil && s.Wanted == 0 && len(s.Replicas) == 0 {
-			err = errs.E(errs.NotFound, "", "", "virtual machine %q is stopped", s.Name).WithRemedy("unum vm start %s", s.Name)
-		}
-		switch {
-		case again && errs.Has(err, errs.NotFound):
+		s, err := sv.attachable(ctx, first.Name)
+		if again && errs.Has(err, errs.NotFound) {
 			return nil
-		case err != nil:
+		} else if err != nil {
 			return err
-		case peer.UID != 0 && peer.UID != s.Owner && !slices.Contains(peer.Also, s.Owner): // not even an administrator
-			return errs.E(errs.Permission, "", "", "virtual machine %q belongs to another user", s.Name)
 		}
 		if j := sv.job(s); j.State == jobstate.Running {
 			if err := sv.relayConsole(stream, input, j.Node, consoleHello{j.ID, s.Owner}); err != nil {
@@ -155,6 +149,21 @@ func (sv *Server) Console(stream consoleStream) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// attachable returns a machine whose console and screen the caller may use. One that is stopped is class NotFound.
+func (sv *Server) attachable(ctx context.Context, name string) (*servicestate.Service, error) {
+	peer := api.Peer(ctx)
+	s, err := sv.cfg.Services.Managed(ctx, name, true)
+	switch {
+	case err != nil:
+		return nil, err
+	case stopped(s):
+		return nil, errs.E(errs.NotFound, "", "", "virtual machine %q is stopped", s.Name).WithRemedy("unum vm start %s", s.Name)
+	case peer.UID != 0 && peer.UID != s.Owner && !slices.Contains(peer.Also, s.Owner): // not even an administrator
+		return nil, errs.E(errs.Permission, "", "", "virtual machine %q belongs to another user", s.Name)
+	}
+	return s, nil
 }
 
 // relayConsole returns nil when the guest is not, or no longer, reachable on a node.

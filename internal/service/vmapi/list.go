@@ -89,6 +89,21 @@ func (sv *Server) describe(ctx context.Context, s *servicestate.Service) *api.VM
 	}
 	if _, err := sv.cfg.Services.Managed(ctx, s.Name, true); err == nil {
 		p.Disk = filepath.Join(sv.cfg.Mount, m.Disk.Path)
+		for _, d := range m.Disks() {
+			p.Disks = append(p.Disks, filepath.Join(sv.cfg.Mount, d.Path))
+		}
+		for _, d := range m.CDROMs {
+			p.Cdroms = append(p.Cdroms, filepath.Join(sv.cfg.Mount, d.Path))
+		}
+		if m.Variables != nil {
+			p.Variables = filepath.Join(sv.cfg.Mount, m.Variables.Path)
+		}
+	}
+	if p.Firmware = firmwareBIOS; m.Variables != nil {
+		p.Firmware = firmwareUEFI
+	}
+	if p.Boot = bootDisk; m.BootCDROM {
+		p.Boot = bootCDROM
 	}
 	if slices.Contains([]string{"stopping", "stopped", "removing"}, p.State) {
 		return p

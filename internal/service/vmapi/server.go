@@ -57,6 +57,7 @@ func New(cfg Config) *Server {
 	sv := &Server{cfg: cfg}
 	cfg.RPC.Handle(methodAccelerator, sv.handleAccelerator)
 	cfg.RPC.HandleStream(streamConsole, sv.serveConsole)
+	cfg.RPC.HandleStream(streamScreen, sv.serveScreen)
 	return sv
 }
 
@@ -66,6 +67,7 @@ func (sv *Server) Start(ctx context.Context, req *api.StartVMRequest) (*api.VM, 
 	err := sv.cfg.Services.Change(ctx, req.Name, true, "start virtual machine", func(s *servicestate.Service) error {
 		was = *s
 		s.Wanted, s.Crashes = 1, 0
+		forgetVersions(s)
 		return nil
 	})
 	if err != nil {
@@ -95,14 +97,19 @@ func (sv *Server) awaitBoot(ctx context.Context, was *servicestate.Service) (vm 
 			return nil, false, err
 		}
 		if s.Failure.Count != was.Failure.Count {
-			j, _ := sv.cfg.State.View().Job(s.Failure.Job) // without it, the service's record explains
-			return nil, true, errs.E(errs.IO, "", "", "%s", cmp.Or(j.Text, "QEMU "+s.Failure.Why))
+			return nil, true, errs.E(errs.IO, "", "", "%s", sv.failure(s))
 		}
 		if vm = sv.describe(ctx, s); vm.State == stateRunning || s.Wanted == 0 { // a guest may power off at once
 			return vm, false, nil
 		}
 	}
 	return nil, false, errs.E(errs.Timeout, "", "", "it has not started yet, and keeps trying: %s", cmp.Or(vm.GetWhy(), "no reason is known")).WithRemedy("unum vm list")
+}
+
+// failure explains a machine's latest failure.
+func (sv *Server) failure(s *servicestate.Service) string {
+	j, _ := sv.cfg.State.View().Job(s.Failure.Job) // without it, the service's record explains
+	return cmp.Or(j.Text, "QEMU "+s.Failure.Why)
 }
 
 // Stop implements api.VMsServer.

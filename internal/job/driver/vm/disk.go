@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -37,7 +38,7 @@ const convertRemedy = "qemu-img convert -O raw FILE NEWFILE"
 
 var errNotSelfContained = errs.E(errs.NotSupported, "", "", "the image refers to a backing file or a data file").WithRemedy(convertRemedy)
 
-// DetectFormat returns the format of a disk that begins with header. It is for a machine's creation only, because a
+// DetectFormat returns the format of a disk that begins with header. It is for a new disk only, because a
 // guest can write any header to a raw disk.
 func DetectFormat(header []byte) (string, error) {
 	if len(header) < HeaderSize {
@@ -64,12 +65,13 @@ func DetectFormat(header []byte) (string, error) {
 	return Raw, nil
 }
 
-// checkDisk verifies that the paused QEMU has opened the machine's disk. The path may lead to another file by now, and
+// checkFiles verifies that the paused QEMU has opened the machine's files. A path may lead to another file by now, and
 // a guest that migrated onto that would corrupt it.
-func (t *task) checkDisk(ctx context.Context, disk Disk) error {
+func (t *task) checkFiles(ctx context.Context, files []*Disk) error {
 	var drives []struct {
 		Inserted struct {
 			Image struct {
+				Filename string
 				Backing  string `json:"backing-filename"`
 				Specific struct {
 					Data struct {
@@ -82,19 +84,23 @@ func (t *task) checkDisk(ctx context.Context, disk Disk) error {
 	if err := t.call(ctx, "query-block", nil, &drives); err != nil {
 		return err
 	}
-	path := filepath.Join(t.d.Mount, disk.Path)
 	for _, d := range drives {
 		if image := d.Inserted.Image; image.Backing != "" || image.Specific.Data.File != "" {
-			return errs.Wrap(errNotSelfContained, "disk", path)
+			return errs.Wrap(errNotSelfContained, "disk", quote(image.Filename))
 		}
 	}
-	switch open, err := holds(t.Task.Handle().Program, t.d.Mount, disk.Inode); {
-	case err != nil:
-		return errs.Wrap(err, "inspect disk", path)
-	case !open:
-		return errs.E(errs.NotSupported, "disk", path, "another file has replaced it; move the original back, or remove the virtual machine and create it again")
-	case t.d.Local(ids.Inode(disk.Inode)):
-		return errs.E(errs.NotSupported, "disk", path, "it is in a session volume")
+	open, err := openFiles(t.Task.Handle().Program, t.d.Mount)
+	if err != nil {
+		return errs.Wrap(err, "inspect QEMU's disks", "")
+	}
+	for _, disk := range files {
+		path := filepath.Join(t.d.Mount, disk.Path)
+		switch name, found := open[disk.Inode]; {
+		case !found, len(files) > 1 && !strings.HasSuffix(name, "/"+disk.Path): // two files may have swapped names
+			return errs.E(errs.NotSupported, "disk", path, "another file has replaced it; move the original back, or attach the new one with unum vm set")
+		case t.d.Local(ids.Inode(disk.Inode)):
+			return errs.E(errs.NotSupported, "disk", path, "it is in a session volume")
+		}
 	}
 	return nil
 }
@@ -102,23 +108,25 @@ func (t *task) checkDisk(ctx context.Context, disk Disk) error {
 // maxDescriptors bounds the search among QEMU's descriptors, of which it has a few for each CPU.
 const maxDescriptors = 4096
 
-// holds reports whether a process has an inode of a mount open. It sends the file system no request.
-func holds(pid int, mount string, inode uint64) (bool, error) {
+// openFiles returns the paths of a mount's inodes that a process has open. It sends the file system no request.
+func openFiles(pid int, mount string) (map[uint64]string, error) {
 	var root, st unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, mount, unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &root); err != nil {
-		return false, err
+		return nil, err
 	}
 	dir, err := os.Open(fmt.Sprintf("/proc/%d/fd", pid))
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	defer dir.Close()
+	open := map[uint64]string{}
 	names, err := dir.Readdirnames(maxDescriptors)
 	for _, name := range names {
 		if unix.Statx(int(dir.Fd()), name, unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &st) == nil &&
-			st.Ino == inode && st.Dev_major == root.Dev_major && st.Dev_minor == root.Dev_minor {
-			return true, nil
+			st.Dev_major == root.Dev_major && st.Dev_minor == root.Dev_minor {
+			path, _ := os.Readlink(filepath.Join(dir.Name(), name)) // without it, the file is refused
+			open[st.Ino] = strings.TrimSuffix(path, " (deleted)")   // as after an invalidation of its name
 		}
 	}
-	return false, err
+	return open, err
 }

@@ -4,7 +4,7 @@
 // directs it through QMP, the monitor protocol.
 //
 // Invariants:
-//   - QEMU starts paused. The guest runs only after the daemon has seen that QEMU holds the recorded disk.
+//   - QEMU starts paused. The guest runs only after the daemon has seen that QEMU holds the recorded files.
 //   - The owner can replace what QEMU does, so every answer is bounded in size and time. The daemon creates the sockets,
 //     in a directory that only root can enter.
 //   - The owner's text reaches QEMU only as a JSON string.
@@ -93,6 +93,9 @@ func (d *Driver) Check(id ids.Job, spec *driver.Spec) error {
 	if addr := m.Address(); err == nil && addr.IsValid() {
 		_, err = jobnet.UplinkFor(addr)
 	}
+	if err == nil && m.Variables != nil {
+		err = checkFirmware()
+	}
 	if err != nil {
 		return &driver.StartError{Code: jobapi.CodeFailed, Text: errs.Line(err), Lacks: true}
 	}
@@ -103,11 +106,14 @@ func (d *Driver) Check(id ids.Job, spec *driver.Spec) error {
 	return err
 }
 
+// searchPath is where QEMU is found.
+const searchPath = "/usr/local/bin:/usr/bin:/bin"
+
 // runs returns a copy of spec that runs QEMU, without the caller's environment.
 func runs(spec *driver.Spec, args []string) *driver.Spec {
 	s := *spec
 	p := &s.Program
-	p.Argv, p.Path, p.Size, p.Cwd, p.Env = nil, nil, 0, []byte("/"), [][]byte{[]byte("PATH=/usr/local/bin:/usr/bin:/bin")}
+	p.Argv, p.Path, p.Size, p.Cwd, p.Env = nil, nil, 0, []byte("/"), [][]byte{[]byte("PATH=" + searchPath)}
 	for _, a := range args {
 		p.Argv = append(p.Argv, []byte(a))
 	}

@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
 )
@@ -71,16 +69,7 @@ func (t *task) openStream(ctx context.Context) (*os.File, error) {
 		"cpu-throttle-initial": 40, "cpu-throttle-increment": 20}, nil); err != nil {
 		return nil, err
 	}
-	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer unix.Close(pair[1])
-	if err := t.call(ctx, "getfd", object{"fdname": streamName}, nil, pair[1]); err != nil {
-		unix.Close(pair[0])
-		return nil, err
-	}
-	return os.NewFile(uintptr(pair[0]), "migration stream"), nil
+	return t.socketPair(ctx, streamName)
 }
 
 // progress is the answer to query-migrate.

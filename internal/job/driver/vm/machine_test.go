@@ -29,7 +29,11 @@ func sample() Machine {
 // The command line defines the virtual hardware, which nodes of different releases must agree on.
 func TestGolden(t *testing.T) {
 	b := boot{Machine: sample(), KVM: "vmx", Nice: 3}
-	for name, got := range map[string][]byte{"testdata/boot.cbor": wire.MustMarshal(b), "testdata/hardware1.txt": []byte(strings.Join(b.command("/unum", false), "\n") + "\n")} {
+	full := boot{Machine: sample(), Type: "pc-i440fx-9.0"}
+	m := &full.Machine
+	m.Hardware, m.MoreDisks, m.CDROMs, m.BootCDROM, m.Variables = 2, []Disk{{"data", 10, Qcow2}}, []Disk{{"cd", 11, Raw}}, true, &Disk{"vars", 12, Raw}
+	for name, got := range map[string][]byte{"testdata/boot2.cbor": wire.MustMarshal(full), "testdata/hardware2.txt": []byte(strings.Join(full.command("/unum", false), "\n") + "\n"),
+		"testdata/boot.cbor": wire.MustMarshal(b), "testdata/hardware1.txt": []byte(strings.Join(b.command("/unum", false), "\n") + "\n")} {
 		if *update {
 			os.WriteFile(name, got, 0o644)
 		}

@@ -2,9 +2,12 @@ package vm
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"net"
 	"os"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
 )
@@ -89,6 +92,49 @@ func (t *task) Console() (net.Conn, error) {
 	}
 	t.console = conn
 	return conn, nil
+}
+
+// Screen implements driver.Machine. QEMU's VNC server does not listen, and gets each connection as a descriptor.
+func (t *task) Screen(ctx context.Context) (net.Conn, error) {
+	if t.Accelerator() == "" {
+		return nil, errs.E(errs.Unavailable, "", "", "the virtual machine is starting")
+	}
+	var servers []struct{ Clients []struct{} }
+	switch err := t.call(ctx, "query-vnc-servers", nil, &servers); {
+	case err != nil:
+		return nil, err
+	case len(servers) == 0:
+		return nil, errs.E(errs.NotSupported, "", "", "an earlier release has started the guest, so it has no screen until it moves or starts again")
+	case len(servers[0].Clients) >= maxViewers:
+		return nil, errs.E(errs.Busy, "", "", "the screen already has %d viewers", maxViewers)
+	}
+	name := "screen" + rand.Text()
+	f, err := t.socketPair(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	if err := t.call(ctx, "add_client", object{"protocol": "vnc", "fdname": name}, nil); err != nil {
+		return nil, err
+	}
+	return net.FileConn(f)
+}
+
+// maxViewers bounds the connections to one screen.
+const maxViewers = 8
+
+// socketPair gives QEMU one end of a connection under a name, and returns the other.
+func (t *task) socketPair(ctx context.Context, name string) (*os.File, error) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(pair[1])
+	if err := t.call(ctx, "getfd", object{"fdname": name}, nil, pair[1]); err != nil {
+		unix.Close(pair[0])
+		return nil, err
+	}
+	return os.NewFile(uintptr(pair[0]), name), nil
 }
 
 // disconnect frees the sockets for the next daemon.

@@ -75,6 +75,9 @@ func (t *task) start(spec *driver.Spec) error {
 	if err != nil {
 		return err
 	}
+	if err := b.chooseType(machineTypes(), spec.Incoming != nil); err != nil {
+		return err
+	}
 	t.mu.Lock()
 	t.boot = b
 	t.mu.Unlock()
@@ -84,7 +87,7 @@ func (t *task) start(spec *driver.Spec) error {
 	limit := t.d.Patience.AtLeast(driver.StartTimeout)
 	ctx, cancel := context.WithTimeoutCause(context.Background(), limit, errs.E(errs.Timeout, "", "", "QEMU was not ready after %v", limit))
 	defer cancel()
-	if err := t.checkDisk(ctx, b.Machine.Disk); err != nil {
+	if err := t.checkFiles(ctx, b.Machine.Files()); err != nil {
 		return t.explain(err)
 	}
 	_ = t.lengthenQueues() // a policy against ptrace may forbid it, which only slows bursts of clients
@@ -176,7 +179,7 @@ func (t *task) explain(err error) error {
 }
 
 // diskOption is what QEMU repeats before an error about the disk. It would crowd the error out of the job's record.
-var diskOption = regexp.MustCompile(`.*"node-name":"disk"}: `)
+var diskOption = regexp.MustCompile(`.*"node-name":"\w+"[^}]*}: `)
 
 // Signal turns the signals on which QEMU would cut the guest's power into presses of the power button.
 func (t *task) Signal(tell jobapi.Tell) error {
