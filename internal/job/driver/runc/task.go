@@ -59,7 +59,7 @@ func (d *Driver) wrap(id ids.Job, process driver.Task) *task {
 
 // monitorSpec returns the process that runs a container. It is root's, so it gets nothing of the user's environment.
 func monitorSpec(spec *driver.Spec) *driver.Spec {
-	s := &driver.Spec{Limits: spec.Limits, Lease: spec.Lease, Program: jobapi.Program{
+	s := &driver.Spec{Limits: spec.Limits, Lease: spec.Lease, Server: spec.Server, Program: jobapi.Program{
 		Path: []byte("/proc/self/exe"), Argv: [][]byte{[]byte(monitor.Name)}, Env: [][]byte{[]byte("GOMAXPROCS=1")}, Cwd: []byte("/"),
 		Stdio: spec.Program.Stdio, Nice: spec.Program.Nice, Umask: 0o022}}
 	if s.Limits.Memory > 0 {
