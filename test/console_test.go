@@ -150,6 +150,8 @@ func TestConsoleInBrowser(t *testing.T) {
 	if got := u.line(listening); got != "127.0.0.1:7404" || !strings.Contains(said, "ssh -N -L 7404:127.0.0.1:7404 n1") {
 		t.Fatalf("listening on %q after: %s", got, said)
 	}
+	u.ok(u.browser.Open("http://localhost:7404/")) // the console would answer, but the browser must resolve no name
+	u.see("ERR_NAME_NOT_RESOLVED")
 	u.ok(u.browser.Open("http://127.0.0.1:7404/"))
 	u.see("Log in to Unum")
 	u.inspect("login")
@@ -374,7 +376,7 @@ func consoleRights(u *consoleUser) {
 	task := u.line(`UNUM queue --json | sed -n 's/^ *"id": \([0-9]*\),/\1/p' | head -n 1`)
 	// The server refuses what the pages do not offer.
 	for _, action := range []string{"jobs/" + task + "/kill", "nodes/n2/undrain", "snapshots/create?volume=root", "files/remove?path=/projects/report.txt",
-		"services/idle/scale?replicas=1", "services/idle/remove", "schedules/0/root/run", "schedules/0/root/remove"} {
+		"services/idle/scale?replicas=1", "services/idle/restart", "services/idle/remove", "schedules/0/root/run", "schedules/0/root/remove"} {
 		var status int
 		u.ok(u.browser.Eval(`import("/api.js").then(api => api.post(`+console.Quote(action)+`)).then(() => 200, e => e.status)`, &status))
 		if status != 403 {

@@ -38,7 +38,7 @@ func (n *Node) openConsole(*cleanup) error {
 	n.console.server = console.New(console.Config{
 		Addr: n.cfg.ConsoleAddr, TLS: n.tls.Config(),
 		Self: n.id, Hostname: func(p ids.Node) string { return cmp.Or(n.catalog.Hostname(p), p.String()) },
-		Cluster: n.file.Cluster, Mount: n.cfg.Mount, Build: n.cfg.Build,
+		Cluster: n.file.Cluster, Mount: n.cfg.Mount, Build: n.cfg.Build, Program: "/proc/self/exe", Socket: n.cfg.Socket,
 		Connect: func(cred socket.Cred) (*api.Client, error) {
 			return api.Over(func(ctx context.Context) (net.Conn, error) { return n.ctl.Pipe(ctx, cred) })
 		},

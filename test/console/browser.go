@@ -50,12 +50,14 @@ type message struct {
 type object = map[string]any
 
 // Start runs Chromium in the network namespace of a process, which needs root, and keeps its files in dir.
+// It resolves no name, and connects only to 127.0.0.1 of that namespace.
 func Start(pid int, dir string) (*Browser, error) {
 	b := &Browser{Downloads: filepath.Join(dir, "downloads"), replies: make(chan message, 1)}
 	b.cmd = exec.Command("nsenter", "--net", "--target", strconv.Itoa(pid), "chromium",
 		"--headless", "--remote-debugging-pipe", "--user-data-dir="+filepath.Join(dir, "profile"), "--hide-scrollbars",
 		"--disable-gpu", "--disable-quic", "--no-first-run", "--no-proxy-server", "--disable-dev-shm-usage", "--disable-extensions",
-		"--disable-background-networking", "--disable-component-update", "--disable-sync")
+		"--disable-background-networking", "--disable-component-update", "--disable-sync",
+		"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
 	if os.Geteuid() == 0 { // Chromium refuses to run its sandbox as root
 		b.cmd.Args = append(b.cmd.Args, "--no-sandbox")
 	}

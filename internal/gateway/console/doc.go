@@ -2,7 +2,8 @@
 //
 // A login link carries a token that a browser exchanges, once, for a session. A session belongs to the local user
 // who asked for the link. It calls the control API over a connection with that user's credentials, and reaches
-// files through package sharefs as that user.
+// files through package sharefs as that user. What needs more, such as applying a Compose file, runs as a subcommand
+// in a process of that user.
 //
 // # Invariants
 //
@@ -12,8 +13,8 @@
 //   - A request with a foreign Host or Origin is refused before its token is examined.
 //   - An anonymous connection never displaces one that a session has used.
 //   - No change follows a symbolic link.
-//   - A user's file leaves the server only as an attachment. File names travel percent-encoded, because they
-//     need not be UTF-8.
+//   - A user's file leaves the server only as an attachment or as a JSON string. File names travel percent-encoded,
+//     because they need not be UTF-8.
 //
 // # Lock order
 //

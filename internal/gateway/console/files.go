@@ -20,6 +20,8 @@ const (
 	entriesPerPage = 100
 	// fileMode and dirMode are the permissions of what the console creates, as under the usual umask.
 	fileMode, dirMode = 0o644, 0o755
+	// privateMode is for new files that usually hold passwords.
+	privateMode = 0o600
 )
 
 // fileRequest is a request about a path.

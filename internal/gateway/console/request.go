@@ -25,6 +25,16 @@ type request struct {
 	out     *httpfs.Transfer
 }
 
+// maxForm bounds the JSON in a request's body, in bytes. It holds an application's two files, escaped.
+const maxForm = 5 << 20
+
+func (r *request) decode(form any) error {
+	if err := json.NewDecoder(http.MaxBytesReader(r.out, r.http.Body, maxForm)).Decode(form); err != nil {
+		return errs.E(errs.Invalid, "read the form", "", "%v", err)
+	}
+	return nil
+}
+
 // A handler returns the value to send as JSON, or nil if it has written the response itself.
 type handler func(*request) (any, error)
 

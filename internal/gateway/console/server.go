@@ -59,6 +59,8 @@ type Config struct {
 	Cluster  string
 	Mount    string
 	Build    string
+	Program  string // unum, at a path that every user can execute
+	Socket   string // of the control API
 
 	// Connect returns a client of the control API that has the user's credentials. It does not wait.
 	Connect func(socket.Cred) (*api.Client, error)

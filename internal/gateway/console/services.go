@@ -42,6 +42,17 @@ func scaleService(r *request) (any, error) {
 	return outcome{Text: fmt.Sprintf("the service is being scaled to %d", n)}, err
 }
 
+func restartService(r *request) (any, error) {
+	resp, err := r.client.Services.List(r.ctx, &api.ListServicesRequest{Name: r.name()}) // no service's name looks like a flag
+	if err != nil {
+		return nil, err
+	}
+	if !r.manages(resp.Services[0].Uid) { // the command would pull the image before the daemon refuses
+		return nil, errs.E(errs.Permission, "", "", "service %q belongs to another user", r.name())
+	}
+	return r.run("the restart has begun", "", "service", "update", "--detach", r.name())
+}
+
 func rollBackService(r *request) (any, error) {
 	_, err := r.client.Services.Rollback(r.ctx, &api.ServiceName{Name: r.name()})
 	return outcome{Text: "the rollback has begun"}, err

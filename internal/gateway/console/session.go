@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -46,6 +47,8 @@ type session struct {
 	client *api.Client
 	ends   clock.Instant
 	ended  chan struct{}
+
+	commands atomic.Int32 // in progress
 
 	// Server.mu guards the rest.
 	requests int           // in progress

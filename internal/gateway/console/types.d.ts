@@ -52,9 +52,11 @@ interface Replica { job: number; node?: string; version: number; state: string; 
 interface ServiceFailure { version: number; why: string; time: string; rolled_back: boolean; output?: string }
 interface Service {
   name: string; owner: string; managed: boolean; state: string; wanted: number; healthy: number; version: number; previous_version?: number;
-  command_line: string; image?: string; secrets?: string[]; ports: string[]; address?: string; health?: string; replicas: Replica[];
+  command_line: string; image?: string; secrets?: string[]; ports: string[]; hosts?: string[]; address?: string; health?: string; replicas: Replica[];
   failure?: ServiceFailure; waiting?: string; problems?: string[]; restarts: number; last_restart?: { why: string; time: string };
 }
+interface Application { name: string; owner: string; mine: boolean; state: string; services: Record<string, Service> }
+interface AppFile { path: string; text: string; revision: string }
 interface VM {
   name: string; owner: string; managed: boolean; state: string; why?: string; job?: number; node?: string; cpus: number; memory: number;
   accelerator?: string; disk?: string; ports: string[]; address?: string;

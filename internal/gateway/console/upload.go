@@ -17,6 +17,7 @@ type destination struct {
 	dir  sharefs.File
 	name string
 	old  *sharefs.File // nil if the name is free
+	mode uint32        // of a new file
 }
 
 // destination checks that the user may overwrite what has the name in the directory, if anything has.
@@ -25,7 +26,7 @@ func (r *fileRequest) destination(dirPath filePath, name string) (destination, e
 	if err != nil {
 		return destination{}, err
 	}
-	d := destination{path: dirPath, dir: dir, name: name}
+	d := destination{path: dirPath, dir: dir, name: name, mode: fileMode}
 	old, err := r.view.Lookup(r.ctx, dir.ID, name)
 	switch {
 	case errs.Has(err, errs.NotFound):
@@ -45,7 +46,7 @@ func (r *fileRequest) destination(dirPath filePath, name string) (destination, e
 
 // store writes a file atomically and durably. It gets the owner and permissions of like, unless that is nil.
 func (r *fileRequest) store(d destination, contents io.Reader, like *sharefs.File) error {
-	upload, err := r.view.NewUpload(r.ctx, d.dir.ID, fileMode)
+	upload, err := r.view.NewUpload(r.ctx, d.dir.ID, d.mode)
 	if err != nil {
 		return err
 	}

@@ -1,7 +1,14 @@
 package console
 
 import (
+	"errors"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
@@ -17,6 +24,49 @@ func listVMs(r *request) (any, error) {
 		list = append(list, machine{view.ToVMJSON(m), r.manages(m.Uid)})
 	}
 	return list, err
+}
+
+func createVM(r *request) (any, error) {
+	var form map[string]string
+	if err := r.decode(&form); err != nil {
+		return nil, err
+	}
+	args := []string{"vm", "create"}
+	for _, flag := range []string{"disk", "cdrom", "cpus", "mem", "firmware"} {
+		if form[flag] != "" {
+			args = append(args, "--"+flag+"="+form[flag])
+		}
+	}
+	for port := range strings.FieldsSeq(strings.ReplaceAll(form["ports"], ",", " ")) {
+		args = append(args, "--port="+port)
+	}
+	if strings.TrimSpace(form["keys"]) != "" {
+		args = append(args, "--ssh-key=/dev/stdin")
+	}
+	return r.run("the machine was created", form["keys"], append(args, "--", form["name"])...)
+}
+
+// minDisk is the size of the smallest new disk, in bytes. A smaller one probably lacks its unit.
+const minDisk = 1 << 20
+
+// createDisk creates a sparse file with the parameter "size". It never changes an existing one.
+func createDisk(r *fileRequest) (any, error) {
+	var size units.Size
+	if err := size.Set(r.query.Get("size")); err != nil || size < minDisk {
+		return nil, errs.E(errs.Invalid, "", "", "invalid size %.40q: want at least 1M, such as 20G", r.query.Get("size"))
+	}
+	dir, name, err := r.parent(r.path)
+	if err != nil {
+		return nil, err
+	}
+	f, _, err := r.view.Create(r.ctx, dir.ID, name, privateMode, true)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := r.view.SetAttr(r.ctx, f.ID, vfs.SetAttr{Mask: meta.SetSize, Size: uint64(size)}, 0); err != nil {
+		return nil, errors.Join(err, r.view.Unlink(r.ctx, dir.ID, name))
+	}
+	return outcome{Text: "the disk was created"}, r.view.Sync(r.ctx, f.ID)
 }
 
 func startVM(r *request) (any, error) {

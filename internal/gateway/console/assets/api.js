@@ -32,9 +32,9 @@ function failure(status, body, bearer) {
   }
 }
 
-/** @param {string} method @param {string} path @param {AbortSignal} [signal] */
-async function send(method, path, signal, bearer = token) {
-  const response = await fetch(`/api/${path}`, { method, signal, headers: { Authorization: `Bearer ${bearer}` } }).catch(() => {
+/** @param {string} method @param {string} path @param {AbortSignal} [signal] @param {string} [bearer] @param {string} [body] */
+async function send(method, path, signal, bearer = token, body) {
+  const response = await fetch(`/api/${path}`, { method, signal, body, headers: { Authorization: `Bearer ${bearer}` } }).catch(() => {
     throw unreachable();
   });
   if (!response.ok) throw failure(response.status, await response.text().catch(() => ""), bearer);
@@ -53,9 +53,9 @@ export async function get(path, signal) {
   return json(await send("GET", path, signal));
 }
 
-/** @param {string} path */
-export async function post(path) {
-  return json(await send("POST", path));
+/** @param {string} path @param {unknown} [form] */
+export async function post(path, form) {
+  return json(await send("POST", path, undefined, token, JSON.stringify(form)));
 }
 
 /**

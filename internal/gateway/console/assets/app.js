@@ -5,6 +5,7 @@ import { attempt, toast } from "./dialogs.js";
 import { h, render } from "./dom.js";
 import { clock, sentence } from "./format.js";
 import { poll } from "./live.js";
+import { appPage, appsPage } from "./pages/apps.js";
 import { eventsPage } from "./pages/events.js";
 import { filesPage } from "./pages/files.js";
 import { jobPage } from "./pages/job.js";
@@ -26,6 +27,7 @@ import { empty, heading, icon, iconButton } from "./widgets.js";
 const sections = [
   { name: "", title: "Overview", icon: "overview", page: overviewPage },
   { name: "jobs", title: "Jobs", icon: "jobs", page: (context) => (context.path ? jobPage(context) : jobsPage(context)) },
+  { name: "apps", title: "Apps", icon: "apps", page: (context) => (context.path.length > 1 ? appPage(context) : appsPage(context)) },
   { name: "services", title: "Services", icon: "services", page: (context) => (context.path.length > 1 ? servicePage(context) : servicesPage(context)) },
   { name: "vms", title: "VMs", icon: "vms", page: vmsPage },
   { name: "schedules", title: "Schedules", icon: "schedules", page: schedulesPage },

@@ -37,7 +37,7 @@ export function inform(title, content, label = "Close") {
 }
 
 /** Adds to a lost connection that the action may have happened anyway. @param {unknown} error */
-function actionProblem(error) {
+export function actionProblem(error) {
   if (error instanceof Failure && error.status === 0) return notice("error", "the daemon did not answer, so the outcome is unknown");
   return problem(error);
 }
@@ -79,6 +79,7 @@ export function ask({ title, content, verb, danger, action }) {
       } catch (error) {
         if (dialog.closed.aborted) inform(title, actionProblem(error));
         render(errors, actionProblem(error));
+        errors.scrollIntoView({ block: "nearest" });
         submit.disabled = false;
         cancel.textContent = "Cancel";
       }

@@ -9,6 +9,7 @@ import { percent, sentence } from "./format.js";
 const icons = {
   overview: "M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z",
   jobs: "M3 5h18v14H3zM7 10l3 2.5L7 15M13 15h4",
+  apps: "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9",
   services: "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5",
   vms: "M3 4h18v12H3zM12 16v4M8 20h8",
   schedules: "M4 6h16v14H4zM4 11h16M8 3v4M16 3v4",

@@ -8,7 +8,8 @@ import { Panel, live, poll } from "../live.js";
 import { badge, button, card, empty, heading, notice, table } from "../widgets.js";
 
 /** @type {Record<string, Parameters<typeof badge>[1]>} */
-const tones = { running: "good", healthy: "good", degraded: "warning", unknown: "warning", failed: "error", unhealthy: "error", stopped: "neutral" };
+const tones = { running: "good", healthy: "good", degraded: "warning", unknown: "warning", failed: "error", unhealthy: "error", stopped: "neutral",
+  completed: "neutral", exited: "error", incomplete: "warning" };
 
 /** Shows the state of a service, a replica or a virtual machine. @param {{state: string}} x */
 export function serviceBadge({ state }) {
@@ -70,6 +71,11 @@ function actions(s, refresh) {
     content: field("Replicas (0 stops the service)", h("input", { name: "replicas", type: "number", min: 0, required: true, placeholder: s.wanted })),
     action: (form) => post(`services/${s.name}/scale?replicas=${encoded(form, "replicas")}`).finally(refresh),
   });
+  const restart = () => ask({
+    title: `Restart ${s.name}?`, verb: "Restart",
+    content: h("p", {}, "Its replicas are replaced one by one. A single replica stops first."),
+    action: () => post(`services/${s.name}/restart`).finally(refresh),
+  });
   const rollBack = () => ask({
     title: `Roll ${s.name} back?`, verb: "Roll back",
     content: h("p", {}, `Version ${s.previous_version} replaces version ${s.version}.`),
@@ -83,7 +89,8 @@ function actions(s, refresh) {
     });
     if (removed) location.hash = "#/services";
   };
-  return [button("Scale", scale), s.previous_version !== undefined && button("Roll back", rollBack), button("Remove", remove, "danger")];
+  return [button("Scale", scale), s.wanted > 0 && button("Restart", restart),
+    s.previous_version !== undefined && button("Roll back", rollBack), button("Remove", remove, "danger")];
 }
 
 /** @param {Replica[]} replicas */
