@@ -65,10 +65,10 @@ func (s step) judgeDependency(d servicestate.Dependency, serving bool) (verdict,
 		return met, ""
 	case p.Current.Run.Failed, p.Current.Failed && !p.retrying():
 		return broken, "has failed"
-	case p.Needed() == 0:
-		return broken, "has exited"
 	case d.Condition == servicestate.Completed:
 		return pending, "has not completed yet"
+	case p.Needed() == 0:
+		return broken, "has exited"
 	case d.Condition == servicestate.Healthy:
 		return pending, "is not healthy yet"
 	}

@@ -47,7 +47,9 @@ func runningChain(t *testing.T) chain {
 	c := newChain(t, "good")
 	c.wantStarts(1, 0)
 	c.migrate.exit(true)
-	c.wantStarts(1, 1)
+	if c.wantStarts(1, 1); c.web.s.Failure.Count > 0 {
+		t.Errorf("the server %s", c.web.s.Failure.Why)
+	}
 	return c
 }
 
