@@ -94,7 +94,7 @@ func (r *Restore) adaptService(ctx context.Context, o *state.Object) error {
 	if err != nil {
 		return err
 	}
-	s.Replicas, s.Older, s.Crashes, s.Blocked = nil, nil, 0, ""
+	s.Replicas, s.Stopped, s.Older, s.Crashes, s.Blocked = nil, nil, nil, 0, ""
 	s.Failure, s.Restarts = servicestate.Failure{}, servicestate.Restarts{}
 	if s.VM { // its earlier disks may be gone
 		s.Previous, s.Earlier = nil, nil
