@@ -45,8 +45,12 @@ func TestServiceConnectionsSurviveALostQuorum(t *testing.T) {
 	}
 
 	finish, holder := request(f.addr), f.holder("")
+	for _, n := range three { // first, so that no majority is left to challenge the holder
+		if n != holder && n != host {
+			f.lab("cut", n)
+		}
+	}
 	f.lab("cut", holder)
-	f.lab("cut", host)
 	time.Sleep(10 * time.Second) // the length of the fault is the input
 	f.lab("heal")
 	if got := finish(); !strings.Contains(got, "200 OK") {
