@@ -39,7 +39,7 @@ func composeCreate(c images) {
 	c.says("$zora apply compose.yaml | tail -1; "+takeShopLog, "application shop is running\ndb\nmigrate\nweb 1 one!\n")
 	c.says("$zora app logs shop migrate | grep -o 'schema.*'; $zora app list shop | grep -c 'shop-migrate *completed'", "schema 1\n1\n")
 	c.says("$zora apply | grep -c 'no change'; "+takeShopLog, "3\nmigrate\n")
-	c.fails(asUser(4712)+"unum app stop shop", 125, "another user")
+	c.fails(asUser(4712)+"unum app stop shop --user 4711", 125, "another user")
 	c.fails("$zora apply --name other --dry-run", 125, "shop-worker")
 }
 
@@ -68,7 +68,8 @@ func composeNodeLost(c images) {
 }
 
 func composeRemove(c images) {
-	c.fails("unum app remove shop --volumes", 125, "only the owner")
+	c.fails("unum app remove shop", 125, "try: --user")
+	c.fails("unum app remove shop --user 4711 --volumes", 125, "only the owner")
 	c.says("$zora app remove shop; { unum service list; unum secret list; } | grep -c shop; head -1 "+shopLog,
 		"application shop is removed\nvolume archive is kept\nvolume shop_data is kept\n0\ndb\n")
 	c.says("$zora apply -d > /dev/null; $zora app remove shop --volumes > /dev/null; ls "+shopVolumes, "archive\n")

@@ -39,6 +39,19 @@ func onApp(exit Exit, f func(in *invocation, a *app.App, rest []string) error) f
 	})
 }
 
+// changesApp makes cmd call f. Unlike onApp, it takes another user's application only with --user.
+func changesApp(cmd *cobra.Command, exit Exit, f func(*invocation, *app.App) error) *cobra.Command {
+	owner := cmd.Flags().String("user", "", "the application's owner, if it is another `USER` (administrators)")
+	cmd.RunE = run(exit, func(in *invocation, args []string) error {
+		a, err := in.user().FindOwned(in.ctx, args[0], *owner)
+		if err != nil {
+			return err
+		}
+		return f(in, a)
+	})
+	return cmd
+}
+
 func appNames(cmd *cobra.Command, args []string, _ string) (out []cobra.Completion, _ cobra.ShellCompDirective) {
 	for _, a := range app.List(completable(cmd, args)) {
 		out = append(out, cobra.CompletionWithDesc(a.Name, a.State()))
@@ -158,16 +171,16 @@ func appLogsCommand(exit Exit) *cobra.Command {
 }
 
 func appStopCommand(exit Exit) *cobra.Command {
-	return &cobra.Command{Use: "stop APP", Short: "Stop an application until it is applied again", Args: cobra.ExactArgs(1),
+	cmd := &cobra.Command{Use: "stop APP", Short: "Stop an application until it is applied again", Args: cobra.ExactArgs(1),
 		Long:    "Stop an application's services, each before those on which it depends. They keep their names, ports and data.",
-		Example: "  unum app stop shop",
-		RunE: onApp(exit, func(in *invocation, a *app.App, _ []string) error {
-			if err := in.user().Stop(in.ctx, a); err != nil {
-				return err
-			}
-			printf(in.out, "application %s is stopped; unum apply starts it again\n", a.Name)
-			return nil
-		})}
+		Example: "  unum app stop shop"}
+	return changesApp(cmd, exit, func(in *invocation, a *app.App) error {
+		if err := in.user().Stop(in.ctx, a); err != nil {
+			return err
+		}
+		printf(in.out, "application %s is stopped; unum apply starts it again\n", a.Name)
+		return nil
+	})
 }
 
 func appRemoveCommand(exit Exit) *cobra.Command {
@@ -176,7 +189,7 @@ func appRemoveCommand(exit Exit) *cobra.Command {
 remain, so applying the files again brings the data back.`,
 		Example: "  unum app remove shop\n  unum app remove shop --volumes"}
 	volumes := cmd.Flags().Bool("volumes", false, "also delete its named and anonymous volumes, but no external volumes or mounted paths")
-	cmd.RunE = onApp(exit, func(in *invocation, a *app.App, _ []string) error {
+	return changesApp(cmd, exit, func(in *invocation, a *app.App) error {
 		deleted, err := in.user().Remove(in.ctx, a, *volumes)
 		if err != nil {
 			return err
@@ -191,5 +204,4 @@ remain, so applying the files again brings the data back.`,
 		}
 		return nil
 	})
-	return cmd
 }

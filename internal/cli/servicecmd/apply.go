@@ -188,7 +188,7 @@ func (s *serviceItem) plan(in *invocation, dryRun bool) error {
 			return err
 		}
 	}
-	if _, err := appfiles.Place(in.ctx, in.daemon, "", s.dir, []*api.ServiceSpec{s.req.Spec}, true); err != nil {
+	if _, err := appfiles.Place(in.ctx, in.daemon, appfiles.Project{Dir: s.dir}, []*api.ServiceSpec{s.req.Spec}, true); err != nil {
 		return err
 	}
 	s.req.DryRun = true

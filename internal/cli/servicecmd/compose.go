@@ -4,6 +4,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/app"
@@ -81,7 +82,7 @@ func mustComplete(steps []app.Step, name string) bool {
 
 // awaitStep reports whether a service has reached its new version. failed are the earlier ones that have not.
 func (in *invocation) awaitStep(step app.Step, toEnd bool, failed []string) (ok bool, _ error) {
-	name, change := step.Request.Name, step.Change
+	name, change, began := step.Request.Name, step.Change, time.Now()
 	doomed := slices.ContainsFunc(step.Request.Spec.DependsOn, func(d *api.ServiceDependency) bool {
 		return !d.Optional && slices.Contains(failed, d.Service)
 	})
@@ -94,7 +95,8 @@ func (in *invocation) awaitStep(step app.Step, toEnd bool, failed []string) (ok 
 		case s.AwaitsDependency:
 			return doomed && s.Healthy == 0 // otherwise it is about to be rolled back
 		}
-		return atRest(s) || s.Failure.GetCount()-change.Failures > rollout.ToleratedCrashes
+		failures := s.Failure.GetCount() - change.Failures
+		return atRest(s) || failures > rollout.ToleratedCrashes || failures > 0 && time.Since(began) > s.Spec.HealthTimeout.AsDuration()
 	})
 	if err != nil {
 		return false, err

@@ -14,7 +14,7 @@ import (
 
 // placeMounts replaces relative paths, which start from dir.
 func (in *invocation) placeMounts(spec *api.ServiceSpec, dir string) error {
-	remarks, err := appfiles.Place(in.ctx, in.daemon, "", dir, []*api.ServiceSpec{spec}, false)
+	remarks, err := appfiles.Place(in.ctx, in.daemon, appfiles.Project{Dir: dir}, []*api.ServiceSpec{spec}, false)
 	in.remark(remarks)
 	return err
 }

@@ -103,7 +103,9 @@ func (in *invocation) watch(name string, done func(*api.Service) bool) (*api.Ser
 			return s, err
 		}
 		if err == nil {
-			patience = max(patience, stallMargin+s.Spec.HealthTimeout.AsDuration()+2*s.Spec.Grace.AsDuration())
+			check := s.Spec.Container.GetHealth() // the health timeout begins with its first verdict
+			starting := check.GetStartPeriod().AsDuration() + time.Duration(check.GetRetries())*check.GetInterval().AsDuration()
+			patience = max(patience, stallMargin+starting+s.Spec.HealthTimeout.AsDuration()+2*s.Spec.Grace.AsDuration())
 		}
 		for _, r := range s.GetReplicas() { // first, because this is why an old one stops
 			if r.State == "healthy" && r.Version == s.Version {

@@ -727,16 +727,16 @@ func (x *ServiceDependency) GetVersion() uint64 {
 
 // AppSource says how an application was last applied.
 type AppSource struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	Dir             []byte                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
-	Files           [][]byte               `protobuf:"bytes,2,rep,name=files,proto3" json:"files,omitempty"`
-	EnvFiles        [][]byte               `protobuf:"bytes,3,rep,name=env_files,json=envFiles,proto3" json:"env_files,omitempty"`
-	Profiles        []string               `protobuf:"bytes,4,rep,name=profiles,proto3" json:"profiles,omitempty"`
-	Services        []string               `protobuf:"bytes,5,rep,name=services,proto3" json:"services,omitempty"`                                      // all that were to be recorded
-	Stamp           uint64                 `protobuf:"varint,6,opt,name=stamp,proto3" json:"stamp,omitempty"`                                           // counts the applies that have changed something; Put stores a source only if this changes
-	ExternalVolumes []string               `protobuf:"bytes,7,rep,name=external_volumes,json=externalVolumes,proto3" json:"external_volumes,omitempty"` // they are not the application's to create or remove
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dir           []byte                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
+	Files         [][]byte               `protobuf:"bytes,2,rep,name=files,proto3" json:"files,omitempty"`
+	EnvFiles      [][]byte               `protobuf:"bytes,3,rep,name=env_files,json=envFiles,proto3" json:"env_files,omitempty"`
+	Profiles      []string               `protobuf:"bytes,4,rep,name=profiles,proto3" json:"profiles,omitempty"`
+	Services      []string               `protobuf:"bytes,5,rep,name=services,proto3" json:"services,omitempty"` // all that were to be recorded
+	Stamp         uint64                 `protobuf:"varint,6,opt,name=stamp,proto3" json:"stamp,omitempty"`      // counts the applies that have changed something; Put stores a source only if this changes
+	Volumes       []string               `protobuf:"bytes,7,rep,name=volumes,proto3" json:"volumes,omitempty"`   // the named ones that the files declare as their own
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AppSource) Reset() {
@@ -811,9 +811,9 @@ func (x *AppSource) GetStamp() uint64 {
 	return 0
 }
 
-func (x *AppSource) GetExternalVolumes() []string {
+func (x *AppSource) GetVolumes() []string {
 	if x != nil {
-		return x.ExternalVolumes
+		return x.Volumes
 	}
 	return nil
 }
@@ -904,18 +904,19 @@ func (x *ServiceProgram) GetVolumes() []string {
 }
 
 type PutServiceRequest struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Mode           PutServiceRequest_Mode `protobuf:"varint,2,opt,name=mode,proto3,enum=unum.v1.PutServiceRequest_Mode" json:"mode,omitempty"`
-	Replicas       uint32                 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	Spec           *ServiceSpec           `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
-	Program        *ServiceProgram        `protobuf:"bytes,5,opt,name=program,proto3" json:"program,omitempty"` // required with an image, except in a dry run
-	DryRun         bool                   `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	FromVersion    uint64                 `protobuf:"varint,7,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"`          // if set, it must be the current version
-	Source         *AppSource             `protobuf:"bytes,21,opt,name=source,proto3" json:"source,omitempty"`                                       // unset: unchanged
-	PlannedSecrets []string               `protobuf:"bytes,22,rep,name=planned_secrets,json=plannedSecrets,proto3" json:"planned_secrets,omitempty"` // a dry run assumes that they exist
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Name            string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Mode            PutServiceRequest_Mode `protobuf:"varint,2,opt,name=mode,proto3,enum=unum.v1.PutServiceRequest_Mode" json:"mode,omitempty"`
+	Replicas        uint32                 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Spec            *ServiceSpec           `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
+	Program         *ServiceProgram        `protobuf:"bytes,5,opt,name=program,proto3" json:"program,omitempty"` // required with an image, except in a dry run
+	DryRun          bool                   `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	FromVersion     uint64                 `protobuf:"varint,7,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"`             // if set, it must be the current version
+	Source          *AppSource             `protobuf:"bytes,21,opt,name=source,proto3" json:"source,omitempty"`                                          // unset: unchanged
+	PlannedSecrets  []string               `protobuf:"bytes,22,rep,name=planned_secrets,json=plannedSecrets,proto3" json:"planned_secrets,omitempty"`    // a dry run assumes that they exist
+	PlannedRemovals []string               `protobuf:"bytes,23,rep,name=planned_removals,json=plannedRemovals,proto3" json:"planned_removals,omitempty"` // and that these services of the same owner are gone
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *PutServiceRequest) Reset() {
@@ -1007,6 +1008,13 @@ func (x *PutServiceRequest) GetSource() *AppSource {
 func (x *PutServiceRequest) GetPlannedSecrets() []string {
 	if x != nil {
 		return x.PlannedSecrets
+	}
+	return nil
+}
+
+func (x *PutServiceRequest) GetPlannedRemovals() []string {
+	if x != nil {
+		return x.PlannedRemovals
 	}
 	return nil
 }
@@ -1865,22 +1873,22 @@ const file_services_proto_rawDesc = "" +
 	"\tCondition\x12\v\n" +
 	"\aSTARTED\x10\x00\x12\v\n" +
 	"\aHEALTHY\x10\x01\x12\r\n" +
-	"\tCOMPLETED\x10\x02\"\xc9\x01\n" +
+	"\tCOMPLETED\x10\x02\"\xb8\x01\n" +
 	"\tAppSource\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\fR\x03dir\x12\x14\n" +
 	"\x05files\x18\x02 \x03(\fR\x05files\x12\x1b\n" +
 	"\tenv_files\x18\x03 \x03(\fR\benvFiles\x12\x1a\n" +
 	"\bprofiles\x18\x04 \x03(\tR\bprofiles\x12\x1a\n" +
 	"\bservices\x18\x05 \x03(\tR\bservices\x12\x14\n" +
-	"\x05stamp\x18\x06 \x01(\x04R\x05stamp\x12)\n" +
-	"\x10external_volumes\x18\a \x03(\tR\x0fexternalVolumes\"\x9a\x01\n" +
+	"\x05stamp\x18\x06 \x01(\x04R\x05stamp\x12\x18\n" +
+	"\avolumes\x18\a \x03(\tR\avolumes\"\x9a\x01\n" +
 	"\x0eServiceProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\fR\x04argv\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
 	"\x03cwd\x18\x03 \x01(\fR\x03cwd\x12\x12\n" +
 	"\x04root\x18\x04 \x01(\tR\x04root\x12\"\n" +
 	"\rroot_is_image\x18\x05 \x01(\bR\vrootIsImage\x12\x18\n" +
-	"\avolumes\x18( \x03(\tR\avolumes\"\x91\x03\n" +
+	"\avolumes\x18( \x03(\tR\avolumes\"\xbc\x03\n" +
 	"\x11PutServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
 	"\x04mode\x18\x02 \x01(\x0e2\x1f.unum.v1.PutServiceRequest.ModeR\x04mode\x12\x1a\n" +
@@ -1890,7 +1898,8 @@ const file_services_proto_rawDesc = "" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12!\n" +
 	"\ffrom_version\x18\a \x01(\x04R\vfromVersion\x12*\n" +
 	"\x06source\x18\x15 \x01(\v2\x12.unum.v1.AppSourceR\x06source\x12'\n" +
-	"\x0fplanned_secrets\x18\x16 \x03(\tR\x0eplannedSecrets\")\n" +
+	"\x0fplanned_secrets\x18\x16 \x03(\tR\x0eplannedSecrets\x12)\n" +
+	"\x10planned_removals\x18\x17 \x03(\tR\x0fplannedRemovals\")\n" +
 	"\x04Mode\x12\t\n" +
 	"\x05APPLY\x10\x00\x12\n" +
 	"\n" +

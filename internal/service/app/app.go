@@ -12,6 +12,7 @@ package app
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -98,6 +99,30 @@ func (u User) Find(ctx context.Context, name string) (*App, error) {
 	return u.Choose(List(services), name)
 }
 
+// FindOwned returns the application of one owner: a name, a local UID, or "" for the user.
+func (u User) FindOwned(ctx context.Context, name, owner string) (*App, error) {
+	services, err := u.services(ctx)
+	if err != nil {
+		return nil, err
+	}
+	owner, err = cmp.Or(owner, fmt.Sprint(u.UID)), errMissing(name)
+	for _, a := range List(services) {
+		if a.Name != name {
+			continue
+		}
+		has := a.JSON().Owner
+		if owner == has || owner == fmt.Sprint(a.UID) {
+			return a, nil
+		}
+		err = errs.E(errs.NotFound, "", "", "application %s belongs to another user", name).WithRemedy("--user %s, as an administrator", has)
+	}
+	return nil, err
+}
+
+func errMissing(name string) error {
+	return errs.E(errs.NotFound, "", "", "there is no application %.100q", name).WithRemedy("unum app list")
+}
+
 // Choose returns the user's application of a name, or else the only one.
 func (u User) Choose(apps []*App, name string) (*App, error) {
 	var others []*App
@@ -110,7 +135,7 @@ func (u User) Choose(apps []*App, name string) (*App, error) {
 	}
 	switch len(others) {
 	case 0:
-		return nil, errs.E(errs.NotFound, "", "", "there is no application %.100q", name).WithRemedy("unum app list")
+		return nil, errMissing(name)
 	case 1:
 		return others[0], nil
 	}

@@ -59,7 +59,7 @@ func (Local) Resolve(ctx context.Context, req *api.PutServiceRequest) error {
 
 // Place implements Workspace.
 func (l Local) Place(ctx context.Context, a *compose.App, specs []*api.ServiceSpec, dryRun bool) ([]string, error) {
-	for _, name := range a.Source.ExternalVolumes { // a node would create an empty one
+	for _, name := range a.External { // a node would create an empty one
 		store, err := l.Daemon.Images.VolumeStore(ctx, &api.VolumeStoreRequest{})
 		if err != nil {
 			return nil, err
@@ -71,5 +71,5 @@ func (l Local) Place(ctx context.Context, a *compose.App, specs []*api.ServiceSp
 			return nil, err
 		}
 	}
-	return appfiles.Place(ctx, l.Daemon, a.Name, string(a.Source.Dir), specs, dryRun)
+	return appfiles.Place(ctx, l.Daemon, appfiles.Project{App: a.Name, Dir: string(a.Source.Dir), NamedByDir: a.NamedByDir}, specs, dryRun)
 }

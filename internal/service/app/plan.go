@@ -107,7 +107,7 @@ func (p *Plan) check(ctx context.Context, kept []*api.Service) (remarks []string
 	for i, req := range requests {
 		s := &p.Steps[i]
 		for _, orphan := range p.Orphans {
-			omitHeld(req.Spec, orphan.Spec)
+			req.PlannedRemovals = append(req.PlannedRemovals, orphan.Name)
 		}
 		if err := p.put(ctx, s, req); err != nil {
 			return nil, err

@@ -9,7 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/service/appfiles"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 )
 
 const (
@@ -99,11 +99,14 @@ func (a *App) Volumes() (names []string) {
 	return slices.Compact(names)
 }
 
-// ownVolumes omits external volumes, and that of the relative paths, which Docker would not delete either.
+// ownVolumes returns those that the files declare as their own, and the anonymous ones. That excludes the volume of
+// the relative paths, which Docker would not delete either.
 func (a *App) ownVolumes() []string {
 	return slices.DeleteFunc(a.Volumes(), func(name string) bool {
-		return name == appfiles.Volume(a.Name) ||
-			slices.ContainsFunc(a.Services, func(s *api.Service) bool { return slices.Contains(s.Source.GetExternalVolumes(), name) })
+		return !slices.Contains(a.Source.GetVolumes(), name) && slices.ContainsFunc(a.Services, func(s *api.Service) bool {
+			named, err := mounts.ParseAll(s.Spec.Mounts)
+			return err != nil || slices.Contains(mounts.Volumes(named), name)
+		})
 	})
 }
 

@@ -12,11 +12,13 @@
 package appfiles
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -29,9 +31,8 @@ import (
 // Volume returns the name of the volume with an application's relative paths.
 func Volume(app string) string { return app + "_.files" }
 
-// Place replaces the relative paths in the mounts of specs, which start from dir. Without dir it accesses no file.
-// Without app, the volume is named after dir. A dry run gives the same result, but copies nothing.
-func Place(ctx context.Context, c *api.Client, app, dir string, specs []*api.ServiceSpec, dryRun bool) (remarks []string, err error) {
+// Place replaces the relative paths in the mounts of specs. A dry run gives the same result, but copies nothing.
+func Place(ctx context.Context, c *api.Client, p Project, specs []*api.ServiceSpec, dryRun bool) (remarks []string, err error) {
 	lists, relative := make([][]jobstate.Mount, len(specs)), []*jobstate.Mount(nil)
 	for i, spec := range specs {
 		if lists[i], err = mounts.ParseAll(spec.Mounts); err != nil {
@@ -43,27 +44,44 @@ func Place(ctx context.Context, c *api.Client, app, dir string, specs []*api.Ser
 			}
 		}
 	}
-	if dir != "" && len(relative) > 0 {
-		if dir, err = resolve(dir); err != nil {
-			return nil, err
-		}
-	}
-	if app == "" {
-		app = fmt.Sprintf("dir-%.6x", sha256.Sum256([]byte(dir)))
-	}
-	if sources := assign(Volume(app), dir, relative); len(sources) > 0 && dir != "" {
-		store, err := c.Images.VolumeStore(ctx, &api.VolumeStoreRequest{})
-		if err != nil {
-			return nil, err
-		}
-		if remarks, err = update(ctx, filepath.Join(store.Directory, Volume(app)), sources, dryRun); err != nil {
-			return nil, errs.Wrap(err, "copy the files of", dir)
-		}
+	if p.Dir == "" || len(relative) == 0 {
+		assign(Volume(p.App), "", relative)
+	} else if remarks, err = p.place(ctx, c, lists, relative, dryRun); err != nil {
+		return nil, err
 	}
 	for i, spec := range specs {
 		spec.Mounts = mounts.Format(lists[i])
 	}
 	return remarks, nil
+}
+
+// place assigns and copies the relative mounts, which point into lists.
+func (p Project) place(ctx context.Context, c *api.Client, lists [][]jobstate.Mount, relative []*jobstate.Mount, dryRun bool) (_ []string, err error) {
+	if p.Dir, err = resolve(p.Dir); err != nil {
+		return nil, err
+	}
+	p.App = cmp.Or(p.App, fmt.Sprintf("dir-%.6x", sha256.Sum256([]byte(p.Dir))))
+	store, err := c.Images.VolumeStore(ctx, &api.VolumeStoreRequest{})
+	if err != nil {
+		return nil, err
+	}
+	var written []string
+	for _, m := range relative {
+		written = append(written, m.Source)
+	}
+	volume, sources := filepath.Join(store.Directory, Volume(p.App)), assign(Volume(p.App), p.Dir, relative)
+	if err := cmp.Or(checkStale(volume, relative, written), checkSplit(p.Dir, slices.Concat(lists...), sources)); err != nil || len(sources) == 0 {
+		return nil, err
+	}
+	remarks, err := p.checkOrigin(volume)
+	if err != nil {
+		return nil, err
+	}
+	more, err := update(ctx, volume, sources, dryRun)
+	if err == nil && !dryRun {
+		err = p.noteOrigin(volume)
+	}
+	return append(remarks, more...), errs.Wrap(err, "copy the files of", p.Dir)
 }
 
 func resolve(dir string) (string, error) {
@@ -95,13 +113,14 @@ func assign(volume, dir string, relative []*jobstate.Mount) map[string]*source {
 					m.Source = target
 					continue
 				}
+				m.Source, _ = filepath.Rel(dir, target) // it is within dir
+			}
+			if info, err := os.Stat(local); !mounts.Within(local, dir) && (err != nil || info.IsDir()) { // other projects may share it
+				m.Source = local
+				continue
 			}
 		}
-		names := strings.Split(m.Source, "/")
-		for i := 0; i < len(names) && names[i] == ".."; i++ {
-			names[i] = "_parent"
-		}
-		name := filepath.Join(names...)
+		name := subpath(m.Source)
 		if m.Kind, m.Source, m.Subpath = jobstate.VolumeMount, volume, name; name == "." {
 			m.Subpath, m.NoCopy = "", true
 		}
@@ -111,6 +130,15 @@ func assign(volume, dir string, relative []*jobstate.Mount) map[string]*source {
 		sources[name].mounts = append(sources[name].mounts, m)
 	}
 	return sources
+}
+
+// subpath returns the name of a relative path in the volume.
+func subpath(relative string) string {
+	names := strings.Split(relative, "/")
+	for i := 0; i < len(names) && names[i] == ".."; i++ {
+		names[i] = "_parent"
+	}
+	return filepath.Join(names...)
 }
 
 // revisionInPlace changes when a mounted file is replaced, which a running replica does not see, or is edited by

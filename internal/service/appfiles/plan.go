@@ -14,7 +14,6 @@ import (
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 )
 
@@ -140,7 +139,7 @@ func (p *plan) add(ctx context.Context, top string) error {
 			return errors.Join(err, ctx.Err())
 		case name == top && !e.IsDir() && !e.Type().IsRegular(), mounts.Shared(local):
 			return errs.E(errs.NotSupported, "", local, "it cannot be copied; mount it by its absolute path")
-		case name == top || p.sources[name] == nil && name != recordName:
+		case name == top || p.sources[name] == nil && name != recordName && name != originName:
 			seen[name] = true
 			return p.compare(name, local)
 		case e.IsDir():
@@ -148,6 +147,9 @@ func (p *plan) add(ctx context.Context, top string) error {
 		}
 		return nil
 	})
+	if !exists && len(seen) == 0 && s.writable() { // perhaps the application had another name before
+		p.remarks = append(p.remarks, s.local+" has no data yet")
+	}
 	if err == nil && len(seen) > 1 { // an empty directory may be a disk that is not mounted
 		err = p.removeUnseen(top, seen)
 	}
@@ -186,7 +188,7 @@ func (p *plan) compare(name, local string) error {
 
 // removeUnseen plans for the files that the user has deleted.
 func (p *plan) removeUnseen(top string, seen map[string]bool) error {
-	writable := slices.ContainsFunc(p.sources[top].mounts, func(m *jobstate.Mount) bool { return !m.ReadOnly })
+	writable := p.sources[top].writable()
 	var kept []string
 	for _, name := range slices.Backward(p.recorded(top)) {
 		if seen[name] {

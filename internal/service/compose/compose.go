@@ -36,6 +36,7 @@ type App struct {
 	Source     *api.AppSource
 	Services   []Service // each follows its dependencies
 	Inactive   []string  // the services of other profiles, by their names in the cluster
+	External   []string  // volumes that must exist
 	Secrets    []Secret
 	Remarks    []string
 }

@@ -14,16 +14,9 @@ import (
 	"github.com/unum-os/unum/internal/service/serviceapi"
 )
 
-const (
-	// slowStart is the health timeout of a service whose file has no health check. Many images install themselves
-	// at their first start, and Docker waits without limit.
-	slowStart = 10 * time.Minute
-	// dockerInterval and dockerRetries are Docker's defaults for a health check.
-	dockerInterval = 30 * time.Second
-	dockerRetries  = 3
-	// maxHealthTimeout is the most that a service may have.
-	maxHealthTimeout = 24 * time.Hour
-)
+// slowStart is the default health timeout. Many images install themselves or convert their data when they start, and
+// Docker waits without limit.
+const slowStart = 10 * time.Minute
 
 // option adds the container options of one key, so that a mistake is reported at that key.
 func (s *service) option(k key, part *api.ContainerOptions) {
@@ -72,11 +65,4 @@ func (s *service) health() {
 		c.Test = []string{"NONE"}
 	}
 	s.option(s.at("healthcheck"), &api.ContainerOptions{Health: c})
-	// Docker would call the container unhealthy after this time.
-	verdict := float64(c.StartPeriod.AsDuration()) + float64(cmp.Or(c.Retries, dockerRetries))*float64(cmp.Or(c.Interval.AsDuration(), dockerInterval))
-	margin := slowStart
-	if len(c.Test) > 1 {
-		margin = serviceapi.DefaultHealthTimeout
-	}
-	s.spec.HealthTimeout = durationpb.New(time.Duration(min(verdict+float64(margin), float64(maxHealthTimeout))))
 }

@@ -154,6 +154,11 @@ func (r *reader) translate() {
 		r.app.Inactive = append(r.app.Inactive, ServiceName(p.Name, name))
 		r.forget(name)
 	}
+	for _, v := range sorted(p.Volumes) {
+		if !v.External {
+			r.app.Source.Volumes = append(r.app.Source.Volumes, v.Name)
+		}
+	}
 	for _, profile := range r.in.Profiles {
 		if profile != "*" && !slices.Contains(p.AllServices().GetProfiles(), profile) {
 			r.at().refuse("no service has the profile %q", profile)

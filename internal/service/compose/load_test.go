@@ -29,7 +29,7 @@ func describe(a *App, err error) string {
 	if err != nil {
 		return "error: " + err.Error()
 	}
-	text := fmt.Sprintf("inactive %q, external %q\n", a.Inactive, a.Source.ExternalVolumes)
+	text := fmt.Sprintf("inactive %q, volumes %q, external %q\n", a.Inactive, a.Source.Volumes, a.External)
 	for _, s := range a.Secrets {
 		text += fmt.Sprintf("secret %s %q\n", s.Name, s.Value)
 	}
@@ -87,6 +87,9 @@ var badFiles = map[string]string{
 	web + "    user: ${WHO:?choose one}": ":4: services.web.user: required variable WHO is missing a value: choose one",
 	web + "    user: ${WHO":              ":4: services.web.user: Invalid template",
 	web + "    volumes: [$DATA:/data]":   ":4: services.web.volumes: the variable DATA is not set",
+
+	web + "    ports: [443:443]\n  x: {image: x, x-unum: {hosts: a.org}}":    ":5: services.x: host names need ports 80 and 443",
+	web + "    x-unum: &a {address: 192.0.2.1}\n  x: {image: x, x-unum: *a}": "192.0.2.1 is already given to service web",
 
 	web + "    depends_on: [x]\n  x: {image: x, depends_on: [web]}":                                              ":4: dependency cycle detected: web -> x -> web",
 	web + "    ports: [80:80]\n  x: {image: x, ports: [80:81]}":                                                  ":5: services.x.ports: port 80 is already given to service web",

@@ -65,8 +65,8 @@ func (s *service) volume(m *jobstate.Mount, own *types.ServiceVolumeVolume) {
 	default:
 		k.refuse("only o: bind with a device is supported; mount the file system on the node, and name its path")
 	}
-	if source := s.r.app.Source; bool(v.External) && !slices.Contains(source.ExternalVolumes, v.Name) {
-		source.ExternalVolumes = append(source.ExternalVolumes, v.Name)
+	if a := &s.r.app; bool(v.External) && !slices.Contains(a.External, v.Name) {
+		a.External = append(a.External, v.Name)
 	}
 }
 

@@ -30,3 +30,14 @@ func (s step) finish(r *servicestate.Replica, o Observation) {
 func wasRunning(v *servicestate.Version) bool {
 	return v.Restart.When == servicestate.Always || v.Run.Released && v.Run.Finished == 0
 }
+
+// abandon precedes the failure of an application's replica that has stayed unhealthy. Its dependents have waited long
+// enough. A new image may be halfway through converting its files, so the old one must not return to them by itself.
+func (s step) abandon(r *servicestate.Replica) {
+	v := &s.Current
+	if v.App.Name == "" || !s.onTrial(r.Version) {
+		return
+	}
+	s.Crashes = max(s.Crashes, ToleratedCrashes)
+	v.Failed = s.Previous != nil && v.Writer != "" && v.Writer != s.Previous.Writer
+}

@@ -205,6 +205,7 @@ func (s step) judgeReplica(r *servicestate.Replica, o Observation, lasted time.D
 		s.fail(r, o.Why)
 	case lasted < limit:
 	case o.Condition == Unhealthy:
+		s.abandon(r)
 		s.fail(r, fmt.Sprintf("was unhealthy for %v: %s", limit, o.Why))
 	case s.onTrial(r.Version): // otherwise its successor would only wait too
 		s.fail(r, fmt.Sprintf("did not start within %v: %s", limit, o.Why))

@@ -181,7 +181,7 @@ func setSource(s *servicestate.Service, p *api.AppSource) error {
 		return nil
 	}
 	s.Source = servicestate.Source{Dir: p.Dir, Files: p.Files, EnvFiles: p.EnvFiles, Profiles: p.Profiles, Services: p.Services, Stamp: p.Stamp,
-		ExternalVolumes: p.ExternalVolumes}
+		Volumes: p.Volumes}
 	if size := len(wire.MustMarshal(s.Source)); size > maxSource {
 		return errs.E(errs.TooLarge, "", "", "the names of the application's files and services take %d bytes; the limit is %d", size, maxSource)
 	}
@@ -190,7 +190,7 @@ func setSource(s *servicestate.Service, p *api.AppSource) error {
 
 func describeSource(s *servicestate.Source) *api.AppSource {
 	return &api.AppSource{Dir: s.Dir, Files: s.Files, EnvFiles: s.EnvFiles, Profiles: s.Profiles, Services: s.Services, Stamp: s.Stamp,
-		ExternalVolumes: s.ExternalVolumes}
+		Volumes: s.Volumes}
 }
 
 // withoutSecrets returns a copy of s that does not need the secrets which a dry run only plans to set.

@@ -40,7 +40,7 @@ var dnsLabel = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
 func invalid(format string, args ...any) error { return errs.E(errs.Invalid, "", "", format, args...) }
 
 // check refuses the change from was to s. For a new service, was is zero.
-func (sv *Server) check(ctx context.Context, was, s *servicestate.Service) error {
+func (sv *Server) check(ctx context.Context, was, s *servicestate.Service, others siblings) error {
 	if was.Mod == 0 {
 		if err := sv.checkName(s.Name); err != nil {
 			return err
@@ -74,11 +74,12 @@ func (sv *Server) check(ctx context.Context, was, s *servicestate.Service) error
 	if err := secret.Check(sv.cfg.State.View(), s.Owner, v.Spec.Secrets); err != nil {
 		return err
 	}
-	if err := sv.checkHosts(ctx, was, s); err != nil {
+	if err := sv.checkHosts(ctx, was, s, others); err != nil {
 		return err
 	}
 	if v.Address != "" {
-		if err := sv.cfg.Network.CheckAddress(ctx, s.Name, v.Address); err != nil {
+		holder := others.holder(s.Name, func(o *servicestate.Version) bool { return o.Address == v.Address })
+		if err := sv.cfg.Network.CheckAddress(ctx, holder, v.Address); err != nil {
 			return err
 		}
 	}
@@ -88,7 +89,7 @@ func (sv *Server) check(ctx context.Context, was, s *servicestate.Service) error
 	if err := sv.checkBound(ctx, &was.Current, v); err != nil {
 		return err
 	}
-	return sv.cfg.Network.CheckPorts(ctx, s.Name, v.Ports)
+	return sv.cfg.Network.CheckPorts(ctx, s.Name, others.unheld(v.Ports))
 }
 
 func errRemoving(s *servicestate.Service) error {

@@ -41,12 +41,13 @@ func hostTexts(v *servicestate.Version) (texts []string) {
 }
 
 // checkHosts refuses host names that are taken or not granted. An owner keeps those that the service has.
-func (sv *Server) checkHosts(ctx context.Context, was, s *servicestate.Service) error {
+func (sv *Server) checkHosts(ctx context.Context, was, s *servicestate.Service, others siblings) error {
 	for _, h := range s.Current.Hosts {
 		if was.Current.HasHost(h.Name) {
 			continue
 		}
-		if err := sv.cfg.MayUseHost(ctx, s.Name, h.Name); err != nil {
+		holder := others.holder(s.Name, func(o *servicestate.Version) bool { return o.HasHost(h.Name) })
+		if err := sv.cfg.MayUseHost(ctx, holder, h.Name); err != nil {
 			return err
 		}
 	}

@@ -29,7 +29,7 @@ func mountedBy(v *servicestate.Version) jobstate.Root {
 }
 
 // setMounts gives a new version of s its mounts and its image's volumes, and returns remarks for the user.
-func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *servicestate.Version, l *proto.Launch, req *api.PutServiceRequest) (remarks []string, _ error) {
+func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *servicestate.Version, l *proto.Launch, req *api.PutServiceRequest, others siblings) (remarks []string, _ error) {
 	list, err := mounts.ParseAll(req.Spec.Mounts)
 	if err != nil {
 		return nil, err
@@ -60,6 +60,11 @@ func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *ser
 		}
 	}
 	host := old.Host // its files are there, whichever node makes the update
+	if host == 0 {
+		if host, err = others.pin(v.App.Name, list, sv.cfg.Self); err != nil {
+			return nil, err
+		}
+	}
 	if len(list) == 0 || req.Program == nil {
 		return append(remarks, sv.pinRemark(s.Name, list, host)...), mounts.Check(list)
 	}
@@ -69,7 +74,7 @@ func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *ser
 	if l.Restart.Only = l.Root.Host; slices.ContainsFunc(list, mounts.Writes) {
 		v.Writer = jobstate.ImageDigest(l.Root.Dir)
 	}
-	return append(remarks, sv.pinRemark(s.Name, list, host)...), sv.checkRivals(s, v, list, req.Program)
+	return append(remarks, sv.pinRemark(s.Name, list, host)...), others.checkRivals(s, v, list, req.Program)
 }
 
 func (sv *Server) pinRemark(name string, list []jobstate.Mount, host ids.Node) []string {
@@ -91,26 +96,25 @@ func checkUnnamedVolumes(s *servicestate.Service) error {
 	return nil
 }
 
-// checkRivals refuses a data directory on which another service runs another version of the same program, as after a
-// database's service was renamed. Services that already share it can be updated one by one.
-func (sv *Server) checkRivals(s *servicestate.Service, v *servicestate.Version, list []jobstate.Mount, p *api.ServiceProgram) error {
-	all, err := new(servicestate.Reader).Read(sv.cfg.State.View())
+// checkRivals refuses a data directory on which another service runs the same program, in another version or application,
+// as after a database was renamed. Services that already share it can be updated one by one.
+func (others siblings) checkRivals(s *servicestate.Service, v *servicestate.Version, list []jobstate.Mount, p *api.ServiceProgram) error {
 	for _, m := range list {
 		same := func(o jobstate.Mount) bool { return mounts.Writes(o) && o.Source == m.Source && o.Subpath == m.Subpath }
 		isData := slices.ContainsFunc(p.Volumes, func(dir string) bool { return mounts.Within(dir, m.Target) })
 		if !isData || !mounts.Writes(m) || slices.ContainsFunc(mountedBy(&s.Current).Mounts, same) {
 			continue
 		}
-		for _, other := range all {
+		for _, other := range others.staying {
 			o := &other.Current
-			if other.Owner == s.Owner && (other.Wanted > 0 || len(other.Replicas) > 0) && o.Writer != v.Writer &&
+			if (other.Wanted > 0 || len(other.Replicas) > 0) && (o.Writer != v.Writer || o.App.Name != v.App.Name) &&
 				repository(o.Spec.Image) == repository(v.Spec.Image) && sameProgram(o, p.Argv) && slices.ContainsFunc(mountedBy(o).Mounts, same) {
-				return errs.E(errs.Busy, "", "", "service %s runs another version of this image on %s", other.Name, m.Source).
+				return errs.E(errs.Busy, "", "", "service %s already runs this or another version of this image on %s", other.Name, m.Source).
 					WithRemedy("unum service remove %s, which keeps its data", other.Name)
 			}
 		}
 	}
-	return err
+	return nil
 }
 
 func sameProgram(v *servicestate.Version, argv [][]byte) bool {

@@ -58,7 +58,11 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if err != nil {
 		return nil, err
 	}
-	remarks, err := sv.setMounts(ctx, was, &v, l, req)
+	others, err := sv.siblings(was, req)
+	if err != nil {
+		return nil, err
+	}
+	remarks, err := sv.setMounts(ctx, was, &v, l, req, others)
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +89,7 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 		resp.Differences = append(resp.Differences, fmt.Sprintf("replicas: %d -> %d", was.Wanted, s.Wanted))
 	}
 	resp.Version = s.Current.Number
-	if err := sv.check(ctx, was, s); err != nil || !updated && s.Wanted == was.Wanted && s.Source.Stamp == was.Source.Stamp {
+	if err := sv.check(ctx, was, s, others); err != nil || !updated && s.Wanted == was.Wanted && s.Source.Stamp == was.Source.Stamp {
 		return resp, err
 	}
 	if updated && s.Wanted > 0 {

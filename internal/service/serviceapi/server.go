@@ -84,7 +84,7 @@ func (sv *Server) Create(ctx context.Context, s *servicestate.Service, l *proto.
 		s.Owner, s.Current = api.Peer(ctx).UID, servicestate.Version{}
 		sv.SetLaunch(s, &v, l)
 		rollout.Update(s, v)
-		if err := sv.check(ctx, &servicestate.Service{}, s); err != nil {
+		if err := sv.check(ctx, &servicestate.Service{}, s, siblings{}); err != nil {
 			return err
 		}
 		return sv.store(ctx, "create "+noun(s.VM), s)
@@ -103,7 +103,7 @@ func (sv *Server) Change(ctx context.Context, name string, vm bool, act string, 
 		if err := edit(s); err != nil {
 			return err
 		}
-		if err := sv.check(ctx, was, s); err != nil {
+		if err := sv.check(ctx, was, s, siblings{}); err != nil {
 			return err
 		}
 		return sv.store(ctx, act, s)

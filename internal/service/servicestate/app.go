@@ -29,7 +29,7 @@ type Source struct {
 	Services []string `cbor:"5,keyasint,omitempty"`
 	Stamp    uint64   `cbor:"6,keyasint,omitempty"`
 
-	ExternalVolumes []string `cbor:"7,keyasint,omitempty"` // they are not the application's to remove
+	Volumes []string `cbor:"7,keyasint,omitempty"` // the named ones that the files declare as their own
 }
 
 // Dependency delays the start of a version until another service of the same owner meets a condition.
