@@ -169,12 +169,7 @@ func (t *task) Monitor(ctx context.Context) (net.Conn, error) {
 	case t.layer == "":
 		return nil, errs.E(errs.NotSupported, "", "", "the replica runs without runc; run unum doctor on node %v, and then update the service", t.d.Self)
 	}
-	dir, err := os.Open(t.layer)
-	if err != nil {
-		return nil, err
-	}
-	defer dir.Close()
-	return new(net.Dialer).DialContext(ctx, "unix", monitor.SocketPath(dir))
+	return dialMonitor(ctx, t.layer)
 }
 
 // Health implements driver.Container.
