@@ -32,7 +32,7 @@ const (
 // lead returns the leader's round, which starts the orders that are due.
 func (s *Service) lead(workers *sync.WaitGroup) leader.Round {
 	var running sync.Map // by host
-	slots := make(chan struct{}, maxOrders)
+	slots, quota := make(chan struct{}, maxOrders), quota{}
 	return func(ctx context.Context) (leader.Pace, error) {
 		pace, snap := leader.Pace{Rest: readPause, Wait: lookEvery}, s.current.Load()
 		if len(snap.records) == len(snap.imported) {
@@ -46,7 +46,8 @@ func (s *Service) lead(workers *sync.WaitGroup) leader.Round {
 		if err != nil {
 			return failed, err
 		}
-		for host := range snap.hosts {
+		var problem error
+		for _, host := range snap.byUrgency() {
 			if _, busy := running.Load(host); busy || !snap.managed(host, now) || len(slots) == maxOrders {
 				continue
 			}
@@ -54,8 +55,14 @@ func (s *Service) lead(workers *sync.WaitGroup) leader.Round {
 				pace.Wait = min(pace.Wait, wait)
 				continue
 			}
+			if !quota.take(snap, host, now) {
+				continue
+			}
 			account, err := s.begin(ctx, host, now)
-			if err != nil {
+			if errs.Has(err, errs.Stale) || errs.Has(err, errs.NoSpace) { // these concern only this name
+				problem = err
+				continue
+			} else if err != nil {
 				return failed, err
 			}
 			slots <- struct{}{}
@@ -66,6 +73,9 @@ func (s *Service) lead(workers *sync.WaitGroup) leader.Round {
 				<-slots
 				s.changed.Notify()
 			})
+		}
+		if problem != nil {
+			return failed, problem
 		}
 		return pace, nil
 	}

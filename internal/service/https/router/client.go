@@ -80,10 +80,15 @@ func (c *Client) AskToClose() { c.closing.Store(true) }
 // Idle reports whether the connection is between two requests.
 func (c *Client) Idle() bool { return c.idle.Load() }
 
+func isGRPC(r *http.Request) bool {
+	kind, _, _ := strings.Cut(r.Header.Get("Content-Type"), "+")
+	return r.ProtoMajor == 2 && kind == "application/grpc"
+}
+
 // RoundTrip sends a request to a replica, by HTTP/1.1 unless it is gRPC.
 func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
 	slot := &c.http1
-	if kind, _, _ := strings.Cut(r.Header.Get("Content-Type"), "+"); r.ProtoMajor == 2 && kind == "application/grpc" {
+	if isGRPC(r) {
 		slot = &c.h2c
 	}
 	for {

@@ -28,12 +28,12 @@ import (
 )
 
 const (
-	// headerLimit bounds a TLS handshake, and the arrival of a request's header. Bodies have no limit.
+	// headerLimit bounds a TLS handshake, and the arrival of a request's header.
 	headerLimit = 30 * time.Second
 	// idleLimit is how long a client's connection may go without a request.
 	idleLimit = 2 * time.Minute
 	// maxHeader bounds the bytes of a request's header, and of a response's.
-	maxHeader = 128 << 10
+	maxHeader = 32 << 10
 	// maxStreams bounds the concurrent requests of an HTTP/2 connection.
 	maxStreams = 100
 )
@@ -57,6 +57,8 @@ type Router struct {
 	server   *http.Server
 	tls      *tls.Config
 	incoming listener
+	budget   budget
+	stall    time.Duration // stallLimit; tests shorten it
 
 	responses [5]atomic.Uint64 // by the first digit of the status
 	failed    atomic.Uint64
@@ -65,10 +67,12 @@ type Router struct {
 // New creates the Router.
 func New(cfg Config) *Router {
 	rt := &Router{cfg: cfg, incoming: listener{make(chan net.Conn), make(chan struct{})}}
+	rt.stall, rt.budget = stallLimit, budget{free: maxMemory, byClient: map[netip.Addr]int{}, byHost: map[string]int{}}
 	rt.tls = &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}, GetCertificate: rt.certificate}
 	rt.server = &http.Server{
-		Handler: http.HandlerFunc(rt.serve), ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
-		ReadHeaderTimeout: headerLimit, IdleTimeout: idleLimit, MaxHeaderBytes: maxHeader, HTTP2: &http.HTTP2Config{MaxConcurrentStreams: maxStreams},
+		Handler: http.HandlerFunc(rt.admit), ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
+		ReadHeaderTimeout: headerLimit, IdleTimeout: idleLimit, MaxHeaderBytes: maxHeader,
+		HTTP2:       &http.HTTP2Config{MaxConcurrentStreams: maxStreams, WriteByteTimeout: stallLimit, MaxReadFrameSize: bufferSize},
 		ConnContext: func(_ context.Context, c net.Conn) context.Context { return clientOf(c).ctx },
 		ConnState:   func(c net.Conn, s http.ConnState) { clientOf(c).idle.Store(s == http.StateIdle) },
 	}
@@ -91,8 +95,7 @@ func (rt *Router) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, err
 	return nil, nil // the client is told that the name is unknown
 }
 
-func (rt *Router) serve(w http.ResponseWriter, r *http.Request) {
-	host := hostname.OfRequest(r.Host)
+func (rt *Router) serve(w http.ResponseWriter, r *http.Request, host string) {
 	_, port, _ := strings.Cut(r.Host, ":")
 	switch {
 	case strings.Trim(port, "0123456789") != "" || r.Method == http.MethodConnect || !strings.HasPrefix(r.URL.RequestURI(), "/"):

@@ -53,13 +53,16 @@ type rig struct {
 	current *replica
 }
 
-func newRig(t *testing.T, major int) *rig {
+func newRig(t *testing.T, major int, adjust ...func(*Router)) *rig {
 	r, roots := &rig{t: t, major: major}, x509.NewCertPool()
 	certs := &pki.HostCerts{CA: must(pki.NewServerCA(pki.Secret{1}, must(pki.NewCA("c")).Trust()))}
 	roots.AppendCertsFromPEM(certs.CA.CertPEM())
 	rt := New(Config{Log: slog.New(slog.DiscardHandler), Dial: r.dial, Routed: func(host string) bool { return host == "shop.test" },
 		Certificate: func(host string) (*tls.Certificate, error) { return certs.Get(host, time.Now()) },
 		Challenge:   func(_, token string) string { return token + ".key" }})
+	for _, f := range adjust {
+		f(rt)
+	}
 	go rt.Run(t.Context())
 	addrs := map[string]string{}
 	for _, port := range []string{"80", "443"} {
