@@ -16,6 +16,7 @@ type Member struct {
 	Owner    uint32
 	Addr     netip.Addr // of the service
 	Static   []netip.Addr
+	Subnets  []netip.Prefix // of its own and its peers' static addresses
 	Networks []servicestate.Attachment
 }
 
@@ -30,7 +31,22 @@ func memberOf(owner uint32, v *servicestate.Version) Member {
 			m.Static = append(m.Static, static)
 		}
 	}
+	for _, text := range v.Network.Subnets {
+		if subnet, err := netip.ParsePrefix(text); err == nil {
+			m.Subnets = append(m.Subnets, subnet)
+		}
+	}
 	return m
+}
+
+// SeenBy returns the source address of m for a peer. A static one comes first, because access rules name it.
+func (m Member) SeenBy(peer Member) netip.Addr {
+	for _, static := range m.Static {
+		if slices.ContainsFunc(peer.Subnets, func(p netip.Prefix) bool { return p.Contains(static) }) {
+			return static
+		}
+	}
+	return m.Addr
 }
 
 type network struct {

@@ -33,11 +33,20 @@ func newLimits() *limits {
 }
 
 // enter admits a connection. The client is zero for one from another node, which has applied that limit.
-func (l *limits) enter(service string, client netip.Addr) bool {
+func (l *limits) enter(service string, client netip.Addr) bool { return l.admit(service, client, 3) }
+
+// enterBehindWeb admits a connection for a host name. The clients of all hosts count as one service, so a busy site must
+// reach its limit before they do.
+func (l *limits) enterBehindWeb(service string, client netip.Addr) bool {
+	return l.admit(service, client, 1)
+}
+
+// admit lets the service have up to ratio times as many connections as are free.
+func (l *limits) admit(service string, client netip.Addr, ratio int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	free := l.max - l.used
-	if l.byService[service] >= 3*free || client.IsValid() && l.byClient[client] >= free {
+	if l.byService[service] >= ratio*free || client.IsValid() && l.byClient[client] >= free {
 		return false
 	}
 	l.used++

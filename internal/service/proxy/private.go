@@ -103,13 +103,14 @@ func (p *Proxy) Connect(ctx context.Context, job ids.Job, to netip.AddrPort, acc
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(sessions, cancel)()
-	l, err := pt.connect(ctx, from.Addr, func() bool { return true }) // a client that still waits repeats its SYN
+	source := from.SeenBy(peer.Member)
+	l, err := pt.connect(ctx, source, func() bool { return true }) // a client that still waits repeats its SYN
 	if err != nil {
 		leave()
 		return err == notListening || ctx.Err() == nil && (peer.Stopped || !within(p.wait, p.noQuorum.Load()))
 	}
 	if c := accept(); c != nil {
-		pt.serve(sessions, c, from.Addr, l, leave)
+		pt.serve(sessions, c, source, l, leave)
 	} else {
 		l.hangUp()
 		leave()

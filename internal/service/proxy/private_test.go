@@ -242,3 +242,31 @@ func FuzzFrame(f *testing.F) {
 		}
 	})
 }
+
+func TestBusySiteLeavesSpaceForOthers(t *testing.T) {
+	l, anyone := newLimits(), netip.Addr{}
+	for l.enter(webService.Name, anyone) && l.enterBehindWeb("busy", anyone) {
+	}
+	for i := range l.max / 25 {
+		if !l.enter(webService.Name, anyone) || !l.enterBehindWeb("quiet", anyone) {
+			t.Fatalf("another site gets %d clients", i)
+		}
+	}
+}
+
+func TestStaticAddressIsTheSource(t *testing.T) {
+	r := newRig(t)
+	r.join()
+	static, m := netip.MustParseAddr("10.5.0.2"), r.service.Member
+	m.Addr, m.Static = clientAddr, []netip.Addr{netip.MustParseAddr("10.4.0.2"), static}
+	r.others = []endpoints.Service{{Name: "front", Member: m, Members: map[ids.Job]endpoints.Member{inside: m}}}
+	r.service.Member.Subnets = []netip.Prefix{netip.MustParsePrefix("10.5.0.0/24")}
+	r.healthy(1, greeter("a"))
+	port := r.service.Replicas[0].Ports[0].Target
+	r.peer(1, inside, port)
+	tcp := r.called.Load()
+	r.nodes[1].Send(t.Context(), inside, loopback(1, 1), netip.AddrPortFrom(webAddr, port), nil, func([]byte) {})
+	if udp := r.called.Load(); tcp.Client != static || udp.Client != static || !udp.UDP {
+		t.Errorf("%+v, %+v", tcp, udp)
+	}
+}

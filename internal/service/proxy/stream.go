@@ -23,7 +23,7 @@ func (p *Proxy) DialHost(ctx context.Context, host string, client netip.Addr, re
 	if pt == nil {
 		return nil, errs.E(errs.Unavailable, "", host, "the proxy is not running")
 	}
-	if client = client.Unmap(); !p.limits.enter(pt.service, client) {
+	if client = client.Unmap(); !p.limits.enterBehindWeb(pt.service, client) {
 		p.refused.Add(1)
 		done()
 		return nil, errs.E(errs.Busy, "", host, "too many connections")

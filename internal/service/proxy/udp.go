@@ -84,7 +84,7 @@ func (d *datagrams) expire(stop bool) {
 func (p *Proxy) Send(ctx context.Context, job ids.Job, from, to netip.AddrPort, data []byte, reply func([]byte)) {
 	m, _ := p.cfg.Services.Member(ctx, job)
 	if s := p.cfg.Services.Table().PeerAt(m, to.Addr()); s != nil {
-		p.udp.enter(flow{key: flowKey{job, from, to}, service: s, via: endpoints.Entrance{Peer: to.Port()}, client: m.Addr, reply: reply}, data)
+		p.udp.enter(flow{key: flowKey{job, from, to}, service: s, via: endpoints.Entrance{Peer: to.Port()}, client: m.SeenBy(s.Member), reply: reply}, data)
 	}
 }
 
