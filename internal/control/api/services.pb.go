@@ -593,6 +593,7 @@ type ServiceAttachment struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Aliases       []string               `protobuf:"bytes,2,rep,name=aliases,proto3" json:"aliases,omitempty"`    // all names of the service there
 	Internal      bool                   `protobuf:"varint,3,opt,name=internal,proto3" json:"internal,omitempty"` // no route to the outside
+	External      bool                   `protobuf:"varint,4,opt,name=external,proto3" json:"external,omitempty"` // another application is expected to have it; not stored
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -644,6 +645,13 @@ func (x *ServiceAttachment) GetAliases() []string {
 func (x *ServiceAttachment) GetInternal() bool {
 	if x != nil {
 		return x.Internal
+	}
+	return false
+}
+
+func (x *ServiceAttachment) GetExternal() bool {
+	if x != nil {
+		return x.External
 	}
 	return false
 }
@@ -1859,11 +1867,12 @@ const file_services_proto_rawDesc = "" +
 	"\x11ServiceMembership\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x126\n" +
-	"\bnetworks\x18\x03 \x03(\v2\x1a.unum.v1.ServiceAttachmentR\bnetworks\"]\n" +
+	"\bnetworks\x18\x03 \x03(\v2\x1a.unum.v1.ServiceAttachmentR\bnetworks\"y\n" +
 	"\x11ServiceAttachment\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaliases\x18\x02 \x03(\tR\aaliases\x12\x1a\n" +
-	"\binternal\x18\x03 \x01(\bR\binternal\"\xf7\x01\n" +
+	"\binternal\x18\x03 \x01(\bR\binternal\x12\x1a\n" +
+	"\bexternal\x18\x04 \x01(\bR\bexternal\"\xf7\x01\n" +
 	"\x11ServiceDependency\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12B\n" +
 	"\tcondition\x18\x02 \x01(\x0e2$.unum.v1.ServiceDependency.ConditionR\tcondition\x12\x1a\n" +

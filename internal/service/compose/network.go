@@ -11,6 +11,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 func (s *service) network() {
@@ -38,7 +39,7 @@ func (s *service) network() {
 		own, n := cmp.Or(own, &types.ServiceNetworkConfig{}), s.r.project.Networks[name]
 		aliases := slices.Concat([]string{s.Name, cmp.Or(s.ContainerName, s.r.app.Name+"-"+s.Name+"-1"), s.hostname()}, own.Aliases, s.linkNames())
 		slices.Sort(aliases)
-		s.spec.App.Networks = append(s.spec.App.Networks, &api.ServiceAttachment{Name: n.Name, Aliases: slices.Compact(aliases), Internal: n.Internal})
+		s.spec.App.Networks = append(s.spec.App.Networks, &api.ServiceAttachment{Name: n.Name, Aliases: slices.Compact(aliases), Internal: n.Internal, External: bool(n.External)})
 		s.addresses(name, own.Ipv4Address)
 	}
 }
@@ -106,18 +107,18 @@ func (s *service) ports() {
 	}
 }
 
+func binding(p *api.ServicePort) servicestate.Binding {
+	return servicestate.Port{Public: uint16(p.Public), UDP: p.Udp, Address: p.Address}.Binding()
+}
+
 func (s *service) publish(k key, p *api.ServicePort) {
-	if address, err := netip.ParseAddr(p.Address); err == nil && address.IsUnspecified() {
-		p.Address = ""
-	}
-	same := func(o *api.ServicePort) bool {
-		return o.Public == p.Public && o.Udp == p.Udp && (o.Address == p.Address || o.Address == "" || p.Address == "")
-	}
+	same := func(o *api.ServicePort) bool { return binding(o).Overlaps(binding(p)) }
 	if other := s.earlier(func(o *api.ServiceSpec) bool { return slices.ContainsFunc(o.Ports, same) }); other != "" {
 		k.refuse("port %d is already given to service %s", p.Public, other)
 	}
 	// Files list a port twice to get both IPv4 and IPv6.
-	if !slices.ContainsFunc(s.spec.Ports, func(o *api.ServicePort) bool { return same(o) && o.Target == p.Target && o.Address == p.Address }) {
-		s.spec.Ports = append(s.spec.Ports, p)
+	covers := func(a, b *api.ServicePort) bool { return a.Target == b.Target && binding(a).Covers(binding(b)) }
+	if !slices.ContainsFunc(s.spec.Ports, func(o *api.ServicePort) bool { return covers(o, p) }) {
+		s.spec.Ports = append(slices.DeleteFunc(s.spec.Ports, func(o *api.ServicePort) bool { return covers(p, o) }), p)
 	}
 }

@@ -83,8 +83,8 @@ func (sv *Server) check(ctx context.Context, was, s *servicestate.Service, other
 			return err
 		}
 	}
-	if len(v.Ports) == 0 {
-		return nil
+	if err := sv.checkReserved(s, others); err != nil || len(v.Ports) == 0 {
+		return err
 	}
 	if err := sv.checkBound(ctx, &was.Current, v); err != nil {
 		return err

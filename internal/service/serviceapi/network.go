@@ -42,7 +42,7 @@ func networkText(m *jobstate.Member) string {
 
 // setNetwork chooses the network of a new version of s. A service of an application keeps its address for life,
 // because programs such as nginx resolve a name only once.
-func (sv *Server) setNetwork(s *servicestate.Service, v *servicestate.Version, l *proto.Launch) error {
+func (sv *Server) setNetwork(s *servicestate.Service, v *servicestate.Version, l *proto.Launch, req *api.PutServiceRequest) error {
 	if v.HostNetwork || v.App.Name == "" {
 		if networkText(&v.Network) != defaultNetwork {
 			return invalid("the settings %s need an application's private network", networkText(&v.Network))
@@ -52,15 +52,12 @@ func (sv *Server) setNetwork(s *servicestate.Service, v *servicestate.Version, l
 		}
 		return nil
 	}
-	all, err := new(servicestate.Reader).Read(sv.cfg.State.View())
+	others, err := sv.siblings(s, req)
 	if err != nil {
 		return err
 	}
 	taken := map[string]bool{}
-	for _, other := range all {
-		if other.Owner != s.Owner || other.Name == s.Name {
-			continue
-		}
+	for _, other := range others.staying {
 		for _, o := range other.Versions() {
 			taken[o.Network.Address] = true
 		}
@@ -73,9 +70,23 @@ func (sv *Server) setNetwork(s *servicestate.Service, v *servicestate.Version, l
 	if v.Network.Address = s.Current.Network.Address; v.Network.Address == "" {
 		v.Network.Address = jobnet.ServiceAddress(s.Name, taken)
 	}
-	v.Network.Internal = !slices.ContainsFunc(v.App.Networks, func(a servicestate.Attachment) bool { return !a.Internal })
+	v.Network.Internal = !slices.ContainsFunc(v.App.Networks, func(a servicestate.Attachment) bool {
+		_, internal := servicestate.Joined(v.App.Name, a.Name, others.staying)
+		return !a.Internal && !internal
+	})
 	l.Net = &jobstate.Network{Mode: jobstate.PrivateNetwork, Member: new(v.Network)}
 	return nil
+}
+
+// networkRemarks names the external networks that nobody else is in. That is no error, since one application must be first.
+func (others siblings) networkRemarks(req *api.PutServiceRequest) (remarks []string) {
+	app := req.GetSpec().GetApp()
+	for _, n := range app.GetNetworks() {
+		if shared, _ := servicestate.Joined(app.Name, n.Name, others.staying); n.External && !shared {
+			remarks = append(remarks, fmt.Sprintf("%s joins the external network %s, but no other application of this user is in it", req.Name, n.Name))
+		}
+	}
+	return remarks
 }
 
 func shareNetwork(a, b *servicestate.Version) bool {

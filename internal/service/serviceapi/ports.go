@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -64,6 +65,20 @@ func checkPorts(v *servicestate.Version) error {
 		seen = append(seen, p.Binding())
 	}
 	return nil
+}
+
+// checkReserved also refuses ports on which nothing listens now: those of a rollback, and of replicas in the node's network.
+func (sv *Server) checkReserved(s *servicestate.Service, others siblings) error {
+	all, err := new(servicestate.Reader).Read(sv.cfg.State.View())
+	for _, o := range all {
+		if o.Name == s.Name || slices.ContainsFunc(others.leaving, func(l *servicestate.Service) bool { return l.Name == o.Name }) {
+			continue
+		}
+		if b, taken := o.Reserves(&s.Current); taken {
+			return errs.E(errs.Exists, "", "", "port %v is in use by service %s", b, o.Name).WithRemedy("choose another port")
+		}
+	}
+	return err
 }
 
 // checkBound refuses a mistyped address. One that the service uses already may belong to a node that is down.

@@ -66,6 +66,7 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if err != nil {
 		return nil, err
 	}
+	remarks = append(remarks, others.networkRemarks(req)...)
 	sv.SetLaunch(was, &v, l)
 	s, act := was.Clone(), "update service"
 	resp := &api.ServiceChange{Remarks: remarks, Created: was.Mod == 0, Failures: was.Failure.Count, Differences: differences(&was.Current, &v)}
@@ -178,7 +179,7 @@ func (sv *Server) prepare(ctx context.Context, s *servicestate.Service, v *servi
 	if !spec.Limit && (spec.MaxCPUs > 0 || spec.MaxMemory > 0) {
 		l.Limits = (&jobapi.Ask{Limit: true, CPUs: spec.MaxCPUs, Memory: spec.MaxMemory}).Limits()
 	}
-	if err := sv.setNetwork(s, v, l); err != nil {
+	if err := sv.setNetwork(s, v, l, req); err != nil {
 		return nil, err
 	}
 	l.Secrets = spec.Secrets

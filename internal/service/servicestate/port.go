@@ -54,6 +54,35 @@ func (b Binding) String() string {
 	return text
 }
 
+// bindings returns what the version occupies on the nodes.
+func (v *Version) bindings() (all []Binding) {
+	for _, p := range v.Ports {
+		if all = append(all, p.Binding()); v.HostNetwork {
+			all = append(all, Binding{Port: p.Target, UDP: p.UDP})
+		}
+	}
+	for _, h := range v.Hosts {
+		if v.HostNetwork {
+			all = append(all, Binding{Port: h.Port})
+		}
+	}
+	return all
+}
+
+// Reserves returns a port of another service's version that overlaps one of s. The cluster state compares only
+// their texts, and so misses 127.0.0.1:80 beside 80.
+func (s *Service) Reserves(other *Version) (Binding, bool) {
+	wanted := other.bindings()
+	for _, v := range s.Active() {
+		for _, b := range v.bindings() {
+			if i := slices.IndexFunc(wanted, b.Overlaps); i >= 0 {
+				return wanted[i], true
+			}
+		}
+	}
+	return Binding{}, false
+}
+
 // maxPortHolds bounds the ports that the cluster state reserves for a service. Further ones are checked before the
 // change, and package endpoints decides between services that raced for them.
 const maxPortHolds = 128
