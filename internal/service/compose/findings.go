@@ -131,6 +131,10 @@ func syntaxError(file, text string, err error) error {
 			cause = "the line is not UTF-8; save the file in that encoding"
 		case strings.Contains(indent, "\u00a0"):
 			cause = "the line is indented with a no-break space; use plain spaces"
+		case strings.Contains(line, ":\u00a0"):
+			cause = "a no-break space follows the colon; use a plain space"
+		case i == 0 && strings.HasPrefix(line, "```"):
+			cause = "this line and the closing ``` are Markdown; remove them"
 		case strings.Contains(indent, "\t") && i+1 == at.line:
 			cause = "the line is indented with a tab; use spaces"
 		default:

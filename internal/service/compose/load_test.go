@@ -64,6 +64,8 @@ var badFiles = map[string]string{
 	web + "\u00a0\u00a0\u00a0\u00a0a: b": `:4: the line is indented with a no-break space`,
 	web + "    user: caf\xe9":            ":4: the line is not UTF-8",
 	web + "   user: x":                   ":4: ",
+	web + "    user:\u00a0x":             ":4: a no-break space follows",
+	"```yaml\n" + web:                    ":1: this line and the closing",
 	web + "    build: .":                 ":4: services.web.build: Unum does not build",
 	web + "    restart: sometimes":       ":4: services.web.restart: invalid restart policy",
 	web + "    cap_add: [FLY]":           ":4: services.web.cap_add: ",
