@@ -84,6 +84,7 @@ var wanted = map[string]string{
 	"float64": "a number",
 	"bool":    "true or false", "duration": "a time with its unit, as in 90s or 2h", "int": "a whole number",
 	"uint":   "a whole number, 0 or more",
+	"uint16": "a whole number from 0 to 65535",
 	"uint32": "a whole number from 0 to 4294967295", "uint64": "a whole number, 0 or more", "uintSlice": "whole numbers, as in 27,100",
 }
 
