@@ -47,7 +47,7 @@ func mountsOfServices(c images) {
 	c.says(`set -e; cd /tmp; apply() { echo $2 > conf; printf '[service.db]\nimage = "%s"\nmounts = ["./conf:/conf:ro"]' $reg/db:$1 | $zora apply - >&2; }
 		apply 1 a; apply 1 a; apply 1 b; $zora service remove db >&2; apply 2 b; cat /unum/.volumes/4711/db._srv/kept`, "image\n1 a\n1 b\n2 b\n")
 	c.fails("$zora service scale db 2", 125, "would write to the same files")
-	c.fails("$zora service create old --image $reg/db:1 --mount db._srv:/srv", 125, "service db runs another version")
+	c.fails("$zora service create old --image $reg/db:1 --mount db._srv:/srv", 125, "service db already runs this or another version")
 	c.fails("$zora service volumes --remove db._srv", 125, "used by service db")
 	c.fails("unum service volumes --remove db._srv", 125, "you have no volume")
 	subordinate, _ := container.Subordinate(4711)
