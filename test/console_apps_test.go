@@ -50,14 +50,20 @@ func consoleApp(u *consoleUser, image string) {
 	u.fill("name", "notes")
 	u.click("Continue")
 	u.fill("compose", consoleCompose)
-	u.click("Save and check")
+	u.click("Check")
 	u.see("compose.yaml:4", "the variable IMAGE is not set", "The command has failed")
 
 	u.must("n1", "umask 77; echo A=roots-secret > /unum/root.env")
 	u.fill("variables", image+"WORD=one")
 	u.fill("compose", consoleCompose+"    env_file: /unum/root.env\n")
 	u.click("Save and deploy")
-	u.see("permission denied", "The command has failed")
+	u.see("permission denied", "The command has failed", "Nothing was saved")
+	u.fill("compose", consoleCompose+"    env_file: .env\n")
+	u.click("Check")
+	u.see("notes-web: create", "The texts are valid")
+	if got := u.line("ls -A " + consoleAppDir); got != "" {
+		u.t.Errorf("checks have saved %q", got)
+	}
 
 	u.fill("compose", consoleCompose)
 	u.click("Save and deploy")
@@ -66,6 +72,7 @@ func consoleApp(u *consoleUser, image string) {
 	u.see("notes-web: running")
 	u.inspect("apps")
 
+	u.must("n1", `sed -i 's/$/\r/' `+consoleAppDir+"compose.yaml")
 	u.click("Edit notes")
 	u.ok(u.browser.Await(`document.querySelector("textarea")?.value === ` + console.Quote(consoleCompose)))
 	u.fill("variables", image+"WORD=<b>two</b>")
@@ -73,6 +80,12 @@ func consoleApp(u *consoleUser, image string) {
 	u.see("The application is deployed")
 	u.count("main b", 0)
 	u.inspect("app-editor")
+	u.fill("compose", "services: [")
+	u.click("Save and deploy")
+	u.see("Nothing was saved")
+	if got := u.must("n1", "cat "+consoleAppDir+"compose.yaml"); got != strings.ReplaceAll(consoleCompose, "\n", "\r\n") {
+		u.t.Errorf("the Compose file has become %q", got)
+	}
 
 	u.must("n2", "echo '# from a terminal' >> "+consoleAppDir+"compose.yaml")
 	u.click("Save and deploy")

@@ -58,15 +58,21 @@ file's directory by default.` + exitCodes,
 	f.StringArrayVar(&input.EnvFiles, "env-file", nil, "Compose: read variables from `FILE` instead of .env; repeatable")
 	f.BoolVar(&input.AllowUnset, "allow-unset", false, "Compose: take an undefined variable as empty, instead of refusing it")
 	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "Compose: remove the application's services that the files no longer have")
+	drafts := f.Bool("check-drafts", false, "for the console: a dry run, with a JSON object of paths and their unsaved texts on standard input")
+	f.Lookup("check-drafts").Hidden = true
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			args = []string{"."}
 		}
 		src, err := readSource(args[0], cmd.InOrStdin())
+		if *drafts {
+			o.DryRun = true
+			src, err = readDrafts(args[0], cmd.InOrStdin(), &input)
+		}
 		if err != nil {
 			return err
 		}
-		if src.isCompose() {
+		if *drafts || src.isCompose() {
 			a, err := src.load(cmd.Context(), input, args[1:])
 			if err != nil {
 				return err

@@ -3,6 +3,7 @@ package servicecmd
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"io"
 	"os"
 	"path/filepath"
@@ -43,6 +44,11 @@ func readSource(path string, stdin io.Reader) (s source, err error) {
 		err = errs.E(errs.TooLarge, "", s.name, "the file exceeds %d MiB", compose.MaxFile>>20)
 	}
 	return s, err
+}
+
+// readDrafts is readSource for a Compose file that need not be saved yet.
+func readDrafts(path string, stdin io.Reader, in *compose.Input) (source, error) {
+	return source{name: path, dir: filepath.Dir(path), text: []byte{}}, json.NewDecoder(stdin).Decode(&in.Drafts)
 }
 
 // isCompose tells a Compose file from TOML by its first statement, or else by its name.

@@ -2,6 +2,7 @@ package console
 
 import (
 	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"io"
 	"strconv"
@@ -70,25 +71,55 @@ func (r *fileRequest) readText(p filePath) (string, error) {
 
 func getAppFiles(_ *fileRequest, _ appSource, files [2]appFile) (any, error) { return files, nil }
 
-func saveAppFiles(r *fileRequest, source appSource, files [2]appFile) (any, error) {
-	var edited [2]appFile
+// edits reads the editor's texts, and ensures that their directory exists.
+func (r *fileRequest) edits(source appSource, files [2]appFile) (edited [2]appFile, err error) {
 	if err := r.decode(&edited); err != nil {
-		return nil, err
+		return edited, err
 	}
 	for i, e := range edited {
 		if len(e.Text) > compose.MaxFile {
-			return nil, errLargeFile
+			return edited, errLargeFile
 		}
-		if e.Revision != files[i].Revision && e.Text != files[i].Text {
-			return nil, errs.E(errs.Exists, "", "", "%q has changed since you opened it, so nothing was saved", files[i].Path).
+		if e.Path != files[i].Path || e.Revision != files[i].Revision && e.Text != files[i].Text {
+			return edited, errs.E(errs.Exists, "", "", "%q has changed since you opened it, so nothing was saved", files[i].Path).
 				WithRemedy("copy your text, and reload the page")
 		}
+	}
+	if p := source.files[0]; source.fresh {
+		err = errs.Wrap(r.makeDirs(p[:len(p)-1]), "create the folder of", strconv.Quote(files[0].Path))
+	}
+	return edited, err
+}
+
+// checkAppFiles makes a dry run with the editor's texts in place of the files.
+func checkAppFiles(r *fileRequest, source appSource, files [2]appFile) (any, error) {
+	edited, err := r.edits(source, files)
+	if err != nil {
+		return nil, err
+	}
+	drafts := map[string]string{}
+	for i, f := range files {
+		if edited[i].Text != f.Text {
+			drafts[f.Path] = edited[i].Text
+		}
+	}
+	input, err := json.Marshal(drafts)
+	if err == nil {
+		r.relayCommand(string(input), append(r.applyArgs(source), "--check-drafts")...)
+	}
+	return nil, err
+}
+
+func saveAppFiles(r *fileRequest, source appSource, files [2]appFile) (any, error) {
+	edited, err := r.edits(source, files)
+	if err != nil {
+		return nil, err
 	}
 	for i, p := range source.files {
 		if edited[i].Text == files[i].Text {
 			continue
 		}
-		if err := r.saveText(p, edited[i].Text, source.fresh); err != nil {
+		if err := r.saveText(p, edited[i].Text); err != nil {
 			return nil, errs.Wrap(err, "save", strconv.Quote(files[i].Path))
 		}
 		files[i] = r.appFile(p, edited[i].Text)
@@ -96,14 +127,8 @@ func saveAppFiles(r *fileRequest, source appSource, files [2]appFile) (any, erro
 	return files, nil
 }
 
-func (r *fileRequest) saveText(p filePath, text string, makeDirs bool) error {
-	dir := p[:len(p)-1]
-	if makeDirs {
-		if err := r.makeDirs(dir); err != nil {
-			return err
-		}
-	}
-	d, err := r.destination(dir, p[len(p)-1])
+func (r *fileRequest) saveText(p filePath, text string) error {
+	d, err := r.destination(p[:len(p)-1], p[len(p)-1])
 	if err != nil {
 		return err
 	}

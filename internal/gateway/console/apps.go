@@ -97,12 +97,16 @@ func applyApp(r *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	r.relayCommand("", r.applyArgs(source)...)
+	return nil, nil
+}
+
+func (r *request) applyArgs(source appSource) []string {
 	args := []string{"apply", "--name=" + r.name()}
-	for _, flag := range []string{"dry-run", "remove-orphans", "allow-unset"} {
+	for _, flag := range []string{"remove-orphans", "allow-unset"} {
 		if r.query.Get(flag) == "true" {
 			args = append(args, "--"+flag)
 		}
 	}
-	r.relayCommand(append(args, source.args...)...)
-	return nil, nil
+	return append(args, source.args...)
 }

@@ -51,8 +51,18 @@ func (r *request) command(ctx context.Context, input string, output io.Writer, a
 	if self := os.Geteuid(); self == 0 || self != int(r.cred.UID) {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: r.cred.UID, Gid: r.cred.GID, Groups: r.cred.Groups}
 	}
-	runtime.LockOSThread() // Pdeathsig follows the thread
-	defer runtime.UnlockOSThread()
+	ended := make(chan error)
+	go func() { ended <- r.execute(cmd) }()
+	return <-ended
+}
+
+// execute runs cmd from a thread that ends with the calling goroutine.
+func (r *request) execute(cmd *exec.Cmd) error {
+	runtime.LockOSThread() // Pdeathsig and the umask follow the thread
+	if err := unix.Unshare(unix.CLONE_FS); err != nil {
+		return os.NewSyscallError("unshare", err)
+	}
+	unix.Umask(0o022)                                            // the daemon has none
 	unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC) // for any that the daemon has itself inherited
 	if err := cmd.Start(); err != nil {
 		return errs.Wrap(err, "run unum as", r.account.Name)
@@ -60,10 +70,11 @@ func (r *request) command(ctx context.Context, input string, output io.Writer, a
 	// A Compose file can expand without bound, so the command must lose the daemon's priorities. It may have ended already.
 	unix.Setpriority(unix.PRIO_PGRP, cmd.Process.Pid, 0)
 	os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
-	if err = cmd.Wait(); cmd.ProcessState.ExitCode() > 0 {
+	err := cmd.Wait()
+	if cmd.ProcessState.ExitCode() > 0 {
 		return errCommand
 	}
-	return errs.Wrap(err, "run", "unum "+args[0])
+	return errs.Wrap(err, "run", "unum "+cmd.Args[1])
 }
 
 func (r *request) environment() []string {
@@ -113,10 +124,10 @@ func (r *request) run(done, input string, args ...string) (any, error) {
 }
 
 // relayCommand sends a command's output to the page, line by line.
-func (r *request) relayCommand(args ...string) {
+func (r *request) relayCommand(input string, args ...string) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	from, to := io.Pipe()
-	go func() { to.CloseWithError(r.command(ctx, "", to, args...)) }()
+	go func() { to.CloseWithError(r.command(ctx, input, to, args...)) }()
 	lines := bufio.NewReader(from)
 	relay(r, func() (*outcome, error) {
 		line, err := lines.ReadSlice('\n')

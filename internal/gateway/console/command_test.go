@@ -19,13 +19,14 @@ func TestCommandHasOnlyTheUsersRights(t *testing.T) {
 		t.Skip("needs root")
 	}
 	rig, private := newRig(t, func(c *Config) { c.Program = "/bin/sh" }), filepath.Join(t.TempDir(), "private")
+	defer unix.Umask(unix.Umask(0))
 	t.Setenv("OF_THE_DAEMON", "variable")
 	inherited, err := unix.Open(private, unix.O_CREAT, 0o600)
 	rig.must(err)
 	defer unix.Close(inherited)
 	r := &request{session: &session{cred: socket.Cred{UID: 4321, GID: 4322, Groups: []uint32{4323}}}, ctx: t.Context(), server: rig.Server}
-	script := fmt.Sprintf(`echo unum: $(id -u; id -G; cat /dev/stdin; test -r %s && echo file; test -L /proc/$$/fd/%d && echo descriptor) $OF_THE_DAEMON; exit 1`, private, inherited)
-	if _, err := r.run("", "input", "-c", script); err == nil || err.Error() != "4321 4322 4323 input" {
+	script := fmt.Sprintf(`echo unum: $(id -u; id -G; umask; cat /dev/stdin; test -r %s && echo file; test -L /proc/$$/fd/%d && echo descriptor) $OF_THE_DAEMON; exit 1`, private, inherited)
+	if _, err := r.run("", "input", "-c", script); err == nil || err.Error() != "4321 4322 4323 0022 input" {
 		t.Errorf("got %v", err)
 	}
 }

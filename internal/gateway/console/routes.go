@@ -66,6 +66,7 @@ func (s *Server) newRoutes() *http.ServeMux {
 		{"GET /api/apps", queryLimit, listApps},
 		{"GET /api/apps/{name}/files", queryLimit, onApp(getAppFiles)},
 		{"POST /api/apps/{name}/files", changeLimit, onApp(saveAppFiles)},
+		{"POST /api/apps/{name}/check", untilDone, onApp(checkAppFiles)},
 		{"POST /api/apps/{name}/apply", untilDone, applyApp},
 		{"GET /api/services", queryLimit, listServices},
 		{"GET /api/services/{name}", queryLimit, listServices},

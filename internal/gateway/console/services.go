@@ -50,6 +50,9 @@ func restartService(r *request) (any, error) {
 	if !r.manages(resp.Services[0].Uid) { // the command would pull the image before the daemon refuses
 		return nil, errs.E(errs.Permission, "", "", "service %q belongs to another user", r.name())
 	}
+	if s := resp.Services[0]; s.Spec.GetImage() != "" && s.Spec.GetUser() == "" && s.Uid != r.cred.UID {
+		return nil, errs.E(errs.Permission, "", "", "only its owner can restart a service with an image").WithRemedy("scale it to 0 and back")
+	}
 	return r.run("the restart has begun", "", "service", "update", "--detach", r.name())
 }
 

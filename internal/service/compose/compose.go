@@ -21,6 +21,8 @@ type Input struct {
 	Name     string   // overrides the name that the files or Dir give
 	Profiles []string
 
+	Drafts map[string]string // unsaved texts that replace files, by absolute path
+
 	Env        map[string]string // it overrides EnvFiles, and HOME expands ~
 	AllowUnset bool              // an undefined variable is empty, with a remark
 

@@ -44,7 +44,10 @@ func (r *reader) shown(path string) string {
 }
 
 func (r *reader) read(path string) (data []byte, err error) {
-	switch path = r.abs(path); {
+	path = r.abs(path)
+	switch draft, unsaved := r.in.Drafts[path]; {
+	case unsaved:
+		data = []byte(draft)
 	case path == "-":
 		data = r.in.Text
 	case r.in.ReadFile != nil:

@@ -60,10 +60,10 @@ export async function post(path, form) {
 
 /**
  * Calls receive with each line of a streamed response. The last line says how the stream ended.
- * @param {string} method @param {string} path @param {AbortSignal} signal @param {(line: any) => void} receive
+ * @param {string} method @param {string} path @param {AbortSignal} signal @param {(line: any) => void} receive @param {unknown} [form]
  */
-export async function stream(method, path, signal, receive) {
-  const reader = (await send(method, path, signal)).body?.pipeThrough(new TextDecoderStream()).getReader();
+export async function stream(method, path, signal, receive, form) {
+  const reader = (await send(method, path, signal, token, JSON.stringify(form))).body?.pipeThrough(new TextDecoderStream()).getReader();
   for (let rest = ""; ;) {
     const chunk = await reader?.read().catch(() => undefined);
     if (!chunk || chunk.done) throw unreachable();

@@ -43,6 +43,12 @@ export function appPage({ signal, path }) {
   return [heading(path.slice(1)), h("section", { class: "card" }, body.element)];
 }
 
+/** Returns a file with the text of its field, in which the browser has changed the line ends. @param {AppFile} file @param {string} value */
+function edited(file, value) {
+  if (value === file.text.replace(/\r\n?/g, "\n")) return file;
+  return { ...file, text: file.text.includes("\r\n") ? value.replaceAll("\n", "\r\n") : value };
+}
+
 /** @param {string} url @param {AppFile[]} files the Compose file and the variables @param {AbortSignal} signal */
 function editor(url, files, signal) {
   const areas = files.map((f, i) => h("textarea", {
@@ -55,25 +61,35 @@ function editor(url, files, signal) {
     areas.map((area, i) => [field(i === 0 ? "Compose file" : "Variables, one NAME=VALUE on each line", area), h("small", {}, visible(files[i]?.path ?? ""))]),
     option("remove-orphans", "Remove the services that the file no longer has"),
     option("allow-unset", "Take undefined variables as empty"),
-    h("div", { class: "actions" }, button("Save and check", () => apply(true)), button("Save and deploy", () => apply(false), "primary")));
+    h("div", { class: "actions" }, button("Check", () => apply(true)), button("Save and deploy", () => apply(false), "primary")));
   const form = h("form", { class: "editor", autocomplete: "off", onsubmit: () => false }, controls, result);
 
   /** @param {boolean} dryRun @returns {Promise<void>} */
   async function apply(dryRun) {
     if (!form.reportValidity()) return;
     const chosen = new FormData(form);
-    const query = `dry-run=${dryRun}&remove-orphans=${chosen.has("remove-orphans")}&allow-unset=${chosen.has("allow-unset")}`;
+    const query = `remove-orphans=${chosen.has("remove-orphans")}&allow-unset=${chosen.has("allow-unset")}`;
     const output = h("pre", { class: "transcript" });
-    const status = h("div", {}, notice("info", dryRun ? "checking" : "pulling images and deploying; keep this page open"));
+    const status = h("div", {}, notice("info", "checking"));
     result.replaceChildren(output, status);
     status.scrollIntoView({ block: "nearest" });
     controls.disabled = true;
+    const drafts = files.map((f, i) => edited(f, areas[i]?.value ?? ""));
+    const show = (/** @type {Outcome} */ line) => output.append(line.text);
+    let fate = "Nothing was saved.";
     try {
-      files = await post(`${url}/files`, files.map((f, i) => ({ ...f, text: areas[i]?.value })));
-      await stream("POST", `${url}/apply?${query}`, signal, (/** @type {Outcome} */ line) => output.append(line.text));
-      render(status, notice("ok", dryRun ? "the files are saved and valid; no service has changed" : "the application is deployed"));
+      await stream("POST", `${url}/check?${query}`, signal, show, drafts);
+      if (!dryRun) {
+        output.replaceChildren();
+        render(status, notice("info", "pulling images and deploying; keep this page open"));
+        fate = "";
+        files = await post(`${url}/files`, drafts);
+        fate = "The files are saved.";
+        await stream("POST", `${url}/apply?${query}`, signal, show);
+      }
+      render(status, notice("ok", dryRun ? "the texts are valid; nothing was saved or deployed" : "the application is deployed"));
     } catch (error) {
-      render(status, actionProblem(error));
+      render(status, actionProblem(error), fate && h("small", {}, fate));
     }
     controls.disabled = false;
     status.scrollIntoView({ block: "nearest" });
