@@ -60,7 +60,7 @@ func TestVirtualMachineUEFI(t *testing.T) {
 	c.must("n2", "sync /unum/d/efi.img") // as a guest's flush does
 	c.lab("kill", "n2")
 	g.awaitOutput("count 4")
-	c.must("n1", "rm /unum/efi.img; "+owner+"vm set efi --eject --restart")
+	g.prints("n1", "rm /unum/efi.img; "+owner+"vm set efi --eject --restart", true, "did not power off by itself")
 	g.awaitOutput("count 5")
 }
 
@@ -92,11 +92,11 @@ func TestVirtualMachineSet(t *testing.T) {
 	g.prints("n1", owner+"vm set box --restart --add-disk b --format qcow2", false, "earlier settings.*not in qcow2 format")
 	g.writes("n1")
 	g.prints("n1", "cd /unum; UNUM vm set box --restart --mem 96M --cpus 2 --port 2222:22 --remove-disk a --add-disk b && UNUM vm list box", true,
-		`running .* 2222:22 +/unum/box.img,/unum/b\n`)
+		`(?s)^virtual machine box is running .* 2222:22 +/unum/box.img,/unum/b\n`)
 	g.placeOn("n2")
 	g.prints("n2", "ps -ww -o uid=,args= -C qemu-system-x86", true, `^ *4711 .*-smp 2 -m 983\d\dK .*hostfwd=tcp::22-:22.*"/unum/b"`)
 	g.writes("n1")
-	c.must("n1", owner+"vm set rival --add-disk a")
+	c.must("n1", "ln -s a /unum/link; "+owner+"vm set rival --add-disk link && "+owner+"vm set rival --remove-disk link")
 
 	g.prints("n1", "cd /unum; UNUM vm stop box; cp -p box.img new; mv new box.img; UNUM vm start box", false, "another file has replaced it")
 	c.must("n1", owner+"vm set box --remove-disk box.img --add-disk box.img --no-ports && "+owner+"vm set rival --port 2222:22 && UNUM vm start box")

@@ -15,6 +15,9 @@ import (
 func (in *invocation) user() app.User { return app.User{Daemon: in.daemon, UID: uint32(os.Geteuid())} }
 
 func (in *invocation) applyApp(a *compose.App, o app.Options) error {
+	if err := RequireAPI(in.ctx, in.daemon, "most of a Compose file"); err != nil {
+		return err
+	}
 	plan, err := in.user().Plan(in.ctx, a, app.Local{Daemon: in.daemon}, o)
 	if err != nil {
 		return err

@@ -43,6 +43,11 @@ balancer move it while it runs. If its node fails, it boots on another.`,
 
 // run connects a subcommand to the daemon. name is its only argument, if it has one.
 func run(f func(cmd *cobra.Command, vms api.VMsClient, name string) error) func(*cobra.Command, []string) error {
+	return withDaemon(func(cmd *cobra.Command, c *api.Client, name string) error { return f(cmd, c.VMs, name) })
+}
+
+// withDaemon is run for a subcommand that needs other parts of the API too.
+func withDaemon(f func(cmd *cobra.Command, c *api.Client, name string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) > 0 && args[0] == "" {
 			return errs.E(errs.Invalid, "", "", "the virtual machine's name is empty")
@@ -52,7 +57,7 @@ func run(f func(cmd *cobra.Command, vms api.VMsClient, name string) error) func(
 			return err
 		}
 		defer c.Close()
-		return f(cmd, c.VMs, api.Text(strings.Join(args, "")))
+		return f(cmd, c, api.Text(strings.Join(args, "")))
 	}
 }
 
@@ -163,6 +168,8 @@ func removeCommand() *cobra.Command {
 		Long: "Stop a virtual machine as unum vm stop does, and free its name, ports and address. Its disk is kept."})
 }
 
+const forcedWarning = "unum: warning: the guest did not power off by itself, and has lost what it had not synced"
+
 // stopping completes either of those subcommands.
 func stopping(remove bool, cmd *cobra.Command) *cobra.Command {
 	force := cmd.Flags().Bool("force", false, "cut the power at once; the guest loses what it has not synced")
@@ -180,7 +187,7 @@ func stopping(remove bool, cmd *cobra.Command) *cobra.Command {
 			return err
 		}
 		if resp.Forced && !*force {
-			cmd.PrintErrln("unum: warning: the guest did not power off by itself, and has lost what it had not synced")
+			cmd.PrintErrln(forcedWarning)
 		}
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "virtual machine %s is %s\n", name, result)
 		return err

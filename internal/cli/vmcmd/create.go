@@ -50,7 +50,7 @@ A guest with cloud-init gets its host name, the SSH keys and, with --net, its ad
 	var wait patience.Choice
 	f.Var(&wait, "patience", "wait this long for an unresponsive node before the guest boots elsewhere (default: a minute)")
 	asJSON := f.Bool("json", false, "as JSON")
-	cmd.RunE = run(func(cmd *cobra.Command, vms api.VMsClient, name string) (err error) {
+	cmd.RunE = withDaemon(func(cmd *cobra.Command, c *api.Client, name string) (err error) {
 		req := &api.CreateVMRequest{Name: name, Format: api.Text(*format), Cpus: *cpus, Memory: uint64(memory), Lan: f.Changed("net"), Grace: durationpb.New(grace),
 			Patience: api.FromPatience(wait), Firmware: api.Text(*firmware), Boot: api.Text(*boot)}
 		if req.Lan && *address == "" {
@@ -78,7 +78,15 @@ A guest with cloud-init gets its host name, the SSH keys and, with --net, its ad
 			}
 			req.SshKeys = append(req.SshKeys, keys...)
 		}
-		p, err := vms.Create(cmd.Context(), req)
+		if len(req.MoreDisks)+len(req.Cdroms) > 0 || f.Changed("firmware") || f.Changed("boot") {
+			err = servicecmd.RequireAPI(cmd.Context(), c, "further disks, CDs and the firmware")
+		} else {
+			err = servicecmd.RequireSpec(cmd.Context(), c, &api.ServiceSpec{Ports: req.Ports})
+		}
+		if err != nil {
+			return err
+		}
+		p, err := c.VMs.Create(cmd.Context(), req)
 		if err != nil {
 			return err
 		}

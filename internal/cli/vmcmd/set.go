@@ -1,7 +1,9 @@
 package vmcmd
 
 import (
+	"context"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -43,7 +45,7 @@ identity for cloud-init stay the same. Added disks take the places of those that
 	asJSON := f.Bool("json", false, "as JSON")
 	cmd.MarkFlagsMutuallyExclusive("cdrom", "eject")
 	cmd.MarkFlagsMutuallyExclusive("port", "no-ports")
-	cmd.RunE = run(func(cmd *cobra.Command, vms api.VMsClient, name string) (err error) {
+	cmd.RunE = withDaemon(func(cmd *cobra.Command, c *api.Client, name string) (err error) {
 		req := &api.SetVMRequest{Restart: *restart, Format: api.Text(*format), Eject: *eject, Firmware: api.Text(*firmware), Boot: api.Text(*boot),
 			NoPorts: *noPorts, Patience: api.FromPatience(wait)}
 		if f.Changed("cpus") {
@@ -64,22 +66,50 @@ identity for cloud-init stay the same. Added disks take the places of those that
 		if req.Cdroms, err = resolveAll("--cdrom", *cdroms); err != nil {
 			return err
 		}
+		list, err := c.VMs.List(cmd.Context(), &api.ListVMsRequest{Name: name})
+		if err != nil {
+			return err
+		}
+		was := list.Machines[0]
 		for _, path := range *removed {
-			absolute, err := filepath.Abs(path) // the file may be gone, or a link by now
+			disk, err := attachedAs(was, path)
 			if err != nil {
 				return err
 			}
-			req.RemoveDisks = append(req.RemoveDisks, []byte(absolute))
+			req.RemoveDisks = append(req.RemoveDisks, []byte(disk))
 		}
 		if proto.Size(req) == 0 {
 			return errs.E(errs.Invalid, "", "", "no setting is given").WithRemedy("unum vm set --help")
 		}
 		req.Name = name
-		p, err := vms.Set(cmd.Context(), req)
+		p, err := c.VMs.Set(cmd.Context(), req)
+		if was.State == "running" && lostPower(cmd.Context(), c, was) { // also before a rollback
+			cmd.PrintErrln(forcedWarning)
+		}
 		if err != nil {
 			return err
 		}
 		return printStarted(cmd, p, *asJSON)
 	})
 	return cmd
+}
+
+// attachedAs returns the name under which a machine may have a disk. The file may be gone, or a link by now.
+func attachedAs(m *api.VM, path string) (string, error) {
+	absolute, err := filepath.Abs(path)
+	if resolved, gone := resolve(path); gone == nil && !slices.Contains(m.Disks, absolute) {
+		return string(resolved), nil
+	}
+	return absolute, err
+}
+
+// lostPower reports whether the guest that was running is known to have ended without shutting down.
+func lostPower(ctx context.Context, c *api.Client, was *api.VM) bool {
+	if now, err := c.VMs.List(ctx, &api.ListVMsRequest{Name: was.Name}); err != nil || now.Machines[0].Job == was.Job {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, hintAfter)
+	defer cancel()
+	ended, err := c.Jobs.Wait(ctx, &api.WaitRequest{Job: was.Job})
+	return err == nil && (ended.Job.State == api.Job_LOST || ended.Job.Code != 0 || ended.Job.Signal != 0)
 }
