@@ -1,6 +1,7 @@
 package test
 
 import (
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -45,12 +46,16 @@ func TestServiceConnectionsSurviveALostQuorum(t *testing.T) {
 	}
 
 	finish, holder := request(f.addr), f.holder("")
-	for _, n := range three { // first, so that no majority is left to challenge the holder
-		if n != holder && n != host {
-			f.lab("cut", n)
-		}
+	challenges := func() int {
+		log, _ := os.ReadFile("/var/lib/unum-lab/" + f.name + "/logs/" + host + ".log")
+		return strings.Count(string(log), "floating address is challenged")
 	}
+	before := challenges()
 	f.lab("cut", holder)
+	if !holdsOften(time.Minute, func() bool { return challenges() > before }) { // a takeover has begun
+		t.Fatal("nobody has challenged the holder")
+	}
+	f.lab("cut", host)
 	time.Sleep(10 * time.Second) // the length of the fault is the input
 	f.lab("heal")
 	if got := finish(); !strings.Contains(got, "200 OK") {

@@ -34,6 +34,7 @@ type contest struct {
 	rules *claim.Candidate
 
 	seen    claim.Record // the last one read
+	logged  uint64       // the version of the last challenge
 	claimed bool         // the record may name this node
 	tenure  *tenure      // nil while the address is not here
 }
@@ -73,10 +74,11 @@ func refused(err error) bool {
 
 // step reads the record and does what the rules ask for.
 func (c *contest) step(ctx context.Context, sent clock.Instant) error {
-	if c.rules.Renewing() {
+	if c.rules.NeedsMajority() {
 		ctx, cancel := context.WithTimeout(ctx, renewLimit)
 		defer cancel()
 		if err := c.cfg.State.Sync(ctx); err != nil {
+			c.rules.NoMajority()
 			return err
 		}
 	}
@@ -84,7 +86,10 @@ func (c *contest) step(ctx context.Context, sent clock.Instant) error {
 	if err != nil {
 		return err
 	}
-	c.seen = r
+	if c.seen = r; r.Challenged && r.Version != c.logged {
+		c.logged = r.Version
+		c.log.Info("the holder of a floating address is challenged", "holder", r.Holder)
+	}
 	action := c.rules.Read(r, sent, clock.Now())
 	if action == claim.Probe {
 		held := c.Probe(ctx, r.Holder, c.addr)

@@ -64,7 +64,8 @@ type Candidate struct {
 	confirmed clock.Instant // when the latest successful confirmation was requested; 0: never
 
 	seen     Record        // the last record that was read
-	since    clock.Instant // when it was first read
+	since    clock.Instant // when it was first read, or first after an outage
+	outage   bool          // the last read has failed
 	heard    clock.Instant // when its holder last showed a sign of life
 	silent   bool          // a probe has failed since
 	patience time.Duration
@@ -73,8 +74,14 @@ type Candidate struct {
 // New returns the candidate of a node.
 func New(self ids.Node) *Candidate { return &Candidate{self: self, patience: Silence} }
 
-// Renewing reports whether the next read must be linearizable. Other reads may be stale.
-func (c *Candidate) Renewing() bool { return c.own != Record{} }
+func (c *Candidate) renewing() bool { return c.own != Record{} }
+
+// NeedsMajority reports whether the next read must be linearizable. Other reads may be stale.
+func (c *Candidate) NeedsMajority() bool { return c.renewing() || c.seen.Challenged }
+
+// NoMajority notes that such a read has failed. The holder may have been unable to clear a challenge for the same
+// reason, so the wait for a takeover starts again with the next read.
+func (c *Candidate) NoMajority() { c.outage = true }
 
 // Read takes the result of a read that was requested at sent and answered at now.
 func (c *Candidate) Read(r Record, sent, now clock.Instant) Action {
@@ -89,7 +96,10 @@ func (c *Candidate) Read(r Record, sent, now clock.Instant) Action {
 			c.heard, c.silent = now, false
 		}
 	}
-	if c.Renewing() && r == c.own {
+	if c.outage {
+		c.since, c.outage = now, false
+	}
+	if c.renewing() && r == c.own {
 		c.confirmed = sent
 		return Wait
 	}

@@ -162,7 +162,7 @@ func (n *node) step() {
 			n.ask(func() { n.swap(r.Version, Record{Holder: r.Holder, Challenged: true}) }, func(bool) { next() })
 		}
 	}
-	if !n.rules.Renewing() {
+	if !n.rules.NeedsMajority() {
 		if n.now >= n.cut && n.upTo(time.Second) > n.maxDelay { // else the replica lags
 			n.replica = len(n.history) - 1
 		}
@@ -173,6 +173,7 @@ func (n *node) step() {
 		if ok {
 			act()
 		} else {
+			n.rules.NoMajority()
 			next()
 		}
 	})
@@ -265,6 +266,21 @@ func TestElectionKeepsTheAddress(t *testing.T) {
 		}
 		if len(w.history) != writes {
 			t.Errorf("seed %d: renewals wrote %v", seed, w.history[writes:])
+		}
+	}
+}
+
+func TestChallengeDoesNotAgeWithoutAMajority(t *testing.T) {
+	for seed := range uint64(50) {
+		w := newWorld(t, seed)
+		h := w.holder()
+		h.cut = w.now.Add(13 * time.Second) // it returns two seconds after the others
+		if w.run(time.Second); !w.record().Challenged {
+			t.Fatalf("seed %d: no challenge", seed)
+		}
+		w.leaderless = w.now.Add(10 * time.Second)
+		if w.run(30 * time.Second); w.holder() != h {
+			t.Fatalf("seed %d: the holder has lost the address: %v", seed, w.history)
 		}
 	}
 }
