@@ -137,10 +137,12 @@ func (s *stream) close(clean bool) {
 	defer s.reading.Unlock()
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	if clean && !s.broken {
-		s.leg.hangUp()
-	} else {
+	if !clean || s.broken {
 		s.leg.release(false)
+	} else if t, ok := s.leg.end.(*tunnel); ok {
+		s.leg.release(t.finish()) // each client connection would otherwise cost a TLS handshake between the nodes
+	} else {
+		s.leg.hangUp()
 	}
 	s.done()
 	s.done = nil

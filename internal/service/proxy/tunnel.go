@@ -18,6 +18,8 @@ const (
 	maxIdleTunnels = 128
 	// idleTunnelLimit is how long they wait. The other node closes them after twice that.
 	idleTunnelLimit = 30 * time.Second
+	// finishWait is how long a replica gets to answer an end of file with its own, so that the tunnel can be reused.
+	finishWait = 20 * time.Millisecond
 )
 
 // A tunnel carries one connection between two nodes. Each direction is a sequence of chunks with their lengths, and a
@@ -66,6 +68,16 @@ func (t *tunnel) CloseWrite() error {
 	}
 	defer func() { t.sentEOF = true }()
 	return t.send(make([]byte, headroom))
+}
+
+// finish closes a tunnel that nobody reads any more, and reports whether the other side has closed it too.
+func (t *tunnel) finish() bool {
+	if t.SetDeadline(time.Now().Add(attemptLimit)); t.CloseWrite() != nil {
+		return false
+	}
+	t.SetDeadline(time.Now().Add(finishWait))
+	_, err := t.Read(make([]byte, 1))
+	return err == io.EOF
 }
 
 func (t *tunnel) release(clean bool) {

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -63,9 +64,10 @@ func withHosts(table *endpoints.Table) (names []string) {
 // from the hosts of other services.
 func (p *Proxy) CheckWebPorts(ctx context.Context, service string, v *servicestate.Version) error {
 	isWeb := func(n uint16) bool { return n == servicestate.HTTPPort || n == servicestate.HTTPSPort }
-	takes := slices.ContainsFunc(v.Ports, func(port servicestate.Port) bool {
+	taken := slices.IndexFunc(v.Ports, func(port servicestate.Port) bool {
 		return !port.UDP && (isWeb(port.Public) || v.HostNetwork && isWeb(port.Target))
 	})
+	takes := taken >= 0
 	if takes && len(v.Hosts) > 0 {
 		return errs.E(errs.Invalid, "", "", "a service with a host name cannot also publish port 80 or 443").
 			WithRemedy("remove that port; a host's port, as in NAME:PORT, need not be published")
@@ -78,16 +80,31 @@ func (p *Proxy) CheckWebPorts(ctx context.Context, service string, v *servicesta
 	users := withHosts(p.cfg.Services.Table())
 	if i := slices.IndexFunc(users, func(name string) bool { return name != service }); takes && i >= 0 {
 		return errs.E(errs.Exists, "", "", "ports 80 and 443 are in use for host names, such as those of service %s", users[i]).
-			WithRemedy("give this service a host name instead, or choose another public port")
+			WithRemedy("%s", insteadOf(v, v.Ports[taken]))
 	} else if takes || slices.Contains(users, service) {
 		return nil
 	}
 	err := p.CheckPorts(ctx, service, webPorts)
 	if errs.Has(err, errs.Exists) {
 		return errs.E(errs.Exists, "", "", "a host name needs ports 80 and 443 of every node, but %s", errs.Line(err)).
-			WithRemedy("free the port; unum service list and ss -ltnp show who has it")
+			WithRemedy("move that to another port, or give it a host name instead; unum service list and ss -ltnp show who has the port")
 	}
 	return err
+}
+
+// insteadOf says what to write in place of a port that the host names have.
+func insteadOf(v *servicestate.Version, port servicestate.Port) string {
+	if v.HostNetwork {
+		return "choose another port, both to publish and to listen on"
+	}
+	other, host := `--port %d:%d`, `--host NAME:%d`
+	if v.App.Name != "" {
+		other, host = `ports: ["%d:%d"]`, `x-unum: {hosts: ["NAME:%d"]}`
+	}
+	if port.Public == servicestate.HTTPSPort { // the replica speaks TLS there, which a host name cannot use
+		return fmt.Sprintf("replace port 443 with "+other, 8443, port.Target)
+	}
+	return fmt.Sprintf("replace port 80 with "+other+", or with a host name: "+host, 8080, port.Target, port.Target)
 }
 
 // SyncPorts returns when this node has tried to open the ports of all acknowledged changes.
