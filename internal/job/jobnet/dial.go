@@ -46,6 +46,8 @@ func (n *Network) DialFor(ctx context.Context, call Call) (net.Conn, error) {
 	addrs := n.serverAddrs()
 	if call.UDP && !call.Peer && n != nil {
 		addrs = []netip.Addr{n.addr} // from which the job's routes send the reply
+	} else if call.Guest && !call.Client.IsValid() {
+		addrs = []netip.Addr{localhost} // QEMU shows it as the guest's gateway, which needs no route
 	}
 	var refused error
 	for _, to := range addrs {

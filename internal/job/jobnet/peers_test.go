@@ -154,6 +154,11 @@ func TestJobsSeeTheirClients(t *testing.T) {
 	if got := sees(plain, "10.0.2.7", Call{Port: 80, Guest: true}); !standIns.Contains(got) {
 		t.Errorf("a guest sees %v", got)
 	}
+	for guest, want := range map[bool]netip.Addr{false: plain.addr, true: localhost} {
+		if got := sees(plain, "", Call{Port: 80, Guest: guest}); got != want {
+			t.Errorf("guest %v: a hidden client is seen as %v", guest, got)
+		}
+	}
 
 	var l net.Listener
 	must(t, a.do(func() (err error) { l, err = net.Listen("tcp6", ":86"); return }))

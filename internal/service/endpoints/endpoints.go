@@ -49,6 +49,8 @@ type Replica struct {
 	Hosts    []servicestate.Host
 	AnyPort  bool   // it need not listen on its first port, only on one of them
 	Health   string // see servicestate.Version
+
+	HideClients bool // TCP connections come from a local address; see servicestate.Service.SeesClients
 }
 
 // Entrance is how a client addresses a service. One field is set.

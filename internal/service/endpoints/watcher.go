@@ -103,7 +103,8 @@ func derive(v state.View, record *servicestate.Service) (Service, error) {
 		}
 		if job.State == jobstate.Running {
 			s.Replicas = append(s.Replicas, Replica{Instance: Instance{job.ID, job.Incarnation, job.Node}, Service: s.Name, VM: record.VM,
-				Retiring: r.Retiring, Ports: version.Ports, Hosts: version.Hosts, AnyPort: version.App.Name != "", Health: version.Health})
+				Retiring: r.Retiring, Ports: version.Ports, Hosts: version.Hosts, AnyPort: version.App.Name != "", Health: version.Health,
+				HideClients: !record.SeesClients})
 		}
 	}
 	return s, nil

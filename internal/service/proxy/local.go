@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/netip"
 	"sync"
 	"syscall"
 
@@ -68,7 +69,9 @@ func (p *Proxy) dialLocal(ctx context.Context, req request) (_ end, err error) {
 	if err != nil {
 		return nil, err
 	}
-	req.Guest = r.VM
+	if req.Guest = r.VM; r.HideClients {
+		req.Client = netip.Addr{}
+	}
 	c, err := p.cfg.Dial(ctx, job, req.Call)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return nil, notListening

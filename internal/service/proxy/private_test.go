@@ -125,6 +125,22 @@ func TestDialHost(t *testing.T) {
 	r.awaitConnections(2, 0)
 }
 
+func TestHiddenClients(t *testing.T) {
+	r := newRig(t)
+	r.healthy(2, greeter("a"))
+	for _, hide := range []bool{false, true} {
+		r.service.Replicas[0].HideClients = hide
+		r.publish()
+		for _, n := range []ids.Node{1, 2} {
+			c := must(net.Dial("tcp", loopback(n, r.public).String()))
+			if r.letter(c); r.called.Load().Client.IsValid() == hide {
+				t.Errorf("hidden %v, through %v: %+v", hide, n, r.called.Load())
+			}
+			c.Close()
+		}
+	}
+}
+
 // addUDP starts a replica that echoes after a letter.
 func (r *rig) addUDP(n ids.Node, letter string) endpoints.Instance {
 	c := must(net.ListenPacket("udp", "127.0.0.1:0"))

@@ -126,7 +126,7 @@ func (sv *Server) predecessor(ctx context.Context, req *api.PutServiceRequest) (
 	s, err := sv.Managed(ctx, req.Name, false)
 	switch {
 	case errs.Has(err, errs.NotFound) && req.Mode != api.PutServiceRequest_UPDATE:
-		return &servicestate.Service{Name: req.Name, Owner: api.Peer(ctx).UID}, nil
+		return &servicestate.Service{Name: req.Name, Owner: api.Peer(ctx).UID, SeesClients: true}, nil
 	case err != nil:
 		return nil, err
 	case s.Removing:

@@ -81,7 +81,7 @@ const changeLimit = 30 * time.Second
 func (sv *Server) Create(ctx context.Context, s *servicestate.Service, l *proto.Launch) error {
 	return sv.attempt(ctx, func(ctx context.Context) error {
 		v := s.Current
-		s.Owner, s.Current = api.Peer(ctx).UID, servicestate.Version{}
+		s.Owner, s.Current, s.SeesClients = api.Peer(ctx).UID, servicestate.Version{}, true
 		sv.SetLaunch(s, &v, l)
 		rollout.Update(s, v)
 		if err := sv.check(ctx, &servicestate.Service{}, s, siblings{}); err != nil {

@@ -38,6 +38,9 @@ type Service struct {
 	Awaits string `cbor:"22,keyasint,omitempty"` // describes the dependency that delays the current version
 
 	Stopped []ids.Job `cbor:"60,keyasint,omitempty"` // the last replicas, until others start; their output is still shown
+
+	// SeesClients is false for the services of release 0.3, whose access rules and routes expect a local source address.
+	SeesClients bool `cbor:"45,keyasint,omitempty"`
 }
 
 // Restarts counts the replicas that have failed or lost their node, and describes the latest.
