@@ -26,6 +26,9 @@ func mountsOf(l *proto.Launch, root *jobstate.Root) *mounts.Set {
 		return nil
 	}
 	s := &mounts.Set{List: root.Mounts, Store: mounts.Store(VolumeOwner(l))}
+	if l.Replica != nil {
+		s.Service = l.Replica.Service
+	}
 	if VolumeOwner(l) != 0 {
 		s.Owner = l.As.Here
 	} else if l.UID != 0 {

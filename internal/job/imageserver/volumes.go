@@ -93,7 +93,7 @@ func (r remover) removeVolume(ctx context.Context, store ids.Inode, name string)
 	names = slices.DeleteFunc(names, func(n string) bool {
 		return !strings.HasPrefix(n, mounts.WorkPrefix(name)) && !strings.HasPrefix(n, mounts.WorkPrefix(mounts.LatePrefix+name))
 	})
-	for _, leftover := range append(names, removedPrefix+name, mounts.LatePrefix+name) {
+	for _, leftover := range append(names, removedPrefix+name, mounts.LatePrefix+name, mounts.OwnersPrefix+name) {
 		if err := r.removeAll(ctx, store, leftover, 0); err != nil {
 			return false, err
 		}

@@ -25,6 +25,8 @@ type Set struct {
 	Owner       idmap.IDs        `cbor:"3,keyasint"`          // this node's IDs
 	Subordinate attrs.Range      `cbor:"4,keyasint,omitzero"` // of a container with a user namespace
 	RunsAs      idmap.IDs        `cbor:"5,keyasint,omitzero"` // if root's service runs as another user, who then gets the new files
+	Service     string           `cbor:"6,keyasint,omitempty"`
+	Account     idmap.IDs        `cbor:"-"` // of the container's first process, once that is known
 }
 
 func (s *Set) mapping() attrs.Mapping {

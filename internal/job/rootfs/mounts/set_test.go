@@ -22,7 +22,8 @@ import (
 type rig struct {
 	*testing.T
 	dir     string
-	forRoot bool // root owns the service, which runs as that user
+	forRoot bool   // root owns the service, which runs as that user
+	service string // the name of a service that runs as root
 }
 
 const listing = `list() (cd $1; find . -printf '%P %y %m %U %G %l\n' -type f -printf '%P %T@\n' -exec cksum {} + | sort); `
@@ -52,6 +53,8 @@ func (r rig) start(script string, texts ...string) error {
 	s := &Set{List: parsed(r.T, texts...), Store: r.dir + "/store", Owner: idmap.IDs{UID: 4711, GID: 4711}, Subordinate: attrs.Range{First: 90001, Count: 999}}
 	if r.forRoot {
 		s = &Set{List: s.List, Store: s.Store, RunsAs: s.Owner}
+	} else if r.service != "" {
+		s = &Set{List: s.List, Store: s.Store, Service: r.service}
 	}
 	for i, m := range s.List {
 		s.List[i].Source = strings.Replace(m.Source, "@", r.dir, 1)
@@ -125,6 +128,22 @@ func TestOwnersOfNewFiles(t *testing.T) {
 	r.sh("chown 0 store")
 	r.forRoot = true
 	r.starts("test $(find store/a store/b -printf '%U:%G\\n' | sort -u) = 4711:4711", "a:/data", "b:/new")
+}
+
+func TestAnAccountKeepsItsFilesUnderOtherNumbers(t *testing.T) {
+	const otherNode = "chown -hR --from 90033 777:778 store; chmod 4755 store/v/f1; "
+	r := newRig(t)
+	r.service = "db"
+	r.sh("chown 0 store; chown 777 other/f")
+	r.starts("chmod 4755 store/v/f1; chown 5:6 store/v/f2; ln -s $PWD/other store/v/out; list store/v > want", "v:/data")
+	r.sh(otherNode)
+	r.starts("test $(stat -c %u store/v) = 777", "v:/data:ro")
+	r.sh("cd store; m=.owners-v/db,90033,90034; ln -s / $m,unfinished; ln -s / $m,interrupted; chown -h 888:889 $m,interrupted v/f3")
+	r.starts("list store/v | diff want -; test $(stat -c %u other/f) = 777; test $(ls store/.owners-v | wc -l) = 1", "v:/data")
+
+	r.service = "sidecar" // it must not take the files from db
+	r.starts(otherNode, "v:/data:subpath=sub")
+	r.starts("test $(stat -c %u store/v/sub) = 777", "v:/data:subpath=sub")
 }
 
 func TestRefusedMounts(t *testing.T) {

@@ -42,10 +42,21 @@ func (s *Set) source(image int, m jobstate.Mount) (file, error) {
 	if store.Uid != s.Owner.UID || store.Mode&0o022 != 0 {
 		return store, fmt.Errorf("%s must be a directory that only its user can change", s.Store)
 	}
-	if m.Subpath != "" {
-		return fill.open(store, path.Join(m.Source, m.Subpath), m.Create)
+	v, err := fill.inStore(store, m)
+	if err != nil {
+		return v, err
 	}
-	return fill.volume(store, m.Source)
+	if err = fill.keepOwner(store, v, m); err != nil {
+		v.close()
+	}
+	return v, err
+}
+
+func (c *filler) inStore(store file, m jobstate.Mount) (file, error) {
+	if m.Subpath != "" {
+		return c.open(store, path.Join(m.Source, m.Subpath), m.Create)
+	}
+	return c.volume(store, m.Source)
 }
 
 // open resolves a path with the owner's rights.

@@ -30,7 +30,9 @@ type preparation struct {
 func (m *monitor) prepare() (result Prepared, err error) {
 	p := &preparation{monitor: m}
 	identify := func() (err error) {
-		result.User, result.Home, err = m.firstUser()
+		if result.User, result.Home, err = m.firstUser(); m.Mounts != nil {
+			m.Mounts.Account = result.User
+		}
 		return err
 	}
 	for _, step := range []func() error{mountBundle, m.mountRoot, identify, m.tuneNetwork, p.addDevices, p.addNameFiles, p.addShared,

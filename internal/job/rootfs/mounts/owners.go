@@ -1,0 +1,133 @@
+package mounts
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+)
+
+// The shared file system translates owners by the names of each node's accounts, but root's containers use plain
+// numbers. A service therefore leaves a marker that belongs to its account. If a later start finds the marker under
+// other numbers, so are the account's files, and it gives them back.
+
+// OwnersPrefix begins the name of the directory with a volume's markers. A marker is a symbolic link that is named
+// SERVICE,UID,GID,RANDOM, and whose text is the mounted part of the volume.
+const OwnersPrefix = ".owners-"
+
+// maxDepth bounds the nesting of the directories whose owners are restored.
+const maxDepth = 512
+
+// markers is what the earlier starts have left for one mount.
+type markers struct {
+	current bool      // one has the account's numbers
+	shared  bool      // another service writes there, perhaps on a node where the present owners are right
+	stale   []string  // those with other numbers
+	back    idmap.Way // from these to the account's
+}
+
+// keepOwner gives a service's account its files in v, which is the source of m. An interrupted call is completed by
+// the next, on any node, because the new marker is made first and the old ones are removed last.
+func (c *filler) keepOwner(store, v file, m jobstate.Mount) error {
+	if !c.privileged || c.Service == "" || m.ReadOnly {
+		return nil
+	}
+	account := c.Account
+	if account.UID == 0 && c.model != nil { // the entry point probably continues as this user
+		account = idmap.IDs{UID: c.model.Uid, GID: c.model.Gid}
+	}
+	dir, err := (&filler{Set: c.Set}).open(store, OwnersPrefix+m.Source, true)
+	if err != nil {
+		return err
+	}
+	defer dir.close()
+	part := path.Join("/", m.Subpath)
+	found, err := c.readMarkers(dir, part, account)
+	if err == nil && !found.current {
+		name := c.markerPrefix(account) + rand.Text()
+		if err = unix.Symlinkat(part, dir.fd, name); err == nil {
+			err = unix.Fchownat(dir.fd, name, int(account.UID), int(account.GID), unix.AT_SYMLINK_NOFOLLOW)
+		}
+		err = pathError("write to", dir.path, err)
+	}
+	if err != nil || found.shared || found.back.Empty() {
+		return err
+	}
+	if err := renumber(v, found.back, 0); err != nil {
+		return err
+	}
+	for _, name := range found.stale {
+		c.remove(dir, name)
+	}
+	return nil
+}
+
+func (s *Set) markerPrefix(account idmap.IDs) string {
+	return fmt.Sprintf("%s,%d,%d,", s.Service, account.UID, account.GID)
+}
+
+func (s *Set) readMarkers(dir file, part string, account idmap.IDs) (markers, error) {
+	found := markers{back: idmap.Way{{}, {}}}
+	note := func(k idmap.Kind, shown, own uint32) {
+		if shown != own && shown != 0 && own != 0 { // 0 is never translated, and an unfinished marker has it
+			found.back[k][shown] = own
+		}
+	}
+	err := dir.eachChild(func(f file) error {
+		text, err := f.readlink()
+		switch name := path.Base(f.path); {
+		case err != nil:
+		case !strings.HasPrefix(name, s.Service+","):
+			found.shared = found.shared || Within(text, part) || Within(part, text)
+		case text != part, !strings.HasPrefix(name, s.markerPrefix(account)):
+		case f.Uid == account.UID && f.Gid == account.GID:
+			found.current = true
+		default:
+			found.stale = append(found.stale, name)
+			note(idmap.User, f.Uid, account.UID)
+			note(idmap.Group, f.Gid, account.GID)
+		}
+		return err
+	})
+	return found, err
+}
+
+// eachChild skips the files that disappear meanwhile.
+func (dir file) eachChild(do func(file) error) error {
+	entries, err := dir.list()
+	for _, e := range entries {
+		f, err := dir.child(e.Name())
+		if err == nil {
+			err = do(f)
+			f.close()
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ESTALE) {
+			return err
+		}
+	}
+	return err
+}
+
+// renumber translates the owners in a tree. It follows no symbolic link.
+func renumber(f file, w idmap.Way, depth int) error {
+	if uid, gid := w.Of(idmap.User, f.Uid), w.Of(idmap.Group, f.Gid); uid != f.Uid || gid != f.Gid {
+		err := unix.Fchownat(f.fd, "", int(uid), int(gid), unix.AT_EMPTY_PATH)
+		if err == nil && f.Mode&(unix.S_ISUID|unix.S_ISGID) != 0 {
+			err = unix.Chmod(f.proc(), f.Mode&0o7777)
+		}
+		if err != nil {
+			return pathError("restore the owner of", f.path, err)
+		}
+	}
+	if !f.isDir() || depth == maxDepth {
+		return nil
+	}
+	return f.eachChild(func(child file) error { return renumber(child, w, depth+1) })
+}
