@@ -14,7 +14,8 @@ import (
 func TestMounts(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Images)
 	t.Parallel()
-	upWithImages(t).runParts([]imagesPart{{"jobs", mountsOfJobs}, {"move", mountsMove}, {"services", mountsOfServices}, {"pin", mountsPin}, {"snapshot", imagesOutliveRestore}})
+	upWithImages(t).runParts([]imagesPart{{"jobs", mountsOfJobs}, {"move", mountsMove}, {"services", mountsOfServices}, {"pin", mountsPin}, {"snapshot", imagesOutliveRestore},
+		{"owners", mountsKeepOwners}})
 }
 
 func mountsOfJobs(c images) {
@@ -46,6 +47,9 @@ func mountsOfServices(c images) {
 	}
 	c.says(`set -e; cd /tmp; apply() { echo $2 > conf; printf '[service.db]\nimage = "%s"\nmounts = ["./conf:/conf:ro"]' $reg/db:$1 | $zora apply - >&2; }
 		apply 1 a; apply 1 a; apply 1 b; $zora service remove db >&2; apply 2 b; cat /unum/.volumes/4711/db._srv/kept`, "image\n1 a\n1 b\n2 b\n")
+	c.push("db:3", v1.Config{Volumes: map[string]struct{}{"/srv": {}}, Cmd: []string{"sh", "-c", "echo converted >> /srv/kept; exit 1"}})
+	c.fails("$zora service update db --image $reg/db:3", 1, "the previous image does not return")
+	c.says("f=/unum/.volumes/4711/db._srv/kept; tail -1 $f; $zora service rollback db > /dev/null && tail -1 $f", "converted\n2 b\n")
 	c.fails("$zora service scale db 2", 125, "would write to the same files")
 	c.fails("$zora service create old --image $reg/db:1 --mount db._srv:/srv", 125, "service db already runs this or another version")
 	c.fails("$zora service volumes --remove db._srv", 125, "used by service db")
@@ -60,6 +64,21 @@ func mountsPin(c images) {
 	c.says(`unum service create pin --replicas 2 --grace 0s --image $app --mount /tmp:/x -- 'echo $UNUM_NODE >> /x/pin; sleep 999' 2>&1 | grep -c 'only on node n1'`, "1\n")
 	c.must("n2", "UNUM service update pin && UNUM service remove pin")
 	c.says("unum submit --wait --out /dev/null --on n2 --image $app --mount /tmp:/x '! ls /x/pin' > /dev/null && xargs < /tmp/pin", "n1 n1 n1 n1\n")
+}
+
+// mountsKeepOwners: the nodes have different accounts with the UID of root's container.
+func mountsKeepOwners(c images) {
+	testenv.Program(c.t, "runc")
+	for _, node := range []string{"n1", "n2"} {
+		folk{cluster: c.cluster}.account(node, "only-"+node, 4900)
+		c.must(node, "install -o 4900 -g 4900 /dev/null /unum/w/of-"+node) // waits until the cluster knows the account
+	}
+	c.says(`set -e; test $(stat -c %u of-n2) != 4900; install -d -m 700 -o 4900 -g 4900 /unum/.volumes/0/own
+		{ unum drain n2; unum service create own --grace 0s --image $app --container-user 4900:4900 --mount own:/own -- 'echo $UNUM_NODE >> /own/f; sleep 999'
+		unum undrain n2; } > /dev/null`, "")
+	c.must("n2", "UNUM drain n1 --timeout 1s; true") // the registry may stay
+	c.hostOf("n2", "own", "n1")
+	c.says("unum service exec own sh -c 'cat /own/f; stat -c %u:%g /own/f'", "n1\nn2\n4900:4900\n")
 }
 
 func imagesOutliveRestore(c images) {

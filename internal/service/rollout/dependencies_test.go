@@ -159,16 +159,3 @@ func TestARestartKeepsTheRollback(t *testing.T) {
 		w.wantSettled(1)
 	}
 }
-
-func TestAnInterruptedWriterIsNotRolledBack(t *testing.T) {
-	for image, version := range map[string]uint64{"old": 1, "new": 2} {
-		w := newWorld(t, 1, "good")
-		w.s.Current.Writer = "old"
-		w.wantSettled(1)
-		w.update("sick")
-		w.s.Current.App.Name, w.s.Current.Writer = "shop", image
-		if w.run(100); w.s.Current.Number != version {
-			t.Errorf("with the %s image: version %d", image, w.s.Current.Number)
-		}
-	}
-}

@@ -32,12 +32,9 @@ func wasRunning(v *servicestate.Version) bool {
 }
 
 // abandon precedes the failure of an application's replica that has stayed unhealthy. Its dependents have waited long
-// enough. A new image may be halfway through converting its files, so the old one must not return to them by itself.
+// enough.
 func (s step) abandon(r *servicestate.Replica) {
-	v := &s.Current
-	if v.App.Name == "" || !s.onTrial(r.Version) {
-		return
+	if s.Current.App.Name != "" && s.onTrial(r.Version) {
+		s.Crashes = max(s.Crashes, ToleratedCrashes)
 	}
-	s.Crashes = max(s.Crashes, ToleratedCrashes)
-	v.Failed = s.Previous != nil && v.Writer != "" && v.Writer != s.Previous.Writer
 }

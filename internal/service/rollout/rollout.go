@@ -9,6 +9,7 @@
 //   - A healthy outgoing replica retires only if the wanted number of healthy ones remains. Where no extra replica
 //     can run, that is one fewer.
 //   - As an exception, all replicas with another Version.Writer retire and are fenced before a new one starts.
+//   - A failure never brings back a Version.Writer after another has run.
 //   - Until its dependencies have been met, a version starts no replica and retires none.
 //
 // Failures: everything that safety needs is in the record. A new leader starts with an empty Planner, which only
@@ -120,6 +121,7 @@ type step struct {
 // Step returns what to do next for a service, which it does not modify.
 func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 	s := step{service.Clone(), in}
+	s.noteWriter()
 	s.dropFenced()
 	stable := p.judge(s)
 	wanted := s.Needed()
@@ -225,11 +227,13 @@ func (s step) fail(r *servicestate.Replica, why string) {
 	if r.Job != 0 {
 		s.countRestarts(1, "a replica "+why)
 	}
-	s.Crashes++
+	if s.Crashes++; !s.Current.Proven && s.converted() {
+		why += "; the previous image does not return by itself, because the data may have been converted (see unum service rollback)"
+	}
 	s.Failure = servicestate.Failure{Count: s.Failure.Count + 1, Version: r.Version, Job: r.Job, Node: s.in.Replicas[r.Job].Node, Why: why, Time: s.in.Wall}
 	if s.onTrial(r.Version) {
 		s.Current.Failed = true
-		s.Failure.RolledBack = s.Previous != nil && !s.Previous.Failed && wasRunning(s.Previous) && Rollback(s.Service)
+		s.Failure.RolledBack = s.Previous != nil && !s.Previous.Failed && wasRunning(s.Previous) && !s.converted() && Rollback(s.Service)
 	}
 }
 

@@ -1,6 +1,9 @@
 package rollout
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 // Replicas with different images never write together, in an update or its rollback. One image is updated without a gap.
 func TestWritersTakeTurns(t *testing.T) {
@@ -13,7 +16,10 @@ func TestWritersTakeTurns(t *testing.T) {
 		w.wantSettled(1)
 		w.update(c.behaviour)
 		w.s.Current.Writer, w.mayPause = c.image, c.image != "old"
-		for range 100 {
+		for second := range 100 {
+			if second >= 20 && w.s.Current.Failed && w.serving() > 0 {
+				Rollback(w.s)
+			}
 			w.run(1)
 			for _, r := range w.s.Replicas {
 				if w.s.VersionOf(&r).Writer != w.s.VersionOf(&w.s.Replicas[0]).Writer {
@@ -22,5 +28,25 @@ func TestWritersTakeTurns(t *testing.T) {
 			}
 		}
 		w.wantSettled(c.settles)
+	}
+}
+
+func TestAnOldImageDoesNotReturnToConvertedFiles(t *testing.T) {
+	for updates, version := range map[string]uint64{
+		"new:crash": 2, "new:sick": 2, "new:unplaceable": 1, "old:crash": 1, "old:sick": 1,
+		"new:crash newer:unplaceable": 3, "new:crash old:crash": 1, "new:good new:crash": 2,
+	} {
+		w := newWorld(t, 1, "good")
+		w.s.Current.Writer = "old"
+		w.wantSettled(1)
+		for update := range strings.FieldsSeq(updates) {
+			image, behaviour, _ := strings.Cut(update, ":")
+			w.update(behaviour)
+			w.s.Current.Writer = image
+			w.run(100)
+		}
+		if w.s.Current.Number != version {
+			t.Errorf("after %s: version %d, want %d", updates, w.s.Current.Number, version)
+		}
 	}
 }

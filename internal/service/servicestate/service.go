@@ -39,6 +39,8 @@ type Service struct {
 
 	Stopped []ids.Job `cbor:"60,keyasint,omitempty"` // the last replicas, until others start; their output is still shown
 
+	LastWriter string `cbor:"40,keyasint,omitempty"` // the Version.Writer that has run most recently
+
 	// SeesClients is false for the services of release 0.3, whose access rules and routes expect a local source address.
 	SeesClients bool `cbor:"45,keyasint,omitempty"`
 }
