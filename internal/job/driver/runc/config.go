@@ -171,7 +171,13 @@ func (c *plan) mounts(staged []mounts.Staged) []specs.Mount {
 	}
 	slices.Reverse(all)
 	slices.SortStableFunc(all, func(a, b specs.Mount) int { return strings.Compare(a.Destination, b.Destination) })
-	return slices.CompactFunc(all, func(a, b specs.Mount) bool { return a.Destination == b.Destination })
+	all = slices.CompactFunc(all, func(a, b specs.Mount) bool { return a.Destination == b.Destination })
+	// The kernel does not mount cgroup v2 directly over itself, as in the node's /sys. runc would then leave the
+	// directory empty, and programs would not see their limits.
+	if i := slices.IndexFunc(all, func(m specs.Mount) bool { return m.Type == "cgroup" }); i >= 0 && c.HasUserNamespace() {
+		all = slices.Insert(all, i, special("tmpfs", all[i].Destination, "nosuid,nodev,noexec,size=4k"))
+	}
+	return all
 }
 
 // nodeDevices lists the devices that a container can have.
