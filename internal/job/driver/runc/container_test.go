@@ -91,6 +91,15 @@ func TestOrdinaryUser(t *testing.T) {
 	r.prints(options{Confined: true, User: "4001:4100"}, "cd /data; "+self, want, r.withVolume, withSecret)
 }
 
+func TestOrdinaryUserOwnsStreamsAndNetwork(t *testing.T) {
+	r := newRig(t, ana)
+	j := r.start(options{Confined: true}, "chown web /dev/stdout /dev/stderr && ls /sys/class/net; grep -cE ' (sysfs|cgroup2?) rw' /proc/mounts; "+idle, withNetwork).await("ready")
+	inside := fmt.Sprint("nsenter -n -t ", j.PID(), " cat ")
+	r.same(j.output("out"), r.sh(inside+`/proc/net/dev | grep -o '[^ ]*:' | sort | tr -d '\n' | tr : ' '`)+"0 ready")
+	const groups = "/proc/sys/net/ipv4/ping_group_range"
+	r.same(r.sh(inside+groups), r.sh("unshare -n sh -c 'echo 0 4294967294 > "+groups+"' 2> /dev/null && printf '0 4294967294' || printf '0 2147483647'"))
+}
+
 func TestRootsImageForAnotherUser(t *testing.T) {
 	r := newRig(t, idmap.IDs{})
 	r.prints(options{}, "/setid -u; "+status, "4001 0000000000000000 1 2", func(s *driver.Spec) { s.User = ana })

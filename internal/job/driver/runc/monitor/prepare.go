@@ -35,8 +35,8 @@ func (m *monitor) prepare() (result Prepared, err error) {
 		}
 		return err
 	}
-	for _, step := range []func() error{mountBundle, m.mountRoot, identify, m.tuneNetwork, p.addDevices, p.addNameFiles, p.addShared,
-		p.addMounts, p.addSecrets, protectCgroups} {
+	for _, step := range []func() error{mountBundle, m.mountRoot, identify, m.tuneNetwork, p.addDevices, p.addSysfs, p.addNameFiles,
+		p.addShared, p.addMounts, p.addSecrets, protectCgroups} {
 		if err := step(); err != nil {
 			return result, err
 		}
@@ -84,6 +84,19 @@ func (p *preparation) addDevices() error {
 		}
 		p.bind(node, "/dev/"+name)
 	}
+	return nil
+}
+
+// addSysfs shows the container its own network interfaces. In a user namespace, runc could only bind the node's.
+func (p *preparation) addSysfs() error {
+	if !p.HasUserNamespace() || !p.PrivateNetwork {
+		return nil
+	}
+	const dir, flags = bundle + "/sys", unix.MS_RDONLY | unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+	if err := cmp.Or(os.Mkdir(dir, 0o755), unix.Mount("sysfs", dir, "sysfs", flags, "")); err != nil {
+		return &fs.PathError{Op: "mount", Path: "/sys", Err: err}
+	}
+	p.bind(dir, "/sys")
 	return nil
 }
 
@@ -181,7 +194,11 @@ func (m *monitor) tuneNetwork() error {
 	if !m.PrivateNetwork {
 		return nil
 	}
-	defaults := []string{"net.ipv4.ip_unprivileged_port_start=0", "net.ipv4.ping_group_range=0 2147483647"}
+	defaults := []string{"net.ipv4.ip_unprivileged_port_start=0"}
+	// Subordinate IDs lie above Docker's range, which is the widest that older kernels accept.
+	if os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 4294967294"), 0) != nil {
+		defaults = append(defaults, "net.ipv4.ping_group_range=0 2147483647")
+	}
 	all, err := container.ParseAll(append(defaults, m.Options.Sysctls...), container.ParseSysctl)
 	for _, s := range all {
 		if !s.OfNetwork() {

@@ -26,7 +26,7 @@ type process struct {
 }
 
 // pipe creates a stream, and returns the process's end.
-func (p *process) pipe(fd int) (*os.File, error) {
+func (m *monitor) pipe(p *process, fd int) (*os.File, error) {
 	mine, theirs, err := os.Pipe()
 	if err != nil {
 		return nil, err
@@ -35,15 +35,15 @@ func (p *process) pipe(fd int) (*os.File, error) {
 		mine, theirs = theirs, mine
 	}
 	p.stdio[fd] = mine
-	return theirs, letReopen(theirs)
+	return theirs, m.letReopen(theirs)
 }
 
-// letReopen lets any user of the container open a pipe again, as /dev/stdout.
-func letReopen(f *os.File) error {
+// letReopen lets any user of the container open a pipe again, as /dev/stdout, and lets its root change the owner.
+func (m *monitor) letReopen(f *os.File) error {
 	if st, err := f.Stat(); err != nil || st.Mode()&os.ModeNamedPipe == 0 {
 		return err
 	}
-	return f.Chmod(0o666)
+	return errors.Join(f.Chown(int(m.User.UID), int(m.User.GID)), f.Chmod(0o666))
 }
 
 func (p *process) close() {

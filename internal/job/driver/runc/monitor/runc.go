@@ -26,9 +26,9 @@ const consoleLimit = time.Minute
 // runContainer starts the first process. Unless that has a terminal, it writes directly to the shim.
 func (m *monitor) runContainer() (*process, error) {
 	p, stdio := &process{terminal: m.Options.TTY}, [3]*os.File{os.Stdin, os.Stdout, os.Stderr}
-	err := errors.Join(letReopen(os.Stdout), letReopen(os.Stderr))
+	err := errors.Join(m.letReopen(os.Stdout), m.letReopen(os.Stderr))
 	if err == nil && m.Options.StdinOpen && !p.terminal {
-		stdio[0], err = p.pipe(0)
+		stdio[0], err = m.pipe(p, 0)
 		defer stdio[0].Close()
 	}
 	if err != nil {
@@ -44,7 +44,7 @@ func (m *monitor) runCommand(ctx context.Context, c *Command) (*process, error) 
 	p := &process{terminal: c.TTY}
 	var stdio [3]*os.File
 	for fd := 0; fd < len(stdio) && err == nil; fd++ {
-		stdio[fd], err = p.pipe(fd)
+		stdio[fd], err = m.pipe(p, fd)
 		defer stdio[fd].Close()
 	}
 	if err == nil {
