@@ -215,7 +215,7 @@ func refuse(in *Inputs, l *Load) string {
 	case slices.Contains(in.Exclude, l.Node):
 		return "it has refused this job"
 	case slices.Contains(in.Crowded, l.Node):
-		return "it or its failure domain has more replicas of the service, or one has just failed there"
+		return "it or its failure domain has more replicas of the service, one has just failed there, or the services that share its files are elsewhere"
 	case l.Stale() && l.Node != in.Home && l.Node != in.At: // home knows itself
 		return fmt.Sprintf("its load is %.1f s old", l.Age.Seconds())
 	case l.CPUs < 0.01:

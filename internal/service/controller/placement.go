@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -37,11 +38,14 @@ func (c *Controller) layout(s *Status) rollout.Layout {
 
 // Crowding implements agent.HomeConfig.Crowding.
 func (c *Controller) Crowding(service string, job ids.Job) map[ids.Node]int {
-	all, _ := c.recorded(service) // Run reports a record that cannot be read
-	if len(all) == 0 {
+	all, _ := c.recorded("") // Run reports a record that cannot be read
+	i := slices.IndexFunc(all, func(s *Status) bool { return s.Name == service })
+	if i < 0 {
 		return nil
 	}
-	return c.layout(all[0]).Crowding(job)
+	l := c.layout(all[i])
+	l.Partners = partnerNodes(all[i], all)
+	return l.Crowding(job)
 }
 
 // spare ranks the nodes for one more replica.

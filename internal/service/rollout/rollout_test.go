@@ -214,7 +214,7 @@ func TestOnlyAGuestMayEndByItself(t *testing.T) {
 
 func TestSpread(t *testing.T) {
 	s := &servicestate.Service{Replicas: []servicestate.Replica{{Job: 1}, {Job: 2}}}
-	l := Layout{s, map[ids.Job]ids.Node{1: 1, 2: 2}, map[ids.Node]string{1: "a", 2: "a", 3: "b", 4: ""}}
+	l := Layout{Service: s, Nodes: map[ids.Job]ids.Node{1: 1, 2: 2}, Domains: map[ids.Node]string{1: "a", 2: "a", 3: "b", 4: ""}}
 	if r := l.Crowding(2); r[1] <= r[2] || r[2] <= r[3] || r[3] != r[4] {
 		t.Errorf("ranks %v", r)
 	}

@@ -1,6 +1,8 @@
 package rollout
 
 import (
+	"slices"
+
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
@@ -10,6 +12,8 @@ type Layout struct {
 	Service *servicestate.Service
 	Nodes   map[ids.Job]ids.Node // of the replicas that have one
 	Domains map[ids.Node]string  // of all nodes that run jobs; "": the node is a failure domain of its own
+
+	Partners []ids.Node // of the services that a single replica should join, the best first
 }
 
 // Crowding ranks the nodes for a replica: by the other replicas on the node, and then by those in its failure domain.
@@ -35,6 +39,10 @@ func (l Layout) Crowding(job ids.Job) map[ids.Node]int {
 		switch {
 		case taken[n]:
 			ranks[n] = -1
+		case slices.Contains(l.Partners, n):
+			ranks[n] = slices.Index(l.Partners, n)
+		case len(l.Partners) > 0:
+			ranks[n] = len(l.Partners)
 		case s.Crashes > 1 && n == s.Failure.Node: // the node may be the cause
 			ranks[n] = scale * scale
 		case domain == "":

@@ -1,0 +1,46 @@
+package controller
+
+import (
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+	"github.com/unum-os/unum/internal/service/rollout"
+)
+
+// partnerNodes returns the nodes of the services that share writable files with s, also through others. A Compose
+// file assumes one kernel for sockets, inotify and shared memory. Services with several replicas spread instead.
+func partnerNodes(s *Status, all []*Status) (nodes []ids.Node) {
+	roots := map[*Status]*jobstate.Root{}
+	for _, o := range all {
+		if app := s.Current.App.Name; app == "" || o.Current.App.Name != app || o.Owner != s.Owner || o.Wanted != 1 {
+			continue
+		}
+		if l, err := Launch(&o.Current); err == nil && l.Root != nil {
+			roots[o] = l.Root
+		}
+	}
+	if roots[s] == nil {
+		return nil
+	}
+	group := []*Status{s}
+	for i := 0; i < len(group); i++ {
+		for _, o := range all {
+			if roots[o] != nil && !slices.Contains(group, o) && mounts.Connect(roots[group[i]].Mounts, roots[o].Mounts) {
+				group = append(group, o)
+			}
+		}
+	}
+	for _, partner := range group[1:] {
+		if pin := roots[partner].Host; pin != 0 { // it cannot follow the others
+			nodes = slices.Insert(nodes, 0, pin)
+		}
+		for _, r := range partner.Replicas {
+			if o := partner.Observed[r.Job]; o.Node != 0 && o.Condition < rollout.Ended {
+				nodes = append(nodes, o.Node)
+			}
+		}
+	}
+	return nodes
+}
