@@ -20,7 +20,7 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 	if err := r.init(ctx); err != nil {
 		return err
 	}
-	_, snapshots, there, err := r.look()
+	volumes, snapshots, there, err := r.look()
 	i := slices.IndexFunc(snapshots, func(s *api.Snapshot) bool { return s.Name == to || string(s.Path) == filepath.Clean(to) })
 	switch {
 	case err != nil:
@@ -31,6 +31,9 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 		return errs.E(errs.NotFound, "", "", "it has no snapshot %s", to).WithRemedy("unum volume snapshots %s", r.Volume)
 	case r.quota > 0 && snapshots[i].Bytes > r.quota:
 		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d bytes, and the quota is %s", to, snapshots[i].Bytes, units.Size(r.quota)).WithRemedy("%s", r.moreRoom())
+	}
+	if err := r.checkNoWriters(volumes); err != nil {
+		return err
 	}
 	to = snapshots[i].Name
 	before, err := TakeSnapshot(r.ctx, r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: time.Now().Format(SnapshotTime), Unique: true})
