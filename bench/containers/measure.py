@@ -17,7 +17,10 @@ blobs: dict[str, bytes] = {}
 
 
 def run(*argv: str) -> bytes:
-    return subprocess.check_output(argv, stdin=subprocess.DEVNULL)
+    done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True)
+    if done.returncode != 0:
+        sys.exit(f"{' '.join(argv)}: {done.stderr.decode()}")
+    return done.stdout
 
 
 def add(kind: str, body: bytes) -> dict[str, object]:

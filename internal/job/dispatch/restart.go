@@ -38,9 +38,16 @@ const (
 	// restartEvery is how often waiting jobs are checked when the cluster state does not change. A job may have
 	// found no node, or its node may not have been ready.
 	restartEvery = time.Second
-	// pollPause is the least time between two looks: a busy record changes all the time.
+	// pollPause is the time between two looks at something that may change all the time.
 	pollPause = 50 * time.Millisecond
+	// restartRest is how many times as long as a round took the Restarter rests after it. A replica's start takes
+	// several rounds in a row.
+	restartRest = 20
 )
+
+func restAfter(began time.Time) time.Duration {
+	return min(max(restartRest*time.Since(began), runnerRestLeast), pollPause)
+}
 
 // Run assigns waiting jobs to nodes while this node leads the cluster state, and starts those that are assigned
 // to it.
@@ -52,9 +59,9 @@ func (rt *Restarter) Run(ctx context.Context) error {
 			Begin: func(*sync.WaitGroup) leader.Round { return rt.assign }})
 	})
 	for ctx.Err() == nil {
-		changed := rt.cfg.State.Changed()
+		changed, began := rt.cfg.State.Changed(), time.Now()
 		rt.startAssigned()
-		clock.Sleep(ctx, pollPause)
+		clock.Sleep(ctx, restAfter(began))
 		t := time.NewTimer(restartEvery)
 		select {
 		case <-ctx.Done():
@@ -68,6 +75,7 @@ func (rt *Restarter) Run(ctx context.Context) error {
 
 // assign is the leader's round: it gives each waiting job a node.
 func (rt *Restarter) assign(ctx context.Context) (leader.Pace, error) {
+	began := time.Now()
 	js, failure := rt.cfg.State.View().Waiting()
 	for i := range js {
 		if js[i].Node != 0 || ctx.Err() != nil {
@@ -82,7 +90,7 @@ func (rt *Restarter) assign(ctx context.Context) (leader.Pace, error) {
 			failure = err
 		}
 	}
-	return leader.Pace{Rest: pollPause, Wait: restartEvery}, failure
+	return leader.Pace{Rest: restAfter(began), Wait: restartEvery}, failure
 }
 
 // startAssigned starts the waiting jobs that the leader has given to this node.
