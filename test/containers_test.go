@@ -19,7 +19,8 @@ func TestContainers(t *testing.T) {
 	c.lab("add")
 	c.push("box:1", v1.Config{StopSignal: "SIGINT", Cmd: []string{"sh", "-c", "sleep ${SLOW:-0}; touch /well; trap 'echo stopped > /data/end; exit' INT; sleep 999 & wait"},
 		Healthcheck: &v1.HealthConfig{Test: []string{"CMD", "ls", "/well"}, Interval: time.Second, StartPeriod: time.Minute, Retries: 1}})
-	c.runParts([]imagesPart{{"placement", containerPlacement}, {"exec", containerExec}, {"daemon", containerOutlivesDaemon}, {"fence", containerIsFenced}})
+	c.runParts([]imagesPart{{"placement", containerPlacement}, {"exec", containerExec}, {"daemon", containerOutlivesDaemon}, {"fence", containerIsFenced},
+		{"partners", containersShareANode}})
 }
 
 const (
@@ -57,11 +58,12 @@ func containerExec(c images) {
 	c.says("head -c 5000000 /dev/urandom > big; unum service exec -i box cat < big | cmp - big; yes | "+inBox+"-i busybox head -1", "y\n")
 	c.says(inBox+"sh -c 'mkdir -m 700 /data/db; chown web /data/db'; "+inBox+"-u web -w /data/db -e A=b -- sh -c 'echo $A > f; chmod 600 f; ln f g; cat g'", "b\n")
 	c.says(`printf 'stty size; exit 3\n' | script -qec "stty rows 31 cols 91; unum service exec -it box sh" /dev/null > typed; echo $?; grep -c '31 91' typed`, "3\n1\n")
+	c.says(inBox+"cat < big | cmp - big; echo piped | "+inBox+"cat; echo kept | "+inBox+"-i=false cat; "+inBox+"-t echo dump", "piped\ndump\n")
 	c.fails(inBox+"typo", 126, "not found")
 	c.fails(inBox+"-it sh < /dev/null", 125, "not a terminal")
 	c.fails(inBox+"--replica 1 ls", 125, "not a running replica")
 	c.fails("setpriv --reuid $(stat -c %u /unum/.volumes/4711/box/db) unum run true", 125, "reserved for containers")
-	c.says(inBox+`sh -c 'trap "touch /data/left" HUP; touch /data/began; sleep 999' & cd /unum/.volumes/4711/box; `+
+	c.says(inBox+`sh -c 'trap "touch /data/left" INT; touch /data/began; sleep 999' & cd /unum/.volumes/4711/box; `+
 		untilThere("began")+"; kill -KILL $!; "+untilThere("left"), "")
 }
 
@@ -89,4 +91,15 @@ func containerIsFenced(c images) {
 		c.t.Error("the replaced container's layer is left")
 	}
 	c.says("tail -qn1 /unum/.volumes/4711/box/log bystander", "new\npending\n")
+}
+
+// containersShareANode: a named pipe in a volume connects two services, under a policy that would separate them.
+func containersShareANode(c images) {
+	c.must("n1", showRunc)
+	c.says(`set -e; unum policy set round-robin >&2; s="{image: '$reg/box:1', volumes: ['v:/data']}"
+		echo "{name: pair, services: {a: $s, b: $s}, volumes: {v: {}}}" > compose.yaml; $zora apply >&2; unum service exec pair-a busybox mkfifo /data/pipe`, "")
+	const talk = "timeout 30 unum service exec pair-a sh -c 'echo hello > /data/pipe' & timeout 30 unum service exec pair-b cat /data/pipe"
+	c.says(talk, "hello\n")
+	c.fails("unum volume snapshot root s > /dev/null; unum volume restore root s", 125, "box, pair-a, pair-b")
+	c.says("$zora service update pair-b >&2; "+talk, "hello\n")
 }

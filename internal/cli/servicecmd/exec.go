@@ -27,14 +27,14 @@ func execCommand(exit Exit) *cobra.Command {
 	cmd := &cobra.Command{Use: "exec [flags] NAME COMMAND [ARG...]", Short: "Run a command in a replica's container", Args: cobra.MinimumNArgs(2),
 		Long: `Run a command in the container of a replica, on whichever node that runs. The command has the container's user,
 variables and limits. Only the service's owner and root may do this. If the connection ends first, the command
-gets SIGHUP, and SIGKILL two seconds later.
+gets SIGINT, SIGHUP and SIGKILL, a second apart.
 
 The exit code is the command's, 126 if it could not start, and 125 if Unum failed.`,
-		Example: "  unum service exec -it web sh\n  unum service exec -i db psql -U postgres < dump.sql", ValidArgsFunction: names}
+		Example: "  unum service exec -it web sh\n  unum service exec db psql -U postgres < dump.sql", ValidArgsFunction: names}
 	start, f := new(api.ExecStart), cmd.Flags()
 	f.SetInterspersed(false)
-	interactive := f.BoolP("interactive", "i", false, "pass the standard input to the command")
-	f.BoolVarP(&start.Tty, "tty", "t", false, "give the command a terminal")
+	interactive := f.BoolP("interactive", "i", false, "pass the standard input to the command (default: if it is a file or a pipe)")
+	f.BoolVarP(&start.Tty, "tty", "t", false, "give the command a terminal, unless the output is redirected")
 	f.StringVarP(&start.User, "user", "u", "", "run as `USER[:GROUP]` of the container")
 	f.StringVarP(&start.Dir, "workdir", "w", "", "working `DIRECTORY`")
 	f.StringArrayVarP(&start.Env, "env", "e", nil, "set an environment variable, as `KEY=VALUE`; repeatable")
@@ -44,6 +44,10 @@ The exit code is the command's, 126 if it could not start, and 125 if Unum faile
 			return errs.E(errs.Invalid, "", "", "%w", err)
 		}
 		start.Service, start.Argv = args[0], f.Args()
+		if !f.Changed("interactive") && !start.Tty { // or else psql < dump.sql would restore nothing, and succeed
+			st, err := os.Stdin.Stat()
+			*interactive = err == nil && st.Mode()&os.ModeCharDevice == 0
+		}
 		var code int
 		err := run(exit, func(in *invocation, _ []string) (err error) {
 			code, err = in.exec(start, *interactive)
@@ -66,10 +70,14 @@ func (in *invocation) exec(start *api.ExecStart, interactive bool) (int, error) 
 	if !utf8.ValidString(strings.Join(slices.Concat(start.Argv, start.Env, []string{start.Service, start.Dir, start.User}), " ")) {
 		return 0, errs.E(errs.Invalid, "", "", "a container's command and variables must be UTF-8")
 	}
+	if start.Tty && interactive && !term.IsTerminal(0) {
+		return 0, errs.E(errs.Invalid, "", "", "the input is not a terminal, so omit -t")
+	}
+	start.Tty = start.Tty && term.IsTerminal(1) // a terminal would put carriage returns and error messages into a dump
 	if start.Tty && interactive {
 		saved, err := term.MakeRaw(0)
 		if err != nil {
-			return 0, errs.E(errs.Invalid, "", "", "the input is not a terminal, so omit -t")
+			return 0, err
 		}
 		defer term.Restore(0, saved)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/runc/monitor"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/shim"
 	"github.com/unum-os/unum/internal/sys/cgroup"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
@@ -49,7 +50,7 @@ func TestExec(t *testing.T) {
 		if got := j.exec(command{Argv: []string{"typo"}}, ""); !strings.Contains(got, "not found") || !strings.HasSuffix(got, "126") {
 			t.Error(got)
 		}
-		left := j.open(command{}, "exec > /proc/1/fd/1; trap 'echo hangup; exit' HUP; echo waiting; cat; echo complete")
+		left := j.open(command{}, "exec > /proc/1/fd/1; trap 'echo hangup; exit' INT; echo waiting; cat; echo complete")
 		j.await("waiting")
 		left.Close()
 		j.await("hangup")
@@ -59,6 +60,28 @@ func TestExec(t *testing.T) {
 		j.wait()
 		r.same(j.output("out"), "ready waiting hangup")
 	}
+}
+
+// Process 1 never waits here, so an orphan would stay.
+func TestInterruptedCommandsLeaveNoOrphans(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Services)
+	r := newRig(t, idmap.IDs{})
+	slow := container.Health{Test: []string{"CMD-SHELL", "test -e /checked && exit; touch /checked; sleep 100; touch /continued"}, Timeout: 2 * time.Second, Interval: time.Hour}
+	j := r.start(options{Health: slow}, "exec sleep 999")
+	j.awaitHealth(container.Healthy)
+	for i, ignored := range []string{"USR1", "INT", "INT HUP"} {
+		script := fmt.Sprintf(`sh -c 'trap "" %s; echo began%d > /proc/1/fd/1; exec sleep 100'`, ignored, i)
+		c := command{}
+		if ignored == "INT" {
+			c = command{TTY: true, Argv: []string{"sh"}}
+		}
+		conn := j.open(c, script+" | cat; touch /continued")
+		r.must(shim.Write(conn, monitor.Input{Data: []byte(script + "\n")}))
+		j.await(fmt.Sprint("began", i))
+		conn.Close()
+	}
+	testenv.Await(t, "the end of the commands", func() bool { return len(procinfo.Children(j.Handle().Program)) == 1 })
+	r.same(j.exec(command{}, "cat /proc/1/task/1/children; test ! -e /continued"), "| | 0")
 }
 
 func TestHealth(t *testing.T) {

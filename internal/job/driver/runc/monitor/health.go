@@ -8,8 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/unum-os/unum/internal/job/container"
 )
 
@@ -64,16 +62,16 @@ func (m *monitor) check(h *container.Health) (failure string, output []byte) {
 		return "its health command could not start", []byte(err.Error())
 	}
 	defer p.close()
-	defer context.AfterFunc(ctx, func() { m.children.signal(-p.pid, unix.SIGKILL) })()
+	defer context.AfterFunc(ctx, func() { m.interrupt(p) })()
 	p.feed(&Input{End: true})
 	code := p.relay(func(_ int, data []byte) {
 		output = append(output, data[:min(len(data), maxHealthOutput-len(output))]...)
 	})
 	switch {
-	case code == 0:
-		return "", nil
 	case ctx.Err() != nil:
 		return late, output
+	case code == 0:
+		return "", nil
 	}
 	return fmt.Sprint("its health command ended with exit code ", code), output
 }

@@ -21,8 +21,8 @@ const (
 	maxCommands = 64
 	// heartbeat is the pause between two empty Outputs. They reveal a caller that has left behind unread input.
 	heartbeat = 5 * time.Second
-	// hangupGrace is how long a command may outlive its caller, and how long its last output may delay the container's end.
-	hangupGrace = 2 * time.Second
+	// outputGrace is how long a command's last output may delay the container's end.
+	outputGrace = 2 * time.Second
 	// acceptRetry is the pause after a failure to accept a connection.
 	acceptRetry = time.Second
 )
@@ -88,7 +88,7 @@ func (m *monitor) session(conn net.Conn, c *Command) {
 			p.feed(in)
 		}
 	}()
-	defer context.AfterFunc(ctx, func() { m.hangUp(p) })()
+	defer context.AfterFunc(ctx, func() { m.interrupt(p) })() // its input stays open, so that it cannot take a part for the whole
 	code := p.relay(func(fd int, data []byte) { send(Output{FD: fd, Data: data}) })
 	send(Output{Ended: true, Code: code})
 }
@@ -96,16 +96,6 @@ func (m *monitor) session(conn net.Conn, c *Command) {
 // Refusal is the only Output of a command that has not started.
 func Refusal(code int, why error) Output {
 	return Output{FD: 2, Data: []byte("unum: " + errs.Line(why) + "\n"), Ended: true, Code: code}
-}
-
-// hangUp ends a command whose caller has gone. Its input stays open, so that it cannot take a part for the whole.
-func (m *monitor) hangUp(p *process) {
-	m.children.signal(-p.pid, unix.SIGHUP)
-	select {
-	case <-p.ended:
-	case <-time.After(hangupGrace):
-		m.children.signal(-p.pid, unix.SIGKILL)
-	}
 }
 
 // awaitSessions lets the callers hear how their commands have ended with the container.
@@ -117,6 +107,6 @@ func (m *monitor) awaitSessions() {
 	}()
 	select {
 	case <-idle:
-	case <-time.After(hangupGrace):
+	case <-time.After(outputGrace):
 	}
 }
