@@ -43,6 +43,9 @@ func (m *Machine) networks(context.Context) []Finding {
 		firewall.OK, firewall.Text = false, "the firewall drops packets from replicas to this node, in "+input
 		firewall.Effect, firewall.Remedy = "service replicas "+noNames, admit+permanent
 	}
+	if conf, _ := os.ReadFile("/etc/ufw/ufw.conf"); strings.Contains(string(conf), "\nENABLED=yes") {
+		firewall.Remedy = "ufw route allow in on unump+ && ufw allow in on unump+"
+	}
 	if legacy, _ := os.ReadFile("/proc/net/ip_tables_names"); firewall.OK && strings.Contains(string(legacy), "filter") {
 		firewall.OK, firewall.Severity, firewall.Text = false, Info, "iptables-legacy is in use, and its rules are not checked"
 		firewall.Effect = "if they drop forwarded packets, " + firewall.Effect
