@@ -6,6 +6,7 @@ import (
 	"log"
 	"net"
 	"net/http"
+	"strconv"
 	"testing"
 	"time"
 
@@ -81,10 +82,15 @@ func (w *world) application(t *testing.T, app, as string, port int) {
 		w.beta.must(t, "systemctl restart unum")
 		w.alpha.until(t, db+"ls /layer")
 	}
-	// The memory limit ends the container. The next has a new layer and the same volume.
+	// Runtimes size their heaps by this file. It has 64 MiB, and more for Unum's helpers.
+	limit, err := strconv.Atoi(w.alpha.must(t, db+"cat /sys/fs/cgroup/memory.max"))
+	if err != nil || limit < 88<<20 || limit > 104<<20 {
+		t.Errorf("the container sees a memory limit of %d: %v", limit, err)
+	}
+	// The limit ends the container. The next has a new layer and the same volume.
 	w.alpha.run(db + "tail /dev/zero")
 	w.alpha.until(t, db+"sh -c 'test ! -e /layer && grep written /data/page'")
-	w.beta.must(t, "dmesg --read-clear", "Memory cgroup out of memory", "limit 90112kB") // 64 MiB, and 24 for Unum's helpers
+	w.beta.must(t, "dmesg --read-clear", "Memory cgroup out of memory", fmt.Sprintf("limit %dkB", limit>>10))
 
 	w.alpha.must(t, unum+"app remove "+app)
 	for _, g := range []*guest{w.alpha, w.beta} {

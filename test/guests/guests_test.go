@@ -85,7 +85,7 @@ func (w *world) install(t *testing.T) {
 				g.put(t, deb, "unum.deb")
 				g.put(t, "../../bin/unum", "/opt/unum")
 				g.must(t, "chmod +x /opt/unum; dpkg --force-unsafe-io -i unum.deb; test -f /usr/share/doc/unum/docs/operations/install.md; uname -r; stat -fc %T /sys/fs/cgroup", "\n"+debian.kernel, "cgroup2fs")
-				g.must(t, "dpkg-query -W -f '${Depends}' unum", "runc")
+				g.must(t, "systemctl is-active apparmor; dpkg-query -W -f '${Depends}' unum", "runc")
 				if debian.ufw {
 					g.enableFirewall(t)
 				}
@@ -98,8 +98,9 @@ func (w *world) install(t *testing.T) {
 // enableFirewall opens only ssh and what the manual asks for.
 func (g *guest) enableFirewall(t *testing.T) {
 	g.must(t, "ufw allow 22/tcp; ufw allow 7400/tcp; ufw --force enable; ufw status verbose", "Status: active", "deny (incoming)")
-	g.must(t, "unum doctor | grep net-firewall", "the firewall drops")
-	g.must(t, "ufw route allow in on unump+; ufw allow in on unump+; unum doctor", "ok      net-firewall")
+	const remedy = "ufw route allow in on unump+ && ufw allow in on unump+"
+	g.must(t, "unum doctor", "the firewall drops forwarded packets", "and those to this node", remedy)
+	g.must(t, remedy+" && unum doctor", "ok      net-firewall")
 }
 
 // failedStart: a daemon that cannot start leaves the unit as it was, and systemd reads odd flags as typed.
