@@ -50,7 +50,7 @@ func TestDeps(t *testing.T) {
 			program("apt-get", `echo "$@" >> `+asked+"\n"+`[ "$1" = update ] || `+"{ :; "+code+"\n}")
 			program("../internal/job/migrate/criu/install.sh", `[ "$1" = --found ] && exit `+map[bool]string{false: "0", true: "1"}[c.noCRIU]+"\necho CRIU >> "+asked+"\n"+code)
 			if c.has != "" {
-				for _, p := range strings.Fields("ip nft mkfs.ext4 nsenter python3 pgrep setfacl vi less curl") {
+				for _, p := range strings.Fields("ip nft mkfs.ext4 nsenter python3 pgrep setfacl vi less curl runc busybox tini-static") {
 					program(p, "")
 				}
 			}
