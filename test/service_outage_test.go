@@ -71,8 +71,10 @@ func TestServiceConnectionsSurviveALostQuorum(t *testing.T) {
 	f.lab("heal")
 	f.healthyOn(t, "after the takeover", three...)
 
-	finish = request(f.addr)
-	f.lab("stall-disk", f.holder(""))
+	finish, holder = request(f.addr), f.holder("")
+	f.lab("stall-disk", holder)
+	// Renewals write nothing, so the holder keeps the address until it misses a change of the cluster state.
+	reachable{f}.await(otherNode(holder), "echo x | UNUM secret set change")
 	awaitConnections("0")
 	f.lab("heal")
 	if got := finish(); !strings.Contains(got, "reset") {
