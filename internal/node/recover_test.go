@@ -352,6 +352,7 @@ func TestRecoverWithoutVoters(t *testing.T) {
 	testenv.Await(t, "n4 has the file", func() bool {
 		return nil == f.node[4].replicas.View(0, func(now meta.View) error { _, err := now.Lookup(ids.RootInode, "small"); return err })
 	})
+	testenv.Await(t, "n4 knows that it does not get every block", func() bool { return f.node[4].catalog.Placement() != nil })
 	f.stop(1, 2, 3, 4)
 	f.node[4], f.halt[4] = start(t, f.cfg[4], func(n *Node) { // as if its first snapshot had not arrived
 		if err := n.replicas.Host().Drop(v.Group()); err != nil {
@@ -363,7 +364,7 @@ func TestRecoverWithoutVoters(t *testing.T) {
 	jobs.SetRange(5001, 6001) // a grant that only the lost nodes have stored
 	r, err := f.recover(4, true, "n1", "n2", "n3")
 	if err != nil || !slices.Equal(r.Volumes, []string{"root"}) || !slices.Equal(r.LostVolumes, []string{"v"}) ||
-		len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "no machine can join") {
+		len(r.Warnings) != 2 || !strings.Contains(r.Warnings[0], "may lack file content") || !strings.Contains(r.Warnings[1], "no machine can join") {
 		t.Fatalf("%v, %v", r, err)
 	}
 	n4 := f.node[4]
