@@ -6,13 +6,13 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/checkpoint"
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
