@@ -40,6 +40,7 @@ func (sv *Server) configure(ctx context.Context, owner inproc.Who, m *vm.Machine
 	if err := setPorts(m, v, req); err != nil {
 		return err
 	}
+	first := m.Disk
 	needsUEFI, err := sv.setDisks(ctx, owner, m, req)
 	if err != nil {
 		return err
@@ -53,12 +54,13 @@ func (sv *Server) configure(ctx context.Context, owner inproc.Who, m *vm.Machine
 	switch {
 	case req.Firmware == firmwareBIOS:
 		m.Variables = nil
-	case req.Firmware == firmwareUEFI, req.Firmware == "" && needsUEFI && m.Variables == nil:
-		path := m.Disk.Path + variablesSuffix
-		if m.Variables != nil {
-			path = m.Variables.Path
+	case req.Firmware == firmwareUEFI, req.Firmware == "" && (needsUEFI || m.Variables != nil && m.Disk != first):
+		// Only in the first disk's volume does a flush of that disk make them durable too.
+		template := vm.NewVariables
+		if old := m.Variables; old != nil {
+			template = func() ([]byte, error) { return sv.readVariables(ctx, owner, old.Path, req.Firmware == firmwareUEFI) }
 		}
-		if m.Variables, err = sv.variables(ctx, owner, path); err != nil {
+		if m.Variables, err = sv.variables(ctx, owner, m.Disk.Path+variablesSuffix, template); err != nil {
 			return err
 		}
 	case req.Firmware != "":

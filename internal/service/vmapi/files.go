@@ -77,27 +77,59 @@ func (sv *Server) inspect(ctx context.Context, who inproc.Who, path, format stri
 	return d, cmp.Or(err, f.Sync(ctx))
 }
 
-// variables returns the store of UEFI variables at a relative path, and creates it if there is none.
-func (sv *Server) variables(ctx context.Context, who inproc.Who, relative string) (*vm.Disk, error) {
+// variables returns the store of UEFI variables at a relative path, and creates it from a template if there is none.
+func (sv *Server) variables(ctx context.Context, who inproc.Who, relative string, template func() ([]byte, error)) (*vm.Disk, error) {
 	path := filepath.Join(sv.cfg.Mount, relative)
 	d, err := sv.inspect(ctx, who, path, vm.Raw, true)
 	if errs.Has(err, errs.NotFound) {
-		if err = sv.createVariables(ctx, who, relative); err == nil {
+		if err = sv.createVariables(ctx, who, relative, template); err == nil {
 			d, err = sv.inspect(ctx, who, path, vm.Raw, true)
 		}
 	}
-	switch {
-	case err != nil:
-	case d.attr.Uid != who.UID: // the user has not named this file, and it decides what the guest boots
-		err = errs.E(errs.Permission, "", "", "the file belongs to another user than the machine")
-	case d.attr.Size != vm.VariablesSize:
-		err = invalid("the file has %d bytes instead of %d; move it away to get a new one", d.attr.Size, vm.VariablesSize)
+	if err == nil {
+		err = checkVariables(d, who)
 	}
 	return &d.Disk, errs.Wrap(err, "UEFI variables", path)
 }
 
-func (sv *Server) createVariables(ctx context.Context, who inproc.Who, relative string) error {
-	empty, err := vm.NewVariables()
+func checkVariables(d image, who inproc.Who) error {
+	switch {
+	case d.attr.Uid != who.UID: // the user has not named this file, and it decides what the guest boots
+		return errs.E(errs.Permission, "", "", "the file belongs to another user than the machine")
+	case d.attr.Size != vm.VariablesSize:
+		return invalid("the file has %d bytes instead of %d; move it away to get a new one", d.attr.Size, vm.VariablesSize)
+	}
+	return nil
+}
+
+// readVariables returns the content of a store. With orEmpty, a missing one is empty.
+func (sv *Server) readVariables(ctx context.Context, who inproc.Who, relative string, orEmpty bool) ([]byte, error) {
+	path := filepath.Join(sv.cfg.Mount, relative)
+	d, err := sv.inspect(ctx, who, path, vm.Raw, false)
+	switch {
+	case errs.Has(err, errs.NotFound) && orEmpty:
+		return vm.NewVariables()
+	case errs.Has(err, errs.NotFound):
+		return nil, errs.E(errs.NotFound, "", "", "the machine's boot entries were in %q, which is gone", path).
+			WithRemedy("put that file beside the first disk, or add --firmware uefi to start without them")
+	case err == nil:
+		err = checkVariables(d, who)
+	}
+	if err != nil {
+		return nil, errs.Wrap(err, "copy", path)
+	}
+	f, err := sv.cfg.Files.Open(ctx, d.attr.Ino, false)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	content := make([]byte, vm.VariablesSize)
+	n, err := f.ReadAt(ctx, content, 0)
+	return content[:n], err
+}
+
+func (sv *Server) createVariables(ctx context.Context, who inproc.Who, relative string, template func() ([]byte, error)) error {
+	content, err := template()
 	if err != nil {
 		return err
 	}
@@ -116,7 +148,7 @@ func (sv *Server) createVariables(ctx context.Context, who inproc.Who, relative 
 		return err
 	}
 	defer f.Close()
-	if err := f.WriteAt(ctx, empty, 0); err != nil {
+	if err := f.WriteAt(ctx, content, 0); err != nil {
 		return err
 	}
 	return files.Link(ctx, f.Ino(), dir.Ino, filepath.Base(relative))
