@@ -25,8 +25,9 @@ const (
 services:
   web:
     image: $IMAGE
-    entrypoint: [sh, -c, 'echo "$WORD" | tee -a /data/starts; exec sleep 999']
+    entrypoint: [sh, -c, 'echo "$WORD" >>/data/starts; echo "$WORD"; exec sleep 999']
     volumes: [./data:/data]
+    user: "0" # as under Docker, the new directory belongs to root
     stop_grace_period: 1s
 `
 )

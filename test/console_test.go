@@ -150,8 +150,14 @@ func TestConsoleInBrowser(t *testing.T) {
 	if got := u.line(listening); got != "127.0.0.1:7404" || !strings.Contains(said, "ssh -N -L 7404:127.0.0.1:7404 n1") {
 		t.Fatalf("listening on %q after: %s", got, said)
 	}
-	u.ok(u.browser.Open("http://localhost:7404/")) // the console would answer, but the browser must resolve no name
-	u.see("ERR_NAME_NOT_RESOLVED")
+	// The browser must resolve no name. The page of metrics has no security policy that would refuse the request first.
+	var reached string
+	u.ok(u.browser.Open("http://127.0.0.1:7401/metrics"))
+	u.see("unum_")
+	u.ok(u.browser.Eval(`Promise.all(["127.0.0.1", "localhost"].map(h => fetch("//" + h + ":7401/metrics", {mode: "no-cors"}).then(() => h, () => "-"))).then(String)`, &reached))
+	if reached != "127.0.0.1,-" {
+		t.Fatalf("the browser reaches %s", reached)
+	}
 	u.ok(u.browser.Open("http://127.0.0.1:7404/"))
 	u.see("Log in to Unum")
 	u.inspect("login")

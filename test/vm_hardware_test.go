@@ -60,8 +60,11 @@ func TestVirtualMachineUEFI(t *testing.T) {
 	c.must("n2", "sync /unum/d/efi.img") // as a guest's flush does
 	c.lab("kill", "n2")
 	g.awaitOutput("count 4")
-	g.prints("n1", "rm /unum/efi.img; "+owner+"vm set efi --eject --restart", true, "did not power off by itself")
+	g.prints("n1", "cd /unum; rm efi.img; cp -p d/efi.img d/new.img; "+owner+"vm set efi --eject --restart --remove-disk d/efi.img --add-disk d/new.img", true, "did not power off by itself")
 	g.awaitOutput("count 5")
+	const back = "vm set efi --remove-disk d/new.img --add-disk d/efi.img"
+	g.prints("n1", "UNUM vm stop --force efi; rm /unum/d/*.efivars; "+owner+back, false, `new.img.efivars", which is gone`)
+	g.prints("n1", owner+back+" --firmware uefi --json", true, "/efi.img.efivars")
 }
 
 func TestVirtualMachineSet(t *testing.T) {
@@ -92,7 +95,7 @@ func TestVirtualMachineSet(t *testing.T) {
 	g.prints("n1", owner+"vm set box --restart --add-disk b --format qcow2", false, "earlier settings.*not in qcow2 format")
 	g.writes("n1")
 	g.prints("n1", "cd /unum; UNUM vm set box --restart --mem 96M --cpus 2 --port 2222:22 --remove-disk a --add-disk b && UNUM vm list box", true,
-		`(?s)^virtual machine box is running .* 2222:22 +/unum/box.img,/unum/b\n`)
+		`^virtual machine box is (?s:.*)running .* 2222:22 +/unum/box.img,/unum/b\n`)
 	g.placeOn("n2")
 	g.prints("n2", "ps -ww -o uid=,args= -C qemu-system-x86", true, `^ *4711 .*-smp 2 -m 983\d\dK .*hostfwd=tcp::22-:22.*"/unum/b"`)
 	g.writes("n1")
@@ -141,7 +144,7 @@ func TestVirtualMachineTrim(t *testing.T) {
 	g := c.guestDisk("linux", "tux")
 	c.must("n1", "cd /unum; truncate -s 8M data.img; UNUM vm create tux --mem 192M --disk tux.img --disk data.img")
 	g.awaitOutput("tux is up")
-	for _, step := range [][2]string{{"yes | dd of=/dev/vdb bs=1M count=8 iflag=fullblock conv=fsync", "8"}, {"blkdiscard /dev/vdb", "0"}} {
+	for _, step := range [][2]string{{"dd if=/dev/vda of=/dev/vdb bs=1M skip=1 count=8 conv=fsync", "8"}, {"blkdiscard /dev/vdb", "0"}} {
 		c.must("n1", "echo '"+step[0]+"' | UNUM vm console tux")
 		until(t, "the disk takes "+step[1]+" MiB", moveMends, func() bool { return strings.Fields(c.must("n1", "du -m /unum/data.img"))[0] == step[1] })
 	}

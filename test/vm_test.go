@@ -97,7 +97,7 @@ func TestVirtualMachineEnds(t *testing.T) {
 	t.Parallel()
 	c := upForVMs(t)
 	g := c.guestDisk("tiny", "box")
-	c.must("n1", "UNUM vm create box --disk /unum/box.img --mem 64M --grace 2s")
+	c.must("n1", "UNUM vm create box --disk /unum/box.img --mem 64M --grace 2s --patience 1m") // it must outlast a restart of its daemon
 	key := func(letter string) {
 		t.Helper()
 		g.writes("n1")

@@ -53,6 +53,14 @@ type object = map[string]any
 // It resolves no name, and connects only to 127.0.0.1 of that namespace.
 func Start(pid int, dir string) (*Browser, error) {
 	b := &Browser{Downloads: filepath.Join(dir, "downloads"), replies: make(chan message, 1)}
+	// Otherwise an error page would probe public name servers.
+	profile := filepath.Join(dir, "profile", "Default")
+	if err := os.MkdirAll(profile, 0o700); err != nil {
+		return nil, err
+	}
+	if err := os.WriteFile(filepath.Join(profile, "Preferences"), []byte(`{"alternate_error_pages": {"enabled": false}}`), 0o600); err != nil {
+		return nil, err
+	}
 	b.cmd = exec.Command("nsenter", "--net", "--target", strconv.Itoa(pid), "chromium",
 		"--headless", "--remote-debugging-pipe", "--user-data-dir="+filepath.Join(dir, "profile"), "--hide-scrollbars",
 		"--disable-gpu", "--disable-quic", "--no-first-run", "--no-proxy-server", "--disable-dev-shm-usage", "--disable-extensions",
