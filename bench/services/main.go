@@ -189,6 +189,13 @@ func flood(cl *client, d time.Duration) {
 	if cl.size == maxBody {
 		workers = 4
 	}
+	var open []*conn
+	for cl.keep && len(open) < workers { // a proxy's TLS handshakes must not count against its keep-alive rate
+		c := must(cl.connection())
+		must(cl.exchange(c))
+		open = append(open, c)
+	}
+	cl.idle = open
 	var answered atomic.Int64
 	var wg sync.WaitGroup
 	end := time.Now().Add(d)
