@@ -96,8 +96,8 @@ func containerIsFenced(c images) {
 // containersShareANode: a named pipe in a volume connects two services, under a policy that would separate them.
 func containersShareANode(c images) {
 	c.must("n1", showRunc)
-	c.says(`set -e; unum policy set round-robin >&2; s="{image: '$reg/box:1', volumes: ['v:/data']}"
-		echo "{name: pair, services: {a: $s, b: $s}, volumes: {v: {}}}" > compose.yaml; $zora apply >&2; unum service exec pair-a busybox mkfifo /data/pipe`, "")
+	c.says(`set -e; unum policy set round-robin >&2; s="{image: '$reg/box:1', volumes: ['both:/data']}"
+		echo "{name: pair, services: {a: $s, b: $s}, volumes: {both: {}}}" > compose.yaml; $zora apply >&2; unum service exec pair-a busybox mkfifo /data/pipe`, "")
 	const talk = "timeout 30 unum service exec pair-a sh -c 'echo hello > /data/pipe' & timeout 30 unum service exec pair-b cat /data/pipe"
 	c.says(talk, "hello\n")
 	c.fails("unum volume snapshot root s > /dev/null; unum volume restore root s", 125, "box, pair-a, pair-b")
