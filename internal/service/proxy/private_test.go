@@ -235,7 +235,7 @@ func TestFloodEvictsItsOwnFlows(t *testing.T) {
 		}
 		time.Sleep(flowIdle - 1)
 		flows.use(1)
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		if flows.expire(func(string) bool { return false }); !slices.Equal(dropped, []int{3, 4, 5, 2}) {
 			t.Errorf("dropped %v", dropped)
 		}

@@ -168,7 +168,7 @@ func Check(list []jobstate.Mount) error {
 		switch {
 		case err != nil:
 		case m != list[i], m.Kind == jobstate.BindMount && !path.IsAbs(m.Source):
-			err = errors.New("want absolute paths without . or ..")
+			err = errors.New("want absolute paths without . or .. in them")
 		case m.Kind == jobstate.VolumeMount && m.Source == "":
 			err = errors.New("a job's volume needs a name, as in data:/data")
 		case slices.ContainsFunc(list[:i], func(o jobstate.Mount) bool { return o.Target == m.Target }):
