@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"os"
 	"path/filepath"
@@ -114,7 +115,7 @@ func excuse(n soakNote, judged []soakNote, strikes []soakStrike) string {
 		return "error"
 	}
 	k, during := strikes[i], map[string]bool{}
-	var holder, host string // before the strike
+	holder, hosts := "", map[string]string{} // before the strike
 	for _, m := range judged {
 		switch {
 		case m.workload != n.workload || m.at.After(k.recovered):
@@ -123,13 +124,13 @@ func excuse(n soakNote, judged []soakNote, strikes []soakStrike) string {
 		case m.kind == "gained" || m.kind == "moved":
 			holder = m.node
 		case m.kind == "start" || m.kind == "takeover" || m.kind == "needless":
-			host = m.node
+			hosts[m.unit] = m.node
 		}
 	}
 	switch {
 	case during["takeover"] || during["moved"]:
 		return byTakeover
-	case k.name == "restart" && (k.node == holder || k.node == host):
+	case k.name == "restart" && (k.node == holder || slices.Contains(slices.Collect(maps.Values(hosts)), k.node)):
 		return daemonStopped
 	case during["lost"] && unanswered.MatchString(n.text):
 		return noAddress
@@ -179,6 +180,8 @@ func TestSoakJudge(t *testing.T) {
 		"280 s3 n5 - - interrupted":                                           "error",
 		"310 s3 n5 - - interrupted":                                           "error",
 		"110 build n1 - - error":                                              "error",
+
+		"1 compose n1 u a start,2 compose n2 v b start,401 compose n5 - - interrupted": daemonStopped,
 	} {
 		var notes []soakNote
 		for line := range strings.SplitSeq(journal, ",") {

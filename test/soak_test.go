@@ -7,14 +7,18 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
 	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/rootfs/registry/registrytest"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
@@ -35,6 +39,7 @@ type soakWorkload struct {
 
 var soakWorkloads = []soakWorkload{
 	{"postgres", "client", []string{soakOutside}, func(time.Duration) time.Duration { return 5 * time.Second }},
+	{"compose", "client", []string{soakOutside}, func(time.Duration) time.Duration { return 5 * time.Second }},
 	{"vm", "client", three, func(time.Duration) time.Duration { return time.Minute }},
 	{"jobs", "", nil, asLongAsItRan},
 	{"array", "", nil, asLongAsItRan},
@@ -101,7 +106,7 @@ func TestSoak(t *testing.T) {
 
 func upSoak(t *testing.T, duration time.Duration) *soak {
 	needQEMU(t)
-	for _, program := range []string{"psql", "nfs-cp", "rclone", "cc", "make", "openssl", "curl"} {
+	for _, program := range []string{"psql", "nfs-cp", "rclone", "cc", "make", "openssl", "curl", "python3", "busybox", "runc"} {
 		testenv.Program(t, program)
 	}
 	c, _ := upWithClient(t, 3)
@@ -118,12 +123,21 @@ func upSoak(t *testing.T, duration time.Duration) *soak {
 			os.RemoveAll(dir)
 		}
 	})
-	onMachine(t, `cp testdata/soak/* "$1"; echo "DURATION=$2 SUBNET=${3%.*} TESTDATA='$PWD/testdata'" > "$1/settings"
-		chmod -R a+rX "$1"; install -m 660 -g postgres /dev/null "$1/journal"`, dir, fmt.Sprint(int(duration.Seconds())), c.labNodes()[0].Addr.String())
+	onMachine(t, `cp testdata/soak/* "$1"; echo "DURATION=$2 IMAGE=$4 SUBNET=${3%.*} TESTDATA='$PWD/testdata'" > "$1/settings"
+		chmod -R a+rX "$1"; install -m 660 -g postgres /dev/null "$1/journal"`, dir, fmt.Sprint(int(duration.Seconds())), c.labNodes()[0].Addr.String(), pullBusybox(c))
 	for _, w := range soakWorkloads {
 		c.must("n1", fmt.Sprintf("%s/workload %s setup", dir, w.name))
 	}
 	return &soak{cluster: c, dir: dir, began: time.Now(), samples: map[string][]daemonSample{}}
+}
+
+// pullBusybox stores a small image for root, and returns its name.
+func pullBusybox(c *cluster) string {
+	reg := debianRegistry{registrytest.Start(c.t, c.t.TempDir())}
+	files := images{world: world{cluster: c}}.layer("add /bin/busybox; for p in sh cat dd head md5sum nc; do ln -s busybox bin/$p; done")
+	ref := reg.Push("busybox:1", reg.Image(runtime.GOARCH, v1.Config{}, files))
+	c.must("n1", reg.serve(c)+"UNUM image pull -q "+ref)
+	return ref
 }
 
 // call runs a function of a workload, and notes its failure.
