@@ -4,6 +4,7 @@ import (
 	"context"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -44,5 +45,22 @@ func TestReadFollowsRelocation(t *testing.T) {
 	lost = false
 	if n, err := tree.Read(t.Context(), vfs.Request{}, e.Attr.Ino, 0, 0, buf); err != nil || string(buf[:n]) != "moved" {
 		t.Errorf("%q, %v", buf[:n], err)
+	}
+}
+
+func TestCallsWaitForTheReplica(t *testing.T) {
+	w := newWorld(t)
+	w.op(meta.Op{Kind: meta.OpCreate, Parent: vol.Root(), Name: "f", Mode: syscall.S_IFREG | 0o644})
+	w.do(meta.Command{Snapshot: &meta.TakeSnapshot{Name: "s"}})
+	closed := false
+	w.cfg.Waits.Patience = func() time.Duration { return time.Minute }
+	w.cfg.Look = func(v ids.Volume, f func(meta.View) error) error {
+		if closed = !closed; closed {
+			return errs.Unavailable.Err()
+		}
+		return w.look(v, f)
+	}
+	if _, err := w.at(New(w.cfg), Name+"/s/f"); err != nil {
+		t.Error(err)
 	}
 }

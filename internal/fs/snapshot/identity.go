@@ -15,7 +15,7 @@ func (t *Tree) Snapshots(ctx context.Context, v ids.Volume) (ss []meta.Snapshot,
 	if err := t.barrier(ctx, v); err != nil {
 		return nil, err
 	}
-	err = t.cfg.Look(v, func(now meta.View) (err error) { ss, err = now.Snapshots(); return err })
+	err = t.look(ctx, v, func(now meta.View) (err error) { ss, err = now.Snapshots(); return err })
 	return ss, err
 }
 

@@ -70,7 +70,7 @@ func New(cfg Config) *Tree {
 func (t *Tree) find(ctx context.Context, v ids.Volume, is func(meta.Snapshot) bool, f func(meta.View) error) (s meta.Snapshot, err error) {
 	for fresh := false; ; fresh = true {
 		there := false
-		err := t.cfg.Look(v, func(now meta.View) error {
+		err := t.look(ctx, v, func(now meta.View) error {
 			ss, err := now.Snapshots()
 			i := slices.IndexFunc(ss, is)
 			if there = i >= 0; !there || err != nil {
@@ -91,6 +91,11 @@ func (t *Tree) find(ctx context.Context, v ids.Volume, is func(meta.Snapshot) bo
 			return s, err
 		}
 	}
+}
+
+// look waits for the volume's replica, which a restarted daemon opens after it has taken over the mount.
+func (t *Tree) look(ctx context.Context, v ids.Volume, f func(meta.View) error) error {
+	return t.cfg.Waits.Retry(ctx, func() error { return t.cfg.Look(v, f) })
 }
 
 func (t *Tree) barrier(ctx context.Context, v ids.Volume) error {
@@ -143,13 +148,13 @@ func (t *Tree) entry(at ids.Volume, a meta.Attr) (vfs.Entry, error) {
 
 // top returns what the kernel is told of the list of a volume's snapshots. It has the time of
 // the newest.
-func (t *Tree) top(v ids.Volume) (vfs.Entry, error) {
+func (t *Tree) top(ctx context.Context, v ids.Volume) (vfs.Entry, error) {
 	at, err := t.numbers.of(place{volume: v})
 	if err != nil {
 		return vfs.Entry{}, err
 	}
 	a := meta.Attr{Ino: at.Root(), Mode: syscall.S_IFDIR | 0o555, Nlink: 2, Parent: v.Root()}
-	err = t.cfg.Look(v, func(now meta.View) error {
+	err = t.look(ctx, v, func(now meta.View) error {
 		ss, err := now.Snapshots()
 		for _, s := range ss {
 			a.Nlink++
@@ -164,7 +169,7 @@ func (t *Tree) top(v ids.Volume) (vfs.Entry, error) {
 // Lookup resolves one name. The root of a volume of the present has Name.
 func (t *Tree) Lookup(ctx context.Context, _ vfs.Request, parent ids.Inode, name string) (vfs.Entry, error) {
 	if parent < Inodes {
-		return t.top(parent.Volume())
+		return t.top(ctx, parent.Volume())
 	}
 	at, p, err := t.numbers.at(parent)
 	if err != nil {
@@ -174,7 +179,7 @@ func (t *Tree) Lookup(ctx context.Context, _ vfs.Request, parent ids.Inode, name
 		return t.lookupTop(ctx, p.volume, name)
 	}
 	if name == ".." && parent == at.Root() {
-		return t.top(p.volume)
+		return t.top(ctx, p.volume)
 	}
 	var a meta.Attr
 	err = t.see(ctx, parent, func(v meta.View, own ids.Inode) (err error) {
@@ -192,7 +197,7 @@ func (t *Tree) Lookup(ctx context.Context, _ vfs.Request, parent ids.Inode, name
 func (t *Tree) lookupTop(ctx context.Context, v ids.Volume, name string) (vfs.Entry, error) {
 	switch name {
 	case ".":
-		return t.top(v)
+		return t.top(ctx, v)
 	case "..":
 		return vfs.Entry{}, errs.Stale.Err() // the volume's root is counted elsewhere
 	}
@@ -220,7 +225,7 @@ func (t *Tree) GetAttr(ctx context.Context, _ vfs.Request, ino ids.Inode) (vfs.E
 		return vfs.Entry{}, err
 	}
 	if p.id == 0 {
-		return t.top(p.volume)
+		return t.top(ctx, p.volume)
 	}
 	var a meta.Attr
 	err = t.see(ctx, ino, func(v meta.View, own ids.Inode) (err error) {
