@@ -11,7 +11,8 @@ import (
 )
 
 func volumeRestore() *cobra.Command {
-	return &cobra.Command{
+	var force bool
+	cmd := &cobra.Command{
 		Use: "restore VOLUME SNAPSHOT", Short: "Roll a volume back to a snapshot", Args: cobra.ExactArgs(2),
 		Long: `Roll a volume back to a snapshot. The command first takes a snapshot of the current state and
 keeps it, so you can undo the rollback by restoring that one. It rewrites the files that differ,
@@ -24,9 +25,11 @@ If the command is interrupted, repeat it. It needs root on a storage node.`,
 				return errs.E(errs.Permission, "restore volume", args[0], "only root can restore the owners of files").WithRemedy("sudo unum %s", typed(os.Args[1:]))
 			}
 			return errs.Wrap(askOn(cmd.Context(), func(c *api.Client) error {
-				r := volumeio.Receiver{Client: c, Volume: args[0], Out: os.Stdout, Err: os.Stderr}
+				r := volumeio.Receiver{Client: c, Volume: args[0], Force: force, Out: os.Stdout, Err: os.Stderr}
 				return r.Restore(cmd.Context(), args[1])
 			}), "restore volume", args[0])
 		},
 	}
+	cmd.Flags().BoolVar(&force, "force", false, "restore although services or virtual machines write to the volume")
+	return cmd
 }

@@ -31,7 +31,7 @@ type Receiver struct {
 	Client        *api.Client
 	Volume        string
 	At            string    // where a new volume is mounted; "": the default
-	Force         bool      // discard changes since a backup's base
+	Force         bool      // discard changes since a backup's base; restore under running services
 	KeepDiscarded bool      // take a snapshot before Force discards anything
 	DropBase      bool      // delete the base snapshot of each incremental backup afterwards
 	Settings      bool      // apply the backup's settings; Receive sets it if it creates the volume

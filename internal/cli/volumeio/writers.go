@@ -10,29 +10,42 @@ import (
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 )
 
-// checkNoWriters refuses to change files under a running service. A database would mix what it has cached with them.
+// checkNoWriters refuses to change files under a service or a virtual machine. A database would mix what it has cached with them.
 func (r *Receiver) checkNoWriters(volumes []*api.Volume) error {
+	if r.Force {
+		return nil
+	}
 	resp, err := r.Client.Services.List(r.ctx, &api.ListServicesRequest{})
 	if err != nil {
 		return err
 	}
-	if names := writers(resp.Services, volumes, r.path); len(names) > 0 {
-		return errs.E(errs.Busy, "", "", "running services write to it, and would damage their data: %s", strings.Join(names, ", ")).
-			WithRemedy("stop them with unum app stop APP or unum service scale NAME 0, or copy single files from the snapshot")
+	vms, err := r.Client.VMs.List(r.ctx, &api.ListVMsRequest{})
+	if err != nil {
+		return err
+	}
+	if names := writers(resp.Services, vms.Machines, volumes, r.path); len(names) > 0 {
+		return errs.E(errs.Busy, "", "", "services or virtual machines write to it, and would damage their data: %s", strings.Join(names, ", ")).
+			WithRemedy("stop them (unum app stop, unum service scale NAME 0, unum vm stop), or copy single files from the snapshot; --force restores anyway")
 	}
 	return nil
 }
 
-// writers names the services whose replicas can write to the volume at dir through a mount.
-func writers(services []*api.Service, volumes []*api.Volume, dir string) (names []string) {
+// writers names the services that can write to the volume at dir through a mount, and the machines with a disk there.
+func writers(services []*api.Service, vms []*api.VM, volumes []*api.Volume, dir string) (names []string) {
 	reaches := func(p string) bool {
 		return mounts.Within(dir, p) || mounts.Within(p, dir) && !slices.ContainsFunc(volumes, func(v *api.Volume) bool {
 			return len(v.Mount) > len(dir) && mounts.Within(p, string(v.Mount))
 		})
 	}
 	for _, s := range services {
-		if len(s.Replicas) > 0 && slices.ContainsFunc(writablePaths(s), reaches) {
+		restarts := s.Wanted > 0 && !slices.Contains([]string{"stopped", "completed", "exited"}, s.State)
+		if (len(s.Replicas) > 0 || restarts) && slices.ContainsFunc(writablePaths(s), reaches) {
 			names = append(names, s.Name)
+		}
+	}
+	for _, m := range vms {
+		if m.State != "stopped" && slices.ContainsFunc(m.Disks, reaches) {
+			names = append(names, m.Name)
 		}
 	}
 	return names
