@@ -61,6 +61,11 @@ func (s step) judgeDependency(d servicestate.Dependency, serving bool) (verdict,
 		return broken, "was rolled back"
 	case serving && p.onTrial(p.Current.Number): // waiting costs nothing, and it may yet be rolled back
 		return pending, "is being updated"
+	case serving && p.Current.Failed && p.converted(): // it was not rolled back, and its restarts prove nothing
+		if p.retrying() {
+			return pending, "is being updated"
+		}
+		return broken, "has failed"
 	case p.meets(d.Condition):
 		return met, ""
 	case p.Current.Run.Failed, p.Current.Failed && !p.retrying():

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
@@ -86,6 +87,29 @@ func TestAFailedDependencyCancelsAnUpdate(t *testing.T) {
 		}
 		c.web.exit(false) // the old version needs no migration to restart
 		c.wantStarts(migrations, 2)
+	}
+}
+
+func TestAFailedConversionCancelsAnUpdate(t *testing.T) {
+	c := runningChain(t)
+	c.db.s.Current.Writer = "old"
+	c.run(1)
+	c.db.update("sick")
+	c.web.update("good")
+	c.db.s.Current.App.Name, c.db.s.Current.Writer = "shop", "new"
+	c.web.s.Current.DependsOn = []servicestate.Dependency{{Service: "db", Version: 2}}
+	if c.wantStarts(1, 1); c.db.s.Current.Number != 2 || c.web.s.Current.Number != 1 {
+		t.Errorf("the database has version %d, and the server %d", c.db.s.Current.Number, c.web.s.Current.Number)
+	}
+}
+
+func TestAServiceLeavesItsPartnerIfItCannotRunThere(t *testing.T) {
+	for crashes, leaves := range map[uint32]bool{ToleratedCrashes: false, ToleratedCrashes + 1: true} {
+		s := &servicestate.Service{Crashes: crashes, Failure: servicestate.Failure{Node: 1}}
+		ranks := Layout{Service: s, Domains: map[ids.Node]string{1: "", 2: ""}, Partners: []ids.Node{1}}.Crowding(0)
+		if ranks[1] > ranks[2] != leaves {
+			t.Errorf("after %d crashes: %v", crashes, ranks)
+		}
 	}
 }
 

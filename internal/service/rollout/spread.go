@@ -39,6 +39,8 @@ func (l Layout) Crowding(job ids.Job) map[ids.Node]int {
 		switch {
 		case taken[n]:
 			ranks[n] = -1
+		case len(l.Partners) > 0 && s.Crashes > ToleratedCrashes && n == s.Failure.Node: // better apart than never running
+			ranks[n] = len(l.Partners) + 1
 		case slices.Contains(l.Partners, n):
 			ranks[n] = slices.Index(l.Partners, n)
 		case len(l.Partners) > 0:
