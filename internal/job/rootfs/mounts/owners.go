@@ -50,6 +50,9 @@ func (c *filler) keepOwner(store, v file, m jobstate.Mount) error {
 	defer dir.close()
 	part := path.Join("/", m.Subpath)
 	found, err := c.readMarkers(dir, part, account)
+	if err == nil && !found.current && !found.shared && !found.back.Empty() {
+		err = v.walk(0, func(f file) error { return checkUnused(f, found.back) })
+	}
 	if err == nil && !found.current {
 		name := c.markerPrefix(account) + rand.Text()
 		if err = unix.Symlinkat(part, dir.fd, name); err == nil {
@@ -60,7 +63,7 @@ func (c *filler) keepOwner(store, v file, m jobstate.Mount) error {
 	if err != nil || found.shared || found.back.Empty() {
 		return err
 	}
-	if err := renumber(v, found.back, 0); err != nil {
+	if err := v.walk(0, func(f file) error { return renumber(f, found.back) }); err != nil {
 		return err
 	}
 	for _, name := range found.stale {
@@ -115,8 +118,28 @@ func (dir file) eachChild(do func(file) error) error {
 	return err
 }
 
-// renumber translates the owners in a tree. It follows no symbolic link.
-func renumber(f file, w idmap.Way, depth int) error {
+// walk visits a tree. It follows no symbolic link.
+func (dir file) walk(depth int, do func(file) error) error {
+	if err := do(dir); err != nil || !dir.isDir() || depth == maxDepth {
+		return err
+	}
+	return dir.eachChild(func(child file) error { return child.walk(depth+1, do) })
+}
+
+// checkUnused refuses a file that already has a number to which w leads. Two accounts would be merged for good.
+func checkUnused(f file, w idmap.Way) error {
+	for kind, id := range map[idmap.Kind]uint32{idmap.User: f.Uid, idmap.Group: f.Gid} {
+		for from, to := range w[kind] {
+			if id == to {
+				return fmt.Errorf("on this node the container's ID %d appears as %d, and another ID appears as %[1]d in %[3]s; number the nodes' accounts alike", to, from, f.path)
+			}
+		}
+	}
+	return nil
+}
+
+// renumber translates a file's owner and group.
+func renumber(f file, w idmap.Way) error {
 	if uid, gid := w.Of(idmap.User, f.Uid), w.Of(idmap.Group, f.Gid); uid != f.Uid || gid != f.Gid {
 		err := unix.Fchownat(f.fd, "", int(uid), int(gid), unix.AT_EMPTY_PATH)
 		if err == nil && f.Mode&(unix.S_ISUID|unix.S_ISGID) != 0 {
@@ -126,8 +149,5 @@ func renumber(f file, w idmap.Way, depth int) error {
 			return pathError("restore the owner of", f.path, err)
 		}
 	}
-	if !f.isDir() || depth == maxDepth {
-		return nil
-	}
-	return f.eachChild(func(child file) error { return renumber(child, w, depth+1) })
+	return nil
 }

@@ -131,7 +131,7 @@ func TestOwnersOfNewFiles(t *testing.T) {
 }
 
 func TestAnAccountKeepsItsFilesUnderOtherNumbers(t *testing.T) {
-	const otherNode = "chown -hR --from 90033 777:778 store; chmod 4755 store/v/f1; "
+	const otherNode = "chown -hR --from 90033 777 store; chown -hR --from :90034 :778 store; chmod 4755 store/v/f1; "
 	r := newRig(t)
 	r.service = "db"
 	r.sh("chown 0 store; chown 777 other/f")
@@ -144,6 +144,19 @@ func TestAnAccountKeepsItsFilesUnderOtherNumbers(t *testing.T) {
 	r.service = "sidecar" // it must not take the files from db
 	r.starts(otherNode, "v:/data:subpath=sub")
 	r.starts("test $(stat -c %u store/v/sub) = 777", "v:/data:subpath=sub")
+}
+
+func TestTwoAccountsAreNotMerged(t *testing.T) {
+	r := newRig(t)
+	r.service = "db"
+	r.sh("chown 0 store")
+	r.starts("chown -hR --from 90033 777 store; chown 90033 store/v/f2; list store/v > want", "v:/data")
+	for range 2 {
+		if err := r.start("true", "v:/data"); err == nil || !strings.Contains(err.Error(), "store/v/f2") {
+			t.Errorf("with swapped numbers: %v", err)
+		}
+	}
+	r.sh("list store/v | diff want -")
 }
 
 func TestRefusedMounts(t *testing.T) {
