@@ -58,7 +58,7 @@ func containerExec(c images) {
 	c.says("head -c 5000000 /dev/urandom > big; unum service exec -i box cat < big | cmp - big; yes | "+inBox+"-i busybox head -1", "y\n")
 	c.says(inBox+"sh -c 'mkdir -m 700 /data/db; chown web /data/db'; "+inBox+"-u web -w /data/db -e A=b -- sh -c 'echo $A > f; chmod 600 f; ln f g; cat g'", "b\n")
 	c.says(`printf 'stty size; exit 3\n' | script -qec "stty rows 31 cols 91; unum service exec -it box sh" /dev/null > typed; echo $?; grep -c '31 91' typed`, "3\n1\n")
-	c.says(inBox+"cat < big | cmp - big; echo piped | "+inBox+"cat; echo kept | "+inBox+"-i=false cat; "+inBox+"-t echo dump", "piped\ndump\n")
+	c.says(inBox+"cat < big | cmp - big; echo piped | "+inBox+"cat; echo kept | "+inBox+"-i=false cat; "+inBox+"-t echo dump; echo restore | "+inBox+"-t cat", "piped\ndump\nrestore\n")
 	c.fails(inBox+"typo", 126, "not found")
 	c.fails(inBox+"-it sh < /dev/null", 125, "not a terminal")
 	c.fails(inBox+"--replica 1 ls", 125, "not a running replica")

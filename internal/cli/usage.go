@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"strings"
 
@@ -46,6 +47,9 @@ func refuse(c *cobra.Command, format string, args ...any) *errs.Error {
 var meant = map[string]string{
 	"snapshot": "unum volume snapshot", "snapshots": "unum volume snapshots", "backup": "unum volume send", "quota": "unum volume set --quota",
 	"move": "unum migrate", "cordon": "unum drain", "uncordon": "unum undrain",
+	"pull": "unum image pull", "exec": "unum service exec", "restart": "unum service update", "stop": "unum app stop",
+	"compose down": "unum app remove", "compose stop": "unum app stop", "compose ps": "unum app list", "compose logs": "unum app logs",
+	"compose exec": "unum service exec",
 }
 
 // known refuses a verb that c does not have, and names those that are like it.
@@ -53,7 +57,7 @@ func known(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
-	if line := meant[args[0]]; strings.HasPrefix(line, c.CommandPath()+" ") {
+	if line := cmp.Or(meant[strings.Join(args[:min(2, len(args))], " ")], meant[args[0]]); strings.HasPrefix(line, c.CommandPath()+" ") {
 		verbs, _, _ := strings.Cut(line, " --")
 		return refuse(c, "unknown subcommand %q: did you mean %s?", args[0], line).WithRemedy("%s --help", verbs)
 	}

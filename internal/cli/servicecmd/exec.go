@@ -34,7 +34,7 @@ The exit code is the command's, 126 if it could not start, and 125 if Unum faile
 	start, f := new(api.ExecStart), cmd.Flags()
 	f.SetInterspersed(false)
 	interactive := f.BoolP("interactive", "i", false, "pass the standard input to the command (default: if it is a file or a pipe)")
-	f.BoolVarP(&start.Tty, "tty", "t", false, "give the command a terminal, unless the output is redirected")
+	f.BoolVarP(&start.Tty, "tty", "t", false, "give the command a terminal, unless the input or output is redirected")
 	f.StringVarP(&start.User, "user", "u", "", "run as `USER[:GROUP]` of the container")
 	f.StringVarP(&start.Dir, "workdir", "w", "", "working `DIRECTORY`")
 	f.StringArrayVarP(&start.Env, "env", "e", nil, "set an environment variable, as `KEY=VALUE`; repeatable")
@@ -44,9 +44,10 @@ The exit code is the command's, 126 if it could not start, and 125 if Unum faile
 			return errs.E(errs.Invalid, "", "", "%w", err)
 		}
 		start.Service, start.Argv = args[0], f.Args()
-		if !f.Changed("interactive") && !start.Tty { // or else psql < dump.sql would restore nothing, and succeed
+		if !f.Changed("interactive") { // or else psql < dump.sql would restore nothing, and succeed
 			st, err := os.Stdin.Stat()
 			*interactive = err == nil && st.Mode()&os.ModeCharDevice == 0
+			start.Tty = start.Tty && !*interactive
 		}
 		var code int
 		err := run(exit, func(in *invocation, _ []string) (err error) {

@@ -75,7 +75,8 @@ func (sv *Server) checkReserved(s *servicestate.Service, others siblings) error 
 			continue
 		}
 		if b, taken := o.Reserves(&s.Current); taken {
-			return errs.E(errs.Exists, "", "", "port %v is in use by service %s", b, o.Name).WithRemedy("choose another port")
+			return errs.E(errs.Exists, "", "", "port %v is in use by service %s", b, o.Name).
+				WithRemedy("choose another port; or, to update that service, use its name (unum apply --name for an application)")
 		}
 	}
 	return err
