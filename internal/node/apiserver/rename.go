@@ -19,7 +19,7 @@ func (a *usersAPI) checkRename(ctx context.Context, u *api.User) error {
 		return err
 	}
 	v, name := a.cfg.State.View(), a.cfg.Shares.UserName(u.Uid)
-	if name == "" || name == u.Name {
+	if name == "" || name == u.Name || errs.Has(a.cfg.Shares.CheckUser(u.Uid, name), errs.NotFound) { // nothing of a deleted account works
 		return nil
 	}
 	refuse := func(what string) error {
