@@ -91,6 +91,9 @@ func (y tally) judge(step string, tried []string, verdicts []verdict) (complete 
 		y.t.Fatalf("%s: %d of %d behaviours were tried", step, len(verdicts), len(tried))
 	}
 	for _, v := range verdicts {
+		if v.Took > behaveLimit/20 {
+			y.t.Logf("%s: %s took %.1fs", step, v.Name, v.Took.Seconds())
+		}
 		for _, message := range v.Differs {
 			y.explains("differs", v.Name, message)
 			y.t.Logf("%s, as expected: %s: %.1000s", step, v.Name, message)

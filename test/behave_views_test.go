@@ -163,10 +163,11 @@ func (l viewLab) mountNFS() {
 
 func (l viewLab) nfsView() fileView {
 	l.mountNFS()
-	return fileView{node: "n1", dir: "/unum/shared/nfs", through: []string{l.guest, "run"}, differences: []string{"nfs"}}
+	return fileView{node: "n1", dir: "/unum/shared/nfs", through: append([]string{l.guest, "run"}, oneByOne...), differences: []string{"nfs"}}
 }
 
-// oneByOne is for clients that upload a file at each close, also at that of another behaviour's child process.
+// oneByOne is for clients that upload a file at each close, also at that of another behaviour's child process,
+// and for the guest, whose one emulated CPU would charge each behaviour with the time of the others.
 var oneByOne = []string{"env", serialVariable + "=1"}
 
 func (l viewLab) s3View() fileView {
