@@ -79,6 +79,13 @@ func mountsKeepOwners(c images) {
 	c.must("n2", "UNUM drain n1 --timeout 1s; true") // the registry may stay
 	c.hostOf("n2", "own", "n1")
 	c.says("unum service exec own sh -c 'cat /own/f; stat -c %u:%g /own/f'", "n1\nn2\n4900:4900\n")
+
+	c.fails("unum undrain n1 > /dev/null; unum service scale own 2", 1, "a replica on another node is using the volume")
+	c.says("unum service scale own 1 >&2; unum service exec own stat -c %u:%g /own/f", "4900:4900\n")
+
+	c.lab("kill", "n2") // a dead replica's locks must not prevent the failover
+	c.hostOf("n1", "own", "n2")
+	c.says("unum service exec own stat -c %u:%g /own/f", "4900:4900\n")
 }
 
 func imagesOutliveRestore(c images) {

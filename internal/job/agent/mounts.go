@@ -21,13 +21,13 @@ func VolumeOwner(l *proto.Launch) uint32 {
 }
 
 // mountsOf returns the mounts of a job with that root, or nil.
-func mountsOf(l *proto.Launch, root *jobstate.Root) *mounts.Set {
+func mountsOf(l *proto.Launch, root *jobstate.Root, self ids.Node) *mounts.Set {
 	if len(root.Mounts) == 0 {
 		return nil
 	}
 	s := &mounts.Set{List: root.Mounts, Store: mounts.Store(VolumeOwner(l))}
 	if l.Replica != nil {
-		s.Service = l.Replica.Service
+		s.Service, s.Node = l.Replica.Service, self
 	}
 	if VolumeOwner(l) != 0 {
 		s.Owner = l.As.Here

@@ -159,7 +159,7 @@ func (j *job) giveRoot(spec *driver.Spec, root *jobstate.Root, unlike string) (e
 		return errs.E(errs.NotSupported, "", "", "the job mounts a path of node %v", root.Host)
 	case root.Dir != "":
 		spec.Root, whose = treeRoot(root), "those in "+root.Dir
-		spec.Root.Mounts = mountsOf(&j.l, root)
+		spec.Root.Mounts = mountsOf(&j.l, root, m.cfg.Self)
 	case root.Node == m.cfg.Self:
 	case !m.lendsRoots():
 		return errs.E(errs.NotSupported, "", "", "a command can use the files of another node only if the shared file system is mounted at /unum")

@@ -33,24 +33,53 @@ type markers struct {
 	back    idmap.Way // from these to the account's
 }
 
-// keepOwner gives a service's account its files in v, which is the source of m. An interrupted call is completed by
-// the next, on any node, because the new marker is made first and the old ones are removed last.
-func (c *filler) keepOwner(store, v file, m jobstate.Mount) error {
-	if !c.privileged || c.Service == "" || m.ReadOnly {
+var errInUse = errors.New("a replica on another node is using the volume, whose owner has another ID on this node; number the nodes' accounts alike, or keep the volume's services on one node")
+
+// keepOwner restores the owner of v, which is the source of m, and keeps other nodes from changing it while the
+// replica runs.
+func (c *filler) keepOwner(store, v file, m jobstate.Mount) (err error) {
+	if c.Owner.UID != 0 || c.Service == "" {
 		return nil
 	}
-	account := c.Account
-	if account.UID == 0 && c.model != nil { // the entry point probably continues as this user
-		account = idmap.IDs{UID: c.model.Uid, GID: c.model.Gid}
-	}
-	dir, err := (&filler{Set: c.Set}).open(store, OwnersPrefix+m.Source, true)
+	dir, err := (&filler{Set: &Set{Store: c.Store}}).open(store, OwnersPrefix+m.Source, true)
 	if err != nil {
 		return err
 	}
 	defer dir.close()
-	part := path.Join("/", m.Subpath)
+	users, err := c.beginStart(dir)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, pathError("unlock", dir.path, users.endStart())) }()
+	part, node := path.Join("/", m.Subpath), c.Node
+	if !c.privileged { // its user is translated like the files, so even a repair on its own node could take them
+		node = 0
+	} else if !m.ReadOnly {
+		if err := c.restoreOwner(dir, v, part, users); err != nil {
+			return err
+		}
+	}
+	return pathError("lock", dir.path, users.add(part, node))
+}
+
+// restoreOwner gives a service's account its files in v. An interrupted call is completed by the next, on any node,
+// because the new marker is made first and the old ones are removed last.
+func (c *filler) restoreOwner(dir, v file, part string, users usage) error {
+	account := c.Account
+	if account.UID == 0 && c.model != nil { // the entry point probably continues as this user
+		account = idmap.IDs{UID: c.model.Uid, GID: c.model.Gid}
+	}
 	found, err := c.readMarkers(dir, part, account)
+	// Shared files are not repaired, but many entry points run chown themselves.
+	if err == nil && !found.back.Empty() && (!found.shared || !found.current) {
+		if used, err := users.elsewhere(part, c.Node); err != nil {
+			return pathError("test the locks in", dir.path, err)
+		} else if used {
+			return errInUse
+		}
+	}
 	if err == nil && !found.current && !found.shared && !found.back.Empty() {
+		// This needs its own pass: after the first change, the two accounts' files look alike.
 		err = v.walk(0, func(f file) error { return checkUnused(f, found.back) })
 	}
 	if err == nil && !found.current {
@@ -84,6 +113,9 @@ func (s *Set) readMarkers(dir file, part string, account idmap.IDs) (markers, er
 		}
 	}
 	err := dir.eachChild(func(f file) error {
+		if f.kind() != unix.S_IFLNK {
+			return nil
+		}
 		text, err := f.readlink()
 		switch name := path.Base(f.path); {
 		case err != nil:

@@ -14,6 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/fsuser"
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/rootfs/attrs"
 )
@@ -26,7 +27,10 @@ type Set struct {
 	Subordinate attrs.Range      `cbor:"4,keyasint,omitzero"` // of a container with a user namespace
 	RunsAs      idmap.IDs        `cbor:"5,keyasint,omitzero"` // if root's service runs as another user, who then gets the new files
 	Service     string           `cbor:"6,keyasint,omitempty"`
+	Node        ids.Node         `cbor:"7,keyasint,omitempty"`
 	Account     idmap.IDs        `cbor:"-"` // of the container's first process, once that is known
+
+	locks []int // descriptors; see usage
 }
 
 func (s *Set) mapping() attrs.Mapping {

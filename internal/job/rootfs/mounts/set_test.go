@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/rootfs/attrs"
 )
@@ -24,6 +25,8 @@ type rig struct {
 	dir     string
 	forRoot bool   // root owns the service, which runs as that user
 	service string // the name of a service that runs as root
+	node    ids.Node
+	running func() // is called before the job ends
 }
 
 const listing = `list() (cd $1; find . -printf '%P %y %m %U %G %l\n' -type f -printf '%P %T@\n' -exec cksum {} + | sort); `
@@ -56,6 +59,12 @@ func (r rig) start(script string, texts ...string) error {
 	} else if r.service != "" {
 		s = &Set{List: s.List, Store: s.Store, Service: r.service}
 	}
+	s.Service, s.Node = r.service, r.node
+	defer func() {
+		for _, fd := range s.locks {
+			unix.Close(fd)
+		}
+	}()
 	for i, m := range s.List {
 		s.List[i].Source = strings.Replace(m.Source, "@", r.dir, 1)
 	}
@@ -77,7 +86,11 @@ func (r rig) start(script string, texts ...string) error {
 			return err
 		}()
 	}()
-	return <-done
+	err := <-done
+	if err == nil && r.running != nil {
+		r.running()
+	}
+	return err
 }
 
 func (r rig) starts(script string, texts ...string) {
@@ -139,11 +152,52 @@ func TestAnAccountKeepsItsFilesUnderOtherNumbers(t *testing.T) {
 	r.sh(otherNode)
 	r.starts("test $(stat -c %u store/v) = 777", "v:/data:ro")
 	r.sh("cd store; m=.owners-v/db,90033,90034; ln -s / $m,unfinished; ln -s / $m,interrupted; chown -h 888:889 $m,interrupted v/f3")
-	r.starts("list store/v | diff want -; test $(stat -c %u other/f) = 777; test $(ls store/.owners-v | wc -l) = 1", "v:/data")
+	r.starts("list store/v | diff want -; test $(stat -c %u other/f) = 777; test $(find store/.owners-v -type l | wc -l) = 1", "v:/data")
 
 	r.service = "sidecar" // it must not take the files from db
 	r.starts(otherNode, "v:/data:subpath=sub")
 	r.starts("test $(stat -c %u store/v/sub) = 777", "v:/data:subpath=sub")
+}
+
+func TestAStartTakesNoFilesFromARunningReplica(t *testing.T) {
+	const whole, part = "v:/data", "v:/data:subpath=sub"
+	for name, c := range map[string]struct {
+		service, mounted, wanted string
+		node                     ids.Node
+		asUser, refused          bool
+	}{
+		"replica":               {"db", whole, whole, 1, false, true},
+		"writer":                {"other", whole, whole, 3, false, true},
+		"reader of a part":      {"other", part + ",ro", whole, 3, false, true},
+		"reader of the whole":   {"other", whole + ":ro", part, 1, false, true},
+		"another part":          {"other", "v:/data:subpath=new,create", part, 1, false, false},
+		"same node":             {"other", whole + ":ro", whole, 2, false, false},
+		"user on the same node": {"other", whole + ":ro", whole, 2, true, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const repaired = "test $(stat -c %u store/v/sub/f) = 90033"
+			db := newRig(t)
+			db.service, db.node = "db", 2
+			db.sh("chown 0 store; cp -a image/data store/v")
+			first := db
+			first.service, first.node, first.forRoot = c.service, c.node, c.asUser
+			first.running = func() {
+				db.starts("chown -hR --from 90033 777 store; list store > want", c.wanted) // equal numbers are no obstacle
+				if !c.refused {
+					db.starts(repaired, c.wanted)
+					return
+				}
+				if err := db.start("", c.wanted); !errors.Is(err, errInUse) {
+					t.Errorf("beside a running replica: %v", err)
+				}
+				db.sh("list store | diff want -")
+			}
+			first.starts("", c.mounted)
+			if db.starts("", c.wanted); name != "writer" {
+				db.sh(repaired)
+			}
+		})
+	}
 }
 
 func TestTwoAccountsAreNotMerged(t *testing.T) {
