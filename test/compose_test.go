@@ -4,6 +4,8 @@ import (
 	_ "embed"
 	"testing"
 
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/view"
 )
@@ -26,7 +28,7 @@ func TestCompose(t *testing.T) {
 	c.lab("add")
 	c.says("echo IMAGE=$app > .env; cat > compose.yaml <<'END'\n"+composeShop+"END", "")
 	c.runParts([]imagesPart{{"create", composeCreate}, {"failed update", composeFailedUpdate}, {"rename", composeRename},
-		{"node lost", composeNodeLost}, {"remove", composeRemove}})
+		{"failed image", composeFailedImage}, {"node lost", composeNodeLost}, {"remove", composeRemove}})
 }
 
 func composeCreate(c images) {
@@ -48,6 +50,15 @@ func composeFailedUpdate(c images) {
 	c.says(takeShopLog+"; unum service list | grep -c 'running.*8888'; $zora app list shop | grep -c 'shop-web is rolled back'", "migrate\n1\n1\n")
 	c.fails("echo PASSWORD=two >> .env; WORK='exit 4' $zora apply", 1, "do not run as the files say: shop-worker\n")
 	c.says(takeShopLog+"; unum service list | grep -c 'running.*8888'", "migrate\nweb 1 two!\n1\n")
+}
+
+// composeFailedImage: even without mounts, the new image may have migrated a database.
+func composeFailedImage(c images) {
+	c.push("blog:1", v1.Config{StopSignal: "KILL", Cmd: []string{"sleep", "999"}})
+	c.push("blog:2", v1.Config{Cmd: []string{"sh", "-c", "exit 1"}})
+	c.says(`echo 'services: {web: {image: "${BLOG}", restart: "no"}}' > blog.yaml; BLOG=$reg/blog:1 $zora apply --name blog blog.yaml >&2`, "")
+	c.fails("BLOG=$reg/blog:2 $zora apply --name blog blog.yaml", 1, "the previous image does not return")
+	c.says("$zora service rollback blog-web >&2 && $zora app remove blog >&2", "")
 }
 
 func composeRename(c images) {

@@ -140,7 +140,7 @@ func deployKeys() rules {
 		"labels":                        labels,
 		"mode":                          refused("only replicated services are supported", "replicated"),
 		"endpoint_mode":                 harmless("a service's name has one address", "vip"),
-		"update_config rollback_config": harmless("replicas are replaced one by one, and a failed update is rolled back"),
+		"update_config rollback_config": harmless("replicas are replaced one by one, and a failed update is rolled back unless its new image has run"),
 		"restart_policy":                keys(rules{"condition max_attempts": honoured, "delay window": harmless("the pause grows with each failure")}),
 		"placement":                     keys(rules{"constraints": honoured, "preferences max_replicas_per_node": harmless("replicas are spread as evenly as possible")}),
 		"resources": keys(rules{

@@ -9,7 +9,7 @@
 //   - A healthy outgoing replica retires only if the wanted number of healthy ones remains. Where no extra replica
 //     can run, that is one fewer.
 //   - As an exception, all replicas with another Version.Writer retire and are fenced before a new one starts.
-//   - A failure never brings back a Version.Writer after another has run.
+//   - A failure never brings back a Version.Writer or Version.AppImage after another has run.
 //   - Until its dependencies have been met, a version starts no replica and retires none.
 //
 // Failures: everything that safety needs is in the record. A new leader starts with an empty Planner, which only

@@ -1,5 +1,12 @@
 package rollout
 
+import (
+	"cmp"
+	"slices"
+
+	"github.com/unum-os/unum/internal/service/servicestate"
+)
+
 // stopOtherWriters retires the replicas that write to mounts with another image than the current version does, and
 // reports whether any is not fenced yet. A program's versions rarely agree on the format of their files.
 func (s step) stopOtherWriters() (found bool) {
@@ -12,19 +19,32 @@ func (s step) stopOtherWriters() (found bool) {
 	return found
 }
 
-// noteWriter records the image of any replica whose program may have run.
+// dataImage identifies a version's image if that may change the format of data, in a mount or in another service.
+func dataImage(v *servicestate.Version) string {
+	if v == nil {
+		return ""
+	}
+	return cmp.Or(v.Writer, v.AppImage)
+}
+
+// noteWriter records the latest image whose program may have run, or for which a one-shot service has prepared the data.
 func (s step) noteWriter() {
 	for i := range s.Replicas {
 		r := &s.Replicas[i]
 		o := s.in.Replicas[r.Job]
 		ran := o.Exited || o.Restarts > 0 || o.Condition != Waiting && o.Condition < Ended
-		if v := s.VersionOf(r); ran && v != nil && v.Writer != "" {
-			s.LastWriter = v.Writer
+		if superseded := r.Ready && r.Version != s.Current.Number; ran && !superseded {
+			s.LastWriter = cmp.Or(dataImage(s.VersionOf(r)), s.LastWriter)
 		}
+	}
+	oneShot := func(d servicestate.Dependency) bool { return d.Condition == servicestate.Completed }
+	if s.Current.Run.Released && slices.ContainsFunc(s.Current.DependsOn, oneShot) {
+		s.LastWriter = cmp.Or(s.Current.AppImage, s.LastWriter)
 	}
 }
 
-// converted reports whether another image has had the previous version's files, and may have changed their format.
+// converted reports whether another image has had the previous version's data, and may have changed its format.
 func (s step) converted() bool {
-	return s.Previous != nil && s.Previous.Writer != "" && s.LastWriter != "" && s.LastWriter != s.Previous.Writer
+	previous := dataImage(s.Previous)
+	return previous != "" && s.LastWriter != "" && s.LastWriter != previous
 }

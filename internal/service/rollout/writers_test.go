@@ -36,17 +36,43 @@ func TestAnOldImageDoesNotReturnToConvertedFiles(t *testing.T) {
 		"new:crash": 2, "new:sick": 2, "new:unplaceable": 1, "old:crash": 1, "old:sick": 1,
 		"new:crash newer:unplaceable": 3, "new:crash old:crash": 1, "new:good new:crash": 2,
 	} {
-		w := newWorld(t, 1, "good")
-		w.s.Current.Writer = "old"
-		w.wantSettled(1)
-		for update := range strings.FieldsSeq(updates) {
-			image, behaviour, _ := strings.Cut(update, ":")
-			w.update(behaviour)
-			w.s.Current.Writer = image
-			w.run(100)
+		for _, c := range []struct {
+			replicas uint32
+			inApp    bool // and without mounts
+		}{{1, false}, {1, true}, {3, true}} {
+			w := newWorld(t, c.replicas, "good")
+			use := func(image string) {
+				if c.inApp {
+					w.s.Current.AppImage = image
+				} else {
+					w.s.Current.Writer = image
+				}
+			}
+			use("old")
+			w.wantSettled(1)
+			for update := range strings.FieldsSeq(updates) {
+				image, behaviour, _ := strings.Cut(update, ":")
+				w.update(behaviour)
+				use(image)
+				w.run(100)
+			}
+			if w.s.Current.Number != version {
+				t.Errorf("%+v after %s: version %d, want %d", c, updates, w.s.Current.Number, version)
+			}
 		}
-		if w.s.Current.Number != version {
-			t.Errorf("after %s: version %d, want %d", updates, w.s.Current.Number, version)
-		}
+	}
+}
+
+func TestAnOldImageDoesNotReturnAfterAMigration(t *testing.T) {
+	c := runningChain(t)
+	c.web.s.Current.AppImage = "old"
+	c.migrate.update("good")
+	c.web.update("unplaceable")
+	c.web.s.Current.AppImage = "new"
+	c.link()
+	c.wantStarts(2, 1)
+	c.migrate.exit(true)
+	if c.run(100); c.web.s.Current.Number != 2 || !c.web.s.Current.Failed {
+		t.Errorf("%+v", c.web.s)
 	}
 }

@@ -262,6 +262,9 @@ func (sv *Server) SetLaunch(s *servicestate.Service, v *servicestate.Version, l 
 	d.Processor = cmp.Or(d.Processor, jobapi.ProcessorOf(d.Labels), cmp.Or(l.Root, &jobstate.Root{}).Processor, runtime.GOARCH)
 	l.Wants, l.Name, l.Replica = d, cmp.Or(l.Name, s.Name), &jobstate.Replica{Service: s.Name, Owner: s.Owner, Migrates: s.VM}
 	l.Patience = v.Spec.Patience
+	if v.App.Name != "" && l.Root != nil {
+		v.AppImage = jobstate.ImageDigest(l.Root.Dir)
+	}
 	v.Launch, v.UID, v.Home = wire.MustMarshal(l), l.UID, sv.cfg.Self
 	v.HealthTimeout = cmp.Or(v.HealthTimeout, DefaultHealthTimeout)
 }

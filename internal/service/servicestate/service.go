@@ -39,7 +39,7 @@ type Service struct {
 
 	Stopped []ids.Job `cbor:"60,keyasint,omitempty"` // the last replicas, until others start; their output is still shown
 
-	LastWriter string `cbor:"40,keyasint,omitempty"` // the Version.Writer that has run most recently
+	LastWriter string `cbor:"40,keyasint,omitempty"` // the Version.Writer or AppImage that has run most recently
 
 	// SeesClients is false for the services of release 0.3, whose access rules and routes expect a local source address.
 	SeesClients bool `cbor:"45,keyasint,omitempty"`
@@ -89,6 +89,8 @@ type Version struct {
 	Repeats   bool          `cbor:"25,keyasint,omitempty"` // it restarts Service.Previous, and replaces that once proven
 	// Writer identifies its image if it writes to a mount. Versions with different ones never run together.
 	Writer string `cbor:"40,keyasint,omitempty"`
+	// AppImage identifies its image if it is part of an application, where it may migrate another service's database.
+	AppImage string `cbor:"41,keyasint,omitempty"`
 
 	Proven bool `cbor:"12,keyasint,omitempty"` // its rollout has completed, so a failure no longer rolls it back
 	Failed bool `cbor:"13,keyasint,omitempty"` // its rollout has failed, and has not completed since
