@@ -3,21 +3,19 @@ package console
 import (
 	"fmt"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 )
 
 func TestCommandHasOnlyTheUsersRights(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Root(t, "runs a command as another user")
 	rig, private := newRig(t, func(c *Config) { c.Program = "/bin/sh" }), filepath.Join(t.TempDir(), "private")
 	defer unix.Umask(unix.Umask(0))
 	t.Setenv("OF_THE_DAEMON", "variable")
