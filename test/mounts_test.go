@@ -83,6 +83,9 @@ func mountsKeepOwners(c images) {
 	c.fails("unum undrain n1 > /dev/null; unum service scale own 2", 1, "a replica on another node is using the volume")
 	c.says("unum service scale own 1 >&2; unum service exec own stat -c %u:%g /own/f", "4900:4900\n")
 
+	c.lab("add") // for a quorum without n2
+	c.healthyOn(c.t, "with three nodes", "n1", "n2", "n3")
+	c.must("n1", "UNUM drain n3")
 	c.lab("kill", "n2") // a dead replica's locks must not prevent the failover
 	c.hostOf("n1", "own", "n2")
 	c.says("unum service exec own stat -c %u:%g /own/f", "4900:4900\n")
