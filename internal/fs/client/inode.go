@@ -130,6 +130,7 @@ func (d *dirState) list() []meta.Dirent {
 type openState struct {
 	count    int
 	reported bool          // the leader may know that the inode is open here
+	kept     bool          // the volume keeps the inode for this session until the last close; see ensureOpen
 	closing  chan struct{} // set while the last close is being reported; closed afterwards
 }
 

@@ -40,7 +40,7 @@ func (in *inode) holds(sess *session.Session, m server.Mode) bool {
 func (in *inode) enterEpoch(epoch uint64) {
 	if in.hold.Enter(epoch) {
 		in.forget()
-		in.open.reported = false
+		in.open.reported, in.open.kept = false, false
 	}
 }
 

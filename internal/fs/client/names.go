@@ -62,7 +62,7 @@ func (ns *namespace) create(ctx context.Context, req vfs.Request, op meta.Op, op
 		}
 		if op.Flags&meta.CreateTmpfile != 0 {
 			in.enterEpoch(s.Epoch)
-			in.open.reported = true // the last close releases it
+			in.open.reported, in.open.kept = true, true // the last close releases it
 		}
 		if open {
 			in.open.count++

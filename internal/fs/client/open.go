@@ -49,8 +49,9 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 	if writes || cut {
 		n = need{mode: server.Write, open: true}
 	}
-	_, err := c.leases.ensure(ctx, in, n, func() {
-		if writes {
+	writer := false
+	err := c.leases.ensureOpen(ctx, in, n, func() {
+		if writer = writes; writer {
 			in.hold.Pages.OpenWriter()
 		}
 	})
@@ -67,14 +68,10 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 		})
 		if err == nil {
 			in.done()
-		} else if writes {
-			in.mu.Lock()
-			in.hold.Pages.CloseWriter()
-			in.mu.Unlock()
 		}
 	}
 	if err != nil {
-		c.leases.closeInode(in, false, nil)
+		c.leases.closeInode(in, writer, nil)
 		return vfs.Opened{}, err
 	}
 	in.mu.Lock()
@@ -86,6 +83,35 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 		}
 	}
 	return c.newHandle(req, req.Pid, in, flags, 0), nil
+}
+
+// ensureOpen is ensure for an inode that the caller has counted as open. After it, the volume keeps a file until
+// the last close. It may fail after it has called admit.
+//
+// A removal keeps a file only for the sessions that have it open at that moment, so a later opener must ask. A
+// lease is not enough, because freeing an orphan recalls none.
+func (lh *leaseHolder) ensureOpen(ctx context.Context, in *inode, n need, admit func()) error {
+	var orphan bool
+	once, err := lh.ensure(ctx, in, n, func() {
+		orphan = in.attr.Nlink == 0 && in.changes.Names() == 0 // judgeRemoved covers a pending removal
+		admit()
+	})
+	if err != nil {
+		return err
+	}
+	if once != nil {
+		orphan = once.Nlink == 0
+	}
+	in.mu.Lock()
+	in.open.kept = in.open.kept || !orphan
+	ask := !in.open.kept && !in.isDir()
+	in.mu.Unlock()
+	if !ask {
+		return nil
+	}
+	_, release, err := lh.keepOpen(ctx, in)
+	release()
+	return err
 }
 
 // newHandle makes a handle; kind is 0, or handleDir.
@@ -145,6 +171,7 @@ func (lh *leaseHolder) closeInode(in *inode, writer bool, slot *fusefs.Slot) {
 	}
 	if in.open.count == 0 {
 		in.hold.Pages.SetMapped(false)
+		in.open.kept = false
 	}
 	if in.open.count > 0 || !in.open.reported {
 		in.mu.Unlock()
@@ -283,7 +310,7 @@ func (lh *leaseHolder) reportOpen(ctx context.Context) {
 		if closed {
 			continue
 		}
-		if _, err := lh.ensure(ctx, in, need{mode: server.Read, open: true, once: true}, nil); err != nil {
+		if err := lh.ensureOpen(ctx, in, need{mode: server.Read, open: true, once: true}, func() {}); err != nil {
 			lh.cfg.Log.Warn("cannot report an open file to the leader", "inode", uint64(in.ino), "err", err)
 		}
 		lh.closeInode(in, false, nil)

@@ -112,6 +112,7 @@ func (lh *leaseHolder) keepOpen(ctx context.Context, in *inode) (epoch uint64, r
 	in.enterEpoch(lh.sess.Epoch())
 	in.open.reported = true // even if the reply was lost
 	if err == nil {
+		in.open.kept = in.hold.Epoch() == s.Epoch
 		in.dead = false // this node may have removed its last name, while only the other had it open
 	}
 	return s.Epoch, func() { lh.closeInode(in, false, nil) }, err

@@ -331,6 +331,7 @@ func (c *Client) restore(slots []*fusefs.Slot, attributed bool) {
 			c.cfg.authors.Locks(h.author, h.in.ino.Volume())
 		}
 		h.in.open.count++
+		h.in.open.kept = h.in.open.kept || flags&handleClosed == 0
 		h.in.hold.Pages.SetPaged(true)
 		h.in.open.reported = true // a needless report of the close is harmless
 		if h.writes() {

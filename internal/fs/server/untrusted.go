@@ -146,6 +146,7 @@ func (s *Servers) ServeClients(c Clients) {
 	serveClients(s, MethodLock, costPropose, inSession((*request).lock))
 	serveClients(s, MethodAwait, costPropose, inSession((*request).lock))
 	serveClients(s, MethodRelease, costRead, harmless((*Server).release))
+	serveClients(s, MethodKeep, costRead, inSession((*request).keepOpen))
 	serveClients(s, MethodClosed, costPropose, inSession((*request).closed))
 	serveClients(s, MethodStat, costRead, harmless((*Server).stat))
 	serveClients(s, MethodGet, costRead, (*request).get)

@@ -60,6 +60,16 @@ func (r *request) acquire(ctx context.Context, q *AcquireRequest) (reply Acquire
 	return reply, err
 }
 
+// keepOpen only confirms that a file has a path or is already kept for the session. Nothing proves that the user
+// may open an orphan of other sessions.
+func (r *request) keepOpen(ctx context.Context, q *InodeRequest) (Empty, error) {
+	return Empty{}, r.view(ctx, func(v *userView) error {
+		v.strict = true
+		_, err := v.access(q.Ino, 0)
+		return err
+	})
+}
+
 // acquireNone returns current attributes, and leaves the session's leases as they are.
 func (r *request) acquireNone(ctx context.Context, q *AcquireRequest) (AcquireReply, error) {
 	r.l.mu.Lock()
