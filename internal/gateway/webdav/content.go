@@ -42,19 +42,12 @@ func (q *request) send() error {
 	if f, err = open.Stat(q.ctx); err != nil {
 		return err
 	}
-	content := httpfs.NewReader(q.ctx, open, int64(f.Size))
-	if q.Method == http.MethodGet && q.Header.Get("Range") == "" && f.Size > 0 {
-		// After the header, a failed read could only break the connection. The reader keeps these bytes.
-		if _, err := content.Read(make([]byte, 1)); err != nil {
-			return err
-		}
-	}
 	h := q.w.Header()
 	h.Set("ETag", etag(f))
 	h.Set("Cache-Control", "private, no-cache")
 	h.Set("Content-Type", contentType(path.Base(q.path.String())))
 	h.Set("Content-Disposition", "attachment")
-	http.ServeContent(q.w, q.Request, "", time.Unix(0, f.Mtime), content)
+	http.ServeContent(q.w, q.Request, "", time.Unix(0, f.Mtime), httpfs.NewReader(q.ctx, open, int64(f.Size)))
 	return nil
 }
 
