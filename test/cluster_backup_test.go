@@ -82,6 +82,8 @@ func TestBackupCommands(t *testing.T) {
 
 	c.ok("UNUM_SOCKET=$PWD/none restore b --path /unum/home/anna/thesis --to alone; cat alone", "no cluster answers.*final")
 
+	c.ok("mkdir ro; mount --bind -o ro b ro; restore ro --path /unum/home/anna/thesis --to from-ro; umount ro; cat from-ro; ! ls -A b | grep active", "do not prune.*final")
+
 	// The guide's way without Unum.
 	c.ok(`mkdir out; for p in b/data/$(ls b/data | head -1)/volume-1/*.part; do age -d -i key $p; done | tar -xpf - -C out; cmp out/large before
 		cat plain/data/*/volume-0/*.part | tar -xOf - home/ana/thesis`, "draft")

@@ -58,6 +58,9 @@ The command needs root and overwrites nothing. If it is interrupted, repeat it.`
 			return err
 		}
 		what, err := r.run(ctx, ask)
+		if r.backup != nil {
+			defer r.backup.Close()
+		}
 		var lacking error
 		if err == nil || r.path != "" && r.backup != nil && errs.Has(err, errs.NotFound) {
 			lacking = r.reportOmitted(ctx)

@@ -133,6 +133,7 @@ func TestUnreadableVolumeSparesTheOthers(t *testing.T) {
 	must(r.restore(complete.ID))
 	r.refused(must(r.Verify(t.Context(), "", r.keys))[1].Problem, errs.Corrupt, "partial")
 	b := must(r.Open(t.Context(), "", r.keys))
+	b.Close()
 	r.refused(b.Complete(t.Context(), b.Volumes...), errs.Corrupt, "lacks volume private")
 	if n := bytes.Count(must(io.ReadAll(b.ReadChain(t.Context(), b.Volumes[0], 0))), []byte("private-file")); n != len(r.files)/2 {
 		t.Errorf("the root volume has %d files", n)

@@ -25,6 +25,7 @@
 //   - The cluster keeps the snapshots of a repository's latest backup and of its unfinished one. An increment
 //     is written only if that snapshot and the whole chain are present, and the chain lacks no file.
 //   - Writers hold the destination's lock. Readers take none, so they work on read-only media.
+//     Where they can write, they announce themselves, and Prune spares their backups.
 //
 // # Failure
 //

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+	"testing/synctest"
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -133,6 +134,10 @@ func TestPowerLossWhilePruning(t *testing.T) {
 	r := newRig(t)
 	r.options.FullEvery = 2
 	_, _, _, last, full := r.backUp(), r.backUp(), r.backUp(), r.backUp(), r.disk
+	synctest.Test(t, func(t *testing.T) { r.T = t; r.crashPrunes(t, last, full) }) // a restore waits for a dead prune
+}
+
+func (r *rig) crashPrunes(t *testing.T, last *Manifest, full *disk.Mem) {
 	var needed []string
 	for _, a := range last.archives() {
 		needed = append(needed, r.objects(a.Dir)...)

@@ -40,6 +40,7 @@ func (r *rig) lacksLostFile() {
 	r.restorable()
 	for _, s := range must(r.Verify(r.Context(), "", r.keys))[1:] {
 		b := must(r.Open(r.Context(), s.ID, r.keys))
+		defer b.Close()
 		if paths := must(b.Omitted(r.Context(), b.Volumes[1])); !errors.Is(s.Problem, ErrOmitted) || !slices.Equal(paths, []string{"lost-file"}) {
 			r.Fatalf("backup %s lacks %q: %v", s.ID, paths, s.Problem)
 		}

@@ -20,15 +20,38 @@ type Backup struct {
 	repo           *Repository
 	keys           Identities
 	definitionsSum string
+	release        func()
 }
 
+// Close lets Prune remove the backup.
+func (b *Backup) Close() { b.release() }
+
 // Open returns a backup, or the latest one if id is empty. It never falls back to an earlier one.
+// The caller closes it.
 func (r *Repository) Open(ctx context.Context, id string, keys Identities) (*Backup, error) {
 	ids, err := r.selected(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	m, err := r.manifest(ctx, ids[len(ids)-1])
+	id = ids[len(ids)-1]
+	release, err := r.protect(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	b, err := r.openProtected(ctx, id, keys)
+	if err != nil {
+		release()
+		return nil, err
+	}
+	b.release = release
+	return b, nil
+}
+
+func (r *Repository) openProtected(ctx context.Context, id string, keys Identities) (*Backup, error) {
+	if _, err := r.selected(ctx, id); err != nil {
+		return nil, err
+	}
+	m, err := r.manifest(ctx, id)
 	switch {
 	case err != nil:
 		return nil, err

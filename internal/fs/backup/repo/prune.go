@@ -20,6 +20,7 @@ type PruneOptions struct {
 }
 
 // Prune removes backups, and then all archives that no remaining backup needs. It returns the removed IDs.
+// Backups that are being read stay, which a dry run does not foresee.
 func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []string, err error) {
 	if _, err := r.backups(ctx); err != nil { // Lock would create the directory
 		return nil, err
@@ -38,6 +39,22 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 	kept, removed, err := o.choose(all)
 	if err != nil || o.DryRun {
 		return removed, err
+	}
+	admitReaders := func() {}
+	if len(removed) > 0 {
+		// A full destination must be pruned even if it refuses this. Readers that have begun are safe without it.
+		admitReaders, _ = dest.Announce(ctx, r.store, pruning)
+		defer admitReaders()
+		used, err := r.inUse(ctx, removed, o.Remove)
+		if err != nil {
+			return nil, err
+		}
+		for _, b := range all {
+			if slices.Contains(used, b.ID) {
+				r.progress.Notef("backup %s stays until the next prune, because it is being restored or verified", b.ID)
+				kept, removed = append(kept, b.Manifest), slices.DeleteFunc(removed, func(id string) bool { return id == b.ID })
+			}
+		}
 	}
 	unfinished, err := r.Unfinished(ctx)
 	if err != nil {
@@ -58,7 +75,10 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range append(garbage, unneeded...) {
+	for i, name := range append(garbage, unneeded...) {
+		if i == len(garbage) { // the manifests are gone
+			admitReaders()
+		}
 		if err := lock.Check(ctx); err != nil {
 			return nil, err
 		}

@@ -22,11 +22,13 @@ type Progress interface {
 	Notef(format string, args ...any)
 }
 
-// Repository is a destination with backups.
+// Repository is one command's access to a destination with backups.
 type Repository struct {
 	store    dest.Store
 	progress Progress
 	partSize int64
+
+	protected string // what protect has announced
 }
 
 // New returns the repository in a store, without reading it.

@@ -222,6 +222,7 @@ func (r *rig) restore(id string) (files []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+	defer b.Close()
 	definitions, err := b.ReadDefinitions(r.Context())
 	if err != nil {
 		return nil, err

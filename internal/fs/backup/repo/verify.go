@@ -1,6 +1,7 @@
 package repo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -11,6 +12,14 @@ import (
 // Verify reads every byte of one backup, or of all if id is empty. Of an encrypted backup it can check
 // only the stored checksums without keys. It marks damaged archives, so that no increment builds on them.
 func (r *Repository) Verify(ctx context.Context, id string, keys Identities) ([]Status, error) {
+	if _, err := r.selected(ctx, id); err != nil { // before protect writes anything
+		return nil, err
+	}
+	release, err := r.protect(ctx, cmp.Or(id, readingAll))
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	ids, err := r.selected(ctx, id)
 	if err != nil {
 		return nil, err
