@@ -1,6 +1,7 @@
 package test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -95,4 +96,29 @@ func (c *cluster) discardedByPowerLoss() {
 	c.lab("start", "n1")
 	until(c.t, "n1 has its files", hangLimit, func() bool { _, code := c.sh("n1", "test -d /unum/work"); return code == 0 })
 	c.inTx("n1", discarding+"test ! -e t; latest; same $d/want $d/found/work/t", "same")
+}
+
+// TestLargeAbortKeepsItsFiles aborts a transaction that is larger than the node's space for discarded data.
+func TestLargeAbortKeepsItsFiles(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Tx)
+	t.Parallel()
+	c := up(t, 2, "--disk-size", "600M")
+	c.must("n1", "mkdir /unum/work")
+	c.inTx("n1", `head -c 150M /dev/urandom >/tmp/only; cksum </tmp/only >sum; sync sum; UNUM tx sh -c 'cp /tmp/only x && rm /tmp/only; exit 7' || echo $?`, "...unum lost drop 1... 7")
+	c.lab("kill", "n1")
+	c.lab("start", "n1")
+	until(t, "n1 has its files", hangLimit, func() bool { _, code := c.sh("n1", "test -d /unum/work"); return code == 0 })
+	collected := func(mib int) {
+		for _, node := range []string{"n1", "n2"} {
+			until(t, node+" has collected its garbage", hangLimit, func() bool {
+				_, code := c.sh(node, fmt.Sprint("test $(du -sm /var/lib/unum/blocks | cut -f1) -lt ", mib))
+				return code == 0
+			})
+		}
+	}
+	c.inTx("n1", "head -c 100M /dev/urandom >garbage; sync garbage; rm garbage", "")
+	collected(200)
+	c.inTx("n1", `test ! -e x; UNUM lost show 1; UNUM lost restore 1 --to /tmp/found; cksum </tmp/found/work/x | cmp - sum; rm -r /tmp/found; UNUM lost drop 1`, "...work/x...")
+	collected(50)
+	c.must("n2", "UNUM fsck")
 }

@@ -119,10 +119,10 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	f.servers.Patience = n.catalog.Patience
 	f.servers.ServeClients(server.Clients{Gate: n.gate, Storage: f.space.ForClients(), Secret: f.key})
 	n.replicaAdded(n.replicas.Root())
-	f.tx = f.space.Transactions(n.file.Cluster, n.filePatience, n.part("tx"))
 	if f.lost, err = lostfound.Open(cfg.FS, dir.Join(datadir.DirLost), n.part("lostfound")); err != nil {
 		return err
 	}
+	f.tx = f.space.Transactions(n.file.Cluster, n.filePatience, f.lost.Needs, n.part("tx"))
 	f.lostChanges = volumes.NewLostChanges(volumes.LostChangesConfig{
 		Log: n.cfg.Log, Blocks: n.fs.blocks, Lost: n.fs.lost,
 		Bases: func(yield func(ids.BlockName) bool) error { return n.fs.tree.Bases(yield) },

@@ -150,6 +150,7 @@ func (s *Store) keepJournal(path string, f disk.File, h journalHead) (uint64, er
 	}
 	h.Length, h.Rest.Time = end, time.Now().UnixNano()
 	if h.Rest.Files, h.Rest.Bytes = t.count(); h.Rest.Files == 0 {
+		s.needed.Delete(h.Tx)
 		return 0, s.fs.Remove(path)
 	}
 	s.mu.Lock()
@@ -175,6 +176,9 @@ func (s *Store) openDiscarded() error {
 	}
 	slices.Sort(names) // numbers come first, so that none is used twice
 	for _, name := range names {
+		if strings.HasPrefix(name, compactPrefix) {
+			_ = s.fs.Remove(filepath.Join(dir, name)) // the next start tries again
+		}
 		id, err := strconv.ParseUint(name, 10, 64)
 		if err != nil && !strings.HasPrefix(name, openPrefix) {
 			continue
@@ -195,6 +199,9 @@ func (s *Store) openJournal(path string, id uint64) error {
 	}
 	defer f.Close()
 	h, err := readHead(f)
+	if h.Tx != "" {
+		s.needed.Store(h.Tx, nil)
+	}
 	if errs.Has(err, errs.Corrupt) { // the records may be intact; only root gets them
 		h.Rest.Why, h.Rest.Time = "damaged: "+err.Error(), time.Now().UnixNano()
 		h.Length, err = disk.Size(f)

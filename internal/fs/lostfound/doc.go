@@ -19,6 +19,7 @@
 // read as far as it is intact.
 //
 // A journal is a head of one sector, followed by records. It is named after its number once it is kept.
+// A compacted one refers to blocks of its transaction, which the cluster keeps while Store.Needs says so.
 //
 // # Invariants
 //

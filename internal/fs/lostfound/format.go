@@ -189,6 +189,8 @@ func (d *decoder) head() (r Rest, err error) {
 // Visitor is called with what a rest holds, in order: of each file File, then
 // Piece with its committed pieces and then with those that were changed.
 type Visitor struct {
+	// Block reads the blocks of a compacted journal. If it is nil, their pieces have only a range.
+	Block func(ids.Volume, ids.BlockName) ([]byte, error)
 	File  func(File) error
 	Piece func(e meta.Extent, changed bool) error
 }

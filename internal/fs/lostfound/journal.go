@@ -41,6 +41,9 @@ type Journal struct {
 	timer   *time.Timer // set while records wait for a sync
 	err     error
 	ended   bool
+
+	tight     bool  // the last claim left no space for as much again
+	compactAt int64 // the least end for the next compaction
 }
 
 // Begin returns an empty journal, which costs nothing before its first record. why is its reason after a crash.
@@ -71,7 +74,10 @@ func (j *Journal) Err() error {
 func (j *Journal) Check() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	least := usage{1, 2 * claimStep}
+	return j.fits(usage{1, 2 * claimStep})
+}
+
+func (j *Journal) fits(least usage) error {
 	if _, err := j.store.reserve(&j.head, least); err != nil {
 		return err
 	}
@@ -92,6 +98,15 @@ func (j *Journal) Append(records ...Record) {
 	if j.err != nil || j.ended || len(records) == 0 {
 		return
 	}
+	if j.append(records...); j.timer == nil {
+		j.timer = time.AfterFunc(syncAfter, j.Sync)
+	}
+}
+
+func (j *Journal) append(records ...Record) {
+	if j.err != nil {
+		return
+	}
 	j.buf = j.buf[:0]
 	for _, r := range records {
 		if r.Kind == Write {
@@ -100,9 +115,7 @@ func (j *Journal) Append(records ...Record) {
 		j.buf = append(appendItem(j.buf, &r), r.Data...)
 	}
 	j.records += len(records)
-	if j.fail(j.write(j.buf)); j.timer == nil {
-		j.timer = time.AfterFunc(syncAfter, j.Sync)
-	}
+	j.fail(j.write(j.buf))
 }
 
 func (j *Journal) write(b []byte) error {
@@ -119,6 +132,7 @@ func (j *Journal) write(b []byte) error {
 		if err := j.store.evict(victims); err != nil {
 			return err
 		}
+		j.tight = j.claimed.bytes >= claimStep && j.fits(usage{bytes: j.claimed.bytes + compactMargin}) != nil
 	}
 	if j.file == nil {
 		if err := j.store.fs.MkdirAll(filepath.Dir(j.path), 0o700); err != nil {
@@ -212,7 +226,7 @@ func (j *Journal) Keep(why string) (id uint64, err error) {
 
 // Drop deletes a journal that Keep has not ended.
 func (j *Journal) Drop() {
-	if err := j.finish(func(disk.File) error { return j.store.fs.Remove(j.path) }); err != nil {
+	if err := j.finish(func(disk.File) error { j.store.needed.Delete(j.head.Tx); return j.store.fs.Remove(j.path) }); err != nil {
 		j.store.log.Warn("cannot remove a journal that is no longer needed", "file", j.path, "err", err)
 	}
 }

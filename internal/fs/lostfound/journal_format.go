@@ -27,6 +27,7 @@ const (
 	SetXattr                    // Name has Value
 	RemoveXattr                 // Name has no value
 	Close                       // a writer has closed Ino
+	Stored                      // Len bytes at Off are in Block, at From
 )
 
 // Record is one change in a Journal.
@@ -42,6 +43,9 @@ type Record struct {
 	Time  int64      `cbor:"9,keyasint,omitempty"`
 	Sum   uint32     `cbor:"10,keyasint,omitempty"` // of Data; Append sets it
 	Data  []byte     `cbor:"-"`
+
+	Block *ids.BlockName `cbor:"11,keyasint,omitempty"`
+	From  uint32         `cbor:"12,keyasint,omitempty"`
 }
 
 // journalHead describes a journal.
@@ -51,6 +55,7 @@ type journalHead struct {
 	Part   bool    `cbor:"3,keyasint,omitempty"` // it had no space for later records
 	Spare  bool    `cbor:"4,keyasint,omitempty"` // see Store.Begin
 	Payer  account `cbor:"5,keyasint"`
+	Tx     string  `cbor:"6,keyasint,omitempty"` // the transaction whose blocks it needs
 }
 
 const (
@@ -114,6 +119,8 @@ func (r *Record) valid() bool {
 	switch r.Kind {
 	case Create, Base, SetAttr:
 		return r.Attr != nil && r.Attr.Size <= meta.MaxFile
+	case Stored:
+		return r.Block != nil && r.Len <= ids.MaxBlock && r.Off <= meta.MaxFile
 	case Write:
 		return r.Len <= wire.MaxFrame && r.Off <= meta.MaxFile
 	}

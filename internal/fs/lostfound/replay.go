@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
@@ -31,16 +32,27 @@ type node struct {
 	pieces  []piece // later ones over earlier ones
 }
 
-// piece is the range of a file that remains of a Write, or zeros if at is 0.
+// piece is the range of a file that remains of a Write or a Stored, or zeros if size is 0.
 type piece struct {
 	from, to  uint64
 	off       uint64 // of the Write in the file
-	at        int64  // of its data in the journal
+	at        int64  // of its data in the journal or the block
 	size, sum uint32
+	block     *ids.BlockName
 }
 
-// read returns all data of the piece's Write.
-func (p piece) read(f io.ReaderAt) ([]byte, error) {
+// read returns all data of a piece's record.
+func (n *node) read(p piece, f io.ReaderAt, v Visitor) ([]byte, error) {
+	if p.block != nil {
+		if v.Block == nil {
+			return nil, nil
+		}
+		data, err := v.Block(n.Attr.Ino.Volume(), *p.block)
+		if err != nil || int64(len(data)) < p.at+int64(p.size) {
+			return nil, cmp.Or(err, damaged("a block is shorter than its extent"))
+		}
+		return data[p.at:][:p.size], nil
+	}
 	data := make([]byte, p.size)
 	if got, err := f.ReadAt(data, p.at); got < len(data) {
 		return nil, err
@@ -51,9 +63,13 @@ func (p piece) read(f io.ReaderAt) ([]byte, error) {
 	return data, nil
 }
 
+func newTree(content bool) *tree {
+	return &tree{names: map[binding]ids.Inode{}, nodes: map[ids.Inode]*node{}, content: content}
+}
+
 // replay also returns where the intact records end.
 func replay(f io.ReaderAt, length int64, content bool) (*tree, int64, error) {
-	t := &tree{names: map[binding]ids.Inode{}, nodes: map[ids.Inode]*node{}, content: content}
+	t := newTree(content)
 	end, err := readRecords(f, length, t.apply)
 	maps.DeleteFunc(t.nodes, func(_ ids.Inode, n *node) bool { return !n.Content || n.Attr.Nlink == 0 })
 	return t, end, err
@@ -86,8 +102,11 @@ func (n *node) apply(r *Record, data int64) {
 		n.Attr, n.Cut = *r.Attr, min(n.Cut, r.Attr.Size)
 	case Write:
 		n.written += r.Len
-		n.pieces = append(n.pieces, piece{r.Off, r.Off + r.Len, r.Off, data, uint32(r.Len), r.Sum})
+		n.pieces = append(n.pieces, piece{r.Off, r.Off + r.Len, r.Off, data, uint32(r.Len), r.Sum, nil})
 		n.Attr.Size, n.Attr.Mtime, n.Content, n.Unfinished = max(n.Attr.Size, r.Off+r.Len), r.Time, true, true
+	case Stored:
+		n.written += r.Len
+		n.pieces = append(n.pieces, piece{r.Off, r.Off + r.Len, r.Off, int64(r.From), uint32(r.Len), 0, r.Block})
 	case Punch:
 		if n.remove(r.Off, r.Off+r.Len); r.Off < n.Cut {
 			n.pieces = append(n.pieces, piece{from: r.Off, to: min(r.Off+r.Len, n.Cut)})
@@ -160,9 +179,15 @@ func (t *tree) sorted() []*node {
 
 func (t *tree) visit(f io.ReaderAt, v Visitor) error {
 	for _, n := range t.sorted() {
-		count := len(n.pieces) // damage costs only its own file
-		n.pieces = slices.DeleteFunc(n.pieces, func(p piece) bool { _, err := p.read(f); return err != nil })
-		n.Known, n.Unfinished = n.Cut == 0, n.Unfinished || len(n.pieces) < count
+		intact := n.pieces[:0] // damage costs only its own file
+		for _, p := range n.pieces {
+			if _, err := n.read(p, f, v); err == nil {
+				intact = append(intact, p)
+			} else if p.block != nil && !errs.Has(err, errs.IO) && !errs.Has(err, errs.Corrupt) { // its holders may return
+				return err
+			}
+		}
+		n.pieces, n.Known, n.Unfinished = intact, n.Cut == 0, n.Unfinished || len(intact) < len(n.pieces)
 		if err := v.File(n.File); err != nil {
 			return err
 		}
@@ -177,7 +202,13 @@ func (t *tree) visit(f io.ReaderAt, v Visitor) error {
 func (n *node) visitPieces(f io.ReaderAt, v Visitor) error {
 	var e meta.Extent
 	for _, p := range n.pieces {
-		data, err := p.read(f)
+		if p.block != nil && v.Block == nil {
+			if err := v.Piece(meta.Extent{Off: p.from, Len: uint32(p.to - p.from)}, true); err != nil {
+				return err
+			}
+			continue
+		}
+		data, err := n.read(p, f, v)
 		if err != nil {
 			return err
 		}
@@ -189,7 +220,7 @@ func (n *node) visitPieces(f io.ReaderAt, v Visitor) error {
 				e = meta.Extent{}
 			}
 			size := min(p.to-off, uint64(ids.MaxBlock-e.Len))
-			if e.Data = append(e.Data, make([]byte, size)...); p.at != 0 {
+			if e.Data = append(e.Data, make([]byte, size)...); p.size != 0 {
 				copy(e.Data[e.Len:], data[off-p.off:])
 			}
 			e.Off, e.Len = off-uint64(e.Len), uint32(len(e.Data))

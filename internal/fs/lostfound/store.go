@@ -42,6 +42,7 @@ type Store struct {
 	log *slog.Logger
 
 	writing sync.Mutex // one writes or removes at a time
+	needed  sync.Map   // its keys are the journalHead.Tx of all journals
 
 	mu      sync.Mutex // guards what follows
 	rests   map[uint64]*kept
@@ -396,6 +397,7 @@ func (s *Store) Drop(id uint64) error {
 	s.mu.Lock()
 	if h := s.discarded[id]; h != nil {
 		s.charge(h.Payer, usage{1, h.Length}, -1)
+		s.needed.Delete(h.Tx)
 	}
 	delete(s.discarded, id)
 	delete(s.rests, id)
@@ -408,7 +410,7 @@ func (s *Store) Drop(id uint64) error {
 func (s *Store) Blocks() ([]ids.BlockName, error) {
 	var out []ids.BlockName
 	for _, r := range s.List() {
-		if r.Discarded() { // it names none
+		if r.Discarded() { // the cluster keeps its blocks
 			continue
 		}
 		s.mu.Lock()

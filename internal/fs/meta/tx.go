@@ -15,6 +15,8 @@ const (
 	txRules = 2
 	// txCtimeRules are the first Rules that set Attr.TxCtime.
 	txCtimeRules = 3
+	// txKeepRules are the first Rules with TxKeep and TxForget.
+	txKeepRules = 3
 	// MaxChunkOps bounds the operations that one entry stages or applies, so that the applier pauses only briefly.
 	MaxChunkOps = 1024
 	// KeptOutcomes is how many outcomes of transactions a volume remembers, besides those of View.TxLatest.
@@ -59,6 +61,8 @@ const (
 	TxApply                     // commit the prepared transaction, and apply chunk Seq
 	TxCommit                    // commit a transaction that has prepared nothing here
 	TxAbort                     // abort, unless it is committed
+	TxKeep                      // let the pins outlast an abort, from Time on
+	TxForget                    // remove the pins that have outlasted an abort
 )
 
 // TxCommand is one step of a transaction in one volume.
@@ -71,6 +75,7 @@ type TxCommand struct {
 	Ops     []Op           `cbor:"6,keyasint,omitempty"`
 	Attempt uint32         `cbor:"7,keyasint,omitempty"` // counts a transaction's preparations from 1
 	Keepers []TxKeeper     `cbor:"8,keyasint,omitempty"`
+	Time    int64          `cbor:"11,keyasint,omitempty"` // Unix nanoseconds
 
 	// With TxPrepare in the root volume:
 	Volumes []ids.Volume `cbor:"9,keyasint,omitempty"`  // all that the transaction prepares
@@ -115,6 +120,8 @@ type TxRecord struct {
 	Unused   uint64       `cbor:"4,keyasint,omitempty"` // pinned bytes that no applied chunk has written
 	Released uint32       `cbor:"5,keyasint,omitempty"` // the last such attempt
 	Volumes  []ids.Volume `cbor:"6,keyasint,omitempty"` // as in TxCommand
+	Kept     int64        `cbor:"7,keyasint,omitempty"` // the Time of TxKeep
+	Aborted  bool         `cbor:"8,keyasint,omitempty"` // only its pins remain
 }
 
 // Reserved reports whether an inode number belongs to the transaction.
@@ -131,7 +138,7 @@ func (c *Command) checkTx() error {
 	switch {
 	case x == nil:
 		return nil
-	case c.Rules < txRules, x.ID.Node == 0, x.Step < TxReserve, x.Step > TxAbort, len(x.Ops) > MaxChunkOps,
+	case c.Rules < txRules, x.ID.Node == 0, x.Step < TxReserve, x.Step > TxForget, x.Step > TxAbort && c.Rules < txKeepRules, len(x.Ops) > MaxChunkOps,
 		x.Step == TxPin && (x.Block == nil || x.Count > ids.MaxBlock):
 		return errs.E(errs.Invalid, "command", "", "malformed step %d of a transaction", x.Step)
 	}
@@ -190,10 +197,16 @@ func committing() *Results { return refused(errs.Busy, "a transaction is being c
 func (t *txn) txStep(c *TxCommand) *Results {
 	rec, outcome, prepared := t.txRecord(c.ID), t.txOutcome(c.ID), t.known().prepared(c.ID)
 	res, r := &Results{}, done
+	if rec.Aborted { // the record can outlast the outcome
+		outcome = TxAborted
+	}
 	switch {
+	case c.Step == TxForget && rec.Aborted:
+		t.txDiscard(c.ID, &rec)
+		return res
 	case c.Step == TxApply && prepared && c.Seq == rec.Applied:
 		return t.txApply(c, &rec)
-	case c.Step == TxApply, outcome != TxUndecided && c.Step >= TxRelease:
+	case c.Step == TxApply, c.Step == TxForget, outcome != TxUndecided && c.Step >= TxRelease && c.Step != TxKeep:
 		return res
 	case outcome != TxUndecided:
 		return refused(errs.Stale, TxAbandoned)
@@ -204,8 +217,7 @@ func (t *txn) txStep(c *TxCommand) *Results {
 		t.txDiscard(c.ID, &rec)
 		return res
 	case c.Step == TxCommit, c.Step == TxAbort: // a disaster recovery can lose a preparation
-		t.txDecide(c.ID, TxAborted)
-		t.txDiscard(c.ID, &rec)
+		t.txAbort(c.ID, &rec)
 		return res
 	case c.Step == TxRelease:
 		if prepared && c.Attempt > rec.Released {
@@ -221,6 +233,8 @@ func (t *txn) txStep(c *TxCommand) *Results {
 	case c.Step == TxReserve:
 		res.Ops = make([]Result, 1)
 		res.Ops[0].Ino, r = t.txReserve(c, &rec)
+	case c.Step == TxKeep:
+		rec.Kept = c.Time
 	case c.Step == TxPin:
 		if key := t.pinKey(c.ID, c.Block); !t.Has(key) {
 			t.save(key, c.Count)
@@ -360,6 +374,19 @@ func (t *txn) txDecide(id TxID, o TxOutcome) {
 	t.save(slot, id)
 	t.save(t.txKey(tagOutcome, id), o)
 	t.counts().Outcomes++
+}
+
+// txAbort leaves the outcome, and after TxKeep the pins.
+func (t *txn) txAbort(id TxID, rec *TxRecord) {
+	if t.txDecide(id, TxAborted); rec.Kept == 0 {
+		t.txDiscard(id, rec)
+		return
+	}
+	t.clear(t.txKey(tagStaged, id), t.txKey(tagStaged, id, stagedPin))
+	t.save(t.txKey(tagTx, id), &TxRecord{Unused: rec.Unused, Kept: rec.Kept, Aborted: true})
+	if t.known().prepared(id) {
+		t.counts().Prepared = nil
+	}
 }
 
 // txDiscard deletes everything of a transaction but its outcome.

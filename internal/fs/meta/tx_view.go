@@ -30,7 +30,7 @@ func (v View) TxCounts() (_ TxCounts, err error) {
 	return counts, nil
 }
 
-// Transactions lists the unfinished transactions.
+// Transactions lists the unfinished transactions, and the aborted ones that still pin blocks.
 func (v View) Transactions() (_ []TxID, err error) {
 	defer kv.Catch(&err)
 	return v.s.transactions(), nil
@@ -57,6 +57,12 @@ func (v View) TxOutcome(id TxID) (_ TxOutcome, err error) {
 func (v View) TxLatest() (_ map[ids.Volume]TxID, err error) {
 	defer kv.Catch(&err)
 	return v.s.txLatest(), nil
+}
+
+// TxRecord returns a transaction's record.
+func (v View) TxRecord(id TxID) (_ TxRecord, err error) {
+	defer kv.Catch(&err)
+	return v.s.txRecord(id), nil
 }
 
 // TxHolds returns a transaction's record, and TxRecord.Existing of its chunks.

@@ -378,7 +378,7 @@ const MaxReserved = 1 << 16
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
 // the first release; 2 add lock domains, atomic commands, transactions, the users of client nodes and the boundary of ImagesName.
-// 3 add Attr.TxCtime, Take, FenceJob and KillSetgid.
+// 3 add Attr.TxCtime, Take, FenceJob, KillSetgid and TxKeep.
 const Rules = 3
 
 // Reach says where the leases of one session can be, that of the leader's own

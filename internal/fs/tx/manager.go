@@ -50,6 +50,8 @@ type Config struct {
 	Quota func(ids.Volume) uint64
 	// RequireSpace fails unless the disks have space for that many more bytes.
 	RequireSpace func(ctx context.Context, v ids.Volume, bytes uint64) error
+	// Needs reports whether this node still needs the blocks of a closed transaction that has called Keep.
+	Needs func(id string) bool
 	// Patience returns how long transactions wait for an outage to pass. Nil: 0.
 	Patience func() time.Duration
 	Log      *slog.Logger
@@ -71,7 +73,7 @@ func New(cfg Config) *Manager {
 	if cfg.Patience == nil {
 		cfg.Patience = func() time.Duration { return 0 }
 	}
-	m := &Manager{cfg: cfg, timing: timing{resolveEvery, preparedSilence, preparedStall},
+	m := &Manager{cfg: cfg, timing: timing{resolveEvery, preparedSilence, preparedStall, openSilence},
 		duration: metric.Durations("unum_tx_commit_seconds", "Duration of the commits that this node coordinated."),
 		commits:  prometheus.NewCounterVec(prometheus.CounterOpts{Name: "unum_tx_commits_total", Help: "Commits that this node coordinated, by outcome."}, []string{"outcome"})}
 	for _, outcome := range []string{"committed", "conflict", "failed", "unknown"} {

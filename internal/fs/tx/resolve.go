@@ -33,13 +33,14 @@ const (
 	closeLimit = 10 * time.Second
 )
 
-// timing holds resolveEvery, preparedSilence and preparedStall, which tests change.
-type timing struct{ every, silence, stall time.Duration }
+// timing holds resolveEvery, preparedSilence, preparedStall and openSilence, which tests change.
+type timing struct{ every, silence, stall, openSilence time.Duration }
 
 // activity is a coordinator's report on a transaction.
 type activity struct {
 	Running bool   `cbor:"1,keyasint,omitempty"`
 	Steps   uint64 `cbor:"2,keyasint,omitempty"` // see Tx.steps
+	Needed  bool   `cbor:"3,keyasint,omitempty"` // its kept blocks
 }
 
 func (m *Manager) serveRunning(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
@@ -49,7 +50,9 @@ func (m *Manager) serveRunning(_ context.Context, _ ids.Node, req, _ []byte) (an
 	}
 	var a activity
 	if t, open := m.open.Load(id); open {
-		a = activity{Running: t.(*Tx).ctx.Err() == nil, Steps: t.(*Tx).steps.Load()}
+		a = activity{Running: t.(*Tx).ctx.Err() == nil, Steps: t.(*Tx).steps.Load(), Needed: true}
+	} else {
+		a.Needed = m.cfg.Needs(m.format(id))
 	}
 	return a, nil, nil
 }
@@ -130,7 +133,7 @@ func (m *Manager) abandoned(ctx context.Context, v ids.Volume, id meta.TxID, w *
 	case err != nil && w.prepared:
 		return now.Sub(w.heard) >= m.timing.silence
 	case err != nil:
-		return now.Sub(w.heard) >= max(openSilence, m.cfg.Patience())
+		return now.Sub(w.heard) >= max(m.timing.openSilence, m.cfg.Patience())
 	case !a.Running:
 		return true
 	case !wasPrepared || !w.prepared:
@@ -150,6 +153,10 @@ func (m *Manager) abandoned(ctx context.Context, v ids.Volume, id meta.TxID, w *
 func (m *Manager) watch(ctx context.Context, v ids.Volume, id meta.TxID) {
 	w := watchdog{heard: clock.Awake(), advanced: clock.Awake()}
 	for ; ctx.Err() == nil && slices.Contains(m.unfinished(v), id); clock.Sleep(ctx, m.timing.every) {
+		if rec, _ := m.local(v).TxRecord(id); rec.Aborted { // unfinished reports an unreadable replica
+			m.watchKept(ctx, v, id, time.Unix(0, rec.Kept))
+			return
+		}
 		abandoned := m.abandoned(ctx, v, id, &w)
 		outcome, err := m.local(0).TxOutcome(id)
 		if outcome == meta.TxUndecided {

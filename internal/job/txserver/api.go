@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"path"
 	"slices"
 	"strings"
@@ -102,6 +103,9 @@ func (s *Server) keep(journal *lostfound.Journal, resp *api.TransactionResponse,
 	if resp.Lost, err = journal.Keep("transaction " + resp.Id + ": " + why); err != nil {
 		s.cfg.Log.Warn("cannot keep all files of an aborted transaction", "id", resp.Id, "err", err)
 		resp.Warning = strings.TrimPrefix(resp.Warning+"; not all that the command wrote could be kept: "+api.Text(errs.Line(err)), "; ")
+	}
+	if resp.Lost != 0 && s.cfg.Lost.Needs(resp.Id) {
+		resp.Warning = strings.TrimPrefix(fmt.Sprintf("%s; the kept files take space in the cluster, which unum lost drop %d frees", resp.Warning, resp.Lost), "; ")
 	}
 }
 

@@ -145,7 +145,11 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 		}
 		return nil
 	}
-	return a.cfg.Lost.Read(req.Id, lostfound.Visitor{Piece: piece, File: func(f lostfound.File) error {
+	var stored func(ids.Volume, ids.BlockName) ([]byte, error)
+	if req.Content {
+		stored = func(v ids.Volume, name ids.BlockName) ([]byte, error) { return files.Block(ctx, v, name) }
+	}
+	return a.cfg.Lost.Read(req.Id, lostfound.Visitor{Piece: piece, Block: stored, File: func(f lostfound.File) error {
 		get := func(ctx context.Context, name ids.BlockName) ([]byte, error) {
 			return files.Block(ctx, f.Attr.Ino.Volume(), name)
 		}

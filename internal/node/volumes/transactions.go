@@ -13,10 +13,11 @@ import (
 )
 
 // Transactions returns the node's transaction coordinator.
-func (sp *Space) Transactions(cluster string, patience func() time.Duration, log *slog.Logger) *tx.Manager {
+func (sp *Space) Transactions(cluster string, patience func() time.Duration, needs func(id string) bool, log *slog.Logger) *tx.Manager {
 	cat := sp.cfg.Catalog
 	return tx.New(tx.Config{Cluster: cluster, Self: sp.cfg.Self, Peers: sp.cfg.RPC, Host: sp.cfg.Replicas.Host(), Blocks: sp.cfg.Blocks, RequireSpace: sp.require, Log: log,
 		Patience: patience,
+		Needs:    needs,
 		Quota:    func(v ids.Volume) uint64 { return cat.Settings(v).Quota },
 		Deleted:  func(v ids.Volume) bool { return catalog.Deleted(cat.Volumes(), v) },
 		Volumes: func(ctx context.Context) (all []ids.Volume, err error) {

@@ -144,9 +144,14 @@ func (v *View) buffer(ino ids.Inode, off uint64, data []byte) error {
 // Write changes content. The kernel knows the file's true size, so appends need no care.
 func (v *View) Write(_ context.Context, req vfs.Request, ino ids.Inode, _, off uint64, data []byte, w vfs.WriteInfo) (int, error) {
 	err := v.do(ino, func(vol *volume) (err error) {
-		for v.storing >= maxStoring && err == nil {
+		for (v.storing >= maxStoring || v.storing > 0 && v.cfg.Journal.Crowded()) && err == nil {
 			req.Waits()
 			err = v.wait(v.ctx)
+		}
+		if err == nil && v.cfg.Journal.Crowded() {
+			req.Waits()
+			v.cfg.Journal.Compact(v.cfg.Source.ID(), v.describeContent)
+			err = v.usable()
 		}
 		if err == nil && !w.FromCache {
 			_, err = vol.dropPrivileges(req, ino, w.KillPriv)

@@ -36,7 +36,40 @@ func (v *View) noteName(at place, ino ids.Inode) {
 	v.note(lostfound.Record{Kind: lostfound.Bind, Dir: at.dir, Name: []byte(at.name), Ino: ino})
 }
 
-// appendNotes dooms the view if an abort would lose moved files. Other transactions may outgrow the journal.
+// describeContent tells a journal that is being compacted where the new content is. Only what is in no stored block yet
+// stays in the journal.
+func (v *View) describeContent(add func(lostfound.Record)) error {
+	ctx, cancel := v.within(sourceLimit)
+	defer cancel()
+	if err := v.cfg.Source.Keep(ctx); errs.Has(err, errs.NoSpace) {
+		return err
+	} else if err != nil {
+		return v.fatal(err)
+	}
+	for _, vol := range v.volumes {
+		for ino, edit := range vol.edits {
+			if edit&written == 0 {
+				continue
+			}
+			if err := vol.extents(ino, 0, func(e meta.Extent) bool {
+				if b := v.blockOf(&e); b != nil && b.data != nil {
+					add(lostfound.Record{Kind: lostfound.Write, Ino: ino, Off: e.Off, Data: b.data[e.From:][:e.Len]})
+				} else if b != nil {
+					add(lostfound.Record{Kind: lostfound.Stored, Ino: ino, Off: e.Off, Len: uint64(e.Len), Block: &b.name, From: e.From})
+				}
+				return true
+			}); err != nil {
+				return v.fatal(err)
+			}
+		}
+	}
+	for ino, r := range v.runs {
+		add(lostfound.Record{Kind: lostfound.Write, Ino: ino, Off: r.off, Data: r.data})
+	}
+	return nil
+}
+
+// appendNotes dooms the view if an abort would lose moved files. Other transactions continue if the journal fails.
 func (v *View) appendNotes() error {
 	v.cfg.Journal.Append(v.notes...)
 	clear(v.notes)

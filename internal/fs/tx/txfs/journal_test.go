@@ -1,6 +1,7 @@
 package txfs
 
 import (
+	"bytes"
 	"math/rand/v2"
 	"os/exec"
 	"strings"
@@ -33,6 +34,11 @@ func (x *transaction) crash() map[string]*recovered {
 				_, err = base.view.Read(x.t.Context(), root, f.Attr.Ino, 0, 0, last.data[:f.Cut])
 			}
 			return err
+		}, Block: func(_ ids.Volume, name ids.BlockName) ([]byte, error) {
+			if data, _ := x.blocks.Load(name); x.keeps > 0 && s.Needs(x.ID()) {
+				return data.([]byte), nil
+			}
+			return nil, errs.IO.Err()
 		}, Piece: func(e meta.Extent, _ bool) error { copy(last.data[e.Off:e.End()], e.Data); return nil }}))
 	}
 	return files
@@ -46,7 +52,13 @@ func TestJournalMatchesTheView(t *testing.T) {
 	for round := range 60 {
 		x := r.begin()
 		x.survey("/") // the journal knows only the hard links that were looked up
-		trace(randomActions(random, noise, 80), x.do)
+		steps := 0
+		trace(randomActions(random, noise, 80), func(a action) (string, error) {
+			if steps++; round%2 == 1 && steps%(10+round) == 0 {
+				x.compact()
+			}
+			return x.do(a)
+		})
 		files, vol := x.crash(), x.view.volumes[0]
 		looks, _ := x.survey("/")
 		for _, look := range looks {
@@ -75,10 +87,41 @@ func TestJournalMatchesTheView(t *testing.T) {
 }
 
 func TestJournalMarksOpenFiles(t *testing.T) {
-	files := newRig(t).begin().script("open /closed; write; open /open; write").crash()
-	if files["/closed"].Unfinished || !files["/open"].Unfinished {
-		t.Errorf("%+v\n%+v", files["/closed"], files["/open"])
+	x := newRig(t).begin().script("open /closed; write; open /open; write")
+	for range 2 {
+		if files := x.crash(); files["/closed"].Unfinished || !files["/open"].Unfinished {
+			t.Errorf("%+v\n%+v", files["/closed"], files["/open"])
+		}
+		x.compact()
 	}
+}
+
+func (x *transaction) compact() {
+	x.view.stores.Wait()
+	x.view.cfg.Journal.Compact(x.ID(), x.view.describeContent)
+}
+
+func TestTransactionLargerThanItsJournal(t *testing.T) {
+	noise := make([]byte, 40<<20)
+	rand.NewChaCha8([32]byte{}).Read(noise)
+	x := newRig(t).begin()
+	x.disk.SetSize(100 << 20) // about 12 MiB for the journal
+	want := map[string][]byte{"/large": noise, "/medium": noise[1:300_000], "/small": noise[2:99]}
+	for path, data := range want {
+		x.script("open " + path)
+		for off := 0; off < len(data); off += 100_000 {
+			_, err := x.do(action{verb: "write", off: uint64(off), data: data[off:min(off+100_000, len(data))]})
+			check(t, err)
+		}
+	}
+	x.release(0)
+	files := x.crash()
+	for path, data := range want {
+		if f := files[path]; f == nil || f.Unfinished || !bytes.Equal(f.data, data) {
+			t.Errorf("%s is not kept: %v", path, x.view.cfg.Journal.Err())
+		}
+	}
+	x.commit()
 }
 
 func TestJournalOfAnotherUsersFileIsRoots(t *testing.T) {

@@ -77,6 +77,7 @@ type transaction struct {
 	limit   int   // of memory
 	used    []ids.Inode
 	slots   [2]slot
+	keeps   int // calls of Keep
 }
 
 const testOwner = 1000
@@ -123,6 +124,9 @@ func (x *transaction) Store(_ context.Context, _ ids.Volume, data []byte) (ids.B
 	x.blocks.Store(name, bytes.Clone(data))
 	return name, x.broken
 }
+
+func (x *transaction) Keep(context.Context) error { x.keeps++; return nil }
+func (x *transaction) ID() string                 { return "tx" }
 
 func (x *transaction) Read(_ context.Context, _ ids.Inode, e meta.Extent) ([]byte, error) {
 	data, _ := x.blocks.Load(*e.Block)

@@ -38,6 +38,9 @@ type Source interface {
 	Reserve(ctx context.Context, v ids.Volume, n int) (ids.Inode, error)
 	// Store saves a block. The data does not change afterwards.
 	Store(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error)
+	// Keep makes the stored blocks outlast an abort, while a journal names the ID. Class NoSpace is a harmless refusal.
+	Keep(ctx context.Context) error
+	ID() string
 	// Read returns the bytes of a file's extent, whose block is the base's or comes from Store.
 	Read(ctx context.Context, ino ids.Inode, e meta.Extent) ([]byte, error)
 }
