@@ -3,13 +3,17 @@ package lostfound
 import (
 	"errors"
 	"path/filepath"
+	"strings"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 )
 
 const (
 	// compactPrefix begins the name of a journal's successor until that is complete.
 	compactPrefix = "new-"
+	// unknownTx and a file name stand for the transaction of a journal whose header is unreadable.
+	unknownTx = "?"
 	// compactMargin is the space that a journal needs besides that of its successor, in bytes: for the writes until the
 	// compaction, and for what both claim ahead.
 	compactMargin = 4 * claimStep
@@ -44,15 +48,16 @@ func (j *Journal) Compact(tx string, content func(add func(Record)) error) {
 
 func (j *Journal) compact(tx string, content func(add func(Record)) error) error {
 	s := j.store
-	if err := s.evict(s.selectDiscarded(func(h *journalHead) bool { // or a nightly failure would pile up in the cluster
-		return h.Tx != "" && h.Payer == j.head.Payer && h.age() >= protectedFor
-	})); err != nil {
-		return err
-	}
 	dir, name := filepath.Split(j.path)
 	next := &Journal{store: s, path: dir + compactPrefix + name, end: headSize, head: j.head}
 	next.head.Tx = tx
 	err := j.summarize(func(r Record) { next.append(r) }, content)
+	if errs.Has(err, errs.NoSpace) { // the cluster keeps too much; the next attempt may fit
+		old := s.selectDiscarded(func(h *journalHead) bool {
+			return h.Tx != "" && h.Payer == j.head.Payer && h.age() >= protectedFor
+		})
+		err = errors.Join(err, s.evict(old[:min(1, len(old))]))
+	}
 	if err = errors.Join(err, next.err); err == nil && next.file != nil {
 		if err = next.file.Sync(); err == nil {
 			err = s.fs.Rename(next.path, j.path)
@@ -123,8 +128,12 @@ func (j *Journal) summarize(add func(Record), content func(add func(Record)) err
 	return content(addContent)
 }
 
-// Needs reports whether a journal, open or kept, refers to the blocks of a transaction.
+// Needs reports whether a journal, open or kept, may refer to the blocks of a transaction.
 func (s *Store) Needs(tx string) bool {
-	_, is := s.needed.Load(tx)
-	return is
+	for key := range s.needed.Range {
+		if key == tx || strings.HasPrefix(key.(string), unknownTx) {
+			return true
+		}
+	}
+	return false
 }

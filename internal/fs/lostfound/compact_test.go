@@ -70,11 +70,39 @@ func TestCompactedJournalNeedsItsBlocks(t *testing.T) {
 		}
 		for _, stays := range []bool{true, false} {
 			j = writeFile(s, 1, false, 2, []byte("abc"))
-			j.Compact("next", inBlock)
+			if j.Compact("next", inBlock); !s.Needs("first") {
+				t.Fatal("evicted although the cluster has room")
+			}
+			j.Compact("next", func(func(Record)) error { return errFull })
 			if j.Drop(); s.Needs("first") != stays || s.Needs("next") || !stays && s.used != (usage{}) {
 				t.Errorf("needed: %v, %v; %+v", s.Needs("first"), s.Needs("next"), s.used)
 			}
 			time.Sleep(protectedFor)
 		}
 	})
+}
+
+func TestDamagedHeaderKeepsBlocks(t *testing.T) {
+	m := newDisk(t)
+	s := open(t, m)
+	j := writeFile(s, 1, false, 2, []byte("abc"))
+	j.Compact("tx", inBlock)
+	id, err := j.Keep("")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := disk.OpenReadWrite(m, s.discardedFile(id))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if _, err := f.WriteAt([]byte("damage"), 20); err != nil {
+		t.Fatal(err)
+	}
+	if s = open(t, m.Clone()); !s.Needs("tx") {
+		t.Error("the cluster may free the blocks")
+	}
+	if err := s.Drop(id); err != nil || s.Needs("tx") {
+		t.Errorf("needed after the drop: %v, %v", s.Needs("tx"), err)
+	}
 }

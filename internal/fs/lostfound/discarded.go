@@ -193,12 +193,15 @@ func (s *Store) openDiscarded() error {
 
 // openJournal takes the number 0 for an open journal.
 func (s *Store) openJournal(path string, id uint64) error {
+	var h journalHead
 	f, err := disk.OpenReadWrite(s.fs, path)
-	if err != nil {
-		return err
+	if err == nil {
+		defer f.Close()
+		h, err = readHead(f)
 	}
-	defer f.Close()
-	h, err := readHead(f)
+	if err != nil {
+		h.Tx = unknownTx + filepath.Base(path)
+	}
 	if h.Tx != "" {
 		s.needed.Store(h.Tx, nil)
 	}
