@@ -40,6 +40,9 @@ type Job struct {
 	Peak  int64 `cbor:"60,keyasint,omitempty"` // bytes of memory without the page cache, once finished; 0: unknown
 	Cause Cause `cbor:"61,keyasint,omitempty"` // of its end, where the queue needs to know
 
+	// Steps are those of this run, in the order of their starts. Copies of a Job share the array, so it is never changed.
+	Steps []Step `cbor:"170,keyasint,omitempty"`
+
 	// FinishedAt is the revision at which the cluster state recorded the end.
 	FinishedAt uint64 `cbor:"-"`
 
@@ -74,6 +77,7 @@ type Limits struct {
 	MilliCPUs int64 `cbor:"1,keyasint,omitempty"`
 	Memory    int64 `cbor:"2,keyasint,omitempty"` // bytes
 	Urgent    bool  `cbor:"3,keyasint,omitempty"` // it has a deadline, so other jobs yield their CPU to it
+	Bind      bool  `cbor:"4,keyasint,omitempty"` // it sees only as many processors as MilliCPUs needs
 }
 
 // Spec is what the user asked for. It is the same in every incarnation.
@@ -108,6 +112,10 @@ type Local struct {
 	Limits Limits `cbor:"62,keyasint,omitzero"`
 	Queued bool   `cbor:"63,keyasint,omitempty"` // it is a task of the batch queue
 
+	Allocation ids.Job `cbor:"171,keyasint,omitempty"` // the queued job whose resources this attached one uses
+	Session    ids.Job `cbor:"172,keyasint,omitempty"` // of an interactive job: the attached job that does its work
+	Parts      Parts   `cbor:"173,keyasint,omitzero"`
+
 	Replica *Replica `cbor:"70,keyasint,omitempty"`
 
 	Net        *Network `cbor:"80,keyasint,omitempty"` // nil: it uses its node's network
@@ -123,6 +131,13 @@ type Local struct {
 	Saved   int64    `cbor:"34,keyasint,omitempty"` // time of the latest
 	Unsaved string   `cbor:"35,keyasint,omitempty"` // why the attempt after it failed
 	Resumed *Resumed `cbor:"36,keyasint,omitempty"`
+}
+
+// Parts sums up the attached jobs that have run for a job on the other nodes of its allocation.
+type Parts struct {
+	CPU     int64  `cbor:"1,keyasint,omitempty"` // nanoseconds
+	Peak    int64  `cbor:"2,keyasint,omitempty"` // bytes of memory, of the largest
+	Starved string `cbor:"3,keyasint,omitempty"` // how the first ran out of memory
 }
 
 // Caller identifies the process that waits for an attached job.

@@ -192,7 +192,7 @@ func (j *Job) schedule(was *Job, hasLaunch bool) *Refusal {
 			j.Before = append(j.Before, was.Node)
 		}
 		j.Node, j.Receipt, j.End, j.CPU, j.Differs = 0, nil, 0, 0, ""
-		j.Move, j.Came = 0, ""
+		j.Move, j.Came, j.Steps = 0, "", nil
 	}
 	return nil
 }

@@ -49,6 +49,9 @@ type Launch struct {
 	Guest  bool            `cbor:"62,keyasint,omitempty"` // a guest job has started it, so it too yields to a node's owner
 	Client ids.Node        `cbor:"63,keyasint,omitempty"` // the client node for which the home acts, or 0
 
+	// Allocation is the queued job whose resources an attached job uses, or 0.
+	Allocation ids.Job `cbor:"171,keyasint,omitempty"`
+
 	Replica *jobstate.Replica `cbor:"70,keyasint,omitempty"`
 
 	Net     *jobstate.Network `cbor:"80,keyasint,omitempty"`  // nil: it uses its node's network
@@ -77,6 +80,9 @@ type Batch struct {
 	Before int64 `cbor:"7,keyasint,omitempty"`
 	// ScriptOnly sends it to the program's first process instead of the processes that this has started.
 	ScriptOnly bool `cbor:"8,keyasint,omitempty"`
+
+	// Interactive says that the program only holds the allocation, for an attached job that does the work.
+	Interactive bool `cbor:"9,keyasint,omitempty"`
 
 	// Immobile says why the task must not migrate; "": it may. The task's node sets it.
 	Immobile string `cbor:"20,keyasint,omitempty"`
