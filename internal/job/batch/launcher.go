@@ -7,10 +7,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -116,6 +118,11 @@ func launch() (code int, err error) {
 
 // redirect replaces the standard descriptors.
 func (f *Files) redirect() error {
+	// Package rollback recognizes the job's output files by the name of the thread that opens them.
+	runtime.LockOSThread()
+	if err := unix.Prctl(unix.PR_SET_NAME, uintptr(unsafe.Pointer(unsafe.StringData(Name+"\x00"))), 0, 0, 0); err != nil {
+		return err
+	}
 	for fd, path := range f.Paths {
 		var err error
 		if path != "" {
