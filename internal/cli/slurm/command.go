@@ -22,6 +22,8 @@ const (
 	// cluster and partition name the only cluster and its only partition.
 	cluster   = "unum"
 	partition = "unum"
+	// defaultQOS is shown for a job that names none.
+	defaultQOS = "normal"
 
 	// askTimeout bounds one request to the daemon.
 	askTimeout = 30 * time.Second
@@ -65,6 +67,9 @@ func Commands() []Command {
 			details: "Inside a job, srun uses the job's nodes. Elsewhere it submits a job and waits for it."},
 		{Name: "scontrol", Operands: "COMMAND", Summary: "Hold, release, requeue or describe jobs", Example: "show job 41", options: scontrolOptions, run: scontrol,
 			details: "Commands: " + scontrolCommands},
+		{Name: "sacctmgr", Operands: "COMMAND", Summary: "List the accounts that workflow tools check", Example: "show associations", options: sacctmgrOptions, run: sacctmgr,
+			details: "Commands: " + sacctmgrCommands},
+		{Name: "sshare", Summary: "List your accounts", Example: "-U", options: sshareOptions, run: sshare},
 		{Name: rshName, Operands: "HOST WORD...", Summary: "Run a shell command on a node, for MPI launchers", Example: "alpha uname -n", options: rshOptions, ordered: true, run: rsh},
 		{Name: step.ServeName, Summary: "Run the tasks that srun has placed on this node", Internal: true, ordered: true, run: serveStep},
 	}
@@ -197,6 +202,16 @@ func (c *call) dial(ctx context.Context) (err error) {
 		c.client, err = api.Dial(ctx, socket.Path())
 	}
 	return err
+}
+
+// ask connects to the daemon, and calls f with the time limit of one request.
+func (c *call) ask(ctx context.Context, f func(context.Context) error) error {
+	if err := c.dial(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	return f(ctx)
 }
 
 // jobs returns what f.load does.

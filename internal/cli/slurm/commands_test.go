@@ -37,7 +37,7 @@ func split(line string) []string {
 func TestTranscripts(t *testing.T) {
 	host, _ := os.Hostname()
 	variable := regexp.MustCompile(`(?m)^\w{3} \w{3} [ \d]\d [\d:]{8} \d{4}$|as of .*|at ` + regexp.QuoteMeta(host) + ` is`)
-	for _, name := range []string{"drivers", "squeue", "sacct", "scancel", "sinfo", "scontrol"} {
+	for _, name := range []string{"drivers", "squeue", "sacct", "scancel", "sinfo", "scontrol", "sacctmgr"} {
 		t.Run(name, func(t *testing.T) {
 			d, path := serve(t, sampleQueue()...), "testdata/"+name+".txt"
 			t.Setenv("SLURM_JOB_NODELIST", "n[08-10]")
@@ -127,6 +127,18 @@ func TestChangeOutlivesItsOwnSignal(t *testing.T) {
 	}
 }
 
+func TestConcurrentChangesOfAccounts(t *testing.T) {
+	d := serve(t)
+	d.locked(func() {
+		d.onChange = func() { d.keys[accountsKey], d.onChange = &api.Key{Value: []byte(`{"other":[]}`), Mod: 1}, nil }
+	})
+	var out strings.Builder
+	run(t.Context(), split("sacctmgr add account lab"), &out, &out)
+	if run(t.Context(), split("sacctmgr -nP show accounts"), &out, &out); out.String() != "lab\nother\n" {
+		t.Errorf("%q", &out)
+	}
+}
+
 func TestHelpAndVersion(t *testing.T) {
 	for _, c := range Commands() {
 		for flag, want := range map[string]string{"--help": `^Usage: ` + c.Name, "--version": `^slurm \d+\.\d+\.\d+\n$`} {
@@ -140,7 +152,7 @@ func TestHelpAndVersion(t *testing.T) {
 
 func TestWithoutDaemon(t *testing.T) {
 	t.Setenv("UNUM_SOCKET", t.TempDir()+"/none")
-	for _, line := range []string{"squeue", "sacct", "scancel 1", "sinfo", "scontrol ping", "scontrol hold 1"} {
+	for _, line := range []string{"squeue", "sacct", "scancel 1", "sinfo", "scontrol ping", "scontrol hold 1", "sacctmgr show assoc", "sshare"} {
 		var said strings.Builder
 		if code := run(t.Context(), split(line), io.Discard, &said); code != 1 || !strings.HasPrefix(said.String(), split(line)[0]+": error: ") {
 			t.Errorf("%s: code %d, %q", line, code, &said)

@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cli/queueview"
+	"github.com/unum-os/unum/internal/cli/submit"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 )
@@ -32,6 +33,7 @@ type daemon struct {
 	requests  []string
 	submitted *api.SubmitRequest
 	logs      []*api.LogsResponse
+	keys      map[string]*api.Key
 	onChange  func() // may be nil
 }
 
@@ -42,12 +44,13 @@ const (
 )
 
 func serve(t *testing.T, entries ...*api.QueueEntry) *daemon {
-	d, path := &daemon{entries: entries}, filepath.Join(t.TempDir(), "socket")
+	d, path := &daemon{entries: entries, keys: map[string]*api.Key{}}, filepath.Join(t.TempDir(), "socket")
 	t.Setenv("UNUM_SOCKET", path)
 	s, calls := socket.New(socket.Config{Path: path, Log: slog.New(slog.NewTextHandler(io.Discard, nil))}), api.NewServer(0)
 	s.HandleHTTP2(calls.Serve)
 	api.RegisterQueueServer(calls, d)
 	api.RegisterJobsServer(calls, jobsServer{daemon: d})
+	api.RegisterRecordServer(calls, recordServer{daemon: d})
 	done := make(chan error, 1)
 	go func() { done <- s.Run(t.Context()) }()
 	t.Cleanup(func() { <-done })
@@ -120,6 +123,37 @@ func (d *daemon) Nodes(context.Context, *api.QueueNodesRequest) (*api.QueueNodes
 		node("n04", "drained", 1000), node("n05", "down", 0), gpu}}, nil
 }
 
+type recordServer struct {
+	api.UnimplementedRecordServer
+	daemon *daemon
+}
+
+func (s recordServer) Get(_ context.Context, req *api.GetRequest) (resp *api.GetResponse, err error) {
+	s.daemon.locked(func() { resp = &api.GetResponse{Key: s.daemon.keys[req.Key]} })
+	if resp.Key == nil {
+		return nil, errs.E(errs.NotFound, "", "", "there is no such key")
+	}
+	return resp, nil
+}
+
+func (s recordServer) Put(_ context.Context, req *api.PutRequest) (*api.PutResponse, error) {
+	d := s.daemon
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.onChange != nil {
+		d.onChange()
+	}
+	mod := d.keys[req.Key].GetMod()
+	if req.Expect != nil && *req.Expect == 0 && mod != 0 {
+		return nil, errs.E(errs.Exists, "", "", "the key exists")
+	} else if req.Expect != nil && *req.Expect != mod {
+		return nil, errs.E(errs.Stale, "", "", "the key has changed")
+	}
+	d.keys[req.Key] = &api.Key{Value: req.Value, Mod: mod + 1}
+	d.requests = append(d.requests, fmt.Sprintf("PUT %s %s", req.Key, req.Value))
+	return &api.PutResponse{}, nil
+}
+
 type jobsServer struct {
 	api.UnimplementedJobsServer
 	daemon *daemon
@@ -174,7 +208,8 @@ func sampleQueue() []*api.QueueEntry {
 		entry(10, "simulation", api.QueueEntry_RUNNING, &api.QueueEntry{Nodes: []string{"n02", "n03"}, NodeCount: 3,
 			Each:      &api.Amount{MilliCpus: 4000, MemoryBytes: 4 << 30, Resources: map[string]uint32{"gpu": 1}},
 			TimeLimit: durationpb.New(50 * time.Hour), Elapsed: durationpb.New(3700 * time.Second), Stdout: []byte("slurm-%j.out"),
-			Tags: map[string]string{"partition": "gpu", "account": "lab", "comment": "first try", "ntasks": "12"}}),
+			Tags: map[string]string{"partition": "gpu", "account": "lab", "comment": "first try", "ntasks": "12",
+				submit.ScriptTag: "/unum/sim/job.sh", submit.LineTag: "sbatch -p gpu job.sh"}}),
 		entry(11, "a|b\x1b[2J\nc", api.QueueEntry_PENDING, &api.QueueEntry{Reason: "dependency", After: []*api.Dependency{{Job: 10}}}),
 		entry(12, "fit", api.QueueEntry_PENDING, &api.QueueEntry{Reason: "array-limit", ArrayLimit: 8, Indexes: []*api.IndexRange{{First: 3, Last: 6}}}),
 		entry(13, "fit", api.QueueEntry_COMPLETED, task(1)),

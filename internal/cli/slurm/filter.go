@@ -128,7 +128,7 @@ func (f *filter) load(ctx context.Context, c *api.Client) ([]job, error) {
 	}
 	jobs := make([]job, 0, len(entries))
 	for _, e := range entries {
-		j, named := job{e, e.Index, e.Indexes}, len(f.ids) == 0 || whole[e.Job] || whole[e.Submission]
+		j, named := job{QueueEntry: e, task: e.Index, tasks: e.Indexes}, len(f.ids) == 0 || whole[e.Job] || whole[e.Submission]
 		if !named {
 			j, named = j.narrow(parts[e.Submission])
 		}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/cli/queueview"
+	"github.com/unum-os/unum/internal/cli/submit"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
@@ -19,6 +20,7 @@ type job struct {
 	*api.QueueEntry
 	task  *uint32           // replaces Index
 	tasks []*api.IndexRange // replaces Indexes
+	unit  rune              // of sizes: one of sizeUnits, unconverted, or 0 for the largest that fits
 }
 
 type stateName struct{ code, name string }
@@ -120,7 +122,52 @@ func (j job) index() string {
 	return queueview.Spell(j.tasks)
 }
 
+// batchHost returns the node that runs the script.
+func (j job) batchHost(missing string) string {
+	if len(j.Nodes) == 0 {
+		return missing
+	}
+	return j.Nodes[0]
+}
+
+// memory returns what the job has on all its nodes.
+func (j job) memory() string {
+	bytes := j.Each.GetMemoryBytes() * j.nodes()
+	switch {
+	case j.unit == 0 || bytes == 0:
+		return memoryText(bytes)
+	case j.unit == unconverted:
+		return sizeText(bytes, 'M')
+	}
+	return sizeText(bytes, j.unit)
+}
+
+// tres returns what the job has on all its nodes, as in cpu=4,gres/gpu=1,mem=8G,node=1.
+func (j job) tres() string {
+	items := []string{"cpu=" + number(j.cpus()), "node=" + number(j.nodes())}
+	if j.Each.GetMemoryBytes() > 0 {
+		items = append(items, "mem="+j.memory())
+	}
+	for name, n := range j.Each.GetResources() {
+		items = append(items, "gres/"+name+"="+number(int64(n)*j.nodes()))
+	}
+	slices.Sort(items)
+	return strings.Join(items, ",")
+}
+
+func (j job) stdout() string { return j.file(j.Stdout) }
+
+func (j job) stderr() string {
+	if len(j.Stderr) == 0 {
+		return j.stdout()
+	}
+	return j.file(j.Stderr)
+}
+
 func (j job) command() string {
+	if path, isScript := j.Tags[submit.ScriptTag]; isScript {
+		return cmp.Or(path, "(null)")
+	}
 	if len(j.Argv) == 0 {
 		return "(null)"
 	}

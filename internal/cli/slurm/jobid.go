@@ -15,10 +15,11 @@ import (
 
 // jobID is a job as a user names it: 12, 12_3, 12_[1-5] or 12.0.
 type jobID struct {
-	text    string
-	job     uint64
-	indexes []*api.IndexRange // ascending; empty: the whole job or array
-	step    bool
+	text     string
+	job      uint64
+	indexes  []*api.IndexRange // ascending; empty: the whole job or array
+	step     bool
+	stepName string // what follows the dot
 }
 
 // parseJobIDs reads IDs that commas or white space separate.
@@ -49,7 +50,7 @@ func parseJobID(text string) (id jobID, ok bool) {
 	}
 	first, indexes, isTask := strings.Cut(rest, "_")
 	n, err := strconv.ParseUint(first, 10, 63)
-	id = jobID{text: text, job: n, step: isStep}
+	id = jobID{text: text, job: n, step: isStep, stepName: step}
 	if ok = err == nil && n > 0; !ok || !isTask || indexes == "*" {
 		return id, ok
 	}

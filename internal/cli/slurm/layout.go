@@ -3,6 +3,7 @@ package slurm
 import (
 	"bufio"
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -170,6 +171,27 @@ func (l *layout[T]) delimit(delimiter string, trailing bool) {
 	if !trailing {
 		l.columns[len(l.columns)-1].suffix = ""
 	}
+}
+
+// ruledLayout reads a format of sacct, and applies the options that choose a delimiter.
+func ruledLayout[T any](c *call, fs fields[T], format string) (layout[T], error) {
+	l, err := fs.parseRuled(format)
+	switch {
+	case err != nil:
+	case c.has("parsable") || c.has("parsable2"):
+		l.delimit(cmp.Or(c.value("delimiter"), "|"), !c.has("parsable2"))
+	case c.has("delimiter"):
+		err = errors.New("option --delimiter needs --parsable or --parsable2")
+	}
+	return l, err
+}
+
+func writeRuled[T any](c *call, fs fields[T], format string, rows []T) error {
+	l, err := ruledLayout(c, fs, format)
+	if err != nil {
+		return err
+	}
+	return l.write(c.out, !c.has("noheader"), rows)
 }
 
 func (l *layout[T]) write(out io.Writer, header bool, rows []T) error {

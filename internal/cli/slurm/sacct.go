@@ -3,23 +3,25 @@ package slurm
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/unum-os/unum/internal/cli/submit"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 )
 
 const (
 	sacctFormat = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"
+	sacctLong   = "JobID,JobIDRaw,JobName,Partition,MaxRSS,NTasks,AllocCPUS,Elapsed,State,ExitCode,TotalCPU,ReqMem,ReqTRES,AllocTRES"
 	sacctBrief  = "JobID,State,ExitCode"
 )
 
 var sacctOptions = []option{
 	{"accounts", 'A', "LIST", "only jobs of these accounts"},
+	{"allclusters", 'L', "", "no effect: there is one cluster"},
 	{"allocations", 'X', "", "omit steps, which is the default"},
 	{"allusers", 'a', "", "jobs of all users"},
 	{"array", 0, "", "one line for each task of an array"},
@@ -30,7 +32,9 @@ var sacctOptions = []option{
 	{"format", 'o', "LIST", "the fields, such as JobID,State%20"},
 	{"helpformat", 'e', "", "list the fields"},
 	{"jobs", 'j', "LIST", "only these jobs, of any user and age"},
+	{"long", 'l', "", "more fields"},
 	{"name", 0, "LIST", "only jobs with these names"},
+	{"noconvert", 0, "", "show requested memory in MiB, and used memory in bytes"},
 	{"nodelist", 'N', "HOSTS", "only jobs on these nodes"},
 	{"noheader", 'n', "", "omit the header"},
 	{"parsable", 'p', "", "end each field with |"},
@@ -40,6 +44,7 @@ var sacctOptions = []option{
 	{"starttime", 'S', "TIME", "omit jobs that ended earlier; the default is midnight"},
 	{"state", 's', "LIST", "only jobs in these states"},
 	{"uid", 0, "LIST", "the same as --user"},
+	{"units", 0, "K|M|G|T|P", "show memory in this unit"},
 	{"user", 'u', "LIST", "only jobs of these users"},
 }
 
@@ -55,6 +60,8 @@ var sacctFields = fields[job]{
 	accountedText("Account", 10, tag("account", "")),
 	accounted("AllocCPUS", 10, func(j job) string { return number(j.cpus()) }),
 	accounted("AllocNodes", 10, func(j job) string { return number(len(j.Nodes)) }),
+	accountedText("AllocTRES", 10, allocatedTRES),
+	unmeasured("AveCPU", 10), unmeasured("AveDiskRead", 14), unmeasured("AveDiskWrite", 14), unmeasured("AveRSS", 10), unmeasured("AveVMSize", 10),
 	accounted("Cluster", 10, func(job) string { return cluster }),
 	accountedText("Comment", 14, tag("comment", "")),
 	accounted("CPUTime", 10, func(j job) string { return longDuration(j.elapsed().Truncate(time.Second) * time.Duration(j.cpus())) }),
@@ -66,32 +73,60 @@ var sacctFields = fields[job]{
 	accounted("JobID", -12, job.id),
 	accounted("JobIDRaw", -12, job.rawID),
 	accountedText("JobName", 10, job.name),
+	unmeasured("MaxDiskRead", 12), unmeasured("MaxDiskWrite", 12),
 	accounted("MaxRSS", 10, maxRSS),
+	unmeasured("MaxVMSize", 10),
 	accounted("NCPUS", 10, func(j job) string { return number(j.cpus()) }),
 	accounted("NNodes", 8, func(j job) string { return number(j.nodes()) }),
 	accounted("NodeList", 15, func(j job) string { return cmp.Or(j.hosts(), "None assigned") }),
 	accounted("NTasks", 8, tag("ntasks", "1")),
 	accountedText("Partition", 10, job.partition),
-	accountedText("QOS", 10, tag("qos", "normal")),
+	accounted("Priority", 10, func(j job) string { return number(j.Priority) }),
+	accountedText("QOS", 10, tag("qos", defaultQOS)),
 	accounted("Reason", 22, job.reason),
 	accounted("ReqCPUS", 8, func(j job) string { return number(j.cpus()) }),
-	accounted("ReqMem", 10, func(j job) string { return memoryText(j.Each.GetMemoryBytes() * j.nodes()) }),
+	accounted("ReqMem", 10, func(j job) string { return j.memory() }),
+	accounted("ReqNodes", 8, func(j job) string { return number(j.nodes()) }),
+	accountedText("ReqTRES", 10, job.tres),
 	accounted("Start", 19, actualStart),
 	accounted("State", 10, job.state),
 	accounted("Submit", 19, func(j job) string { return timeText(j.Submitted, "Unknown") }),
+	accountedText("SubmitLine", 20, tag(submit.LineTag, "")),
+	unmeasured("SystemCPU", 10),
 	accounted("Timelimit", 10, func(j job) string { return j.limit(0, longDuration) }),
+	accounted("TimelimitRaw", 10, limitMinutes),
 	accounted("TotalCPU", 10, func(j job) string { return cpuDuration(j.Cpu.AsDuration()) }),
 	accounted("UID", 6, func(j job) string { return number(j.Uid) }),
 	accountedText("User", 9, job.user),
+	unmeasured("UserCPU", 10),
 	accountedText("WCKey", 10, tag("wckey", "")),
 	accountedText("WorkDir", 20, job.workDir),
 }
 
+// unmeasured is a field that Unum does not measure. It is empty, as in Slurm without the plugin that gathers it.
+func unmeasured(name string, width int) field[job] {
+	return accounted(name, width, func(job) string { return "" })
+}
+
 func maxRSS(j job) string {
-	if j.PeakBytes == 0 {
+	switch {
+	case j.PeakBytes == 0:
+		return ""
+	case j.unit == unconverted:
+		return number(j.PeakBytes)
+	}
+	return sizeText(j.PeakBytes>>10<<10, cmp.Or(j.unit, 'K'))
+}
+
+func allocatedTRES(j job) string {
+	if len(j.Nodes) == 0 {
 		return ""
 	}
-	return number(j.PeakBytes>>10) + "K"
+	return j.tres()
+}
+
+func limitMinutes(j job) string {
+	return j.limit(0, func(d time.Duration) string { return number(int64((d + time.Minute - 1) / time.Minute)) })
 }
 
 func actualStart(j job) string {
@@ -105,6 +140,7 @@ func sacct(ctx context.Context, c *call) error {
 	var f filter
 	var formats []string
 	var until time.Time
+	var unit rune
 	now := time.Now()
 	for _, o := range c.options {
 		var err error
@@ -116,13 +152,19 @@ func sacct(ctx context.Context, c *call) error {
 			return nil
 		case "brief":
 			formats = append(formats, sacctBrief)
+		case "long":
+			formats = append(formats, sacctLong)
+		case "noconvert":
+			unit = cmp.Or(unit, unconverted)
+		case "units":
+			unit, err = parseUnit(o.Value)
 		case "format":
 			formats = append(formats, o.Value)
 		case "starttime":
 			f.since, err = slurmopt.ParseTime(o.Value, now, true)
 		case "endtime":
 			until, err = slurmopt.ParseTime(o.Value, now, true)
-		case "allocations", "allusers", "array", "delimiter", "noheader", "parsable", "parsable2":
+		case "allclusters", "allocations", "allusers", "array", "delimiter", "noheader", "parsable", "parsable2":
 		default:
 			err = f.set(o)
 		}
@@ -133,14 +175,9 @@ func sacct(ctx context.Context, c *call) error {
 	if formats == nil {
 		formats = []string{cmp.Or(os.Getenv("SACCT_FORMAT"), sacctFormat)}
 	}
-	l, err := sacctFields.parseRuled(strings.Join(formats, ","))
+	l, err := ruledLayout(c, sacctFields, strings.Join(formats, ","))
 	if err != nil {
 		return err
-	}
-	if c.has("parsable") || c.has("parsable2") {
-		l.delimit(cmp.Or(c.value("delimiter"), "|"), !c.has("parsable2"))
-	} else if c.has("delimiter") {
-		return errors.New("option --delimiter needs --parsable or --parsable2")
 	}
 	if !c.has("allusers") {
 		f.preferOwn()
@@ -160,6 +197,9 @@ func sacct(ctx context.Context, c *call) error {
 	}
 	if jobs = f.apply(jobs); c.has("array") {
 		jobs = expand(jobs)
+	}
+	for i := range jobs {
+		jobs[i].unit = unit
 	}
 	return l.write(c.out, !c.has("noheader"), jobs)
 }

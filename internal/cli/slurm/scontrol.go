@@ -155,21 +155,14 @@ func (c *call) showJobs(ctx context.Context, list string) error {
 }
 
 func jobLines(j job) []string {
-	array, host := "", "(null)"
+	array := ""
 	if j.index() != "" {
 		array = fmt.Sprintf(" ArrayJobId=%d ArrayTaskId=%s", j.Submission, j.index())
-	}
-	if len(j.Nodes) > 0 {
-		host = j.Nodes[0]
-	}
-	stderr := j.Stderr
-	if len(stderr) == 0 {
-		stderr = j.Stdout
 	}
 	return []string{
 		fmt.Sprintf("JobId=%d%s JobName=%s", j.Job, array, j.name()),
 		fmt.Sprintf("UserId=%s(%d)", j.User, j.Uid),
-		fmt.Sprintf("Priority=%d Account=%s QOS=%s", j.Priority, tag("account", "(null)")(j), tag("qos", "normal")(j)),
+		fmt.Sprintf("Priority=%d Account=%s QOS=%s", j.Priority, tag("account", "(null)")(j), tag("qos", defaultQOS)(j)),
 		fmt.Sprintf("JobState=%s Reason=%s Dependency=%s", j.state(), j.reason(), j.dependencies()),
 		fmt.Sprintf("Restarts=%d BatchFlag=1 ExitCode=%s", max(j.Starts, 1)-1, j.exitCode()),
 		fmt.Sprintf("RunTime=%s TimeLimit=%s", longDuration(j.elapsed()), j.limit(0, longDuration)),
@@ -177,14 +170,15 @@ func jobLines(j job) []string {
 		fmt.Sprintf("StartTime=%s EndTime=%s Deadline=%s", timeText(j.Start, "Unknown"), timeText(j.expectedEnd(), "Unknown"), timeText(j.Deadline, "N/A")),
 		"Partition=" + j.partition(),
 		"NodeList=" + cmp.Or(j.hosts(), "(null)"),
-		"BatchHost=" + host,
+		"BatchHost=" + j.batchHost("(null)"),
 		fmt.Sprintf("NumNodes=%d NumCPUs=%d NumTasks=%s", j.nodes(), j.cpus(), tag("ntasks", "1")(j)),
+		"TRES=" + j.tres(),
 		fmt.Sprintf("MinMemoryNode=%s TresPerNode=%s", memoryText(j.Each.GetMemoryBytes()), resourcesText(j.Each, "(null)")),
 		"Command=" + j.command(),
 		"WorkDir=" + j.workDir(),
 		"Comment=" + tag("comment", "(null)")(j),
-		"StdErr=" + j.file(stderr),
-		"StdOut=" + j.file(j.Stdout),
+		"StdErr=" + j.stderr(),
+		"StdOut=" + j.stdout(),
 	}
 }
 

@@ -66,6 +66,29 @@ func memoryText(bytes int64) string {
 	return number(n) + units[:1]
 }
 
+const (
+	// sizeUnits are Slurm's multiples of a byte, in rising order.
+	sizeUnits = "KMGTP"
+	// unconverted stands for the unit in which Slurm stores a size.
+	unconverted = '-'
+)
+
+func parseUnit(text string) (rune, error) {
+	if unit := strings.TrimSuffix(strings.ToUpper(text), "B"); len(unit) == 1 && strings.Contains(sizeUnits, unit) {
+		return rune(unit[0]), nil
+	}
+	return 0, fmt.Errorf("invalid unit %q: want K, M, G, T or P", text)
+}
+
+// sizeText writes bytes in one of sizeUnits, with two decimals unless the number is whole.
+func sizeText(bytes int64, unit rune) string {
+	scale := int64(1) << (10 * (1 + strings.IndexRune(sizeUnits, unit)))
+	if bytes%scale == 0 {
+		return number(bytes/scale) + string(unit)
+	}
+	return fmt.Sprintf("%.2f%c", float64(bytes)/float64(scale), unit)
+}
+
 // wholeCPUs rounds up, because Slurm has no fractions of a processor.
 func wholeCPUs(a *api.Amount) int64 {
 	return (a.GetMilliCpus() + int64(queuestate.CPU) - 1) / int64(queuestate.CPU)

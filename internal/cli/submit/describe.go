@@ -84,7 +84,10 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 	}
 	row(r.Signal != 0, "signal", fmt.Sprintf("%s to %s, %v before the limit",
 		cmp.Or(unix.SignalName(syscall.Signal(r.Signal)), fmt.Sprint(r.Signal)), target, r.SignalBefore.AsDuration()))
-	row(true, "tags", pairs(r.Tags))
+	tags := maps.Clone(r.Tags)
+	delete(tags, ScriptTag)
+	delete(tags, LineTag)
+	row(true, "tags", pairs(tags))
 	_, err := io.WriteString(w, b.String())
 	return err
 }

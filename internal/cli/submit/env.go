@@ -120,6 +120,7 @@ func (j *job) addSlurmVariables(env map[string]string, l layout) {
 	}
 	number("SLURM_CPUS_PER_TASK", cpusPerTask, s.cpusPerTask > 0)
 	number("SLURM_NTASKS_PER_NODE", s.tasksPerNode, s.tasksPerNode > 0)
+	number("SLURM_NTASKS_PER_GPU", s.tasksPerGPU, s.tasksPerGPU > 0)
 	number("SLURM_CPUS_PER_GPU", s.cpusPerGPU, s.cpusPerGPU > 0)
 	number("SLURM_GPUS", s.gpus, s.gpus > 0)
 	number("SLURM_GPUS_PER_NODE", s.gpusPerNode, s.gpusPerNode > 0)

@@ -25,6 +25,9 @@ func TestSbatchOptions(t *testing.T) {
 		"-w a[1-2] -N1":                          {"needs: 1 CPU\n", "on: a1, a2"},
 		"-G4 --cpus-per-gpu=2":                   {"4 CPUs, gpu=2 on each of 2 nodes", "SLURM_GPUS=4\n", "SLURM_CPUS_PER_GPU=2\n"},
 		"-n2 --gpus-per-task=1":                  {"needs: 2 CPUs, gpu=2\n", "SLURM_GPUS_PER_TASK=1\n", "SLURM_GPUS_ON_NODE=2\n"},
+		"-G2 --ntasks-per-gpu=2":                 {"needs: 4 CPUs, gpu=2\n", "SLURM_NTASKS=4\n", "SLURM_NTASKS_PER_GPU=2\n"},
+		"-N2 --gres=gpu:2 --ntasks-per-gpu=1":    {"2 CPUs, gpu=2 on each of 2 nodes", "SLURM_NTASKS=4\n"},
+		"-n3 --ntasks-per-gpu=2":                 {"needs: 3 CPUs, gpu=2\n"},
 		"-N2 --exclusive":                        {"SLURM_TASKS_PER_NODE=4(x2)\n", "!SLURM_NTASKS"},
 		"--exclusive -c5":                        {"SLURM_TASKS_PER_NODE=3\n"},
 		"--exclusive -n2 -N1":                    {"SLURM_TASKS_PER_NODE=2\n"},
@@ -57,6 +60,8 @@ func TestSbatchOptions(t *testing.T) {
 		"-c -1":                       `--cpus-per-task "-1"`,
 		"--mem=1 --mem-per-cpu=1":     "only one way",
 		"--mem-per-gpu=1":             "need GPUs",
+		"--ntasks-per-gpu=1":          "needs --ntasks, --gpus",
+		"-G1 -n3 --ntasks-per-gpu=2":  "give 2 tasks",
 		"--gres=gpu:-1":               `--gres "-1"`,
 		"-C skylake":                  "no node has a label",
 		"-C attic,cellar":             "also asks for place=attic",
@@ -73,6 +78,22 @@ func TestSbatchOptions(t *testing.T) {
 		"job.sh":                      "takes the place of a script",
 	} {
 		f.refuses("sbatch --wrap true "+options, want)
+	}
+}
+
+func TestTagsForDisplay(t *testing.T) {
+	f := newFake(t)
+	f.write("job.sh", "#!/bin/sh\n")
+	for line, want := range map[string][2]string{
+		"sbatch -D / -t 5 ./job.sh x":                        {f.dir + "/job.sh", "sbatch -D / -t 5 ./job.sh x"},
+		"sbatch --export=ALL,KEY=secret --wrap 'cat secret'": {"", "sbatch --export=... --wrap ..."},
+		"sbatch job.sh " + strings.Repeat("ä", maxLine):      {f.dir + "/job.sh", "sbatch job.sh " + strings.Repeat("ä", (maxLine-14)/2) + "..."},
+		"submit job.sh": {f.dir + "/job.sh", ""},
+	} {
+		tags := f.expect(line, 0).req.GetTags()
+		if got := [2]string{tags[ScriptTag], tags[LineTag]}; got != want {
+			t.Errorf("%s: %q, want %q", line, got, want)
+		}
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
+	"github.com/unum-os/unum/internal/control/api"
 )
 
 const sbatchUsage = `Usage: sbatch [OPTION...] [SCRIPT [ARGUMENT...]]
@@ -26,6 +27,7 @@ override SBATCH_ variables, which override the script's #SBATCH or #PBS lines.
   -c, --cpus-per-task=N      --cpus-per-gpu=N          --mincpus=N     --exclusive
       --mem=SIZE             --mem-per-cpu=SIZE        --mem-per-gpu=SIZE
   -G, --gpus=N               --gpus-per-node=N         --gpus-per-task=N
+      --ntasks-per-gpu=N
       --gres=NAME[:N],...    -w, --nodelist=NODES      -x, --exclude=NODES
   -C, --constraint=LIST      labels as KEY=VALUE or VALUE, joined by &
   -a, --array=1-100[:STEP][%LIMIT]
@@ -42,6 +44,15 @@ override SBATCH_ variables, which override the script's #SBATCH or #PBS lines.
 Partition, account, QOS, mail and hints about binding are accepted with a remark, and have
 no effect. Other options are refused. See also unum submit --help.
 `
+
+// Tags of a submission that only the Slurm commands show.
+const (
+	ScriptTag = "command"     // the script's absolute path; empty if it came from no file
+	LineTag   = "submit-line" // the command line of sbatch
+)
+
+// maxLine bounds the bytes of LineTag, which the history keeps for every submission.
+const maxLine = 512
 
 // inputVariables maps the names after SBATCH_ to options.
 var inputVariables = map[string]string{
@@ -88,6 +99,7 @@ func (j *job) sbatch(ctx context.Context, args []string, stdin io.Reader, stdout
 		return fail(errors.Join(j.faults...))
 	}
 	j.req.SlurmVariables, j.slurmFiles = true, true
+	j.req.Tags[LineTag] = submitLine("sbatch", args, found)
 	j.applyInputVariables()
 	j.applySlurm(found)
 
@@ -114,6 +126,27 @@ func (j *job) sbatch(ctx context.Context, args []string, stdin io.Reader, stdout
 		return fail(err)
 	}
 	return code
+}
+
+// submitLine returns a command line for display. Every user can read it, so it omits the script of --wrap and the values
+// of --export, which may be secret.
+func submitLine(command string, args []string, found []slurmopt.Found) string {
+	words := append([]string{command}, args...)
+	for _, f := range found {
+		if f.Name != "wrap" && (f.Name != "export" || !strings.Contains(f.Value, "=")) {
+			continue
+		}
+		for i, word := range args {
+			if before, ok := strings.CutSuffix(word, f.Value); ok && (before == "" || strings.HasSuffix(before, "=")) {
+				words[i+1] = before + "..."
+			}
+		}
+	}
+	line := strings.Join(words, " ")
+	if len(line) > maxLine {
+		line = strings.ToValidUTF8(line[:maxLine], "") + "..."
+	}
+	return api.Text(line)
 }
 
 func (j *job) loadBatchScript(ctx context.Context, wrap *string, operands []string, stdin io.Reader) (err error) {

@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
@@ -29,6 +30,7 @@ var errBinary = errors.New("it is not a text file")
 // script is a job script as UTF-8 or another extension of ASCII, with Unix line ends.
 type script struct {
 	name      string // for messages
+	path      string // absolute; empty: it came from no file
 	text      string
 	converted bool // it had a byte-order mark or other line ends
 }
@@ -48,12 +50,13 @@ func decodeScript(name string, raw []byte) (*script, error) {
 		text = strings.ReplaceAll(text, "\r", "\n")
 	}
 	text = strings.TrimSuffix(text, "\r")
-	return &script{name, text, text != string(raw)}, nil
+	return &script{name: name, text: text, converted: text != string(raw)}, nil
 }
 
 // readScript reads a script from in, or from the named file if in is nil.
 func readScript(ctx context.Context, name string, in io.Reader) (s *script, err error) {
 	read := func() (*script, error) {
+		path := ""
 		if in == nil {
 			f, err := os.Open(name)
 			if err != nil {
@@ -61,12 +64,17 @@ func readScript(ctx context.Context, name string, in io.Reader) (s *script, err 
 			}
 			defer f.Close()
 			in = f
+			path, _ = filepath.Abs(name) // only for display
 		}
 		raw, err := io.ReadAll(io.LimitReader(in, maxScript+1))
 		if err != nil {
 			return nil, err
 		}
-		return decodeScript(name, raw)
+		s, err := decodeScript(name, raw)
+		if err == nil {
+			s.path = path
+		}
+		return s, err
 	}
 	type result struct {
 		s   *script
@@ -108,7 +116,7 @@ func findScript(ctx context.Context, name string) (*script, error) {
 // useScript makes s the job's program and applies its directives. A script without a #! line is refused if strict is
 // set, except that PBS needs none.
 func (j *job) useScript(s *script, strict bool) {
-	j.script = s
+	j.script, j.req.Tags[ScriptTag] = s, api.Text(s.path)
 	j.at = origin{source: s.name}
 	defer func() { j.at = origin{} }()
 	if s.converted {

@@ -26,6 +26,7 @@ type shape struct {
 	minNodes, maxNodes  int64
 	listed              int64 // nodes of --nodelist, which the job gets all of unless it says how many it wants
 	tasks, tasksPerNode int64
+	tasksPerGPU         int64
 	cpusPerTask         int64
 	cpusPerGPU          int64
 	minCPUs             int64
@@ -123,6 +124,29 @@ func (l layout) tasksPerNode() string {
 	return strings.Join(parts, ",")
 }
 
+// applyTasksPerGPU derives the tasks from the GPUs, or the GPUs from the tasks.
+func (s *shape) applyTasksPerGPU() error {
+	onNode := max(s.gpusPerNode, s.resources[queuestate.GPU])
+	switch {
+	case s.tasksPerGPU == 0:
+	case s.gpusPerTask > 0 || s.tasksPerNode > 0:
+		return errors.New("--ntasks-per-gpu conflicts with --gpus-per-task and --ntasks-per-node")
+	case max(s.gpus, onNode)*s.tasksPerGPU > maxCount:
+		return fmt.Errorf("--ntasks-per-gpu gives more than %d tasks", maxCount)
+	case s.gpus > 0 && s.tasks > 0 && s.tasks != s.gpus*s.tasksPerGPU:
+		return fmt.Errorf("--gpus and --ntasks-per-gpu give %d tasks, but --ntasks asks for %d", s.gpus*s.tasksPerGPU, s.tasks)
+	case s.gpus > 0:
+		s.tasks = s.gpus * s.tasksPerGPU
+	case onNode > 0:
+		s.tasksPerNode = onNode * s.tasksPerGPU
+	case s.tasks > 0:
+		s.gpus = divideUp(s.tasks, s.tasksPerGPU)
+	default:
+		return errors.New("--ntasks-per-gpu needs --ntasks, --gpus or --gres=gpu")
+	}
+	return nil
+}
+
 // nodeRange returns the numbers of nodes that the options allow.
 func (j *job) nodeRange() (least, most int64, err error) {
 	s := &j.shape
@@ -146,6 +170,9 @@ func (j *job) nodeRange() (least, most int64, err error) {
 // allocate sets the request's nodes and the amount on each. Given a choice, it takes the fewest nodes that can hold the job.
 func (j *job) allocate(ctx context.Context) (layout, error) {
 	s := &j.shape
+	if err := s.applyTasksPerGPU(); err != nil {
+		return layout{}, err
+	}
 	least, most, err := j.nodeRange()
 	if err != nil {
 		return layout{}, err

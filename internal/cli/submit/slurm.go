@@ -33,7 +33,7 @@ const (
 	slurmHonoured = `a,array= b,begin= D,chdir= comment= C,constraint= cpus-per-gpu= c,cpus-per-task= deadline= d,dependency=
 		e,error= x,exclude= exclusive? export= G,gpus= gpus-per-node= gpus-per-task= gres= H,hold i,input= J,job-name=
 		kill-on-invalid-dep= mem= mem-per-cpu= mem-per-gpu= mincpus= nice? no-requeue w,nodelist= N,nodes= n,ntasks=
-		ntasks-per-node= tasks-per-node= open-mode= o,output= parsable priority= Q,quiet requeue signal= test-only t,time=
+		ntasks-per-gpu= ntasks-per-node= tasks-per-node= open-mode= o,output= parsable priority= Q,quiet requeue signal= test-only t,time=
 		W,wait wckey= workdir=`
 	slurmCommandLine = `h,help ignore-pbs usage V,version wrap=`
 	slurmSite        = `A,account= M,clusters= mail-type= mail-user= p,partition= q,qos=`
@@ -41,7 +41,7 @@ const (
 		get-user-env? gpu-bind= gpu-freq= gres-flags= hint= mem-bind= network= k,no-kill? ntasks-per-core= ntasks-per-socket=
 		s,oversubscribe prefer= profile= propagate? sockets-per-node= spread-job switches= threads-per-core= time-min= tmp=
 		use-min-nodes v,verbose wait-all-nodes=`
-	slurmRefused = `batch= bb= bbf= container= export-file= gid= gpus-per-socket= L,licenses= F,nodefile= ntasks-per-gpu=
+	slurmRefused = `batch= bb= bbf= container= export-file= gid= gpus-per-socket= L,licenses= F,nodefile=
 		O,overcommit reboot reservation= tres-per-task= uid=`
 )
 
@@ -116,6 +116,8 @@ func (j *job) setSlurm(name, v string) (err error) {
 		s.tasks, err = parseCount(v)
 	case "ntasks-per-node", "tasks-per-node":
 		s.tasksPerNode, err = parseCount(v)
+	case "ntasks-per-gpu":
+		s.tasksPerGPU, err = parseCount(v)
 	case "cpus-per-task":
 		s.cpusPerTask, err = parseCount(v)
 	case "cpus-per-gpu":
