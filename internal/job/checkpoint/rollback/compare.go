@@ -27,6 +27,8 @@ type plan struct {
 	where map[ids.Inode]place     // one of those, for what is there
 	gain  map[ids.Inode]int       // how many names an inode will have more
 	paths map[ids.Inode]string    // of directories
+
+	shared map[ids.Inode]bool // output files that stay as they are
 }
 
 // compare reads a log, and finds what is to be done and what strangers did to names.
@@ -36,7 +38,7 @@ func (t *Tree) compare(ctx context.Context, log ids.Inode) (*plan, error) {
 		return nil, err
 	}
 	p := &plan{Tree: t, history: h, ctx: ctx, now: map[ids.Inode]meta.Attr{}, at: map[place]meta.Attr{},
-		where: map[ids.Inode]place{}, gain: map[ids.Inode]int{}, paths: map[ids.Inode]string{}}
+		where: map[ids.Inode]place{}, gain: map[ids.Inode]int{}, paths: map[ids.Inode]string{}, shared: map[ids.Inode]bool{}}
 	inLog := h.doubt
 	for _, x := range h.order {
 		a, err := t.alive(ctx, p.current(x.Ino))
@@ -60,6 +62,9 @@ func (t *Tree) compare(ctx context.Context, log ids.Inode) (*plan, error) {
 		}
 	}
 	if err := p.compareHeld(); err != nil {
+		return nil, err
+	}
+	if err := p.compareOutputs(); err != nil {
 		return nil, err
 	}
 	why, err := t.doubtOf(ctx, log) // last: who has held a file until now has told it
@@ -186,7 +191,7 @@ func (p *plan) path(x *past) string {
 
 // changed returns the inodes that are to be put back or removed: not those that have come and gone.
 func (p *plan) changed() []*past {
-	return slices.DeleteFunc(slices.Clone(p.order), func(x *past) bool { return !p.lives(x.Ino) && p.gain[x.Ino] <= 0 })
+	return slices.DeleteFunc(slices.Clone(p.order), func(x *past) bool { return p.shared[x.Ino] || !p.lives(x.Ino) && p.gain[x.Ino] <= 0 })
 }
 
 // pathsTold is how many paths Look returns.

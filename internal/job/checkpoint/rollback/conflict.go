@@ -15,7 +15,7 @@ import (
 
 // The extended attributes.
 const (
-	markName  = meta.PrivatePrefix + "undo"  // the numbers of logs, in eight bytes each
+	markName  = meta.PrivatePrefix + "undo"  // the numbers of logs, in eight bytes each, and perhaps outputFlag
 	doubtName = meta.PrivatePrefix + "doubt" // a sentence
 )
 
@@ -34,38 +34,61 @@ func (d Doubt) Error() string { return string(d) }
 // told is the logs that need not be told again.
 type told struct {
 	mu   sync.Mutex
-	logs map[ids.Inode]bool
+	logs map[subject]bool
 }
 
-func (s *told) has(log ids.Inode) bool {
+// subject is a whole log, or with output one output file in it.
+type subject struct{ log, output ids.Inode }
+
+func (s *told) has(log, output ids.Inode) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.logs[log]
+	return s.logs[subject{log, 0}] || s.logs[subject{log, output}]
 }
 
-func (s *told) add(log ids.Inode) {
+func (s *told) add(log, output ids.Inode) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.logs == nil || len(s.logs) >= maxTold {
-		s.logs = map[ids.Inode]bool{}
+		s.logs = map[subject]bool{}
 	}
-	s.logs[log] = true
+	s.logs[subject{log, output}] = true
 }
 
 // tell gives logs a doubt, durably, unless they have one or are gone.
 func (t *Tree) tell(ctx context.Context, logs []ids.Inode, why string) error {
+	return t.annotate(ctx, logs, 0, why)
+}
+
+// report tells the logs of an inode's mark, except those of j, that another process has used the inode.
+func (t *Tree) report(ctx context.Context, ino ids.Inode, mark []byte, j *job, how string) error {
+	logs, output := t.untold(mark, ino, j), ids.Inode(0)
+	if len(logs) == 0 {
+		return nil
+	} else if marksOutput(mark) {
+		output = ino
+	}
+	return t.annotate(ctx, logs, output, t.shown(t.lastPath(ino), ino)+" was "+how)
+}
+
+// annotate is tell, but with output it only says that this file is shared.
+func (t *Tree) annotate(ctx context.Context, logs []ids.Inode, output ids.Inode, why string) error {
+	name := doubtName
+	if output != 0 {
+		name = sharedName(output)
+	}
 	if len(why) > maxSentence { // of a long path the end says most
 		why = "..." + string([]rune(why[len(why)-maxSentence:]))
 	}
 	since, volumes := clock.Now(), map[ids.Volume]bool{}
 	for _, log := range logs {
-		if t.told.has(log) {
+		if t.told.has(log, output) {
 			continue
 		}
 		a, err := t.alive(ctx, log)
 		if err == nil && a.Ino != 0 {
 			volumes[log.Volume()] = true // also if it has one: that may be on its way
-			err = t.direct.SetXattr(ctx, log, doubtName, []byte(why), true)
+			err = t.direct.SetXattr(ctx, log, name, []byte(why), true)
 		}
 		if err != nil && !errs.Has(err, errs.Exists) && !errs.Has(err, errs.NotFound) {
 			return errs.Wrap(err, "write to the log of a checkpoint", "")
@@ -75,14 +98,19 @@ func (t *Tree) tell(ctx context.Context, logs []ids.Inode, why string) error {
 		return errs.Wrap(err, "write to the log of a checkpoint", "")
 	}
 	for _, log := range logs {
-		t.told.add(log)
+		t.told.add(log, output)
 	}
 	return nil
 }
 
 // doubtOf returns a log's doubt; empty: it has none.
 func (t *Tree) doubtOf(ctx context.Context, log ids.Inode) (string, error) {
-	why, err := t.direct.GetXattr(ctx, log, doubtName)
+	return t.attribute(ctx, log, doubtName)
+}
+
+// attribute returns an extended attribute of a log, or "".
+func (t *Tree) attribute(ctx context.Context, log ids.Inode, name string) (string, error) {
+	why, err := t.direct.GetXattr(ctx, log, name)
 	if errs.Has(err, errs.NoData) {
 		return "", nil
 	}
@@ -97,10 +125,10 @@ func markOf(logs []*jobLog) (mark []byte) {
 	return mark
 }
 
-// untold returns the logs of a mark that are still to be told of what j does, which may be nil.
-func (t *Tree) untold(mark []byte, j *job) (logs []ids.Inode) {
+// untold returns the logs of an inode's mark that are still to be told of what j does, which may be nil.
+func (t *Tree) untold(mark []byte, ino ids.Inode, j *job) (logs []ids.Inode) {
 	for ; len(mark) >= 8; mark = mark[8:] {
-		if log := ids.Inode(binary.BigEndian.Uint64(mark)); !j.has(log) && !t.told.has(log) {
+		if log := ids.Inode(binary.BigEndian.Uint64(mark)); !j.has(log) && !t.told.has(log, ino) {
 			logs = append(logs, log)
 		}
 	}
@@ -114,16 +142,17 @@ const (
 	wasOpened  use = "opened"
 	wasRead    use = "read"
 	wasChanged use = "changed"
+	wasPutBack use = "put back"
 )
 
 // used comes between a request and its answer, and tells the logs that mark the inode, but those of the caller's own job.
 // It comes after the request, so that it goes by the same lease: to ask before could cost another, and miss a mark.
 func (t *Tree) used(ctx context.Context, req vfs.Request, j *job, ino ids.Inode, how use) error {
-	if t.unmarked(ino, j) || daemons(req.Pid) {
+	if t.unmarked(ino, j, how) || daemons(req.Pid) {
 		return nil
 	}
 	return t.awaitLog(req, ino, false, func(ctx context.Context) error {
-		return t.tellMarked(ctx, ino, j, fmt.Sprintf("%s on node %v by user %d", how, t.cfg.Self, req.Uid))
+		return t.tellMarked(ctx, ino, j, how, fmt.Sprintf("on node %v by user %d", t.cfg.Self, req.Uid))
 	})
 }
 
@@ -132,29 +161,25 @@ func (t *Tree) Used(ctx context.Context, ino ids.Inode, xattr func(ids.Inode, st
 	mark, err := xattr(ino, markName)
 	if errs.Has(err, errs.NoData) {
 		return nil
-	}
-	logs := t.untold(mark, nil)
-	if err != nil || len(logs) == 0 {
+	} else if err != nil {
 		return err
 	}
-	return t.tell(ctx, logs, fmt.Sprintf("%s was used by a transaction on node %v", t.shown(t.lastPath(ino), ino), t.cfg.Self))
+	return t.report(ctx, ino, mark, nil, fmt.Sprintf("used by a transaction on node %v", t.cfg.Self))
 }
 
 // unmarked reports whether it is known that no log is to be told of what j, which may be nil, does to an inode.
-func (t *Tree) unmarked(ino ids.Inode, j *job) bool {
+func (t *Tree) unmarked(ino ids.Inode, j *job, how use) bool {
 	mark, known := t.client.KnownTag(ino, markName)
-	return known && len(t.untold(mark, j)) == 0
+	return known && (how == wasRead && marksOutput(mark) || len(t.untold(mark, ino, j)) == 0)
 }
 
 // tellMarked tells those logs that the inode was used so.
-func (t *Tree) tellMarked(ctx context.Context, ino ids.Inode, j *job, how string) error {
+func (t *Tree) tellMarked(ctx context.Context, ino ids.Inode, j *job, how use, where string) error {
 	mark, err := t.client.Tag(ctx, ino, markName)
 	if errs.Has(err, errs.NotFound) {
 		return nil
-	}
-	logs := t.untold(mark, j)
-	if err != nil || len(logs) == 0 {
+	} else if err != nil || how == wasRead && marksOutput(mark) {
 		return err
 	}
-	return t.tell(ctx, logs, t.shown(t.lastPath(ino), ino)+" was "+how)
+	return t.report(ctx, ino, mark, j, string(how)+" "+where)
 }

@@ -18,6 +18,7 @@
 //     dropped at any time, and threads that log the same change do not wait for each other.
 //   - An outside open, read or change of a marked inode returns only after a conflict is durable
 //     on its logs. A log leaves a mark only when it has a conflict or no longer exists.
+//     The output files of queued jobs are an exception (output.go).
 //   - Outside changes to names are not logged. They are found by comparing the log with the file
 //     system (compare.go).
 //   - PutBack changes nothing until the later content is on this node's disk, and never removes a

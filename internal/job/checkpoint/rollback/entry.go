@@ -29,16 +29,17 @@ type kind uint8
 
 // The kinds of entries.
 const (
-	kindInode kind = 1  // Ino is about to be changed: Attr, Path, At as last known, Target, Xattrs
-	kindPiece kind = 2  // Ino had Data at Off, whole chunks but at its end; without Data, Len zeros
-	kindBorn  kind = 3  // the job has made Ino: Path
-	kindName  kind = 4  // At leads to Was and is about to lead to Ino, or with New to what is about to be made; 0: nothing. Path
-	kindDone  kind = 5  // that was done to At; Ino is what was made
-	kindVoid  kind = 6  // that was refused
-	kindKin   kind = 7  // Ino is another log of the job
-	kindBegun kind = 8  // Node has the later content in the rests Lost, and begins to put back
-	kindAnew  kind = 9  // Ino was made in place of Was
-	kindHeld  kind = 10 // the job has Ino open at Path; with Attr it counts on its content
+	kindInode  kind = 1  // Ino is about to be changed: Attr, Path, At as last known, Target, Xattrs
+	kindPiece  kind = 2  // Ino had Data at Off, whole chunks but at its end; without Data, Len zeros
+	kindBorn   kind = 3  // the job has made Ino: Path
+	kindName   kind = 4  // At leads to Was and is about to lead to Ino, or with New to what is about to be made; 0: nothing. Path
+	kindDone   kind = 5  // that was done to At; Ino is what was made
+	kindVoid   kind = 6  // that was refused
+	kindKin    kind = 7  // Ino is another log of the job
+	kindBegun  kind = 8  // Node has the later content in the rests Lost, and begins to put back
+	kindAnew   kind = 9  // Ino was made in place of Was
+	kindHeld   kind = 10 // the job has Ino open at Path; with Attr it counts on its content
+	kindOutput kind = 11 // the job is about to append to the output file Ino
 )
 
 // entry is one of a log; its kind says which fields it has.
@@ -113,7 +114,7 @@ func (e *entry) sound() bool {
 		return e.Off%chunk == 0 && e.Off <= meta.MaxFile && e.Len <= maxPiece && (len(e.Data) == 0 || len(e.Data) == int(e.Len))
 	case kindName, kindDone, kindVoid:
 		return e.At != nil
-	case kindBorn, kindKin, kindAnew, kindHeld:
+	case kindBorn, kindKin, kindAnew, kindHeld, kindOutput:
 		return e.Ino != 0
 	}
 	return e.Kind == kindBegun

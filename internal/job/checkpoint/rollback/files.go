@@ -50,7 +50,7 @@ func (t *Tree) Rewrite(ctx context.Context, req vfs.Request, ino ids.Inode, f fu
 // Open opens a file.
 func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32, killPriv bool) (vfs.Opened, error) {
 	j := t.jobs.of(req.Pid)
-	if flags&syscall.O_TRUNC != 0 {
+	if flags&syscall.O_TRUNC != 0 && !opensOutput(req, j, flags) {
 		if err := t.before(ctx, req, j, ino, from(0), false); err != nil {
 			return vfs.Opened{}, err
 		}
@@ -74,6 +74,9 @@ func (t *Tree) opened(ctx context.Context, req vfs.Request, j *job, ino ids.Inod
 		how = wasRead
 	}
 	err := t.used(ctx, req, j, ino, how)
+	if err == nil && opensOutput(req, j, flags) {
+		err = t.declareOutput(ctx, ino)
+	}
 	if err != nil {
 		t.client.Release(ino, fh, 0, false)
 	}
@@ -83,7 +86,7 @@ func (t *Tree) opened(ctx context.Context, req vfs.Request, j *job, ino ids.Inod
 // Read reads content.
 func (t *Tree) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, buf []byte) (int, error) {
 	n, err := t.client.Read(ctx, req, ino, fh, off, buf)
-	if err != nil || t.unmarked(ino, nil) {
+	if err != nil || t.unmarked(ino, nil, wasRead) {
 		return n, err
 	}
 	return n, t.used(ctx, req, t.jobs.of(req.Pid), ino, wasRead)
@@ -113,12 +116,12 @@ func (t *Tree) writeBack(ctx context.Context, req vfs.Request, ino ids.Inode, fh
 		_ = t.before(ctx, req, j, ino, s, true) // the session is lost: fs/client sets them aside
 	}
 	n, err := t.client.Write(ctx, req, ino, fh, s.from, data, w)
-	if err != nil || len(jobs) > 0 || t.unmarked(ino, nil) {
+	if err != nil || len(jobs) > 0 || t.unmarked(ino, nil, wasChanged) {
 		return n, err
 	}
 	epoch := t.client.Standing(ino).Epoch
 	tell := func(ctx context.Context) error {
-		return t.tellMarked(ctx, ino, nil, fmt.Sprintf("changed on node %v through a mapping", t.cfg.Self))
+		return t.tellMarked(ctx, ino, nil, wasChanged, fmt.Sprintf("on node %v through a mapping", t.cfg.Self))
 	}
 	if t.awaitLog(req, ino, true, tell) != nil {
 		t.retryLog(req, ino, ino, epoch, tell)

@@ -25,10 +25,13 @@ type history struct {
 	kin    []ids.Inode
 	begun  *entry // the latest
 	anew   map[ids.Inode]ids.Inode
+
+	outputs map[ids.Inode]bool
 }
 
 func newHistory(log ids.Inode) *history {
-	return &history{log: log, inodes: map[ids.Inode]*past{}, names: map[place]*named{}, anew: map[ids.Inode]ids.Inode{}}
+	return &history{log: log, inodes: map[ids.Inode]*past{}, names: map[place]*named{}, anew: map[ids.Inode]ids.Inode{},
+		outputs: map[ids.Inode]bool{}}
 }
 
 // past is what an inode was. Of one that was born it has only the number and the path.
@@ -160,6 +163,8 @@ func (t *Tree) take(h *history, e *entry, size int) {
 		t.conclude(h, e)
 	case kindHeld:
 		h.held = append(h.held, *e)
+	case kindOutput:
+		h.outputs[e.Ino] = true
 	case kindKin:
 		h.kin = append(h.kin, e.Ino)
 	case kindBegun:

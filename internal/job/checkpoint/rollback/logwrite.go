@@ -120,7 +120,7 @@ func (t *Tree) note(n *noting, f func(*noting) error) error {
 	case n.ctx.Err() != nil || t.client.Standing(n.about).Epoch != epoch: // nobody waits for it, or the operation is lost with the rest
 		return err
 	}
-	if len(t.untold(markOf(n.job.logs), nil)) > 0 {
+	if len(t.untold(markOf(n.job.logs), 0, nil)) > 0 {
 		t.cfg.Log.Warn("cannot log a job's change", "job", uint64(n.job.Job), "inode", uint64(n.about), "err", err)
 	}
 	return t.tell(n.ctx, n.job.Logs, t.unnoted(n.about, n.name, err))
@@ -192,7 +192,7 @@ func (n *noting) change(ino ids.Inode, s span) error {
 			}
 			return nil
 		}
-		if err := n.touch(&a); err != nil {
+		if err := n.touch(&a, s); err != nil {
 			return err
 		}
 		if err := n.save(ino, s); err != nil {
@@ -202,34 +202,37 @@ func (n *noting) change(ino ids.Inode, s span) error {
 	return nil
 }
 
-// touch has all logs know an inode as it is, but for its content.
-func (n *noting) touch(a *meta.Attr) error {
-	var b []byte
-	size := a.Size
+// touch has all logs know an inode as it is, but for its content, which is about to change in s.
+func (n *noting) touch(a *meta.Attr, s span) error {
+	logs := slices.DeleteFunc(slices.Clone(n.job.live()), func(l *jobLog) bool { _, known := l.lacks(a.Ino, span{}); return known })
+	if len(logs) == 0 {
+		return nil
+	}
+	appends, err := n.isOutput(n.ctx, a)
+	if appends = appends && s.from >= min(s.to, a.Size); appends {
+		err = n.markOutput(a)
+	}
+	if err != nil {
+		return err
+	}
+	e, err := n.describe(a)
+	if err != nil {
+		return err
+	}
+	b, size := encode(e), a.Size
 	if !isFile(a) {
 		size = 0
 	}
-	for _, l := range n.job.live() {
-		if _, known := l.lacks(a.Ino, span{}); known {
-			continue
-		}
-		if b == nil {
-			e, err := n.describe(a)
-			if err != nil {
-				return err
-			}
-			b = encode(e)
-		}
+	for _, l := range logs {
 		if err := n.write(l, b); err != nil {
 			return err
 		}
 		n.learnt = append(n.learnt, func() { l.learn(a.Ino, size) })
 	}
-	if b == nil {
-		return nil
-	}
-	if err := n.mark(a); err != nil {
-		return err
+	if !appends {
+		if err := n.mark(a, false); err != nil {
+			return err
+		}
 	}
 	return n.sync()
 }
@@ -261,10 +264,12 @@ func (t *Tree) xattrs(ctx context.Context, ino ids.Inode) (map[string][]byte, er
 }
 
 // mark has an inode name the job's logs. Those of other jobs that it has named are told.
-func (n *noting) mark(a *meta.Attr) (err error) {
+func (n *noting) mark(a *meta.Attr, output bool) (err error) {
 	mark := markOf(n.job.live())
 	if mark == nil {
 		return nil
+	} else if output {
+		mark = append(mark, outputFlag)
 	}
 	if err := n.secure(n.ctx, n.unsure, n.since); err != nil { // a log that is not shipped yet is gone to other nodes
 		return err
@@ -281,11 +286,8 @@ func (n *noting) mark(a *meta.Attr) (err error) {
 	} else if err != nil {
 		return err
 	}
-	if others := n.untold(was, n.job); len(others) > 0 {
-		why := fmt.Sprintf("%s was changed on node %v by job %d", n.shown(n.lastPath(a.Ino), a.Ino), n.cfg.Self, n.job.Job)
-		if err := n.tell(n.ctx, others, why); err != nil {
-			return err
-		}
+	if err := n.report(n.ctx, a.Ino, was, n.job, fmt.Sprintf("changed on node %v by job %d", n.cfg.Self, n.job.Job)); err != nil || output {
+		return err
 	}
 	if thread, is := n.reader(n.job, a.Ino); is {
 		return n.tell(n.ctx, n.job.Logs, fmt.Sprintf("%s was open for reading on node %v, by process %d, when the job changed it", n.shown(n.lastPath(a.Ino), a.Ino), n.cfg.Self, thread))

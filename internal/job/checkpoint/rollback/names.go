@@ -74,7 +74,7 @@ func (n *noting) born(a *meta.Attr, at place, more ...entry) error {
 	if !isFile(a) || a.Nlink == 0 { // a mark would cost all who ever pass through a directory
 		return nil
 	}
-	return n.mark(a)
+	return n.mark(a, false)
 }
 
 func (n *noting) pathAt(p place) string { return path.Join(n.lastPath(p.Dir), p.Name) }
@@ -114,10 +114,13 @@ func (t *Tree) make(ctx context.Context, req vfs.Request, j *job, p place, f fun
 // Create makes and opens a regular file.
 func (t *Tree) Create(ctx context.Context, req vfs.Request, dir ids.Inode, name string, mode, flags uint32) (e vfs.Entry, o vfs.Opened, err error) {
 	j, only := t.jobs.of(req.Pid), flags
-	if j != nil {
+	maker := j
+	if opensOutput(req, j, flags) {
+		maker = nil
+	} else if j != nil {
 		only |= syscall.O_EXCL
 	}
-	e, err = t.make(ctx, req, j, place{dir, name}, func() (e vfs.Entry, err error) {
+	e, err = t.make(ctx, req, maker, place{dir, name}, func() (e vfs.Entry, err error) {
 		e, o, err = t.client.Create(ctx, req, dir, name, mode, only)
 		return e, err
 	})
@@ -150,7 +153,11 @@ func (t *Tree) Mknod(ctx context.Context, req vfs.Request, dir ids.Inode, name s
 
 // Mkdir makes a directory.
 func (t *Tree) Mkdir(ctx context.Context, req vfs.Request, dir ids.Inode, name string, mode uint32) (vfs.Entry, error) {
-	return t.make(ctx, req, t.jobs.of(req.Pid), place{dir, name}, func() (vfs.Entry, error) { return t.client.Mkdir(ctx, req, dir, name, mode) })
+	j := t.jobs.of(req.Pid)
+	if j != nil && launching(req.Pid) {
+		j = nil
+	}
+	return t.make(ctx, req, j, place{dir, name}, func() (vfs.Entry, error) { return t.client.Mkdir(ctx, req, dir, name, mode) })
 }
 
 // Symlink makes a symbolic link.

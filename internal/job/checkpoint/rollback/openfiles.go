@@ -20,6 +20,8 @@ type Held struct {
 	Path string // from the tree's root, with a slash first
 	// Exact says that the job counts on its content: it writes it, or has it mapped.
 	Exact bool
+	// WriteOnly says that it neither reads nor maps it.
+	WriteOnly bool
 }
 
 // Hold notes in a new log what its job holds. That stands still, or does not run yet.
@@ -31,10 +33,14 @@ func (t *Tree) Hold(ctx context.Context, log ids.Inode, held []Held) error {
 		}
 		e := entry{Kind: kindHeld, Ino: h.Ino, Path: h.Path}
 		a, err := t.direct.Stat(ctx, h.Ino)
+		output := false
+		if err == nil && h.WriteOnly {
+			output, err = t.isOutput(ctx, &a)
+		}
 		if err != nil {
 			return errs.Wrap(err, "", t.shown(h.Path, h.Ino))
 		}
-		if h.Exact {
+		if h.Exact && !output {
 			e.Attr = &a
 		}
 		if b = append(b, encode(e)...); len(b) < maxEntry/2 && i < len(held)-1 {

@@ -19,6 +19,10 @@ func (p *plan) putInodeBack(x *past) error {
 	if err != nil || a.Ino == 0 {
 		return err
 	}
+	if p.outputs[x.Ino] && len(x.pieces) == 0 && a.Size != p.now[x.Ino].Size { // another process has just appended
+		p.shared[x.Ino] = true
+		return nil
+	}
 	was := x.Attr
 	set := func(differs bool, mask uint32) error {
 		if !differs {

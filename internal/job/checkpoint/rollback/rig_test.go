@@ -2,6 +2,7 @@ package rollback
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -35,12 +36,17 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/job/batch"
+	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
 const jobEnv = "UNUM_UNDO_TEST_JOB"
 
 func TestMain(m *testing.M) {
 	fusefs.GuardMain()
+	if os.Args[0] == batch.Name {
+		os.Exit(batch.Launch())
+	}
 	if os.Getenv(jobEnv) != "" {
 		beJob()
 		return
@@ -58,6 +64,13 @@ func beJob() {
 			if out, failed := exec.Command("sh", "-ec", rest).CombinedOutput(); failed != nil {
 				err = fmt.Errorf("%v: %q", failed, out)
 			}
+		case "launch": // with the queue's launcher
+			out, script, _ := strings.Cut(rest, " ")
+			p := jobapi.Program{Path: []byte("/bin/sh"), Argv: [][]byte{[]byte("/bin/sh"), []byte("-ec"), []byte(script)}}
+			batch.Files{Paths: [3]string{1: out}}.Wrap(&p)
+			cmd := exec.Command(string(p.Path))
+			cmd.Args = strings.Split(string(bytes.Join(p.Argv, []byte{0})), "\x00")
+			err = cmd.Run()
 		case "map": // it keeps no descriptor
 			var f *os.File
 			if f, err = os.OpenFile(rest, os.O_RDWR, 0); err == nil {

@@ -83,6 +83,9 @@ func (t *Tree) PutBack(ctx context.Context, log ids.Inode, why string, force *in
 		b.Lost = p.begun.Lost
 	}
 	late, err := t.doubtOf(ctx, log)
+	if err == nil && late == "" {
+		late, err = p.sharedMeanwhile()
+	}
 	if err == nil && late != "" && force == nil {
 		return b, Doubt(late + ", while the job's files were put back")
 	}
@@ -102,7 +105,7 @@ func (p *plan) putBack(why string, since clock.Instant) error {
 	for _, x := range p.order {
 		volumes[x.Ino.Volume()] = true
 		if a := p.now[x.Ino]; p.doubt != "" && a.Ino != 0 { // another job may have changed it since
-			if err := p.tellMarked(p.ctx, a.Ino, &job{followed: followed{Logs: []ids.Inode{p.log}}}, "put back for another job"); err != nil {
+			if err := p.tellMarked(p.ctx, a.Ino, &job{followed: followed{Logs: []ids.Inode{p.log}}}, wasPutBack, "for another job"); err != nil {
 				return err
 			}
 		}
@@ -111,7 +114,7 @@ func (p *plan) putBack(why string, since clock.Instant) error {
 		return err
 	}
 	for _, x := range p.order {
-		if !x.born() {
+		if !x.born() && !p.shared[x.Ino] {
 			if err := p.putInodeBack(x); err != nil {
 				return errs.Wrap(err, "", p.shown(x.Path, x.Ino))
 			}
@@ -169,7 +172,7 @@ func (p *plan) do(f func() error) error {
 func (p *plan) going() (files []lostfound.File, err error) {
 	for _, x := range p.order {
 		a := p.now[x.Ino]
-		if !isFile(&a) || !x.born() && a.Size == x.Attr.Size && len(x.pieces) == 0 && int(a.Nlink)+p.gain[x.Ino] > 0 {
+		if !isFile(&a) || p.shared[x.Ino] || !x.born() && a.Size == x.Attr.Size && len(x.pieces) == 0 && int(a.Nlink)+p.gain[x.Ino] > 0 {
 			continue
 		}
 		if err := p.direct.Flush(p.ctx, a.Ino); err != nil {
