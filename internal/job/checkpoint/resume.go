@@ -176,7 +176,11 @@ func (r *Resumption) Load(ctx context.Context) (err error) {
 		}
 		resumed.Output = c.Output
 	}
-	j.Update(func(r *jobstate.Job) { r.Local.Saves, r.Local.Saved, r.Local.Resumed = c.Number, c.Time, resumed })
+	j.Update(func(r *jobstate.Job) {
+		if r.Local.Saves, r.Local.Saved, r.Local.Resumed = c.Number, c.Time, resumed; c.Description != nil {
+			r.Steps = c.Was.Record.Steps
+		}
+	})
 	return nil
 }
 
