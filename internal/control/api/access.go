@@ -94,6 +94,9 @@ var access = map[string]rule{
 	Queue_Accounts_FullMethodName: everyone,
 
 	Queue_UserLimits_FullMethodName: everyone,
+	Queue_Update_FullMethodName:     everyone, // the cluster state checks the owner
+	Queue_Site_FullMethodName:       everyone,
+	Queue_ChangeSite_FullMethodName: everyone, // the server requires an administrator
 
 	Services_Put_FullMethodName:      everyone, // each checks the owner
 	Services_List_FullMethodName:     everyone,

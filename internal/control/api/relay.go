@@ -19,7 +19,7 @@ var relayed = []string{
 	Jobs_List_FullMethodName, Jobs_Kill_FullMethodName, Jobs_Forget_FullMethodName, Jobs_Wait_FullMethodName,
 	Jobs_Logs_FullMethodName, Jobs_Why_FullMethodName,
 	Queue_Submit_FullMethodName, Queue_List_FullMethodName, Queue_Change_FullMethodName, Queue_Nodes_FullMethodName,
-	Queue_Accounts_FullMethodName, Queue_UserLimits_FullMethodName,
+	Queue_Accounts_FullMethodName, Queue_UserLimits_FullMethodName, Queue_Update_FullMethodName, Queue_Site_FullMethodName,
 	Volumes_List_FullMethodName, Volumes_ListSnapshots_FullMethodName, Volumes_Room_FullMethodName, Volumes_Usage_FullMethodName,
 }
 

@@ -141,12 +141,70 @@ func (Job_State) EnumDescriptor() ([]byte, []int) {
 	return file_unum_proto_rawDescGZIP(), []int{47, 0}
 }
 
+// Target selects the processes of a queued job that get the signal. Only DEFAULT can cancel the job.
+type KillRequest_Target int32
+
+const (
+	KillRequest_DEFAULT KillRequest_Target = 0
+	KillRequest_STEPS   KillRequest_Target = 1 // the tasks of all steps
+	KillRequest_SCRIPT  KillRequest_Target = 2 // only its first process
+	KillRequest_ALL     KillRequest_Target = 3
+	KillRequest_STEP    KillRequest_Target = 4 // the tasks of one step
+)
+
+// Enum value maps for KillRequest_Target.
+var (
+	KillRequest_Target_name = map[int32]string{
+		0: "DEFAULT",
+		1: "STEPS",
+		2: "SCRIPT",
+		3: "ALL",
+		4: "STEP",
+	}
+	KillRequest_Target_value = map[string]int32{
+		"DEFAULT": 0,
+		"STEPS":   1,
+		"SCRIPT":  2,
+		"ALL":     3,
+		"STEP":    4,
+	}
+)
+
+func (x KillRequest_Target) Enum() *KillRequest_Target {
+	p := new(KillRequest_Target)
+	*p = x
+	return p
+}
+
+func (x KillRequest_Target) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (KillRequest_Target) Descriptor() protoreflect.EnumDescriptor {
+	return file_unum_proto_enumTypes[2].Descriptor()
+}
+
+func (KillRequest_Target) Type() protoreflect.EnumType {
+	return &file_unum_proto_enumTypes[2]
+}
+
+func (x KillRequest_Target) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use KillRequest_Target.Descriptor instead.
+func (KillRequest_Target) EnumDescriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{50, 0}
+}
+
 type Dependency_Condition int32
 
 const (
-	Dependency_OK     Dependency_Condition = 0 // every task completed
-	Dependency_ANY    Dependency_Condition = 1 // every task has ended
-	Dependency_NOT_OK Dependency_Condition = 2 // every task has ended, and one did not complete
+	Dependency_OK            Dependency_Condition = 0 // every task completed
+	Dependency_ANY           Dependency_Condition = 1 // every task has ended
+	Dependency_NOT_OK        Dependency_Condition = 2 // every task has ended, and one did not complete
+	Dependency_STARTED       Dependency_Condition = 3 // every task has started or was cancelled
+	Dependency_CORRESPONDING Dependency_Condition = 4 // for each task, the task with the same index completed; without one, like OK
 )
 
 // Enum value maps for Dependency_Condition.
@@ -155,11 +213,15 @@ var (
 		0: "OK",
 		1: "ANY",
 		2: "NOT_OK",
+		3: "STARTED",
+		4: "CORRESPONDING",
 	}
 	Dependency_Condition_value = map[string]int32{
-		"OK":     0,
-		"ANY":    1,
-		"NOT_OK": 2,
+		"OK":            0,
+		"ANY":           1,
+		"NOT_OK":        2,
+		"STARTED":       3,
+		"CORRESPONDING": 4,
 	}
 )
 
@@ -174,11 +236,11 @@ func (x Dependency_Condition) String() string {
 }
 
 func (Dependency_Condition) Descriptor() protoreflect.EnumDescriptor {
-	return file_unum_proto_enumTypes[2].Descriptor()
+	return file_unum_proto_enumTypes[3].Descriptor()
 }
 
 func (Dependency_Condition) Type() protoreflect.EnumType {
-	return &file_unum_proto_enumTypes[2]
+	return &file_unum_proto_enumTypes[3]
 }
 
 func (x Dependency_Condition) Number() protoreflect.EnumNumber {
@@ -247,11 +309,11 @@ func (x QueueEntry_State) String() string {
 }
 
 func (QueueEntry_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_unum_proto_enumTypes[3].Descriptor()
+	return file_unum_proto_enumTypes[4].Descriptor()
 }
 
 func (QueueEntry_State) Type() protoreflect.EnumType {
-	return &file_unum_proto_enumTypes[3]
+	return &file_unum_proto_enumTypes[4]
 }
 
 func (x QueueEntry_State) Number() protoreflect.EnumNumber {
@@ -260,7 +322,120 @@ func (x QueueEntry_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use QueueEntry_State.Descriptor instead.
 func (QueueEntry_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{149, 0}
+	return file_unum_proto_rawDescGZIP(), []int{151, 0}
+}
+
+type Step_State int32
+
+const (
+	Step_UNKNOWN       Step_State = 0
+	Step_RUNNING       Step_State = 1
+	Step_COMPLETED     Step_State = 2
+	Step_FAILED        Step_State = 3
+	Step_CANCELLED     Step_State = 4
+	Step_TIMEOUT       Step_State = 5
+	Step_OUT_OF_MEMORY Step_State = 6
+)
+
+// Enum value maps for Step_State.
+var (
+	Step_State_name = map[int32]string{
+		0: "UNKNOWN",
+		1: "RUNNING",
+		2: "COMPLETED",
+		3: "FAILED",
+		4: "CANCELLED",
+		5: "TIMEOUT",
+		6: "OUT_OF_MEMORY",
+	}
+	Step_State_value = map[string]int32{
+		"UNKNOWN":       0,
+		"RUNNING":       1,
+		"COMPLETED":     2,
+		"FAILED":        3,
+		"CANCELLED":     4,
+		"TIMEOUT":       5,
+		"OUT_OF_MEMORY": 6,
+	}
+)
+
+func (x Step_State) Enum() *Step_State {
+	p := new(Step_State)
+	*p = x
+	return p
+}
+
+func (x Step_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Step_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_unum_proto_enumTypes[5].Descriptor()
+}
+
+func (Step_State) Type() protoreflect.EnumType {
+	return &file_unum_proto_enumTypes[5]
+}
+
+func (x Step_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Step_State.Descriptor instead.
+func (Step_State) EnumDescriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{152, 0}
+}
+
+type ChangeSiteRequest_Op int32
+
+const (
+	ChangeSiteRequest_UNKNOWN ChangeSiteRequest_Op = 0
+	ChangeSiteRequest_CREATE  ChangeSiteRequest_Op = 1
+	ChangeSiteRequest_UPDATE  ChangeSiteRequest_Op = 2 // replaces all fields
+	ChangeSiteRequest_DELETE  ChangeSiteRequest_Op = 3 // needs only the name; refused while unfinished jobs need the item
+)
+
+// Enum value maps for ChangeSiteRequest_Op.
+var (
+	ChangeSiteRequest_Op_name = map[int32]string{
+		0: "UNKNOWN",
+		1: "CREATE",
+		2: "UPDATE",
+		3: "DELETE",
+	}
+	ChangeSiteRequest_Op_value = map[string]int32{
+		"UNKNOWN": 0,
+		"CREATE":  1,
+		"UPDATE":  2,
+		"DELETE":  3,
+	}
+)
+
+func (x ChangeSiteRequest_Op) Enum() *ChangeSiteRequest_Op {
+	p := new(ChangeSiteRequest_Op)
+	*p = x
+	return p
+}
+
+func (x ChangeSiteRequest_Op) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ChangeSiteRequest_Op) Descriptor() protoreflect.EnumDescriptor {
+	return file_unum_proto_enumTypes[6].Descriptor()
+}
+
+func (ChangeSiteRequest_Op) Type() protoreflect.EnumType {
+	return &file_unum_proto_enumTypes[6]
+}
+
+func (x ChangeSiteRequest_Op) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ChangeSiteRequest_Op.Descriptor instead.
+func (ChangeSiteRequest_Op) EnumDescriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{160, 0}
 }
 
 type ChangeQueueRequest_Op int32
@@ -302,11 +477,11 @@ func (x ChangeQueueRequest_Op) String() string {
 }
 
 func (ChangeQueueRequest_Op) Descriptor() protoreflect.EnumDescriptor {
-	return file_unum_proto_enumTypes[4].Descriptor()
+	return file_unum_proto_enumTypes[7].Descriptor()
 }
 
 func (ChangeQueueRequest_Op) Type() protoreflect.EnumType {
-	return &file_unum_proto_enumTypes[4]
+	return &file_unum_proto_enumTypes[7]
 }
 
 func (x ChangeQueueRequest_Op) Number() protoreflect.EnumNumber {
@@ -315,7 +490,7 @@ func (x ChangeQueueRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueueRequest_Op.Descriptor instead.
 func (ChangeQueueRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{150, 0}
+	return file_unum_proto_rawDescGZIP(), []int{162, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -3194,6 +3369,7 @@ type Job struct {
 	// Where its node has answered:
 	Checkpoints   uint64 `protobuf:"varint,25,opt,name=checkpoints,proto3" json:"checkpoints,omitempty"` // the number of its last
 	Unsaved       string `protobuf:"bytes,26,opt,name=unsaved,proto3" json:"unsaved,omitempty"`          // why the one that was due after it has failed
+	Stranded      string `protobuf:"bytes,110,opt,name=stranded,proto3" json:"stranded,omitempty"`       // why no other node could resume its latest automatic checkpoint
 	Address       string `protobuf:"bytes,80,opt,name=address,proto3" json:"address,omitempty"`          // its own on the LAN
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3418,6 +3594,13 @@ func (x *Job) GetUnsaved() string {
 	return ""
 }
 
+func (x *Job) GetStranded() string {
+	if x != nil {
+		return x.Stranded
+	}
+	return ""
+}
+
 func (x *Job) GetAddress() string {
 	if x != nil {
 		return x.Address
@@ -3543,6 +3726,8 @@ type KillRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
 	Signal        int32                  `protobuf:"varint,2,opt,name=signal,proto3" json:"signal,omitempty"` // 0 asks only whether one might
+	Target        KillRequest_Target     `protobuf:"varint,3,opt,name=target,proto3,enum=unum.v1.KillRequest_Target" json:"target,omitempty"`
+	Step          uint32                 `protobuf:"varint,4,opt,name=step,proto3" json:"step,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3587,6 +3772,20 @@ func (x *KillRequest) GetJob() uint64 {
 func (x *KillRequest) GetSignal() int32 {
 	if x != nil {
 		return x.Signal
+	}
+	return 0
+}
+
+func (x *KillRequest) GetTarget() KillRequest_Target {
+	if x != nil {
+		return x.Target
+	}
+	return KillRequest_DEFAULT
+}
+
+func (x *KillRequest) GetStep() uint32 {
+	if x != nil {
+		return x.Step
 	}
 	return 0
 }
@@ -3873,6 +4072,7 @@ type CheckpointResponse struct {
 	ChangedPaths  [][]byte `protobuf:"bytes,13,rep,name=changed_paths,json=changedPaths,proto3" json:"changed_paths,omitempty"` // the first of them
 	Doubt         string   `protobuf:"bytes,14,opt,name=doubt,proto3" json:"doubt,omitempty"`                                   // why it is restored only with force
 	Gone          string   `protobuf:"bytes,15,opt,name=gone,proto3" json:"gone,omitempty"`                                     // why not even so
+	Warnings      []string `protobuf:"bytes,16,rep,name=warnings,proto3" json:"warnings,omitempty"`                             // of Checkpoint: why no other node could restore it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4010,6 +4210,13 @@ func (x *CheckpointResponse) GetGone() string {
 		return x.Gone
 	}
 	return ""
+}
+
+func (x *CheckpointResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type RestoreRequest struct {
@@ -9234,6 +9441,7 @@ type Dependency struct {
 	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
 	Condition     Dependency_Condition   `protobuf:"varint,2,opt,name=condition,proto3,enum=unum.v1.Dependency_Condition" json:"condition,omitempty"`
 	Index         *uint32                `protobuf:"varint,3,opt,name=index,proto3,oneof" json:"index,omitempty"` // only this task of the array
+	Delay         *durationpb.Duration   `protobuf:"bytes,4,opt,name=delay,proto3" json:"delay,omitempty"`        // with STARTED: this long ago
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9289,6 +9497,167 @@ func (x *Dependency) GetIndex() uint32 {
 	return 0
 }
 
+func (x *Dependency) GetDelay() *durationpb.Duration {
+	if x != nil {
+		return x.Delay
+	}
+	return nil
+}
+
+// Layout is another way to spread a job over nodes.
+type Layout struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Nodes         uint32                 `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	Each          *Amount                `protobuf:"bytes,2,opt,name=each,proto3" json:"each,omitempty"`
+	Env           []string               `protobuf:"bytes,3,rep,name=env,proto3" json:"env,omitempty"` // KEY=value; these replace the job's variables of the same names
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Layout) Reset() {
+	*x = Layout{}
+	mi := &file_unum_proto_msgTypes[144]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Layout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Layout) ProtoMessage() {}
+
+func (x *Layout) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[144]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Layout.ProtoReflect.Descriptor instead.
+func (*Layout) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{144}
+}
+
+func (x *Layout) GetNodes() uint32 {
+	if x != nil {
+		return x.Nodes
+	}
+	return 0
+}
+
+func (x *Layout) GetEach() *Amount {
+	if x != nil {
+		return x.Each
+	}
+	return nil
+}
+
+func (x *Layout) GetEnv() []string {
+	if x != nil {
+		return x.Env
+	}
+	return nil
+}
+
+// Mail says who is told about a job, and when.
+type Mail struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	To            string                 `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"` // addresses, separated by commas; empty: the user's name
+	Begin         bool                   `protobuf:"varint,2,opt,name=begin,proto3" json:"begin,omitempty"`
+	End           bool                   `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`   // any end
+	Fail          bool                   `protobuf:"varint,4,opt,name=fail,proto3" json:"fail,omitempty"` // any end other than completion or a user's cancellation
+	Requeue       bool                   `protobuf:"varint,5,opt,name=requeue,proto3" json:"requeue,omitempty"`
+	TimeLimit     bool                   `protobuf:"varint,6,opt,name=time_limit,json=timeLimit,proto3" json:"time_limit,omitempty"` // it ended at its time limit
+	EachTask      bool                   `protobuf:"varint,7,opt,name=each_task,json=eachTask,proto3" json:"each_task,omitempty"`    // about each task of an array, instead of the whole
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Mail) Reset() {
+	*x = Mail{}
+	mi := &file_unum_proto_msgTypes[145]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Mail) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Mail) ProtoMessage() {}
+
+func (x *Mail) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[145]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Mail.ProtoReflect.Descriptor instead.
+func (*Mail) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{145}
+}
+
+func (x *Mail) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *Mail) GetBegin() bool {
+	if x != nil {
+		return x.Begin
+	}
+	return false
+}
+
+func (x *Mail) GetEnd() bool {
+	if x != nil {
+		return x.End
+	}
+	return false
+}
+
+func (x *Mail) GetFail() bool {
+	if x != nil {
+		return x.Fail
+	}
+	return false
+}
+
+func (x *Mail) GetRequeue() bool {
+	if x != nil {
+		return x.Requeue
+	}
+	return false
+}
+
+func (x *Mail) GetTimeLimit() bool {
+	if x != nil {
+		return x.TimeLimit
+	}
+	return false
+}
+
+func (x *Mail) GetEachTask() bool {
+	if x != nil {
+		return x.EachTask
+	}
+	return false
+}
+
 type ResourceLimit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Resource      int32                  `protobuf:"varint,1,opt,name=resource,proto3" json:"resource,omitempty"` // as for setrlimit
@@ -9300,7 +9669,7 @@ type ResourceLimit struct {
 
 func (x *ResourceLimit) Reset() {
 	*x = ResourceLimit{}
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9312,7 +9681,7 @@ func (x *ResourceLimit) String() string {
 func (*ResourceLimit) ProtoMessage() {}
 
 func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9325,7 +9694,7 @@ func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceLimit.ProtoReflect.Descriptor instead.
 func (*ResourceLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{144}
+	return file_unum_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *ResourceLimit) GetResource() int32 {
@@ -9363,7 +9732,7 @@ type SubmitRequest struct {
 	Root        string            `protobuf:"bytes,8,opt,name=root,proto3" json:"root,omitempty"` // a directory in /unum; empty: the files of the job's node
 	RootIsImage bool              `protobuf:"varint,9,opt,name=root_is_image,json=rootIsImage,proto3" json:"root_is_image,omitempty"`
 	Name        string            `protobuf:"bytes,10,opt,name=name,proto3" json:"name,omitempty"`
-	Tags        map[string]string `protobuf:"bytes,11,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // for display: account, partition, qos, comment, wckey, ntasks
+	Tags        map[string]string `protobuf:"bytes,11,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // for display: account, qos, comment, wckey, ntasks; "partition" lists the partitions that it may use
 	// Files, as patterns with %j, %A, %a, %x, %u, %N and %%. Without stdout the output goes to the job's log. Without stderr
 	// it goes where stdout does.
 	Stdout         []byte `protobuf:"bytes,12,opt,name=stdout,proto3" json:"stdout,omitempty"`
@@ -9373,13 +9742,17 @@ type SubmitRequest struct {
 	SlurmVariables bool   `protobuf:"varint,16,opt,name=slurm_variables,json=slurmVariables,proto3" json:"slurm_variables,omitempty"` // set SLURM_JOB_ID and the other variables that depend on the job's ID and nodes
 	PbsVariables   bool   `protobuf:"varint,17,opt,name=pbs_variables,json=pbsVariables,proto3" json:"pbs_variables,omitempty"`
 	// Demands.
-	Each      *Amount              `protobuf:"bytes,20,opt,name=each,proto3" json:"each,omitempty"`            // no CPUs means one; no memory means no limit
+	Each      *Amount              `protobuf:"bytes,20,opt,name=each,proto3" json:"each,omitempty"`            // no CPUs means one; no memory means no limit; the resource "gpu:TYPE" asks for GPUs of a type
 	Nodes     uint32               `protobuf:"varint,21,opt,name=nodes,proto3" json:"nodes,omitempty"`         // 0 means 1
 	Exclusive bool                 `protobuf:"varint,22,opt,name=exclusive,proto3" json:"exclusive,omitempty"` // all CPUs and memory of its nodes
 	Time      *durationpb.Duration `protobuf:"bytes,23,opt,name=time,proto3" json:"time,omitempty"`
 	Labels    map[string]string    `protobuf:"bytes,24,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	On        []string             `protobuf:"bytes,25,rep,name=on,proto3" json:"on,omitempty"` // only these nodes
 	NotOn     []string             `protobuf:"bytes,26,rep,name=not_on,json=notOn,proto3" json:"not_on,omitempty"`
+	// Up to 15 alternatives to nodes and each, with ever more nodes. The job gets the first layout that has room.
+	Layouts     []*Layout         `protobuf:"bytes,27,rep,name=layouts,proto3" json:"layouts,omitempty"`
+	Licenses    map[string]uint32 `protobuf:"bytes,28,rep,name=licenses,proto3" json:"licenses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // for each task
+	Reservation string            `protobuf:"bytes,29,opt,name=reservation,proto3" json:"reservation,omitempty"`
 	// Order.
 	Array      []*IndexRange          `protobuf:"bytes,30,rep,name=array,proto3" json:"array,omitempty"`                              // ascending, without overlap
 	ArrayLimit uint32                 `protobuf:"varint,31,opt,name=array_limit,json=arrayLimit,proto3" json:"array_limit,omitempty"` // tasks at a time
@@ -9389,6 +9762,7 @@ type SubmitRequest struct {
 	Deadline   *timestamppb.Timestamp `protobuf:"bytes,35,opt,name=deadline,proto3" json:"deadline,omitempty"`
 	Priority   int32                  `protobuf:"varint,36,opt,name=priority,proto3" json:"priority,omitempty"`
 	Held       bool                   `protobuf:"varint,37,opt,name=held,proto3" json:"held,omitempty"`
+	AfterAnyOf bool                   `protobuf:"varint,38,opt,name=after_any_of,json=afterAnyOf,proto3" json:"after_any_of,omitempty"` // one of after and singleton suffices
 	// Failures and preemption.
 	Retries          uint32               `protobuf:"varint,40,opt,name=retries,proto3" json:"retries,omitempty"`
 	NoRestart        bool                 `protobuf:"varint,41,opt,name=no_restart,json=noRestart,proto3" json:"no_restart,omitempty"` // fail instead of running again if a node is lost
@@ -9397,8 +9771,10 @@ type SubmitRequest struct {
 	Signal           int32                `protobuf:"varint,44,opt,name=signal,proto3" json:"signal,omitempty"` // sent signal_before ahead of the time limit
 	SignalBefore     *durationpb.Duration `protobuf:"bytes,45,opt,name=signal_before,json=signalBefore,proto3" json:"signal_before,omitempty"`
 	SignalScriptOnly bool                 `protobuf:"varint,46,opt,name=signal_script_only,json=signalScriptOnly,proto3" json:"signal_script_only,omitempty"`
-	Patience         *durationpb.Duration `protobuf:"bytes,47,opt,name=patience,proto3" json:"patience,omitempty"`                  // the longest wait for an unresponsive node; unset: the cluster's
-	Secrets          []string             `protobuf:"bytes,110,rep,name=secrets,proto3" json:"secrets,omitempty"`                   // names of the caller's secrets, which the job finds in /run/secrets
+	Patience         *durationpb.Duration `protobuf:"bytes,47,opt,name=patience,proto3" json:"patience,omitempty"` // the longest wait for an unresponsive node; unset: the cluster's
+	Secrets          []string             `protobuf:"bytes,110,rep,name=secrets,proto3" json:"secrets,omitempty"`  // names of the caller's secrets, which the job finds in /run/secrets
+	Mail             *Mail                `protobuf:"bytes,48,opt,name=mail,proto3" json:"mail,omitempty"`
+	Interactive      bool                 `protobuf:"varint,49,opt,name=interactive,proto3" json:"interactive,omitempty"`           // it holds an allocation for a terminal; implies no_restart
 	TestOnly         bool                 `protobuf:"varint,50,opt,name=test_only,json=testOnly,proto3" json:"test_only,omitempty"` // check the request, and store nothing
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -9406,7 +9782,7 @@ type SubmitRequest struct {
 
 func (x *SubmitRequest) Reset() {
 	*x = SubmitRequest{}
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9418,7 +9794,7 @@ func (x *SubmitRequest) String() string {
 func (*SubmitRequest) ProtoMessage() {}
 
 func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9431,7 +9807,7 @@ func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitRequest.ProtoReflect.Descriptor instead.
 func (*SubmitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{145}
+	return file_unum_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *SubmitRequest) GetMounts() []string {
@@ -9609,6 +9985,27 @@ func (x *SubmitRequest) GetNotOn() []string {
 	return nil
 }
 
+func (x *SubmitRequest) GetLayouts() []*Layout {
+	if x != nil {
+		return x.Layouts
+	}
+	return nil
+}
+
+func (x *SubmitRequest) GetLicenses() map[string]uint32 {
+	if x != nil {
+		return x.Licenses
+	}
+	return nil
+}
+
+func (x *SubmitRequest) GetReservation() string {
+	if x != nil {
+		return x.Reservation
+	}
+	return ""
+}
+
 func (x *SubmitRequest) GetArray() []*IndexRange {
 	if x != nil {
 		return x.Array
@@ -9661,6 +10058,13 @@ func (x *SubmitRequest) GetPriority() int32 {
 func (x *SubmitRequest) GetHeld() bool {
 	if x != nil {
 		return x.Held
+	}
+	return false
+}
+
+func (x *SubmitRequest) GetAfterAnyOf() bool {
+	if x != nil {
+		return x.AfterAnyOf
 	}
 	return false
 }
@@ -9728,6 +10132,20 @@ func (x *SubmitRequest) GetSecrets() []string {
 	return nil
 }
 
+func (x *SubmitRequest) GetMail() *Mail {
+	if x != nil {
+		return x.Mail
+	}
+	return nil
+}
+
+func (x *SubmitRequest) GetInteractive() bool {
+	if x != nil {
+		return x.Interactive
+	}
+	return false
+}
+
 func (x *SubmitRequest) GetTestOnly() bool {
 	if x != nil {
 		return x.TestOnly
@@ -9745,7 +10163,7 @@ type SubmitResponse struct {
 
 func (x *SubmitResponse) Reset() {
 	*x = SubmitResponse{}
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9757,7 +10175,7 @@ func (x *SubmitResponse) String() string {
 func (*SubmitResponse) ProtoMessage() {}
 
 func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9770,7 +10188,7 @@ func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitResponse.ProtoReflect.Descriptor instead.
 func (*SubmitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{146}
+	return file_unum_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *SubmitResponse) GetJob() uint64 {
@@ -9794,13 +10212,14 @@ type ListQueueRequest struct {
 	Jobs          []uint64               `protobuf:"varint,1,rep,packed,name=jobs,proto3" json:"jobs,omitempty"`
 	Since         *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
 	Uids          []uint32               `protobuf:"varint,3,rep,packed,name=uids,proto3" json:"uids,omitempty"` // only these users, by their IDs on this node
+	Steps         bool                   `protobuf:"varint,4,opt,name=steps,proto3" json:"steps,omitempty"`      // fill QueueEntry.steps
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListQueueRequest) Reset() {
 	*x = ListQueueRequest{}
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9812,7 +10231,7 @@ func (x *ListQueueRequest) String() string {
 func (*ListQueueRequest) ProtoMessage() {}
 
 func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9825,7 +10244,7 @@ func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueRequest.ProtoReflect.Descriptor instead.
 func (*ListQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147}
+	return file_unum_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *ListQueueRequest) GetJobs() []uint64 {
@@ -9849,6 +10268,13 @@ func (x *ListQueueRequest) GetUids() []uint32 {
 	return nil
 }
 
+func (x *ListQueueRequest) GetSteps() bool {
+	if x != nil {
+		return x.Steps
+	}
+	return false
+}
+
 type ListQueueResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Entries       []*QueueEntry          `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
@@ -9858,7 +10284,7 @@ type ListQueueResponse struct {
 
 func (x *ListQueueResponse) Reset() {
 	*x = ListQueueResponse{}
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9870,7 +10296,7 @@ func (x *ListQueueResponse) String() string {
 func (*ListQueueResponse) ProtoMessage() {}
 
 func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9883,7 +10309,7 @@ func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueResponse.ProtoReflect.Descriptor instead.
 func (*ListQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{148}
+	return file_unum_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *ListQueueResponse) GetEntries() []*QueueEntry {
@@ -9895,35 +10321,45 @@ func (x *ListQueueResponse) GetEntries() []*QueueEntry {
 
 // QueueEntry is one job, or the tasks of an array that are pending or were cancelled while pending.
 type QueueEntry struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Job        uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"` // the array's ID for an entry with indexes
-	Submission uint64                 `protobuf:"varint,2,opt,name=submission,proto3" json:"submission,omitempty"`
-	Index      *uint32                `protobuf:"varint,3,opt,name=index,proto3,oneof" json:"index,omitempty"` // of one task of an array
-	Indexes    []*IndexRange          `protobuf:"bytes,4,rep,name=indexes,proto3" json:"indexes,omitempty"`    // of the tasks that this entry stands for
-	ArrayLimit uint32                 `protobuf:"varint,5,opt,name=array_limit,json=arrayLimit,proto3" json:"array_limit,omitempty"`
-	State      QueueEntry_State       `protobuf:"varint,6,opt,name=state,proto3,enum=unum.v1.QueueEntry_State" json:"state,omitempty"`
-	Uid        uint32                 `protobuf:"varint,7,opt,name=uid,proto3" json:"uid,omitempty"` // as on the node that is asked
-	User       string                 `protobuf:"bytes,8,opt,name=user,proto3" json:"user,omitempty"`
-	Name       string                 `protobuf:"bytes,9,opt,name=name,proto3" json:"name,omitempty"`
-	Argv       [][]byte               `protobuf:"bytes,10,rep,name=argv,proto3" json:"argv,omitempty"` // truncated
-	Cwd        []byte                 `protobuf:"bytes,11,opt,name=cwd,proto3" json:"cwd,omitempty"`
-	Tags       map[string]string      `protobuf:"bytes,12,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Stdout     []byte                 `protobuf:"bytes,13,opt,name=stdout,proto3" json:"stdout,omitempty"` // patterns
-	Stderr     []byte                 `protobuf:"bytes,14,opt,name=stderr,proto3" json:"stderr,omitempty"`
-	Each       *Amount                `protobuf:"bytes,20,opt,name=each,proto3" json:"each,omitempty"` // allocated, or requested if it has no nodes
-	NodeCount  uint32                 `protobuf:"varint,21,opt,name=node_count,json=nodeCount,proto3" json:"node_count,omitempty"`
-	Nodes      []string               `protobuf:"bytes,22,rep,name=nodes,proto3" json:"nodes,omitempty"` // host names; the program runs on the first
-	TimeLimit  *durationpb.Duration   `protobuf:"bytes,23,opt,name=time_limit,json=timeLimit,proto3" json:"time_limit,omitempty"`
-	Priority   int32                  `protobuf:"varint,24,opt,name=priority,proto3" json:"priority,omitempty"`
-	After      []*Dependency          `protobuf:"bytes,25,rep,name=after,proto3" json:"after,omitempty"`
-	Deadline   *timestamppb.Timestamp `protobuf:"bytes,26,opt,name=deadline,proto3" json:"deadline,omitempty"`
-	Submitted  *timestamppb.Timestamp `protobuf:"bytes,30,opt,name=submitted,proto3" json:"submitted,omitempty"`
-	Start      *timestamppb.Timestamp `protobuf:"bytes,31,opt,name=start,proto3" json:"start,omitempty"` // for a pending job, the likely start if known
-	End        *timestamppb.Timestamp `protobuf:"bytes,32,opt,name=end,proto3" json:"end,omitempty"`
-	Elapsed    *durationpb.Duration   `protobuf:"bytes,33,opt,name=elapsed,proto3" json:"elapsed,omitempty"` // without suspensions
-	Starts     uint32                 `protobuf:"varint,34,opt,name=starts,proto3" json:"starts,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Job         uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"` // the array's ID for an entry with indexes
+	Submission  uint64                 `protobuf:"varint,2,opt,name=submission,proto3" json:"submission,omitempty"`
+	Index       *uint32                `protobuf:"varint,3,opt,name=index,proto3,oneof" json:"index,omitempty"` // of one task of an array
+	Indexes     []*IndexRange          `protobuf:"bytes,4,rep,name=indexes,proto3" json:"indexes,omitempty"`    // of the tasks that this entry stands for
+	ArrayLimit  uint32                 `protobuf:"varint,5,opt,name=array_limit,json=arrayLimit,proto3" json:"array_limit,omitempty"`
+	State       QueueEntry_State       `protobuf:"varint,6,opt,name=state,proto3,enum=unum.v1.QueueEntry_State" json:"state,omitempty"`
+	Uid         uint32                 `protobuf:"varint,7,opt,name=uid,proto3" json:"uid,omitempty"` // as on the node that is asked
+	User        string                 `protobuf:"bytes,8,opt,name=user,proto3" json:"user,omitempty"`
+	Name        string                 `protobuf:"bytes,9,opt,name=name,proto3" json:"name,omitempty"`
+	Argv        [][]byte               `protobuf:"bytes,10,rep,name=argv,proto3" json:"argv,omitempty"` // truncated
+	Cwd         []byte                 `protobuf:"bytes,11,opt,name=cwd,proto3" json:"cwd,omitempty"`
+	Tags        map[string]string      `protobuf:"bytes,12,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Stdout      []byte                 `protobuf:"bytes,13,opt,name=stdout,proto3" json:"stdout,omitempty"` // patterns
+	Stderr      []byte                 `protobuf:"bytes,14,opt,name=stderr,proto3" json:"stderr,omitempty"`
+	Each        *Amount                `protobuf:"bytes,20,opt,name=each,proto3" json:"each,omitempty"` // allocated, or requested if it has no nodes
+	NodeCount   uint32                 `protobuf:"varint,21,opt,name=node_count,json=nodeCount,proto3" json:"node_count,omitempty"`
+	Nodes       []string               `protobuf:"bytes,22,rep,name=nodes,proto3" json:"nodes,omitempty"` // host names; the program runs on the first
+	TimeLimit   *durationpb.Duration   `protobuf:"bytes,23,opt,name=time_limit,json=timeLimit,proto3" json:"time_limit,omitempty"`
+	Priority    int32                  `protobuf:"varint,24,opt,name=priority,proto3" json:"priority,omitempty"`
+	After       []*Dependency          `protobuf:"bytes,25,rep,name=after,proto3" json:"after,omitempty"`
+	Deadline    *timestamppb.Timestamp `protobuf:"bytes,26,opt,name=deadline,proto3" json:"deadline,omitempty"`
+	AfterAnyOf  bool                   `protobuf:"varint,27,opt,name=after_any_of,json=afterAnyOf,proto3" json:"after_any_of,omitempty"`
+	Singleton   bool                   `protobuf:"varint,28,opt,name=singleton,proto3" json:"singleton,omitempty"`
+	Begin       *timestamppb.Timestamp `protobuf:"bytes,29,opt,name=begin,proto3" json:"begin,omitempty"`
+	Licenses    map[string]uint32      `protobuf:"bytes,60,rep,name=licenses,proto3" json:"licenses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Reservation string                 `protobuf:"bytes,61,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	Mail        *Mail                  `protobuf:"bytes,62,opt,name=mail,proto3" json:"mail,omitempty"`
+	NoRestart   bool                   `protobuf:"varint,63,opt,name=no_restart,json=noRestart,proto3" json:"no_restart,omitempty"`
+	Interactive bool                   `protobuf:"varint,64,opt,name=interactive,proto3" json:"interactive,omitempty"`
+	Steps       []*Step                `protobuf:"bytes,65,rep,name=steps,proto3" json:"steps,omitempty"`
+	Submitted   *timestamppb.Timestamp `protobuf:"bytes,30,opt,name=submitted,proto3" json:"submitted,omitempty"`
+	Start       *timestamppb.Timestamp `protobuf:"bytes,31,opt,name=start,proto3" json:"start,omitempty"` // for a pending job, the likely start if known
+	End         *timestamppb.Timestamp `protobuf:"bytes,32,opt,name=end,proto3" json:"end,omitempty"`
+	Elapsed     *durationpb.Duration   `protobuf:"bytes,33,opt,name=elapsed,proto3" json:"elapsed,omitempty"` // without suspensions
+	Starts      uint32                 `protobuf:"varint,34,opt,name=starts,proto3" json:"starts,omitempty"`
 	// While it does not run: starting, held, dependency, begin-time, array-limit, resources, priority, reserved,
-	// nodes-down or preempted.
+	// nodes-down, user-limit, preempted, partition-down, partition-missing, partition-time-limit, partition-node-limit,
+	// licenses, reservation or bad-nodes.
 	Reason        string               `protobuf:"bytes,40,opt,name=reason,proto3" json:"reason,omitempty"`
 	Text          string               `protobuf:"bytes,41,opt,name=text,proto3" json:"text,omitempty"`                   // the reason as a sentence, or why it ended
 	Advice        string               `protobuf:"bytes,42,opt,name=advice,proto3" json:"advice,omitempty"`               // what would make it start sooner
@@ -9938,7 +10374,7 @@ type QueueEntry struct {
 
 func (x *QueueEntry) Reset() {
 	*x = QueueEntry{}
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9950,7 +10386,7 @@ func (x *QueueEntry) String() string {
 func (*QueueEntry) ProtoMessage() {}
 
 func (x *QueueEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9963,7 +10399,7 @@ func (x *QueueEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueEntry.ProtoReflect.Descriptor instead.
 func (*QueueEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{149}
+	return file_unum_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *QueueEntry) GetJob() uint64 {
@@ -10113,6 +10549,69 @@ func (x *QueueEntry) GetDeadline() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *QueueEntry) GetAfterAnyOf() bool {
+	if x != nil {
+		return x.AfterAnyOf
+	}
+	return false
+}
+
+func (x *QueueEntry) GetSingleton() bool {
+	if x != nil {
+		return x.Singleton
+	}
+	return false
+}
+
+func (x *QueueEntry) GetBegin() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Begin
+	}
+	return nil
+}
+
+func (x *QueueEntry) GetLicenses() map[string]uint32 {
+	if x != nil {
+		return x.Licenses
+	}
+	return nil
+}
+
+func (x *QueueEntry) GetReservation() string {
+	if x != nil {
+		return x.Reservation
+	}
+	return ""
+}
+
+func (x *QueueEntry) GetMail() *Mail {
+	if x != nil {
+		return x.Mail
+	}
+	return nil
+}
+
+func (x *QueueEntry) GetNoRestart() bool {
+	if x != nil {
+		return x.NoRestart
+	}
+	return false
+}
+
+func (x *QueueEntry) GetInteractive() bool {
+	if x != nil {
+		return x.Interactive
+	}
+	return false
+}
+
+func (x *QueueEntry) GetSteps() []*Step {
+	if x != nil {
+		return x.Steps
+	}
+	return nil
+}
+
 func (x *QueueEntry) GetSubmitted() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Submitted
@@ -10204,6 +10703,843 @@ func (x *QueueEntry) GetPeakBytes() int64 {
 	return 0
 }
 
+// Step is one call of srun in a job.
+type Step struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	State         Step_State             `protobuf:"varint,3,opt,name=state,proto3,enum=unum.v1.Step_State" json:"state,omitempty"`
+	Tasks         uint32                 `protobuf:"varint,4,opt,name=tasks,proto3" json:"tasks,omitempty"`
+	Cpus          uint32                 `protobuf:"varint,5,opt,name=cpus,proto3" json:"cpus,omitempty"`
+	NodeCount     uint32                 `protobuf:"varint,6,opt,name=node_count,json=nodeCount,proto3" json:"node_count,omitempty"`
+	Nodes         []string               `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"` // host names, at most 64
+	Start         *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=start,proto3" json:"start,omitempty"`
+	End           *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=end,proto3" json:"end,omitempty"`
+	Code          int32                  `protobuf:"varint,10,opt,name=code,proto3" json:"code,omitempty"`
+	Signal        int32                  `protobuf:"varint,11,opt,name=signal,proto3" json:"signal,omitempty"`
+	Cpu           *durationpb.Duration   `protobuf:"bytes,12,opt,name=cpu,proto3" json:"cpu,omitempty"`
+	PeakBytes     int64                  `protobuf:"varint,13,opt,name=peak_bytes,json=peakBytes,proto3" json:"peak_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Step) Reset() {
+	*x = Step{}
+	mi := &file_unum_proto_msgTypes[152]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Step) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Step) ProtoMessage() {}
+
+func (x *Step) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[152]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Step.ProtoReflect.Descriptor instead.
+func (*Step) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{152}
+}
+
+func (x *Step) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Step) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Step) GetState() Step_State {
+	if x != nil {
+		return x.State
+	}
+	return Step_UNKNOWN
+}
+
+func (x *Step) GetTasks() uint32 {
+	if x != nil {
+		return x.Tasks
+	}
+	return 0
+}
+
+func (x *Step) GetCpus() uint32 {
+	if x != nil {
+		return x.Cpus
+	}
+	return 0
+}
+
+func (x *Step) GetNodeCount() uint32 {
+	if x != nil {
+		return x.NodeCount
+	}
+	return 0
+}
+
+func (x *Step) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *Step) GetStart() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *Step) GetEnd() *timestamppb.Timestamp {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *Step) GetCode() int32 {
+	if x != nil {
+		return x.Code
+	}
+	return 0
+}
+
+func (x *Step) GetSignal() int32 {
+	if x != nil {
+		return x.Signal
+	}
+	return 0
+}
+
+func (x *Step) GetCpu() *durationpb.Duration {
+	if x != nil {
+		return x.Cpu
+	}
+	return nil
+}
+
+func (x *Step) GetPeakBytes() int64 {
+	if x != nil {
+		return x.PeakBytes
+	}
+	return 0
+}
+
+// UpdateJobRequest leaves unchanged what it does not set. It takes effect as a whole, or not at all.
+type UpdateJobRequest struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Job        uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
+	Name       *string                `protobuf:"bytes,2,opt,name=name,proto3,oneof" json:"name,omitempty"`
+	Tags       map[string]string      `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // an empty value removes the tag; not "partition"
+	Time       *durationpb.Duration   `protobuf:"bytes,4,opt,name=time,proto3" json:"time,omitempty"`                                                                           // 0: no limit; only an administrator may raise it
+	Priority   *int32                 `protobuf:"varint,5,opt,name=priority,proto3,oneof" json:"priority,omitempty"`                                                            // only an administrator may exceed 0
+	ArrayLimit *uint32                `protobuf:"varint,6,opt,name=array_limit,json=arrayLimit,proto3,oneof" json:"array_limit,omitempty"`
+	NoRestart  *bool                  `protobuf:"varint,7,opt,name=no_restart,json=noRestart,proto3,oneof" json:"no_restart,omitempty"`
+	Mail       *Mail                  `protobuf:"bytes,8,opt,name=mail,proto3" json:"mail,omitempty"` // replaces the whole
+	// These need a job that has not started, or an array with such tasks.
+	Partition     *string                        `protobuf:"bytes,10,opt,name=partition,proto3,oneof" json:"partition,omitempty"`     // names, separated by commas; empty: the default
+	Reservation   *string                        `protobuf:"bytes,11,opt,name=reservation,proto3,oneof" json:"reservation,omitempty"` // empty: none
+	Begin         *timestamppb.Timestamp         `protobuf:"bytes,12,opt,name=begin,proto3" json:"begin,omitempty"`                   // a time in the past: now
+	Dependencies  *UpdateJobRequest_Dependencies `protobuf:"bytes,13,opt,name=dependencies,proto3" json:"dependencies,omitempty"`     // replaces all
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateJobRequest) Reset() {
+	*x = UpdateJobRequest{}
+	mi := &file_unum_proto_msgTypes[153]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateJobRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateJobRequest) ProtoMessage() {}
+
+func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[153]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateJobRequest.ProtoReflect.Descriptor instead.
+func (*UpdateJobRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{153}
+}
+
+func (x *UpdateJobRequest) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *UpdateJobRequest) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *UpdateJobRequest) GetTags() map[string]string {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *UpdateJobRequest) GetTime() *durationpb.Duration {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *UpdateJobRequest) GetPriority() int32 {
+	if x != nil && x.Priority != nil {
+		return *x.Priority
+	}
+	return 0
+}
+
+func (x *UpdateJobRequest) GetArrayLimit() uint32 {
+	if x != nil && x.ArrayLimit != nil {
+		return *x.ArrayLimit
+	}
+	return 0
+}
+
+func (x *UpdateJobRequest) GetNoRestart() bool {
+	if x != nil && x.NoRestart != nil {
+		return *x.NoRestart
+	}
+	return false
+}
+
+func (x *UpdateJobRequest) GetMail() *Mail {
+	if x != nil {
+		return x.Mail
+	}
+	return nil
+}
+
+func (x *UpdateJobRequest) GetPartition() string {
+	if x != nil && x.Partition != nil {
+		return *x.Partition
+	}
+	return ""
+}
+
+func (x *UpdateJobRequest) GetReservation() string {
+	if x != nil && x.Reservation != nil {
+		return *x.Reservation
+	}
+	return ""
+}
+
+func (x *UpdateJobRequest) GetBegin() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Begin
+	}
+	return nil
+}
+
+func (x *UpdateJobRequest) GetDependencies() *UpdateJobRequest_Dependencies {
+	if x != nil {
+		return x.Dependencies
+	}
+	return nil
+}
+
+type UpdateJobResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Remarks       []string               `protobuf:"bytes,1,rep,name=remarks,proto3" json:"remarks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateJobResponse) Reset() {
+	*x = UpdateJobResponse{}
+	mi := &file_unum_proto_msgTypes[154]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateJobResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateJobResponse) ProtoMessage() {}
+
+func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[154]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateJobResponse.ProtoReflect.Descriptor instead.
+func (*UpdateJobResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{154}
+}
+
+func (x *UpdateJobResponse) GetRemarks() []string {
+	if x != nil {
+		return x.Remarks
+	}
+	return nil
+}
+
+// Partition is a named set of nodes with limits. A limit of 0 means none.
+type Partition struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Nodes         []string               `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`                        // host names; in a request, empty means all_nodes
+	AllNodes      bool                   `protobuf:"varint,3,opt,name=all_nodes,json=allNodes,proto3" json:"all_nodes,omitempty"` // including those that join later; only in responses, which also list them
+	Default       bool                   `protobuf:"varint,4,opt,name=default,proto3" json:"default,omitempty"`                   // for the jobs that name no partition
+	Down          bool                   `protobuf:"varint,5,opt,name=down,proto3" json:"down,omitempty"`                         // it starts no jobs
+	Closed        bool                   `protobuf:"varint,6,opt,name=closed,proto3" json:"closed,omitempty"`                     // it accepts no jobs
+	MaxTime       *durationpb.Duration   `protobuf:"bytes,7,opt,name=max_time,json=maxTime,proto3" json:"max_time,omitempty"`
+	DefaultTime   *durationpb.Duration   `protobuf:"bytes,8,opt,name=default_time,json=defaultTime,proto3" json:"default_time,omitempty"` // 0: max_time
+	MaxNodes      uint32                 `protobuf:"varint,9,opt,name=max_nodes,json=maxNodes,proto3" json:"max_nodes,omitempty"`         // of one job
+	Groups        []string               `protobuf:"bytes,10,rep,name=groups,proto3" json:"groups,omitempty"`                             // names or GIDs of those who may submit, besides root; empty: all
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Partition) Reset() {
+	*x = Partition{}
+	mi := &file_unum_proto_msgTypes[155]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Partition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Partition) ProtoMessage() {}
+
+func (x *Partition) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[155]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Partition.ProtoReflect.Descriptor instead.
+func (*Partition) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{155}
+}
+
+func (x *Partition) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Partition) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *Partition) GetAllNodes() bool {
+	if x != nil {
+		return x.AllNodes
+	}
+	return false
+}
+
+func (x *Partition) GetDefault() bool {
+	if x != nil {
+		return x.Default
+	}
+	return false
+}
+
+func (x *Partition) GetDown() bool {
+	if x != nil {
+		return x.Down
+	}
+	return false
+}
+
+func (x *Partition) GetClosed() bool {
+	if x != nil {
+		return x.Closed
+	}
+	return false
+}
+
+func (x *Partition) GetMaxTime() *durationpb.Duration {
+	if x != nil {
+		return x.MaxTime
+	}
+	return nil
+}
+
+func (x *Partition) GetDefaultTime() *durationpb.Duration {
+	if x != nil {
+		return x.DefaultTime
+	}
+	return nil
+}
+
+func (x *Partition) GetMaxNodes() uint32 {
+	if x != nil {
+		return x.MaxNodes
+	}
+	return 0
+}
+
+func (x *Partition) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+// License is something countable that jobs on all nodes share.
+type License struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Total         uint32                 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
+	Used          uint32                 `protobuf:"varint,3,opt,name=used,proto3" json:"used,omitempty"` // only in responses
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *License) Reset() {
+	*x = License{}
+	mi := &file_unum_proto_msgTypes[156]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *License) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*License) ProtoMessage() {}
+
+func (x *License) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[156]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use License.ProtoReflect.Descriptor instead.
+func (*License) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{156}
+}
+
+func (x *License) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *License) GetTotal() uint32 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *License) GetUsed() uint32 {
+	if x != nil {
+		return x.Used
+	}
+	return 0
+}
+
+// Reservation keeps whole nodes for the jobs that name it, from start until end.
+type Reservation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Nodes         []string               `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"` // host names; in a request, empty means all present nodes
+	Start         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=start,proto3" json:"start,omitempty"`
+	End           *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=end,proto3" json:"end,omitempty"`     // missing: never
+	Users         []string               `protobuf:"bytes,5,rep,name=users,proto3" json:"users,omitempty"` // names or UIDs of those who may use it, besides root
+	Groups        []string               `protobuf:"bytes,6,rep,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Reservation) Reset() {
+	*x = Reservation{}
+	mi := &file_unum_proto_msgTypes[157]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Reservation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Reservation) ProtoMessage() {}
+
+func (x *Reservation) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[157]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
+func (*Reservation) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{157}
+}
+
+func (x *Reservation) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Reservation) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *Reservation) GetStart() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *Reservation) GetEnd() *timestamppb.Timestamp {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *Reservation) GetUsers() []string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *Reservation) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+type SiteRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SiteRequest) Reset() {
+	*x = SiteRequest{}
+	mi := &file_unum_proto_msgTypes[158]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SiteRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SiteRequest) ProtoMessage() {}
+
+func (x *SiteRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[158]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SiteRequest.ProtoReflect.Descriptor instead.
+func (*SiteRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{158}
+}
+
+// SiteResponse has each list in order of name. Without partitions, a job may name any, to no effect.
+type SiteResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Partitions    []*Partition           `protobuf:"bytes,1,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	Licenses      []*License             `protobuf:"bytes,2,rep,name=licenses,proto3" json:"licenses,omitempty"`
+	Reservations  []*Reservation         `protobuf:"bytes,3,rep,name=reservations,proto3" json:"reservations,omitempty"` // those that have not ended
+	Mail          bool                   `protobuf:"varint,4,opt,name=mail,proto3" json:"mail,omitempty"`                // some node has a command to send mail
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SiteResponse) Reset() {
+	*x = SiteResponse{}
+	mi := &file_unum_proto_msgTypes[159]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SiteResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SiteResponse) ProtoMessage() {}
+
+func (x *SiteResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[159]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SiteResponse.ProtoReflect.Descriptor instead.
+func (*SiteResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{159}
+}
+
+func (x *SiteResponse) GetPartitions() []*Partition {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+func (x *SiteResponse) GetLicenses() []*License {
+	if x != nil {
+		return x.Licenses
+	}
+	return nil
+}
+
+func (x *SiteResponse) GetReservations() []*Reservation {
+	if x != nil {
+		return x.Reservations
+	}
+	return nil
+}
+
+func (x *SiteResponse) GetMail() bool {
+	if x != nil {
+		return x.Mail
+	}
+	return false
+}
+
+type ChangeSiteRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Op    ChangeSiteRequest_Op   `protobuf:"varint,1,opt,name=op,proto3,enum=unum.v1.ChangeSiteRequest_Op" json:"op,omitempty"`
+	// Types that are valid to be assigned to Item:
+	//
+	//	*ChangeSiteRequest_Partition
+	//	*ChangeSiteRequest_License
+	//	*ChangeSiteRequest_Reservation
+	Item          isChangeSiteRequest_Item `protobuf_oneof:"item"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeSiteRequest) Reset() {
+	*x = ChangeSiteRequest{}
+	mi := &file_unum_proto_msgTypes[160]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeSiteRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeSiteRequest) ProtoMessage() {}
+
+func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[160]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeSiteRequest.ProtoReflect.Descriptor instead.
+func (*ChangeSiteRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{160}
+}
+
+func (x *ChangeSiteRequest) GetOp() ChangeSiteRequest_Op {
+	if x != nil {
+		return x.Op
+	}
+	return ChangeSiteRequest_UNKNOWN
+}
+
+func (x *ChangeSiteRequest) GetItem() isChangeSiteRequest_Item {
+	if x != nil {
+		return x.Item
+	}
+	return nil
+}
+
+func (x *ChangeSiteRequest) GetPartition() *Partition {
+	if x != nil {
+		if x, ok := x.Item.(*ChangeSiteRequest_Partition); ok {
+			return x.Partition
+		}
+	}
+	return nil
+}
+
+func (x *ChangeSiteRequest) GetLicense() *License {
+	if x != nil {
+		if x, ok := x.Item.(*ChangeSiteRequest_License); ok {
+			return x.License
+		}
+	}
+	return nil
+}
+
+func (x *ChangeSiteRequest) GetReservation() *Reservation {
+	if x != nil {
+		if x, ok := x.Item.(*ChangeSiteRequest_Reservation); ok {
+			return x.Reservation
+		}
+	}
+	return nil
+}
+
+type isChangeSiteRequest_Item interface {
+	isChangeSiteRequest_Item()
+}
+
+type ChangeSiteRequest_Partition struct {
+	Partition *Partition `protobuf:"bytes,2,opt,name=partition,proto3,oneof"`
+}
+
+type ChangeSiteRequest_License struct {
+	License *License `protobuf:"bytes,3,opt,name=license,proto3,oneof"`
+}
+
+type ChangeSiteRequest_Reservation struct {
+	Reservation *Reservation `protobuf:"bytes,4,opt,name=reservation,proto3,oneof"`
+}
+
+func (*ChangeSiteRequest_Partition) isChangeSiteRequest_Item() {}
+
+func (*ChangeSiteRequest_License) isChangeSiteRequest_Item() {}
+
+func (*ChangeSiteRequest_Reservation) isChangeSiteRequest_Item() {}
+
+type ChangeSiteResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Remarks       []string               `protobuf:"bytes,1,rep,name=remarks,proto3" json:"remarks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeSiteResponse) Reset() {
+	*x = ChangeSiteResponse{}
+	mi := &file_unum_proto_msgTypes[161]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeSiteResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeSiteResponse) ProtoMessage() {}
+
+func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[161]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeSiteResponse.ProtoReflect.Descriptor instead.
+func (*ChangeSiteResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{161}
+}
+
+func (x *ChangeSiteResponse) GetRemarks() []string {
+	if x != nil {
+		return x.Remarks
+	}
+	return nil
+}
+
 type ChangeQueueRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Op            ChangeQueueRequest_Op  `protobuf:"varint,1,opt,name=op,proto3,enum=unum.v1.ChangeQueueRequest_Op" json:"op,omitempty"`
@@ -10215,7 +11551,7 @@ type ChangeQueueRequest struct {
 
 func (x *ChangeQueueRequest) Reset() {
 	*x = ChangeQueueRequest{}
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10227,7 +11563,7 @@ func (x *ChangeQueueRequest) String() string {
 func (*ChangeQueueRequest) ProtoMessage() {}
 
 func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10240,7 +11576,7 @@ func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ChangeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{150}
+	return file_unum_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *ChangeQueueRequest) GetOp() ChangeQueueRequest_Op {
@@ -10272,7 +11608,7 @@ type ChangeQueueResponse struct {
 
 func (x *ChangeQueueResponse) Reset() {
 	*x = ChangeQueueResponse{}
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10284,7 +11620,7 @@ func (x *ChangeQueueResponse) String() string {
 func (*ChangeQueueResponse) ProtoMessage() {}
 
 func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10297,7 +11633,7 @@ func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ChangeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{151}
+	return file_unum_proto_rawDescGZIP(), []int{163}
 }
 
 type QueueNodesRequest struct {
@@ -10308,7 +11644,7 @@ type QueueNodesRequest struct {
 
 func (x *QueueNodesRequest) Reset() {
 	*x = QueueNodesRequest{}
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10320,7 +11656,7 @@ func (x *QueueNodesRequest) String() string {
 func (*QueueNodesRequest) ProtoMessage() {}
 
 func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10333,7 +11669,7 @@ func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesRequest.ProtoReflect.Descriptor instead.
 func (*QueueNodesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{152}
+	return file_unum_proto_rawDescGZIP(), []int{164}
 }
 
 type QueueNodesResponse struct {
@@ -10345,7 +11681,7 @@ type QueueNodesResponse struct {
 
 func (x *QueueNodesResponse) Reset() {
 	*x = QueueNodesResponse{}
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10357,7 +11693,7 @@ func (x *QueueNodesResponse) String() string {
 func (*QueueNodesResponse) ProtoMessage() {}
 
 func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10370,7 +11706,7 @@ func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesResponse.ProtoReflect.Descriptor instead.
 func (*QueueNodesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{153}
+	return file_unum_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *QueueNodesResponse) GetNodes() []*QueueNode {
@@ -10388,13 +11724,14 @@ type QueueNode struct {
 	Capacity      *Amount                `protobuf:"bytes,4,opt,name=capacity,proto3" json:"capacity,omitempty"`
 	Allocated     *Amount                `protobuf:"bytes,5,opt,name=allocated,proto3" json:"allocated,omitempty"`
 	Labels        map[string]string      `protobuf:"bytes,6,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Reason        string                 `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"` // why it is drained, or for whom it rests after quick failures
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueueNode) Reset() {
 	*x = QueueNode{}
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10406,7 +11743,7 @@ func (x *QueueNode) String() string {
 func (*QueueNode) ProtoMessage() {}
 
 func (x *QueueNode) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10419,7 +11756,7 @@ func (x *QueueNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNode.ProtoReflect.Descriptor instead.
 func (*QueueNode) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{154}
+	return file_unum_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *QueueNode) GetNode() uint64 {
@@ -10464,6 +11801,13 @@ func (x *QueueNode) GetLabels() map[string]string {
 	return nil
 }
 
+func (x *QueueNode) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 type UserLimitsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Uid   *uint32                `protobuf:"varint,1,opt,name=uid,proto3,oneof" json:"uid,omitempty"` // missing: the default, and all users who have their own limit or hold something
@@ -10475,7 +11819,7 @@ type UserLimitsRequest struct {
 
 func (x *UserLimitsRequest) Reset() {
 	*x = UserLimitsRequest{}
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10487,7 +11831,7 @@ func (x *UserLimitsRequest) String() string {
 func (*UserLimitsRequest) ProtoMessage() {}
 
 func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10500,7 +11844,7 @@ func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsRequest.ProtoReflect.Descriptor instead.
 func (*UserLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{155}
+	return file_unum_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *UserLimitsRequest) GetUid() uint32 {
@@ -10527,7 +11871,7 @@ type UserLimitsResponse struct {
 
 func (x *UserLimitsResponse) Reset() {
 	*x = UserLimitsResponse{}
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10539,7 +11883,7 @@ func (x *UserLimitsResponse) String() string {
 func (*UserLimitsResponse) ProtoMessage() {}
 
 func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10552,7 +11896,7 @@ func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsResponse.ProtoReflect.Descriptor instead.
 func (*UserLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{156}
+	return file_unum_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *UserLimitsResponse) GetLimits() []*UserLimit {
@@ -10585,7 +11929,7 @@ type UserLimit struct {
 
 func (x *UserLimit) Reset() {
 	*x = UserLimit{}
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10597,7 +11941,7 @@ func (x *UserLimit) String() string {
 func (*UserLimit) ProtoMessage() {}
 
 func (x *UserLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10610,7 +11954,7 @@ func (x *UserLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimit.ProtoReflect.Descriptor instead.
 func (*UserLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{157}
+	return file_unum_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *UserLimit) GetUid() uint32 {
@@ -10673,7 +12017,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10685,7 +12029,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10698,7 +12042,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{158}
+	return file_unum_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *Holding) GetJobs() uint32 {
@@ -10725,7 +12069,7 @@ type AccountsRequest struct {
 
 func (x *AccountsRequest) Reset() {
 	*x = AccountsRequest{}
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10737,7 +12081,7 @@ func (x *AccountsRequest) String() string {
 func (*AccountsRequest) ProtoMessage() {}
 
 func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10750,7 +12094,7 @@ func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsRequest.ProtoReflect.Descriptor instead.
 func (*AccountsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{159}
+	return file_unum_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *AccountsRequest) GetSince() *timestamppb.Timestamp {
@@ -10776,7 +12120,7 @@ type AccountsResponse struct {
 
 func (x *AccountsResponse) Reset() {
 	*x = AccountsResponse{}
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10788,7 +12132,7 @@ func (x *AccountsResponse) String() string {
 func (*AccountsResponse) ProtoMessage() {}
 
 func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10801,7 +12145,7 @@ func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsResponse.ProtoReflect.Descriptor instead.
 func (*AccountsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{160}
+	return file_unum_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *AccountsResponse) GetAccounts() []*Account {
@@ -10828,7 +12172,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10840,7 +12184,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10853,7 +12197,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{161}
+	return file_unum_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *Account) GetHour() *timestamppb.Timestamp {
@@ -10929,7 +12273,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10941,7 +12285,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10954,7 +12298,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{162}
+	return file_unum_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *Share) GetName() string {
@@ -11077,7 +12421,7 @@ type ShareServer struct {
 
 func (x *ShareServer) Reset() {
 	*x = ShareServer{}
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11089,7 +12433,7 @@ func (x *ShareServer) String() string {
 func (*ShareServer) ProtoMessage() {}
 
 func (x *ShareServer) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11102,7 +12446,7 @@ func (x *ShareServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareServer.ProtoReflect.Descriptor instead.
 func (*ShareServer) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{163}
+	return file_unum_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *ShareServer) GetNode() uint64 {
@@ -11156,7 +12500,7 @@ type AddShareRequest struct {
 
 func (x *AddShareRequest) Reset() {
 	*x = AddShareRequest{}
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11168,7 +12512,7 @@ func (x *AddShareRequest) String() string {
 func (*AddShareRequest) ProtoMessage() {}
 
 func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11181,7 +12525,7 @@ func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareRequest.ProtoReflect.Descriptor instead.
 func (*AddShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{164}
+	return file_unum_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *AddShareRequest) GetShare() *Share {
@@ -11200,7 +12544,7 @@ type AddShareResponse struct {
 
 func (x *AddShareResponse) Reset() {
 	*x = AddShareResponse{}
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11212,7 +12556,7 @@ func (x *AddShareResponse) String() string {
 func (*AddShareResponse) ProtoMessage() {}
 
 func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11225,7 +12569,7 @@ func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareResponse.ProtoReflect.Descriptor instead.
 func (*AddShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{165}
+	return file_unum_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *AddShareResponse) GetShare() *Share {
@@ -11245,7 +12589,7 @@ type SetShareRequest struct {
 
 func (x *SetShareRequest) Reset() {
 	*x = SetShareRequest{}
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11257,7 +12601,7 @@ func (x *SetShareRequest) String() string {
 func (*SetShareRequest) ProtoMessage() {}
 
 func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11270,7 +12614,7 @@ func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareRequest.ProtoReflect.Descriptor instead.
 func (*SetShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166}
+	return file_unum_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *SetShareRequest) GetShare() *Share {
@@ -11296,7 +12640,7 @@ type SetShareResponse struct {
 
 func (x *SetShareResponse) Reset() {
 	*x = SetShareResponse{}
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11308,7 +12652,7 @@ func (x *SetShareResponse) String() string {
 func (*SetShareResponse) ProtoMessage() {}
 
 func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11321,7 +12665,7 @@ func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareResponse.ProtoReflect.Descriptor instead.
 func (*SetShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167}
+	return file_unum_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *SetShareResponse) GetShare() *Share {
@@ -11339,7 +12683,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11351,7 +12695,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11364,7 +12708,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168}
+	return file_unum_proto_rawDescGZIP(), []int{180}
 }
 
 type ListSharesResponse struct {
@@ -11376,7 +12720,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11388,7 +12732,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11401,7 +12745,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{169}
+	return file_unum_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -11420,7 +12764,7 @@ type RemoveShareRequest struct {
 
 func (x *RemoveShareRequest) Reset() {
 	*x = RemoveShareRequest{}
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11432,7 +12776,7 @@ func (x *RemoveShareRequest) String() string {
 func (*RemoveShareRequest) ProtoMessage() {}
 
 func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11445,7 +12789,7 @@ func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170}
+	return file_unum_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *RemoveShareRequest) GetName() string {
@@ -11463,7 +12807,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11475,7 +12819,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11488,7 +12832,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{171}
+	return file_unum_proto_rawDescGZIP(), []int{183}
 }
 
 // AccessKey lets S3 and WebDAV clients act as a user.
@@ -11510,7 +12854,7 @@ type AccessKey struct {
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11522,7 +12866,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11535,7 +12879,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172}
+	return file_unum_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *AccessKey) GetId() string {
@@ -11621,7 +12965,7 @@ type CreateAccessKeyRequest struct {
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11633,7 +12977,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11646,7 +12990,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{173}
+	return file_unum_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *CreateAccessKeyRequest) GetUser() string {
@@ -11687,7 +13031,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11699,7 +13043,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11712,7 +13056,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174}
+	return file_unum_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() *AccessKey {
@@ -11737,7 +13081,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11749,7 +13093,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11762,7 +13106,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175}
+	return file_unum_proto_rawDescGZIP(), []int{187}
 }
 
 type ListAccessKeysResponse struct {
@@ -11774,7 +13118,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11786,7 +13130,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11799,7 +13143,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176}
+	return file_unum_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -11818,7 +13162,7 @@ type RevokeAccessKeyRequest struct {
 
 func (x *RevokeAccessKeyRequest) Reset() {
 	*x = RevokeAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11830,7 +13174,7 @@ func (x *RevokeAccessKeyRequest) String() string {
 func (*RevokeAccessKeyRequest) ProtoMessage() {}
 
 func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11843,7 +13187,7 @@ func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177}
+	return file_unum_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *RevokeAccessKeyRequest) GetId() string {
@@ -11861,7 +13205,7 @@ type RevokeAccessKeyResponse struct {
 
 func (x *RevokeAccessKeyResponse) Reset() {
 	*x = RevokeAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11873,7 +13217,7 @@ func (x *RevokeAccessKeyResponse) String() string {
 func (*RevokeAccessKeyResponse) ProtoMessage() {}
 
 func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11886,7 +13230,7 @@ func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{178}
+	return file_unum_proto_rawDescGZIP(), []int{190}
 }
 
 type ShareCertificateRequest struct {
@@ -11897,7 +13241,7 @@ type ShareCertificateRequest struct {
 
 func (x *ShareCertificateRequest) Reset() {
 	*x = ShareCertificateRequest{}
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11909,7 +13253,7 @@ func (x *ShareCertificateRequest) String() string {
 func (*ShareCertificateRequest) ProtoMessage() {}
 
 func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11922,7 +13266,7 @@ func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ShareCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{179}
+	return file_unum_proto_rawDescGZIP(), []int{191}
 }
 
 type ShareCertificateResponse struct {
@@ -11934,7 +13278,7 @@ type ShareCertificateResponse struct {
 
 func (x *ShareCertificateResponse) Reset() {
 	*x = ShareCertificateResponse{}
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11946,7 +13290,7 @@ func (x *ShareCertificateResponse) String() string {
 func (*ShareCertificateResponse) ProtoMessage() {}
 
 func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11959,7 +13303,7 @@ func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ShareCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{180}
+	return file_unum_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *ShareCertificateResponse) GetPem() string {
@@ -11977,7 +13321,7 @@ type ConsoleLoginRequest struct {
 
 func (x *ConsoleLoginRequest) Reset() {
 	*x = ConsoleLoginRequest{}
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11989,7 +13333,7 @@ func (x *ConsoleLoginRequest) String() string {
 func (*ConsoleLoginRequest) ProtoMessage() {}
 
 func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12002,7 +13346,7 @@ func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{181}
+	return file_unum_proto_rawDescGZIP(), []int{193}
 }
 
 type ConsoleLoginResponse struct {
@@ -12015,7 +13359,7 @@ type ConsoleLoginResponse struct {
 
 func (x *ConsoleLoginResponse) Reset() {
 	*x = ConsoleLoginResponse{}
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12027,7 +13371,7 @@ func (x *ConsoleLoginResponse) String() string {
 func (*ConsoleLoginResponse) ProtoMessage() {}
 
 func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12040,7 +13384,7 @@ func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{182}
+	return file_unum_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *ConsoleLoginResponse) GetUrl() string {
@@ -12065,7 +13409,7 @@ type OfflineRequest struct {
 
 func (x *OfflineRequest) Reset() {
 	*x = OfflineRequest{}
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12077,7 +13421,7 @@ func (x *OfflineRequest) String() string {
 func (*OfflineRequest) ProtoMessage() {}
 
 func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12090,7 +13434,7 @@ func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
 func (*OfflineRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{183}
+	return file_unum_proto_rawDescGZIP(), []int{195}
 }
 
 type OfflineResponse struct {
@@ -12101,7 +13445,7 @@ type OfflineResponse struct {
 
 func (x *OfflineResponse) Reset() {
 	*x = OfflineResponse{}
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12113,7 +13457,7 @@ func (x *OfflineResponse) String() string {
 func (*OfflineResponse) ProtoMessage() {}
 
 func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12126,7 +13470,7 @@ func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
 func (*OfflineResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{184}
+	return file_unum_proto_rawDescGZIP(), []int{196}
 }
 
 type OfflineData struct {
@@ -12138,7 +13482,7 @@ type OfflineData struct {
 
 func (x *OfflineData) Reset() {
 	*x = OfflineData{}
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12150,7 +13494,7 @@ func (x *OfflineData) String() string {
 func (*OfflineData) ProtoMessage() {}
 
 func (x *OfflineData) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12163,7 +13507,7 @@ func (x *OfflineData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
 func (*OfflineData) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{185}
+	return file_unum_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *OfflineData) GetData() []byte {
@@ -12184,7 +13528,7 @@ type OfflineVolumesResponse struct {
 
 func (x *OfflineVolumesResponse) Reset() {
 	*x = OfflineVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12196,7 +13540,7 @@ func (x *OfflineVolumesResponse) String() string {
 func (*OfflineVolumesResponse) ProtoMessage() {}
 
 func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12209,7 +13553,7 @@ func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
 func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{186}
+	return file_unum_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *OfflineVolumesResponse) GetMount() []byte {
@@ -12250,7 +13594,7 @@ type OfflineVolume struct {
 
 func (x *OfflineVolume) Reset() {
 	*x = OfflineVolume{}
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12262,7 +13606,7 @@ func (x *OfflineVolume) String() string {
 func (*OfflineVolume) ProtoMessage() {}
 
 func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12275,7 +13619,7 @@ func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
 func (*OfflineVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{187}
+	return file_unum_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *OfflineVolume) GetId() uint32 {
@@ -12354,7 +13698,7 @@ type OfflineChange struct {
 
 func (x *OfflineChange) Reset() {
 	*x = OfflineChange{}
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12366,7 +13710,7 @@ func (x *OfflineChange) String() string {
 func (*OfflineChange) ProtoMessage() {}
 
 func (x *OfflineChange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12379,7 +13723,7 @@ func (x *OfflineChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
 func (*OfflineChange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{188}
+	return file_unum_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *OfflineChange) GetAction() string {
@@ -12426,7 +13770,7 @@ type DiscardRequest struct {
 
 func (x *DiscardRequest) Reset() {
 	*x = DiscardRequest{}
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12438,7 +13782,7 @@ func (x *DiscardRequest) String() string {
 func (*DiscardRequest) ProtoMessage() {}
 
 func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12451,7 +13795,7 @@ func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
 func (*DiscardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{189}
+	return file_unum_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *DiscardRequest) GetVolume() uint32 {
@@ -12471,7 +13815,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12483,7 +13827,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12496,7 +13840,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{190}
+	return file_unum_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *KeepRequest) GetPath() []byte {
@@ -12525,7 +13869,7 @@ type KeepOpenedResponse struct {
 
 func (x *KeepOpenedResponse) Reset() {
 	*x = KeepOpenedResponse{}
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12537,7 +13881,7 @@ func (x *KeepOpenedResponse) String() string {
 func (*KeepOpenedResponse) ProtoMessage() {}
 
 func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12550,7 +13894,7 @@ func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
 func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{191}
+	return file_unum_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *KeepOpenedResponse) GetPath() []byte {
@@ -12583,7 +13927,7 @@ type UnkeepRequest struct {
 
 func (x *UnkeepRequest) Reset() {
 	*x = UnkeepRequest{}
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12595,7 +13939,7 @@ func (x *UnkeepRequest) String() string {
 func (*UnkeepRequest) ProtoMessage() {}
 
 func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12608,7 +13952,7 @@ func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
 func (*UnkeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{192}
+	return file_unum_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *UnkeepRequest) GetPath() []byte {
@@ -12627,7 +13971,7 @@ type UnkeepResponse struct {
 
 func (x *UnkeepResponse) Reset() {
 	*x = UnkeepResponse{}
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12639,7 +13983,7 @@ func (x *UnkeepResponse) String() string {
 func (*UnkeepResponse) ProtoMessage() {}
 
 func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12652,7 +13996,7 @@ func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
 func (*UnkeepResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{193}
+	return file_unum_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *UnkeepResponse) GetRemoved() int64 {
@@ -12671,7 +14015,7 @@ type HoardRequest struct {
 
 func (x *HoardRequest) Reset() {
 	*x = HoardRequest{}
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12683,7 +14027,7 @@ func (x *HoardRequest) String() string {
 func (*HoardRequest) ProtoMessage() {}
 
 func (x *HoardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12696,7 +14040,7 @@ func (x *HoardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
 func (*HoardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{194}
+	return file_unum_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *HoardRequest) GetFetch() bool {
@@ -12722,7 +14066,7 @@ type KeptPath struct {
 
 func (x *KeptPath) Reset() {
 	*x = KeptPath{}
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12734,7 +14078,7 @@ func (x *KeptPath) String() string {
 func (*KeptPath) ProtoMessage() {}
 
 func (x *KeptPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12747,7 +14091,7 @@ func (x *KeptPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
 func (*KeptPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{195}
+	return file_unum_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *KeptPath) GetPath() []byte {
@@ -12816,7 +14160,7 @@ type MissingPath struct {
 
 func (x *MissingPath) Reset() {
 	*x = MissingPath{}
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12828,7 +14172,7 @@ func (x *MissingPath) String() string {
 func (*MissingPath) ProtoMessage() {}
 
 func (x *MissingPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12841,7 +14185,7 @@ func (x *MissingPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
 func (*MissingPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{196}
+	return file_unum_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *MissingPath) GetPath() []byte {
@@ -12868,7 +14212,7 @@ type ConflictRequest struct {
 
 func (x *ConflictRequest) Reset() {
 	*x = ConflictRequest{}
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12880,7 +14224,7 @@ func (x *ConflictRequest) String() string {
 func (*ConflictRequest) ProtoMessage() {}
 
 func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12893,7 +14237,7 @@ func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
 func (*ConflictRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{197}
+	return file_unum_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *ConflictRequest) GetVolume() uint32 {
@@ -12927,7 +14271,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12939,7 +14283,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12952,7 +14296,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{198}
+	return file_unum_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *Conflict) GetVolume() uint32 {
@@ -13014,6 +14358,66 @@ func (x *Conflict) GetTime() *timestamppb.Timestamp {
 func (x *Conflict) GetHasBase() bool {
 	if x != nil {
 		return x.HasBase
+	}
+	return false
+}
+
+type UpdateJobRequest_Dependencies struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         []*Dependency          `protobuf:"bytes,1,rep,name=after,proto3" json:"after,omitempty"`
+	Singleton     bool                   `protobuf:"varint,2,opt,name=singleton,proto3" json:"singleton,omitempty"`
+	AnyOf         bool                   `protobuf:"varint,3,opt,name=any_of,json=anyOf,proto3" json:"any_of,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateJobRequest_Dependencies) Reset() {
+	*x = UpdateJobRequest_Dependencies{}
+	mi := &file_unum_proto_msgTypes[223]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateJobRequest_Dependencies) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateJobRequest_Dependencies) ProtoMessage() {}
+
+func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[223]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateJobRequest_Dependencies.ProtoReflect.Descriptor instead.
+func (*UpdateJobRequest_Dependencies) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{153, 1}
+}
+
+func (x *UpdateJobRequest_Dependencies) GetAfter() []*Dependency {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *UpdateJobRequest_Dependencies) GetSingleton() bool {
+	if x != nil {
+		return x.Singleton
+	}
+	return false
+}
+
+func (x *UpdateJobRequest_Dependencies) GetAnyOf() bool {
+	if x != nil {
+		return x.AnyOf
 	}
 	return false
 }
@@ -13227,7 +14631,7 @@ const file_unum_proto_rawDesc = "" +
 	"\aSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x16\n" +
-	"\x06source\x18\x03 \x01(\tR\x06source\"\xc1\x06\n" +
+	"\x06source\x18\x03 \x01(\tR\x06source\"\xdd\x06\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -13256,7 +14660,8 @@ const file_unum_proto_rawDesc = "" +
 	"\amovable\x18\x17 \x01(\bR\amovable\x12\x1a\n" +
 	"\bobstacle\x18\x18 \x01(\tR\bobstacle\x12 \n" +
 	"\vcheckpoints\x18\x19 \x01(\x04R\vcheckpoints\x12\x18\n" +
-	"\aunsaved\x18\x1a \x01(\tR\aunsaved\x12\x18\n" +
+	"\aunsaved\x18\x1a \x01(\tR\aunsaved\x12\x1a\n" +
+	"\bstranded\x18n \x01(\tR\bstranded\x12\x18\n" +
 	"\aaddress\x18P \x01(\tR\aaddress\"P\n" +
 	"\x05State\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\v\n" +
@@ -13273,10 +14678,19 @@ const file_unum_proto_rawDesc = "" +
 	"\x10ListJobsResponse\x12 \n" +
 	"\x04jobs\x18\x01 \x03(\v2\f.unum.v1.JobR\x04jobs\x12\x16\n" +
 	"\x06silent\x18\x02 \x03(\x04R\x06silent\x12%\n" +
-	"\x0erecord_problem\x18\x03 \x01(\tR\rrecordProblem\"7\n" +
+	"\x0erecord_problem\x18\x03 \x01(\tR\rrecordProblem\"\xc1\x01\n" +
 	"\vKillRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x16\n" +
-	"\x06signal\x18\x02 \x01(\x05R\x06signal\"\x0e\n" +
+	"\x06signal\x18\x02 \x01(\x05R\x06signal\x123\n" +
+	"\x06target\x18\x03 \x01(\x0e2\x1b.unum.v1.KillRequest.TargetR\x06target\x12\x12\n" +
+	"\x04step\x18\x04 \x01(\rR\x04step\"?\n" +
+	"\x06Target\x12\v\n" +
+	"\aDEFAULT\x10\x00\x12\t\n" +
+	"\x05STEPS\x10\x01\x12\n" +
+	"\n" +
+	"\x06SCRIPT\x10\x02\x12\a\n" +
+	"\x03ALL\x10\x03\x12\b\n" +
+	"\x04STEP\x10\x04\"\x0e\n" +
 	"\fKillResponse\"J\n" +
 	"\x0eMigrateRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x0e\n" +
@@ -13296,7 +14710,7 @@ const file_unum_proto_rawDesc = "" +
 	" \x03(\tR\bwarnings\"7\n" +
 	"\x11CheckpointRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x10\n" +
-	"\x03dir\x18\x02 \x01(\fR\x03dir\"\xbd\x03\n" +
+	"\x03dir\x18\x02 \x01(\fR\x03dir\"\xd9\x03\n" +
 	"\x12CheckpointResponse\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\fR\x03dir\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x10\n" +
@@ -13314,7 +14728,8 @@ const file_unum_proto_rawDesc = "" +
 	"\achanged\x18\f \x01(\x03R\achanged\x12#\n" +
 	"\rchanged_paths\x18\r \x03(\fR\fchangedPaths\x12\x14\n" +
 	"\x05doubt\x18\x0e \x01(\tR\x05doubt\x12\x12\n" +
-	"\x04gone\x18\x0f \x01(\tR\x04gone\"Z\n" +
+	"\x04gone\x18\x0f \x01(\tR\x04gone\x12\x1a\n" +
+	"\bwarnings\x18\x10 \x03(\tR\bwarnings\"Z\n" +
 	"\x0eRestoreRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\fR\x03dir\x12\x0e\n" +
@@ -13709,22 +15124,38 @@ const file_unum_proto_rawDesc = "" +
 	"IndexRange\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\rR\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\x12\x12\n" +
-	"\x04step\x18\x03 \x01(\rR\x04step\"\xaa\x01\n" +
+	"\x04step\x18\x03 \x01(\rR\x04step\"\xfb\x01\n" +
 	"\n" +
 	"Dependency\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12;\n" +
 	"\tcondition\x18\x02 \x01(\x0e2\x1d.unum.v1.Dependency.ConditionR\tcondition\x12\x19\n" +
-	"\x05index\x18\x03 \x01(\rH\x00R\x05index\x88\x01\x01\"(\n" +
+	"\x05index\x18\x03 \x01(\rH\x00R\x05index\x88\x01\x01\x12/\n" +
+	"\x05delay\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05delay\"H\n" +
 	"\tCondition\x12\x06\n" +
 	"\x02OK\x10\x00\x12\a\n" +
 	"\x03ANY\x10\x01\x12\n" +
 	"\n" +
-	"\x06NOT_OK\x10\x02B\b\n" +
-	"\x06_index\"S\n" +
+	"\x06NOT_OK\x10\x02\x12\v\n" +
+	"\aSTARTED\x10\x03\x12\x11\n" +
+	"\rCORRESPONDING\x10\x04B\b\n" +
+	"\x06_index\"U\n" +
+	"\x06Layout\x12\x14\n" +
+	"\x05nodes\x18\x01 \x01(\rR\x05nodes\x12#\n" +
+	"\x04each\x18\x02 \x01(\v2\x0f.unum.v1.AmountR\x04each\x12\x10\n" +
+	"\x03env\x18\x03 \x03(\tR\x03env\"\xa8\x01\n" +
+	"\x04Mail\x12\x0e\n" +
+	"\x02to\x18\x01 \x01(\tR\x02to\x12\x14\n" +
+	"\x05begin\x18\x02 \x01(\bR\x05begin\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\bR\x03end\x12\x12\n" +
+	"\x04fail\x18\x04 \x01(\bR\x04fail\x12\x18\n" +
+	"\arequeue\x18\x05 \x01(\bR\arequeue\x12\x1d\n" +
+	"\n" +
+	"time_limit\x18\x06 \x01(\bR\ttimeLimit\x12\x1b\n" +
+	"\teach_task\x18\a \x01(\bR\beachTask\"S\n" +
 	"\rResourceLimit\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\x05R\bresource\x12\x12\n" +
 	"\x04soft\x18\x02 \x01(\x04R\x04soft\x12\x12\n" +
-	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xa7\f\n" +
+	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xda\x0e\n" +
 	"\rSubmitRequest\x12\x17\n" +
 	"\x06mounts\x18\x8c\x01 \x03(\tR\x06mounts\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x12\n" +
@@ -13752,6 +15183,9 @@ const file_unum_proto_rawDesc = "" +
 	"\x06labels\x18\x18 \x03(\v2\".unum.v1.SubmitRequest.LabelsEntryR\x06labels\x12\x0e\n" +
 	"\x02on\x18\x19 \x03(\tR\x02on\x12\x15\n" +
 	"\x06not_on\x18\x1a \x03(\tR\x05notOn\x12)\n" +
+	"\alayouts\x18\x1b \x03(\v2\x0f.unum.v1.LayoutR\alayouts\x12@\n" +
+	"\blicenses\x18\x1c \x03(\v2$.unum.v1.SubmitRequest.LicensesEntryR\blicenses\x12 \n" +
+	"\vreservation\x18\x1d \x01(\tR\vreservation\x12)\n" +
 	"\x05array\x18\x1e \x03(\v2\x13.unum.v1.IndexRangeR\x05array\x12\x1f\n" +
 	"\varray_limit\x18\x1f \x01(\rR\n" +
 	"arrayLimit\x12)\n" +
@@ -13760,7 +15194,9 @@ const file_unum_proto_rawDesc = "" +
 	"\x05begin\x18\" \x01(\v2\x1a.google.protobuf.TimestampR\x05begin\x126\n" +
 	"\bdeadline\x18# \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x1a\n" +
 	"\bpriority\x18$ \x01(\x05R\bpriority\x12\x12\n" +
-	"\x04held\x18% \x01(\bR\x04held\x12\x18\n" +
+	"\x04held\x18% \x01(\bR\x04held\x12 \n" +
+	"\fafter_any_of\x18& \x01(\bR\n" +
+	"afterAnyOf\x12\x18\n" +
 	"\aretries\x18( \x01(\rR\aretries\x12\x1d\n" +
 	"\n" +
 	"no_restart\x18) \x01(\bR\tnoRestart\x12 \n" +
@@ -13770,24 +15206,29 @@ const file_unum_proto_rawDesc = "" +
 	"\rsignal_before\x18- \x01(\v2\x19.google.protobuf.DurationR\fsignalBefore\x12,\n" +
 	"\x12signal_script_only\x18. \x01(\bR\x10signalScriptOnly\x125\n" +
 	"\bpatience\x18/ \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12\x18\n" +
-	"\asecrets\x18n \x03(\tR\asecrets\x12\x1b\n" +
+	"\asecrets\x18n \x03(\tR\asecrets\x12!\n" +
+	"\x04mail\x180 \x01(\v2\r.unum.v1.MailR\x04mail\x12 \n" +
+	"\vinteractive\x181 \x01(\bR\vinteractive\x12\x1b\n" +
 	"\ttest_only\x182 \x01(\bR\btestOnly\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"<\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
+	"\rLicensesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"<\n" +
 	"\x0eSubmitResponse\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x18\n" +
-	"\aremarks\x18\x02 \x03(\tR\aremarks\"l\n" +
+	"\aremarks\x18\x02 \x03(\tR\aremarks\"\x82\x01\n" +
 	"\x10ListQueueRequest\x12\x12\n" +
 	"\x04jobs\x18\x01 \x03(\x04R\x04jobs\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x12\n" +
-	"\x04uids\x18\x03 \x03(\rR\x04uids\"B\n" +
+	"\x04uids\x18\x03 \x03(\rR\x04uids\x12\x14\n" +
+	"\x05steps\x18\x04 \x01(\bR\x05steps\"B\n" +
 	"\x11ListQueueResponse\x12-\n" +
-	"\aentries\x18\x01 \x03(\v2\x13.unum.v1.QueueEntryR\aentries\"\xd6\n" +
-	"\n" +
+	"\aentries\x18\x01 \x03(\v2\x13.unum.v1.QueueEntryR\aentries\"\xef\r\n" +
 	"\n" +
 	"QueueEntry\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x1e\n" +
@@ -13816,7 +15257,18 @@ const file_unum_proto_rawDesc = "" +
 	"time_limit\x18\x17 \x01(\v2\x19.google.protobuf.DurationR\ttimeLimit\x12\x1a\n" +
 	"\bpriority\x18\x18 \x01(\x05R\bpriority\x12)\n" +
 	"\x05after\x18\x19 \x03(\v2\x13.unum.v1.DependencyR\x05after\x126\n" +
-	"\bdeadline\x18\x1a \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x128\n" +
+	"\bdeadline\x18\x1a \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12 \n" +
+	"\fafter_any_of\x18\x1b \x01(\bR\n" +
+	"afterAnyOf\x12\x1c\n" +
+	"\tsingleton\x18\x1c \x01(\bR\tsingleton\x120\n" +
+	"\x05begin\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampR\x05begin\x12=\n" +
+	"\blicenses\x18< \x03(\v2!.unum.v1.QueueEntry.LicensesEntryR\blicenses\x12 \n" +
+	"\vreservation\x18= \x01(\tR\vreservation\x12!\n" +
+	"\x04mail\x18> \x01(\v2\r.unum.v1.MailR\x04mail\x12\x1d\n" +
+	"\n" +
+	"no_restart\x18? \x01(\bR\tnoRestart\x12 \n" +
+	"\vinteractive\x18@ \x01(\bR\vinteractive\x12#\n" +
+	"\x05steps\x18A \x03(\v2\r.unum.v1.StepR\x05steps\x128\n" +
 	"\tsubmitted\x18\x1e \x01(\v2\x1a.google.protobuf.TimestampR\tsubmitted\x120\n" +
 	"\x05start\x18\x1f \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12,\n" +
 	"\x03end\x18  \x01(\v2\x1a.google.protobuf.TimestampR\x03end\x123\n" +
@@ -13833,7 +15285,10 @@ const file_unum_proto_rawDesc = "" +
 	"peak_bytes\x185 \x01(\x03R\tpeakBytes\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa4\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
+	"\rLicensesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xa4\x01\n" +
 	"\x05State\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\v\n" +
 	"\aPENDING\x10\x01\x12\v\n" +
@@ -13849,7 +15304,112 @@ const file_unum_proto_rawDesc = "" +
 	"\rOUT_OF_MEMORY\x10\t\x12\x0f\n" +
 	"\vNODE_FAILED\x10\n" +
 	"B\b\n" +
-	"\x06_index\"\xc8\x01\n" +
+	"\x06_index\"\x81\x04\n" +
+	"\x04Step\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12)\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x13.unum.v1.Step.StateR\x05state\x12\x14\n" +
+	"\x05tasks\x18\x04 \x01(\rR\x05tasks\x12\x12\n" +
+	"\x04cpus\x18\x05 \x01(\rR\x04cpus\x12\x1d\n" +
+	"\n" +
+	"node_count\x18\x06 \x01(\rR\tnodeCount\x12\x14\n" +
+	"\x05nodes\x18\a \x03(\tR\x05nodes\x120\n" +
+	"\x05start\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12,\n" +
+	"\x03end\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x03end\x12\x12\n" +
+	"\x04code\x18\n" +
+	" \x01(\x05R\x04code\x12\x16\n" +
+	"\x06signal\x18\v \x01(\x05R\x06signal\x12+\n" +
+	"\x03cpu\x18\f \x01(\v2\x19.google.protobuf.DurationR\x03cpu\x12\x1d\n" +
+	"\n" +
+	"peak_bytes\x18\r \x01(\x03R\tpeakBytes\"k\n" +
+	"\x05State\x12\v\n" +
+	"\aUNKNOWN\x10\x00\x12\v\n" +
+	"\aRUNNING\x10\x01\x12\r\n" +
+	"\tCOMPLETED\x10\x02\x12\n" +
+	"\n" +
+	"\x06FAILED\x10\x03\x12\r\n" +
+	"\tCANCELLED\x10\x04\x12\v\n" +
+	"\aTIMEOUT\x10\x05\x12\x11\n" +
+	"\rOUT_OF_MEMORY\x10\x06\"\xf7\x05\n" +
+	"\x10UpdateJobRequest\x12\x10\n" +
+	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x17\n" +
+	"\x04name\x18\x02 \x01(\tH\x00R\x04name\x88\x01\x01\x127\n" +
+	"\x04tags\x18\x03 \x03(\v2#.unum.v1.UpdateJobRequest.TagsEntryR\x04tags\x12-\n" +
+	"\x04time\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x04time\x12\x1f\n" +
+	"\bpriority\x18\x05 \x01(\x05H\x01R\bpriority\x88\x01\x01\x12$\n" +
+	"\varray_limit\x18\x06 \x01(\rH\x02R\n" +
+	"arrayLimit\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"no_restart\x18\a \x01(\bH\x03R\tnoRestart\x88\x01\x01\x12!\n" +
+	"\x04mail\x18\b \x01(\v2\r.unum.v1.MailR\x04mail\x12!\n" +
+	"\tpartition\x18\n" +
+	" \x01(\tH\x04R\tpartition\x88\x01\x01\x12%\n" +
+	"\vreservation\x18\v \x01(\tH\x05R\vreservation\x88\x01\x01\x120\n" +
+	"\x05begin\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\x05begin\x12J\n" +
+	"\fdependencies\x18\r \x01(\v2&.unum.v1.UpdateJobRequest.DependenciesR\fdependencies\x1a7\n" +
+	"\tTagsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1an\n" +
+	"\fDependencies\x12)\n" +
+	"\x05after\x18\x01 \x03(\v2\x13.unum.v1.DependencyR\x05after\x12\x1c\n" +
+	"\tsingleton\x18\x02 \x01(\bR\tsingleton\x12\x15\n" +
+	"\x06any_of\x18\x03 \x01(\bR\x05anyOfB\a\n" +
+	"\x05_nameB\v\n" +
+	"\t_priorityB\x0e\n" +
+	"\f_array_limitB\r\n" +
+	"\v_no_restartB\f\n" +
+	"\n" +
+	"_partitionB\x0e\n" +
+	"\f_reservation\"-\n" +
+	"\x11UpdateJobResponse\x12\x18\n" +
+	"\aremarks\x18\x01 \x03(\tR\aremarks\"\xc1\x02\n" +
+	"\tPartition\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x1b\n" +
+	"\tall_nodes\x18\x03 \x01(\bR\ballNodes\x12\x18\n" +
+	"\adefault\x18\x04 \x01(\bR\adefault\x12\x12\n" +
+	"\x04down\x18\x05 \x01(\bR\x04down\x12\x16\n" +
+	"\x06closed\x18\x06 \x01(\bR\x06closed\x124\n" +
+	"\bmax_time\x18\a \x01(\v2\x19.google.protobuf.DurationR\amaxTime\x12<\n" +
+	"\fdefault_time\x18\b \x01(\v2\x19.google.protobuf.DurationR\vdefaultTime\x12\x1b\n" +
+	"\tmax_nodes\x18\t \x01(\rR\bmaxNodes\x12\x16\n" +
+	"\x06groups\x18\n" +
+	" \x03(\tR\x06groups\"G\n" +
+	"\aLicense\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05total\x18\x02 \x01(\rR\x05total\x12\x12\n" +
+	"\x04used\x18\x03 \x01(\rR\x04used\"\xc5\x01\n" +
+	"\vReservation\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x120\n" +
+	"\x05start\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12,\n" +
+	"\x03end\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x03end\x12\x14\n" +
+	"\x05users\x18\x05 \x03(\tR\x05users\x12\x16\n" +
+	"\x06groups\x18\x06 \x03(\tR\x06groups\"\r\n" +
+	"\vSiteRequest\"\xbe\x01\n" +
+	"\fSiteResponse\x122\n" +
+	"\n" +
+	"partitions\x18\x01 \x03(\v2\x12.unum.v1.PartitionR\n" +
+	"partitions\x12,\n" +
+	"\blicenses\x18\x02 \x03(\v2\x10.unum.v1.LicenseR\blicenses\x128\n" +
+	"\freservations\x18\x03 \x03(\v2\x14.unum.v1.ReservationR\freservations\x12\x12\n" +
+	"\x04mail\x18\x04 \x01(\bR\x04mail\"\x9d\x02\n" +
+	"\x11ChangeSiteRequest\x12-\n" +
+	"\x02op\x18\x01 \x01(\x0e2\x1d.unum.v1.ChangeSiteRequest.OpR\x02op\x122\n" +
+	"\tpartition\x18\x02 \x01(\v2\x12.unum.v1.PartitionH\x00R\tpartition\x12,\n" +
+	"\alicense\x18\x03 \x01(\v2\x10.unum.v1.LicenseH\x00R\alicense\x128\n" +
+	"\vreservation\x18\x04 \x01(\v2\x14.unum.v1.ReservationH\x00R\vreservation\"5\n" +
+	"\x02Op\x12\v\n" +
+	"\aUNKNOWN\x10\x00\x12\n" +
+	"\n" +
+	"\x06CREATE\x10\x01\x12\n" +
+	"\n" +
+	"\x06UPDATE\x10\x02\x12\n" +
+	"\n" +
+	"\x06DELETE\x10\x03B\x06\n" +
+	"\x04item\".\n" +
+	"\x12ChangeSiteResponse\x12\x18\n" +
+	"\aremarks\x18\x01 \x03(\tR\aremarks\"\xc8\x01\n" +
 	"\x12ChangeQueueRequest\x12.\n" +
 	"\x02op\x18\x01 \x01(\x0e2\x1e.unum.v1.ChangeQueueRequest.OpR\x02op\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12-\n" +
@@ -13864,14 +15424,15 @@ const file_unum_proto_rawDesc = "" +
 	"\x13ChangeQueueResponse\"\x13\n" +
 	"\x11QueueNodesRequest\">\n" +
 	"\x12QueueNodesResponse\x12(\n" +
-	"\x05nodes\x18\x01 \x03(\v2\x12.unum.v1.QueueNodeR\x05nodes\"\x9a\x02\n" +
+	"\x05nodes\x18\x01 \x03(\v2\x12.unum.v1.QueueNodeR\x05nodes\"\xb2\x02\n" +
 	"\tQueueNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x16\n" +
 	"\x06status\x18\x03 \x01(\tR\x06status\x12+\n" +
 	"\bcapacity\x18\x04 \x01(\v2\x0f.unum.v1.AmountR\bcapacity\x12-\n" +
 	"\tallocated\x18\x05 \x01(\v2\x0f.unum.v1.AmountR\tallocated\x126\n" +
-	"\x06labels\x18\x06 \x03(\v2\x1e.unum.v1.QueueNode.LabelsEntryR\x06labels\x1a9\n" +
+	"\x06labels\x18\x06 \x03(\v2\x1e.unum.v1.QueueNode.LabelsEntryR\x06labels\x12\x16\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"L\n" +
@@ -14119,7 +15680,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x04Room\x12\x14.unum.v1.RoomRequest\x1a\x15.unum.v1.RoomResponse\x128\n" +
 	"\x05Usage\x12\x15.unum.v1.UsageRequest\x1a\x16.unum.v1.UsageResponse0\x01\x125\n" +
 	"\x04Send\x12\x14.unum.v1.SendRequest\x1a\x15.unum.v1.SendResponse0\x01\x12<\n" +
-	"\aCompare\x12\x17.unum.v1.CompareRequest\x1a\x18.unum.v1.CompareResponse2\x94\x03\n" +
+	"\aCompare\x12\x17.unum.v1.CompareRequest\x1a\x18.unum.v1.CompareResponse2\xd1\x04\n" +
 	"\x05Queue\x129\n" +
 	"\x06Submit\x12\x16.unum.v1.SubmitRequest\x1a\x17.unum.v1.SubmitResponse\x12?\n" +
 	"\x04List\x12\x19.unum.v1.ListQueueRequest\x1a\x1a.unum.v1.ListQueueResponse0\x01\x12C\n" +
@@ -14127,7 +15688,11 @@ const file_unum_proto_rawDesc = "" +
 	"\x05Nodes\x12\x1a.unum.v1.QueueNodesRequest\x1a\x1b.unum.v1.QueueNodesResponse\x12A\n" +
 	"\bAccounts\x12\x18.unum.v1.AccountsRequest\x1a\x19.unum.v1.AccountsResponse0\x01\x12E\n" +
 	"\n" +
-	"UserLimits\x12\x1a.unum.v1.UserLimitsRequest\x1a\x1b.unum.v1.UserLimitsResponse2\xc7\x04\n" +
+	"UserLimits\x12\x1a.unum.v1.UserLimitsRequest\x1a\x1b.unum.v1.UserLimitsResponse\x12?\n" +
+	"\x06Update\x12\x19.unum.v1.UpdateJobRequest\x1a\x1a.unum.v1.UpdateJobResponse\x123\n" +
+	"\x04Site\x12\x14.unum.v1.SiteRequest\x1a\x15.unum.v1.SiteResponse\x12E\n" +
+	"\n" +
+	"ChangeSite\x12\x1a.unum.v1.ChangeSiteRequest\x1a\x1b.unum.v1.ChangeSiteResponse2\xc7\x04\n" +
 	"\x06Shares\x12:\n" +
 	"\x03Add\x12\x18.unum.v1.AddShareRequest\x1a\x19.unum.v1.AddShareResponse\x12:\n" +
 	"\x03Set\x12\x18.unum.v1.SetShareRequest\x1a\x19.unum.v1.SetShareResponse\x12?\n" +
@@ -14166,531 +15731,587 @@ func file_unum_proto_rawDescGZIP() []byte {
 	return file_unum_proto_rawDescData
 }
 
-var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 209)
+var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 225)
 var file_unum_proto_goTypes = []any{
-	(Role)(0),                        // 0: unum.v1.Role
-	(Job_State)(0),                   // 1: unum.v1.Job.State
-	(Dependency_Condition)(0),        // 2: unum.v1.Dependency.Condition
-	(QueueEntry_State)(0),            // 3: unum.v1.QueueEntry.State
-	(ChangeQueueRequest_Op)(0),       // 4: unum.v1.ChangeQueueRequest.Op
-	(*Failure)(nil),                  // 5: unum.v1.Failure
-	(*DrainRequest)(nil),             // 6: unum.v1.DrainRequest
-	(*DrainResponse)(nil),            // 7: unum.v1.DrainResponse
-	(*UndrainRequest)(nil),           // 8: unum.v1.UndrainRequest
-	(*UndrainResponse)(nil),          // 9: unum.v1.UndrainResponse
-	(*BalanceRequest)(nil),           // 10: unum.v1.BalanceRequest
-	(*BalanceResponse)(nil),          // 11: unum.v1.BalanceResponse
-	(*LeaveRequest)(nil),             // 12: unum.v1.LeaveRequest
-	(*LeaveResponse)(nil),            // 13: unum.v1.LeaveResponse
-	(*RemoveRequest)(nil),            // 14: unum.v1.RemoveRequest
-	(*RecoverRequest)(nil),           // 15: unum.v1.RecoverRequest
-	(*RecoverResponse)(nil),          // 16: unum.v1.RecoverResponse
-	(*RemoveResponse)(nil),           // 17: unum.v1.RemoveResponse
-	(*MeetRequest)(nil),              // 18: unum.v1.MeetRequest
-	(*MeetResponse)(nil),             // 19: unum.v1.MeetResponse
-	(*HandOverRequest)(nil),          // 20: unum.v1.HandOverRequest
-	(*HandOverResponse)(nil),         // 21: unum.v1.HandOverResponse
-	(*StopClusterRequest)(nil),       // 22: unum.v1.StopClusterRequest
-	(*StopClusterResponse)(nil),      // 23: unum.v1.StopClusterResponse
-	(*LoadsRequest)(nil),             // 24: unum.v1.LoadsRequest
-	(*LoadsResponse)(nil),            // 25: unum.v1.LoadsResponse
-	(*ResolveRequest)(nil),           // 26: unum.v1.ResolveRequest
-	(*ResolveResponse)(nil),          // 27: unum.v1.ResolveResponse
-	(*Load)(nil),                     // 28: unum.v1.Load
-	(*DigestRequest)(nil),            // 29: unum.v1.DigestRequest
-	(*DigestResponse)(nil),           // 30: unum.v1.DigestResponse
-	(*StatusRequest)(nil),            // 31: unum.v1.StatusRequest
-	(*StatusResponse)(nil),           // 32: unum.v1.StatusResponse
-	(*Condition)(nil),                // 33: unum.v1.Condition
-	(*Member)(nil),                   // 34: unum.v1.Member
-	(*Self)(nil),                     // 35: unum.v1.Self
-	(*Restore)(nil),                  // 36: unum.v1.Restore
-	(*Group)(nil),                    // 37: unum.v1.Group
-	(*HealthyRequest)(nil),           // 38: unum.v1.HealthyRequest
-	(*HealthyResponse)(nil),          // 39: unum.v1.HealthyResponse
-	(*TokenRequest)(nil),             // 40: unum.v1.TokenRequest
-	(*TokenResponse)(nil),            // 41: unum.v1.TokenResponse
-	(*TokensRequest)(nil),            // 42: unum.v1.TokensRequest
-	(*TokensResponse)(nil),           // 43: unum.v1.TokensResponse
-	(*JoinToken)(nil),                // 44: unum.v1.JoinToken
-	(*RevokeRequest)(nil),            // 45: unum.v1.RevokeRequest
-	(*RevokeResponse)(nil),           // 46: unum.v1.RevokeResponse
-	(*VersionRequest)(nil),           // 47: unum.v1.VersionRequest
-	(*VersionResponse)(nil),          // 48: unum.v1.VersionResponse
-	(*ConfigRequest)(nil),            // 49: unum.v1.ConfigRequest
-	(*ConfigResponse)(nil),           // 50: unum.v1.ConfigResponse
-	(*Setting)(nil),                  // 51: unum.v1.Setting
-	(*Job)(nil),                      // 52: unum.v1.Job
-	(*ListJobsRequest)(nil),          // 53: unum.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),         // 54: unum.v1.ListJobsResponse
-	(*KillRequest)(nil),              // 55: unum.v1.KillRequest
-	(*KillResponse)(nil),             // 56: unum.v1.KillResponse
-	(*MigrateRequest)(nil),           // 57: unum.v1.MigrateRequest
-	(*MigrateResponse)(nil),          // 58: unum.v1.MigrateResponse
-	(*CheckpointRequest)(nil),        // 59: unum.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),       // 60: unum.v1.CheckpointResponse
-	(*RestoreRequest)(nil),           // 61: unum.v1.RestoreRequest
-	(*RestoreResponse)(nil),          // 62: unum.v1.RestoreResponse
-	(*ForgetRequest)(nil),            // 63: unum.v1.ForgetRequest
-	(*ForgetResponse)(nil),           // 64: unum.v1.ForgetResponse
-	(*WaitRequest)(nil),              // 65: unum.v1.WaitRequest
-	(*WaitResponse)(nil),             // 66: unum.v1.WaitResponse
-	(*LogsRequest)(nil),              // 67: unum.v1.LogsRequest
-	(*LogsResponse)(nil),             // 68: unum.v1.LogsResponse
-	(*WhyRequest)(nil),               // 69: unum.v1.WhyRequest
-	(*WhyResponse)(nil),              // 70: unum.v1.WhyResponse
-	(*Key)(nil),                      // 71: unum.v1.Key
-	(*GetRequest)(nil),               // 72: unum.v1.GetRequest
-	(*GetResponse)(nil),              // 73: unum.v1.GetResponse
-	(*PutRequest)(nil),               // 74: unum.v1.PutRequest
-	(*PutResponse)(nil),              // 75: unum.v1.PutResponse
-	(*DeleteRequest)(nil),            // 76: unum.v1.DeleteRequest
-	(*DeleteResponse)(nil),           // 77: unum.v1.DeleteResponse
-	(*ListRequest)(nil),              // 78: unum.v1.ListRequest
-	(*ListResponse)(nil),             // 79: unum.v1.ListResponse
-	(*WatchRequest)(nil),             // 80: unum.v1.WatchRequest
-	(*WatchResponse)(nil),            // 81: unum.v1.WatchResponse
-	(*Event)(nil),                    // 82: unum.v1.Event
-	(*AuditRequest)(nil),             // 83: unum.v1.AuditRequest
-	(*AuditResponse)(nil),            // 84: unum.v1.AuditResponse
-	(*AuditEntry)(nil),               // 85: unum.v1.AuditEntry
-	(*Person)(nil),                   // 86: unum.v1.Person
-	(*PeopleRequest)(nil),            // 87: unum.v1.PeopleRequest
-	(*PeopleResponse)(nil),           // 88: unum.v1.PeopleResponse
-	(*MapUserRequest)(nil),           // 89: unum.v1.MapUserRequest
-	(*MapUserResponse)(nil),          // 90: unum.v1.MapUserResponse
-	(*User)(nil),                     // 91: unum.v1.User
-	(*ListUsersRequest)(nil),         // 92: unum.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),        // 93: unum.v1.ListUsersResponse
-	(*PutUserRequest)(nil),           // 94: unum.v1.PutUserRequest
-	(*PutUserResponse)(nil),          // 95: unum.v1.PutUserResponse
-	(*DropUserRequest)(nil),          // 96: unum.v1.DropUserRequest
-	(*DropUserResponse)(nil),         // 97: unum.v1.DropUserResponse
-	(*InviteRequest)(nil),            // 98: unum.v1.InviteRequest
-	(*InviteResponse)(nil),           // 99: unum.v1.InviteResponse
-	(*LoginRequest)(nil),             // 100: unum.v1.LoginRequest
-	(*LoginResponse)(nil),            // 101: unum.v1.LoginResponse
-	(*LogoutRequest)(nil),            // 102: unum.v1.LogoutRequest
-	(*LogoutResponse)(nil),           // 103: unum.v1.LogoutResponse
-	(*WhoamiRequest)(nil),            // 104: unum.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),           // 105: unum.v1.WhoamiResponse
-	(*ListLostRequest)(nil),          // 106: unum.v1.ListLostRequest
-	(*ListLostResponse)(nil),         // 107: unum.v1.ListLostResponse
-	(*LostRest)(nil),                 // 108: unum.v1.LostRest
-	(*ReadLostRequest)(nil),          // 109: unum.v1.ReadLostRequest
-	(*ReadLostResponse)(nil),         // 110: unum.v1.ReadLostResponse
-	(*LostFile)(nil),                 // 111: unum.v1.LostFile
-	(*DropLostRequest)(nil),          // 112: unum.v1.DropLostRequest
-	(*DropLostResponse)(nil),         // 113: unum.v1.DropLostResponse
-	(*CheckRequest)(nil),             // 114: unum.v1.CheckRequest
-	(*CheckResponse)(nil),            // 115: unum.v1.CheckResponse
-	(*Fault)(nil),                    // 116: unum.v1.Fault
-	(*CheckedVolume)(nil),            // 117: unum.v1.CheckedVolume
-	(*RoomRequest)(nil),              // 118: unum.v1.RoomRequest
-	(*RoomResponse)(nil),             // 119: unum.v1.RoomResponse
-	(*Disk)(nil),                     // 120: unum.v1.Disk
-	(*VolumeRoom)(nil),               // 121: unum.v1.VolumeRoom
-	(*UsageRequest)(nil),             // 122: unum.v1.UsageRequest
-	(*UsageResponse)(nil),            // 123: unum.v1.UsageResponse
-	(*UsageEntry)(nil),               // 124: unum.v1.UsageEntry
-	(*Snapshot)(nil),                 // 125: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),          // 126: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),         // 127: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),     // 128: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),    // 129: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),    // 130: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil),   // 131: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),              // 132: unum.v1.SendRequest
-	(*SendResponse)(nil),             // 133: unum.v1.SendResponse
-	(*CompareRequest)(nil),           // 134: unum.v1.CompareRequest
-	(*CompareResponse)(nil),          // 135: unum.v1.CompareResponse
-	(*Volume)(nil),                   // 136: unum.v1.Volume
-	(*Stripes)(nil),                  // 137: unum.v1.Stripes
-	(*ListVolumesRequest)(nil),       // 138: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),      // 139: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),      // 140: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),         // 141: unum.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),        // 142: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),     // 143: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),      // 144: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),     // 145: unum.v1.DeleteVolumeResponse
-	(*Amount)(nil),                   // 146: unum.v1.Amount
-	(*IndexRange)(nil),               // 147: unum.v1.IndexRange
-	(*Dependency)(nil),               // 148: unum.v1.Dependency
-	(*ResourceLimit)(nil),            // 149: unum.v1.ResourceLimit
-	(*SubmitRequest)(nil),            // 150: unum.v1.SubmitRequest
-	(*SubmitResponse)(nil),           // 151: unum.v1.SubmitResponse
-	(*ListQueueRequest)(nil),         // 152: unum.v1.ListQueueRequest
-	(*ListQueueResponse)(nil),        // 153: unum.v1.ListQueueResponse
-	(*QueueEntry)(nil),               // 154: unum.v1.QueueEntry
-	(*ChangeQueueRequest)(nil),       // 155: unum.v1.ChangeQueueRequest
-	(*ChangeQueueResponse)(nil),      // 156: unum.v1.ChangeQueueResponse
-	(*QueueNodesRequest)(nil),        // 157: unum.v1.QueueNodesRequest
-	(*QueueNodesResponse)(nil),       // 158: unum.v1.QueueNodesResponse
-	(*QueueNode)(nil),                // 159: unum.v1.QueueNode
-	(*UserLimitsRequest)(nil),        // 160: unum.v1.UserLimitsRequest
-	(*UserLimitsResponse)(nil),       // 161: unum.v1.UserLimitsResponse
-	(*UserLimit)(nil),                // 162: unum.v1.UserLimit
-	(*Holding)(nil),                  // 163: unum.v1.Holding
-	(*AccountsRequest)(nil),          // 164: unum.v1.AccountsRequest
-	(*AccountsResponse)(nil),         // 165: unum.v1.AccountsResponse
-	(*Account)(nil),                  // 166: unum.v1.Account
-	(*Share)(nil),                    // 167: unum.v1.Share
-	(*ShareServer)(nil),              // 168: unum.v1.ShareServer
-	(*AddShareRequest)(nil),          // 169: unum.v1.AddShareRequest
-	(*AddShareResponse)(nil),         // 170: unum.v1.AddShareResponse
-	(*SetShareRequest)(nil),          // 171: unum.v1.SetShareRequest
-	(*SetShareResponse)(nil),         // 172: unum.v1.SetShareResponse
-	(*ListSharesRequest)(nil),        // 173: unum.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),       // 174: unum.v1.ListSharesResponse
-	(*RemoveShareRequest)(nil),       // 175: unum.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),      // 176: unum.v1.RemoveShareResponse
-	(*AccessKey)(nil),                // 177: unum.v1.AccessKey
-	(*CreateAccessKeyRequest)(nil),   // 178: unum.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil),  // 179: unum.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),    // 180: unum.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),   // 181: unum.v1.ListAccessKeysResponse
-	(*RevokeAccessKeyRequest)(nil),   // 182: unum.v1.RevokeAccessKeyRequest
-	(*RevokeAccessKeyResponse)(nil),  // 183: unum.v1.RevokeAccessKeyResponse
-	(*ShareCertificateRequest)(nil),  // 184: unum.v1.ShareCertificateRequest
-	(*ShareCertificateResponse)(nil), // 185: unum.v1.ShareCertificateResponse
-	(*ConsoleLoginRequest)(nil),      // 186: unum.v1.ConsoleLoginRequest
-	(*ConsoleLoginResponse)(nil),     // 187: unum.v1.ConsoleLoginResponse
-	(*OfflineRequest)(nil),           // 188: unum.v1.OfflineRequest
-	(*OfflineResponse)(nil),          // 189: unum.v1.OfflineResponse
-	(*OfflineData)(nil),              // 190: unum.v1.OfflineData
-	(*OfflineVolumesResponse)(nil),   // 191: unum.v1.OfflineVolumesResponse
-	(*OfflineVolume)(nil),            // 192: unum.v1.OfflineVolume
-	(*OfflineChange)(nil),            // 193: unum.v1.OfflineChange
-	(*DiscardRequest)(nil),           // 194: unum.v1.DiscardRequest
-	(*KeepRequest)(nil),              // 195: unum.v1.KeepRequest
-	(*KeepOpenedResponse)(nil),       // 196: unum.v1.KeepOpenedResponse
-	(*UnkeepRequest)(nil),            // 197: unum.v1.UnkeepRequest
-	(*UnkeepResponse)(nil),           // 198: unum.v1.UnkeepResponse
-	(*HoardRequest)(nil),             // 199: unum.v1.HoardRequest
-	(*KeptPath)(nil),                 // 200: unum.v1.KeptPath
-	(*MissingPath)(nil),              // 201: unum.v1.MissingPath
-	(*ConflictRequest)(nil),          // 202: unum.v1.ConflictRequest
-	(*Conflict)(nil),                 // 203: unum.v1.Conflict
-	nil,                              // 204: unum.v1.Member.LabelsEntry
-	nil,                              // 205: unum.v1.Person.AccountsEntry
-	nil,                              // 206: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                              // 207: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                              // 208: unum.v1.LostFile.XattrsEntry
-	nil,                              // 209: unum.v1.Amount.ResourcesEntry
-	nil,                              // 210: unum.v1.SubmitRequest.TagsEntry
-	nil,                              // 211: unum.v1.SubmitRequest.LabelsEntry
-	nil,                              // 212: unum.v1.QueueEntry.TagsEntry
-	nil,                              // 213: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),      // 214: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),    // 215: google.protobuf.Timestamp
+	(Role)(0),                             // 0: unum.v1.Role
+	(Job_State)(0),                        // 1: unum.v1.Job.State
+	(KillRequest_Target)(0),               // 2: unum.v1.KillRequest.Target
+	(Dependency_Condition)(0),             // 3: unum.v1.Dependency.Condition
+	(QueueEntry_State)(0),                 // 4: unum.v1.QueueEntry.State
+	(Step_State)(0),                       // 5: unum.v1.Step.State
+	(ChangeSiteRequest_Op)(0),             // 6: unum.v1.ChangeSiteRequest.Op
+	(ChangeQueueRequest_Op)(0),            // 7: unum.v1.ChangeQueueRequest.Op
+	(*Failure)(nil),                       // 8: unum.v1.Failure
+	(*DrainRequest)(nil),                  // 9: unum.v1.DrainRequest
+	(*DrainResponse)(nil),                 // 10: unum.v1.DrainResponse
+	(*UndrainRequest)(nil),                // 11: unum.v1.UndrainRequest
+	(*UndrainResponse)(nil),               // 12: unum.v1.UndrainResponse
+	(*BalanceRequest)(nil),                // 13: unum.v1.BalanceRequest
+	(*BalanceResponse)(nil),               // 14: unum.v1.BalanceResponse
+	(*LeaveRequest)(nil),                  // 15: unum.v1.LeaveRequest
+	(*LeaveResponse)(nil),                 // 16: unum.v1.LeaveResponse
+	(*RemoveRequest)(nil),                 // 17: unum.v1.RemoveRequest
+	(*RecoverRequest)(nil),                // 18: unum.v1.RecoverRequest
+	(*RecoverResponse)(nil),               // 19: unum.v1.RecoverResponse
+	(*RemoveResponse)(nil),                // 20: unum.v1.RemoveResponse
+	(*MeetRequest)(nil),                   // 21: unum.v1.MeetRequest
+	(*MeetResponse)(nil),                  // 22: unum.v1.MeetResponse
+	(*HandOverRequest)(nil),               // 23: unum.v1.HandOverRequest
+	(*HandOverResponse)(nil),              // 24: unum.v1.HandOverResponse
+	(*StopClusterRequest)(nil),            // 25: unum.v1.StopClusterRequest
+	(*StopClusterResponse)(nil),           // 26: unum.v1.StopClusterResponse
+	(*LoadsRequest)(nil),                  // 27: unum.v1.LoadsRequest
+	(*LoadsResponse)(nil),                 // 28: unum.v1.LoadsResponse
+	(*ResolveRequest)(nil),                // 29: unum.v1.ResolveRequest
+	(*ResolveResponse)(nil),               // 30: unum.v1.ResolveResponse
+	(*Load)(nil),                          // 31: unum.v1.Load
+	(*DigestRequest)(nil),                 // 32: unum.v1.DigestRequest
+	(*DigestResponse)(nil),                // 33: unum.v1.DigestResponse
+	(*StatusRequest)(nil),                 // 34: unum.v1.StatusRequest
+	(*StatusResponse)(nil),                // 35: unum.v1.StatusResponse
+	(*Condition)(nil),                     // 36: unum.v1.Condition
+	(*Member)(nil),                        // 37: unum.v1.Member
+	(*Self)(nil),                          // 38: unum.v1.Self
+	(*Restore)(nil),                       // 39: unum.v1.Restore
+	(*Group)(nil),                         // 40: unum.v1.Group
+	(*HealthyRequest)(nil),                // 41: unum.v1.HealthyRequest
+	(*HealthyResponse)(nil),               // 42: unum.v1.HealthyResponse
+	(*TokenRequest)(nil),                  // 43: unum.v1.TokenRequest
+	(*TokenResponse)(nil),                 // 44: unum.v1.TokenResponse
+	(*TokensRequest)(nil),                 // 45: unum.v1.TokensRequest
+	(*TokensResponse)(nil),                // 46: unum.v1.TokensResponse
+	(*JoinToken)(nil),                     // 47: unum.v1.JoinToken
+	(*RevokeRequest)(nil),                 // 48: unum.v1.RevokeRequest
+	(*RevokeResponse)(nil),                // 49: unum.v1.RevokeResponse
+	(*VersionRequest)(nil),                // 50: unum.v1.VersionRequest
+	(*VersionResponse)(nil),               // 51: unum.v1.VersionResponse
+	(*ConfigRequest)(nil),                 // 52: unum.v1.ConfigRequest
+	(*ConfigResponse)(nil),                // 53: unum.v1.ConfigResponse
+	(*Setting)(nil),                       // 54: unum.v1.Setting
+	(*Job)(nil),                           // 55: unum.v1.Job
+	(*ListJobsRequest)(nil),               // 56: unum.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),              // 57: unum.v1.ListJobsResponse
+	(*KillRequest)(nil),                   // 58: unum.v1.KillRequest
+	(*KillResponse)(nil),                  // 59: unum.v1.KillResponse
+	(*MigrateRequest)(nil),                // 60: unum.v1.MigrateRequest
+	(*MigrateResponse)(nil),               // 61: unum.v1.MigrateResponse
+	(*CheckpointRequest)(nil),             // 62: unum.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),            // 63: unum.v1.CheckpointResponse
+	(*RestoreRequest)(nil),                // 64: unum.v1.RestoreRequest
+	(*RestoreResponse)(nil),               // 65: unum.v1.RestoreResponse
+	(*ForgetRequest)(nil),                 // 66: unum.v1.ForgetRequest
+	(*ForgetResponse)(nil),                // 67: unum.v1.ForgetResponse
+	(*WaitRequest)(nil),                   // 68: unum.v1.WaitRequest
+	(*WaitResponse)(nil),                  // 69: unum.v1.WaitResponse
+	(*LogsRequest)(nil),                   // 70: unum.v1.LogsRequest
+	(*LogsResponse)(nil),                  // 71: unum.v1.LogsResponse
+	(*WhyRequest)(nil),                    // 72: unum.v1.WhyRequest
+	(*WhyResponse)(nil),                   // 73: unum.v1.WhyResponse
+	(*Key)(nil),                           // 74: unum.v1.Key
+	(*GetRequest)(nil),                    // 75: unum.v1.GetRequest
+	(*GetResponse)(nil),                   // 76: unum.v1.GetResponse
+	(*PutRequest)(nil),                    // 77: unum.v1.PutRequest
+	(*PutResponse)(nil),                   // 78: unum.v1.PutResponse
+	(*DeleteRequest)(nil),                 // 79: unum.v1.DeleteRequest
+	(*DeleteResponse)(nil),                // 80: unum.v1.DeleteResponse
+	(*ListRequest)(nil),                   // 81: unum.v1.ListRequest
+	(*ListResponse)(nil),                  // 82: unum.v1.ListResponse
+	(*WatchRequest)(nil),                  // 83: unum.v1.WatchRequest
+	(*WatchResponse)(nil),                 // 84: unum.v1.WatchResponse
+	(*Event)(nil),                         // 85: unum.v1.Event
+	(*AuditRequest)(nil),                  // 86: unum.v1.AuditRequest
+	(*AuditResponse)(nil),                 // 87: unum.v1.AuditResponse
+	(*AuditEntry)(nil),                    // 88: unum.v1.AuditEntry
+	(*Person)(nil),                        // 89: unum.v1.Person
+	(*PeopleRequest)(nil),                 // 90: unum.v1.PeopleRequest
+	(*PeopleResponse)(nil),                // 91: unum.v1.PeopleResponse
+	(*MapUserRequest)(nil),                // 92: unum.v1.MapUserRequest
+	(*MapUserResponse)(nil),               // 93: unum.v1.MapUserResponse
+	(*User)(nil),                          // 94: unum.v1.User
+	(*ListUsersRequest)(nil),              // 95: unum.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),             // 96: unum.v1.ListUsersResponse
+	(*PutUserRequest)(nil),                // 97: unum.v1.PutUserRequest
+	(*PutUserResponse)(nil),               // 98: unum.v1.PutUserResponse
+	(*DropUserRequest)(nil),               // 99: unum.v1.DropUserRequest
+	(*DropUserResponse)(nil),              // 100: unum.v1.DropUserResponse
+	(*InviteRequest)(nil),                 // 101: unum.v1.InviteRequest
+	(*InviteResponse)(nil),                // 102: unum.v1.InviteResponse
+	(*LoginRequest)(nil),                  // 103: unum.v1.LoginRequest
+	(*LoginResponse)(nil),                 // 104: unum.v1.LoginResponse
+	(*LogoutRequest)(nil),                 // 105: unum.v1.LogoutRequest
+	(*LogoutResponse)(nil),                // 106: unum.v1.LogoutResponse
+	(*WhoamiRequest)(nil),                 // 107: unum.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),                // 108: unum.v1.WhoamiResponse
+	(*ListLostRequest)(nil),               // 109: unum.v1.ListLostRequest
+	(*ListLostResponse)(nil),              // 110: unum.v1.ListLostResponse
+	(*LostRest)(nil),                      // 111: unum.v1.LostRest
+	(*ReadLostRequest)(nil),               // 112: unum.v1.ReadLostRequest
+	(*ReadLostResponse)(nil),              // 113: unum.v1.ReadLostResponse
+	(*LostFile)(nil),                      // 114: unum.v1.LostFile
+	(*DropLostRequest)(nil),               // 115: unum.v1.DropLostRequest
+	(*DropLostResponse)(nil),              // 116: unum.v1.DropLostResponse
+	(*CheckRequest)(nil),                  // 117: unum.v1.CheckRequest
+	(*CheckResponse)(nil),                 // 118: unum.v1.CheckResponse
+	(*Fault)(nil),                         // 119: unum.v1.Fault
+	(*CheckedVolume)(nil),                 // 120: unum.v1.CheckedVolume
+	(*RoomRequest)(nil),                   // 121: unum.v1.RoomRequest
+	(*RoomResponse)(nil),                  // 122: unum.v1.RoomResponse
+	(*Disk)(nil),                          // 123: unum.v1.Disk
+	(*VolumeRoom)(nil),                    // 124: unum.v1.VolumeRoom
+	(*UsageRequest)(nil),                  // 125: unum.v1.UsageRequest
+	(*UsageResponse)(nil),                 // 126: unum.v1.UsageResponse
+	(*UsageEntry)(nil),                    // 127: unum.v1.UsageEntry
+	(*Snapshot)(nil),                      // 128: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),               // 129: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),              // 130: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),          // 131: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),         // 132: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),         // 133: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil),        // 134: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),                   // 135: unum.v1.SendRequest
+	(*SendResponse)(nil),                  // 136: unum.v1.SendResponse
+	(*CompareRequest)(nil),                // 137: unum.v1.CompareRequest
+	(*CompareResponse)(nil),               // 138: unum.v1.CompareResponse
+	(*Volume)(nil),                        // 139: unum.v1.Volume
+	(*Stripes)(nil),                       // 140: unum.v1.Stripes
+	(*ListVolumesRequest)(nil),            // 141: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),           // 142: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),           // 143: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),              // 144: unum.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),             // 145: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),          // 146: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),           // 147: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),          // 148: unum.v1.DeleteVolumeResponse
+	(*Amount)(nil),                        // 149: unum.v1.Amount
+	(*IndexRange)(nil),                    // 150: unum.v1.IndexRange
+	(*Dependency)(nil),                    // 151: unum.v1.Dependency
+	(*Layout)(nil),                        // 152: unum.v1.Layout
+	(*Mail)(nil),                          // 153: unum.v1.Mail
+	(*ResourceLimit)(nil),                 // 154: unum.v1.ResourceLimit
+	(*SubmitRequest)(nil),                 // 155: unum.v1.SubmitRequest
+	(*SubmitResponse)(nil),                // 156: unum.v1.SubmitResponse
+	(*ListQueueRequest)(nil),              // 157: unum.v1.ListQueueRequest
+	(*ListQueueResponse)(nil),             // 158: unum.v1.ListQueueResponse
+	(*QueueEntry)(nil),                    // 159: unum.v1.QueueEntry
+	(*Step)(nil),                          // 160: unum.v1.Step
+	(*UpdateJobRequest)(nil),              // 161: unum.v1.UpdateJobRequest
+	(*UpdateJobResponse)(nil),             // 162: unum.v1.UpdateJobResponse
+	(*Partition)(nil),                     // 163: unum.v1.Partition
+	(*License)(nil),                       // 164: unum.v1.License
+	(*Reservation)(nil),                   // 165: unum.v1.Reservation
+	(*SiteRequest)(nil),                   // 166: unum.v1.SiteRequest
+	(*SiteResponse)(nil),                  // 167: unum.v1.SiteResponse
+	(*ChangeSiteRequest)(nil),             // 168: unum.v1.ChangeSiteRequest
+	(*ChangeSiteResponse)(nil),            // 169: unum.v1.ChangeSiteResponse
+	(*ChangeQueueRequest)(nil),            // 170: unum.v1.ChangeQueueRequest
+	(*ChangeQueueResponse)(nil),           // 171: unum.v1.ChangeQueueResponse
+	(*QueueNodesRequest)(nil),             // 172: unum.v1.QueueNodesRequest
+	(*QueueNodesResponse)(nil),            // 173: unum.v1.QueueNodesResponse
+	(*QueueNode)(nil),                     // 174: unum.v1.QueueNode
+	(*UserLimitsRequest)(nil),             // 175: unum.v1.UserLimitsRequest
+	(*UserLimitsResponse)(nil),            // 176: unum.v1.UserLimitsResponse
+	(*UserLimit)(nil),                     // 177: unum.v1.UserLimit
+	(*Holding)(nil),                       // 178: unum.v1.Holding
+	(*AccountsRequest)(nil),               // 179: unum.v1.AccountsRequest
+	(*AccountsResponse)(nil),              // 180: unum.v1.AccountsResponse
+	(*Account)(nil),                       // 181: unum.v1.Account
+	(*Share)(nil),                         // 182: unum.v1.Share
+	(*ShareServer)(nil),                   // 183: unum.v1.ShareServer
+	(*AddShareRequest)(nil),               // 184: unum.v1.AddShareRequest
+	(*AddShareResponse)(nil),              // 185: unum.v1.AddShareResponse
+	(*SetShareRequest)(nil),               // 186: unum.v1.SetShareRequest
+	(*SetShareResponse)(nil),              // 187: unum.v1.SetShareResponse
+	(*ListSharesRequest)(nil),             // 188: unum.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),            // 189: unum.v1.ListSharesResponse
+	(*RemoveShareRequest)(nil),            // 190: unum.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),           // 191: unum.v1.RemoveShareResponse
+	(*AccessKey)(nil),                     // 192: unum.v1.AccessKey
+	(*CreateAccessKeyRequest)(nil),        // 193: unum.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil),       // 194: unum.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),         // 195: unum.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),        // 196: unum.v1.ListAccessKeysResponse
+	(*RevokeAccessKeyRequest)(nil),        // 197: unum.v1.RevokeAccessKeyRequest
+	(*RevokeAccessKeyResponse)(nil),       // 198: unum.v1.RevokeAccessKeyResponse
+	(*ShareCertificateRequest)(nil),       // 199: unum.v1.ShareCertificateRequest
+	(*ShareCertificateResponse)(nil),      // 200: unum.v1.ShareCertificateResponse
+	(*ConsoleLoginRequest)(nil),           // 201: unum.v1.ConsoleLoginRequest
+	(*ConsoleLoginResponse)(nil),          // 202: unum.v1.ConsoleLoginResponse
+	(*OfflineRequest)(nil),                // 203: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),               // 204: unum.v1.OfflineResponse
+	(*OfflineData)(nil),                   // 205: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),        // 206: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),                 // 207: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),                 // 208: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),                // 209: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),                   // 210: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),            // 211: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),                 // 212: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),                // 213: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),                  // 214: unum.v1.HoardRequest
+	(*KeptPath)(nil),                      // 215: unum.v1.KeptPath
+	(*MissingPath)(nil),                   // 216: unum.v1.MissingPath
+	(*ConflictRequest)(nil),               // 217: unum.v1.ConflictRequest
+	(*Conflict)(nil),                      // 218: unum.v1.Conflict
+	nil,                                   // 219: unum.v1.Member.LabelsEntry
+	nil,                                   // 220: unum.v1.Person.AccountsEntry
+	nil,                                   // 221: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                                   // 222: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                                   // 223: unum.v1.LostFile.XattrsEntry
+	nil,                                   // 224: unum.v1.Amount.ResourcesEntry
+	nil,                                   // 225: unum.v1.SubmitRequest.TagsEntry
+	nil,                                   // 226: unum.v1.SubmitRequest.LabelsEntry
+	nil,                                   // 227: unum.v1.SubmitRequest.LicensesEntry
+	nil,                                   // 228: unum.v1.QueueEntry.TagsEntry
+	nil,                                   // 229: unum.v1.QueueEntry.LicensesEntry
+	nil,                                   // 230: unum.v1.UpdateJobRequest.TagsEntry
+	(*UpdateJobRequest_Dependencies)(nil), // 231: unum.v1.UpdateJobRequest.Dependencies
+	nil,                                   // 232: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),           // 233: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),         // 234: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	214, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
-	28,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	214, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
-	34,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
-	33,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
-	35,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	214, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	204, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
-	37,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	214, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	215, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
-	36,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	214, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	214, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	214, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	214, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	233, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	31,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
+	233, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	37,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
+	36,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
+	38,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
+	233, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	219, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	40,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
+	233, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	234, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	39,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
+	233, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	233, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	233, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	233, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
-	44,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
+	47,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	215, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
-	51,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
+	234, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	54,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	215, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	215, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	214, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
-	52,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	214, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	214, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	215, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	214, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
-	52,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
-	71,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
-	71,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
-	82,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
-	85,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	215, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	205, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
-	86,  // 37: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	206, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	207, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
-	91,  // 40: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
-	91,  // 41: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	214, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	91,  // 43: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	215, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
-	91,  // 45: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	215, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
-	108, // 47: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	215, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	215, // 49: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
-	111, // 50: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	215, // 51: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	215, // 52: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	208, // 53: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
-	116, // 54: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	117, // 55: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	120, // 56: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	121, // 57: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	136, // 58: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	124, // 59: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	215, // 60: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	215, // 61: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	125, // 62: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	125, // 63: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	215, // 64: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	137, // 65: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
-	136, // 66: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	136, // 67: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	136, // 68: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	209, // 69: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
-	2,   // 70: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
-	149, // 71: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	210, // 72: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
-	146, // 73: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	214, // 74: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	211, // 75: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
-	147, // 76: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
-	148, // 77: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	215, // 78: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	215, // 79: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	214, // 80: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	214, // 81: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	214, // 82: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
-	215, // 83: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	154, // 84: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	147, // 85: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
-	3,   // 86: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	212, // 87: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	146, // 88: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	214, // 89: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	148, // 90: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	215, // 91: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	215, // 92: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	215, // 93: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	215, // 94: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	214, // 95: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	214, // 96: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	4,   // 97: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	147, // 98: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	159, // 99: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	146, // 100: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	146, // 101: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	213, // 102: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	162, // 103: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	163, // 104: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	163, // 105: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	146, // 106: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	215, // 107: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	215, // 108: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	166, // 109: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	215, // 110: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	215, // 111: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	168, // 112: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	167, // 113: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	167, // 114: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	167, // 115: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
-	167, // 116: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
-	167, // 117: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	215, // 118: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	215, // 119: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	214, // 120: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	177, // 121: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	177, // 122: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	215, // 123: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	192, // 124: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	201, // 125: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	215, // 126: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	31,  // 127: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	38,  // 128: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	40,  // 129: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	42,  // 130: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	45,  // 131: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	47,  // 132: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	49,  // 133: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	12,  // 134: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	14,  // 135: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	15,  // 136: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	18,  // 137: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	20,  // 138: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	22,  // 139: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	24,  // 140: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	26,  // 141: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	29,  // 142: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	6,   // 143: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	8,   // 144: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	10,  // 145: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	53,  // 146: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	55,  // 147: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	63,  // 148: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	65,  // 149: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	67,  // 150: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	69,  // 151: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	57,  // 152: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	59,  // 153: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	59,  // 154: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	61,  // 155: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	72,  // 156: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	74,  // 157: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	76,  // 158: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	78,  // 159: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	80,  // 160: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	83,  // 161: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	92,  // 162: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	94,  // 163: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	96,  // 164: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	98,  // 165: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	100, // 166: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	102, // 167: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	104, // 168: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	87,  // 169: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	89,  // 170: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	106, // 171: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	109, // 172: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	112, // 173: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	138, // 174: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	140, // 175: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	144, // 176: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	141, // 177: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	126, // 178: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	128, // 179: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	130, // 180: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	114, // 181: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	118, // 182: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	122, // 183: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	132, // 184: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	134, // 185: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	150, // 186: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	152, // 187: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	155, // 188: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	157, // 189: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	164, // 190: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	160, // 191: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	169, // 192: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	171, // 193: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
-	173, // 194: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	175, // 195: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	178, // 196: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	180, // 197: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	182, // 198: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	184, // 199: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	186, // 200: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	188, // 201: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	188, // 202: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	188, // 203: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	188, // 204: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	194, // 205: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	195, // 206: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	188, // 207: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	197, // 208: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	199, // 209: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	188, // 210: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	202, // 211: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	202, // 212: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	32,  // 213: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	39,  // 214: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	41,  // 215: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	43,  // 216: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	46,  // 217: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	48,  // 218: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	50,  // 219: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	13,  // 220: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	17,  // 221: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	16,  // 222: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	19,  // 223: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	21,  // 224: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	23,  // 225: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	25,  // 226: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	27,  // 227: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	30,  // 228: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	7,   // 229: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	9,   // 230: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	11,  // 231: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	54,  // 232: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	56,  // 233: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	64,  // 234: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	66,  // 235: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	68,  // 236: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	70,  // 237: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	58,  // 238: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	60,  // 239: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	60,  // 240: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	62,  // 241: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	73,  // 242: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	75,  // 243: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	77,  // 244: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	79,  // 245: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	81,  // 246: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	84,  // 247: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	93,  // 248: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	95,  // 249: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	97,  // 250: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	99,  // 251: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	101, // 252: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	103, // 253: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	105, // 254: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	88,  // 255: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	90,  // 256: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	107, // 257: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	110, // 258: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	113, // 259: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	139, // 260: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	143, // 261: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	145, // 262: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	142, // 263: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	127, // 264: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	129, // 265: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	131, // 266: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	115, // 267: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	119, // 268: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	123, // 269: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	133, // 270: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	135, // 271: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	151, // 272: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	153, // 273: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	156, // 274: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	158, // 275: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	165, // 276: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	161, // 277: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	170, // 278: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	172, // 279: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
-	174, // 280: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	176, // 281: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	179, // 282: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	181, // 283: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	183, // 284: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	185, // 285: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	187, // 286: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	191, // 287: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	193, // 288: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	189, // 289: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	190, // 290: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	189, // 291: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	189, // 292: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	196, // 293: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	198, // 294: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	200, // 295: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	203, // 296: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	190, // 297: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	189, // 298: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	213, // [213:299] is the sub-list for method output_type
-	127, // [127:213] is the sub-list for method input_type
-	127, // [127:127] is the sub-list for extension type_name
-	127, // [127:127] is the sub-list for extension extendee
-	0,   // [0:127] is the sub-list for field type_name
+	234, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	234, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	233, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	55,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
+	2,   // 26: unum.v1.KillRequest.target:type_name -> unum.v1.KillRequest.Target
+	233, // 27: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	233, // 28: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	234, // 29: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	233, // 30: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	55,  // 31: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
+	74,  // 32: unum.v1.GetResponse.key:type_name -> unum.v1.Key
+	74,  // 33: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
+	85,  // 34: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
+	88,  // 35: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
+	234, // 36: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	220, // 37: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	89,  // 38: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
+	221, // 39: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	222, // 40: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	94,  // 41: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
+	94,  // 42: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
+	233, // 43: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	94,  // 44: unum.v1.LoginResponse.user:type_name -> unum.v1.User
+	234, // 45: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	94,  // 46: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
+	234, // 47: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	111, // 48: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
+	234, // 49: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	234, // 50: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
+	114, // 51: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	234, // 52: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	234, // 53: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	223, // 54: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
+	119, // 55: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	120, // 56: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	123, // 57: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	124, // 58: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	139, // 59: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	127, // 60: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	234, // 61: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	234, // 62: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	128, // 63: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	128, // 64: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	234, // 65: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	140, // 66: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
+	139, // 67: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	139, // 68: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	139, // 69: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	224, // 70: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	3,   // 71: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
+	233, // 72: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
+	149, // 73: unum.v1.Layout.each:type_name -> unum.v1.Amount
+	154, // 74: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
+	225, // 75: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	149, // 76: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
+	233, // 77: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	226, // 78: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	152, // 79: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
+	227, // 80: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
+	150, // 81: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
+	151, // 82: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
+	234, // 83: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	234, // 84: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	233, // 85: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	233, // 86: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	233, // 87: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	153, // 88: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
+	234, // 89: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	159, // 90: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	150, // 91: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	4,   // 92: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
+	228, // 93: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	149, // 94: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	233, // 95: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	151, // 96: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	234, // 97: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	234, // 98: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
+	229, // 99: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
+	153, // 100: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
+	160, // 101: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
+	234, // 102: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	234, // 103: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	234, // 104: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	233, // 105: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	233, // 106: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	5,   // 107: unum.v1.Step.state:type_name -> unum.v1.Step.State
+	234, // 108: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
+	234, // 109: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
+	233, // 110: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
+	230, // 111: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
+	233, // 112: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
+	153, // 113: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
+	234, // 114: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
+	231, // 115: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
+	233, // 116: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
+	233, // 117: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
+	234, // 118: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
+	234, // 119: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
+	163, // 120: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
+	164, // 121: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
+	165, // 122: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
+	6,   // 123: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
+	163, // 124: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
+	164, // 125: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
+	165, // 126: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
+	7,   // 127: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
+	150, // 128: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	174, // 129: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	149, // 130: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	149, // 131: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	232, // 132: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	177, // 133: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	178, // 134: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	178, // 135: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	149, // 136: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	234, // 137: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	234, // 138: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	181, // 139: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	234, // 140: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	234, // 141: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	183, // 142: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	182, // 143: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	182, // 144: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	182, // 145: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
+	182, // 146: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
+	182, // 147: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	234, // 148: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	234, // 149: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	233, // 150: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	192, // 151: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	192, // 152: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	234, // 153: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	207, // 154: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	216, // 155: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	234, // 156: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	151, // 157: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
+	34,  // 158: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	41,  // 159: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	43,  // 160: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	45,  // 161: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	48,  // 162: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	50,  // 163: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	52,  // 164: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	15,  // 165: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	17,  // 166: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	18,  // 167: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	21,  // 168: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	23,  // 169: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	25,  // 170: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	27,  // 171: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	29,  // 172: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	32,  // 173: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	9,   // 174: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	11,  // 175: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	13,  // 176: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	56,  // 177: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	58,  // 178: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	66,  // 179: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	68,  // 180: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	70,  // 181: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	72,  // 182: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	60,  // 183: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	62,  // 184: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	62,  // 185: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	64,  // 186: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	75,  // 187: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	77,  // 188: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	79,  // 189: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	81,  // 190: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	83,  // 191: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	86,  // 192: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	95,  // 193: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	97,  // 194: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	99,  // 195: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	101, // 196: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	103, // 197: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	105, // 198: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	107, // 199: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	90,  // 200: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	92,  // 201: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	109, // 202: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	112, // 203: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	115, // 204: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	141, // 205: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	143, // 206: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	147, // 207: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	144, // 208: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	129, // 209: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	131, // 210: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	133, // 211: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	117, // 212: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	121, // 213: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	125, // 214: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	135, // 215: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	137, // 216: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	155, // 217: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	157, // 218: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	170, // 219: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	172, // 220: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	179, // 221: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	175, // 222: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	161, // 223: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
+	166, // 224: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
+	168, // 225: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
+	184, // 226: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	186, // 227: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
+	188, // 228: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	190, // 229: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	193, // 230: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	195, // 231: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	197, // 232: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	199, // 233: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	201, // 234: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	203, // 235: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	203, // 236: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	203, // 237: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	203, // 238: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	209, // 239: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	210, // 240: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	203, // 241: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	212, // 242: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	214, // 243: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	203, // 244: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	217, // 245: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	217, // 246: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	35,  // 247: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	42,  // 248: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	44,  // 249: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	46,  // 250: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	49,  // 251: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	51,  // 252: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	53,  // 253: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	16,  // 254: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	20,  // 255: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	19,  // 256: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	22,  // 257: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	24,  // 258: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	26,  // 259: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	28,  // 260: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	30,  // 261: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	33,  // 262: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	10,  // 263: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	12,  // 264: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	14,  // 265: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	57,  // 266: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	59,  // 267: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	67,  // 268: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	69,  // 269: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	71,  // 270: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	73,  // 271: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	61,  // 272: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	63,  // 273: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	63,  // 274: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	65,  // 275: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	76,  // 276: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	78,  // 277: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	80,  // 278: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	82,  // 279: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	84,  // 280: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	87,  // 281: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	96,  // 282: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	98,  // 283: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	100, // 284: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	102, // 285: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	104, // 286: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	106, // 287: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	108, // 288: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	91,  // 289: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	93,  // 290: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	110, // 291: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	113, // 292: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	116, // 293: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	142, // 294: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	146, // 295: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	148, // 296: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	145, // 297: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	130, // 298: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	132, // 299: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	134, // 300: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	118, // 301: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	122, // 302: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	126, // 303: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	136, // 304: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	138, // 305: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	156, // 306: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	158, // 307: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	171, // 308: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	173, // 309: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	180, // 310: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	176, // 311: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	162, // 312: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
+	167, // 313: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
+	169, // 314: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
+	185, // 315: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	187, // 316: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
+	189, // 317: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	191, // 318: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	194, // 319: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	196, // 320: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	198, // 321: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	200, // 322: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	202, // 323: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	206, // 324: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	208, // 325: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	204, // 326: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	205, // 327: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	204, // 328: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	204, // 329: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	211, // 330: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	213, // 331: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	215, // 332: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	218, // 333: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	205, // 334: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	204, // 335: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	247, // [247:336] is the sub-list for method output_type
+	158, // [158:247] is the sub-list for method input_type
+	158, // [158:158] is the sub-list for extension type_name
+	158, // [158:158] is the sub-list for extension extendee
+	0,   // [0:158] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -14704,17 +16325,23 @@ func file_unum_proto_init() {
 	file_unum_proto_msgTypes[97].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[136].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[143].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[149].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[155].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[157].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[189].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[151].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[153].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[160].OneofWrappers = []any{
+		(*ChangeSiteRequest_Partition)(nil),
+		(*ChangeSiteRequest_License)(nil),
+		(*ChangeSiteRequest_Reservation)(nil),
+	}
+	file_unum_proto_msgTypes[167].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[169].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[201].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
-			NumEnums:      5,
-			NumMessages:   209,
+			NumEnums:      8,
+			NumMessages:   225,
 			NumExtensions: 0,
 			NumServices:   10,
 		},

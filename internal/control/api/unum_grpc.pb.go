@@ -2882,6 +2882,9 @@ const (
 	Queue_Nodes_FullMethodName      = "/unum.v1.Queue/Nodes"
 	Queue_Accounts_FullMethodName   = "/unum.v1.Queue/Accounts"
 	Queue_UserLimits_FullMethodName = "/unum.v1.Queue/UserLimits"
+	Queue_Update_FullMethodName     = "/unum.v1.Queue/Update"
+	Queue_Site_FullMethodName       = "/unum.v1.Queue/Site"
+	Queue_ChangeSite_FullMethodName = "/unum.v1.Queue/ChangeSite"
 )
 
 // QueueClient is the client API for Queue service.
@@ -2903,6 +2906,12 @@ type QueueClient interface {
 	Accounts(ctx context.Context, in *AccountsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[AccountsResponse], error)
 	// UserLimits returns per-user limits, and what the users' jobs hold now. Record.Put and Record.Delete change them.
 	UserLimits(ctx context.Context, in *UserLimitsRequest, opts ...grpc.CallOption) (*UserLimitsResponse, error)
+	// Update changes a job or a whole array of the caller; an administrator may change any.
+	Update(ctx context.Context, in *UpdateJobRequest, opts ...grpc.CallOption) (*UpdateJobResponse, error)
+	// Site lists the partitions, licences and reservations.
+	Site(ctx context.Context, in *SiteRequest, opts ...grpc.CallOption) (*SiteResponse, error)
+	// ChangeSite creates, updates or deletes one of them. Administrators only.
+	ChangeSite(ctx context.Context, in *ChangeSiteRequest, opts ...grpc.CallOption) (*ChangeSiteResponse, error)
 }
 
 type queueClient struct {
@@ -2991,6 +3000,36 @@ func (c *queueClient) UserLimits(ctx context.Context, in *UserLimitsRequest, opt
 	return out, nil
 }
 
+func (c *queueClient) Update(ctx context.Context, in *UpdateJobRequest, opts ...grpc.CallOption) (*UpdateJobResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateJobResponse)
+	err := c.cc.Invoke(ctx, Queue_Update_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *queueClient) Site(ctx context.Context, in *SiteRequest, opts ...grpc.CallOption) (*SiteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SiteResponse)
+	err := c.cc.Invoke(ctx, Queue_Site_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *queueClient) ChangeSite(ctx context.Context, in *ChangeSiteRequest, opts ...grpc.CallOption) (*ChangeSiteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangeSiteResponse)
+	err := c.cc.Invoke(ctx, Queue_ChangeSite_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // QueueServer is the server API for Queue service.
 // All implementations must embed UnimplementedQueueServer
 // for forward compatibility.
@@ -3010,6 +3049,12 @@ type QueueServer interface {
 	Accounts(*AccountsRequest, grpc.ServerStreamingServer[AccountsResponse]) error
 	// UserLimits returns per-user limits, and what the users' jobs hold now. Record.Put and Record.Delete change them.
 	UserLimits(context.Context, *UserLimitsRequest) (*UserLimitsResponse, error)
+	// Update changes a job or a whole array of the caller; an administrator may change any.
+	Update(context.Context, *UpdateJobRequest) (*UpdateJobResponse, error)
+	// Site lists the partitions, licences and reservations.
+	Site(context.Context, *SiteRequest) (*SiteResponse, error)
+	// ChangeSite creates, updates or deletes one of them. Administrators only.
+	ChangeSite(context.Context, *ChangeSiteRequest) (*ChangeSiteResponse, error)
 	mustEmbedUnimplementedQueueServer()
 }
 
@@ -3037,6 +3082,15 @@ func (UnimplementedQueueServer) Accounts(*AccountsRequest, grpc.ServerStreamingS
 }
 func (UnimplementedQueueServer) UserLimits(context.Context, *UserLimitsRequest) (*UserLimitsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UserLimits not implemented")
+}
+func (UnimplementedQueueServer) Update(context.Context, *UpdateJobRequest) (*UpdateJobResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Update not implemented")
+}
+func (UnimplementedQueueServer) Site(context.Context, *SiteRequest) (*SiteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Site not implemented")
+}
+func (UnimplementedQueueServer) ChangeSite(context.Context, *ChangeSiteRequest) (*ChangeSiteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ChangeSite not implemented")
 }
 func (UnimplementedQueueServer) mustEmbedUnimplementedQueueServer() {}
 func (UnimplementedQueueServer) testEmbeddedByValue()               {}
@@ -3153,6 +3207,60 @@ func _Queue_UserLimits_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Queue_Update_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateJobRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServer).Update(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Queue_Update_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServer).Update(ctx, req.(*UpdateJobRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Queue_Site_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SiteRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServer).Site(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Queue_Site_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServer).Site(ctx, req.(*SiteRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Queue_ChangeSite_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChangeSiteRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServer).ChangeSite(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Queue_ChangeSite_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServer).ChangeSite(ctx, req.(*ChangeSiteRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Queue_ServiceDesc is the grpc.ServiceDesc for Queue service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -3175,6 +3283,18 @@ var Queue_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UserLimits",
 			Handler:    _Queue_UserLimits_Handler,
+		},
+		{
+			MethodName: "Update",
+			Handler:    _Queue_Update_Handler,
+		},
+		{
+			MethodName: "Site",
+			Handler:    _Queue_Site_Handler,
+		},
+		{
+			MethodName: "ChangeSite",
+			Handler:    _Queue_ChangeSite_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
