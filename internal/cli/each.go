@@ -12,17 +12,20 @@ import (
 	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/each"
+	"github.com/unum-os/unum/internal/cli/jobflags"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/jobopt"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
 
+// eachRetries is how often unum each retries a command by default. The help of --retries repeats it.
+const eachRetries = 3
+
 func eachCommand() *cobra.Command {
-	cfg := each.Config{}
+	cfg := each.Config{Retries: eachRetries}
 	var bar, noBar bool
-	var mem optionalSize
 	cmd := &cobra.Command{
 		Use:   "each [flags] [--] [COMMAND [ARGUMENT...]]",
 		Short: "Run a command for each line of input, across the cluster",
@@ -47,11 +50,8 @@ to the commands, and a second signal ends them all immediately.`,
   ls *.wav | unum each --ordered --resume done.log -- flac -s
   unum each < commands`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if cfg.Jobs < 0 || cfg.Retries < 0 || !(cfg.Demand.CPUs >= 0) {
-				return errs.E(errs.Invalid, "each", "", "--jobs, --retries and --cpus must not be negative")
-			}
-			if mem.bytes != nil {
-				cfg.Demand.Memory, cfg.Demand.Fits = *mem.bytes, true
+			if cfg.Jobs < 0 {
+				return errs.E(errs.Invalid, "each", "", "--jobs must not be negative")
 			}
 			cfg.Argv, cfg.Input, cfg.Out, cfg.Err = args, os.Stdin, os.Stdout, os.Stderr
 			if len(cfg.On) > 0 {
@@ -88,17 +88,34 @@ to the commands, and a second signal ends them all immediately.`,
 	f.BoolVarP(&cfg.Ordered, "ordered", "k", false, "print output in the order of the input lines")
 	f.BoolVar(&cfg.JSON, "json", false, "print each command's result as one line of JSON, with the keys line, input, node, code, signal, error, seconds, cpu_seconds, tries, stdout and stderr")
 	f.IntVarP(&cfg.Jobs, "jobs", "j", 0, "run this many commands at once, on the cheapest nodes (default: as many as the idle CPUs allow)")
-	f.IntVar(&cfg.Retries, "retries", 3, "how many times to retry a command whose node was lost")
-	f.Var(&cfg.Patience, "patience", "wait at most this long for an unreachable node before retrying its commands (default: unum patience)")
-	f.Var(units.DurationFlag(&cfg.Timeout, 0), "timeout", "end each command after this time, as in 90s or 2h (code 124)")
 	f.StringVar(&cfg.Resume, "resume", "", "record progress in this file, and skip the commands that it lists as successful")
-	f.Float64Var(&cfg.Demand.CPUs, "cpus", 0, "CPUs that each command keeps busy (default 1)")
-	f.Var(&mem, "mem", "free memory that each command needs, as in 512MiB or 4GiB")
-	f.StringSliceVar(&cfg.On, "on", nil, "use only these nodes (n2, or a host name)")
-	f.StringSliceVar(&cfg.NotOn, "not-on", nil, "avoid these nodes")
-	f.StringVar(&cfg.Root, "root", "", "the root file system that commands see, as in unum run (default: a node's own if COMMAND is the same there or --on is given, else this machine's)")
 	f.BoolVarP(&cfg.Null, "null", "0", false, "lines end with NUL, as from find -print0")
 	f.BoolVar(&bar, "progress", false, "show progress (default: if stderr is a terminal)")
 	f.BoolVar(&noBar, "no-progress", false, "do not show progress")
+	jobflags.Add(f, jobopt.Each, func(v jobopt.Value) error { return setEachOption(&cfg, v) })
 	return cmd
+}
+
+func setEachOption(cfg *each.Config, v jobopt.Value) error {
+	switch v.Name {
+	case "cpus":
+		cfg.Demand.CPUs = v.Number
+	case "mem":
+		cfg.Demand.Memory, cfg.Demand.Fits = v.Bytes, v.Bytes > 0
+	case "time":
+		cfg.Timeout = v.Duration
+	case "on":
+		cfg.On = append(cfg.On, v.Items...)
+	case "not-on":
+		cfg.NotOn = append(cfg.NotOn, v.Items...)
+	case "retries":
+		cfg.Retries = v.Count
+	case "patience":
+		cfg.Patience = v.Patience
+	case "root":
+		cfg.Root = v.Text
+	default:
+		return jobopt.ErrUnhandled
+	}
+	return nil
 }

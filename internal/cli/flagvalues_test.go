@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/unum-os/unum/internal/cli/jobflags"
 	"github.com/unum-os/unum/internal/node/config"
 )
 
@@ -26,7 +27,7 @@ func TestFlagsAgreeOnUnits(t *testing.T) {
 			if seen[kind]++; spellings[kind] == nil && kind != "bool" && !others[f.Name] && (kind == "duration" || suspect.MatchString(f.Name+" "+f.Usage)) {
 				t.Errorf("%s has the type %s; a size or duration must use package units", name, kind)
 			}
-			if c.Name() == "submit" || c.CommandPath() == "unum schedule add" { // package submit parses their flags later; see its TestUnitsAgree
+			if jobflags.Owns(f) { // see TestUnitsAgree and TestParse in package jobopt
 				return
 			}
 			for text, want := range spellings[kind] {

@@ -13,6 +13,9 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/unum-os/unum/internal/cli/each"
+	"github.com/unum-os/unum/internal/job/jobopt"
 )
 
 // walk calls f for every command that people can type.
@@ -145,6 +148,14 @@ func TestFlags(t *testing.T) {
 		"volume create a --at /nosuch/dir/a": "unum: create volume a: /nosuch: no such file or directory\n",
 		"volume create a --copies 2":         "--copies is a flag of unum volume set: create the volume first, then set it\ntry: unum volume set --help\n",
 		"volume create a --nosuch":           "unknown flag: --nosuch\ntry: unum volume create --help\n",
+		"each --image x":                     "unum: each: --image does not apply here: its commands share one job on each node",
+		"each -e A=b":                        "--env does not apply here",
+		"each --time 10":                     "unum: each: --timeout \"10\" has no unit",
+		"service create web --on n1":         "select nodes with --label",
+		"schedule add @daily --after 5":      "the schedule decides when its jobs start",
+		"submit --limit true":                "the queue always enforces",
+		"submit --nosuch true":               "unknown flag: --nosuch",
+		"ps --cpus 1":                        "unknown flag: --cpus",
 		"up --wait 10":                       "has no unit",
 		"token --expires -1s":                "must not be negative",
 		"user invite --expires -1s ana":      "must not be negative",
@@ -161,6 +172,14 @@ func TestFlags(t *testing.T) {
 			}
 		})
 	})
+}
+
+func TestEveryOptionOfEachIsHandled(t *testing.T) {
+	for _, o := range jobopt.Options {
+		if o.Refusal(jobopt.Each) == nil && setEachOption(new(each.Config), jobopt.Value{Name: o.Name}) != nil {
+			t.Errorf("--%s is not handled", o.Name)
+		}
+	}
 }
 
 // TestManual: every command has a page, with its flags, and the same bytes when

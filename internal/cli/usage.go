@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobflags"
 )
 
 // strict has all commands from c on refuse in the same words what they do not
@@ -105,6 +106,9 @@ func misset(c *cobra.Command, err error) error {
 		if line := insteadOfFlag[[2]string{c.CommandPath(), unknown.GetSpecifiedName()}]; line != "" {
 			return refuse(c, "%w", err).WithRemedy("%s", line)
 		}
+	}
+	if explained := jobflags.Explain(c.Flags(), err); explained != nil {
+		return refuse(c, "%w", explained)
 	}
 	var bad *pflag.InvalidValueError
 	if errors.As(err, &bad) {

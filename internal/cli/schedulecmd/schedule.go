@@ -15,8 +15,9 @@ import (
 
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
-	"github.com/unum-os/unum/internal/cli/submit"
+	"github.com/unum-os/unum/internal/cli/jobflags"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/jobopt"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
@@ -71,19 +72,25 @@ deletes its own older snapshots beyond --keep.`,
 	var spec Spec
 	fs := cmd.Flags()
 	fs.SortFlags = false
-	fs.StringVar(&spec.Name, "name", "", "`NAME` of the schedule and its jobs (default: the command's or volume's)")
 	fs.StringVar(&spec.TZ, "tz", "", "time `ZONE`, such as Europe/Berlin (default: this machine's)")
 	fs.StringVar(&spec.Snapshot, "snapshot", "", "take snapshots of this `VOLUME`")
 	fs.Uint32Var(&spec.Keep, "keep", 0, "keep the schedule's newest `N` snapshots")
 	replace := fs.Bool("replace", false, "replace your schedule of that name, if there is one")
 	dryRun := fs.Bool("dry-run", false, "check the schedule and show its next run, without adding it")
 	asJSON := fs.Bool("json", false, "as JSON")
-	jobFlags := submit.AddRepeatedFlags(fs)
+	jobFlags := jobflags.Record(fs, jobopt.Schedule)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 && cmd.ArgsLenAtDash() != 1 { // otherwise the command's flags could pass for ours
 			return errors.New("put the time in quotes and -- before the command, as in: unum schedule add '0 3 * * *' -- COMMAND")
 		}
-		spec.When, spec.Command, spec.Flags = args[0], args[1:], jobFlags()
+		spec.When, spec.Command = args[0], args[1:]
+		for _, f := range *jobFlags {
+			if f[0] == "name" { // a schedule of snapshots has one too
+				spec.Name = f[1]
+			} else {
+				spec.Flags = append(spec.Flags, f)
+			}
+		}
 		req, err := spec.Request(cmd.Context(), *dryRun, cmd.ErrOrStderr())
 		if err != nil {
 			return err

@@ -11,9 +11,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/jobflags"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/jobopt"
 	"github.com/unum-os/unum/internal/service/serviceapi"
 )
 
@@ -21,14 +22,11 @@ import (
 type specFlags struct {
 	cmd *cobra.Command
 
-	image, dir, user, address, health  string
-	ports, env, unset, secrets, labels []string
-	hosts, mounts                      []string
-	cpus                               float64
-	memory                             units.Size
-	limit, hostNetwork                 bool
-	healthTimeout, grace               time.Duration
-	patience                           patience.Choice
+	user, address, health string
+	ports, unset, hosts   []string
+	hostNetwork           bool
+	healthTimeout, grace  time.Duration
+	job                   []jobopt.Value
 }
 
 func newSpecFlags(cmd *cobra.Command, update bool) *specFlags {
@@ -42,18 +40,12 @@ func newSpecFlags(cmd *cobra.Command, update bool) *specFlags {
 	f.StringVar(&s.health, "health", "", "check health by an HTTP request for this `PATH` on the first port, instead of by connecting")
 	f.Var((*units.Duration)(&s.healthTimeout), "health-timeout", "replace a replica that is unhealthy for this long, after its start or later")
 	f.Var((*units.Duration)(&s.grace), "grace", "time for a stopping replica's connections to end, and again between SIGTERM and SIGKILL")
-	f.Var(&s.patience, "patience", "wait this long for an unresponsive node before its replicas restart elsewhere (default: a few seconds)")
-	f.StringVar(&s.image, "image", "", "run in the container image `REF`")
-	f.StringArrayVar(&s.mounts, "mount", nil, "with --image: mount a named volume or a path, as `SOURCE:TARGET[:ro]`, or type=tmpfs,target=DIR; repeatable")
-	f.StringVar(&s.dir, "dir", "", "working `DIRECTORY`")
 	f.StringVar(&s.user, "user", "", "run as this `USER` (administrators)")
-	f.StringArrayVarP(&s.env, "env", "e", nil, "set an environment variable, as `KEY=VALUE`; repeatable")
-	f.StringSliceVar(&s.secrets, "secret", nil, "provide the secret `NAME` as a file in /run/secrets; repeatable")
-	f.StringSliceVar(&s.labels, "label", nil, "run only on nodes with the label `KEY=VALUE`; repeatable")
-	f.Float64Var(&s.cpus, "cpus", 0, "CPUs that a replica keeps busy")
-	f.Var(&s.memory, "mem", "free memory that a replica needs to start, as in 512MiB; it is not reserved")
-	f.BoolVar(&s.limit, "limit", false, "enforce --cpus and --mem")
 	f.BoolVar(&s.hostNetwork, "host-network", false, "use the node's network instead of a private one; with ports, a node then runs at most one replica")
+	jobflags.Add(f, jobopt.Service, func(v jobopt.Value) error {
+		s.job = append(s.job, v)
+		return nil
+	})
 	addContainerFlags(f)
 	if update {
 		f.StringSliceVar(&s.unset, "unset-env", nil, "remove the environment variable `KEY`; repeatable")
@@ -70,14 +62,9 @@ func (s *specFlags) apply(spec *api.ServiceSpec, args []string) (err error) {
 		spec.Command = convert[[]byte](args[1:])
 	}
 	for name, set := range map[string]func(){
-		"image": func() { spec.Image = s.image }, "user": func() { spec.User = s.user }, "dir": func() { spec.Dir = []byte(s.dir) },
+		"user": func() { spec.User = s.user }, "host": func() { spec.Hosts = s.hosts },
 		"address": func() { spec.Address = s.address }, "health": func() { spec.Health = s.health },
-		"host":   func() { spec.Hosts = s.hosts },
-		"mount":  func() { spec.Mounts = slices.DeleteFunc(s.mounts, func(m string) bool { return m == "" }) },
-		"secret": func() { spec.Secrets = s.secrets }, "label": func() { spec.Labels = s.labels },
-		"cpus": func() { spec.Cpus = s.cpus }, "mem": func() { spec.Memory = uint64(s.memory) }, "limit": func() { spec.Limit = s.limit },
 		"health-timeout": func() { spec.HealthTimeout = durationpb.New(s.healthTimeout) }, "grace": func() { spec.Grace = durationpb.New(s.grace) },
-		"patience":     func() { spec.Patience = api.FromPatience(s.patience) },
 		"host-network": func() { spec.HostNetwork = s.hostNetwork }, "port": func() { spec.Ports, err = ParsePorts(s.ports) },
 	} {
 		if s.cmd.Flags().Changed(name) {
@@ -88,13 +75,56 @@ func (s *specFlags) apply(spec *api.ServiceSpec, args []string) (err error) {
 		return err
 	}
 	applyContainerFlags(s.cmd.Flags(), spec)
-	for i, variable := range slices.Concat(s.unset, s.env) {
-		key, _, _ := strings.Cut(variable, "=")
-		if spec.Env = slices.DeleteFunc(spec.Env, func(e []byte) bool { return bytes.HasPrefix(e, []byte(key+"=")) }); i >= len(s.unset) {
-			spec.Env = append(spec.Env, []byte(variable))
-		}
+	for _, key := range s.unset {
+		unsetVariable(spec, key)
+	}
+	if err := applyJobOptions(spec, s.job); err != nil {
+		return err
 	}
 	return completeDir(spec, ".")
+}
+
+// applyJobOptions changes spec. The values of an option for a list replace that list.
+func applyJobOptions(spec *api.ServiceSpec, values []jobopt.Value) error {
+	lists := map[string][]string{}
+	extend := func(name string, items ...string) []string {
+		lists[name] = append(lists[name], slices.DeleteFunc(items, func(item string) bool { return item == "" })...)
+		return lists[name]
+	}
+	for _, v := range values {
+		switch v.Name {
+		case "cpus":
+			spec.Cpus = v.Number
+		case "mem":
+			spec.Memory = v.Bytes
+		case "limit":
+			spec.Limit = v.On
+		case "label":
+			spec.Labels = extend(v.Name, v.Items...)
+		case "patience":
+			spec.Patience = api.FromPatience(v.Patience)
+		case "image":
+			spec.Image = v.Text
+		case "workdir":
+			spec.Dir = []byte(v.Text)
+		case "mount":
+			spec.Mounts = extend(v.Name, v.Text)
+		case "env":
+			unsetVariable(spec, v.Text)
+			spec.Env = append(spec.Env, []byte(v.Text))
+		case "secret":
+			spec.Secrets = extend(v.Name, v.Items...)
+		default:
+			return jobopt.ErrUnhandled
+		}
+	}
+	return nil
+}
+
+// unsetVariable removes a variable, which is given as KEY or KEY=VALUE.
+func unsetVariable(spec *api.ServiceSpec, variable string) {
+	key, _, _ := strings.Cut(variable, "=")
+	spec.Env = slices.DeleteFunc(spec.Env, func(e []byte) bool { return bytes.HasPrefix(e, []byte(key+"=")) })
 }
 
 // completeDir makes the working directory absolute. The default is base, or the image's own.

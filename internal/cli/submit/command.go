@@ -3,102 +3,36 @@ package submit
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/pflag"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/unum-os/unum/internal/base/patience"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
+	"github.com/unum-os/unum/internal/cli/jobflags"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/jobopt"
 )
 
 // Command is unum submit. It keeps its flags as typed, because they apply after the script's directives.
 type Command struct {
-	given  []slurmopt.Found
-	asJSON bool
-}
-
-// flagValue records each use of a flag.
-type flagValue struct {
-	c          *Command
-	name, kind string
-}
-
-func (f flagValue) Type() string   { return f.kind }
-func (f flagValue) String() string { return "" }
-
-func (f flagValue) Set(v string) error {
-	f.c.given = append(f.c.given, slurmopt.Found{Name: f.name, Value: v})
-	return nil
+	given          *[][2]string
+	dryRun, asJSON bool
 }
 
 // AddFlags defines the command's flags.
 func (c *Command) AddFlags(fs *pflag.FlagSet) {
-	const boolean = "bool"
-	for _, f := range [][3]string{
-		{"cpus", "N", "CPUs on each node, such as 4 or 0.5 (default 1)"},
-		{"mem", "SIZE", "memory limit on each node, such as 512M or 4G (default: none)"},
-		{"time", "TIME", "time limit, such as 90m, 2d, 1:30:00 or 2-12 (default: none)"},
-		{"array", "INDEXES", "run a task for each index, such as 1-100, 0-20:5 or 1,3,7; 1-100%8 runs 8 at a time"},
-		{"out", "FILE", "write the output to this file, such as 'logs/%A_%a.log'"},
-		{"err", "FILE", "write standard error to this file (default: with the output)"},
-		{"name", "NAME", "name to show in unum queue (default: the command's)"},
-		{"after", "IDS", "start after these jobs have succeeded; ID_INDEX is one task of an array"},
-		{"after-any", "IDS", "start after these jobs have ended in any way"},
-		{"after-failure", "IDS", "start after these jobs have failed"},
-		{"nodes", "N", "allocate N nodes; the command runs on the first, and uses the others with srun or mpirun"},
-		{"resource", "NAME=N", "a countable resource on each node, such as gpu=1; repeatable"},
-		{"exclusive", boolean, "take all CPUs and memory of the job's nodes"},
-		{"label", "KEY=VALUE", "run on nodes with this label; repeatable"},
-		{"on", "NODES", "use only these nodes (IDs such as n2, or host names)"},
-		{"not-on", "NODES", "avoid these nodes"},
-		{"begin", "WHEN", "do not start before this time"},
-		{"deadline", "WHEN", "finish by this time, or refuse the job at once; needs --time"},
-		{"priority", "N", "higher goes first; only administrators may exceed 0"},
-		{"hold", boolean, "do not start until unum release"},
-		{"retries", "N", "run the job again up to N times if it fails"},
-		{"no-restart", boolean, "fail if the job's node is lost, instead of running again"},
-		{"patience", "TIME", "wait at most this long for the job's node if it is unresponsive (default: unum patience)"},
-		{"preemptible", boolean, "allow the job to be killed to make room; it then runs again"},
-		{"checkpoint-every", "TIME", "checkpoint at this interval, and resume from there after a failure or preemption"},
-		{"root", "WHICH", "files that the job sees: here (its node's), a directory in /unum, or a tar or OCI image"},
-		{"image", "REF", "run a container image from a registry, as unum run does; the command is optional"},
-		{"entrypoint", "PROGRAM", "with --image: replace its entry point"},
-		{"workdir", "DIR", "with --image: start in this directory"},
-		{"mount", "SOURCE:TARGET", "with --image: mount a named volume or a path, read-only with :ro; repeatable"},
-		{"env", "KEY=VALUE", "set an environment variable; repeatable"},
-		{"secret", "NAME", "give the job this secret, as the file /run/secrets/NAME; repeatable"},
-		{"wait", boolean, "wait for the job, and exit with its code"},
-		{"dry-run", boolean, "check the job and show what it asks for, without submitting it"},
-	} {
-		short := ""
-		if f[0] == "env" {
-			short = "e"
-		}
-		if flag := fs.VarPF(flagValue{c, f[0], f[1]}, f[0], short, f[2]); f[1] == boolean {
-			flag.NoOptDefVal, flag.DefValue = "true", "false"
-		}
-	}
-	fs.BoolVar(&c.asJSON, "json", false, "print the ID and the remarks as JSON")
 	fs.SortFlags = false
 	fs.SetInterspersed(false)
-	fs.SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
-		// The spellings of sbatch and unum run.
-		if ours, ok := map[string]string{"output": "out", "error": "err", "job-name": "name", "timeout": "time"}[name]; ok {
-			name = ours
-		}
-		return pflag.NormalizedName(name)
-	})
+	c.given = jobflags.Record(fs, jobopt.Submit)
+	fs.BoolVar(&c.dryRun, "dry-run", false, "check the job and show what it asks for, without submitting it")
+	fs.BoolVar(&c.asJSON, "json", false, "print the ID and the remarks as JSON")
 }
 
 // Run submits a command or script with its arguments, and returns the exit code.
@@ -113,7 +47,7 @@ func (c *Command) run(ctx context.Context, j *job, args []string, stdout, stderr
 		return jobapi.CodeFailed
 	}
 	j.setArgv(args)
-	if !slices.ContainsFunc(c.given, func(f slurmopt.Found) bool { return f.Name == "image" }) { // else the command is the image's
+	if !slices.ContainsFunc(*c.given, func(f [2]string) bool { return f[0] == "image" }) { // else the command is the image's
 		s, err := findScript(ctx, args[0])
 		switch {
 		case err != nil:
@@ -124,11 +58,8 @@ func (c *Command) run(ctx context.Context, j *job, args []string, stdout, stderr
 			j.noteInterpretedScript(ctx, args[1:])
 		}
 	}
-	for _, f := range c.given {
-		if err := j.setFlag(f.Name, f.Value); err != nil {
-			j.fault(fmt.Errorf("--%s %w", f.Name, err))
-		}
-	}
+	j.applyFlags(jobopt.Submit, *c.given)
+	j.req.TestOnly = j.req.TestOnly || c.dryRun
 	id, err := j.submit(ctx, stderr, prefix)
 	switch {
 	case err != nil:
@@ -156,44 +87,42 @@ func (c *Command) run(ctx context.Context, j *job, args []string, stdout, stderr
 	return code
 }
 
+// applyFlags applies the names and values of a command's job options.
+func (j *job) applyFlags(c jobopt.Command, flags [][2]string) {
+	for _, f := range flags {
+		v, err := jobopt.Find(f[0]).Parse(c, f[1])
+		if err == nil {
+			err = j.setFlag(v)
+		}
+		if err != nil {
+			j.fault(fmt.Errorf("--%s %w", f[0], err))
+		}
+	}
+}
+
 // setFlag applies one flag. Its error continues a sentence that begins with the flag's name.
-func (j *job) setFlag(name, v string) (err error) {
-	r, s := j.req, &j.shape
-	switches := map[string]*bool{"exclusive": &r.Exclusive, "hold": &r.Held, "no-restart": &r.NoRestart,
-		"preemptible": &r.Preemptible, "wait": &j.wait, "dry-run": &r.TestOnly}
-	if p := switches[name]; p != nil {
-		if *p, err = strconv.ParseBool(v); err != nil {
-			return fmt.Errorf("%q: want true or false", v)
-		}
-		return nil
-	}
-	if v == "" && name != "entrypoint" { // probably a shell variable that is not set
-		return errors.New("needs a value")
-	}
-	var n int64
-	switch name {
+func (j *job) setFlag(value jobopt.Value) (err error) {
+	switch r, s, v := j.req, &j.shape, value.Text; value.Name {
+	case "exclusive":
+		r.Exclusive = value.On
+	case "hold":
+		r.Held = value.On
+	case "no-restart":
+		r.NoRestart = value.On
+	case "preemptible":
+		r.Preemptible = value.On
+	case "wait":
+		j.wait = value.On
 	case "cpus":
-		cpus, err := strconv.ParseFloat(v, 64)
-		if err != nil || !(cpus > 0 && cpus < maxCount) {
-			return fmt.Errorf("%q: want a number of processors", v)
-		}
-		s.milliCPUs = max(int64(math.Round(cpus*float64(milli))), 1)
+		s.milliCPUs = max(int64(math.Round(value.Number*float64(milli))), 1)
 	case "mem":
-		if n, err = parseSize(v); err == nil {
-			err = j.setMemory(n, perNode)
-		}
+		return j.setMemory(int64(value.Bytes), perNode)
 	case "time":
-		d, err := parseLimit(v)
-		j.setTime(d)
-		return err
+		j.setTime(value.Duration)
 	case "patience":
-		c, err := patience.Parse(v)
-		r.Patience = api.FromPatience(c)
-		return err
+		r.Patience = api.FromPatience(value.Patience)
 	case "checkpoint-every":
-		d, err := parseLimit(v)
-		r.CheckpointEvery = durationpb.New(d)
-		return err
+		r.CheckpointEvery = durationpb.New(value.Duration)
 	case "array":
 		r.Array, r.ArrayLimit, err = parseArray(v)
 	case "out":
@@ -214,16 +143,13 @@ func (j *job) setFlag(name, v string) (err error) {
 		s.maxNodes = s.minNodes
 	case "resource":
 		return j.addResources(v)
-	case "label", "env":
-		key, value, ok := strings.Cut(v, "=")
-		if !ok || key == "" {
-			return fmt.Errorf("%q: want KEY=VALUE", v)
+	case "label":
+		for _, item := range value.Items {
+			key, text, _ := strings.Cut(api.Text(item), "=")
+			r.Labels[key] = text
 		}
-		if name == "env" {
-			j.setEnv = append(j.setEnv, v)
-		} else {
-			r.Labels[api.Text(key)] = api.Text(value)
-		}
+	case "env":
+		j.setEnv = append(j.setEnv, v)
 	case "on":
 		if s.listed > 0 { // the flag replaces the script's --nodelist
 			r.On, s.listed = nil, 0
@@ -238,10 +164,11 @@ func (j *job) setFlag(name, v string) (err error) {
 	case "priority":
 		return j.setPriority(v)
 	case "secret":
-		r.Secrets = append(r.Secrets, api.Text(v))
+		for _, name := range value.Items {
+			r.Secrets = append(r.Secrets, api.Text(name))
+		}
 	case "retries":
-		n, err = parseInt(v, 0, maxCount)
-		r.Retries = uint32(n)
+		r.Retries = uint32(value.Count)
 	case "root":
 		j.root = v
 	case "image":
@@ -252,6 +179,8 @@ func (j *job) setFlag(name, v string) (err error) {
 		return frontend.AddMount(&j.mounts, v)
 	case "workdir":
 		j.image.Workdir = v
+	default:
+		return jobopt.ErrUnhandled
 	}
 	return err
 }

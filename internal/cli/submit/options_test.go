@@ -1,11 +1,13 @@
 package submit
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/jobopt"
 )
 
 func TestSbatchOptions(t *testing.T) {
@@ -104,6 +106,11 @@ func TestEveryOptionIsHandled(t *testing.T) {
 			t.Errorf("--%s is not handled", o.Name)
 		}
 	}
+	for _, o := range jobopt.Options {
+		if o.Refusal(jobopt.Submit|jobopt.Schedule) == nil && errors.Is(newJob(machine{}).setFlag(jobopt.Value{Name: o.Name, Text: "1"}), jobopt.ErrUnhandled) {
+			t.Errorf("the flag --%s is not handled", o.Name)
+		}
+	}
 	for _, name := range inputVariables {
 		if found, _, _ := slurmopt.Scan(slurmOptions, []string{"--" + name, "1"}); len(found) != 1 || found[0].Name != name {
 			t.Errorf("a variable stands for the unknown option %s", name)
@@ -143,6 +150,15 @@ func TestFlags(t *testing.T) {
 	}
 }
 
+// A schedule's TOML file names its keys like the flags or their aliases.
+func TestFlagsOfASchedule(t *testing.T) {
+	j := newJob(machine{})
+	j.applyFlags(jobopt.Schedule, [][2]string{{"output", "report.log"}, {"time", "2d"}})
+	if string(j.req.Stdout) != "report.log" || j.req.Time.AsDuration().Hours() != 48 || len(j.faults) > 0 {
+		t.Errorf("%v, %v", j.req, j.faults)
+	}
+}
+
 func TestPrecedence(t *testing.T) {
 	f := newFake(t)
 	f.write("job.sh", "#!/bin/sh\n#SBATCH -J script -t 1 --mem-per-cpu=1G -c2 -w a1 -H\n")
@@ -176,13 +192,7 @@ func FuzzValues(f *testing.F) {
 		if after, _, _ := parseDependencies(text); len(after) > 0 && after[0].Job == 0 {
 			t.Error("a dependency on job 0")
 		}
-		if d, err := parseLimit(text); err == nil && d <= 0 {
-			t.Errorf("limit %v", d)
-		}
-		if n, err := parseSize(text); err == nil && n <= 0 {
-			t.Errorf("size %d", n)
-		}
-		if _, err := parseWhen(text, testNow); err == nil && isNumber(text) {
+		if _, err := parseWhen(text, testNow); err == nil && strings.Trim(text, "0123456789.") == "" {
 			t.Error("a number is read as a time")
 		}
 		if items := splitList(text); !strings.ContainsAny(text, `"'`) && strings.Join(items, ",") != text {

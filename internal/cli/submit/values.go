@@ -1,19 +1,17 @@
 package submit
 
 import (
-	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/jobopt"
 )
 
 // maxCount bounds the numbers of nodes, tasks, CPUs and other resources, so that their products cannot overflow.
@@ -28,8 +26,6 @@ func parseInt(text string, least, most int64) (int64, error) {
 }
 
 func parseCount(text string) (int64, error) { return parseInt(text, 1, maxCount) }
-
-func isNumber(text string) bool { return text != "" && strings.Trim(text, "0123456789.") == "" }
 
 // parseArray reads indexes such as 1-100, 0-15:4 or 1,3,7-9, in any order, and an optional %LIMIT.
 func parseArray(text string) (ranges []*api.IndexRange, limit uint32, err error) {
@@ -126,49 +122,16 @@ func parseDependencies(text string) (after []*api.Dependency, singleton bool, er
 	return after, singleton, nil
 }
 
-// parseSize reads a size that has a unit. A number alone is bytes to unum run and MiB to Slurm, so it is refused.
 func parseSize(text string) (int64, error) {
-	if text = strings.TrimSpace(text); isNumber(text) {
-		return 0, fmt.Errorf("%q has no unit; write %sM for MiB or %sG for GiB", text, text, text)
-	}
-	n, err := units.ParsePositiveSize(text)
+	n, err := jobopt.ParseMemory(text)
 	return int64(n), err
-}
-
-// parseLimit reads a duration such as 90m, 2d12h, 1:30:00 or 2-12. It refuses the forms that people read in two ways.
-func parseLimit(text string) (d time.Duration, err error) {
-	a, b, _ := strings.Cut(text, ":")
-	days, rest, hasDays := strings.Cut(text, "d")
-	switch {
-	case isNumber(text):
-		return 0, fmt.Errorf("%q has no unit; write %sm for minutes, as Slurm reads it, or %ss for seconds", text, text, text)
-	case isNumber(a) && isNumber(b):
-		return 0, fmt.Errorf("%q is ambiguous; write %sm%ss, as Slurm reads it, or %sh%sm", text, a, b, a, b)
-	case strings.Trim(text, "0123456789:-") == "":
-		d, err = slurmopt.ParseDuration(text)
-	case hasDays && isNumber(days) && !strings.ContainsAny(rest, "+-"):
-		var more time.Duration
-		if d, err = units.ParseDuration(days + "h"); rest != "" && err == nil {
-			more, err = units.ParseDuration(rest)
-		}
-		if d > (math.MaxInt64-more)/24 {
-			err = errors.New("overflow")
-		}
-		d = 24*d + more
-	default:
-		d, err = units.ParseDuration(text)
-	}
-	if err != nil || d <= 0 {
-		return 0, fmt.Errorf("%q: want a duration above 0, such as 90s, 1h30m, 2d, 1:30:00 or 2-12 (days-hours)", text)
-	}
-	return d, nil
 }
 
 // parseWhen reads a point in local time such as 18:00, "tomorrow 9:00", 2030-01-20 or +2h. It refuses Slurm's dates
 // without a four-digit year, because 0930 and 01/02 have other readings.
 func parseWhen(text string, now time.Time) (time.Time, error) {
 	if offset, ok := strings.CutPrefix(text, "+"); ok {
-		d, err := parseLimit(offset)
+		d, err := jobopt.ParseDuration(offset)
 		return now.Add(d), err
 	}
 	if t, err := time.Parse(time.RFC3339, text); err == nil {

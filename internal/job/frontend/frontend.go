@@ -29,11 +29,14 @@ func Run(args []string) int {
 	o, help, err := parse(args)
 	switch {
 	case help:
-		fmt.Print(runUsage)
+		fmt.Print(Usage("run"))
 		return 0
 	case err != nil:
 		fmt.Fprintf(os.Stderr, "unum: run: %v\ntry: unum run --help\n", err)
 		return jobapi.CodeFailed
+	}
+	for _, w := range o.warnings {
+		fmt.Fprintf(os.Stderr, "unum: run: warning: %s\n", w)
 	}
 	return execute(&o)
 }

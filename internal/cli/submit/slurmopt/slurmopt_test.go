@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/job/jobopt"
 )
 
 var testOptions = []Option{
@@ -103,7 +105,7 @@ func FuzzValues(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		if d, _ := ParseDuration(text); d < 0 || d > maxDuration {
+		if d, _ := ParseDuration(text); d < 0 || d > jobopt.MaxDuration {
 			t.Errorf("duration %v", d)
 		}
 		if n, _ := ParseMemory(text); n < 0 {

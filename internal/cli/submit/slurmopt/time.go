@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/unum-os/unum/internal/job/jobopt"
 )
 
 // ParseTime reads a point in time, in the location of now:
@@ -44,7 +46,7 @@ func fromNow(offset string, now time.Time) (time.Time, bool) {
 		return time.Time{}, false
 	}
 	for name, d := range map[string]time.Duration{"seconds": time.Second, "minutes": time.Minute, "hours": time.Hour, "days": day, "weeks": 7 * day} {
-		if most := int64(maxDuration / d); strings.HasPrefix(name, cmp.Or(unit, "s")) && -most <= n && n <= most {
+		if most := int64(jobopt.MaxDuration / d); strings.HasPrefix(name, cmp.Or(unit, "s")) && -most <= n && n <= most {
 			return now.Add(time.Duration(n) * d), true
 		}
 	}

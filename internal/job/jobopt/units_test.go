@@ -1,4 +1,4 @@
-package submit
+package jobopt
 
 import (
 	"testing"
@@ -11,12 +11,12 @@ import (
 func TestUnitsAgree(t *testing.T) {
 	for _, text := range []string{"1.5G", "4GB", "4Gi", "512m", "2 KiB", "4X", "-1G", "G"} {
 		want, refusal := units.ParsePositiveSize(text)
-		if got, err := parseSize(text); got != int64(want) || (err == nil) != (refusal == nil) {
+		if got, err := ParseMemory(text); got != want || (err == nil) != (refusal == nil) {
 			t.Errorf("%q: %d, %v; want %d, %v", text, got, err, want, refusal)
 		}
 	}
 	for text, want := range map[string]time.Duration{"90s": 90 * time.Second, "+1.5h": 90 * time.Minute, "-1s": 0, "10": 0, "s": 0} {
-		if got, err := parseLimit(text); got != want || (err == nil) != (want != 0) {
+		if got, err := ParseDuration(text); got != want || (err == nil) != (want != 0) {
 			t.Errorf("%q: %v, %v; want %v", text, got, err, want)
 		}
 	}
