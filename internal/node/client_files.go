@@ -35,7 +35,8 @@ func (n *Node) openClientFiles() (err error) {
 // clientFileParts lists them in the order of starting.
 func (n *Node) clientFileParts() []part {
 	persist := func(ctx context.Context) error { return n.catalog.Persist(ctx, n.cfg.dir()) }
-	return []part{{"logins", n.logins.Run}, {"catalog", persist}, {"volume watch", n.tracker.Watch}, {"lostfound", n.fs.lost.Run}, {"mount", n.fs.user.Run}}
+	return []part{{"logins", n.logins.Run}, {"catalog", persist}, {"volume watch", n.tracker.Watch}, {"lostfound", n.fs.lost.Run}, {"mount", n.fs.user.Run},
+		{"sleep", n.delayClientSleep}}
 }
 
 // openUserFiles stacks the trees that the kernel of a client node sees while a user is logged in.

@@ -26,7 +26,7 @@ var featureTrees = map[testenv.Feature][]string{
 	testenv.Queue:     {"sched/queue", "cluster/queuestate", "job/batch", "job/queueserver", "job/taskrunner", "cli/queueview", "cli/slurm", "cli/submit"},
 	testenv.Services:  {"service", "cli/servicecmd", "cli/schedulecmd"},
 	testenv.VM:        {"job/driver/vm", "cli/vmcmd"},
-	testenv.Laptop:    {"fs/offline", "node/offlineapi", "cli/offlinecmd"},
+	testenv.Laptop:    {"fs/offline", "node/offlineapi", "cli/offlinecmd", "sys/logind"},
 	testenv.Gateways:  {"gateway", "cluster/vip", "node/shares"},
 	testenv.Console:   {"gateway/console"},
 	testenv.Upgrade:   {"node/datadir"},
