@@ -104,6 +104,21 @@ func (c *cluster) play(sc *schedsim.Scenario, w way) (slowdown float64, moves in
 	return slowdown, c.moves() - before
 }
 
+// timeMoves returns the mean seconds that a job's migration takes, over all pairs of nodes. The simulator gets that
+// as the cost of a move.
+func (c *cluster) timeMoves() float64 {
+	job := strings.TrimSpace(c.do("run", "--detach", "--on", "n1", must(os.Executable()), "-burn", "1h"))
+	defer c.do("kill", "--signal", "KILL", job)
+	route := []string{"n2", "n3", "n1", "n3", "n2", "n1"}
+	var total time.Duration
+	for _, node := range route {
+		began := time.Now()
+		c.do("migrate", job, node)
+		total += time.Since(began)
+	}
+	return total.Seconds() / float64(len(route))
+}
+
 // turnToFirst advances round robin until the next job goes to n1, as the simulator's first does.
 func (c *cluster) turnToFirst() {
 	for range 2 * len(speeds) {

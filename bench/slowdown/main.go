@@ -1,4 +1,4 @@
-// Command slowdown is the part of bench/slowdown/run that plays one workload in the simulator and on a lab.
+// Command slowdown is the part of bench/slowdown/run that plays workloads in the simulator and on a lab.
 // Without -lab it only prints the predictions.
 package main
 
@@ -10,6 +10,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"os"
+	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -37,7 +39,8 @@ type way struct {
 	moves  bool
 }
 
-var ways = []way{{"round robin", policy.RoundRobin, false}, {"cost-based placement", policy.Unum, false}, {"placement with migration", policy.Unum, true}}
+var ways = []way{{"round-robin", policy.RoundRobin, false}, {"e-pvm", policy.EPVM, false}, {"mosix", policy.Mosix, true},
+	{"e-mosix", policy.EMosix, true}, {"placement", policy.Unum, false}, {"migration", policy.Unum, true}}
 
 func must[T any](v T, err error) T {
 	if err != nil {
@@ -83,41 +86,90 @@ func burn(left time.Duration) {
 	}
 }
 
+// outcome is the mean over the workloads for one way.
+type outcome struct {
+	slowdowns                  []float64
+	predicted, moves, expected float64
+}
+
+// interval returns the mean of xs, and half the width of its 95% confidence interval.
+func interval(xs []float64) (mean, half float64) {
+	n, squares := float64(len(xs)), 0.0
+	for _, x := range xs {
+		mean += x / n
+	}
+	for _, x := range xs {
+		squares += (x - mean) * (x - mean)
+	}
+	student := []float64{math.NaN(), 12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26}
+	return mean, student[min(len(xs), len(student))-1] * math.Sqrt(squares/(n-1)/n)
+}
+
+// report prints the outcomes, and reports whether they agree with the simulator.
+func report(chosen []way, outcomes []outcome) bool {
+	fmt.Printf("%-14s %14s %9s %6s  %s\n", "mean slowdown", "measured", "predicted", "ratio", "moves (predicted)")
+	near, ordered := true, true
+	for i, o := range outcomes {
+		m, half := interval(o.slowdowns)
+		fmt.Printf("%-14s %7.2f ± %4.2f %9.2f %6.2f  %.0f (%.0f)\n", chosen[i].name, m, half, o.predicted, m/o.predicted, o.moves, o.expected)
+		near = near && math.Abs(m/o.predicted-1) <= tolerance
+		for _, other := range outcomes[:i] {
+			theirs, _ := interval(other.slowdowns)
+			ordered = ordered && (theirs < m) == (other.predicted < o.predicted)
+		}
+	}
+	fmt.Printf("in the simulator's order: %v; each within %g%% of its prediction: %v\n", ordered, 100*tolerance, near)
+	return near && ordered
+}
+
 func main() {
 	unum := flag.String("unum", "", "path of the unum program")
 	name := flag.String("lab", "", "name of a fresh lab of three nodes")
-	seed := flag.Uint64("seed", 1, "seed of the workload")
+	seed := flag.Uint64("seed", 1, "seed of the first workload")
+	runs := flag.Uint64("runs", 3, "number of workloads; each takes about 80 s for each way")
+	names := flag.String("ways", "round-robin,placement,migration", "ways to compare; there are also e-pvm, mosix and e-mosix")
 	cpu := flag.Duration("burn", 0, "be a job that uses so much CPU time")
 	flag.Parse()
 	if *cpu > 0 {
 		burn(*cpu)
 		return
 	}
-	sc := workload(*seed)
-	fmt.Printf("%d jobs of %g to %g CPU seconds in %g s, seed %d, on nodes of %v CPUs\n", jobs, shortest, longest, window, *seed, speeds)
-	if *name == "" {
-		for _, w := range ways {
-			slowdown, moves := predict(*sc, w)
-			fmt.Printf("%-26s %5.2f, %.0f moves\n", w.name, slowdown, moves)
+	var chosen []way
+	for name := range strings.SplitSeq(*names, ",") {
+		i := slices.IndexFunc(ways, func(w way) bool { return w.name == name })
+		if i < 0 {
+			log.Fatalf("unknown way %q", name)
 		}
-		return
+		chosen = append(chosen, ways[i])
 	}
-	c := openCluster(*unum, *name)
-	fmt.Printf("%-26s %9s %9s %6s  %s\n", "mean slowdown", "measured", "predicted", "ratio", "moves (predicted)")
-	var measured, predicted []float64
-	near, ordered := true, true
-	for _, w := range ways {
-		p, expected := predict(*sc, w)
-		m, moves := c.play(sc, w)
-		fmt.Printf("%-26s %9.2f %9.2f %6.2f  %d (%.0f)\n", w.name, m, p, m/p, moves, expected)
-		near = near && math.Abs(m/p-1) <= tolerance
-		for i := range measured {
-			ordered = ordered && (measured[i] < m) == (predicted[i] < p)
+	if *runs == 0 {
+		log.Fatal("-runs must be at least 1")
+	}
+	fmt.Printf("%d jobs of %g to %g CPU seconds in %g s, on nodes of %v CPUs\n", jobs, shortest, longest, window, speeds)
+	var c *cluster
+	overhead := 0.0
+	if *name != "" {
+		c = openCluster(*unum, *name)
+		overhead = c.timeMoves()
+		fmt.Printf("a migration takes %.2f s\n", overhead)
+	}
+	outcomes, n := make([]outcome, len(chosen)), float64(*runs)
+	for run := range *runs {
+		sc := workload(*seed + run)
+		sc.Overhead = overhead
+		for i, w := range chosen {
+			p, expected := predict(*sc, w)
+			fmt.Printf("seed %d, %s: predicted %.2f with %.0f moves", *seed+run, w.name, p, expected)
+			if c != nil {
+				m, moves := c.play(sc, w)
+				fmt.Printf(", measured %.2f with %d", m, moves)
+				o := &outcomes[i]
+				*o = outcome{append(o.slowdowns, m), o.predicted + p/n, o.moves + float64(moves)/n, o.expected + expected/n}
+			}
+			fmt.Println()
 		}
-		measured, predicted = append(measured, m), append(predicted, p)
 	}
-	fmt.Printf("in the simulator's order: %v; each within %g%% of its prediction: %v\n", ordered, 100*tolerance, near)
-	if !near || !ordered {
+	if c != nil && !report(chosen, outcomes) {
 		os.Exit(1)
 	}
 }

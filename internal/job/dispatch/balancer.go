@@ -87,8 +87,8 @@ type gateRequest struct {
 }
 
 const (
-	// balanceEvery is how often a node measures its jobs, and looks for one to move if the balancer is on.
-	balanceEvery = 2 * time.Second
+	// balanceWait bounds how long a requested round waits for the periodic one.
+	balanceWait = 2 * time.Second
 	// balanceTries is of how many jobs one look finds out that they cannot move, before it gives up.
 	balanceTries = 8
 	// balanceLimit bounds the wait for one move.
@@ -99,7 +99,7 @@ const (
 func (bl *Balancer) Run(ctx context.Context) error {
 	var looks sync.WaitGroup
 	defer looks.Wait()
-	for ; ctx.Err() == nil; clock.Sleep(ctx, balanceEvery) {
+	for ; ctx.Err() == nil; clock.Sleep(ctx, policy.LookEvery) {
 		bl.measure()
 		looks.Go(func() { bl.balanceIfDue(ctx) }) // a move may take long, and ages go on
 	}
@@ -231,6 +231,7 @@ func (bl *Balancer) rebalance(ctx context.Context, m move) (string, error) {
 	bl.cfg.Loads.Placed(clock.Now(), d.Chosen, d.Inputs.Demand)
 	why := fmt.Sprintf("the balancer found it cheaper here by %.2f", d.Gain())
 	text := fmt.Sprintf("job %d moved to %v, where it is cheaper by %.2f", job, d.Chosen, d.Gain())
+	began := time.Now()
 	var err error
 	if m.submitted {
 		ctx, cancel := context.WithTimeout(ctx, balanceLimit)
@@ -248,7 +249,7 @@ func (bl *Balancer) rebalance(ctx context.Context, m move) (string, error) {
 		bl.rules.Failed(time.Since(bl.cfg.Started), job)
 		return "", err
 	}
-	bl.rules.Moved(time.Since(bl.cfg.Started))
+	bl.rules.Moved(time.Since(bl.cfg.Started), time.Since(began), &d)
 	return text, nil
 }
 
@@ -274,7 +275,7 @@ func (bl *Balancer) serveBalance(ctx context.Context, _ ids.Node, req, _ []byte)
 		return nil, nil, err
 	}
 	for began := time.Now(); !bl.looking.TryLock(); clock.Sleep(ctx, pollPause) {
-		if time.Since(began) > balanceEvery || ctx.Err() != nil {
+		if time.Since(began) > balanceWait || ctx.Err() != nil {
 			return balanceReply{"it is moving a job right now"}, nil, nil
 		}
 	}

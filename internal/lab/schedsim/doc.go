@@ -12,16 +12,15 @@
 //
 // The model is that of Amir et al. (see package policy). A machine shares its CPUs equally among its
 // jobs, at most one CPU each. If their memory exceeds the machine's, all run ten times slower. A
-// migrating job pauses for 0.1 seconds plus the transfer time of its memory, and occupies memory on
+// migrating job pauses for Scenario.Overhead plus the transfer time of its memory, and occupies memory on
 // the destination. A job that needs remote data waits in the same way before it starts. Two
 // communicating jobs run slower while they are on different machines. Transfers do not interfere.
 //
-// No policy knows the CPU time of an unfinished job. Policies without migration see all machines at
-// each arrival, as their authors assumed. A machine that migrates jobs knows its own state and that
-// of two others, chosen at random each second, as of the last full second. It migrates at most one
-// job per second, and after three seconds without change it checks only every ten seconds. The
-// policy unum has the same limited view on arrival. If a scenario limits how many machines are known
-// on arrival, the limit applies to all policies, and their view dates from the last full second.
+// No policy knows the CPU time of an unfinished job. The policies from the literature see all machines
+// at each arrival, as their authors assumed. The policy unum, like a daemon, knows its own machine, and
+// the others as of the last full second. If a scenario limits how many machines are known, all policies
+// get that view of so many. Each second, every machine runs the daemon's policy.Balancer and
+// policy.Gate on the same view. Only the measurements differ from a daemon's: they have no noise.
 //
 // Under the name Queue, jobs wait for the scheduler of package queue instead of starting at once, and
 // then run on the same machines. ReadHistory builds a scenario from a cluster's finished jobs; it is

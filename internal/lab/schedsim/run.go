@@ -1,6 +1,7 @@
 package schedsim
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -10,12 +11,8 @@ import (
 	"github.com/unum-os/unum/internal/sched/policy"
 )
 
-const (
-	thrash  = 10  // how much slower a machine without memory is: the paper's figure
-	away    = 0.1 // seconds that a job that moves is away besides the time its memory takes
-	restful = 3   // seconds without a change after which a machine asks itself less often
-	seldom  = 10  // seconds between its questions then
-)
+// thrash is how much slower a machine without memory is: the paper's figure.
+const thrash = 10
 
 // Result is what became of a scenario under a policy.
 type Result struct {
@@ -53,6 +50,10 @@ type machine struct {
 	told    policy.Load // as others know it: of the last full second
 	news    bool        // load was changed since
 	changed float64     // when jobs came or went last
+
+	rules   policy.Balancer
+	gate    policy.Gate
+	sending bool // a job is migrating from here
 }
 
 // job is a job while a scenario runs.
@@ -62,13 +63,16 @@ type job struct {
 	slow  float64 // how much longer talking makes it take
 	on    int     // its machine; -1: it has not come yet, is on its way, or has ended
 	ended bool
+	since float64 // when it came to its machine
+	moves uint64
 }
 
 // travel is a job on its way.
 type travel struct {
 	at      float64 // when it is there
 	job, to int
-	memory  uint64 // what it is expected to need
+	memory  uint64     // what it is expected to need
+	move    *migration // nil: the job is new
 }
 
 // sent is a new job that its home has sent to another machine and knows of before it
@@ -90,7 +94,7 @@ type world struct {
 	sent  []sent // since the last full second
 	known []int
 	in    policy.Inputs
-	ask   []policy.Demand
+	jobs  []policy.Running
 	talk  []policy.Bytes
 	limit policy.Limit
 	seen  float64 // when limit was last told
@@ -161,6 +165,9 @@ func Run(ctx context.Context, sc *Scenario, p policy.Policy, seed uint64, watch 
 			m.load.PendingJobs--
 			m.load.PendingMemory -= t.memory
 			w.put(t.job, t.to)
+			if t.move != nil {
+				w.arrived(t.move, t.to)
+			}
 		}
 	}
 	return Result{Slowdown: sum / float64(len(sc.Jobs)), Moves: w.moves}
@@ -182,6 +189,9 @@ func (w *world) settle(m *machine) {
 func (w *world) reckon(m *machine) {
 	m.load.Runnable = float64(len(m.jobs))
 	m.changed, m.news = w.now, true
+	if m.load.MemStall = 0; m.load.MemUsed > m.load.MemTotal {
+		m.load.MemStall = 1 - 1.0/thrash
+	}
 	if len(m.jobs) == 0 {
 		m.rate, m.next = 0, math.Inf(1)
 		return
@@ -204,7 +214,7 @@ func (w *world) reckon(m *machine) {
 func (w *world) put(k, i int) {
 	m, j := &w.m[i], &w.j[k]
 	w.settle(m)
-	j.on = i
+	j.on, j.since = i, w.now
 	j.slow = w.slowness(k)
 	j.end = m.got + j.left*j.slow
 	m.jobs = append(m.jobs, k)
@@ -283,11 +293,8 @@ func (w *world) place(k int) {
 		in.Demand.Data = []policy.Bytes{{Node: ids.Node(jb.DataAt + 1), Bytes: jb.Data}}
 	}
 	switch {
-	case w.sc.Known > 0 && in.Policy.ByLoad():
-		w.know(jb.Home, w.sc.Known, uint64(k))
-		w.view(jb.Home)
-	case in.Policy == policy.Unum:
-		w.know(jb.Home, 2, uint64(k))
+	case w.sc.Known > 0 && in.Policy.ByLoad(), in.Policy == policy.Unum:
+		w.know(jb.Home, uint64(k))
 		w.view(jb.Home)
 	default:
 		in.Loads = in.Loads[:0]
@@ -303,7 +310,7 @@ func (w *world) place(k int) {
 	if to != jb.DataAt {
 		fetch = jb.Data
 	}
-	w.send(k, to, float64(fetch)/float64(w.sc.Network))
+	w.send(travel{job: k, to: to, memory: in.Demand.Memory}, float64(fetch)/float64(w.sc.Network))
 }
 
 // observe lets the limit follow the largest load per CPU.
@@ -317,31 +324,38 @@ func (w *world) observe() {
 	w.in.Limit = w.limit.Value()
 }
 
-// demand is what may be known of a job, but for its age.
+// demand is what may be known of a new job.
 func (w *world) demand(k int) policy.Demand {
 	jb := &w.sc.Jobs[k]
-	d := policy.Demand{CPUs: 1, Memory: jb.Memory}
-	if w.sc.Unknown && w.in.At == 0 {
+	d := policy.Demand{CPUs: 1, Memory: jb.Memory, Talk: w.talkOf(k)}
+	if w.sc.Unknown {
 		d.Memory = jb.Stated
-	}
-	if p := &w.j[jb.Peer]; jb.Peer != k && p.on >= 0 {
-		w.talk = append(w.talk, policy.Bytes{Node: ids.Node(p.on + 1), Bytes: jb.Talk})
-		d.Talk = w.talk[len(w.talk)-1:]
 	}
 	return d
 }
 
-// send lets the job that was decided about begin on machine i after so many seconds.
-func (w *world) send(k, i int, after float64) {
+// talkOf returns what job k exchanges with a running peer. The result is valid until w.talk is emptied.
+func (w *world) talkOf(k int) []policy.Bytes {
+	jb := &w.sc.Jobs[k]
+	p := &w.j[jb.Peer]
+	if jb.Peer == k || p.on < 0 {
+		return nil
+	}
+	w.talk = append(w.talk, policy.Bytes{Node: ids.Node(p.on + 1), Bytes: jb.Talk})
+	return w.talk[len(w.talk)-1:]
+}
+
+// send lets a job begin on its machine after so many seconds.
+func (w *world) send(t travel, after float64) {
 	if after == 0 {
-		w.put(k, i)
+		w.put(t.job, t.to)
 		return
 	}
-	memory := w.in.Demand.Memory
-	w.way = append(w.way, travel{w.now + after, k, i, memory})
-	m := &w.m[i]
+	t.at = w.now + after
+	w.way = append(w.way, t)
+	m := &w.m[t.to]
 	m.load.PendingJobs++
-	m.load.PendingMemory += memory
+	m.load.PendingMemory += t.memory
 	m.news = true
 }
 
@@ -357,13 +371,13 @@ func (w *world) draw(a, b uint64) uint64 {
 	return x
 }
 
-// know lets known be the machines that machine i knows: itself and the n after one
-// that is drawn anew for each question.
-func (w *world) know(i, n int, question uint64) {
+// know lets known be the machines that machine i knows: itself and all others, or Scenario.Known of them, which are
+// drawn for each question.
+func (w *world) know(i int, question uint64) {
 	w.known = append(w.known[:0], i)
 	if others := len(w.m) - 1; others > 0 {
 		first := int(w.draw(uint64(i), question) % uint64(others))
-		for k := range min(n, others) {
+		for k := range min(cmp.Or(w.sc.Known, others), others) {
 			w.known = append(w.known, (i+1+(first+k)%others)%len(w.m))
 		}
 	}
@@ -381,48 +395,5 @@ func (w *world) view(i int) {
 				l.PendingMemory += s.memory
 			}
 		}
-	}
-}
-
-// balance is a full second: every machine tells its load, and may move a job.
-func (w *world) balance() {
-	again := math.Mod(w.now, seldom) == 0
-	for i := range w.m {
-		if m := &w.m[i]; m.news || again {
-			m.told, m.news = *w.look(m), false
-		}
-	}
-	w.sent = w.sent[:0]
-	in := &w.in
-	if !in.Policy.Moves() || w.sc.Stay {
-		return
-	}
-	w.observe()
-	for i := range w.m {
-		m := &w.m[i]
-		if len(m.jobs) == 0 {
-			continue
-		}
-		if w.know(i, 2, 0); !again && !slices.ContainsFunc(w.known, func(k int) bool { return w.now-w.m[k].changed <= restful }) {
-			continue
-		}
-		w.view(i)
-		in.At, in.Home, in.Seed = m.load.Node, m.load.Node, 0
-		w.ask, w.talk = w.ask[:0], w.talk[:0]
-		for _, k := range m.jobs {
-			d := w.demand(k)
-			d.Age = w.age(m, k)
-			w.ask = append(w.ask, d)
-		}
-		n, node := policy.Move(in, w.ask)
-		if n < 0 {
-			continue
-		}
-		k, to := m.jobs[n], int(node)-1
-		in.Demand = w.ask[n]
-		w.tell(Sent, k, to, in)
-		w.moves++
-		w.take(i, n, Left)
-		w.send(k, to, away+float64(w.sc.Jobs[k].Memory)/float64(w.sc.Network))
 	}
 }

@@ -49,9 +49,11 @@ type Scenario struct {
 	Machines []Machine
 	Jobs     []Job  // by arrival
 	Network  uint64 // bytes a second between two machines
-	Known    int    // how many other machines are known when a job arrives; 0: see the package
+	Known    int    // how many other machines a machine knows; 0: all
 	Unknown  bool   // until a job runs, only its stated memory is known
 	Stay     bool   // no job moves, as with the balancer off
+
+	Overhead float64 // seconds that a migration takes besides copying memory; 0: a tenth
 
 	Shortest   float64               // seconds; for its slowdown, a shorter job is padded to this length
 	Capacities []queuestate.Capacity // what each machine offers to the queue; nil: its CPUs and memory

@@ -133,6 +133,24 @@ func TestDecisionsReplay(t *testing.T) {
 	}
 }
 
+// Simulated machines are damped as daemons are. Two crowded machines see the same idle one.
+func TestMovesAreDamped(t *testing.T) {
+	sc := &Scenario{Machines: []Machine{{1, 1, mib}, {1, 1, mib}, {4, 1, mib}}, Network: 1, Overhead: 0.25}
+	for k := range 4 {
+		sc.Jobs = append(sc.Jobs, Job{CPU: 100, Home: k / 2, Peer: k})
+	}
+	var left []float64
+	Run(t.Context(), sc, policy.Mosix, 0, func(e Event) {
+		if e.What == Left {
+			left = append(left, e.At)
+		}
+	})
+	// A job has used a CPU second after 2 s, and the second look moves it. The destination then rests for 1.5 s.
+	if len(left) < 2 || left[0] != 3 || left[1] != 5 {
+		t.Errorf("moves at %v, want the first two at 3 s and 5 s", left)
+	}
+}
+
 func TestSameSeedSameOutcome(t *testing.T) {
 	p := small(t, "epvm-1998")
 	play := func(procs int) []Outcome {

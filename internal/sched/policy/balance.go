@@ -8,9 +8,8 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 )
 
-// The balancer of a real node asks what Move asks in the simulator. But its loads are measured,
-// its moves take time and may fail, and it is not the only one that sees an idle node: the rules
-// here say when the answer is acted on.
+// The daemon and the simulator both move jobs through Balancer and Gate. Loads are noisy, migrations take time and
+// may fail, and several nodes see the same idle node, so the rules here damp what the prices suggest.
 
 // BalanceSetting is the key of the cluster's record that says which jobs nodes move by themselves. If it is unset
 // they move submitted jobs.
@@ -21,28 +20,36 @@ const (
 	BalanceOff       = "off"       // none, as with any unknown value
 )
 
+// LookEvery is how often a node measures its jobs and looks for one to move.
+const LookEvery = time.Second
+
 const (
 	// youngCPU is the seconds of computing and reading below which the balancer leaves a job alone: most end before a
 	// move has paid.
 	youngCPU = 1
 	// idleCPUs is the part of a CPU that a job must want to count as busy: others gain nothing by a move.
 	idleCPUs = 0.1
-	// settleFor is how long a job stays where it has moved to, for each move that it has made,
-	// and settleMost how long at most.
-	settleFor  = 60 * time.Second
+	// settleCosts is how long a job stays after a move, in multiples of the time that a move takes.
+	settleCosts = 5
+	// settleAge is the same as a part of the job's age, so that old jobs do not follow every change of the load.
+	settleAge = 0.25
+	// settleMost is the longest that a job must stay.
 	settleMost = 600 * time.Second
 	// steadyLooks is at how many looks in a row a move must have been worth it.
 	steadyLooks = 2
-	// restMoved is how long a node moves nothing after a move, until the loads show it; restFailed
-	// after one that failed.
-	restMoved  = 5 * time.Second
+	// restMoved is how long a node moves nothing after a move, until its load shows it.
+	restMoved = time.Second
+	// restFailed is how long a node moves nothing after a failed move.
 	restFailed = 15 * time.Second
 	// restJob is how long the balancer leaves a job alone that did not move.
 	restJob = 300 * time.Second
-	// gateFor is how long a node waits for a job that it has let come, before it lets another.
+	// gateFor is how long a node waits for a job that it has admitted, before it admits another.
 	gateFor = 120 * time.Second
-	// gateRest is how long it lets none come after one has: until all have seen its new load.
-	gateRest = StaleAfter
+	// gateRest is how long it admits none after an arrival: two samples of its load, and their delivery.
+	gateRest = 3 * time.Second / 2
+	// overheadHalfLife is how fast a node forgets that its moves were slow. Otherwise one stalled move would prevent
+	// all later ones, and with them a new measurement.
+	overheadHalfLife = 600 * time.Second
 )
 
 // Running is a job that runs on the node which balances.
@@ -60,10 +67,22 @@ type Running struct {
 	Reads  []Read  // of late; Wait sums requests, which may overlap
 	Waited float64 // seconds that it has waited for reads on this node
 	Drawn  Read    // what it read from this node's disk before it moved here
+	Talk   []Bytes // as in Demand
 }
 
 // wants is how many CPUs a job would use if it had them, on a node with that load.
-func (j *Running) wants(l *Load) float64 { return amount(j.Use) * max(l.Jobs()/max(l.CPUs, 1), 1) }
+func (j *Running) wants(l *Load) float64 {
+	cpus := amount(j.Use) * max(l.Jobs()/max(l.CPUs, 1), 1)
+	if l.MemStall > thrashing { // a job that waits for memory only looks idle
+		return max(cpus, min(cpus*thrash, 1))
+	}
+	return cpus
+}
+
+// settling reports whether a job has moved too recently to move again. A move takes so many seconds.
+func (j *Running) settling(cost float64) bool {
+	return j.Moves > 0 && j.Here.Seconds() < min(max(settleCosts*cost, settleAge*(j.Age+j.Waited)), settleMost.Seconds())
+}
 
 // CountAges returns the ages of the busy ones among the jobs of a node with that load: a shell that
 // waits loses nothing to another job, however young it is.
@@ -82,6 +101,14 @@ type Balancer struct {
 	steady int                       // looks in a row that found a move
 	until  time.Duration             // it rests
 	failed map[ids.Job]time.Duration // until when they are left alone
+
+	excess   float64       // seconds by which its moves took longer than freeze and their copying; may be negative
+	measured time.Duration // when excess was last updated
+}
+
+// overhead returns the seconds that a move from this node takes besides copying memory.
+func (b *Balancer) overhead(now time.Duration) float64 {
+	return freeze + b.excess*math.Exp2(-float64(now-b.measured)/float64(overheadHalfLife))
 }
 
 // Best returns which of the jobs on in.At gains most by a move, among those that may move, and
@@ -92,31 +119,46 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 	if at < 0 || !in.Policy.Known().Moves() {
 		return which, best
 	}
-	here := in.Loads[at]
+	here, overhead := in.Loads[at], b.overhead(now)
 	measured := slices.Clone(in.Loads)
 	measured[at].Ages = CountAges(jobs, &here)
-	whole := wholeJobs(measured, in.At, nil)
+	in.Loads = wholeJobs(measured, in.At, nil)
+	in.Demand, in.NotOn, in.NoRoom = Demand{Processor: here.Runs()}, nil, nil
+	// Most jobs can go to the same nodes and see the same loads there, so they share one market.
+	common := openFor(in)
+	var chosen Inputs
 	gain := 0.0
 	for k := range jobs {
 		j := &jobs[k]
 		wants := j.wants(&here)
 		if j.Fixed || j.Age+j.Waited < youngCPU || wants+Waiting(j.Reads) < idleCPUs || now < b.failed[j.Job] ||
-			j.Here < time.Duration(min(j.Moves, uint64(settleMost/settleFor)))*settleFor {
+			j.settling(overhead+here.transfer(j.Memory)) {
 			continue
 		}
-		reads := j.reads()
-		if in.Loads = whole; len(reads) > 0 {
-			in.Loads = wholeJobs(measured, in.At, reads)
+		m, reads := common, j.reads()
+		if len(reads)+len(j.NotOn)+len(j.NoRoom) > 0 {
+			in.Loads, in.NotOn, in.NoRoom = wholeJobs(measured, in.At, reads), j.NotOn, j.NoRoom
+			m = openFor(in)
 		}
 		// Rounded up: a job must not take a part of its own load for that of others.
-		in.Demand = Demand{CPUs: max(math.Ceil(wants-idleCPUs), 1), Memory: j.Memory, Age: j.Age, Processor: here.Runs(), Reads: reads}
-		in.NotOn, in.NoRoom = j.NotOn, j.NoRoom
-		d := Decide(in)
-		if saves := d.Gain(); saves > gain {
-			which, best, gain = k, d, saves
+		m.in.Demand = Demand{CPUs: max(math.Ceil(wants-idleCPUs), 1), Memory: j.Memory, Age: amount(j.Age), Processor: here.Runs(),
+			Reads: reads, Talk: j.Talk, Overhead: overhead}
+		if i, saves := m.choose(); i >= 0 && saves > gain {
+			which, chosen, gain = k, *m.in, saves
 		}
 	}
+	if which >= 0 {
+		best = Decide(chosen)
+	}
 	return which, best
+}
+
+// openFor returns the market in which Decide would price the job of in.
+func openFor(in Inputs) *market {
+	in = sane(in)
+	loads, _ := looked(in)
+	m := open(&in, loads)
+	return &m
 }
 
 // Gain is by how much a job that runs is cheaper where it is to go, the move included; 0 if it stays.
@@ -138,8 +180,18 @@ func (b *Balancer) Due(now time.Duration, found bool) bool {
 	return b.steady >= steadyLooks
 }
 
-// Moved notes that a job has moved.
-func (b *Balancer) Moved(now time.Duration) { b.steady, b.until = 0, now+restMoved }
+// Moved notes that the move of decision d has ended, and how long it took. Later moves are priced by that time.
+func (b *Balancer) Moved(now, took time.Duration, d *Decision) {
+	overhead := took.Seconds()
+	if i := slices.IndexFunc(d.Inputs.Loads, func(l Load) bool { return l.Node == d.Chosen }); i >= 0 {
+		overhead -= d.Inputs.Loads[i].transfer(d.Inputs.Demand.Memory)
+	}
+	// The limits keep one odd move from deciding the next ones.
+	before := b.overhead(now)
+	overhead = min(max(overhead, freeze/2), 2*before+1)
+	b.excess, b.measured = (before+overhead)/2-freeze, now
+	b.steady, b.until = 0, now+restMoved
+}
 
 // Refused notes that the queue had no room for a move after all.
 func (b *Balancer) Refused(now time.Duration) { b.steady, b.until = 0, now+restFailed }

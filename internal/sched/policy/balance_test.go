@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"math"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -33,10 +34,13 @@ func TestBalancerChooses(t *testing.T) {
 		{"idle", func(_ *Inputs, j *Running) { j.Use = 0.01 }, 0},
 		{"fixed", func(_ *Inputs, j *Running) { j.Fixed = true }, 0},
 		{"not wanted there", func(_ *Inputs, j *Running) { j.NotOn = []ids.Node{2} }, 0},
-		{"has just come", func(_ *Inputs, j *Running) { j.Moves, j.Here = 1, settleFor-1 }, 0},
-		{"came a while ago", func(_ *Inputs, j *Running) { j.Moves, j.Here = 1, settleFor }, 2},
-		{"has moved often", func(_ *Inputs, j *Running) { j.Moves, j.Here = 3, 2*settleFor }, 0},
-		{"but not for ever", func(_ *Inputs, j *Running) { j.Moves, j.Here = 1<<62, settleMost }, 2},
+		{"has just come", func(_ *Inputs, j *Running) { j.Moves, j.Here = 1, 24*time.Second }, 0},
+		{"came a quarter of its age ago", func(_ *Inputs, j *Running) { j.Moves, j.Here = 1, 25*time.Second }, 2},
+		{"a young one stays less long", func(_ *Inputs, j *Running) { j.Age, j.Moves, j.Here = 4, 1, time.Second }, 2},
+		{"unless it is large", func(_ *Inputs, j *Running) { j.Age, j.Moves, j.Here, j.Memory = 4, 1, time.Second, 30<<20 }, 0},
+		{"starved of memory, not idle", func(in *Inputs, j *Running) { in.Loads[0].MemStall, j.Use = 0.9, 0.01 }, 2},
+		{"idle without memory", func(in *Inputs, j *Running) { in.Loads[0].MemStall, j.Use = 0.9, 0.001 }, 0},
+		{"but not for ever", func(_ *Inputs, j *Running) { j.Age, j.Moves, j.Here = 1e6, 1<<62, settleMost }, 2},
 		{"too large to pay", func(_ *Inputs, j *Running) { j.Memory = 4 << 30 }, 0},
 		{"an old load", func(in *Inputs, _ *Running) { in.Loads[1].Age = 2 * StaleAfter }, 0},
 		{"one is on its way there", func(in *Inputs, _ *Running) { in.Loads[1].PendingJobs = 1 }, 0},
@@ -59,23 +63,30 @@ func TestBalancerChooses(t *testing.T) {
 	}
 }
 
-// The balancer chooses the job and the node that the simulator does.
-func TestBalancerIsMove(t *testing.T) {
+// The balancer chooses the job for which Decide finds the largest gain.
+func TestBalancerIsDecide(t *testing.T) {
 	r, moves := rand.New(rand.NewPCG(1, 2)), 0
 	for range 500 {
 		in, jobs := crowd(1 + r.IntN(5))
 		in.Policy = []Policy{Unum, EMosix, Mosix}[r.IntN(3)]
-		var ask []Demand
 		for k := range jobs {
 			jobs[k].Age, jobs[k].Memory = 1+500*r.Float64(), r.Uint64N(200<<20)
+			if r.IntN(4) == 0 {
+				jobs[k].NotOn = []ids.Node{2}
+			}
 			in.Loads[0].Ages.Add(jobs[k].Age, 1)
-			ask = append(ask, Demand{CPUs: 1, Age: jobs[k].Age, Memory: jobs[k].Memory})
 		}
 		in.Loads[1].Runnable, in.Loads[2].Runnable = float64(r.IntN(4)), float64(r.IntN(4))
-		which, d := new(Balancer).Best(0, in, jobs)
-		in = sane(in)
-		if k, to := Move(&in, ask); k != which || to != d.Chosen {
-			t.Fatalf("job %d to %v; Move says %d to %v", which, d.Chosen, k, to)
+		which, got := new(Balancer).Best(0, in, jobs)
+		best, want := -1, Decision{}
+		for k, j := range jobs {
+			in.Demand, in.NotOn = Demand{CPUs: 1, Age: j.Age, Memory: j.Memory}, j.NotOn
+			if d := Decide(in); d.Gain() > want.Gain() {
+				best, want = k, d
+			}
+		}
+		if which != best || got.Chosen != want.Chosen {
+			t.Fatalf("job %d to %v; Decide says %d to %v", which, got.Chosen, best, want.Chosen)
 		}
 		if which >= 0 {
 			moves++
@@ -83,6 +94,36 @@ func TestBalancerIsMove(t *testing.T) {
 	}
 	if moves < 50 || moves > 450 {
 		t.Errorf("%d of 500 move", moves)
+	}
+}
+
+// A node whose moves are slow stops making them, and tries again later. The receipt holds the measured time.
+func TestBalancerMeasuresMoves(t *testing.T) {
+	var b Balancer
+	in, jobs := crowd(2)
+	_, first := b.Best(0, in, jobs)
+	b.Moved(0, time.Hour, &first)
+	which, d := b.Best(0, in, jobs)
+	if which < 0 {
+		t.Fatal("one stalled move prevents the next")
+	}
+	if again, err := Replay(d.Receipt()); err != nil || again.Gain() >= first.Gain() {
+		t.Errorf("the gain after a slow move is %g, and was %g: %v", again.Gain(), first.Gain(), err)
+	}
+	for range 10 {
+		b.Moved(0, 20*time.Second, &first)
+	}
+	if which, d := b.Best(0, in, jobs); which >= 0 {
+		t.Errorf("a move of 20 s is worth it:\n%s", Explain(d))
+	}
+	if which, _ := b.Best(3*overheadHalfLife, in, jobs); which < 0 {
+		t.Error("the slow moves are never forgotten")
+	}
+
+	// Copying memory is priced by the job's size, so it is no overhead.
+	b, first.Inputs.Demand.Memory = Balancer{}, 1250e6
+	if b.Moved(0, 10100*time.Millisecond, &first); math.Abs(b.overhead(0)-0.1) > 1e-9 {
+		t.Errorf("overhead %g after copying for 10 s of 10.1", b.overhead(0))
 	}
 }
 
@@ -107,7 +148,7 @@ func TestBalancerRests(t *testing.T) {
 	if b.Due(0, true) || b.Due(1, false) || b.Due(2, true) || !b.Due(3, true) {
 		t.Error("a move is due at the second look in a row that finds one")
 	}
-	b.Moved(0)
+	b.Moved(0, 0, &Decision{})
 	if b.Due(1, true) || b.Due(restMoved-1, true) || b.Due(restMoved, true) || !b.Due(restMoved+1, true) {
 		t.Error("after a move it rests, and begins to count anew")
 	}

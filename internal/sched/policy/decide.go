@@ -63,22 +63,6 @@ func Choose(in *Inputs) ids.Node {
 	return in.Loads[i].Node
 }
 
-// Move returns which of the jobs that run on in.At should move, and to which node:
-// the first of those that gain the most; -1 if none gains. in is as for Choose;
-// its demand is overwritten. Decide gives the same node for that job alone.
-func Move(in *Inputs, jobs []Demand) (which int, to ids.Node) {
-	m := open(in, in.Loads)
-	which = -1
-	gain := 0.0
-	for k := range jobs {
-		in.Demand = jobs[k]
-		if i, saves := m.choose(); i >= 0 && in.Loads[i].Node != in.At && saves > gain {
-			which, to, gain = k, in.Loads[i].Node, saves
-		}
-	}
-	return which, to
-}
-
 // choose returns the index of the load to take, -1 for none, and what the job
 // saves there against where it runs.
 func (m *market) choose() (at int, saves float64) {
@@ -127,7 +111,7 @@ func sane(in Inputs) Inputs {
 		slices.Sort(*list)
 		*list = slices.Compact(*list)
 	}
-	in.Demand.CPUs, in.Demand.Age = amount(in.Demand.CPUs), amount(in.Demand.Age)
+	in.Demand.CPUs, in.Demand.Age, in.Demand.Overhead = amount(in.Demand.CPUs), amount(in.Demand.Age), amount(in.Demand.Overhead)
 	in.Loads = slices.Clone(in.Loads)
 	for i := range in.Loads {
 		l := &in.Loads[i]

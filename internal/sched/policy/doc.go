@@ -28,7 +28,7 @@
 //     by the seed is considered, which always includes the home node.
 //   - Ties go to the job's current node, then to the home node, then by a hash of seed and node, so that
 //     home nodes with the same view spread their jobs.
-//   - Choose, Move and Balancer decide as Decide does. Balancer also decides when a real node acts.
+//   - Choose and Balancer decide as Decide does. Balancer also decides when a node acts, real or simulated.
 //   - Receipts store the texts of refusals and Replay compares them, so those texts must not change.
 //
 // # Failures

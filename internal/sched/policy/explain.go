@@ -112,6 +112,9 @@ func demand(d Decision) string {
 	for _, r := range d.Inputs.Demand.Reads {
 		s += fmt.Sprintf(", reads %s/s from the disk of %s (%.0f%% of its time)", size(r.Bytes), name(r.Node), 100*r.Wait)
 	}
+	if o := d.Inputs.Demand.Overhead; o > 0 && d.Policy == Unum {
+		s += fmt.Sprintf(", a move takes %.2f s besides copying memory", o)
+	}
 	if d.Policy.byMemory() && (d.Inputs.Demand.CPUs == 0 || d.Inputs.Demand.Memory == 0) {
 		s += " (unknown use is priced at the margin)"
 	}

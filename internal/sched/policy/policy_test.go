@@ -216,9 +216,8 @@ func TestPermutedNodes(t *testing.T) {
 	})
 }
 
-// Choose and Move, which write no receipt, decide as Decide does.
-func TestTheFastWaysAgree(t *testing.T) {
-	moved := 0
+// Choose, which writes no receipt, decides as Decide does.
+func TestChooseIsDecide(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		in := anyInputs(t)
 		d := Decide(in)
@@ -227,21 +226,7 @@ func TestTheFastWaysAgree(t *testing.T) {
 		if got := Choose(&in); got != d.Chosen {
 			t.Fatalf("Choose says %v:\n%s", got, Explain(d))
 		}
-		if d.candidate(in.At).Node == 0 || d.candidate(in.At).Refused != "" {
-			return
-		}
-		jobs := []Demand{in.Demand, {CPUs: 1, Memory: gib, Age: 50}}
-		if i, to := Move(&in, jobs); i >= 0 {
-			moved++
-			in.Demand = jobs[i]
-			if d := Decide(in); d.Chosen != to || to == in.At {
-				t.Fatalf("Move says %v:\n%s", to, Explain(d))
-			}
-		}
 	})
-	if moved == 0 {
-		t.Fatal("nothing ever moved")
-	}
 }
 
 // The price of unum by hand: on a node with two jobs, one young and one that has

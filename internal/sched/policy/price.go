@@ -167,7 +167,7 @@ func (m *market) unum(l *Load, job, jobs float64, add func(string, float64)) {
 	bytes := uint64(0)
 	if m.in.At != 0 && l.Node != m.in.At {
 		bytes = d.Memory
-		add(Moving, freeze/payback)
+		add(Moving, cmp.Or(d.Overhead, freeze)/payback)
 	}
 	for _, b := range d.Data {
 		if b.Node != l.Node {
@@ -175,7 +175,7 @@ func (m *market) unum(l *Load, job, jobs float64, add func(string, float64)) {
 		}
 	}
 	if bytes > 0 && l.NetMax > 0 {
-		add(Data, float64(bytes)/float64(l.NetMax-min(l.NetUsed, l.NetMax/2))/payback)
+		add(Data, l.transfer(bytes)/payback)
 	}
 	if len(d.Reads) > 0 {
 		add(Reads, job*ownWeight*m.best*d.remoteWait(l.Node))
@@ -190,6 +190,14 @@ func (m *market) unum(l *Load, job, jobs float64, add func(string, float64)) {
 		add(Talk, job*m.best*min(talk, 1))
 	}
 	m.rest(l, add)
+}
+
+// transfer returns the seconds that so many bytes take to or from l's node; 0 if its network is unknown.
+func (l *Load) transfer(bytes uint64) float64 {
+	if l.NetMax == 0 {
+		return 0
+	}
+	return float64(bytes) / float64(l.NetMax-min(l.NetUsed, l.NetMax/2))
 }
 
 // remove makes l what it would be without the job of d.

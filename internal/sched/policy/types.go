@@ -37,7 +37,7 @@ const (
 
 	ownWeight   = 1.5 // how much more what the job lacks counts under Unum than what others lose
 	spareMemory = 0.5 // CPUs that a unit of the marginal cost of memory is worth to Unum
-	freeze      = 0.1 // seconds that a move takes besides copying memory
+	freeze      = 0.1 // seconds that a move takes besides copying memory, until they are measured
 	payback     = 5   // seconds in which a move, or fetching data, must have paid for itself
 
 	// mosixMargin is the part by which the load elsewhere must be less for Mosix to
@@ -153,6 +153,9 @@ type Demand struct {
 	Processor string `cbor:"8,keyasint,omitempty" json:"processor,omitempty"` // that the node must have; empty: any
 
 	Reads []Read `cbor:"9,keyasint,omitempty" json:"reads,omitempty"` // of a running job
+
+	// Overhead is the seconds that moving the job takes besides copying its memory, as its node has measured them.
+	Overhead float64 `cbor:"10,keyasint,omitempty" json:"move_overhead_seconds,omitempty"`
 }
 
 // Bytes are bytes, or bytes a second, that concern a node.
