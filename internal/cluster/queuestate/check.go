@@ -3,6 +3,7 @@ package queuestate
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -23,6 +24,8 @@ const (
 	MaxInstant   = 1 << 62                          // a time of day, in the year 2116
 	MaxRetries   = 1000                             // of one task
 	MaxFragments = 4 * MaxRanges                    // ranges in Pending and Dropped together
+	MaxLayouts   = 15                               // alternatives of one request
+	MaxLayoutEnv = 1 << 10                          // bytes of the variables of one
 )
 
 func invalid(format string, args ...any) error { return errs.E(errs.Invalid, "", "", format, args...) }
@@ -97,8 +100,14 @@ func (r *Request) check() error {
 		return invalid("a deadline needs a time limit")
 	case r.Retries > MaxRetries:
 		return invalid("a job may have at most %d retries, not %d", MaxRetries, r.Retries)
-	case slices.ContainsFunc(r.After, func(d Dependency) bool { return d.When > AfterNotOK }):
+	case slices.ContainsFunc(r.After, func(d Dependency) bool { return d.When > AfterCorresponding }):
 		return invalid("a dependency has an unknown condition")
+	case slices.ContainsFunc(r.After, func(d Dependency) bool {
+		return d.Delay < 0 || d.Delay > MaxTime || d.Delay > 0 && d.When != AfterStart
+	}):
+		return invalid("only a dependency on a job's start can have a delay, of up to 10 years")
+	case slices.ContainsFunc(r.Partitions, func(p string) bool { return p == "" || len(p) > MaxName }), len(r.Reservation) > MaxName:
+		return invalid("the name of a partition or a reservation must have 1 to %d bytes", MaxName)
 	}
 	return cmp.Or(
 		r.Each.Check(),
@@ -107,7 +116,30 @@ func (r *Request) check() error {
 		atMost(len(r.NotOn), MaxNodes, "excluded nodes"),
 		atMost(len(r.Processor), MaxText, "bytes in the name of the architecture"),
 		atMost(len(r.After), MaxAfter, "dependencies"),
+		atMost(len(r.Partitions), MaxChoices, "partitions to choose from"),
+		(&Amount{Resources: r.Licenses}).Check(),
+		r.checkLayouts(),
 	)
+}
+
+func (r *Request) checkLayouts() error {
+	nodes := r.Nodes
+	for _, l := range r.Layouts {
+		if l.Nodes <= nodes || l.Nodes > MaxNodes || l.Each.CPUs <= 0 {
+			return invalid("each layout needs CPUs, and more nodes than the one before, up to %d", MaxNodes)
+		}
+		size := 0
+		for _, e := range l.Env {
+			if size += len(e); strings.IndexByte(e, '=') < 1 || strings.IndexByte(e, 0) >= 0 {
+				return invalid("a variable of a layout must have the form KEY=value")
+			}
+		}
+		if err := cmp.Or(l.Each.Check(), atMost(size, MaxLayoutEnv, "bytes in the variables of a layout")); err != nil {
+			return err
+		}
+		nodes = l.Nodes
+	}
+	return atMost(len(r.Layouts), MaxLayouts, "layouts")
 }
 
 // Check returns the error, of class Invalid or TooLarge, with which the state machine refuses a malformed submission.
@@ -133,6 +165,7 @@ func (s *Submission) Check() error {
 		atMost(len(s.Script), MaxPath, "bytes in the name of the script"),
 		atMost(max(len(s.Output[0]), len(s.Output[1])), MaxPath, "bytes in the name of an output file"),
 		checkLabels(s.Tags, "tag", MaxPath),
+		atMost(len(s.Mail.To), MaxText, "bytes in the mail addresses"),
 	)
 }
 
@@ -152,8 +185,13 @@ func (d *Decision) check() error {
 		if len(s.GPUs) > len(s.Nodes) || slices.ContainsFunc(s.GPUs, func(g []uint32) bool { return len(g) > MaxGPUs }) {
 			return invalid("job %d may have one list of at most %d GPUs for each node", s.Job, MaxGPUs)
 		}
-		if err := s.Each.Check(); err != nil {
+		if err := cmp.Or(s.Each.Check(), atMost(len(s.Partition), MaxName, "bytes in the name of a partition")); err != nil {
 			return err
+		}
+	}
+	for _, f := range d.Failures {
+		if f.Tasks.Check() != nil || slices.ContainsFunc(f.Tasks, func(r Range) bool { return r.Step != 1 || r.Last >= MaxArray }) {
+			return invalid("the failed tasks of job %d are malformed", f.Job)
 		}
 	}
 	return nil
@@ -167,7 +205,7 @@ func distinct(nodes []ids.Node) bool {
 // long are not errors: the state machine shortens or omits them.
 func (c *Command) Check() error {
 	kinds := 0
-	for _, is := range []bool{c.Submit != nil, c.Change != nil, c.Decision != nil, c.Capacity != nil, c.Restore != nil} {
+	for _, is := range []bool{c.Submit != nil, c.Change != nil, c.Decision != nil, c.Capacity != nil, c.Restore != nil, c.Update != nil, c.Mailed != 0} {
 		if is {
 			kinds++
 		}
@@ -179,6 +217,8 @@ func (c *Command) Check() error {
 		return invalid("the submission has no launch specification")
 	case c.Submit != nil:
 		return c.Submit.Submission.Check()
+	case c.Update != nil, c.Mailed != 0: // Submission.Update checks its result
+		return nil
 	case c.Restore != nil:
 		return c.Restore.check()
 	case c.Decision != nil:

@@ -25,7 +25,7 @@ func TestCheck(t *testing.T) {
 		"deadline needs a time":   func(s *Submission) { s.Request.Deadline = 1 },
 		"promise needs":           func(s *Submission) { s.Promise = &Promise{} },
 		"retries":                 func(s *Submission) { s.Request.Retries = math.MaxUint32 },
-		"unknown condition":       func(s *Submission) { s.Request.After = []Dependency{{1, 9}} },
+		"unknown condition":       func(s *Submission) { s.Request.After = []Dependency{{Job: 1, When: 9}} },
 		"too many dependencies":   func(s *Submission) { s.Request.After = make([]Dependency, MaxAfter+1) },
 		"too many excluded nodes": func(s *Submission) { s.Request.NotOn = make([]ids.Node, MaxNodes+1) },
 		"name of a label":         func(s *Submission) { s.Request.Labels = []jobstate.Label{{}} },

@@ -5,6 +5,10 @@ import "github.com/unum-os/unum/internal/base/ids"
 // Rules is the version of the cluster state's rules that a Command needs.
 const Rules = 1
 
+// SiteRules is the version that adds partitions, licences, reservations, layouts, updates, mail, interactive jobs and
+// two conditions of dependencies. From it on, the state machine also remembers failures.
+const SiteRules = 2
+
 // Command changes the queue. Exactly one field is set. Only storage nodes send it, and they vouch for their users.
 type Command struct {
 	Submit   *Submit   `cbor:"1,keyasint,omitempty"`
@@ -12,6 +16,56 @@ type Command struct {
 	Decision *Decision `cbor:"3,keyasint,omitempty"`
 	Capacity *Capacity `cbor:"4,keyasint,omitempty"` // of the sender
 	Restore  *Restore  `cbor:"5,keyasint,omitempty"` // needs RestoreRules
+	Update   *Update   `cbor:"6,keyasint,omitempty"` // needs SiteRules
+	Mailed   uint64    `cbor:"7,keyasint,omitempty"` // removes the Notice with this number; needs SiteRules
+}
+
+// Needs returns the rule version that the command needs.
+func (c *Command) Needs() uint8 {
+	if c.Restore != nil || c.siteParts(false) {
+		return SiteRules
+	}
+	return Rules
+}
+
+// Downgrade removes what needs SiteRules, as a release without them does when it decodes the command.
+func (c *Command) Downgrade() { c.siteParts(true) }
+
+// siteParts reports whether the command has fields that need SiteRules. With remove, it clears them.
+func (c *Command) siteParts(remove bool) (found bool) {
+	part := func(present bool, clear func()) {
+		if found = found || present; present && remove {
+			clear()
+		}
+	}
+	part(c.Update != nil || c.Mailed != 0, func() { c.Update, c.Mailed = nil, 0 })
+	if c.Capacity != nil {
+		part(c.Capacity.Mail, func() { c.Capacity.Mail = false })
+	}
+	if c.Submit != nil {
+		s, r := &c.Submit.Submission, &c.Submit.Submission.Request
+		part(s.Mail != Mail{}, func() { s.Mail = Mail{} })
+		part(len(r.Layouts)+len(r.Partitions)+len(r.Licenses) > 0 || r.Reservation != "" || r.AnyOf || r.Interactive, func() {
+			r.Layouts, r.Partitions, r.Licenses, r.Reservation, r.AnyOf, r.Interactive = nil, nil, nil, "", false, false
+		})
+		for i := range r.After {
+			d := &r.After[i]
+			part(d.Delay != 0, func() { d.Delay = 0 })
+			part(d.When > AfterNotOK, func() { d.When = AfterCorresponding + 1 }) // Check refuses it
+		}
+	}
+	if d := c.Decision; d != nil {
+		for _, o := range d.Orders {
+			part(o.Move != nil && o.Move.Until != 0, func() { o.Move.Until = 0 })
+		}
+		for i := range d.Starts {
+			part(d.Starts[i].Partition != "", func() { d.Starts[i].Partition = "" })
+		}
+		for i := range d.Failures {
+			part(len(d.Failures[i].Tasks) > 0, func() { d.Failures[i].Tasks = nil })
+		}
+	}
+	return found
 }
 
 // Submit adds a submission. The state machine assigns its ID and time, and returns the ID as Result.FirstJob.
@@ -41,7 +95,7 @@ const (
 	OpCancel    Op = 3 // pending and unplaced tasks end at once; placed ones get the order Stop
 	OpRequeue   Op = 4 // placed tasks get the order Requeue
 	OpUnsavable Op = 5 // from a task's node: it cannot follow the order Evict, which becomes Run
-	OpUnmovable Op = 6 // from a task's node: it cannot follow the order Move, which becomes what it was before
+	OpUnmovable Op = 6 // from a task's node, or any for Transfer.Until: the order Move has failed, and becomes what it was before
 )
 
 // Decision is one round of the scheduler. The state machine applies Orders, then Starts, then Failures, and skips
@@ -62,6 +116,8 @@ type Start struct {
 	Each    Amount     `cbor:"3,keyasint"`
 	GPUs    [][]uint32 `cbor:"4,keyasint,omitempty"`
 	Receipt []byte     `cbor:"5,keyasint,omitempty"` // of the choice of the first node (package policy)
+
+	Partition string `cbor:"6,keyasint,omitempty"`
 }
 
 // Order changes Task.Want of a placed task to Run, Suspend, Evict or Move. It never replaces Requeue or Stop.
@@ -79,4 +135,6 @@ type Order struct {
 type Failure struct {
 	Job ids.Job `cbor:"1,keyasint"`
 	Why string  `cbor:"2,keyasint"`
+
+	Tasks Ranges `cbor:"3,keyasint,omitempty"` // only the pending tasks with these numbers; all steps are 1
 }

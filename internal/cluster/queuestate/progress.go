@@ -9,6 +9,7 @@ import (
 func (s *Submission) Accept(id ids.Job, learned Learned, now int64) {
 	s.ID, s.Submitted, s.Learned, s.Pending = id, now, learned, span(0, s.Tasks()-1)
 	s.Dropped, s.Active, s.Completed, s.Text, s.FirstBad, s.Code, s.End = nil, 0, 0, "", 0, 0, 0
+	s.HeldFor, s.Begun, s.Updated = "", 0, 0
 }
 
 // Select returns the numbers of the tasks that a change names. c.Job must belong to the submission.
@@ -74,7 +75,7 @@ func (l Learned) Max(other Learned) Learned {
 
 // Hold holds or releases the submission. A hold gives up the nodes of a promise, because they may be promised again.
 func (s *Submission) Hold(held bool) {
-	if s.Held = held; held && s.Promise != nil {
+	if s.Held, s.HeldFor = held, ""; held && s.Promise != nil {
 		s.Promise = &Promise{Start: s.Promise.Start}
 	}
 }

@@ -114,5 +114,16 @@ func (s *Submission) tasksAt(indexes Ranges) (out Ranges) {
 	return out
 }
 
+// Union returns the task numbers that are in either set.
+func (rs Ranges) Union(other Ranges) Ranges { return rs.union(other) }
+
+// Split returns the task numbers of rs that are in other, and those that are not.
+func (rs Ranges) Split(other Ranges) (in, out Ranges) { return rs.split(other) }
+
+// Corresponding returns the numbers of the tasks that have the same indexes as some tasks of another array.
+func (s *Submission) Corresponding(other *Submission, tasks Ranges) Ranges {
+	return s.tasksAt(other.Indexes(tasks))
+}
+
 // LastJob returns the highest ID that belongs to the submission.
 func (s *Submission) LastJob() ids.Job { return s.JobOf(s.Tasks() - 1) }

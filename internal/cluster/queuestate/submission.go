@@ -54,6 +54,9 @@ type Capacity struct {
 	Node      ids.Node `cbor:"1,keyasint"`
 	Amount    Amount   `cbor:"2,keyasint"`
 	Processor string   `cbor:"3,keyasint"` // architecture
+
+	Mail    bool     `cbor:"4,keyasint,omitempty"` // it has a command to send mail
+	Streaks []Streak `cbor:"5,keyasint,omitempty"` // the state machine maintains them
 }
 
 // Request is what each task of a submission asks of the scheduler.
@@ -68,7 +71,7 @@ type Request struct {
 	NotOn     []ids.Node       `cbor:"7,keyasint,omitempty"`
 	Processor string           `cbor:"8,keyasint"`
 
-	After     []Dependency `cbor:"9,keyasint,omitempty"`  // all must be met
+	After     []Dependency `cbor:"9,keyasint,omitempty"`  // all must be met, unless AnyOf
 	Singleton bool         `cbor:"10,keyasint,omitempty"` // it waits for the user's earlier submissions of the same name
 	Begin     int64        `cbor:"11,keyasint,omitempty"` // it does not start before
 	Deadline  int64        `cbor:"12,keyasint,omitempty"` // it must have ended by then; needs Time
@@ -78,12 +81,40 @@ type Request struct {
 	NoRestart   bool   `cbor:"15,keyasint,omitempty"` // it fails if its node is lost, instead of running again
 	Preemptible bool   `cbor:"16,keyasint,omitempty"` // it may be killed to make room, and then runs again
 	Checkpoints bool   `cbor:"17,keyasint,omitempty"` // it can be checkpointed to make room, and then resumes
+
+	// These need SiteRules.
+
+	Layouts     []Layout   `cbor:"18,keyasint,omitempty"` // alternatives to Nodes and Each, with ever more nodes
+	Partitions  []string   `cbor:"19,keyasint,omitempty"` // it runs within one of them; empty: on any nodes
+	Licenses    []Resource `cbor:"20,keyasint,omitempty"` // sorted by name
+	Reservation string     `cbor:"21,keyasint,omitempty"`
+	AnyOf       bool       `cbor:"22,keyasint,omitempty"` // one of After and Singleton suffices
+	Interactive bool       `cbor:"23,keyasint,omitempty"` // it holds an allocation for a terminal, and never yields
+}
+
+// Layout is a way to spread a task over nodes.
+type Layout struct {
+	Nodes uint32   `cbor:"1,keyasint"`
+	Each  Amount   `cbor:"2,keyasint"`
+	Env   []string `cbor:"3,keyasint,omitempty"` // KEY=value; these replace the variables of the launch specification
+}
+
+// Layout returns the request's layout on a number of nodes, if it has one.
+func (r *Request) Layout(nodes int) (Layout, bool) {
+	for _, l := range r.Layouts {
+		if int(l.Nodes) == nodes {
+			return l, true
+		}
+	}
+	return Layout{Nodes: r.Nodes, Each: r.Each}, int(r.Nodes) == nodes
 }
 
 // Dependency makes a submission wait for the end of a job, or of all tasks of an array.
 type Dependency struct {
 	Job  ids.Job   `cbor:"1,keyasint"`
 	When Condition `cbor:"2,keyasint,omitempty"`
+
+	Delay int64 `cbor:"3,keyasint,omitempty"` // with AfterStart
 }
 
 // Condition says which end meets a dependency.
@@ -94,6 +125,11 @@ const (
 	AfterOK    Condition = iota // every task completed
 	AfterAny                    // any end
 	AfterNotOK                  // some task did not complete
+
+	// These need SiteRules.
+
+	AfterStart         // every task has been placed or dropped, Delay ago
+	AfterCorresponding // for each task, the one with the same index completed; without such a task, like AfterOK
 )
 
 // Range is the numbers First, First+Step, ... up to Last, which is one of them.
@@ -157,6 +193,7 @@ type Submission struct {
 	Promise *Promise `cbor:"17,keyasint,omitempty"` // with Request.Deadline
 	// HeldByAdmin says that an administrator has held another user's job, so its owner cannot release it.
 	HeldByAdmin bool `cbor:"27,keyasint,omitempty"`
+	Mail        Mail `cbor:"28,keyasint,omitzero"` // needs SiteRules
 
 	// The state machine maintains the rest.
 
@@ -172,6 +209,12 @@ type Submission struct {
 	FirstBad ids.Job `cbor:"24,keyasint,omitempty"`
 	Code     int32   `cbor:"25,keyasint,omitempty"`
 	End      int64   `cbor:"26,keyasint,omitempty"` // when its last task ended; 0: unfinished
+
+	// Only SiteRules maintain these.
+
+	HeldFor string `cbor:"29,keyasint,omitempty"` // why the state machine has held it
+	Begun   int64  `cbor:"30,keyasint,omitempty"` // when Pending became empty
+	Updated uint64 `cbor:"31,keyasint,omitempty"` // the queue's epoch at its last Update, plus 1
 }
 
 // Learned is what earlier runs of the same program used at most. It guides packing and estimates, and limits nothing.

@@ -31,6 +31,14 @@ type Task struct {
 
 	Move  *Transfer `cbor:"16,keyasint,omitempty"` // with the order Move
 	Stuck int64     `cbor:"17,keyasint,omitempty"` // when a migration last failed
+
+	// Only SiteRules maintain these.
+
+	Partition string     `cbor:"18,keyasint,omitempty"` // of its last placement
+	FailedOn  []ids.Node `cbor:"19,keyasint,omitempty"` // where its latest retried runs failed
+	Losses    uint32     `cbor:"20,keyasint,omitempty"` // runs that were lost since it last made a checkpoint or was held for that
+	// Limit is the time limit that an Update has set since the task's first start, or Unlimited; 0: there was none.
+	Limit int64 `cbor:"21,keyasint,omitempty"`
 }
 
 // Transfer is a migration that the scheduler has ordered. Until it ends, the task's allocation counts on both nodes.
@@ -38,6 +46,9 @@ type Transfer struct {
 	To        ids.Node `cbor:"1,keyasint"`
 	Receipt   []byte   `cbor:"2,keyasint,omitempty"` // of the choice of To (package policy)
 	Suspended bool     `cbor:"3,keyasint,omitempty"` // the task was suspended, and is so again if the migration fails
+	// Until, if not 0, says that the order only keeps the room: whoever asked for it begins the migration by this time.
+	// Otherwise the task's node gives the order back. It needs SiteRules.
+	Until int64 `cbor:"4,keyasint,omitempty"`
 }
 
 // Want is what the task's node is to do with it.
@@ -88,6 +99,9 @@ type Record struct {
 	CPU        int64      `cbor:"12,keyasint,omitempty"` // processor time of its last run
 	Peak       int64      `cbor:"13,keyasint,omitempty"` // bytes of memory, without the page cache
 	Starts     uint32     `cbor:"14,keyasint,omitempty"`
+
+	Partition string          `cbor:"15,keyasint,omitempty"`
+	Steps     []jobstate.Step `cbor:"16,keyasint,omitempty"` // of its last run
 }
 
 // Usage is what one user's jobs used in one hour. A task is charged for its allocation whenever a run of it ends or is

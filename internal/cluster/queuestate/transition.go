@@ -23,6 +23,7 @@ type Effect struct {
 	Charge Charge
 	Record *Record // not nil if the task has ended; the submission's counts have then changed
 	Used   Learned // by a task that completed
+	Run    Ended   // for Remember and Capacity.Learn
 }
 
 // Placed reports whether the task has an allocation.
@@ -31,7 +32,7 @@ func (t *Task) Placed() bool { return len(t.Nodes) > 0 }
 // Place applies a Start to a task that is unplaced, or to the zero Active for a pending one. It reports whether the
 // Start applies, and changes nothing otherwise.
 func (a *Active) Place(s *Submission, start *Start, now int64) bool {
-	if s.Held || a.Placed() || len(start.Nodes) != int(s.Request.Nodes) {
+	if _, allowed := s.Request.Layout(len(start.Nodes)); s.Held || a.Placed() || !allowed {
 		return false
 	}
 	if a.Job == 0 {
@@ -44,7 +45,7 @@ func (a *Active) Place(s *Submission, start *Start, now int64) bool {
 			Spec: jobstate.Spec{UID: s.UID, Name: s.Name, Argv: s.Argv, Cwd: s.Cwd, Detached: true, Restart: true},
 		}
 	}
-	a.Nodes, a.Each, a.GPUs, a.Changed = start.Nodes, start.Each, start.GPUs, now
+	a.Nodes, a.Each, a.GPUs, a.Partition, a.Changed = start.Nodes, start.Each, start.GPUs, start.Partition, now
 	a.Starts++
 	a.Record.Node, a.Record.Receipt, a.Record.Start = start.Nodes[0], start.Receipt, now
 	return true
@@ -151,8 +152,16 @@ func (a *Active) Abandon(s *Submission, outcome Outcome, why string, now int64) 
 	return a.finish(s, end, outcome, now)
 }
 
-// endRun decides what follows the end of an incarnation. The job record must accept the report end.
+// endRun ends an incarnation. The job record must accept the report end.
 func (a *Active) endRun(s *Submission, end jobstate.Job, now int64) Effect {
+	run := a.judge(&end, now)
+	e := a.follow(s, end, now)
+	e.Run = run
+	return e
+}
+
+// follow decides what follows the end of an incarnation.
+func (a *Active) follow(s *Submission, end jobstate.Job, now int64) Effect {
 	lost := end.State == jobstate.Lost
 	switch {
 	case !a.Placed(), a.Want == Stop:
@@ -205,6 +214,17 @@ func (a *Active) record(end jobstate.Job) {
 	}
 }
 
+// endedSteps returns the steps of a job that has ended. Those that still run were lost with it.
+func endedSteps(steps []jobstate.Step, end int64) []jobstate.Step {
+	steps = slices.Clone(steps)
+	for i := range steps {
+		if s := &steps[i]; s.State == jobstate.StepRunning {
+			s.State, s.End = jobstate.StepCancelled, max(end, s.Start)
+		}
+	}
+	return steps
+}
+
 // signalBase plus the number of a signal is the exit code that a shell gives for it.
 const signalBase = 128
 
@@ -229,7 +249,7 @@ func (a *Active) finish(s *Submission, end jobstate.Job, outcome Outcome, now in
 	e.Record = &Record{
 		Job: a.Job, Submission: s.ID, Outcome: outcome, Code: int32(end.Code), Signal: int32(end.Signal), Text: end.Text,
 		Nodes: nodes, Each: a.Each, Start: a.Start, End: max(now, a.Start), Ran: addTimes(a.Earlier, a.Ran),
-		CPU: end.CPU, Peak: end.Peak, Starts: a.Starts,
+		CPU: end.CPU, Peak: end.Peak, Starts: a.Starts, Partition: a.Partition, Steps: endedSteps(a.Record.Steps, end.End),
 	}
 	s.Active--
 	if outcome == Completed {

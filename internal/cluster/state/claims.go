@@ -63,7 +63,8 @@ func (s *store) claims(uid uint32) (out []claim) {
 	return out
 }
 
-// gang returns the task in whose allocation the job of c would lie. The first node's share belongs to the task's own program.
+// gang returns the task in whose allocation the job of c would lie. The first node's share belongs to the task's own program,
+// unless the task is interactive.
 func (s *store) gang(c *Claim) (a queuestate.Active, ok bool) {
 	if c.Parent == 0 {
 		return a, false
@@ -74,7 +75,15 @@ func (s *store) gang(c *Claim) (a queuestate.Active, ok bool) {
 		id = step.Parent
 	}
 	a, ok = s.task(id)
-	return a, ok && a.Record.Spec.UID == c.UID && slices.Index(a.Nodes, c.Node) > 0
+	place := slices.Index(a.Nodes, c.Node)
+	if !ok || a.Record.Spec.UID != c.UID || place < 0 {
+		return a, false
+	}
+	if place == 0 {
+		sub := s.submission(id)
+		return a, sub != nil && sub.Request.Interactive
+	}
+	return a, true
 }
 
 // MayBeStep reports whether the job of c would run on a node of its parent's gang.

@@ -108,7 +108,7 @@ func (t *txn) putJob(report jobstate.Job) Refusal {
 		return r
 	}
 	if t.count.Rules < outageRules {
-		report.Spec.Patience, report.Local.Saved = 0, 0
+		report.Spec.Patience, report.Local.Saved, report.Steps = 0, 0, nil
 	}
 	if !t.hasQueue() {
 		report.Peak, report.Cause = 0, 0 // an older release does not decode them

@@ -35,6 +35,7 @@ const (
 	EventObject    ObjectKind = 9 // a page of the history of events
 	AlertObject    ObjectKind = 10
 	BackupObject   ObjectKind = 11 // the results of backups, or the progress of a restore
+	SiteObject     ObjectKind = 12 // the queue's partitions, licences and reservations; its name is SiteName
 
 	HostGrantObject   ObjectKind = 20 // who may use the host names that match its name
 	CertificateObject ObjectKind = 21 // for HTTPS, or the ACME account; its private key is encrypted

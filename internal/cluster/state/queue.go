@@ -13,9 +13,9 @@ import (
 )
 
 // QueueCommand returns the command that carries c. It fails with class NotSupported until all storage nodes have
-// declared queuestate.Rules.
+// declared the rule version that c needs.
 func QueueCommand(c queuestate.Command) Command {
-	return Command{Rules: queuestate.Rules, Queue: &c}
+	return Command{Rules: c.Needs(), Queue: &c}
 }
 
 // QueueCounters are the queue's part of the Counters.
@@ -29,6 +29,10 @@ type QueueCounters struct {
 	FirstEnd  int64 `cbor:"5,keyasint,omitempty"`
 	LastEnd   int64 `cbor:"6,keyasint,omitempty"`
 	FirstHour int64 `cbor:"7,keyasint,omitempty"`
+
+	Notices     uint64 `cbor:"8,keyasint,omitempty"`  // mails that wait to be sent
+	LastNotice  uint64 `cbor:"9,keyasint,omitempty"`  // the number of the latest
+	LostNotices uint64 `cbor:"10,keyasint,omitempty"` // those that did not fit, ever
 }
 
 // Footprint is the number and the size of some stored entries.
@@ -41,6 +45,9 @@ func (f *Footprint) add(count, bytes int64) { f.Count, f.Bytes = f.Count+count, 
 
 // hasQueue reports whether the cluster's rule version includes the queue.
 func (t *txn) hasQueue() bool { return t.count.Rules >= queuestate.Rules }
+
+// hasSite reports whether it includes queuestate.SiteRules.
+func (t *txn) hasSite() bool { return t.count.Rules >= queuestate.SiteRules }
 
 // refusalOf converts an error of package queuestate, or nil.
 func refusalOf(err error) Refusal {
@@ -62,6 +69,9 @@ func (t *txn) queue(c *queuestate.Command) (id ids.Job, r Refusal) {
 	if t.count.Rules < queuestate.RestoreRules {
 		c.Restore = nil // as an older release does
 	}
+	if !t.hasSite() {
+		c.Downgrade()
+	}
 	if r := refusalOf(c.Check()); r.refused() {
 		return 0, r
 	}
@@ -74,6 +84,10 @@ func (t *txn) queue(c *queuestate.Command) (id ids.Job, r Refusal) {
 		r = t.change(c.Change)
 	case c.Decision != nil:
 		r = t.decide(c.Decision)
+	case c.Update != nil:
+		r = t.update(c.Update)
+	case c.Mailed != 0:
+		t.dropNotice(c.Mailed)
 	default:
 		r = t.putCapacity(*c.Capacity)
 	}
@@ -89,7 +103,9 @@ func (t *txn) putCapacity(c queuestate.Capacity) Refusal {
 		return no(errs.Permission, "%v cannot declare the capacity of %v", me, c.Node)
 	}
 	var was queuestate.Capacity
-	if key := t.Key(tagCapacity, uint64(me)); !t.Load(key, &was) || !reflect.DeepEqual(was, c) {
+	key := t.Key(tagCapacity, uint64(me))
+	known := t.Load(key, &was)
+	if c.Streaks = was.Streaks; !known || !reflect.DeepEqual(was, c) {
 		t.save(key, c)
 		t.queueEvent(me.String(), false)
 	}
@@ -143,14 +159,30 @@ func (t *txn) decide(d *queuestate.Decision) Refusal {
 	}
 	for _, f := range d.Failures {
 		s, why := t.submission(f.Job), Cut(f.Why, MaxText)
+		if s == nil || t.outdated(s) {
+			continue
+		}
 		if a, ok := t.task(f.Job); ok && !a.Placed() {
 			was := a.Record
 			t.endRun(s, &a, &was, a.Abandon(&s.Submission, queuestate.Failed, why, t.count.Time))
-		} else if s != nil && s.ID == f.Job && s.DropAll(why) {
+		} else if s.ID == f.Job && dropFailed(s, f.Tasks, why) {
 			t.saveSubmission(s)
 		}
 	}
 	return done
+}
+
+// outdated reports whether the scheduler may have made the present decision without a submission's last update. Raising
+// the epoch for an update would let one user's commands delay everybody's queue.
+func (t *txn) outdated(s *submission) bool { return s.Updated == t.count.Queue.Epoch }
+
+// dropFailed drops some pending tasks, or all for an empty set, and reports whether it did.
+func dropFailed(s *submission, tasks queuestate.Ranges, why string) bool {
+	if len(tasks) == 0 {
+		return s.DropAll(why)
+	}
+	dropped, _ := s.Drop(tasks.Union(nil), why) // the scheduler fails all tasks before they get too scattered
+	return dropped
 }
 
 func (t *txn) start(start *queuestate.Start) {
@@ -160,13 +192,14 @@ func (t *txn) start(start *queuestate.Start) {
 	if len(start.Receipt) > MaxReceipt {
 		start.Receipt = nil
 	}
-	if s == nil || !again && t.count.Unfinished >= MaxUnfinished || !a.Place(&s.Submission, start, t.count.Time) {
+	if s == nil || t.outdated(s) || !again && t.count.Unfinished >= MaxUnfinished || !a.Place(&s.Submission, start, t.count.Time) {
 		return
 	}
 	t.storeJob(&a.Record, &was)
 	t.saveTask(&a.Task)
 	if !again {
 		t.count.Queue.Tasks++
+		t.mailBegin(s, a.Job)
 		t.saveSubmission(s)
 	}
 }
@@ -214,7 +247,15 @@ func (t *txn) reportTask(a *queuestate.Active, report jobstate.Job) Refusal {
 
 // endRun stores a task whose run has ended, and its submission if that has changed. was is the earlier job record.
 func (t *txn) endRun(s *submission, a *queuestate.Active, was *jobstate.Job, e queuestate.Effect) {
-	if t.storeEffect(s, a, was, e); e.Record != nil {
+	held := false
+	if e.Run.Node != 0 && t.hasSite() {
+		held = e.Record == nil && a.Remember(&s.Submission, e.Run)
+		var c queuestate.Capacity
+		if key := t.Key(tagCapacity, uint64(e.Run.Node)); t.Load(key, &c) && c.Learn(s.UID, e.Run, t.count.Time) {
+			t.save(key, c)
+		}
+	}
+	if t.storeEffect(s, a, was, e); e.Record != nil || held {
 		t.saveSubmission(s)
 	}
 }
@@ -223,6 +264,7 @@ func (t *txn) endRun(s *submission, a *queuestate.Active, was *jobstate.Job, e q
 func (t *txn) storeEffect(s *submission, a *queuestate.Active, was *jobstate.Job, e queuestate.Effect) {
 	t.storeJob(&a.Record, was)
 	e.Charge.Spread(s.UID, t.charge)
+	t.mailRun(s, a, was, e.Record)
 	if e.Record == nil {
 		t.saveTask(&a.Task)
 		return
@@ -238,15 +280,24 @@ func (t *txn) storeEffect(s *submission, a *queuestate.Active, was *jobstate.Job
 	}
 }
 
-func (t *txn) change(c *queuestate.Change) Refusal {
-	s := t.submission(c.Job)
+// changeable returns a job's submission if it is unfinished, and if the UID by is its owner's or 0.
+func (t *txn) changeable(job ids.Job, by uint32) (*submission, Refusal) {
+	s := t.submission(job)
 	switch {
 	case s == nil:
-		return no(errs.NotFound, "job %d is not in the queue", c.Job)
-	case c.By != 0 && c.By != s.UID:
-		return no(errs.Permission, "job %d belongs to another user", c.Job)
+		return nil, no(errs.NotFound, "job %d is not in the queue", job)
+	case by != 0 && by != s.UID:
+		return nil, no(errs.Permission, "job %d belongs to another user", job)
 	case s.Finished():
-		return no(errs.NotFound, "job %d has already ended", c.Job)
+		return nil, no(errs.NotFound, "job %d has already ended", job)
+	}
+	return s, done
+}
+
+func (t *txn) change(c *queuestate.Change) Refusal {
+	s, r := t.changeable(c.Job, c.By)
+	if r.refused() {
+		return r
 	}
 	tasks, err := s.Select(c)
 	if err != nil {
@@ -266,7 +317,8 @@ func (t *txn) change(c *queuestate.Change) Refusal {
 		}
 	case queuestate.OpUnsavable, queuestate.OpUnmovable:
 		a, ok := t.task(c.Job)
-		if me := t.rights.who.Node; !ok || a.Record.Node != me {
+		asked := c.Op == queuestate.OpUnmovable && a.Move != nil && a.Move.Until != 0
+		if me := t.rights.who.Node; !ok || a.Record.Node != me && !asked {
 			return no(errs.Stale, "job %d does not run on %v", c.Job, me)
 		}
 		if c.Op == queuestate.OpUnsavable {
@@ -324,14 +376,19 @@ func (t *txn) tasksOf(s *submission, tasks queuestate.Ranges) []queuestate.Activ
 
 // queueAct describes a queue command for the audit log, like act.
 func (t *txn) queueAct(c *queuestate.Command) (what, on string, admin bool) {
-	ch := c.Change
-	if ch == nil || ch.Op < queuestate.OpHold || ch.Op > queuestate.OpRequeue {
+	var job ids.Job
+	var by uint32
+	switch ch := c.Change; {
+	case ch != nil && ch.Op >= queuestate.OpHold && ch.Op <= queuestate.OpRequeue:
+		what, job, by = word(int(ch.Op), "", "hold job", "release job", "cancel job", "requeue job"), ch.Job, ch.By
+	case c.Update != nil && t.hasSite():
+		what, job, by = "update job", c.Update.Job, c.Update.By
+	default:
 		return "change queue", "", false
 	}
-	what, on = word(int(ch.Op), "", "hold job", "release job", "cancel job", "requeue job"), jobKey(ch.Job)
-	if ch.By != 0 {
-		return what, on + " for uid " + strconv.FormatUint(uint64(ch.By), 10), false
+	if by != 0 {
+		return what, jobKey(job) + " for uid " + strconv.FormatUint(uint64(by), 10), false
 	}
-	s := t.submission(ch.Job)
-	return what, on, s != nil && s.UID != 0
+	s := t.submission(job)
+	return what, jobKey(job), s != nil && s.UID != 0
 }

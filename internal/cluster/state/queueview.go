@@ -5,6 +5,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/kv"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -67,6 +68,27 @@ func notQueued(id ids.Job, what string) error {
 func (v View) QueueRules() (ok bool, err error) {
 	defer kv.Catch(&err)
 	return v.s.counters().Rules >= queuestate.Rules, nil
+}
+
+// SiteRules reports whether it allows what queuestate.SiteRules lists.
+func (v View) SiteRules() (ok bool, err error) {
+	defer kv.Catch(&err)
+	return v.s.counters().Rules >= queuestate.SiteRules, nil
+}
+
+// SiteName is the name of the only object of kind SiteObject.
+const SiteName = "queue"
+
+// Site returns the queue's partitions, licences and reservations, and the revision of their object, which is 0 if there
+// is none.
+func (v View) Site() (site queuestate.Site, revision uint64, err error) {
+	o, err := v.Object(SiteObject, SiteName)
+	if err == nil {
+		err = errs.Wrap(wire.Unmarshal(o.Value, &site), "read the partitions", "")
+	} else if errs.Has(err, errs.NotFound) {
+		err = nil
+	}
+	return site, o.Mod, err
 }
 
 // Queue returns everything that is not finished. It decodes all of it; use a stateclient.QueueReader to read it repeatedly.

@@ -46,6 +46,7 @@ const (
 	tagProgram    = 'P'
 	tagHour       = 'H'
 	tagClaim      = 'A'
+	tagNotice     = 'M'
 
 	tagShare     = 'y'
 	tagAccessKey = 'z'

@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"crypto/sha256"
+	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -69,10 +70,8 @@ func (t *txn) submit(c *queuestate.Submit, restored bool) (id ids.Job, r Refusal
 	if len(c.Launch) > MaxAgain {
 		return 0, no(errs.TooLarge, "the job's arguments and environment have %d bytes, and the limit is %d", len(c.Launch), MaxAgain)
 	}
-	for _, d := range s.Request.After {
-		if d.Job == 0 || d.Job >= t.count.NextJob {
-			return 0, no(errs.NotFound, "the job depends on job %d, which does not exist", d.Job)
-		}
+	if r := t.checkDependencies(s.Request.After); r.refused() {
+		return 0, r
 	}
 	if r := t.checkEpoch(c.Epoch); s.Promise != nil && r.refused() {
 		return 0, r
@@ -112,6 +111,51 @@ func (t *txn) submit(c *queuestate.Submit, restored bool) (id ids.Job, r Refusal
 	return s.ID, done
 }
 
+func (t *txn) checkDependencies(after []queuestate.Dependency) Refusal {
+	for _, d := range after {
+		if d.Job == 0 || d.Job >= t.count.NextJob {
+			return no(errs.NotFound, "the job depends on job %d, which does not exist", d.Job)
+		}
+	}
+	return done
+}
+
+// update changes a submission, and the time limit of its active tasks.
+func (t *txn) update(u *queuestate.Update) Refusal {
+	was, r := t.changeable(u.Job, u.By)
+	if r.refused() {
+		return r
+	}
+	s, tasks := *was, t.tasks(was.JobOf(0), was.LastJob())
+	var err error
+	if s.Submission, err = was.Updating(u, slices.ContainsFunc(tasks, func(a queuestate.Active) bool { return !a.Placed() })); err != nil {
+		return refusalOf(err)
+	}
+	if r := t.checkDependencies(s.Request.After); r.refused() {
+		return r
+	}
+	growth := int64(len(wire.MustMarshal(s.Submission)) - len(wire.MustMarshal(was.Submission)))
+	var user Footprint
+	t.Load(t.Key(tagUserOpen, uint64(s.UID)), &user)
+	if growth > 0 && (user.Bytes+growth > MaxUserQueueBytes || t.count.Queue.Open.Bytes+growth > MaxQueueBytes) {
+		return no(errs.NoSpace, "the unfinished submissions take as many bytes as they may")
+	}
+	s.Size, s.Updated = s.Size+growth, t.count.Queue.Epoch+1
+	t.countOpen(s.UID, 0, growth)
+	if u.After != nil { // in this order, so that a job on both lists is not forgotten
+		t.pinDependencies(&s, 1)
+		t.pinDependencies(was, -1)
+	}
+	if u.Time != nil {
+		for i := range tasks {
+			tasks[i].Limit = cmp.Or(*u.Time, queuestate.Unlimited)
+			t.saveTask(&tasks[i].Task)
+		}
+	}
+	t.saveSubmission(&s)
+	return done
+}
+
 // checkRoom checks that the queue can take another submission of a user.
 func (t *txn) checkRoom(uid uint32, bytes int64) Refusal {
 	var user Footprint
@@ -144,7 +188,11 @@ func (t *txn) countOpen(uid uint32, count, bytes int64) {
 
 // saveSubmission stores a submission that was unfinished, and moves it to the history if it has finished.
 func (t *txn) saveSubmission(s *submission) {
+	if len(s.Pending) == 0 && s.Begun == 0 && t.hasSite() {
+		s.Begun = t.count.Time
+	}
 	if s.Finished() {
+		t.mailSummary(s)
 		t.release(s)
 		t.addHistory(s)
 	}

@@ -128,7 +128,7 @@ func (d *Document) check() error {
 		if err := s.Check(); err != nil {
 			return damaged("job %d: %v", s.ID, err)
 		}
-		unknown := func(on queuestate.Dependency) bool { return findJob(d.Jobs[:i], on.Job) < 0 }
+		unknown := func(on queuestate.Dependency) bool { return findJob(d.Jobs, on.Job) < 0 }
 		if uint64(j.Launch) >= uint64(len(d.Launches)) || i > 0 && s.ID <= d.Jobs[i-1].Submission.LastJob() || slices.ContainsFunc(s.Request.After, unknown) {
 			return damaged("job %d is out of order, or refers to something unknown", s.ID)
 		}

@@ -27,7 +27,7 @@ import (
 
 // kinds are the kinds of objects in a document, in the order of their restoration.
 var kinds = []state.ObjectKind{state.SecretObject, state.PowerObject, state.AlertObject, state.HostGrantObject, state.CertificateObject,
-	state.ServiceObject, state.ScheduleObject}
+	state.SiteObject, state.ServiceObject, state.ScheduleObject}
 
 // transientKey reports whether a key describes the cluster's own nodes, or is exported in another form.
 func transientKey(key string) bool {
@@ -244,6 +244,8 @@ func describe(o state.Object) string {
 		return "grant of " + o.Name
 	case state.CertificateObject:
 		return "certificate " + o.Name
+	case state.SiteObject:
+		return "the list of partitions, licences and reservations"
 	case state.AlertObject:
 		return "alert " + owned.Name(o)
 	}

@@ -39,14 +39,14 @@ func (e *exporter) jobs() error {
 		}
 	}
 	for _, s := range q.Submissions {
-		if s.Unplace(running[s.ID]); len(s.Pending) == 0 || e.scheduled[s.Token] {
+		if s.Unplace(running[s.ID]); len(s.Pending) == 0 || e.scheduled[s.Token] || s.Request.Interactive {
 			continue
 		}
 		if len(s.Pending)+len(s.Dropped) > queuestate.MaxFragments {
 			e.omit("job %d: its unfinished tasks are too scattered", s.ID)
 			continue
 		}
-		if possible, err := e.resolveDependencies(&s); err != nil {
+		if possible, err := e.resolveDependencies(&s, true); err != nil {
 			return err
 		} else if !possible {
 			continue
@@ -61,29 +61,61 @@ func (e *exporter) jobs() error {
 		}
 		e.doc.Jobs = append(e.doc.Jobs, Job{s, launches[sum]})
 	}
+	for i := range e.doc.Jobs {
+		if _, err := e.resolveDependencies(&e.doc.Jobs[i].Submission, false); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
-// resolveDependencies removes the dependencies on jobs that the document lacks. It reports whether s can still run.
-func (e *exporter) resolveDependencies(s *queuestate.Submission) (possible bool, _ error) {
+// resolveDependencies removes the dependencies on jobs that the document lacks. It reports whether s can still run. With
+// early, it keeps those on later jobs, which an update may have given it.
+func (e *exporter) resolveDependencies(s *queuestate.Submission, early bool) (possible bool, _ error) {
+	q := &s.Request
 	var open []queuestate.Dependency
-	for _, d := range s.Request.After {
-		if findJob(e.doc.Jobs, d.Job) >= 0 {
+	var dead ids.Job
+	for _, d := range q.After {
+		if findJob(e.doc.Jobs, d.Job) >= 0 || early && d.Job > s.ID {
 			open = append(open, d)
 			continue
 		}
 		switch end, err := queueserver.EndOf(e.View, d.Job); {
 		case err != nil && !errs.Has(err, errs.NotFound):
 			return false, err
-		case err != nil || end == queue.Unfinished:
+		case d.When != queuestate.AfterStart && (err != nil || end == queue.Unfinished):
 			e.omit("the dependency of job %d on job %d, which is not backed up", s.ID, d.Job)
-		case d.When != queuestate.AfterAny && (d.When == queuestate.AfterOK) != (end == queue.Succeeded):
-			e.omit("job %d: its dependency on job %d can never be met", s.ID, d.Job)
+		case unmet(s, d, end):
+			dead = d.Job
+		case q.AnyOf:
+			q.After, q.Singleton, q.AnyOf = nil, false, false
+			return true, nil
+		}
+	}
+	if dead != 0 && (!q.AnyOf || len(open) == 0 && !q.Singleton) {
+		if !early { // others may depend on it by now, so it stays, and is restored held like all jobs
+			e.omit("the dependency of job %d on job %d, which can never be met", s.ID, dead)
+		} else {
+			e.omit("job %d: its dependency on job %d can never be met", s.ID, dead)
 			return false, nil
 		}
 	}
-	s.Request.After = open
+	q.After, q.AnyOf = open, q.AnyOf && len(open) > 0
 	return true, nil
+}
+
+// unmet reports whether a job's end does not meet a dependency on it. The scheduler has already dropped the tasks of an
+// array whose corresponding tasks have failed.
+func unmet(s *queuestate.Submission, d queuestate.Dependency, end queue.End) bool {
+	switch d.When {
+	case queuestate.AfterOK:
+		return end != queue.Succeeded
+	case queuestate.AfterNotOK:
+		return end == queue.Succeeded
+	case queuestate.AfterCorresponding:
+		return end != queue.Succeeded && len(s.Array) == 0
+	}
+	return false
 }
 
 // jobs restores the queue. All jobs get new IDs, above those after which restored output files and checkpoints are named.
@@ -98,15 +130,20 @@ func (r *Restore) jobs(ctx context.Context) error {
 		}
 	}
 	var restored []ids.Job
+	translate := func(after []queuestate.Dependency) (known []queuestate.Dependency) {
+		for _, d := range after {
+			if on := findJob(r.Doc.Jobs, d.Job); on < len(restored) {
+				d.Job = restored[on] + d.Job - r.Doc.Jobs[on].Submission.ID
+				known = append(known, d)
+			}
+		}
+		return known
+	}
 	for _, j := range r.Doc.Jobs {
 		c := queuestate.Submit{Submission: j.Submission, Launch: r.Doc.Launches[j.Launch]}
 		s := &c.Submission
 		token := sha256.Sum256(fmt.Append(r.Doc.sum[:], uint64(s.ID))) // makes a repetition find the job
-		s.Token, s.Request.After = [16]byte(token[:]), slices.Clone(s.Request.After)
-		for i, d := range s.Request.After {
-			on := findJob(r.Doc.Jobs, d.Job)
-			s.Request.After[i].Job = restored[on] + d.Job - r.Doc.Jobs[on].Submission.ID
-		}
+		s.Token, s.Request.After = [16]byte(token[:]), translate(s.Request.After)
 		if s.Request.Deadline != 0 {
 			s.Request.Deadline, s.Promise = 0, nil
 			r.note("held jobs: their deadlines are removed, because this cluster has not accepted them")
@@ -119,6 +156,16 @@ func (r *Restore) jobs(ctx context.Context) error {
 			return errs.Wrap(err, "restore job", fmt.Sprint(uint64(s.ID)))
 		}
 		restored = append(restored, res.FirstJob)
+	}
+	for i, j := range r.Doc.Jobs { // a dependency on a later job needs that job's new ID
+		q := &j.Submission.Request
+		if !slices.ContainsFunc(q.After, func(d queuestate.Dependency) bool { return d.Job >= j.Submission.ID }) {
+			continue
+		}
+		u := &queuestate.Update{Job: restored[i], After: &queuestate.Waiting{After: translate(q.After), Singleton: q.Singleton, AnyOf: q.AnyOf}}
+		if _, err := r.AsNode(ctx, state.QueueCommand(queuestate.Command{Update: u})); err != nil {
+			return errs.Wrap(err, "restore the dependencies of job", fmt.Sprint(uint64(j.Submission.ID)))
+		}
 	}
 	if len(restored) > 0 {
 		r.note("queued jobs (%d) are held, with new IDs from %d on; after the restore, start each with: unum release JOB", len(restored), restored[0])

@@ -6,8 +6,10 @@ import (
 	"path"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/driver/vm"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -54,8 +56,32 @@ func (r *Restore) adaptObject(ctx context.Context, o *state.Object) (err error) 
 		err = r.adaptService(ctx, o)
 	case state.ScheduleObject:
 		err = r.adaptSchedule(o)
+	case state.SiteObject:
+		err = r.adaptSite(o)
 	}
 	return err
+}
+
+// adaptSite finds the nodes of partitions and reservations by their host names.
+func (r *Restore) adaptSite(o *state.Object) error {
+	var site queuestate.Site
+	if err := wire.Unmarshal(o.Value, &site); err != nil {
+		return err
+	}
+	adapt := func(what string, nodes *[]ids.Node) {
+		was := len(*nodes)
+		if *nodes = r.sameNodes(*nodes); len(*nodes) < was {
+			r.note("%s: this cluster has %d of its %d nodes; see scontrol update", what, len(*nodes), was)
+		}
+	}
+	for i := range site.Partitions {
+		adapt("partition "+site.Partitions[i].Name, &site.Partitions[i].Nodes)
+	}
+	for i := range site.Reservations {
+		adapt("reservation "+site.Reservations[i].Name, &site.Reservations[i].Nodes)
+	}
+	o.Value = wire.MustMarshal(site)
+	return nil
 }
 
 // adaptSchedule forgets a schedule's runs. It does not make up for those since the backup.

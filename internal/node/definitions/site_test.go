@@ -1,0 +1,28 @@
+package definitions
+
+import (
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/cluster/state"
+)
+
+func TestSiteAndUpdatedDependencies(t *testing.T) {
+	old := newRig(t, "same", "ana:x:1000:")
+	old.addVolume("v")
+	old.put(state.Object{Kind: state.SiteObject, Name: state.SiteName, Value: wire.MustMarshal(queuestate.Site{
+		Partitions: []queuestate.Partition{{Name: "gpu", Nodes: []ids.Node{1, 7}, MaxTime: hour}}, Licenses: []queuestate.Resource{{Name: "matlab", Count: 2}}})})
+	early := old.queue(queuestate.Command{Submit: submission("early")})
+	late, gone := old.queue(queuestate.Command{Submit: submission("late")}), old.queue(queuestate.Command{Submit: submission("gone")})
+	old.queue(queuestate.Command{Change: &queuestate.Change{Op: queuestate.OpCancel, Job: gone}})
+	old.queue(queuestate.Command{Update: &queuestate.Update{Job: early, After: &queuestate.Waiting{After: []queuestate.Dependency{{Job: gone}, {Job: late}}, AnyOf: true}}})
+
+	r := newRig(t, "same", "ana:x:1000:")
+	mentions(t, must(r.restore(old.export(&old.key))), "partition gpu: this cluster has 1 of its 2 nodes")
+	site, _, _ := r.view().Site()
+	same(t, "site", []any{site.Partitions[0].Nodes, site.Partitions[0].MaxTime, site.Licenses[0].Count}, []any{"[n1]", hour, 2})
+	jobs := must(r.view().Queue()).Submissions
+	same(t, "dependency on a later job", jobs[0].Request.After, []queuestate.Dependency{{Job: jobs[1].ID}})
+}
