@@ -15,6 +15,9 @@ const (
 	maxPromises = 1000
 	// offerTime is added to the earliest deadline that a refusal offers, so that it still holds when the user has typed it.
 	offerTime = 10 * time.Second
+	// shareWindow is the time over which promised and recent work must stay within a user's fair share. It exceeds the
+	// mean life of usage, so a user who keeps to that share can always get a promise.
+	shareWindow = 48 * time.Hour
 )
 
 // DeadlineError is the cause of a refusal by Admit if a later deadline could be promised.
@@ -32,16 +35,20 @@ func refuse(class errs.Class, format string, args ...any) *errs.Error {
 }
 
 // Admit checks that a submission could ever run, and returns the promise for its deadline if it has one. The submission
-// has no ID and no Pending yet. Without a deadline, Admit reads only in.Queue.Capacities, in.Nodes and in.Quotas.
+// has no ID and no Pending yet. Without a deadline, Admit reads only in.Queue.Capacities, in.Nodes, in.Quotas
+// and in.Site. Class Permission: only an administrator could get this deadline.
 func Admit(in *Inputs, s *queuestate.Submission) (*queuestate.Promise, error) {
 	q := &s.Request
 	if q.Each.CPUs < 0 || q.Each.Memory < 0 || q.Time < 0 {
 		return nil, refuse(errs.Invalid, "the job asks for a negative amount of CPUs, memory or time")
 	}
 	r := &round{in: in, nodes: newNodes(in), byUID: map[uint32]*user{}}
-	// A member that is about to report its capacity may suit. If it does not, the scheduler fails the job.
-	if !possible(r.nodes, q) && !r.unreported(func(n Node) bool { return n.Status != Down }) {
-		return nil, refuse(errs.Invalid, "the job %s", impossible(r.nodes, q)).WithRemedy("unum nodes")
+	s, err := r.firstForm(s)
+	if err != nil {
+		return nil, err
+	}
+	if text := r.beyondLicenses(s); text != "" {
+		return nil, refuse(errs.Invalid, "the job %s", text).WithRemedy("scontrol show licenses")
 	}
 	if part := r.beyondLimit(s, queuestate.Holding{}); part != "" {
 		return nil, refuse(errs.Invalid, "the job asks for more than your limit of %s", part).WithRemedy("unum usage limit")
@@ -58,10 +65,68 @@ func Admit(in *Inputs, s *queuestate.Submission) (*queuestate.Promise, error) {
 		obstacle = "waits for other jobs"
 	case s.Held:
 		obstacle = "is held"
+	case len(q.Licenses) > 0 || q.Reservation != "":
+		obstacle = "needs licences or a reservation"
+	case len(q.Layouts) > 0 || len(q.Partitions) > 1:
+		obstacle = "has a choice of layouts or partitions"
 	default:
 		return newRound(in).promise(s)
 	}
 	return nil, refuse(errs.Invalid, "a deadline cannot be promised to a job that %s", obstacle)
+}
+
+// FirstForm returns the first layout and partition of a submission that could ever run. It reads what Admit does.
+func FirstForm(in *Inputs, s *queuestate.Submission) (*queuestate.Submission, error) {
+	return (&round{in: in, nodes: newNodes(in)}).firstForm(s)
+}
+
+func (r *round) firstForm(s *queuestate.Submission) (_ *queuestate.Submission, refusal error) {
+	// A member that is about to report its capacity may suit. If it does not, the scheduler fails the job.
+	incomplete := r.unreported(func(n Node) bool { return n.Status != Down })
+	for form, o := range r.forms(s, false) {
+		switch {
+		case o == nil && (incomplete || possible(r.nodes, &form.Request)):
+			return form, nil
+		case refusal != nil:
+		case o != nil:
+			refusal = refuse(errs.Invalid, "the job %s", o().Text).WithRemedy("sinfo")
+		default:
+			refusal = refuse(errs.Invalid, "the job %s", impossible(r.nodes, &form.Request)).WithRemedy("unum nodes")
+		}
+	}
+	return nil, refusal
+}
+
+// fairShare refuses a promise with which a user would hold more than an equal share of the cluster, both at once and over
+// shareWindow. A promised job preempts and never yields, so nothing could correct that later.
+func (r *round) fairShare(c *candidate) error {
+	uid := c.sub.UID
+	if uid == 0 || r.in.Privileged {
+		return nil
+	}
+	users := map[uint32]bool{uid: true}
+	var held int64
+	var work float64 // share times nanoseconds
+	add := func(s *queuestate.Submission) {
+		size := r.size(&candidate{sub: s})
+		held, work = held+size, work+float64(size)*float64(s.Request.Time)
+	}
+	add(c.sub)
+	for i := range r.in.Queue.Submissions {
+		s := &r.in.Queue.Submissions[i]
+		if users[s.UID] = true; s.UID == uid && s.Promise != nil {
+			add(s)
+		}
+	}
+	if len(users) > 1 { // what nobody else wanted was free
+		work += r.user(uid).usage / rate(r.total) * wholeShare * float64(time.Second)
+	}
+	parts := max(len(users), 2) // another user may come
+	if fair := int64(wholeShare) / int64(parts); held <= fair || work <= float64(fair)*float64(shareWindow) {
+		return nil
+	}
+	return refuse(errs.Permission, "no deadline can be promised: with your recent and promised jobs, this one would take more than your fair share, 1/%d of the cluster over %.0f hours",
+		parts, shareWindow.Hours()).WithRemedy("shorten --time, ask for less, or submit it without a deadline")
 }
 
 // promise finds a booking for a new submission.
@@ -84,8 +149,14 @@ func (r *round) promise(s *queuestate.Submission) (*queuestate.Promise, error) {
 				WithRemedy("submit it without a deadline")
 		}
 	}
+	if o := r.hinders(s, true); o != nil {
+		return nil, refuse(errs.Unavailable, "no deadline can be promised to a job that %s", o().Text)
+	}
 	nodes := r.usable(c)
 	if len(nodes) < c.width() {
+		if _, reserved := r.reserved(c); reserved {
+			return nil, refuse(errs.Unavailable, "no deadline can be promised, because the job's nodes are reserved before it").WithRemedy("scontrol show reservation")
+		}
 		return nil, refuse(errs.Unavailable, "no deadline can be promised while the nodes that could run the job are down or drained").WithRemedy("unum nodes")
 	}
 	// Promises are spread, so that the loss of a node endangers few.
@@ -101,6 +172,9 @@ func (r *round) promise(s *queuestate.Submission) (*queuestate.Promise, error) {
 	end := after(first.start, slot(s))
 	if after(end, int64(offerTime+time.Second)) == forever {
 		return nil, refuse(errs.Invalid, "no deadline can be promised to a job with so long a time limit")
+	}
+	if err := r.fairShare(c); err != nil {
+		return nil, err
 	}
 	if end > s.Request.Deadline {
 		earliest := time.Unix(0, end).Add(offerTime + time.Second - 1).Truncate(time.Second).UnixNano()

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"sort"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -23,7 +22,7 @@ const (
 
 // candidate is something that waits for room.
 type candidate struct {
-	sub  *queuestate.Submission
+	sub  *queuestate.Submission // in its preferred form
 	user *user
 	task *task // suspended or waiting to run again; nil for the pending tasks of sub
 
@@ -31,8 +30,11 @@ type candidate struct {
 	taken uint32 // pending tasks that this round has started or claimed room for
 	ready int64  // it does not start before
 
+	whole *queuestate.Submission // not nil if it has several layouts or partitions to choose from
+	avoid []ids.Node             // where runs have failed
+
 	booking   *booking
-	limitedBy *Reason // not nil if it waits for its user's limit
+	limitedBy *Reason // not nil if it waits for its user's limit or for licences
 }
 
 // key is the ID under which Explain reports the candidate.
@@ -87,7 +89,10 @@ func (c *candidate) suits(n *node) bool {
 
 // usable reports whether the candidate could run on the node now if that were empty.
 func (c *candidate) usable(n *node) bool {
-	return (n.Status == Up || n.Status == Drained && c.suspended()) && c.suits(n)
+	if c.suspended() {
+		return (n.Status == Up || n.Status == Drained) && c.suits(n)
+	}
+	return n.Status == Up && c.suits(n) && n.reservedAgainst(c) == nil && !slices.Contains(c.avoid, n.id)
 }
 
 // need returns what the candidate would add to a node's allocation.
@@ -128,25 +133,33 @@ func (r *round) gather() {
 	subs := r.in.Queue.Submissions
 	all := make([]candidate, 0, len(subs)+len(r.tasks))
 	complete := !r.unreported(func(Node) bool { return true })
-	offer := func(c candidate) {
+	offer := func(offered candidate) {
+		all = append(all, offered)
+		c := &all[len(all)-1]
+		if obstacle := r.shape(c); obstacle != nil {
+			if r.released(&candidate{sub: c.sub, task: c.task, left: 1}) {
+				r.note(c.key(), obstacle)
+			}
+			return
+		}
 		// A held job may fit by its release, as after a restore onto a smaller cluster.
-		if (!c.sub.Held || c.sub.Promise != nil) && !r.satisfiable(&c, complete) {
+		if (!c.sub.Held || c.sub.Promise != nil) && !r.satisfiable(c, complete) {
 			return
 		}
 		promised := c.sub.Promise != nil && !c.suspended()
 		if promised { // also while it is held, because after its release it starts whatever the limit
-			r.holdFor(&c)
+			r.holdFor(c)
 		}
-		if !r.released(&c) {
+		if !r.released(c) {
 			return
 		}
-		all = append(all, c)
-		kept := &all[len(all)-1]
 		if promised {
-			r.promised = append(r.promised, kept)
+			r.promised = append(r.promised, c)
+		} else {
+			r.avoidFailures(c)
 		}
 		if c.ready <= r.now && c.left > 0 {
-			c.user.queue = append(c.user.queue, kept)
+			c.user.queue = append(c.user.queue, c)
 		}
 	}
 	for i := range r.tasks {
@@ -164,8 +177,11 @@ func (r *round) gather() {
 	}
 	namesakes, doomed := earlierNamesakes(subs), map[ids.Job]bool{}
 	for i := range subs {
-		s := &subs[i]
-		if len(s.Pending) == 0 || !r.dependenciesMet(s, namesakes, doomed) {
+		if len(subs[i].Pending) == 0 {
+			continue
+		}
+		s := r.eligible(&subs[i], namesakes[subs[i].ID], doomed)
+		if s == nil {
 			continue
 		}
 		c := candidate{sub: s, user: r.user(s.UID), left: uint32(s.Pending.Count()), ready: s.Request.Begin}
@@ -229,7 +245,11 @@ func (r *round) released(c *candidate) bool {
 	switch {
 	case c.sub.Held:
 		r.note(c.key(), func() Reason {
-			return Reason{Code: Held, Text: "is held", Advice: fmt.Sprintf("unum release %d", c.sub.ID)}
+			text := "is held"
+			if c.sub.HeldFor != "" {
+				text += ", because " + c.sub.HeldFor
+			}
+			return Reason{Code: Held, Text: text, Advice: fmt.Sprintf("unum release %d", c.sub.ID)}
 		})
 		return false
 	case c.ready > r.now:
@@ -249,89 +269,4 @@ func (r *round) released(c *candidate) bool {
 
 func atLimit(s *queuestate.Submission) Reason {
 	return Reason{Code: ArrayLimit, Text: fmt.Sprintf("waits for its own tasks, of which only %d may run at once", s.Limit)}
-}
-
-// earlierNamesakes maps each singleton that must wait to the latest earlier submission of its user and name.
-func earlierNamesakes(subs []queuestate.Submission) map[ids.Job]ids.Job {
-	type name struct {
-		uid  uint32
-		name string
-	}
-	latest := map[name]ids.Job{}
-	for i := range subs {
-		if s := &subs[i]; s.Request.Singleton {
-			latest[name{s.UID, s.Name}] = 0
-		}
-	}
-	if len(latest) == 0 {
-		return nil
-	}
-	earlier := map[ids.Job]ids.Job{}
-	for i := range subs {
-		s := &subs[i]
-		if id, wanted := latest[name{s.UID, s.Name}]; wanted {
-			if s.Request.Singleton && id != 0 {
-				earlier[s.ID] = id
-			}
-			latest[name{s.UID, s.Name}] = s.ID
-		}
-	}
-	return earlier
-}
-
-// end returns how far a job has come, and whether it is known.
-func (r *round) end(job ids.Job) (End, bool) {
-	subs := r.in.Queue.Submissions
-	i := sort.Search(len(subs), func(i int) bool { return subs[i].ID > job }) - 1
-	if i >= 0 && subs[i].ID == job {
-		return Unfinished, true
-	}
-	end, known := r.in.Ends[job]
-	if !known && i >= 0 {
-		_, known = subs[i].TaskOf(job)
-	}
-	return end, known
-}
-
-// dependenciesMet reports whether no other job keeps a submission waiting. It fails one that would wait for ever,
-// and adds it to doomed, so that a chain of dependencies does not take a round for each job.
-func (r *round) dependenciesMet(s *queuestate.Submission, namesakes map[ids.Job]ids.Job, doomed map[ids.Job]bool) bool {
-	var first ids.Job
-	open := 0
-	for _, d := range s.Request.After {
-		var why string
-		switch end, known := r.end(d.Job); {
-		case !known:
-			why = "which is unknown"
-		case d.Job == s.ID:
-			why = "which is the job itself"
-		case d.When == queuestate.AfterOK && (end == Unsuccessful || doomed[d.Job]):
-			why = "which did not succeed"
-		case end == Unfinished:
-			first, open = cmp.Or(first, d.Job), open+1
-		case end == Succeeded && d.When == queuestate.AfterNotOK:
-			why = "which had to fail but succeeded"
-		}
-		if why != "" {
-			r.fail(s.ID, Dependency, fmt.Sprintf("it depends on job %d, %s", d.Job, why))
-			doomed[s.ID] = true
-			return false
-		}
-	}
-	namesake := namesakes[s.ID]
-	if open == 0 && namesake == 0 {
-		return true
-	}
-	if r.released(&candidate{sub: s, left: 1}) {
-		r.note(s.ID, func() Reason {
-			switch open {
-			case 0:
-				return Reason{Code: Dependency, Text: fmt.Sprintf("waits for job %d, which has the same name", namesake)}
-			case 1:
-				return Reason{Code: Dependency, Text: fmt.Sprintf("waits for job %d", first)}
-			}
-			return Reason{Code: Dependency, Text: fmt.Sprintf("waits for job %d and %d more", first, open-1)}
-		})
-	}
-	return false
 }

@@ -91,7 +91,7 @@ func (r *round) predict(c *candidate, reason Reason, start int64) Reason {
 	switch {
 	case start > r.now && start != forever, start != 0 && c.booking != nil:
 		reason.Start = start
-	case reason.Code == NodesDown || c.suspended():
+	case reason.Code == NodesDown || reason.Code == Reservation || c.suspended():
 	case start == 0:
 		reason.Unsure = "too many jobs wait before it"
 	case start == forever, reason.Code == Reserved && slices.ContainsFunc(r.nodes, (*node).reservedForLong):
@@ -109,7 +109,7 @@ func (n *node) reservedForLong() bool { return n.reservation != nil && n.reserva
 
 // promisable reports whether the candidate is of a kind that may have a deadline, and preemption would make room for it.
 func (r *round) promisable(c *candidate) bool {
-	if q := &c.sub.Request; c.task != nil || len(c.sub.Array) > 0 || len(q.After) > 0 || q.Singleton || q.Deadline != 0 {
+	if q := &c.sub.Request; c.task != nil || len(c.sub.Array) > 0 || len(q.After) > 0 || q.Singleton || q.Deadline != 0 || len(q.Licenses) > 0 || q.Reservation != "" {
 		return false
 	}
 	return enough(r.nodes, c.width(), func(n *node) bool {

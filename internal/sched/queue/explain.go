@@ -53,7 +53,13 @@ func (r *round) diagnose(c *candidate) Reason {
 		return Reason{Code: Preempted, Text: text}
 	}
 	if !enough(r.nodes, k, c.usable) {
+		if reason, found := r.reserved(c); found {
+			return reason
+		}
 		return r.unavailable(c)
+	}
+	if reason, found := r.avoiding(c); found {
+		return reason
 	}
 	if b := c.booking; b != nil {
 		return Reason{Code: Resources, Text: fmt.Sprintf("waits for room, and starts on %s within %s to keep its deadline", nodeList(idsOf(b.nodes)), spanText(b.start-r.now))}

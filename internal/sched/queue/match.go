@@ -58,7 +58,7 @@ func (n *node) has(l jobstate.Label) bool {
 
 // suits reports whether the node could run a task of the request if it were empty and up.
 func (n *node) suits(q *queuestate.Request) bool {
-	if !fits(asked(q), amount{}, n.capacity) || !n.runs(q.Processor) ||
+	if !fits(asked(q), amount{}, n.capacity) || !n.runs(q.Processor) || !n.within(q) ||
 		len(q.On) > 0 && !slices.Contains(q.On, n.id) || slices.Contains(q.NotOn, n.id) {
 		return false
 	}
@@ -120,8 +120,20 @@ func impossible(all []*node, q *queuestate.Request) string {
 		return fmt.Sprintf("asks for %s, but the largest %snode, %v, has %s", what, kind, largest.id, text(size(largest)))
 	}
 
+	if short(func(n *node) bool { return n.within(q) }) {
+		var places []string
+		if len(q.Partitions) > 0 {
+			places = append(places, "partition "+strings.Join(q.Partitions, " or "))
+		}
+		if q.Reservation != "" {
+			places = append(places, "reservation "+q.Reservation)
+		}
+		return fmt.Sprintf("needs more nodes than the %d in %s", len(nodes), andList(places))
+	}
 	if short(func(n *node) bool { return len(q.On) == 0 || slices.Contains(q.On, n.id) }) {
-		if len(nodes) == 0 {
+		if len(nodes) == 0 && kind != "" {
+			return fmt.Sprintf("may run only on %s, outside its partition or reservation", nodeList(q.On))
+		} else if len(nodes) == 0 {
 			return fmt.Sprintf("may run only on %s, but the cluster has no such node", nodeList(q.On))
 		}
 		return fmt.Sprintf("asks for %d nodes, but may run only on %s", k, nodeList(idsOf(nodes)))

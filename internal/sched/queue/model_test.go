@@ -48,7 +48,7 @@ func size(cpus int, memory int64, gpus uint32) qs.Amount {
 func newCluster(t testing.TB, nodes ...qs.Amount) *cluster {
 	c := &cluster{t: t, next: 1, work: map[ids.Job]int64{}, gone: map[ids.Job]int64{}, started: map[ids.Job]int64{},
 		ended: map[ids.Job]int64{}, orders: map[qs.Want]int{}, frozen: map[ids.Job]bool{}}
-	c.Inputs = Inputs{Now: epoch, Nodes: map[ids.Node]Node{}, Ends: map[ids.Job]End{}, Users: map[uint32]string{alice: "alice", bob: "bob"}}
+	c.Inputs = Inputs{Now: epoch, Starts: c.started, Nodes: map[ids.Node]Node{}, Ends: map[ids.Job]End{}, Users: map[uint32]string{alice: "alice", bob: "bob"}}
 	for i, a := range nodes {
 		id := ids.Node(i + 1)
 		c.Queue.Capacities = append(c.Queue.Capacities, qs.Capacity{Node: id, Amount: a, Processor: "amd64"})
@@ -190,7 +190,7 @@ func (c *cluster) apply(d qs.Decision) (words []string) {
 	c.t.Helper()
 	for _, o := range d.Orders {
 		a := c.task(o.Job)
-		if o.Want == a.Want || a.Want > qs.Suspend || firm(c.owner(o.Job)) && o.Why != ownerIsBack && a.Want != qs.Suspend || o.Want != qs.Run && a.Record.State != jobstate.Running {
+		if o.Want == a.Want || a.Want > qs.Suspend || (firm(c.owner(o.Job)) || len(a.Nodes) > 1) && o.Why != ownerIsBack && a.Want != qs.Suspend || o.Want != qs.Run && a.Record.State != jobstate.Running {
 			c.t.Fatalf("order %+v for %+v", o, a.Task)
 		}
 		if o.Want == qs.Move {
@@ -218,6 +218,8 @@ func (c *cluster) apply(d qs.Decision) (words []string) {
 	for _, f := range d.Failures {
 		if s := c.owner(f.Job); c.task(f.Job) != nil {
 			c.finish(f.Job, Unsuccessful)
+		} else if len(f.Tasks) > 0 {
+			s.Drop(f.Tasks, f.Why)
 		} else {
 			s.Pending = nil
 			c.retire(s)
@@ -226,6 +228,11 @@ func (c *cluster) apply(d qs.Decision) (words []string) {
 	}
 	c.checkRoom()
 	c.checkQuotas()
+	for _, l := range Licensed(&c.Queue) {
+		if l.Count > count(amount{Resources: c.Site.Licenses}, l.Name) {
+			c.t.Fatalf("the tasks hold %+v of %+v", l, c.Site.Licenses)
+		}
+	}
 	return words
 }
 
@@ -241,17 +248,21 @@ func (c *cluster) place(start qs.Start) {
 		slices.SortFunc(c.Queue.Tasks, func(a, b qs.Active) int { return int(a.Job) - int(b.Job) })
 	}
 	a := c.task(start.Job)
-	if len(a.Nodes) > 0 || s.Held || len(start.Nodes) != int(s.Request.Nodes) || !fits(s.Request.Each, amount{}, start.Each) ||
+	layout, allowed := s.Request.Layout(len(start.Nodes))
+	if p := c.Site.Partition(start.Partition); p != nil && (p.Down || slices.ContainsFunc(start.Nodes, func(n ids.Node) bool { return !p.Has(n) })) {
+		c.t.Fatalf("start %+v in %+v", start, p)
+	}
+	if len(a.Nodes) > 0 || s.Held || !allowed || !fits(layout.Each, amount{}, start.Each) ||
 		slices.ContainsFunc(start.Nodes, func(n ids.Node) bool { return c.Nodes[n].Status != Up }) {
 		c.t.Fatalf("start %+v for %+v", start, s)
 	}
 	for _, d := range s.Request.After {
-		if c.Ends[d.Job] == Unfinished {
+		if c.Ends[d.Job] == Unfinished && d.When < qs.AfterStart && !s.Request.AnyOf {
 			c.t.Fatalf("job %d starts before job %d has ended", start.Job, d.Job)
 		}
 	}
 	a.Nodes, a.Each, a.GPUs, a.Changed, a.Record.State = start.Nodes, start.Each, start.GPUs, c.Now, jobstate.Running
-	a.Starts++
+	a.Starts, a.Partition = a.Starts+1, start.Partition
 }
 
 // checkRoom adds up the allocations by itself, so that it does not share a mistake with the scheduler.

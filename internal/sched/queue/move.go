@@ -21,7 +21,7 @@ const (
 // movable reports whether a task may be ordered to migrate. Its node may still find that it cannot.
 func (r *round) movable(t *task) bool {
 	q := &t.sub.Request
-	if !t.running() || t.Want > queuestate.Suspend || q.Exclusive || len(q.On) > 0 || len(t.Each.Resources) > 0 {
+	if !t.running() || t.Want > queuestate.Suspend || q.Exclusive || q.Interactive || len(q.On) > 0 || len(t.Each.Resources) > 0 {
 		return false
 	}
 	n := r.node(t.Nodes[0])
@@ -81,7 +81,7 @@ func (r *round) transfer(t *task, from *node) {
 		arrival := &task{Task: t.Task, sub: t.sub, user: t.user}
 		arrival.Nodes, arrival.Move = []ids.Node{to.id}, &queuestate.Transfer{To: to.id}
 		to.moving, to.tasks = true, append(to.tasks, arrival)
-		to.used, to.unseen = plus(to.used, t.Each), plus(to.unseen, t.Each)
+		to.used, to.unseen = plus(to.used, t.on(to)), plus(to.unseen, t.Each)
 	}
 }
 
@@ -192,4 +192,25 @@ func Destinations(in *Inputs, jobs []ids.Job) map[ids.Job][]ids.Node {
 		}
 	}
 	return found
+}
+
+// Room returns where a running task could go for a migration that somebody has asked for. Unlike Destinations, it leaves
+// to the task's node whether the task can move, and whether that is worth it.
+func Room(in *Inputs, job ids.Job) (nodes []ids.Node) {
+	r := newRound(in)
+	r.run()
+	i, ok := slices.BinarySearchFunc(r.tasks, job, func(t task, job ids.Job) int { return cmp.Compare(t.Job, job) })
+	if !ok || r.tasks[i].Want != queuestate.Run || !r.tasks[i].running() {
+		return nil
+	}
+	m := r.mover(&r.tasks[i])
+	if m.sub.Request.Exclusive { // its allocation is the size of its present node
+		m.sub.Request.Each = r.tasks[i].sub.Request.Each
+	}
+	for _, n := range r.open {
+		if n.hasRoom(m) && r.backfills(m, n) && r.calendarAllows(m, n, r.now) {
+			nodes = append(nodes, n.id)
+		}
+	}
+	return nodes
 }

@@ -32,6 +32,7 @@ func (r *round) vacate() {
 		})
 		order := queuestate.Order{Job: t.Job, Want: queuestate.Evict, Why: ownerIsBack}
 		switch n := r.node(id); {
+		case t.sub.Request.Interactive: // it cannot run again
 		case len(t.Nodes) > 1: // a gang can be neither suspended nor moved
 			if t.sub.Request.Preemptible {
 				r.order(order)

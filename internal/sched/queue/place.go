@@ -103,6 +103,9 @@ func (r *round) start(c *candidate, fit []*node) {
 	}
 	nodes, receipt := r.choose(c, c.job(), fit)
 	s := queuestate.Start{Job: c.job(), Nodes: idsOf(nodes), Each: c.need(nodes[0]), Receipt: receipt}
+	if p := c.sub.Request.Partitions; len(p) > 0 {
+		s.Partition = p[0]
+	}
 	gpus := count(s.Each, queuestate.GPU)
 	for _, n := range nodes {
 		need := c.need(n)
@@ -114,7 +117,7 @@ func (r *round) start(c *candidate, fit []*node) {
 		r.enterReservation(c, n)
 	}
 	r.plan.Decision.Starts = append(r.plan.Decision.Starts, s)
-	r.bytes += entryBytes + len(receipt) + len(nodes)*(1+int(gpus))*numberBytes
+	r.bytes += entryBytes + len(receipt) + len(s.Partition) + len(nodes)*(1+int(gpus))*numberBytes
 	for _, res := range s.Each.Resources {
 		r.bytes += len(res.Name) + numberBytes
 	}

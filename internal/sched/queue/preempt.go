@@ -48,7 +48,9 @@ func (t *task) heir() ids.Job {
 func (t *task) evicted() bool { return t.heir() != 0 }
 
 // firm reports whether the submission's tasks are never preempted.
-func firm(s *queuestate.Submission) bool { return s.Request.Nodes > 1 || s.Request.Deadline != 0 }
+func firm(s *queuestate.Submission) bool {
+	return s.Request.Nodes > 1 || s.Request.Deadline != 0 || s.Request.Interactive
+}
 
 // evictable reports whether an eviction keeps the work of the submission's tasks, or may discard it.
 func evictable(s *queuestate.Submission, unsavable bool) bool {
@@ -270,6 +272,7 @@ func (r *round) claim(c *candidate, nodes []*node) {
 		n.claimed = plus(n.claimed, c.need(n))
 	}
 	c.user.share += r.size(c)
+	r.licensed = plus(r.licensed, licenses(c.sub))
 	r.served(c, func() Reason {
 		return Reason{Code: Resources, Text: "waits for other jobs to leave " + nodeList(idsOf(nodes))}
 	})

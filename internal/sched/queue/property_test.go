@@ -37,6 +37,11 @@ func submitAny(c *cluster, rng *rand.Rand, earlier []ids.Job) (ids.Job, error) {
 	} else if len(earlier) > 0 && rng.IntN(5) == 0 {
 		options = append(options, depends(earlier[rng.IntN(len(earlier))], qs.AfterOK))
 	}
+	for _, o := range []option{partition("big"), partition("small", "big"), licensed(1), licensed(2), spread(3, 1)} {
+		if len(c.Site.Partitions) > 0 && rng.IntN(5) == 0 {
+			options = append(options, o)
+		}
+	}
 	return c.try(1+rng.Uint32N(3), work, options...)
 }
 
@@ -47,6 +52,10 @@ func TestRandomWorkloads(t *testing.T) {
 		faults := rng.IntN(3) == 0
 		if c.stuck = rng.IntN(4) == 0; rng.IntN(3) == 0 {
 			c.Quotas = map[uint32]Quota{alice: {Limit: qs.Holding{Jobs: 3, Amount: size(4, 9*gib, 0)}}}
+		}
+		if rng.IntN(2) == 0 {
+			c.Site = qs.Site{Partitions: []qs.Partition{{Name: "big", Nodes: []ids.Node{1, 2}}, {Name: "small", Nodes: []ids.Node{2, 3}}},
+				Licenses: []qs.Resource{{Name: "matlab", Count: 2}}}
 		}
 		var jobs []ids.Job
 		deadlines := map[ids.Job]int64{}

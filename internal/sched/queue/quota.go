@@ -127,6 +127,12 @@ func (r *round) limited(c *candidate) bool {
 	return true
 }
 
+// withinLimit is the opposite of limited for another form of a candidate, and changes nothing.
+func (r *round) withinLimit(c *candidate) bool {
+	q := c.user.quota
+	return q == nil || exceeded(q.limit, queuestate.Holding{Jobs: q.held.Jobs + q.wanted.Jobs, Amount: plus(q.held.Amount, q.wanted.Amount)}, r.holding(c)) == ""
+}
+
 // beyondLimit returns the part of its user's limit that a new submission would exceed beside held, or "".
 func (r *round) beyondLimit(s *queuestate.Submission, held queuestate.Holding) string {
 	c := &candidate{sub: s, user: r.user(s.UID)}

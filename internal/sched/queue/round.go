@@ -35,6 +35,9 @@ type round struct {
 	users []*user // in the order of their first appearance
 	byUID map[uint32]*user
 
+	licensed amount // the licences that tasks hold
+	awaited  amount // those that the first jobs which lack some need; later jobs leave them
+
 	promised []*candidate // by the start of their promise
 	reserver *candidate   // the one that has the reservation
 
@@ -50,6 +53,11 @@ type node struct {
 	id        ids.Node
 	capacity  amount
 	processor string
+
+	partitions []string                  // that it belongs to
+	divided    bool                      // the cluster has partitions
+	windows    []*queuestate.Reservation // of administrators, unless they have ended
+	now        int64
 
 	tasks     []*task
 	suspended []*task // those of tasks that were suspended in this round or before; some may have resumed
@@ -79,6 +87,8 @@ type user struct {
 	usage float64         // decayed CPU seconds
 	quota *quota          // nil: no limit
 
+	resting []ids.Node // where its tasks keep failing at once
+
 	queue     []*candidate // in the user's own order
 	yielded   int64        // when a task that still waits was last preempted; 0: none
 	fruitless int          // searches for victims that failed in this round
@@ -94,6 +104,7 @@ func newNodes(in *Inputs) []*node {
 		}
 		n.Load.Node = c.Node
 		nodes = append(nodes, &node{Node: n, id: c.Node, capacity: c.Amount, processor: c.Processor})
+		nodes[len(nodes)-1].enterSite(&in.Site, in.Now)
 	}
 	slices.SortFunc(nodes, func(a, b *node) int { return cmp.Compare(a.id, b.id) })
 	return nodes
@@ -118,6 +129,9 @@ func newRound(in *Inputs) *round {
 		if sub == nil { // its room still counts
 			sub = &queuestate.Submission{ID: a.Submission, UID: a.Record.Spec.UID}
 		}
+		if a.Placed() {
+			sub = r.asPlaced(sub, &a.Task)
+		}
 		r.tasks = append(r.tasks, task{Task: a.Task, sub: sub, user: r.user(sub.UID), given: a})
 		t := &r.tasks[len(r.tasks)-1]
 		if t.Changed > r.now+int64(minRun) { // the clock has jumped back, which must not prolong any wait
@@ -133,6 +147,7 @@ func newRound(in *Inputs) *round {
 		}
 	}
 	r.findOpen()
+	r.findResting()
 	return r
 }
 
@@ -140,8 +155,12 @@ func decay(age int64) float64 { return math.Exp2(-float64(max(age, 0)) / float64
 
 // uncharged returns the decayed CPU seconds of a running task that Inputs.Usage does not have yet.
 func (t *task) uncharged(now int64) float64 {
-	rate := float64(t.Each.CPUs)/float64(queuestate.CPU) + float64(count(t.Each, queuestate.GPU)) + float64(t.Each.Memory>>20)/memoryPerCPU
-	return rate * float64(len(t.Nodes)) * (1 - decay(now-t.Changed)) * halfLife.Seconds() / math.Ln2
+	return rate(t.Each) * float64(len(t.Nodes)) * (1 - decay(now-t.Changed)) * halfLife.Seconds() / math.Ln2
+}
+
+// rate returns the CPU seconds of usage that an amount causes in a second.
+func rate(a amount) float64 {
+	return float64(a.CPUs)/float64(queuestate.CPU) + float64(count(a, queuestate.GPU)) + float64(a.Memory>>20)/memoryPerCPU
 }
 
 func submission(q *queuestate.Queue, id ids.Job) *queuestate.Submission {
@@ -183,6 +202,9 @@ func (r *round) findOpen() {
 // occupy enters a task's allocation into the accounts of its nodes and its user.
 func (r *round) occupy(t *task) {
 	t.share = share(t.Each, r.total) * int64(len(t.Nodes))
+	if len(t.Nodes) > 0 {
+		r.licensed = plus(r.licensed, licenses(t.sub))
+	}
 	for _, id := range t.Nodes {
 		n := r.node(id)
 		if n == nil {
@@ -287,9 +309,13 @@ func (r *round) order(o queuestate.Order) {
 
 func (r *round) fail(job ids.Job, code Code, why string) {
 	r.note(job, func() Reason { return Reason{Code: code, Text: "will fail: " + why} })
+	r.drop(queuestate.Failure{Job: job, Why: why})
+}
+
+func (r *round) drop(f queuestate.Failure) {
 	if d := &r.plan.Decision; len(d.Failures) < queuestate.MaxDecision && r.bytes < decisionBytes {
-		d.Failures = append(d.Failures, queuestate.Failure{Job: job, Why: why})
-		r.bytes += entryBytes + len(why)
+		d.Failures = append(d.Failures, f)
+		r.bytes += entryBytes + len(f.Why) + 2*numberBytes*len(f.Tasks)
 	}
 }
 

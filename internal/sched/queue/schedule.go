@@ -21,6 +21,10 @@ func Schedule(in *Inputs) Plan {
 }
 
 func (r *round) run() {
+	for _, w := range r.in.Site.Reservations {
+		r.wake(w.Start)
+		r.wake(w.End)
+	}
 	r.gather()
 	r.book()
 	later := r.keepPromises()
@@ -86,21 +90,25 @@ func (r *round) serve(wanted func(*candidate) bool) {
 
 // alike reports whether a finds no room if b has found none.
 func alike(a, b *candidate) bool {
-	p, q := &a.sub.Request, &b.sub.Request
+	p, q := &cmp.Or(a.whole, a.sub).Request, &cmp.Or(b.whole, b.sub).Request
+	sameLayout := func(x, y queuestate.Layout) bool {
+		return x.Nodes == y.Nodes && x.Each.CPUs == y.Each.CPUs && x.Each.Memory == y.Each.Memory && slices.Equal(x.Each.Resources, y.Each.Resources)
+	}
 	return a.task == nil && b.task == nil && a.booking == nil && b.booking == nil && a.sub.Learned.Memory == b.sub.Learned.Memory &&
 		p.Each.CPUs == q.Each.CPUs && p.Each.Memory == q.Each.Memory && p.Nodes == q.Nodes && p.Exclusive == q.Exclusive &&
 		p.Time == q.Time && p.Priority == q.Priority && p.Processor == q.Processor && p.Preemptible == q.Preemptible &&
 		p.Checkpoints == q.Checkpoints && slices.Equal(p.Each.Resources, q.Each.Resources) && slices.Equal(p.Labels, q.Labels) &&
-		slices.Equal(p.On, q.On) && slices.Equal(p.NotOn, q.NotOn)
+		slices.Equal(p.On, q.On) && slices.Equal(p.NotOn, q.NotOn) && p.Interactive == q.Interactive && p.Reservation == q.Reservation &&
+		slices.Equal(p.Partitions, q.Partitions) && slices.Equal(p.Licenses, q.Licenses) && slices.EqualFunc(p.Layouts, q.Layouts, sameLayout)
 }
 
 // attempt finds room for the candidate's next task, and reports whether it did. If not, it may reserve some.
 func (r *round) attempt(c *candidate) bool {
-	if c.left == 0 || r.full() || r.limited(c) {
+	if c.left == 0 || r.full() || r.limited(c) || r.unlicensed(c) {
 		return false
 	}
 	if r.withoutBooking(c, func() bool {
-		return r.startInFreeRoom(c) || r.resumeElsewhere(c) || r.awaitMoves(c) || r.makeRoomByMoving(c) || r.preempt(c)
+		return r.startInAnyForm(c) || r.resumeElsewhere(c) || r.awaitMoves(c) || r.makeRoomByMoving(c) || r.preempt(c)
 	}) {
 		return true
 	}

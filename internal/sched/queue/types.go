@@ -15,11 +15,24 @@ type Inputs struct {
 	Nodes  map[ids.Node]Node // the current members
 	// Ends has the state of each job or array that a dependency names, unless it is in Queue. One that is
 	// missing from both is unknown.
-	Ends  map[ids.Job]End
-	Usage []queuestate.Usage // of the last UsageWindow
-	Users map[uint32]string  // names for messages; may be incomplete
+	Ends map[ids.Job]End
+	// Starts says when each job or array began that a dependency with AfterStart names. One that is missing has not.
+	Starts map[ids.Job]int64
+	// Arrays has each array that a dependency with AfterCorresponding names.
+	Arrays map[ids.Job]Array
+	Site   queuestate.Site
+	Usage  []queuestate.Usage // of the last UsageWindow
+	Users  map[uint32]string  // names for messages; may be incomplete
 	// Quotas has an entry for each user who has a limit and a submission, including the one that Admit is given.
 	Quotas map[uint32]Quota
+	// Privileged says that an administrator makes the submission that Admit is given.
+	Privileged bool
+}
+
+// Array is how far the tasks of an array have come. The sets have task numbers.
+type Array struct {
+	Submission        queuestate.Submission
+	Completed, Failed queuestate.Ranges // Failed has all other ends
 }
 
 // Quota is a user's limit.
@@ -92,4 +105,12 @@ const (
 	NodesDown  Code = "nodes-down" // the nodes that could run it are down or drained
 	UserLimit  Code = "user-limit" // its user's other jobs hold as much as the user may
 	Preempted  Code = "preempted"  // it is suspended
+
+	PartitionDown    Code = "partition-down"
+	PartitionMissing Code = "partition-missing" // its partition is gone, or has no nodes that could run it
+	PartitionTime    Code = "partition-time-limit"
+	PartitionNodes   Code = "partition-node-limit"
+	Licenses         Code = "licenses"
+	Reservation      Code = "reservation" // its own is not in force, or another has the nodes
+	BadNodes         Code = "bad-nodes"   // it avoids the free nodes, because runs have failed there
 )
