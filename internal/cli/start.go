@@ -136,7 +136,7 @@ func (s *starting) load() (node.Config, error) {
 	}
 	c := node.Config{Without: lost, Peer: s.peer, Role: s.role, Dir: l.Dir, Mount: l.Mount, Addr: l.Addr, Share: l.Share, Metrics: l.Metrics, Labels: l.Labels, JobOutput: int64(l.JobOutput),
 		CacheSize: int64(l.CacheSize), WeakLink: l.WeakLink, ConsoleAddr: l.ConsoleAddr, Gateways: l.Gateways, Names: l.Names, Disks: l.Disks,
-		JobSubnet: l.JobSubnet, Resources: l.Resources, Lend: l.Lend, Power: l.Power, Settings: l.Values(), Build: version(), Socket: socket.Path(), Log: logger(l.Settings, s.logTo), ClockFile: os.Getenv("UNUM_CLOCK_FILE")}
+		JobSubnet: l.JobSubnet, Resources: l.Resources, MailCommand: l.MailCommand, Lend: l.Lend, Power: l.Power, Settings: l.Values(), Build: version(), Socket: socket.Path(), Log: logger(l.Settings, s.logTo), ClockFile: os.Getenv("UNUM_CLOCK_FILE")}
 	if c.Hostname, err = os.Hostname(); err != nil {
 		return c, err
 	}

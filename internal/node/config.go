@@ -56,6 +56,8 @@ type Config struct {
 	WeakLink time.Duration
 	// Resources overrides or adds to the capacity that the node detects.
 	Resources queuestate.Amount
+	// MailCommand has the words of the command that sends mail about queued jobs. It may be empty.
+	MailCommand string
 	// Lend says when the node runs guest jobs.
 	Lend lend.Rule
 	// Power says how the node sleeps, and how it wakes others.

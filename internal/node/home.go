@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -19,6 +20,10 @@ func (n *Node) openHome(shelf *checkpoint.Store) {
 		Resolve: n.catalog.ByName, Members: n.tracker.Running, Host: n.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf,
 		Here: j.manager, Outages: j.judge, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: n.catalog.Patience, Degraded: n.lacksLoads,
 		Crowding: func(service string, job ids.Job) map[ids.Node]int { return n.svc.controller.Crowding(service, job) },
+		KeepRoom: func(ctx context.Context, job ids.Job, to ids.Node) (func(error), error) {
+			return j.queue.KeepRoom(ctx, job, to)
+		},
+		NoRoom:   func(job ids.Job) []ids.Node { return j.queue.NoRoom(job) },
 		RunsJobs: func(p ids.Node) bool { return p == n.id || n.catalog.Known()[p].Role == state.RoleStore }})
 	j.judge.Home = j.home
 	j.home.Register(n.ctl)

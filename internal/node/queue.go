@@ -1,6 +1,7 @@
 package node
 
 import (
+	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -18,6 +19,7 @@ func (n *Node) openQueue(shelf *checkpoint.Store) {
 		Self: n.id, Log: n.part("queue"), Clock: cfg.Clock, RPC: n.ep, State: n.state, Cluster: n.catalog, Scheduler: j.scheduler,
 		Registry: j.registry, Home: j.home, Files: shelf, Resolve: n.catalog.ByName, Down: n.down, People: f.people.Map,
 		RequireAdmin: n.callers.RequireAdmin, Secure: jobFiles{f.tree, f}.Secure, CheckSecrets: secret.Check,
+		DoAsCaller: n.callers.Do, MailCommand: strings.Fields(cfg.MailCommand),
 	})
 	j.queue.Register(n.calls)
 	api.RegisterImagesServer(n.calls, &imageserver.Server{State: n.state, Home: j.home})

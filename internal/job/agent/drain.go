@@ -55,6 +55,10 @@ type Drain struct {
 	Tied bool
 	// Yield has the node kill the jobs that then run again elsewhere; for Kill.
 	Yield func(context.Context) error
+	// Allocations returns the queued jobs that have an allocation on the node, and Release ends the run of one, for Kill.
+	// Both may be nil.
+	Allocations func() ([]jobstate.Job, error)
+	Release     func(context.Context, ids.Job) error
 	// Say is told a line for each thing that happens, by the caller's goroutine.
 	Say func(string)
 }
@@ -74,9 +78,13 @@ func ErrDrained(n ids.Node) error {
 }
 
 // shut returns why this node does not start a command because it is drained, or nil. Root may
-// name it all the same: that is how a machine is looked after.
+// name it all the same: that is how a machine is looked after. A drain waits for allocations, so their
+// steps start too.
 func (m *Manager) shut(l *proto.Launch) error {
 	if m.cfg.Drained == nil || !m.cfg.Drained() || l.Pinned && l.UID == 0 {
+		return nil
+	}
+	if l.Allocation != 0 && m.cfg.Allocated != nil && m.cfg.Allocated(l.Allocation, l.UID, m.cfg.Self) {
 		return nil
 	}
 	if l.Blind {
@@ -98,6 +106,7 @@ type evacuee struct {
 	why     string    // its last move has failed
 	spared  bool
 	present bool // at the last look
+	holds   bool // it has an allocation on the node, and runs on another
 }
 
 // outcome is how a move of a drain has ended.
@@ -173,6 +182,20 @@ func (d *draining) look(ctx context.Context) error {
 	if !d.Going {
 		list.Jobs = append(list.Jobs, d.h.Borrowers(ctx, d.Node)...)
 	}
+	var allocations []jobstate.Job
+	if d.Allocations != nil {
+		var err error
+		if allocations, err = d.Allocations(); err != nil {
+			return err
+		}
+	}
+	var holders []ids.Job
+	for _, r := range allocations { // the job stands for its steps
+		list.Jobs = slices.DeleteFunc(list.Jobs, func(j proto.JobInfo) bool { return j.Record.Local.Allocation == r.ID })
+		if r.Node != d.Node && !slices.ContainsFunc(list.Jobs, func(j proto.JobInfo) bool { return j.Record.ID == r.ID }) {
+			list.Jobs, holders = append(list.Jobs, proto.JobInfo{Record: r}), append(holders, r.ID)
+		}
+	}
 	for _, e := range d.jobs {
 		e.present = false
 	}
@@ -185,12 +208,16 @@ func (d *draining) look(ctx context.Context) error {
 			d.jobs = slices.Insert(d.jobs, i, &evacuee{spared: r.ID == d.Spare || d.looked && (roots || d.Going)})
 		}
 		e := d.jobs[i]
-		e.rec, e.present, e.moved = r, true, false
+		e.rec, e.present, e.moved, e.holds = r, true, false, slices.Contains(holders, r.ID)
 		if j.Moving == "" {
 			e.doubt = nil
 		}
 		switch {
 		case e.spared:
+		case e.holds:
+			d.stay(e, fmt.Sprintf("it has an allocation on %v until it ends", d.Node))
+		case r.Local.Allocation != 0:
+			d.stay(e, fmt.Sprintf("it is part of job %d", r.Local.Allocation))
 		case r.Node != d.Node:
 			d.stay(e, fmt.Sprintf("it runs on %v with the files of %v, and would end without them", r.Node, d.Node))
 		case r.Local.Replica.Replaced():
@@ -266,7 +293,7 @@ func (d *draining) stay(e *evacuee, why string) {
 // begin begins the moves that are due, those of jobs that were tried least first.
 func (d *draining) begin(ctx context.Context) {
 	due := slices.DeleteFunc(slices.Clone(d.jobs), func(e *evacuee) bool {
-		return e.moving || e.spared || e.rec.Local.Replica.Replaced() || e.rec.Node != d.Node || proto.IsWorker(&e.rec) || administers(&e.rec) || d.Going && d.bound(e) || !e.termed.IsZero() || time.Now().Before(e.next)
+		return e.moving || e.spared || e.rec.Local.Replica.Replaced() || e.rec.Local.Allocation != 0 || e.rec.Node != d.Node || proto.IsWorker(&e.rec) || administers(&e.rec) || d.Going && d.bound(e) || !e.termed.IsZero() || time.Now().Before(e.next)
 	})
 	slices.SortStableFunc(due, func(a, b *evacuee) int { return a.tries - b.tries })
 	for _, e := range due[:min(len(due), drainMoves-d.moves)] {
@@ -324,6 +351,8 @@ func (d *draining) end(ctx context.Context) {
 		var err error
 		line := fmt.Sprintf("%s is sent %s", e, unix.SignalName(signal))
 		switch {
+		case e.holds:
+			err, line = d.Release(ctx, e.rec.ID), fmt.Sprintf("%s is ended, and runs again if it allows that", e)
 		case e.rec.Spec.Restart && d.moves > 0:
 			continue // Yield is for all of them
 		case e.rec.Spec.Restart:

@@ -46,7 +46,7 @@ func (h *Home) Migrate(ctx context.Context, w Wish) (migrate.Moved, error) {
 			return errs.E(errs.NotFound, "", "", "the job is %v", rec.State)
 		}
 		if w.To != 0 {
-			if moved, err = h.migrate(ctx, rec.Node, w); errors.As(err, new(migrate.TargetError)) {
+			if moved, err = h.migrateWithRoom(ctx, rec, w); errors.As(err, new(migrate.TargetError)) {
 				return errs.Wrap(err, "", "node "+h.nodeName(w.To))
 			}
 			return err
@@ -71,11 +71,14 @@ func (h *Home) cheapest(ctx context.Context, w Wish) (migrate.Moved, error) {
 	d.UID, d.Argv, d.Cwd, d.Not, d.Memory = r.Spec.UID, r.Spec.Argv, r.Spec.Cwd, []ids.Node{r.Node}, max(d.Memory, uint64(info.RSS))
 	d.Processor = proto.ProcessorOf(&d)
 	var declined []string
+	if h.cfg.NoRoom != nil {
+		d.Not = append(d.Not, h.cfg.NoRoom(w.Job)...)
+	}
 	for range maxOffers {
 		if w.To, w.Receipt, err = h.cfg.Place(ctx, d); err != nil {
 			break
 		}
-		moved, err := h.migrate(ctx, r.Node, w)
+		moved, err := h.migrateWithRoom(ctx, r, w)
 		if !errors.As(err, new(migrate.TargetError)) {
 			return moved, err
 		}
@@ -85,6 +88,20 @@ func (h *Home) cheapest(ctx context.Context, w Wish) (migrate.Moved, error) {
 		return migrate.Moved{}, errs.E(errs.Busy, "", "", "there is no other node that could take it").WithRemedy("unum nodes")
 	}
 	return migrate.Moved{}, errs.E(errs.Busy, "", "", "no other node accepted it (%s)", strings.Join(declined, "; "))
+}
+
+// migrateWithRoom is migrate within the queue's allocations. The job's node refuses a user who may not move the job.
+func (h *Home) migrateWithRoom(ctx context.Context, r *jobstate.Job, w Wish) (migrate.Moved, error) {
+	if h.cfg.KeepRoom == nil || w.To == r.Node || w.UID != 0 && w.UID != r.Spec.UID {
+		return h.migrate(ctx, r.Node, w)
+	}
+	done, err := h.cfg.KeepRoom(ctx, w.Job, w.To)
+	if err != nil {
+		return migrate.Moved{}, migrate.TargetError{Err: err}
+	}
+	moved, err := h.migrate(ctx, r.Node, w)
+	done(err)
+	return moved, err
 }
 
 func (h *Home) migrate(ctx context.Context, from ids.Node, w Wish) (migrate.Moved, error) {

@@ -63,6 +63,8 @@ type ManagerConfig struct {
 	Accept func(jobstate.Demand) error
 	// Drained reports whether this node starts only what root names it for. Nil: it never is.
 	Drained func() bool
+	// Allocated reports whether a user's queued job has an allocation on a node. Nil: none has.
+	Allocated func(job ids.Job, uid uint32, n ids.Node) bool
 	// Secrets returns the values of a user's secrets. Nil: there are none.
 	Secrets func(owner uint32, names []string) (map[string][]byte, error)
 	// Socket, when set, becomes UNUM_SOCKET of the programs started here.

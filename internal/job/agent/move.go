@@ -24,7 +24,12 @@ func (j *job) transfer(ctx context.Context, t *queuestate.Task, src *TaskSource)
 		return errNotNow // the replica is behind
 	}
 	var err error
-	if b := (movable{j}).Batch(); b != nil && b.Immobile != "" {
+	if t.Move.Until != 0 { // the order only keeps room for a migration that somebody else begins
+		if j.m.cfg.Clock.Wall().UnixNano() < t.Move.Until {
+			return errNotNow
+		}
+		err = errs.E(errs.Timeout, "", "", "the requested migration has not taken place")
+	} else if b := (movable{j}).Batch(); b != nil && b.Immobile != "" {
 		err = errs.E(errs.NotSupported, "", "", "%s", b.Immobile)
 	} else if err = j.resume(); errs.Has(err, errs.Stale) {
 		return err

@@ -124,6 +124,7 @@ func (f *TaskFollower) steer(j *job, t *queuestate.Active) (again bool) {
 		j.order(arrived, &f.src)
 	default:
 		j.order(t.Task, &f.src)
+		return !j.retime(&t.Task)
 	}
 	return false
 }
@@ -228,7 +229,9 @@ func (f *TaskFollower) newJob(t *queuestate.Active) (*job, error) {
 		return nil, err
 	}
 	l.Job, l.Blind, l.Batch = t.Job, false, cmp.Or(l.Batch, &proto.Batch{})
-	l.Limits = jobstate.Limits{MilliCPUs: int64(t.Each.CPUs), Memory: s.Request.Each.Memory, Urgent: s.Promise != nil}
+	layout, _ := s.Request.Layout(len(t.Nodes))
+	l.Name, l.Timeout = cmp.Or(s.Name, l.Name), s.Request.Time // an update may have changed them
+	l.Limits = jobstate.Limits{MilliCPUs: int64(t.Each.CPUs), Memory: layout.Each.Memory, Urgent: s.Promise != nil}
 	l.Wants = cmp.Or(l.Wants, &jobstate.Demand{Labels: s.Request.Labels, NotOn: s.Request.NotOn, Memory: uint64(l.Limits.Memory)})
 	switch {
 	case len(t.Nodes) > 1:
@@ -254,6 +257,11 @@ func (f *TaskFollower) describe(t *queuestate.Active, s *queuestate.Submission, 
 		Hosts: []string{f.src.Host(f.m.cfg.Self)}, CPUs: int64(max((t.Each.CPUs+queuestate.CPU-1)/queuestate.CPU, 1)), Memory: l.Limits.Memory,
 		GPUs: t.GPUs, HasGPUs: f.src.HasGPUs(), Starts: max(t.Starts, 1),
 		Input: string(b.Input), Output: [2]string{string(b.Output[0]), string(b.Output[1])}, Append: b.Append, Slurm: b.Slurm, PBS: b.PBS}
+	layout, _ := s.Request.Layout(len(t.Nodes))
+	d.Layout, d.Partition, d.Reservation = layout.Env, t.Partition, s.Request.Reservation
+	for _, r := range s.Request.Licenses {
+		d.Licenses = append(d.Licenses, fmt.Sprintf("%s:%d", r.Name, r.Count))
+	}
 	for _, n := range t.Nodes[min(len(t.Nodes), 1):] {
 		d.Hosts = append(d.Hosts, f.src.Host(n))
 	}

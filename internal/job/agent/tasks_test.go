@@ -200,7 +200,7 @@ func TestTaskStop(t *testing.T) {
 
 func TestTaskSuspend(t *testing.T) {
 	q := newQueuedTask(t, "trap 'exit 7' USR1; "+idleScript)
-	q.launch.Timeout = int64(time.Hour)
+	q.sub.Request.Time = int64(time.Hour)
 	q.suspend(q.start())
 	left := q.only().meta().Left
 	if err := q.kill(q.Job, int32(unix.SIGUSR1)); err != nil {
@@ -279,7 +279,7 @@ func TestTaskGivenUp(t *testing.T) {
 
 func TestTaskTimeLimit(t *testing.T) {
 	q := newQueuedTask(t, "trap 'echo warned >>heard' USR2; trap 'exit 0' TERM; "+idleScript)
-	q.launch.Timeout, q.launch.Batch = int64(time.Hour), &proto.Batch{Signal: int(unix.SIGUSR2), Before: int64(time.Minute), ScriptOnly: true}
+	q.sub.Request.Time, q.launch.Batch = int64(time.Hour), &proto.Batch{Signal: int(unix.SIGUSR2), Before: int64(time.Minute), ScriptOnly: true}
 	j := q.start()
 	leave := func(d time.Duration) {
 		j.mu.Lock()

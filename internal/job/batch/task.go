@@ -30,6 +30,10 @@ type Task struct {
 	HasGPUs bool       // the first node has some, whether or not the task does
 	Starts  uint32     // including this one
 
+	Partition, Reservation string   // may be empty
+	Licenses               []string // NAME:COUNT
+	Layout                 []string // KEY=value: the variables that depend on the number of its nodes
+
 	Input  string    // pattern; "": none
 	Output [2]string // patterns for stdout and stderr, as in proto.Batch
 	Append bool
@@ -86,6 +90,8 @@ func (t *Task) variables() []variable {
 		{"SLURM_JOB_ID", t.Slurm, t.Job},
 		{"SLURM_JOBID", t.Slurm, t.Job},
 		{"SLURM_JOB_USER", t.Slurm, t.userName()},
+		{"SLURM_JOB_RESERVATION", t.Slurm && t.Reservation != "", t.Reservation},
+		{"SLURM_JOB_LICENSES", t.Slurm && len(t.Licenses) > 0, strings.Join(t.Licenses, ",")},
 		{"SLURM_ARRAY_JOB_ID", t.Slurm && array, a.ID},
 		{"SLURM_ARRAY_TASK_ID", t.Slurm && array, a.Index},
 		{"SLURM_ARRAY_TASK_MIN", t.Slurm && array, a.Min},
@@ -112,6 +118,18 @@ func (t *Task) variables() []variable {
 		{"PBS_ARRAY_INDEX", t.PBS && array, a.Index},
 		{"PBS_ARRAYID", t.PBS && array, a.Index},
 		{nodeFileVariable, false, nil}, // the launcher sets it
+	}
+	if t.Slurm && t.Name != "" { // the submitter has set these too, but an update or the scheduler may have changed them
+		vars = append(vars, variable{"SLURM_JOB_NAME", true, t.Name})
+	}
+	if t.Partition != "" {
+		vars = append(vars, variable{"SLURM_JOB_PARTITION", t.Slurm, t.Partition}, variable{"PBS_QUEUE", t.PBS, t.Partition})
+	}
+	for _, entry := range t.Layout {
+		name, value, _ := strings.Cut(entry, "=")
+		if !slices.ContainsFunc(vars, func(v variable) bool { return v.name == name }) {
+			vars = append(vars, variable{name, true, value})
+		}
 	}
 	if gpus[0] != "" || t.HasGPUs {
 		vars = append(vars, variable{"CUDA_VISIBLE_DEVICES", true, gpus[0]})

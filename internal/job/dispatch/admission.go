@@ -2,10 +2,12 @@ package dispatch
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -52,6 +54,12 @@ func (g *Registry) Admit(ctx context.Context, a agent.Admission) (release func(s
 		return nil, errs.E(errs.NoQuorum, "", "", "cannot check your limit of %v: too few storage nodes answer", limit).WithRemedy("unum status")
 	}
 	return nil, errs.Wrap(err, "check your limit", "")
+}
+
+// Allocated reports whether the local replica shows a user's task with an allocation on a node.
+func (g *Registry) Allocated(job ids.Job, uid uint32, n ids.Node) bool {
+	a, err := g.state.View().Task(job)
+	return err == nil && a.Record.Spec.UID == uid && slices.Contains(a.Nodes, n)
 }
 
 // propose sends a claim or a release. It outlasts the caller, because a claim whose outcome is unknown blocks the user's room.

@@ -14,6 +14,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -146,10 +148,38 @@ func (dr *Drainer) Drain(ctx context.Context, d agent.Drain) (left []ids.Job, er
 		_, err := dr.cfg.RPC.Call(ctx, d.Node, methodYield, nil, nil, nil)
 		return err
 	}
+	d.Allocations, d.Release = func() ([]jobstate.Job, error) { return dr.allocations(d.Node) }, dr.release
 	if left, err = dr.cfg.Home.Drain(ctx, d); ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
 	return left, err
+}
+
+// allocations returns the records of the tasks that have an allocation on a node.
+func (dr *Drainer) allocations(n ids.Node) (jobs []jobstate.Job, err error) {
+	tasks, err := dr.cfg.State.View().Tasks()
+	for i := range tasks {
+		if slices.Contains(tasks[i].Nodes, n) {
+			jobs = append(jobs, tasks[i].Record)
+		}
+	}
+	return jobs, err
+}
+
+// release requeues a task, or cancels one that must not run again.
+func (dr *Drainer) release(ctx context.Context, job ids.Job) error {
+	s, err := dr.cfg.State.View().Submission(job)
+	if err != nil {
+		return err
+	}
+	c := queuestate.Change{Op: queuestate.OpRequeue, Job: job, Why: "one of its nodes was drained"}
+	if s.Request.NoRestart {
+		c.Op = queuestate.OpCancel
+	}
+	ctx, cancel := context.WithTimeout(ctx, MarkLimit)
+	defer cancel()
+	_, err = dr.cfg.State.Do(ctx, state.QueueCommand(queuestate.Command{Change: &c}))
+	return err
 }
 
 // canEvacuate reports whether this node has jobs and another node could take them.

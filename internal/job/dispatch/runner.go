@@ -25,6 +25,7 @@ type RunnerConfig struct {
 	Host    func(ids.Node) string
 	// Capacity returns what this node offers to the queue, or false if that is not known yet. It must not block.
 	Capacity func() (queuestate.Capacity, bool)
+	Mail     bool // this node has a command to send mail
 }
 
 // Runner is a node's side of the batch queue. It declares the node's capacity, and has the manager follow the tasks in
@@ -69,7 +70,8 @@ func (rn *Runner) declare(ctx context.Context) time.Duration {
 	if allowed, err := v.QueueRules(); !known || !allowed || err != nil {
 		return runnerRetry
 	}
-	own.Node = rn.cfg.Self
+	site, _ := v.SiteRules()
+	own.Node, own.Mail = rn.cfg.Self, rn.cfg.Mail && site
 	stored, err := v.Capacities()
 	if err == nil && !slices.ContainsFunc(stored, func(c queuestate.Capacity) bool { return sameCapacity(&c, &own) }) {
 		_, err = rn.cfg.State.Do(ctx, state.QueueCommand(queuestate.Command{Capacity: &own}))
@@ -82,7 +84,7 @@ func (rn *Runner) declare(ctx context.Context) time.Duration {
 
 func sameCapacity(a, b *queuestate.Capacity) bool {
 	x, y := &a.Amount, &b.Amount
-	return a.Node == b.Node && a.Processor == b.Processor && x.CPUs == y.CPUs && x.Memory == y.Memory && slices.Equal(x.Resources, y.Resources)
+	return a.Node == b.Node && a.Processor == b.Processor && a.Mail == b.Mail && x.CPUs == y.CPUs && x.Memory == y.Memory && slices.Equal(x.Resources, y.Resources)
 }
 
 // follow passes the tasks to the manager after each change of the replica.

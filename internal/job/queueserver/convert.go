@@ -23,15 +23,15 @@ import (
 // request returns the demands of a submission, without its dependencies.
 func (s *Server) request(req *api.SubmitRequest) (r queuestate.Request, err error) {
 	r = queuestate.Request{
-		Each:  queuestate.Amount{CPUs: cmp.Or(queuestate.CPUs(req.Each.GetMilliCpus()), queuestate.CPU), Memory: req.Each.GetMemoryBytes()},
-		Nodes: max(req.Nodes, 1), Exclusive: req.Exclusive, Time: int64(req.Time.AsDuration()), Labels: labels(req.Labels),
-		Singleton: req.Singleton, Priority: req.Priority, Retries: req.Retries, NoRestart: req.NoRestart, Preemptible: req.Preemptible,
-		Checkpoints: req.CheckpointEvery.AsDuration() != 0,
+		Each: amountOf(req.Each), Nodes: max(req.Nodes, 1), Exclusive: req.Exclusive, Time: int64(req.Time.AsDuration()), Labels: labels(req.Labels),
+		Singleton: req.Singleton, Priority: req.Priority, Retries: req.Retries, NoRestart: req.NoRestart || req.Interactive, Preemptible: req.Preemptible,
+		Checkpoints: req.CheckpointEvery.AsDuration() != 0, Interactive: req.Interactive,
+		Licenses: counts(req.Licenses), Reservation: req.Reservation, AnyOf: req.AfterAnyOf && len(req.After) > 0,
 	}
 	r.Processor = cmp.Or(jobapi.ProcessorOf(r.Labels), s.cfg.Scheduler.Processor)
-	for _, name := range slices.Sorted(maps.Keys(req.Each.GetResources())) {
-		if n := req.Each.Resources[name]; n > 0 {
-			r.Each.Resources = append(r.Each.Resources, queuestate.Resource{Name: name, Count: n})
+	for _, l := range req.Layouts {
+		if !r.Checkpoints && req.Deadline == nil { // a gang has no checkpoints, and a promise is for particular nodes
+			r.Layouts = append(r.Layouts, queuestate.Layout{Nodes: l.Nodes, Each: amountOf(l.Each), Env: l.Env})
 		}
 	}
 	if r.On, err = s.resolve(req.On); err != nil {
@@ -52,10 +52,37 @@ func (s *Server) request(req *api.SubmitRequest) (r queuestate.Request, err erro
 	switch {
 	case r.Checkpoints && (r.Nodes > 1 || len(r.Each.Resources) > 0):
 		err = errs.E(errs.Invalid, "", "", "a job with several nodes or named resources cannot be checkpointed")
+	case r.Interactive && (len(req.Array) > 0 || r.Checkpoints || r.Preemptible || r.Retries > 0):
+		err = errs.E(errs.Invalid, "", "", "an interactive job cannot be an array, have checkpoints or run again")
 	case req.Signal < 0 || req.Signal > maxSignal || req.SignalBefore.AsDuration() < 0:
 		err = errs.E(errs.Invalid, "", "", "signal %d at %v before the time limit: want a signal from 1 to %d and a time that is not negative", req.Signal, req.SignalBefore.AsDuration(), maxSignal)
 	}
 	return r, err
+}
+
+// amountOf returns a demand. GPUs of a type count as GPUs too.
+func amountOf(a *api.Amount) queuestate.Amount {
+	return queuestate.Amount{CPUs: cmp.Or(queuestate.CPUs(a.GetMilliCpus()), queuestate.CPU), Memory: a.GetMemoryBytes(),
+		Resources: queuestate.WithGPUs(counts(a.GetResources()))}
+}
+
+func counts(m map[string]uint32) (out []queuestate.Resource) {
+	for _, name := range slices.Sorted(maps.Keys(m)) {
+		if m[name] > 0 {
+			out = append(out, queuestate.Resource{Name: name, Count: m[name]})
+		}
+	}
+	return out
+}
+
+func countsToAPI(list []queuestate.Resource) (out map[string]uint32) {
+	if len(list) > 0 {
+		out = map[string]uint32{}
+	}
+	for _, r := range list {
+		out[api.Text(r.Name)] = r.Count
+	}
+	return out
 }
 
 // maxSignal is Linux's highest signal number.
@@ -128,14 +155,7 @@ func rangesToAPI(in queuestate.Ranges) (out []*api.IndexRange) {
 }
 
 func amountToAPI(a queuestate.Amount) *api.Amount {
-	out := &api.Amount{MilliCpus: int64(a.CPUs), MemoryBytes: a.Memory}
-	if len(a.Resources) > 0 {
-		out.Resources = map[string]uint32{}
-	}
-	for _, r := range a.Resources {
-		out.Resources[api.Text(r.Name)] = r.Count
-	}
-	return out
+	return &api.Amount{MilliCpus: int64(a.CPUs), MemoryBytes: a.Memory, Resources: countsToAPI(a.Resources)}
 }
 
 // instant returns a time in Unix nanoseconds, or 0 for none.

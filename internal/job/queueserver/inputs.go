@@ -21,6 +21,7 @@ const usageAge = time.Second
 // reader collects the scheduler's inputs, and caches what is final or changes slowly. The zero value is ready.
 type reader struct {
 	ends    map[ids.Job]queue.End
+	arrays  map[ids.Job]queue.Array
 	usage   []queuestate.Usage
 	usageAt clock.Instant
 
@@ -36,6 +37,9 @@ func (r *reader) inputs(s *Server, v state.View) (*queue.Inputs, error) {
 	q, err := s.queue.Read(v)
 	in := &queue.Inputs{Now: s.now(), Policy: s.cfg.Cluster.Policy(), Seed: uint64(clock.Now()), Queue: q, Nodes: s.nodes()}
 	if err != nil {
+		return nil, err
+	}
+	if in.Site, _, err = v.Site(); err != nil {
 		return nil, err
 	}
 	if r.noteReleases(in); len(q.Submissions) == 0 {
@@ -59,8 +63,81 @@ func (r *reader) inputs(s *Server, v state.View) (*queue.Inputs, error) {
 			return nil, err
 		}
 	}
-	in.Ends, err = r.dependencies(v, q.Submissions)
-	return in, err
+	if in.Ends, err = r.dependencies(v, q.Submissions); err != nil {
+		return nil, err
+	}
+	return in, r.addProgress(in, v)
+}
+
+// addProgress adds what the dependencies on starts and on corresponding tasks need to know.
+func (r *reader) addProgress(in *queue.Inputs, v state.View) error {
+	in.Starts, in.Arrays = map[ids.Job]int64{}, map[ids.Job]queue.Array{}
+	seen := map[queuestate.Dependency]bool{}
+	for i := range in.Queue.Submissions {
+		s := &in.Queue.Submissions[i]
+		for _, d := range s.Request.After {
+			if d.Delay = 0; d.When < queuestate.AfterStart || len(s.Pending) == 0 || seen[d] {
+				continue
+			}
+			seen[d] = true
+			t, err := lookup(v, d.Job)
+			switch {
+			case errs.Has(err, errs.NotFound): // a job of unum run has started; its record may be gone
+				j, _ := v.Job(d.Job)
+				in.Starts[d.Job], err = j.Start, nil
+			case err != nil:
+			case d.When == queuestate.AfterCorresponding && t.array:
+				in.Arrays[d.Job], err = progressOf(v, &t.sub, in.Queue.Tasks, r.arrays[d.Job].Failed)
+			case d.When == queuestate.AfterStart:
+				if at, has := t.began(); has {
+					in.Starts[d.Job] = at
+				}
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	r.arrays = in.Arrays
+	return nil
+}
+
+// progressOf sorts the ended tasks of an array. It reads their records only if more have failed than in an earlier result.
+func progressOf(v state.View, sub *queuestate.Submission, tasks []queuestate.Active, failed queuestate.Ranges) (_ queue.Array, err error) {
+	one := func(job ids.Job) queuestate.Range {
+		task, _ := sub.TaskOf(job)
+		return queuestate.Range{First: task, Last: task, Step: 1}
+	}
+	open := slices.Clone(sub.Pending)
+	for i := range tasks {
+		if tasks[i].Submission == sub.ID {
+			open = append(open, one(tasks[i].Job))
+		}
+	}
+	_, ended := queuestate.Ranges{{Last: sub.Tasks() - 1, Step: 1}}.Split(open.Union(nil))
+	if ended.Count()-failed.Count() != uint64(sub.Completed) {
+		failed = slices.Clone(sub.Dropped)
+		var completed queuestate.Ranges
+		err = v.Records(sub, func(r queuestate.Record) bool {
+			if r.Outcome == queuestate.Completed {
+				completed = append(completed, one(r.Job))
+			} else {
+				failed = append(failed, one(r.Job))
+			}
+			return true
+		})
+		// A restored array has no records of earlier tasks. If some of those failed, none counts as completed.
+		if failed = failed.Union(nil); ended.Count()-failed.Count() != uint64(sub.Completed) {
+			return queue.Array{Submission: *sub, Completed: completed.Union(nil), Failed: failedBeside(ended, completed)}, err
+		}
+	}
+	_, completed := ended.Split(failed)
+	return queue.Array{Submission: *sub, Completed: completed, Failed: failed}, err
+}
+
+func failedBeside(ended, completed queuestate.Ranges) queuestate.Ranges {
+	_, failed := ended.Split(completed.Union(nil))
+	return failed
 }
 
 // noteReleases tells the scheduler when tasks have left their nodes, whose load samples may still show their memory.

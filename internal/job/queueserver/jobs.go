@@ -46,14 +46,18 @@ func (j *jobs) Kill(ctx context.Context, req *api.KillRequest) (*api.KillRespons
 	}
 	sig := syscall.Signal(req.Signal)
 	switch lethal := sig == syscall.SIGINT || sig == syscall.SIGHUP || sig == syscall.SIGQUIT; {
+	case req.Target != api.KillRequest_DEFAULT && len(running) == 0:
+		return nil, errs.E(errs.Busy, "", "", "job %s is not running", t.name())
+	case req.Target != api.KillRequest_DEFAULT:
+		return &api.KillResponse{}, j.signal(ctx, running, req)
 	case sig == syscall.SIGTERM, sig == syscall.SIGKILL, lethal && len(running) == 0:
 		err := j.s.change(ctx, &t, queuestate.OpCancel, nil)
 		if err == nil && sig == syscall.SIGKILL {
-			j.signal(ctx, running, req.Signal) // without the grace period; their nodes end them in any case
+			j.signal(ctx, running, req) // without the grace period; their nodes end them in any case
 		}
 		return &api.KillResponse{}, err
 	case len(running) > 0:
-		return &api.KillResponse{}, j.signal(ctx, running, req.Signal)
+		return &api.KillResponse{}, j.signal(ctx, running, req)
 	case sig != 0:
 		return nil, errs.E(errs.Busy, "", "", "job %s is not running; until it does, it accepts only signals that terminate it, such as TERM", t.name())
 	}
@@ -75,9 +79,9 @@ func (j *jobs) running(t *target) (out []ids.Job, err error) {
 }
 
 // signal signals each job, and returns the first error other than that one of several has just ended.
-func (j *jobs) signal(ctx context.Context, running []ids.Job, sig int32) (first error) {
+func (j *jobs) signal(ctx context.Context, running []ids.Job, req *api.KillRequest) (first error) {
 	for _, id := range running {
-		if _, err := j.JobsServer.Kill(ctx, &api.KillRequest{Job: uint64(id), Signal: sig}); len(running) == 1 || !errs.Has(err, errs.NotFound) {
+		if _, err := j.JobsServer.Kill(ctx, &api.KillRequest{Job: uint64(id), Signal: req.Signal, Target: req.Target, Step: req.Step}); len(running) == 1 || !errs.Has(err, errs.NotFound) {
 			first = cmp.Or(first, err)
 		}
 	}

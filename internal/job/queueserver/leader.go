@@ -31,8 +31,13 @@ const (
 	proposeLimit = 5 * time.Second
 )
 
-// Run schedules the queue while this node leads the cluster state.
+// Run schedules the queue and sends its mail while this node leads the cluster state.
 func (s *Server) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		s.cfg.State.Loops().Run(ctx, leader.Loop{Name: "mail", Begin: func(*sync.WaitGroup) leader.Round { return s.newPostman().round }})
+	})
 	s.cfg.State.Loops().Run(ctx, leader.Loop{Name: "queue", Changed: s.cfg.State.Changed, Begin: s.beginTerm})
 	return nil
 }
@@ -130,6 +135,7 @@ const methodPromise = "queue.promise"
 type promiseRequest struct {
 	Submit   queuestate.Submit `cbor:"1,keyasint"`
 	TestOnly bool              `cbor:"2,keyasint,omitempty"`
+	Admin    bool              `cbor:"3,keyasint,omitempty"` // the submitter is an administrator
 }
 
 // promiseRetry is the first pause before the leader is asked again for a promise. It doubles up to roundEvery.
@@ -184,6 +190,7 @@ func (s *Server) servePromise(ctx context.Context, _ ids.Node, b, _ []byte) (any
 	if err != nil {
 		return nil, nil, err
 	}
+	in.Privileged = req.Admin
 	if sub.Promise, err = queue.Admit(in, sub); err != nil || req.TestOnly {
 		return ids.Job(0), nil, s.wakeForPromise(ctx, in, sub, spare, err)
 	}

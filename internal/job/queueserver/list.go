@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/grpc"
 	protobuf "google.golang.org/protobuf/proto"
@@ -16,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/dispatch"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 
@@ -36,7 +38,7 @@ func (s *Server) List(req *api.ListQueueRequest, out grpc.ServerStreamingServer[
 			part, size = &api.ListQueueResponse{}, 0
 			return out.Send(full)
 		})
-		l.uids = req.Uids
+		l.uids, l.steps = req.Uids, req.Steps
 		if len(req.Jobs) > 0 {
 			return l.named(req.Jobs)
 		}
@@ -54,6 +56,7 @@ type lister struct {
 	v      state.View
 	people idmap.Map
 	uids   []uint32 // local IDs; empty: all users
+	steps  bool
 	emit   func(*api.QueueEntry) error
 
 	in      *queue.Inputs // nil until load
@@ -204,7 +207,8 @@ func (l *lister) entry(sub *queuestate.Submission, job ids.Job) *api.QueueEntry 
 		Uid: l.people.ToLocal.Of(idmap.User, sub.UID), User: api.Text(l.people.Name(idmap.User, sub.UID)),
 		Name: api.Text(sub.Name), Argv: sub.Argv, Cwd: sub.Cwd, Stdout: sub.Output[0], Stderr: sub.Output[1],
 		Each: amountToAPI(r.Each), NodeCount: r.Nodes, TimeLimit: durationToAPI(r.Time), Priority: r.Priority,
-		Deadline: timeToAPI(r.Deadline), Submitted: timeToAPI(sub.Submitted)}
+		Deadline: timeToAPI(r.Deadline), Submitted: timeToAPI(sub.Submitted), Begin: timeToAPI(r.Begin), AfterAnyOf: r.AnyOf, Singleton: r.Singleton,
+		Licenses: countsToAPI(r.Licenses), Reservation: api.Text(r.Reservation), Mail: mailToAPI(sub.Mail), NoRestart: r.NoRestart, Interactive: r.Interactive}
 	if task, ok := sub.TaskOf(job); ok && len(sub.Array) > 0 {
 		e.Index = new(sub.Array.At(task))
 	}
@@ -214,10 +218,34 @@ func (l *lister) entry(sub *queuestate.Submission, job ids.Job) *api.QueueEntry 
 	for _, tag := range sub.Tags {
 		e.Tags[api.Text(tag.Key)] = api.Text(tag.Value)
 	}
+	setPartition(e, strings.Join(r.Partitions, ","))
 	for _, d := range r.After {
-		e.After = append(e.After, &api.Dependency{Job: uint64(d.Job), Condition: api.Dependency_Condition(d.When)})
+		e.After = append(e.After, &api.Dependency{Job: uint64(d.Job), Condition: api.Dependency_Condition(d.When), Delay: durationToAPI(d.Delay)})
 	}
 	return e
+}
+
+func setPartition(e *api.QueueEntry, name string) {
+	if name == "" {
+		return
+	}
+	if e.Tags == nil {
+		e.Tags = map[string]string{}
+	}
+	e.Tags[partitionTag] = api.Text(name)
+}
+
+// placed adds what an entry has from its task's placement.
+func (l *lister) placed(e *api.QueueEntry, nodes []ids.Node, each queuestate.Amount, partition string, steps []jobstate.Step) {
+	e.Each, e.Nodes, e.NodeCount = amountToAPI(each), l.hosts(nodes), max(e.NodeCount, uint32(len(nodes)))
+	if setPartition(e, partition); !l.steps {
+		return
+	}
+	for _, s := range steps {
+		e.Steps = append(e.Steps, &api.Step{Number: s.Number, Name: api.Text(s.Name), State: api.Step_State(s.State), Tasks: s.Tasks, Cpus: s.CPUs,
+			NodeCount: s.NodeCount, Nodes: l.hosts(s.Nodes), Start: timeToAPI(s.Start), End: timeToAPI(s.End), Code: s.Code, Signal: s.Signal,
+			Cpu: durationToAPI(s.CPU), PeakBytes: s.Peak})
+	}
 }
 
 func explain(e *api.QueueEntry, why queue.Reason) {
@@ -248,7 +276,8 @@ func (l *lister) active(sub *queuestate.Submission, a *queuestate.Active) *api.Q
 	if a.Want != queuestate.Suspend {
 		ran += max(l.in.Now-a.Changed, 0)
 	}
-	e.Each, e.Nodes, e.Start, e.Elapsed = amountToAPI(a.Each), l.hosts(a.Nodes), timeToAPI(a.Start), durationToAPI(ran)
+	l.placed(e, a.Nodes, a.Each, a.Partition, a.Record.Steps)
+	e.Start, e.Elapsed = timeToAPI(a.Start), durationToAPI(ran)
 	switch {
 	case a.Want == queuestate.Suspend:
 		e.State = api.QueueEntry_SUSPENDED
@@ -270,7 +299,7 @@ var finalStates = map[queuestate.Outcome]api.QueueEntry_State{
 func (l *lister) finished(sub *queuestate.Submission, r *queuestate.Record) *api.QueueEntry {
 	e := l.entry(sub, r.Job)
 	if len(r.Nodes) > 0 {
-		e.Each, e.Nodes = amountToAPI(r.Each), l.hosts(r.Nodes)
+		l.placed(e, r.Nodes, r.Each, r.Partition, r.Steps)
 	}
 	e.State, e.Text, e.Code, e.Signal, e.Starts = finalStates[r.Outcome], api.Text(r.Text), r.Code, r.Signal, r.Starts
 	e.Start, e.End, e.Elapsed, e.Cpu, e.PeakBytes = timeToAPI(r.Start), timeToAPI(r.End), durationToAPI(r.Ran), durationToAPI(r.CPU), r.Peak
@@ -295,11 +324,39 @@ func (s *Server) Nodes(ctx context.Context, _ *api.QueueNodesRequest) (*api.Queu
 			if n, ok := nodes[c.Node]; ok {
 				resp.Nodes = append(resp.Nodes, &api.QueueNode{Node: uint64(c.Node), Host: api.Text(s.host(c.Node)), Labels: n.Labels,
 					Status:   map[queue.Status]string{queue.Up: "up", queue.Drained: "drained", queue.Reclaimed: "reserved", queue.Down: "down"}[n.Status],
-					Capacity: amountToAPI(c.Amount), Allocated: amountToAPI(allocated[c.Node])})
+					Capacity: amountToAPI(c.Amount), Allocated: allocatedToAPI(allocated[c.Node], c.Amount), Reason: api.Text(s.nodeReason(v, &c))})
 			}
 		}
 		return err
 	})
+}
+
+// allocatedToAPI counts all allocated GPUs under their type, also those of jobs that asked for none in particular.
+func allocatedToAPI(allocated, capacity queuestate.Amount) *api.Amount {
+	out := amountToAPI(allocated)
+	for _, r := range capacity.Resources {
+		if n := out.Resources[queuestate.GPU]; n > 0 && queuestate.IsGPUType(r.Name) {
+			out.Resources[api.Text(r.Name)] = n
+		}
+	}
+	return out
+}
+
+// nodeReason returns why a node is drained, or for whom it rests.
+func (s *Server) nodeReason(v state.View, c *queuestate.Capacity) string {
+	if k, err := v.Get(dispatch.DrainKey(c.Node)); err == nil {
+		return string(state.Cut(k.Value, state.MaxText))
+	}
+	var users []string
+	for _, streak := range c.Streaks {
+		if streak.Rests(s.now()) {
+			users = append(users, s.userName(streak.UID))
+		}
+	}
+	if len(users) == 0 {
+		return ""
+	}
+	return "rests after quick failures of jobs of " + strings.Join(users, ", ")
 }
 
 // userName returns a user's name for a message.

@@ -2,7 +2,9 @@ package queueserver
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -26,12 +28,7 @@ func (s *Server) Destinations(jobs []ids.Job) map[ids.Job][]ids.Node {
 
 // Move has the queue migrate a task, and waits for the outcome. Class Busy: the queue has no room for it there.
 func (s *Server) Move(ctx context.Context, job ids.Job, to ids.Node, receipt []byte, why string) error {
-	leader, _ := s.cfg.State.Group().Leader()
-	if leader == 0 {
-		return errs.E(errs.Busy, "", "", "the queue has no leader")
-	}
-	order := queuestate.Order{Job: job, Want: queuestate.Move, Why: why, Move: &queuestate.Transfer{To: to, Receipt: receipt}}
-	if _, err := s.cfg.RPC.Call(ctx, leader, methodMove, order, nil, nil); err != nil {
+	if err := s.orderMove(ctx, job, queuestate.Transfer{To: to, Receipt: receipt}, why); err != nil {
 		return err
 	}
 	if err := s.sync(ctx); err != nil {
@@ -56,6 +53,62 @@ func (s *Server) Move(ctx context.Context, job ids.Job, to ids.Node, receipt []b
 	})
 }
 
+func (s *Server) orderMove(ctx context.Context, job ids.Job, to queuestate.Transfer, why string) error {
+	leader, _ := s.cfg.State.Group().Leader()
+	if leader == 0 {
+		return errs.E(errs.Busy, "", "", "the queue has no leader")
+	}
+	_, err := s.cfg.RPC.Call(ctx, leader, methodMove, queuestate.Order{Job: job, Want: queuestate.Move, Why: why, Move: &to}, nil, nil)
+	return err
+}
+
+// keepRoomFor is how long the queue keeps room for a migration that has not begun, in case its requester has died.
+const keepRoomFor = 30 * time.Second
+
+// needsRoom reports whether a job is a running task that could migrate. The node of any other refuses that itself.
+func (s *Server) needsRoom(job ids.Job) bool {
+	t, err := s.read(job)
+	a, q := t.active, &t.sub.Request
+	return err == nil && a != nil && len(a.Nodes) == 1 && a.Want != queuestate.Suspend && len(a.Each.Resources) == 0 && len(q.On) == 0 && !q.Interactive
+}
+
+// NoRoom returns the nodes on which the queue has no room for a job, according to the local replica.
+func (s *Server) NoRoom(job ids.Job) (nodes []ids.Node) {
+	if !s.needsRoom(job) {
+		return nil
+	}
+	in, err := s.inputs(new(reader))
+	if err != nil { // KeepRoom decides
+		return nil
+	}
+	room := queue.Room(in, job)
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(in.Nodes)), func(n ids.Node) bool { return slices.Contains(room, n) })
+}
+
+// KeepRoom has the queue allocate a node for a job that the caller then migrates there. The caller passes the outcome to
+// done. Class Busy: the queue has no room for it there.
+func (s *Server) KeepRoom(ctx context.Context, job ids.Job, to ids.Node) (done func(failure error), err error) {
+	if current, _ := s.cfg.State.View().SiteRules(); !current || !s.needsRoom(job) { // an older node would migrate it itself
+		return func(error) {}, nil
+	}
+	c, cancel := context.WithTimeout(ctx, 2*proposeLimit)
+	defer cancel()
+	if err := s.orderMove(c, job, queuestate.Transfer{To: to, Until: s.now() + int64(keepRoomFor)}, "it was asked to move"); err != nil {
+		return nil, errs.E(errs.Busy, "", "", "%s", errs.Line(err)) // the job has certainly stayed
+	}
+	return func(failure error) {
+		if failure == nil || errs.Has(failure, errs.Unavailable) || ctx.Err() != nil { // it may still be moving; its node gives the room back
+			return
+		}
+		ctx, cancel := context.WithTimeout(ctx, proposeLimit)
+		defer cancel()
+		c := queuestate.Change{Op: queuestate.OpUnmovable, Job: job, Why: errs.Line(failure)}
+		if _, err := s.cfg.State.Do(ctx, state.QueueCommand(queuestate.Command{Change: &c})); err != nil {
+			s.cfg.Log.Debug("cannot give back the room for a migration", "job", uint64(job), "err", err)
+		}
+	}, nil
+}
+
 func (s *Server) serveMove(ctx context.Context, _ ids.Node, b, _ []byte) (any, []byte, error) {
 	var o queuestate.Order
 	if err := wire.Unmarshal(b, &o); err != nil {
@@ -73,7 +126,15 @@ func (s *Server) serveMove(ctx context.Context, _ ids.Node, b, _ []byte) (any, [
 	if err != nil {
 		return nil, nil, err
 	}
-	if !slices.Contains(queue.Destinations(in, []ids.Job{o.Job})[o.Job], o.Move.To) {
+	var room []ids.Node
+	if o.Move.Until == 0 {
+		room = queue.Destinations(in, []ids.Job{o.Job})[o.Job]
+	} else if a, err := s.cfg.State.View().Task(o.Job); err == nil && a.Want == queuestate.Move {
+		return nil, nil, errs.E(errs.Busy, "", "", "it is moving to %v", a.Move.To)
+	} else {
+		room = queue.Room(in, o.Job)
+	}
+	if !slices.Contains(room, o.Move.To) {
 		return nil, nil, errs.E(errs.Busy, "", "", "the queue has no room for job %d on %v", o.Job, o.Move.To)
 	}
 	return nil, nil, s.decide(ctx, &queuestate.Decision{Epoch: in.Queue.Epoch, Orders: []queuestate.Order{o}})

@@ -1,6 +1,7 @@
 package queueserver
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -16,7 +17,7 @@ func (s *Server) Prepare(ctx context.Context, req *api.SubmitRequest) (*queuesta
 	if len(req.Script) > 0 || len(req.After) > 0 || req.Begin != nil || req.Deadline != nil || req.Priority > 0 {
 		return nil, errs.E(errs.Invalid, "", "", "a repeated job cannot have a stored script, dependencies, a start time, a deadline or a priority above 0")
 	}
-	sub, l, err := s.build(ctx, req)
+	sub, l, err := s.build(ctx, req, new([]string))
 	if err != nil {
 		return nil, err
 	}
@@ -25,7 +26,10 @@ func (s *Server) Prepare(ctx context.Context, req *api.SubmitRequest) (*queuesta
 	if err := checkSize(cmd); err != nil {
 		return nil, err
 	}
-	return cmd, s.admit(ctx, *sub)
+	if site, err := s.cfg.State.View().SiteRules(); err != nil || !site && (&queuestate.Command{Submit: cmd}).Needs() > queuestate.Rules {
+		return nil, cmp.Or(err, errOlderNodes)
+	}
+	return cmd, s.admit(ctx, sub)
 }
 
 func checkSize(c *queuestate.Submit) error {

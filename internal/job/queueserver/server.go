@@ -1,6 +1,6 @@
 // Package queueserver is the daemon's side of the batch queue. It serves the Queue service of the control API, extends
 // the Jobs service to jobs that have no record yet or no longer have one, and runs the scheduler while this node leads
-// the cluster state.
+// the cluster state. The leader also has the mail about jobs sent.
 //
 // The cluster state holds the whole queue (package queuestate), so this package keeps nothing that a new leader would
 // need. Package queue makes every decision, and dispatch.Runner carries it out on the chosen node.
@@ -51,6 +51,10 @@ type Config struct {
 	People func() idmap.Map
 	// RequireAdmin refuses a caller of the control API who is not an administrator.
 	RequireAdmin func(ctx context.Context, what string) error
+	// DoAsCaller applies a command in the name of the caller of the control API.
+	DoAsCaller func(context.Context, state.Command) (*state.Result, error)
+	// MailCommand is a program and its arguments, which sends the message on its standard input. It may be empty.
+	MailCommand []string
 	// CheckSecrets refuses names of secrets that a user does not have.
 	CheckSecrets func(v state.View, owner uint32, names []string) error
 	// Secure makes this node's writes to the shared file system durable.
@@ -74,6 +78,7 @@ func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, deciding: make(chan struct{}, 1)}
 	cfg.RPC.Handle(methodPromise, s.servePromise)
 	cfg.RPC.Handle(methodMove, s.serveMove)
+	cfg.RPC.Handle(methodMail, s.serveMail)
 	return s
 }
 

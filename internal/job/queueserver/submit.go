@@ -34,7 +34,8 @@ func (s *Server) Submit(ctx context.Context, req *api.SubmitRequest) (*api.Submi
 	ctx, cancel := context.WithTimeout(ctx, submitLimit)
 	defer cancel()
 	began := clock.Now()
-	sub, l, err := s.build(ctx, req)
+	resp := &api.SubmitResponse{}
+	sub, l, err := s.build(ctx, req, &resp.Remarks)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +45,7 @@ func (s *Server) Submit(ctx context.Context, req *api.SubmitRequest) (*api.Submi
 	if sub.Request.After, err = s.dependencies(ctx, req.After); err != nil {
 		return nil, err
 	}
-	if err := s.admit(ctx, *sub); err != nil {
+	if err := s.admit(ctx, sub); err != nil {
 		return nil, err
 	}
 	if len(req.Script) > 0 && !req.TestOnly {
@@ -65,11 +66,16 @@ func (s *Server) Submit(ctx context.Context, req *api.SubmitRequest) (*api.Submi
 	}
 	var id ids.Job
 	if sub.Request.Deadline != 0 {
-		id, err = s.promise(ctx, promiseRequest{Submit: cmd, TestOnly: req.TestOnly})
+		ask := promiseRequest{Submit: cmd, TestOnly: req.TestOnly}
+		if id, err = s.promise(ctx, ask); errs.Has(err, errs.Permission) && s.cfg.RequireAdmin(ctx, "exceed the fair share with a deadline") == nil {
+			ask.Admin = true
+			id, err = s.promise(ctx, ask)
+		}
 	} else if !req.TestOnly {
 		id, err = s.propose(ctx, &cmd)
 	}
-	return &api.SubmitResponse{Job: uint64(id)}, err
+	resp.Job = uint64(id)
+	return resp, err
 }
 
 func (s *Server) propose(ctx context.Context, c *queuestate.Submit) (ids.Job, error) {
@@ -81,7 +87,8 @@ func (s *Server) propose(ctx context.Context, c *queuestate.Submit) (ids.Job, er
 }
 
 // build checks a request and returns its submission, without dependencies, and its launch specification, without the script.
-func (s *Server) build(ctx context.Context, req *api.SubmitRequest) (*queuestate.Submission, *proto.Launch, error) {
+// It adds to remarks what the submitter should know.
+func (s *Server) build(ctx context.Context, req *api.SubmitRequest, remarks *[]string) (*queuestate.Submission, *proto.Launch, error) {
 	sub := &queuestate.Submission{Home: s.cfg.Self, Name: req.Name, Argv: jobstate.CutArgv(req.Argv, queuestate.ShownArgv), Cwd: req.Cwd,
 		Limit: req.ArrayLimit, Output: [2][]byte{req.Stdout, req.Stderr}, Tags: labels(req.Tags), Program: programOf(req), Held: req.Held}
 	var err error
@@ -119,11 +126,16 @@ func (s *Server) build(ctx context.Context, req *api.SubmitRequest) (*queuestate
 	if err := s.addSecrets(ctx, l, req.Secrets); err != nil {
 		return nil, nil, err
 	}
+	sub.UID = l.UID
+	if err := s.applySite(ctx, sub, req, remarks); err != nil {
+		return nil, nil, err
+	}
+	l.Timeout = sub.Request.Time
 	l.Restart = &jobstate.Demand{Labels: sub.Request.Labels, NotOn: sub.Request.NotOn, Memory: uint64(sub.Request.Each.Memory)}
 	l.Wants = l.Restart
 	l.Batch = &proto.Batch{Output: sub.Output, Input: req.Stdin, Append: req.Append, Slurm: req.SlurmVariables, PBS: req.PbsVariables,
-		Signal: int(req.Signal), Before: int64(req.SignalBefore.AsDuration()), ScriptOnly: req.SignalScriptOnly}
-	if sub.UID = l.UID; l.Root != nil && l.Root.Processor != "" {
+		Signal: int(req.Signal), Before: int64(req.SignalBefore.AsDuration()), ScriptOnly: req.SignalScriptOnly, Interactive: req.Interactive}
+	if l.Root != nil && l.Root.Processor != "" {
 		sub.Request.Processor = l.Root.Processor
 	} else if l.Program.IsWasm() {
 		sub.Request.Processor = "" // only a label restricts it
@@ -144,8 +156,9 @@ func programOf(req *api.SubmitRequest) uint64 {
 	return h.Sum64()
 }
 
-// admit refuses a submission that no node could ever run.
-func (s *Server) admit(ctx context.Context, sub queuestate.Submission) (refusal error) {
+// admit refuses a submission that no node could ever run. If it has a deadline, admit chooses its partition.
+func (s *Server) admit(ctx context.Context, submitted *queuestate.Submission) (refusal error) {
+	sub := *submitted
 	sub.Request.Deadline = 0 // the leader decides on that
 	wait, cancel := context.WithTimeout(ctx, capacityWait)
 	defer cancel()
@@ -157,6 +170,9 @@ func (s *Server) admit(ctx context.Context, sub queuestate.Submission) (refusal 
 		if refusal = addQuota(&in, s.cfg.State.View(), sub.UID); refusal != nil {
 			return true, nil
 		}
+		if in.Site, _, refusal = s.cfg.State.View().Site(); refusal != nil {
+			return true, nil
+		}
 		expected := false
 		for id, n := range in.Nodes {
 			if !slices.ContainsFunc(in.Queue.Capacities, func(c queuestate.Capacity) bool { return c.Node == id }) {
@@ -166,6 +182,10 @@ func (s *Server) admit(ctx context.Context, sub queuestate.Submission) (refusal 
 		}
 		if _, refusal = queue.Admit(&in, &sub); len(in.Nodes) == 0 {
 			refusal = errs.E(errs.Unavailable, "", "", "no node has declared its capacity yet").WithRemedy("unum status")
+		}
+		if refusal == nil && submitted.Request.Deadline != 0 {
+			form, _ := queue.FirstForm(&in, &sub) // Admit has found one
+			submitted.Request.Partitions = form.Request.Partitions
 		}
 		return refusal == nil || !expected, nil
 	})
@@ -205,8 +225,8 @@ func (s *Server) dependencies(ctx context.Context, after []*api.Dependency) ([]q
 }
 
 func dependency(v state.View, a *api.Dependency) (queuestate.Dependency, error) {
-	d := queuestate.Dependency{Job: ids.Job(a.Job), When: queuestate.Condition(a.Condition)}
-	if a.Condition < api.Dependency_OK || a.Condition > api.Dependency_NOT_OK {
+	d := queuestate.Dependency{Job: ids.Job(a.Job), When: queuestate.Condition(a.Condition), Delay: int64(a.Delay.AsDuration())}
+	if a.Condition < api.Dependency_OK || a.Condition > api.Dependency_CORRESPONDING {
 		return d, errs.E(errs.Invalid, "", "", "unknown condition %d of a dependency", a.Condition)
 	}
 	if a.Index != nil {
@@ -250,19 +270,26 @@ func (s *Server) Change(ctx context.Context, req *api.ChangeQueueRequest) (*api.
 
 // change proposes a change for the caller of the control API.
 func (s *Server) change(ctx context.Context, t *target, op queuestate.Op, indexes queuestate.Ranges) error {
-	c := queuestate.Change{Op: op, Job: t.id, Indexes: indexes, By: t.sub.UID}
-	p := api.Peer(ctx)
-	if p.UID != c.By && !slices.Contains(p.Also, c.By) {
-		if err := s.cfg.RequireAdmin(ctx, "change another user's job"); errs.Has(err, errs.Permission) {
-			return errs.E(errs.Permission, "", "", "job %s belongs to another user", t.name())
-		} else if err != nil {
-			return err
-		}
-		c.By = 0
+	by, err := s.actor(ctx, t)
+	if err != nil {
+		return err
 	}
+	c := queuestate.Change{Op: op, Job: t.id, Indexes: indexes, By: by}
 	if verb := map[queuestate.Op]string{queuestate.OpCancel: "cancelled", queuestate.OpRequeue: "requeued"}[op]; verb != "" {
-		c.Why = verb + " by " + s.userName(p.UID)
+		c.Why = verb + " by " + s.userName(api.Peer(ctx).UID)
 	}
-	_, err := s.cfg.State.Do(ctx, state.QueueCommand(queuestate.Command{Change: &c}))
+	_, err = s.cfg.State.Do(ctx, state.QueueCommand(queuestate.Command{Change: &c}))
 	return err
+}
+
+// actor returns the owner's UID if the caller of the control API owns a job, and 0 for an administrator. It refuses others.
+func (s *Server) actor(ctx context.Context, t *target) (uint32, error) {
+	if p := api.Peer(ctx); p.UID == t.sub.UID || slices.Contains(p.Also, t.sub.UID) {
+		return t.sub.UID, nil
+	}
+	err := s.cfg.RequireAdmin(ctx, "change another user's job")
+	if errs.Has(err, errs.Permission) {
+		err = errs.E(errs.Permission, "", "", "job %s belongs to another user", t.name())
+	}
+	return 0, err
 }

@@ -1,6 +1,7 @@
 package queueserver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -27,6 +28,17 @@ func (t *target) finished() bool {
 		return t.sub.Finished()
 	}
 	return t.dropped || t.record != nil
+}
+
+// began returns when the task, or the last task of the array, was first placed or was dropped.
+func (t *target) began() (at int64, has bool) {
+	switch {
+	case t.active != nil:
+		return t.active.Start, true
+	case t.record != nil:
+		return t.record.Start, true
+	}
+	return cmp.Or(t.sub.Begun, t.sub.Submitted), t.dropped || len(t.sub.Pending) == 0
 }
 
 // lookup finds a job ID in one view. Class NotFound: it is not the queue's, or has left the history.

@@ -52,6 +52,8 @@ type Settings struct {
 	Power     Power
 	Disks     Disks
 
+	MailCommand string // words, of which the first is an absolute path; empty: none
+
 	ConsoleAddr string // host:port; empty: none
 	Gateways    Gateways
 	Names       Names
@@ -162,7 +164,9 @@ func keys() []key {
 			func(s *Settings) *[]string { return &s.Disks.Retire }),
 		{"resources", "NAME=AMOUNT,...", "what this node offers to the queue, such as cpus=8,mem=32GiB,gpu=2,matlab=3; CPUs, memory and GPUs are detected unless given", kindList,
 			func(s *Settings) string { return formatResources(s.Resources) },
-			func(s *Settings, v string) (err error) { s.Resources, err = ParseResources(v); return err }},
+			setResources},
+		{"mail-command", "COMMAND", "program and arguments with which this node sends mail about queued jobs, such as /usr/sbin/sendmail -t -i; it gets the message on standard input, without a shell", kindText,
+			func(s *Settings) string { return s.MailCommand }, setMailCommand},
 		{"lend", "RULE", "when this node runs queued jobs and those of other nodes: always, or a list such as idle=10m,19:00-07:00", kindList,
 			func(s *Settings) string { return s.Lend.String() },
 			func(s *Settings, v string) (err error) { s.Lend, err = lend.Parse(v); return err }},

@@ -33,10 +33,14 @@ func ParseResources(text string) (a queuestate.Amount, err error) {
 		}
 		name, value, _ := strings.Cut(part, "=")
 		name, value = strings.TrimSpace(name), strings.TrimSpace(value)
+		plain := name
+		if queuestate.IsGPUType(name) {
+			plain = name[len(queuestate.GPU)+1:]
+		}
 		switch {
-		case name == "" || value == "":
+		case plain == "" || value == "":
 			err = fmt.Errorf("%q is not name=amount", part)
-		case len(name) > maxResourceName || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "":
+		case len(name) > maxResourceName || strings.Trim(plain, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "":
 			err = fmt.Errorf("resource %q: a name has at most %d lower-case letters, digits, - and _", name, maxResourceName)
 		case misspelt[name] != "":
 			err = fmt.Errorf("resource %q: did you mean %s?", name, misspelt[name])
@@ -54,6 +58,23 @@ func ParseResources(text string) (a queuestate.Amount, err error) {
 	return a, nil
 }
 
+// setResources reads what a node offers. A type of GPUs applies to all that it has, and implies their number.
+func setResources(s *Settings, text string) error {
+	a, err := ParseResources(text)
+	var gpus []queuestate.Resource
+	for _, r := range a.Resources {
+		if r.Name == queuestate.GPU || queuestate.IsGPUType(r.Name) {
+			gpus = append(gpus, r)
+		}
+	}
+	if len(gpus) > 2 || len(gpus) == 2 && (gpus[0].Name != queuestate.GPU || gpus[0].Count != gpus[1].Count) {
+		return fmt.Errorf("%s and %s: all GPUs of a node must have one type; write only gpu:TYPE=COUNT", gpus[0].Name, gpus[1].Name)
+	}
+	a.Resources = queuestate.WithGPUs(a.Resources)
+	s.Resources = a
+	return err
+}
+
 func addResource(a *queuestate.Amount, name, value string) error {
 	if name == "mem" {
 		size, err := units.ParseSize(value)
@@ -64,10 +85,10 @@ func addResource(a *queuestate.Amount, name, value string) error {
 		return nil
 	}
 	least, most := uint64(0), uint64(maxCount)
-	switch name {
-	case "cpus":
+	switch {
+	case name == "cpus":
 		least = 1
-	case queuestate.GPU:
+	case name == queuestate.GPU || queuestate.IsGPUType(name):
 		most = maxGPUs
 	}
 	n, err := strconv.ParseUint(value, 10, 32)

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"strings"
@@ -32,6 +33,29 @@ func TestBadResources(t *testing.T) {
 	} {
 		if _, err := ParseResources(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", text, err, want)
+		}
+	}
+}
+
+func TestGPUTypes(t *testing.T) {
+	var s Settings
+	for range 2 { // what unum config prints is accepted again
+		if err := setResources(&s, cmp.Or(formatResources(s.Resources), "gpu:a100=2")); err != nil || formatResources(s.Resources) != "gpu=2,gpu:a100=2" {
+			t.Errorf("%+v, %v", s.Resources, err)
+		}
+	}
+	for _, text := range []string{"gpu:a100=1,gpu:t4=1", "gpu=3,gpu:a100=2", "gpu:=1", "gpu:a:b=1", "fpga:x=1"} {
+		if setResources(&s, text) == nil {
+			t.Errorf("%q is accepted", text)
+		}
+	}
+}
+
+func TestMailCommandHasNoShell(t *testing.T) {
+	var s Settings
+	for text, ok := range map[string]bool{"": true, " /usr/sbin/sendmail  -t -i": true, "sendmail": false, "/bin/cat >> /tmp/mail": false, "/bin/x 'a b'": false} {
+		if err := setMailCommand(&s, text); (err == nil) != ok {
+			t.Errorf("%q: %v", text, err)
 		}
 	}
 }

@@ -1,0 +1,135 @@
+package queueserver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
+)
+
+// This file applies the cluster's terms to a job as it is submitted or updated: who may use what, and the defaults.
+
+// partitionTag has the partitions that a job names, separated by commas.
+const partitionTag = "partition"
+
+var errOlderNodes error = errs.E(errs.NotSupported, "", "", "this is available once all storage nodes run this release").
+	WithRemedy("unum nodes; upgrade or remove the others")
+
+// applySite gives a new submission its partitions, its mail and its defaults.
+func (s *Server) applySite(ctx context.Context, sub *queuestate.Submission, req *api.SubmitRequest, remarks *[]string) error {
+	v, q, caller := s.cfg.State.View(), &sub.Request, api.Peer(ctx)
+	if req.Tags[partitionTag] != "" || q.Reservation != "" || len(q.Licenses) > 0 {
+		s.sync(ctx) // they may have been defined just now
+	}
+	site, _, err := v.Site()
+	if err != nil {
+		return err
+	}
+	if current, err := v.SiteRules(); err != nil {
+		return err
+	} else if !current {
+		q.Layouts = nil // the first one is as good as it was for the older release
+	}
+	if q.Partitions, err = choosePartitions(&site, req.Tags[partitionTag], caller); err != nil {
+		return err
+	}
+	if len(q.Partitions) > 0 {
+		first := site.Partition(q.Partitions[0])
+		q.Time = cmp.Or(q.Time, first.DefaultTime, first.MaxTime)
+		sub.Tags = slices.DeleteFunc(sub.Tags, func(l jobstate.Label) bool { return l.Key == partitionTag })
+	} else if req.Tags[partitionTag] != "" {
+		*remarks = append(*remarks, "the cluster has no partitions, so --partition has no effect")
+	}
+	if err := mayReserve(&site, q.Reservation, caller); err != nil {
+		return err
+	}
+	capacities, err := v.Capacities()
+	if err != nil {
+		return err
+	}
+	sub.Mail = s.mailOf(req.Mail, sub, capacities, remarks)
+	if limit, err := v.Limit(sub.UID); err == nil && limitMemory(q, limit, capacities) { // an unusable limit lets no job start
+		*remarks = append(*remarks, fmt.Sprintf("your memory is limited, so without --mem the job may use %s on each node", units.Bytes(uint64(q.Each.Memory))))
+	}
+	return nil
+}
+
+// choosePartitions returns those of a list of partitions that accept the caller's job, or the default for an empty list.
+// While the cluster has none, it accepts any list and returns nothing.
+func choosePartitions(site *queuestate.Site, list string, caller socket.Cred) (chosen []string, refusal error) {
+	if len(site.Partitions) == 0 {
+		return nil, nil
+	}
+	names := strings.FieldsFunc(list, func(r rune) bool { return r == ',' || r == ' ' })
+	var all []string
+	for _, p := range site.Partitions {
+		if all = append(all, p.Name); p.Default && len(names) == 0 {
+			names = []string{p.Name}
+		}
+	}
+	if len(names) == 0 {
+		return nil, errs.E(errs.Invalid, "", "", "the job names no partition, and none is the default").WithRemedy("--partition with one of %s", strings.Join(all, ", "))
+	}
+	for _, name := range names {
+		switch p := site.Partition(name); {
+		case p == nil:
+			return nil, errs.E(errs.Invalid, "", "", "invalid partition %.80q: the cluster has %s", name, strings.Join(all, ", ")).WithRemedy("sinfo")
+		case p.Closed:
+			refusal = cmp.Or[error](refusal, errs.E(errs.Invalid, "", "", "partition %s accepts no jobs at present", name).WithRemedy("sinfo"))
+		case len(p.Groups) > 0 && !caller.Root() && !inGroups(p.Groups, caller):
+			refusal = cmp.Or[error](refusal, errs.E(errs.Permission, "", "", "partition %s is only for the groups %s", name, strings.Join(namesOf(p.Groups), ", ")))
+		case !slices.Contains(chosen, name):
+			chosen = append(chosen, name)
+		}
+	}
+	if len(chosen) == 0 {
+		return nil, refusal
+	}
+	return chosen, nil
+}
+
+func inGroups(groups []queuestate.Party, c socket.Cred) bool {
+	return queuestate.Among(groups, c.GID) || queuestate.Among(groups, c.Groups...)
+}
+
+// mayReserve refuses a reservation that is not the caller's. Admit refuses one that does not exist.
+func mayReserve(site *queuestate.Site, name string, c socket.Cred) error {
+	w := site.Reservation(name)
+	if w == nil || c.Root() || queuestate.Among(w.Users, c.UID) || queuestate.Among(w.Users, c.Also...) || inGroups(w.Groups, c) {
+		return nil
+	}
+	return errs.E(errs.Permission, "", "", "reservation %s is for other users", name).WithRemedy("scontrol show reservation")
+}
+
+// limitMemory gives a request without memory its CPUs' part of its user's limit, or of a node if that is less, and reports
+// whether it did. Nodes enforce only stated memory, so the job could otherwise use any amount. An exclusive job counts
+// with all memory of its nodes anyway.
+func limitMemory(q *queuestate.Request, limit queuestate.Holding, nodes []queuestate.Capacity) bool {
+	most := limit.Amount
+	if most.Memory == 0 || q.Each.Memory != 0 || q.Exclusive {
+		return false
+	}
+	part := func(memory int64, cpus, of queuestate.CPUs) int64 {
+		return int64(float64(memory) * min(float64(cpus)/float64(max(of, 1)), 1))
+	}
+	set := func(each *queuestate.Amount, width uint32) {
+		each.Memory = min(most.Memory/int64(max(width, 1)), part(most.Memory, each.CPUs, most.CPUs))
+		for _, n := range nodes {
+			each.Memory = min(each.Memory, part(n.Amount.Memory, each.CPUs, n.Amount.CPUs))
+		}
+		each.Memory = max(each.Memory&^(1<<20-1), 1<<20)
+	}
+	set(&q.Each, q.Nodes)
+	for i := range q.Layouts {
+		set(&q.Layouts[i].Each, q.Layouts[i].Nodes)
+	}
+	return true
+}
