@@ -140,3 +140,64 @@ func TestSlurmDrivers(t *testing.T) {
 		})
 	}
 }
+
+// TestSlurmAdministration sets up a site with scontrol as an administrator would, and then uses it as a user.
+func TestSlurmAdministration(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
+	c := queueLab(t)
+	user := asUser(61001)
+	submit := func(options string) string {
+		return c.q("n2", user+"sbatch -Q --parsable "+options+" --wrap 'sleep 600'")
+	}
+	shows := func(id, want string) { t.Helper(); c.qUntil("n2", "squeue -h -j "+id+" -o '%P %t %R'", want) }
+	c.qUntil("n1", "sinfo -h -o '%D %t'", "3 idle")
+
+	c.qFails("n2", user+"scontrol create PartitionName=mine Nodes=ALL", 1, "administrator")
+	c.q("n1", `scontrol create PartitionName=short Nodes=n[1-2] Default=YES MaxTime=30
+		scontrol create PartitionName=staff Nodes=n3 AllowGroups=61002
+		scontrol create LicenseName=matlab Total=1
+		sacctmgr add account lab; sacctmgr add user ada account=lab`)
+	c.qWant("n2", user+"sinfo -h -o '%P %l %N'", "short* 30:00 n[1-2]\nstaff infinite n3")
+	c.qWant("n2", user+"sacctmgr -nP -s list user ada format=account", "lab")
+	c.qFails("n2", user+"sacctmgr add account mine", 1)
+	c.qFails("n2", user+"sbatch -p staff --wrap true", 1, "staff")
+	c.qFails("n2", user+"sbatch -t 31 --wrap true", 1, "short")
+
+	// One licence serves one job at a time.
+	first := submit("-L matlab -w n1")
+	shows(first, "short R n1")
+	second := submit("-L matlab -w n2")
+	shows(second, "short PD (Licenses)")
+	c.qWant("n2", "scontrol -o show lic", "LicenseName=matlab Total=1 Used=1 Free=0 Remote=no")
+	c.q("n1", "scontrol update LicenseName=matlab Total=2")
+	shows(second, "short R n2")
+
+	// Each node has one free CPU now, so two tasks must spread.
+	c.qWant("n2", user+"sbatch -Q -W -n2 -o spread.out --wrap 'echo $SLURM_TASKS_PER_NODE; srun hostname | sort'; cat spread.out", "1(x2)\nn1\nn2")
+
+	c.qFails("n2", user+"scontrol update JobId="+first+" TimeLimit+=1", 1, "administrator")
+	c.qWant("n2", user+"scontrol update JobId="+first+" TimeLimit-=10 Name='a; $(b)'; squeue -h -j "+first+" -o '%l %j'", "20:00 a; $(b)")
+
+	// A drained node keeps its job, and takes no other.
+	c.qFails("n2", user+"scontrol update NodeName=n1 State=DRAIN Reason=mine", 1)
+	c.q("n1", "scontrol update NodeName=n1 State=DRAIN Reason='new disk'")
+	c.qUntil("n2", "sinfo -hR -o '%E %t %N'", "new disk drng n1")
+	third := submit("-w n1")
+	shows(third, "short PD (ReqNodeNotAvail)")
+	shows(first, "short R n1")
+	c.q("n1", "scontrol update NodeName=n1 State=RESUME")
+	shows(third, "short R n1")
+
+	// A reservation keeps n3 for the jobs that name it.
+	c.qWant("n1", "scontrol update PartitionName=staff AllowGroups=ALL; scontrol create res=course StartTime=now Duration=60 Nodes=n3 Users=61001", "Reservation created: course")
+	fourth := submit("-p staff -t 5")
+	shows(fourth, "staff PD (Reservation)")
+	c.q("n2", user+"scontrol update JobId="+fourth+" Reservation=course")
+	shows(fourth, "staff R n3")
+
+	c.qFails("n1", "scontrol delete PartitionName=staff", 1, fourth)
+	c.q("n2", user+"scancel --me")
+	c.qUntil("n1", "squeue -h", "")
+	c.qWant("n1", "scontrol delete res=course; scontrol delete partition=staff; scontrol delete partition=short; sinfo -h -o '%P %D'", "unum* 3")
+}

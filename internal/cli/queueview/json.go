@@ -27,7 +27,8 @@ type dependencyJSON struct {
 	Condition string  `json:"condition"`
 }
 
-var conditions = map[api.Dependency_Condition]string{api.Dependency_OK: "ok", api.Dependency_ANY: "any", api.Dependency_NOT_OK: "not-ok"}
+var conditions = map[api.Dependency_Condition]string{api.Dependency_OK: "ok", api.Dependency_ANY: "any", api.Dependency_NOT_OK: "not-ok",
+	api.Dependency_STARTED: "started", api.Dependency_CORRESPONDING: "same-index-ok"}
 
 type entryJSON struct {
 	ID         uint64  `json:"id"` // with indexes: the array's
@@ -46,13 +47,16 @@ type entryJSON struct {
 	Stdout string            `json:"stdout,omitempty"`
 	Stderr string            `json:"stderr,omitempty"`
 
-	amountJSON                  // on each node
-	NodeCount  uint32           `json:"node_count"`
-	Nodes      []string         `json:"nodes,omitempty"`
-	TimeLimit  float64          `json:"time_limit_seconds,omitempty"`
-	Priority   int32            `json:"priority"`
-	After      []dependencyJSON `json:"after,omitempty"`
-	Deadline   string           `json:"deadline,omitempty"`
+	amountJSON                    // on each node
+	NodeCount   uint32            `json:"node_count"`
+	Nodes       []string          `json:"nodes,omitempty"`
+	TimeLimit   float64           `json:"time_limit_seconds,omitempty"`
+	Priority    int32             `json:"priority"`
+	After       []dependencyJSON  `json:"after,omitempty"`
+	AfterAnyOf  bool              `json:"after_any_of,omitempty"`
+	Licenses    map[string]uint32 `json:"licenses,omitempty"`
+	Reservation string            `json:"reservation,omitempty"`
+	Deadline    string            `json:"deadline,omitempty"`
 
 	Submitted   string  `json:"submitted"`
 	LikelyStart string  `json:"likely_start,omitempty"`
@@ -88,6 +92,7 @@ func JSON(out io.Writer, entries []*api.QueueEntry, zone *time.Location, command
 			amountJSON: toAmountJSON(e.Each), NodeCount: max(e.NodeCount, 1), Nodes: e.Nodes, TimeLimit: e.TimeLimit.AsDuration().Seconds(),
 			Priority: e.Priority, Deadline: stamp(e.Deadline), Submitted: stamp(e.Submitted), Started: stamp(e.Start), Ended: stamp(e.End),
 			Elapsed: e.Elapsed.AsDuration().Seconds(), Starts: e.Starts, Reason: e.Reason, Text: e.Text, Advice: e.Advice, AtRisk: e.AtRisk,
+			AfterAnyOf: e.AfterAnyOf, Licenses: e.Licenses, Reservation: e.Reservation,
 			Signal: e.Signal, CPU: e.Cpu.AsDuration().Seconds(), Peak: e.PeakBytes,
 		}
 		if e.Index != nil || len(e.Indexes) > 0 {

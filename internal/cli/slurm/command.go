@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// cluster and partition name the only cluster and its only partition.
+	// cluster names the only cluster, and partition all its nodes while no partition is defined.
 	cluster   = "unum"
 	partition = "unum"
 	// defaultQOS is shown for a job that names none.
@@ -62,10 +62,10 @@ func Commands() []Command {
 		{Name: "squeue", Summary: "List queued and running jobs", Example: "--me", options: squeueOptions, run: squeue},
 		{Name: "scancel", Operands: "[ID...]", Summary: "Cancel or signal jobs", Example: "41 42_7", options: scancelOptions, run: scancel},
 		{Name: "sacct", Summary: "Show the history of jobs", Example: "-j 41 -o JobID,State,Elapsed", options: sacctOptions, run: sacct},
-		{Name: "sinfo", Summary: "Show the nodes", Example: "-N", options: sinfoOptions, run: sinfo},
+		{Name: "sinfo", Summary: "Show the partitions and nodes", Example: "-N", options: sinfoOptions, run: sinfo},
 		{Name: "srun", Operands: "COMMAND [ARG...]", Summary: "Run parallel tasks", Example: "-n 4 hostname", options: srunOptions, ordered: true, run: srun,
 			details: "Inside a job, srun uses the job's nodes. Elsewhere it submits a job and waits for it."},
-		{Name: "scontrol", Operands: "COMMAND", Summary: "Hold, release, requeue or describe jobs", Example: "show job 41", options: scontrolOptions, run: scontrol,
+		{Name: "scontrol", Operands: "COMMAND", Summary: "Show or change jobs, nodes, partitions, reservations and licences", Example: "show job 41", options: scontrolOptions, run: scontrol,
 			details: "Commands: " + scontrolCommands},
 		{Name: "sacctmgr", Operands: "COMMAND", Summary: "List the accounts that workflow tools check", Example: "show associations", options: sacctmgrOptions, run: sacctmgr,
 			details: "Commands: " + sacctmgrCommands},
@@ -183,6 +183,12 @@ func (c *call) warn(text string) {
 	fmt.Fprintf(c.errOut, "%s: warning: %s\n", c.Name, printable.String(text))
 }
 
+func (c *call) warnAll(remarks []string) {
+	for _, text := range remarks {
+		c.warn(text)
+	}
+}
+
 func (c *call) printVersion() error {
 	_, err := fmt.Fprintln(c.out, "slurm", slurmopt.Version)
 	return err
@@ -218,6 +224,15 @@ func (c *call) ask(ctx context.Context, f func(context.Context) error) error {
 func (c *call) jobs(ctx context.Context, f *filter) ([]job, error) {
 	if err := c.dial(ctx); err != nil {
 		return nil, err
+	}
+	if slices.Contains(f.partitions, partition) {
+		site, err := c.site(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if len(site.Partitions) == 0 { // all jobs are in it, whatever they named
+			f.partitions = nil
+		}
 	}
 	return f.load(ctx, c.client)
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/dispatch"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 
@@ -37,9 +38,12 @@ func split(line string) []string {
 func TestTranscripts(t *testing.T) {
 	host, _ := os.Hostname()
 	variable := regexp.MustCompile(`(?m)^\w{3} \w{3} [ \d]\d [\d:]{8} \d{4}$|as of .*|at ` + regexp.QuoteMeta(host) + ` is`)
-	for _, name := range []string{"drivers", "squeue", "sacct", "scancel", "sinfo", "scontrol", "sacctmgr"} {
+	for _, name := range []string{"drivers", "squeue", "sacct", "scancel", "sinfo", "scontrol", "sacctmgr", "site", "update"} {
 		t.Run(name, func(t *testing.T) {
 			d, path := serve(t, sampleQueue()...), "testdata/"+name+".txt"
+			if name == "site" {
+				d.locked(func() { d.site = sampleSite() })
+			}
 			t.Setenv("SLURM_JOB_NODELIST", "n[08-10]")
 			want, err := os.ReadFile(path)
 			if err != nil {
@@ -136,6 +140,12 @@ func TestConcurrentChangesOfAccounts(t *testing.T) {
 	run(t.Context(), split("sacctmgr add account lab"), &out, &out)
 	if run(t.Context(), split("sacctmgr -nP show accounts"), &out, &out); out.String() != "lab\nother\n" {
 		t.Errorf("%q", &out)
+	}
+}
+
+func TestDrainMarksAreTheDaemons(t *testing.T) {
+	if key := dispatch.DrainKey(3); key != drainedPrefix+"n3" {
+		t.Errorf("the daemon's key is %s", key)
 	}
 }
 

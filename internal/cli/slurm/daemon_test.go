@@ -2,6 +2,7 @@ package slurm
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -34,7 +36,8 @@ type daemon struct {
 	submitted *api.SubmitRequest
 	logs      []*api.LogsResponse
 	keys      map[string]*api.Key
-	onChange  func() // may be nil
+	site      *api.SiteResponse // nil: the daemon is of release 0.3
+	onChange  func()            // may be nil
 }
 
 // Jobs for which Change fails.
@@ -51,6 +54,7 @@ func serve(t *testing.T, entries ...*api.QueueEntry) *daemon {
 	api.RegisterQueueServer(calls, d)
 	api.RegisterJobsServer(calls, jobsServer{daemon: d})
 	api.RegisterRecordServer(calls, recordServer{daemon: d})
+	api.RegisterNodeServer(calls, nodeServer{daemon: d})
 	done := make(chan error, 1)
 	go func() { done <- s.Run(t.Context()) }()
 	t.Cleanup(func() { <-done })
@@ -115,12 +119,75 @@ func (d *daemon) Submit(_ context.Context, req *api.SubmitRequest) (*api.SubmitR
 
 func (d *daemon) Nodes(context.Context, *api.QueueNodesRequest) (*api.QueueNodesResponse, error) {
 	node := func(host, status string, used int64) *api.QueueNode {
-		return &api.QueueNode{Host: host, Status: status, Capacity: &api.Amount{MilliCpus: 8000, MemoryBytes: 16 << 30}, Allocated: &api.Amount{MilliCpus: used}}
+		return &api.QueueNode{Node: uint64(host[len(host)-1] - '0'), Host: host, Status: status, Capacity: &api.Amount{MilliCpus: 8000, MemoryBytes: 16 << 30}, Allocated: &api.Amount{MilliCpus: used}}
 	}
 	gpu := node("gamma", "up", 8000)
-	gpu.Capacity.Resources, gpu.Labels = map[string]uint32{"gpu": 2}, map[string]string{"rack": "a|b", "cpu": "epyc"}
+	gpu.Capacity.Resources, gpu.Labels = map[string]uint32{"gpu": 2, "gpu:a100": 2}, map[string]string{"rack": "a|b", "cpu": "epyc"}
+	drained := node("n04", "drained", 1000)
+	drained.Reason = "bad fan"
 	return &api.QueueNodesResponse{Nodes: []*api.QueueNode{node("n01", "up", 0), node("n02", "up", 0), node("n03", "up", 2500),
-		node("n04", "drained", 1000), node("n05", "down", 0), gpu}}, nil
+		drained, node("n05", "down", 0), gpu}}, nil
+}
+
+func (d *daemon) Site(context.Context, *api.SiteRequest) (site *api.SiteResponse, err error) {
+	if d.locked(func() { site = d.site }); site == nil {
+		return nil, errs.E(errs.NotSupported, "", "", "unknown method")
+	}
+	return site, nil
+}
+
+// record notes a request as JSON with sorted keys.
+func (d *daemon) record(req proto.Message) {
+	var value any
+	text, _ := protojson.Marshal(req)
+	json.Unmarshal(text, &value)
+	text, _ = json.Marshal(value)
+	d.locked(func() { d.requests = append(d.requests, string(text)) })
+}
+
+func (d *daemon) ChangeSite(_ context.Context, req *api.ChangeSiteRequest) (*api.ChangeSiteResponse, error) {
+	if d.record(req); req.GetPartition().GetClosed() {
+		return &api.ChangeSiteResponse{Remarks: []string{"a remark of the daemon"}}, nil
+	}
+	return &api.ChangeSiteResponse{}, nil
+}
+
+func (d *daemon) Update(_ context.Context, req *api.UpdateJobRequest) (*api.UpdateJobResponse, error) {
+	if req.Job == forbiddenJob {
+		return nil, errs.E(errs.Permission, "", "", "it belongs to another user")
+	}
+	d.record(req)
+	return &api.UpdateJobResponse{}, nil
+}
+
+type nodeServer struct {
+	api.UnimplementedNodeServer
+	daemon *daemon
+}
+
+func (s nodeServer) Undrain(_ context.Context, req *api.UndrainRequest) (*api.UndrainResponse, error) {
+	s.daemon.record(req)
+	return &api.UndrainResponse{}, nil
+}
+
+func (nodeServer) Loads(context.Context, *api.LoadsRequest) (*api.LoadsResponse, error) {
+	return &api.LoadsResponse{Loads: []*api.Load{{Node: 3, Runnable: 2.5, MemoryTotal: 16 << 30, MemoryUsed: 6 << 30}}}, nil
+}
+
+func sampleSite() *api.SiteResponse {
+	at := func(year int) *timestamppb.Timestamp {
+		return timestamppb.New(time.Date(year, 3, 4, 9, 0, 0, 0, time.UTC))
+	}
+	return &api.SiteResponse{
+		Partitions: []*api.Partition{
+			{Name: "everything", AllNodes: true, Closed: true, Down: true, Nodes: []string{"n01", "n02", "n03", "n04", "n05", "gamma"}},
+			{Name: "gpu", Nodes: []string{"n03", "gamma"}, Groups: []string{"ml"}, MaxNodes: 1, MaxTime: durationpb.New(48 * time.Hour)},
+			{Name: "unum", Default: true, Nodes: []string{"n01", "n02", "n03"}, MaxTime: durationpb.New(time.Hour), DefaultTime: durationpb.New(10 * time.Minute)}},
+		Licenses: []*api.License{{Name: "matlab", Total: 4, Used: 1}},
+		Reservations: []*api.Reservation{
+			{Name: "course", Nodes: []string{"n01", "n03"}, Start: at(2098), End: at(2099), Users: []string{"ada", "bob"}},
+			{Name: "root_1", Nodes: []string{"n02"}, Start: at(2020), Users: []string{"root"}}},
+	}
 }
 
 type recordServer struct {
@@ -218,7 +285,9 @@ func sampleQueue() []*api.QueueEntry {
 		entry(21, "run-1", api.QueueEntry_FAILED, &api.QueueEntry{Code: 2}),
 		entry(22, "run-1", api.QueueEntry_OUT_OF_MEMORY, &api.QueueEntry{Signal: 9}),
 		entry(23, "run-1", api.QueueEntry_CANCELLED, nil),
-		entry(24, "run-1", api.QueueEntry_PENDING, &api.QueueEntry{Reason: "held"}),
+		entry(24, "run-1", api.QueueEntry_PENDING, &api.QueueEntry{Reason: "held", Licenses: map[string]uint32{"matlab": 2}, Reservation: "course",
+			Begin: at(2098, 1), Mail: &api.Mail{To: "ada@example.org", End: true}, NoRestart: true, Singleton: true, AfterAnyOf: true,
+			After: []*api.Dependency{{Job: 10, Condition: api.Dependency_STARTED, Delay: durationpb.New(time.Hour)}}}),
 		entry(forbiddenJob, "other", api.QueueEntry_SUSPENDED, &api.QueueEntry{Uid: 61002, User: "bob", Reason: "preempted"}),
 		entry(endingJob, "last", api.QueueEntry_ENDING, &api.QueueEntry{Uid: 61002, User: "bob"}),
 	}

@@ -19,15 +19,17 @@ import (
 
 // filter selects jobs. An empty part admits all.
 type filter struct {
-	ids        []jobID
-	uids       []uint32
-	strangers  []string // users who have no account on this node
-	names      []string
-	partitions []string
-	hosts      []string
-	tags       map[string][]string
-	states     map[api.QueueEntry_State]bool
-	since      time.Time // finished jobs must have ended from then on
+	ids          []jobID
+	uids         []uint32
+	strangers    []string // users who have no account on this node
+	names        []string
+	partitions   []string
+	reservations []string
+	licenses     []string
+	hosts        []string
+	tags         map[string][]string
+	states       map[api.QueueEntry_State]bool
+	since        time.Time // finished jobs must have ended from then on
 }
 
 // set takes an option that selects jobs, which squeue, sacct and scancel name alike.
@@ -56,6 +58,10 @@ func (f *filter) set(o slurmopt.Found) (err error) {
 		f.names = append(append(f.names, list...), o.Value) // a name may contain a comma
 	case "partition":
 		f.partitions = append(f.partitions, list...)
+	case "reservation":
+		f.reservations = append(f.reservations, list...)
+	case "licenses":
+		f.licenses = append(f.licenses, list...)
 	case "nodelist":
 		var hosts []string
 		hosts, err = slurmopt.ParseHosts(o.Value)
@@ -154,7 +160,9 @@ func (f *filter) admits(j job) bool {
 		(!f.hasUsers() || slices.Contains(f.uids, j.Uid) || slices.Contains(f.strangers, j.User)) &&
 		(f.names == nil || slices.Contains(f.names, j.Name)) &&
 		(f.hosts == nil || overlap(f.hosts, j.Nodes)) &&
-		(f.partitions == nil || overlap(f.partitions, append(commaList(j.partition()), partition)))
+		(f.partitions == nil || overlap(f.partitions, commaList(j.partition()))) &&
+		(f.reservations == nil || slices.Contains(f.reservations, j.Reservation)) &&
+		(f.licenses == nil || slices.ContainsFunc(f.licenses, func(name string) bool { return j.Licenses[name] > 0 }))
 }
 
 func overlap(a, b []string) bool {

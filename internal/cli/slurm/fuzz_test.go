@@ -1,6 +1,7 @@
 package slurm
 
 import (
+	"io"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -86,4 +87,28 @@ func TestIntersectAgreesWithSets(t *testing.T) {
 			t.Fatalf("%s and %s: %v, want %v", queueview.Spell(has), queueview.Spell(asked), got, want)
 		}
 	}
+}
+
+// FuzzSettings checks that no setting of scontrol turns a list of nodes or groups into the empty list, which means all.
+func FuzzSettings(f *testing.F) {
+	for _, line := range []string{"Nodes-=n03,gamma", "nodes= allow-=ml", "Nodes+=n[1-3] State=d", "TimeLimit=-5 Dependency=after:1+2", "Dur=5 Users+=,", "a b"} {
+		f.Add(line)
+	}
+	f.Fuzz(func(t *testing.T, line string) {
+		settings, err := parseSettings(strings.Fields(line))
+		if err != nil {
+			return
+		}
+		site, all := sampleSite(), strings.Contains(strings.ToUpper(line), "=ALL")
+		if p := site.Partitions[1]; editPartition(p, settings) == nil && !all && (len(p.Nodes) == 0 || len(p.Groups) == 0) {
+			t.Errorf("partition %v", p)
+		}
+		if r := site.Reservations[0]; editReservation(r, sampleSite(), settings) == nil && !all && len(r.Nodes) == 0 {
+			t.Errorf("reservation %v", r)
+		}
+		c := &call{Command: &Command{}, errOut: io.Discard}
+		if req, _, err := c.jobUpdate(job{QueueEntry: sampleQueue()[1]}, settings); err == nil && req.Time.AsDuration() < 0 {
+			t.Errorf("update %v", req)
+		}
+	})
 }

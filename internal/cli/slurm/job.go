@@ -71,6 +71,14 @@ var reasonNames = map[queue.Code]string{
 	queue.NodesDown:  "ReqNodeNotAvail",
 	queue.UserLimit:  "AssociationResourceLimit",
 	queue.Preempted:  "Preempted",
+
+	queue.PartitionDown:    "PartitionDown",
+	queue.PartitionMissing: "PartitionConfig",
+	queue.PartitionTime:    "PartitionTimeLimit",
+	queue.PartitionNodes:   "PartitionNodeLimit",
+	queue.Licenses:         "Licenses",
+	queue.Reservation:      "Reservation",
+	queue.BadNodes:         "ReqNodeNotAvail",
 }
 
 var failureNames = map[api.QueueEntry_State]string{
@@ -191,15 +199,31 @@ func (j job) expectedEnd() *timestamppb.Timestamp {
 }
 
 func (j job) dependencies() string {
-	kinds := map[api.Dependency_Condition]string{api.Dependency_OK: "afterok", api.Dependency_ANY: "afterany", api.Dependency_NOT_OK: "afternotok"}
-	items := make([]string, len(j.After))
-	for i, d := range j.After {
-		if items[i] = kinds[d.Condition] + ":" + number(d.Job); d.Index != nil {
-			items[i] += "_" + number(*d.Index)
+	var items []string
+	for _, d := range j.After {
+		item := "?:" + number(d.Job)
+		if int(d.Condition) < len(submit.DependencyTypes) {
+			item = submit.DependencyTypes[d.Condition] + item[1:]
 		}
+		if d.Index != nil {
+			item += "_" + number(*d.Index)
+		}
+		if minutes := int64(d.Delay.AsDuration().Minutes()); minutes > 0 {
+			item += "+" + number(minutes)
+		}
+		items = append(items, item)
 	}
-	return cmp.Or(strings.Join(items, ","), "(null)")
+	if j.Singleton {
+		items = append(items, "singleton")
+	}
+	if j.AfterAnyOf {
+		return strings.Join(items, "?")
+	}
+	return listText(items, "(null)")
 }
+
+func (j job) licenses() string    { return countsText(j.Licenses, "(null)") }
+func (j job) reservation() string { return cmp.Or(j.Reservation, "(null)") }
 
 // tag returns a field's function for a tag of the submission.
 func tag(name, missing string) func(job) string {

@@ -13,19 +13,22 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/cli/submit"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/batch"
 )
 
-const scontrolCommands = "requeue ID, hold ID, release ID, ping, version, show job [ID], show node [HOSTS],\n" +
-	"show partition, show config, show hostnames [HOSTS], show hostlist HOSTS"
+const scontrolCommands = "requeue ID, hold ID, release ID, update JobId=ID KEY=VALUE..., ping, version,\n" +
+	"show job|node|partition|reservation|license [NAME], show config, show hostnames [HOSTS], show hostlist HOSTS,\n" +
+	"update NodeName=HOSTS State=DRAIN|RESUME [Reason=TEXT],\n" +
+	"create|update|delete PartitionName=|ReservationName=|LicenseName=NAME [KEY=VALUE...]"
 
 var scontrolOptions = []option{
 	{"clusters", 'M', "NAME", "no effect: there is one cluster"},
 	{"details", 'd', "", "no effect: all details are shown"},
-	{"oneliner", 'o', "", "one line for each job, node or partition"},
+	{"oneliner", 'o', "", "one line for each item"},
 }
 
 func scontrol(ctx context.Context, c *call) error {
@@ -34,9 +37,13 @@ func scontrol(ctx context.Context, c *call) error {
 		return errors.New("no command; the commands are " + strings.ReplaceAll(scontrolCommands, "\n", " "))
 	}
 	verb, words := strings.ToLower(words[0]), words[1:]
+	if op, ok := api.ChangeSiteRequest_Op_value[strings.ToUpper(verb)]; ok && op != 0 {
+		return c.modify(ctx, api.ChangeSiteRequest_Op(op), words)
+	}
 	if verb == "show" && len(words) > 0 {
 		what, value, attached := strings.Cut(words[0], "=")
-		if verb, words = "show "+strings.ToLower(what), words[1:]; attached {
+		what = cmp.Or(keyword(strings.TrimSuffix(strings.ToLower(what), "name"), "partitions", "reservations", "licenses", "nodes"), strings.ToLower(what))
+		if verb, words = "show "+what, words[1:]; attached {
 			words = append([]string{value}, words...)
 		}
 	}
@@ -57,10 +64,10 @@ func scontrol(ctx context.Context, c *call) error {
 		return c.printVersion()
 	case "show job", "show jobs", "show jobid":
 		return c.showJobs(ctx, argument)
-	case "show node", "show nodes":
+	case "show nodes":
 		return c.showNodes(ctx, argument)
-	case "show partition", "show partitions", "show part":
-		return c.showPartition(ctx, argument)
+	case "show partitions", "show reservations", "show licenses":
+		return c.showSite(ctx, strings.TrimPrefix(verb, "show "), argument)
 	case "show config":
 		return c.showConfig()
 	case "show hostname", "show hostnames":
@@ -121,7 +128,7 @@ func (c *call) ping(ctx context.Context) error {
 	return err
 }
 
-// record formats the lines of a job, node or partition.
+// record formats the lines of one item.
 func (c *call) record(lines ...string) string {
 	for i, line := range lines {
 		lines[i] = printable.String(line)
@@ -159,14 +166,21 @@ func jobLines(j job) []string {
 	if j.index() != "" {
 		array = fmt.Sprintf(" ArrayJobId=%d ArrayTaskId=%s", j.Submission, j.index())
 	}
-	return []string{
+	if array != "" && j.ArrayLimit > 0 {
+		array += " ArrayTaskThrottle=" + number(j.ArrayLimit)
+	}
+	submitted, flags := "SubmitTime="+timeText(j.Submitted, "Unknown"), map[bool]int{true: 1}
+	if j.Begin != nil {
+		submitted += " EligibleTime=" + timeText(j.Begin, "")
+	}
+	lines := []string{
 		fmt.Sprintf("JobId=%d%s JobName=%s", j.Job, array, j.name()),
 		fmt.Sprintf("UserId=%s(%d)", j.User, j.Uid),
 		fmt.Sprintf("Priority=%d Account=%s QOS=%s", j.Priority, tag("account", "(null)")(j), tag("qos", defaultQOS)(j)),
 		fmt.Sprintf("JobState=%s Reason=%s Dependency=%s", j.state(), j.reason(), j.dependencies()),
-		fmt.Sprintf("Restarts=%d BatchFlag=1 ExitCode=%s", max(j.Starts, 1)-1, j.exitCode()),
+		fmt.Sprintf("Requeue=%d Restarts=%d BatchFlag=%d ExitCode=%s", flags[!j.NoRestart], max(j.Starts, 1)-1, flags[!j.Interactive], j.exitCode()),
 		fmt.Sprintf("RunTime=%s TimeLimit=%s", longDuration(j.elapsed()), j.limit(0, longDuration)),
-		"SubmitTime=" + timeText(j.Submitted, "Unknown"),
+		submitted,
 		fmt.Sprintf("StartTime=%s EndTime=%s Deadline=%s", timeText(j.Start, "Unknown"), timeText(j.expectedEnd(), "Unknown"), timeText(j.Deadline, "N/A")),
 		"Partition=" + j.partition(),
 		"NodeList=" + cmp.Or(j.hosts(), "(null)"),
@@ -174,12 +188,17 @@ func jobLines(j job) []string {
 		fmt.Sprintf("NumNodes=%d NumCPUs=%d NumTasks=%s", j.nodes(), j.cpus(), tag("ntasks", "1")(j)),
 		"TRES=" + j.tres(),
 		fmt.Sprintf("MinMemoryNode=%s TresPerNode=%s", memoryText(j.Each.GetMemoryBytes()), resourcesText(j.Each, "(null)")),
+		"Licenses=" + j.licenses() + " Reservation=" + j.reservation(),
 		"Command=" + j.command(),
 		"WorkDir=" + j.workDir(),
 		"Comment=" + tag("comment", "(null)")(j),
 		"StdErr=" + j.stderr(),
 		"StdOut=" + j.stdout(),
 	}
+	if j.Mail != nil {
+		lines = append(lines, "MailUser="+cmp.Or(j.Mail.To, j.User)+" MailType="+cmp.Or(submit.MailEvents(j.Mail), "NONE"))
+	}
+	return lines
 }
 
 // file returns the path that one of the job's patterns names. For several tasks, it remains a pattern.
@@ -206,37 +225,39 @@ func (c *call) showNodes(ctx context.Context, names string) error {
 	if err != nil {
 		return err
 	}
-	var text strings.Builder
-	for _, n := range nodes {
-		state := strings.ToUpper(nodeState(n).name)
-		state = cmp.Or(map[string]string{"DRAINED": "IDLE+DRAIN", "DRAINING": "MIXED+DRAIN"}[state], state)
-		text.WriteString(c.record(
-			"NodeName="+n.Host,
-			fmt.Sprintf("CPUAlloc=%d CPUTot=%d", wholeCPUs(n.Allocated), wholeCPUs(n.Capacity)),
-			"AvailableFeatures="+features(n),
-			"Gres="+resourcesText(n.Capacity, "(null)"),
-			"NodeHostName="+n.Host,
-			fmt.Sprintf("RealMemory=%d AllocMem=%d", n.Capacity.GetMemoryBytes()>>20, n.Allocated.GetMemoryBytes()>>20),
-			"State="+state,
-			"Partitions="+partition))
-	}
-	_, err = io.WriteString(c.out, text.String())
-	return err
-}
-
-func (c *call) showPartition(ctx context.Context, name string) error {
-	if name != "" && name != partition {
-		return fmt.Errorf("partition %s not found: the only one is %s", name, partition)
-	}
-	nodes, err := c.nodes(ctx, "")
+	site, err := c.site(ctx)
 	if err != nil {
 		return err
 	}
-	_, err = io.WriteString(c.out, c.record(
-		"PartitionName="+partition,
-		"Default=YES DefaultTime=NONE MaxTime=UNLIMITED MaxNodes=UNLIMITED",
-		"Nodes="+nodes.hosts(),
-		fmt.Sprintf("State=UP TotalCPUs=%d TotalNodes=%d", nodes.cpus().total(), len(nodes))))
+	var text strings.Builder
+	loads, all := c.loads(ctx), partitions(site, nodes)
+	for _, n := range nodes {
+		g := group{nodes: []*api.QueueNode{n}, load: loads[n.Node]}
+		state := strings.ToUpper(g.state().name)
+		if state = cmp.Or(map[string]string{"DRAINED": "IDLE+DRAIN", "DRAINING": "MIXED+DRAIN"}[state], state); isReserved(site, n) {
+			state += "+RESERVED"
+		}
+		var in []string
+		for _, p := range all {
+			if slices.Contains(p.Nodes, n.Host) {
+				in = append(in, p.Name)
+			}
+		}
+		lines := []string{
+			"NodeName=" + n.Host,
+			fmt.Sprintf("CPUAlloc=%d CPUTot=%d CPULoad=%s", wholeCPUs(n.Allocated), wholeCPUs(n.Capacity), g.cpuLoad()),
+			"AvailableFeatures=" + features(n),
+			"Gres=" + resourcesText(n.Capacity, "(null)"),
+			"NodeHostName=" + n.Host,
+			fmt.Sprintf("RealMemory=%d AllocMem=%d FreeMem=%s", n.Capacity.GetMemoryBytes()>>20, n.Allocated.GetMemoryBytes()>>20, g.freeMemory()),
+			"State=" + state,
+			"Partitions=" + listText(in, "(null)")}
+		if reason := nodeReason(n); reason != "" {
+			lines = append(lines, "Reason="+reason)
+		}
+		text.WriteString(c.record(lines...))
+	}
+	_, err = io.WriteString(c.out, text.String())
 	return err
 }
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -94,13 +95,41 @@ func wholeCPUs(a *api.Amount) int64 {
 	return (a.GetMilliCpus() + int64(queuestate.CPU) - 1) / int64(queuestate.CPU)
 }
 
-// resourcesText writes named resources as in "gpu:2,tape:1".
-func resourcesText(a *api.Amount, missing string) string {
-	var items []string
-	for _, name := range slices.Sorted(maps.Keys(a.GetResources())) {
-		items = append(items, name+":"+number(a.Resources[name]))
+// limitText writes a duration, or none if it is 0.
+func limitText(d *durationpb.Duration, format func(time.Duration) string, none string) string {
+	if d.AsDuration() == 0 {
+		return none
 	}
-	return cmp.Or(strings.Join(items, ","), missing)
+	return format(d.AsDuration())
+}
+
+// countText writes a number, or none if it is 0.
+func countText(n uint32, none string) string {
+	if n == 0 {
+		return none
+	}
+	return number(n)
+}
+
+func listText(items []string, none string) string { return cmp.Or(strings.Join(items, ","), none) }
+
+// resourcesText writes named resources as in "gpu:a100:2,tape:1".
+func resourcesText(a *api.Amount, missing string) string {
+	counts := maps.Clone(a.GetResources())
+	for name := range a.GetResources() {
+		if strings.HasPrefix(name, queuestate.GPU+":") { // they count as plain GPUs too
+			delete(counts, queuestate.GPU)
+		}
+	}
+	return countsText(counts, missing)
+}
+
+func countsText(counts map[string]uint32, missing string) string {
+	var items []string
+	for _, name := range slices.Sorted(maps.Keys(counts)) {
+		items = append(items, name+":"+number(counts[name]))
+	}
+	return listText(items, missing)
 }
 
 // hostList abbreviates host names as in "alpha,node[01-03,7]", and keeps their order.

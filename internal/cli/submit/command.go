@@ -3,6 +3,7 @@ package submit
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -138,6 +139,20 @@ func (j *job) setFlag(value jobopt.Value) (err error) {
 		return j.addAfter(v, api.Dependency_ANY)
 	case "after-failure":
 		return j.addAfter(v, api.Dependency_NOT_OK)
+	case "after-start":
+		return j.addAfter(v, api.Dependency_STARTED)
+	case "after-task":
+		return j.addAfter(v, api.Dependency_CORRESPONDING)
+	case "partition":
+		r.Tags["partition"] = api.Text(v)
+	case "reservation":
+		r.Reservation = api.Text(v)
+	case "license":
+		return j.addLicenses(v)
+	case "mail":
+		j.mail().To, j.mailByDefault = api.Text(v), true
+	case "mail-on":
+		return j.addMailEvents(v)
 	case "nodes":
 		s.minNodes, err = parseCount(v)
 		s.maxNodes = s.minNodes
@@ -192,6 +207,9 @@ func addNodes(list *[]string, v string) error {
 }
 
 func (j *job) addAfter(v string, when api.Dependency_Condition) error {
+	if j.req.AfterAnyOf {
+		return errors.New("cannot be added to the script's alternative dependencies")
+	}
 	for id := range strings.SplitSeq(v, ",") {
 		d, err := parseAfter(strings.TrimPrefix(strings.TrimSpace(id), "%"), when)
 		if err != nil {
@@ -209,9 +227,13 @@ func (j *job) addResources(v string) error {
 		if name == "" || err != nil {
 			return fmt.Errorf("%q: want NAME=COUNT, such as gpu=1", item)
 		}
-		if j.shape.resources[name] = n; name == queuestate.GPU {
-			j.shape.gpus, j.shape.gpusPerNode, j.shape.gpusPerTask = 0, 0, 0
+		if resource, kind, typed := strings.Cut(name, ":"); resource == queuestate.GPU {
+			name, j.shape.gpus, j.shape.gpusPerNode, j.shape.gpusPerTask = resource, 0, 0, 0
+			if clear(j.gpuTypes); typed && n > 0 {
+				j.gpuTypes["resource"] = []string{strings.ToLower(kind)}
+			}
 		}
+		j.shape.resources[name] = n
 	}
 	return nil
 }

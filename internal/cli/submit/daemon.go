@@ -37,6 +37,7 @@ type daemon struct {
 
 	seen  bool // it has accepted a connection, so it is worth waiting for
 	nodes *api.QueueNodesResponse
+	known *api.SiteResponse
 }
 
 func transient(err error) bool {
@@ -90,6 +91,16 @@ func (d *daemon) listNodes(ctx context.Context) (_ []*api.QueueNode, err error) 
 		})
 	}
 	return d.nodes.GetNodes(), err
+}
+
+func (d *daemon) site(ctx context.Context) (_ *api.SiteResponse, err error) {
+	if d.known == nil {
+		err = d.ask(ctx, func(ctx context.Context, c *api.Client) (err error) {
+			d.known, err = c.Queue.Site(ctx, &api.SiteRequest{})
+			return err
+		})
+	}
+	return d.known, err
 }
 
 func (d *daemon) status(ctx context.Context) (st *api.StatusResponse, err error) {

@@ -56,6 +56,13 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 	row(true, "errors", string(r.Stderr))
 	row(r.Append, "append", "yes")
 	row(true, "needs", demandText(r))
+	for _, l := range r.Layouts {
+		row(true, "or", amountText(l.Each)+" on "+eachOf(int64(l.Nodes)))
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.Licenses)) {
+		row(true, "license", fmt.Sprint(name, "=", r.Licenses[name]))
+	}
+	row(true, "reservation", r.Reservation)
 	row(r.Time != nil, "time limit", r.Time.AsDuration())
 	row(true, "labels", pairs(r.Labels))
 	row(true, "on", strings.Join(r.On, ", "))
@@ -66,9 +73,14 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 		if d.Index != nil {
 			id += fmt.Sprint("_", *d.Index)
 		}
-		row(true, "after", id+[...]string{" has succeeded", " has ended", " has failed"}[d.Condition])
+		id += [...]string{" has succeeded", " has ended", " has failed", " has started", "'s task with the same index has succeeded"}[d.Condition]
+		if d.Delay != nil {
+			id += fmt.Sprintf(", and %v have passed", d.Delay.AsDuration())
+		}
+		row(true, "after", id)
 	}
 	row(r.Singleton, "after", "your earlier jobs of this name have ended")
+	row(r.AfterAnyOf, "after", "any one of these suffices")
 	row(r.Begin != nil, "begin", when(r.Begin))
 	row(r.Deadline != nil, "deadline", when(r.Deadline))
 	row(r.Priority != 0, "priority", r.Priority)
@@ -84,6 +96,7 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 	}
 	row(r.Signal != 0, "signal", fmt.Sprintf("%s to %s, %v before the limit",
 		cmp.Or(unix.SignalName(syscall.Signal(r.Signal)), fmt.Sprint(r.Signal)), target, r.SignalBefore.AsDuration()))
+	row(r.Mail != nil, "mail", MailEvents(r.Mail)+" to "+cmp.Or(r.Mail.GetTo(), "you"))
 	tags := maps.Clone(r.Tags)
 	delete(tags, ScriptTag)
 	delete(tags, LineTag)

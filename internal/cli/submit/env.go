@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
@@ -64,8 +65,26 @@ func (j *job) export(items []string) error {
 	return nil
 }
 
-// setEnvironment gives the request its variables. The job's node adds those that depend on its ID and nodes.
-func (j *job) setEnvironment(p *jobapi.Program, l layout) {
+// setEnvironment gives the request its variables, and each alternative layout those that differ. The job's node adds
+// those that depend on its ID and nodes.
+func (j *job) setEnvironment(p *jobapi.Program, layouts []layout) {
+	env := j.environment(p, layouts[0])
+	for _, l := range layouts[1:] {
+		other, alternative := j.environment(p, l), &api.Layout{Nodes: uint32(l.nodes), Each: l.each}
+		for _, name := range slices.Sorted(maps.Keys(other)) {
+			if other[name] != env[name] {
+				alternative.Env = append(alternative.Env, name+"="+other[name])
+			}
+		}
+		j.req.Layouts = append(j.req.Layouts, alternative)
+	}
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		j.req.Env = append(j.req.Env, []byte(name+"="+env[name]))
+	}
+	p.Env = j.req.Env
+}
+
+func (j *job) environment(p *jobapi.Program, l layout) map[string]string {
 	env := map[string]string{}
 	set := func(entry string) {
 		name, value, _ := strings.Cut(entry, "=")
@@ -89,10 +108,7 @@ func (j *job) setEnvironment(p *jobapi.Program, l layout) {
 	for _, e := range j.setEnv {
 		set(e)
 	}
-	for _, name := range slices.Sorted(maps.Keys(env)) {
-		j.req.Env = append(j.req.Env, []byte(name+"="+env[name]))
-	}
-	p.Env = j.req.Env
+	return env
 }
 
 // addSlurmVariables sets most variables only if the option of the same name was given, as Slurm does.

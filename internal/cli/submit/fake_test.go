@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -30,6 +31,8 @@ type fake struct {
 	local       bool // no directory is shared
 	patience    time.Duration
 	stdin       string
+	nodes       []*api.QueueNode  // nil: three
+	site        *api.SiteResponse // nil: the daemon is of release 0.3
 
 	mu       sync.Mutex
 	requests []*api.SubmitRequest
@@ -78,7 +81,27 @@ func (*fake) Status(context.Context, *api.StatusRequest) (*api.StatusResponse, e
 	return &api.StatusResponse{Node: 2, Members: []*api.Member{{}, {}, {}}}, nil
 }
 
-func (*fake) Nodes(context.Context, *api.QueueNodesRequest) (*api.QueueNodesResponse, error) {
+func (f *fake) Site(context.Context, *api.SiteRequest) (*api.SiteResponse, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.site == nil {
+		return nil, errs.E(errs.NotSupported, "", "", "unknown method")
+	}
+	return f.site, nil
+}
+
+func (f *fake) set(site *api.SiteResponse, nodes ...*api.QueueNode) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.site, f.nodes = site, nodes
+}
+
+func (f *fake) Nodes(context.Context, *api.QueueNodesRequest) (*api.QueueNodesResponse, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.nodes != nil {
+		return &api.QueueNodesResponse{Nodes: f.nodes}, nil
+	}
 	node := func(id uint64, host, status string, cpus int64, place string) *api.QueueNode {
 		return &api.QueueNode{Node: id, Host: host, Status: status, Labels: map[string]string{"place": place},
 			Capacity: &api.Amount{MilliCpus: cpus * milli, MemoryBytes: 8 << 30, Resources: map[string]uint32{"gpu": 2}}}
@@ -94,7 +117,7 @@ func newFake(t *testing.T) *fake {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fake{t: t, socket: filepath.Join(run, "sock"), patience: time.Minute}
+	f := &fake{t: t, socket: filepath.Join(run, "sock"), patience: time.Minute, site: &api.SiteResponse{}}
 	if f.dir, err = filepath.EvalSymlinks(t.TempDir()); err != nil {
 		t.Fatal(err)
 	}

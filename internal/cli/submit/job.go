@@ -51,6 +51,10 @@ type job struct {
 	setEnv      []string // KEY=VALUE
 	slurmFiles  bool     // its output goes to slurm-ID.out by default
 	pbs         pbsSettings
+	gpuTypes    map[string][]string // by the option that names them
+
+	mailEvents    bool // an option has chosen them
+	mailByDefault bool // without such an option, mail is sent at the end
 
 	wait, parsable, quiet bool
 
@@ -80,7 +84,7 @@ func (o origin) prefix() string {
 
 func newJob(m machine) *job {
 	return &job{machine: m, req: &api.SubmitRequest{Tags: map[string]string{}, Labels: map[string]string{}},
-		shape: shape{resources: map[string]int64{}}}
+		shape: shape{resources: map[string]int64{}}, gpuTypes: map[string][]string{}}
 }
 
 func (j *job) remark(format string, args ...any) {
@@ -120,7 +124,7 @@ func (j *job) ignore(list *[]string, option string) {
 // complete builds the rest of the request after all options have been read. It creates missing output directories.
 func (j *job) complete(ctx context.Context) error {
 	if len(j.siteOnly) > 0 {
-		j.remark("no effect, because Unum has one queue and sends no mail: %s", strings.Join(j.siteOnly, ", "))
+		j.remark("no effect on scheduling, because Unum has one cluster, and limits only by user: %s", strings.Join(j.siteOnly, ", "))
 	}
 	if len(j.hints) > 0 {
 		j.remark("ignored, because Unum has no such setting: %s", strings.Join(j.hints, ", "))
@@ -135,6 +139,10 @@ func (j *job) complete(ctx context.Context) error {
 	if r.Signal != 0 && r.Time == nil {
 		j.remark("--signal has no effect without --time")
 		r.Signal, r.SignalBefore, r.SignalScriptOnly = 0, nil, false
+	}
+	j.completeMail()
+	if err := j.requireSite(ctx); err != nil {
+		return err
 	}
 	program := j.image.Ref
 	if program == "" {
@@ -160,15 +168,21 @@ func (j *job) complete(ctx context.Context) error {
 	if err := j.resolveRoot(ctx, &p); err != nil {
 		return err
 	}
-	layout, err := j.allocate(ctx)
+	if err := j.resolveGPUType(ctx); err != nil {
+		return err
+	}
+	layouts, err := j.allocate(ctx)
 	if err != nil {
 		return err
 	}
-	r.SlurmVariables = r.SlurmVariables || r.Nodes > 1 || j.readsSlurmVariables()
 	if err := j.resolveDirectory(ctx, string(p.Cwd)); err != nil {
 		return err
 	}
-	j.setEnvironment(&p, layout)
+	if j.local {
+		layouts = layouts[:1]
+	}
+	r.SlurmVariables = r.SlurmVariables || layouts[len(layouts)-1].nodes > 1 || j.readsSlurmVariables()
+	j.setEnvironment(&p, layouts)
 	j.checkProgram(&p)
 	return j.prepareFiles()
 }

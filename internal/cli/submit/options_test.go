@@ -15,7 +15,7 @@ func TestSbatchOptions(t *testing.T) {
 	for options, want := range map[string][]string{
 		"":                                       {"name: wrap", "needs: 1 CPU\n", "slurm-%j.out", "SLURM_TASKS_PER_NODE=1\n", "!SLURM_NTASKS", "!SLURM_GPUS", "!SLURM_OPEN_MODE", "!sbatch: "},
 		"-n4":                                    {"needs: 4 CPUs\n", "SLURM_NTASKS=4", "SLURM_NPROCS=4", "ntasks=4"},
-		"-n7 --mem-per-cpu=1G":                   {"4 CPUs, 4 GiB on each of 2 nodes", "SLURM_TASKS_PER_NODE=4,3\n", "SLURM_MEM_PER_CPU=1024"},
+		"-n7 --mem-per-cpu=1G":                   {"needs: 7 CPUs, 7 GiB\nor: 4 CPUs, 4 GiB on each of 2 nodes\nor: 3 CPUs, 3 GiB on each of 3 nodes\n", "SLURM_MEM_PER_CPU=1024"},
 		"-n12":                                   {"needs: 12 CPUs\n"}, // only the node that is down can hold it
 		"-n3 -c2 -x a1":                          {"needs: 6 CPUs\n", "not on: a1", "SLURM_CPUS_PER_TASK=2"},
 		"-N3 -n5":                                {"2 CPUs on each of 3 nodes", "SLURM_TASKS_PER_NODE=2(x2),1\n"},
@@ -25,7 +25,7 @@ func TestSbatchOptions(t *testing.T) {
 		"-N2 -n1":                                {"needs: 1 CPU\n", "nodes is 1 instead of 2"},
 		"-w a[1-2]":                              {"on each of 2 nodes", "on: a1, a2"},
 		"-w a[1-2] -N1":                          {"needs: 1 CPU\n", "on: a1, a2"},
-		"-G4 --cpus-per-gpu=2":                   {"4 CPUs, gpu=2 on each of 2 nodes", "SLURM_GPUS=4\n", "SLURM_CPUS_PER_GPU=2\n"},
+		"-G4 --cpus-per-gpu=2":                   {"needs: 4 CPUs, gpu=2 on each of 2 nodes", "!or:", "SLURM_GPUS=4\n", "SLURM_CPUS_PER_GPU=2\n"},
 		"-n2 --gpus-per-task=1":                  {"needs: 2 CPUs, gpu=2\n", "SLURM_GPUS_PER_TASK=1\n", "SLURM_GPUS_ON_NODE=2\n"},
 		"-G2 --ntasks-per-gpu=2":                 {"needs: 4 CPUs, gpu=2\n", "SLURM_NTASKS=4\n", "SLURM_NTASKS_PER_GPU=2\n"},
 		"-N2 --gres=gpu:2 --ntasks-per-gpu=1":    {"2 CPUs, gpu=2 on each of 2 nodes", "SLURM_NTASKS=4\n"},
@@ -41,20 +41,29 @@ func TestSbatchOptions(t *testing.T) {
 		"-C attic&x86_64,owner=ana":              {"labels: owner=ana, place=attic, processor=amd64"},
 		"-a 9,0-4:2,2%3":                         {"array: 0-4:2,9%3", "slurm-%A_%a.out"},
 		"-d afterok:1:2_0,afternotok:3,singleton": {"1 has succeeded", "2_0 has succeeded", "3 has failed", "earlier jobs"},
-		"-d 5":                              {"5 has ended"},
-		"-b 16:00 --deadline=tomorrow -t 5": {"begin: 2030-06-15 16:00:00", "deadline: 2030-06-16 00:00:00"},
-		"--nice -H --no-requeue":            {"priority: -100", "held: yes", "restart: no"},
-		"-t 5 --signal=USR2":                {"SIGUSR2 to the script's processes, 1m0s before"},
-		"--signal=B:USR2@30":                {"no effect without --time", "!signal:"},
-		"-t 5 -t infinite -i in -o x -e x":  {"!time limit", "input: in", "!errors:"},
-		"--comment=c --wckey=w":             {"tags: comment=c, wckey=w", "!sbatch: "},
-		"-p p -A a -q q --mail-type=end":    {"mail: --partition, --account, --qos, --mail-type\n", "SLURM_JOB_PARTITION=p", "SLURM_JOB_ACCOUNT=a"},
+		"-d 5":                                             {"5 has ended"},
+		"-b 16:00 --deadline=tomorrow -t 5":                {"begin: 2030-06-15 16:00:00", "deadline: 2030-06-16 00:00:00"},
+		"--nice -H --no-requeue":                           {"priority: -100", "held: yes", "restart: no"},
+		"-t 5 --signal=USR2":                               {"SIGUSR2 to the script's processes, 1m0s before"},
+		"--signal=B:USR2@30":                               {"no effect without --time", "!signal:"},
+		"-t 5 -t infinite -i in -o x -e x":                 {"!time limit", "input: in", "!errors:"},
+		"--comment=c --wckey=w":                            {"tags: comment=c, wckey=w", "!sbatch: "},
+		"-p p -A a -q q":                                   {"by user: --account, --qos\n", "partition=p", "SLURM_JOB_PARTITION=p", "SLURM_JOB_ACCOUNT=a"},
+		"-L x -L a:2,b@db --reservation r":                 {"license: a=2\nlicense: b@db=1\nreservation: r\n", "!x=1"},
+		"--mail-type=begin --mail-type=END,TIME_LIMIT_90":  {"mail: BEGIN,END to you", "no mail is sent for TIME_LIMIT_90"},
+		"--mail-user=a@b --mail-type=all":                  {"mail: BEGIN,END,FAIL,REQUEUE to a@b"},
+		"--mail-type=all --mail-type=none --mail-user=a@b": {"!mail"},
+		"--mail-user=a@b":                                  {"!mail"},
+		"-d after:1+90:2?aftercorr:3":                      {"1 has started, and 1h30m0s", "2 has started\n", "3's task", "any one of these"},
 	} {
 		f.expect("sbatch --wrap true "+options, 0, want...)
 	}
 	for options, want := range map[string]string{
 		"--bogus":                     `sbatch: error: unrecognized option "--bogus"`,
-		"--reservation=x":             "--reservation is not supported",
+		"--container=x":               "--container is not supported",
+		"-L a:0":                      "want NAME[:COUNT]",
+		"-L a|b":                      "want NAME[:COUNT]",
+		"--mail-type=often":           "want NONE, ALL",
 		"-n100":                       "100 CPUs on one node, or 34 CPUs on each of 3 nodes",
 		"-N2 -n5 --ntasks-per-node=2": "do not fit",
 		"-N3 -w a1":                   "name all of them",
@@ -68,9 +77,11 @@ func TestSbatchOptions(t *testing.T) {
 		"-C skylake":                  "no node has a label",
 		"-C attic,cellar":             "also asks for place=attic",
 		"-C a|b":                      "only features joined by &",
-		"-d aftercorr:1":              `"aftercorr" is not supported`,
+		"-d expand:1":                 `"expand" is not supported`,
+		"-d afterok:1+5":              "want a job ID",
+		"-d after:1+x":                "want a number of minutes",
 		"-d afterok:":                 "want a job ID",
-		"-d afterok:1?afterok:2":      "alternatives",
+		"-d afterok:1?afterok:2,3":    "either with commas or with ?",
 		"-a 5-1":                      "want indexes",
 		"-a 0-2000000000":             "at most 500000",
 		"--signal=NOPE":               "want [B:]SIGNAL",
@@ -121,18 +132,20 @@ func TestEveryOptionIsHandled(t *testing.T) {
 func TestFlags(t *testing.T) {
 	f := newFake(t)
 	for flags, want := range map[string][]string{
-		"--cpus 0.5 --mem 1.5G --time 2d1h":                {"0.5 CPUs, 1.5 GiB", "49h0m0s", "!SLURM_", "!OMPI_"},
-		"--time 1:30:00 --checkpoint-every 1-0":            {"1h30m0s", "every 24h0m0s"},
-		"--array 1-100%8 --output %a.log --err %a.err":     {"array: 1-100%8", "output: %a.log", "errors: %a.err", "!unum: "},
-		"--after 1,2_3 --after-any 4 --after-failure 5":    {"1 has succeeded", "2_3 has succeeded", "4 has ended", "5 has failed"},
-		"--nodes 2 --cpus 4 --resource gpu=1":              {"4 CPUs, gpu=1 on each of 2 nodes", "SLURM_TASKS_PER_NODE=4(x2)", "OMPI_MCA_plm=rsh", "output: unum logs ID"},
-		"--label place=attic --on n1,a2 --not-on big":      {"labels: place=attic", "on: a2, n1", "not on: big"},
-		"--priority -1 --retries 2 --name x -e A=b=c":      {"priority: -1", "retries: 2", "name: x", "A=b=c\n"},
-		"--hold --preemptible --no-restart --exclusive":    {"held: yes", "preemptible: yes", "restart: no", "exclusive"},
-		"--begin +2h --deadline 'tomorrow 9:00' --time 1s": {"begin: 2030-06-15 16:00:00", "deadline: 2030-06-16 09:00:00"},
-		"--begin 2030-07-01 --deadline 13:00 --time 1s":    {"begin: 2030-07-01 00:00:00", "deadline: 2030-06-16 13:00:00"},
-		"--begin 2030-07-01T10:00:00Z":                     {"begin: 2030-07-01 12:00:00"},
-		"--begin '2030-07-01 9:30'":                        {"begin: 2030-07-01 09:30:00"},
+		"--cpus 0.5 --mem 1.5G --time 2d1h":                        {"0.5 CPUs, 1.5 GiB", "49h0m0s", "!SLURM_", "!OMPI_"},
+		"--time 1:30:00 --checkpoint-every 1-0":                    {"1h30m0s", "every 24h0m0s"},
+		"--array 1-100%8 --output %a.log --err %a.err":             {"array: 1-100%8", "output: %a.log", "errors: %a.err", "!unum: "},
+		"--after 1,2_3 --after-any 4 --after-failure 5":            {"1 has succeeded", "2_3 has succeeded", "4 has ended", "5 has failed"},
+		"--nodes 2 --cpus 4 --resource gpu=1":                      {"4 CPUs, gpu=1 on each of 2 nodes", "SLURM_TASKS_PER_NODE=4(x2)", "OMPI_MCA_plm=rsh", "output: unum logs ID"},
+		"--label place=attic --on n1,a2 --not-on big":              {"labels: place=attic", "on: a2, n1", "not on: big"},
+		"--priority -1 --retries 2 --name x -e A=b=c":              {"priority: -1", "retries: 2", "name: x", "A=b=c\n"},
+		"--hold --preemptible --no-restart --exclusive":            {"held: yes", "preemptible: yes", "restart: no", "exclusive"},
+		"--begin +2h --deadline 'tomorrow 9:00' --time 1s":         {"begin: 2030-06-15 16:00:00", "deadline: 2030-06-16 09:00:00"},
+		"--begin 2030-07-01 --deadline 13:00 --time 1s":            {"begin: 2030-07-01 00:00:00", "deadline: 2030-06-16 13:00:00"},
+		"--partition p --license a=2 --license b --mail x@y":       {"partition=p", "a=2", "b=1", "mail: END to x@y", "!unum: "},
+		"--mail x@y --mail-on fail --after-start 1 --after-task 2": {"mail: FAIL to x@y", "1 has started", "2's task"},
+		"--begin 2030-07-01T10:00:00Z":                             {"begin: 2030-07-01 12:00:00"},
+		"--begin '2030-07-01 9:30'":                                {"begin: 2030-07-01 09:30:00"},
 	} {
 		f.expect("submit "+flags+" true", 0, want...)
 	}
@@ -173,7 +186,7 @@ func TestPrecedence(t *testing.T) {
 }
 
 func FuzzValues(f *testing.F) {
-	for _, seed := range []string{"9,0-4:2%3", "afterok:1:2_0,singleton", "2d1h", "1:30:00", "tomorrow 9:00", "4G", "A='b,c',D"} {
+	for _, seed := range []string{"9,0-4:2%3", "afterok:1:2_0,singleton", "after:1+5?aftercorr:2", "2d1h", "1:30:00", "tomorrow 9:00", "4G", "A='b,c',D"} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
@@ -189,7 +202,7 @@ func FuzzValues(f *testing.F) {
 				}
 			}
 		}
-		if after, _, _ := parseDependencies(text); len(after) > 0 && after[0].Job == 0 {
+		if all, _ := ParseDependencies(text); len(all.GetAfter()) > 0 && all.After[0].Job == 0 {
 			t.Error("a dependency on job 0")
 		}
 		if _, err := parseWhen(text, testNow); err == nil && strings.Trim(text, "0123456789.") == "" {

@@ -66,7 +66,7 @@ func (j *job) setPBS(letter, v string) (err error) {
 		if !ok {
 			return fmt.Errorf("%q: only depend= is supported", v)
 		}
-		r.After, r.Singleton, err = parseDependencies(list)
+		return j.setDependencies(list)
 	case "h":
 		r.Held = true
 	case "p":
@@ -76,13 +76,17 @@ func (j *job) setPBS(letter, v string) (err error) {
 		return oneOf(v, "y", "n")
 	case "q":
 		r.Tags["partition"] = api.Text(v)
-		j.ignore(&j.siteOnly, "-q")
 	case "A", "P":
 		r.Tags["account"] = api.Text(v)
 		j.ignore(&j.siteOnly, "-"+letter)
-	case "m", "M":
-		if v != "n" {
-			j.ignore(&j.siteOnly, "-"+letter)
+	case "M":
+		j.mail().To = api.Text(v)
+	case "m":
+		for _, letter := range strings.ReplaceAll(v, ",", "") {
+			event := map[rune]string{'a': "FAIL", 'b': "BEGIN", 'e': "END", 'f': "FAIL", 'j': "ARRAY_TASKS", 'n': "NONE", 'p': "NONE"}[letter]
+			if j.addMailEvents(event) != nil {
+				return fmt.Errorf("%q: want n, or some of the letters a, b, e and j", v)
+			}
 		}
 	case "k":
 		j.ignore(&j.hints, "-k")

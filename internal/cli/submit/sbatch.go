@@ -27,13 +27,16 @@ override SBATCH_ variables, which override the script's #SBATCH or #PBS lines.
   -c, --cpus-per-task=N      --cpus-per-gpu=N          --mincpus=N     --exclusive
       --mem=SIZE             --mem-per-cpu=SIZE        --mem-per-gpu=SIZE
   -G, --gpus=N               --gpus-per-node=N         --gpus-per-task=N
-      --ntasks-per-gpu=N
-      --gres=NAME[:N],...    -w, --nodelist=NODES      -x, --exclude=NODES
+      --gres=NAME[:TYPE][:N],...                       --ntasks-per-gpu=N
+  -p, --partition=NAMES      -L, --licenses=NAME[:N],...   --reservation=NAME
+  -w, --nodelist=NODES      -x, --exclude=NODES
   -C, --constraint=LIST      labels as KEY=VALUE or VALUE, joined by &
   -a, --array=1-100[:STEP][%LIMIT]
-  -d, --dependency=afterok:ID,afterany:ID,afternotok:ID,singleton
+  -d, --dependency=afterok:ID,afterany:ID,afternotok:ID,aftercorr:ID,after:ID[+MINUTES],singleton
+                             with ? in place of the commas, one suffices
   -b, --begin=TIME           --deadline=TIME           --nice[=N]      -H, --hold
       --requeue              --no-requeue              --signal=[B:]SIGNAL[@SECONDS]
+      --mail-user=ADDRESS    --mail-type=BEGIN,END,FAIL,REQUEUE,TIME_LIMIT,ARRAY_TASKS|ALL|NONE
       --comment=TEXT         --wckey=TEXT              --ignore-pbs
       --wrap=COMMAND         submit a shell command instead of a script
       --parsable             print only the job ID
@@ -41,8 +44,8 @@ override SBATCH_ variables, which override the script's #SBATCH or #PBS lines.
       --test-only            check the job, and submit nothing
   -Q, --quiet                print only errors
 
-Partition, account, QOS, mail and hints about binding are accepted with a remark, and have
-no effect. Other options are refused. See also unum submit --help.
+Account, QOS and hints about binding are accepted with a remark, and have no
+effect. Other options are refused. See also unum submit --help.
 `
 
 // Tags of a submission that only the Slurm commands show.

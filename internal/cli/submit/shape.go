@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/units"
@@ -35,6 +37,7 @@ type shape struct {
 	memory                         memory
 	resources                      map[string]int64 // on each node
 	gpus, gpusPerNode, gpusPerTask int64
+	gpuType                        string
 }
 
 // memory is the last option that sets the job's memory.
@@ -84,6 +87,9 @@ func (s *shape) on(nodes int64) layout {
 		}
 	}
 	gpus := int64(each.Resources[queuestate.GPU])
+	if gpus > 0 && s.gpuType != "" {
+		each.Resources[queuestate.GPU+":"+s.gpuType] = uint32(gpus)
+	}
 	each.MilliCpus = cmp.Or(s.milliCPUs, milli*max(share*max(s.cpusPerTask, 1), gpus*s.cpusPerGPU, s.minCPUs))
 	switch m := s.memory; m.per {
 	case perNode:
@@ -167,73 +173,92 @@ func (j *job) nodeRange() (least, most int64, err error) {
 	return least, min(most, max(least, cmp.Or(s.tasks, s.gpus))), nil
 }
 
-// allocate sets the request's nodes and the amount on each. Given a choice, it takes the fewest nodes that can hold the job.
-func (j *job) allocate(ctx context.Context) (layout, error) {
+// maxLayouts bounds the layouts of a request: the first, and the alternatives that the queue accepts.
+const maxLayouts = 16
+
+// allocate returns the layouts among which the scheduler may choose, with ever more nodes, and puts the first into the request.
+func (j *job) allocate(ctx context.Context) ([]layout, error) {
 	s := &j.shape
 	if err := s.applyTasksPerGPU(); err != nil {
-		return layout{}, err
+		return nil, err
 	}
 	least, most, err := j.nodeRange()
 	if err != nil {
-		return layout{}, err
+		return nil, err
 	}
-	l := s.on(least)
-	if (s.memory.per == perGPU || s.cpusPerGPU > 0) && l.each.Resources[queuestate.GPU] == 0 {
-		return l, errors.New("--mem-per-gpu and --cpus-per-gpu need GPUs; add --gpus or --gres=gpu")
+	layouts := []layout{s.on(least)}
+	if (s.memory.per == perGPU || s.cpusPerGPU > 0) && layouts[0].each.Resources[queuestate.GPU] == 0 {
+		return nil, errors.New("--mem-per-gpu and --cpus-per-gpu need GPUs; add --gpus or --gres=gpu")
 	}
-	if least < most {
-		nodes, err := j.daemon.listNodes(ctx)
+	counted := s.tasks > 0 || s.tasksPerNode > 0
+	fills := j.req.Exclusive && !counted // as in Slurm, mpirun then fills the nodes
+	if least < most || fills {
+		nodes, err := j.usableNodes(ctx)
 		if err != nil {
-			return l, err
+			return nil, err
 		}
-		if l, err = j.fewest(nodes, least, most); err != nil {
-			return l, err
+		if most = min(most, int64(len(nodes))); least < most { // else there is no choice, and the queue explains a refusal
+			if layouts, err = s.fitting(nodes, least, most); err != nil {
+				return nil, err
+			}
+		}
+		for i := 0; fills && i < len(layouts); i++ {
+			l := &layouts[i]
+			l.tasks = max(l.tasks, l.nodes*(fewestCPUs(nodes, l.each)/max(s.cpusPerTask, 1)))
 		}
 	}
-	if j.req.Exclusive && s.tasks == 0 && s.tasksPerNode == 0 { // as in Slurm, mpirun then fills the nodes
-		nodes, err := j.daemon.listNodes(ctx)
-		if err != nil {
-			return l, err
-		}
-		l.tasks = max(l.tasks, l.nodes*(j.fewestCPUs(nodes, l.each)/max(s.cpusPerTask, 1)))
-	}
-	j.req.Nodes, j.req.Each = uint32(l.nodes), l.each
+	first := layouts[0]
+	j.req.Nodes, j.req.Each = uint32(first.nodes), first.each
 	j.req.Exclusive = j.req.Exclusive || s.memory.per != 0 && s.memory.bytes == 0
-	if s.tasks > 0 || s.tasksPerNode > 0 {
-		j.req.Tags["ntasks"] = strconv.FormatInt(l.tasks, 10)
+	if counted {
+		j.req.Tags["ntasks"] = strconv.FormatInt(first.tasks, 10)
+		layouts = slices.DeleteFunc(layouts, func(l layout) bool { return l.tasks != first.tasks })
 	}
-	return l, nil
+	return layouts, nil
 }
 
-// fewest prefers a layout that the nodes which are up can hold, so that the job does not wait for a repair.
-func (j *job) fewest(all []*api.QueueNode, least, most int64) (layout, error) {
-	all = slices.DeleteFunc(slices.Clone(all), func(n *api.QueueNode) bool { return !j.allows(n) })
-	if int64(len(all)) <= least {
-		return j.shape.on(least), nil // there is no choice, and the queue explains a refusal
-	}
-	most = min(most, int64(len(all)))
-	up := slices.DeleteFunc(slices.Clone(all), func(n *api.QueueNode) bool { return n.Status != "up" })
-	for _, nodes := range [][]*api.QueueNode{up, all} {
-		for n := least; n <= most; n++ {
-			l, fitting := j.shape.on(n), int64(0)
-			for _, node := range nodes {
-				if holds(node.Capacity, l.each) {
-					fitting++
-				}
-			}
-			if fitting >= n {
-				return l, nil
+// fitting returns the layouts that the nodes could hold, without those that need more nodes but no less on each.
+func (s *shape) fitting(nodes []*api.QueueNode, least, most int64) ([]layout, error) {
+	var all []layout
+	for n := least; n <= min(most, queuestate.MaxNodes); n++ {
+		l, holders := s.on(n), int64(0)
+		if len(all) > 0 && proto.Equal(all[len(all)-1].each, l.each) {
+			continue
+		}
+		for _, node := range nodes {
+			if holds(node.Capacity, l.each) {
+				holders++
 			}
 		}
+		if holders >= n {
+			all = append(all, l)
+		}
 	}
-	return layout{}, errs.E(errs.Invalid, "", "", "the job is too large for the cluster: it needs %s on one node, or %s on each of %d nodes",
-		amountText(j.shape.on(1).each), amountText(j.shape.on(most).each), most).WithRemedy("unum nodes")
+	if len(all) == 0 {
+		return nil, errs.E(errs.Invalid, "", "", "the job is too large for the nodes that it may use: it needs %s on %s, or %s on each of %d nodes",
+			amountText(s.on(least).each), eachOf(least), amountText(s.on(most).each), most).WithRemedy("unum nodes")
+	}
+	if len(all) <= maxLayouts {
+		return all, nil
+	}
+	some := make([]layout, maxLayouts) // evenly spread, with the first and the last
+	for i := range some {
+		some[i] = all[i*(len(all)-1)/(maxLayouts-1)]
+	}
+	return some, nil
 }
 
-// fewestCPUs returns the whole CPUs of the smallest node that the job can get, or 0 if there is none.
-func (j *job) fewestCPUs(nodes []*api.QueueNode, need *api.Amount) (least int64) {
+func eachOf(nodes int64) string {
+	if nodes == 1 {
+		return "one node"
+	}
+	return fmt.Sprintf("each of %d nodes", nodes)
+}
+
+// fewestCPUs returns the whole CPUs of the smallest node that can hold the job, or 0 if there is none.
+func fewestCPUs(nodes []*api.QueueNode, need *api.Amount) (least int64) {
 	for _, n := range nodes {
-		if cpus := max(n.Capacity.GetMilliCpus()/milli, 1); j.allows(n) && holds(n.Capacity, need) && (least == 0 || cpus < least) {
+		if cpus := max(n.Capacity.GetMilliCpus()/milli, 1); holds(n.Capacity, need) && (least == 0 || cpus < least) {
 			least = cpus
 		}
 	}

@@ -32,17 +32,17 @@ const (
 const (
 	slurmHonoured = `a,array= b,begin= D,chdir= comment= C,constraint= cpus-per-gpu= c,cpus-per-task= deadline= d,dependency=
 		e,error= x,exclude= exclusive? export= G,gpus= gpus-per-node= gpus-per-task= gres= H,hold i,input= J,job-name=
-		kill-on-invalid-dep= mem= mem-per-cpu= mem-per-gpu= mincpus= nice? no-requeue w,nodelist= N,nodes= n,ntasks=
+		kill-on-invalid-dep= L,licenses= mail-type= mail-user= mem= mem-per-cpu= mem-per-gpu= mincpus= nice? no-requeue w,nodelist= N,nodes= n,ntasks=
 		ntasks-per-gpu= ntasks-per-node= tasks-per-node= open-mode= o,output= parsable priority= Q,quiet requeue signal= test-only t,time=
-		W,wait wckey= workdir=`
+		p,partition= reservation= W,wait wckey= workdir=`
 	slurmCommandLine = `h,help ignore-pbs usage V,version wrap=`
-	slurmSite        = `A,account= M,clusters= mail-type= mail-user= p,partition= q,qos=`
+	slurmSite        = `A,account= M,clusters= q,qos=`
 	slurmHints       = `acctg-freq= contiguous S,core-spec= cores-per-socket= cpu-bind= cpu-freq= m,distribution= B,extra-node-info=
 		get-user-env? gpu-bind= gpu-freq= gres-flags= hint= mem-bind= network= k,no-kill? ntasks-per-core= ntasks-per-socket=
 		s,oversubscribe prefer= profile= propagate? sockets-per-node= spread-job switches= threads-per-core= time-min= tmp=
 		use-min-nodes v,verbose wait-all-nodes=`
-	slurmRefused = `batch= bb= bbf= container= export-file= gid= gpus-per-socket= L,licenses= F,nodefile=
-		O,overcommit reboot reservation= tres-per-task= uid=`
+	slurmRefused = `batch= bb= bbf= container= export-file= gid= gpus-per-socket= F,nodefile=
+		O,overcommit reboot tres-per-task= uid=`
 )
 
 func parseOptionTable(specs ...string) (options []slurmopt.Option) {
@@ -91,6 +91,7 @@ func (j *job) applySlurm(found []slurmopt.Found) {
 // setSlurm applies one option. Its error continues a sentence that begins with the option's name.
 func (j *job) setSlurm(name, v string) (err error) {
 	r, s := j.req, &j.shape
+	delete(j.gpuTypes, name) // an option replaces its earlier use
 	switch name {
 	case "job-name":
 		return j.setName(v)
@@ -133,11 +134,11 @@ func (j *job) setSlurm(name, v string) (err error) {
 	case "gres":
 		return j.setGres(v)
 	case "gpus":
-		s.gpus, err = j.parseTyped(queuestate.GPU, v)
+		s.gpus, err = j.parseTyped(name, queuestate.GPU, v)
 	case "gpus-per-node":
-		s.gpusPerNode, err = j.parseTyped(queuestate.GPU, v)
+		s.gpusPerNode, err = j.parseTyped(name, queuestate.GPU, v)
 	case "gpus-per-task":
-		s.gpusPerTask, err = j.parseTyped(queuestate.GPU, v)
+		s.gpusPerTask, err = j.parseTyped(name, queuestate.GPU, v)
 	case "exclusive":
 		r.Exclusive = true
 		return oneOf(cmp.Or(v, "user"), "user", "mcs", "topo")
@@ -156,7 +157,7 @@ func (j *job) setSlurm(name, v string) (err error) {
 	case "array":
 		r.Array, r.ArrayLimit, err = parseArray(v)
 	case "dependency":
-		r.After, r.Singleton, err = parseDependencies(v)
+		return j.setDependencies(v)
 	case "kill-on-invalid-dep":
 		if v == "no" {
 			j.remark("--kill-on-invalid-dep=no has no effect: a job whose dependency has failed is always cancelled")
@@ -191,14 +192,22 @@ func (j *job) setSlurm(name, v string) (err error) {
 			return errors.New("works only on the command line")
 		}
 
-	case "comment", "wckey":
+	case "licenses":
+		if r.Licenses = nil; v != "" {
+			return j.addLicenses(v)
+		}
+	case "reservation":
+		r.Reservation = api.Text(v)
+	case "mail-type":
+		return j.addMailEvents(v)
+	case "mail-user":
+		j.mail().To = api.Text(v)
+	case "comment", "partition", "wckey":
 		r.Tags[name] = api.Text(v)
-	case "partition", "account", "qos":
+	case "account", "qos":
 		r.Tags[name] = api.Text(v)
 		j.ignore(&j.siteOnly, "--"+name)
-	case "mail-type":
-		return j.setMailType(v)
-	case "mail-user", "clusters":
+	case "clusters":
 		j.ignore(&j.siteOnly, "--"+name)
 	default:
 		if !slices.ContainsFunc(slurmHintOptions, func(o slurmopt.Option) bool { return o.Name == name }) {
@@ -290,7 +299,7 @@ func (j *job) setGres(v string) (err error) {
 		}
 		n := int64(1)
 		if more {
-			if n, err = j.parseTyped(name, rest); err != nil {
+			if n, err = j.parseTyped("gres", name, rest); err != nil {
 				return err
 			}
 		}
@@ -299,20 +308,25 @@ func (j *job) setGres(v string) (err error) {
 	return nil
 }
 
-// parseTyped reads COUNT, TYPE:COUNT or TYPE. Resources have no types here.
-func (j *job) parseTyped(resource, v string) (int64, error) {
+// parseTyped reads COUNT, TYPE:COUNT or TYPE from an option for a resource. Only GPUs have types.
+func (j *job) parseTyped(option, resource, v string) (int64, error) {
 	kind, count, both := strings.Cut(v, ":")
 	switch {
 	case both:
-	case v == "" || strings.ContainsAny(v[:1], "-$0123456789"):
+	case v == "" || strings.ContainsAny(v[:1], "-$") || strings.Trim(v, "0123456789.") == "":
 		kind, count = "", v
 	default:
 		count = "1"
 	}
-	if kind != "" {
+	n, err := parseInt(count, 0, maxCount)
+	switch {
+	case kind == "" || n == 0:
+	case resource == queuestate.GPU:
+		j.gpuTypes[option] = append(j.gpuTypes[option], strings.ToLower(api.Text(kind)))
+	default:
 		j.remark("the type %s is ignored: the job may get any %s", kind, resource)
 	}
-	return parseInt(count, 0, maxCount)
+	return n, err
 }
 
 // setSignal reads [B:]SIGNAL[@SECONDS].
@@ -339,17 +353,4 @@ func (j *job) setExport(v string) error {
 		j.cleanEnv = j.cleanEnv && !all
 		return all || strings.EqualFold(item, "NONE") || strings.EqualFold(item, "NIL")
 	}))
-}
-
-func (j *job) setMailType(v string) error {
-	for event := range strings.SplitSeq(strings.ToUpper(v), ",") {
-		if err := oneOf(event, "NONE", "BEGIN", "END", "FAIL", "REQUEUE", "ALL", "INVALID_DEPEND", "STAGE_OUT", "ARRAY_TASKS",
-			"TIME_LIMIT", "TIME_LIMIT_90", "TIME_LIMIT_80", "TIME_LIMIT_50"); err != nil {
-			return err
-		}
-		if event != "NONE" {
-			j.ignore(&j.siteOnly, "--mail-type")
-		}
-	}
-	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -76,11 +78,19 @@ func parseArray(text string) (ranges []*api.IndexRange, limit uint32, err error)
 	return ranges, limit, nil
 }
 
-// parseAfter reads ID, or ID_INDEX for one task of an array.
+// parseAfter reads ID, or ID_INDEX for one task of an array. After a start, +MINUTES may follow.
 func parseAfter(text string, when api.Dependency_Condition) (*api.Dependency, error) {
+	var delay *durationpb.Duration
+	if id, minutes, delayed := strings.Cut(text, "+"); delayed && when == api.Dependency_STARTED {
+		n, err := parseInt(minutes, 0, maxCount)
+		if err != nil {
+			return nil, fmt.Errorf("%q: want a number of minutes after +", text)
+		}
+		text, delay = id, durationpb.New(time.Duration(n)*time.Minute)
+	}
 	job, index, indexed := strings.Cut(strings.TrimSuffix(text, "_*"), "_")
 	id, err := strconv.ParseUint(job, 10, 64)
-	d := &api.Dependency{Job: id, Condition: when}
+	d := &api.Dependency{Job: id, Condition: when, Delay: delay}
 	if indexed && err == nil {
 		var n uint64
 		n, err = strconv.ParseUint(index, 10, 32)
@@ -92,34 +102,44 @@ func parseAfter(text string, when api.Dependency_Condition) (*api.Dependency, er
 	return d, nil
 }
 
-// parseDependencies reads a list such as afterok:12:13,afterany:14_2,singleton.
-func parseDependencies(text string) (after []*api.Dependency, singleton bool, err error) {
-	if strings.Contains(text, "?") {
-		return nil, false, fmt.Errorf("%q: alternatives with ? are not supported", text)
+// DependencyTypes are Slurm's names for the conditions of a dependency.
+var DependencyTypes = [...]string{api.Dependency_OK: "afterok", api.Dependency_ANY: "afterany", api.Dependency_NOT_OK: "afternotok",
+	api.Dependency_STARTED: "after", api.Dependency_CORRESPONDING: "aftercorr"}
+
+// ParseDependencies reads a list such as afterok:12:13,after:14_2+30,singleton. With ? in place of the commas, one suffices.
+func ParseDependencies(text string) (*api.UpdateJobRequest_Dependencies, error) {
+	all := &api.UpdateJobRequest_Dependencies{AnyOf: strings.Contains(text, "?")}
+	if all.AnyOf && strings.Contains(text, ",") {
+		return nil, fmt.Errorf("%q: join the dependencies either with commas or with ?", text)
 	}
-	conditions := map[string]api.Dependency_Condition{"afterok": api.Dependency_OK, "afterany": api.Dependency_ANY, "afternotok": api.Dependency_NOT_OK}
 	kind := "afterany" // as in Slurm, for an ID alone
-	for item := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' }) {
+	for item := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' || r == '?' }) {
 		if item == "singleton" {
-			singleton = true
+			all.Singleton = true
 			continue
 		}
 		if item[0] < '0' || item[0] > '9' {
 			kind, item, _ = strings.Cut(item, ":")
 		}
-		when, ok := conditions[kind]
-		if !ok {
-			return nil, false, fmt.Errorf("%q: the type %q is not supported; use afterok, afterany, afternotok or singleton", text, kind)
+		when := api.Dependency_Condition(slices.Index(DependencyTypes[:], kind))
+		if when < 0 {
+			return nil, fmt.Errorf("%q: the type %q is not supported; use %s or singleton", text, kind, strings.Join(DependencyTypes[:], ", "))
 		}
 		for id := range strings.SplitSeq(item, ":") {
 			d, err := parseAfter(id, when)
 			if err != nil {
-				return nil, false, err
+				return nil, err
 			}
-			after = append(after, d)
+			all.After = append(all.After, d)
 		}
 	}
-	return after, singleton, nil
+	return all, nil
+}
+
+func (j *job) setDependencies(text string) error {
+	all, err := ParseDependencies(text)
+	j.req.After, j.req.Singleton, j.req.AfterAnyOf = all.GetAfter(), all.GetSingleton(), all.GetAnyOf()
+	return err
 }
 
 func parseSize(text string) (int64, error) {
