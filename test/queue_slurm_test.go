@@ -58,7 +58,7 @@ func TestSubmissionRunsOnce(t *testing.T) {
 	if attempts != "2" {
 		t.Fatalf("sbatch and the proxy printed %q, want an ID and 2 attempts", out)
 	}
-	c.qWant("n1", "cat runs; sacct -nP -o JobID,State", id+"\n"+id+"|COMPLETED")
+	c.qWant("n1", "cat runs; sacct -X -nP -o JobID,State", id+"\n"+id+"|COMPLETED")
 }
 
 // TestSlurmCommands uses the forms that workflow tools use, on jobs in each state.

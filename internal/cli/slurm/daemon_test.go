@@ -87,6 +87,9 @@ func (d *daemon) List(req *api.ListQueueRequest, stream grpc.ServerStreamingServ
 			wanted = slices.Contains(req.Jobs, e.Job) || slices.Contains(req.Jobs, e.Submission)
 		}
 		if wanted && (len(req.Uids) == 0 || slices.Contains(req.Uids, e.Uid)) {
+			if e = proto.CloneOf(e); !req.Steps {
+				e.Steps = nil
+			}
 			if err := stream.Send(&api.ListQueueResponse{Entries: []*api.QueueEntry{e}}); err != nil {
 				return err
 			}
@@ -275,6 +278,7 @@ func sampleQueue() []*api.QueueEntry {
 		entry(10, "simulation", api.QueueEntry_RUNNING, &api.QueueEntry{Nodes: []string{"n02", "n03"}, NodeCount: 3,
 			Each:      &api.Amount{MilliCpus: 4000, MemoryBytes: 4 << 30, Resources: map[string]uint32{"gpu": 1}},
 			TimeLimit: durationpb.New(50 * time.Hour), Elapsed: durationpb.New(3700 * time.Second), Stdout: []byte("slurm-%j.out"),
+			Steps: []*api.Step{{Number: 70, Name: "sim", State: api.Step_RUNNING, Tasks: 12, Cpus: 12, NodeCount: 3, Nodes: []string{"n01", "n02", "n03"}, Start: at(2099, 1)}},
 			Tags: map[string]string{"partition": "gpu", "account": "lab", "comment": "first try", "ntasks": "12",
 				submit.ScriptTag: "/unum/sim/job.sh", submit.LineTag: "sbatch -p gpu job.sh"}}),
 		entry(11, "a|b\x1b[2J\nc", api.QueueEntry_PENDING, &api.QueueEntry{Reason: "dependency", After: []*api.Dependency{{Job: 10}}}),
@@ -282,7 +286,10 @@ func sampleQueue() []*api.QueueEntry {
 		entry(13, "fit", api.QueueEntry_COMPLETED, task(1)),
 		entry(14, "fit", api.QueueEntry_RUNNING, task(2)),
 		entry(20, "größenwahn", api.QueueEntry_PENDING, &api.QueueEntry{Reason: "resources", Start: at(2099, 4), Submitted: at(2021, 1)}),
-		entry(21, "run-1", api.QueueEntry_FAILED, &api.QueueEntry{Code: 2}),
+		entry(21, "run-1", api.QueueEntry_FAILED, &api.QueueEntry{Code: 2, Cpu: durationpb.New(10 * time.Second), PeakBytes: 9 << 20, Steps: []*api.Step{
+			{Name: "prepare", State: api.Step_COMPLETED, Tasks: 1, Cpus: 1, NodeCount: 1, Nodes: []string{"n01"}, Start: at(2020, 2), End: at(2020, 3), Cpu: durationpb.New(time.Second)},
+			{Number: 1, Name: "solve", State: api.Step_FAILED, Code: 7, Tasks: 4, Cpus: 8, NodeCount: 2, Nodes: []string{"n01", "n02"}, Start: at(2020, 3), End: at(2020, 5),
+				Cpu: durationpb.New(7 * time.Second), PeakBytes: 8 << 20}}}),
 		entry(22, "run-1", api.QueueEntry_OUT_OF_MEMORY, &api.QueueEntry{Signal: 9}),
 		entry(23, "run-1", api.QueueEntry_CANCELLED, nil),
 		entry(24, "run-1", api.QueueEntry_PENDING, &api.QueueEntry{Reason: "held", Licenses: map[string]uint32{"matlab": 2}, Reservation: "course",

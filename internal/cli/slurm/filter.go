@@ -30,6 +30,7 @@ type filter struct {
 	tags         map[string][]string
 	states       map[api.QueueEntry_State]bool
 	since        time.Time // finished jobs must have ended from then on
+	steps        bool      // load the jobs' steps too
 }
 
 // set takes an option that selects jobs, which squeue, sacct and scancel name alike.
@@ -106,7 +107,7 @@ func (f *filter) preferOwn() {
 
 // load returns the jobs that the filter's IDs name or, without IDs, a superset of those that it admits.
 func (f *filter) load(ctx context.Context, c *api.Client) ([]job, error) {
-	req := &api.ListQueueRequest{}
+	req := &api.ListQueueRequest{Steps: f.steps}
 	whole, parts := map[uint64]bool{}, map[uint64][]*api.IndexRange{}
 	for _, id := range f.ids {
 		req.Jobs = append(req.Jobs, id.job)

@@ -15,12 +15,13 @@ import (
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 
-// job is a row of a table: an entry of the queue, or some of the array tasks that the entry stands for.
+// job is a row of a table: an entry of the queue, some of the array tasks that the entry stands for, or a step.
 type job struct {
 	*api.QueueEntry
 	task  *uint32           // replaces Index
 	tasks []*api.IndexRange // replaces Indexes
 	unit  rune              // of sizes: one of sizeUnits, unconverted, or 0 for the largest that fits
+	step  *stepRow
 }
 
 type stateName struct{ code, name string }
@@ -92,13 +93,26 @@ func (j job) pending() bool   { return j.State == api.QueueEntry_PENDING }
 func (j job) finished() bool  { return j.State >= api.QueueEntry_COMPLETED }
 func (j job) code() string    { return cmp.Or(stateNames[j.State].code, "?") }
 func (j job) state() string   { return cmp.Or(stateNames[j.State].name, "UNKNOWN") }
-func (j job) rawID() string   { return number(j.Job) }
+func (j job) rawID() string   { return number(j.Job) + j.stepSuffix() }
 func (j job) name() string    { return cmp.Or(j.Name, "(null)") }
 func (j job) user() string    { return j.User }
 func (j job) workDir() string { return string(j.Cwd) }
 func (j job) hosts() string   { return hostList(j.Nodes) }
 func (j job) nodes() int64    { return int64(max(j.NodeCount, 1)) }
-func (j job) cpus() int64     { return wholeCPUs(j.Each) * j.nodes() }
+
+func (j job) cpus() int64 {
+	if j.step != nil {
+		return j.step.cpus
+	}
+	return wholeCPUs(j.Each) * j.nodes()
+}
+
+func (j job) stepSuffix() string {
+	if j.step == nil {
+		return ""
+	}
+	return "." + j.step.name
+}
 
 func (j job) elapsed() time.Duration { return j.Elapsed.AsDuration() }
 func (j job) partition() string      { return cmp.Or(j.Tags["partition"], partition) }
@@ -108,11 +122,11 @@ func (j job) reason() string {
 	return cmp.Or(failureNames[j.State], reasonNames[queue.Code(j.Reason)], "None")
 }
 
-// id returns 12, 13_4 or 13_[5-9%2].
+// id returns 12, 13_4, 13_4.0 or 13_[5-9%2].
 func (j job) id() string {
 	switch {
 	case j.task != nil:
-		return number(j.Submission) + "_" + j.index()
+		return number(j.Submission) + "_" + j.index() + j.stepSuffix()
 	case len(j.tasks) > 0:
 		return number(j.Submission) + "_[" + j.index() + "]"
 	}

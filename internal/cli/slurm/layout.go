@@ -162,6 +162,11 @@ func (l layout[T]) checked(format string) (layout[T], error) {
 	return l, nil
 }
 
+// has reports whether one of the named fields is a column.
+func (l *layout[T]) has(names ...string) bool {
+	return slices.ContainsFunc(l.columns, func(c column[T]) bool { return slices.Contains(names, c.names) })
+}
+
 // delimit replaces the alignment with a delimiter between the columns and, with trailing, after the last.
 func (l *layout[T]) delimit(delimiter string, trailing bool) {
 	l.ruled, l.separator = false, delimiter

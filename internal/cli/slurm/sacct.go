@@ -22,7 +22,7 @@ const (
 var sacctOptions = []option{
 	{"accounts", 'A', "LIST", "only jobs of these accounts"},
 	{"allclusters", 'L', "", "no effect: there is one cluster"},
-	{"allocations", 'X', "", "omit steps, which is the default"},
+	{"allocations", 'X', "", "omit steps"},
 	{"allusers", 'a', "", "jobs of all users"},
 	{"array", 0, "", "one line for each task of an array"},
 	{"brief", 'b', "", "the fields " + sacctBrief},
@@ -63,9 +63,10 @@ var sacctFields = fields[job]{
 	accountedText("AllocTRES", 10, allocatedTRES),
 	unmeasured("AveCPU", 10), unmeasured("AveDiskRead", 14), unmeasured("AveDiskWrite", 14), unmeasured("AveRSS", 10), unmeasured("AveVMSize", 10),
 	accounted("Cluster", 10, func(job) string { return cluster }),
-	accountedText("Comment", 14, tag("comment", "")),
+	ofJob(accountedText("Comment", 14, tag("comment", ""))),
 	accounted("CPUTime", 10, func(j job) string { return longDuration(j.elapsed().Truncate(time.Second) * time.Duration(j.cpus())) }),
 	accounted("CPUTimeRAW", 10, func(j job) string { return number(int64(j.elapsed().Seconds()) * j.cpus()) }),
+	ofJob(accounted("DerivedExitCode", 15, derivedExitCode)),
 	accounted("Elapsed", 10, func(j job) string { return longDuration(j.elapsed()) }),
 	accounted("ElapsedRaw", 10, func(j job) string { return number(int64(j.elapsed().Seconds())) }),
 	accounted("End", 19, func(j job) string { return timeText(j.End, "Unknown") }),
@@ -80,28 +81,28 @@ var sacctFields = fields[job]{
 	accounted("NNodes", 8, func(j job) string { return number(j.nodes()) }),
 	accounted("NodeList", 15, func(j job) string { return cmp.Or(j.hosts(), "None assigned") }),
 	accounted("NTasks", 8, tag("ntasks", "1")),
-	accountedText("Partition", 10, job.partition),
-	accounted("Priority", 10, func(j job) string { return number(j.Priority) }),
-	accountedText("QOS", 10, tag("qos", defaultQOS)),
-	accounted("Reason", 22, job.reason),
+	ofJob(accountedText("Partition", 10, job.partition)),
+	ofJob(accounted("Priority", 10, func(j job) string { return number(j.Priority) })),
+	ofJob(accountedText("QOS", 10, tag("qos", defaultQOS))),
+	ofJob(accounted("Reason", 22, job.reason)),
 	accounted("ReqCPUS", 8, func(j job) string { return number(j.cpus()) }),
-	accounted("ReqMem", 10, func(j job) string { return j.memory() }),
+	ofJob(accounted("ReqMem", 10, func(j job) string { return j.memory() })),
 	accounted("ReqNodes", 8, func(j job) string { return number(j.nodes()) }),
-	accountedText("ReqTRES", 10, job.tres),
-	accountedText("Reservation", 20, func(j job) string { return j.Reservation }),
+	ofJob(accountedText("ReqTRES", 10, job.tres)),
+	ofJob(accountedText("Reservation", 20, func(j job) string { return j.Reservation })),
 	accounted("Start", 19, actualStart),
 	accounted("State", 10, job.state),
 	accounted("Submit", 19, func(j job) string { return timeText(j.Submitted, "Unknown") }),
-	accountedText("SubmitLine", 20, tag(submit.LineTag, "")),
+	ofJob(accountedText("SubmitLine", 20, tag(submit.LineTag, ""))),
 	unmeasured("SystemCPU", 10),
-	accounted("Timelimit", 10, func(j job) string { return j.limit(0, longDuration) }),
-	accounted("TimelimitRaw", 10, limitMinutes),
-	accounted("TotalCPU", 10, func(j job) string { return cpuDuration(j.Cpu.AsDuration()) }),
-	accounted("UID", 6, func(j job) string { return number(j.Uid) }),
-	accountedText("User", 9, job.user),
+	ofJob(accounted("Timelimit", 10, func(j job) string { return j.limit(0, longDuration) })),
+	ofJob(accounted("TimelimitRaw", 10, limitMinutes)),
+	accounted("TotalCPU", 10, totalCPU),
+	ofJob(accounted("UID", 6, func(j job) string { return number(j.Uid) })),
+	ofJob(accountedText("User", 9, job.user)),
 	unmeasured("UserCPU", 10),
-	accountedText("WCKey", 10, tag("wckey", "")),
-	accountedText("WorkDir", 20, job.workDir),
+	ofJob(accountedText("WCKey", 10, tag("wckey", ""))),
+	ofJob(accountedText("WorkDir", 20, job.workDir)),
 }
 
 // unmeasured is a field that Unum does not measure. It is empty, as in Slurm without the plugin that gathers it.
@@ -189,6 +190,9 @@ func sacct(ctx context.Context, c *call) error {
 	if !until.IsZero() && until.Before(f.since) {
 		return fmt.Errorf("the start time %s is after the end time; choose an earlier --starttime", f.since.Format(time.DateTime))
 	}
+	// Without a field that tells steps from their job, a script that asks for one job's state gets one line.
+	listsSteps := !c.has("allocations") && (l.has("JobID", "JobIDRaw", "JobName") || slices.ContainsFunc(f.ids, func(id jobID) bool { return id.step }))
+	f.steps = listsSteps || l.has("DerivedExitCode")
 	jobs, err := c.jobs(ctx, &f)
 	if err != nil {
 		return err
@@ -201,6 +205,9 @@ func sacct(ctx context.Context, c *call) error {
 	}
 	for i := range jobs {
 		jobs[i].unit = unit
+	}
+	if listsSteps {
+		jobs = withSteps(jobs, f.ids)
 	}
 	return l.write(c.out, !c.has("noheader"), jobs)
 }

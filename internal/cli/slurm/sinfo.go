@@ -257,7 +257,7 @@ func sinfo(ctx context.Context, c *call) error {
 		return err
 	}
 	var loads map[uint64]*api.Load
-	if slices.ContainsFunc(l.columns, func(col column[group]) bool { return col.letter == 'e' || col.letter == 'O' }) {
+	if l.has("FreeMem", "CPUsLoad") {
 		loads = c.loads(ctx)
 	}
 	var rows []group

@@ -18,6 +18,7 @@ const finishedShown = 5 * time.Minute
 const (
 	squeueFormat = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R"
 	squeueLong   = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R"
+	squeueSteps  = "%.15i %.8j %.9P %.8u %.9M %N"
 	squeueStart  = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R"
 )
 
@@ -41,6 +42,7 @@ var squeueOptions = []option{
 	{"sort", 'S', "LIST", "sort by these format letters, such as u,-M"},
 	{"start", 0, "", "show when pending jobs are likely to start"},
 	{"states", 't', "LIST", "only jobs in these states; all includes recently finished jobs"},
+	{"steps", 's', "[LIST]", "list the running steps, or those with these IDs"},
 	{"user", 'u', "LIST", "only jobs of these users"},
 	{"users", 0, "LIST", "the same as --user"},
 }
@@ -114,6 +116,9 @@ func squeue(ctx context.Context, c *call) error {
 	} else if !c.has("start") {
 		letters, names = cmp.Or(os.Getenv("SQUEUE_FORMAT"), letters), os.Getenv("SQUEUE_FORMAT2")
 	}
+	if f.steps = c.has("steps"); f.steps {
+		letters, names = squeueSteps, ""
+	}
 	for _, o := range c.options {
 		switch o.Name {
 		case "format":
@@ -122,6 +127,13 @@ func squeue(ctx context.Context, c *call) error {
 			letters, names = "", o.Value
 		case "sort":
 			order = o.Value
+		case "steps":
+			if o.Value == "" {
+				break
+			}
+			if err := f.set(slurmopt.Found{Name: "jobs", Value: o.Value}); err != nil {
+				return err
+			}
 		case "all", "array", "long", "noheader", "start":
 		default:
 			if err := f.set(o); err != nil {
@@ -159,6 +171,14 @@ func squeue(ctx context.Context, c *call) error {
 	}
 	if jobs = f.apply(jobs); c.has("array") {
 		jobs = expand(jobs)
+	}
+	if f.steps {
+		jobs = slices.DeleteFunc(withSteps(jobs, f.ids), func(j job) bool { return j.step == nil || j.finished() })
+		for i, col := range l.columns {
+			if col.letter == 'i' {
+				l.columns[i].field = &field[job]{header: "STEPID", text: job.id}
+			}
+		}
 	}
 	slices.SortStableFunc(jobs, compare)
 	c.nameCluster()
