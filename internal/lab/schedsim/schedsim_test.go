@@ -145,9 +145,9 @@ func TestMovesAreDamped(t *testing.T) {
 			left = append(left, e.At)
 		}
 	})
-	// A job has used a CPU second after 2 s, and the second look moves it. The destination then rests for 1.5 s.
-	if len(left) < 2 || left[0] != 3 || left[1] != 5 {
-		t.Errorf("moves at %v, want the first two at 3 s and 5 s", left)
+	// A job could have used a CPU second after 1 s, and the second look moves it. The destination then rests for 1.5 s.
+	if len(left) < 2 || left[0] != 2 || left[1] != 4 {
+		t.Errorf("moves at %v, want the first two at 2 s and 4 s", left)
 	}
 }
 

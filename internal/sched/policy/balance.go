@@ -25,7 +25,7 @@ const LookEvery = time.Second
 
 const (
 	// youngCPU is the seconds of computing and reading below which the balancer leaves a job alone: most end before a
-	// move has paid.
+	// move has paid. On an overloaded node, the seconds that the job would have had alone count too.
 	youngCPU = 1
 	// idleCPUs is the part of a CPU that a job must want to count as busy: others gain nothing by a move.
 	idleCPUs = 0.1
@@ -131,7 +131,7 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 	for k := range jobs {
 		j := &jobs[k]
 		wants := j.wants(&here)
-		if j.Fixed || j.Age+j.Waited < youngCPU || wants+Waiting(j.Reads) < idleCPUs || now < b.failed[j.Job] ||
+		if j.Fixed || max(j.Age+j.Waited, wants*j.Here.Seconds()) < youngCPU || wants+Waiting(j.Reads) < idleCPUs || now < b.failed[j.Job] ||
 			j.settling(overhead+here.transfer(j.Memory)) {
 			continue
 		}

@@ -31,6 +31,7 @@ func TestBalancerChooses(t *testing.T) {
 	}{
 		{"to the idle node", func(*Inputs, *Running) {}, 2},
 		{"young", func(_ *Inputs, j *Running) { j.Age = 0.5 }, 0},
+		{"young only for lack of a CPU", func(_ *Inputs, j *Running) { j.Age, j.Here = 0.6, 1200*time.Millisecond }, 2},
 		{"idle", func(_ *Inputs, j *Running) { j.Use = 0.01 }, 0},
 		{"fixed", func(_ *Inputs, j *Running) { j.Fixed = true }, 0},
 		{"not wanted there", func(_ *Inputs, j *Running) { j.NotOn = []ids.Node{2} }, 0},
