@@ -63,6 +63,7 @@ func Run(ctx context.Context, cfg Config) error {
 type locks struct {
 	conn         *dbus.Conn
 	delay, block *os.File // nil: not held
+	refused      bool     // the last request for block has failed
 }
 
 // serve returns why it had to stop, which is never nil.
@@ -159,8 +160,12 @@ func (l *locks) take(ctx context.Context, cfg *Config) (err error) {
 		if l.block, err = l.inhibit(ctx, why, "block-weak"); err != nil {
 			l.block, err = l.inhibit(ctx, why, "block")
 		}
+		if err != nil && !l.refused { // the delay lock is still worth having
+			cfg.Log.Warn("cannot keep the machine awake", "err", err)
+		}
+		l.refused = err != nil
 	}
-	return err
+	return nil
 }
 
 func (l *locks) inhibit(ctx context.Context, why, mode string) (*os.File, error) {

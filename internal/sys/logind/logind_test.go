@@ -71,7 +71,7 @@ func newMachine(t *testing.T) *machine {
 	m.must(err)
 
 	logind := exec.Command("sh", "-ec", `for d in /run /sys/power /var/lib /etc/systemd; do mount -t tmpfs none $d; done
-		mkdir /run/systemd; echo mem > /sys/power/state; exec `+logindProgram)
+		mkdir /run/systemd; echo mem > /sys/power/state; printf '[Login]\nInhibitDelayMaxSec=600\n' > /etc/systemd/logind.conf; exec `+logindProgram)
 	logind.Env = append(os.Environ(), "DBUS_SYSTEM_BUS_ADDRESS=unix:path="+m.bus, "SYSTEMD_LOG_TARGET=console")
 	start(t, logind)
 	testenv.Await(t, "logind", func() bool { return m.conn.Object(service, object).Call(manager+".ListInhibitors", 0).Err == nil })
@@ -156,6 +156,33 @@ func TestFlushPrecedesEachSleep(t *testing.T) {
 			t.Fatalf("sleep %d: %d flushes before a sleep, %d during one", n+1, early.Load(), late.Load())
 		}
 		m.wake()
+	}
+}
+
+// The package's script for NetworkManager waits for the flush before a sleep, and for nothing at other times.
+func TestNetworkStaysUpForTheFlush(t *testing.T) {
+	testenv.Program(t, "busctl")
+	m := newMachine(t)
+	bin := t.TempDir()
+	m.must(os.WriteFile(filepath.Join(bin, "sleep"), []byte("#!/bin/sh\nkill $PPID\n"), 0o755)) // ends a script that waits
+	waits := func() bool {
+		cmd := exec.Command("../../../packaging/network-pre-down", "wlan0", "pre-down")
+		cmd.Env = append(os.Environ(), "DBUS_SYSTEM_BUS_ADDRESS=unix:path="+m.bus, "PATH="+bin+":"+os.Getenv("PATH"))
+		m.must(cmd.Start())
+		return cmd.Wait() != nil
+	}
+	l := locks{conn: m.conn}
+	m.must(l.take(t.Context(), &Config{}))
+	if waits() {
+		t.Error("the script waits although the machine stays awake")
+	}
+	m.must(m.conn.Object(service, object).Call(manager+".Suspend", 0, false).Err)
+	if !waits() {
+		t.Error("the script does not wait for the flush")
+	}
+	release(&l.delay)
+	if m.awaitLocks(); waits() {
+		t.Error("the script waits after the flush")
 	}
 }
 
