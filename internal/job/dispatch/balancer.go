@@ -160,6 +160,9 @@ func (bl *Balancer) bestMove(ctx context.Context, all bool) move {
 	for range balanceTries {
 		i, d := bl.rules.Best(time.Since(bl.cfg.Started), in, jobs)
 		if i < 0 {
+			if asked {
+				bl.rules.Confined(time.Since(bl.cfg.Started))
+			}
 			break
 		}
 		m := move{jobs[i].Job, slices.Contains(tasks, jobs[i].Job), d}
@@ -200,6 +203,9 @@ func (bl *Balancer) balanceIfDue(ctx context.Context) {
 		return
 	}
 	defer bl.looking.Unlock()
+	if bl.rules.Resting(time.Since(bl.cfg.Started)) {
+		return
+	}
 	var m move
 	switch k, err := bl.cfg.State.View().Get(policy.BalanceSetting); {
 	case err == nil && string(k.Value) == policy.BalanceOn:

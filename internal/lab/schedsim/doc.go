@@ -20,7 +20,8 @@
 // at each arrival, as their authors assumed. The policy unum, like a daemon, knows its own machine, and
 // the others as of the last full second. If a scenario limits how many machines are known, all policies
 // get that view of so many. Each second, every machine runs the daemon's policy.Balancer and
-// policy.Gate on the same view. Only the measurements differ from a daemon's: they have no noise.
+// policy.Gate on the same view. Unlike a daemon, it measures without noise, knows with whom jobs talk,
+// may move every job without asking the queue, and looks only every ten seconds while nothing changes.
 //
 // Under the name Queue, jobs wait for the scheduler of package queue instead of starting at once, and
 // then run on the same machines. ReadHistory builds a scenario from a cluster's finished jobs; it is

@@ -39,6 +39,9 @@ const (
 	steadyLooks = 2
 	// restMoved is how long a node moves nothing after a move, until its load shows it.
 	restMoved = time.Second
+	// restConfined is how long a node rests when the queue has no room for its jobs, because each question costs a
+	// round of the queue's scheduler.
+	restConfined = 2 * time.Second
 	// restFailed is how long a node moves nothing after a failed move.
 	restFailed = 15 * time.Second
 	// restJob is how long the balancer leaves a job alone that did not move.
@@ -77,6 +80,15 @@ func (j *Running) wants(l *Load) float64 {
 		return max(cpus, min(cpus*thrash, 1))
 	}
 	return cpus
+}
+
+// young reports whether a job that wants so many CPUs is too young to move.
+func (j *Running) young(wants float64) bool {
+	age := j.Age
+	if j.Use > 0 {
+		age *= wants / j.Use
+	}
+	return age+j.Waited < youngCPU
 }
 
 // settling reports whether a job has moved too recently to move again. A move takes so many seconds.
@@ -131,7 +143,7 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 	for k := range jobs {
 		j := &jobs[k]
 		wants := j.wants(&here)
-		if j.Fixed || max(j.Age+j.Waited, wants*j.Here.Seconds()) < youngCPU || wants+Waiting(j.Reads) < idleCPUs || now < b.failed[j.Job] ||
+		if j.Fixed || j.young(wants) || wants+Waiting(j.Reads) < idleCPUs || now < b.failed[j.Job] ||
 			j.settling(overhead+here.transfer(j.Memory)) {
 			continue
 		}
@@ -172,7 +184,7 @@ func (d Decision) Gain() float64 {
 // Due takes the outcome of a regular look, whether Best has found a move, and reports whether
 // that is to be made.
 func (b *Balancer) Due(now time.Duration, found bool) bool {
-	if !found || now < b.until {
+	if !found || b.Resting(now) {
 		b.steady = 0
 		return false
 	}
@@ -192,6 +204,12 @@ func (b *Balancer) Moved(now, took time.Duration, d *Decision) {
 	b.excess, b.measured = (before+overhead)/2-freeze, now
 	b.steady, b.until = 0, now+restMoved
 }
+
+// Confined notes that the queue allows none of the moves that would pay.
+func (b *Balancer) Confined(now time.Duration) { b.steady, b.until = 0, max(b.until, now+restConfined) }
+
+// Resting reports whether a regular look would lead to no move, whatever it found.
+func (b *Balancer) Resting(now time.Duration) bool { return now < b.until }
 
 // Refused notes that the queue had no room for a move after all.
 func (b *Balancer) Refused(now time.Duration) { b.steady, b.until = 0, now+restFailed }

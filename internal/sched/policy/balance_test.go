@@ -30,8 +30,9 @@ func TestBalancerChooses(t *testing.T) {
 		to     ids.Node // 0: it stays
 	}{
 		{"to the idle node", func(*Inputs, *Running) {}, 2},
-		{"young", func(_ *Inputs, j *Running) { j.Age = 0.5 }, 0},
-		{"young only for lack of a CPU", func(_ *Inputs, j *Running) { j.Age, j.Here = 0.6, 1200*time.Millisecond }, 2},
+		{"young", func(_ *Inputs, j *Running) { j.Age = 0.4 }, 0},
+		{"young only for lack of a CPU", func(_ *Inputs, j *Running) { j.Age = 0.6 }, 2},
+		{"young after a long sleep", func(_ *Inputs, j *Running) { j.Age, j.Here = 0.2, time.Hour }, 0},
 		{"idle", func(_ *Inputs, j *Running) { j.Use = 0.01 }, 0},
 		{"fixed", func(_ *Inputs, j *Running) { j.Fixed = true }, 0},
 		{"not wanted there", func(_ *Inputs, j *Running) { j.NotOn = []ids.Node{2} }, 0},
@@ -152,6 +153,9 @@ func TestBalancerRests(t *testing.T) {
 	b.Moved(0, 0, &Decision{})
 	if b.Due(1, true) || b.Due(restMoved-1, true) || b.Due(restMoved, true) || !b.Due(restMoved+1, true) {
 		t.Error("after a move it rests, and begins to count anew")
+	}
+	if b.Confined(restMoved); !b.Resting(restMoved+restConfined-1) || b.Resting(restMoved+restConfined) {
+		t.Error("it rests when the queue has no room")
 	}
 	b.Failed(0, 1)
 	if b.Due(restMoved, true) || b.Due(restFailed-1, true) || b.Due(restFailed, true) || !b.Due(restFailed+1, true) {
