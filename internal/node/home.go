@@ -23,7 +23,7 @@ func (n *Node) openHome(shelf *checkpoint.Store) {
 		KeepRoom: func(ctx context.Context, job ids.Job, to ids.Node) (func(error), error) {
 			return j.queue.KeepRoom(ctx, job, to)
 		},
-		NoRoom:   func(job ids.Job) []ids.Node { return j.queue.NoRoom(job) },
+		NoRoom:   func(ctx context.Context, job ids.Job) []ids.Node { return j.queue.NoRoom(ctx, job) },
 		RunsJobs: func(p ids.Node) bool { return p == n.id || n.catalog.Known()[p].Role == state.RoleStore }})
 	j.judge.Home = j.home
 	j.home.Register(n.ctl)

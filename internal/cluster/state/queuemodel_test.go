@@ -45,6 +45,8 @@ func (m *queueModel) step() {
 			Orders:   []qs.Order{{Job: job(), Want: pick(rng, qs.Run, qs.Suspend, qs.Evict), Lost: rng.IntN(3) == 0}},
 			Failures: []qs.Failure{{Job: job()}}[:rng.IntN(4)/3],
 		})
+	case n == 7 && m.info().Rules >= qs.SiteRules:
+		m.do(m.update(qs.Update{Job: job(), Time: new(rng.Int64N(qs.Hour)), After: &qs.Waiting{After: []qs.Dependency{{Job: job()}}[:rng.IntN(2)]}}))
 	case n < 9:
 		m.do(m.change(pick(rng, qs.OpHold, qs.OpRelease, qs.OpRelease, qs.OpCancel, qs.OpRequeue, qs.OpUnsavable), job()))
 	case n < 16 && len(open.Tasks) > 0:
@@ -115,7 +117,11 @@ func TestQueueModel(t *testing.T) {
 	outcomes := map[qs.Outcome]bool{}
 	for seed := range uint64(3) {
 		t.Log("seed", seed)
-		m := &queueModel{queued: newQueued(t), rng: rand.New(rand.NewPCG(seed, 1)), ends: map[ids.Job]qs.Record{}}
+		cluster := newQueued
+		if seed == 1 {
+			cluster = newSited
+		}
+		m := &queueModel{queued: cluster(t), rng: rand.New(rand.NewPCG(seed, 1)), ends: map[ids.Job]qs.Record{}}
 		for range 400 {
 			m.step()
 			m.check(m.submissions[max(len(m.submissions)-3, 0):])

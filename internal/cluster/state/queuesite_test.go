@@ -1,6 +1,7 @@
 package state
 
 import (
+	"encoding/hex"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	qs "github.com/unum-os/unum/internal/cluster/queuestate"
 )
@@ -218,5 +220,44 @@ func TestNotices(t *testing.T) {
 	q.must(q.change(qs.OpCancel, q.submit(0, mail(qs.OnFailure, false))))
 	q.decide(qs.Decision{Failures: []qs.Failure{{Job: q.submit(0, mail(qs.OnFailure, false)), Why: "its dependency failed"}}})
 	expect("6:2:false")
+	q.replay()
+}
+
+// siteStory sends each kind of command that queuestate.SiteRules add, and leaves what they store.
+func siteStory(t testing.TB) *queued {
+	q := newSited(t)
+	q.must(q.command(qs.Command{Capacity: &qs.Capacity{Mail: true}}))
+	site := qs.Site{Licenses: []qs.Resource{{Name: "matlab", Count: 2}},
+		Partitions:   []qs.Partition{{Name: "p", Nodes: []ids.Node{1, 3}, Default: true, Down: true, Closed: true, MaxTime: 2, DefaultTime: 1, MaxNodes: 3, Groups: []qs.Party{{ID: 5, Name: "g"}}}},
+		Reservations: []qs.Reservation{{Name: "r", Nodes: []ids.Node{1}, Start: 1, End: 2, Users: []qs.Party{{ID: 6, Name: "u"}}}}}
+	c := q.command(qs.Command{})
+	c.Queue, c.Object = nil, &ObjectChange{Object: Object{Kind: SiteObject, Name: SiteName, Value: wire.MustMarshal(site)}}
+	q.must(c)
+	first := q.submit(0, func(c *qs.Submit) { c.Submission.Request.Interactive = true })
+	array := q.submit(4, func(c *qs.Submit) {
+		s, r := &c.Submission, &c.Submission.Request
+		s.Mail, r.Retries, r.AnyOf = qs.Mail{To: "ana", On: qs.OnBegin | qs.OnEnd, EachTask: true}, 1, true
+		r.After, r.Partitions, r.Licenses, r.Reservation = []qs.Dependency{{Job: first, When: qs.AfterStart, Delay: 5}}, []string{"p"}, site.Licenses, "r"
+		r.Layouts = []qs.Layout{{Nodes: 2, Each: qs.Amount{CPUs: 1}, Env: []string{"A=b"}}}
+	})
+	q.endWith(array+1, jobstate.Exited, 1)
+	q.endWith(array+1, jobstate.Lost, 0)
+	q.decide(qs.Decision{Starts: []qs.Start{{Job: array + 2, Nodes: []ids.Node{1}, Partition: "p"}}, Failures: []qs.Failure{{Job: array, Tasks: qs.Ranges{{First: 3, Last: 3, Step: 1}}}}})
+	q.end(array+2, jobstate.Running, 0)
+	q.decide(qs.Decision{Orders: []qs.Order{{Job: array + 2, Want: qs.Move, Move: &qs.Transfer{To: 3, Until: 9}}}})
+	q.must(q.update(qs.Update{Job: array, Name: new("n"), Time: new(qs.Hour), Begin: new(int64(1)), Partitions: &qs.Names{List: []string{"q"}}}))
+	q.must(q.command(qs.Command{Mailed: 1}))
+	return q
+}
+
+func TestSiteLayoutIsGolden(t *testing.T) {
+	q := siteStory(t)
+	got := dump(t, q.db, "abdhiklmnopqrtuvwx")
+	for _, cmd := range q.log {
+		if sure(DecodeCommand(cmd)).Queue != nil {
+			got += "command " + hex.EncodeToString(cmd) + "\n"
+		}
+	}
+	wantGolden(t, "testdata/queue-2.golden", got)
 	q.replay()
 }

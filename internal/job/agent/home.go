@@ -61,7 +61,7 @@ type HomeConfig struct {
 	// KeepRoom has the queue allocate a node for a job that is about to migrate there, if the job needs that. NoRoom lists
 	// the nodes for which it would fail. Both may be nil.
 	KeepRoom func(ctx context.Context, job ids.Job, to ids.Node) (done func(failure error), err error)
-	NoRoom   func(ids.Job) []ids.Node
+	NoRoom   func(context.Context, ids.Job) []ids.Node
 	// Admit applies the limits of users. Nil: there are none.
 	Admit AdmitFunc
 	// Crowding returns Candidate.Crowding for a replica of a service.

@@ -72,7 +72,7 @@ func (h *Home) cheapest(ctx context.Context, w Wish) (migrate.Moved, error) {
 	d.Processor = proto.ProcessorOf(&d)
 	var declined []string
 	if h.cfg.NoRoom != nil {
-		d.Not = append(d.Not, h.cfg.NoRoom(w.Job)...)
+		d.Not = append(d.Not, h.cfg.NoRoom(ctx, w.Job)...)
 	}
 	for range maxOffers {
 		if w.To, w.Receipt, err = h.cfg.Place(ctx, d); err != nil {

@@ -72,11 +72,12 @@ func (s *Server) needsRoom(job ids.Job) bool {
 	return err == nil && a != nil && len(a.Nodes) == 1 && a.Want != queuestate.Suspend && len(a.Each.Resources) == 0 && len(q.On) == 0 && !q.Interactive
 }
 
-// NoRoom returns the nodes on which the queue has no room for a job, according to the local replica.
-func (s *Server) NoRoom(job ids.Job) (nodes []ids.Node) {
+// NoRoom returns the nodes on which the queue has no room for a job.
+func (s *Server) NoRoom(ctx context.Context, job ids.Job) (nodes []ids.Node) {
 	if !s.needsRoom(job) {
 		return nil
 	}
+	s.sync(ctx) // it may have started or moved just now
 	in, err := s.inputs(new(reader))
 	if err != nil { // KeepRoom decides
 		return nil

@@ -51,6 +51,9 @@ func (l *Loaded) checkFiles() error {
 	if strings.HasPrefix(l.Names.HostsFile, l.Mount+"/") {
 		return errs.E(errs.Invalid, "read the settings", l.Names.HostsFile, "hosts-file cannot be in the shared file system")
 	}
+	if strings.HasPrefix(l.MailCommand, l.Mount+"/") { // starting it would make the daemon wait for itself
+		return errs.E(errs.Invalid, "read the settings", l.MailCommand, "the program of mail-command cannot be in the shared file system")
+	}
 	g := &l.Gateways
 	if (g.TLSCert == "") != (g.TLSKey == "") {
 		return errs.E(errs.Invalid, "read the settings", "", "tls-cert and tls-key must be set together")

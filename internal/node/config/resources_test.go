@@ -58,6 +58,9 @@ func TestMailCommandHasNoShell(t *testing.T) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
+	if _, err := Load(write(t, `mail-command = "/unum/bin/sendmail"`), &Flags{}); err == nil {
+		t.Error("the daemon would execute a file that it serves")
+	}
 }
 
 func FuzzResources(f *testing.F) {
