@@ -86,6 +86,9 @@ func (s Streak) Rests(now int64) bool {
 	return s.Failures >= restAfter && now < s.Until && s.Until-now <= longestRest
 }
 
+// Long reports whether the streak has outlasted the first rests, which together take under two minutes.
+func (s Streak) Long() bool { return s.Failures > restAfter+2 }
+
 // Learn updates the node's streaks for a run that has ended on it, and reports whether they have changed.
 func (c *Capacity) Learn(uid uint32, run Ended, now int64) (changed bool) {
 	s := Streak{UID: uid}

@@ -76,7 +76,7 @@ func (s *Submission) EndNotice(r *Record) Notice {
 	return n
 }
 
-// Summary returns the notice of a whole submission's end. firstBad is the Record of FirstBad, or zero.
+// Summary returns the notice of a whole submission's end. firstBad is the Record of FirstFailure or else FirstBad, or zero.
 func (s *Submission) Summary(firstBad Record) Notice {
 	r := Record{Job: s.ID, Outcome: firstBad.Outcome, Code: firstBad.Code, Signal: firstBad.Signal, Text: firstBad.Text}
 	switch {

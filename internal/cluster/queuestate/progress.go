@@ -9,7 +9,7 @@ import (
 func (s *Submission) Accept(id ids.Job, learned Learned, now int64) {
 	s.ID, s.Submitted, s.Learned, s.Pending = id, now, learned, span(0, s.Tasks()-1)
 	s.Dropped, s.Active, s.Completed, s.Text, s.FirstBad, s.Code, s.End = nil, 0, 0, "", 0, 0, 0
-	s.HeldFor, s.Begun, s.Updated = "", 0, 0
+	s.HeldFor, s.Begun, s.Updated, s.FirstFailure = "", 0, 0, 0
 }
 
 // Select returns the numbers of the tasks that a change names. c.Job must belong to the submission.

@@ -215,6 +215,8 @@ type Submission struct {
 	HeldFor string `cbor:"29,keyasint,omitempty"` // why the state machine has held it
 	Begun   int64  `cbor:"30,keyasint,omitempty"` // when Pending became empty
 	Updated uint64 `cbor:"31,keyasint,omitempty"` // the queue's epoch at its last Update, plus 1
+	// FirstFailure, if it has Mail, is like FirstBad without the cancelled tasks.
+	FirstFailure ids.Job `cbor:"32,keyasint,omitempty"`
 }
 
 // Learned is what earlier runs of the same program used at most. It guides packing and estimates, and limits nothing.

@@ -25,7 +25,11 @@ func (t *txn) mailBegin(s *submission, job ids.Job) {
 // mailRun follows the end of a run. end is nil if the task runs again.
 func (t *txn) mailRun(s *submission, a *queuestate.Active, was *jobstate.Job, end *queuestate.Record) {
 	switch {
-	case s.Mail.On == 0 || !s.MailsTasks():
+	case s.Mail.On == 0:
+	case !s.MailsTasks():
+		if end != nil && s.FirstFailure == 0 && s.EndNotice(end).Event&queuestate.OnFailure != 0 {
+			s.FirstFailure = end.Job
+		}
 	case end != nil:
 		t.notify(s, s.EndNotice(end))
 	case was.State == jobstate.Running:
@@ -37,7 +41,7 @@ func (t *txn) mailRun(s *submission, a *queuestate.Active, was *jobstate.Job, en
 func (t *txn) mailSummary(s *submission) {
 	if s.Mail.On != 0 && (!s.MailsTasks() || len(s.Dropped) > 0) {
 		var firstBad queuestate.Record
-		t.Load(t.Key(tagRecord, uint64(s.FirstBad)), &firstBad)
+		t.Load(t.Key(tagRecord, uint64(cmp.Or(s.FirstFailure, s.FirstBad))), &firstBad)
 		t.notify(s, s.Summary(firstBad))
 	}
 }

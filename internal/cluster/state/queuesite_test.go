@@ -212,6 +212,13 @@ func TestNotices(t *testing.T) {
 	q.run(id + 3)
 	expect("1:0:false 6:2:false")
 
+	id = q.submit(2, mail(qs.OnFailure, false))
+	q.start(1, id+1)
+	q.must(q.change(qs.OpCancel, id+1))
+	q.end(id+1, jobstate.Killed, 0)
+	q.endWith(id+2, jobstate.Exited, 3)
+	expect("6:2:false")
+
 	id = q.submit(2, mail(qs.OnFailure, true))
 	q.run(id + 1)
 	q.endWith(id+2, jobstate.Exited, 3)

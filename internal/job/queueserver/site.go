@@ -107,8 +107,11 @@ func (s *Server) ChangeSite(ctx context.Context, req *api.ChangeSiteRequest) (*a
 // edit resolves the names in a request, and applies it.
 func (s *Server) edit(e *siteEdit, req *api.ChangeSiteRequest) error {
 	var failed error
-	parties := func(k idmap.Kind, names []string) []queuestate.Party {
-		list, err := s.parties(k, names)
+	if e.op == api.ChangeSiteRequest_DELETE { // what it lists may be gone
+		req = nameOnly(req)
+	}
+	parties := func(k idmap.Kind, names []string, known []queuestate.Party) []queuestate.Party {
+		list, err := s.parties(k, names, known)
 		failed = cmp.Or(failed, err)
 		return list
 	}
@@ -117,17 +120,20 @@ func (s *Server) edit(e *siteEdit, req *api.ChangeSiteRequest) error {
 		failed = cmp.Or(failed, err)
 		return list
 	}
+	e.site.Reservations = slices.DeleteFunc(e.site.Reservations, func(w queuestate.Reservation) bool { return w.End <= e.now })
 	var apply func() error
 	switch p, l, r := req.GetPartition(), req.GetLicense(), req.GetReservation(); {
 	case p != nil:
+		was := cmp.Or(e.site.Partition(p.Name), &queuestate.Partition{})
 		item := queuestate.Partition{Name: p.Name, Nodes: nodes(p.Nodes), AllNodes: len(p.Nodes) == 0, Default: p.Default, Down: p.Down, Closed: p.Closed,
-			MaxTime: int64(p.MaxTime.AsDuration()), DefaultTime: int64(p.DefaultTime.AsDuration()), MaxNodes: p.MaxNodes, Groups: parties(idmap.Group, p.Groups)}
+			MaxTime: int64(p.MaxTime.AsDuration()), DefaultTime: int64(p.DefaultTime.AsDuration()), MaxNodes: p.MaxNodes, Groups: parties(idmap.Group, p.Groups, was.Groups)}
 		apply = func() error { return e.partition(item) }
 	case l != nil:
 		apply = func() error { return e.license(queuestate.Resource{Name: l.Name, Count: l.Total}) }
 	case r != nil:
+		was := cmp.Or(e.site.Reservation(r.Name), &queuestate.Reservation{})
 		item := queuestate.Reservation{Name: r.Name, Nodes: nodes(r.Nodes), Start: cmp.Or(bound(r.Start), e.now), End: queuestate.MaxInstant,
-			Users: parties(idmap.User, r.Users), Groups: parties(idmap.Group, r.Groups)}
+			Users: parties(idmap.User, r.Users, was.Users), Groups: parties(idmap.Group, r.Groups, was.Groups)}
 		if r.End != nil {
 			item.End = min(bound(r.End), item.End)
 		}
@@ -143,16 +149,29 @@ func (s *Server) edit(e *siteEdit, req *api.ChangeSiteRequest) error {
 	if failed != nil {
 		return failed
 	}
-	e.site.Reservations = slices.DeleteFunc(e.site.Reservations, func(w queuestate.Reservation) bool { return w.End <= e.now })
 	return cmp.Or(apply(), e.site.Check())
 }
 
-// parties resolves names and numbers as this machine knows them.
-func (s *Server) parties(k idmap.Kind, names []string) (out []queuestate.Party, err error) {
+func nameOnly(req *api.ChangeSiteRequest) *api.ChangeSiteRequest {
+	if p := req.GetPartition(); p != nil {
+		return &api.ChangeSiteRequest{Item: &api.ChangeSiteRequest_Partition{Partition: &api.Partition{Name: p.Name}}}
+	} else if r := req.GetReservation(); r != nil {
+		return &api.ChangeSiteRequest{Item: &api.ChangeSiteRequest_Reservation{Reservation: &api.Reservation{Name: r.Name}}}
+	}
+	return req
+}
+
+// parties resolves names and numbers as this machine knows them. Those in known keep their meaning, so that an update of
+// something else admits nobody new.
+func (s *Server) parties(k idmap.Kind, names []string, known []queuestate.Party) (out []queuestate.Party, err error) {
 	if len(names) > maxParties {
 		return nil, errs.E(errs.TooLarge, "", "", "the list has %d %vs; the limit is %d", len(names), k, maxParties)
 	}
 	for _, name := range names {
+		if i := slices.IndexFunc(known, func(p queuestate.Party) bool { return p.Name == name }); i >= 0 {
+			out = append(out, known[i])
+			continue
+		}
 		number := name
 		if _, err := strconv.ParseUint(name, 10, 32); err != nil && k == idmap.Group {
 			if number, err = passwd.GroupID(name); err != nil {
@@ -192,17 +211,21 @@ func put[T any](e *siteEdit, what string, list *[]T, item T, nameOf func(T) stri
 		return err
 	}
 	i, found := slices.BinarySearchFunc(*list, name, func(x T, name string) int { return cmp.Compare(nameOf(x), name) })
+	k := slices.IndexFunc(e.queue.Submissions, func(s queuestate.Submission) bool { return needs(&s.Request) })
 	switch {
 	case e.op == api.ChangeSiteRequest_CREATE && found:
 		return errs.E(errs.Exists, "", "", "%s %s exists", what, name)
 	case e.op == api.ChangeSiteRequest_CREATE:
 		e.act, *list = "create", slices.Insert(*list, i, item)
+		if k >= 0 {
+			e.remarks = append(e.remarks, fmt.Sprintf("jobs that were admitted to an earlier %s %s, such as job %d, will use this one", what, name, e.queue.Submissions[k].ID))
+		}
 	case !found:
 		return errs.E(errs.NotFound, "", "", "there is no %s %s", what, name)
 	case e.op == api.ChangeSiteRequest_UPDATE:
 		e.act, (*list)[i] = "update", item
 	case e.op == api.ChangeSiteRequest_DELETE:
-		if k := slices.IndexFunc(e.queue.Submissions, func(s queuestate.Submission) bool { return needs(&s.Request) }); k >= 0 {
+		if k >= 0 {
 			return errs.E(errs.Busy, "", "", "%s %s is in use by unfinished jobs, such as job %d", what, name, e.queue.Submissions[k].ID).
 				WithRemedy("wait for them, cancel them, or move them with scontrol update")
 		}
@@ -251,11 +274,17 @@ func (e *siteEdit) warnOfOverlap(w *queuestate.Reservation) {
 	var jobs []ids.Job
 	for _, t := range e.queue.Tasks {
 		i, found := slices.BinarySearchFunc(e.queue.Submissions, t.Submission, func(s queuestate.Submission, id ids.Job) int { return cmp.Compare(s.ID, id) })
-		if !found || !slices.ContainsFunc(t.Nodes, func(n ids.Node) bool { return slices.Contains(w.Nodes, n) }) {
+		if !found || !overlap(t.Nodes, w.Nodes) {
 			continue
 		}
 		if q := &e.queue.Submissions[i].Request; q.Reservation != w.Name && (q.Time == 0 || t.Want == queuestate.Suspend || t.Changed+q.Time-t.Ran > w.Start) {
 			jobs = append(jobs, t.Job)
+		}
+	}
+	for _, s := range e.queue.Submissions {
+		if s.Promise != nil && len(s.Pending) > 0 && s.Request.Deadline > w.Start && overlap(s.Promise.Nodes, w.Nodes) {
+			e.remarks = append(e.remarks, fmt.Sprintf("waiting jobs, such as job %d, were promised their deadlines on these nodes, and may now miss them", s.ID))
+			break
 		}
 	}
 	if len(jobs) > 0 {

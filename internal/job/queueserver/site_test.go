@@ -176,6 +176,12 @@ func TestSiteEdits(t *testing.T) {
 	do(remove, qs.Partition{Name: "a"}, 0)
 	do(remove, qs.Partition{Name: "b"}, errs.Busy)
 
+	e.op, e.remarks = create, nil
+	e.queue.Submissions = []qs.Submission{{ID: 5, Pending: qs.Ranges{{Step: 1}}, Promise: &qs.Promise{Nodes: []ids.Node{1}}, Request: qs.Request{Deadline: 3 * qs.Hour}}}
+	if err := e.reservation(qs.Reservation{Name: "r", Nodes: []ids.Node{1}, Start: 2 * qs.Hour, End: 4 * qs.Hour}); err != nil || !strings.Contains(fmt.Sprint(e.remarks), "job 5, were promised") {
+		t.Errorf("%q, %v", e.remarks, err)
+	}
+
 	e.site.Reservations = []qs.Reservation{{Name: "x", Nodes: []ids.Node{1, 2}, Start: 1, End: 5}, {Name: "y", Nodes: []ids.Node{2}, Start: 5, End: 9}}
 	if err := e.site.Check(); err != nil {
 		t.Error(err)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -42,14 +43,18 @@ func (s *Server) applySite(ctx context.Context, sub *queuestate.Submission, req 
 		return err
 	}
 	if len(q.Partitions) > 0 {
-		first := site.Partition(q.Partitions[0])
-		q.Time = cmp.Or(q.Time, first.DefaultTime, first.MaxTime)
+		if first := site.Partition(q.Partitions[0]); req.Time == nil { // an explicit 0 asks for no limit
+			q.Time = cmp.Or(first.DefaultTime, first.MaxTime)
+		}
 		sub.Tags = slices.DeleteFunc(sub.Tags, func(l jobstate.Label) bool { return l.Key == partitionTag })
 	} else if req.Tags[partitionTag] != "" {
 		*remarks = append(*remarks, "the cluster has no partitions, so --partition has no effect")
 	}
 	if err := mayReserve(&site, q.Reservation, caller); err != nil {
 		return err
+	}
+	if next := nextReservation(&site, q.Reservation); next != "" && q.Time == 0 {
+		*remarks = append(*remarks, "without --time the job cannot start on the nodes that the later reservation "+next+" has too")
 	}
 	capacities, err := v.Capacities()
 	if err != nil {
@@ -107,6 +112,21 @@ func mayReserve(site *queuestate.Site, name string, c socket.Cred) error {
 		return nil
 	}
 	return errs.E(errs.Permission, "", "", "reservation %s is for other users", name).WithRemedy("scontrol show reservation")
+}
+
+// nextReservation returns the name of a later reservation that has a node of the named one, or "".
+func nextReservation(site *queuestate.Site, name string) string {
+	own := site.Reservation(name)
+	for _, w := range site.Reservations {
+		if own != nil && w.Start > own.Start && overlap(w.Nodes, own.Nodes) {
+			return w.Name
+		}
+	}
+	return ""
+}
+
+func overlap(a, b []ids.Node) bool {
+	return slices.ContainsFunc(a, func(n ids.Node) bool { return slices.Contains(b, n) })
 }
 
 // limitMemory gives a request without memory its CPUs' part of its user's limit, or of a node if that is less, and reports

@@ -46,6 +46,9 @@ func (e *exporter) jobs() error {
 			e.omit("job %d: its unfinished tasks are too scattered", s.ID)
 			continue
 		}
+		if err := e.dropFailed(&s); err != nil {
+			return err
+		}
 		if possible, err := e.resolveDependencies(&s, true); err != nil {
 			return err
 		} else if !possible {
@@ -69,6 +72,27 @@ func (e *exporter) jobs() error {
 	return nil
 }
 
+// dropFailed counts the tasks that have ended without success as dropped, unless they are too scattered. No record is
+// restored, and a dependency on corresponding tasks must still tell them from the completed ones.
+func (e *exporter) dropFailed(s *queuestate.Submission) error {
+	if s.Pending.Count()+s.Dropped.Count()+uint64(s.Completed) == uint64(s.Tasks()) {
+		return nil
+	}
+	sound := slices.Clone(s.Pending)
+	err := e.View.Records(s, func(r queuestate.Record) bool {
+		if task, _ := s.TaskOf(r.Job); r.Outcome == queuestate.Completed {
+			sound = append(sound, queuestate.Range{First: task, Last: task, Step: 1})
+		}
+		return true
+	})
+	_, failed := queuestate.Ranges{{Last: s.Tasks() - 1, Step: 1}}.Split(sound.Union(nil))
+	whole := s.Pending.Count()+failed.Count()+uint64(s.Completed) == uint64(s.Tasks()) // not after an earlier restore
+	if whole && len(s.Pending)+len(failed) <= queuestate.MaxFragments {
+		s.Dropped, s.Text = failed, "it had ended without success before the backup"
+	}
+	return err
+}
+
 // resolveDependencies removes the dependencies on jobs that the document lacks. It reports whether s can still run. With
 // early, it keeps those on later jobs, which an update may have given it.
 func (e *exporter) resolveDependencies(s *queuestate.Submission, early bool) (possible bool, _ error) {
@@ -87,7 +111,7 @@ func (e *exporter) resolveDependencies(s *queuestate.Submission, early bool) (po
 			e.omit("the dependency of job %d on job %d, which is not backed up", s.ID, d.Job)
 		case unmet(s, d, end):
 			dead = d.Job
-		case q.AnyOf:
+		case q.AnyOf && (d.When != queuestate.AfterCorresponding || end == queue.Succeeded):
 			q.After, q.Singleton, q.AnyOf = nil, false, false
 			return true, nil
 		}

@@ -5,9 +5,24 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 )
+
+func TestFailedTasksStayKnown(t *testing.T) {
+	r, array := newRig(t, "same", "ana:x:1000:"), submission("array")
+	array.Submission.Array = queuestate.Ranges{{First: 1, Last: 3, Step: 1}}
+	id := r.queue(queuestate.Command{Submit: array})
+	r.queue(queuestate.Command{Decision: &queuestate.Decision{Starts: []queuestate.Start{{Job: id + 1, Nodes: []ids.Node{1}}, {Job: id + 2, Nodes: []ids.Node{1}}}}})
+	for code, job := range []ids.Job{id + 1, id + 2} {
+		ended := must(r.view().Job(job))
+		ended.State, ended.Code = jobstate.Exited, code
+		r.node(state.Report(ended))
+	}
+	s := r.export(nil).Jobs[0].Submission
+	same(t, "completed and dropped", []any{s.Completed, s.Indexes(s.Dropped)}, []any{1, queuestate.Ranges{{First: 2, Last: 2, Step: 1}}})
+}
 
 func TestSiteAndUpdatedDependencies(t *testing.T) {
 	old := newRig(t, "same", "ana:x:1000:")

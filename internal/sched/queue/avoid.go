@@ -14,23 +14,39 @@ func (r *round) findResting() {
 			if s.Rests(r.now) {
 				u := r.user(s.UID)
 				u.resting = append(u.resting, c.Node)
-				r.wake(s.Until)
+				if r.wake(s.Until); !s.Long() {
+					u.brief = append(u.brief, c.Node)
+				}
 			}
+		}
+	}
+	for i := range r.tasks {
+		t := &r.tasks[i]
+		if u := t.user; len(u.resting) > 0 && len(t.Nodes) > 0 && !slices.Contains(u.resting, t.Nodes[0]) {
+			if u.sound == nil {
+				u.sound = map[uint64]bool{}
+			}
+			u.sound[t.sub.Program] = true
 		}
 	}
 }
 
 // avoidFailures keeps the candidate from the nodes that rest for its user, and for a while from those where it has
 // failed. It avoids only as many as leave it enough others, because a program that fails everywhere is itself at fault.
+// For the same reason, a long rest applies only to a program that runs elsewhere.
 func (r *round) avoidFailures(c *candidate) {
 	var failed []ids.Node
 	if t := c.task; t != nil && len(t.FailedOn) > 0 && !r.reached(t.Changed+int64(patience)) {
 		failed = t.FailedOn
 	}
-	if len(failed)+len(c.user.resting) == 0 {
+	resting := c.user.brief
+	if c.user.sound[c.sub.Program] {
+		resting = c.user.resting
+	}
+	if len(failed)+len(resting) == 0 {
 		return
 	}
-	for _, c.avoid = range [][]ids.Node{slices.Concat(failed, c.user.resting), c.user.resting, failed, failed[max(len(failed)-1, 0):], nil} {
+	for _, c.avoid = range [][]ids.Node{slices.Concat(failed, resting), resting, failed, failed[max(len(failed)-1, 0):], nil} {
 		if len(c.avoid) > 0 && enough(r.nodes, c.width(), c.usable) {
 			return
 		}

@@ -33,6 +33,7 @@ type candidate struct {
 	whole *queuestate.Submission // not nil if it has several layouts or partitions to choose from
 	avoid []ids.Node             // where runs have failed
 
+	awaits    amount // its part of round.awaited
 	booking   *booking
 	limitedBy *Reason // not nil if it waits for its user's limit or for licences
 }

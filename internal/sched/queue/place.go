@@ -148,6 +148,7 @@ func (r *round) resume(c *candidate, n *node) {
 func (r *round) served(c *candidate, reason func() Reason) {
 	c.left--
 	c.taken++
+	r.await(c, amount{})
 	if r.reserver == c {
 		r.cancelReservation()
 	}

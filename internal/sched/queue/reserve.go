@@ -47,7 +47,9 @@ func (r *round) reserve(c *candidate) {
 		}
 		o.n.reservation = &reservation{at: at, used: used, stuck: !fits(c.need(o.n), kept, o.n.capacity)}
 	}
-	r.reserver = c
+	if r.reserver = c; !c.suspended() { // otherwise it could lack nodes and licences in turn
+		r.await(c, licenses(c.sub))
+	}
 }
 
 // reservable reports whether keeping room on the node would bring the candidate closer to its start.

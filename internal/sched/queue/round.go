@@ -87,7 +87,9 @@ type user struct {
 	usage float64         // decayed CPU seconds
 	quota *quota          // nil: no limit
 
-	resting []ids.Node // where its tasks keep failing at once
+	resting []ids.Node      // where its tasks keep failing at once
+	brief   []ids.Node      // those of them where that has only just begun
+	sound   map[uint64]bool // its programs that run on other nodes
 
 	queue     []*candidate // in the user's own order
 	yielded   int64        // when a task that still waits was last preempted; 0: none

@@ -94,7 +94,7 @@ func alike(a, b *candidate) bool {
 	sameLayout := func(x, y queuestate.Layout) bool {
 		return x.Nodes == y.Nodes && x.Each.CPUs == y.Each.CPUs && x.Each.Memory == y.Each.Memory && slices.Equal(x.Each.Resources, y.Each.Resources)
 	}
-	return a.task == nil && b.task == nil && a.booking == nil && b.booking == nil && a.sub.Learned.Memory == b.sub.Learned.Memory &&
+	return a.task == nil && b.task == nil && a.booking == nil && b.booking == nil && a.sub.Learned.Memory == b.sub.Learned.Memory && slices.Equal(a.avoid, b.avoid) &&
 		p.Each.CPUs == q.Each.CPUs && p.Each.Memory == q.Each.Memory && p.Nodes == q.Nodes && p.Exclusive == q.Exclusive &&
 		p.Time == q.Time && p.Priority == q.Priority && p.Processor == q.Processor && p.Preemptible == q.Preemptible &&
 		p.Checkpoints == q.Checkpoints && slices.Equal(p.Each.Resources, q.Each.Resources) && slices.Equal(p.Labels, q.Labels) &&

@@ -72,11 +72,13 @@ func inForm(s *queuestate.Submission, l queuestate.Layout, partitions []string) 
 	return &form
 }
 
-// asPlaced returns a submission in the form that a task has. A partition or a reservation that is gone no longer binds it.
+// asPlaced returns a submission in the form that a task has. A reservation that is over no longer binds it.
 func (r *round) asPlaced(s *queuestate.Submission, t *queuestate.Task) *queuestate.Submission {
 	var partitions []string
-	if t.Partition != "" && r.in.Site.Partition(t.Partition) != nil {
-		partitions = []string{t.Partition}
+	if t.Partition != "" {
+		if partitions = []string{t.Partition}; r.in.Site.Partition(t.Partition) == nil {
+			partitions = s.Request.Partitions
+		}
 	}
 	l, _ := s.Request.Layout(len(t.Nodes))
 	if s = inForm(s, l, partitions); s.Request.Reservation != "" && r.outOfReservation(&s.Request, true) != nil {
@@ -235,19 +237,24 @@ func (r *round) unlicensed(c *candidate) bool {
 		c.limitedBy = &Reason{Code: Licenses, Text: text, Advice: "see scontrol show licenses"}
 		return true
 	}
-	taken := plus(r.licensed, r.awaited)
+	taken := minus(plus(r.licensed, r.awaited), c.awaits)
 	for i, l := range c.sub.Request.Licenses {
 		need := amount{Resources: c.sub.Request.Licenses[i : i+1]}
 		if fits(need, taken, amount{Resources: r.in.Site.Licenses}) {
 			continue
 		}
 		if count(r.awaited, l.Name) == 0 {
-			r.awaited = plus(r.awaited, need)
+			r.await(c, need)
 		}
 		c.limitedBy = &Reason{Code: Licenses, Text: "waits for the licence " + resourceText(l)}
 		return true
 	}
 	return false
+}
+
+// await keeps licences for the candidate, in place of those that it has kept so far.
+func (r *round) await(c *candidate, need amount) {
+	r.awaited, c.awaits = plus(minus(r.awaited, c.awaits), need), need
 }
 
 // Licensed returns the licences that tasks hold now.

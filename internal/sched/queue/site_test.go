@@ -141,6 +141,18 @@ func TestLicenses(t *testing.T) {
 	}
 }
 
+func TestLargeJobKeepsItsLicenses(t *testing.T) {
+	c := equal(t, 2, 2)
+	c.Site.Licenses = []qs.Resource{{Name: "matlab", Count: 2}}
+	c.submit(alice, 10*sec, on(1))
+	c.settle()
+	large := c.submit(alice, sec, licensed(2), cpus(2), on(1))
+	c.submit(alice, 15*sec, licensed(1), on(2))
+	if c.pass(hour); c.started[large] != epoch+10*sec {
+		t.Errorf("starts: %v", c.started)
+	}
+}
+
 func TestReservations(t *testing.T) {
 	c := equal(t, 1, 4)
 	c.Site.Reservations = []qs.Reservation{{Name: "course", Nodes: []ids.Node{1}, Start: epoch + hour, End: epoch + 2*hour}}
@@ -197,6 +209,16 @@ func TestNodeRestsOnlyForOneUser(t *testing.T) {
 	if c.settle(); len(c.Queue.Tasks) != 2 {
 		t.Error("a program that fails everywhere has made all nodes rest")
 	}
+}
+
+func TestLongRestNeedsARunElsewhere(t *testing.T) {
+	program := func(n uint64) option { return func(s *qs.Submission) { s.Program = n } }
+	c := equal(t, 2, 1)
+	c.submit(alice, 99*hour, on(1), program(1))
+	c.settle()
+	c.Queue.Capacities[1].Streaks = []qs.Streak{{UID: alice, Failures: 9, Until: epoch + 600*sec}}
+	c.runsOn(c.submit(alice, hour, program(1)))
+	c.runsOn(c.submit(alice, hour, program(2)), 2) // it may be the broken one, and must not wait for days
 }
 
 func TestDeadlinesKeepToTheFairShare(t *testing.T) {
