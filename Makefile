@@ -20,6 +20,7 @@ build: bin/unum
 
 bin/unum: FORCE
 	@mkdir -p bin
+	$(GO) build -ldflags '$(LDFLAGS)' -o cmd/unum-core/slurm/unum-slurm ./cmd/unum-slurm
 	$(GO) build -ldflags '$(LDFLAGS) -X github.com/unum-os/unum/internal/cli.release=$(VERSION)' -o cmd/unum/core/unum-core ./cmd/unum-core
 	@sha256sum cmd/unum/core/unum-core | cut -c1-64 > cmd/unum/core/unum-core.id
 	$(GO) build -ldflags '$(LDFLAGS) $(ENTRY)' -o bin/unum ./cmd/unum
@@ -92,7 +93,7 @@ bench-economy: build
 	bench/economy
 
 clean:
-	rm -rf bin cmd/unum/core/unum-core cmd/unum/core/unum-core.id
+	rm -rf bin cmd/unum-core/slurm/unum-slurm cmd/unum/core/unum-core cmd/unum/core/unum-core.id
 
 # deb: bin/unum_VERSION_ARCH.deb
 deb: build

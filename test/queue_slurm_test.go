@@ -153,6 +153,11 @@ func TestSlurmAdministration(t *testing.T) {
 	shows := func(id, want string) { t.Helper(); c.qUntil("n2", "squeue -h -j "+id+" -o '%P %t %R'", want) }
 	c.qUntil("n1", "sinfo -h -o '%D %t'", "3 idle")
 
+	// sbatch, which here waits for its script, is the small program and not the core.
+	c.q("n2", "mkfifo /run/script; "+user+"sbatch <>/run/script >/dev/null 2>&1 & echo $! >/run/sbatch.pid")
+	c.qUntil("n2", "readlink /proc/$(cat /run/sbatch.pid)/exe", "/memfd:unum-slurm (deleted)")
+	c.q("n2", "kill $(cat /run/sbatch.pid)")
+
 	c.qFails("n2", user+"scontrol create PartitionName=mine Nodes=ALL", 1, "administrator")
 	c.q("n1", `scontrol create PartitionName=short Nodes=n[1-2] Default=YES MaxTime=30
 		scontrol create PartitionName=staff Nodes=n3 AllowGroups=61002

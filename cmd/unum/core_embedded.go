@@ -9,17 +9,14 @@ package main
 
 import (
 	"embed"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 	"runtime"
 	"strings"
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/unum-os/unum/internal/cli/slurm/links"
 	"github.com/unum-os/unum/internal/control/socket"
 )
 
@@ -38,6 +35,12 @@ func builtinCore(args []string) int {
 		return fail("this program was built with the tag embedcore but has no core: run make build, or build without the tag")
 	}
 	env := set(os.Environ(), socket.ImageEnv, strings.TrimSpace(string(id)))
+	if len(args) > 1 && args[0] == "slurm" && links.Brief(args[1]) {
+		if f, err := running(strings.TrimSpace(string(id)) + socket.SlurmImage); err == nil {
+			_ = execute(f, args, env) // else the core does the same, more slowly
+			f.Close()
+		}
+	}
 	// The daemon's own image is in memory already: to start it again costs
 	// nothing, to unpack ours a tenth of a second.
 	if f, err := running(strings.TrimSpace(string(id))); err == nil {
@@ -71,12 +74,6 @@ func running(id string) (*os.File, error) {
 	return socket.Image(socket.Path(), id, imageLimit)
 }
 
-// imageSeals make a core in memory unchangeable for ever: a daemon gives its image to
-// other users (package socket). F_SEAL_WRITE is not among them: it is refused (EBUSY)
-// while the kernel holds a page that was just written, and nobody has mapped the file
-// for writing, which is all that F_SEAL_FUTURE_WRITE would leave.
-const imageSeals = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_FUTURE_WRITE
-
 // unpack writes the core to memory and seals it.
 func unpack() (*os.File, error) {
 	src, err := files.Open(coreFile)
@@ -84,19 +81,7 @@ func unpack() (*os.File, error) {
 		return nil, err
 	}
 	defer src.Close()
-	fd, err := unix.MemfdCreate("unum-core", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING|unix.MFD_EXEC)
-	if errors.Is(err, unix.EINVAL) { // older than 6.3
-		fd, err = unix.MemfdCreate("unum-core", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
-	}
-	if err != nil {
-		return nil, err
-	}
-	dst := os.NewFile(uintptr(fd), "core")
-	if _, err := io.CopyBuffer(struct{ io.Writer }{dst}, struct{ io.Reader }{src}, make([]byte, 1<<20)); err != nil {
-		return nil, err
-	}
-	_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, imageSeals)
-	return dst, err
+	return socket.SealImage("unum-core", src)
 }
 
 // execute becomes the program in f.

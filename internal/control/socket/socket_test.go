@@ -6,7 +6,9 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"net"
 	"os"
@@ -15,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -389,6 +392,33 @@ func TestRootGetsIn(t *testing.T) {
 	}
 	if s.enter(0) {
 		t.Errorf("there is no bound: %d connections", s.total)
+	}
+}
+
+func TestSlurmImage(t *testing.T) {
+	t.Setenv(ImageEnv, "build-1")
+	without := serve(t, func(s *Server) { s.HandleImage() })
+	if _, err := Image(without, "build-1"+SlurmImage, 5*time.Second); !errs.Has(err, errs.NotFound) {
+		t.Errorf("a build without the program: %v", err)
+	}
+	OpenSlurm = func() (fs.File, error) { return fstest.MapFS{"p": {Data: []byte("program")}}.Open("p") }
+	t.Cleanup(func() { OpenSlurm = nil })
+	path := serve(t, func(s *Server) { s.HandleImage() })
+	for range 2 {
+		f, err := Image(path, "build-1"+SlurmImage, 5*time.Second)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if os.WriteFile(fmt.Sprintf("/proc/self/fd/%d", f.Fd()), []byte("changed"), 0) == nil {
+			t.Error("a caller can change the program")
+		}
+		if got, err := io.ReadAll(f); string(got) != "program" {
+			t.Errorf("%q, %v", got, err)
+		}
+	}
+	if _, err := Image(path, "build-2"+SlurmImage, 5*time.Second); !errs.Has(err, errs.NotFound) {
+		t.Errorf("another build: %v", err)
 	}
 }
 

@@ -21,6 +21,11 @@ func Command(name string) (string, bool) {
 	return strings.TrimPrefix(name, "unum-"), slices.Contains(names, name)
 }
 
+// Brief reports whether a subcommand of unum slurm normally ends at once, so that its start is most of its cost.
+func Brief(command string) bool {
+	return slices.Contains([]string{"sbatch", "squeue", "scancel", "sacct", "sinfo", "scontrol", "sacctmgr", "sshare"}, command)
+}
+
 // Install creates dir and, in it, the links to program. It replaces links to another copy of Unum. If a name belongs to
 // anything else, it changes nothing.
 func Install(dir, program string) error {
