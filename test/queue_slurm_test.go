@@ -23,7 +23,7 @@ func TestJobScripts(t *testing.T) {
 		{"01.sh", `sed "s/$id/ID/" count-words.out count-words.err`, "job ID is called count-words"},
 		{"02.sh", "cat sieve.$id.out", "threads: 2"},
 		{"03.sh", `ls draw_${id}_* | wc -l; sed "s/$id/ID/" draw_${id}_12.out`, "12\ndraw 12 of array ID"},
-		{"05.sh", "wc -l < remarks; cat slurm-$id.out", "1\n/unum/q"},
+		{"05.sh", "wc -l < remarks; cat slurm-$id.out", "3\n/unum/q"},
 		{"06.sh a b", "cat logs/fit/$id.out", "devices: 0; arguments: a b"},
 		{"07.sh", "sed 's/n[123]$/N/' slurm-$id.out | sort", "rank 0 meets the others at N\nrank 1 meets the others at N"},
 		{"09.sh", "sed 's/n[123]$/N/' slurm-$id.out", "all 2 processors of N"},

@@ -77,9 +77,9 @@ var sshareOptions = append([]option{
 
 // selection is what follows the entity in a command of sacctmgr.
 type selection struct {
-	users, accounts []string // nil: all
-	format          string
-	withAssoc       bool
+	users, accounts, qos []string // nil: all
+	format               string
+	withAssoc            bool
 }
 
 func (s selection) admits(a association) bool {
@@ -93,7 +93,7 @@ func parseSelection(entity string, words []string) (s selection, err error) {
 			key, value = "name", word
 		}
 		if key == "name" || key == "names" {
-			key = entity
+			key = strings.Replace(entity, "associations", "user", 1)
 		}
 		switch key = strings.TrimSuffix(key, "s"); {
 		case key == "where":
@@ -107,6 +107,8 @@ func parseSelection(entity string, words []string) (s selection, err error) {
 			s.users = append(s.users, commaList(value)...)
 		case key == "account":
 			s.accounts = append(s.accounts, commaList(strings.ToLower(value))...) // as in Slurm
+		case key == "qo":
+			s.qos = append(s.qos, commaList(value)...)
 		case key != "cluster": // there is only one, whatever its users call it
 			return s, fmt.Errorf("unsupported condition %q", word)
 		}
@@ -131,6 +133,8 @@ func sacctmgr(ctx context.Context, c *call) error {
 	}
 	if shows {
 		return c.showAccounts(ctx, entity, s)
+	} else if s.qos != nil {
+		return errors.New("an association has no QOS of its own")
 	}
 	return c.changeAccounts(ctx, func(all accounts) error {
 		if verb == "add" || verb == "create" {
@@ -178,6 +182,9 @@ func (c *call) showAccounts(ctx context.Context, entity string, s selection) err
 		if !whole {
 			format, rows = "Account", only(rows, func(a association) association { return association{account: a.account} })
 		}
+	}
+	if s.qos != nil && !slices.Contains(s.qos, defaultQOS) {
+		rows = nil
 	}
 	if s.format != "" {
 		format = s.format

@@ -122,7 +122,7 @@ func editPartition(p *api.Partition, settings []setting) error {
 		"DefaultTime": func(s setting) (err error) { p.DefaultTime, err = s.duration(); return err },
 		"MaxNodes":    func(s setting) (err error) { p.MaxNodes, err = s.count(); return err },
 		"AllowGroups+": func(s setting) error {
-			if strings.EqualFold(s.value, "ALL") && s.sign >= 0 {
+			if strings.EqualFold(s.value, "ALL") && s.sign >= 0 || s.sign > 0 && len(p.Groups) == 0 {
 				p.Groups = nil
 			} else if p.Groups = s.list(p.Groups, commaList(s.value)); len(p.Groups) == 0 {
 				return errors.New("no group remains; write ALL to admit everybody")

@@ -90,6 +90,14 @@ func (c *Command) run(ctx context.Context, j *job, args []string, stdout, stderr
 
 // applyFlags applies the names and values of a command's job options.
 func (j *job) applyFlags(c jobopt.Command, flags [][2]string) {
+	for _, f := range flags { // these add to each other, but replace the script's
+		switch f[0] {
+		case "license":
+			j.req.Licenses = nil
+		case "mail-on":
+			j.addMailEvents("NONE")
+		}
+	}
 	for _, f := range flags {
 		v, err := jobopt.Find(f[0]).Parse(c, f[1])
 		if err == nil {
@@ -150,7 +158,7 @@ func (j *job) setFlag(value jobopt.Value) (err error) {
 	case "license":
 		return j.addLicenses(v)
 	case "mail":
-		j.mail().To, j.mailByDefault = api.Text(v), true
+		j.mail().To, j.defaultMail = api.Text(v), "END"
 	case "mail-on":
 		return j.addMailEvents(v)
 	case "nodes":

@@ -63,7 +63,7 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 		row(true, "license", fmt.Sprint(name, "=", r.Licenses[name]))
 	}
 	row(true, "reservation", r.Reservation)
-	row(r.Time != nil, "time limit", r.Time.AsDuration())
+	row(r.Time.AsDuration() > 0, "time limit", r.Time.AsDuration())
 	row(true, "labels", pairs(r.Labels))
 	row(true, "on", strings.Join(r.On, ", "))
 	row(true, "not on", strings.Join(r.NotOn, ", "))
@@ -96,7 +96,7 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 	}
 	row(r.Signal != 0, "signal", fmt.Sprintf("%s to %s, %v before the limit",
 		cmp.Or(unix.SignalName(syscall.Signal(r.Signal)), fmt.Sprint(r.Signal)), target, r.SignalBefore.AsDuration()))
-	row(r.Mail != nil, "mail", MailEvents(r.Mail)+" to "+cmp.Or(r.Mail.GetTo(), "you"))
+	row(MailEvents(r.Mail) != "", "mail", MailEvents(r.Mail)+" to "+cmp.Or(r.Mail.GetTo(), "you"))
 	tags := maps.Clone(r.Tags)
 	delete(tags, ScriptTag)
 	delete(tags, LineTag)

@@ -53,8 +53,8 @@ type job struct {
 	pbs         pbsSettings
 	gpuTypes    map[string][]string // by the option that names them
 
-	mailEvents    bool // an option has chosen them
-	mailByDefault bool // without such an option, mail is sent at the end
+	mailEvents  bool   // an option has chosen them
+	defaultMail string // the events otherwise
 
 	wait, parsable, quiet bool
 
@@ -130,15 +130,14 @@ func (j *job) complete(ctx context.Context) error {
 		j.remark("ignored, because Unum has no such setting: %s", strings.Join(j.hints, ", "))
 	}
 	r := j.req
-	if r.Deadline != nil && r.Time == nil {
+	if r.Deadline != nil && r.Time.AsDuration() == 0 {
 		j.fault(errors.New("--deadline needs --time, so that the queue can reserve enough time"))
 	}
 	if len(j.faults) > 0 {
 		return errors.Join(j.faults...)
 	}
-	if r.Signal != 0 && r.Time == nil {
-		j.remark("--signal has no effect without --time")
-		r.Signal, r.SignalBefore, r.SignalScriptOnly = 0, nil, false
+	if r.Signal != 0 && r.Time.AsDuration() == 0 {
+		j.remark("--signal has no effect without --time, unless the job's partition has a time limit")
 	}
 	j.completeMail()
 	if err := j.requireSite(ctx); err != nil {

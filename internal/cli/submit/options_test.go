@@ -45,7 +45,7 @@ func TestSbatchOptions(t *testing.T) {
 		"-b 16:00 --deadline=tomorrow -t 5":                {"begin: 2030-06-15 16:00:00", "deadline: 2030-06-16 00:00:00"},
 		"--nice -H --no-requeue":                           {"priority: -100", "held: yes", "restart: no"},
 		"-t 5 --signal=USR2":                               {"SIGUSR2 to the script's processes, 1m0s before"},
-		"--signal=B:USR2@30":                               {"no effect without --time", "!signal:"},
+		"--signal=B:USR2@30":                               {"no effect without --time", "signal: SIGUSR2"},
 		"-t 5 -t infinite -i in -o x -e x":                 {"!time limit", "input: in", "!errors:"},
 		"--comment=c --wckey=w":                            {"tags: comment=c, wckey=w", "!sbatch: "},
 		"-p p -A a -q q":                                   {"by user: --account, --qos\n", "partition=p", "SLURM_JOB_PARTITION=p", "SLURM_JOB_ACCOUNT=a"},
@@ -170,6 +170,18 @@ func TestFlagsOfASchedule(t *testing.T) {
 	if string(j.req.Stdout) != "report.log" || j.req.Time.AsDuration().Hours() != 48 || len(j.faults) > 0 {
 		t.Errorf("%v, %v", j.req, j.faults)
 	}
+}
+
+func TestWhatIsKeptForTheQueue(t *testing.T) {
+	f := newFake(t)
+	if r := f.expect("sbatch -t UNLIMITED --mail-user=a@b --wrap true", 0).req; r.GetTime() == nil || r.Time.AsDuration() != 0 || r.Mail.GetTo() != "a@b" {
+		t.Errorf("time %v, mail %v", r.GetTime(), r.GetMail())
+	}
+	f.refuses("sbatch -t 0 --deadline=noon --wrap true", "needs --time")
+	f.write("job.sh", "#!/bin/sh\n#SBATCH -L matlab:2,other --mail-type=ALL\n")
+	f.expect("submit --license matlab=1 --mail-on fail job.sh", 0, "license: matlab=1\n", "!other", "mail: FAIL to you")
+	f.write("job.pbs", "#PBS -M a@b\ntrue\n")
+	f.expect("sbatch job.pbs", 0, "mail: FAIL to a@b")
 }
 
 func TestPrecedence(t *testing.T) {

@@ -80,7 +80,7 @@ func (j *job) setPBS(letter, v string) (err error) {
 		r.Tags["account"] = api.Text(v)
 		j.ignore(&j.siteOnly, "-"+letter)
 	case "M":
-		j.mail().To = api.Text(v)
+		j.mail().To, j.defaultMail = api.Text(v), "FAIL"
 	case "m":
 		for _, letter := range strings.ReplaceAll(v, ",", "") {
 			event := map[rune]string{'a': "FAIL", 'b': "BEGIN", 'e': "END", 'f': "FAIL", 'j': "ARRAY_TASKS", 'n': "NONE", 'p': "NONE"}[letter]

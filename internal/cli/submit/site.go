@@ -1,7 +1,6 @@
 package submit
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -167,12 +166,12 @@ func (j *job) requireSite(ctx context.Context) error {
 		WithRemedy("restart the daemon with this version of unum")
 }
 
-// completeMail gives an address without events the default events, and removes mail that would never be sent.
+// completeMail gives an address without events the default events. The address stays even without any, for a later update.
 func (j *job) completeMail() {
-	if m := j.req.Mail; m != nil && !j.mailEvents {
-		m.End = j.mailByDefault
+	if !j.mailEvents && j.defaultMail != "" {
+		j.addMailEvents(j.defaultMail)
 	}
-	if cmp.Or(MailEvents(j.req.Mail), "ARRAY_TASKS") == "ARRAY_TASKS" {
+	if MailEvents(j.req.Mail) == "" && j.req.Mail.GetTo() == "" {
 		j.req.Mail = nil
 	}
 }

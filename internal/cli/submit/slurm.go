@@ -241,12 +241,8 @@ func (j *job) setName(v string) error {
 	return nil
 }
 
-// setTime sets the time limit; 0 means none.
-func (j *job) setTime(d time.Duration) {
-	if j.req.Time = nil; d > 0 {
-		j.req.Time = durationpb.New(d)
-	}
-}
+// setTime sets the time limit. An explicit 0 means none, and so overrides a partition's default.
+func (j *job) setTime(d time.Duration) { j.req.Time = durationpb.New(d) }
 
 func (j *job) setPriority(v string) error {
 	n, err := parseInt(v, -math.MaxInt32, math.MaxInt32)
