@@ -129,6 +129,8 @@ func TestSlurmDrivers(t *testing.T) {
 		{"dask-jobqueue", driversEnv, python + "use_dask.py", "55"},
 		{"Parsl", driversEnv, python + "use_parsl.py", "285"},
 		{"batchtools", "/usr/lib/R/site-library/batchtools", "USER=root Rscript use_batchtools.R", "30"},
+		{"Snakemake", "/usr/bin/snakemake", `sacctmgr add account lab; sacctmgr add user root account=lab
+			USER=root HOME=$PWD /usr/bin/snakemake --slurm -j2 --default-resources slurm_account=lab mem_mb=600 >snakemake.log 2>&1 || cat snakemake.log; cat sum.txt`, "25 lab"},
 	} {
 		t.Run(d.name, func(t *testing.T) {
 			if _, err := os.Stat(d.needs); err != nil {
