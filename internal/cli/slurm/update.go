@@ -84,7 +84,7 @@ func (c *call) updateJob(ctx context.Context, id jobID, settings []setting) erro
 	case err != nil:
 		return err
 	case len(jobs) == 0:
-		return errors.New(invalidJob)
+		return fmt.Errorf("%s", invalidJob) // capitalized, as tools expect it
 	case len(id.indexes) > 0 || jobs[0].Submission != id.job:
 		return fmt.Errorf("only the whole array %d can be updated", jobs[0].Submission)
 	}
