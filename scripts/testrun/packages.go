@@ -23,7 +23,7 @@ var featureTrees = map[testenv.Feature][]string{
 	testenv.Jobs:      {"job", "sched", "exec", "cli/each", "cluster/jobstate", "gateway/procfs", "lab/schedsim"},
 	testenv.Images:    {"job/rootfs", "job/driver/wasm"},
 	testenv.Migration: {"job/migrate", "job/checkpoint", "job/jobnet", "job/ipam", "sched/lend", "sched/power", "service/power"},
-	testenv.Queue:     {"sched/queue", "cluster/queuestate", "job/batch", "job/queueserver", "job/taskrunner", "cli/queueview", "cli/slurm", "cli/submit"},
+	testenv.Queue:     {"sched/queue", "cluster/queuestate", "job/batch", "job/gather", "job/queueserver", "job/taskrunner", "cli/queueview", "cli/slurm", "cli/submit"},
 	testenv.Services:  {"service", "cli/servicecmd", "cli/schedulecmd"},
 	testenv.VM:        {"job/driver/vm", "cli/vmcmd"},
 	testenv.Laptop:    {"fs/offline", "node/offlineapi", "cli/offlinecmd", "sys/logind"},

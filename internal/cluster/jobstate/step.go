@@ -34,8 +34,9 @@ type Step struct {
 	Peak   int64 `cbor:"13,keyasint,omitempty"` // bytes of memory, on the node where it used most
 
 	// While it runs, only its job's node knows these.
-	PID  int       `cbor:"20,keyasint,omitempty"` // of its srun, in the job's namespace
-	Fate StepState `cbor:"21,keyasint,omitempty"` // if set, it ends so, whatever srun reports
+	PID    int       `cbor:"20,keyasint,omitempty"` // of its srun, in the job's namespace
+	Fate   StepState `cbor:"21,keyasint,omitempty"` // if set, it ends so, whatever srun reports
+	Relays bool      `cbor:"22,keyasint,omitempty"` // a launcher has started its tasks and forwards their signals, so only srun gets them
 }
 
 // StepState says whether a step runs, or how it ended.
@@ -80,7 +81,7 @@ func storedSteps(steps []Step) []Step {
 	for i := range steps {
 		s := &steps[i]
 		s.Name, s.Nodes = CutStepName(s.Name), s.Nodes[:min(len(s.Nodes), MaxStepNodes)]
-		s.PID, s.Fate = 0, 0
+		s.PID, s.Fate, s.Relays = 0, 0, false
 	}
 	return steps
 }

@@ -55,6 +55,12 @@ func (a *jobsAPI) Kill(ctx context.Context, req *api.KillRequest) (*api.KillResp
 	if req.Signal < 0 || req.Signal > 64 {
 		return nil, errs.E(errs.Invalid, "", "", "signal %d: want 0 to 64", req.Signal)
 	}
+	if req.Target < api.KillRequest_DEFAULT || req.Target > api.KillRequest_STEP {
+		return nil, errs.E(errs.Invalid, "", "", "unknown target %d of a signal", req.Target)
+	}
+	if req.Target != api.KillRequest_DEFAULT {
+		return &api.KillResponse{}, a.h.Signal(ctx, proto.SignalReq{Job: ids.Job(req.Job), Signal: int(req.Signal), UID: a.user(ctx, req.Job), Target: proto.Target(req.Target), Step: req.Step})
+	}
 	return &api.KillResponse{}, a.h.Kill(ctx, ids.Job(req.Job), int(req.Signal), a.user(ctx, req.Job))
 }
 

@@ -8,7 +8,8 @@
 // A driver executes each job (drivers.go). The job's policies (policy.go) say who supervises it, which lease
 // it needs and whether it restarts. Migration and checkpoints are separate packages, which see a job through
 // the types in adapters.go. A TaskFollower starts the batch queue's tasks and passes on its orders (tasks.go,
-// orders.go).
+// orders.go). A queued job knows its steps (steps.go), its commands on other nodes (parts.go) and, if it is
+// interactive, the attached job that does its work (interactive.go).
 //
 // Invariants:
 //   - A job has at most one live incarnation. Once its start was committed and not
@@ -22,8 +23,8 @@
 //     ended. If some output was lost in transit, code 125 and a message are reported instead.
 //     An exit status that has arrived takes precedence over an unresponsive node.
 //
-// Lock order: Manager.mu, job.reporting, job.saving and the job's migrate.Handover each come before job.mu, and
-// that before the locks of the job's task. Only job.reporting and job.saving are held during I/O.
+// Lock order: Manager.mu, job.steps.mu, job.reporting, job.saving and the job's migrate.Handover each come before job.mu, and
+// that before the locks of the job's task. Only job.steps.mu, job.reporting and job.saving are held during I/O.
 //
 // Failures: if a node refuses a job, is unreachable before the start is sent, or lacks what the
 // command needs, the next candidate is tried, and finally the home node. If the node becomes

@@ -309,6 +309,7 @@ type rig struct {
 	sock   string
 	mgrs   map[ids.Node]*Manager
 	home   *Home
+	at     ids.Node // of home
 	accept atomic.Pointer[func(jobstate.Demand) error]
 	secure atomic.Pointer[func() error]
 	dirs   map[ids.Node]string
@@ -342,10 +343,13 @@ func (r *rig) session() clock.Instant {
 	return clock.Instant(r.until.Load())
 }
 
-func newRig(t testing.TB) *rig {
+func newRig(t testing.TB) *rig { return newRigAt(t, 1) }
+
+// newRigAt returns a rig with another home. Only n2, as the home, knows the jobs in which commands are typed.
+func newRigAt(t testing.TB, home ids.Node) *rig {
 	t.Helper()
 	testenv.Root(t, "jobs are started in namespaces of their own")
-	r := &rig{t: t, f: &fabric{nodes: map[ids.Node]*endpoint{}}, reg: &registry{jobs: map[ids.Job]jobstate.Job{}}, mgrs: map[ids.Node]*Manager{}, dirs: map[ids.Node]string{}}
+	r := &rig{t: t, at: home, f: &fabric{nodes: map[ids.Node]*endpoint{}}, reg: &registry{jobs: map[ids.Job]jobstate.Job{}}, mgrs: map[ids.Node]*Manager{}, dirs: map[ids.Node]string{}}
 	dir, err := os.MkdirTemp("", "unum-rig-")
 	if err != nil {
 		t.Fatal(err)
@@ -410,13 +414,14 @@ func (r *rig) up() {
 		}
 	}
 	resolve := func(s string) (ids.Node, error) {
-		n, err := ids.ParseNode(s)
+		n, err := ids.ParseNode(strings.TrimPrefix(s, "host-"))
 		if err != nil || n > 2 {
 			return 0, errs.E(errs.NotFound, "", "", "no node %s", s)
 		}
 		return n, nil
 	}
-	r.home = NewHome(HomeConfig{Self: 1, RPC: r.f.get(1), Registry: r.reg, Log: log, Resolve: resolve,
+	here := map[ids.Node]*Manager{2: r.mgrs[2]}[r.at]
+	r.home = NewHome(HomeConfig{Self: r.at, Here: here, RPC: r.f.get(r.at), Registry: r.reg, Log: log, Resolve: resolve,
 		Place: func(_ context.Context, d jobstate.Demand) (ids.Node, []byte, error) {
 			for _, n := range []ids.Node{2, 1} {
 				ok := true

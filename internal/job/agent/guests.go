@@ -61,11 +61,8 @@ func (m *Manager) inGuest(pid int) bool {
 	if m == nil || procinfo.Namespace(pid, "pid") == procinfo.Namespace(os.Getpid(), "pid") {
 		return false
 	}
-	ancestors := map[int]bool{}
-	for ; pid > 1 && !ancestors[pid]; pid = procinfo.StatOf(pid).Parent {
-		ancestors[pid] = true
-	}
-	return slices.ContainsFunc(m.liveJobs(), func(j *job) bool { return ancestors[j.task.PID()] && j.guest() })
+	shims := ancestors(pid)
+	return slices.ContainsFunc(m.liveJobs(), func(j *job) bool { return shims[j.task.PID()] && j.guest() })
 }
 
 // unwelcome reports whether the job must not run here now.

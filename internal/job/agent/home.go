@@ -152,7 +152,9 @@ func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ri
 				notice.End() // waking a node is no outage
 			}
 			attempt, leave = h.callers.attend(ctx, r)
+			leavePart := r.joinAllocation(attempt, peer)
 			ev = r.attempt(attempt)
+			leavePart()
 		}
 		waited := clock.Awake().Sub(began)
 		if r.awaits == "" || waited >= limit || attempt.Err() != nil {
@@ -170,7 +172,7 @@ func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ri
 func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok bool) {
 	h, a := r.h, r.ask
 	r.l = proto.Launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
-		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Every: a.Every, Patience: a.Patience, Limits: a.Limits()}
+		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Every: a.Every, Patience: a.Patience, Limits: a.Limits(), Allocation: allocationOf(a)}
 	if peer.Client != 0 {
 		r.l.Client, r.l.Guest = peer.Client, true
 	} else {
@@ -258,6 +260,7 @@ type run struct {
 	ended bool          // the caller knows how it ended
 
 	release func(started bool) // see AdmitFunc
+	part    *part              // nil unless it is one, and its end has yet to be heard
 
 	launcher Launcher
 

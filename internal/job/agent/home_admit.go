@@ -33,8 +33,8 @@ func (r *run) start(ctx context.Context, cpus float64, memory uint64) jobapi.Eve
 	if cpus > 0 {
 		a.MilliCPUs = max(int64(math.Round(min(cpus, jobapi.MaxCPUs)*1000)), 1)
 	}
-	if r.l.Parent != 0 && r.ask.On != "" && !r.ask.Detach && r.l.Limits.MilliCPUs > 0 {
-		a.Parent = r.l.Parent
+	if r.l.Allocation != 0 || r.l.Parent != 0 && r.ask.On != "" && !r.ask.Detach && r.l.Limits.MilliCPUs > 0 {
+		a.Parent = cmp.Or(r.l.Allocation, r.l.Parent)
 		a.Node, _ = r.h.cfg.Resolve(r.ask.On) // place reports an unknown node
 	}
 	release, err := r.h.cfg.Admit(ctx, a)

@@ -128,6 +128,7 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 				return jobapi.Event{}, lacking(c.event(m.End).Text)
 			case m.End != nil:
 				end = m.End
+				r.partEnded(end)
 			}
 		case e := <-c.ended:
 			over[e.stream], torn[e.stream] = true, e.err != nil && e.err != io.EOF

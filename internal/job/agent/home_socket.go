@@ -17,6 +17,8 @@ func (h *Home) Register(s *socket.Server) {
 	run := RunHandler(Confine, h.Run)
 	s.Handle(jobapi.Verb, run)
 	s.Handle(jobapi.VerbLimited, run)
+	s.Handle(jobapi.VerbStep, h.serveStep)
+	s.Handle(jobapi.VerbGather, h.serveGather)
 	s.Handle(jobapi.VerbImages, h.serveImages)
 }
 

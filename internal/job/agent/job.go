@@ -39,6 +39,9 @@ type job struct {
 	recovered  bool        // it is detached, and an earlier daemon started it
 	queued     bool        // it is a task of the batch queue
 	files      batch.Files // what its launcher opens
+	allocation *job        // the interactive job whose session it is to be
+
+	steps stepTable
 
 	doomed chan struct{} // closed, under mu, when it is killed
 	over   chan struct{} // closed, under mu, when the record is final
@@ -83,7 +86,7 @@ func (m *Manager) newJob(l proto.Launch, home ids.Node) *job {
 	j := m.jobOf(l, jobstate.Job{
 		ID: l.Job, Incarnation: l.Incarnation, Home: home, Node: m.cfg.Self, Receipt: l.Receipt, Start: m.cfg.Clock.Wall().UnixNano(), Declined: l.Declined,
 		Spec:  jobstate.Spec{UID: l.UID, Argv: l.Program.Argv, Cwd: l.Program.Cwd, Detached: l.Detach, Name: l.Name, Restart: l.Restart != nil, Patience: l.Patience},
-		Local: jobstate.Local{Net: l.Net, Parent: l.Parent, Caller: l.Caller, As: l.As, Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every, Limits: l.Limits, Replica: l.Replica},
+		Local: jobstate.Local{Net: l.Net, Parent: l.Parent, Caller: l.Caller, As: l.As, Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every, Limits: l.Limits, Replica: l.Replica, Allocation: l.Allocation},
 	})
 	j.task = m.drivers[l.Driver].NewTask(l.Job, j.dir)
 	j.rec.Local.HasSecrets, j.rec.Local.InTransaction = len(l.Secrets) > 0, l.Transaction != ""
@@ -105,6 +108,7 @@ func (m *Manager) jobOf(l proto.Launch, r jobstate.Job) *job {
 // await waits for the program's end, and for that of everything it has started. It fails if ctx ends first.
 func (j *job) await(ctx context.Context, stopped func(*jobapi.Stopped)) (driver.Exit, error) {
 	stop := j.limit()
+	j.watchAllocation()
 	exit, err := j.task.Wait(ctx, stopped)
 	stop()
 	if err == nil && exit.Draining == nil {
@@ -113,6 +117,13 @@ func (j *job) await(ctx context.Context, stopped func(*jobapi.Stopped)) (driver.
 		j.endAuthor()
 	}
 	return exit, err
+}
+
+// watchAllocation starts what a queued job needs while its program runs, besides its time limit.
+func (j *job) watchAllocation() {
+	if j.watchSteps(); j.interactive() {
+		go j.holdAllocation()
+	}
 }
 
 // moved reports whether the processes that have ended were only what a migration left behind. It waits while
@@ -124,6 +135,7 @@ func (j *job) moved() bool {
 
 // conclude makes the record final after await. With flush, the job's writes are made durable first.
 func (j *job) conclude(exit driver.Exit, flush bool) {
+	j.endSteps(exit)
 	left, status := j.leaveScratch(), exit.Status
 	left = cmp.Or(j.endNetwork(status != nil), left)
 	var unflushed, unpublished error
@@ -181,7 +193,7 @@ func (j *job) conclude(exit driver.Exit, flush bool) {
 
 // finish makes the record final and reports it. j.mu is held.
 func (j *job) finish(e *proto.Ending) {
-	e = j.restart.outcome(e)
+	e = j.restart.outcome(j.withParts(e))
 	j.rec.State, j.rec.Code, j.rec.Signal, j.rec.Text, j.rec.End = e.State, e.Code, e.Signal, e.Text, j.m.cfg.Clock.Wall().UnixNano()
 	j.rec.Cause, j.fate = e.Reason, e
 	close(j.over)
@@ -235,7 +247,9 @@ func (j *job) tell(t jobapi.Tell) {
 		j.stopped = nil
 		j.mu.Unlock()
 	}
-	j.move.Signal(t)
+	if j.move.Signal(t); t.Signal == int(unix.SIGHUP) {
+		j.callerHungUp()
+	}
 }
 
 func (j *job) leasedUntil() clock.Instant {

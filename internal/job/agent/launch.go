@@ -22,7 +22,7 @@ import (
 func (j *job) start(undo ...ids.Inode) (end *proto.Ending) {
 	m, began := j.m, time.Now()
 	spec := specOf(&j.l)
-	if err := cmp.Or(j.awaitMount(), j.addSecrets(spec)); err != nil {
+	if err := cmp.Or(j.awaitMount(), j.addSecrets(spec), j.beginSession()); err != nil {
 		return j.notStarted(errs.Line(err))
 	}
 	j.isolate()
@@ -105,6 +105,8 @@ func (j *job) startFailed(err error) *proto.Ending {
 	switch why := j.killed(); {
 	case why == nil && j.queued && j.m.stopping():
 		return j.m.killed("the daemon was stopped")
+	case why == nil && j.queued: // the fault is this node's, such as a stall, so the queue places the job again
+		return proto.Killed(fmt.Sprintf("the program could not be started on node %v: %v", j.m.cfg.Self, err))
 	case why == nil:
 		return j.notStarted(fmt.Sprintf("the program could not be started on node %v: %v", j.m.cfg.Self, err))
 	case j.restart == never:
@@ -176,7 +178,7 @@ func (j *job) differs(size int64) string {
 // environment is the caller's, without what is true on its node only, and with
 // the job's own names.
 func (j *job) environment() [][]byte {
-	drop := []string{"UNUM_JOB", "UNUM_NODE", "UNUM_SOCKET", "UNUM_ADDRESS"}
+	drop := []string{"UNUM_JOB", "UNUM_NODE", "UNUM_SOCKET", "UNUM_ADDRESS", jobapi.AllocationVariable}
 	if j.l.TypedOn(j.home) != j.m.cfg.Self {
 		// Sockets and devices of the home; a display with a host name in it is
 		// true anywhere.

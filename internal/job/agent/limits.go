@@ -1,11 +1,7 @@
 package agent
 
 import (
-	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -17,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
-	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // codeTimeout is the exit code of a job whose time was up.
@@ -90,26 +85,15 @@ func (j *job) warn() {
 	if !due || moving {
 		return
 	}
-	var err error
-	switch task, ok := j.task.(driver.Broadcaster); {
-	case !ok:
-		err = j.signal(b.Signal)
-	case !b.ScriptOnly && slices.ContainsFunc(procinfo.Children(j.task.PID()), isShellWithChildren):
-		err = task.SignalOthers(b.Signal)
-	default:
-		err = task.SignalFirst(b.Signal)
+	target := proto.ToSteps
+	if b.ScriptOnly {
+		target = proto.ToScript
 	}
+	err := j.signalSome(proto.SignalReq{Signal: b.Signal, Target: target})
 	if err != nil && !closed(j.task.Done()) {
 		j.m.cfg.Log.Warn("cannot warn a job of its time limit", "job", j.l.Job, "err", err)
 	}
 	j.saveChange()
-}
-
-// isShellWithChildren reports whether a process is a script that leaves its work to other processes.
-func isShellWithChildren(pid int) bool {
-	exe, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
-	name := filepath.Base(strings.TrimSuffix(exe, " (deleted)"))
-	return slices.Contains([]string{"sh", "bash", "dash", "zsh", "ksh", "ksh93", "mksh", "csh", "bsd-csh", "tcsh", "fish", "busybox"}, name) && len(procinfo.Children(pid)) > 0
 }
 
 // expire terminates a job whose time is up.
@@ -144,12 +128,13 @@ func (j *job) terminateWithin(why *proto.Ending, grace time.Duration) {
 		return
 	}
 	j.saveChange() // the program may exit with 0 while no daemon runs
-	j.signalAll(int(unix.SIGTERM))
-	j.signalAll(int(unix.SIGCONT)) // a stopped process hears it too
+	j.hangUp(why)
+	j.signalAll(int(unix.SIGTERM), grace+j.patience()) // the shim's own limit also runs while the job is frozen
+	j.signalAll(int(unix.SIGCONT), 0)                  // a stopped process hears it too
 	if j.endsWithin(grace) {
 		return
 	}
-	j.signal(int(unix.SIGKILL)) // what it has written is still delivered
+	j.signalAll(int(unix.SIGKILL), 0) // what it has written is still delivered
 	select {
 	case <-j.task.Done():
 	case <-time.After(killAfter):
@@ -176,15 +161,6 @@ func (j *job) endsWithin(grace time.Duration) bool {
 		}
 	}
 	return false
-}
-
-// signalAll signals all processes of a queued job, and the process group of any other. During a dump, CRIU is
-// among the job's processes, so only the group gets the signal.
-func (j *job) signalAll(sig int) error {
-	if task, ok := j.task.(driver.Broadcaster); ok && j.queued && !j.move.Busy() {
-		return errors.Join(task.SignalOthers(sig), task.SignalFirst(sig)) // the end of the first ends the others
-	}
-	return j.signal(sig)
 }
 
 // overMemory returns the end of a job that has exceeded its memory limit.

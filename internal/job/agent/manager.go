@@ -23,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/process"
+	"github.com/unum-os/unum/internal/job/gather"
 	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobdir"
@@ -155,6 +156,7 @@ type Manager struct {
 	copies      *logcopy.Copier
 	networks    *jobnet.Host
 	strays      strays
+	meetings    gather.Table
 
 	late chan struct{} // closed proto.KillTimeout after Run was told to end
 

@@ -158,6 +158,9 @@ func (o *Outbox) flush(ctx context.Context) error {
 // encodedSize is what r takes in a message, but for some small numbers.
 func encodedSize(r *jobstate.Job) int {
 	n := len(r.Spec.Cwd) + len(r.Receipt) + len(r.Text) + len(r.Spec.Name)
+	for i := range r.Steps {
+		n += 64 + len(r.Steps[i].Name) + 2*len(r.Steps[i].Nodes)
+	}
 	for _, a := range r.Spec.Argv {
 		n += len(a) + 8
 	}

@@ -41,6 +41,8 @@ func (s peerServer) register(rpc proto.RPC) {
 	rpc.HandleStream(proto.StreamLogs, s.serveLogs)
 	rpc.Handle(proto.MethodList, s.handleList)
 	rpc.Handle(proto.MethodKill, s.handleKill)
+	rpc.Handle(proto.MethodSignal, s.handleSignal)
+	rpc.Handle(proto.MethodGather, s.handleGather)
 	rpc.Handle(proto.MethodWait, s.handleWait)
 	rpc.Handle(proto.MethodPresent, s.handlePresent)
 	rpc.Handle(proto.MethodOver, s.handleOver)
@@ -96,8 +98,12 @@ func (s peerServer) serveLaunch(ctx context.Context, from ids.Node, t *proto.Con
 		return err
 	}
 	l.Limits.Urgent = false // a restored checkpoint does not inherit the queue's promise
+	allocation, err := s.m.enterAllocation(&l)
+	if err != nil {
+		return err
+	}
 	j := s.m.newJob(l, from)
-	if j.unwelcome() {
+	if j.allocation = allocation; j.unwelcome() {
 		return s.m.errReclaimed()
 	}
 	j.leaseEnd = j.lease.first(j.from)

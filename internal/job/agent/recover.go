@@ -96,6 +96,7 @@ func (m *Manager) recover(ctx context.Context, mt jobdir.Meta) error {
 				j.recoverMove(ctx)
 			}()
 			stop = j.limit()
+			j.watchAllocation()
 			done := make(chan struct{})
 			defer close(done)
 			go j.lease.renew(ctx, done)
@@ -121,6 +122,7 @@ func (j *job) concludeRecovered(mt jobdir.Meta, exit driver.Exit, seenAlive, str
 		logs.DropZeros(j.dir)
 	}
 	if !j.moved() {
+		j.endSteps(exit)
 		if left := cmp.Or(j.endNetwork(e.State == jobstate.Exited), j.leaveScratch()); e.State == jobstate.Exited {
 			e.Text = left
 		}

@@ -41,6 +41,7 @@ func (s sessionLease) renew(ctx context.Context, done <-chan struct{}) {
 	if task, ok := j.task.(driver.Freezable); ok && j.recovered {
 		last = task.InheritedLease()
 	}
+	steps, stepsDue := uint64(0), time.Now()
 	for frozen := false; ; {
 		until := j.m.cfg.Session() // read before the cluster state is asked
 		if clock.Now() >= last {
@@ -67,6 +68,10 @@ func (s sessionLease) renew(ctx context.Context, done <-chan struct{}) {
 		if latest := j.record().Local.Saved; mine && latest != saved {
 			saved = latest
 			go j.reportRunning(ctx) // if it fails, the cluster only waits longer for this node than it needs to
+		}
+		if latest := j.steps.changes.Load(); mine && latest != steps && time.Now().After(stepsDue) {
+			steps, stepsDue = latest, time.Now().Add(stepsReportEvery)
+			go j.reportRunning(ctx) // if it fails, a later report has the same steps
 		}
 		select {
 		case <-tick.C:

@@ -231,9 +231,11 @@ func (f *TaskFollower) newJob(t *queuestate.Active) (*job, error) {
 	l.Job, l.Blind, l.Batch = t.Job, false, cmp.Or(l.Batch, &proto.Batch{})
 	layout, _ := s.Request.Layout(len(t.Nodes))
 	l.Name, l.Timeout = cmp.Or(s.Name, l.Name), s.Request.Time // an update may have changed them
-	l.Limits = jobstate.Limits{MilliCPUs: int64(t.Each.CPUs), Memory: layout.Each.Memory, Urgent: s.Promise != nil}
+	l.Limits = jobstate.Limits{MilliCPUs: int64(t.Each.CPUs), Memory: layout.Each.Memory, Urgent: s.Promise != nil, Bind: !l.Batch.Interactive}
 	l.Wants = cmp.Or(l.Wants, &jobstate.Demand{Labels: s.Request.Labels, NotOn: s.Request.NotOn, Memory: uint64(l.Limits.Memory)})
 	switch {
+	case l.Batch.Interactive:
+		l.Batch.Immobile = "it is interactive"
 	case len(t.Nodes) > 1:
 		l.Batch.Immobile = immobileGang
 	case len(t.Each.Resources) > 0:

@@ -36,8 +36,11 @@ type queuedTask struct {
 }
 
 // newQueuedTask places a shell command as job 41. It starts with the first call of follow.
-func newQueuedTask(t *testing.T, script string) *queuedTask {
-	q := &queuedTask{rig: newRig(t), dir: t.TempDir(), sub: queuestate.Submission{ID: 41}}
+func newQueuedTask(t *testing.T, script string) *queuedTask { return queueOn(newRig(t), script) }
+
+func queueOn(r *rig, script string) *queuedTask {
+	t := r.t
+	q := &queuedTask{rig: r, dir: t.TempDir(), sub: queuestate.Submission{ID: 41}}
 	q.launch = proto.Launch{Detach: true, Restart: &jobstate.Demand{}, Batch: &proto.Batch{}, Program: jobapi.Program{
 		Argv: [][]byte{[]byte("sh"), []byte("-c"), []byte(script)}, Env: [][]byte{[]byte("PATH=/bin:/usr/bin")}, Cwd: []byte(q.dir)}}
 	q.Task = queuestate.Task{Job: 41, Submission: 41, Nodes: []ids.Node{2}, Each: queuestate.Amount{CPUs: queuestate.CPU}, Starts: 1}
@@ -195,6 +198,28 @@ func TestTaskStop(t *testing.T) {
 	q.follow(queuestate.Stop)
 	if r := q.end(); r.State != jobstate.Killed || r.ExitCode() != 143 || r.Text != "the test says so" || q.file("child") != "heard\n" {
 		t.Errorf("%+v, child: %q", r, q.file("child"))
+	}
+}
+
+func TestCommandsOutliveTheirScriptInTheGracePeriod(t *testing.T) {
+	// The command saves only when its script has gone, and then a while later.
+	q := newQueuedTask(t, `sh -c 'trap "while kill -0 $PPID; do sleep 0.02; done; sleep 0.3; echo saved >state; exit" TERM; `+idleScript+`'; echo end`)
+	q.start()
+	q.follow(queuestate.Stop)
+	if r := q.end(); r.ExitCode() != 143 || q.file("state") != "saved\n" {
+		t.Errorf("%+v, state: %q", r, q.file("state"))
+	}
+}
+
+func TestStalledStartIsALoss(t *testing.T) {
+	q := newQueuedTask(t, "true")
+	j, err := q.follower.newJob(&q.Active)
+	if err != nil {
+		t.Fatal(err)
+	}
+	j.unbegun(j.startFailed(os.ErrDeadlineExceeded))
+	if r := q.recorded(); r.State != jobstate.Waiting || r.Incarnation != 2 || !strings.Contains(r.Past, "could not be started") {
+		t.Errorf("%+v", r)
 	}
 }
 

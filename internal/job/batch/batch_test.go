@@ -77,7 +77,7 @@ func TestEnvironment(t *testing.T) {
 	}
 	// The gang submits a plain job, which inherits nothing that describes the gang.
 	plain := &Task{Job: 50, Hosts: []string{"elm"}, CPUs: 1, HasGPUs: true, Starts: 1}
-	want := strings.Fields("SLURM_JOB_NAME=mine UNUM_NODES=elm UNUM_CPUS=1 UNUM_STARTS=1 CUDA_VISIBLE_DEVICES=")
+	want := strings.Fields("SLURM_JOB_NAME=mine TMPDIR=/tmp UNUM_NODES=elm UNUM_CPUS=1 UNUM_STARTS=1 CUDA_VISIBLE_DEVICES=")
 	if got := environment(plain, env...); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -150,6 +150,9 @@ func (t *Task) Environment(submitted [][]byte) [][]byte {
 			env = append(env, fmt.Appendf(nil, "%s=%v", v.name, v.value))
 		}
 	}
+	if t.Slurm && !slices.ContainsFunc(env, func(e []byte) bool { return bytes.HasPrefix(e, []byte("TMPDIR=")) }) {
+		env = append(env, []byte("TMPDIR=/tmp")) // scripts write to $TMPDIR/NAME
+	}
 	return env
 }
 

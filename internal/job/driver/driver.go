@@ -3,7 +3,7 @@
 //
 // Each driver is a package below this one; driver/process runs Linux processes. To add a driver, implement
 // Driver and Task, and list it in drivers.go of package agent. A job's launch specification selects the driver
-// by name. A Task may also implement Recyclable, Pausable, Suspendable, Broadcaster, Migratable, Live, Machine and Container;
+// by name. A Task may also implement Recyclable, Pausable, Suspendable, Broadcaster, Batch, Migratable, Live, Machine and Container;
 // the agent does without the features of those that it lacks.
 //
 // A task goes through these calls, of which all but Reap may be omitted after a failure:
@@ -225,6 +225,29 @@ type Broadcaster interface {
 	// SignalFirst signals only the program's first process, and SignalOthers all processes but that.
 	SignalFirst(sig int) error
 	SignalOthers(sig int) error
+}
+
+// Batch is a Task whose processes the agent can divide into steps. PIDs are those of the daemon's namespace.
+type Batch interface {
+	Broadcaster
+	// Processes lists the program and all that it has started, the program first.
+	Processes() []int
+	// Linger lets the other processes outlive the program by up to limit. Wait then waits for them too.
+	Linger(limit time.Duration) error
+	// Enclose returns a step of the task. If the step is new, a process and its descendants become its members.
+	// A PID of 0 names no process.
+	Enclose(step uint32, pid int) (Step, error)
+}
+
+// Step is a set of a task's processes, which their children cannot leave.
+type Step interface {
+	Processes() []int
+	// CPU returns the time that they have used in the step.
+	CPU() time.Duration
+	// OverLimit reports whether the task has exceeded its memory limit.
+	OverLimit() bool
+	// Remove frees the step. It returns false while that has processes.
+	Remove() bool
 }
 
 // Migratable is a Task whose processes CRIU can dump and restore. Migrations and checkpoints both need it;

@@ -110,6 +110,7 @@ type Ending struct {
 	Starved bool   `cbor:"9,keyasint,omitempty"` // it was killed for want of memory
 
 	Reason jobstate.Cause `cbor:"10,keyasint,omitempty"`
+	CPU    int64          `cbor:"11,keyasint,omitempty"` // nanoseconds
 }
 
 // Cause says in a shell's words by which signal a job has ended on a node.

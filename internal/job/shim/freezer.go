@@ -32,12 +32,15 @@ func (f *freezer) freezeGroup() error {
 	if b, err := os.ReadFile(group + "/cgroup.freeze"); err != nil || strings.HasPrefix(string(b), "1") {
 		return err
 	}
-	b, err := os.ReadFile(group + "/cgroup.procs")
-	members := strings.Fields(string(b))
-	if err != nil || len(members) == 0 { // the shim could not join
+	// Unlike cgroup.procs, this covers the groups of the job's steps.
+	if b, _ := os.ReadFile(group + "/cgroup.events"); !strings.Contains(string(b), "populated 1") { // the shim could not join
 		return errors.ErrUnsupported
 	}
-	if slices.Contains(members, "1") {
+	b, err := os.ReadFile(group + "/cgroup.procs")
+	if err != nil {
+		return err
+	}
+	if slices.Contains(strings.Fields(string(b)), "1") {
 		_ = os.Mkdir(group+GroupSuffix, 0o755) // the daemon may just have done that
 		if err := os.WriteFile(group+GroupSuffix+"/cgroup.procs", []byte("1"), 0); err != nil {
 			return err

@@ -74,8 +74,9 @@ type shim struct {
 	renew  func(int64)       // moves the end of the lease
 	permit *permit           // nil: the job is never frozen
 
-	frozen  atomic.Bool // by stopAll
-	forking atomic.Bool // the program is being started
+	frozen  atomic.Bool  // by stopAll
+	forking atomic.Bool  // the program is being started
+	lingers atomic.Int64 // see ToShim.Linger
 
 	interruption interruption
 
@@ -341,6 +342,9 @@ func (s *shim) listen() {
 		if m.RunUntil != 0 {
 			s.runUntil(m.RunUntil)
 		}
+		if m.Linger != 0 {
+			s.lingers.Store(m.Linger)
+		}
 		if m.Window != nil {
 			s.ends.resize(m.Window)
 		}
@@ -527,6 +531,7 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 		e.Stragglers = s.interruption.signal() == 0 && !awaitStragglers()
 		e.Signal = s.interruption.signal()
 	}
+	s.linger()
 	// What the program leaves behind ends with it, before anybody hears of its end.
 	unix.Kill(-1, unix.SIGKILL)
 	for {

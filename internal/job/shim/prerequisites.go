@@ -50,5 +50,8 @@ func (sp *Spec) look() *Failed {
 func leaveTemp(p *jobapi.Program) {
 	if dir := p.Getenv("TMPDIR"); strings.HasPrefix(dir, "/") && deps.Gone(dir) {
 		p.Env = slices.DeleteFunc(slices.Clone(p.Env), func(e []byte) bool { return bytes.HasPrefix(e, []byte("TMPDIR=")) })
+		if p.Getenv("SLURM_JOB_ID") != "" { // its script relies on the variable
+			p.Env = append(p.Env, []byte("TMPDIR=/tmp"))
+		}
 	}
 }

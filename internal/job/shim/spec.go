@@ -52,6 +52,8 @@ const (
 	SuspendedFile = "suspended"
 	// PausedFile exists while the job waits for the next mount.
 	PausedFile = "paused"
+	// LingerFile replaces ToShim.Linger. It holds a decimal number.
+	LingerFile = "linger"
 )
 
 // GroupSuffix turns the name of a job's cgroup into that of the sibling to which its shim moves.
@@ -102,6 +104,7 @@ type ToShim struct {
 	Turn     int            `cbor:"6,keyasint,omitempty"`
 	Next     bool           `cbor:"7,keyasint,omitempty"` // this job is done with; the descriptors of a ringbuf.Set for the next one come with it
 	RunUntil int64          `cbor:"8,keyasint,omitempty"` // an attached job is frozen from then on, until a later time arrives
+	Linger   int64          `cbor:"9,keyasint,omitempty"` // nanoseconds for which other processes may outlive the program
 }
 
 // FromShim is a message of the shim: one of its fields is set, but for Size and Crowded.

@@ -121,7 +121,11 @@ func (c *cgroups) sweep(keep map[string]bool) {
 		}
 		for _, e := range es {
 			if e.IsDir() && !keep[strings.TrimSuffix(e.Name(), shimSuffix)] {
-				os.Remove(filepath.Join(base, e.Name())) // busy where something lives
+				dir := filepath.Join(base, e.Name())
+				for _, step := range stepsIn(dir) {
+					os.Remove(step)
+				}
+				os.Remove(dir) // busy where something lives
 			}
 		}
 	}
@@ -267,12 +271,16 @@ func (g *cgroup) frozen() bool {
 
 func (g *cgroup) thaw() error { return os.WriteFile(g.file("cgroup.freeze"), []byte("0"), 0) }
 
-// pids returns the processes in the group.
+// pids returns the processes in the group and its steps.
 func (g *cgroup) pids() []int {
 	if len(g.dirs) == 0 {
 		return nil
 	}
-	return unified.Dir(g.dirs[0]).Pids()
+	pids := unified.Dir(g.dirs[0]).Pids()
+	for _, step := range stepsIn(g.dirs[0]) {
+		pids = append(pids, unified.Dir(step).Pids()...)
+	}
+	return pids
 }
 
 // cpu returns the processor time that the job has used so far.
@@ -318,7 +326,7 @@ const removeLimit = time.Second
 // still be leaving; the kernel says EBUSY until they have.
 func (g *cgroup) remove() error {
 	var problems error
-	for _, d := range slices.Concat(g.dirs, g.ofShim().dirs) {
+	for _, d := range slices.Concat(stepsIn(string(g.stepParent())), g.dirs, g.ofShim().dirs) {
 		var err error
 		for wait := time.Millisecond; wait < removeLimit; wait *= 2 {
 			if err = os.Remove(d); err == nil || errors.Is(err, os.ErrNotExist) {

@@ -81,6 +81,8 @@ type Driver struct {
 	wg    sync.WaitGroup // background work
 	noCPU sync.Once      // warns that CPU limits are not enforced
 
+	processors processors
+
 	mu       sync.Mutex       // guards what follows
 	base     context.Context  // of Serve; nil before
 	filling  bool             // Prewarm is at work
@@ -101,7 +103,7 @@ func New(cfg Config) (*Driver, error) {
 		return nil, errs.Wrap(err, "open the program that starts jobs", cfg.Exe)
 	}
 	d := &Driver{cfg: cfg, exe: high, cg: &cgroups{}, ready: make(chan *sandbox, maxReady), checking: map[ids.Job]bool{}, adopted: map[string]bool{}}
-	d.opened = make(chan struct{})
+	d.opened, d.processors.taken = make(chan struct{}), map[*task]unix.CPUSet{}
 	d.pids = pidPool{grant: cfg.GrantPIDs, log: cfg.Log, wg: &d.wg, lent: map[ids.Job]*os.File{}}
 	return d, nil
 }

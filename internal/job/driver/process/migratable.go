@@ -89,6 +89,7 @@ func (t *task) Expect(spec *driver.Spec, terminal int) error {
 		t.Kill()
 		return err
 	}
+	t.bind(spec.Limits)
 	t.deferred = jobstate.Limits{MilliCPUs: spec.Limits.MilliCPUs, Urgent: spec.Limits.Urgent}
 	s := t.shimSpec(spec)
 	s.Arrives, s.Terminal = true, terminal

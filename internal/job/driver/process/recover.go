@@ -59,6 +59,8 @@ func (d *Driver) Recover(id ids.Job, dir string, h driver.Handle) (driver.Task, 
 	}
 	if t.proc == nil {
 		h.Program = 0 // the PID may have been reused
+	} else {
+		t.recoverBinding(h.PID)
 	}
 	return &recovered{t, h, pidfd}, t.proc != nil
 }
@@ -120,7 +122,9 @@ func (d *Driver) Reattach(ctx context.Context, c *socket.Conn, id ids.Job, progr
 	t.proc, t.program, t.link, t.running = proc, program, link, true
 	t.cg, t.pidLock = d.cg.find(proc.Pid, h.PastCPU), d.pids.holderOf(proc.Pid)
 	t.limited = t.cg.hasLimits()
+	t.recoverBinding(proc.Pid)
 	return t, set, func() {
+		d.processors.hold(t, unix.CPUSet{})
 		link.Close()
 		t.pidLock.Close()
 	}, nil

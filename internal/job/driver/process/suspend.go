@@ -62,6 +62,7 @@ func (t *task) Suspend() error {
 	if err != nil {
 		return fmt.Errorf("the job cannot be suspended: %w", errors.Join(err, t.resume()))
 	}
+	t.d.processors.hold(t, unix.CPUSet{}) // the queue gives its CPUs to others
 	return nil
 }
 
@@ -88,6 +89,7 @@ func (t *task) stop() error {
 func (t *task) Continue() error {
 	t.control.Lock()
 	defer t.control.Unlock()
+	t.rebind()
 	return t.resume()
 }
 

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -33,6 +34,7 @@ type task struct {
 	dir   string // "" if the job is attached
 	done  chan struct{}
 	waits waits.Keeper // has its own lock
+	bound atomic.Int32 // how many processors of its own it should have; 0: none
 
 	// For the goroutine that runs the task.
 	namespaces uintptr       // clone flags that rule out a shim of the pool
@@ -72,7 +74,7 @@ var (
 	_ driver.Migratable  = (*task)(nil)
 	_ driver.Suspendable = (*task)(nil)
 	_ driver.Freezable   = (*task)(nil)
-	_ driver.Broadcaster = (*task)(nil)
+	_ driver.Batch       = (*task)(nil)
 )
 
 func (t *task) Create() (*ringbuf.Set, error) {
@@ -122,6 +124,7 @@ func (t *task) Start(spec *driver.Spec) (driver.Started, error) {
 			t.Kill()
 			return driver.Started{}, err
 		}
+		t.bind(spec.Limits)
 		s.Deadline = t.extend(spec.Lease)
 		link.SetDeadline(t.d.startDeadline())
 		err = t.give(link, s, spec)

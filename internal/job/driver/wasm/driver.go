@@ -40,7 +40,7 @@ type abilities interface {
 	driver.Networked
 	driver.Pausable
 	driver.Suspendable
-	driver.Broadcaster
+	driver.Batch
 	driver.Freezable
 }
 

@@ -1,0 +1,168 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/proto"
+)
+
+// part is an attached job that a job has started within its allocation, for srun or an MPI launcher. The job's node is
+// the part's home, and so learns how it ends.
+type part struct {
+	of     *job
+	id     ids.Job
+	node   ids.Node
+	caller int // its front end
+	srun   int // of the step that has started it, or 0
+
+	abandoned bool // its caller has gone, and its node is killing it; guarded by of.steps.mu
+}
+
+// immobilePart is proto.Batch.Immobile of a part or a session.
+const immobilePart = "it runs in the allocation of a queued job"
+
+// allocationOf returns the queued job whose resources a request is for, or 0.
+func allocationOf(a *jobapi.Ask) ids.Job {
+	if a.Detach || a.On == "" {
+		return 0
+	}
+	id, _ := strconv.ParseUint(a.Program.Getenv(jobapi.AllocationVariable), 10, 64)
+	return ids.Job(id)
+}
+
+// joinAllocation makes the command a part of the job that has started it, if it is one, until leave is called.
+func (r *run) joinAllocation(ctx context.Context, peer socket.Cred) (leave func()) {
+	if r.l.Allocation == 0 || !r.ask.Limit || peer.Client != 0 {
+		return func() {}
+	}
+	here := r.h.cfg.Here
+	j := cmp.Or(here.parent(r.l.Allocation), here.parent(r.l.Parent)) // the latter is a part itself
+	node, err := r.h.cfg.Resolve(r.ask.On)
+	if j == nil || err != nil || j.record().Spec.UID != r.l.UID {
+		return func() {}
+	}
+	p := &part{of: j, id: r.l.Job, node: node, caller: peer.PID}
+	above := ancestors(peer.PID)
+	j.steps.mu.Lock()
+	defer j.steps.mu.Unlock()
+	j.adoptSteps()
+	for _, s := range j.runningSteps() { // the innermost comes last
+		if live := j.steps.live[s.Number]; live != nil && above[live.srun] {
+			p.srun = live.srun
+		}
+	}
+	r.part, j.steps.parts = p, append(j.steps.parts, p)
+	return func() {
+		if ctx.Err() == nil || !r.committed || r.part == nil {
+			p.forget()
+			return
+		}
+		j.steps.mu.Lock()
+		defer j.steps.mu.Unlock()
+		p.abandoned = true
+		time.AfterFunc(proto.KillTimeout, p.forget)
+	}
+}
+
+func (p *part) forget() {
+	t := &p.of.steps
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.parts = slices.DeleteFunc(t.parts, func(other *part) bool { return other == p })
+}
+
+// partEnded adds the end of the command to the job of which it is a part. It precedes the news to the caller.
+func (r *run) partEnded(e *proto.Ending) {
+	p := r.part
+	if p == nil {
+		return
+	}
+	r.part = nil
+	j, starved := p.of, ""
+	if e.Starved {
+		starved = cutReason(fmt.Sprintf("on node %v: %s", p.node, cmp.Or(e.Text, "out of memory")))
+	}
+	j.addParts(jobstate.Parts{CPU: e.CPU, Peak: e.Peak, Starved: starved})
+	j.steps.mu.Lock()
+	defer j.steps.mu.Unlock()
+	j.changeSteps(func(s *jobstate.Step) {
+		if live := j.steps.live[s.Number]; live != nil && live.srun == p.srun {
+			if s.CPU, s.Peak = s.CPU+e.CPU, max(s.Peak, e.Peak); e.Starved {
+				s.Fate = jobstate.StepOutOfMemory
+			}
+		}
+	})
+	if e.Starved {
+		j.saveChange()
+	}
+}
+
+func (j *job) addParts(more jobstate.Parts) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if sum := &j.rec.Local.Parts; !closed(j.over) {
+		sum.CPU, sum.Peak, sum.Starved = sum.CPU+more.CPU, max(sum.Peak, more.Peak), cmp.Or(sum.Starved, more.Starved)
+	}
+}
+
+// withParts adds the job's parts to its record and to its end. If one of them ran out of memory, the job has failed
+// even if its script went on, because other jobs may depend on its results. j.mu is held.
+func (j *job) withParts(e *proto.Ending) *proto.Ending {
+	parts, sum := &j.rec.Local.Parts, *e
+	j.rec.CPU, j.rec.Peak = j.rec.CPU+parts.CPU, max(j.rec.Peak, parts.Peak)
+	if parts.Starved != "" && e.State == jobstate.Exited {
+		sum = proto.Ending{State: jobstate.Killed, Code: jobapi.CodeSignal + int(unix.SIGKILL), Reason: jobstate.OverMemory, Starved: true, Text: parts.Starved, Taken: e.Taken}
+	}
+	if sum.CPU = j.rec.CPU; j.rec.Local.Allocation != 0 {
+		sum.Peak = j.rec.Peak
+	}
+	return &sum
+}
+
+// signal signals the part's tasks.
+func (p *part) signal(rpc proto.RPC, r proto.SignalReq) error {
+	ctx, cancel := context.WithTimeout(context.Background(), proto.AskTimeout)
+	defer cancel()
+	_, err := rpc.Call(ctx, p.node, proto.MethodSignal, proto.SignalReq{Job: p.id, Signal: r.Signal, Target: proto.ToTasks, Grace: r.Grace}, nil, nil)
+	if errs.Has(err, errs.NotFound) || errs.Has(err, errs.Stale) || errs.Has(err, errs.NotSupported) { // it is starting or ending, or its node is older
+		unix.Kill(p.caller, unix.Signal(r.Signal))
+		return nil
+	}
+	if err != nil { // not Stale, after which the caller would repeat the signal for the other processes too
+		return errs.E(errs.Unavailable, "", "", "the signal may not have reached the tasks on node %v: %s", p.node, errs.Line(err))
+	}
+	return nil
+}
+
+// endParts kills the job's parts, and waits until they have ended or their nodes count as unresponsive.
+func (j *job) endParts() {
+	j.steps.mu.Lock()
+	parts := slices.Clone(j.steps.parts)
+	j.steps.mu.Unlock()
+	if len(parts) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), proto.KillTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, p := range parts {
+		wg.Go(func() { // after a failure, the part ends with its lease
+			j.m.cfg.RPC.Call(ctx, p.node, proto.MethodKill, proto.KillReq{Job: p.id, Signal: int(unix.SIGKILL)}, nil, nil)
+			j.m.cfg.RPC.Call(ctx, p.node, proto.MethodWait, proto.WaitReq{Job: p.id}, nil, nil)
+		})
+	}
+	wg.Wait()
+}

@@ -1,0 +1,361 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/driver"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sys/procinfo"
+)
+
+// The steps of a queued job are in its record, and so follow it through migrations, checkpoints and daemon restarts.
+// Each daemon then finds the running ones again by the PID of their srun.
+
+const (
+	// stepLook is how often a job's running steps are measured, and checked for an srun that was killed.
+	stepLook = 200 * time.Millisecond
+	// stepsReportEvery is the shortest pause between two reports of a job's steps to the cluster state.
+	stepsReportEvery = time.Second
+	// maxRunningSteps bounds the steps of one job that run at once. Each has a cgroup.
+	maxRunningSteps = 4096
+)
+
+// stepTable is what this daemon knows of a job's steps besides the record.
+type stepTable struct {
+	changes atomic.Uint64 // counts starts and ends
+
+	mu       sync.Mutex // guards what follows, and is held while the record's steps change
+	live     map[uint32]*liveStep
+	parts    []*part
+	watching bool
+}
+
+// liveStep is a step that runs, or whose processes have yet to end.
+type liveStep struct {
+	srun   int // 0: it had ended before this daemon looked
+	born   uint64
+	group  driver.Step   // nil without cgroups
+	cpu    time.Duration // of group, when it was last added to the record
+	ended  bool
+	relays bool // see jobstate.Step
+}
+
+// serveStep handles jobapi.VerbStep.
+func (h *Home) serveStep(_ context.Context, c *socket.Conn, req []byte) error {
+	var r jobapi.StepReport
+	if err := wire.Unmarshal(req, &r); err != nil {
+		return err
+	}
+	j, err := h.cfg.Here.stepOwner(c.Peer.PID)
+	switch {
+	case j == nil:
+		return err
+	case !j.move.Idle(): // the record that goes with its processes may have been taken already
+		return errs.E(errs.Stale, "", "", "job %d is being moved or checkpointed", j.l.Job)
+	case r.Step.State < jobstate.StepRunning || r.Step.State > jobstate.StepOutOfMemory:
+		return errs.E(errs.Invalid, "", "", "unknown state %d of a step", r.Step.State)
+	case r.Step.State != jobstate.StepRunning:
+		j.stepEnded(&r.Step)
+		return nil
+	}
+	s := jobstate.Step{Number: r.Step.Number, Name: jobstate.CutStepName(r.Step.Name), State: jobstate.StepRunning, Tasks: r.Step.Tasks, CPUs: r.Step.CPUs,
+		NodeCount: r.Step.NodeCount, Relays: r.Step.Relays, Start: h.cfg.Clock.Wall().UnixNano(), PID: procinfo.StatusOf(c.Peer.PID).Inner()}
+	for _, host := range r.Hosts[:min(len(r.Hosts), jobstate.MaxStepNodes)] {
+		if n, err := h.cfg.Resolve(host); err == nil { // otherwise the start of that part fails
+			s.Nodes = append(s.Nodes, n)
+		}
+	}
+	if s.NodeCount == 1 && len(r.Hosts) == 0 { // the variables of a job that has migrated name its former node
+		s.Nodes = append(s.Nodes, h.cfg.Self)
+	}
+	return j.stepBegan(s, c.Peer.PID)
+}
+
+// enclosing returns the job that a process belongs to, or nil. m may be nil.
+func (m *Manager) enclosing(pid int) (*job, error) {
+	if m == nil {
+		return nil, nil
+	}
+	shims := ancestors(pid)
+	m.mu.Lock()
+	jobs, recovered := slices.Collect(maps.Values(m.jobs)), m.recovered
+	m.mu.Unlock()
+	i := slices.IndexFunc(jobs, func(j *job) bool { return shims[j.task.PID()] })
+	switch {
+	case i < 0 && (!recovered || m.strays.expected()):
+		return nil, errs.E(errs.Stale, "", "", "the daemon has not adopted its jobs yet")
+	case i < 0:
+		return nil, nil
+	}
+	return jobs[i], nil
+}
+
+// stepOwner returns the queued job for which a process works, or nil. m may be nil.
+func (m *Manager) stepOwner(pid int) (*job, error) {
+	j, err := m.enclosing(pid)
+	if j == nil || j.queued {
+		return j, err
+	}
+	if a := m.parent(j.record().Local.Allocation); a != nil && a.worker() == j {
+		return a, nil
+	}
+	return nil, nil
+}
+
+// ancestors returns a process and its ancestors.
+func ancestors(pid int) map[int]bool {
+	all := map[int]bool{}
+	for ; pid > 1 && !all[pid]; pid = procinfo.StatOf(pid).Parent {
+		all[pid] = true
+	}
+	return all
+}
+
+// runningSteps returns the record's steps that run.
+func (j *job) runningSteps() []jobstate.Step {
+	return slices.DeleteFunc(slices.Clone(j.record().Steps), func(s jobstate.Step) bool { return s.State != jobstate.StepRunning })
+}
+
+// changeSteps calls f for each step that runs, unless the record is final.
+func (j *job) changeSteps(f func(*jobstate.Step)) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if closed(j.over) {
+		return
+	}
+	steps := slices.Clone(j.rec.Steps)
+	for i := range steps {
+		if steps[i].State == jobstate.StepRunning {
+			f(&steps[i])
+		}
+	}
+	j.rec.Steps = jobstate.TrimSteps(steps, jobstate.MaxSteps+len(j.steps.live), false)
+}
+
+// stepsChanged stores a start or an end, and has the lease's renewal report it.
+func (j *job) stepsChanged() {
+	j.steps.changes.Add(1)
+	j.saveChange()
+}
+
+func (j *job) stepBegan(s jobstate.Step, srun int) error {
+	t := &j.steps
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	task := j.adoptSteps()
+	switch live := t.live[s.Number]; {
+	case task == nil:
+		return errs.E(errs.NotSupported, "", "", "job %d cannot have steps", j.l.Job)
+	case live != nil && live.srun == srun && !live.ended: // srun has repeated its report
+		return nil
+	case live != nil:
+		return errs.E(errs.Exists, "", "", "job %d already has a step %d", j.l.Job, s.Number)
+	case j.killed() != nil:
+		return errs.E(errs.Interrupted, "", "", "job %d is ending: %s", j.l.Job, j.killed().Text)
+	case len(t.live) >= maxRunningSteps:
+		return errs.E(errs.TooLarge, "", "", "job %d runs %d steps at once, which is the limit", j.l.Job, maxRunningSteps)
+	}
+	j.enclose(task, &s, srun)
+	j.mu.Lock()
+	j.rec.Steps = append(slices.Clip(j.rec.Steps), s)
+	j.mu.Unlock()
+	j.stepsChanged()
+	j.watchStepsLocked()
+	return nil
+}
+
+// enclose makes a step live. j.steps.mu is held.
+func (j *job) enclose(task driver.Batch, s *jobstate.Step, srun int) {
+	number := s.Number
+	live := &liveStep{relays: s.Relays, srun: srun, born: procinfo.StatOf(srun).Born}
+	if group, err := task.Enclose(number, srun); err == nil {
+		live.group, live.cpu = group, group.CPU()
+	} else if srun != 0 {
+		j.m.cfg.Log.Warn("cannot give a step a cgroup; its srun forwards its signals", "job", j.l.Job, "step", number, "err", err)
+	}
+	if j.steps.live == nil {
+		j.steps.live = map[uint32]*liveStep{}
+	}
+	j.steps.live[number] = live
+}
+
+// adoptSteps makes the steps live that began under another daemon. It returns the task that has them, or nil.
+// j.steps.mu is held.
+func (j *job) adoptSteps() driver.Batch {
+	w := j.worker()
+	if w == nil {
+		return nil
+	}
+	task, ok := w.task.(driver.Batch)
+	if !ok {
+		return nil
+	}
+	var outer map[int]int
+	for _, s := range j.runningSteps() { // a step within a step comes later, and so keeps its processes
+		if j.steps.live[s.Number] != nil {
+			continue
+		}
+		if outer == nil {
+			outer = map[int]int{}
+			for _, pid := range task.Processes() {
+				outer[procinfo.StatusOf(pid).Inner()] = pid
+			}
+		}
+		j.enclose(task, &s, outer[s.PID])
+	}
+	return task
+}
+
+// stepEnded records the end that an srun reports, and kills what its tasks have left behind.
+func (j *job) stepEnded(end *jobstate.Step) {
+	t := &j.steps
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	j.adoptSteps()
+	if live := t.live[end.Number]; live != nil && !live.ended {
+		j.endStep(live, end)
+	}
+}
+
+// endStep ends a live step. j.steps.mu is held.
+func (j *job) endStep(live *liveStep, end *jobstate.Step) {
+	live.ended = true
+	cpu, now := live.moreCPU(), j.m.cfg.Clock.Wall().UnixNano()
+	starved := live.group != nil && end.State != jobstate.StepCompleted && live.group.OverLimit()
+	j.changeSteps(func(s *jobstate.Step) {
+		if s.Number != end.Number {
+			return
+		}
+		if s.CPU += int64(cpu); starved {
+			s.Fate = jobstate.StepOutOfMemory
+		}
+		s.Code, s.Signal = end.Code, end.Signal
+		closeStep(s, end.State, now)
+	})
+	j.stepsChanged()
+	j.sweepStep(live)
+}
+
+func closeStep(s *jobstate.Step, state jobstate.StepState, now int64) {
+	s.State, s.End, s.PID, s.Fate = cmp.Or(s.Fate, state), max(now, s.Start), 0, 0
+}
+
+// sweepStep kills the processes that are left of an ended step, unless they are in the job's grace period.
+func (j *job) sweepStep(live *liveStep) {
+	if live.group == nil || j.killed() != nil {
+		return
+	}
+	for _, pid := range live.group.Processes() {
+		if pid != live.srun { // it has yet to exit with the step's code
+			unix.Kill(pid, unix.SIGKILL)
+		}
+	}
+}
+
+// moreCPU returns the CPU time that the step has used here since the last call.
+func (l *liveStep) moreCPU() time.Duration {
+	if l.group == nil {
+		return 0
+	}
+	before := l.cpu
+	l.cpu = max(before, l.group.CPU()) // a group that was removed reads as 0
+	return l.cpu - before
+}
+
+func (l *liveStep) orphaned() bool {
+	stat := procinfo.StatOf(l.srun)
+	return l.srun == 0 || stat.Born != l.born || stat.State == 'Z'
+}
+
+// tasks returns the processes of a step on this node, without srun and its front ends. t.mu is held.
+func (t *stepTable) tasks(l *liveStep) []int {
+	if l.group == nil {
+		return nil
+	}
+	return slices.DeleteFunc(l.group.Processes(), func(pid int) bool {
+		return pid == l.srun || slices.ContainsFunc(t.parts, func(p *part) bool { return p.caller == pid && p.srun == l.srun })
+	})
+}
+
+// watchSteps watches the steps that a job has brought from another daemon.
+func (j *job) watchSteps() {
+	if len(j.runningSteps()) > 0 {
+		j.steps.mu.Lock()
+		defer j.steps.mu.Unlock()
+		j.watchStepsLocked()
+	}
+}
+
+func (j *job) watchStepsLocked() {
+	if j.steps.watching {
+		return
+	}
+	j.steps.watching = true
+	go func() {
+		for more := true; more; more = j.tendSteps() {
+			select {
+			case <-time.After(stepLook):
+			case <-j.left:
+				return
+			}
+		}
+	}()
+}
+
+// tendSteps measures the running steps, and ends those without an srun. It reports whether any are left.
+func (j *job) tendSteps() bool {
+	t := &j.steps
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if j.move.Busy() || closed(j.over) || j.adoptSteps() == nil {
+		return true
+	}
+	use := map[uint32]jobstate.Step{}
+	for number, live := range t.live {
+		switch {
+		case live.ended && (live.group == nil || live.group.Remove()):
+			delete(t.live, number)
+		case live.ended:
+			j.sweepStep(live)
+		case live.orphaned():
+			j.endStep(live, &jobstate.Step{Number: number, State: jobstate.StepCancelled, Signal: int32(unix.SIGKILL)})
+		default:
+			u := jobstate.Step{CPU: int64(live.moreCPU())}
+			for _, pid := range t.tasks(live) {
+				u.Peak += int64(procinfo.StatOf(pid).RSS) * int64(os.Getpagesize())
+			}
+			use[number] = u
+		}
+	}
+	j.changeSteps(func(s *jobstate.Step) { s.CPU, s.Peak = s.CPU+use[s.Number].CPU, max(s.Peak, use[s.Number].Peak) })
+	t.watching = len(t.live) > 0
+	return t.watching
+}
+
+// endSteps ends what has outlived the job's program, and waits for that.
+func (j *job) endSteps(exit driver.Exit) {
+	j.endSession()
+	j.endParts()
+	j.steps.mu.Lock()
+	defer j.steps.mu.Unlock()
+	now := j.m.cfg.Clock.Wall().UnixNano()
+	j.changeSteps(func(s *jobstate.Step) {
+		if s.Signal = int32(unix.SIGKILL); exit.OverLimit {
+			s.Fate = jobstate.StepOutOfMemory
+		}
+		closeStep(s, jobstate.StepCancelled, now)
+	})
+}

@@ -1,0 +1,149 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/driver"
+	"github.com/unum-os/unum/internal/job/proto"
+)
+
+// Signal signals some processes of a queued job.
+func (h *Home) Signal(ctx context.Context, req proto.SignalReq) error {
+	ctx, cancel := context.WithTimeout(ctx, locateFor+2*proto.AskTimeout)
+	defer cancel()
+	return h.at(ctx, req.Job, func(rec *jobstate.Job) error {
+		if rec.State != jobstate.Running {
+			return errs.E(errs.NotFound, "", "", "job %d is not running", req.Job)
+		}
+		_, err := h.cfg.RPC.Call(ctx, rec.Node, proto.MethodSignal, req, nil, nil)
+		return errs.Wrap(err, "", "")
+	})
+}
+
+func (s peerServer) handleSignal(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+	var r proto.SignalReq
+	if err := wire.Unmarshal(req, &r); err != nil {
+		return nil, nil, err
+	}
+	j, err := s.m.running(r.Job, r.UID)
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case r.Signal < 0 || r.Signal > maxSignals || r.Target < proto.ToSteps || r.Target > proto.ToTasks:
+		return nil, nil, errs.E(errs.Invalid, "", "", "invalid signal %d or target %d", r.Signal, r.Target)
+	case j.move.Busy(), !movable{j}.Started():
+		return nil, nil, errs.E(errs.Stale, "", "", "job %d is starting, moving or being checkpointed", r.Job)
+	case j.queued && j.suspended():
+		return nil, nil, errs.E(errs.Busy, "", "", "job %d is suspended", r.Job)
+	}
+	return nil, nil, j.signalSome(r)
+}
+
+// signalSome sends a signal to each selected process once. The job is not being dumped.
+func (j *job) signalSome(r proto.SignalReq) error {
+	j.steps.mu.Lock()
+	pids, parts, err := j.selected(&r)
+	j.steps.mu.Unlock()
+	if err == errNoProcesses {
+		return j.signal(r.Signal)
+	}
+	for _, pid := range pids {
+		unix.Kill(pid, unix.Signal(r.Signal)) // it may have just ended
+	}
+	faults := make([]error, len(parts))
+	var wg sync.WaitGroup
+	for i, p := range parts {
+		wg.Go(func() { faults[i] = p.signal(j.m.cfg.RPC, r) })
+	}
+	wg.Wait()
+	return errors.Join(err, errors.Join(faults...))
+}
+
+// errNoProcesses says that a job's driver does not list its processes, so the signal goes to the job as a whole.
+var errNoProcesses = errors.New("the job has no separate processes")
+
+// selected returns the processes and the parts that a signal is for, and notes what it means for them. j.steps.mu is held.
+func (j *job) selected(r *proto.SignalReq) (pids []int, parts []*part, err error) {
+	t := &j.steps
+	task := j.adoptSteps()
+	if task == nil {
+		return nil, nil, errNoProcesses
+	}
+	if r.Grace > 0 {
+		task.Linger(time.Duration(r.Grace)) // without that, the job ends with its program as usual
+	}
+	switch all := task.Processes(); r.Target {
+	case proto.ToScript:
+		return nil, nil, task.SignalFirst(r.Signal)
+	case proto.ToTasks: // before there are any, the first process keeps the signal for them
+		return all[min(max(len(all)-1, 0), 1):], nil, nil
+	case proto.ToAll:
+		pids = t.withoutSteps(all, r.Signal == int(unix.SIGKILL))
+	case proto.ToStep:
+		if live := t.live[r.Step]; live == nil || live.ended {
+			return nil, nil, errs.E(errs.NotFound, "", "", "job %d has no step %d that runs", j.l.Job, r.Step)
+		}
+	}
+	chosen := func(number uint32) bool { return r.Target != proto.ToStep || number == r.Step }
+	for number, live := range t.live {
+		if !chosen(number) {
+			continue
+		}
+		tasks := t.tasks(live)
+		remote := slices.DeleteFunc(slices.Clone(t.parts), func(p *part) bool { return p.srun != live.srun || p.abandoned })
+		if live.relays && r.Signal != int(unix.SIGKILL) {
+			tasks, remote = nil, nil
+		}
+		if len(tasks)+len(remote) == 0 && !live.ended && !live.orphaned() { // srun keeps the signal until it has started them
+			tasks = []int{live.srun}
+		}
+		pids, parts = append(pids, tasks...), append(parts, remote...)
+	}
+	if r.Grace > 0 || r.Signal == int(unix.SIGKILL) {
+		j.changeSteps(func(s *jobstate.Step) {
+			if chosen(s.Number) && s.Fate == 0 {
+				s.Fate = jobstate.StepCancelled
+			}
+		})
+	}
+	return pids, parts, nil
+}
+
+// withoutSteps removes the processes of the steps, unless keep is set. t.mu is held.
+func (t *stepTable) withoutSteps(pids []int, keep bool) []int {
+	if keep {
+		return pids
+	}
+	inside := map[int]bool{}
+	for _, live := range t.live {
+		if inside[live.srun] = true; live.group != nil {
+			for _, pid := range live.group.Processes() {
+				inside[pid] = true
+			}
+		}
+	}
+	return slices.DeleteFunc(pids, func(pid int) bool { return inside[pid] })
+}
+
+// signalAll signals all processes of a queued job, and the process group of any other. During a dump, CRIU is among the
+// job's processes, so only the group gets the signal. A grace period lets the others outlive the first.
+func (j *job) signalAll(sig int, grace time.Duration) {
+	if j.queued && !j.move.Busy() {
+		j.signalSome(proto.SignalReq{Signal: sig, Target: proto.ToAll, Grace: int64(grace)}) // KILL follows in any case
+		return
+	}
+	if task, ok := j.task.(driver.Batch); ok && j.queued && grace > 0 {
+		task.Linger(grace)
+	}
+	j.signal(sig)
+}
