@@ -117,7 +117,6 @@ func TestSlurmDrivers(t *testing.T) {
 			c.qWant("n1", "OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 "+submit+` >/dev/null || cat mpi.err
 				sort mpi.out | uniq -c | awk '{print $1, $3}' | sort | xargs`, want)
 		}
-		c.qFails("n1", "srun -n2 ./allreduce </dev/null", 1, "is an MPI program", "try: mpirun ./allreduce")
 	})
 	if !testenv.Runs(testenv.Torture) { // the others need R and packages from conda-forge
 		return

@@ -65,6 +65,8 @@ func Commands() []Command {
 		{Name: "sinfo", Summary: "Show the partitions and nodes", Example: "-N", options: sinfoOptions, run: sinfo},
 		{Name: "srun", Operands: "COMMAND [ARG...]", Summary: "Run parallel tasks", Example: "-n 4 hostname", options: srunOptions, ordered: true, run: srun,
 			details: "Inside a job, srun uses the job's nodes. Elsewhere it submits a job and waits for it."},
+		{Name: "salloc", Operands: "[COMMAND [ARG...]]", Summary: "Run a shell or a command in a new job", Example: "-N 2 -t 30", options: sallocOptions, ordered: true, run: salloc,
+			details: "The command runs on the job's first node, with this terminal. The job ends when it does."},
 		{Name: "scontrol", Operands: "COMMAND", Summary: "Show or change jobs, nodes, partitions, reservations and licences", Example: "show job 41", options: scontrolOptions, run: scontrol,
 			details: "Commands: " + scontrolCommands},
 		{Name: "sacctmgr", Operands: "COMMAND", Summary: "List the accounts that workflow tools check", Example: "show associations", options: sacctmgrOptions, run: sacctmgr,

@@ -34,7 +34,6 @@ type daemon struct {
 	entries   []*api.QueueEntry
 	requests  []string
 	submitted *api.SubmitRequest
-	logs      []*api.LogsResponse
 	keys      map[string]*api.Key
 	site      *api.SiteResponse // nil: the daemon is of release 0.3
 	onChange  func()            // may be nil
@@ -231,26 +230,9 @@ type jobsServer struct {
 
 func (s jobsServer) Kill(_ context.Context, req *api.KillRequest) (*api.KillResponse, error) {
 	s.daemon.locked(func() {
-		s.daemon.requests = append(s.daemon.requests, fmt.Sprintf("SIGNAL %d to %d", req.Signal, req.Job))
+		s.daemon.requests = append(s.daemon.requests, fmt.Sprintf("SIGNAL %d to %d %v %d", req.Signal, req.Job, req.Target, req.Step))
 	})
 	return &api.KillResponse{}, nil
-}
-
-// Logs sends one piece at a time and then fails, as a daemon that restarts does. After the last, the job fails.
-func (s jobsServer) Logs(req *api.LogsRequest, stream grpc.ServerStreamingServer[api.LogsResponse]) error {
-	d := s.daemon
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	has := req.Stdout + req.Stderr
-	for _, piece := range d.logs {
-		if has == 0 {
-			stream.Send(piece)
-			return errs.E(errs.Unavailable, "", "", "restarting")
-		}
-		has -= uint64(len(piece.Data))
-	}
-	d.entries[0].State, d.entries[0].Code = api.QueueEntry_FAILED, 3
-	return nil
 }
 
 // sampleQueue has a job in each state. Those that ended in 2099 count as recent, and the one of 2020 does not.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync"
 	"syscall"
 
@@ -18,9 +19,9 @@ const changesAtOnce = 16
 
 var scancelOptions = []option{
 	{"account", 'A', "LIST", "only jobs of these accounts"},
-	{"batch", 'b', "", "not supported with --signal"},
+	{"batch", 'b', "", "signal only the script"},
 	{"clusters", 'M', "NAME", "no effect: there is one cluster"},
-	{"full", 'f', "", "see --signal"},
+	{"full", 'f', "", "signal the script, its commands and its steps"},
 	{"jobname", 0, "NAME", "the same as --name"},
 	{"me", 0, "", "only your jobs"},
 	{"name", 'n', "NAME", "only jobs with this name"},
@@ -28,7 +29,7 @@ var scancelOptions = []option{
 	{"partition", 'p', "LIST", "only jobs that named these partitions"},
 	{"qos", 'q', "LIST", "only jobs that named these QOS"},
 	{"quiet", 'Q', "", "do not report unknown jobs"},
-	{"signal", 's', "SIGNAL", "send this signal to the script and its steps, as with --full"},
+	{"signal", 's', "SIGNAL", "send this signal to the steps, instead of cancelling"},
 	{"state", 't', "LIST", "only jobs in these states"},
 	{"user", 'u', "LIST", "only jobs of these users"},
 	{"wckey", 0, "LIST", "only jobs with these keys"},
@@ -58,14 +59,66 @@ func scancel(ctx context.Context, c *call) error {
 	if !selected {
 		return errors.New("no job identification provided")
 	}
-	cancels := !c.has("signal") || sig == int(syscall.SIGKILL)
-	if !cancels && c.has("batch") && !c.has("full") { // most signals would kill the commands that the user means to spare
-		return errors.New("--batch: a signal cannot be sent to the script alone\ntry: --full, which also signals its commands and steps")
+	if !c.has("signal") {
+		sig = int(syscall.SIGKILL)
 	}
-	var err error
-	if f.ids, err = wholeJobs(c.operands); err != nil {
-		return err
+	var steps []jobID
+	for _, list := range c.operands {
+		ids, err := parseJobIDs(list)
+		if err != nil {
+			return err
+		}
+		for _, id := range ids {
+			if id.stepName == "" {
+				f.ids = append(f.ids, id)
+			} else {
+				steps = append(steps, id)
+			}
+		}
 	}
+	var faults []error
+	if len(f.ids) > 0 || len(steps) == 0 {
+		faults = append(faults, c.cancelOrSignal(ctx, f, c.wholeTarget(sig)))
+	}
+	for _, id := range steps {
+		req, err := stepTarget(id, sig)
+		if f.ids = []jobID{id}; err == nil {
+			err = c.cancelOrSignal(ctx, f, req)
+		}
+		faults = append(faults, err)
+	}
+	return errors.Join(faults...)
+}
+
+// wholeTarget returns the request for jobs that are named without a step. It is nil if they are only cancelled.
+func (c *call) wholeTarget(sig int) *api.KillRequest {
+	req := &api.KillRequest{Signal: int32(sig), Target: api.KillRequest_STEPS}
+	switch {
+	case !c.has("signal"):
+		return nil
+	case sig == int(syscall.SIGKILL):
+		req.Target = api.KillRequest_DEFAULT
+	case c.has("full"):
+		req.Target = api.KillRequest_ALL
+	case c.has("batch"):
+		req.Target = api.KillRequest_SCRIPT
+	}
+	return req
+}
+
+func stepTarget(id jobID, sig int) (*api.KillRequest, error) {
+	if id.stepName == "batch" {
+		return &api.KillRequest{Signal: int32(sig), Target: api.KillRequest_SCRIPT}, nil
+	}
+	step, err := strconv.ParseUint(id.stepName, 10, 32)
+	if err != nil {
+		return nil, fmt.Errorf("job %s: %s", id.text, invalidJob)
+	}
+	return &api.KillRequest{Signal: int32(sig), Target: api.KillRequest_STEP, Step: uint32(step)}, nil
+}
+
+// cancelOrSignal sends req for each job that f selects and that runs. It first cancels them, unless req has a target.
+func (c *call) cancelOrSignal(ctx context.Context, f filter, req *api.KillRequest) error {
 	f.preferOwn()
 	jobs, err := c.jobs(ctx, &f)
 	if err != nil {
@@ -77,22 +130,15 @@ func scancel(ctx context.Context, c *call) error {
 	}
 	// Like Slurm, say nothing about jobs that have ended: workflow tools cancel them when they clean up.
 	jobs = slices.DeleteFunc(f.apply(jobs), job.finished)
-	if cancels {
+	placed := slices.DeleteFunc(slices.Clone(jobs), job.pending)
+	if req.GetTarget() == api.KillRequest_DEFAULT {
 		faults = append(faults, c.cancel(ctx, &f, jobs))
+	} else if len(placed) == 0 && len(jobs) > 0 {
+		faults = append(faults, fmt.Errorf("job %s is pending and cannot be signalled", jobs[0].id()))
 	}
-	if c.has("signal") {
-		placed := slices.DeleteFunc(slices.Clone(jobs), job.pending)
-		switch {
-		case cancels || len(jobs) == 0:
-		case len(placed) == 0:
-			faults = append(faults, fmt.Errorf("job %s is pending and cannot be signalled", jobs[0].id()))
-		case sig == int(syscall.SIGTERM):
-			c.warn("TERM cancels the job, so KILL follows after the grace period")
-		case !c.has("full"):
-			c.warn("the signal goes to the script, its commands and its steps, as with --full")
-		}
+	if req != nil {
 		faults = append(faults, c.forEach(ctx, placed, func(ctx context.Context, j job) error {
-			_, err := c.client.Jobs.Kill(ctx, &api.KillRequest{Job: j.Job, Signal: int32(sig)})
+			_, err := c.client.Jobs.Kill(ctx, &api.KillRequest{Job: j.Job, Signal: req.Signal, Target: req.Target, Step: req.Step})
 			return err
 		}))
 	}
@@ -107,7 +153,7 @@ func wholeJobs(operands []string) (all []jobID, err error) {
 			return nil, err
 		}
 		if i := slices.IndexFunc(ids, func(id jobID) bool { return id.step }); i >= 0 {
-			return nil, fmt.Errorf("%s is a step, and only jobs can be changed; signal the step's srun instead", ids[i].text)
+			return nil, fmt.Errorf("%s is a step, and only jobs can be changed", ids[i].text)
 		}
 		all = append(all, ids...)
 	}

@@ -9,26 +9,38 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/unum-os/unum/internal/cli/slurm/step"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
 
-// Outside a job, srun submits one that runs srun again. It passes jobOptions to sbatch, and stepOptions to that srun.
+// jobOptions describe the job that salloc submits, or srun outside a job. They mean what they do for sbatch. Inside a job,
+// those that describe a size apply to the step.
 var (
 	jobOptions = []option{
-		{"account", 'A', "NAME", "outside a job: as in sbatch"},
-		{"begin", 'b', "TIME", "outside a job: as in sbatch"},
-		{"comment", 0, "TEXT", "outside a job: as in sbatch"},
-		{"constraint", 'C', "LIST", "outside a job: as in sbatch"},
-		{"dependency", 'd', "LIST", "outside a job: as in sbatch"},
-		{"partition", 'p', "NAME", "outside a job: as in sbatch"},
-		{"qos", 'q', "NAME", "outside a job: as in sbatch"},
+		{"account", 'A', "NAME", "for a new job: as in sbatch"},
+		{"begin", 'b', "TIME", "for a new job: as in sbatch"},
+		{"comment", 0, "TEXT", "for a new job: as in sbatch"},
+		{"constraint", 'C', "LIST", "for a new job: as in sbatch"},
+		{"dependency", 'd', "LIST", "for a new job: as in sbatch"},
+		{"licenses", 'L', "LIST", "for a new job: as in sbatch"},
+		{"mail-type", 0, "LIST", "for a new job: as in sbatch"},
+		{"mail-user", 0, "ADDRESS", "for a new job: as in sbatch"},
+		{"mem-per-gpu", 0, "SIZE", "for a new job: as in sbatch"},
+		{"mincpus", 0, "N", "for a new job: as in sbatch"},
+		{"partition", 'p', "NAME", "for a new job: as in sbatch"},
+		{"qos", 'q', "NAME", "for a new job: as in sbatch"},
+		{"reservation", 0, "NAME", "for a new job: as in sbatch"},
+		{"signal", 0, "SIGNAL[@SECONDS]", "for a new job: as in sbatch"},
+		{"wckey", 0, "KEY", "for a new job: as in sbatch"},
+		{"cpus-per-gpu", 0, "N", "CPUs for each GPU"},
+		{"ntasks-per-gpu", 0, "N", "tasks that share each GPU"},
 		{"chdir", 'D', "DIR", "the tasks' working directory"},
-		{"cpus-per-task", 'c', "N", "CPUs for each task; implies --exact"},
+		{"cpus-per-task", 'c', "N", "CPUs for each task"},
 		{"exclude", 'x', "HOSTS", "avoid these nodes"},
-		{"exclusive", 0, "", "inside a job: the same as --exact"},
+		{"exclusive", 0, "", "whole nodes; for a step, the same as --exact"},
 		{"gpus", 'G', "N", "GPUs in all"},
 		{"gpus-per-node", 0, "N", "GPUs on each node"},
 		{"gpus-per-task", 0, "N", "GPUs that only one task sees"},
@@ -56,21 +68,24 @@ var (
 		{"kill-on-bad-exit", 'K', "[0|1]", "end all tasks when one fails"},
 		{"label", 'l', "", "begin each line with its task's number"},
 		{"mem-bind", 0, "TYPE", "no effect: tasks are not bound"},
-		{"mpi", 0, "none", "run an MPI program as unconnected tasks; otherwise use mpirun"},
+		{"mpi", 0, "TYPE", "pmix for Open MPI, pmi2 for MPICH, or none; the default suits the program"},
 		{"ntasks-per-core", 0, "N", "no effect: tasks are not bound"},
 		{"open-mode", 0, "MODE", "append or truncate"},
 		{"output", 'o', "PATTERN", "files for stdout, such as out-%j-%t.log"},
 		{"overcommit", 'O', "", "allow more tasks than CPUs"},
 		{"overlap", 0, "", "do not wait for other steps"},
-		{"pty", 0, "", "not supported; use unum run"},
-		{"quiet", 'Q', "", "print only errors"},
+		{"pty", 0, "", "give task 0 this terminal"},
 		{"threads-per-core", 0, "N", "no effect: tasks are not bound"},
 		{"unbuffered", 'u', "", "do not wait for the end of a line"},
-		{"wait", 'W', "0", "wait for all tasks, which is the default"},
+		{"wait", 'W', "SECONDS", "kill the other tasks this long after the first has ended; 0: never"},
 	}
-	srunOptions = slices.SortedFunc(slices.Values(slices.Concat(jobOptions, stepOptions)),
-		func(a, b option) int { return strings.Compare(a.name, b.name) })
+	srunOptions = sortedOptions(jobOptions, stepOptions, waitOptions)
 )
+
+var mpiKinds = map[string]step.MPI{"none": step.NoMPI, "pmi2": step.PMI, "pmix": step.OpenMPI}
+
+// stepVariables give the defaults of options.
+var stepVariables = map[string]string{"SLURM_KILL_BAD_EXIT": "kill-on-bad-exit", "SLURM_WAIT": "wait", "SLURM_MPI_TYPE": "mpi"}
 
 func among(options []option, name string) bool {
 	return slices.ContainsFunc(options, func(o option) bool { return o.name == name })
@@ -83,10 +98,17 @@ func srun(ctx context.Context, c *call) error {
 	}
 	var r step.Request
 	r.Append = os.Getenv("SLURM_OPEN_MODE") == "a" || os.Getenv("SLURM_RESTART_COUNT") != ""
+	for variable, name := range stepVariables {
+		if value := os.Getenv(variable); value != "" && !c.has(name) {
+			if _, err := setStep(&r, slurmopt.Found{Name: name, Value: value}); err != nil {
+				return fmt.Errorf("%s: %w", variable, err)
+			}
+		}
+	}
 	var remarks []string
 	for _, o := range c.options {
 		if a == nil && !among(stepOptions, o.Name) {
-			continue // sbatch checks it
+			continue // the submission checks it
 		}
 		remark, err := setStep(&r, o)
 		if err != nil {
@@ -102,10 +124,15 @@ func srun(ctx context.Context, c *call) error {
 	case len(c.operands) == 0:
 		return errors.New("no command given to execute")
 	case a == nil:
-		return c.runQueued(ctx)
+		return c.srunQueued(ctx)
 	}
 	for _, remark := range remarks {
 		c.warn(remark)
+	}
+	if c.has("pty") && step.OnTerminal() {
+		r.Terminal, r.Input = true, "0"
+	} else if c.has("pty") && !r.Quiet {
+		c.warn("--pty has no effect without a terminal")
 	}
 	if c.has("chdir") {
 		dir, err := filepath.Abs(c.value("chdir"))
@@ -152,6 +179,11 @@ func setStep(r *step.Request, o slurmopt.Found) (remark string, err error) {
 	case "cpus-per-task":
 		r.Exact = true
 		r.CPUsPerTask, err = step.ParseCount(v)
+	case "cpus-per-gpu":
+		r.Exact = true
+		r.CPUsPerGPU, err = step.ParseCount(v)
+	case "ntasks-per-gpu":
+		r.TasksPerGPU, err = step.ParseCount(v)
 	case "gpus":
 		r.GPUs, err = gpus()
 	case "gpus-per-node":
@@ -205,18 +237,20 @@ func setStep(r *step.Request, o slurmopt.Found) (remark string, err error) {
 	case "distribution":
 		err = want("block", "block:block")
 	case "wait":
-		err = want("0")
+		seconds, bad := strconv.ParseUint(v, 10, 31)
+		if r.Wait = time.Duration(seconds) * time.Second; bad != nil {
+			err = fmt.Errorf("%q: want a number of seconds", v)
+		}
 	case "cpu-bind", "cpu_bind", "gpu-bind", "hint", "mem-bind", "ntasks-per-core", "threads-per-core":
 		if want("q", "quiet", "no", "none") != nil {
 			remark = "has no effect: tasks are not bound"
 		}
 	case "mpi":
-		if r.WithoutMPI = true; want("none") != nil {
-			err = fmt.Errorf("%q is not supported, because srun has no PMI server\ntry: mpirun PROGRAM, in a script for sbatch", v)
+		kind, _, _ := strings.Cut(strings.ToLower(v), "_v") // as in pmix_v4
+		if r.MPI = mpiKinds[kind]; r.MPI == step.AnyMPI {
+			err = fmt.Errorf("%q is not supported: want none, pmi2 or pmix", v)
 		}
-	case "pty":
-		err = errors.New("queued jobs have no terminal\ntry: unum run COMMAND")
-	case "chdir", "jobid": // srun deals with them
+	case "chdir", "jobid", "pty": // srun deals with them
 	default:
 		remark = "has no effect inside a job"
 	}

@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -18,7 +17,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cli/slurm/step"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/sys/signals"
@@ -40,12 +38,16 @@ func TestMain(m *testing.M) {
 				os.Setenv(name, value)
 			}
 		}
+		for e := range strings.FieldsSeq(os.Getenv("UNUM_SESSION")) {
+			name, value, _ := strings.Cut(e, "=")
+			os.Setenv(name, value)
+		}
 		log, _ := os.OpenFile(os.Getenv("UNUM_RUNS"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 		fmt.Fprintln(log, strings.Join(args[1:end], " "))
 		panic(syscall.Exec(args[end+1], os.Args[end+2:], os.Environ()))
 	}
 	for _, e := range os.Environ() {
-		if name, _, _ := strings.Cut(e, "="); strings.HasPrefix(name, "SLURM") || strings.HasPrefix(name, "UNUM_N") {
+		if name, _, _ := strings.Cut(e, "="); strings.HasPrefix(name, "SLURM") || strings.HasPrefix(name, "UNUM_N") || name == "UNUM_JOB" {
 			os.Unsetenv(name)
 		}
 	}
@@ -133,7 +135,8 @@ func TestTasksAndTheirVariables(t *testing.T) {
 	j.expect(j.command("srun -l", show), 0, "0: a 0/4 0.0 step 0 gpu 0,1; 1: a 1/4 0.1 step 0 gpu 0,1; 2: b 2/4 1.0 step 0 gpu 2,3; 3: b 3/4 1.1 step 0 gpu 2,3")
 	j.expect(j.command("srun -wb --gpus-per-task=1", show), 0, "b 0/2 0.0 step 1 gpu 2; b 1/2 0.1 step 1 gpu 3")
 	j.expect(j.command("srun -n1 -x a --exact --mem 10", show), 0, "b 0/1 0.0 step 2 gpu 2,3")
-	const env = " --env SLURMD_NODENAME=b --env CUDA_VISIBLE_DEVICES=2,3"
+	j.expect(j.command("srun -wa --ntasks-per-gpu=2 -O", show), 0, "a 0/4 0.0 step 3 gpu 0; a 1/4 0.1 step 3 gpu 0; a 2/4 0.2 step 3 gpu 1; a 3/4 0.3 step 3 gpu 1")
+	env := " --env SLURMD_NODENAME=b --env CUDA_VISIBLE_DEVICES=2,3 --env UNUM_ALLOCATION=" + number(j.id)
 	whole := "--on b --no-tty --limit --cpus 2 --mem 104857600" + env
 	j.expectFile("runs", "--on b --no-tty --limit --cpus 1 --mem 10485760"+env+"; "+whole+"; "+whole)
 }
@@ -172,6 +175,9 @@ func TestFailures(t *testing.T) {
 	j.expect(j.command("srun -n3", "exit $((SLURM_PROCID * 5 % 7))"), 5,
 		"srun: error: a: task 1: Exited with exit code 5; srun: error: b: task 2: Exited with exit code 3")
 	j.expect(j.command("srun -n2 -K", "[ $SLURM_PROCID = 1 ] && exit 4; sleep 600"), 4, "srun: error: b: task 1: Exited with exit code 4")
+	j.expect(j.command("srun -n2 -N1 --wait=1", "[ $SLURM_PROCID = 1 ] || sleep 600"), 137, "srun: error: the first task ended 1s ago, so the others are killed")
+	j.env = append(j.env, "SLURM_KILL_BAD_EXIT=1")
+	j.expect(j.command("srun -n2", "[ $SLURM_PROCID = 0 ] && exit 4; sleep 600"), 4, "srun: error: a: task 0: Exited with exit code 4")
 	j.expect(j.command("srun -n1", "kill -9 $$"), 137, "srun: error: a: task 0: killed")
 	j.expect(j.command("srun -n1 ./missing", ""), 127, `srun: error: a: task 0: exec: "./missing": stat ./missing: no such file or directory`)
 	j.expect(j.command("srun -n1 -l -o /dev/full echo", ""), 125, "srun: error: a: task 0: write /dev/full: no space left on device")
@@ -179,7 +185,7 @@ func TestFailures(t *testing.T) {
 
 func TestSrunRefuses(t *testing.T) {
 	for line, want := range map[string]string{
-		"srun --pty bash": "try: unum run", "srun --mpi=pmix x": "try: mpirun", "srun --multi-prog f": `"--multi-prog"`,
+		"srun -W soon x": "want a number of seconds", "srun --mpi=cray x": "want none, pmi2 or pmix", "salloc --array=1": `"--array"`, "srun --multi-prog f": `"--multi-prog"`,
 		"srun -m cyclic x": "want block", "srun -l": "no command", "srun --jobid 5 x": "only a job's own", "rsh a": "want a host and a command",
 		"srun \u2013n 4 hostname": "typographic dash", "scancel \u2014me": "typographic dash",
 	} {
@@ -211,30 +217,14 @@ func TestStepsWaitForSlots(t *testing.T) {
 	}
 }
 
-func TestSignalsArriveOnce(t *testing.T) {
-	j := newTestJob(t)
-	r := j.start("srun -n1", `trap 'echo usr1' USR1; trap 'echo usr2' USR2; trap 'echo term; exit 9' TERM; echo $$; while :; do read x; done`)
-	task, _ := strconv.Atoi(r.line())
-	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", r.Process.Pid))
-	var children []string
-	for _, list := range lists {
-		data, _ := os.ReadFile(list)
-		children = append(children, strings.Fields(string(data))...)
-	}
-	if !slices.Contains(children, number(task)) {
-		testenv.Missing(t, "the kernel does not list a process's children")
-	}
-	for _, child := range children { // as the queue does for a warning
-		pid, _ := strconv.Atoi(child)
-		syscall.Kill(pid, syscall.SIGUSR2)
-	}
+func TestSrunForwardsSignals(t *testing.T) {
+	r := newTestJob(t).start("srun -n1", `trap 'echo usr1' USR1; trap 'echo term; exit 9' TERM; echo up; while :; do read x; done`)
 	got := r.line()
-	r.Process.Signal(syscall.SIGUSR2)
 	for _, s := range []syscall.Signal{syscall.SIGUSR1, syscall.SIGTERM} {
 		r.Process.Signal(s)
 		got += " " + r.line()
 	}
-	if r.Wait(); got != "usr2 usr1 term" || r.ProcessState.ExitCode() != 9 {
+	if r.Wait(); got != "up usr1 term" || r.ProcessState.ExitCode() != 9 {
 		t.Errorf("the task saw %q, and srun ended with %v", got, r.ProcessState)
 	}
 }
@@ -246,26 +236,42 @@ func TestRsh(t *testing.T) {
 	j.expect(j.command("rsh c true", ""), 1, fmt.Sprintf("rsh: error: node c is not among those of job %d: a.lab,b.lab", j.id))
 	j.env = append(j.env, "SLURM_JOB_ID=")
 	j.expect(j.command("rsh c true", ""), 0, "")
-	j.expectFile("runs", "--on b.lab --no-tty --limit --cpus 2 --mem 104857600 --env SLURMD_NODENAME=b.lab --env CUDA_VISIBLE_DEVICES=2,3; --on c --no-tty")
+	j.expectFile("runs", "--on b.lab --no-tty --limit --cpus 2 --mem 104857600 --env SLURMD_NODENAME=b.lab --env CUDA_VISIBLE_DEVICES=2,3 --env UNUM_ALLOCATION="+number(j.id)+"; --on c --no-tty")
 }
 
-func TestSrunOutsideAJob(t *testing.T) {
-	d := serve(t, &api.QueueEntry{Job: 7, Submission: 7, State: api.QueueEntry_RUNNING, Starts: 1})
-	d.locked(func() { d.logs = []*api.LogsResponse{{Fd: 1, Data: []byte("out\n")}, {Fd: 2, Data: []byte("err\n")}} })
-	outside := &testJob{T: t, dir: "/", env: []string{"SBATCH_ARRAY_INX=1-5"}}
+func TestInteractiveJobs(t *testing.T) {
+	d := serve(t, &api.QueueEntry{Job: 7, Submission: 7, State: api.QueueEntry_RUNNING, Starts: 1, Nodes: []string{"a", "b"}})
+	// The stand-in for unum run takes the job's variables from UNUM_SESSION.
+	j := newTestJob(t)
+	outside := &testJob{T: t, dir: "/", env: []string{"SBATCH_ARRAY_INX=1-5", "UNUM_RUNS=" + j.dir + "/runs",
+		"UNUM_SESSION=SLURM_JOB_ID=" + number(j.id) + " SLURM_JOB_NODELIST=a SLURM_CPUS_ON_NODE=2 SLURM_NTASKS=2"}}
+	submitted := func() (req *api.SubmitRequest) {
+		d.locked(func() { req = d.submitted })
+		return req
+	}
 	const odd = "it's\r\xff $HOME"
 	cmd := outside.command("srun -N1 -n2 -t 5 -l printf %s", "")
 	cmd.Args = append(cmd.Args, odd)
-	outside.expect(cmd, 3, "err; out")
-	var req *api.SubmitRequest
-	d.locked(func() { req = d.submitted })
-	if req.GetName() != "printf" || req.Each.MilliCpus != 2000 || req.Time.AsDuration() != 5*time.Minute || !req.NoRestart || len(req.Array) > 0 {
-		t.Fatalf("submitted %v", req)
+	outside.expect(cmd, 0, "0: "+odd+"; 1: "+odd)
+	if req := submitted(); req.GetName() != "printf" || req.Each.MilliCpus != 2000 || req.Time.AsDuration() != 5*time.Minute || !req.Interactive || len(req.Array)+len(req.Stdout) > 0 {
+		t.Errorf("srun has submitted %v", req)
 	}
-	j := newTestJob(t, "SLURM_JOB_NODELIST=a", "SLURM_NTASKS=2")
-	script := exec.Command("/bin/sh", "-c", string(req.Script))
-	script.Env = append(j.env, "PATH="+os.Getenv("PATH"))
-	j.expect(script, 0, "0: "+odd+"; 1: "+odd)
+	shell, _ := exec.LookPath("pwd")
+	outside.env = append(outside.env, "SHELL="+shell)
+	outside.expect(outside.command("salloc -N1", ""), 0, "/; salloc: Granted job allocation 7")
+	if req := submitted(); req.GetName() != "interactive" || !req.Interactive {
+		t.Errorf("salloc has submitted %v", req)
+	}
+	j.expectFile("runs", "--on a --env UNUM_ALLOCATION=7; --on a --no-tty --env UNUM_ALLOCATION=7")
+}
+
+func TestImmediate(t *testing.T) {
+	d := serve(t, &api.QueueEntry{Job: 7, Submission: 7, State: api.QueueEntry_PENDING})
+	outside := &testJob{T: t, dir: "/"}
+	outside.expect(outside.command("salloc -Q -I true", ""), 1, "salloc: error: unable to allocate resources: job 7 did not start within 2s")
+	if got := d.take(); !slices.Equal(got, []string{"CANCEL 7 []"}) {
+		t.Errorf("it asked for %q", got)
+	}
 }
 
 func TestInterruptedSrunCancels(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
 // MaxCount bounds the tasks of a step and the CPUs of a node. No machine can run more.
@@ -108,20 +109,33 @@ func Program() (string, error) {
 	return "", errors.New(exeVariable + " is not set: the core must be started by the unum program")
 }
 
-// attached returns the command line that runs a command on a host as an attached job.
-func attached(host string, flags, command []string) ([]string, error) {
+// attached returns the command line that runs a command on a host as an attached job. With terminal, the command gets
+// one if the caller has one.
+func attached(host string, terminal bool, flags, command []string) ([]string, error) {
 	exe, err := Program()
-	return slices.Concat([]string{exe, "run", "--on", host, "--no-tty"}, flags, []string{"--"}, command), err
+	if !terminal {
+		flags = append([]string{"--no-tty"}, flags...)
+	}
+	return slices.Concat([]string{exe, "run", "--on", host}, flags, []string{"--"}, command), err
+}
+
+func within(job uint64) []string {
+	return []string{"--env", fmt.Sprintf("%s=%d", jobapi.AllocationVariable, job)}
+}
+
+// Session returns the command line that runs the command of an interactive job on its first node.
+func Session(job uint64, host string, terminal bool, command []string) ([]string, error) {
+	return attached(host, terminal, within(job), command)
 }
 
 // remote returns the command line that runs a command on another node of the allocation, within limits.
-func (a *Allocation) remote(node, cpus int, memory int64, command []string) ([]string, error) {
+func (a *Allocation) remote(node, cpus int, memory int64, terminal bool, command []string) ([]string, error) {
 	flags := []string{"--limit", "--cpus", strconv.Itoa(cpus)}
 	if memory > 0 {
 		flags = append(flags, "--mem", strconv.FormatInt(memory, 10))
 	}
 	flags = append(flags, "--env", nodeVariable+"="+a.Hosts[node], "--env", gpuVariable+"="+strings.Join(a.gpus[node], ","))
-	return attached(a.Hosts[node], flags, command)
+	return attached(a.Hosts[node], terminal, append(flags, within(a.Job)...), command)
 }
 
 // Shell returns the command line that has a shell on host run a script. Inside a queued job, the host must be one of
@@ -133,7 +147,7 @@ func Shell(host, script string) ([]string, error) {
 		return nil, err
 	}
 	if a == nil {
-		return attached(host, nil, command)
+		return attached(host, false, nil, command)
 	}
 	nodes, err := a.findAll([]string{host})
 	if host == "localhost" || err == nil && nodes[0] == a.own {
@@ -142,5 +156,5 @@ func Shell(host, script string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return a.remote(nodes[0], a.cpus, a.memory, command)
+	return a.remote(nodes[0], a.cpus, a.memory, false, command)
 }

@@ -7,8 +7,9 @@
 // A step holds a slot for each of its CPUs and GPUs, and waits while too few are free. The slots are in the job's
 // System V shared memory, which moves with the job and disappears with it.
 //
-// Each signal reaches a task once, whether it was sent to srun, to the job's process group or to all its processes.
+// srun reports the start and the end of its step to the daemon, which signals the tasks itself and never srun with
+// them. srun therefore forwards every signal that it gets, and each reaches a task once.
 //
-// Failures: if srun is killed, its tasks are killed and the next step reclaims its slots. If another node dies, that
-// part ends with the exit code 125.
+// Failures: if srun is killed, the daemon kills the step's processes and the next step reclaims its slots. If another
+// node dies, that part ends with the exit code 125.
 package step

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -22,6 +23,10 @@ type group struct {
 	files          map[string]*os.File
 	writing        sync.Mutex
 	members        []*member
+
+	meeting string // the name of the step's PMI servers, if it has any
+	remote  bool   // srun is on another node
+	aborts  chan abort
 }
 
 // member leads a process group of its own, so that a signal reaches its children too.
@@ -31,17 +36,21 @@ type member struct {
 	reads bool   // it gets this process's input
 	lines []*lineWriter
 
+	terminal bool // it has this process's terminal, and so stays in its process group
+
+	joined atomic.Bool // it has initialized MPI and not finalized it
+
 	running bool
 	err     error // of its start or its end
 }
 
 func newGroup(o *Options, tasks int) *group {
-	return &group{Options: o, tasks: tasks, stdout: os.Stdout, stderr: os.Stderr, files: map[string]*os.File{}}
+	return &group{Options: o, tasks: tasks, stdout: os.Stdout, stderr: os.Stderr, files: map[string]*os.File{}, aborts: make(chan abort)}
 }
 
 func (g *group) add(m *member, stdout, stderr *os.File, label string) {
 	writer := func(f *os.File) io.Writer {
-		if label == "" && (g.tasks == 1 || g.Unbuffered || f != g.stdout && f != g.stderr) {
+		if m.terminal || label == "" && (g.tasks == 1 || g.Unbuffered || f != g.stdout && f != g.stderr) {
 			return f
 		}
 		m.lines = append(m.lines, &lineWriter{mu: &g.writing, file: f, label: label})
@@ -51,18 +60,16 @@ func (g *group) add(m *member, stdout, stderr *os.File, label string) {
 	if m.cmd.Stderr = m.cmd.Stdout; stderr != stdout {
 		m.cmd.Stderr = writer(stderr)
 	}
-	m.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	m.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: !m.terminal, Pdeathsig: syscall.SIGKILL}
 	g.members = append(g.members, m)
 }
 
-// run starts the members, waits for them and returns the highest exit code. A limit of 0 means none.
-func (g *group) run(signals <-chan os.Signal, limit time.Duration) (highest int) {
+// run starts the members, forwards signals to them and waits for them. A limit of 0 means none.
+func (g *group) run(signals <-chan os.Signal, limit time.Duration) (o outcome) {
 	if err := g.connectInput(); err != nil {
 		complain("%v", err)
-		return jobapi.CodeFailed
+		return outcome{code: jobapi.CodeFailed}
 	}
-	private, stop := unshared(signals)
-	defer stop()
 	ended, running, killed := make(chan *member), 0, false
 	kill := func() {
 		killed = true
@@ -70,9 +77,12 @@ func (g *group) run(signals <-chan os.Signal, limit time.Duration) (highest int)
 	}
 	for _, m := range g.members {
 		if m.err = m.cmd.Start(); m.err != nil { // the others might wait for this task for ever
-			highest = m.report()
+			o.note(m.report())
 			kill()
 			break
+		}
+		for _, f := range m.cmd.ExtraFiles {
+			f.Close()
 		}
 		m.running, running = true, running+1
 		go func() {
@@ -80,41 +90,89 @@ func (g *group) run(signals <-chan os.Signal, limit time.Duration) (highest int)
 			ended <- m
 		}()
 	}
-	var ticks <-chan time.Time // those that a frozen job misses are dropped, so its pause does not count
-	if limit > 0 {
-		ticks = time.Tick(min(limit, limitTick))
-	}
-	for left := limit; running > 0; {
+	var whole, rest, broken countdown
+	for whole.start(limit); running > 0; {
 		select {
-		case s := <-private:
-			g.signal(s)
-		case <-ticks:
-			if left -= limitTick; left > 0 {
-				break
+		case s := <-signals:
+			g.signal(s.(syscall.Signal))
+		case <-whole.ticks:
+			if whole.over() && !killed {
+				complain("the step has reached its time limit of %v", limit)
+				o.note(codeKilled, true)
+				o.timeout = true
+				kill()
 			}
-			ticks = nil
-			complain("the step has reached its time limit of %v", limit)
-			highest = max(highest, jobapi.CodeSignal+int(syscall.SIGKILL))
-			kill()
+		case <-rest.ticks:
+			if rest.over() && !killed {
+				complain("the first task ended %v ago, so the others are killed", g.Wait)
+				o.note(codeKilled, true)
+				kill()
+			}
+		case <-broken.ticks:
+			if broken.over() && !killed {
+				complain("a task has failed without finalizing MPI, so the others are killed")
+				kill()
+			}
+		case a := <-g.aborts:
+			if !killed {
+				complain("%s %v", a.m.name, a.err)
+				o.note(a.code(), false)
+				g.announceAbort()
+				kill()
+			}
 		case m := <-ended:
 			if m.running, running = false, running-1; killed { // its exit code would hide the cause
 				break
 			}
-			if highest = max(highest, m.report()); highest > 0 && g.KillOnFailure {
+			if o.note(m.report()); m.err != nil && g.KillOnFailure {
 				kill()
+			} else if m.err != nil && broken.ticks == nil && g.breaksMPI(m) {
+				g.announceAbort()
+				broken.start(mpiGrace)
+			}
+			if running == len(g.members)-1 {
+				rest.start(g.Wait)
 			}
 		}
 	}
-	return highest
+	return o
 }
 
-// limitTick is the resolution of a step's time limit.
+const (
+	codeKilled = jobapi.CodeSignal + int(syscall.SIGKILL)
+	// maxSignal is the highest that Linux has.
+	maxSignal = 64
+)
+
+// limitTick is the resolution of a step's time limits.
 const limitTick = time.Second
+
+// countdown is a time limit. The ticks that a frozen job misses are dropped, so its pause does not count.
+type countdown struct {
+	ticks <-chan time.Time
+	left  time.Duration
+}
+
+func (c *countdown) start(limit time.Duration) {
+	if c.left = limit; limit > 0 {
+		c.ticks = time.Tick(min(limit, limitTick))
+	}
+}
+
+// over counts a tick.
+func (c *countdown) over() bool {
+	c.left -= limitTick
+	return c.left <= 0
+}
 
 func (g *group) signal(s syscall.Signal) {
 	for _, m := range g.members {
-		if m.running {
-			syscall.Kill(-m.cmd.Process.Pid, s) // it may have just ended
+		switch { // a member may have just ended
+		case !m.running:
+		case !m.terminal:
+			syscall.Kill(-m.cmd.Process.Pid, s)
+		case s != syscall.SIGINT && s != syscall.SIGQUIT: // it has those from the terminal
+			m.cmd.Process.Signal(s)
 		}
 	}
 }
@@ -129,17 +187,18 @@ func (m *member) wait() {
 }
 
 // report explains a member's failure, and returns its exit code as a shell would.
-func (m *member) report() int {
+func (m *member) report() (code int, signaled bool) {
 	if m.err == nil {
-		return 0
+		return 0, false
 	}
 	code, text := jobapi.CodeFailed, m.err.Error()
 	exit, exited := errors.AsType[*exec.ExitError](m.err)
 	switch {
 	case exited:
 		code, text = exit.ExitCode(), fmt.Sprintf("Exited with exit code %d", exit.ExitCode())
+		signaled = m.name == "" && code > jobapi.CodeSignal && code <= jobapi.CodeSignal+maxSignal // a part can tell only by its code
 		if status := exit.Sys().(syscall.WaitStatus); status.Signaled() {
-			code, text = jobapi.CodeSignal+int(status.Signal()), status.Signal().String()
+			code, text, signaled = jobapi.CodeSignal+int(status.Signal()), status.Signal().String(), true
 		}
 	case m.cmd.Process != nil: // its output could not be written
 	case errors.Is(m.err, exec.ErrNotFound) || errors.Is(m.err, fs.ErrNotExist):
@@ -152,7 +211,7 @@ func (m *member) report() int {
 	} else if !exited {
 		complain("%s", text)
 	}
-	return code
+	return code, signaled
 }
 
 func complain(format string, args ...any) {

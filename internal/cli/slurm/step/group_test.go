@@ -18,7 +18,7 @@ func TestFrozenTimeDoesNotCount(t *testing.T) {
 	if script := os.Getenv(variable); script != "" {
 		g := newGroup(&Options{}, 1)
 		g.add(&member{cmd: exec.Command("sh", "-c", script)}, os.Stdout, os.Stderr, "")
-		os.Exit(g.run(nil, 6*time.Second))
+		os.Exit(g.run(nil, 6*time.Second).code)
 	}
 	step := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
 	step.Env = append(os.Environ(), variable+"=sleep 0.5; kill -STOP $PPID; sleep 7; kill -CONT $PPID; sleep 0.5; echo survived; exec sleep 60")

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/unum-os/unum/internal/job/batch"
 )
@@ -21,6 +22,9 @@ type Options struct {
 	KillOnFailure bool // the first task that fails ends the others
 	Append        bool // to the files of Output and Error
 	Quiet         bool
+	Terminal      bool // task 0 has srun's terminal; the others have no input and no output
+
+	Wait time.Duration // for which the others may outlive the first task that ends; 0: for ever
 
 	Input  string `json:"-"` // "", "all", "none", a task's number or a file name pattern
 	Output string `json:"-"` // "", "none" or a file name pattern
@@ -40,7 +44,10 @@ type part struct {
 	Total        int // tasks of the step
 	GPUs         []string
 	GPUsPerTask  int // 0: each task sees all of GPUs
+	TasksPerGPU  int // if not 0, so many consecutive tasks see one GPU
 	Env          []string
+	Meeting      meeting
+	NodeGPUs     map[string][]string // for serveRank: the GPUs of all parts, by host
 }
 
 // texts are the fields that travel as arguments of their own, because JSON cannot hold arbitrary bytes.
@@ -55,13 +62,21 @@ func (p *part) encode() []string {
 	return args
 }
 
+var errInternal = errors.New("srun starts this internal command; do not run it directly")
+
+// valid reports whether the part can describe its tasks.
+func (p *part) valid() bool {
+	inRange := func(n int) bool { return 0 <= n && n <= MaxCount }
+	return inRange(p.Tasks) && inRange(p.GPUsPerTask) && p.Tasks*p.GPUsPerTask <= len(p.GPUs) &&
+		inRange(p.TasksPerGPU) && (p.TasksPerGPU == 0 || p.Tasks <= p.TasksPerGPU*len(p.GPUs)) &&
+		(p.Meeting.Name == "" || 0 <= p.Node && p.Node < len(p.Meeting.tasks()))
+}
+
 func decode(args []string) (p *part, command []string, err error) {
 	p = &part{}
 	texts := p.texts()
-	inRange := func(n int) bool { return 0 <= n && n <= MaxCount }
-	if len(args) < len(texts)+2 || json.Unmarshal([]byte(args[0]), p) != nil ||
-		!inRange(p.Tasks) || !inRange(p.GPUsPerTask) || p.Tasks*p.GPUsPerTask > len(p.GPUs) {
-		return nil, nil, errors.New("srun starts this internal command; do not run it directly")
+	if len(args) < len(texts)+2 || json.Unmarshal([]byte(args[0]), p) != nil || !p.valid() {
+		return nil, nil, errInternal
 	}
 	for i, text := range texts {
 		*text = args[1+i]
@@ -97,6 +112,10 @@ func (p *part) readsInput(first, n int) bool {
 // exported returns the environment that Export selects. Tasks always get the variables that describe the job.
 func (o *Options) exported() []string {
 	env, items := Environ(), strings.Split(cmp.Or(o.Export, "ALL"), ",")
+	env = slices.DeleteFunc(env, func(e string) bool { // those of an outer step
+		name, _, _ := strings.Cut(e, "=")
+		return slices.Contains([]string{"PMI_FD", "PMI_RANK", "PMI_SIZE", "PMI_JOBID"}, name)
+	})
 	if !slices.ContainsFunc(items, func(item string) bool { return strings.EqualFold(item, "ALL") }) {
 		env = slices.DeleteFunc(env, func(e string) bool {
 			name, _, _ := strings.Cut(e, "=")
@@ -119,6 +138,8 @@ func (p *part) variables(local int) []string {
 	gpus := p.GPUs
 	if p.GPUsPerTask > 0 {
 		gpus = gpus[local*p.GPUsPerTask:][:p.GPUsPerTask]
+	} else if p.TasksPerGPU > 0 {
+		gpus = gpus[local/p.TasksPerGPU:][:1]
 	}
 	if len(gpus) > 0 {
 		env = append(env, gpuVariable+"="+strings.Join(gpus, ","))
@@ -137,14 +158,14 @@ func findProgram(name string) (string, error) {
 	return program, err
 }
 
-// addTasks adds the tasks of a part as child processes.
-func (g *group) addTasks(p *part, command []string) error {
+// addTasks adds the tasks of a part as child processes, from the given one on.
+func (g *group) addTasks(p *part, from int, command []string) error {
 	program, err := findProgram(command[0])
-	env := p.exported()
-	for local := range p.Tasks {
+	env, server := p.exported(), g.newServer(p)
+	for local := from; local < p.Tasks; local++ {
 		task := p.First + local
 		cmd := &exec.Cmd{Path: program, Err: err, Args: command, Env: slices.Concat(env, p.variables(local))}
-		m := &member{cmd: cmd, name: fmt.Sprintf("%s: task %d", p.Host, task), reads: p.readsInput(task, 1)}
+		m := &member{cmd: cmd, name: fmt.Sprintf("%s: task %d", p.Host, task), reads: p.readsInput(task, 1), terminal: p.Terminal && task == 0}
 		if _, single := p.reader(); !single && !p.sharesInput() {
 			input, err := os.Open(p.path(p.Input, task))
 			if err != nil {
@@ -152,8 +173,12 @@ func (g *group) addTasks(p *part, command []string) error {
 			}
 			cmd.Stdin = input
 		}
-		stdout, err1 := g.open(p.path(p.Output, task), g.stdout)
-		stderr, err2 := g.open(p.path(p.Error, task), g.stderr)
+		patterns := [2]string{p.Output, p.Error}
+		if p.Terminal && task > 0 {
+			patterns = [2]string{"none", "none"}
+		}
+		stdout, err1 := g.open(p.path(patterns[0], task), g.stdout)
+		stderr, err2 := g.open(p.path(patterns[1], task), g.stderr)
 		if err := cmp.Or(err1, err2); err != nil {
 			return fmt.Errorf("output of task %d: %w", task, err)
 		}
@@ -161,7 +186,11 @@ func (g *group) addTasks(p *part, command []string) error {
 		if p.Label {
 			label = fmt.Sprintf("%*d: ", len(strconv.Itoa(p.Total-1)), task)
 		}
-		g.add(m, stdout, stderr, label)
+		if g.add(m, stdout, stderr, label); server != nil {
+			if err := g.connect(m, server, task, p.Total); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }

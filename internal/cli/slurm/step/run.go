@@ -1,7 +1,8 @@
 package step
 
 import (
-	"debug/elf"
+	"crypto/rand"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -14,6 +15,11 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/taskrunner"
 )
+
+// Signals are those that a step forwards, besides INT, TERM and HUP.
+var Signals = []os.Signal{syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2}
+
+const nodeListVariable = "SLURM_STEP_NODELIST"
 
 // noticeAfter is how long a step waits for slots before it says so.
 const noticeAfter = 10 * time.Second
@@ -28,8 +34,15 @@ func (a *Allocation) Run(r Request, command []string, signals <-chan os.Signal) 
 	if task, single := r.reader(); single && (task < 0 || task >= s.tasks) {
 		return 0, fmt.Errorf("--input: the step has no task %d", task)
 	}
-	if s.tasks > 1 && !r.WithoutMPI && linksMPI(command[0]) { // with MPICH, each task would succeed as rank 0 of 1
-		return 0, fmt.Errorf("%s is an MPI program, and srun cannot connect its tasks\ntry: mpirun %[1]s, or srun --mpi=none for independent tasks", command[0])
+	switch {
+	case r.MPI != AnyMPI:
+	case linksOpenMPI(command[0]):
+		r.MPI = OpenMPI
+	case s.tasks > 1:
+		r.MPI = PMI
+	}
+	if r.MPI == OpenMPI && r.Terminal {
+		return 0, errors.New("--pty: the tasks of an Open MPI program cannot have a terminal")
 	}
 	b, err := a.board()
 	if err != nil {
@@ -47,38 +60,44 @@ func (a *Allocation) Run(r Request, command []string, signals <-chan os.Signal) 
 		defer b.mark(places, 0)
 	}
 	parts := a.parts(&s, places, r.Options, int(b.steps.Add(1)-1))
-
-	g := newGroup(&r.Options, s.tasks)
-	if err := g.redirect(parts); err != nil {
+	end, err := a.register(&s, parts, command[0], r.MPI == OpenMPI)
+	if err != nil {
 		return 0, err
 	}
-	for i, p := range parts {
-		node, size := places[i].node, s.parts[i]
-		if node == a.own {
-			err = g.addTasks(p, command)
-		} else {
-			if !r.Exact {
-				size.cpus = a.cpus
-			}
-			err = a.addRemote(g, p, node, size, command)
-		}
-		if err != nil {
-			return 0, err
-		}
+	result := outcome{code: 1}
+	defer func() { end(result) }()
+
+	g := newGroup(&r.Options, s.tasks)
+	if r.MPI == PMI {
+		g.meeting = fmt.Sprintf("%d.%d.%.8s", a.Job, parts[0].Step, rand.Text()) // another run of the job has the same numbers
 	}
-	return g.run(signals, r.Time), nil
+	if err = g.redirect(parts); err == nil && r.MPI == OpenMPI {
+		err = a.addMpirun(g, parts, command)
+	} else if err == nil {
+		err = a.addParts(g, &s, places, parts, r.Exact, command)
+	}
+	if err != nil {
+		return 0, err
+	}
+	result = g.run(signals, r.Time)
+	return result.code, nil
 }
 
-// linksMPI reports whether a program itself links an MPI library. It cannot see through a script.
-func linksMPI(name string) bool {
-	program, _ := findProgram(name)
-	f, err := elf.Open(program)
-	if err != nil {
-		return false
+// addParts adds this node's tasks, and a front end for each other node.
+func (a *Allocation) addParts(g *group, s *shape, places []placement, parts []*part, exact bool, command []string) (err error) {
+	meeting := newMeeting(g.meeting, s.parts)
+	for i := 0; i < len(parts) && err == nil; i++ {
+		p, node, size := parts[i], places[i].node, s.parts[i]
+		if p.Meeting = meeting; !exact {
+			size.cpus = a.cpus
+		}
+		if node == a.own {
+			err = g.addTasks(p, 0, command)
+		} else {
+			err = a.addRemote(g, p, node, size, command)
+		}
 	}
-	defer f.Close()
-	libraries, _ := f.ImportedLibraries()
-	return slices.ContainsFunc(libraries, func(l string) bool { return strings.HasPrefix(l, "libmpi") && !strings.HasPrefix(l, "libmpir") }) // MPIR is for big numbers
+	return err
 }
 
 // waiter passes the time while a step has no slots.
@@ -110,7 +129,7 @@ func (a *Allocation) parts(s *shape, places []placement, o Options, step int) []
 		hosts, counts = append(hosts, a.Hosts[p.node]), append(counts, strconv.Itoa(s.parts[i].tasks))
 	}
 	shared := []string{
-		"SLURM_STEP_NODELIST=" + strings.Join(hosts, ","),
+		nodeListVariable + "=" + strings.Join(hosts, ","),
 		"SLURM_STEP_TASKS_PER_NODE=" + strings.Join(counts, ","),
 		"SLURM_STEP_NUM_NODES=" + strconv.Itoa(len(hosts)),
 		"SLURM_NNODES=" + strconv.Itoa(len(hosts)),
@@ -121,7 +140,7 @@ func (a *Allocation) parts(s *shape, places []placement, o Options, step int) []
 	parts, first := make([]*part, len(places)), 0
 	for i, p := range places {
 		parts[i] = &part{Options: o, Job: a.Job, Step: step, Host: hosts[i], Node: i, First: first, Tasks: s.parts[i].tasks,
-			Total: s.tasks, GPUsPerTask: s.gpusPerTask, Env: shared}
+			Total: s.tasks, GPUsPerTask: s.gpusPerTask, TasksPerGPU: s.tasksPerGPU, Env: shared}
 		for _, gpu := range p.gpus {
 			parts[i].GPUs = append(parts[i].GPUs, a.gpus[p.node][gpu])
 		}
@@ -132,13 +151,14 @@ func (a *Allocation) parts(s *shape, places []placement, o Options, step int) []
 
 // addRemote adds the attached job that runs a part on another node, where the unum program calls Serve.
 func (a *Allocation) addRemote(g *group, p *part, node int, limits size, command []string) error {
-	argv, err := a.remote(node, limits.cpus, limits.memory, slices.Concat([]string{taskrunner.Self, "slurm", ServeName}, p.encode(), command))
+	terminal := p.Terminal && p.First == 0
+	argv, err := a.remote(node, limits.cpus, limits.memory, terminal, slices.Concat([]string{taskrunner.Self, "slurm", ServeName}, p.encode(), command))
 	if err != nil {
 		return err
 	}
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Env = Environ()
-	g.add(&member{cmd: cmd, reads: p.readsInput(p.First, p.Tasks)}, g.stdout, g.stderr, "")
+	g.add(&member{cmd: cmd, reads: p.readsInput(p.First, p.Tasks), terminal: terminal}, g.stdout, g.stderr, "")
 	return nil
 }
 
@@ -147,13 +167,17 @@ const ServeName = "step"
 
 // Serve runs the part that args describe on this node, and returns the highest exit code of its tasks.
 func Serve(args []string, signals <-chan os.Signal) (int, error) {
+	if len(args) == 0 {
+		return serveRank(signals)
+	}
 	p, command, err := decode(args)
 	if err != nil {
 		return 0, err
 	}
 	g := newGroup(&p.Options, p.Total)
-	if err := g.addTasks(p, command); err != nil {
+	g.meeting, g.remote = p.Meeting.Name, true
+	if err := g.addTasks(p, 0, command); err != nil {
 		return 0, fmt.Errorf("%s: %w", p.Host, err)
 	}
-	return g.run(signals, 0), nil
+	return g.run(signals, 0).code, nil
 }

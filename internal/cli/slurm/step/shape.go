@@ -14,13 +14,14 @@ import (
 type Request struct {
 	Tasks, Nodes, TasksPerNode, CPUsPerTask int
 	GPUs, GPUsPerNode, GPUsPerTask          int
+	CPUsPerGPU, TasksPerGPU                 int
 	Memory, MemoryPerCPU                    int64 // bytes
 	Hosts, Exclude                          []string
 
 	Exact      bool // other nodes limit it to the CPUs of its tasks, instead of the job's
 	Overlap    bool // it takes no slots and waits for none
 	Overcommit bool // a node may have more tasks than CPUs
-	WithoutMPI bool // the user knows that the tasks of an MPI program cannot find each other
+	MPI        MPI
 	Time       time.Duration
 
 	Options
@@ -33,6 +34,7 @@ type shape struct {
 	tasks             int
 	cpusPerTask       int
 	gpusPerTask       int
+	tasksPerGPU       int
 }
 
 // size is what one part needs.
@@ -54,9 +56,19 @@ func (r *Request) inherit(nodes int) (jobTasks int, err error) {
 		}
 		return n
 	}
+	switch {
+	case r.CPUsPerGPU > 0 && r.CPUsPerTask > 0:
+		return 0, errors.New("--cpus-per-gpu and --cpus-per-task exclude each other")
+	case r.TasksPerGPU > 0 && r.GPUsPerTask > 0:
+		return 0, errors.New("--ntasks-per-gpu and --gpus-per-task exclude each other")
+	case r.CPUsPerGPU > 0:
+		r.CPUsPerTask = 1
+	}
 	r.CPUsPerTask = cmp.Or(r.CPUsPerTask, count("SRUN_CPUS_PER_TASK"), count("SLURM_CPUS_PER_TASK"), 1)
-	if r.GPUs+r.GPUsPerNode+r.GPUsPerTask == 0 {
-		r.GPUsPerTask = count("SLURM_GPUS_PER_TASK")
+	if r.GPUs+r.GPUsPerNode+r.GPUsPerTask+r.TasksPerGPU == 0 {
+		if r.GPUsPerTask = count("SLURM_GPUS_PER_TASK"); r.GPUsPerTask == 0 {
+			r.TasksPerGPU = count("SLURM_NTASKS_PER_GPU")
+		}
 	}
 	jobTasks = cmp.Or(count("SLURM_NTASKS"), count("SLURM_NTASKS_PER_NODE")*nodes, nodes)
 	return jobTasks, err
@@ -67,6 +79,14 @@ func (a *Allocation) shape(r Request) (s shape, err error) {
 	required, err2 := a.findAll(r.Hosts)
 	if err = cmp.Or(err, err2); err != nil {
 		return s, err
+	}
+	if r.CPUsPerGPU+r.TasksPerGPU > 0 && a.gpusPerNode() == 0 {
+		return s, fmt.Errorf("--cpus-per-gpu and --ntasks-per-gpu need GPUs, and job %d has none", a.Job)
+	}
+	if r.TasksPerGPU > 0 && r.Tasks+r.TasksPerNode == 0 {
+		if r.Tasks = r.TasksPerGPU * r.GPUs; r.Tasks == 0 {
+			r.TasksPerNode = r.TasksPerGPU * cmp.Or(r.GPUsPerNode, a.gpusPerNode())
+		}
 	}
 	for node, host := range a.Hosts {
 		if !slices.ContainsFunc(r.Exclude, func(h string) bool { return a.find(h) == node }) {
@@ -99,7 +119,7 @@ func (a *Allocation) shape(r Request) (s shape, err error) {
 	if r.GPUs%nodes != 0 {
 		return s, fmt.Errorf("%d GPUs cannot be divided evenly among %d nodes", r.GPUs, nodes)
 	}
-	s.cpusPerTask, s.gpusPerTask = r.CPUsPerTask, r.GPUsPerTask
+	s.cpusPerTask, s.gpusPerTask, s.tasksPerGPU = r.CPUsPerTask, r.GPUsPerTask, r.TasksPerGPU
 	for i := range nodes {
 		part, err := a.size(&r, (s.tasks+nodes-1-i)/nodes, nodes)
 		if err != nil {
@@ -110,18 +130,25 @@ func (a *Allocation) shape(r Request) (s shape, err error) {
 	return s, nil
 }
 
+func (a *Allocation) gpusPerNode() int {
+	return len(slices.MinFunc(a.gpus, func(a, b []string) int { return len(a) - len(b) }))
+}
+
 func (a *Allocation) size(r *Request, tasks, nodes int) (size, error) {
 	p := size{tasks: tasks, cpus: tasks * r.CPUsPerTask, gpus: max(tasks*r.GPUsPerTask, r.GPUsPerNode, r.GPUs/nodes)}
-	if r.Overcommit {
+	gpus := a.gpusPerNode()
+	if r.TasksPerGPU > 0 {
+		p.gpus = max(p.gpus, (tasks+r.TasksPerGPU-1)/r.TasksPerGPU)
+	}
+	if p.cpus = max(p.cpus, r.CPUsPerGPU*cmp.Or(p.gpus, gpus)); r.Overcommit {
 		p.cpus = min(p.cpus, a.cpus)
 	}
 	p.memory = cmp.Or(r.Memory, r.MemoryPerCPU*int64(p.cpus), a.memory)
-	gpus := len(slices.MinFunc(a.gpus, func(a, b []string) int { return len(a) - len(b) }))
 	switch {
 	case r.TasksPerNode > 0 && tasks > r.TasksPerNode:
 		return p, fmt.Errorf("%d tasks on a node exceed --ntasks-per-node=%d", tasks, r.TasksPerNode)
 	case p.cpus > a.cpus:
-		return p, fmt.Errorf("more processors requested than permitted: %d tasks with %d CPUs each on a node where job %d has %d", tasks, r.CPUsPerTask, a.Job, a.cpus)
+		return p, fmt.Errorf("more processors requested than permitted: %d tasks need %d CPUs on a node where job %d has %d", tasks, p.cpus, a.Job, a.cpus)
 	case p.gpus > gpus:
 		return p, fmt.Errorf("the step needs %d GPUs on a node where job %d has %d", p.gpus, a.Job, gpus)
 	case p.memory < 0 || r.MemoryPerCPU > p.memory && r.Memory == 0:

@@ -38,6 +38,12 @@ func TestShape(t *testing.T) {
 		{"", Request{GPUsPerNode: 2}, "needs 2 GPUs"},
 		{"", Request{GPUs: 2}, "divided evenly"},
 		{"", Request{Tasks: 12, MemoryPerCPU: 3 << 20}, "needs 12 MiB"},
+		{"", Request{TasksPerGPU: 2}, "[2 2 2]"},
+		{"", Request{TasksPerGPU: 2, GPUs: 2, Nodes: 2}, "[2 2]"},
+		{"", Request{TasksPerGPU: 2, Tasks: 9}, "needs 2 GPUs"},
+		{"", Request{CPUsPerGPU: 4}, "[1 1 1]"},
+		{"", Request{CPUsPerGPU: 5}, "need 5 CPUs"},
+		{"", Request{CPUsPerGPU: 2, CPUsPerTask: 2}, "exclude each other"},
 		{"many", Request{}, "SLURM_NTASKS"},
 	} {
 		t.Setenv("SLURM_NTASKS", c.jobTasks)

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+
+	"golang.org/x/sys/unix"
 )
 
 // maxLine is how many bytes of an unfinished line are kept. More are written as they are.
@@ -106,12 +108,24 @@ func (w *lineWriter) emit(n int) error {
 	return err
 }
 
+// OnTerminal reports whether this process has a terminal that a task could take over.
+func OnTerminal() bool {
+	_, in := unix.IoctlGetTermios(0, unix.TCGETS)
+	_, out := unix.IoctlGetTermios(1, unix.TCGETS)
+	return in == nil && out == nil
+}
+
 // connectInput gives this process's input to the members that read it. Several get a copy each.
 func (g *group) connectInput() error {
 	readers := slices.DeleteFunc(slices.Clone(g.members), func(m *member) bool { return !m.reads })
+	// A member in a process group of its own cannot read a terminal, and neither can a step in the background.
+	foreground, notTerminal := unix.IoctlGetInt(0, unix.TIOCGPGRP)
+	if notTerminal == nil && !g.Terminal && int32(foreground) != int32(unix.Getpgrp()) {
+		return nil
+	}
 	var pipes []io.WriteCloser
 	for _, m := range readers {
-		if len(readers) == 1 || isFile(os.DevNull, os.Stdin) {
+		if m.terminal || len(readers) == 1 && notTerminal != nil || isFile(os.DevNull, os.Stdin) {
 			m.cmd.Stdin = os.Stdin
 			continue
 		}

@@ -1,0 +1,123 @@
+package step
+
+import (
+	"debug/elf"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// Open MPI needs a PMIx server, which only its own mpirun has. So that starts the tasks, each through serveRank, which
+// gives it what srun would have.
+
+// rankVariable describes the step to serveRank. mpirun would interpret some arguments, such as a colon.
+const rankVariable = "UNUM_STEP"
+
+// linksOpenMPI reports whether a program itself links Open MPI. It cannot see through a script.
+func linksOpenMPI(name string) bool {
+	program, _ := findProgram(name)
+	f, err := elf.Open(program)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	libraries, _ := f.ImportedLibraries()
+	return slices.ContainsFunc(libraries, func(l string) bool { // libmpi.so.12 is MPICH's
+		return l == "libmpi.so.40" || l == "libmpi.so.20" || strings.HasPrefix(l, "libmpi_mpifh.") || strings.HasPrefix(l, "libmpi_usempi")
+	})
+}
+
+// addMpirun adds the mpirun that starts all parts.
+func (a *Allocation) addMpirun(g *group, parts []*part, command []string) error {
+	mpirun, err := exec.LookPath("mpirun")
+	if err != nil {
+		return fmt.Errorf("the tasks of an Open MPI program need its mpirun: %w", err)
+	}
+	if _, err := findProgram(command[0]); err != nil {
+		return err
+	}
+	self, err := Program()
+	if err != nil {
+		return err
+	}
+	first, input := *parts[0], "none"
+	first.NodeGPUs = map[string][]string{}
+	var hosts []string
+	for _, p := range parts {
+		host := p.Host
+		if first.NodeGPUs[host] = p.GPUs; a.find(host) == a.own { // the name is out of date after a migration
+			host = "localhost"
+		}
+		hosts = append(hosts, fmt.Sprintf("%s:%d", host, p.Tasks))
+	}
+	if task, single := first.reader(); single || first.sharesInput() {
+		input = strconv.Itoa(task)
+	}
+	cmd := exec.Command(mpirun, "--allow-run-as-root", "--mca", "ras", "^slurm", "--host", strings.Join(hosts, ","), "-n", strconv.Itoa(first.Total),
+		"--map-by", "slot", "--bind-to", "none", "--stdin", input,
+		"/bin/sh", "-c", `[ -x "$0" ] && exec "$0" "$@"; exec unum "$@"`, self, "slurm", ServeName)
+	cmd.Env = append(Environ(), rankVariable+"="+base64.StdEncoding.EncodeToString([]byte(strings.Join(append(first.encode(), command...), "\x00"))))
+	g.add(&member{cmd: cmd, reads: input != "none"}, g.stdout, g.stderr, "")
+	return nil
+}
+
+// rankPart returns the part that consists of the one task for which mpirun has started this process.
+func rankPart() (*part, []string, error) {
+	text, err := base64.StdEncoding.DecodeString(os.Getenv(rankVariable))
+	p, command, err2 := decode(strings.Split(string(text), "\x00"))
+	rank, err3 := strconv.Atoi(os.Getenv("OMPI_COMM_WORLD_RANK"))
+	local, err4 := strconv.Atoi(os.Getenv("OMPI_COMM_WORLD_LOCAL_RANK"))
+	if errors.Join(err, err2, err3, err4) != nil {
+		return nil, nil, errInternal
+	}
+	if len(p.NodeGPUs) > 1 {
+		p.Host = os.Getenv(nodeVariable)
+	}
+	for _, e := range p.Env {
+		if hosts, ok := strings.CutPrefix(e, nodeListVariable+"="); ok {
+			p.Node = slices.Index(strings.Split(hosts, ","), p.Host)
+		}
+	}
+	p.GPUs, p.First, p.Tasks = p.NodeGPUs[p.Host], rank-local, local+1
+	if local < 0 || p.Node < 0 || !p.valid() {
+		return nil, nil, fmt.Errorf("mpirun has placed task %d on %s, where the step has no room for it", rank, p.Host)
+	}
+	return p, command, os.Unsetenv(rankVariable)
+}
+
+// serveRank runs one task for mpirun. Unless its lines get labels, this process becomes the task.
+func serveRank(signals <-chan os.Signal) (int, error) {
+	p, command, err := rankPart()
+	if err != nil {
+		return 0, err
+	}
+	for _, e := range os.Environ() { // whatever --export says
+		if strings.HasPrefix(e, "OMPI_") || strings.HasPrefix(e, "PMIX_") || strings.HasPrefix(e, "PRTE_") {
+			p.Env = append(p.Env, e)
+		}
+	}
+	g := newGroup(&p.Options, 1)
+	if err := g.addTasks(p, p.Tasks-1, command); err != nil {
+		return 0, fmt.Errorf("%s: %w", p.Host, err)
+	}
+	cmd := g.members[0].cmd
+	if p.Label || cmd.Err != nil {
+		return g.run(signals, 0).code, nil
+	}
+	for fd, stream := range []any{cmd.Stdin, cmd.Stdout, cmd.Stderr} {
+		if f, ok := stream.(*os.File); ok && int(f.Fd()) != fd {
+			if err := unix.Dup3(int(f.Fd()), fd, 0); err != nil {
+				return 0, err
+			}
+		}
+	}
+	return 0, &os.PathError{Op: "execute", Path: cmd.Path, Err: syscall.Exec(cmd.Path, cmd.Args, cmd.Environ())}
+}

@@ -1,0 +1,103 @@
+package test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// stepsOf is a script that prints the state and exit code of a job and of each of its steps.
+func stepsOf(id string) string {
+	return "sacct -nP -j " + id + " -o JobID,State,ExitCode | sed 's/^[0-9]*//; s/ by [0-9]*//' | xargs"
+}
+
+// inTerminal is a Python program that runs its arguments on a terminal. It types each line of its input after a prompt,
+// and prints the words between < and > that appear. The line "hang up" closes the terminal.
+const inTerminal = `import os, pty, re, sys
+pid, fd = pty.fork()
+if pid == 0:
+    os.execvpe(sys.argv[1], sys.argv[1:], dict(os.environ, PS1="ready> ", SHELL="/bin/dash"))
+def read(until):
+    seen = b""
+    try:
+        while until not in seen:
+            seen += os.read(fd, 4096)
+    except OSError:
+        pass
+    print(*(w.decode() for w in re.findall(rb"<([\w/ ]+)>", seen)), end=" ")
+for line in sys.stdin:
+    read(b"ready> ")
+    if line == "hang up\n":
+        os.close(fd)
+        break
+    os.write(fd, line.encode())
+else:
+    read(b"the end")
+print(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+`
+
+func TestSteps(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
+	c := queueLab(t)
+	c.q("n1", `printf '#!/bin/bash\ntrap "echo USR1 >>heard$1" USR1; touch up$1; while :; do sleep 1000 & wait $!; done\n' >task; chmod +x task`)
+	t.Run("signals and records", func(t *testing.T) {
+		c := c.in(t)
+		id := c.q("n1", `sbatch --parsable -N2 --wrap 'trap "echo USR1 >>heard" USR1; srun false; srun sh -c "exec ./task \$SLURM_PROCID" & until wait; do :; done'`)
+		c.qUntil("n3", stepsOf(id)+"; ls up*", "|RUNNING|0:0 .batch|RUNNING|0:0 .0|FAILED|1:0 .1|RUNNING|0:0\nup0\nup1")
+		c.q("n3", "scancel -s USR1 "+id)
+		c.qUntil("n3", "grep . heard*", "heard0:USR1\nheard1:USR1")
+		c.q("n3", "scancel -b -s USR1 "+id)
+		c.qUntil("n3", "grep . heard*", "heard:USR1\nheard0:USR1\nheard1:USR1")
+		c.qFails("n3", "scancel "+id+".7", 1, "no step 7")
+		c.qWant("n3", "scancel "+id+".1; unum wait "+id+"; "+stepsOf(id), "|COMPLETED|0:0 .batch|COMPLETED|0:0 .0|FAILED|1:0 .1|CANCELLED|0:9")
+	})
+	t.Run("interactive", func(t *testing.T) {
+		c, user := c.in(t), asUser(1001)
+		c.qWant("n2", "echo x | "+user+"srun -Q -N2 -l cat | sort; "+user+"salloc -Q -N3 srun hostname | sort | xargs", "0: x\n1: x\nn1 n2 n3")
+		c.qFails("n2", "srun -J big --mem 60M dd if=/dev/zero of=/dev/null bs=300M count=1", 137, "out of memory")
+		c.qUntil("n2", "sacct -nPX --name big -o State", "OUT_OF_MEMORY")
+		c.qFails("n2", "srun -t 0:02 sleep 100", 124, "time limit")
+
+		c.q("n1", "cat >terminal.py <<'EOF'\n"+inTerminal+"EOF")
+		c.qWant("n1", `python3 terminal.py salloc -J shell -N2 -w n1,n2 <<'EOF' | xargs
+echo "<$(srun hostname | sort | xargs)>"; first=$(hostname)
+srun -n1 -x $first --pty dash
+test -t 0 && echo "<$SLURM_STEP_ID>"; exit 2
+echo "<$?>"; exit 3
+EOF`, "n1 n2 1 2 3")
+		c.qUntil("n1", stepsOf("$(sacct -nPX --name shell -o JobID)"), "|FAILED|3:0 .0|COMPLETED|0:0 .1|FAILED|2:0")
+		c.q("n1", `printf 'trap "" HUP; sleep 1000 &\nhang up\n' | python3 terminal.py srun -J closed --pty dash`)
+		c.qUntil("n1", "sacct -nPX --name closed -o State; squeue -h", "FAILED")
+	})
+}
+
+func TestMPIUnderSrun(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
+	c := queueLab(t)
+	dir, _ := filepath.Abs("testdata/drivers")
+	const hostsInOrder = ` | sort | awk '!($(NF-1) in seen) { seen[$(NF-1)] = ++n } { $(NF-1) = "host" seen[$(NF-1)]; print }'`
+	for _, mpi := range []string{"openmpi", "mpich"} {
+		t.Run(mpi, func(t *testing.T) {
+			testenv.Program(t, "mpicc."+mpi)
+			c, program := c.in(t), " ./"+mpi
+			c.q("n1", "mpicc."+mpi+" -o "+mpi+" "+dir+"/ranks.c")
+			c.qWant("n1", "srun -Q -N2 -n3"+program+" </dev/null"+hostsInOrder, "0 0 host1 3\n1 1 host1 3\n2 2 host2 3")
+			c.qWant("n1", "srun -Q -l"+program+" : </dev/null"+hostsInOrder, "0: 0 0 host1 0")
+			c.qFails("n1", "srun -Q -N2"+program+" abort </dev/null", 7)
+			c.qWant("n1", "srun -Q -N2"+program+" crash </dev/null 2>/dev/null || echo failed", "failed")
+			id := c.q("n1", "sbatch --parsable -N2 --wrap 'srun -o "+mpi+".%t"+program+" signal'")
+			c.qUntil("n1", "cat "+mpi+".?", "ready\nready")
+			c.qWant("n1", "scancel -s USR1 "+id+"; scancel -s USR2 "+id+"; unum wait "+id+"; grep -h heard "+mpi+".?", "heard 1\nheard 1")
+		})
+	}
+	t.Run("PMI-2", func(t *testing.T) {
+		if _, err := os.Stat("/usr/include/slurm/pmi2.h"); err != nil {
+			testenv.Missing(t, "needs libpmi2-0-dev")
+		}
+		c.in(t).qWant("n1", "cc -o pmi2 "+dir+"/pmi2.c -lpmi2; srun -Q --mpi=pmi2 -N2 -n3 ./pmi2 </dev/null | sort", "0 3 3\n1 3 3\n2 3 3")
+	})
+}
