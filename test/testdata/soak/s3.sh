@@ -23,7 +23,10 @@ client() {
     put up $((++n)) 200000
     until remote "$transient" s3 copyto --ignore-times up lab:bucket/$((n % 50)); do running 2 || return; done
     echo $n >>"$SOAK/s3.acknowledged"
-    remote "$transient" s3 cat lab:bucket/$((n % 50)) >down && same up down && note progress
+    # Given a path, rclone takes any failure of its first request to mean an empty directory, and exits with 0.
+    echo $((n % 50)) >key
+    remote "$transient" s3 cat --no-traverse --files-from key lab:bucket >down && same up down &&
+      remote "$transient" s3 lsf lab:bucket >list && equal listed "$(grep -xf key list)" "$(<key)" && note progress
   done
   return 0
 }
