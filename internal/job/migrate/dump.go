@@ -239,6 +239,9 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 	if err != nil {
 		return nil, err
 	}
+	for _, ino := range d.holds.Reset {
+		keys = append(keys, criu.ExternalSocketKey(ino))
+	}
 	d.worker.Leave(append(keys, terminals...))
 	if d.holds.Multipath {
 		if err := d.worker.AcceptMultipath(); err != nil {
@@ -330,6 +333,8 @@ func nameless(holds *inspect.Survey) (keys []string, err error) {
 	switch {
 	case len(keys) > shim.MaxGiven:
 		return nil, errs.E(errs.NotSupported, "", "", "it has %d deleted files open; the limit is %d", len(keys), shim.MaxGiven)
+	case len(keys)+holds.TwoWayPipes+min(len(holds.Reset), 1) > shim.MaxGiven:
+		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d deleted files and pipes that are open for both reading and writing", shim.MaxGiven-1)
 	case size > tmpfiles.Most:
 		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d MiB in deleted files outside the shared file system", tmpfiles.Most>>20)
 	}

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
@@ -237,11 +239,11 @@ func (s *Restore) unpack(ctx context.Context) (map[string]int, error) {
 			if err != nil {
 				return nil, errs.Wrap(err, "open", string(f.Path)+", which was removed")
 			}
-			same[id], s.given = shim.FirstGiven+len(s.given), append(s.given, open)
+			same[id] = s.give(open)
 		}
 		keys[criu.FileKey(f.Mount, f.Ino)] = same[id]
 	}
-	if err := s.relink(); err != nil {
+	if err := errors.Join(s.relink(), s.givePipes(keys), s.giveResetSocket(keys)); err != nil {
 		return nil, err
 	}
 	groups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", s.job.Shim))
@@ -257,6 +259,44 @@ func (s *Restore) unpack(ctx context.Context) (map[string]int, error) {
 		}
 		return path, m.cfg.Mount != "" && strings.HasPrefix(path+"/", m.cfg.Mount+"/")
 	})
+}
+
+// give adds a file for CRIU, and returns its descriptor there.
+func (s *Restore) give(f *os.File) int {
+	s.given = append(s.given, f)
+	return shim.FirstGiven + len(s.given) - 1
+}
+
+// givePipes creates the pipes that CRIU would restore wrongly.
+func (s *Restore) givePipes(keys map[string]int) error {
+	pipes, err := s.images.TwoWayPipes()
+	for _, p := range pipes {
+		if key := criu.PipeKey(p.Ino); keys[key] == 0 { // else it is one of the job's streams
+			f, err := p.Open()
+			if err != nil {
+				return errs.Wrap(err, "restore a pipe", "")
+			}
+			keys[key] = s.give(f)
+		}
+	}
+	return err
+}
+
+// giveResetSocket replaces the connections that stay behind with one that its peer has reset.
+func (s *Restore) giveResetSocket(keys map[string]int) error {
+	if len(s.pack.Holds.Reset) == 0 {
+		return nil
+	}
+	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return os.NewSyscallError("socketpair", err)
+	}
+	fd := s.give(os.NewFile(uintptr(ends[0]), "socket"))
+	for _, ino := range s.pack.Holds.Reset {
+		keys[criu.SocketKey(ino)] = fd
+	}
+	_, err = unix.Write(ends[0], []byte{0}) // a peer that closes with unread data resets the connection
+	return errors.Join(err, unix.Close(ends[1]))
 }
 
 // relink has CRIU open each file whose name was removed by the name that it still has.

@@ -125,6 +125,12 @@ func FileKey(mount, ino uint64) string { return fmt.Sprintf("file[%x:%x]", mount
 // PipeKey names a pipe of which one end is outside the tree.
 func PipeKey(ino uint64) string { return fmt.Sprintf("pipe:[%d]", ino) }
 
+// ExternalSocketKey names a Unix socket whose peer is not dumped, for Leave.
+func ExternalSocketKey(ino uint64) string { return fmt.Sprintf("unix[%d]", ino) }
+
+// SocketKey names such a socket for Restore.
+func SocketKey(ino uint64) string { return fmt.Sprintf("socket:[%d]", ino) }
+
 // Leave has a worker that waits at Frozen leave out the files with these keys.
 func (w *Worker) Leave(keys []string) { w.extern = keys }
 

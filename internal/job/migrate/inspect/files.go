@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/handoff"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 type fileKey struct {
@@ -110,7 +111,13 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 		return s.inotify(p, fd, has("an inotify instance"))
 	case kind == "anon_inode" && what == "pidfd" && s.images == 0:
 		return s.pidfd(p, fd, has("a pidfd"))
-	case kind == "pipe", kind == "socket" && s.images != 0, kind == "anon_inode" && slices.Contains(plainInodes, what):
+	case kind == "pipe":
+		if read, write := access(p, link, fd); read && write {
+			s.twoWay[what] = true
+			s.TwoWayPipes = len(s.twoWay)
+		}
+		return nil
+	case kind == "socket" && s.images != 0, kind == "anon_inode" && slices.Contains(plainInodes, what):
 		return nil
 	case kind == "socket" && fd >= 0:
 		if err := s.socket(p, fd); err != nil {
@@ -147,6 +154,8 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 		return nil
 	case hasPrefix(path, "/proc/", "/sys/") && slices.Contains(byOpener, filepath.Base(path)):
 		return cannot("%s, which would expose data that only root may read", has(path))
+	case s.images == 0 && ofThread(p, path):
+		return cannot("%s, which belongs to a thread that CRIU restores only after the files", has(path))
 	case format == unix.S_IFCHR && (slices.Contains(plainDevices, path) || hasPrefix(path, "/dev/pts/")), hasPrefix(path+"/", "/proc/", "/sys/"):
 		f.Place, f.Nameless = Kernel, false
 		s.terminals.add(p, fd, path, has(path))
@@ -161,6 +170,8 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 		if fd >= 0 {
 			s.Open = append(s.Open, handoff.Descriptor{PID: p.pid, FD: fd, Ino: ids.Inode(f.Ino)})
 		}
+	case !f.Nameless && f.isSSSDCache():
+		f.Place, f.Nameless, st.Nlink = Copied, true, 0
 	case f.Nameless, !inTree && s.layer.Copies(path):
 		f.Place = Copied
 	case format == unix.S_IFIFO:
@@ -201,6 +212,19 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	s.seen[key] = len(s.Files)
 	s.Files = append(s.Files, f)
 	return nil
+}
+
+// ofThread reports whether a path is in the directory in /proc of a thread other than a process's main one.
+func ofThread(p *process, path string) bool {
+	parts := strings.Split(path+"///", "/")
+	id, err := strconv.Atoi(parts[2])
+	if parts[1] != "proc" || err != nil {
+		return false
+	} else if parts[3] == "task" && parts[4] != "" {
+		return parts[4] != parts[2]
+	}
+	leader := procinfo.Status(p.read("root/proc/"+parts[2]+"/status")).Number("Tgid", 0)
+	return leader != 0 && leader != id
 }
 
 // onDisk reports whether a path in the shared file system leads into a node's own disk.

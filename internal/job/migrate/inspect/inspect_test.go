@@ -102,6 +102,16 @@ func act(role string, words []string) error {
 			if l, err = net.Listen("tcp", "127.0.0.1:0"); err == nil {
 				err = errors.Join(socket(net.Dial("tcp", l.Addr().String())), socket(l.Accept()), l.Close())
 			}
+		case "knock": // at its own listener
+			var l net.Listener
+			if l, err = net.Listen("tcp", "127.0.0.1:0"); err == nil {
+				err = errors.Join(socket(net.Dial("tcp", l.Addr().String())), socket(l, nil))
+			}
+		case "thread": // opens a path in /proc, with the ID of a thread that is not the main one
+			main, _ := os.Readlink("/proc/self")
+			threads, _ := os.ReadDir("/proc/self/task")
+			threads = slices.DeleteFunc(threads, func(e os.DirEntry) bool { return e.Name() == main })
+			err = keep(unix.Open(strings.Replace(arg, "TID", threads[0].Name(), 1), unix.O_RDONLY, 0))
 		case "child", "sandbox", "orphan":
 			c := exec.Command("cat")
 			c.Stdin, c.SysProcAttr = os.Stdin, &syscall.SysProcAttr{Cloneflags: map[string]uintptr{"sandbox": unix.CLONE_NEWUTS, "orphan": unix.CLONE_PARENT}[verb]}
@@ -177,6 +187,9 @@ func TestRefused(t *testing.T) {
 		"cd=@/d remove=@/d":               "it works in @/d (pid #), which was removed",
 		"root=@/tmp":                      "a process has @/tmp as its root (pid #, exe)",
 		"both=" + tty:                     "it has " + tty + " open (pid #, fd 100), a terminal that is not the job's",
+		"knock":                           "it has not accepted a connection to port ",
+		"thread=/proc/self/task/TID/stat": "it has /proc/",
+		"thread=/proc/TID/stat":           "it has /proc/",
 		"namespace":                       "it has uts:[",
 		"sandbox":                         "a process is in a container or sandbox: it has a uts namespace of its own (pid ",
 		"serve-unix=@/s":                  "it listens on @/s, where others on this machine look for it (pid #, fd 100)",

@@ -76,8 +76,8 @@ func Take(j Job, still bool) (*Survey, error) {
 	if len(ps) == 0 {
 		return nil, errs.E(errs.NotFound, "", "", "the job is exiting")
 	}
-	s := &surveyor{still: still, images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
-	s.sockets.ownAddress = j.OwnAddress
+	s := &surveyor{still: still, images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}, twoWay: map[string]bool{}}
+	s.sockets.ownAddress, s.sockets.still = j.OwnAddress, still
 	s.layer, s.sockets.layer = j.Layer, j.Layer
 	if err := s.surroundings(j, ps[0]); err != nil {
 		return nil, err

@@ -17,6 +17,8 @@ type sockets struct {
 	paths     [][]byte
 	tied      string
 	multipath bool
+	reset     []uint64
+	still     bool
 
 	ownAddress bool // see Job
 	external   [][2]int
@@ -29,8 +31,11 @@ type end struct {
 	who        string
 }
 
-// tcpEstablished is the state of a connection of which no side has closed.
-const tcpEstablished = 1
+// States of a TCP socket.
+const (
+	tcpEstablished = 1  // no side has closed it
+	tcpListen      = 10 // it accepts connections
+)
 
 func address(a unix.Sockaddr) netip.AddrPort {
 	switch a := a.(type) {
@@ -58,6 +63,12 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 	name, _ := unix.Getsockname(sock)
 	peer, _ := unix.Getpeername(sock)
 	if name, is := name.(*unix.SockaddrUnix); is {
+		if peerClosed(sock) { // CRIU restores it so
+			peer = nil
+		}
+		if unixName(peer, nil) == sssdSocket {
+			return ss.sssd(sock, who)
+		}
 		if cred, err := unix.GetsockoptUcred(sock, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil && peer != nil {
 			if its, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", cred.Pid)); err == nil && its != pids {
 				return cannot("it is connected to %s, a program outside the job %s", peer.(*unix.SockaddrUnix).Name, who)
@@ -93,15 +104,29 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 		ss.ends = append(ss.ends, end{self, other, who})
 	case other.IsValid() && err == nil: // one side has closed it
 		ss.ends = append(ss.ends, end{self: self, peer: other})
+	case !ss.ownAddress && lasts(ss.still, func() bool { return unaccepted(sock) }):
+		return cannot("it has not accepted a connection to port %d %s", self.Port(), who)
 	case !other.IsValid() && self.Port() != 0:
 		ss.tied = fmt.Sprintf("it listens on port %d %s, and its clients would not find it", self.Port(), who)
 	}
 	return nil
 }
 
+// unaccepted reports whether connections wait at a TCP listener. CRIU cannot dump them.
+func unaccepted(sock int) bool {
+	info, err := unix.GetsockoptTCPInfo(sock, unix.IPPROTO_TCP, unix.TCP_INFO)
+	return err == nil && info.State == tcpListen && info.Unacked > 0 // a listener has the length of its queue there
+}
+
+func peerClosed(sock int) bool {
+	fds := []unix.PollFd{{Fd: int32(sock)}}
+	n, _ := unix.Poll(fds, 0)
+	return n > 0 && fds[0].Revents&unix.POLLHUP != 0
+}
+
 // judge says whether each connection has both ends in the job.
 func (ss *sockets) judge(s *Survey, still bool) error {
-	s.Sockets, s.Multipath, s.external = ss.paths, ss.multipath, ss.external
+	s.Sockets, s.Multipath, s.external, s.Reset = ss.paths, ss.multipath, ss.external, ss.reset
 	if ss.tied != "" {
 		s.Tied = ss.tied
 	}

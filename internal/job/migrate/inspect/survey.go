@@ -72,12 +72,14 @@ type Survey struct {
 	Listed   []Descriptor `cbor:"32,keyasint,omitempty"` // of directories outside the shared file system, read to the end
 
 	Watched [][]byte `cbor:"33,keyasint,omitempty"` // the paths in /tmp and the like that it watches by inotify
+	Reset   []uint64 `cbor:"36,keyasint,omitempty"` // the inodes of sockets that are restored as reset by their peers
 
 	// What means something on this node only.
-	Multipath bool                 `cbor:"-"` // it listens with Multipath TCP
-	Here      map[int]int          `cbor:"-"` // the processes' numbers on the node, by PIDs
-	Open      []handoff.Descriptor `cbor:"-"` // of files in the tree
-	Aliases   []Alias              `cbor:"-"` // its descriptors of /dev/tty
+	Multipath   bool                 `cbor:"-"` // it listens with Multipath TCP
+	Here        map[int]int          `cbor:"-"` // the processes' numbers on the node, by PIDs
+	Open        []handoff.Descriptor `cbor:"-"` // of files in the tree
+	TwoWayPipes int                  `cbor:"-"` // see criu.Images.TwoWayPipes
+	Aliases     []Alias              `cbor:"-"` // its descriptors of /dev/tty
 	// Tied says why the job may miss this machine although it can move; "": nothing shows that.
 	Tied string `cbor:"-"`
 
@@ -120,6 +122,7 @@ type surveyor struct {
 	binds     map[uint64]*procinfo.Mount // those that show the shared file system at another path
 	spaces    map[string]string          // the namespaces that each process is to be in
 	seen      map[fileKey]int            // in Files
+	twoWay    map[string]bool            // pipes, by their inodes
 	still     bool
 	links     links
 	datagrams datagrams
