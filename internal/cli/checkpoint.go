@@ -87,11 +87,13 @@ type CheckpointJSON struct {
 	Paths   []string `json:"changed_paths,omitempty"` // the first of them
 	Doubt   string   `json:"doubt,omitempty"`
 	Gone    string   `json:"gone,omitempty"`
+
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 func checkpointJSON(c *api.CheckpointResponse) CheckpointJSON {
 	return CheckpointJSON{string(c.Dir), c.Job, c.Uid, c.Number, view.Stamp(c.Time.AsTime().UnixNano()), ids.Node(c.Node).String(), texts(c.Argv),
-		c.MemoryBytes, c.StoredBytes, c.AddedBytes, millis(c.Freeze.AsDuration()), c.Changed, texts(c.ChangedPaths), c.Doubt, c.Gone}
+		c.MemoryBytes, c.StoredBytes, c.AddedBytes, millis(c.Freeze.AsDuration()), c.Changed, texts(c.ChangedPaths), c.Doubt, c.Gone, c.Warnings}
 }
 
 func texts(bs [][]byte) []string {
@@ -118,6 +120,7 @@ func runCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, asJS
 	if err != nil {
 		return failOrRefuse(errOut, "checkpoint", err)
 	}
+	warn(errOut, c.Job, c.Warnings)
 	return say(out, errOut, "checkpoint", asJSON, checkpointJSON(c), fmt.Sprintf("checkpoint %d of job %d is in %s: the job was frozen for %v and continues; %s of %s are new",
 		c.Number, id, view.Command([][]byte{c.Dir}), c.Freeze.AsDuration().Round(time.Millisecond), units.Short(c.AddedBytes), units.Short(c.StoredBytes)))
 }

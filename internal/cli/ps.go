@@ -116,6 +116,9 @@ func runPS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all 
 		if rows = append(rows, view.ToJobJSON(j, names)); j.Unsaved != "" && !asJSON {
 			fmt.Fprintf(errOut, "unum: ps: job %d gets no checkpoint: %s\n", j.Id, j.Unsaved)
 		}
+		if j.Stranded != "" && j.End == nil && !asJSON {
+			fmt.Fprintf(errOut, "unum: ps: no other node could resume job %d from its checkpoint: %s\n", j.Id, j.Stranded)
+		}
 	}
 	for _, n := range last.GetSilent() {
 		fmt.Fprintf(errOut, "unum: ps: node %v does not answer: its running jobs are shown as the cluster state last saw them\n", ids.Node(n))

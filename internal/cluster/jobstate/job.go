@@ -131,6 +131,8 @@ type Local struct {
 	Saved   int64    `cbor:"34,keyasint,omitempty"` // time of the latest
 	Unsaved string   `cbor:"35,keyasint,omitempty"` // why the attempt after it failed
 	Resumed *Resumed `cbor:"36,keyasint,omitempty"`
+
+	Stranded string `cbor:"190,keyasint,omitempty"` // why no other node could resume the latest automatic checkpoint
 }
 
 // Parts sums up the attached jobs that have run for a job on the other nodes of its allocation.

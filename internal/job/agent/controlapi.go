@@ -145,7 +145,8 @@ func (a *jobsAPI) Restore(ctx context.Context, req *api.RestoreRequest) (*api.Re
 
 func checkpointToAPI(c *checkpoint.Info) *api.CheckpointResponse {
 	p := &api.CheckpointResponse{Dir: []byte(c.Path), Job: uint64(c.Job), Uid: c.UID, Number: c.Number, Time: timestamppb.New(time.Unix(0, c.Time)), Node: uint64(c.Node),
-		Argv: jobstate.CutArgv(c.Record.Spec.Argv, proto.KeptArgv), MemoryBytes: c.Memory, AddedBytes: c.Added, Freeze: durationpb.New(c.Freeze), Changed: int64(c.Since.Files), Doubt: api.Text(c.Since.Doubt), Gone: api.Text(c.Since.Gone)}
+		Argv: jobstate.CutArgv(c.Record.Spec.Argv, proto.KeptArgv), MemoryBytes: c.Memory, AddedBytes: c.Added, Freeze: durationpb.New(c.Freeze), Changed: int64(c.Since.Files), Doubt: api.Text(c.Since.Doubt), Gone: api.Text(c.Since.Gone),
+		Warnings: c.Warnings}
 	_, p.StoredBytes = c.Size()
 	for _, path := range c.Since.Paths {
 		p.ChangedPaths = append(p.ChangedPaths, []byte(path))
@@ -162,7 +163,7 @@ func ToAPI(j *proto.JobInfo) *api.Job {
 		Detached: r.Spec.Detached, Name: api.Text(r.Spec.Name), Start: timestamppb.New(time.Unix(0, r.Start)),
 		Cpu: durationpb.New(time.Duration(j.CPU)), RssBytes: j.RSS, Text: api.Text(r.Text), Parent: uint64(r.Local.Parent), Past: api.Text(r.Past), Stopped: j.Stopped,
 		Address: r.Local.Net.LANAddress(),
-		Moves:   r.Moves, Moving: j.Moving, Movable: j.Movable, Obstacle: api.Text(j.Obstacle), Checkpoints: r.Local.Saves, Unsaved: api.Text(r.Local.Unsaved),
+		Moves:   r.Moves, Moving: j.Moving, Movable: j.Movable, Obstacle: api.Text(j.Obstacle), Checkpoints: r.Local.Saves, Unsaved: api.Text(r.Local.Unsaved), Stranded: api.Text(r.Local.Stranded),
 	}
 	if r.End != 0 {
 		p.End = timestamppb.New(time.Unix(0, r.End))

@@ -69,7 +69,7 @@ func (h *Home) Save(ctx context.Context, who inproc.Who, id ids.Job, path string
 		path = s.DefaultPath(made.UID, id)
 	}
 	c = checkpoint.Describe(made, path)
-	c.Freeze = resp.Freeze
+	c.Freeze, c.Warnings = resp.Freeze, resp.Warnings
 	return c, nil
 }
 
@@ -158,6 +158,9 @@ func (h *Home) saves(r *jobstate.Job) (text string) {
 	}
 	if r.Local.Every > 0 && r.State == jobstate.Killed && r.Text != "" {
 		text += fmt.Sprintf("job %d has ended: %s.\n", r.ID, r.Text)
+	}
+	if r.Local.Stranded != "" && !r.State.Finished() {
+		text += fmt.Sprintf("no other node could resume job %d from that checkpoint: %s.\n", r.ID, r.Local.Stranded)
 	}
 	if r.Local.Unsaved != "" {
 		text += fmt.Sprintf("job %d cannot be checkpointed: %s.\n", r.ID, r.Local.Unsaved)

@@ -26,6 +26,8 @@ type Info struct {
 	Memory int64         // bytes
 	Freeze time.Duration // for which the job stood still, if it was just made
 	Since  rollback.Since
+
+	Warnings []string // if it was just made
 }
 
 // Describe returns what is shown of a checkpoint at a path.

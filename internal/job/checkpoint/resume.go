@@ -398,9 +398,11 @@ func (p *Description) Risks() *inspect.Risks {
 	return &risks
 }
 
+func (m *Service) device() uint64 { return inspect.DeviceOf(m.cfg.Mount) }
+
 // mayRecover returns an error if a lost job must not resume from its checkpoint on this node automatically.
 func (m *Service) mayRecover(l *proto.Launch, p *Description) error {
-	warnings, safe := p.Risks().At(inspect.DeviceOf(m.cfg.Mount))
+	warnings, safe := p.Risks().At(m.device())
 	if safe || l.Incarnation == 1 {
 		return nil
 	}

@@ -54,8 +54,9 @@ type Request struct {
 
 // Response is the answer to a Request.
 type Response struct {
-	Dir    ids.Inode     `cbor:"1,keyasint"`
-	Freeze time.Duration `cbor:"2,keyasint"`
+	Dir      ids.Inode     `cbor:"1,keyasint"`
+	Freeze   time.Duration `cbor:"2,keyasint"`
+	Warnings []string      `cbor:"3,keyasint,omitempty"`
 }
 
 func (m *Service) handleSave(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
@@ -68,7 +69,13 @@ func (m *Service) handleSave(ctx context.Context, from ids.Node, req, data []byt
 		return nil, nil, err
 	}
 	resp, err := m.save(ctx, j, r.Dir, true, nil)
-	return resp, nil, err
+	if err != nil {
+		return nil, nil, err
+	}
+	if why, known := m.stranded(ctx, fitsRequest{Dir: resp.Dir}); known && why != "" {
+		resp.Warnings = []string{"no other node could restore this checkpoint: " + why}
+	}
+	return resp, nil, nil
 }
 
 // SavePeriodically makes the checkpoints that a job has asked for, until it leaves this node.
@@ -85,8 +92,9 @@ func (m *Service) SavePeriodically(j Job) {
 			return
 		case <-time.After(wait):
 		}
-		_, err := m.save(context.Background(), j, 0, false, nil)
+		made, err := m.save(context.Background(), j, 0, false, nil)
 		if wait = every; err == nil {
+			m.noteStranded(j, made.Dir)
 			continue
 		}
 		if wait = min(every, saveAgain); errs.Has(err, errs.Stale) || errors.Is(err, migrate.ErrSuspended) || ended(j) {

@@ -68,10 +68,11 @@ type Service struct {
 	freezes prometheus.Histogram
 }
 
-// New returns the service and registers its handler.
+// New returns the service and registers its handlers.
 func New(cfg Config) *Service {
 	m := &Service{cfg, metric.Durations("unum_proc_checkpoint_freeze_seconds", "Time that a job was frozen for a checkpoint.")}
 	cfg.RPC.Handle(MethodSave, m.handleSave)
+	cfg.RPC.Handle(methodFits, m.handleFits)
 	return m
 }
 
