@@ -4,10 +4,12 @@ package txcmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -37,9 +39,26 @@ type options struct {
 	dryRun, json bool
 	writeOutside bool
 	status       string
+	agree        int
+	on           []string
 }
 
-func (o *options) isolates() bool { return o.dryRun && !o.writeOutside }
+func (o *options) isolates() bool { return (o.dryRun || o.agree > 0) && !o.writeOutside }
+
+// check refuses flags that contradict each other.
+func (o *options) check(agreeGiven bool) error {
+	switch {
+	case agreeGiven && (o.agree < 2 || o.agree > maxRuns):
+		return fmt.Errorf("--agree %d: want a number of nodes from 2 to %d", o.agree, maxRuns)
+	case len(o.on) > 0 && !agreeGiven:
+		return errors.New("--on needs --agree; otherwise the command runs on this node")
+	case len(o.on) > o.agree:
+		return fmt.Errorf("--on names %d nodes, but --agree only %d", len(o.on), o.agree)
+	case slices.Contains(o.on, ""):
+		return errors.New("--on has an empty name")
+	}
+	return nil
+}
 
 // Command returns the subcommand. exit makes an error of an exit code.
 func Command(exit func(int) error) *cobra.Command {
@@ -55,10 +74,15 @@ changes to this node's other files too.
 
 The files of a transaction that does not commit are kept for up to a week: see unum lost.
 
+With --agree N, the command runs on N different nodes. One result is committed and printed if
+more than half of them produce the same files, output and exit code, and the other nodes are
+named. Outside /unum, each node reads its own files, and changes are discarded.
+
 Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (see --status);
-125 if Unum refused or failed; otherwise the command's own.`,
+121 if no majority agreed; 125 if Unum refused or failed; otherwise the command's own.`,
 		Example: `  unum tx -- sed -i s/alpha/beta/ /unum/site/*.conf
   unum tx --dry-run -- rsync -a --delete build/ /unum/www/
+  unum tx --agree 3 -- make -s -C /unum/src
   unum tx --retry 5 -- sh -c 'cd /unum; echo $(($(cat count) + 1)) >count'`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed("status") {
@@ -67,6 +91,9 @@ Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (
 			return cobra.MinimumNArgs(1)(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := o.check(cmd.Flags().Changed("agree")); err != nil {
+				return err
+			}
 			c, err := api.Dial(cmd.Context(), socket.Path())
 			if err != nil {
 				return err
@@ -92,7 +119,9 @@ Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (
 	f.SetInterspersed(false)
 	f.Uint32Var(&o.retries, "retry", 0, "after a conflict, run the command again, up to `N` times")
 	f.BoolVar(&o.dryRun, "dry-run", false, "run the command, list its changes to /unum, and discard them")
-	f.BoolVar(&o.writeOutside, "write-outside", false, "let a dry run really change and delete files outside /unum")
+	f.BoolVar(&o.writeOutside, "write-outside", false, "let a dry run or --agree really change and delete files outside /unum")
+	f.IntVar(&o.agree, "agree", 0, "run the command on `N` nodes, and commit the result of a majority")
+	f.StringSliceVar(&o.on, "on", nil, "with --agree, include these `NODES`")
 	f.BoolVar(&o.json, "json", false, "print the outcome as JSON; the command's output goes to stderr")
 	f.StringVar(&o.status, "status", "", "run nothing, and tell whether the transaction `ID` has committed")
 	return cmd
@@ -103,17 +132,25 @@ func (o *options) run(ctx context.Context, c api.TransactionsClient, command []s
 	ctx, sigs := signals.Take(ctx, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2)
 	offset, unseekable := unix.Seek(0, 0, io.SeekCurrent)
 	_, noTerminal := unix.IoctlGetTermios(0, unix.TCGETS)
+	var in *input
+	if o.agree > 0 {
+		in = newInput(os.Stdin)
+	}
 	pause := backoff.New(firstPause, longestPause)
 	var lost []uint64
 	for n := uint32(1); ; n++ {
 		a := attempt{options: o, signals: sigs, result: result{Attempts: n, Lost: lost}}
-		a.run(ctx, c, command)
 		r := &a.result
+		if o.agree > 0 {
+			(&agreement{options: o, result: r, input: in}).run(ctx, c, sigs, command)
+		} else {
+			a.run(ctx, c, command)
+		}
 		if r.Outcome != conflict || n > o.retries {
 			return r
 		}
-		rewound := !r.inputRead || noTerminal == nil
-		if rewound && unseekable == nil {
+		rewound := in != nil || !r.inputRead || noTerminal == nil
+		if rewound && unseekable == nil && in == nil {
 			_, err := unix.Seek(0, offset, io.SeekStart)
 			rewound = err == nil
 		}

@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	codeUnknown  = 122 // exit code: the transaction may have committed
-	codeConflict = 123 // exit code: nothing has changed, and another attempt may succeed
+	codeDisagreed = 121 // exit code: no majority of the nodes had the same result
+	codeUnknown   = 122 // exit code: the transaction may have committed
+	codeConflict  = 123 // exit code: nothing has changed, and another attempt may succeed
 )
 
 // The outcomes.
@@ -24,6 +25,7 @@ const (
 	committed = "committed"
 	aborted   = "aborted" // by the command's failure, or a signal
 	conflict  = "conflict"
+	disagreed = "disagreed"
 	failed    = "failed"
 	unknown   = "unknown"
 	dryRun    = "dry-run"
@@ -31,15 +33,16 @@ const (
 
 // result is the output of --json.
 type result struct {
-	ID       string   `json:"id,omitempty"`
-	Outcome  string   `json:"outcome"`
-	Code     int      `json:"exit_code"`
-	Attempts uint32   `json:"attempts,omitempty"`
-	Path     string   `json:"path,omitempty"`
-	Reason   string   `json:"reason,omitempty"`
-	Warning  string   `json:"warning,omitempty"`
-	Changes  []change `json:"changes,omitzero"`
-	Lost     []uint64 `json:"lost,omitempty"` // of all attempts
+	ID       string    `json:"id,omitempty"`
+	Outcome  string    `json:"outcome"`
+	Code     int       `json:"exit_code"`
+	Attempts uint32    `json:"attempts,omitempty"`
+	Path     string    `json:"path,omitempty"`
+	Reason   string    `json:"reason,omitempty"`
+	Warning  string    `json:"warning,omitempty"`
+	Changes  []change  `json:"changes,omitzero"`
+	Lost     []uint64  `json:"lost,omitempty"`  // of all attempts
+	Nodes    []*report `json:"nodes,omitempty"` // of the last attempt with --agree
 
 	signal     syscall.Signal // that aborted the transaction
 	inputRead  bool
@@ -99,6 +102,9 @@ func (r *result) warn() {
 	if r.Warning != "" {
 		say("%s", printable.String(r.Warning))
 	}
+	for _, n := range r.Nodes {
+		n.print()
+	}
 }
 
 // mentionLost also speaks after a commit, because an earlier attempt may have consumed files that the last did not find.
@@ -130,7 +136,7 @@ func (r *result) print(o *options) error {
 			remedy = "unum tx -- sh -c 'COMMAND >FILE', because your shell's redirection is outside the transaction"
 		}
 		say("nothing in /unum was changed: %s\ntry: %s", r.conflict(), remedy)
-	case aborted, failed:
+	case aborted, failed, disagreed:
 		say("nothing in /unum was changed: %s", r.Reason)
 	case unknown:
 		say("it is unknown whether the transaction has committed: %s\ntry: unum tx --status %s", r.Reason, r.ID)

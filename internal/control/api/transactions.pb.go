@@ -23,10 +23,14 @@ const (
 type TransactionRequest_Step int32
 
 const (
-	TransactionRequest_BEGIN   TransactionRequest_Step = 0
-	TransactionRequest_COMMIT  TransactionRequest_Step = 1
-	TransactionRequest_DRY_RUN TransactionRequest_Step = 2 // list the changes, then abort
-	TransactionRequest_ABORT   TransactionRequest_Step = 3
+	TransactionRequest_BEGIN    TransactionRequest_Step = 0
+	TransactionRequest_COMMIT   TransactionRequest_Step = 1
+	TransactionRequest_DRY_RUN  TransactionRequest_Step = 2 // list the changes, then abort
+	TransactionRequest_ABORT    TransactionRequest_Step = 3
+	TransactionRequest_DIGEST   TransactionRequest_Step = 4 // return a hash of the changes
+	TransactionRequest_LIST     TransactionRequest_Step = 5 // after DIGEST: return a hash for each changed path, in the order of the paths
+	TransactionRequest_VALIDATE TransactionRequest_Step = 6 // check that nothing that the command has read has changed
+	TransactionRequest_DISCARD  TransactionRequest_Step = 7 // abort, and keep no lost changes
 )
 
 // Enum value maps for TransactionRequest_Step.
@@ -36,12 +40,20 @@ var (
 		1: "COMMIT",
 		2: "DRY_RUN",
 		3: "ABORT",
+		4: "DIGEST",
+		5: "LIST",
+		6: "VALIDATE",
+		7: "DISCARD",
 	}
 	TransactionRequest_Step_value = map[string]int32{
-		"BEGIN":   0,
-		"COMMIT":  1,
-		"DRY_RUN": 2,
-		"ABORT":   3,
+		"BEGIN":    0,
+		"COMMIT":   1,
+		"DRY_RUN":  2,
+		"ABORT":    3,
+		"DIGEST":   4,
+		"LIST":     5,
+		"VALIDATE": 6,
+		"DISCARD":  7,
 	}
 )
 
@@ -131,10 +143,14 @@ func (TransactionResponse_Outcome) EnumDescriptor() ([]byte, []int) {
 }
 
 type TransactionRequest struct {
-	state         protoimpl.MessageState  `protogen:"open.v1"`
-	Step          TransactionRequest_Step `protobuf:"varint,1,opt,name=step,proto3,enum=unum.v1.TransactionRequest_Step" json:"step,omitempty"`
-	DryRun        bool                    `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // with BEGIN: the caller will not ask for a commit
-	Isolate       bool                    `protobuf:"varint,3,opt,name=isolate,proto3" json:"isolate,omitempty"`             // with dry_run: discard the command's changes to the node's other files too
+	state   protoimpl.MessageState  `protogen:"open.v1"`
+	Step    TransactionRequest_Step `protobuf:"varint,1,opt,name=step,proto3,enum=unum.v1.TransactionRequest_Step" json:"step,omitempty"`
+	DryRun  bool                    `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // with BEGIN: the caller will not ask for a commit
+	Isolate bool                    `protobuf:"varint,3,opt,name=isolate,proto3" json:"isolate,omitempty"`             // with dry_run or place: discard the command's changes to the node's other files too
+	// With BEGIN: hold the transaction on the cheapest node, or on the node `on`. Its command needs `unum run --on`.
+	Place         bool     `protobuf:"varint,4,opt,name=place,proto3" json:"place,omitempty"`
+	On            string   `protobuf:"bytes,5,opt,name=on,proto3" json:"on,omitempty"`
+	NotOn         []string `protobuf:"bytes,6,rep,name=not_on,json=notOn,proto3" json:"not_on,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -188,6 +204,27 @@ func (x *TransactionRequest) GetIsolate() bool {
 		return x.Isolate
 	}
 	return false
+}
+
+func (x *TransactionRequest) GetPlace() bool {
+	if x != nil {
+		return x.Place
+	}
+	return false
+}
+
+func (x *TransactionRequest) GetOn() string {
+	if x != nil {
+		return x.On
+	}
+	return ""
+}
+
+func (x *TransactionRequest) GetNotOn() []string {
+	if x != nil {
+		return x.NotOn
+	}
+	return nil
 }
 
 type TransactionStatusRequest struct {
@@ -245,6 +282,8 @@ type TransactionResponse struct {
 	Warning       string                      `protobuf:"bytes,7,opt,name=warning,proto3" json:"warning,omitempty"`
 	Isolated      bool                        `protobuf:"varint,8,opt,name=isolated,proto3" json:"isolated,omitempty"` // answers BEGIN; an older daemon ignores isolate
 	Lost          uint64                      `protobuf:"varint,9,opt,name=lost,proto3" json:"lost,omitempty"`         // the lost changes that hold what the command wrote, or 0
+	Node          string                      `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`         // answers BEGIN with place
+	Digest        []byte                      `protobuf:"bytes,11,opt,name=digest,proto3" json:"digest,omitempty"`     // answers DIGEST
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -342,11 +381,26 @@ func (x *TransactionResponse) GetLost() uint64 {
 	return 0
 }
 
+func (x *TransactionResponse) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *TransactionResponse) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
 type TransactionChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // added, modified, deleted or renamed
 	Path          []byte                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	From          []byte                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"` // of a rename
+	From          []byte                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`     // of a rename
+	Digest        []byte                 `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"` // answers LIST, in place of kind and from
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -402,23 +456,38 @@ func (x *TransactionChange) GetFrom() []byte {
 	return nil
 }
 
+func (x *TransactionChange) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
 var File_transactions_proto protoreflect.FileDescriptor
 
 const file_transactions_proto_rawDesc = "" +
 	"\n" +
-	"\x12transactions.proto\x12\aunum.v1\"\xb4\x01\n" +
+	"\x12transactions.proto\x12\aunum.v1\"\xa2\x02\n" +
 	"\x12TransactionRequest\x124\n" +
 	"\x04step\x18\x01 \x01(\x0e2 .unum.v1.TransactionRequest.StepR\x04step\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x18\n" +
-	"\aisolate\x18\x03 \x01(\bR\aisolate\"5\n" +
+	"\aisolate\x18\x03 \x01(\bR\aisolate\x12\x14\n" +
+	"\x05place\x18\x04 \x01(\bR\x05place\x12\x0e\n" +
+	"\x02on\x18\x05 \x01(\tR\x02on\x12\x15\n" +
+	"\x06not_on\x18\x06 \x03(\tR\x05notOn\"f\n" +
 	"\x04Step\x12\t\n" +
 	"\x05BEGIN\x10\x00\x12\n" +
 	"\n" +
 	"\x06COMMIT\x10\x01\x12\v\n" +
 	"\aDRY_RUN\x10\x02\x12\t\n" +
-	"\x05ABORT\x10\x03\"*\n" +
+	"\x05ABORT\x10\x03\x12\n" +
+	"\n" +
+	"\x06DIGEST\x10\x04\x12\b\n" +
+	"\x04LIST\x10\x05\x12\f\n" +
+	"\bVALIDATE\x10\x06\x12\v\n" +
+	"\aDISCARD\x10\a\"*\n" +
 	"\x18TransactionStatusRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x88\x03\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xb4\x03\n" +
 	"\x13TransactionResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12>\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2$.unum.v1.TransactionResponse.OutcomeR\aoutcome\x12\x16\n" +
@@ -429,7 +498,10 @@ const file_transactions_proto_rawDesc = "" +
 	"\achanges\x18\x06 \x03(\v2\x1a.unum.v1.TransactionChangeR\achanges\x12\x18\n" +
 	"\awarning\x18\a \x01(\tR\awarning\x12\x1a\n" +
 	"\bisolated\x18\b \x01(\bR\bisolated\x12\x12\n" +
-	"\x04lost\x18\t \x01(\x04R\x04lost\"V\n" +
+	"\x04lost\x18\t \x01(\x04R\x04lost\x12\x12\n" +
+	"\x04node\x18\n" +
+	" \x01(\tR\x04node\x12\x16\n" +
+	"\x06digest\x18\v \x01(\fR\x06digest\"V\n" +
 	"\aOutcome\x12\b\n" +
 	"\x04NONE\x10\x00\x12\r\n" +
 	"\tCOMMITTED\x10\x01\x12\v\n" +
@@ -437,11 +509,12 @@ const file_transactions_proto_rawDesc = "" +
 	"\bCONFLICT\x10\x03\x12\n" +
 	"\n" +
 	"\x06FAILED\x10\x04\x12\v\n" +
-	"\aUNKNOWN\x10\x05\"O\n" +
+	"\aUNKNOWN\x10\x05\"g\n" +
 	"\x11TransactionChange\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\x12\x12\n" +
-	"\x04from\x18\x03 \x01(\fR\x04from2\x9f\x01\n" +
+	"\x04from\x18\x03 \x01(\fR\x04from\x12\x16\n" +
+	"\x06digest\x18\x04 \x01(\fR\x06digest2\x9f\x01\n" +
 	"\fTransactions\x12D\n" +
 	"\x03Run\x12\x1b.unum.v1.TransactionRequest\x1a\x1c.unum.v1.TransactionResponse(\x010\x01\x12I\n" +
 	"\x06Status\x12!.unum.v1.TransactionStatusRequest\x1a\x1c.unum.v1.TransactionResponseB2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"

@@ -30,7 +30,7 @@ const (
 type TransactionsClient interface {
 	// Run holds one transaction. The caller sends BEGIN and gets the ID, runs one command with
 	// `unum run --transaction ID`, and sends another step. The last response has an outcome. If the call ends
-	// before COMMIT was sent, the transaction is aborted.
+	// before COMMIT was sent, the transaction is aborted. DIGEST, LIST and VALIDATE leave it open unless they fail.
 	Run(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[TransactionRequest, TransactionResponse], error)
 	// Status reports whether an earlier transaction has committed.
 	Status(ctx context.Context, in *TransactionStatusRequest, opts ...grpc.CallOption) (*TransactionResponse, error)
@@ -75,7 +75,7 @@ func (c *transactionsClient) Status(ctx context.Context, in *TransactionStatusRe
 type TransactionsServer interface {
 	// Run holds one transaction. The caller sends BEGIN and gets the ID, runs one command with
 	// `unum run --transaction ID`, and sends another step. The last response has an outcome. If the call ends
-	// before COMMIT was sent, the transaction is aborted.
+	// before COMMIT was sent, the transaction is aborted. DIGEST, LIST and VALIDATE leave it open unless they fail.
 	Run(grpc.BidiStreamingServer[TransactionRequest, TransactionResponse]) error
 	// Status reports whether an earlier transaction has committed.
 	Status(context.Context, *TransactionStatusRequest) (*TransactionResponse, error)

@@ -51,6 +51,21 @@ func (t *Tx) Commit(ctx context.Context, parts []Part) error {
 	return err
 }
 
+// Validate returns a *Conflict unless all guards hold now. It ignores the operations, and leaves the transaction open.
+func (t *Tx) Validate(ctx context.Context, parts []Part) error {
+	parts = slices.Clone(parts)
+	for i := range parts {
+		parts[i].Ops = func(func(meta.Op) bool) {}
+	}
+	return t.do(ctx, func(ctx context.Context) error {
+		c := &commit{Tx: t}
+		if err := c.stage(ctx, parts); err != nil {
+			return err
+		}
+		return c.vote(ctx)
+	})
+}
+
 // commit is the state of one call of Commit.
 type commit struct {
 	*Tx

@@ -93,6 +93,23 @@ func TestSharedLock(t *testing.T) {
 	against(meta.Lock{Kind: meta.LockFlock, Type: syscall.F_WRLCK}).conflicts("locked")
 }
 
+// Validate applies nothing, and leaves the transaction able to commit.
+func TestValidate(t *testing.T) {
+	c := start(t, 1)
+	c.fill()
+	first, second := c.nodes[0].begin(), c.nodes[0].begin()
+	validate := func(w *work) error {
+		return w.Validate(t.Context(), []Part{{1, slices.Values(w.guards[1]), slices.Values(w.ops[1]), nil}})
+	}
+	first.set(1, 1)
+	second.set(1, 2)
+	c.must(errors.Join(validate(first), validate(second)))
+	c.must(first.commit())
+	if err := validate(second); !isConflict(err) || c.nodes[0].numbers()[1] != 1 {
+		t.Fatal(err)
+	}
+}
+
 // A write that is still pending when the volumes are prepared is a conflict too.
 func TestWriteDuringPreparation(t *testing.T) {
 	c := start(t, 1)

@@ -25,6 +25,15 @@ const (
 	changesPerMessage = 256
 )
 
+var errUnsuccessful = errs.E(errs.Invalid, "", "", "the command has not succeeded, or one of its processes ran out of memory")
+
+// call is a call of Run, on this node or another.
+type call interface {
+	Context() context.Context
+	Recv() (*api.TransactionRequest, error)
+	Send(*api.TransactionResponse) error
+}
+
 // Run holds one transaction.
 func (s *Server) Run(stream api.Transactions_RunServer) error {
 	req, err := stream.Recv()
@@ -33,7 +42,12 @@ func (s *Server) Run(stream api.Transactions_RunServer) error {
 	} else if req.Step != api.TransactionRequest_BEGIN {
 		return errs.E(errs.Invalid, "", "", "the first step must be BEGIN")
 	}
-	resp, err := s.hold(stream, req)
+	owner := api.Peer(stream.Context())
+	who := caller{UID: owner.UID, Also: owner.Also, Local: api.LocalPeer(stream.Context()).UID, Home: s.cfg.Self}
+	if req.Place {
+		return s.forward(stream, who, req)
+	}
+	resp, err := s.hold(stream, who, req)
 	if err != nil {
 		return err
 	}
@@ -41,13 +55,12 @@ func (s *Server) Run(stream api.Transactions_RunServer) error {
 }
 
 // hold opens a transaction, and returns the last response when it has released everything.
-func (s *Server) hold(stream api.Transactions_RunServer, begin *api.TransactionRequest) (*api.TransactionResponse, error) {
-	t, err := s.add(api.LocalPeer(stream.Context()).UID)
+func (s *Server) hold(stream call, owner caller, begin *api.TransactionRequest) (*api.TransactionResponse, error) {
+	t, err := s.add(owner)
 	if err != nil {
 		return nil, err
 	}
 	defer s.remove(t)
-	owner := api.Peer(stream.Context())
 	txn, err := s.cfg.Engine.Begin(stream.Context(), owner.UID)
 	if err != nil {
 		return nil, err
@@ -58,7 +71,7 @@ func (s *Server) hold(stream api.Transactions_RunServer, begin *api.TransactionR
 	cfg := s.cfg.View
 	cfg.Source, cfg.Memory = txn, func(bytes int) error { return s.resize(t, bytes) }
 	cfg.IsOwner = func(uid uint32) bool { return uid == owner.UID || slices.Contains(owner.Also, uid) }
-	isolated := begin.DryRun && begin.Isolate
+	isolated := (begin.DryRun || begin.Place) && begin.Isolate
 	cfg.Journal = s.cfg.Lost.Begin(owner.UID, "transaction "+txn.ID()+": the daemon stopped", isolated)
 	view := txfs.New(ctx, cfg)
 	mount, err := fusefs.ServeDetached(fusefs.Config{Dir: s.cfg.Mount, Tree: s.cfg.Local(view), Log: s.cfg.Log, MaxRequests: maxRequests,
@@ -77,15 +90,20 @@ func (s *Server) hold(stream api.Transactions_RunServer, begin *api.TransactionR
 	if err := stream.Send(begun); err != nil { // no job knows the ID, so the journal is empty
 		return nil, err
 	}
-	step := awaitStep(ctx, stream)
+	step, compared := awaitStep(ctx, stream), &comparison{s: s, call: stream, t: t, txn: txn}
+	for ; compares(step); step = awaitStep(ctx, stream) {
+		if err = compared.answer(step); err != nil {
+			break
+		}
+	}
 	if begin.DryRun && step == api.TransactionRequest_COMMIT {
 		step = api.TransactionRequest_ABORT
 	}
-	resp := s.conclude(stream, t, txn, step)
-	if resp.Outcome == api.TransactionResponse_COMMITTED {
+	resp := s.conclude(stream, t, txn, step, err)
+	view.Close() // no write may succeed after the journal has ended
+	if resp.Outcome == api.TransactionResponse_COMMITTED || step == api.TransactionRequest_DISCARD {
 		cfg.Journal.Drop()
 	} else {
-		view.Close() // no write may succeed after the journal has ended
 		s.keep(cfg.Journal, resp, begin.DryRun)
 	}
 	return resp, nil
@@ -130,13 +148,13 @@ func (s *Server) unmount(t *transaction) {
 	}
 }
 
-// awaitStep returns the caller's second step, or ABORT if there is none.
-func awaitStep(ctx context.Context, stream api.Transactions_RunServer) api.TransactionRequest_Step {
+// awaitStep returns the caller's next step, or ABORT if there is none.
+func awaitStep(ctx context.Context, stream call) api.TransactionRequest_Step {
 	got := make(chan *api.TransactionRequest, 1)
 	go func() { req, _ := stream.Recv(); got <- req }() // ends with the call
 	select {
 	case req := <-got:
-		if step := req.GetStep(); step == api.TransactionRequest_COMMIT || step == api.TransactionRequest_DRY_RUN {
+		if step := req.GetStep(); step > api.TransactionRequest_BEGIN && step <= api.TransactionRequest_DISCARD {
 			return step
 		}
 	case <-ctx.Done():
@@ -144,8 +162,8 @@ func awaitStep(ctx context.Context, stream api.Transactions_RunServer) api.Trans
 	return api.TransactionRequest_ABORT
 }
 
-// conclude takes the last step.
-func (s *Server) conclude(stream api.Transactions_RunServer, t *transaction, txn *tx.Tx, step api.TransactionRequest_Step) *api.TransactionResponse {
+// conclude takes the last step, unless the transaction has failed with err.
+func (s *Server) conclude(stream call, t *transaction, txn *tx.Tx, step api.TransactionRequest_Step, err error) *api.TransactionResponse {
 	s.mu.Lock()
 	resp := &api.TransactionResponse{Id: t.id, Outcome: api.TransactionResponse_ABORTED, InputRead: t.inputRead}
 	succeeded := t.succeeded
@@ -153,11 +171,10 @@ func (s *Server) conclude(stream api.Transactions_RunServer, t *transaction, txn
 	if p := t.view.Refused(); p != "" {
 		resp.Warning = api.Text(s.shown(p) + " is not available inside a transaction")
 	}
-	err := t.view.Err()
-	switch {
-	case err != nil, step == api.TransactionRequest_ABORT:
+	switch err = cmp.Or(t.view.Err(), err); {
+	case err != nil, step == api.TransactionRequest_ABORT, step == api.TransactionRequest_DISCARD:
 	case !succeeded:
-		err = errs.E(errs.Invalid, "", "", "the command has not succeeded, or one of its processes ran out of memory")
+		err = errUnsuccessful
 	case step == api.TransactionRequest_DRY_RUN:
 		err = s.sendChanges(stream, t.view)
 	default:
@@ -190,7 +207,7 @@ func commit(ctx context.Context, view *txfs.View, txn *tx.Tx) error {
 	return txn.Commit(ctx, parts)
 }
 
-func (s *Server) sendChanges(stream api.Transactions_RunServer, view *txfs.View) error {
+func (s *Server) sendChanges(stream call, view *txfs.View) error {
 	if err := view.Freeze(); err != nil {
 		return err
 	}

@@ -5,15 +5,20 @@
 // for it. Until then, the end of the call or of the daemon aborts it and kills the job. What it has written then
 // becomes lost changes.
 //
+// The caller may be on another node, which forwards its call (remote.go). unum tx --agree holds several transactions
+// in that way, and compares them before it commits one (compare.go).
+//
 // Server.mu is a leaf; a view takes it under its own lock.
 package txserver
 
 import (
+	"context"
 	"log/slog"
 	"slices"
 	"sync"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -39,7 +44,12 @@ const (
 
 // Config is what New needs.
 type Config struct {
+	Self   ids.Node
+	RPC    RPC
 	Engine *tx.Manager
+	// Resolve finds a node by its name. Place chooses a node for a user's command.
+	Resolve func(name string) (ids.Node, error)
+	Place   func(ctx context.Context, uid uint32, notOn []ids.Node) (ids.Node, error)
 	// Lost keeps the files of transactions that do not commit.
 	Lost *lostfound.Store
 	// View lacks the fields that differ for each transaction.
@@ -61,7 +71,7 @@ type Server struct {
 
 // transaction is an open transaction. Its fields are guarded by Server.mu.
 type transaction struct {
-	uid    uint32 // on this machine
+	owner  caller
 	memory int
 
 	id       string // empty until it has a view and a mount
@@ -74,26 +84,30 @@ type transaction struct {
 	entered, succeeded, inputRead bool
 }
 
-// New returns a server.
-func New(cfg Config) *Server { return &Server{cfg: cfg} }
+// New returns a server, which also serves the other nodes.
+func New(cfg Config) *Server {
+	s := &Server{cfg: cfg}
+	cfg.RPC.HandleStream(service, s.serve)
+	return s
+}
 
 // usage returns the number of a user's transactions, their memory, and everyone's. The caller holds s.mu.
 func (s *Server) usage(uid uint32) (count, own, all int) {
 	for _, t := range s.open {
-		if all += t.memory; t.uid == uid {
+		if all += t.memory; t.owner.UID == uid {
 			count, own = count+1, own+t.memory
 		}
 	}
 	return count, own, all
 }
 
-func (s *Server) add(uid uint32) (*transaction, error) {
+func (s *Server) add(owner caller) (*transaction, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if count, _, _ := s.usage(uid); count >= maxOpenByUser || len(s.open) >= maxOpen {
+	if count, _, _ := s.usage(owner.UID); count >= maxOpenByUser || len(s.open) >= maxOpen {
 		return nil, errs.E(errs.Busy, "", "", "this node has %d open transactions, %d of them yours; the limits are %d and %d", len(s.open), count, maxOpen, maxOpenByUser)
 	}
-	t := &transaction{uid: uid, exited: make(chan struct{})}
+	t := &transaction{owner: owner, exited: make(chan struct{})}
 	s.open = append(s.open, t)
 	return t, nil
 }
@@ -108,7 +122,7 @@ func (s *Server) remove(t *transaction) {
 func (s *Server) resize(t *transaction, memory int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch _, own, all := s.usage(t.uid); {
+	switch _, own, all := s.usage(t.owner.UID); {
 	case own-t.memory+memory > maxMemoryByUser:
 		return errs.E(errs.NoSpace, "", "", "the transaction is too large: the metadata of your transactions on this node exceeds %d MiB", maxMemoryByUser>>20)
 	case all-t.memory+memory > maxMemory:
@@ -127,11 +141,11 @@ func (s *Server) find(id string) *transaction {
 }
 
 // Enter implements agent.Transactions.
-func (s *Server) Enter(id string, uid uint32, sandbox int, spec *driver.Spec) (<-chan struct{}, error) {
+func (s *Server) Enter(id string, home ids.Node, uid uint32, sandbox int, spec *driver.Spec) (<-chan struct{}, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.find(id)
-	if t == nil || t.uid != uid || t.entered {
+	if t == nil || t.owner.Home != home || t.owner.Local != uid || t.entered {
 		return nil, errs.E(errs.NotFound, "", "", "you have no such transaction that waits for its command")
 	}
 	t.entered, t.sandbox = true, sandbox

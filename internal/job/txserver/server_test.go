@@ -10,10 +10,10 @@ import (
 )
 
 func TestLimits(t *testing.T) {
-	s := New(Config{})
+	s := &Server{}
 	add := func(uid uint32, want bool) *transaction {
 		t.Helper()
-		x, err := s.add(uid)
+		x, err := s.add(caller{UID: uid})
 		if (err == nil) != want {
 			t.Fatalf("user %d, with %d open: %v", uid, len(s.open), err)
 		}
@@ -44,7 +44,7 @@ func TestLimits(t *testing.T) {
 // FAILED would promise that nothing has changed.
 func TestUnconfirmedCommitIsUnknown(t *testing.T) {
 	var resp api.TransactionResponse
-	New(Config{}).explain(&resp, nil, fmt.Errorf("%w: %w", tx.ErrUnknown, errs.NoQuorum.Err()))
+	new(Server).explain(&resp, nil, fmt.Errorf("%w: %w", tx.ErrUnknown, errs.NoQuorum.Err()))
 	if resp.Outcome != api.TransactionResponse_UNKNOWN {
 		t.Fatal(resp.Outcome)
 	}

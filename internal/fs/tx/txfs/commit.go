@@ -58,6 +58,14 @@ func (v *View) Parts() (parts []tx.Part, err error) {
 	return parts, v.Err()
 }
 
+// ReadSet returns parts without operations. It is called between Freeze and Parts.
+func (v *View) ReadSet() (parts []tx.Part) {
+	for _, id := range slices.Sorted(maps.Keys(v.volumes)) {
+		parts = append(parts, tx.Part{Volume: id, Guards: v.volumes[id].guards})
+	}
+	return parts
+}
+
 // recordWrites logs the new extents that remain of a file. The log has removed from the base's whatever was cut off or punched.
 func (vol *volume) recordWrites(ino ids.Inode) error {
 	a, err := vol.draft.GetAttr(ino)

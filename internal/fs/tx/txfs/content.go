@@ -203,8 +203,13 @@ func (v *View) Fallocate(_ context.Context, req vfs.Request, ino ids.Inode, _, o
 
 // extents calls f with a file's extents that end after off, until it returns false.
 func (vol *volume) extents(ino ids.Inode, off uint64, f func(meta.Extent) bool) error {
-	for n := extentPage; ; n = min(4*n, opExtents) {
-		page, more, err := vol.draft.Extents(ino, off, n, ids.MaxBlock)
+	return eachExtent(vol.draft.View, ino, off, extentPage, f)
+}
+
+// eachExtent is extents for any view. It reads n extents at first.
+func eachExtent(view meta.View, ino ids.Inode, off uint64, n int, f func(meta.Extent) bool) error {
+	for ; ; n = min(4*n, opExtents) {
+		page, more, err := view.Extents(ino, off, n, ids.MaxBlock)
 		for _, e := range page {
 			if off = e.End(); !f(e) {
 				return nil

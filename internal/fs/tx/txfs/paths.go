@@ -78,40 +78,55 @@ func (v *View) Refused() string {
 	return v.path(v.basePlaces(), v.refused)
 }
 
-// Changes lists the net changes after Freeze, volume by volume: first the names, in the order of their last changes, and
-// then the files that were modified in place. A deleted name and the source of a rename have their paths in the base.
-func (v *View) Changes(emit func(Change) error) error {
-	before, after := v.basePlaces(), places{}
-	now := map[place]ids.Inode{}      // all names that were read or changed
-	left := map[ids.Inode]place{}     // a name that an inode has lost
+// naming compares the names of the base with those of the drafts.
+type naming struct {
+	before, after places
+	order         []place             // all names that were read or changed, in the order of their last changes
+	now           map[place]ids.Inode // what they lead to
+	left          map[ids.Inode]place // a name that an inode has lost
+	arrived       map[ids.Inode]place // a name that an inode has gained
+}
+
+func (v *View) naming() (*naming, error) {
+	n := &naming{before: v.basePlaces(), after: places{}, now: map[place]ids.Inode{}, left: places{}, arrived: places{}}
 	last, count := map[place]int{}, 0 // the number of the last operation on a name
 	for _, vol := range v.volumes {
-		maps.Copy(now, vol.names)
+		maps.Copy(n.now, vol.names)
 		for op := range vol.logged {
 			count++
 			if at := (place{op.Parent, op.Name}); op.Dirs() != nil {
-				now[at], last[at] = 0, count
+				n.now[at], last[at] = 0, count
 			}
 			if to := (place{op.ToParent, op.ToName}); op.Kind == meta.OpRename {
-				now[to], last[to] = 0, count
+				n.now[to], last[to] = 0, count
 			}
 		}
 	}
 	rank := func(at place) int { return cmp.Or(last[at], math.MaxInt) }
-	order := slices.SortedFunc(maps.Keys(now), func(a, b place) int {
+	n.order = slices.SortedFunc(maps.Keys(n.now), func(a, b place) int {
 		return cmp.Or(cmp.Compare(a.dir.Volume(), b.dir.Volume()), cmp.Compare(rank(a), rank(b)), a.compare(b))
 	})
-	arrived := map[ids.Inode]place{} // a name that an inode has gained
-	for _, at := range order {
+	for _, at := range n.order {
 		vol := v.volumes[at.dir.Volume()]
 		a, err := vol.draft.Lookup(at.dir, at.name)
 		if err != nil && !errs.Has(err, errs.NotFound) {
-			return err
+			return nil, err
 		}
-		if now[at], after[a.Ino] = a.Ino, at; vol.names[at] != a.Ino {
-			left[vol.names[at]], arrived[a.Ino] = at, at
+		if n.now[at], n.after[a.Ino] = a.Ino, at; vol.names[at] != a.Ino {
+			n.left[vol.names[at]], n.arrived[a.Ino] = at, at
 		}
 	}
+	return n, nil
+}
+
+// Changes lists the net changes after Freeze, volume by volume: first the names, in the order of their last changes, and
+// then the files that were modified in place. A deleted name and the source of a rename have their paths in the base.
+func (v *View) Changes(emit func(Change) error) error {
+	n, err := v.naming()
+	if err != nil {
+		return err
+	}
+	before, after, left, arrived := n.before, n.after, n.left, n.arrived
 	var changes []Change
 	report := func(c Change) { changes = append(changes, c) }
 	for _, id := range slices.Sorted(maps.Keys(v.volumes)) {
@@ -119,9 +134,9 @@ func (v *View) Changes(emit func(Change) error) error {
 			report(Change{Kind: Modified, Path: v.path(after, place{dir: id.Root()})})
 		}
 	}
-	for _, at := range order {
+	for _, at := range n.order {
 		vol := v.volumes[at.dir.Volume()]
-		was, is := vol.names[at], now[at]
+		was, is := vol.names[at], n.now[at]
 		vacant := was == 0 || left[was] == at && arrived[was].dir != 0
 		renamed := is != 0 && arrived[is] == at && left[is].dir != 0
 		if was != is && !vacant && (is == 0 || renamed) {
