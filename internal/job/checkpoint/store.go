@@ -136,7 +136,7 @@ func (s *Store) hold(ctx context.Context, log ids.Inode, holds *inspect.Survey) 
 	for _, f := range holds.Files {
 		if f.Place == inspect.Tree {
 			files = append(files, rollback.Held{Ino: inproc.Numbered(f.Ino), Path: strings.TrimPrefix(f.SharedPath(), s.Mount), Exact: f.Write || f.Mapped,
-				WriteOnly: f.Write && !f.Read && !f.Mapped})
+				AppendOnly: f.Write && !f.Overwrites && !f.Read && !f.Mapped})
 		}
 	}
 	return s.Undo.Hold(ctx, log, files)

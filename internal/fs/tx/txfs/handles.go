@@ -40,7 +40,7 @@ func (v *View) Open(_ context.Context, req vfs.Request, ino ids.Inode, flags uin
 		if flags&syscall.O_ACCMODE != syscall.O_RDONLY {
 			v.noteWriter(req)
 		}
-		err := vol.report(ino)
+		err := vol.report(ino, flags&syscall.O_ACCMODE != syscall.O_RDONLY)
 		if err == nil && flags&syscall.O_TRUNC != 0 {
 			s := vfs.SetAttr{Mask: meta.SetSize}
 			if killPriv {

@@ -96,7 +96,7 @@ func (r *rig) begin() *transaction {
 	journal := r.openLost(x.disk).Begin(testOwner, "", false)
 	r.t.Cleanup(journal.Drop)
 	x.view = New(r.t.Context(), Config{Source: x, Journal: journal, IsOwner: func(uid uint32) bool { return uid == testOwner },
-		Used: func(_ context.Context, ino ids.Inode, _ func(ids.Inode, string) ([]byte, error)) error {
+		Used: func(_ context.Context, ino ids.Inode, _ bool, _ func(ids.Inode, string) ([]byte, error)) error {
 			x.used = append(x.used, ino)
 			return nil
 		},

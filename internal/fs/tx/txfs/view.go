@@ -54,8 +54,8 @@ type Config struct {
 	IsOwner func(uid uint32) bool
 	// Memory is told how many bytes the view's metadata occupies. An error dooms the view.
 	Memory func(bytes int) error
-	// Used is called before a file of the base is first opened or changed. xattr reads the base.
-	Used   func(ctx context.Context, ino ids.Inode, xattr func(ids.Inode, string) ([]byte, error)) error
+	// Used is called before a file of the base is first opened, and when it is first changed. xattr reads the base.
+	Used   func(ctx context.Context, ino ids.Inode, changed bool, xattr func(ids.Inode, string) ([]byte, error)) error
 	StatFS func(context.Context, vfs.Request, ids.Inode) (vfs.StatFS, error)
 	// Patience returns how long the Source may wait for an outage to pass. Nil: 0.
 	Patience func() time.Duration

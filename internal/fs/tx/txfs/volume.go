@@ -29,12 +29,13 @@ func (a place) compare(b place) int {
 type use uint8
 
 const (
-	traversed use = 1 << iota
-	read          // all of it must stay unchanged
-	exclusive     // nobody else may hold a lock on it
-	shared        // nobody else may hold an exclusive lock on it, if the transaction changes anything
-	reported      // Config.Used was called
-	journaled     // the journal has its attributes in the base
+	traversed      use = 1 << iota
+	read               // all of it must stay unchanged
+	exclusive          // nobody else may hold a lock on it
+	shared             // nobody else may hold an exclusive lock on it, if the transaction changes anything
+	reported           // Config.Used was called
+	changeReported     // and with changed
+	journaled          // the journal has its attributes in the base
 )
 
 // edit is a set of changes to an inode.
@@ -89,13 +90,17 @@ func (vol *volume) depend(ino ids.Inode, u use) {
 	vol.uses[ino] |= u
 }
 
-// report calls Config.Used once.
-func (vol *volume) report(ino ids.Inode) error {
-	if vol.draft.Created(ino) || vol.uses[ino]&reported != 0 {
+// report calls Config.Used unless that would be no news.
+func (vol *volume) report(ino ids.Inode, changed bool) error {
+	news := reported
+	if changed {
+		news |= changeReported
+	}
+	if vol.draft.Created(ino) || vol.uses[ino]&news == news {
 		return nil
 	}
-	vol.depend(ino, reported)
-	return vol.view.call(func(ctx context.Context) error { return vol.view.cfg.Used(ctx, ino, vol.base.GetXattr) })
+	vol.depend(ino, news)
+	return vol.view.call(func(ctx context.Context) error { return vol.view.cfg.Used(ctx, ino, changed, vol.base.GetXattr) })
 }
 
 // lookup resolves a name and adds it to the read set. It precedes every change of a name, so its first answer is the
@@ -144,7 +149,7 @@ func (vol *volume) apply(op meta.Op) (meta.Attr, error) {
 	for i := range res.Attrs {
 		if a := &res.Attrs[i]; !isDir(a) {
 			vol.depend(a.Ino, read|exclusive)
-			if err := vol.report(a.Ino); err != nil {
+			if err := vol.report(a.Ino, true); err != nil {
 				return *a, err
 			}
 			if e := vol.edits[a.Ino]; e&writtenLast != 0 {
@@ -163,7 +168,7 @@ func (vol *volume) apply(op meta.Op) (meta.Attr, error) {
 	case a.Nlink > 0:
 		vol.mark(a.Ino, edited)
 		vol.record(op)
-		err = vol.report(a.Ino)
+		err = vol.report(a.Ino, true)
 	}
 	return a, err
 }

@@ -157,11 +157,11 @@ func (t *Tree) used(ctx context.Context, req vfs.Request, j *job, ino ids.Inode,
 }
 
 // Used records a conflict on the logs that mark an inode in a transaction's view. xattr reads that view.
-func (t *Tree) Used(ctx context.Context, ino ids.Inode, xattr func(ids.Inode, string) ([]byte, error)) error {
+func (t *Tree) Used(ctx context.Context, ino ids.Inode, changed bool, xattr func(ids.Inode, string) ([]byte, error)) error {
 	mark, err := xattr(ino, markName)
 	if errs.Has(err, errs.NoData) {
 		return nil
-	} else if err != nil {
+	} else if err != nil || !changed && harmless(mark, wasOpened) {
 		return err
 	}
 	return t.report(ctx, ino, mark, nil, fmt.Sprintf("used by a transaction on node %v", t.cfg.Self))
@@ -170,7 +170,7 @@ func (t *Tree) Used(ctx context.Context, ino ids.Inode, xattr func(ids.Inode, st
 // unmarked reports whether it is known that no log is to be told of what j, which may be nil, does to an inode.
 func (t *Tree) unmarked(ino ids.Inode, j *job, how use) bool {
 	mark, known := t.client.KnownTag(ino, markName)
-	return known && (how == wasRead && marksOutput(mark) || len(t.untold(mark, ino, j)) == 0)
+	return known && (harmless(mark, how) || len(t.untold(mark, ino, j)) == 0)
 }
 
 // tellMarked tells those logs that the inode was used so.
@@ -178,7 +178,7 @@ func (t *Tree) tellMarked(ctx context.Context, ino ids.Inode, j *job, how use, w
 	mark, err := t.client.Tag(ctx, ino, markName)
 	if errs.Has(err, errs.NotFound) {
 		return nil
-	} else if err != nil || how == wasRead && marksOutput(mark) {
+	} else if err != nil || harmless(mark, how) {
 		return err
 	}
 	return t.report(ctx, ino, mark, j, string(how)+" "+where)

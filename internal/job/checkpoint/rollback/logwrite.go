@@ -209,7 +209,7 @@ func (n *noting) touch(a *meta.Attr, s span) error {
 		return nil
 	}
 	appends, err := n.isOutput(n.ctx, a)
-	if appends = appends && s.from >= min(s.to, a.Size); appends {
+	if appends = appends && s == (span{}); appends {
 		err = n.markOutput(a)
 	}
 	if err != nil {

@@ -20,8 +20,8 @@ type Held struct {
 	Path string // from the tree's root, with a slash first
 	// Exact says that the job counts on its content: it writes it, or has it mapped.
 	Exact bool
-	// WriteOnly says that it neither reads nor maps it.
-	WriteOnly bool
+	// AppendOnly says that it has it open only with O_WRONLY and O_APPEND.
+	AppendOnly bool
 }
 
 // Hold notes in a new log what its job holds. That stands still, or does not run yet.
@@ -34,7 +34,7 @@ func (t *Tree) Hold(ctx context.Context, log ids.Inode, held []Held) error {
 		e := entry{Kind: kindHeld, Ino: h.Ino, Path: h.Path}
 		a, err := t.direct.Stat(ctx, h.Ino)
 		output := false
-		if err == nil && h.WriteOnly {
+		if err == nil && h.AppendOnly {
 			output, err = t.isOutput(ctx, &a)
 		}
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -30,6 +31,11 @@ func sharedName(ino ids.Inode) string {
 }
 
 func marksOutput(mark []byte) bool { return len(mark)%8 == 1 }
+
+// harmless reports whether a use of an inode with this mark concerns no log.
+func harmless(mark []byte, how use) bool {
+	return marksOutput(mark) && (how == wasRead || how == wasOpened)
+}
 
 // launching reports whether a thread is opening the files of a queued job. What it creates is not logged, because
 // other tasks may use the same files and directories.
@@ -90,7 +96,8 @@ func (p *plan) compareOutputs() error {
 		case err != nil:
 			return err
 		case why == "":
-		case len(x.pieces) > 0: // the job has also overwritten or removed the file
+		case len(x.pieces) > 0, // the job has also overwritten or removed the file, or could overwrite the other's bytes
+			slices.ContainsFunc(p.held, func(h entry) bool { return h.Ino == x.Ino && h.Attr != nil }):
 			p.doubts("%s", why)
 		default:
 			p.shared[x.Ino] = true

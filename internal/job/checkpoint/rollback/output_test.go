@@ -17,7 +17,8 @@ func TestOutputFiles(t *testing.T) {
 		{before: "echo other >>out", after: "cat out", want: "early\nother\n"},
 		{after: "echo other >>out", want: "early\nlate\nother\n"},
 		{after: "echo other >>out", job: "echo later >>out", want: "early\nlate\nother\nlater\n"},
-		{after: "echo other >>out", job: ": >out", doubt: "out was opened on node NODE by user 0"},
+		{after: "echo other >>out", job: ": >out", doubt: "out was changed on node NODE by user 0"},
+		{after: ": >>out", want: "early\n"},
 		{after: "cat data", doubt: "data was read on node NODE by user 0"},
 	} {
 		for _, n := range []*node{w.a, w.b} {
@@ -26,7 +27,7 @@ func TestOutputFiles(t *testing.T) {
 			first := job.follow("/")
 			job.do("launch %s%s/out echo early", job.dir, dir)
 			out, log := w.a.ino(dir+"/out"), job.follow("/v")
-			w.ok(w.a.Hold(w.ctx, log, []Held{{Ino: out, Path: dir + "/out", Exact: true, WriteOnly: true}}))
+			w.ok(w.a.Hold(w.ctx, log, []Held{{Ino: out, Path: dir + "/out", Exact: true, AppendOnly: true}}))
 			other.sh("cd ." + dir + "; :; " + c.before)
 			job.sh("cd ." + dir + "; echo late >>out; echo late >>data")
 			other.sh("cd ." + dir + "; " + c.after)
@@ -58,4 +59,24 @@ func TestTasksShareAnOutputFile(t *testing.T) {
 		task.putBack(logs[i], false)
 	}
 	w.same(w.a.content(w.a.ino("/new/out")), "0\n1\n2\n")
+}
+
+// The tag of an output file outlasts its job. A later job that writes at offsets must not run over another writer's bytes.
+func TestFormerOutputFile(t *testing.T) {
+	w := newWorld(t)
+	w.a.mount()
+	w.b.mount()
+	earlier := w.a.process()
+	earlier.follow("/")
+	for name, writes := range map[string]string{"offsets": "echo late 1<>offsets", "both": "echo late >>both"} {
+		earlier.do("launch %s/%s true", earlier.dir, name)
+		job := w.a.process()
+		log := job.follow("/")
+		w.ok(w.a.Hold(w.ctx, log, []Held{{Ino: w.a.ino(name), Path: "/" + name, Exact: true}}))
+		job.sh(writes)
+		w.b.process().sh("echo other >>" + name)
+		if doubt := w.b.look(log).Doubt; !strings.HasPrefix(doubt, "/unum/"+name+" was ") {
+			t.Errorf("%s: %q", name, doubt)
+		}
+	}
 }

@@ -168,6 +168,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	case inTree && format != unix.S_IFIFO:
 		f.Place = Tree
 		if fd >= 0 {
+			f.Overwrites = f.Write && !appends(p, fd)
 			s.Open = append(s.Open, handoff.Descriptor{PID: p.pid, FD: fd, Ino: ids.Inode(f.Ino)})
 		}
 	case !f.Nameless && f.isSSSDCache():
@@ -205,6 +206,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	if i, ok := s.seen[key]; ok {
 		s.Files[i].Read = s.Files[i].Read || f.Read
 		s.Files[i].Write = s.Files[i].Write || f.Write
+		s.Files[i].Overwrites = s.Files[i].Overwrites || f.Overwrites
 		s.Files[i].Mapped = s.Files[i].Mapped || f.Mapped
 		s.Files[i].Relinked = s.Files[i].Relinked || f.Relinked
 		return nil
@@ -238,6 +240,12 @@ func (s *surveyor) onDisk(path string) bool {
 func locks(p *process, fd int) bool {
 	b, _ := os.ReadFile(p.path("fdinfo/" + strconv.Itoa(fd)))
 	return strings.Contains(string(b), "\nlock:")
+}
+
+func appends(p *process, fd int) bool {
+	words := procinfo.Status(p.read("fdinfo/" + strconv.Itoa(fd))).Words("flags")
+	flags, _ := strconv.ParseUint(strings.Join(words, ""), 8, 32)
+	return flags&unix.O_APPEND != 0
 }
 
 // access returns what a file was opened for, which the mode of its link tells.

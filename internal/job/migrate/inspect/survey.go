@@ -43,6 +43,8 @@ type File struct {
 	Changed  int64  `cbor:"16,keyasint,omitempty"` // the change time of a Disk's file, whose inode number differs between nodes
 	Source   []byte `cbor:"17,keyasint,omitempty"` // its path in the shared file system, if Path leads through a bind mount
 
+	Overwrites bool `cbor:"18,keyasint,omitempty"` // a descriptor writes to it without O_APPEND; only for a Tree's file
+
 	Via     string `cbor:"-"` // a link in /proc that leads to it
 	version version
 }
