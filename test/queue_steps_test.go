@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // stepsOf is a script that prints the state and exit code of a job and of each of its steps.
@@ -53,6 +54,15 @@ func TestSteps(t *testing.T) {
 		c.qUntil("n3", "grep . heard*", "heard:USR1\nheard0:USR1\nheard1:USR1")
 		c.qFails("n3", "scancel "+id+".7", 1, "no step 7")
 		c.qWant("n3", "scancel "+id+".1; unum wait "+id+"; "+stepsOf(id), "|COMPLETED|0:0 .batch|COMPLETED|0:0 .0|FAILED|1:0 .1|CANCELLED|0:9")
+	})
+	t.Run("a step moves with its job", func(t *testing.T) {
+		testenv.CRIU(t, criu.Find)
+		c := c.in(t)
+		id := c.q("n1", `sbatch --parsable -n2 --wrap 'srun sh -c "exec ./task m\$SLURM_PROCID"; srun true'`)
+		c.qUntil("n1", "ls upm*", "upm0\nupm1")
+		c.q("n1", "unum migrate "+id+" --to $(echo n1 n2 | sed \"s/$(squeue -h -j "+id+" -o %N)//\" | awk '{print $1}'); scancel -s USR1 "+id)
+		c.qUntil("n1", "cat heardm*", "USR1\nUSR1")
+		c.qWant("n1", "scancel "+id+".0; unum wait "+id+"; "+stepsOf(id), "|COMPLETED|0:0 .batch|COMPLETED|0:0 .0|CANCELLED|0:9 .1|COMPLETED|0:0")
 	})
 	t.Run("interactive", func(t *testing.T) {
 		c, user := c.in(t), asUser(1001)

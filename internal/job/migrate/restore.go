@@ -210,6 +210,9 @@ func (s *Restore) unpack(ctx context.Context) (map[string]int, error) {
 			return nil, err
 		}
 	}
+	if err := s.images.ReplaceExecutable("unum-core"); err != nil { // srun
+		return nil, err
+	}
 	keys := map[string]int{}
 	for fd, ino := range s.pack.Pipes {
 		if ino != 0 {

@@ -134,7 +134,7 @@ func (s *surveyor) surroundings(j Job, program *process) error {
 		s.spaces["mnt"] = "the shim's"
 	}
 	groups, _ := os.ReadFile(shim.path("cgroup"))
-	s.Groups = strings.Fields(string(groups))
+	s.Groups = strings.Fields(strings.ReplaceAll(string(groups), ".init\n", "\n")) // the shim of a job with limits is in a sibling group
 	table, err := procinfo.Mounts(program.path("mountinfo"))
 	if err != nil {
 		return errs.E(errs.NotFound, "", "", "the job is exiting")
