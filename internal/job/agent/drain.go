@@ -191,7 +191,9 @@ func (d *draining) look(ctx context.Context) error {
 	}
 	var holders []ids.Job
 	for _, r := range allocations { // the job stands for its steps
-		list.Jobs = slices.DeleteFunc(list.Jobs, func(j proto.JobInfo) bool { return j.Record.Local.Allocation == r.ID })
+		list.Jobs = slices.DeleteFunc(list.Jobs, func(j proto.JobInfo) bool {
+			return j.Record.Local.Allocation == r.ID && j.Record.Spec.UID == r.Spec.UID
+		})
 		if r.Node != d.Node && !slices.ContainsFunc(list.Jobs, func(j proto.JobInfo) bool { return j.Record.ID == r.ID }) {
 			list.Jobs, holders = append(list.Jobs, proto.JobInfo{Record: r}), append(holders, r.ID)
 		}

@@ -2,6 +2,9 @@ package agent
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // codeTimeout is the exit code of a job whose time was up.
@@ -86,7 +90,10 @@ func (j *job) warn() {
 		return
 	}
 	target := proto.ToSteps
-	if b.ScriptOnly {
+	switch {
+	case !b.ScriptOnly && !b.Slurm && slices.ContainsFunc(procinfo.Children(j.task.PID()), isShellWithChildren):
+		target = proto.ToTasks // only Slurm's jobs have steps
+	case b.ScriptOnly || !b.Slurm:
 		target = proto.ToScript
 	}
 	err := j.signalSome(proto.SignalReq{Signal: b.Signal, Target: target})
@@ -96,10 +103,20 @@ func (j *job) warn() {
 	j.saveChange()
 }
 
+// isShellWithChildren reports whether a process is a shell that waits for commands, and would die of their signal.
+func isShellWithChildren(pid int) bool {
+	exe, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
+	name := filepath.Base(strings.TrimSuffix(exe, " (deleted)"))
+	return slices.Contains([]string{"sh", "bash", "dash", "zsh", "ksh", "ksh93", "mksh", "csh", "bsd-csh", "tcsh", "fish", "busybox"}, name) && len(procinfo.Children(pid)) > 0
+}
+
 // expire terminates a job whose time is up.
 func (j *job) expire() {
 	if !j.lapsed() { // otherwise extendLease sets the alarm again
-		j.terminate(j.overTime())
+		j.mu.Lock()
+		why := j.overTime()
+		j.mu.Unlock()
+		j.terminate(why)
 	}
 }
 
@@ -188,7 +205,7 @@ func (j *job) blameMemory(e *proto.Ending) {
 		e.Text = ""
 	case e.Signal == int(unix.SIGKILL):
 		text = e.Cause(j.m.cfg.Self.String())
-	case j.queued && e.Code == 0 && e.Signal == 0:
+	case (j.queued || j.l.Allocation != 0) && e.Code == 0 && e.Signal == 0:
 		e.Code = jobapi.CodeSignal + int(unix.SIGKILL)
 	}
 	e.Text = strings.TrimSuffix(text+"; "+e.Text, "; ")

@@ -49,6 +49,11 @@ func (r *run) joinAllocation(ctx context.Context, peer socket.Cred) (leave func(
 		return func() {}
 	}
 	here := r.h.cfg.Here
+	for pause := RetryPauses(); r.ask.Again != nil; { // a restarted daemon may not have adopted the job yet
+		if _, err := here.enclosing(peer.PID); err == nil || !pause.Wait(ctx) {
+			break
+		}
+	}
 	j := cmp.Or(here.parent(r.l.Allocation), here.parent(r.l.Parent)) // the latter is a part itself
 	node, err := r.h.cfg.Resolve(r.ask.On)
 	if j == nil || err != nil || j.record().Spec.UID != r.l.UID {
@@ -132,13 +137,19 @@ func (j *job) withParts(e *proto.Ending) *proto.Ending {
 	return &sum
 }
 
+// owner returns the user in whose name the part is signalled. A caller that reattaches can name any job as its part.
+func (p *part) owner() uint32 { return p.of.record().Spec.UID }
+
 // signal signals the part's tasks.
 func (p *part) signal(rpc proto.RPC, r proto.SignalReq) error {
 	ctx, cancel := context.WithTimeout(context.Background(), proto.AskTimeout)
 	defer cancel()
-	_, err := rpc.Call(ctx, p.node, proto.MethodSignal, proto.SignalReq{Job: p.id, Signal: r.Signal, Target: proto.ToTasks, Grace: r.Grace}, nil, nil)
+	_, err := rpc.Call(ctx, p.node, proto.MethodSignal, proto.SignalReq{Job: p.id, UID: p.owner(), Signal: r.Signal, Target: proto.ToTasks, Grace: r.Grace}, nil, nil)
 	if errs.Has(err, errs.NotFound) || errs.Has(err, errs.Stale) || errs.Has(err, errs.NotSupported) { // it is starting or ending, or its node is older
-		unix.Kill(p.caller, unix.Signal(r.Signal))
+		// The caller may be gone, and its PID reused.
+		if w := p.of.worker(); w != nil && ancestors(p.caller)[w.task.PID()] {
+			unix.Kill(p.caller, unix.Signal(r.Signal))
+		}
 		return nil
 	}
 	if err != nil { // not Stale, after which the caller would repeat the signal for the other processes too
@@ -160,8 +171,10 @@ func (j *job) endParts() {
 	var wg sync.WaitGroup
 	for _, p := range parts {
 		wg.Go(func() { // after a failure, the part ends with its lease
-			j.m.cfg.RPC.Call(ctx, p.node, proto.MethodKill, proto.KillReq{Job: p.id, Signal: int(unix.SIGKILL)}, nil, nil)
-			j.m.cfg.RPC.Call(ctx, p.node, proto.MethodWait, proto.WaitReq{Job: p.id}, nil, nil)
+			_, err := j.m.cfg.RPC.Call(ctx, p.node, proto.MethodKill, proto.KillReq{Job: p.id, UID: p.owner(), Signal: int(unix.SIGKILL)}, nil, nil)
+			if !errs.Has(err, errs.Permission) {
+				j.m.cfg.RPC.Call(ctx, p.node, proto.MethodWait, proto.WaitReq{Job: p.id}, nil, nil)
+			}
 		})
 	}
 	wg.Wait()

@@ -219,6 +219,11 @@ func (s peerServer) handleKill(ctx context.Context, from ids.Node, req, data []b
 		j.signalled = true
 		j.mu.Unlock()
 	}
+	if r.Signal != int(syscall.SIGKILL) { // the program of an interactive job only holds the allocation
+		if j = j.worker(); j == nil {
+			return nil, nil, errNoSession(r.Job)
+		}
+	}
 	return nil, nil, j.signal(r.Signal)
 }
 

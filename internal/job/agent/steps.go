@@ -63,6 +63,8 @@ func (h *Home) serveStep(_ context.Context, c *socket.Conn, req []byte) error {
 	switch {
 	case j == nil:
 		return err
+	case c.Peer.UID != 0 && c.Peer.UID != j.record().Spec.UID: // the caller's PID may have been reused
+		return nil
 	case !j.move.Idle(): // the record that goes with its processes may have been taken already
 		return errs.E(errs.Stale, "", "", "job %d is being moved or checkpointed", j.l.Job)
 	case r.Step.State < jobstate.StepRunning || r.Step.State > jobstate.StepOutOfMemory:

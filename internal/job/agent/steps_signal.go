@@ -72,11 +72,17 @@ func (j *job) signalSome(r proto.SignalReq) error {
 // errNoProcesses says that a job's driver does not list its processes, so the signal goes to the job as a whole.
 var errNoProcesses = errors.New("the job has no separate processes")
 
+func errNoSession(id ids.Job) error {
+	return errs.E(errs.Stale, "", "", "the command of job %d has not reattached yet", id)
+}
+
 // selected returns the processes and the parts that a signal is for, and notes what it means for them. j.steps.mu is held.
 func (j *job) selected(r *proto.SignalReq) (pids []int, parts []*part, err error) {
 	t := &j.steps
 	task := j.adoptSteps()
-	if task == nil {
+	if j.worker() == nil && r.Grace == 0 && r.Signal != int(unix.SIGKILL) {
+		return nil, nil, errNoSession(j.l.Job)
+	} else if task == nil {
 		return nil, nil, errNoProcesses
 	}
 	if r.Grace > 0 {
@@ -88,7 +94,7 @@ func (j *job) selected(r *proto.SignalReq) (pids []int, parts []*part, err error
 	case proto.ToTasks: // before there are any, the first process keeps the signal for them
 		return all[min(max(len(all)-1, 0), 1):], nil, nil
 	case proto.ToAll:
-		pids = t.withoutSteps(all, r.Signal == int(unix.SIGKILL))
+		pids = t.withoutSteps(all, r.Signal == int(unix.SIGKILL) || r.Signal == int(unix.SIGCONT))
 	case proto.ToStep:
 		if live := t.live[r.Step]; live == nil || live.ended {
 			return nil, nil, errs.E(errs.NotFound, "", "", "job %d has no step %d that runs", j.l.Job, r.Step)

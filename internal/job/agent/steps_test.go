@@ -183,6 +183,48 @@ func TestStepOutOfMemoryFailsItsJob(t *testing.T) {
 	}
 }
 
+// The shell starts the filter as a child of the process that becomes srun. It is no part of the step.
+func TestFilterOutlivesItsStep(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	q := newGang(t, `bash -c 'exec srun -n1 echo result > >(cat >filtered; : >finished)'; until [ -e finished ]; do sleep 0.02; done`)
+	q.follow(queuestate.Run)
+	if r := q.end(); r.ExitCode() != 0 || q.file("filtered") != "result\n" {
+		t.Errorf("%+v; the filter wrote %q", r, q.file("filtered"))
+	}
+}
+
+// A caller that reattaches can name another user's job as its part.
+func TestPartsAreSignalledAsTheirUser(t *testing.T) {
+	q := newQueuedTask(t, idleScript)
+	victim := q.start()
+	other := &job{m: victim.m}
+	other.rec.Spec.UID = victim.record().Spec.UID + 1
+	p := &part{of: other, id: q.Job, node: victim.m.cfg.Self}
+	other.steps.parts = []*part{p}
+	if err := p.signal(victim.m.cfg.RPC, proto.SignalReq{Signal: int(syscall.SIGKILL)}); err == nil {
+		t.Error("the signal was accepted")
+	}
+	if other.endParts(); closed(victim.over) {
+		t.Errorf("the job has ended: %+v", victim.record())
+	}
+}
+
+// Without Slurm's variables there are no steps, so the commands of a script get the warning.
+func TestWarningWithoutSteps(t *testing.T) {
+	q := newQueuedTask(t, `sh -c 'trap "echo warned >heard; exit" USR2; : >up; while :; do sleep 0.02; done'; true`)
+	q.sub.Request.Time, q.launch.Batch = int64(time.Hour), &proto.Batch{Signal: int(syscall.SIGUSR2), Before: int64(time.Minute)}
+	q.follow(queuestate.Run)
+	q.await("up")
+	j := q.only()
+	j.mu.Lock()
+	j.timeout = clock.Now().Add(time.Minute)
+	j.setAlarms()
+	j.mu.Unlock()
+	if r := q.end(); r.ExitCode() != 0 || q.file("heard") != "warned\n" {
+		t.Errorf("%+v, heard %q", r, q.file("heard"))
+	}
+}
+
 // The step outlives a daemon. Its task's child leaves the process group, and its parent.
 func TestKilledSrunTakesItsProcessesAlong(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Queue)

@@ -234,7 +234,7 @@ type Batch interface {
 	Processes() []int
 	// Linger lets the other processes outlive the program by up to limit. Wait then waits for them too.
 	Linger(limit time.Duration) error
-	// Enclose returns a step of the task. If the step is new, a process and its descendants become its members.
+	// Enclose returns a step of the task. If the step is new, a process becomes a member, with the process groups that it has started.
 	// A PID of 0 names no process.
 	Enclose(step uint32, pid int) (Step, error)
 }

@@ -130,6 +130,9 @@ func (g *group) breaksMPI(m *member) bool {
 	if m.name != "" || g.meeting == "" || os.Getenv("UNUM_JOB") == "" {
 		return m.joined.Load()
 	}
+	if slices.ContainsFunc(g.members, func(other *member) bool { return other.joined.Load() }) { // a part that is killed announces nothing
+		return true
+	}
 	notes, _ := g.gather(abortSuffix, jobapi.Gather{Count: 1, Peek: true})
 	return len(notes) > 0
 }

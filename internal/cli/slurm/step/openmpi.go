@@ -21,18 +21,31 @@ import (
 // rankVariable describes the step to serveRank. mpirun would interpret some arguments, such as a colon.
 const rankVariable = "UNUM_STEP"
 
-// linksOpenMPI reports whether a program itself links Open MPI. It cannot see through a script.
-func linksOpenMPI(name string) bool {
+// linkedMPI returns the way that a program's MPI library needs, or AnyMPI if it links none that is known.
+func linkedMPI(name string) MPI {
 	program, _ := findProgram(name)
 	f, err := elf.Open(program)
 	if err != nil {
-		return false
+		return AnyMPI
 	}
 	defer f.Close()
 	libraries, _ := f.ImportedLibraries()
-	return slices.ContainsFunc(libraries, func(l string) bool { // libmpi.so.12 is MPICH's
-		return l == "libmpi.so.40" || l == "libmpi.so.20" || strings.HasPrefix(l, "libmpi_mpifh.") || strings.HasPrefix(l, "libmpi_usempi")
-	})
+	return mpiOf(libraries)
+}
+
+func mpiOf(libraries []string) MPI {
+	links := func(prefixes ...string) bool {
+		return slices.ContainsFunc(libraries, func(l string) bool {
+			return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(l, p) })
+		})
+	}
+	switch {
+	case links("libmpi.so.40", "libmpi.so.20", "libmpi_mpifh.", "libmpi_usempi"):
+		return OpenMPI
+	case links("libmpi.so.12", "libmpich", "libmpifort."):
+		return PMI
+	}
+	return AnyMPI
 }
 
 // addMpirun adds the mpirun that starts all parts.

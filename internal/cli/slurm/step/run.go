@@ -34,11 +34,11 @@ func (a *Allocation) Run(r Request, command []string, signals <-chan os.Signal) 
 	if task, single := r.reader(); single && (task < 0 || task >= s.tasks) {
 		return 0, fmt.Errorf("--input: the step has no task %d", task)
 	}
-	switch {
-	case r.MPI != AnyMPI:
-	case linksOpenMPI(command[0]):
-		r.MPI = OpenMPI
-	case s.tasks > 1:
+	switch linked := linkedMPI(command[0]); {
+	case r.MPI == NoMPI:
+	case linked != AnyMPI: // under the other library's launcher, each task would run alone and succeed
+		r.MPI = linked
+	case r.MPI == AnyMPI && s.tasks > 1:
 		r.MPI = PMI
 	}
 	if r.MPI == OpenMPI && r.Terminal {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -85,10 +86,16 @@ func (t *task) Enclose(step uint32, pid int) (driver.Step, error) {
 		return g, nil
 	}
 	// A process moves before its children are listed, so those that it starts later are born inside.
-	for next := []int{pid}; len(next) > 0; next = append(next[1:], procinfo.Children(next[0])...) {
-		if err := g.dir.Write("cgroup.procs", strconv.Itoa(next[0])); err != nil && next[0] == pid {
-			return nil, errors.Join(err, os.Remove(string(g.dir)))
-		}
+	if err := g.dir.Write("cgroup.procs", strconv.Itoa(pid)); err != nil {
+		return nil, errors.Join(err, os.Remove(string(g.dir)))
+	}
+	// Tasks lead process groups. Other children are the shell's, such as gzip in "srun prog > >(gzip)", and outlive the step.
+	next := slices.DeleteFunc(procinfo.Children(pid), func(child int) bool {
+		leader, _ := syscall.Getpgid(child)
+		return leader != child
+	})
+	for ; len(next) > 0; next = append(next[1:], procinfo.Children(next[0])...) {
+		g.dir.Write("cgroup.procs", strconv.Itoa(next[0])) // it may have ended
 	}
 	return g, nil
 }
