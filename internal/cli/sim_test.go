@@ -74,8 +74,12 @@ func TestSim(t *testing.T) {
 
 // What explain leaves out it says, and --job and --json show it.
 func TestSimExplain(t *testing.T) {
-	out, err := said(t, "sim", "explain", "--scenario", "1")
-	if n := strings.Count(string(out), "\npolicy unum"); err != nil || n != maxDecisions || !strings.Contains(string(out), "Not listed: 3 of 6 nodes; n") {
+	out, err := said(t, "sim", "explain", "--preset", "machines-100", "--job", "0")
+	if err != nil || !strings.Contains(string(out), "Not listed: 93 of 100 nodes") {
+		t.Errorf("%v: %s", err, out)
+	}
+	out, err = said(t, "sim", "explain", "--scenario", "1")
+	if n := strings.Count(string(out), "\npolicy unum"); err != nil || n != maxDecisions {
 		t.Fatalf("%v, %d decisions in\n%s", err, n, out)
 	}
 	var more int
