@@ -98,7 +98,7 @@ func TestMPIUnderSrun(t *testing.T) {
 			c.qWant("n1", "srun -Q -N2 -n3"+program+" </dev/null"+hostsInOrder, "0 0 host1 3\n1 1 host1 3\n2 2 host2 3")
 			c.qWant("n1", "srun -Q -l"+program+" : </dev/null"+hostsInOrder, "0: 0 0 host1 0")
 			c.qFails("n1", "srun -Q -N2"+program+" abort </dev/null", 7)
-			c.qWant("n1", "srun -Q -N2"+program+" crash </dev/null 2>/dev/null || echo failed", "failed")
+			c.qWant("n1", "srun -Q -N2"+program+" crash </dev/null >/dev/null 2>&1 || echo failed", "failed") // UCX reports a lost peer on stdout
 			id := c.q("n1", "sbatch --parsable -N2 --wrap 'srun -o "+mpi+".%t"+program+" signal'")
 			c.qUntil("n1", "cat "+mpi+".?", "ready\nready")
 			c.qWant("n1", "scancel -s USR1 "+id+"; scancel -s USR2 "+id+"; unum wait "+id+"; grep -h heard "+mpi+".?", "heard 1\nheard 1")
