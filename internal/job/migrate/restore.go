@@ -62,7 +62,7 @@ func (m *Service) check(ctx context.Context, p *Proposal, prudent bool) (f fit, 
 	if err := proto.CheckProcessor(&p.Record); err != nil {
 		return f, err
 	}
-	if err := p.Holds.Fits(); err != nil {
+	if err := p.Holds.Fits(p.Record.Local.Limits.Bind); err != nil {
 		return f, err
 	}
 	if f.groups, err = m.checkIDs(ctx, p); err != nil {
@@ -181,6 +181,9 @@ func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) e
 	holds, err := inspect.Take(s.job, true)
 	if err == nil {
 		err = holds.Same(&p.Holds)
+	}
+	if err == nil && s.j.Record().Local.Limits.Bind {
+		err = p.Holds.Repin(s.job.Shim)
 	}
 	if err == nil {
 		err = holds.Reinstate(&p.Holds, s.images.ProtectionKeys)

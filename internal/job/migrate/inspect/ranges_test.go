@@ -63,13 +63,28 @@ func FuzzParse(f *testing.F) {
 
 func TestFits(t *testing.T) {
 	here := processOf(os.Getpid()).line("Cpus_allowed_list")
-	must(t, (&Survey{Settings: []Settings{{CPUs: here}, {MemoryPolicy: "local"}}}).Fits())
+	must(t, (&Survey{Settings: []Settings{{CPUs: here}, {MemoryPolicy: "local"}}}).Fits(false))
+	must(t, (&Survey{Settings: []Settings{{CPUs: "1023"}}}).Fits(true))
 	for set, want := range map[Settings]string{
 		{TID: 7, CPUs: "1023"}:              "pid 7 is bound to the processors 1023, and this node has only " + here,
 		{TID: 7, MemoryPolicy: "bind:1023"}: "pid 7 is bound to the memory nodes 1023",
 	} {
-		if err := (&Survey{Settings: []Settings{set}}).Fits(); !errs.Has(err, errs.NotSupported) || !strings.HasPrefix(err.Error(), want) {
+		if err := (&Survey{Settings: []Settings{set}}).Fits(false); !errs.Has(err, errs.NotSupported) || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("%+v: %v", set, err)
+		}
+	}
+}
+
+func TestRepin(t *testing.T) {
+	for allowed, want := range map[string]string{"0-15": "4||6-7|4", "0-1,9": "0||1,9|0", "6-8": "6||7,8|6", "2-3": "2||3,2|2"} {
+		s := &Survey{Settings: []Settings{{CPUs: "4"}, {}, {CPUs: "6-7"}, {CPUs: "4"}}}
+		must(t, s.repin(allowed))
+		var got []string
+		for _, set := range s.Settings {
+			got = append(got, set.CPUs)
+		}
+		if strings.Join(got, "|") != want {
+			t.Errorf("on %s: %q, want %s", allowed, got, want)
 		}
 	}
 }

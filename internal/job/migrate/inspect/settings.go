@@ -134,10 +134,61 @@ func (m mask) within(all mask) bool {
 	return true
 }
 
-// Fits returns nil if this node has the processors and memory nodes to which the job has bound itself.
-func (s *Survey) Fits() error {
+// numbers lists the members of a mask.
+func (m mask) numbers() (list []int) {
+	for n := range maxListed {
+		if m[n/64]&(1<<(n%64)) != 0 {
+			list = append(list, n)
+		}
+	}
+	return list
+}
+
+// Repin translates the threads' affinities to the processors of a shim, for a job to which each node assigns its own.
+// Threads that were pinned to different processors stay so, if there are enough.
+func (s *Survey) Repin(shim int) error {
+	return s.repin(processOf(shim).line("Cpus_allowed_list"))
+}
+
+func (s *Survey) repin(list string) error {
+	allowed, err := parseList(list)
+	if err != nil {
+		return err
+	}
+	var used mask
+	pins := map[*Settings]mask{}
+	for i := range s.Settings {
+		if set := &s.Settings[i]; set.CPUs != "" {
+			if pins[set], err = parseList(set.CPUs); err != nil {
+				return err
+			}
+			for w := range used {
+				used[w] |= pins[set][w]
+			}
+		}
+	}
+	if used.within(allowed) {
+		return nil
+	}
+	from, to := used.numbers(), allowed.numbers()
+	for set, pin := range pins {
+		var cpus []string
+		for _, cpu := range pin.numbers() {
+			cpus = append(cpus, strconv.Itoa(to[slices.Index(from, cpu)%len(to)]))
+		}
+		set.CPUs = strings.Join(cpus, ",")
+	}
+	return nil
+}
+
+// Fits returns nil if this node has the processors and memory nodes to which the job has bound itself. With repinned,
+// any processors will do.
+func (s *Survey) Fits(repinned bool) error {
 	self := processOf(os.Getpid())
 	for _, set := range s.Settings {
+		if repinned {
+			set.CPUs = ""
+		}
 		_, nodes, _ := strings.Cut(set.MemoryPolicy, ":")
 		for _, c := range [][3]string{{"processors", set.CPUs, self.line("Cpus_allowed_list")}, {"memory nodes", nodes, self.line("Mems_allowed_list")}} {
 			if c[1] == "" {
@@ -165,10 +216,8 @@ func (set *Settings) impose(t *process) error {
 		m, err := parseList(set.CPUs)
 		if err == nil {
 			var cpus unix.CPUSet
-			for n := range maxListed {
-				if m[n/64]&(1<<(n%64)) != 0 {
-					cpus.Set(n)
-				}
+			for _, n := range m.numbers() {
+				cpus.Set(n)
 			}
 			err = unix.SchedSetaffinity(t.pid, &cpus)
 		}
