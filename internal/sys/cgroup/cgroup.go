@@ -14,7 +14,7 @@ import (
 )
 
 // controllers are those that Make enables.
-var controllers = []string{"memory", "cpu", "pids"}
+var controllers = []string{"memory", "cpu", "pids", "cpuset"}
 
 // leaf is the child into which evacuate moves a group's own processes. Container runtimes know the name.
 const leaf = "init"
@@ -43,8 +43,12 @@ func Make(top, path string) error {
 // make every child a group for threads that takes no process.
 func delegate(dir string) error {
 	has, enabled := Dir(dir).Words("cgroup.controllers"), Dir(dir).Words("cgroup.subtree_control")
+	isRoot := Dir(dir).Read("cgroup.type") == ""
 	var want []string
 	for _, c := range controllers {
+		if c == "cpuset" && isRoot { // before Linux 6.2, that would reset the affinity of every process in a group
+			continue
+		}
 		if slices.Contains(has, c) && !slices.Contains(enabled, c) {
 			want = append(want, "+"+c)
 		}
@@ -52,7 +56,7 @@ func delegate(dir string) error {
 	if len(want) == 0 {
 		return nil
 	}
-	if isRoot := Dir(dir).Read("cgroup.type") == ""; !isRoot {
+	if !isRoot {
 		if err := evacuate(dir); err != nil {
 			return err
 		}

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -71,11 +73,24 @@ func TestDirReadsBothVersions(t *testing.T) {
 	}
 }
 
+func TestEffectiveCPUs(t *testing.T) {
+	for list, want := range map[string][]int{"0-2,8": {0, 1, 2, 8}, "1023-9999": {1023}, "": nil, "1,x": nil} {
+		var set unix.CPUSet
+		for _, cpu := range want {
+			set.Set(cpu)
+		}
+		if got := fake(t, files{"cpuset.cpus.effective": list}).EffectiveCPUs(); got != set {
+			t.Errorf("%q: %x", list, got)
+		}
+	}
+}
+
 func FuzzParse(f *testing.F) {
 	f.Add("3:cpu,cpuacct:/a\n0::/b\n")
 	f.Add("usage_usec 7\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		ParseMemberships(text)
+		parseCPUs(text)
 		if n, ok := field(text, "usage_usec"); !ok && n != 0 {
 			t.Errorf("a missing field is %d", n)
 		}

@@ -1,10 +1,14 @@
 package process
 
 import (
+	"cmp"
+	"errors"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -15,7 +19,8 @@ import (
 )
 
 // A bound task has processors of its own, by the CPU affinity of its shim. The program inherits that, also from a
-// restore, and a migration takes an affinity like the shim's for the node's and not for the job's.
+// restore, and a migration takes an affinity like the shim's for the node's and not for the job's. Where the
+// controller is available, a cpuset keeps the program from widening its affinity.
 
 // processors knows which tasks have which processors.
 type processors struct {
@@ -88,16 +93,43 @@ func (t *task) bind(l jobstate.Limits) {
 	}
 }
 
-// rebind chooses the processors of a bound task. Threads that have chosen their own keep them.
+// usable returns the processors that the node can give to the job of a group: the daemon's, within any cpuset that
+// an administrator has set for all jobs.
+func (g *cgroup) usable() unix.CPUSet {
+	all := affinity(os.Getpid())
+	dir := g.with(unified.Dir.HasCpuset)
+	if dir == "" {
+		return all
+	}
+	granted := unified.Dir(filepath.Dir(string(dir))).EffectiveCPUs()
+	both := all
+	for i := range both {
+		both[i] &= granted[i]
+	}
+	return cmp.Or(both, granted, all)
+}
+
+// rebind chooses the processors of a bound task. Threads that have chosen their own keep those that the task still has.
 func (t *task) rebind() {
 	proc, cg := t.parts()
-	n, all := int(t.bound.Load()), affinity(os.Getpid())
-	if n == 0 || proc == nil || cg.sharesProcessors(all.Count()) {
+	n := int(t.bound.Load())
+	if n == 0 || proc == nil {
+		return
+	}
+	all := cg.usable()
+	if cg.sharesProcessors(all.Count()) {
 		return
 	}
 	// The nodes of a lab share a machine, and should not all begin with its first processor.
 	old, set := affinity(proc.Pid), t.d.processors.take(t, n, all, int(t.d.cfg.Self-1)*n)
-	for round, changed := 0, old != set; changed && round < stopRounds; round++ { // a new thread inherits from its creator
+	if old == set {
+		return
+	}
+	if old != all { // the cpuset would refuse the new affinity
+		t.confine(proc.Pid, all)
+	}
+	defer t.confine(proc.Pid, set)
+	for round, changed := 0, true; changed && round < stopRounds; round++ { // a new thread inherits from its creator
 		changed = false
 		for _, pid := range append(t.programPIDs(), proc.Pid) {
 			for _, tid := range procinfo.Threads(pid) {
@@ -107,10 +139,64 @@ func (t *task) rebind() {
 	}
 }
 
+// confine sets the task's cpuset. A failure leaves it with the affinity alone.
+func (t *task) confine(shim int, set unix.CPUSet) {
+	dirs, err := t.cpusets(shim)
+	for _, dir := range dirs {
+		err = errors.Join(err, dir.Confine(cpusOf(&set)))
+	}
+	if err != nil && !errors.Is(err, unix.ESRCH) {
+		t.d.noCpuset.Do(func() { t.d.cfg.Log.Warn("cannot confine a job to its CPUs", "job", t.id, "err", err) })
+	}
+}
+
+// cpusets returns the groups that decide the processors of the task and its shim, and creates the missing ones.
+func (t *task) cpusets(shim int) ([]unified.Dir, error) {
+	_, cg := t.parts()
+	if dir := cg.with(unified.Dir.HasCpuset); dir != "" {
+		// Before Linux 6.2, the shim's move to its own group would reset its affinity.
+		if err := os.Mkdir(string(dir+shimSuffix), 0o755); err != nil && !errors.Is(err, os.ErrExist) {
+			return nil, err
+		}
+		return []unified.Dir{dir, dir + shimSuffix}, nil
+	}
+	c, name := t.d.cg, groupName(shim)
+	if c.cpuset == "" {
+		return nil, nil
+	}
+	dir := unified.Dir(filepath.Join(c.cpuset, name))
+	if slices.Contains(cg.fences, string(dir)) {
+		return []unified.Dir{dir}, nil
+	}
+	err := unified.Dir(c.cpuset).MakeCpuset(name)
+	if err != nil { // the first bound job, or the processors have changed
+		err = unified.Dir(strings.TrimSuffix(c.cpuset, c.base)).MakeCpuset(filepath.Join(c.base, name))
+	}
+	if err == nil {
+		err = dir.Write("cgroup.procs", strconv.Itoa(shim))
+	}
+	if err != nil {
+		os.Remove(string(dir))
+		return nil, err
+	}
+	t.addFence(string(dir))
+	for _, pid := range t.programPIDs() { // a suspended task that had all processors
+		_ = dir.Write("cgroup.procs", strconv.Itoa(pid)) // it may have ended
+	}
+	return []unified.Dir{dir}, nil
+}
+
+// addFence notes a group of cgroup.fences that the shim has joined.
+func (t *task) addFence(dir string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.cg = &cgroup{t.cg.dirs, append(slices.Clip(t.cg.fences), dir), t.cg.past}
+}
+
 // recoverBinding notes the processors that an earlier daemon has given the task.
 func (t *task) recoverBinding(shim int) {
-	set, all := affinity(shim), affinity(os.Getpid())
-	if set == all {
+	set, all := affinity(shim), t.cg.usable()
+	if set.Count() >= all.Count() {
 		return
 	}
 	if t.bound.Store(int32(set.Count())); !t.marked(suspendedFile) {

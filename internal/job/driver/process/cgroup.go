@@ -24,6 +24,8 @@ type cgroups struct {
 	// cpu is the base directory in a version 1 hierarchy that has only the cpu controller. Only jobs with limits join
 	// it, and it lies below the daemon's own group, so that they stay within that group's quota.
 	cpu string
+	// cpuset is the same for the cpuset controller, and only bound jobs join it.
+	cpuset string
 
 	top, base string // v2 is base below top, which is not ours
 }
@@ -45,6 +47,9 @@ func openCgroups(parent, base string) (*cgroups, error) {
 	for _, h := range all {
 		if h.Has("cpu") && !slices.ContainsFunc(v1Controllers, h.Has) {
 			c.cpu = filepath.Join(h.DirOf(unified.Memberships(os.Getpid())), base)
+		}
+		if h.Has("cpuset") && !h.Has("cpu") && !slices.ContainsFunc(v1Controllers, h.Has) {
+			c.cpuset = filepath.Join(h.DirOf(unified.Memberships(os.Getpid())), base)
 		}
 		if h.Unified || seen[h.Mount] || !slices.ContainsFunc(v1Controllers, h.Has) {
 			continue
@@ -90,13 +95,13 @@ func (c *cgroups) bases() []string {
 	return append(slices.Clip(c.v1), c.v2)
 }
 
-// allBases returns the base directories, and that for CPU limits, which may not exist.
+// allBases returns the base directories, and those that only some jobs join, which may not exist.
 func (c *cgroups) allBases() []string {
-	if c.cpu == "" {
-		return c.bases()
-	}
-	return append([]string{c.cpu}, c.bases()...)
+	return slices.DeleteFunc(slices.Concat([]string{c.cpu}, c.bases(), c.fenceBases()), func(dir string) bool { return dir == "" })
 }
+
+// fenceBases returns the base directories for cgroup.fences, or "" for a missing one.
+func (c *cgroups) fenceBases() []string { return []string{c.cpuset} }
 
 // close removes the base directories where nothing is left in them, and those
 // made on the way to them, which other nodes of this machine may use.
@@ -134,11 +139,13 @@ func (c *cgroups) sweep(keep map[string]bool) {
 // cgroup is one job's.
 type cgroup struct {
 	dirs []string
-	past time.Duration // processor time of the jobs before, of the same shim
+	// fences are version 1 groups that restrict where the job runs. They count nothing, and the shim stays in them.
+	fences []string
+	past   time.Duration // processor time of the jobs before, of the same shim
 }
 
 // next returns the cgroup for the shim's next job.
-func (g *cgroup) next() *cgroup { return &cgroup{g.dirs, g.past + g.cpu()} }
+func (g *cgroup) next() *cgroup { return &cgroup{g.dirs, g.fences, g.past + g.cpu()} }
 
 // make makes the groups of a job and puts pid into them.
 func (c *cgroups) make(name string, pid int) (*cgroup, error) {
@@ -178,7 +185,7 @@ func (c *cgroups) addCPU(g *cgroup, shim int) (*cgroup, error) {
 	if err := unified.Dir(d).Write("cgroup.procs", strconv.Itoa(shim)); err != nil {
 		return g, errors.Join(err, os.Remove(d))
 	}
-	return &cgroup{append([]string{d}, g.dirs...), g.past}, nil
+	return &cgroup{append([]string{d}, g.dirs...), g.fences, g.past}, nil
 }
 
 // find returns the groups into which an earlier daemon has put a shim.
@@ -189,7 +196,11 @@ func (c *cgroups) find(shim int, past time.Duration) *cgroup {
 		if was := strings.TrimSuffix(unified.Of(shim), shimSuffix); base == c.v2 && filepath.Base(was) == name {
 			d = filepath.Join(unified.Mount(), was) // only one of the two daemons may run under systemd
 		}
-		if exists(d) {
+		switch {
+		case !exists(d):
+		case slices.Contains(c.fenceBases(), base):
+			g.fences = append(g.fences, d)
+		default:
 			g.dirs = append(g.dirs, d)
 		}
 	}
@@ -326,7 +337,7 @@ const removeLimit = time.Second
 // still be leaving; the kernel says EBUSY until they have.
 func (g *cgroup) remove() error {
 	var problems error
-	for _, d := range slices.Concat(stepsIn(string(g.stepParent())), g.dirs, g.ofShim().dirs) {
+	for _, d := range slices.Concat(stepsIn(string(g.stepParent())), g.dirs, g.fences, g.ofShim().dirs) {
 		var err error
 		for wait := time.Millisecond; wait < removeLimit; wait *= 2 {
 			if err = os.Remove(d); err == nil || errors.Is(err, os.ErrNotExist) {

@@ -81,6 +81,8 @@ type Driver struct {
 	wg    sync.WaitGroup // background work
 	noCPU sync.Once      // warns that CPU limits are not enforced
 
+	noCpuset sync.Once // warns that a cpuset has failed
+
 	processors processors
 
 	mu       sync.Mutex       // guards what follows

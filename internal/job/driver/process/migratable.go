@@ -98,7 +98,7 @@ func (t *task) Expect(spec *driver.Spec, terminal int) error {
 
 func (t *task) Restored(program int, cpu time.Duration) {
 	t.mu.Lock()
-	t.program, t.cg = program, &cgroup{t.cg.dirs, t.cg.cpu() - cpu}
+	t.program, t.cg = program, &cgroup{t.cg.dirs, t.cg.fences, t.cg.cpu() - cpu}
 	t.mu.Unlock()
 	t.cg.followNice(program)
 }

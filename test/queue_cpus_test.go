@@ -1,0 +1,32 @@
+package test
+
+import (
+	"os"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
+)
+
+// A queued job that asks for all processors gets only its own: in its script, in its steps, and on its next node.
+func TestJobsKeepToTheirCPUs(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	testenv.CRIU(t, criu.Find)
+	_, v1 := os.Stat("/sys/fs/cgroup/cpuset/cpuset.cpus")
+	v2, _ := os.ReadFile("/sys/fs/cgroup/cgroup.subtree_control")
+	if runtime.NumCPU() < 2 || v1 != nil && !strings.Contains(string(v2), "cpuset") {
+		testenv.Missing(t, "needs two processors and the cpuset cgroup controller")
+	}
+	t.Parallel()
+	c := queueLab(t)
+	const widest = "taskset -c 0-1023 nproc"
+	c.qWant("n1", "srun -Q -N2 "+widest+" | xargs", "1 1")
+	id := c.q("n1", `sbatch --parsable -o seen --wrap '`+widest+`; until test -e go; do sleep 0.1; done; `+widest+`; srun `+widest+`'`)
+	c.qUntil("n1", "cat seen", "1")
+	to := c.q("n1", `echo n1 n2 | sed "s/$(squeue -h -j `+id+` -o %N)//" | awk '{print $1}'`)
+	c.q("n1", "unum migrate "+id+" --to "+to)
+	c.lab("restart", to)
+	c.qWant("n3", "touch go; unum wait "+id+"; xargs < seen", "1 1 1")
+}
