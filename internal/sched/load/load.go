@@ -83,6 +83,8 @@ type Config struct {
 	proc string // "/proc" but in tests
 	dev  string // "/dev" but in tests
 	nets string // "/sys/class/net" but in tests
+
+	speed func() float64 // cpuSpeed but in tests
 }
 
 // Meter measures this node. One goroutine may use it, except for Capacity.
@@ -98,7 +100,8 @@ type Meter struct {
 	samples  int
 	last     counters
 	lastRun  float64
-	cards    []string // network interfaces that count; nil: all
+	threaded map[int]time.Duration // CPU time by PID: only the threads of processes that compute are looked at
+	cards    []string              // network interfaces that count; nil: all
 	netMax   uint64
 	cpuLimit limit
 	memLimit limit
@@ -126,10 +129,13 @@ func New(cfg Config) *Meter {
 	if cfg.nets == "" {
 		cfg.nets = "/sys/class/net"
 	}
+	if cfg.speed == nil {
+		cfg.speed = cpuSpeed
+	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	m := &Meter{cfg: cfg, cpus: float64(runtime.NumCPU()), speed: cpuSpeed(), warned: map[string]bool{}}
+	m := &Meter{cfg: cfg, cpus: float64(runtime.NumCPU()), warned: map[string]bool{}}
 	m.proc = procinfo.NewMachine(cfg.proc, m.warn)
 	if cfg.Share == 0 {
 		m.group = findCgroup(cfg.proc)
@@ -160,6 +166,9 @@ func (m *Meter) Run(ctx context.Context, publish func(policy.Load)) error {
 func (m *Meter) Sample(now clock.Instant) policy.Load {
 	if m.samples%slowEvery == 0 {
 		m.slow()
+	}
+	if m.samples < slowEvery || m.samples%slowEvery == 0 { // a machine is busy while it starts, and seems slower
+		m.speed = max(m.speed, m.cfg.speed())
 	}
 	m.samples++
 	var own Usage
@@ -229,11 +238,15 @@ func (m *Meter) Sample(now clock.Instant) policy.Load {
 // processes adds up the usage of the visible processes. A child's time moves to its parent when it is
 // reaped, so the sum over living processes and their reaped children loses little.
 func (m *Meter) processes() (cpu time.Duration, running float64, memory uint64) {
-	self := os.Getpid()
+	self, before := os.Getpid(), m.threaded
+	m.threaded = map[int]time.Duration{}
 	m.proc.Processes(func(pid int, st procinfo.Stat) {
 		cpu += st.CPU
 		memory += min(st.RSS, 1<<40) * uint64(os.Getpagesize())
-		if st.State == 'R' && pid != self {
+		if st.Threads > 1 {
+			m.threaded[pid] = st.CPU
+		}
+		if pid != self && (st.State == 'R' || m.threaded[pid] > before[pid] && m.proc.Runs(pid)) {
 			running++
 		}
 	})

@@ -126,6 +126,35 @@ func TestSampleOfAShare(t *testing.T) {
 	}
 }
 
+// A program may compute in any of its threads.
+func TestShareCountsThreadedPrograms(t *testing.T) {
+	f := machine(t)
+	threaded := strings.Replace(pidStat, "20 0 1 0", "20 0 2 0", 1)
+	f.put("7/task/7/stat", threaded, 7, "S", 0, 1)
+	m := meter(f, Config{Share: 0.25}, 4)
+	for i, state := range []string{"R", "S"} {
+		f.put("7/stat", threaded, 7, "S", 100*(i+1), 1)
+		f.put("7/task/8/stat", threaded, 8, state, 0, 1)
+		if l := m.Sample(at(1000 * (i + 1))); l.Runnable != float64(1-i) {
+			t.Errorf("%g are runnable with a thread in state %s", l.Runnable, state)
+		}
+	}
+}
+
+// A disturbed measurement of the speed neither lasts nor replaces a good one.
+func TestSpeedIsTheBestSeen(t *testing.T) {
+	speed := 0.4
+	m := meter(machine(t), Config{speed: func() float64 { return speed }}, 1)
+	for _, speed = range []float64{0.4, 0.6, 0.3} {
+		for range slowEvery {
+			m.Sample(at(1000))
+		}
+	}
+	if got := m.Sample(at(2000)).Speed; got != 0.6 {
+		t.Errorf("speed %g, want 0.6", got)
+	}
+}
+
 func TestSampleUnderALimit(t *testing.T) {
 	for _, v2 := range []bool{false, true} {
 		f := machine(t)

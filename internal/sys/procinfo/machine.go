@@ -154,6 +154,18 @@ func (m *Machine) Processes(fn func(pid int, st Stat)) {
 	}
 }
 
+// Runs reports whether any thread of a process is running or ready to. Its Stat tells only of the main thread.
+func (m *Machine) Runs(pid int) bool {
+	dir := "/" + strconv.Itoa(pid) + "/task/"
+	threads, _ := numbered(m.root + dir) // none if it has exited
+	for _, tid := range threads {
+		if b, err := m.read(dir + strconv.Itoa(tid) + "/stat"); err == nil && parseStat(b).State == 'R' {
+			return true
+		}
+	}
+	return false
+}
+
 // decimal parses a number, and returns 0 for anything else.
 func decimal(b []byte) uint64 {
 	v, err := strconv.ParseUint(string(b), 10, 64)
