@@ -7,8 +7,10 @@ import (
 	"io"
 	"log"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -22,14 +24,18 @@ import (
 // period is that of the CPU quotas, in microseconds. It is short, so that a throttled daemon still answers in time.
 const period = 20_000
 
+// headroom is the bytes that a job asks for besides its data.
+const headroom = 64 << 20
+
 // cluster is a lab whose nodes have the CPU quotas of speeds, and report them as their CPUs.
 type cluster struct {
-	lab  *lab.Lab
-	unum string
+	lab        *lab.Lab
+	name, unum string
+	slurm      sync.Once
 }
 
 func openCluster(unum, name string) *cluster {
-	c := &cluster{unum: unum}
+	c := &cluster{name: name, unum: unum}
 	c.lab = must(lab.Open(name, lab.Hooks{Program: unum,
 		Daemon: func(n lab.Node) []string {
 			share := fmt.Sprint(speeds[n.Index-1] / float64(runtime.NumCPU()))
@@ -59,16 +65,23 @@ func limitCPU(group string, cpus float64) error {
 	return cgroup.Dir(filepath.Join(cgroup.Mount(), group)).Write("cpu.max", fmt.Sprint(quota, " ", period))
 }
 
+// asNobody prefixes jobs. A job of root's would take along whatever anybody has written to this machine's /tmp.
+var asNobody = []string{"setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"}
+
 // run runs unum on a node and returns its output.
 func (c *cluster) run(ctx context.Context, node string, args ...string) (string, error) {
 	argv := append([]string{c.unum}, args...)
-	if args[0] == "run" { // a job of root's would take along whatever anybody has written to this machine's /tmp
-		argv = append([]string{"setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"}, argv...)
+	if args[0] == "run" {
+		argv = slices.Concat(asNobody, argv)
 	}
+	return c.exec(ctx, node, argv)
+}
+
+func (c *cluster) exec(ctx context.Context, node string, argv []string) (string, error) {
 	var out, errOut strings.Builder
 	code, err := c.lab.Exec(ctx, node, lab.ExecOptions{Argv: argv, Dir: "/", Stdout: &out, Stderr: &errOut})
 	if err == nil && code != 0 {
-		err = fmt.Errorf("unum %s: exit code %d: %s", strings.Join(args, " "), code, &errOut)
+		err = fmt.Errorf("%s: exit code %d: %s", strings.Join(argv, " "), code, &errOut)
 	}
 	return out.String(), err
 }
@@ -76,14 +89,35 @@ func (c *cluster) run(ctx context.Context, node string, args ...string) (string,
 // do runs unum on the home of all jobs.
 func (c *cluster) do(args ...string) string { return must(c.run(context.Background(), "n1", args...)) }
 
-// play runs the workload, and returns its mean slowdown and the number of migrations. A job's time is that of its
-// unum run command.
-func (c *cluster) play(sc *schedsim.Scenario, w way) (slowdown float64, moves int) {
+// slurmNodes gives each node one job at a time, and makes Slurm prefer the faster ones.
+const slurmNodes = `NodeName=n1 CPUs=1 RealMemory=4000 Weight=1
+NodeName=n2 CPUs=1 RealMemory=4000 Weight=2
+NodeName=n3 CPUs=1 RealMemory=4000 Weight=3
+PartitionName=main Nodes=n[1-3] Default=YES State=UP
+`
+
+// prepare sets up a way of scheduling, and returns the command that runs a job in it.
+func (c *cluster) prepare(w way) []string {
+	if w.policy == "" {
+		c.slurm.Do(func() {
+			up := exec.Command("scripts/lab-slurm", c.name)
+			up.Stdin, up.Stderr = strings.NewReader(slurmNodes), os.Stderr
+			must(0, up.Run())
+		})
+		return []string{"env", "SLURM_CONF=/run/slurm/slurm.conf", "/usr/bin/srun", "--quiet"}
+	}
 	c.do("policy", "set", string(w.policy))
 	c.do("balance", map[bool]string{true: policy.BalanceOn, false: policy.BalanceOff}[w.moves])
 	if w.policy == policy.RoundRobin {
 		c.turnToFirst()
 	}
+	return []string{c.unum, "run"}
+}
+
+// play runs the workload, and returns its mean slowdown and the number of migrations. A job's time is that of its
+// unum run or srun command.
+func (c *cluster) play(sc *schedsim.Scenario, w way) (slowdown, moves float64) {
+	start := c.prepare(w)
 	time.Sleep(policy.StaleAfter) // the loads forget what ran before
 	before, self, began := c.moves(), must(os.Executable()), time.Now()
 	seconds := func(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
@@ -93,7 +127,8 @@ func (c *cluster) play(sc *schedsim.Scenario, w way) (slowdown float64, moves in
 		arrival := began.Add(seconds(j.At))
 		time.Sleep(time.Until(arrival))
 		wg.Go(func() {
-			c.do("run", self, "-burn", seconds(j.CPU).String())
+			must(c.exec(context.Background(), "n1", slices.Concat(asNobody, start,
+				[]string{"--mem", fmt.Sprint((j.Memory+headroom)>>20, "M"), self, "-burn", seconds(j.CPU).String(), "-fill", fmt.Sprint(j.Memory)})))
 			slowdowns[i] = time.Since(arrival).Seconds() / (j.CPU / speeds[0])
 		})
 	}
@@ -101,12 +136,22 @@ func (c *cluster) play(sc *schedsim.Scenario, w way) (slowdown float64, moves in
 	for _, s := range slowdowns {
 		slowdown += s / float64(len(slowdowns))
 	}
-	return slowdown, c.moves() - before
+	return slowdown, float64(c.moves() - before)
 }
 
-// timeMoves returns the mean seconds that a job's migration takes, over all pairs of nodes. The simulator gets that
-// as the cost of a move.
-func (c *cluster) timeMoves() float64 {
+// calibrate times one job on each node, and a job's migrations between all pairs of nodes.
+func (c *cluster) calibrate() calibration {
+	const probe = 4 // CPU seconds
+	measured := make([]float64, len(speeds))
+	var wg sync.WaitGroup
+	for i := range speeds {
+		wg.Go(func() {
+			began := time.Now()
+			c.do("run", "--on", fmt.Sprint("n", i+1), must(os.Executable()), "-burn", fmt.Sprint(probe, "s"))
+			measured[i] = probe / time.Since(began).Seconds()
+		})
+	}
+	wg.Wait()
 	job := strings.TrimSpace(c.do("run", "--detach", "--on", "n1", must(os.Executable()), "-burn", "1h"))
 	defer c.do("kill", "--signal", "KILL", job)
 	route := []string{"n2", "n3", "n1", "n3", "n2", "n1"}
@@ -116,7 +161,7 @@ func (c *cluster) timeMoves() float64 {
 		c.do("migrate", job, node)
 		total += time.Since(began)
 	}
-	return total.Seconds() / float64(len(route))
+	return calibration{measured, total.Seconds() / float64(len(route))}
 }
 
 // turnToFirst advances round robin until the next job goes to n1, as the simulator's first does.
