@@ -53,6 +53,45 @@ func TestBalanceDrawsJobToItsData(t *testing.T) {
 	c.qWant("n1", "touch read; unum wait "+kept+" "+swapped+"; echo $(unum logs "+kept+"; unum logs "+swapped+")", "1 2 1 2")
 }
 
+// TestBalanceJoinsJobsThatShareAFile has two jobs on different nodes take turns at a counter.
+func TestBalanceJoinsJobsThatShareAFile(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
+	c := balanceLab(t)
+	c.q("n1", `echo 0 > counter; cat > turns <<'END'
+exec 2>&1
+until [ -e enough ]; do
+	read -r n < counter
+	if [ $((n % 2)) = "$1" ]; then echo $((n + 1)) 1<> counter; echo "$n"; fi
+done
+END`)
+	free := c.q("n1", "unum drain n2 >/dev/null; unum run -d sh turns 1")
+	c.q("n1", "unum undrain n2")
+	fixed := c.q("n1", "unum run -d --on n2 sh turns 0")
+	c.lab("delay", "n2", "20ms")
+	c.q("n1", "unum balance on")
+	c.qUntil("n1", "unum why "+free+" | grep -c 'shares written files with n2'", "1")
+	c.wantWhy(free, "TALK", "to n2")
+	c.q("n1", "touch enough; unum wait "+fixed+" "+free)
+	c.qWant("n1", "(unum logs "+fixed+"; unum logs "+free+") | sort -n | awk '$1 != NR - 1' | wc -l", "0")
+}
+
+// TestBalanceJoinsJobsThatTalk has a job send requests over one connection to a server on another node.
+func TestBalanceJoinsJobsThatTalk(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
+	c := upLAN(t)
+	c.must("n1", "UNUM drain n2")
+	client := strings.TrimSpace(c.must("n1", `cd / && UNUM run -d --net bash -c 'until exec 3<> /dev/tcp/`+c.host(222)+`/7000; do sleep 0.1; done
+		until [ -e /unum/enough ]; do echo $((++n)) >&3; read -r back <&3; [ "$back" = $n ] || exit 1; done'`))
+	c.must("n1", "UNUM undrain n2")
+	c.lab("delay", "n2", "20ms") // first, because a connection remembers its shortest round trip
+	c.serve("n2", "--on n2 --net="+c.host(222))
+	c.must("n1", "UNUM balance on")
+	c.awaitReport("n1", "UNUM why "+client, "/s with n2")
+	c.must("n1", "touch /unum/enough && UNUM wait "+client)
+}
+
 // TestBalanceSubmitted crowds n1 with two submitted jobs. One moves without unum balance on.
 func TestBalanceSubmitted(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)

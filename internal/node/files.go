@@ -28,6 +28,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/sessionfs"
 	"github.com/unum-os/unum/internal/fs/snapshot"
 	"github.com/unum-os/unum/internal/fs/tx"
+	"github.com/unum-os/unum/internal/fs/waits"
 	"github.com/unum-os/unum/internal/gateway/procfs"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 	"github.com/unum-os/unum/internal/job/checkpoint/rollback"
@@ -76,6 +77,8 @@ type fileParts struct {
 	shared *sharefs.Service // the gateways' view
 
 	user *usermount.Service // only on a client node; see client_files.go
+
+	contention waits.Counter // for the balancer
 }
 
 // openFiles builds the block store, the file servers and the file system client.
@@ -134,7 +137,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	undo.add(f.kept.Close)
 	f.tree = client.NewTree(client.Config{Self: n.id, Peers: n.ep, Own: f.space.Configure, Memory: f.kept.Memory, Lost: f.kept.Lost,
 		Members: n.catalog.StorageNodes, Used: f.space.Used, Storing: f.layout.Writable, Log: n.part("fileclient"), Patience: n.filePatience,
-		SetAside: f.lostChanges.Keep, Evict: func(why string) { f.rollback.Lost(); n.job.manager.Evict(why) }}, n.catalog.FindVolume)
+		Contention: &f.contention, SetAside: f.lostChanges.Keep, Evict: func(why string) { f.rollback.Lost(); n.job.manager.Evict(why) }}, n.catalog.FindVolume)
 	f.direct = inproc.New(f.tree)
 	f.rollback = rollback.New(rollback.Config{Self: n.id, Venus: f.tree, Direct: f.direct, FS: cfg.FS, File: dir.Join(datadir.FileFollowed),
 		Mount: cfg.Mount, Entry: n.catalog.MountEntry, SetAside: f.lostChanges.Put, Log: n.part("rollback")})

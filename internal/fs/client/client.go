@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/fs/waits"
 )
 
 // Reserve is the space in bytes that writes leave free on every storage node, for logs and repair.
@@ -102,6 +103,8 @@ type Config struct {
 	SetAside func(lostfound.Rest, []lostfound.File)
 	// Evict ends the jobs that run here for other nodes and may be harmed, and returns when they have ended. It may be nil.
 	Evict func(why string)
+	// Contention counts how long programs wait for leases that other nodes hold. It may be nil.
+	Contention *waits.Counter
 
 	// Memory holds the state that the next process needs if this one is killed. It is nil if there is no
 	// successor.

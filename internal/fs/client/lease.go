@@ -8,6 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/client/inodestate"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -251,6 +252,7 @@ func (lh *leaseHolder) askLease(ctx context.Context, in *inode, q server.Acquire
 		q.Caller = k
 		return q
 	})
+	lh.countWait(ctx, r.Grant)
 	in.mu.Lock()
 	in.hold.Answered()
 	if now, _ := lh.sess.Current(); err == nil && now == s {
@@ -258,6 +260,16 @@ func (lh *leaseHolder) askLease(ctx context.Context, in *inode, q server.Acquire
 	}
 	in.changed()
 	return r, s, err
+}
+
+// countWait charges the time that a grant waited for another node to the program of ctx.
+func (lh *leaseHolder) countWait(ctx context.Context, g server.Grant) {
+	if g.Rival == 0 {
+		return
+	}
+	if program := opctx.Program(ctx).Origin; program != nil {
+		lh.cfg.Contention.Add(program.Thread(), g.Rival, 0, g.Waited)
+	}
 }
 
 // acquireForNames obtains a write lease for a local name change, and reports whether it can be used.

@@ -192,6 +192,8 @@ func (nc *nameCache) lookupRemote(ctx context.Context, req vfs.Request, d *inode
 	r, s, err := session.Ask[server.LookupReply](ctx, nc.sess, server.MethodLookup, func(k server.Caller) any {
 		return server.LookupRequest{Caller: k, Parent: d.ino, Name: name}
 	})
+	nc.leases.countWait(ctx, r.Dir)
+	nc.leases.countWait(ctx, r.Child)
 	d.mu.Lock()
 	d.hold.Arrived()
 	d.changed()

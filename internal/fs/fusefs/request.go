@@ -78,6 +78,8 @@ func (r *request) Connection() context.Context {
 
 func (r *request) Killable() { r.killable.Store(true) }
 
+func (r *request) Thread() uint32 { return r.pid }
+
 func (r *request) Reentrant() bool { return r.own }
 
 // resentBit marks the unique number of a request that was read before and not answered.

@@ -28,7 +28,7 @@
 //
 // # Lock order
 //
-// Views.mu, view.applying, view.mu, locks.mu, Tree.mu. Server.mu, watcher.mu, readers.mu and
+// Views.mu, view.applying, view.mu, locks.mu, Tree.mu. Server.mu, watcher.mu and
 // mounts.mu are leaves. held.mu is held across calls on its file; view.applying or view.naming across kernel
 // notifications.
 //

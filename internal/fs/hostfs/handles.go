@@ -97,7 +97,7 @@ func (t *Tree) Read(ctx context.Context, req vfs.Request, _ ids.Inode, fh, off u
 	began := time.Now()
 	_, out, err := t.use(ctx, fh, request{Op: opRead, Off: off, Size: uint64(len(buf))}, nil)
 	if h != nil && len(out) > 0 {
-		t.readers.count(req.Pid, h.node, len(out), began)
+		t.readers.Add(req.Pid, h.node, len(out), time.Since(began))
 	}
 	return copy(buf, out), err
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/fs/waits"
 )
 
 const (
@@ -44,10 +45,10 @@ type Tree struct {
 	cfg     Config
 	guest   uint64 // this process
 	seed    maphash.Seed
-	view    *view     // that it is the Tree of, if any
-	places  *sync.Map // of each node a channel, with a token for each read and write in hand
-	readers *readers
-	changes sequencer // of all the guest's views
+	view    *view          // that it is the Tree of, if any
+	places  *sync.Map      // of each node a channel, with a token for each read and write in hand
+	readers *waits.Counter // of a Tree and of its views
+	changes sequencer      // of all the guest's views
 
 	mu      sync.Mutex // guards what follows, and the fields of inodes
 	inodes  map[ids.Inode]*inode
@@ -98,10 +99,10 @@ func New(cfg Config) *Tree {
 	if cfg.Patience == nil {
 		cfg.Patience = noPatience
 	}
-	return newTree(cfg, rand.Uint64(), &sync.Map{}, &readers{})
+	return newTree(cfg, rand.Uint64(), &sync.Map{}, &waits.Counter{})
 }
 
-func newTree(cfg Config, guest uint64, places *sync.Map, rs *readers) *Tree {
+func newTree(cfg Config, guest uint64, places *sync.Map, rs *waits.Counter) *Tree {
 	return &Tree{cfg: cfg, guest: guest, places: places, readers: rs, inodes: map[ids.Inode]*inode{}, found: map[there]*inode{},
 		seed: maphash.MakeSeed(), handles: map[uint64]*handle{}, handle: rand.Uint64()}
 }
@@ -533,3 +534,6 @@ func (t *Tree) SetLock(context.Context, vfs.Request, ids.Inode, uint64, meta.Loc
 
 // Replied has nothing to wait for it.
 func (t *Tree) Replied(vfs.Op, ids.Inode) {}
+
+// Reads returns what counts the reads through t and its views. What the kernel's cache supplies is not included.
+func (t *Tree) Reads() *waits.Counter { return t.readers }

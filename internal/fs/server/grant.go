@@ -152,11 +152,30 @@ func (l *leadership) lease(ctx context.Context, s ids.Session, ino ids.Inode, m 
 	if err := l.awaitHold(ctx, ino); err != nil {
 		return Grant{}, err
 	}
+	rival, began := l.rival(s, ino, m), clock.Now()
 	g, err := l.leaseOrNone(ctx, s, ino, m)
 	if err == nil && g.Mode == None {
 		err = l.upToDate(ctx, s, ino)
 	}
+	if rival != 0 {
+		g.Rival, g.Waited = rival, clock.Now().Sub(began)
+	}
 	return g, err
+}
+
+// rival returns the node whose lease conflicts with the one that s wants, or 0 unless there is exactly one.
+func (l *leadership) rival(s ids.Session, ino ids.Inode, m Mode) (node ids.Node) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, h := range l.table.Holders(ino) {
+		if other := l.sessions[h.Session]; other != nil && h.Session != s && (m == Write || h.Mode == Write) {
+			if node != 0 {
+				return 0
+			}
+			node = other.node
+		}
+	}
+	return node
 }
 
 func (l *leadership) leaseOrNone(ctx context.Context, s ids.Session, ino ids.Inode, m Mode) (Grant, error) {

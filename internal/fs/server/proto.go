@@ -92,6 +92,10 @@ type Grant struct {
 	Seq  uint64    `cbor:"3,keyasint,omitempty"` // grows from grant to grant within a term
 	Bare bool      `cbor:"4,keyasint,omitempty"` // the inode has no extended attributes: none need be asked for
 	Caps bool      `cbor:"5,keyasint,omitempty"` // it has capabilities, which a change of content takes away
+
+	// The request waited for so long, because this node had a conflicting lease. It serves only the balancer.
+	Rival  ids.Node      `cbor:"6,keyasint,omitempty"`
+	Waited time.Duration `cbor:"7,keyasint,omitempty"`
 }
 
 // Caller is in every request of a client: which group, under which session, and

@@ -56,6 +56,7 @@ type Origin interface {
 	AfterReply(f func())
 	Lend(buf, data []byte) bool
 	Reentrant() bool
+	Thread() uint32 // Request.Pid
 	Resolved(dir ids.Inode, name string) (ino ids.Inode, known bool)
 }
 

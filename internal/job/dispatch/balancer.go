@@ -15,7 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
-	"github.com/unum-os/unum/internal/fs/hostfs"
+	"github.com/unum-os/unum/internal/fs/waits"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
@@ -42,8 +42,9 @@ type BalancerConfig struct {
 	Home      *agent.Home
 	Scheduler *Scheduler
 	Queue     TaskMover
-	Disks     *hostfs.Tree
-	Leaving   func() bool // reports whether this node is leaving the cluster
+	Reads     *waits.Counter // of nodes' own disks
+	Leases    *waits.Counter // that other nodes hold
+	Leaving   func() bool    // reports whether this node is leaving the cluster
 }
 
 // Balancer measures this node's jobs and migrates those that package policy finds cheaper elsewhere.
@@ -234,6 +235,9 @@ func (bl *Balancer) rebalance(ctx context.Context, m move) (string, error) {
 		return "", errs.Wrap(err, fmt.Sprintf("cannot move %d", job), d.Chosen.String())
 	}
 	defer gate(context.WithoutCancel(ctx), gateRequest{Done: true}) // unheard, it opens later
+	if len(d.Inputs.Demand.Talk) > 0 && bl.awaits(d.Chosen) {       // two partners must not change places
+		return fmt.Sprintf("job %d stays for now: a job is coming from %v", job, d.Chosen), nil
+	}
 	bl.cfg.Loads.Placed(clock.Now(), d.Chosen, d.Inputs.Demand)
 	why := fmt.Sprintf("the balancer found it cheaper here by %.2f", d.Gain())
 	text := fmt.Sprintf("job %d moved to %v, where it is cheaper by %.2f", job, d.Chosen, d.Gain())
@@ -257,6 +261,12 @@ func (bl *Balancer) rebalance(ctx context.Context, m move) (string, error) {
 	}
 	bl.rules.Moved(time.Since(bl.cfg.Started), time.Since(began), &d)
 	return text, nil
+}
+
+func (bl *Balancer) awaits(from ids.Node) bool {
+	bl.mu.Lock()
+	defer bl.mu.Unlock()
+	return bl.gate.Awaits(time.Since(bl.cfg.Started), from)
 }
 
 func (bl *Balancer) serveGate(_ context.Context, from ids.Node, req, _ []byte) (any, []byte, error) {

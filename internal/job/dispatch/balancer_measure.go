@@ -2,12 +2,16 @@ package dispatch
 
 import (
 	"cmp"
+	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/fs/waits"
+	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -17,7 +21,7 @@ type measurement struct {
 	at          clock.Instant
 	jobs        map[ids.Job]jobUse
 	ages, ended policy.Ages
-	busy        bool // a job computes or reads a node's disk
+	busy        bool // a job computes or waits for another node
 	submitted   bool // a job is a task of the queue
 }
 
@@ -27,11 +31,12 @@ type jobUse struct {
 	cpu         time.Duration
 	use         float64       // CPUs, since the measurement before
 	reads       []policy.Read // likewise
-	waited      float64       // seconds that it has waited for reads on this node
+	waited      float64       // seconds that it has waited for other nodes while it ran here
 	drawn       policy.Read   // what it read from this node's disk before it moved here
+	conversation
 }
 
-// measure samples the CPU use and the reads of this node's jobs.
+// measure samples the CPU use, the reads and the communication of this node's jobs.
 func (bl *Balancer) measure() {
 	jobs, ended := bl.cfg.Manager.Used()
 	was, u := bl.used.Load(), &measurement{at: clock.Now(), jobs: map[ids.Job]jobUse{}}
@@ -45,23 +50,45 @@ func (bl *Balancer) measure() {
 		was = &measurement{at: u.at}
 	}
 	elapsed := u.at.Sub(was.at)
-	reads := bl.takeReads(elapsed)
+	reads, leases := bl.take(bl.cfg.Reads, elapsed), bl.take(bl.cfg.Leases, elapsed)
+	nodes := sync.OnceValue(func() map[netip.Addr]ids.Node {
+		nodes, _ := ipam.Locate(bl.cfg.State.View()) // without them, connections are not priced
+		return nodes
+	})
+	var origins []ids.Node // of jobs that have come for files that they share
 	var all []policy.Running
 	for i := range jobs {
 		r := &jobs[i].Record
 		j := was.jobs[r.ID]
 		if j.since == 0 || j.incarnation != r.Incarnation {
-			j = jobUse{incarnation: r.Incarnation, since: u.at, cpu: time.Duration(r.Local.CPUBefore), drawn: drawnBy(r)}
+			d := lastMove(r)
+			j = jobUse{incarnation: r.Incarnation, since: u.at, cpu: time.Duration(r.Local.CPUBefore), drawn: drawnBy(&d)}
+			if from := j.arrive(u.at, bl.cfg.Self, &d); from != 0 {
+				origins = append(origins, from)
+			}
 		}
 		cpu := time.Duration(jobs[i].CPU)
 		if elapsed > 0 {
 			j.use = float64(cpu-j.cpu) / float64(elapsed)
 		}
 		j.cpu, j.reads = cpu, reads[r.ID]
-		j.waited += policy.Waiting(j.reads) * elapsed.Seconds()
+		j.share(u.at, leases[r.ID])
+		if r.Local.Net.OnLAN() {
+			flows, _ := bl.cfg.Manager.JobFlows(r.ID) // it fails while the job starts, moves or ends
+			j.connect(flows, nodes, elapsed)
+		}
 		u.jobs[r.ID] = j
-		u.busy, u.submitted = u.busy || len(j.reads) > 0, u.submitted || r.Local.Queued
-		all = append(all, u.running(&jobs[i]))
+	}
+	for i := range jobs {
+		r, running := &jobs[i].Record, u.running(&jobs[i])
+		j := u.jobs[r.ID]
+		for _, from := range origins {
+			j.welcome(u.at, bl.cfg.Self, from)
+		}
+		j.waited += running.Waiting() * elapsed.Seconds()
+		u.jobs[r.ID] = j
+		u.busy, u.submitted = u.busy || running.Waiting() > 0, u.submitted || r.Local.Queued
+		all = append(all, running)
 	}
 	u.ages = policy.CountAges(all, &l)
 	u.busy = u.busy || u.ages != policy.Ages{}
@@ -71,9 +98,9 @@ func (bl *Balancer) measure() {
 	bl.used.Store(u)
 }
 
-// takeReads returns the rates at which jobs have read nodes' disks since the last call.
-func (bl *Balancer) takeReads(elapsed time.Duration) map[ids.Job][]policy.Read {
-	all := bl.cfg.Disks.TakeReads()
+// take returns the rates at which jobs have waited for nodes since the last call.
+func (bl *Balancer) take(c *waits.Counter, elapsed time.Duration) map[ids.Job][]policy.Read {
+	all := c.Take()
 	if len(all) == 0 || elapsed <= 0 {
 		return nil
 	}
@@ -89,14 +116,18 @@ func (bl *Balancer) takeReads(elapsed time.Duration) map[ids.Job][]policy.Read {
 	return out
 }
 
-// drawnBy returns what a job read from its node's disk before it moved there, according to the receipt of the move.
-func drawnBy(r *jobstate.Job) policy.Read {
-	if r.Moves == 0 {
-		return policy.Read{}
+// lastMove returns the decision that moved a job to its node. A move to a node that the user named has none.
+func lastMove(r *jobstate.Job) (d policy.Decision) {
+	if r.Moves > 0 {
+		d, _ = policy.Decode(r.Receipt)
 	}
-	d, _ := policy.Decode(r.Receipt) // a move to a node that the user named has none
+	return d
+}
+
+// drawnBy returns what a job read from its node's disk before it moved there by decision d.
+func drawnBy(d *policy.Decision) policy.Read {
 	for _, read := range d.Inputs.Demand.Reads {
-		if read.Node == r.Node {
+		if read.Node == d.Chosen {
 			return read
 		}
 	}
@@ -112,6 +143,7 @@ func (u *measurement) running(info *proto.JobInfo) policy.Running {
 	if m, ok := u.jobs[r.ID]; ok && m.incarnation == r.Incarnation {
 		j.Age, j.Use, j.Here = m.cpu.Seconds(), m.use, u.at.Sub(m.since)
 		j.Reads, j.Waited, j.Drawn = m.reads, m.waited, m.drawn
+		j.Talk, j.Joined, j.Together = m.talk, m.joined, u.at.Sub(m.joinedAt)
 	}
 	if proto.IsWorker(r) { // its time is that of many tasks, of which nothing more is known
 		j.Age = 0

@@ -67,7 +67,7 @@ func (w *world) balance() {
 func (w *world) running(m *machine) []policy.Running {
 	w.jobs, w.talk = w.jobs[:0], w.talk[:0]
 	for _, k := range m.jobs {
-		w.jobs = append(w.jobs, policy.Running{Job: ids.Job(k + 1), Age: w.age(m, k), Use: m.rate / m.load.Speed, Memory: w.sc.Jobs[k].Memory,
+		w.jobs = append(w.jobs, policy.Running{Job: ids.Job(k + 1), Age: w.age(m, k), Use: m.rate / m.speed, Memory: w.sc.Jobs[k].Memory,
 			Here: time.Duration(nanoseconds(w.now - w.j[k].since)), Moves: w.j[k].moves, Talk: w.talkOf(k)})
 	}
 	return w.jobs

@@ -40,6 +40,7 @@ type Event struct {
 // machine is a machine while a scenario runs. Its jobs all get the same, so that
 // one number says what each has received.
 type machine struct {
+	speed   float64 // CPU seconds that a CPU gives in a second; load has it relative to the fastest
 	got     float64 // CPU seconds that a job here since the beginning would have received
 	at      float64 // when that was so
 	rate    float64 // its growth in a second
@@ -95,7 +96,7 @@ type world struct {
 	known []int
 	in    policy.Inputs
 	jobs  []policy.Running
-	talk  []policy.Bytes
+	talk  []policy.Exchange
 	limit policy.Limit
 	seen  float64 // when limit was last told
 	moves int
@@ -104,10 +105,12 @@ type world struct {
 func newWorld(sc *Scenario, p policy.Policy, seed uint64, watch func(Event)) *world {
 	w := &world{sc: sc, watch: watch, seed: seed, m: make([]machine, len(sc.Machines)), j: make([]job, len(sc.Jobs))}
 	w.in = policy.Inputs{Policy: p, Nodes: len(sc.Machines)}
-	for i, m := range sc.Machines {
+	for _, m := range sc.Machines {
 		w.best = max(w.best, m.Speed)
-		w.m[i].next = math.Inf(1)
-		w.m[i].load = policy.Load{Node: ids.Node(i + 1), CPUs: float64(m.CPUs), Speed: m.Speed, MemTotal: m.Memory, NetMax: sc.Network}
+	}
+	for i, m := range sc.Machines {
+		w.m[i].next, w.m[i].speed = math.Inf(1), m.Speed
+		w.m[i].load = policy.Load{Node: ids.Node(i + 1), CPUs: float64(m.CPUs), Speed: m.Speed / w.best, MemTotal: m.Memory, NetMax: sc.Network}
 		w.m[i].told = w.m[i].load
 	}
 	for i := range w.j {
@@ -197,7 +200,7 @@ func (w *world) reckon(m *machine) {
 		return
 	}
 	n := float64(len(m.jobs))
-	m.rate = m.load.Speed * min(m.load.CPUs, n) / n
+	m.rate = m.speed * min(m.load.CPUs, n) / n
 	if m.load.MemUsed > m.load.MemTotal {
 		m.rate /= thrash
 	}
@@ -335,13 +338,13 @@ func (w *world) demand(k int) policy.Demand {
 }
 
 // talkOf returns what job k exchanges with a running peer. The result is valid until w.talk is emptied.
-func (w *world) talkOf(k int) []policy.Bytes {
+func (w *world) talkOf(k int) []policy.Exchange {
 	jb := &w.sc.Jobs[k]
 	p := &w.j[jb.Peer]
 	if jb.Peer == k || p.on < 0 {
 		return nil
 	}
-	w.talk = append(w.talk, policy.Bytes{Node: ids.Node(p.on + 1), Bytes: jb.Talk})
+	w.talk = append(w.talk, policy.Exchange{Node: ids.Node(p.on + 1), Bytes: jb.Talk})
 	return w.talk[len(w.talk)-1:]
 }
 

@@ -68,14 +68,20 @@ type Running struct {
 	NoRoom []ids.Node    // where the queue does not let it go
 
 	Reads  []Read  // of late; Wait sums requests, which may overlap
-	Waited float64 // seconds that it has waited for reads on this node
+	Waited float64 // seconds that it has waited for other nodes while it ran here
 	Drawn  Read    // what it read from this node's disk before it moved here
-	Talk   []Bytes // as in Demand
+
+	Talk     []Exchange    // of late; Wait sums requests and connections, which may overlap
+	Joined   Exchange      // how long it waited for files before it and its partner came together on this node
+	Together time.Duration // since then
 }
 
 // wants is how many CPUs a job would use if it had them, on a node with that load.
 func (j *Running) wants(l *Load) float64 {
 	cpus := amount(j.Use) * max(l.Jobs()/max(l.CPUs, 1), 1)
+	if l.CPUs < 1 { // a job that takes all of a node's part of a CPU could use a whole one
+		cpus = max(cpus, min(cpus/max(l.CPUs, leastCPUs), 1))
+	}
 	if l.MemStall > thrashing { // a job that waits for memory only looks idle
 		return max(cpus, min(cpus*thrash, 1))
 	}
@@ -134,7 +140,7 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 	here, overhead := in.Loads[at], b.overhead(now)
 	measured := slices.Clone(in.Loads)
 	measured[at].Ages = CountAges(jobs, &here)
-	in.Loads = wholeJobs(measured, in.At, nil)
+	in.Loads = idealized(measured, in.At, &Demand{})
 	in.Demand, in.NotOn, in.NoRoom = Demand{Processor: here.Runs()}, nil, nil
 	// Most jobs can go to the same nodes and see the same loads there, so they share one market.
 	common := openFor(in)
@@ -143,18 +149,18 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 	for k := range jobs {
 		j := &jobs[k]
 		wants := j.wants(&here)
-		if j.Fixed || j.young(wants) || wants+Waiting(j.Reads) < idleCPUs || now < b.failed[j.Job] ||
+		if j.Fixed || j.young(wants) || wants+j.Waiting() < idleCPUs || now < b.failed[j.Job] ||
 			j.settling(overhead+here.transfer(j.Memory)) {
 			continue
 		}
-		m, reads := common, j.reads()
-		if len(reads)+len(j.NotOn)+len(j.NoRoom) > 0 {
-			in.Loads, in.NotOn, in.NoRoom = wholeJobs(measured, in.At, reads), j.NotOn, j.NoRoom
+		// Rounded up: a job must not take a part of its own load for that of others.
+		m, d := common, Demand{CPUs: max(math.Ceil(wants-idleCPUs), 1), Memory: j.Memory, Age: amount(j.Age), Processor: here.Runs(),
+			Reads: j.reads(), Talk: j.talk(), Overhead: overhead}
+		if len(d.Reads)+len(j.NotOn)+len(j.NoRoom) > 0 || j.Waiting() > 0 {
+			in.Loads, in.NotOn, in.NoRoom = idealized(measured, in.At, &d), j.NotOn, j.NoRoom
 			m = openFor(in)
 		}
-		// Rounded up: a job must not take a part of its own load for that of others.
-		m.in.Demand = Demand{CPUs: max(math.Ceil(wants-idleCPUs), 1), Memory: j.Memory, Age: amount(j.Age), Processor: here.Runs(),
-			Reads: reads, Talk: j.Talk, Overhead: overhead}
+		m.in.Demand = d
 		if i, saves := m.choose(); i >= 0 && saves > gain {
 			which, chosen, gain = k, *m.in, saves
 		}
@@ -248,6 +254,9 @@ func (g *Gate) Enter(now time.Duration, from ids.Node) bool {
 	g.from, g.until = from, now+gateFor
 	return true
 }
+
+// Awaits reports whether a job from that node has been admitted and has not arrived yet.
+func (g *Gate) Awaits(now time.Duration, from ids.Node) bool { return g.from == from && now < g.until }
 
 // Done notes that the move of a node is over.
 func (g *Gate) Done(now time.Duration, from ids.Node) {

@@ -202,7 +202,7 @@ func refuse(in *Inputs, l *Load) string {
 		return "it or its failure domain has more replicas of the service, one has just failed there, or the services that share its files are elsewhere"
 	case l.Stale() && l.Node != in.Home && l.Node != in.At: // home knows itself
 		return fmt.Sprintf("its load is %.1f s old", l.Age.Seconds())
-	case l.CPUs < 0.01:
+	case l.CPUs < leastCPUs:
 		return "it reports no CPU"
 	case in.Demand.Fits && l.MemTotal > 0 && in.Demand.Memory > l.MemTotal-min(l.MemUsed, l.MemTotal):
 		// What is only promised is priced: the job that it was for may have ended.

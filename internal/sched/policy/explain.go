@@ -112,6 +112,13 @@ func demand(d Decision) string {
 	for _, r := range d.Inputs.Demand.Reads {
 		s += fmt.Sprintf(", reads %s/s from the disk of %s (%.0f%% of its time)", size(r.Bytes), name(r.Node), 100*r.Wait)
 	}
+	for _, e := range d.Inputs.Demand.Talk {
+		if e.Files {
+			s += fmt.Sprintf(", shares written files with %s (%.0f%% of its time)", name(e.Node), 100*e.Wait)
+		} else {
+			s += fmt.Sprintf(", exchanges %s/s with %s", size(e.Bytes), name(e.Node))
+		}
+	}
 	if o := d.Inputs.Demand.Overhead; o > 0 && d.Policy == Unum {
 		s += fmt.Sprintf(", a move takes %.2f s besides copying memory", o)
 	}

@@ -60,7 +60,7 @@ func anyInputs(t *rapid.T) Inputs {
 			Age: rapid.SampledFrom([]float64{0, 0, 1, 100, 1e6}).Draw(t, "dage")},
 	}
 	in.Demand.Data = []Bytes{{1, rapid.Uint64Range(0, gib).Draw(t, "data")}}
-	in.Demand.Talk = []Bytes{{2, rapid.Uint64Range(0, gib).Draw(t, "talk")}}
+	in.Demand.Talk = []Exchange{{Node: 2, Bytes: rapid.Uint64Range(0, gib).Draw(t, "talk")}}
 	if rapid.Bool().Draw(t, "counted") {
 		in.Demand.Counts = []Count{{Name: "gpu", Used: 1}}
 	}
@@ -273,7 +273,9 @@ func TestDataAndTalk(t *testing.T) {
 				bytes[0].Bytes = 500 << 20
 				in.Demand.Data = bytes
 			} else {
-				in.Demand.Talk = bytes
+				for _, b := range bytes {
+					in.Demand.Talk = append(in.Demand.Talk, Exchange{Node: b.Node, Bytes: b.Bytes})
+				}
 			}
 			if d := Decide(in); (d.Chosen == 3) != (busy == 0) {
 				t.Fatal(Explain(d))

@@ -180,14 +180,8 @@ func (m *market) unum(l *Load, job, jobs float64, add func(string, float64)) {
 	if len(d.Reads) > 0 {
 		add(Reads, job*ownWeight*m.best*d.remoteWait(l.Node))
 	}
-	talk := 0.0
-	for _, b := range d.Talk {
-		if b.Node != l.Node && l.NetMax > 0 {
-			talk += float64(b.Bytes) / float64(l.NetMax)
-		}
-	}
-	if talk > 0 {
-		add(Talk, job*m.best*min(talk, 1))
+	if talk := d.talking(l); talk > 0 {
+		add(Talk, job*m.best*talk)
 	}
 	m.rest(l, add)
 }

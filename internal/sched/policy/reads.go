@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -17,14 +18,6 @@ type Read struct {
 	Node  ids.Node `cbor:"1,keyasint" json:"node"`
 	Bytes uint64   `cbor:"2,keyasint" json:"bytes_second"`
 	Wait  float64  `cbor:"3,keyasint" json:"wait"` // the part of its time that the job waits for them
-}
-
-// Waiting returns the part of its time that a job waits for all its reads.
-func Waiting(reads []Read) (part float64) {
-	for _, r := range reads {
-		part += amount(r.Wait)
-	}
-	return min(part, 1)
 }
 
 // remoteWait returns the part of its time that the job would wait for other nodes' disks if it ran on n.
@@ -60,20 +53,29 @@ func (j *Running) reads() []Read {
 	return reads
 }
 
-// wholeJobs returns the loads with jobs counted whole, as in the simulator. What an old job takes from the young
-// weighs thousands of times its own loss: it would flee from the hum of an idle machine. The work of serving the
-// given reads is left out, or it would keep their job away from its data.
-func wholeJobs(loads []Load, at ids.Node, reads []Read) []Load {
+// idealized returns the loads as the simulator has them. Jobs are counted whole: what an old job takes from the young
+// weighs thousands of times its own loss, so it would flee from the hum of an idle machine. The work of serving the
+// job of d is left out, or it would keep that job away from its data and its partners. Speeds are relative to the
+// fastest CPU, so that a gain weighs the same against Tie and the cost of a move on any hardware.
+func idealized(loads []Load, at ids.Node, d *Demand) []Load {
 	loads = slices.Clone(loads)
+	best := 0.0
+	for i := range loads {
+		best = max(best, cmp.Or(amount(loads[i].Speed), 1)*min(amount(loads[i].CPUs), 1))
+	}
 	for i := range loads {
 		l := &loads[i]
 		jobs := l.Jobs() - l.PendingJobs
-		if k := slices.IndexFunc(reads, func(r Read) bool { return r.Node == l.Node }); k >= 0 && l.Node != at {
+		if l.Node != at && (slices.ContainsFunc(d.Reads, func(r Read) bool { return r.Node == l.Node }) ||
+			slices.ContainsFunc(d.Talk, func(e Exchange) bool { return e.Node == l.Node && e.Wait > 0 })) {
 			busy := 0.0
 			for _, n := range l.Ages {
 				busy += float64(n)
 			}
 			jobs = max(jobs-1, min(jobs, busy))
+		}
+		if l.CPUs >= leastCPUs { // a part of a CPU is a slower CPU
+			l.Speed, l.CPUs = cmp.Or(amount(l.Speed), 1)*min(l.CPUs, 1)/best, max(l.CPUs, 1)
 		}
 		l.Runnable, l.Used = math.Round(jobs), 0
 	}

@@ -27,6 +27,9 @@ const (
 	nominalDisk   = 64 << 20  // bytes of disk it is priced for
 	nominalNet    = 1 << 20   // bytes a second it is priced for
 
+	// leastCPUs is the part of a CPU below which a node gets no jobs.
+	leastCPUs = 0.01
+
 	// thrash is how much slower a node gets that has no memory left: the figure of
 	// the model's authors.
 	thrash = 10
@@ -144,11 +147,11 @@ type Demand struct {
 	CPUs   float64 `cbor:"1,keyasint,omitempty" json:"cpus"`
 	Memory uint64  `cbor:"2,keyasint,omitempty" json:"memory_bytes"`
 
-	Age    float64 `cbor:"3,keyasint,omitempty" json:"age_seconds,omitempty"` // CPU seconds used so far; 0: a new job
-	Data   []Bytes `cbor:"4,keyasint,omitempty" json:"data,omitempty"`        // what it is going to read, by where that lies or is cached
-	Talk   []Bytes `cbor:"5,keyasint,omitempty" json:"talk,omitempty"`        // what it exchanges in a second with jobs there
-	Counts []Count `cbor:"6,keyasint,omitempty" json:"counts,omitempty"`      // what else it needs
-	Fits   bool    `cbor:"7,keyasint,omitempty" json:"fits,omitempty"`        // Memory must be free: else it is only slower there
+	Age    float64    `cbor:"3,keyasint,omitempty" json:"age_seconds,omitempty"` // CPU seconds used so far; 0: a new job
+	Data   []Bytes    `cbor:"4,keyasint,omitempty" json:"data,omitempty"`        // what it is going to read, by where that lies or is cached
+	Talk   []Exchange `cbor:"5,keyasint,omitempty" json:"talk,omitempty"`        // with jobs there
+	Counts []Count    `cbor:"6,keyasint,omitempty" json:"counts,omitempty"`      // what else it needs
+	Fits   bool       `cbor:"7,keyasint,omitempty" json:"fits,omitempty"`        // Memory must be free: else it is only slower there
 
 	Processor string `cbor:"8,keyasint,omitempty" json:"processor,omitempty"` // that the node must have; empty: any
 
@@ -158,7 +161,7 @@ type Demand struct {
 	Overhead float64 `cbor:"10,keyasint,omitempty" json:"move_overhead_seconds,omitempty"`
 }
 
-// Bytes are bytes, or bytes a second, that concern a node.
+// Bytes are bytes that lie on a node.
 type Bytes struct {
 	Node  ids.Node `cbor:"1,keyasint" json:"node"`
 	Bytes uint64   `cbor:"2,keyasint" json:"bytes"`
