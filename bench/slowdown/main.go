@@ -37,7 +37,7 @@ func main() {
 	runs := flag.Uint64("runs", 3, "number of workloads; each takes about 90 s for each way")
 	scale := flag.Float64("scale", 1, "multiply the jobs' lengths and the times between them")
 	names := flag.String("ways", "round-robin,e-pvm,mosix,e-mosix,slurm,placement,migration", "ways to compare")
-	keep := flag.String("results", "", "append each result to this `file`, and report on all in it")
+	keep := flag.String("results", "", "keep the results in this `file`, and play only what it lacks")
 	plot := flag.String("plot", "", "draw the results into this SVG `file`")
 	cpu := flag.Duration("burn", 0, "be a job that uses so much CPU time")
 	data := flag.Uint64("fill", 0, "with -burn, fill so many `bytes`")
@@ -72,6 +72,9 @@ func main() {
 	for run := range *runs {
 		for _, w := range chosen {
 			r := result{Way: w.name, Seed: *seed + run, Scale: *scale}
+			if slices.ContainsFunc(results, func(o result) bool { return o.Way == r.Way && o.Seed == r.Seed }) {
+				continue
+			}
 			r.Slowdown, r.Moves = c.play(workload(r.Seed, r.Scale), w)
 			fmt.Printf("seed %d, %s: %.2f with %.0f moves\n", r.Seed, r.Way, r.Slowdown, r.Moves)
 			results = append(results, r)

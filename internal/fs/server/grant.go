@@ -163,10 +163,14 @@ func (l *leadership) lease(ctx context.Context, s ids.Session, ino ids.Inode, m 
 	return g, err
 }
 
-// rival returns the node whose lease conflicts with the one that s wants, or 0 unless there is exactly one.
+// rival returns the node whose lease conflicts with the one that s wants, or 0 unless there is exactly one. A client
+// node is not told, because its user may have no right to the file.
 func (l *leadership) rival(s ids.Session, ino ids.Inode, m Mode) (node ids.Node) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if own := l.sessions[s]; own == nil || own.client != nil {
+		return 0
+	}
 	for _, h := range l.table.Holders(ino) {
 		if other := l.sessions[h.Session]; other != nil && h.Session != s && (m == Write || h.Mode == Write) {
 			if node != 0 {

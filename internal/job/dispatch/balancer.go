@@ -198,6 +198,15 @@ func (bl *Balancer) confine(jobs []policy.Running, tasks []ids.Job, loads []poli
 	}
 }
 
+// setting returns the value of policy.BalanceSetting, or "" if it cannot be read.
+func (bl *Balancer) setting() string {
+	k, err := bl.cfg.State.View().Get(policy.BalanceSetting)
+	if errs.Has(err, errs.NotFound) {
+		return policy.BalanceSubmitted
+	}
+	return string(k.Value)
+}
+
 // balanceIfDue is one periodic round.
 func (bl *Balancer) balanceIfDue(ctx context.Context) {
 	if !bl.looking.TryLock() {
@@ -208,11 +217,8 @@ func (bl *Balancer) balanceIfDue(ctx context.Context) {
 		return
 	}
 	var m move
-	switch k, err := bl.cfg.State.View().Get(policy.BalanceSetting); {
-	case err == nil && string(k.Value) == policy.BalanceOn:
-		m = bl.bestMove(ctx, true)
-	case err == nil && string(k.Value) == policy.BalanceSubmitted, errs.Has(err, errs.NotFound):
-		m = bl.bestMove(ctx, false)
+	if setting := bl.setting(); setting == policy.BalanceOn || setting == policy.BalanceSubmitted {
+		m = bl.bestMove(ctx, setting == policy.BalanceOn)
 	}
 	if bl.rules.Due(time.Since(bl.cfg.Started), m.job != 0) {
 		text, err := bl.rebalance(ctx, m)

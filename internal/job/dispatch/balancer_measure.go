@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/waits"
 	"github.com/unum-os/unum/internal/job/ipam"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -55,7 +56,8 @@ func (bl *Balancer) measure() {
 		nodes, _ := ipam.Locate(bl.cfg.State.View()) // without them, connections are not priced
 		return nodes
 	})
-	var origins []ids.Node // of jobs that have come for files that they share
+	balanced := bl.setting()
+	var origins []ids.Node // of jobs that have come to their partners
 	var all []policy.Running
 	for i := range jobs {
 		r := &jobs[i].Record
@@ -72,11 +74,11 @@ func (bl *Balancer) measure() {
 			j.use = float64(cpu-j.cpu) / float64(elapsed)
 		}
 		j.cpu, j.reads = cpu, reads[r.ID]
-		j.share(u.at, leases[r.ID])
-		if r.Local.Net.OnLAN() {
-			flows, _ := bl.cfg.Manager.JobFlows(r.ID) // it fails while the job starts, moves or ends
-			j.connect(flows, nodes, elapsed)
+		var flows map[[2]uint32]jobnet.Flow
+		if r.Local.Net.OnLAN() && !u.running(&jobs[i]).Fixed && (balanced == policy.BalanceOn || balanced == policy.BalanceSubmitted && r.Local.Queued) {
+			flows, _ = bl.cfg.Manager.JobFlows(r.ID) // it fails while the job starts, moves or ends
 		}
+		j.measure(leases[r.ID], flows, nodes, elapsed)
 		u.jobs[r.ID] = j
 	}
 	for i := range jobs {
@@ -143,7 +145,7 @@ func (u *measurement) running(info *proto.JobInfo) policy.Running {
 	if m, ok := u.jobs[r.ID]; ok && m.incarnation == r.Incarnation {
 		j.Age, j.Use, j.Here = m.cpu.Seconds(), m.use, u.at.Sub(m.since)
 		j.Reads, j.Waited, j.Drawn = m.reads, m.waited, m.drawn
-		j.Talk, j.Joined, j.Together = m.talk, m.joined, u.at.Sub(m.joinedAt)
+		j.Talk, j.Joined = m.talk, m.joined.Faded(u.at.Sub(m.joinedAt))
 	}
 	if proto.IsWorker(r) { // its time is that of many tasks, of which nothing more is known
 		j.Age = 0

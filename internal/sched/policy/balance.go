@@ -71,15 +71,14 @@ type Running struct {
 	Waited float64 // seconds that it has waited for other nodes while it ran here
 	Drawn  Read    // what it read from this node's disk before it moved here
 
-	Talk     []Exchange    // of late; Wait sums requests and connections, which may overlap
-	Joined   Exchange      // how long it waited for files before it and its partner came together on this node
-	Together time.Duration // since then
+	Talk   []Exchange // of late; Wait sums requests and connections, which may overlap
+	Joined Exchange   // with its partner before they came together on this node, Faded since
 }
 
 // wants is how many CPUs a job would use if it had them, on a node with that load.
 func (j *Running) wants(l *Load) float64 {
 	cpus := amount(j.Use) * max(l.Jobs()/max(l.CPUs, 1), 1)
-	if l.CPUs < 1 { // a job that takes all of a node's part of a CPU could use a whole one
+	if l.CPUs < 1 && l.Jobs() >= 1 { // a job that takes all of a node's part of a CPU could use a whole one
 		cpus = max(cpus, min(cpus/max(l.CPUs, leastCPUs), 1))
 	}
 	if l.MemStall > thrashing { // a job that waits for memory only looks idle
@@ -140,7 +139,7 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 	here, overhead := in.Loads[at], b.overhead(now)
 	measured := slices.Clone(in.Loads)
 	measured[at].Ages = CountAges(jobs, &here)
-	in.Loads = idealized(measured, in.At, &Demand{})
+	in.Loads = idealized(&in, measured, &Demand{})
 	in.Demand, in.NotOn, in.NoRoom = Demand{Processor: here.Runs()}, nil, nil
 	// Most jobs can go to the same nodes and see the same loads there, so they share one market.
 	common := openFor(in)
@@ -157,7 +156,7 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 		m, d := common, Demand{CPUs: max(math.Ceil(wants-idleCPUs), 1), Memory: j.Memory, Age: amount(j.Age), Processor: here.Runs(),
 			Reads: j.reads(), Talk: j.talk(), Overhead: overhead}
 		if len(d.Reads)+len(j.NotOn)+len(j.NoRoom) > 0 || j.Waiting() > 0 {
-			in.Loads, in.NotOn, in.NoRoom = idealized(measured, in.At, &d), j.NotOn, j.NoRoom
+			in.Loads, in.NotOn, in.NoRoom = idealized(&in, measured, &d), j.NotOn, j.NoRoom
 			m = openFor(in)
 		}
 		m.in.Demand = d

@@ -55,9 +55,9 @@ func (j *Running) reads() []Read {
 
 // idealized returns the loads as the simulator has them. Jobs are counted whole: what an old job takes from the young
 // weighs thousands of times its own loss, so it would flee from the hum of an idle machine. The work of serving the
-// job of d is left out, or it would keep that job away from its data and its partners. Speeds are relative to the
-// fastest CPU, so that a gain weighs the same against Tie and the cost of a move on any hardware.
-func idealized(loads []Load, at ids.Node, d *Demand) []Load {
+// job of d is left out, or it would keep that job away from its data and its partners. Unum's speeds are relative to
+// the fastest CPU, so that a gain weighs the same against Tie and the cost of a move on any hardware.
+func idealized(in *Inputs, loads []Load, d *Demand) []Load {
 	loads = slices.Clone(loads)
 	best := 0.0
 	for i := range loads {
@@ -66,15 +66,15 @@ func idealized(loads []Load, at ids.Node, d *Demand) []Load {
 	for i := range loads {
 		l := &loads[i]
 		jobs := l.Jobs() - l.PendingJobs
-		if l.Node != at && (slices.ContainsFunc(d.Reads, func(r Read) bool { return r.Node == l.Node }) ||
-			slices.ContainsFunc(d.Talk, func(e Exchange) bool { return e.Node == l.Node && e.Wait > 0 })) {
+		if l.Node != in.At && (slices.ContainsFunc(d.Reads, func(r Read) bool { return r.Node == l.Node }) ||
+			slices.ContainsFunc(d.Talk, func(e Exchange) bool { return e.Node == l.Node && e.Wait >= idleCPUs })) {
 			busy := 0.0
 			for _, n := range l.Ages {
 				busy += float64(n)
 			}
 			jobs = max(jobs-1, min(jobs, busy))
 		}
-		if l.CPUs >= leastCPUs { // a part of a CPU is a slower CPU
+		if in.Policy.Known() == Unum && l.CPUs >= leastCPUs { // a part of a CPU is a slower CPU
 			l.Speed, l.CPUs = cmp.Or(amount(l.Speed), 1)*min(l.CPUs, 1)/best, max(l.CPUs, 1)
 		}
 		l.Runnable, l.Used = math.Round(jobs), 0

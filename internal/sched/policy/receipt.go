@@ -36,12 +36,12 @@ func Replay(receipt []byte) (Decision, error) {
 }
 
 // same reports whether two decisions are one. Prices may differ in the last
-// digits, as exp and log do between kinds of processors.
+// digits, as exp and log do between kinds of processors, and releases word refusals differently.
 func same(a, b Decision) bool {
 	near := func(x, y float64) bool { return x == y || math.Abs(x-y) <= 1e-9*max(math.Abs(x), math.Abs(y)) }
 	return a.Chosen == b.Chosen && a.RunnerUp == b.RunnerUp && a.Policy == b.Policy && a.Seed == b.Seed &&
 		slices.EqualFunc(a.Candidates, b.Candidates, func(p, q Price) bool {
-			return p.Node == q.Node && p.Refused == q.Refused && near(p.Total, q.Total) &&
+			return p.Node == q.Node && (p.Refused == "") == (q.Refused == "") && near(p.Total, q.Total) &&
 				slices.EqualFunc(p.Prices, q.Prices, func(r, s ResourcePrice) bool {
 					return r.Resource == s.Resource && near(r.Price, s.Price)
 				})

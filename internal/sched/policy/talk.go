@@ -24,6 +24,13 @@ func Traffic(node ids.Node, bytes, trips uint64, roundTrip, elapsed time.Duratio
 	return Exchange{Node: node, Bytes: uint64(float64(bytes) / elapsed.Seconds()), Wait: float64(trips) * float64(max(roundTrip, leastRoundTrip)) / float64(elapsed)}
 }
 
+// Faded returns what remains of e after a job has spent so long beside its partner.
+func (e Exchange) Faded(since time.Duration) Exchange {
+	part := math.Exp2(-float64(since) / float64(drawnHalfLife))
+	e.Bytes, e.Wait = uint64(part*float64(e.Bytes)), part*e.Wait
+	return e
+}
+
 // Waiting returns the part of its time that a job waits for other nodes: for their disks and for their jobs.
 func (j *Running) Waiting() (part float64) {
 	for _, r := range j.Reads {
@@ -50,22 +57,26 @@ func (j *Running) talk() []Exchange {
 			talk[i].Wait = amount(talk[i].Wait) * idle / sum
 		}
 	}
-	if e := j.Joined; e.Node != 0 {
-		e.Wait *= math.Exp2(-float64(j.Together) / float64(drawnHalfLife))
-		talk = append(talk, e)
+	if j.Joined.Node != 0 {
+		talk = append(talk, j.Joined)
 	}
 	return talk
 }
 
 // talking returns the part of its time that the job would spend on communication with other nodes if it ran on l's.
-func (d *Demand) talking(l *Load) (part float64) {
-	for _, e := range d.Talk {
+func (m *market) talking(l *Load) (part float64) {
+	for _, e := range m.in.Demand.Talk {
 		if e.Node == l.Node {
 			continue
 		}
-		part += amount(e.Wait)
-		if l.NetMax > 0 {
-			part += float64(e.Bytes) / float64(l.NetMax)
+		link := l.NetMax // of the slower end that is known
+		for i := range m.in.Loads {
+			if peer := &m.in.Loads[i]; peer.Node == e.Node && peer.NetMax > 0 && (link == 0 || peer.NetMax < link) {
+				link = peer.NetMax
+			}
+		}
+		if part += amount(e.Wait); link > 0 {
+			part += float64(e.Bytes) / float64(link)
 		}
 	}
 	return min(part, 1)

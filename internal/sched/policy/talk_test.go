@@ -25,6 +25,9 @@ func TestJobIsDrawnToItsPartner(t *testing.T) {
 		{"it computes meanwhile", func(_ *Inputs, j *Running) { j.Use = 1 }, 0, ""},
 		{"that node is crowded", func(in *Inputs, _ *Running) { in.Loads[2].Runnable, in.Loads[2].Ages[0] = 4, 4 }, 0, ""},
 		{"that node only serves it", func(in *Inputs, _ *Running) { in.Loads[2].Used = 0.8 }, 3, "TALK"},
+		{"a third node has a faster link", func(in *Inputs, j *Running) {
+			in.Loads[1].NetMax, j.NotOn, j.Use, j.Talk[0] = 100*125e6, []ids.Node{3}, 0.5, Traffic(3, 100<<20, 0, 0, time.Second)
+		}, 0, ""},
 		{"its partner is here", func(_ *Inputs, j *Running) { j.Talk[0].Node = 1 }, 0, ""},
 	} {
 		in, jobs := crowd(1)
@@ -55,7 +58,7 @@ func TestPartnersStayTogether(t *testing.T) {
 	if i, d := new(Balancer).Best(0, in, jobs[:3]); i >= 0 {
 		t.Errorf("it leaves its partner for an idle node:\n%s", Explain(d))
 	}
-	jobs[1].Together = 4 * drawnHalfLife
+	jobs[1].Joined = jobs[1].Joined.Faded(4 * drawnHalfLife)
 	if i, _ := new(Balancer).Best(0, in, jobs[:3]); i != 1 {
 		t.Errorf("job %d moves, although job 1 has forgotten its partner", i)
 	}
