@@ -58,7 +58,7 @@ func TestImagesAndModules(t *testing.T) {
 	upWithImages(t).runParts([]imagesPart{{"run", imagesRun}, {"move", imagesMove}, {"remove", imagesInUse}, {"service", imageService}, {"servers", imagesOfServers}, {"wasm", wasmJobs}})
 }
 
-func upWithImages(t *testing.T) images {
+func upWithImages(t *testing.T, flags ...string) images {
 	needRoot(t)
 	testenv.Program(t, "busybox")
 	home, err := os.MkdirTemp("/var/tmp", "unum-images")
@@ -68,7 +68,7 @@ func upWithImages(t *testing.T) images {
 	t.Cleanup(func() { os.RemoveAll(home) })
 	files := filepath.Join(home, "registry")
 	onMachine(t, `cd "$1"; mkdir bin registry; cp "$2" bin/unum; chmod 755 . bin; chown 4711:4711 .`, home, builtBinary(t))
-	c := images{reg: registrytest.Start(t, files), world: world{up(t, 2), home}, dir: "/unum/w"}
+	c := images{reg: registrytest.Start(t, files), world: world{up(t, 2, flags...), home}, dir: "/unum/w"}
 	c.base = c.layer(`add /bin/busybox; for p in sh cat chmod echo id ln ls mkdir mv rm sleep stat touch; do ln -s busybox bin/$p; done
 		mkdir -p etc/criu run/app srv/old var/cache; ln -s /run var/run; echo web:x:4833:4834::/srv:/bin/sh > etc/passwd; echo no-such-option > etc/criu/default.conf
 		echo image | tee top srv/kept srv/gone srv/old/f > /dev/null; chown -R 4833:4834 top srv var/cache run/app`)

@@ -183,6 +183,9 @@ func (v movable) Expect(terminal int) error {
 	if err := j.giveRoot(spec, j.record().Local.Root, ""); err != nil {
 		return err
 	}
+	if err := j.giveGPUs(spec); err != nil {
+		return err
+	}
 	return errs.Wrap(v.Task().Expect(spec, terminal), "start the shim", "")
 }
 

@@ -56,6 +56,9 @@ func (j *job) start(undo ...ids.Inode) (end *proto.Ending) {
 	} else if spec.Remote {
 		spec.Like = j.l.Like
 	}
+	if err := j.giveGPUs(spec); err != nil {
+		return j.startFailed(err)
+	}
 	// From here on the next daemon finds the job, if this one is killed.
 	spec.Note = j.supervisor.note()
 	if err := errors.Join(j.supervisor.save(), m.cfg.Shelf.Follow(j.l.Job, j.task.PID(), undo, &inspect.Survey{})); err != nil {

@@ -66,6 +66,8 @@ type ManagerConfig struct {
 	Drained func() bool
 	// Allocated reports whether a user's queued job has an allocation on a node. Nil: none has.
 	Allocated func(job ids.Job, uid uint32, n ids.Node) bool
+	// GPUs knows the queue's GPUs on this node. Nil: it has none.
+	GPUs GPUSource
 	// Secrets returns the values of a user's secrets. Nil: there are none.
 	Secrets func(owner uint32, names []string) (map[string][]byte, error)
 	// Socket, when set, becomes UNUM_SOCKET of the programs started here.

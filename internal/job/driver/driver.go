@@ -3,7 +3,7 @@
 //
 // Each driver is a package below this one; driver/process runs Linux processes. To add a driver, implement
 // Driver and Task, and list it in drivers.go of package agent. A job's launch specification selects the driver
-// by name. A Task may also implement Recyclable, Pausable, Suspendable, Broadcaster, Batch, Migratable, Live, Machine and Container;
+// by name. A Task may also implement Recyclable, Confinable, Pausable, Suspendable, Broadcaster, Batch, Migratable, Live, Machine and Container;
 // the agent does without the features of those that it lacks.
 //
 // A task goes through these calls, of which all but Reap may be omitted after a failure:
@@ -27,6 +27,7 @@ import (
 	"github.com/unum-os/unum/internal/job/ringbuf"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/job/shim"
+	"github.com/unum-os/unum/internal/sys/devfilter"
 )
 
 // Driver executes jobs in one way. Its methods may be called concurrently.
@@ -196,6 +197,13 @@ type Networked interface {
 	// OwnNetwork precedes Create or CreateFresh. Task.PID is then in a new, empty network namespace, which no
 	// other job ever gets.
 	OwnNetwork()
+}
+
+// Confinable is a Task that can be kept from devices.
+type Confinable interface {
+	// DenyDevices follows Create or CreateFresh. No process of the task can then open the devices, and its sandbox serves
+	// no other job. After an error the task can still start.
+	DenyDevices([]devfilter.Device) error
 }
 
 // Pausable is a Task that can wait while the shared file system is unmounted between two daemons.

@@ -142,7 +142,7 @@ func (p *part) variables(local int) []string {
 		gpus = gpus[local/p.TasksPerGPU:][:1]
 	}
 	if len(gpus) > 0 {
-		env = append(env, gpuVariable+"="+strings.Join(gpus, ","))
+		env = append(env, gpuVariable+"="+visibleGPUs(gpus))
 	}
 	return env
 }

@@ -26,6 +26,8 @@ type cgroups struct {
 	cpu string
 	// cpuset is the same for the cpuset controller, and only bound jobs join it.
 	cpuset string
+	// devices is the same for the devices controller, and only jobs that cgroup v2 cannot keep from devices join it.
+	devices string
 
 	top, base string // v2 is base below top, which is not ours
 }
@@ -50,6 +52,9 @@ func openCgroups(parent, base string) (*cgroups, error) {
 		}
 		if h.Has("cpuset") && !h.Has("cpu") && !slices.ContainsFunc(v1Controllers, h.Has) {
 			c.cpuset = filepath.Join(h.DirOf(unified.Memberships(os.Getpid())), base)
+		}
+		if h.Has("devices") && !h.Has("cpu") && !h.Has("cpuset") && !slices.ContainsFunc(v1Controllers, h.Has) {
+			c.devices = filepath.Join(h.DirOf(unified.Memberships(os.Getpid())), base)
 		}
 		if h.Unified || seen[h.Mount] || !slices.ContainsFunc(v1Controllers, h.Has) {
 			continue
@@ -101,7 +106,7 @@ func (c *cgroups) allBases() []string {
 }
 
 // fenceBases returns the base directories for cgroup.fences, or "" for a missing one.
-func (c *cgroups) fenceBases() []string { return []string{c.cpuset} }
+func (c *cgroups) fenceBases() []string { return []string{c.cpuset, c.devices} }
 
 // close removes the base directories where nothing is left in them, and those
 // made on the way to them, which other nodes of this machine may use.

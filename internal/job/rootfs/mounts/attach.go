@@ -14,6 +14,11 @@ import (
 
 // Attach mounts the sources below root, which is the root of a migratable job that has not started. image is its overlay.
 func (s *Set) Attach(image, root int) error {
+	if s != nil && s.Driver != nil {
+		if err := s.Driver.attach(root); err != nil {
+			return err
+		}
+	}
 	var attached []string
 	return s.each(image, func(m jobstate.Mount, tree int, kind uint32) error {
 		at, err := walker{open: func(dir file, name string, last bool) (file, error) {
@@ -35,17 +40,22 @@ func (s *Set) Attach(image, root int) error {
 			return err
 		}
 		defer at.close()
-		switch attached = append(attached, at.path); {
-		case at.path == "/" || at.path == "/etc" || at.path == "/run":
-			return errReserved(at.path)
-		case at.isDir() != (kind == unix.S_IFDIR):
-			return errors.New("only one of the source and the target is a directory")
-		}
+		attached = append(attached, at.path)
 		if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSUID}); err != nil {
 			return err
 		}
-		return unix.MoveMount(tree, "", at.fd, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
+		return mountAt(at, tree, kind)
 	})
+}
+
+func mountAt(at file, tree int, kind uint32) error {
+	switch {
+	case at.path == "/" || at.path == "/etc" || at.path == "/run":
+		return errReserved(at.path)
+	case at.isDir() != (kind == unix.S_IFDIR):
+		return errors.New("only one of the source and the target is a directory")
+	}
+	return unix.MoveMount(tree, "", at.fd, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
 }
 
 // reserved are the node's directories in such a root, and the paths on which root's own programs rely.

@@ -28,7 +28,8 @@ type Set struct {
 	RunsAs      idmap.IDs        `cbor:"5,keyasint,omitzero"` // if root's service runs as another user, who then gets the new files
 	Service     string           `cbor:"6,keyasint,omitempty"`
 	Node        ids.Node         `cbor:"7,keyasint,omitempty"`
-	Account     idmap.IDs        `cbor:"-"` // of the container's first process, once that is known
+	Driver      *Driver          `cbor:"8,keyasint,omitempty"` // only for Attach
+	Account     idmap.IDs        `cbor:"-"`                    // of the container's first process, once that is known
 
 	locks []int // descriptors; see usage
 }
