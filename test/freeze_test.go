@@ -20,7 +20,8 @@ func TestFreezesChangeNoResult(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	c := upForMoves(t)
-	for name, f := range map[string]func(moves){"sleepers": sleepersSleepOn, "timeouts": timeoutsHold, "go-server": goServerMoves, "forked": forkedMemoryStaysShared} {
+	for name, f := range map[string]func(moves){"sleepers": sleepersSleepOn, "timeouts": timeoutsHold, "go-server": goServerMoves, "forked": forkedMemoryStaysShared,
+		"forked-limit": forkedWithinLimit} {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })
 	}
 }
@@ -156,6 +157,15 @@ func forkedMemoryStaysShared(c moves) {
 	job = c.replace(job)
 	small("after a restore", "n1", pss)
 	if got := c.end("forked", job); got != "right\ncode 7\n" {
+		c.t.Errorf("%q", got)
+	}
+}
+
+// forkedWithinLimit has those processes under a limit that leaves no room for a second copy of their memory.
+func forkedWithinLimit(c moves) {
+	job := c.begin("forked-limit", "RUN --limit --mem 80M /unum/bin/forked")
+	c.must("n1", "UNUM checkpoint "+job+" && UNUM migrate --method lazy "+job+" n3")
+	if got := c.end("forked-limit", job); got != "right\ncode 7\n" {
 		c.t.Errorf("%q", got)
 	}
 }

@@ -131,7 +131,11 @@ func (d *Dump) reserveMeasured(ctx context.Context) (err error) {
 	if !d.memory.forked() { // CRIU writes the images in the job's group, so the kernel would kill the job for them
 		groups = d.task.Cgroups()
 	}
-	d.release, err = d.m.reserveImages(ctx, d.memory.images(), groups)
+	var buffers int64
+	if d.copyFile != nil {
+		buffers = min(d.memory.images(), writeBuffers)
+	}
+	d.release, err = d.m.reserveImages(ctx, d.memory.images(), buffers, groups)
 	return err
 }
 
@@ -300,7 +304,7 @@ func (d *Dump) takeMemory(ctx context.Context, lazy bool) error {
 	if err != nil {
 		return err
 	}
-	if layout.Forked = d.memory.Copies >= lazyFrom; lazy {
+	if lazy {
 		d.layout = layout
 		return nil
 	}

@@ -26,7 +26,7 @@ type memory struct {
 
 func measure(holds *inspect.Survey) memory {
 	m := memory{Usage: postcopy.Usage{Own: holds.Memory}, sum: holds.Memory, readable: postcopy.Readable(holds.Here)}
-	if len(holds.Here) > 1 && m.sum >= lazyFrom {
+	if len(holds.Here) > 1 {
 		m.Usage = postcopy.Measure(holds.Here)
 	}
 	return m
@@ -34,6 +34,10 @@ func measure(holds *inspect.Survey) memory {
 
 // forked reports whether its processes share so much that the images hold those pages once.
 func (m memory) forked() bool { return m.readable && m.Copies >= max(lazyFrom, m.Own/4) }
+
+// fewCopies is how many bytes a post-copy move may add to a job with a memory limit. The limit of a restored job is
+// higher by more than that.
+const fewCopies = 4 << 20
 
 // images returns how much its complete images take at least.
 func (m memory) images() int64 {
@@ -61,10 +65,14 @@ func (m *Service) roomFor(size, promised int64, what string) error {
 // criuMemory is what CRIU itself needs in a job's control group, in bytes.
 const criuMemory = 8 << 20
 
+// writeBuffers is the most by which the daemon grows while it stores a checkpoint, in bytes.
+const writeBuffers = 128 << 20
+
 // reserveImages waits until the machine and the groups have room for images of that size, and promises it until release.
-func (m *Service) reserveImages(ctx context.Context, size int64, groups []string) (release func(), err error) {
+// The machine must also have room for the daemon's buffers, which all dumps share.
+func (m *Service) reserveImages(ctx context.Context, size, buffers int64, groups []string) (release func(), err error) {
 	return m.reserved.reserve(ctx, size+criuMemory, append(groups, wholeMachine), func(promised map[string]int64) error {
-		if err := m.roomFor(size, promised[wholeMachine], "a copy of the job's memory"); err != nil {
+		if err := m.roomFor(size+buffers, promised[wholeMachine], "a copy of the job's memory"); err != nil {
 			return err
 		}
 		for _, dir := range groups {

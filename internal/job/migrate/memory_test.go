@@ -30,8 +30,21 @@ func TestChooseMethod(t *testing.T) {
 		"closed pages":               {"", Straight, of(500, 0, false)},
 		"closed pages, lazy asked":   {Lazy, Straight, of(8, 0, false)},
 	} {
-		if got, why := choose(c.asked, c.memory, 1000*mib, true); got != c.want {
+		if got, why := choose(c.asked, c.memory, 1000*mib, 0, true); got != c.want {
 			t.Errorf("%s: %s, because %s", name, got, why)
+		}
+	}
+	for name, c := range map[string]struct {
+		asked, want Method
+		memory
+	}{
+		"few copies":                   {"", Lazy, of(500, 1, true)},
+		"copies would use up its room": {"", Straight, of(500, 50, true)},
+		"they fit, lazy on request":    {Lazy, Lazy, of(500, 50, true)},
+		"they exceed it":               {Lazy, Straight, of(500, 101, true)},
+	} {
+		if got, why := choose(c.asked, c.memory, 1000*mib, 600*mib, true); got != c.want {
+			t.Errorf("with a limit, %s: %s, because %s", name, got, why)
 		}
 	}
 }
@@ -44,8 +57,11 @@ func TestImagesNeedFreeMemory(t *testing.T) {
 	if err := m.roomFor(2*lazyFrom, 0, "it"); err != nil {
 		t.Error(err)
 	}
+	if _, err := m.reserveImages(t.Context(), 2*lazyFrom, 1<<50, nil); !errs.Has(err, errs.NoSpace) {
+		t.Errorf("without room for the daemon's buffers: %v", err)
+	}
 	m.reserved.reserve(t.Context(), 1<<50, []string{wholeMachine}, func(map[string]int64) error { return nil })
-	if _, err := m.reserveImages(cancelled(), 2*lazyFrom, nil); !errs.Has(err, errs.NoSpace) {
+	if _, err := m.reserveImages(cancelled(), 2*lazyFrom, 0, nil); !errs.Has(err, errs.NoSpace) {
 		t.Errorf("while another dump has all memory: %v", err)
 	}
 }
@@ -68,9 +84,9 @@ func TestImagesNeedRoomInEveryGroupAbove(t *testing.T) {
 			}
 		}
 		m := new(Service)
-		_, exceeds := m.reserveImages(t.Context(), 300e6, groups)
-		_, fits := m.reserveImages(t.Context(), 280e6, groups)
-		_, second := m.reserveImages(cancelled(), 100e6, []string{dir})
+		_, exceeds := m.reserveImages(t.Context(), 300e6, 0, groups)
+		_, fits := m.reserveImages(t.Context(), 280e6, 0, groups)
+		_, second := m.reserveImages(cancelled(), 100e6, 0, []string{dir})
 		if fits != nil || !errs.Has(exceeds, errs.NoSpace) || !errs.Has(second, errs.NoSpace) {
 			t.Errorf("version %s: %v; %v; %v", version, fits, exceeds, second)
 		}

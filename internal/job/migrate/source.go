@@ -198,12 +198,14 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 	return p, nil
 }
 
-// choose says how the memory moves, and why.
-func choose(asked Method, m memory, free int64, can bool) (Method, string) {
+// choose says how the memory moves, and why. limit is the job's memory limit, or 0.
+func choose(asked Method, m memory, free, limit int64, can bool) (Method, string) {
 	switch lazy := asked == Lazy || asked == "" && m.sum >= lazyFrom; {
 	case lazy && !m.readable:
 		return Straight, "it has protected pages, which this kernel lets only CRIU read"
-	case asked == "" && m.forked() && m.Own <= free:
+	case lazy && limit > 0 && m.Copies > 0 && m.Own+m.Copies > limit:
+		return Straight, "its processes share memory through fork, and would exceed its memory limit after a post-copy move"
+	case lazy && asked == "" && (m.forked() && m.Own <= free || limit > 0 && m.Copies > fewCopies && m.images() <= free):
 		return Straight, fmt.Sprintf("its processes share memory through fork, and would need %d MiB more after a post-copy move", m.Copies>>20)
 	case lazy && !can:
 		return Straight, "the destination's kernel does not support post-copy"
@@ -221,7 +223,8 @@ func (d *departure) handOver(ctx context.Context, p *Proposal) error {
 		return d.handOverLive(ctx, p)
 	}
 	j, h, m, free := d.j, d.j.Handover(), d.m, freeMemory()
-	if method, _ := choose(d.req.Method, d.memory, free, true); method == Straight && d.memory.forked() {
+	memoryLimit := p.Record.Local.Limits.Memory
+	if method, _ := choose(d.req.Method, d.memory, free, memoryLimit, true); method == Straight && d.memory.forked() {
 		p.Holds.Memory = d.memory.Own // the restore shares those pages again
 	}
 	if err := d.out.t.SendWith(toTarget{Proposal: p}, nil); err != nil {
@@ -231,7 +234,7 @@ func (d *departure) handOver(ctx context.Context, p *Proposal) error {
 	if err != nil {
 		return err
 	}
-	d.result.Method, d.result.Why = choose(d.req.Method, d.memory, free, fits.Lazy)
+	d.result.Method, d.result.Why = choose(d.req.Method, d.memory, free, memoryLimit, fits.Lazy)
 	d.result.Needs = fits.Needs
 	if d.result.Method != Lazy {
 		if err := d.Reserve(ctx); err != nil {

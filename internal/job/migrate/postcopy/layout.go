@@ -82,9 +82,6 @@ func (ss spans) move(from, to, size uint64) spans {
 
 // Layout is the memory that a lazy dump has left out. Both nodes make the same of the images.
 type Layout struct {
-	// Forked says that the processes share many pages, which reading them must not copy.
-	Forked bool
-
 	procs []process // the small ones first: they are soon complete, and need no more care
 	sizes []uint32  // of the chunks
 	size  uint64

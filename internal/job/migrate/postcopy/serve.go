@@ -62,12 +62,12 @@ func (l *Layout) Complete(ctx context.Context, im *criu.Images, here map[int]int
 type reader struct {
 	here   map[int]int
 	mems   map[int]*os.File
-	forked bool
+	shares map[int]bool // the process has pages in common with others
 }
 
 // open returns one for the processes that have memory in the layout.
 func (l *Layout) open(here map[int]int) (*reader, error) {
-	r := &reader{here, map[int]*os.File{}, l.Forked}
+	r := &reader{here, map[int]*os.File{}, map[int]bool{}}
 	for _, p := range l.procs {
 		if p.size == 0 {
 			continue
@@ -77,7 +77,7 @@ func (l *Layout) open(here map[int]int) (*reader, error) {
 			r.Close()
 			return nil, err
 		}
-		r.mems[p.pid] = mem
+		r.mems[p.pid], r.shares[p.pid] = mem, len(here) > 1 && Measure(map[int]int{p.pid: here[p.pid]}).Copies > 0
 	}
 	return r, nil
 }
@@ -91,8 +91,9 @@ func (r *reader) Close() {
 
 // Read is a criu.Memory. The file in /proc is slower than the system call, but may have what the process itself
 // cannot read (see Readable). And the call pins the pages, which gives the process its own copy of each shared one.
+// Those copies count against the job's memory limit.
 func (r *reader) Read(inner int, addr uint64, b []byte) error {
-	if !r.forked {
+	if !r.shares[inner] {
 		to := unix.Iovec{Base: &b[0]}
 		to.SetLen(len(b))
 		if n, _ := unix.ProcessVMReadv(r.here[inner], []unix.Iovec{to}, []unix.RemoteIovec{{Base: uintptr(addr), Len: len(b)}}, 0); n == len(b) {
