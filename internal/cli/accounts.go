@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/view"
@@ -51,7 +52,7 @@ gpu_seconds and cost. In CSV, an apostrophe precedes a name that a spreadsheet w
 				return err
 			}
 			var report *queueview.Report
-			err = asks(cmd, func(ctx context.Context, c *api.Client) error {
+			err = cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				if report, err = accountsReport(ctx, c, period, by, user); err != nil {
 					return err
 				}
@@ -176,7 +177,7 @@ keeps those that you do not name. The rates apply to past usage too. They do not
 				return refuse(cmd, "%w", err)
 			}
 			var rates queueview.Rates
-			err := asks(cmd, func(ctx context.Context, c *api.Client) error {
+			err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				stored, err := readRates(ctx, c)
 				if rates = stored.rates; err != nil || len(args) == 0 {
 					return cmp.Or(err, stored.unusable)
@@ -191,7 +192,7 @@ keeps those that you do not name. The rates apply to past usage too. They do not
 			case err != nil:
 				return err
 			case asJSON:
-				return printJSON(rates)
+				return cmdenv.JSON(os.Stdout, rates)
 			}
 			_, err = fmt.Println(rates)
 			return err

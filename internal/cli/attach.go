@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -26,7 +27,7 @@ Its input stays empty. To watch a job without forwarding signals, use unum logs 
 		Example: "  id=$(unum run --detach make)\n  unum attach $id",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, heard := signals.Take(cmd.Context(), syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2) // they are the job's
-			return exit(runAttach(ctx, socket.Path(), os.Stdout, os.Stderr, heard, args[0]))
+			return cmdenv.Exit(runAttach(ctx, socket.Path(), os.Stdout, os.Stderr, heard, args[0]))
 		}}
 }
 

@@ -14,9 +14,9 @@ import (
 	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 )
 
 func volumeSend() *cobra.Command {
@@ -39,7 +39,7 @@ administrator on a storage node.`,
 			"  unum volume send src | ssh other sudo unum volume receive src",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if term.IsTerminal(1) {
-				return errs.E(errs.Invalid, "send volume", args[0], "standard output is a terminal").WithRemedy("unum %s > FILE", typed(os.Args[1:]))
+				return errs.E(errs.Invalid, "send volume", args[0], "standard output is a terminal").WithRemedy("unum %s > FILE", cmdenv.Typed(os.Args[1:]))
 			}
 			signal.Ignore(syscall.SIGPIPE) // that nobody reads any more is an error like others
 			return sendVolume(cmd.Context(), args[0], snapshot, since)
@@ -50,13 +50,8 @@ administrator on a storage node.`,
 	return cmd
 }
 
-// askOn asks the daemon what may take as long as it likes.
-func askOn(ctx context.Context, f func(c *api.Client) error) error {
-	return unentitled(os.Geteuid(), withDaemon(ctx, socket.Path(), f))
-}
-
 func sendVolume(ctx context.Context, name, snapshot, since string) error {
-	return askOn(ctx, func(c *api.Client) error {
+	return cmdenv.AskUntil(ctx, func(c *api.Client) error {
 		made := snapshot == ""
 		if made {
 			s, err := volumeio.TakeSnapshot(ctx, c, &api.SnapshotRequest{Volume: name, Name: time.Now().Format(volumeio.SnapshotTime), Unique: true})
@@ -104,12 +99,12 @@ storage node.`,
 		Example: "  sudo unum volume receive src < src.backup\n  sudo unum volume receive src < src.2.backup",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if os.Geteuid() != 0 {
-				return errs.E(errs.Permission, "receive volume", args[0], "only root can restore the owners of files").WithRemedy("sudo unum %s", typed(os.Args[1:]))
+				return errs.E(errs.Permission, "receive volume", args[0], "only root can restore the owners of files").WithRemedy("sudo unum %s", cmdenv.Typed(os.Args[1:]))
 			}
 			if term.IsTerminal(0) {
-				return errs.E(errs.Invalid, "receive volume", args[0], "standard input is a terminal").WithRemedy("unum %s < FILE", typed(os.Args[1:]))
+				return errs.E(errs.Invalid, "receive volume", args[0], "standard input is a terminal").WithRemedy("unum %s < FILE", cmdenv.Typed(os.Args[1:]))
 			}
-			return errs.Wrap(askOn(cmd.Context(), func(c *api.Client) error {
+			return errs.Wrap(cmdenv.AskUntil(cmd.Context(), func(c *api.Client) error {
 				r := volumeio.Receiver{Client: c, Volume: args[0], Force: force, Out: os.Stdout, Err: os.Stderr}
 				return r.Receive(cmd.Context(), os.Stdin)
 			}), "receive volume", args[0])

@@ -9,8 +9,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
 
@@ -26,7 +26,7 @@ that node. unum why shows the prices. The balancer does not move jobs that are n
 moved or started with --on, or that may depend on their machine (see unum drain --help).`,
 		Example: "  unum balance\n  sudo unum balance once --dry-run\n  sudo unum balance on",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Record.Get(ctx, &api.GetRequest{Key: policy.BalanceSetting})
 				switch {
 				case err == nil && string(r.Key.Value) == policy.BalanceOn:
@@ -50,7 +50,7 @@ moved or started with --on, or that may depend on their machine (see unum drain 
 func balanceSet(value, short string) *cobra.Command {
 	return &cobra.Command{Use: value, Short: short, Long: short + ". The command needs an administrator.", Args: cobra.NoArgs, Example: "  sudo unum balance " + value,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Record.Put(ctx, &api.PutRequest{Key: policy.BalanceSetting, Value: []byte(value)})
 				return err
 			})
@@ -66,7 +66,7 @@ did not answer.`,
 		Example: "  sudo unum balance once --dry-run\n  sudo unum balance once",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			failed := false
-			err := withDaemon(cmd.Context(), socket.Path(), func(c *api.Client) error {
+			err := cmdenv.Connect(cmd.Context(), func(c *api.Client) error {
 				s, err := c.Node.Balance(cmd.Context(), &api.BalanceRequest{DryRun: dry})
 				if err != nil {
 					return err
@@ -77,7 +77,7 @@ did not answer.`,
 				})
 			})
 			if err == nil && failed {
-				return coded(1)
+				return cmdenv.Code(1)
 			}
 			return err
 		}}

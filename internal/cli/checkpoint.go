@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -15,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -38,13 +38,13 @@ read or changed a file that the job wrote after the checkpoint, the job ends ins
 that, give the job its own files and watch it with unum logs.`,
 		Example: "  unum checkpoint 41\n  unum checkpoint 41 /unum/saved/monday\n  unum checkpoint show 41",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(runCheckpoint(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], append(args, "")[1]))
+			return cmdenv.Exit(runCheckpoint(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], append(args, "")[1]))
 		}}
 	cmd.PersistentFlags().BoolVar(&asJSON, "json", false, "as JSON")
 	cmd.AddCommand(&cobra.Command{Use: "show DIR|ID", Short: "Describe a checkpoint and list the files that its job has changed since", Args: cobra.ExactArgs(1),
 		Example: "  unum checkpoint show 41\n  unum checkpoint show /unum/saved/monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(runShowCheckpoint(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0]))
+			return cmdenv.Exit(runShowCheckpoint(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0]))
 		}})
 	return cmd
 }
@@ -62,7 +62,7 @@ one of these files since, the command refuses unless --force is given.
 To roll a volume back to a snapshot, use unum volume restore.`,
 		Example: "  unum restore 41\n  unum restore --on n3 /unum/saved/monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(runRestore(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], on, force))
+			return cmdenv.Exit(runRestore(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], on, force))
 		}}
 	cmd.Flags().StringVar(&on, "on", "", "resume on this node (default: the cheapest)")
 	cmd.Flags().BoolVar(&force, "force", false, "restore even if other processes may have seen what the job wrote after the checkpoint")
@@ -113,7 +113,7 @@ func runCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, asJS
 		return fail(errOut, "checkpoint", err)
 	}
 	var c *api.CheckpointResponse
-	err = withDaemon(ctx, sock, func(client *api.Client) (err error) {
+	err = cmdenv.ConnectTo(ctx, sock, func(client *api.Client) (err error) {
 		c, err = client.Jobs.Checkpoint(ctx, &api.CheckpointRequest{Job: uint64(id), Dir: realPath(dir)})
 		return err
 	})
@@ -128,7 +128,7 @@ func runCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, asJS
 // runShowCheckpoint is `unum checkpoint show DIR|JOB`.
 func runShowCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, asJSON bool, name string) int {
 	var c *api.CheckpointResponse
-	err := withDaemon(ctx, sock, func(client *api.Client) (err error) {
+	err := cmdenv.ConnectTo(ctx, sock, func(client *api.Client) (err error) {
 		job, dir := checkpointNamed(name)
 		c, err = client.Jobs.ShowCheckpoint(ctx, &api.CheckpointRequest{Job: job, Dir: dir})
 		return err
@@ -168,7 +168,7 @@ func runShowCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, 
 // runRestore is `unum restore DIR|JOB`. It prints the new job's number, as `unum run --detach` does.
 func runRestore(ctx context.Context, sock string, out, errOut io.Writer, asJSON bool, name, on string, force bool) int {
 	var r *api.RestoreResponse
-	err := withDaemon(ctx, sock, func(client *api.Client) (err error) {
+	err := cmdenv.ConnectTo(ctx, sock, func(client *api.Client) (err error) {
 		job, dir := checkpointNamed(name)
 		r, err = client.Jobs.Restore(ctx, &api.RestoreRequest{Job: job, Dir: dir, On: on, Force: force})
 		return err
@@ -229,9 +229,7 @@ func failOrRefuse(errOut io.Writer, verb string, err error) int {
 func say(out, errOut io.Writer, verb string, asJSON bool, v any, text string) int {
 	var err error
 	if asJSON {
-		e := json.NewEncoder(out)
-		e.SetIndent("", "  ")
-		err = e.Encode(v)
+		err = cmdenv.JSON(out, v)
 	} else {
 		_, err = fmt.Fprintln(out, text)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -37,17 +38,7 @@ func fail(errOut io.Writer, verb string, err error) int {
 	return jobapi.CodeFailed
 }
 
-// withDaemon dials the daemon for one question, which has its answer when f returns.
-func withDaemon(ctx context.Context, sock string, f func(c *api.Client) error) error {
-	c, err := api.Dial(ctx, sock)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	return f(c)
-}
-
-// persist is withDaemon for who waits for a detached job: that outlives its daemon, and the next
+// persist is cmdenv.ConnectTo for who waits for a detached job: that outlives its daemon, and the next
 // one is asked.
 func persist(ctx context.Context, sock string, f func(c *api.Client) error) error {
 	var limit time.Duration // it never shrinks, because a detached job also outlasts a daemon that was stopped
@@ -55,7 +46,7 @@ func persist(ctx context.Context, sock string, f func(c *api.Client) error) erro
 		began := time.Now()
 		patience := socket.Patience(sock, 0)
 		limit = max(limit, patience)
-		err := withDaemon(ctx, sock, func(c *api.Client) error {
+		err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
 			limit = max(limit, awayLimit)
 			return f(c)
 		})
@@ -75,7 +66,7 @@ func persist(ctx context.Context, sock string, f func(c *api.Client) error) erro
 // checkHealthy returns nil if the node does all it is there for, and otherwise what is
 // wrong with it.
 func checkHealthy(ctx context.Context, sock string) error {
-	return withDaemon(ctx, sock, func(c *api.Client) error {
+	return cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
 		_, err := c.Node.Healthy(ctx, &api.HealthyRequest{})
 		return err
 	})

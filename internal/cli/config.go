@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
@@ -27,7 +27,7 @@ func runningSettings(ctx context.Context) ([]config.Value, error) {
 	ctx, cancel := context.WithTimeout(ctx, configLimit)
 	defer cancel()
 	var vs []config.Value
-	err := withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+	err := cmdenv.Connect(ctx, func(c *api.Client) error {
 		r, err := c.Node.Config(ctx, &api.ConfigRequest{})
 		for _, s := range r.GetSettings() {
 			vs = append(vs, config.Value{Name: s.Name, Value: s.Value, Source: s.Source})
@@ -62,7 +62,7 @@ file, or a flag. Settings do not change while a node runs.`,
 				fmt.Fprintf(os.Stderr, "unum: cannot read the running daemon's settings: %v\n", err)
 			}
 			if asJSON {
-				return printJSON(map[string]any{"file": file, "running": running, "next_start": l.Values()})
+				return cmdenv.JSON(os.Stdout, map[string]any{"file": file, "running": running, "next_start": l.Values()})
 			}
 			return settingsTable(running, l.Values())
 		},

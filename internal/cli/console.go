@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -26,7 +27,7 @@ console-addr. A session ends when you log out, after an hour without use, after 
 any case, and when the daemon stops.`,
 		Example: "  unum console\n  sudo unum console   # also lets you drain nodes",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Console.Login(ctx, &api.ConsoleLoginRequest{})
 				if err != nil {
 					return err

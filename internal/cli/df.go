@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/view"
 )
@@ -42,7 +43,7 @@ For each volume, or the named ones:
 The last line shows how much more data fits, before replication, as df /unum does. For a volume
 with a different number of copies, run df inside that volume.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.Room(ctx, &api.RoomRequest{})
 				if err != nil {
 					return err
@@ -56,7 +57,7 @@ with a different number of copies, run df inside that volume.`,
 				}
 				room.Volumes = slices.DeleteFunc(room.Volumes, func(v view.VolumeRoomJSON) bool { return len(args) > 0 && !slices.Contains(args, v.Name) })
 				if asJSON {
-					return printJSON(room)
+					return cmdenv.JSON(os.Stdout, room)
 				}
 				return showRoom(os.Stdout, room, rest)
 			})
@@ -167,7 +168,7 @@ func sayRoom(ctx context.Context, out io.Writer, sock string) {
 	defer cancel()
 	for ctx.Err() == nil {
 		var r *api.RoomResponse
-		if err := withDaemon(ctx, sock, func(c *api.Client) (err error) {
+		if err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) (err error) {
 			r, err = c.Volumes.Room(ctx, &api.RoomRequest{})
 			return err
 		}); err == nil && r.Holds > 0 && r.HoldsWithout > 0 {

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/node/config"
@@ -117,14 +118,14 @@ The exit code is 1 if a needed item is missing or the running daemon is unhealth
 				fs = examine(cmd.Context(), file)
 			}
 			if asJSON {
-				if err := printJSON(fs); err != nil {
+				if err := cmdenv.JSON(os.Stdout, fs); err != nil {
 					return err
 				}
 			} else {
 				printFindings(fs)
 			}
 			if !doctor.Good(fs) {
-				return coded(1)
+				return cmdenv.Code(1)
 			}
 			return nil
 		},

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -35,7 +36,7 @@ func handOver(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, handOverLimit)
 	defer cancel()
-	err := withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+	err := cmdenv.Connect(ctx, func(c *api.Client) error {
 		_, err := c.Node.HandOver(ctx, &api.HandOverRequest{})
 		return err
 	})
@@ -49,7 +50,7 @@ func handOver(ctx context.Context) error {
 // stopCluster stops everything except this machine's daemon, and reports whether all nodes stopped cleanly.
 func stopCluster(ctx context.Context) (clean bool, err error) {
 	clean, begun := true, false
-	err = withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+	err = cmdenv.Connect(ctx, func(c *api.Client) error {
 		s, err := c.Node.StopCluster(ctx, &api.StopClusterRequest{})
 		if err != nil {
 			return err
@@ -125,10 +126,10 @@ did not end in time. With --all, 125 also means that some node did not stop clea
 				}
 			}
 			if errs.Has(err, errs.NotFound) && !clean { // it has exited while it waited for another node
-				return coded(125)
+				return cmdenv.Code(125)
 			} else if errs.Has(err, errs.NotFound) {
 				fmt.Fprintln(os.Stderr, "unum: no daemon is running on this machine")
-				return coded(1)
+				return cmdenv.Code(1)
 			}
 			if err != nil {
 				return err
@@ -141,7 +142,7 @@ did not end in time. With --all, 125 also means that some node did not stop clea
 				fmt.Fprintf(os.Stderr, "unum: jobs that ran here: %d ended, %d left to the next daemon; unum ps --all lists them\n", jobs-left, left)
 			}
 			if !clean {
-				return coded(125)
+				return cmdenv.Code(125)
 			}
 			return nil
 		},

@@ -14,8 +14,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // nodeOrThis is the node that arguments name, or this one.
@@ -70,7 +70,7 @@ The node stays drained in every case, including Ctrl-C.`,
 			ctx := cmd.Context()
 			own, _ := strconv.ParseUint(os.Getenv("UNUM_JOB"), 10, 64) // 0: it is in none
 			marked, left := false, false
-			err := withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+			err := cmdenv.Connect(ctx, func(c *api.Client) error {
 				s, err := c.Node.Drain(ctx, &api.DrainRequest{Node: nodeOrThis(args), Timeout: durationpb.New(time.Duration(timeout)), Kill: kill, Spare: own})
 				if err != nil {
 					return err
@@ -84,7 +84,7 @@ The node stays drained in every case, including Ctrl-C.`,
 				fmt.Fprintln(os.Stderr, "unum: interrupted: the node still takes no jobs; unum drain continues the drain, unum undrain cancels it")
 			}
 			if err == nil && left {
-				return coded(1)
+				return cmdenv.Code(1)
 			}
 			return err
 		}}
@@ -98,7 +98,7 @@ func undrainCommand() *cobra.Command {
 		Long:    "Let a drained node (by default this one) accept jobs again. Jobs that have left it stay\nwhere they are, unless unum balance moves them. The command needs root.",
 		Example: "  sudo unum undrain n3\n  sudo unum undrain",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Node.Undrain(ctx, &api.UndrainRequest{Node: nodeOrThis(args)})
 				if err == nil && r.WasDrained {
 					fmt.Printf("%v takes jobs again\n", ids.Node(r.Node))

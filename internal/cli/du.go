@@ -16,8 +16,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
@@ -63,7 +63,7 @@ The exit code is 1 if something could not be counted. The command names it and s
 				slices.SortStableFunc(list, func(a, b view.UsageJSON) int { return cmp.Compare(b.Bytes, a.Bytes) })
 			}
 			if asJSON {
-				err = printJSON(list)
+				err = cmdenv.JSON(os.Stdout, list)
 			} else {
 				for _, u := range list {
 					showUsage(out, u)
@@ -71,7 +71,7 @@ The exit code is 1 if something could not be counted. The command names it and s
 				err = out.Flush()
 			}
 			if err == nil && failed {
-				return coded(1)
+				return cmdenv.Code(1)
 			}
 			return err
 		},
@@ -118,7 +118,7 @@ func count(ctx context.Context, req *api.UsageRequest, paths []string, tell func
 	if len(asked) == 0 {
 		return failed, nil
 	}
-	return failed, withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+	return failed, cmdenv.Connect(ctx, func(c *api.Client) error {
 		s, err := c.Volumes.Usage(ctx, req)
 		for err == nil {
 			var part *api.UsageResponse

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/each"
 	"github.com/unum-os/unum/internal/cli/jobflags"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -80,7 +81,7 @@ to the commands, and a second signal ends them all immediately.`,
 			if err != nil {
 				return errs.Wrap(err, "each", "")
 			}
-			return exit(n)
+			return cmdenv.Exit(n)
 		},
 	}
 	f := cmd.Flags()

@@ -12,8 +12,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
@@ -76,7 +76,7 @@ func (p *eventPrinter) follow(ctx context.Context) error {
 func (p *eventPrinter) poll(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	return withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+	return cmdenv.Connect(ctx, func(c *api.Client) error {
 		resp, err := c.Events.List(ctx, &p.req)
 		if err != nil {
 			return err

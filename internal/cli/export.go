@@ -16,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/node/offline"
 )
@@ -41,7 +42,7 @@ out; 125: there is no valid backup.`,
 			case list == (len(args) == 1):
 				return refuse(cmd, "give either the name of a volume or --list")
 			case !list && term.IsTerminal(1):
-				return errs.E(errs.Invalid, "export volume", args[0], "standard output is a terminal").WithRemedy("unum %s > FILE", typed(os.Args[1:]))
+				return errs.E(errs.Invalid, "export volume", args[0], "standard output is a terminal").WithRemedy("unum %s > FILE", cmdenv.Typed(os.Args[1:]))
 			case dir == "":
 				l, err := config.Load(config.DefaultFile, &config.Flags{})
 				if err != nil {
@@ -94,7 +95,7 @@ func exportVolume(ctx context.Context, o *offline.Dir, name, snapshot string) er
 	}
 	if omitted > 0 {
 		fmt.Fprintf(os.Stderr, "unum: the backup lacks %s whose content is missing or damaged in this directory; another node's may have it (--with)\n", many(omitted, "file", "files"))
-		return coded(fsckCodes["left"])
+		return cmdenv.Code(fsckCodes["left"])
 	}
 	return nil
 }

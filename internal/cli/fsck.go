@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // fsckCodes are what a fault of each state adds to the exit code, as with other programs of the name.
@@ -70,7 +70,7 @@ The exit code is 0 if nothing is wrong. Otherwise it is the sum of 1 if somethin
 			if term.IsTerminal(int(os.Stderr.Fd())) {
 				clear = func() { fmt.Fprint(os.Stderr, "\r\033[K") }
 			}
-			err := withDaemon(cmd.Context(), socket.Path(), func(c *api.Client) error {
+			err := cmdenv.Connect(cmd.Context(), func(c *api.Client) error {
 				s, err := c.Volumes.Check(cmd.Context(), &req)
 				for err == nil {
 					var m *api.CheckResponse
@@ -112,17 +112,17 @@ The exit code is 0 if nothing is wrong. Otherwise it is the sum of 1 if somethin
 			})
 			clear()
 			if err != nil {
-				return unentitled(os.Geteuid(), err)
+				return cmdenv.Unentitled(os.Geteuid(), err)
 			}
 			if asJSON {
-				if err := printJSON(out); err != nil {
+				if err := cmdenv.JSON(os.Stdout, out); err != nil {
 					return err
 				}
 			} else if exit == 0 && len(out.Faults) == 0 {
 				fmt.Println("nothing is wrong")
 			}
 			if exit != 0 {
-				return coded(exit)
+				return cmdenv.Code(exit)
 			}
 			return nil
 		},

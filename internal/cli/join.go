@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/sys/daemon"
@@ -73,7 +74,7 @@ func joining(as func(*starting)) *cobra.Command {
 			}
 			token := args[1]
 			if token == "-" {
-				b, err := input(cmd.Context(), "token", maxTokenInput, true)
+				b, err := cmdenv.Input(cmd.Context(), "token", maxTokenInput, true)
 				if err != nil {
 					return err
 				}

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -93,7 +94,7 @@ The output is a list of shell variables, which S3 clients read from the environm
 			if cmd.Flags().Changed("share") && len(shares) == 0 { // nor one for all shares
 				return errs.E(errs.Invalid, "create access key", "", "--share cannot be empty")
 			}
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Shares.CreateKey(ctx, &api.CreateAccessKeyRequest{User: api.Text(strings.Join(args, "")), Lifetime: durationpb.New(life),
 					ReadOnly: readOnly, Shares: apiTexts(shares)})
 				if err != nil {
@@ -106,7 +107,7 @@ The output is a list of shell variables, which S3 clients read from the environm
 				warnIfReadable(os.Stderr, os.Stdout)
 				k := toAccessKeyJSON(r.Key)
 				if k.Secret = r.Secret; asJSON {
-					return printJSON(k)
+					return cmdenv.JSON(os.Stdout, k)
 				}
 				_, err = fmt.Printf("# This key acts as %s. Shares: %s, %s. Expires: %s. Its secret is not shown again.\nexport AWS_ACCESS_KEY_ID=%s\nexport AWS_SECRET_ACCESS_KEY=%s\n",
 					k.owner(), k.shares(), k.access(), k.expiry(), k.ID, k.Secret)
@@ -137,7 +138,7 @@ func keyList() *cobra.Command {
 		Example: "  unum key list\n  unum key list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			list := []accessKeyJSON{}
-			if err := asks(cmd, func(ctx context.Context, c *api.Client) error {
+			if err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Shares.ListKeys(ctx, &api.ListAccessKeysRequest{})
 				for _, k := range r.GetKeys() {
 					list = append(list, toAccessKeyJSON(k))
@@ -147,7 +148,7 @@ func keyList() *cobra.Command {
 				return err
 			}
 			if asJSON {
-				return printJSON(list)
+				return cmdenv.JSON(os.Stdout, list)
 			}
 			w := table.New(os.Stdout)
 			fmt.Fprintln(w, "ID\tUSER\tCREATED\tEXPIRES\tSHARES\tACCESS\tSTATE")
@@ -167,7 +168,7 @@ func keyRevoke() *cobra.Command {
 		Long:    "Revoke an access key. When the command returns, all nodes refuse new requests with that key,\nincluding URLs that were signed with it. Requests in progress may finish.",
 		Example: "  unum key revoke UKQ4ZJ7M2XW5RB3TNC6D",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Shares.RevokeKey(ctx, &api.RevokeAccessKeyRequest{Id: api.Text(args[0])})
 				return err
 			})

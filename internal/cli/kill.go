@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -24,7 +25,7 @@ whether it waits or runs; INT, HUP and QUIT cancel it if it does not run. An ID 
 array, one task of an array as in 12_3, or with TERM several tasks as in 12_[4-9].`,
 		Example: "  unum kill 41\n  unum kill -INT 41 42\n  unum kill -9 41\n  unum kill 12_3 '12_[50-100]'",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(runKill(cmd.Context(), socket.Path(), os.Stderr, sig, args))
+			return cmdenv.Exit(runKill(cmd.Context(), socket.Path(), os.Stderr, sig, args))
 		}}
 	cmd.Flags().StringVarP(&sig, "signal", "s", "TERM", "the signal, by name or number; -INT and -2 also work")
 	return cmd

@@ -13,9 +13,9 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
@@ -41,7 +41,7 @@ while any user has unsent offline changes.`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx := cmd.Context()
-			return withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+			return cmdenv.Connect(ctx, func(c *api.Client) error {
 				dir, err := dataDir(ctx, c)
 				if err != nil {
 					return err
@@ -174,7 +174,7 @@ A majority of the voters must be up. If the majority is lost, use unum recover.`
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := context.WithTimeout(cmd.Context(), removeLimit)
 			defer cancel()
-			return withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+			return cmdenv.Connect(ctx, func(c *api.Client) error {
 				r, err := c.Node.Resolve(ctx, &api.ResolveRequest{Names: args})
 				if err != nil {
 					return err

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/passwd"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/userlimit"
 	"github.com/unum-os/unum/internal/control/api"
 )
@@ -50,7 +51,7 @@ in a limit, 0 means no limit.`,
 				return refuse(cmd, "%w", err)
 			}
 			var resp *api.UserLimitsResponse
-			err := asks(cmd, func(ctx context.Context, c *api.Client) (err error) {
+			err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) (err error) {
 				if resp, err = c.Queue.UserLimits(ctx, req); err != nil || !remove && len(args) == 0 {
 					return err
 				}
@@ -65,7 +66,7 @@ in a limit, 0 means no limit.`,
 			}
 			limits := slices.DeleteFunc(resp.Limits, func(l *api.UserLimit) bool { return byDefault && l.Uid != nil })
 			if asJSON {
-				err = printJSON(userlimit.JSON(limits))
+				err = cmdenv.JSON(os.Stdout, userlimit.JSON(limits))
 			} else {
 				err = userlimit.Table(os.Stdout, limits)
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -26,7 +27,7 @@ For an array, it prints the output of the tasks in the order of their indexes, e
 such as "==> 12_3 <==". 12_3 is the task with index 3 of array 12, and 12_[4-9] names several.`,
 		Example: "  unum logs 41\n  unum logs -f 41\n  unum logs 12_3",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(runLogs(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, follow, args[0]))
+			return cmdenv.Exit(runLogs(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, follow, args[0]))
 		}}
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing until the job ends")
 	return cmd
@@ -81,7 +82,7 @@ func (p *logPrinter) ask(ctx context.Context, f func(c *api.Client) error) error
 	if p.follow {
 		return persist(ctx, p.sock, f)
 	}
-	return withDaemon(ctx, p.sock, f)
+	return cmdenv.ConnectTo(ctx, p.sock, f)
 }
 
 func (p *logPrinter) note(format string, args ...any) {

@@ -17,8 +17,8 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 )
 
 func lostCommand() *cobra.Command {
@@ -64,7 +64,7 @@ func lostList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the lost changes that this node keeps", Args: cobra.NoArgs, Example: "  unum lost list\n  unum lost list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Lost.List(ctx, &api.ListLostRequest{})
 				if err != nil {
 					return err
@@ -90,7 +90,7 @@ func lostList() *cobra.Command {
 					fmt.Fprintf(w, "%d\t%s\t%d\t%d\t%d\t%s\n", x.Id, x.Time.AsTime().Local().Format(time.DateTime), x.Owner, x.Files, x.Bytes, why)
 				}
 				if asJSON {
-					return printJSON(list)
+					return cmdenv.JSON(os.Stdout, list)
 				}
 				return w.Flush()
 			})
@@ -110,7 +110,7 @@ func restID(s string) (uint64, error) {
 
 // readLost has visitors called with the files and pieces of what was lost.
 func readLost(ctx context.Context, id uint64, content bool, file func(*api.LostFile) error, piece func(*api.ReadLostResponse) error) error {
-	return withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+	return cmdenv.Connect(ctx, func(c *api.Client) error {
 		parts, err := c.Lost.Read(ctx, &api.ReadLostRequest{Id: id, Content: content})
 		for err == nil {
 			var p *api.ReadLostResponse
@@ -175,7 +175,7 @@ last column shows the file's current state in /unum:
 				return err
 			}
 			if asJSON {
-				return printJSON(list)
+				return cmdenv.JSON(os.Stdout, list)
 			}
 			w := table.New(os.Stdout)
 			fmt.Fprintln(w, "FILE\tSIZE\tMODE\tMODIFIED\tWRITTEN\tIN THE TREE")
@@ -240,7 +240,7 @@ you drop them or they expire.`,
 				return err
 			}
 			if to == "" {
-				if err := asks(cmd, func(ctx context.Context, c *api.Client) error {
+				if err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 					st, err := c.Node.Status(ctx, &api.StatusRequest{})
 					if err == nil {
 						to = filepath.Join(st.Mount, fmt.Sprintf("lost-%v-%d", ids.Node(st.Node), id))
@@ -280,7 +280,7 @@ func lostDrop() *cobra.Command {
 	return &cobra.Command{
 		Use: "drop ID...", Short: "Delete lost changes permanently", Args: cobra.MinimumNArgs(1), Example: "  unum lost drop 3",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				for _, a := range args {
 					id, err := restID(a)
 					if err != nil {

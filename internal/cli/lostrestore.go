@@ -14,8 +14,8 @@ import (
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // incomplete ends the name of a restored file that lacks some of its content.
@@ -24,7 +24,7 @@ const incomplete = ".incomplete"
 // restoreLost writes the files of what was lost below dir, which it makes.
 func restoreLost(ctx context.Context, id uint64, dir string) error {
 	r := &lostRestorer{dir: dir, out: os.Stdout, problems: os.Stderr}
-	err := withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+	err := cmdenv.Connect(ctx, func(c *api.Client) error {
 		list, err := c.Lost.List(ctx, &api.ListLostRequest{})
 		for _, x := range list.GetRests() {
 			if x.Id == id && x.Part {
@@ -206,5 +206,5 @@ func (r *lostRestorer) end(id uint64, err error) error {
 		fmt.Fprintln(r.problems, "unum: the daemon ended while it saved these changes: the last file may lack some, and further files may be missing")
 	}
 	fmt.Fprintf(r.problems, "unum: lost changes %d are restored only in part, and are still kept; files whose names do not end in %s are whole\n", id, incomplete)
-	return coded(1)
+	return cmdenv.Code(1)
 }

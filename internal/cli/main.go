@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/alertcmd"
 	"github.com/unum-os/unum/internal/cli/backupcmd"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	_ "github.com/unum-os/unum/internal/cli/gopath" // before others look into the caller's home
 	"github.com/unum-os/unum/internal/cli/httpscmd"
 	"github.com/unum-os/unum/internal/cli/imagecmd"
@@ -34,19 +35,6 @@ import (
 	"github.com/unum-os/unum/internal/sys/proctitle"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
-
-// coded ends the program with a code and nothing said.
-type coded int
-
-func (c coded) Error() string { return fmt.Sprintf("exit code %d", int(c)) }
-
-// exit makes an error of an exit code about which all has been said.
-func exit(n int) error {
-	if n == 0 {
-		return nil
-	}
-	return coded(n)
-}
 
 // Main runs the subcommand that os.Args names and exits. UNUM_EXE must hold the path of
 // the unum program.
@@ -98,17 +86,17 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 	group("cluster", "Set up a cluster", upCommand(), tokenCommand(), joinCommand(), witnessCommand(), downCommand(),
 		leaveCommand(), removeCommand(), recoverCommand(), patienceCommand(), lab.Command(labHooks()))
 	group("jobs", "Run and control jobs", append(lightCommands(), eachCommand(), psCommand(), logsCommand(),
-		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand(), imagecmd.Command(input))...)
+		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand(), imagecmd.Command())...)
 	group("queue", "Queue jobs", slices.Concat(submitCommands(), queueCommands(), slurmCommands())...)
-	group("services", "Keep services running", append(servicecmd.Commands(exit), vmcmd.Command(),
-		schedulecmd.Command(asks, complete(schedulecmd.Names)), secretcmd.Command(asks, complete(secretcmd.Names)), httpscmd.Command(asks, asksLong))...)
+	group("services", "Keep services running", append(servicecmd.Commands(), vmcmd.Command(),
+		schedulecmd.Command(), secretcmd.Command(), httpscmd.Command())...)
 	group("placement", "Place and move jobs", append(priceCommands(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
-		balanceCommand(), powercmd.Command(nodeNames), policyCommand(), simCommand())...)
-	group("files", "Manage files and volumes", volumeCommand(), backupcmd.Command(askOn), txcmd.Command(exit), dfCommand(), duCommand(), fsckCommand(), reliabilitycmd.Command(asksLong), lostCommand())
-	group("offline", "Work without a network", offlinecmd.Commands(exit)...)
+		balanceCommand(), powercmd.Command(), policyCommand(), simCommand())...)
+	group("files", "Manage files and volumes", volumeCommand(), backupcmd.Command(), txcmd.Command(), dfCommand(), duCommand(), fsckCommand(), reliabilitycmd.Command(), lostCommand())
+	group("offline", "Work without a network", offlinecmd.Commands()...)
 	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand())
 	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())
-	group("inspect", "Inspect the cluster", statusCommand(), nodesCommand(), topCommand(), eventsCommand(), alertcmd.Command(asks, complete(alertcmd.Names)), doctorCommand(),
+	group("inspect", "Inspect the cluster", statusCommand(), nodesCommand(), topCommand(), eventsCommand(), alertcmd.Command(), doctorCommand(),
 		configCommand(), recordCommand())
 	root.AddCommand(versionCommand(), manCommand())
 	root.InitDefaultCompletionCmd()
@@ -155,7 +143,7 @@ func code(ctx context.Context, err error) int {
 		return 0
 	}
 	n := 125
-	var c coded
+	var c cmdenv.Code
 	var e *lab.ExitError
 	switch s, hit := signals.Ended(ctx); {
 	case errors.As(err, &e): // it hears signals itself

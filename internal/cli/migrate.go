@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -40,7 +41,7 @@ longer exclude other programs, the command moves the job and prints a warning.`,
 			if len(args) == 2 {
 				to = args[1]
 			}
-			return exit(runMigrate(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], to, method))
+			return cmdenv.Exit(runMigrate(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], to, method))
 		}}
 	cmd.Flags().StringVar(&to, "to", "", "the destination node, or cheapest for the cheapest other node")
 	cmd.Flags().StringVar(&method, "method", "", "straight (stop-and-copy) copies memory while the job is paused; lazy (post-copy) copies it after the job resumes (default: chosen by size)")
@@ -72,7 +73,7 @@ func runMigrate(ctx context.Context, sock string, out, errOut io.Writer, asJSON 
 		to = ""
 	}
 	var m *api.MigrateResponse
-	err = withDaemon(ctx, sock, func(c *api.Client) (err error) {
+	err = cmdenv.ConnectTo(ctx, sock, func(c *api.Client) (err error) {
 		m, err = c.Jobs.Migrate(ctx, &api.MigrateRequest{Job: uint64(id), To: to, Method: method})
 		return err
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/view"
 )
@@ -94,7 +95,7 @@ func nodesCommand() *cobra.Command {
 				return err
 			}
 			if asJSON {
-				return printJSON(toJSON(st))
+				return cmdenv.JSON(os.Stdout, toJSON(st))
 			}
 			return printNodes(os.Stdout, st)
 		},

@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/patience"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -25,13 +26,13 @@ seconds.`,
 		Example: "  unum patience\n  sudo unum patience 15m",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return asks(cmd, showPatience)
+				return cmdenv.Ask(cmd, showPatience)
 			}
 			choice, err := patience.Parse(args[0])
 			if err != nil {
 				return errs.E(errs.Invalid, "set the patience", "", "%w", err)
 			}
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Record.Put(ctx, &api.PutRequest{Key: patience.Key, Value: []byte(choice.Or(patience.Default).String())})
 				return err
 			})

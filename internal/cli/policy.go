@@ -3,11 +3,13 @@ package cli
 import (
 	"context"
 	"fmt"
+	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -31,7 +33,7 @@ func policyShow() *cobra.Command {
 		Example: "  unum policy show\n  unum policy show --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var force policy.Policy
-			err := asks(cmd, func(ctx context.Context, c *api.Client) error {
+			err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Record.Get(ctx, &api.GetRequest{Key: policy.Setting})
 				switch {
 				case err == nil:
@@ -47,7 +49,7 @@ func policyShow() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return printJSON(struct {
+				return cmdenv.JSON(os.Stdout, struct {
 					Policy   policy.Policy   `json:"policy"`
 					Policies []policy.Policy `json:"policies"`
 				}{force, policy.Policies()})
@@ -76,7 +78,7 @@ administrator. The policies are ` + policyNames() + `.`,
 			if !slices.Contains(policy.Policies(), policy.Policy(args[0])) {
 				return unknownPolicy(args[0])
 			}
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Record.Put(ctx, &api.PutRequest{Key: policy.Setting, Value: []byte(args[0])})
 				return err
 			})

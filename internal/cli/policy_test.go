@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 )
 
 // Without a daemon nobody knows which policy is in force, but which there are.
@@ -34,7 +35,7 @@ func TestUnentitled(t *testing.T) {
 		{1000, errs.E(errs.NotFound, "read", "a key", "there is none"), ""},
 		{1000, nil, ""},
 	} {
-		got := unentitled(c.uid, c.err)
+		got := cmdenv.Unentitled(c.uid, c.err)
 		if c.says == "" && got != c.err || c.says != "" && (!errs.Has(got, errs.Permission) || !strings.HasPrefix(got.Error(), c.says)) {
 			t.Errorf("%d, %v: %v", c.uid, c.err, got)
 		}

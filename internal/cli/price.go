@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
@@ -37,7 +38,7 @@ is cheaper than shown. unum why ID shows the exact prices by which a job was pla
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var loads *api.LoadsResponse
 			var st *api.StatusResponse
-			err := asks(cmd, func(ctx context.Context, c *api.Client) (err error) {
+			err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) (err error) {
 				if st, err = c.Node.Status(ctx, &api.StatusRequest{}); err == nil { // first, because it may be slow
 					loads, err = c.Node.Loads(ctx, &api.LoadsRequest{})
 				}
@@ -48,7 +49,7 @@ is cheaper than shown. unum why ID shows the exact prices by which a job was pla
 			}
 			list := newPriceList(st.Members, loads)
 			if asJSON {
-				return printJSON(list)
+				return cmdenv.JSON(os.Stdout, list)
 			}
 			return list.print(os.Stdout)
 		},

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -20,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -50,13 +50,13 @@ they apply.
 30 days, or sooner if their node is low on space or 1,000 later detached jobs have ended there.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if forget {
-				return exit(runForget(cmd.Context(), socket.Path(), os.Stderr, args))
+				return cmdenv.Exit(runForget(cmd.Context(), socket.Path(), os.Stderr, args))
 			}
 			show := func(out, errOut io.Writer) int { return runPS(cmd.Context(), socket.Path(), out, errOut, asJSON, all) }
 			if watch {
-				return exit(watchPage(cmd.Context(), os.Stdout, os.Stderr, term.IsTerminal(1), show))
+				return cmdenv.Exit(watchPage(cmd.Context(), os.Stdout, os.Stderr, term.IsTerminal(1), show))
 			}
-			return exit(show(os.Stdout, os.Stderr))
+			return cmdenv.Exit(show(os.Stdout, os.Stderr))
 		}}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	cmd.Flags().BoolVar(&all, "all", false, "include ended jobs")
@@ -100,7 +100,7 @@ func runPS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all 
 	var jobs []*api.Job
 	var depth []int
 	var last *api.ListJobsResponse
-	err := withDaemon(ctx, sock, func(c *api.Client) (err error) {
+	err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) (err error) {
 		jobs, depth, last, err = listJobs(ctx, c, &api.ListJobsRequest{All: all, Moves: true})
 		return err
 	})
@@ -127,9 +127,7 @@ func runPS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all 
 		fmt.Fprintf(errOut, "unum: ps: the cluster state cannot be read, so ended and lost jobs are missing: %s\n", p)
 	}
 	if asJSON {
-		e := json.NewEncoder(out)
-		e.SetIndent("", "  ")
-		if err := e.Encode(rows); err != nil {
+		if err := cmdenv.JSON(out, rows); err != nil {
 			return fail(errOut, "ps", err)
 		}
 		return 0
@@ -221,7 +219,7 @@ func cpuTime(s float64) string {
 // printed is forgotten. Its code is 1 when at least one was not.
 func runForget(ctx context.Context, sock string, errOut io.Writer, jobs []string) int {
 	code := 0
-	err := withDaemon(ctx, sock, func(a *api.Client) error {
+	err := cmdenv.ConnectTo(ctx, sock, func(a *api.Client) error {
 		for _, s := range jobs {
 			id, err := parseJob(s)
 			if err == nil {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/term"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -81,9 +82,9 @@ and labels.`,
 			}
 			show := func(out, errOut io.Writer) int { return runQueue(cmd.Context(), socket.Path(), out, errOut, q) }
 			if watching {
-				return exit(watchPage(cmd.Context(), os.Stdout, os.Stderr, term.IsTerminal(1), show))
+				return cmdenv.Exit(watchPage(cmd.Context(), os.Stdout, os.Stderr, term.IsTerminal(1), show))
 			}
-			return exit(show(os.Stdout, os.Stderr))
+			return cmdenv.Exit(show(os.Stdout, os.Stderr))
 		}}
 	f := cmd.Flags()
 	f.BoolVar(&q.asJSON, "json", false, "as JSON")
@@ -97,7 +98,7 @@ and labels.`,
 
 // runQueue prints the list once. If a named job is unknown, it prints the others and fails.
 func runQueue(ctx context.Context, sock string, out, errOut io.Writer, q queueQuery) (code int) {
-	err := withDaemon(ctx, sock, func(c *api.Client) error {
+	err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
 		if q.nodes {
 			return showQueueNodes(ctx, c, out, q.asJSON)
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -17,7 +18,7 @@ func queueChangeCommands() []*cobra.Command {
 	command := func(verb string, op api.ChangeQueueRequest_Op, short, long, example string) *cobra.Command {
 		return &cobra.Command{Use: verb + " ID...", Short: short, Long: long, Example: example, Args: cobra.MinimumNArgs(1),
 			RunE: func(cmd *cobra.Command, args []string) error {
-				return exit(forEachJob(cmd.Context(), socket.Path(), os.Stderr, verb, args, func(ctx context.Context, c *api.Client, ref queueview.Ref) error {
+				return cmdenv.Exit(forEachJob(cmd.Context(), socket.Path(), os.Stderr, verb, args, func(ctx context.Context, c *api.Client, ref queueview.Ref) error {
 					return changeQueued(ctx, c, op, ref)
 				}))
 			}}
@@ -36,7 +37,7 @@ and KILL after a grace period. An ID is a job, an array, or tasks of an array as
 
 // forEachJob calls do for each named job. It returns 1 if a call failed, and 125 if a node was unavailable.
 func forEachJob(ctx context.Context, sock string, errOut io.Writer, verb string, jobs []string, do func(context.Context, *api.Client, queueview.Ref) error) (code int) {
-	err := withDaemon(ctx, sock, func(c *api.Client) error {
+	err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
 		for _, job := range jobs {
 			ref, err := parseQueueRef(job)
 			if err == nil {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -15,31 +14,12 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 )
-
-// recordTimeout bounds a question to the record: longer than an election.
-const recordTimeout = 20 * time.Second
 
 // maxValue bounds what is read as a value, in bytes; the record says it again.
 const maxValue = 64 << 10
-
-// asks runs f against the daemon, within recordTimeout.
-func asks(cmd *cobra.Command, f func(ctx context.Context, c *api.Client) error) error {
-	ctx, cancel := context.WithTimeout(cmd.Context(), recordTimeout)
-	defer cancel()
-	return unentitled(os.Geteuid(), withDaemon(ctx, socket.Path(), func(c *api.Client) error { return f(ctx, c) }))
-}
-
-// unentitled tells a user to whom the record refuses something who may do it.
-func unentitled(uid int, err error) error {
-	var e *errs.Error
-	if uid == 0 || !errs.Has(err, errs.Permission) || !errors.As(err, &e) || strings.Contains(err.Error(), "\ntry: ") {
-		return err
-	}
-	return (&errs.Error{Class: errs.Permission, Err: err}).WithRemedy("sudo unum %s, on a storage node; or ask an administrator of the cluster", typed(os.Args[1:]))
-}
 
 // keyJSON is a key as --json shows it. Value is there if it is text, Base64 if not.
 type keyJSON struct {
@@ -81,13 +61,13 @@ func recordGet() *cobra.Command {
 		Use: "get KEY", Short: "Print the value of a key", Args: cobra.ExactArgs(1),
 		Example: "  unum record get user/1000/colour\n  unum record get --json settings/motd",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Record.Get(ctx, &api.GetRequest{Key: args[0], Stale: stale})
 				if err != nil {
 					return err
 				}
 				if asJSON {
-					return printJSON(toKeyJSON(r.Key))
+					return cmdenv.JSON(os.Stdout, toKeyJSON(r.Key))
 				}
 				_, err = os.Stdout.Write(r.Key.Value)
 				return err
@@ -121,11 +101,11 @@ func recordPut() *cobra.Command {
 			value := []byte(args[1])
 			if args[1] == "-" {
 				var err error
-				if value, err = input(cmd.Context(), "value", maxValue+1, false); err != nil {
+				if value, err = cmdenv.Input(cmd.Context(), "value", maxValue+1, false); err != nil {
 					return err
 				}
 			}
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Record.Put(ctx, &api.PutRequest{Key: args[0], Value: value, Expect: expect()})
 				if err == nil {
 					fmt.Println(r.Mod)
@@ -144,7 +124,7 @@ func recordRemove() *cobra.Command {
 		Use: "rm KEY", Short: "Remove a key", Args: cobra.ExactArgs(1),
 		Example: "  unum record rm user/1000/colour\n  unum record rm --expect 121 user/1000/lock",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Record.Delete(ctx, &api.DeleteRequest{Key: args[0], Expect: expect()})
 				return err
 			})
@@ -160,7 +140,7 @@ func recordList() *cobra.Command {
 		Use: "list PREFIX", Short: "List the keys that begin with a prefix", Args: cobra.ExactArgs(1),
 		Example: "  unum record list user/1000/\n  unum record list --json settings/",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				list := []keyJSON{}
 				w := table.New(os.Stdout)
 				fmt.Fprintln(w, "KEY\tBYTES\tREVISION\tVERSION\tUID")
@@ -179,7 +159,7 @@ func recordList() *cobra.Command {
 					}
 				}
 				if asJSON {
-					return printJSON(list)
+					return cmdenv.JSON(os.Stdout, list)
 				}
 				return w.Flush()
 			})
@@ -202,7 +182,7 @@ The cluster keeps the last 10,000 changes. Press Ctrl-C to stop.`,
 		Example: "  unum record watch\n  unum record watch --after 120 --prefix settings/\n  unum record watch --json --kinds member,user",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx := cmd.Context()
-			return withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+			return cmdenv.Connect(ctx, func(c *api.Client) error {
 				s, err := c.Record.Watch(ctx, &api.WatchRequest{After: after, Prefix: prefix, Kinds: kinds})
 				enc := json.NewEncoder(os.Stdout)
 				for err == nil {
@@ -259,7 +239,7 @@ The cluster keeps the last 10,000 actions and the last 10,000 refusals. The comm
 administrator.`,
 		Example: "  unum audit\n  unum audit --limit 20\n  unum audit --after 200 --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Record.Audit(ctx, &api.AuditRequest{After: after, Limit: limit, Newest: !cmd.Flags().Changed("after")})
 				if err != nil {
 					return err
@@ -276,7 +256,7 @@ administrator.`,
 					list = append(list, x)
 				}
 				if asJSON {
-					return printJSON(list)
+					return cmdenv.JSON(os.Stdout, list)
 				}
 				w := table.New(os.Stdout)
 				fmt.Fprintln(w, "SEQ\tTIME\tWHO\tWHAT\tON\tTIMES\tOUTCOME")

@@ -17,6 +17,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
@@ -53,7 +54,7 @@ and 8 if not all files could be checked.`,
 			}
 			var r *api.RecoverResponse
 			call := func(c *api.Client) (err error) { r, err = c.Node.Recover(ctx, req); return err }
-			if err := withDaemon(ctx, socket.Path(), call); err != nil {
+			if err := cmdenv.Connect(ctx, call); err != nil {
 				return err
 			}
 			lost := strings.Join(r.Lost, ", ")
@@ -70,11 +71,11 @@ and 8 if not all files could be checked.`,
 				}
 			}
 			req.Confirmed = true
-			if err := withDaemon(ctx, socket.Path(), call); err != nil {
+			if err := cmdenv.Connect(ctx, call); err != nil {
 				return err
 			}
 			fmt.Fprintf(os.Stderr, "unum: the cluster continues without %s; checking the files\n", lost)
-			return exit(listLost(ctx, r))
+			return cmdenv.Exit(listLost(ctx, r))
 		},
 	}
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "confirm that the lost nodes stay off, without being asked")
@@ -106,7 +107,7 @@ func startSurvivor(ctx context.Context) error {
 		return errs.E(errs.Unavailable, "recover", "", "this node does not start (%v): %s", err, strings.TrimSpace(string(out)))
 	}
 	for end := time.Now().Add(startWait); ; {
-		err := withDaemon(ctx, socket.Path(), func(c *api.Client) error { _, err := dataDir(ctx, c); return err })
+		err := cmdenv.Connect(ctx, func(c *api.Client) error { _, err := dataDir(ctx, c); return err })
 		if !errs.Has(err, errs.Unavailable) || time.Now().After(end) {
 			return err
 		}
@@ -120,7 +121,7 @@ func startSurvivor(ctx context.Context) error {
 func confirmOff(ctx context.Context, lost string) error {
 	no := errs.E(errs.Invalid, "recover", "", "not confirmed; nothing was changed")
 	if !term.IsTerminal(int(os.Stdin.Fd())) {
-		return no.WithRemedy("if the lost nodes stay off: sudo unum %s --yes", typed(os.Args[1:]))
+		return no.WithRemedy("if the lost nodes stay off: sudo unum %s --yes", cmdenv.Typed(os.Args[1:]))
 	}
 	fmt.Fprintf(os.Stderr, "Will %s stay off permanently? Type yes to continue: ", lost)
 	answer := make(chan string, 1)
@@ -151,7 +152,7 @@ func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
 	}
 	lost := map[file]bool{}
 	damaged := false
-	err := withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+	err := cmdenv.Connect(ctx, func(c *api.Client) error {
 		s, err := c.Volumes.Check(ctx, &api.CheckRequest{Volumes: r.Volumes, All: true})
 		for err == nil {
 			var m *api.CheckResponse

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -126,7 +127,7 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 		return err
 	}
 	if n.Halted() && supervised() {
-		return coded(codeKept)
+		return cmdenv.Code(codeKept)
 	}
 	// A supervisor ends a node by SIGTERM, and that is no failure.
 	if cause := context.Cause(ctx); !errors.Is(cause, signals.Signal(syscall.SIGTERM)) {

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/node/config"
@@ -146,7 +147,7 @@ func (s *starting) takeOneTime() error {
 func (s *starting) runAsService(ctx context.Context, logFile bool) error {
 	if pid, runs, err := daemon.Running(pidPath()); err == nil && runs {
 		fmt.Fprintf(os.Stderr, "unum: the node is already running outside this unit: process %d\ntry: sudo unum down && sudo unum up -d\n", pid)
-		return coded(codeTaken)
+		return cmdenv.Code(codeTaken)
 	}
 	copied := io.Discard
 	if logFile {

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/view"
 )
@@ -51,7 +52,7 @@ serves it on that address, and another takes over if it fails.`,
 			if _, err := s.finish(args[0]); err != nil {
 				return errs.Wrap(err, "add share", seen(args[0]))
 			}
-			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
 				path, err := sharedPath(ctx, c, args[1])
 				if err != nil {
 					return errs.Wrap(err, "add share", seen(args[0]))
@@ -66,7 +67,7 @@ serves it on that address, and another takes over if it fails.`,
 				}
 				warnOfShare(r.Share)
 				if asJSON {
-					return printJSON(view.ToShareJSON(r.Share))
+					return cmdenv.JSON(os.Stdout, view.ToShareJSON(r.Share))
 				}
 				fmt.Print(view.ShareInstructions(r.Share))
 				return nil
@@ -125,7 +126,7 @@ that share. Problems go to standard error.`,
 		Example: "  unum share list\n  unum share list photos\n  unum share list --json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var shares []*api.Share
-			if err := asks(cmd, func(ctx context.Context, c *api.Client) error {
+			if err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Shares.List(ctx, &api.ListSharesRequest{})
 				for _, s := range r.GetShares() {
 					if len(args) == 0 || s.Name == args[0] {
@@ -148,7 +149,7 @@ that share. Problems go to standard error.`,
 			}
 			switch {
 			case asJSON:
-				return printJSON(list)
+				return cmdenv.JSON(os.Stdout, list)
 			case len(args) > 0:
 				fmt.Print(view.ShareInstructions(shares[0]))
 				return nil
@@ -176,7 +177,7 @@ func shareTable(list []view.ShareJSON) error {
 }
 
 // shareNames offers the shares for completion.
-var shareNames = complete(func(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
+var shareNames = cmdenv.Complete(func(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
 	r, err := c.Shares.List(ctx, &api.ListSharesRequest{})
 	for _, s := range r.GetShares() {
 		out = append(out, s.Name)
@@ -192,7 +193,7 @@ locks and must mount again even if you add a share with the same name. Keys that
 this share are revoked. The command needs an administrator on a storage node.`,
 		Example: "  unum share remove photos",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Shares.Remove(ctx, &api.RemoveShareRequest{Name: api.Text(args[0])})
 				return err
 			})
@@ -208,7 +209,7 @@ It is the same on all nodes, does not change, and is not secret. Clients do not 
 that has its own certificate (the setting tls-cert).`,
 		Example: "  unum share certificate > unum-ca.pem",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Shares.Certificate(ctx, &api.ShareCertificateRequest{})
 				if err == nil {
 					_, err = fmt.Print(r.Pem)

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/view"
 )
@@ -84,7 +86,7 @@ setting, give --allow all, --cors none or --address none.`,
 			if err != nil {
 				return errs.Wrap(err, "change share", seen(args[0]))
 			}
-			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Shares.Set(ctx, &api.SetShareRequest{Share: &s.Share, Fields: fields})
 				if err != nil {
 					return err
@@ -94,7 +96,7 @@ setting, give --allow all, --cors none or --address none.`,
 					fmt.Println(view.PublicUploads)
 				}
 				if asJSON {
-					return printJSON(view.ToShareJSON(r.Share))
+					return cmdenv.JSON(os.Stdout, view.ToShareJSON(r.Share))
 				}
 				return shareTable([]view.ShareJSON{view.ToShareJSON(r.Share)})
 			})

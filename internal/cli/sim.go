@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/lab/schedsim"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -259,7 +260,7 @@ Presets:
 				}
 			}
 			if asJSON {
-				return printJSON(simJSON{Preset: w.preset, Trace: w.trace, Machines: w.machines, Scenarios: w.scenarios, Seed: w.seed, Policies: simPoliciesJSON(out)})
+				return cmdenv.JSON(os.Stdout, simJSON{Preset: w.preset, Trace: w.trace, Machines: w.machines, Scenarios: w.scenarios, Seed: w.seed, Policies: simPoliciesJSON(out)})
 			}
 			t := table.New(os.Stdout)
 			fmt.Fprintln(t, "POLICY\tSLOWDOWN\t\tMEDIAN\t95 %\tMIGRATIONS")

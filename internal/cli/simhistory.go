@@ -15,6 +15,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/lab/schedsim"
 	"github.com/unum-os/unum/internal/sched/policy"
@@ -70,7 +71,7 @@ func simHistory(cmd *cobra.Command, period string, ps []policy.Policy, plot stri
 	}
 	since := time.Now().Add(-d)
 	var h *schedsim.History
-	err := asksLong(cmd, func(ctx context.Context, c *api.Client) (err error) {
+	err := cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) (err error) {
 		h, err = schedsim.ReadHistory(ctx, c, since)
 		return err
 	})
@@ -88,7 +89,7 @@ func simHistory(cmd *cobra.Command, period string, ps []policy.Policy, plot stri
 		}
 	}
 	if asJSON {
-		return printJSON(simJSON{Scenarios: 1, Policies: simPoliciesJSON(out),
+		return cmdenv.JSON(os.Stdout, simJSON{Scenarios: 1, Policies: simPoliciesJSON(out),
 			History: &simHistoryJSON{since.UTC().Truncate(time.Second), h.Queued, h.Run, len(h.Scenario.Machines), h.Slowdown, h.Omitted}})
 	}
 	return printReplay(os.Stdout, title, h, out)

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/slurm"
 	"github.com/unum-os/unum/internal/cli/slurm/links"
 	"github.com/unum-os/unum/internal/cli/slurm/step"
@@ -42,7 +43,7 @@ func slurmSubcommand(c slurm.Command) *cobra.Command {
 		DisableFlagParsing:    true,
 		DisableFlagsInUseLine: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(c.Run(cmd.Context(), args, os.Stdout, os.Stderr))
+			return cmdenv.Exit(c.Run(cmd.Context(), args, os.Stdout, os.Stderr))
 		},
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -93,7 +94,7 @@ func deleteSnapshot(cmd *cobra.Command, volume, name string) error {
 func changeSnapshots(cmd *cobra.Command, volume string, change func(ctx context.Context, c *api.Client, again bool) error) error {
 	again, told := false, false
 	for began := time.Now(); ; {
-		err := asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+		err := cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
 			if !again && socket.Patience(socket.Path(), 0) > 0 {
 				ctx, cancel := context.WithTimeout(ctx, jobapi.NoticeAfter)
 				defer cancel()
@@ -122,7 +123,7 @@ func volumeSnapshots() *cobra.Command {
 the time of the snapshot. A snapshot uses space only for content changed or removed since.`,
 		Example: "  unum volume snapshots\n  unum volume snapshots root --json",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: strings.Join(args, "")})
 				if err != nil {
 					return err
@@ -136,7 +137,7 @@ the time of the snapshot. A snapshot uses space only for content changed or remo
 					fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\n", j.Volume, seen(j.Name), j.Taken.Local().Format(time.DateTime), j.Files, units.Bytes(j.Bytes))
 				}
 				if asJSON {
-					return printJSON(list)
+					return cmdenv.JSON(os.Stdout, list)
 				}
 				return w.Flush()
 			})

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -20,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
@@ -76,7 +76,7 @@ func check(role state.Role) error {
 		return nil
 	}
 	if os.Geteuid() != 0 {
-		return errs.E(errs.Permission, "start a node", "", "root is needed to mount the shared file system and to run commands as their users").WithRemedy("sudo unum %s", typed(os.Args[1:]))
+		return errs.E(errs.Permission, "start a node", "", "root is needed to mount the shared file system and to run commands as their users").WithRemedy("sudo unum %s", cmdenv.Typed(os.Args[1:]))
 	}
 	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
 	if err != nil {
@@ -90,16 +90,6 @@ func check(role state.Role) error {
 			WithRemedy("in a container, run it with --privileged")
 	}
 	return nil
-}
-
-// typed is the line that was typed, with TOKEN where a token was: the light binary hands
-// that on by standard input.
-func typed(args []string) string {
-	args = slices.Clone(args)
-	if i := slices.Index(args, "-"); i >= 0 {
-		args[i] = "TOKEN"
-	}
-	return strings.Join(args, " ")
 }
 
 // tryJob starts something as a job is started, which says more than a list of
@@ -204,7 +194,7 @@ func (s *starting) background(ctx context.Context, c node.Config) error {
 	}
 	if errs.Has(err, errs.Timeout) {
 		fmt.Fprintf(os.Stderr, "unum: %v\n", err)
-		return coded(1)
+		return cmdenv.Code(1)
 	}
 	if err != nil {
 		if pid > 0 {

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"os"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -28,17 +28,11 @@ func getStatus(ctx context.Context) (*api.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusLimit)
 	defer cancel()
 	var st *api.StatusResponse
-	err := withDaemon(ctx, socket.Path(), func(c *api.Client) (err error) {
+	err := cmdenv.Connect(ctx, func(c *api.Client) (err error) {
 		st, err = c.Node.Status(ctx, &api.StatusRequest{})
 		return err
 	})
 	return st, err
-}
-
-func printJSON(v any) error {
-	e := json.NewEncoder(os.Stdout)
-	e.SetIndent("", "  ")
-	return e.Encode(v)
 }
 
 // conditions are the same list as a metric and a log see it.
@@ -92,7 +86,7 @@ func statusCommand() *cobra.Command {
 				offline = offlinecmd.Summarize(cmd.Context())
 			}
 			if asJSON {
-				if err := printJSON(map[string]any{"node": ids.Node(st.Node).String(), "cluster": st.Cluster, "mount": st.Mount, "addr": st.Addr,
+				if err := cmdenv.JSON(os.Stdout, map[string]any{"node": ids.Node(st.Node).String(), "cluster": st.Cluster, "mount": st.Mount, "addr": st.Addr,
 					"healthy": st.Problem == "", "problem": st.Problem, "user": st.User, "offline": offline,
 					"conditions": conditions(st), "nodes": toJSON(st)}); err != nil {
 					return err
@@ -120,7 +114,7 @@ func statusCommand() *cobra.Command {
 				}
 			}
 			if st.Problem != "" {
-				return coded(1)
+				return cmdenv.Code(1)
 			}
 			return nil
 		},

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/submit"
 )
 
@@ -51,7 +52,7 @@ Exit code: 0 if the job was submitted, and 125 if not. With --wait, the job's co
 			return cobra.MinimumNArgs(1)(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(c.Run(cmd.Context(), args, os.Stdout, os.Stderr))
+			return cmdenv.Exit(c.Run(cmd.Context(), args, os.Stdout, os.Stderr))
 		},
 	}
 	c.AddFlags(cmd.Flags())

@@ -13,8 +13,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node/access"
 )
 
@@ -29,7 +29,7 @@ func tokenCommand() *cobra.Command {
 		Example: "  unum token\n  unum token --uses 5 --expires 1h\n  unum token --client\n  unum token list\n  unum token revoke 3f9a01c2",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, cancel := context.WithTimeout(cmd.Context(), recordTimeout)
+			ctx, cancel := context.WithTimeout(cmd.Context(), cmdenv.AskLimit)
 			defer cancel()
 			role, verb := api.Role_STORE, "join -d"
 			switch {
@@ -41,7 +41,7 @@ func tokenCommand() *cobra.Command {
 				role, verb = api.Role_WITNESS, "witness -d"
 			}
 			var r *api.TokenResponse
-			err := withDaemon(ctx, socket.Path(), func(c *api.Client) (err error) {
+			err := cmdenv.Connect(ctx, func(c *api.Client) (err error) {
 				r, err = c.Node.Token(ctx, &api.TokenRequest{Uses: uses, Lifetime: durationpb.New(life), Role: role})
 				return err
 			})
@@ -83,7 +83,7 @@ has no uses left is invalid.`,
 		Example: "  unum token list\n  unum token list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			rows := []tokenJSON{}
-			if err := asks(cmd, func(ctx context.Context, c *api.Client) error {
+			if err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Node.Tokens(ctx, &api.TokensRequest{})
 				for _, t := range r.GetTokens() {
 					rows = append(rows, tokenJSON{t.Id, strings.ToLower(t.Role.String()), t.Uses, t.Expires.AsTime().Local()})
@@ -93,7 +93,7 @@ has no uses left is invalid.`,
 				return err
 			}
 			if asJSON {
-				return printJSON(rows)
+				return cmdenv.JSON(os.Stdout, rows)
 			}
 			w := table.New(os.Stdout)
 			fmt.Fprintln(w, "ID\tROLE\tUSES LEFT\tENDS")
@@ -115,13 +115,13 @@ func tokenRevoke() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			token := args[0]
 			if token == "-" {
-				b, err := input(cmd.Context(), "token", maxTokenInput, true)
+				b, err := cmdenv.Input(cmd.Context(), "token", maxTokenInput, true)
 				if err != nil {
 					return err
 				}
 				token = string(b)
 			}
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Node.Revoke(ctx, &api.RevokeRequest{Token: token})
 				return err
 			})

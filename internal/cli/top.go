@@ -18,8 +18,8 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/view"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
@@ -40,12 +40,7 @@ PRICE is the estimated cost of one more job on a node, if the job gives no --cpu
 A job goes to the cheapest node. TREE is the node's requests per second to /unum, and READ and
 WRITTEN are its throughput there. All three exclude requests that the kernel answers from its cache.`,
 		Example: "  unum top\n  unum top | grep n2",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			c, err := api.Dial(cmd.Context(), socket.Path())
-			if err != nil {
-				return err
-			}
-			defer c.Close()
+		RunE: cmdenv.Run(func(cmd *cobra.Command, c *api.Client, _ []string) error {
 			first, err := look(cmd.Context(), c)
 			if err != nil {
 				return err
@@ -65,7 +60,7 @@ WRITTEN are its throughput there. All three exclude requests that the kernel ans
 			}
 			_, err = io.WriteString(os.Stdout, t.page())
 			return err
-		}}
+		})}
 }
 
 // topView is what the cluster was like at a moment.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
@@ -38,7 +38,7 @@ const meetLimit = 15 * time.Second
 func meet(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, meetLimit)
 	defer cancel()
-	return withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+	return cmdenv.Connect(ctx, func(c *api.Client) error {
 		r, err := c.Node.Meet(ctx, &api.MeetRequest{Addr: addr})
 		if err == nil {
 			fmt.Printf("unum: %v (%s) is at %s; unum status shows the state of the cluster\n", ids.Node(r.Node), r.Hostname, addr)

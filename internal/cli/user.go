@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/node/apiserver"
@@ -51,7 +52,7 @@ func userList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the users", Args: cobra.NoArgs, Example: "  unum user list\n  unum user list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Users.List(ctx, &api.ListUsersRequest{})
 				if err != nil {
 					return err
@@ -65,7 +66,7 @@ func userList() *cobra.Command {
 					fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\t%s\n", u.Name, u.Uid, u.Gid, fmt.Sprint(u.Groups), yes[u.Admin], yes[u.Disabled])
 				}
 				if asJSON {
-					return printJSON(list)
+					return cmdenv.JSON(os.Stdout, list)
 				}
 				return w.Flush()
 			})
@@ -112,7 +113,7 @@ func userAdd() *cobra.Command {
 			if u.Groups, err = gids(groups); err != nil {
 				return err
 			}
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				if old, err := findUser(ctx, c, u.Name); err != nil {
 					return err
 				} else if old != nil {
@@ -146,7 +147,7 @@ func userSet() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change the given attributes of a user", Args: cobra.ExactArgs(1), Example: "  unum user set ana --disabled\n  unum user set ana --disabled=false --admin",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				old, err := findUser(ctx, c, args[0])
 				if err != nil {
 					return err
@@ -185,7 +186,7 @@ func userRemove() *cobra.Command {
 	return &cobra.Command{
 		Use: "rm NAME", Short: "Remove a user and revoke their access keys, but keep their files and their keys in the cluster state", Args: cobra.ExactArgs(1), Example: "  unum user rm ana",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Users.Drop(ctx, &api.DropUserRequest{Name: args[0]})
 				return err
 			})
@@ -208,7 +209,7 @@ cluster user, which unum whoami shows. To set up a client node, run unum token -
 and unum join --client there.`,
 		Example: "  unum user invite ana\n  unum user invite --expires 10m ana | ssh laptop unum login",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Users.Invite(ctx, &api.InviteRequest{User: args[0], Lifetime: durationpb.New(life)})
 				if err == nil {
 					fmt.Println(r.Token)
@@ -257,11 +258,11 @@ accounts cannot use it. Run the command without sudo, or only root is logged in.
 			if err != nil {
 				return err
 			}
-			text, err := input(cmd.Context(), "login token", maxTokenInput, true)
+			text, err := cmdenv.Input(cmd.Context(), "login token", maxTokenInput, true)
 			if err != nil {
 				return err
 			}
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Users.Login(ctx, &api.LoginRequest{Token: string(text), Account: uid})
 				if err != nil {
 					return err
@@ -295,7 +296,7 @@ then fails although you are logged out. Unsent offline changes wait for your nex
 			if err != nil {
 				return err
 			}
-			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
 				unsent := offlinecmd.Summarize(ctx).Total()
 				_, err := c.Users.Logout(ctx, &api.LogoutRequest{Account: uid})
 				if unsent.Changes > 0 && offlinecmd.Summarize(ctx).Total().Changes == 0 { // else the mount is another account's
@@ -314,7 +315,7 @@ func whoamiCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "whoami", Short: "Show your identity in the cluster", Args: cobra.NoArgs, Example: "  unum whoami\n  unum whoami --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Users.Whoami(ctx, &api.WhoamiRequest{})
 				if err != nil {
 					return err
@@ -327,7 +328,7 @@ func whoamiCommand() *cobra.Command {
 					if r.Expires != nil {
 						out["expires"] = r.Expires.AsTime()
 					}
-					return printJSON(out)
+					return cmdenv.JSON(os.Stdout, out)
 				}
 				fmt.Println(r.Principal)
 				return nil

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/node/health"
 )
@@ -48,13 +49,13 @@ ID gets a new one and loses those files.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return asks(cmd, func(ctx context.Context, c *api.Client) error { return showPeople(ctx, c, all, group, asJSON) })
+				return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error { return showPeople(ctx, c, all, group, asJSON) })
 			}
 			number, err := strconv.ParseUint(args[1], 10, 32)
 			if err != nil {
 				return errs.E(errs.Invalid, "user map", "", "%q is not a user or group ID", args[1]).WithRemedy("unum user map NAME NUMBER")
 			}
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Users.Map(ctx, &api.MapUserRequest{Name: api.Text(args[0]), Number: uint32(number), Group: group})
 				if err == nil && r.Was != "" && r.Was != args[0] {
 					fmt.Printf("what is stored under %d was %s's, and is %s's now\n", number, r.Was, args[0])
@@ -109,7 +110,7 @@ func showPeople(ctx context.Context, c *api.Client, all, groups, asJSON bool) er
 	}
 	switch {
 	case asJSON:
-		return printJSON(list)
+		return cmdenv.JSON(os.Stdout, list)
 	case len(list) == 0:
 		fmt.Println("every name has the same ID on all nodes; unum user map --all shows them")
 		return nil
@@ -131,7 +132,7 @@ func peopleDiffer(st *api.StatusResponse, only func(subject string) bool) (out [
 func otherPeople(ctx context.Context, sock string) (lines string) {
 	ctx, cancel := context.WithTimeout(ctx, statusLimit)
 	defer cancel()
-	withDaemon(ctx, sock, func(c *api.Client) error { // unum status says it too
+	cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error { // unum status says it too
 		st, err := c.Node.Status(ctx, &api.StatusRequest{Local: true})
 		if err != nil {
 			return err

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra/doc"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/node"
 )
 
@@ -33,7 +34,7 @@ func versionCommand() *cobra.Command {
 			f := node.FormatVersions()
 			platform := runtime.GOOS + "/" + runtime.GOARCH
 			if asJSON {
-				return printJSON(map[string]any{"version": version(), "go": runtime.Version(), "platform": platform, "formats": f})
+				return cmdenv.JSON(os.Stdout, map[string]any{"version": version(), "go": runtime.Version(), "platform": platform, "formats": f})
 			}
 			fmt.Printf("unum %s\nbuilt with %s for %s\ndata directory: format %d\nbetween nodes: %s\n",
 				version(), runtime.Version(), platform, f.Data, strings.Join(f.Protocol, ", "))

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -16,16 +15,12 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/voters"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/view"
 	"github.com/unum-os/unum/internal/store/erasure"
 )
-
-// volumeTimeout bounds the making and deleting of a volume: longer than the daemon's
-// own steps take at most.
-const volumeTimeout = time.Minute
 
 func volumeCommand() *cobra.Command {
 	root := &cobra.Command{
@@ -60,7 +55,7 @@ change of layout.
 For an erasure-coded volume, COPIES shows K+M and the progress of its conversion, and BEARS is at
 most M.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.List(ctx, &api.ListVolumesRequest{})
 				if err != nil {
 					return err
@@ -92,7 +87,7 @@ most M.`,
 					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, units.Bytes(j.Bytes), quota, redundancy(j), yes[j.Compressed], j.Semantics, yes[j.Offline], losses(worthCopies(j, nodes.rows), nodes))
 				}
 				if asJSON {
-					return printJSON(list)
+					return cmdenv.JSON(os.Stdout, list)
 				}
 				return w.Flush()
 			})
@@ -147,13 +142,6 @@ func many[N int | uint64](n N, one, more string) string {
 	return fmt.Sprintf("%d %s", n, more)
 }
 
-// asksLong is asks for what takes an election.
-func asksLong(cmd *cobra.Command, f func(ctx context.Context, c *api.Client) error) error {
-	ctx, cancel := context.WithTimeout(cmd.Context(), volumeTimeout)
-	defer cancel()
-	return unentitled(os.Geteuid(), withDaemon(ctx, socket.Path(), func(c *api.Client) error { return f(ctx, c) }))
-}
-
 func volumeCreate() *cobra.Command {
 	var at string
 	var asJSON bool
@@ -179,13 +167,13 @@ Set copies, quota and compression with unum volume set.`,
 				}
 				at = filepath.Join(dir, filepath.Base(full))
 			}
-			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.Create(ctx, &api.CreateVolumeRequest{Name: args[0], At: []byte(at)})
 				if err != nil {
 					return err
 				}
 				if asJSON {
-					return printJSON(view.ToVolumeJSON(r.Volume))
+					return cmdenv.JSON(os.Stdout, view.ToVolumeJSON(r.Volume))
 				}
 				fmt.Printf("%s\n", r.Volume.Mount)
 				return nil
@@ -245,7 +233,7 @@ volume cannot have both.`,
 			if req.Copies == nil && req.Ec == nil && req.Quota == nil && req.Compress == nil && req.Offline == nil && req.Session == nil {
 				return errs.E(errs.Invalid, "set volume", args[0], "no setting was given").WithRemedy("unum volume set --help")
 			}
-			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.Set(ctx, req)
 				if err != nil {
 					return err
@@ -255,7 +243,7 @@ volume cannot have both.`,
 				}
 				sayUnmet(req, r.Volume)
 				if asJSON {
-					return printJSON(view.ToVolumeJSON(r.Volume))
+					return cmdenv.JSON(os.Stdout, view.ToVolumeJSON(r.Volume))
 				}
 				return nil
 			})
@@ -307,7 +295,7 @@ with --force, which destroys them. A volume that has open files or contains anot
 be deleted.`,
 		Example: "  unum volume delete src\n  unum volume delete --force src",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Volumes.Delete(ctx, &api.DeleteVolumeRequest{Name: args[0], Force: force})
 				return err
 			})

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -42,7 +43,7 @@ func volumeAt(cmd *cobra.Command, path string) (string, error) {
 		return "", err
 	}
 	var names []string
-	if err := asks(cmd, func(ctx context.Context, c *api.Client) error {
+	if err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 		r, err := c.Volumes.List(ctx, &api.ListVolumesRequest{})
 		if err != nil {
 			return err

@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
 )
@@ -22,9 +23,9 @@ If the command is interrupted, repeat it. It needs root on a storage node.`,
 		Example: "  sudo unum volume restore src 2026-12-21T18:50:00",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if os.Geteuid() != 0 {
-				return errs.E(errs.Permission, "restore volume", args[0], "only root can restore the owners of files").WithRemedy("sudo unum %s", typed(os.Args[1:]))
+				return errs.E(errs.Permission, "restore volume", args[0], "only root can restore the owners of files").WithRemedy("sudo unum %s", cmdenv.Typed(os.Args[1:]))
 			}
-			return errs.Wrap(askOn(cmd.Context(), func(c *api.Client) error {
+			return errs.Wrap(cmdenv.AskUntil(cmd.Context(), func(c *api.Client) error {
 				r := volumeio.Receiver{Client: c, Volume: args[0], Force: force, Out: os.Stdout, Err: os.Stderr}
 				return r.Restore(cmd.Context(), args[1])
 			}), "restore volume", args[0])

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -26,7 +27,7 @@ A submitted job may still be in the queue. If one does not complete, the command
 the last job succeeds. For an array, the command waits for all tasks, and the code is that of the
 first task that did not complete. 12_3 is the task with index 3 of array 12.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(runWait(cmd.Context(), socket.Path(), os.Stderr, args))
+			return cmdenv.Exit(runWait(cmd.Context(), socket.Path(), os.Stderr, args))
 		}}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 )
@@ -19,7 +20,7 @@ they are known, its likely start and what would make it start sooner. 12_3 is th
 index 3 of array 12. The text ends with the job's freezes and restarts, and their causes.`,
 		Example: "  unum why 41\n  unum why 12_3\n  unum why --json 41",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(runWhy(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0]))
+			return cmdenv.Exit(runWhy(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0]))
 		}}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
@@ -34,7 +35,7 @@ func runWhy(ctx context.Context, sock string, out, errOut io.Writer, asJSON bool
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var w *api.WhyResponse
-	if err := withDaemon(ctx, sock, func(c *api.Client) error {
+	if err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
 		id, err := ref.Resolve(queueLister(ctx, c))
 		if err == nil {
 			w, err = c.Jobs.Why(ctx, &api.WhyRequest{Job: id, Json: asJSON})

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -15,13 +14,14 @@ import (
 
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/owned"
 )
 
-// Command returns the subcommand. names completes the name of an alert.
-func Command(ask secretcmd.Ask, names cobra.CompletionFunc) *cobra.Command {
+// Command returns the subcommand.
+func Command() *cobra.Command {
 	root := &cobra.Command{
 		Use: "alert", Short: "Send changes of health to a webhook or a command",
 		Long: `Send a message when a warning or error of unum status has lasted 15 seconds on any node, and when
@@ -30,11 +30,11 @@ After 30 seconds without a majority, one storage node of each separated group re
 The commands need an administrator on a storage node.`,
 		Example: "  sudo unum alert add chat --file url.txt\n  sudo unum alert test chat",
 	}
-	root.AddCommand(addCommand(ask), listCommand(ask), &cobra.Command{
+	root.AddCommand(addCommand(), listCommand(), &cobra.Command{
 		Use: "remove NAME", Aliases: []string{"rm"}, Short: "Remove an alert", Args: cobra.ExactArgs(1), ValidArgsFunction: names,
 		Long: "Remove an alert. Messages that still wait for it are not sent.", Example: "  sudo unum alert remove chat",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return ask(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Alerts.Remove(ctx, &api.AlertRequest{Name: api.Text(args[0])})
 				return err
 			})
@@ -43,7 +43,7 @@ The commands need an administrator on a storage node.`,
 		Use: "test NAME", Short: "Send a test message", Args: cobra.ExactArgs(1), ValidArgsFunction: names,
 		Long: "Send a test message from this node. Any storage node may send the real ones, so test on each.", Example: "  sudo unum alert test chat",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return ask(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Alerts.Test(ctx, &api.AlertRequest{Name: api.Text(args[0])})
 				if err == nil {
 					_, err = fmt.Fprintln(cmd.OutOrStdout(), "the test message was delivered")
@@ -55,16 +55,16 @@ The commands need an administrator on a storage node.`,
 	return root
 }
 
-// Names lists the alerts for shell completion.
-func Names(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
+// names completes the names of alerts.
+var names = cmdenv.Complete(func(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
 	r, err := c.Alerts.List(ctx, &api.ListAlertsRequest{})
 	for _, a := range r.GetAlerts() {
 		out = append(out, a.Name)
 	}
 	return out, err
-}
+})
 
-func addCommand(ask secretcmd.Ask) *cobra.Command {
+func addCommand() *cobra.Command {
 	var file, command string
 	cmd := &cobra.Command{
 		Use: "add NAME", Short: "Add a webhook or a command", Args: cobra.MinimumNArgs(1), SuggestFor: []string{"create"},
@@ -88,7 +88,7 @@ the JSON in $UNUM_ALERT, and must exit with code 0 within 15 seconds.`,
 				}
 				req.Url = bytes.TrimSpace(url)
 			}
-			return ask(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Alerts.Add(ctx, req)
 				return err
 			})
@@ -109,7 +109,7 @@ type alertJSON struct {
 	Problem string    `json:"problem,omitempty"`
 }
 
-func listCommand(ask secretcmd.Ask) *cobra.Command {
+func listCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List the alerts", Args: cobra.NoArgs,
 		Long:    "List the alerts with their last delivery, the changes that wait, and why. URLs and commands are not shown.",
@@ -117,7 +117,7 @@ func listCommand(ask secretcmd.Ask) *cobra.Command {
 	}
 	asJSON := cmd.Flags().Bool("json", false, "as JSON")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return ask(cmd, func(ctx context.Context, c *api.Client) error {
+		return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 			r, err := c.Alerts.List(ctx, &api.ListAlertsRequest{})
 			if err != nil {
 				return err
@@ -141,9 +141,7 @@ func printAlerts(out io.Writer, alerts []*api.Alert, asJSON bool) error {
 		list = append(list, j)
 	}
 	if asJSON {
-		e := json.NewEncoder(out)
-		e.SetIndent("", "  ")
-		return e.Encode(list)
+		return cmdenv.JSON(out, list)
 	}
 	w := table.New(out)
 	fmt.Fprintln(w, "NAME\tTARGET\tLAST SENT\tWAITING\tPROBLEM")

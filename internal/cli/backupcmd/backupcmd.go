@@ -2,8 +2,6 @@
 package backupcmd
 
 import (
-	"context"
-	"encoding/json"
 	"fmt"
 	"os"
 
@@ -11,14 +9,10 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/control/api"
 )
 
-// Ask calls f with a connection to the daemon, without a time limit.
-type Ask func(ctx context.Context, f func(*api.Client) error) error
-
 // Command returns the subcommand.
-func Command(ask Ask) *cobra.Command {
+func Command() *cobra.Command {
 	root := &cobra.Command{
 		Use: "backup", Short: "Back up and restore the whole cluster",
 		Long: `Back up all volumes and the cluster's definitions, and restore them. DEST is a directory outside
@@ -27,7 +21,7 @@ AWS_SECRET_ACCESS_KEY and perhaps AWS_REGION, in the environment or in the file 
 		Example: "  sudo unum backup create /mnt/backup/unum\n  sudo unum backup list /mnt/backup/unum\n" +
 			"  sudo unum backup restore /mnt/backup/unum --path /unum/home/ana/thesis.tex",
 	}
-	root.AddCommand(createCommand(ask), listCommand(), verifyCommand(), restoreCommand(ask), pruneCommand(), scheduleCommand(ask), statusCommand(ask))
+	root.AddCommand(createCommand(), listCommand(), verifyCommand(), restoreCommand(), pruneCommand(), scheduleCommand(), statusCommand())
 	return root
 }
 
@@ -51,10 +45,4 @@ func needRoot(why string) error {
 // withRemedy replaces the remedy of an error.
 func withRemedy(err error, remedy string) error {
 	return errs.E(errs.ClassOf(err), "", "", "%s", errs.Line(err)).WithRemedy("%s", remedy)
-}
-
-func printJSON(cmd *cobra.Command, v any) error {
-	out := json.NewEncoder(cmd.OutOrStdout())
-	out.SetIndent("", "  ")
-	return out.Encode(v)
 }

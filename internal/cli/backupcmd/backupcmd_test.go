@@ -1,16 +1,14 @@
 package backupcmd
 
 import (
-	"context"
 	"io"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"filippo.io/age"
-
-	"github.com/unum-os/unum/internal/control/api"
 )
 
 // Bad arguments are refused before the daemon is asked, and no message repeats a key.
@@ -36,7 +34,8 @@ func TestBadArguments(t *testing.T) {
 		"restore DIR --force":                  "need --volume",
 		"restore DIR --volume a --path /unum/": "exclude each other",
 	} {
-		cmd := Command(func(context.Context, func(*api.Client) error) error { return nil })
+		t.Setenv("UNUM_SOCKET", filepath.Join(t.TempDir(), "none"))
+		cmd := Command()
 		cmd.SetOut(io.Discard)
 		cmd.SetErr(io.Discard)
 		cmd.SetArgs(strings.Fields(strings.NewReplacer("DIR", t.TempDir(), "KEY", key.String()).Replace(line)))

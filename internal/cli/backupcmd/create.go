@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/clusterdefs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/backup/repo"
@@ -23,7 +24,7 @@ type createFlags struct {
 	asJSON  bool
 }
 
-func createCommand(ask Ask) *cobra.Command {
+func createCommand() *cobra.Command {
 	var f createFlags
 	cmd := &cobra.Command{
 		Use: "create DEST", Short: "Back up all volumes and the cluster's definitions",
@@ -45,7 +46,7 @@ storage node.`,
 		if err := errors.Join(f.check(), needRoot("back up the cluster"), outsideCluster(in.dest)); err != nil {
 			return err
 		}
-		retry := &retrier{ask: ask, notef: in.Notef, patience: socket.Patience(socket.Path(), 0), furthest: map[[2]string]int64{}}
+		retry := &retrier{ask: cmdenv.AskUntil, notef: in.Notef, patience: socket.Patience(socket.Path(), 0), furthest: map[[2]string]int64{}}
 		result := &api.BackupResult{Destination: in.dest, Started: timestamppb.Now()}
 		err := retry.do(ctx, func(client *api.Client, last bool) error {
 			f.options.OmitUnreachable = last
@@ -53,7 +54,7 @@ storage node.`,
 		})
 		report := func(client *api.Client) error { return fromCluster(clusterdefs.Report(ctx, client, result, err)) }
 		if err != nil {
-			_ = ask(context.WithoutCancel(ctx), report) // the backup's own error matters more
+			_ = cmdenv.AskUntil(context.WithoutCancel(ctx), report) // the backup's own error matters more
 		} else if unrecorded := retry.do(ctx, func(client *api.Client, _ bool) error { return report(client) }); unrecorded != nil {
 			in.Notef("the cluster has not recorded this backup: %s", errs.Line(unrecorded))
 		}
@@ -88,7 +89,7 @@ func (f *createFlags) create(ctx context.Context, in invocation, client *api.Cli
 	}
 	b := toJSON(repo.Status{ID: m.ID, Manifest: m})
 	if result.Id, result.Bytes = b.ID, b.Added; f.asJSON {
-		err = printJSON(in.cmd, b)
+		err = cmdenv.JSON(in.cmd.OutOrStdout(), b)
 	} else {
 		_, err = fmt.Fprintf(in.cmd.OutOrStdout(), "backup %s (%s): %d files, %s; wrote %s\n", b.ID, b.kind(), b.Files, units.Bytes(b.Bytes), units.Bytes(b.Added))
 	}

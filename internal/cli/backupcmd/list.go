@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/fs/backup/repo"
 )
 
@@ -79,7 +80,7 @@ needs neither a cluster nor the private key.`,
 			rows = append(rows, toJSON(s))
 		}
 		if *asJSON {
-			return printJSON(cmd, rows)
+			return cmdenv.JSON(cmd.OutOrStdout(), rows)
 		}
 		w := table.New(cmd.OutOrStdout())
 		fmt.Fprintln(w, "ID\tTIME\tKIND\tVOLUMES\tFILES\tSIZE\tADDED\tSTATE")

@@ -34,7 +34,7 @@ func fromCluster(err error) error {
 
 // retrier repeats work during outages, until it has made no progress for the patience.
 type retrier struct {
-	ask      Ask
+	ask      func(context.Context, func(*api.Client) error) error
 	notef    func(format string, args ...any)
 	patience time.Duration
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/clusterdefs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/backup/repo"
@@ -31,7 +32,7 @@ type restore struct {
 	cluster *cluster
 }
 
-func restoreCommand(ask Ask) *cobra.Command {
+func restoreCommand() *cobra.Command {
 	var r restore
 	cmd := &cobra.Command{
 		Use: "restore DEST", Short: "Restore the whole cluster, a volume or a path",
@@ -57,7 +58,7 @@ The command needs root and overwrites nothing. If it is interrupted, repeat it.`
 		if err := cmp.Or(r.check(), needRoot("restore the owners of files")); err != nil {
 			return err
 		}
-		what, err := r.run(ctx, ask)
+		what, err := r.run(ctx)
 		if r.backup != nil {
 			defer r.backup.Close()
 		}
@@ -88,7 +89,7 @@ func (r *restore) check() error {
 }
 
 // run returns what it has restored.
-func (r *restore) run(ctx context.Context, ask Ask) (what string, err error) {
+func (r *restore) run(ctx context.Context) (what string, err error) {
 	if r.repo, r.keys, err = r.withKeys(); err != nil {
 		return "", err
 	}
@@ -96,13 +97,13 @@ func (r *restore) run(ctx context.Context, ask Ask) (what string, err error) {
 		return "", err
 	}
 	if r.path != "" {
-		return r.onePath(ctx, ask)
+		return r.onePath(ctx)
 	}
 	what, do := "the cluster", r.wholeCluster
 	if r.volume != "" {
 		what, do = "volume "+cmp.Or(r.as, r.volume), r.oneVolume
 	}
-	return what, ask(ctx, func(client *api.Client) (err error) {
+	return what, cmdenv.AskUntil(ctx, func(client *api.Client) (err error) {
 		if r.cluster, err = newCluster(ctx, client, r.meter); err != nil {
 			return err
 		}

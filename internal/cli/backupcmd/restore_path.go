@@ -9,13 +9,14 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/backup"
 )
 
 // onePath restores a file or a directory, and returns where it is.
-func (r *restore) onePath(ctx context.Context, ask Ask) (string, error) {
+func (r *restore) onePath(ctx context.Context) (string, error) {
 	from, err := filepath.Abs(r.path)
 	if err != nil {
 		return "", err
@@ -33,7 +34,7 @@ func (r *restore) onePath(ctx context.Context, ask Ask) (string, error) {
 			return "", err
 		}
 	}
-	owners, err := r.owners(ctx, ask)
+	owners, err := r.owners(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -82,10 +83,10 @@ func (r *restore) selections(ctx context.Context, path string) (all []backup.Sel
 }
 
 // owners returns this machine's UID map. Without a daemon there is none.
-func (r *restore) owners(ctx context.Context, ask Ask) (way idmap.Way, err error) {
+func (r *restore) owners(ctx context.Context) (way idmap.Way, err error) {
 	ctx, cancel := context.WithTimeout(ctx, queryLimit)
 	defer cancel()
-	err = ask(ctx, func(c *api.Client) error {
+	err = cmdenv.AskUntil(ctx, func(c *api.Client) error {
 		people, err := c.Users.People(ctx, &api.PeopleRequest{})
 		way = idmap.Way{people.GetLocalUids(), people.GetLocalGids()}
 		return err

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/backup/dest"
@@ -31,7 +32,7 @@ type scheduleFlags struct {
 	credentials dest.Credentials
 }
 
-func scheduleCommand(ask Ask) *cobra.Command {
+func scheduleCommand() *cobra.Command {
 	var f scheduleFlags
 	cmd := &cobra.Command{
 		Use: "schedule DEST", Short: "Back up the cluster at set times",
@@ -58,7 +59,7 @@ unum schedule run NAME and unum schedule remove NAME work as for any schedule.`,
 		}
 		ctx, cancel := context.WithTimeout(ctx, askLimit)
 		defer cancel()
-		return ask(ctx, func(c *api.Client) error { return f.add(ctx, in, c) })
+		return cmdenv.AskUntil(ctx, func(c *api.Client) error { return f.add(ctx, in, c) })
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -37,7 +38,7 @@ type attemptJSON struct {
 	Error   string    `json:"error,omitempty"`
 }
 
-func statusCommand(ask Ask) *cobra.Command {
+func statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the results of the latest backups", Args: cobra.NoArgs,
 		Long: `Show the state of the backups to each destination, as the cluster has recorded it. The reasons for
@@ -48,7 +49,7 @@ failures follow the table, and --json adds the last ten results. The command nee
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		ctx, cancel := context.WithTimeout(cmd.Context(), askLimit)
 		defer cancel()
-		return ask(ctx, func(c *api.Client) error {
+		return cmdenv.AskUntil(ctx, func(c *api.Client) error {
 			r, err := c.Backups.Status(ctx, &api.BackupStatusRequest{})
 			if err != nil {
 				return err
@@ -58,7 +59,7 @@ failures follow the table, and --json adds the last ten results. The command nee
 				list = append(list, toStatusJSON(d))
 			}
 			if *asJSON {
-				return printJSON(cmd, list)
+				return cmdenv.JSON(cmd.OutOrStdout(), list)
 			}
 			return printStatus(cmd.OutOrStdout(), list)
 		})

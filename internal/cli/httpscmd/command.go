@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
 	"github.com/unum-os/unum/internal/control/api"
 )
@@ -25,9 +26,7 @@ const pollEvery = 300 * time.Millisecond
 // A call is a subcommand's work with the daemon.
 type call func(ctx context.Context, c api.HTTPSClient, cmd *cobra.Command, args []string) error
 
-type builder struct{ ask, askLong secretcmd.Ask }
-
-func with(ask secretcmd.Ask, f call) func(*cobra.Command, []string) error {
+func with(ask func(*cobra.Command, func(context.Context, *api.Client) error) error, f call) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		for i := range args {
 			args[i] = api.Text(args[i])
@@ -36,45 +35,45 @@ func with(ask secretcmd.Ask, f call) func(*cobra.Command, []string) error {
 	}
 }
 
-// Command returns the subcommand. askLong leaves time for an ACME server.
-func Command(ask, askLong secretcmd.Ask) *cobra.Command {
-	b, root := builder{ask, askLong}, &cobra.Command{
+// Command returns the subcommand.
+func Command() *cobra.Command {
+	root := &cobra.Command{
 		Use: "https", Short: "Manage the host names of services and their certificates",
 		Long: `A service with --host gets the HTTPS requests for that name, on every node. Its certificate is an
 imported one, or comes from the ACME server that an administrator has chosen, or else from the
 cluster's own authority. All subcommands but list and ca need an administrator.`,
 		Example: "  sudo unum https acme letsencrypt --agree-tos\n  sudo unum https allow '*.example.org' ana\n  unum https list",
 	}
-	root.AddCommand(b.list(), b.acme(), b.importCert(), &cobra.Command{
+	root.AddCommand(listCommand(), acmeCommand(), importCommand(), &cobra.Command{
 		Use: "allow PATTERN USER", Short: "Let a user give host names to services", Args: cobra.ExactArgs(2),
 		Long:    "Grant a host name, or with *.DOMAIN all names below a domain, to one user. The most specific pattern decides.",
 		Example: "  sudo unum https allow shop.example.org ana\n  sudo unum https allow '*.ben.example.org' ben",
-		RunE: with(ask, func(ctx context.Context, c api.HTTPSClient, _ *cobra.Command, args []string) error {
+		RunE: with(cmdenv.Ask, func(ctx context.Context, c api.HTTPSClient, _ *cobra.Command, args []string) error {
 			_, err := c.Allow(ctx, &api.HostGrant{Pattern: args[0], User: args[1]})
 			return err
 		}),
 	}, &cobra.Command{
 		Use: "disallow PATTERN", Short: "Remove the grant of host names", Args: cobra.ExactArgs(1),
 		Long: "Remove a grant. This fails while a service depends on it.", Example: "  sudo unum https disallow shop.example.org",
-		RunE: with(ask, func(ctx context.Context, c api.HTTPSClient, _ *cobra.Command, args []string) error {
+		RunE: with(cmdenv.Ask, func(ctx context.Context, c api.HTTPSClient, _ *cobra.Command, args []string) error {
 			_, err := c.Disallow(ctx, &api.HTTPSName{Name: args[0]})
 			return err
 		}),
 	}, &cobra.Command{
 		Use: "remove NAME", Aliases: []string{"rm"}, Short: "Remove an imported certificate", Args: cobra.ExactArgs(1),
 		Long: "Remove an imported certificate. Its hosts get one by ACME or from the cluster's authority.", Example: "  sudo unum https remove wildcard",
-		RunE: with(ask, func(ctx context.Context, c api.HTTPSClient, _ *cobra.Command, args []string) error {
+		RunE: with(cmdenv.Ask, func(ctx context.Context, c api.HTTPSClient, _ *cobra.Command, args []string) error {
 			_, err := c.Remove(ctx, &api.HTTPSName{Name: args[0]})
 			return err
 		}),
 	}, &cobra.Command{
-		Use: "renew HOST", Short: "Order a certificate now", Args: cobra.ExactArgs(1), RunE: with(askLong, renew),
+		Use: "renew HOST", Short: "Order a certificate now", Args: cobra.ExactArgs(1), RunE: with(cmdenv.AskLong, renew),
 		Long:    "Order a host's certificate now, and wait for the result. Renewal is automatic; use this after fixing\nthe cause of a failure.",
 		Example: "  sudo unum https renew shop.example.org",
 	}, &cobra.Command{
 		Use: "ca", Short: "Print the certificate of the cluster's authority", Args: cobra.NoArgs,
 		Long: "Print the certificate that clients must trust for hosts whose certificates the cluster issues itself.", Example: "  unum https ca > unum-ca.crt",
-		RunE: with(ask, func(ctx context.Context, c api.HTTPSClient, cmd *cobra.Command, _ []string) error {
+		RunE: with(cmdenv.Ask, func(ctx context.Context, c api.HTTPSClient, cmd *cobra.Command, _ []string) error {
 			r, err := c.List(ctx, &api.ListHostsRequest{})
 			if err == nil {
 				_, err = cmd.OutOrStdout().Write(r.Authority)
@@ -116,7 +115,7 @@ var directories = map[string]string{
 	"letsencrypt-staging": "https://acme-staging-v02.api.letsencrypt.org/directory",
 }
 
-func (b builder) acme() *cobra.Command {
+func acmeCommand() *cobra.Command {
 	req, cmd := new(api.ACMESettings), &cobra.Command{
 		Use: "acme SERVER", Short: "Choose the ACME server that issues certificates", Args: cobra.ExactArgs(1),
 		ValidArgs: []string{"letsencrypt", "letsencrypt-staging", "off"},
@@ -145,7 +144,7 @@ each host name. The flags replace those given earlier.`,
 				return err
 			}
 		}
-		return with(b.askLong, func(ctx context.Context, c api.HTTPSClient, _ *cobra.Command, _ []string) error {
+		return with(cmdenv.AskLong, func(ctx context.Context, c api.HTTPSClient, _ *cobra.Command, _ []string) error {
 			_, err := c.SetACME(ctx, req)
 			return err
 		})(cmd, args)
@@ -164,7 +163,7 @@ func read(cmd *cobra.Command, flag, file string) ([]byte, error) {
 	return b, err
 }
 
-func (b builder) importCert() *cobra.Command {
+func importCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "import NAME", Short: "Store or replace a certificate of your own", Args: cobra.ExactArgs(1),
 		Long: `Store a certificate under a name of your choice. All nodes present it for every host that it covers,
@@ -182,7 +181,7 @@ also by a wildcard. To renew it, import the next one under the same name.`,
 		if err != nil {
 			return err
 		}
-		return b.ask(cmd, func(ctx context.Context, c *api.Client) error {
+		return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 			r, err := c.HTTPS.Import(ctx, req)
 			if err == nil {
 				_, err = fmt.Fprintf(cmd.OutOrStdout(), "certificate %s covers %s\n", req.Name, printable.String(strings.Join(r.Names, ", ")))

@@ -3,7 +3,6 @@ package httpscmd
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -52,23 +52,21 @@ type acmeJSON struct {
 	Patterns  []string `json:"patterns,omitempty"`
 }
 
-func (b builder) list() *cobra.Command {
+func listCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List host names, certificates and grants", Args: cobra.NoArgs,
 		Long:    "List the host names with their certificates, and your grants. Administrators also see all grants, the\nimported certificates and the ACME server.",
 		Example: "  unum https list",
 	}
 	asJSON := cmd.Flags().Bool("json", false, "as JSON")
-	cmd.RunE = with(b.ask, func(ctx context.Context, c api.HTTPSClient, cmd *cobra.Command, _ []string) error {
+	cmd.RunE = with(cmdenv.Ask, func(ctx context.Context, c api.HTTPSClient, cmd *cobra.Command, _ []string) error {
 		r, err := c.List(ctx, &api.ListHostsRequest{})
 		if err != nil {
 			return err
 		} else if !*asJSON {
 			return toJSON(r).print(cmd.OutOrStdout())
 		}
-		e := json.NewEncoder(cmd.OutOrStdout())
-		e.SetIndent("", "  ")
-		return e.Encode(toJSON(r))
+		return cmdenv.JSON(cmd.OutOrStdout(), toJSON(r))
 	})
 	return cmd
 }

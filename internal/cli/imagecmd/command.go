@@ -3,7 +3,6 @@ package imagecmd
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -16,11 +15,8 @@ import (
 	"github.com/unum-os/unum/internal/job/rootfs/image"
 )
 
-// Input reads at most so many bytes from standard input. At a terminal it prompts, and hides a secret.
-type Input func(ctx context.Context, what string, most int64, secret bool) ([]byte, error)
-
 // Command returns unum image.
-func Command(input Input) *cobra.Command {
+func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   frontend.ImageVerb,
 		Short: "Pull and manage container images",
@@ -29,7 +25,7 @@ read it. The flag --image of run, submit and service pulls an image that you do 
 		Example: `  unum run --image debian:12 cat /etc/os-release
   unum image list`,
 	}
-	cmd.AddCommand(pullCommand(), listCommand(), removeCommand(), pruneCommand(), loginCommand(input), logoutCommand(), locateCommand(), unpackCommand())
+	cmd.AddCommand(pullCommand(), listCommand(), removeCommand(), pruneCommand(), loginCommand(), logoutCommand(), locateCommand(), unpackCommand())
 	return cmd
 }
 
@@ -71,10 +67,4 @@ func userStore(ctx context.Context) (string, error) {
 	defer c.Close()
 	store, err := c.Call(ctx, jobapi.VerbImages, nil)
 	return string(store), err
-}
-
-func printJSON(cmd *cobra.Command, v any) error {
-	e := json.NewEncoder(cmd.OutOrStdout())
-	e.SetIndent("", "  ")
-	return e.Encode(v)
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/rootfs/image"
 	"github.com/unum-os/unum/internal/job/rootfs/registry"
 )
@@ -25,8 +25,6 @@ import (
 const (
 	// usesLimit bounds the question which images are in use.
 	usesLimit = 30 * time.Second
-	// completeLimit bounds the daemon's part in a completion.
-	completeLimit = time.Second
 	// shortDigest is how many digits of a digest are listed, and needed to name an image.
 	shortDigest = 12
 )
@@ -40,7 +38,7 @@ func stored(ctx context.Context) ([]image.Pulled, error) {
 }
 
 func completeImages(cmd *cobra.Command, _ []string, _ string) (refs []string, _ cobra.ShellCompDirective) {
-	ctx, cancel := context.WithTimeout(cmd.Context(), completeLimit)
+	ctx, cancel := context.WithTimeout(cmd.Context(), cmdenv.CompleteLimit)
 	defer cancel()
 	list, _ := stored(ctx)
 	for _, im := range list {
@@ -53,20 +51,17 @@ func completeImages(cmd *cobra.Command, _ []string, _ string) (refs []string, _ 
 func uses(ctx context.Context) (map[string][]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, usesLimit)
 	defer cancel()
-	c, err := api.Dial(ctx, socket.Path())
-	if err != nil {
-		return nil, err
-	}
-	defer c.Close()
-	resp, err := c.Images.Uses(ctx, &api.ImageUsesRequest{})
-	if err != nil {
-		return nil, errs.E(errs.Unavailable, "", "", "cannot tell which images are in use: %w", err)
-	}
 	by := map[string][]string{}
-	for _, u := range resp.Uses {
-		by[u.Directory] = append(by[u.Directory], u.By)
-	}
-	return by, nil
+	return by, cmdenv.Connect(ctx, func(c *api.Client) error {
+		resp, err := c.Images.Uses(ctx, &api.ImageUsesRequest{})
+		if err != nil {
+			return errs.E(errs.Unavailable, "", "", "cannot tell which images are in use: %w", err)
+		}
+		for _, u := range resp.Uses {
+			by[u.Directory] = append(by[u.Directory], u.By)
+		}
+		return nil
+	})
 }
 
 func short(im *image.Pulled) string {
@@ -101,7 +96,7 @@ func listCommand() *cobra.Command {
 				rows = append(rows, row{im, append([]string{}, by[filepath.Base(im.Dir)]...)})
 			}
 			if asJSON {
-				return printJSON(cmd, rows)
+				return cmdenv.JSON(cmd.OutOrStdout(), rows)
 			}
 			w := table.New(cmd.OutOrStdout())
 			fmt.Fprintln(w, "IMAGE\tDIGEST\tPLATFORM\tSIZE\tPULLED\tUSED BY")

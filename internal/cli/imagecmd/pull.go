@@ -13,10 +13,10 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/servicecmd"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/rootfs/image"
 	"github.com/unum-os/unum/internal/job/rootfs/registry"
@@ -119,7 +119,7 @@ the defaults are Docker Hub and the tag latest.`,
 				return err
 			}
 			if asJSON {
-				return printJSON(cmd, map[string]string{"digest": jobstate.ImageDigest(dir), "directory": dir})
+				return cmdenv.JSON(cmd.OutOrStdout(), map[string]string{"digest": jobstate.ImageDigest(dir), "directory": dir})
 			}
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), jobstate.ImageDigest(dir))
 			return err
@@ -167,15 +167,10 @@ func locateCommand() *cobra.Command {
 func requireMounts(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, usesLimit)
 	defer cancel()
-	c, err := api.Dial(ctx, socket.Path())
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	return servicecmd.RequireAPI(ctx, c, "--mount")
+	return cmdenv.Connect(ctx, func(c *api.Client) error { return servicecmd.RequireAPI(ctx, c, "--mount") })
 }
 
-func loginCommand(input Input) *cobra.Command {
+func loginCommand() *cobra.Command {
 	var o registry.Options
 	var user string
 	cmd := &cobra.Command{
@@ -191,7 +186,7 @@ file names. DOCKER_CONFIG selects another directory. Docker need not be installe
 			if user == "" {
 				return errs.E(errs.Invalid, "image login", "", "--username is required")
 			}
-			b, err := input(cmd.Context(), "password", maxPassword+1, true)
+			b, err := cmdenv.Input(cmd.Context(), "password", maxPassword+1, true)
 			if err != nil {
 				return err
 			}

@@ -4,7 +4,6 @@ package offlinecmd
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -21,8 +20,8 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 )
 
 const (
@@ -32,12 +31,9 @@ const (
 	progressEvery = 500 * time.Millisecond
 )
 
-// Exit returns the error that ends the program with a code and no further message.
-type Exit func(code int) error
-
 // Commands returns the subcommands.
-func Commands(exit Exit) []*cobra.Command {
-	return []*cobra.Command{keepCommand(exit), offlineCommand(exit), conflictsCommand(exit)}
+func Commands() []*cobra.Command {
+	return []*cobra.Command{keepCommand(), offlineCommand(), conflictsCommand()}
 }
 
 // invocation is one run of a subcommand.
@@ -52,15 +48,11 @@ type invocation struct {
 }
 
 // run connects a subcommand to the daemon.
-func run(exit Exit, f func(in *invocation, args []string) error) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
-		c, err := api.Dial(cmd.Context(), socket.Path())
-		if err != nil {
-			return err
-		}
-		defer c.Close()
+func run(f func(in *invocation, args []string) error) func(*cobra.Command, []string) error {
+	return cmdenv.Run(func(cmd *cobra.Command, c *api.Client, args []string) error {
 		in := &invocation{ctx: cmd.Context(), daemon: c.Offline, out: cmd.OutOrStdout(), errOut: cmd.ErrOrStderr()}
 		in.json, _ = cmd.Flags().GetBool("json") // only listings have it
+		var err error
 		if in.state, err = volumes(in.ctx, c.Offline); err != nil {
 			return err
 		}
@@ -70,8 +62,8 @@ func run(exit Exit, f func(in *invocation, args []string) error) func(*cobra.Com
 		if err := f(in, args); err != nil {
 			return printableError{err}
 		}
-		return exit(in.code)
-	}
+		return cmdenv.Exit(in.code)
+	})
 }
 
 func volumes(ctx context.Context, daemon api.OfflineClient) (*api.OfflineVolumesResponse, error) {
@@ -123,12 +115,6 @@ func (in *invocation) warn(format string, args ...any) {
 func (in *invocation) incomplete(format string, args ...any) {
 	in.warn(format, args...)
 	in.code = 1
-}
-
-func (in *invocation) printJSON(v any) error {
-	e := json.NewEncoder(in.out)
-	e.SetIndent("", "  ")
-	return e.Encode(v)
 }
 
 func count(n int64, noun string) string {

@@ -12,21 +12,22 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/offlinecmd/conflict"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/offline/mirror"
 )
 
-func conflictsCommand(exit Exit) *cobra.Command {
+func conflictsCommand() *cobra.Command {
 	cmd := listing(&cobra.Command{
 		Use:   "conflicts",
 		Short: "List and resolve the conflicts of offline work",
 		Long: `If this client node and the cluster have changed the same file, the cluster's version keeps its
 name, and this machine's becomes a copy beside it. Either path names the conflict.`,
 		Example: "  unum conflicts\n  unum conflicts resolve notes.txt --merge",
-		RunE:    run(exit, (*invocation).listConflicts),
+		RunE:    run((*invocation).listConflicts),
 	})
-	cmd.AddCommand(resolveCommand(exit), listing(&cobra.Command{
+	cmd.AddCommand(resolveCommand(), listing(&cobra.Command{
 		Use:     "list",
 		Short:   "List the unresolved conflicts",
 		Example: "  unum conflicts list --json",
@@ -37,12 +38,12 @@ name, and this machine's becomes a copy beside it. Either path names the conflic
 		Short:   "Explain a conflict, and compare the two versions",
 		Example: "  unum conflicts show notes.txt",
 		Args:    cobra.ExactArgs(1),
-		RunE:    run(exit, (*invocation).showConflicts),
+		RunE:    run((*invocation).showConflicts),
 	}))
 	return cmd
 }
 
-func resolveCommand(exit Exit) *cobra.Command {
+func resolveCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "resolve PATH...",
 		Short: "Choose a version, keep both, or merge them",
@@ -58,7 +59,7 @@ hand then, and use --theirs to remove the copy. No choice removes a repository's
 		conflict.Both:   cmd.Flags().Bool("both", false, "leave all files as they are"),
 		conflict.Merge:  cmd.Flags().Bool("merge", false, "combine both sides' changes to a text file"),
 	}
-	cmd.RunE = run(exit, func(in *invocation, args []string) error {
+	cmd.RunE = run(func(in *invocation, args []string) error {
 		var chosen []conflict.Choice
 		for choice, set := range flags {
 			if *set {
@@ -108,7 +109,7 @@ func (in *invocation) listConflicts([]string) error {
 		return err
 	}
 	if in.json {
-		return in.printJSON(list)
+		return cmdenv.JSON(in.out, list)
 	}
 	w := table.New(in.out)
 	if len(list) == 0 {
@@ -134,7 +135,7 @@ func (in *invocation) showConflicts(args []string) error {
 		return err
 	}
 	if in.json {
-		return in.printJSON(list)
+		return cmdenv.JSON(in.out, list)
 	}
 	for _, c := range list {
 		printf(in.out, "%s was %s (found %s).\n", c.Path, explanations[c.Kind], c.Time.Local().Format(time.DateTime))

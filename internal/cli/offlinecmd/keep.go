@@ -11,13 +11,14 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
 // maxShown is how many missing files a report for people names.
 const maxShown = 20
 
-func keepCommand(exit Exit) *cobra.Command {
+func keepCommand() *cobra.Command {
 	var watch bool
 	cmd := &cobra.Command{
 		Use:   "keep PATH...",
@@ -30,7 +31,7 @@ With --watch, run a command instead, and keep what it and its child processes op
 Exit code: 1 if anything is missing. A watched command that fails passes on its own code.`,
 		Example: "  unum keep /unum/home/thesis\n  unum keep --watch make -j8\n  unum keep status",
 		Args:    cobra.MinimumNArgs(1),
-		RunE: run(exit, func(in *invocation, args []string) error {
+		RunE: run(func(in *invocation, args []string) error {
 			if watch {
 				return in.watch(args)
 			}
@@ -45,14 +46,14 @@ Exit code: 1 if anything is missing. A watched command that fails passes on its 
 		Long:    "Update the kept files if the cluster is reachable, and show what is missing and why.\n\nExit code: 1 if anything is missing.",
 		Example: "  unum keep status\n  unum keep status --json   # lists every watched path",
 		Args:    cobra.NoArgs,
-		RunE:    run(exit, func(in *invocation, _ []string) error { return in.fetch(nil) }),
+		RunE:    run(func(in *invocation, _ []string) error { return in.fetch(nil) }),
 	}), &cobra.Command{
 		Use:     "remove PATH...",
 		Short:   "Stop keeping paths and everything below them",
 		Long:    "Stop keeping paths and everything below them. No file is removed from the cluster.",
 		Example: "  unum keep remove /unum/home/thesis",
 		Args:    cobra.MinimumNArgs(1),
-		RunE:    run(exit, (*invocation).unkeep),
+		RunE:    run((*invocation).unkeep),
 	})
 	return cmd
 }
@@ -192,7 +193,7 @@ func (in *invocation) fetch(only map[string]bool) error {
 		in.reportDamage()
 	}
 	if in.json {
-		return in.printJSON(h)
+		return cmdenv.JSON(in.out, h)
 	}
 	return in.printHoard(h)
 }

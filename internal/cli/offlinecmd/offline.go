@@ -16,15 +16,16 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
-func offlineCommand(exit Exit) *cobra.Command {
+func offlineCommand() *cobra.Command {
 	cmd := listing(&cobra.Command{
 		Use:     "offline",
 		Short:   "Show and send the changes that wait on this client node",
 		Example: "  unum offline\n  unum offline sync",
-		RunE:    run(exit, (*invocation).listChanges),
+		RunE:    run((*invocation).listChanges),
 	})
 	var yes bool
 	discard := &cobra.Command{
@@ -32,7 +33,7 @@ func offlineCommand(exit Exit) *cobra.Command {
 		Short:   "Drop a volume's waiting changes permanently",
 		Example: "  unum offline discard home",
 		Args:    cobra.ExactArgs(1),
-		RunE:    run(exit, func(in *invocation, args []string) error { return in.discard(args[0], yes) }),
+		RunE:    run(func(in *invocation, args []string) error { return in.discard(args[0], yes) }),
 	}
 	discard.Flags().BoolVar(&yes, "yes", false, "do not ask")
 	cmd.AddCommand(discard, listing(&cobra.Command{
@@ -47,7 +48,7 @@ func offlineCommand(exit Exit) *cobra.Command {
 		Long:    "Send the waiting changes now, including refused ones, and fail if any cannot be sent.\nA conflict is not a failure, because the cluster then has both versions.",
 		Example: "  unum offline sync",
 		Args:    cobra.NoArgs,
-		RunE:    run(exit, (*invocation).sync),
+		RunE:    run((*invocation).sync),
 	}, &cobra.Command{
 		Use:   "export FILE",
 		Short: "Save the changed files as a tar archive",
@@ -55,7 +56,7 @@ func offlineCommand(exit Exit) *cobra.Command {
 and outside /unum; - is standard output. The archive does not record removals.`,
 		Example: "  unum offline export /var/tmp/unsent.tar\n  unum offline export - | tar t",
 		Args:    cobra.ExactArgs(1),
-		RunE:    run(exit, func(in *invocation, args []string) error { return errs.Wrap(in.export(args[0]), "export to", args[0]) }),
+		RunE:    run(func(in *invocation, args []string) error { return errs.Wrap(in.export(args[0]), "export to", args[0]) }),
 	})
 	return cmd
 }
@@ -86,7 +87,7 @@ func (in *invocation) listChanges([]string) error {
 		changes = append(changes, change{c.Action, local(in.mount, c.Path), local(in.mount, c.From), c.Bytes, c.Refused})
 	}
 	if in.json {
-		return in.printJSON(map[string]any{"volumes": summary, "changes": changes})
+		return cmdenv.JSON(in.out, map[string]any{"volumes": summary, "changes": changes})
 	}
 	w := table.New(in.out)
 	if len(summary) == 0 {

@@ -4,8 +4,8 @@ import (
 	"context"
 	"io"
 
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // Volume is the state of a volume that allows offline work.
@@ -26,17 +26,15 @@ func (v Volume) Waiting() string { return count(v.Changes, "change") + " (" + si
 type Summary []Volume
 
 // Summarize asks the daemon on behalf of other subcommands. It returns nil if the daemon does not tell this caller.
-func Summarize(ctx context.Context) Summary {
-	c, err := api.Dial(ctx, socket.Path())
-	if err != nil {
-		return nil
-	}
-	defer c.Close()
-	state, err := volumes(ctx, c.Offline)
-	if err != nil {
-		return nil
-	}
-	return summarize(state)
+func Summarize(ctx context.Context) (s Summary) {
+	_ = cmdenv.Connect(ctx, func(c *api.Client) error {
+		state, err := volumes(ctx, c.Offline)
+		if err == nil {
+			s = summarize(state)
+		}
+		return err
+	})
+	return s
 }
 
 func summarize(state *api.OfflineVolumesResponse) Summary {

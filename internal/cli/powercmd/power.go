@@ -3,7 +3,6 @@ package powercmd
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"time"
 
@@ -14,12 +13,12 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 )
 
-// Command returns the subcommand. nodes completes the name of a node.
-func Command(nodes cobra.CompletionFunc) *cobra.Command {
+// Command returns the subcommand.
+func Command() *cobra.Command {
 	root := &cobra.Command{Use: "power", Short: "Suspend idle compute-only nodes, and wake them for work",
 		Long: `Suspend idle compute-only nodes, and wake them for work. A node sleeps only if it has
 the setting suspend-command. Storage nodes and voters never sleep. These commands are for
@@ -38,7 +37,7 @@ administrators.`,
 			return confirm(cmd, err, "automatic power management is off; any nodes that it has suspended are being woken")
 		}),
 	}, &cobra.Command{
-		Use: "sleep NODE", Short: "Move a node's jobs away and suspend it", Args: cobra.ExactArgs(1), ValidArgsFunction: nodes,
+		Use: "sleep NODE", Short: "Move a node's jobs away and suspend it", Args: cobra.ExactArgs(1), ValidArgsFunction: cmdenv.Nodes,
 		Long: `Move a node's jobs away, suspend it, and wait until it is silent. If a job cannot move,
 the node stays awake and the command fails. In automatic mode, work wakes the node again
 unless it is drained. Ctrl-C ends only the waiting.`,
@@ -48,7 +47,7 @@ unless it is drained. Ctrl-C ends only the waiting.`,
 			return confirm(cmd, err, args[0]+" is asleep")
 		}),
 	}, &cobra.Command{
-		Use: "wake NODE", Short: "Wake a node and wait for it", Args: cobra.ExactArgs(1), ValidArgsFunction: nodes,
+		Use: "wake NODE", Short: "Wake a node and wait for it", Args: cobra.ExactArgs(1), ValidArgsFunction: cmdenv.Nodes,
 		Example: "  sudo unum power wake n4",
 		RunE: run(func(cmd *cobra.Command, c api.PowerClient, args []string) error {
 			_, err := c.Wake(cmd.Context(), &api.PowerNodeRequest{Node: api.Text(args[0])})
@@ -92,17 +91,13 @@ The command also gives nodes that failed to suspend or wake another chance.`,
 
 // run connects a subcommand to the daemon.
 func run(f func(*cobra.Command, api.PowerClient, []string) error) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
-		c, err := api.Dial(cmd.Context(), socket.Path())
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		if err = f(cmd, c.Power, args); errs.Has(err, errs.NotSupported) {
+	return cmdenv.Run(func(cmd *cobra.Command, c *api.Client, args []string) error {
+		err := f(cmd, c.Power, args)
+		if errs.Has(err, errs.NotSupported) {
 			return errs.E(errs.NotSupported, "", "", "%s", errs.Line(err)).WithRemedy("run the command on a storage node, once all nodes have this version")
 		}
 		return err
-	}
+	})
 }
 
 func confirm(cmd *cobra.Command, err error, line string) error {
@@ -144,9 +139,7 @@ func show(cmd *cobra.Command, c api.PowerClient) error {
 	}
 	out := cmd.OutOrStdout()
 	if asJSON, _ := cmd.Flags().GetBool("json"); asJSON {
-		e := json.NewEncoder(out)
-		e.SetIndent("", "  ")
-		return e.Encode(st)
+		return cmdenv.JSON(out, st)
 	}
 	if r.Auto {
 		fmt.Fprintf(out, "automatic power management is on: a node sleeps after %v of low load\n", r.Idle.AsDuration())

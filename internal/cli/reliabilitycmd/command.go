@@ -3,11 +3,11 @@ package reliabilitycmd
 
 import (
 	"context"
-	"encoding/json"
 
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/store/reliability"
 )
@@ -20,8 +20,8 @@ type options struct {
 	speed   speed // 0: not given
 }
 
-// Command returns the subcommand. ask connects it to the daemon.
-func Command(ask func(*cobra.Command, func(context.Context, *api.Client) error) error) *cobra.Command {
+// Command returns the subcommand.
+func Command() *cobra.Command {
 	o := options{rates: reliability.DefaultRates()}
 	var asJSON bool
 	cmd := &cobra.Command{Use: "reliability [VOLUME]", Short: "Estimate the risk of data loss and outage", Args: cobra.MaximumNArgs(1),
@@ -34,7 +34,7 @@ nothing, and its exit code does not depend on the risk.`,
 		Example: "  unum reliability\n  unum reliability archive --what-if 4+2 --what-if 2\n  unum reliability --disk-loss 5% --replace-time 48h --json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var facts *api.ReliabilityFacts
-			if err := ask(cmd, func(ctx context.Context, c *api.Client) (err error) {
+			if err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) (err error) {
 				facts, err = c.Reliability.Facts(ctx, &api.ReliabilityRequest{})
 				return err
 			}); err != nil {
@@ -48,9 +48,7 @@ nothing, and its exit code does not depend on the risk.`,
 			if !asJSON {
 				return r.print(cmd.OutOrStdout())
 			}
-			e := json.NewEncoder(cmd.OutOrStdout())
-			e.SetIndent("", "  ")
-			return e.Encode(r)
+			return cmdenv.JSON(cmd.OutOrStdout(), r)
 		}}
 	f, r := cmd.Flags(), &o.rates
 	f.BoolVar(&asJSON, "json", false, "as JSON")

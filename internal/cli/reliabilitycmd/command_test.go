@@ -97,7 +97,7 @@ var flagCases = [][3]string{
 
 func TestFlags(t *testing.T) {
 	for _, c := range flagCases {
-		v := Command(nil).Flag(c[0]).Value
+		v := Command().Flag(c[0]).Value
 		err := v.Set(c[1])
 		if cause, bad := strings.CutPrefix(c[2], "!"); bad != (err != nil) || bad && !strings.Contains(err.Error(), cause) || !bad && v.String() != c[2] {
 			t.Errorf("%q: %v, %v", c, v, err)
@@ -112,7 +112,7 @@ func FuzzFlags(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		for _, name := range []string{"disk-loss", "node-outages", "repair-speed", "what-if"} {
-			if v := Command(nil).Flag(name).Value; v.Set(text) == nil && v.Set(v.String()) != nil {
+			if v := Command().Flag(name).Value; v.Set(text) == nil && v.Set(v.String()) != nil {
 				t.Errorf("--%s %q prints as %q, which is refused", name, text, v)
 			}
 		}

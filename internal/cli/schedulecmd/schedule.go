@@ -4,7 +4,6 @@ package schedulecmd
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -15,43 +14,41 @@ import (
 
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/jobflags"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobopt"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
-// Ask calls f with a connection to the daemon and a time limit.
-type Ask func(cmd *cobra.Command, f func(context.Context, *api.Client) error) error
-
-// Command returns the subcommand. names completes the name of a schedule.
-func Command(ask Ask, names cobra.CompletionFunc) *cobra.Command {
+// Command returns the subcommand.
+func Command() *cobra.Command {
 	root := &cobra.Command{
 		Use: "schedule", Short: "Run jobs and take snapshots at set times",
 		Long: `Manage schedules. At each planned time, a schedule submits one job in the whole cluster, or takes a
 snapshot of a volume. Each user has separate names. The commands need a storage node.`,
 		Example: "  unum schedule add '0 3 * * *' -- ./report.sh\n  unum schedule list",
 	}
-	root.AddCommand(addCommand(ask), listCommand(ask),
-		change(ask, api.SchedulesClient.Run, &cobra.Command{Use: "run NAME", Short: "Run a schedule now", ValidArgsFunction: names,
+	root.AddCommand(addCommand(), listCommand(),
+		change(api.SchedulesClient.Run, &cobra.Command{Use: "run NAME", Short: "Run a schedule now", ValidArgsFunction: names,
 			Long:    "Request an extra run, without waiting for it. unum schedule list shows its result.",
 			Example: "  unum schedule run report"}),
-		change(ask, api.SchedulesClient.Remove, &cobra.Command{Use: "remove NAME", Aliases: []string{"rm"}, Short: "Remove a schedule", ValidArgsFunction: names,
+		change(api.SchedulesClient.Remove, &cobra.Command{Use: "remove NAME", Aliases: []string{"rm"}, Short: "Remove a schedule", ValidArgsFunction: names,
 			Long:    "Remove a schedule. A job that it has submitted continues, and its snapshots stay.",
 			Example: "  unum schedule remove report\n  sudo unum schedule remove report --user ana"}))
 	return root
 }
 
-// Names lists the schedules for shell completion.
-func Names(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
+// names completes the names of schedules.
+var names = cmdenv.Complete(func(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
 	r, err := c.Schedules.List(ctx, &api.ListSchedulesRequest{})
 	for _, s := range r.GetSchedules() {
 		out = append(out, cobra.CompletionWithDesc(s.Name, s.When))
 	}
 	return out, err
-}
+})
 
-func addCommand(ask Ask) *cobra.Command {
+func addCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add WHEN [flags] [-- COMMAND [ARG...]]", Short: "Add a schedule", Args: cobra.MinimumNArgs(1),
 		Long: `Add a schedule, and print its name and next run. WHEN is five crontab fields in quotes,
@@ -96,14 +93,14 @@ deletes its own older snapshots beyond --keep.`,
 			return err
 		}
 		req.Replace = *replace
-		return ask(cmd, func(ctx context.Context, c *api.Client) error {
+		return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 			r, err := c.Schedules.Add(ctx, req)
 			if err != nil {
 				return err
 			}
 			s, verb := view.ToScheduleJSON(r.Schedule), "runs"
 			if *asJSON {
-				return printJSON(cmd.OutOrStdout(), s)
+				return cmdenv.JSON(cmd.OutOrStdout(), s)
 			}
 			if *dryRun {
 				verb = "would run"
@@ -118,14 +115,14 @@ deletes its own older snapshots beyond --keep.`,
 type method func(api.SchedulesClient, context.Context, *api.ScheduleRequest, ...grpc.CallOption) (*api.ScheduleResponse, error)
 
 // change makes cmd call a method for the schedule that its argument names.
-func change(ask Ask, call method, cmd *cobra.Command) *cobra.Command {
+func change(call method, cmd *cobra.Command) *cobra.Command {
 	user := cmd.Flags().String("user", "", "act for this `USER`, given by name or cluster UID (administrators only)")
 	cmd.Args = cobra.ExactArgs(1)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if cmd.Flags().Changed("user") && *user == "" { // an unset shell variable must not select root's schedule
 			return errors.New("--user needs a value")
 		}
-		return ask(cmd, func(ctx context.Context, c *api.Client) error {
+		return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 			_, err := call(c.Schedules, ctx, &api.ScheduleRequest{Name: api.Text(args[0]), User: api.Text(*user)})
 			return err
 		})
@@ -133,7 +130,7 @@ func change(ask Ask, call method, cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-func listCommand(ask Ask) *cobra.Command {
+func listCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List the schedules", Args: cobra.NoArgs,
@@ -141,7 +138,7 @@ func listCommand(ask Ask) *cobra.Command {
 users' schedules. The reasons for failures follow the table, and unum logs JOB shows a run's output.`,
 		Example: "  unum schedule list\n  unum schedule list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return ask(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Schedules.List(ctx, &api.ListSchedulesRequest{})
 				if err != nil {
 					return err
@@ -151,7 +148,7 @@ users' schedules. The reasons for failures follow the table, and unum logs JOB s
 					list = append(list, view.ToScheduleJSON(s))
 				}
 				if asJSON {
-					return printJSON(cmd.OutOrStdout(), list)
+					return cmdenv.JSON(cmd.OutOrStdout(), list)
 				}
 				return printTable(cmd.OutOrStdout(), list)
 			})
@@ -186,10 +183,4 @@ func minute(t time.Time) string {
 		return "-"
 	}
 	return t.Format("2006-01-02 15:04")
-}
-
-func printJSON(out io.Writer, v any) error {
-	e := json.NewEncoder(out)
-	e.SetIndent("", "  ")
-	return e.Encode(v)
 }

@@ -4,7 +4,6 @@ package secretcmd
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,15 +14,13 @@ import (
 
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/owned"
 )
 
-// Ask calls f with a connection to the daemon and a time limit.
-type Ask func(cmd *cobra.Command, f func(context.Context, *api.Client) error) error
-
-// Command returns the subcommand. names completes the name of a secret.
-func Command(ask Ask, names cobra.CompletionFunc) *cobra.Command {
+// Command returns the subcommand.
+func Command() *cobra.Command {
 	root := &cobra.Command{
 		Use: "secret", Short: "Manage passwords and keys for services and jobs",
 		Long: `Manage secrets. A service, schedule or queued job with --secret NAME reads the value from the file
@@ -31,23 +28,23 @@ func Command(ask Ask, names cobra.CompletionFunc) *cobra.Command {
 storage node.`,
 		Example: "  unum secret set db-password\n  unum submit --secret db-password sh -c 'wc -c /run/secrets/db-password'",
 	}
-	for _, c := range []*cobra.Command{setCommand(ask), removeCommand(ask)} {
+	for _, c := range []*cobra.Command{setCommand(), removeCommand()} {
 		c.ValidArgsFunction = names
 		c.Flags().String("user", "", "act for this `USER`, given by name or cluster UID (administrators only)")
 		root.AddCommand(c)
 	}
-	root.AddCommand(listCommand(ask))
+	root.AddCommand(listCommand())
 	return root
 }
 
-// Names lists the secrets for shell completion.
-func Names(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
+// names completes the names of secrets.
+var names = cmdenv.Complete(func(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
 	r, err := c.Secrets.List(ctx, &api.ListSecretsRequest{})
 	for _, s := range r.GetSecrets() {
 		out = append(out, s.Name)
 	}
 	return out, err
-}
+})
 
 func userOf(cmd *cobra.Command) (string, error) {
 	f := cmd.Flag("user")
@@ -57,7 +54,7 @@ func userOf(cmd *cobra.Command) (string, error) {
 	return api.Text(f.Value.String()), nil
 }
 
-func setCommand(ask Ask) *cobra.Command {
+func setCommand() *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or change a secret", Args: cobra.MinimumNArgs(1), SuggestFor: []string{"create", "add"},
@@ -77,7 +74,7 @@ Running jobs and replicas keep the value with which they started.`,
 			if err != nil {
 				return err
 			}
-			return ask(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Secrets.Set(ctx, &api.SetSecretRequest{Name: args[0], User: user, Value: value})
 				for _, name := range r.GetServices() {
 					cmd.PrintErrf("unum: running replicas keep the old value until: unum service update %s\n", name)
@@ -90,7 +87,7 @@ Running jobs and replicas keep the value with which they started.`,
 	return cmd
 }
 
-func removeCommand(ask Ask) *cobra.Command {
+func removeCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "remove NAME", Aliases: []string{"rm"}, Short: "Remove a secret", Args: cobra.ExactArgs(1),
 		Long:    "Remove a secret, unless a service or schedule uses it. A waiting job that needs it then fails.",
@@ -100,7 +97,7 @@ func removeCommand(ask Ask) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return ask(cmd, func(ctx context.Context, c *api.Client) error {
+			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Secrets.Remove(ctx, &api.RemoveSecretRequest{Name: api.Text(args[0]), User: user})
 				return err
 			})
@@ -118,7 +115,7 @@ type secretJSON struct {
 	Schedules []string  `json:"schedules"`
 }
 
-func listCommand(ask Ask) *cobra.Command {
+func listCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List the secrets", Args: cobra.NoArgs,
@@ -126,7 +123,7 @@ func listCommand(ask Ask) *cobra.Command {
 		Example: "  unum secret list\n  unum secret list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			list := []secretJSON{}
-			if err := ask(cmd, func(ctx context.Context, c *api.Client) error {
+			if err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Secrets.List(ctx, &api.ListSecretsRequest{})
 				for _, s := range r.GetSecrets() {
 					list = append(list, secretJSON{s.Name, s.User, s.Uid, s.Changed.AsTime().Local(), append([]string{}, s.Services...), append([]string{}, s.Schedules...)})
@@ -136,9 +133,7 @@ func listCommand(ask Ask) *cobra.Command {
 				return err
 			}
 			if asJSON {
-				e := json.NewEncoder(cmd.OutOrStdout())
-				e.SetIndent("", "  ")
-				return e.Encode(list)
+				return cmdenv.JSON(cmd.OutOrStdout(), list)
 			}
 			w := table.New(cmd.OutOrStdout())
 			fmt.Fprintln(w, "NAME\tUSER\tCHANGED\tUSED BY")

@@ -2,7 +2,7 @@ package servicecmd
 
 import (
 	"cmp"
-	"encoding/json"
+	"context"
 	"io"
 	"maps"
 	"slices"
@@ -12,16 +12,17 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/app"
 )
 
-func appCommand(exit Exit) *cobra.Command {
+func appCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "app", Short: "Manage the applications of Compose files",
 		Long: `An application is the set of services that unum apply has made from a Compose file. Each is an ordinary
 service named APP-SERVICE, so unum service also works on it.`,
 		Example: "  unum apply compose.yaml\n  unum app list shop\n  unum service exec -it shop-db sh"}
-	cmd.AddCommand(appListCommand(exit), appLogsCommand(exit), appStopCommand(exit), appRemoveCommand(exit))
+	cmd.AddCommand(appListCommand(), appLogsCommand(), appStopCommand(), appRemoveCommand())
 	for _, sub := range cmd.Commands() {
 		sub.ValidArgsFunction = appNames
 	}
@@ -29,8 +30,8 @@ service named APP-SERVICE, so unum service also works on it.`,
 }
 
 // onApp is run for a subcommand whose first argument names an application.
-func onApp(exit Exit, f func(in *invocation, a *app.App, rest []string) error) func(*cobra.Command, []string) error {
-	return run(exit, func(in *invocation, args []string) error {
+func onApp(f func(in *invocation, a *app.App, rest []string) error) func(*cobra.Command, []string) error {
+	return run(func(in *invocation, args []string) error {
 		a, err := in.user().Find(in.ctx, args[0])
 		if err != nil {
 			return err
@@ -40,9 +41,9 @@ func onApp(exit Exit, f func(in *invocation, a *app.App, rest []string) error) f
 }
 
 // changesApp makes cmd call f. Unlike onApp, it takes another user's application only with --user.
-func changesApp(cmd *cobra.Command, exit Exit, f func(*invocation, *app.App) error) *cobra.Command {
+func changesApp(cmd *cobra.Command, f func(*invocation, *app.App) error) *cobra.Command {
 	owner := cmd.Flags().String("user", "", "the application's owner, if it is another `USER` (administrators)")
-	cmd.RunE = run(exit, func(in *invocation, args []string) error {
+	cmd.RunE = run(func(in *invocation, args []string) error {
 		a, err := in.user().FindOwned(in.ctx, args[0], *owner)
 		if err != nil {
 			return err
@@ -52,18 +53,19 @@ func changesApp(cmd *cobra.Command, exit Exit, f func(*invocation, *app.App) err
 	return cmd
 }
 
-func appNames(cmd *cobra.Command, args []string, _ string) (out []cobra.Completion, _ cobra.ShellCompDirective) {
-	for _, a := range app.List(completable(cmd, args)) {
+var appNames = cmdenv.CompleteFirst(func(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
+	resp, err := c.Services.List(ctx, &api.ListServicesRequest{})
+	for _, a := range app.List(resp.GetServices()) {
 		out = append(out, cobra.CompletionWithDesc(a.Name, a.State()))
 	}
-	return out, cobra.ShellCompDirectiveNoFileComp
-}
+	return out, err
+})
 
-func appListCommand(exit Exit) *cobra.Command {
+func appListCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "list [APP]", Short: "List the applications, or the services of one", Args: cobra.MaximumNArgs(1),
 		SuggestFor: []string{"ps", "status"}, Example: "  unum app list\n  unum app list shop --json"}
 	asJSON := cmd.Flags().Bool("json", false, "as JSON")
-	cmd.RunE = run(exit, func(in *invocation, args []string) error {
+	cmd.RunE = run(func(in *invocation, args []string) error {
 		resp, err := in.daemon.Services.List(in.ctx, &api.ListServicesRequest{})
 		if err != nil {
 			return err
@@ -83,9 +85,7 @@ func appListCommand(exit Exit) *cobra.Command {
 			list = append(list, a.JSON())
 		}
 		if *asJSON {
-			e := json.NewEncoder(in.out)
-			e.SetIndent("", "  ")
-			return e.Encode(list)
+			return cmdenv.JSON(in.out, list)
 		}
 		w := table.New(in.out)
 		if printApps(w, list); len(args) > 0 {
@@ -148,12 +148,12 @@ func printAppDetails(w io.Writer, a *app.JSON) {
 	}
 }
 
-func appLogsCommand(exit Exit) *cobra.Command {
+func appLogsCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "logs APP [SERVICE...]", Short: "Print the output of an application's services", Args: cobra.MinimumNArgs(1),
 		Long:    "Print the output of an application's services, or of those named, in order of time.\nEach line begins with its service and its job's ID.",
 		Example: "  unum app logs shop\n  unum app logs -f -t --tail 20 shop web db"}
 	flags := newLogFlags(cmd)
-	cmd.RunE = onApp(exit, func(in *invocation, a *app.App, chosen []string) error {
+	cmd.RunE = onApp(func(in *invocation, a *app.App, chosen []string) error {
 		for _, name := range chosen {
 			if !slices.ContainsFunc(a.Services, func(s *api.Service) bool { return s.Spec.App.Service == name || s.Name == name }) {
 				return errs.E(errs.NotFound, "", "", "application %s has no service %q", a.Name, name).WithRemedy("unum app list %s", a.Name)
@@ -170,11 +170,11 @@ func appLogsCommand(exit Exit) *cobra.Command {
 	return cmd
 }
 
-func appStopCommand(exit Exit) *cobra.Command {
+func appStopCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "stop APP", Short: "Stop an application until it is applied again", Args: cobra.ExactArgs(1),
 		Long:    "Stop an application's services, each before those on which it depends. They keep their names, ports and data.",
 		Example: "  unum app stop shop"}
-	return changesApp(cmd, exit, func(in *invocation, a *app.App) error {
+	return changesApp(cmd, func(in *invocation, a *app.App) error {
 		if err := in.user().Stop(in.ctx, a); err != nil {
 			return err
 		}
@@ -183,13 +183,13 @@ func appStopCommand(exit Exit) *cobra.Command {
 	})
 }
 
-func appRemoveCommand(exit Exit) *cobra.Command {
+func appRemoveCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "remove APP", Short: "Stop an application and forget it, but keep its data", Args: cobra.ExactArgs(1), SuggestFor: []string{"down"},
 		Long: `Stop and remove an application's services, and the secrets that unum apply has stored for them. The volumes
 remain, so applying the files again brings the data back.`,
 		Example: "  unum app remove shop\n  unum app remove shop --volumes"}
 	volumes := cmd.Flags().Bool("volumes", false, "also delete its named and anonymous volumes, but no external volumes or mounted paths")
-	return changesApp(cmd, exit, func(in *invocation, a *app.App) error {
+	return changesApp(cmd, func(in *invocation, a *app.App) error {
 		deleted, err := in.user().Remove(in.ctx, a, *volumes)
 		if err != nil {
 			return err

@@ -23,7 +23,7 @@ type item interface {
 	where() string
 }
 
-func applyCommand(exit Exit) *cobra.Command {
+func applyCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "apply [FILE... | DIRECTORY]", Short: "Create or update the services of a Compose or TOML file", Args: cobra.ArbitraryArgs, SuggestFor: []string{"compose"},
 		Long: `Make the services of a file exist as it describes them; - is standard input. The command checks the whole
 file and shows what differs before it changes anything.
@@ -77,7 +77,7 @@ file's directory by default.` + exitCodes,
 			if err != nil {
 				return err
 			}
-			return run(exit, func(in *invocation, _ []string) error { return in.applyApp(a, o) })(cmd, args)
+			return run(func(in *invocation, _ []string) error { return in.applyApp(a, o) })(cmd, args)
 		}
 		if len(args) > 1 || slices.ContainsFunc([]string{"name", "profile", "env-file", "allow-unset", "remove-orphans"}, f.Changed) {
 			return errs.E(errs.Invalid, "", src.name, "a TOML file takes neither further files nor the flags for Compose")
@@ -86,7 +86,7 @@ file's directory by default.` + exitCodes,
 		if err != nil {
 			return err
 		}
-		return run(exit, func(in *invocation, _ []string) error { return in.applyAll(items, o.DryRun) })(cmd, args)
+		return run(func(in *invocation, _ []string) error { return in.applyAll(items, o.DryRun) })(cmd, args)
 	}
 	return waiting(cmd)
 }

@@ -13,7 +13,7 @@ import (
 
 const exitCodes = "\n\nExit code: 0 once all replicas are healthy; 1 if one fails first; 125 if the change is refused."
 
-func createCommand(exit Exit) *cobra.Command {
+func createCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "create NAME [flags] [-- COMMAND [ARG...]]", Short: "Create a service and wait until it is healthy", Args: cobra.MinimumNArgs(1),
 		Long: `Create a service. Its replicas run as you, in the current directory, with a small standard environment
 instead of yours. Each has a private network if the service has ports, and $PORT is the first port to
@@ -22,7 +22,7 @@ listen on. The command must stay in the foreground. A service that fails remains
   sudo unum service create db --user postgres --port 5432 -- /unum/shop/start-db`}
 	replicas := cmd.Flags().Uint32("replicas", 1, "number of replicas")
 	flags := newSpecFlags(cmd, false)
-	cmd.RunE = run(exit, func(in *invocation, args []string) error {
+	cmd.RunE = run(func(in *invocation, args []string) error {
 		spec := new(api.ServiceSpec)
 		if err := flags.apply(spec, args); err != nil {
 			return err
@@ -32,7 +32,7 @@ listen on. The command must stay in the foreground. A service that fails remains
 	return waiting(cmd)
 }
 
-func updateCommand(exit Exit) *cobra.Command {
+func updateCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "update NAME [flags] [-- COMMAND [ARG...]]", Short: "Replace the replicas with a new version", Args: cobra.MinimumNArgs(1),
 		SuggestFor: []string{"restart"},
 		Long: `Replace the replicas one by one. An old replica stops only when its successor is healthy, except that a
@@ -43,7 +43,7 @@ after its program or a secret has changed. --port, --mount, --secret and --label
 empty value removes a setting.` + exitCodes,
 		Example: "  unum service update web -- ./server-2.0\n  unum service update web -e LOG=debug\n  unum service update web"}
 	flags := newSpecFlags(cmd, true)
-	cmd.RunE = run(exit, func(in *invocation, args []string) error {
+	cmd.RunE = run(func(in *invocation, args []string) error {
 		s, err := in.get(args[0], false)
 		if err == nil {
 			err = flags.apply(s.Spec, args)
@@ -83,11 +83,11 @@ func (in *invocation) put(req *api.PutServiceRequest) error {
 	return in.await(req.Name, change)
 }
 
-func scaleCommand(exit Exit) *cobra.Command {
+func scaleCommand() *cobra.Command {
 	return waiting(&cobra.Command{Use: "scale NAME REPLICAS", Short: "Change the number of replicas", Args: cobra.ExactArgs(2),
 		Long:    "Change the number of replicas. With 0, the service stops but keeps its name, ports and settings." + exitCodes,
 		Example: "  unum service scale web 5\n  unum service scale web 0",
-		RunE: run(exit, func(in *invocation, args []string) error {
+		RunE: run(func(in *invocation, args []string) error {
 			n, err := strconv.ParseUint(args[1], 10, 32)
 			if err != nil {
 				return errs.E(errs.Invalid, "", "", "invalid number of replicas %q", args[1])
@@ -100,11 +100,11 @@ func scaleCommand(exit Exit) *cobra.Command {
 		})})
 }
 
-func rollbackCommand(exit Exit) *cobra.Command {
+func rollbackCommand() *cobra.Command {
 	return waiting(&cobra.Command{Use: "rollback NAME", Short: "Return to the previous version", Args: cobra.ExactArgs(1),
 		Long:    "Return to the previous command, image and settings, or cancel an update. Files are not rolled back." + exitCodes,
 		Example: "  unum service rollback web",
-		RunE: run(exit, func(in *invocation, args []string) error {
+		RunE: run(func(in *invocation, args []string) error {
 			change, err := in.daemon.Services.Rollback(in.ctx, &api.ServiceName{Name: args[0]})
 			if err != nil {
 				return err
@@ -113,11 +113,11 @@ func rollbackCommand(exit Exit) *cobra.Command {
 		})})
 }
 
-func removeCommand(exit Exit) *cobra.Command {
+func removeCommand() *cobra.Command {
 	return waiting(&cobra.Command{Use: "remove NAME", Short: "Stop a service and forget it", Args: cobra.ExactArgs(1),
 		Long:    "Stop a service's replicas, and then free its name, ports and address. Its files remain.",
 		Example: "  unum service remove web",
-		RunE: run(exit, func(in *invocation, args []string) error {
+		RunE: run(func(in *invocation, args []string) error {
 			if _, err := in.daemon.Services.Remove(in.ctx, &api.ServiceName{Name: args[0]}); err != nil || in.detach {
 				return err
 			}

@@ -6,35 +6,28 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 )
 
-// completeLimit bounds the question for names when the user presses Tab.
-const completeLimit = time.Second
-
-// Exit returns the error that ends the program with a code and no further message.
-type Exit func(code int) error
-
 // Commands returns the subcommands.
-func Commands(exit Exit) []*cobra.Command {
+func Commands() []*cobra.Command {
 	cmd := &cobra.Command{Use: "service", Short: "Keep servers running under a stable name",
 		Long: `A service keeps a number of replicas of a command running, spread over the nodes. It replaces those that
 crash, stay unhealthy or lose their node. Its public ports are open on every node and lead to a healthy
 replica. A service with one replica never runs twice, so it can keep a database in /unum.`,
 		Example: "  unum service create web --replicas 2 --port 8080:8000 --dir /unum/site -- python3 -m http.server 8000\n  unum service list web"}
-	cmd.AddCommand(listCommand(exit), logsCommand(exit), scaleCommand(exit), updateCommand(exit), rollbackCommand(exit), removeCommand(exit))
+	cmd.AddCommand(listCommand(), logsCommand(), scaleCommand(), updateCommand(), rollbackCommand(), removeCommand())
 	for _, sub := range cmd.Commands() {
 		sub.ValidArgsFunction = names
 	}
-	cmd.AddCommand(createCommand(exit), execCommand(exit), volumesCommand(exit))
-	return []*cobra.Command{cmd, applyCommand(exit), appCommand(exit)}
+	cmd.AddCommand(createCommand(), execCommand(), volumesCommand())
+	return []*cobra.Command{cmd, applyCommand(), appCommand()}
 }
 
 // invocation is one run of a subcommand.
@@ -49,20 +42,16 @@ type invocation struct {
 var errFailed = errors.New("the service has failed")
 
 // run connects a subcommand to the daemon.
-func run(exit Exit, f func(in *invocation, args []string) error) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
-		c, err := api.Dial(cmd.Context(), socket.Path())
-		if err != nil {
-			return err
-		}
-		defer c.Close()
+func run(f func(in *invocation, args []string) error) func(*cobra.Command, []string) error {
+	return cmdenv.Run(func(cmd *cobra.Command, c *api.Client, args []string) error {
 		in := &invocation{ctx: cmd.Context(), daemon: c, out: cmd.OutOrStdout(), errOut: cmd.ErrOrStderr()}
 		in.detach, _ = cmd.Flags().GetBool("detach") // only changes have it
-		if err = f(in, args); errors.Is(err, errFailed) {
-			return exit(1)
+		err := f(in, args)
+		if errors.Is(err, errFailed) {
+			return cmdenv.Exit(1)
 		}
 		return err
-	}
+	})
 }
 
 // waiting adds the flag --detach.
@@ -97,25 +86,10 @@ func (in *invocation) get(name string, output bool) (*api.Service, error) {
 
 var errNoName = errs.E(errs.Invalid, "", "", "the service's name is empty")
 
-func names(cmd *cobra.Command, args []string, _ string) (out []cobra.Completion, _ cobra.ShellCompDirective) {
-	for _, s := range completable(cmd, args) {
+var names = cmdenv.CompleteFirst(func(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
+	resp, err := c.Services.List(ctx, &api.ListServicesRequest{})
+	for _, s := range resp.GetServices() {
 		out = append(out, cobra.CompletionWithDesc(s.Name, s.State))
 	}
-	return out, cobra.ShellCompDirectiveNoFileComp
-}
-
-// completable returns the services for completing a first argument. Without an answer, nothing is offered.
-func completable(cmd *cobra.Command, args []string) []*api.Service {
-	ctx, cancel := context.WithTimeout(cmd.Context(), completeLimit)
-	defer cancel()
-	if len(args) > 0 {
-		return nil
-	}
-	c, err := api.Dial(ctx, socket.Path())
-	if err != nil {
-		return nil
-	}
-	defer c.Close()
-	resp, _ := c.Services.List(ctx, &api.ListServicesRequest{})
-	return resp.GetServices()
-}
+	return out, err
+})

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
@@ -23,7 +24,7 @@ import (
 // inputChunk bounds one read of a command's input, in bytes.
 const inputChunk = 32 << 10
 
-func execCommand(exit Exit) *cobra.Command {
+func execCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "exec [flags] NAME COMMAND [ARG...]", Short: "Run a command in a replica's container", Args: cobra.MinimumNArgs(2),
 		Long: `Run a command in the container of a replica, on whichever node that runs. The command has the container's user,
 variables and limits. Only the service's owner and root may do this. If the connection ends first, the command
@@ -50,7 +51,7 @@ The exit code is the command's, 126 if it could not start, and 125 if Unum faile
 			start.Tty = start.Tty && !*interactive
 		}
 		var code int
-		err := run(exit, func(in *invocation, _ []string) (err error) {
+		err := run(func(in *invocation, _ []string) (err error) {
 			code, err = in.exec(start, *interactive)
 			return err
 		})(cmd, nil)
@@ -59,7 +60,7 @@ The exit code is the command's, 126 if it could not start, and 125 if Unum faile
 			code = jobapi.CodeFailed
 		}
 		if code != 0 {
-			return exit(code)
+			return cmdenv.Exit(code)
 		}
 		return err
 	}

@@ -2,7 +2,6 @@ package servicecmd
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -13,18 +12,19 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
-func listCommand(exit Exit) *cobra.Command {
+func listCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "list [NAME]", Short: "List the services, or show the replicas of one", Args: cobra.MaximumNArgs(1),
 		SuggestFor: []string{"status", "show", "inspect"},
 		Long: `List the services. With a name, also show that service's settings, its replicas with their nodes and health,
 why it waits, why it last restarted, and its last failure with the end of that replica's output.`,
 		Example: "  unum service list\n  unum service list web --json"}
 	asJSON := cmd.Flags().Bool("json", false, "as JSON")
-	cmd.RunE = run(exit, func(in *invocation, args []string) error {
+	cmd.RunE = run(func(in *invocation, args []string) error {
 		if slices.Contains(args, "") {
 			return errNoName
 		}
@@ -40,9 +40,7 @@ why it waits, why it last restarted, and its last failure with the end of that r
 			list = append(list, view.ToServiceJSON(s))
 		}
 		if *asJSON {
-			e := json.NewEncoder(in.out)
-			e.SetIndent("", "  ")
-			return e.Encode(list)
+			return cmdenv.JSON(in.out, list)
 		}
 		w := table.New(in.out)
 		printf(w, "NAME\tOWNER\tSTATE\tHEALTHY\tVERSION\tPORTS\tRESTARTS\tCOMMAND\n")

@@ -16,13 +16,13 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 )
 
-func logsCommand(exit Exit) *cobra.Command {
+func logsCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "logs NAME", Short: "Print the output of the replicas", Args: cobra.ExactArgs(1),
 		Long: `Print the output of the replicas and of the last one that failed, in order of time. A stopped service shows
 that of its last replicas. Each line begins with its job's ID.`,
 		Example: "  unum service logs web\n  unum service logs -f -t --tail 20 web"}
 	flags := newLogFlags(cmd)
-	cmd.RunE = run(exit, func(in *invocation, args []string) error {
+	cmd.RunE = run(func(in *invocation, args []string) error {
 		return in.printLogs(map[string]string{args[0]: ""}, flags)
 	})
 	return cmd

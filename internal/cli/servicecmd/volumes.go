@@ -25,13 +25,13 @@ func (in *invocation) remark(remarks []string) {
 	}
 }
 
-func volumesCommand(exit Exit) *cobra.Command {
+func volumesCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "volumes", Short: "List or delete your containers' named volumes", Args: cobra.NoArgs,
 		Long: `Print the directory of each of your named volumes. They outlive the services, applications and jobs that
 mount them. --remove refuses a volume that one of these uses.`,
 		Example: "  unum service volumes\n  unum service volumes --remove shop_db"}
 	remove := cmd.Flags().StringArray("remove", nil, "delete the volume `NAME` with all its files; repeatable")
-	cmd.RunE = run(exit, func(in *invocation, _ []string) error {
+	cmd.RunE = run(func(in *invocation, _ []string) error {
 		if len(*remove) > 0 {
 			return in.deleteVolumes(*remove)
 		}

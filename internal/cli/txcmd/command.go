@@ -19,8 +19,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/sys/signals"
@@ -60,8 +60,8 @@ func (o *options) check(agreeGiven bool) error {
 	return nil
 }
 
-// Command returns the subcommand. exit makes an error of an exit code.
-func Command(exit func(int) error) *cobra.Command {
+// Command returns the subcommand.
+func Command() *cobra.Command {
 	var o options
 	cmd := &cobra.Command{Use: "tx [flags] [--] COMMAND [ARG...]", Short: "Run a command whose changes to /unum are all or nothing",
 		Long: `Run a command on this node with a private, consistent view of /unum. If it exits with 0, all
@@ -94,26 +94,23 @@ Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (
 			if err := o.check(cmd.Flags().Changed("agree")); err != nil {
 				return err
 			}
-			c, err := api.Dial(cmd.Context(), socket.Path())
-			if err != nil {
-				return err
-			}
-			defer c.Close()
-			if len(args) == 0 {
-				code, err := o.showStatus(cmd.Context(), c.Transactions)
-				if err != nil {
+			return cmdenv.Connect(cmd.Context(), func(c *api.Client) error {
+				if len(args) == 0 {
+					code, err := o.showStatus(cmd.Context(), c.Transactions)
+					if err != nil {
+						return err
+					}
+					return cmdenv.Exit(code)
+				}
+				r := o.run(cmd.Context(), c.Transactions, args)
+				if err := r.print(&o); err != nil && r.Outcome == dryRun { // otherwise the exit code must tell the outcome
 					return err
 				}
-				return exit(code)
-			}
-			r := o.run(cmd.Context(), c.Transactions, args)
-			if err := r.print(&o); err != nil && r.Outcome == dryRun { // otherwise the exit code must tell the outcome
-				return err
-			}
-			if r.signal == syscall.SIGINT || r.signal == syscall.SIGQUIT {
-				frontend.Raise(r.signal, false)
-			}
-			return exit(r.Code)
+				if r.signal == syscall.SIGINT || r.signal == syscall.SIGQUIT {
+					frontend.Raise(r.signal, false)
+				}
+				return cmdenv.Exit(r.Code)
+			})
 		}}
 	f := cmd.Flags()
 	f.SetInterspersed(false)
@@ -306,7 +303,7 @@ func (o *options) showStatus(ctx context.Context, c api.TransactionsClient) (int
 		r.Outcome, r.Code = aborted, 1
 	}
 	if o.json {
-		return r.Code, r.printJSON()
+		return r.Code, cmdenv.JSON(os.Stdout, r)
 	}
 	if r.Reason != "" {
 		say("%s", r.Reason)

@@ -2,7 +2,6 @@ package txcmd
 
 import (
 	"bufio"
-	"encoding/json"
 	"fmt"
 	"os"
 	"os/signal"
@@ -10,6 +9,7 @@ import (
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
@@ -124,7 +124,7 @@ func (r *result) print(o *options) error {
 		signal.Ignore(syscall.SIGPIPE) // a missing reader must not change the exit code
 	}
 	if o.json {
-		return r.printJSON()
+		return cmdenv.JSON(os.Stdout, r)
 	}
 	if r.warn(); !o.isolates() {
 		r.mentionLost()
@@ -154,10 +154,4 @@ func (r *result) print(o *options) error {
 		return w.Flush()
 	}
 	return nil
-}
-
-func (r *result) printJSON() error {
-	e := json.NewEncoder(os.Stdout)
-	e.SetIndent("", "  ")
-	return e.Encode(r)
 }

@@ -4,7 +4,6 @@ package vmcmd
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"strings"
 	"time"
@@ -15,14 +14,12 @@ import (
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
 const (
-	// completeLimit bounds the question for names when the user presses Tab.
-	completeLimit = time.Second
 	// hintAfter is how long a stop waits in silence.
 	hintAfter = 5 * time.Second
 )
@@ -52,36 +49,17 @@ func withDaemon(f func(cmd *cobra.Command, c *api.Client, name string) error) fu
 		if len(args) > 0 && args[0] == "" {
 			return errs.E(errs.Invalid, "", "", "the virtual machine's name is empty")
 		}
-		c, err := api.Dial(cmd.Context(), socket.Path())
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		return f(cmd, c, api.Text(strings.Join(args, "")))
+		return cmdenv.Connect(cmd.Context(), func(c *api.Client) error { return f(cmd, c, api.Text(strings.Join(args, ""))) })
 	}
 }
 
-func names(cmd *cobra.Command, args []string, _ string) (out []cobra.Completion, _ cobra.ShellCompDirective) {
-	ctx, cancel := context.WithTimeout(cmd.Context(), completeLimit)
-	defer cancel()
-	if len(args) > 0 {
-		return nil, cobra.ShellCompDirectiveNoFileComp
+var names = cmdenv.CompleteFirst(func(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
+	resp, err := c.VMs.List(ctx, &api.ListVMsRequest{})
+	for _, m := range resp.GetMachines() {
+		out = append(out, cobra.CompletionWithDesc(m.Name, m.State))
 	}
-	if c, err := api.Dial(ctx, socket.Path()); err == nil {
-		defer c.Close()
-		resp, _ := c.VMs.List(ctx, &api.ListVMsRequest{}) // without an answer, nothing is offered
-		for _, m := range resp.GetMachines() {
-			out = append(out, cobra.CompletionWithDesc(m.Name, m.State))
-		}
-	}
-	return out, cobra.ShellCompDirectiveNoFileComp
-}
-
-func printJSON(cmd *cobra.Command, v any) error {
-	e := json.NewEncoder(cmd.OutOrStdout())
-	e.SetIndent("", "  ")
-	return e.Encode(v)
-}
+	return out, err
+})
 
 func listCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "list [NAME]", Short: "List the virtual machines", Args: cobra.MaximumNArgs(1),
@@ -101,7 +79,7 @@ func listCommand() *cobra.Command {
 			list = append(list, view.ToVMJSON(p))
 		}
 		if *asJSON {
-			return printJSON(cmd, list)
+			return cmdenv.JSON(cmd.OutOrStdout(), list)
 		}
 		cell := func(s string) string { return printable.String(cmp.Or(s, "-")) }
 		w := table.New(cmd.OutOrStdout())
@@ -142,7 +120,7 @@ func startCommand() *cobra.Command {
 func printStarted(cmd *cobra.Command, p *api.VM, asJSON bool) error {
 	m := view.ToVMJSON(p)
 	if asJSON {
-		return printJSON(cmd, m)
+		return cmdenv.JSON(cmd.OutOrStdout(), m)
 	}
 	line := fmt.Sprintf("virtual machine %s is %s", m.Name, m.State)
 	if m.Node != "" {

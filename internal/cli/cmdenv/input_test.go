@@ -1,4 +1,4 @@
-package cli
+package cmdenv
 
 import (
 	"context"
@@ -51,7 +51,7 @@ func TestInput(t *testing.T) {
 	ask := func(ctx context.Context, secret bool) <-chan answer {
 		got := make(chan answer, 1)
 		go func() {
-			b, err := input(ctx, "test", 100, secret)
+			b, err := Input(ctx, "test", 100, secret)
 			got <- answer{b, err}
 		}()
 		for end := time.Now().Add(10 * time.Second); shows() == secret; time.Sleep(time.Millisecond) {
@@ -85,7 +85,7 @@ func TestInput(t *testing.T) {
 
 // TestTyped: who is told to say it again as root is told what he typed.
 func TestTyped(t *testing.T) {
-	if got := typed([]string{"join", "-d", "alpha:7400", "-"}); got != "join -d alpha:7400 TOKEN" {
+	if got := Typed([]string{"join", "-d", "alpha:7400", "-"}); got != "join -d alpha:7400 TOKEN" {
 		t.Error(got)
 	}
 }

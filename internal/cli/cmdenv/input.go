@@ -1,4 +1,4 @@
-package cli
+package cmdenv
 
 import (
 	"bufio"
@@ -13,9 +13,9 @@ import (
 	"github.com/unum-os/unum/internal/base/textfile"
 )
 
-// input reads standard input to its end, or so many bytes of it. At a terminal it asks;
+// Input reads standard input to its end, or so many bytes of it. At a terminal it asks;
 // a secret is one line there, and not shown. The end of ctx ends it.
-func input(ctx context.Context, what string, most int64, secret bool) ([]byte, error) {
+func Input(ctx context.Context, what string, most int64, secret bool) ([]byte, error) {
 	fd, in := int(os.Stdin.Fd()), io.LimitReader(os.Stdin, most)
 	if secret { // a token; any other value is kept as it is
 		in = textfile.NewReader(in)
