@@ -52,7 +52,7 @@ func (p *logPrinter) submitted(ctx context.Context, e *api.QueueEntry) error {
 		}
 	}
 	err := p.log(ctx, e.Job)
-	if len(e.Stdout) > 0 && e.Starts > 0 && errs.Has(err, errs.NotFound) { // the file outlives the log
+	if len(e.Stdout) > 0 && e.Starts > 0 && (errs.Has(err, errs.NotFound) || errs.Has(err, errs.Unavailable)) { // the file outlives the log and its node
 		return nil
 	}
 	return err
