@@ -53,8 +53,8 @@ func slurmInstallCommand() *cobra.Command {
 		Use:   "install DIR",
 		Short: "Create links named sbatch, squeue, srun and so on",
 		Long: `Create DIR and, in it, links to this program named sbatch, squeue, scancel, sacct, sinfo, srun,
-salloc, scontrol, sacctmgr, sshare and unum-rsh. If one of these names belongs to another program,
-nothing is changed.
+salloc, sbcast, scontrol, sacctmgr, sshare and unum-rsh. If one of these names belongs to another
+program, nothing is changed.
 Jobs that call these commands need the links on every node, for example in /unum.`,
 		Example: `  sudo unum slurm install /usr/local/bin
   unum slurm install /unum/home/bin`,

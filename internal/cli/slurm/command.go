@@ -67,6 +67,7 @@ func Commands() []Command {
 			details: "Inside a job, srun uses the job's nodes. Elsewhere it submits a job and waits for it."},
 		{Name: "salloc", Operands: "[COMMAND [ARG...]]", Summary: "Run a shell or a command in a new job", Example: "-N 2 -t 30", options: sallocOptions, ordered: true, run: salloc,
 			details: "The command runs on the job's first node, with this terminal. The job ends when it does."},
+		{Name: "sbcast", Operands: "SOURCE DEST", Summary: "Copy a file to each node of this job", Example: "solver /tmp/solver", options: sbcastOptions, run: sbcast},
 		{Name: "scontrol", Operands: "COMMAND", Summary: "Show or change jobs, nodes, partitions, reservations and licences", Example: "show job 41", options: scontrolOptions, run: scontrol,
 			details: "Commands: " + scontrolCommands},
 		{Name: "sacctmgr", Operands: "COMMAND", Summary: "List the accounts that workflow tools check", Example: "show associations", options: sacctmgrOptions, run: sacctmgr,

@@ -14,7 +14,7 @@ import (
 )
 
 // names are those of the links. A prefix keeps rsh from hiding the system's.
-var names = []string{"sbatch", "squeue", "scancel", "sacct", "sinfo", "srun", "salloc", "scontrol", "sacctmgr", "sshare", "unum-rsh"}
+var names = []string{"sbatch", "squeue", "scancel", "sacct", "sinfo", "srun", "salloc", "sbcast", "scontrol", "sacctmgr", "sshare", "unum-rsh"}
 
 // Command returns the subcommand of unum slurm that a program's name stands for.
 func Command(name string) (string, bool) {
