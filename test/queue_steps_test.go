@@ -55,6 +55,9 @@ func TestSteps(t *testing.T) {
 		c.qFails("n3", "scancel "+id+".7", 1, "no step 7")
 		c.qWant("n3", "scancel "+id+".1; unum wait "+id+"; "+stepsOf(id), "|COMPLETED|0:0 .batch|COMPLETED|0:0 .0|FAILED|1:0 .1|CANCELLED|0:9")
 	})
+	t.Run("sbcast", func(t *testing.T) {
+		c.in(t).qWant("n1", `head -c 3000000 /dev/urandom >blob; salloc -Q -N3 sh -c 'sbcast blob /run/blob && srun -l cmp blob /run/blob && echo same' </dev/null`, "same")
+	})
 	t.Run("a step moves with its job", func(t *testing.T) {
 		testenv.CRIU(t, criu.Find)
 		c := c.in(t)
@@ -97,6 +100,7 @@ func TestMPIUnderSrun(t *testing.T) {
 			c.q("n1", "mpicc."+mpi+" -o "+mpi+" "+dir+"/ranks.c")
 			c.qWant("n1", "srun -Q -N2 -n3"+program+" </dev/null"+hostsInOrder, "0 0 host1 3\n1 1 host1 3\n2 2 host2 3")
 			c.qWant("n1", "srun -Q -l"+program+" : </dev/null"+hostsInOrder, "0: 0 0 host1 0")
+			c.qWant("n1", "printf '0 env"+program+"\\n1-2"+program+"\\n' >"+mpi+".conf; srun -Q -N2 --multi-prog "+mpi+".conf </dev/null"+hostsInOrder, "0 0 host1 3\n1 1 host1 3\n2 2 host2 3")
 			c.qFails("n1", "srun -Q -N2"+program+" abort </dev/null", 7)
 			c.qWant("n1", "srun -Q -N2"+program+" crash </dev/null >/dev/null 2>&1 || echo failed", "failed") // UCX reports a lost peer on stdout
 			id := c.q("n1", "sbatch --parsable -N2 --wrap 'srun -o "+mpi+".%t"+program+" signal'")

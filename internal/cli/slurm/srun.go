@@ -57,7 +57,7 @@ var (
 	stepOptions = []option{
 		{"cpu-bind", 0, "TYPE", "no effect: tasks are not bound"},
 		{"cpu_bind", 0, "TYPE", "the same as --cpu-bind"},
-		{"distribution", 'm', "block", "consecutive tasks share a node, which is the default"},
+		{"distribution", 'm', "TYPE", "block; or cyclic or arbitrary, if consecutive tasks still share a node"},
 		{"error", 'e', "PATTERN", "files for stderr; the default is that of --output"},
 		{"exact", 0, "", "on other nodes, limit the step to the CPUs of its tasks"},
 		{"export", 0, "LIST", "variables for the tasks: ALL, NONE, NAME or NAME=VALUE"},
@@ -69,6 +69,7 @@ var (
 		{"label", 'l', "", "begin each line with its task's number"},
 		{"mem-bind", 0, "TYPE", "no effect: tasks are not bound"},
 		{"mpi", 0, "TYPE", "pmix for Open MPI, pmi2 for MPICH, or none; the default suits the program"},
+		{"multi-prog", 0, "", "COMMAND is a file that names each task's program"},
 		{"ntasks-per-core", 0, "N", "no effect: tasks are not bound"},
 		{"open-mode", 0, "MODE", "append or truncate"},
 		{"output", 'o', "PATTERN", "files for stdout, such as out-%j-%t.log"},
@@ -123,7 +124,13 @@ func srun(ctx context.Context, c *call) error {
 		return errors.New("--jobid: only a job's own processes can start its steps\ntry: unum run --on HOST COMMAND")
 	case len(c.operands) == 0:
 		return errors.New("no command given to execute")
-	case a == nil:
+	}
+	if c.has("multi-prog") {
+		if err := c.readPrograms(&r); err != nil {
+			return err
+		}
+	}
+	if a == nil {
 		return c.srunQueued(ctx)
 	}
 	for _, remark := range remarks {
@@ -142,6 +149,16 @@ func srun(ctx context.Context, c *call) error {
 	}
 	_, heard := signals.Take(ctx, step.Signals...)
 	return result(a.Run(r, c.operands, heard))
+}
+
+// readPrograms reads the file of --multi-prog. Unless the step or its job has a number of tasks, the file gives it.
+func (c *call) readPrograms(r *step.Request) error {
+	programs, tasks, err := step.ReadPrograms(c.operands[0])
+	r.Programs = programs
+	if tasks > 0 && !c.has("ntasks") && !c.has("ntasks-per-node") && os.Getenv("SLURM_NTASKS")+os.Getenv("SLURM_NTASKS_PER_NODE") == "" {
+		r.Tasks, c.options = tasks, append(c.options, slurmopt.Found{Name: "ntasks", Value: strconv.Itoa(tasks)})
+	}
+	return err
 }
 
 func serveStep(ctx context.Context, c *call) error {
@@ -235,7 +252,7 @@ func setStep(r *step.Request, o slurmopt.Found) (remark string, err error) {
 	case "job-name":
 		r.Name = v
 	case "distribution":
-		err = want("block", "block:block")
+		r.Distribution, err = step.ParseDistribution(v)
 	case "wait":
 		seconds, bad := strconv.ParseUint(v, 10, 31)
 		if r.Wait = time.Duration(seconds) * time.Second; bad != nil {
@@ -250,7 +267,7 @@ func setStep(r *step.Request, o slurmopt.Found) (remark string, err error) {
 		if r.MPI = mpiKinds[kind]; r.MPI == step.AnyMPI {
 			err = fmt.Errorf("%q is not supported: want none, pmi2 or pmix", v)
 		}
-	case "chdir", "jobid", "pty": // srun deals with them
+	case "chdir", "jobid", "multi-prog", "pty": // srun deals with them
 	default:
 		remark = "has no effect inside a job"
 	}

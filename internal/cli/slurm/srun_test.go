@@ -185,8 +185,8 @@ func TestFailures(t *testing.T) {
 
 func TestSrunRefuses(t *testing.T) {
 	for line, want := range map[string]string{
-		"srun -W soon x": "want a number of seconds", "srun --mpi=cray x": "want none, pmi2 or pmix", "salloc --array=1": `"--array"`, "srun --multi-prog f": `"--multi-prog"`,
-		"srun -m cyclic x": "want block", "srun -l": "no command", "srun --jobid 5 x": "only a job's own", "rsh a": "want a host and a command",
+		"srun -W soon x": "want a number of seconds", "srun --mpi=cray x": "want none, pmi2 or pmix", "salloc --array=1": `"--array"`, "srun --multi-prog f": "no such file",
+		"srun -m plane=2 x": "want block", "srun -l": "no command", "srun --jobid 5 x": "only a job's own", "rsh a": "want a host and a command",
 		"srun \u2013n 4 hostname": "typographic dash", "scancel \u2014me": "typographic dash",
 	} {
 		var said strings.Builder

@@ -54,7 +54,7 @@ func (a *Allocation) addMpirun(g *group, parts []*part, command []string) error 
 	if err != nil {
 		return fmt.Errorf("the tasks of an Open MPI program need its mpirun: %w", err)
 	}
-	if _, err := findProgram(command[0]); err != nil {
+	if _, err := findProgram(command[0]); err != nil && len(g.Programs) == 0 {
 		return err
 	}
 	self, err := Program()

@@ -24,6 +24,8 @@ type Options struct {
 	Quiet         bool
 	Terminal      bool // task 0 has srun's terminal; the others have no input and no output
 
+	Programs Programs `json:",omitempty"` // if not empty, the command names their file
+
 	Wait time.Duration // for which the others may outlive the first task that ends; 0: for ever
 
 	Input  string `json:"-"` // "", "all", "none", a task's number or a file name pattern
@@ -67,7 +69,8 @@ var errInternal = errors.New("srun starts this internal command; do not run it d
 // valid reports whether the part can describe its tasks.
 func (p *part) valid() bool {
 	inRange := func(n int) bool { return 0 <= n && n <= MaxCount }
-	return inRange(p.Tasks) && inRange(p.GPUsPerTask) && p.Tasks*p.GPUsPerTask <= len(p.GPUs) &&
+	return inRange(p.Total) && inRange(p.First) && p.First+p.Tasks <= p.Total &&
+		inRange(p.Tasks) && inRange(p.GPUsPerTask) && p.Tasks*p.GPUsPerTask <= len(p.GPUs) &&
 		inRange(p.TasksPerGPU) && (p.TasksPerGPU == 0 || p.Tasks <= p.TasksPerGPU*len(p.GPUs)) &&
 		(p.Meeting.Name == "" || 0 <= p.Node && p.Node < len(p.Meeting.tasks()))
 }
@@ -160,11 +163,15 @@ func findProgram(name string) (string, error) {
 
 // addTasks adds the tasks of a part as child processes, from the given one on.
 func (g *group) addTasks(p *part, from int, command []string) error {
-	program, err := findProgram(command[0])
+	commands, err := p.Programs.commands(p.Total, command)
+	if err != nil {
+		return err
+	}
 	env, server := p.exported(), g.newServer(p)
 	for local := from; local < p.Tasks; local++ {
 		task := p.First + local
-		cmd := &exec.Cmd{Path: program, Err: err, Args: command, Env: slices.Concat(env, p.variables(local))}
+		program, err := findProgram(commands[task][0])
+		cmd := &exec.Cmd{Path: program, Err: err, Args: commands[task], Env: slices.Concat(env, p.variables(local))}
 		m := &member{cmd: cmd, name: fmt.Sprintf("%s: task %d", p.Host, task), reads: p.readsInput(task, 1), terminal: p.Terminal && task == 0}
 		if _, single := p.reader(); !single && !p.sharesInput() {
 			input, err := os.Open(p.path(p.Input, task))

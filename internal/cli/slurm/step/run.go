@@ -27,15 +27,21 @@ const noticeAfter = 10 * time.Second
 // Run runs a step with this process's standard streams, and returns the highest exit code of its tasks. The channel must
 // carry the process's signals.
 func (a *Allocation) Run(r Request, command []string, signals <-chan os.Signal) (int, error) {
-	s, err := a.shape(r)
+	s, err := a.distribute(r)
 	if err != nil {
 		return 0, err
 	}
 	if task, single := r.reader(); single && (task < 0 || task >= s.tasks) {
 		return 0, fmt.Errorf("--input: the step has no task %d", task)
 	}
-	switch linked := linkedMPI(command[0]); {
+	commands, err := r.Programs.commands(s.tasks, command)
+	if err != nil {
+		return 0, err
+	}
+	switch linked, err := sharedMPI(commands); {
 	case r.MPI == NoMPI:
+	case err != nil:
+		return 0, err
 	case linked != AnyMPI: // under the other library's launcher, each task would run alone and succeed
 		r.MPI = linked
 	case r.MPI == AnyMPI && s.tasks > 1:

@@ -24,6 +24,8 @@ type Request struct {
 	MPI        MPI
 	Time       time.Duration
 
+	Distribution Distribution
+
 	Options
 }
 

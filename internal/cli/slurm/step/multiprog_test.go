@@ -1,0 +1,18 @@
+package step
+
+import "testing"
+
+// FuzzPrograms checks that a file which is accepted gives each task a program, followed by srun's own arguments.
+func FuzzPrograms(f *testing.F) {
+	for _, text := range []string{"0,2-3 a %t '%o b'\n1 c\\\n d", "* a\\", "# x\n*\t''", "0-3 %", "3-0 a"} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		commands, _ := Programs(text).commands(4, []string{"file", "last"})
+		for task, command := range commands {
+			if len(command) < 2 || command[len(command)-1] != "last" {
+				t.Errorf("task %d has %q", task, command)
+			}
+		}
+	})
+}
