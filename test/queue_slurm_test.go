@@ -23,7 +23,7 @@ func TestJobScripts(t *testing.T) {
 		{"01.sh", `sed "s/$id/ID/" count-words.out count-words.err`, "job ID is called count-words"},
 		{"02.sh", "cat sieve.$id.out", "threads: 2"},
 		{"03.sh", `ls draw_${id}_* | wc -l; sed "s/$id/ID/" draw_${id}_12.out`, "12\ndraw 12 of array ID"},
-		{"05.sh", "wc -l < remarks; cat slurm-$id.out", "3\n/unum/q"},
+		{"05.sh", "wc -l < remarks; cat slurm-$id.out", "2\n/unum/q"},
 		{"06.sh a b", "cat logs/fit/$id.out", "devices: 0; arguments: a b"},
 		{"07.sh", "sed 's/n[123]$/N/' slurm-$id.out | sort", "rank 0 meets the others at N\nrank 1 meets the others at N"},
 		{"09.sh", "sed 's/n[123]$/N/' slurm-$id.out", "all 2 processors of N"},
@@ -41,7 +41,7 @@ func TestJobScripts(t *testing.T) {
 		t.Run(s.script, func(t *testing.T) { c.in(t).qWant("n2", run(s.script)+s.show, s.want) })
 	}
 	c.qFails("n2", "sbatch 10.sh", 3)
-	c.qWant("n2", "sacct -nP --name 10.sh -o State,ExitCode,AllocCPUS,ReqMem,Timelimit", "FAILED|3:0|2|250M|02:00:00")
+	c.qWant("n2", "sacct -XnP --name 10.sh -o State,ExitCode,AllocCPUS,ReqMem,Timelimit", "FAILED|3:0|2|250M|02:00:00")
 	c.qFails("n2", "sbatch 18.sh", 1, "18.sh:3", "lines 5, 6")
 	c.qFails("n2", "sbatch 19.sh", 1, "19.sh:2", "19.sh:3", "19.sh:4", "19.sh:5", "19.sh:6", "19.sh:7")
 	c.qWant("n2", "sacct -n --name late-lines,19.sh", "")

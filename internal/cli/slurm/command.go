@@ -23,7 +23,7 @@ const (
 	cluster   = "unum"
 	partition = "unum"
 	// defaultQOS is shown for a job that names none.
-	defaultQOS = "normal"
+	defaultQOS = submit.DefaultQOS
 
 	// askTimeout bounds one request to the daemon.
 	askTimeout = 30 * time.Second

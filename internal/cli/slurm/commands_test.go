@@ -164,7 +164,11 @@ func TestWithoutDaemon(t *testing.T) {
 	t.Setenv("UNUM_SOCKET", t.TempDir()+"/none")
 	for _, line := range []string{"squeue", "sacct", "scancel 1", "sinfo", "scontrol ping", "scontrol hold 1", "sacctmgr show assoc", "sshare"} {
 		var said strings.Builder
-		if code := run(t.Context(), split(line), io.Discard, &said); code != 1 || !strings.HasPrefix(said.String(), split(line)[0]+": error: ") {
+		want := split(line)[0] + ": error: "
+		if line == "squeue" {
+			want = "slurm_load_jobs error: Unable to contact slurm controller (connect failure)\n" + want
+		}
+		if code := run(t.Context(), split(line), io.Discard, &said); code != 1 || !strings.HasPrefix(said.String(), want) {
 			t.Errorf("%s: code %d, %q", line, code, &said)
 		}
 	}

@@ -1,6 +1,7 @@
 package slurm
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -153,7 +154,11 @@ func (f *filter) apply(jobs []job) []job {
 
 func (f *filter) admits(j job) bool {
 	for name, values := range f.tags {
-		if !slices.Contains(values, j.Tags[name]) {
+		value := j.Tags[name]
+		if name == "qos" {
+			value = cmp.Or(value, defaultQOS)
+		}
+		if !slices.Contains(values, value) {
 			return false
 		}
 	}

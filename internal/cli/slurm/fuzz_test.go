@@ -8,6 +8,7 @@ import (
 	"testing"
 	"unicode"
 
+	"github.com/unum-os/unum/internal/base/hostlist"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
@@ -66,8 +67,8 @@ func FuzzHostList(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again, err := slurmopt.ParseHosts(hostList(hosts)); err != nil || !slices.Equal(again, hosts) {
-			t.Errorf("%q becomes %q, %v", hosts, hostList(hosts), err)
+		if again, err := slurmopt.ParseHosts(hostlist.Format(hosts)); err != nil || !slices.Equal(again, hosts) {
+			t.Errorf("%q becomes %q, %v", hosts, hostlist.Format(hosts), err)
 		}
 	})
 }

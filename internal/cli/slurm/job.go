@@ -5,12 +5,15 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/base/hostlist"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/cli/submit"
+	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
@@ -97,7 +100,7 @@ func (j job) rawID() string   { return number(j.Job) + j.stepSuffix() }
 func (j job) name() string    { return cmp.Or(j.Name, "(null)") }
 func (j job) user() string    { return j.User }
 func (j job) workDir() string { return string(j.Cwd) }
-func (j job) hosts() string   { return hostList(j.Nodes) }
+func (j job) hosts() string   { return hostlist.Format(j.Nodes) }
 func (j job) nodes() int64    { return int64(max(j.NodeCount, 1)) }
 
 func (j job) cpus() int64 {
@@ -117,6 +120,40 @@ func (j job) stepSuffix() string {
 func (j job) elapsed() time.Duration { return j.Elapsed.AsDuration() }
 func (j job) partition() string      { return cmp.Or(j.Tags["partition"], partition) }
 func (j job) exitCode() string       { return number(j.Code) + ":" + number(j.Signal) }
+func (j job) nice() string           { return number(-j.Priority) }
+func (j job) requeue() string        { return flagText(!j.NoRestart) }
+
+// terminated reports whether the queue ended the job with TERM. Its Code is then Unum's own, and not the script's.
+func (j job) terminated() bool {
+	return j.step == nil && len(j.Nodes) > 0 && (j.State == api.QueueEntry_CANCELLED || j.State == api.QueueEntry_TIMEOUT)
+}
+
+// scriptExit returns how the job's script ended.
+func (j job) scriptExit() (code, signal int32) {
+	if j.terminated() {
+		return 0, int32(syscall.SIGTERM)
+	}
+	return j.Code, j.Signal
+}
+
+// minCPUs returns the CPUs of one task.
+func (j job) minCPUs() string {
+	switch {
+	case j.Tags["cpus-per-task"] != "":
+		return j.Tags["cpus-per-task"]
+	case j.Tags["ntasks"] != "":
+		return "1"
+	}
+	return number(wholeCPUs(j.Each))
+}
+
+// minMemory returns the memory of one CPU if the job was sized that way, and otherwise that of one node.
+func (j job) minMemory() string {
+	if bytes, err := slurmopt.ParseMemory(j.Tags["mem-per-cpu"]); err == nil {
+		return memoryText(bytes)
+	}
+	return memoryText(j.Each.GetMemoryBytes())
+}
 
 func (j job) reason() string {
 	return cmp.Or(failureNames[j.State], reasonNames[queue.Code(j.Reason)], "None")
@@ -139,9 +176,26 @@ func (j job) index() string {
 	case j.task != nil:
 		return number(*j.task)
 	case len(j.tasks) > 0 && j.ArrayLimit > 0:
-		return queueview.Spell(j.tasks) + "%" + number(j.ArrayLimit)
+		return spellIndexes(j.tasks) + "%" + number(j.ArrayLimit)
 	}
-	return queueview.Spell(j.tasks)
+	return spellIndexes(j.tasks)
+}
+
+// maxListed is the most indexes of a range with a step that Slurm lists one by one.
+const maxListed = 5
+
+func spellIndexes(ranges []*api.IndexRange) string {
+	var parts []*api.IndexRange
+	for _, r := range ranges {
+		if r.Step <= 1 || (r.Last-r.First)/r.Step >= maxListed {
+			parts = append(parts, r)
+			continue
+		}
+		for n := range (r.Last-r.First)/r.Step + 1 {
+			parts = append(parts, &api.IndexRange{First: r.First + n*r.Step, Last: r.First + n*r.Step})
+		}
+	}
+	return queueview.Spell(parts)
 }
 
 // batchHost returns the node that runs the script.
@@ -164,9 +218,12 @@ func (j job) memory() string {
 	return sizeText(bytes, j.unit)
 }
 
-// tres returns what the job has on all its nodes, as in cpu=4,gres/gpu=1,mem=8G,node=1.
+// tres returns what the job has on all its nodes, as in billing=4,cpu=4,gres/gpu=1,mem=8G,node=1.
 func (j job) tres() string {
 	items := []string{"cpu=" + number(j.cpus()), "node=" + number(j.nodes())}
+	if j.step == nil {
+		items = append(items, "billing="+number(j.cpus()))
+	}
 	if j.Each.GetMemoryBytes() > 0 {
 		items = append(items, "mem="+j.memory())
 	}
@@ -213,6 +270,9 @@ func (j job) expectedEnd() *timestamppb.Timestamp {
 }
 
 func (j job) dependencies() string {
+	if !j.pending() { // Slurm forgets those that are met
+		return "(null)"
+	}
 	var items []string
 	for _, d := range j.After {
 		item := "?:" + number(d.Job)

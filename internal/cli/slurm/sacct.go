@@ -40,7 +40,7 @@ var sacctOptions = []option{
 	{"parsable", 'p', "", "end each field with |"},
 	{"parsable2", 'P', "", "separate the fields with |"},
 	{"partition", 'r', "LIST", "only jobs of these partitions"},
-	{"qos", 'q', "LIST", "only jobs that named these QOS"},
+	{"qos", 'q', "LIST", "only jobs with these QOS"},
 	{"starttime", 'S', "TIME", "omit jobs that ended earlier; the default is midnight"},
 	{"state", 's', "LIST", "only jobs in these states"},
 	{"uid", 0, "LIST", "the same as --user"},
@@ -64,13 +64,14 @@ var sacctFields = fields[job]{
 	unmeasured("AveCPU", 10), unmeasured("AveDiskRead", 14), unmeasured("AveDiskWrite", 14), unmeasured("AveRSS", 10), unmeasured("AveVMSize", 10),
 	accounted("Cluster", 10, func(job) string { return cluster }),
 	ofJob(accountedText("Comment", 14, tag("comment", ""))),
+	ofJob(accountedText("Constraints", 19, tag("constraint", ""))),
 	accounted("CPUTime", 10, func(j job) string { return longDuration(j.elapsed().Truncate(time.Second) * time.Duration(j.cpus())) }),
 	accounted("CPUTimeRAW", 10, func(j job) string { return number(int64(j.elapsed().Seconds()) * j.cpus()) }),
 	ofJob(accounted("DerivedExitCode", 15, derivedExitCode)),
 	accounted("Elapsed", 10, func(j job) string { return longDuration(j.elapsed()) }),
 	accounted("ElapsedRaw", 10, func(j job) string { return number(int64(j.elapsed().Seconds())) }),
 	accounted("End", 19, func(j job) string { return timeText(j.End, "Unknown") }),
-	accounted("ExitCode", 8, job.exitCode),
+	accounted("ExitCode", 8, accountedExit),
 	accounted("JobID", -12, job.id),
 	accounted("JobIDRaw", -12, job.rawID),
 	accountedText("JobName", 10, job.name),
@@ -80,7 +81,7 @@ var sacctFields = fields[job]{
 	accounted("NCPUS", 10, func(j job) string { return number(j.cpus()) }),
 	accounted("NNodes", 8, func(j job) string { return number(j.nodes()) }),
 	accounted("NodeList", 15, func(j job) string { return cmp.Or(j.hosts(), "None assigned") }),
-	accounted("NTasks", 8, tag("ntasks", "1")),
+	accounted("NTasks", 8, stepTasks),
 	ofJob(accountedText("Partition", 10, job.partition)),
 	ofJob(accounted("Priority", 10, func(j job) string { return number(j.Priority) })),
 	ofJob(accountedText("QOS", 10, tag("qos", defaultQOS))),
@@ -118,6 +119,21 @@ func maxRSS(j job) string {
 		return number(j.PeakBytes)
 	}
 	return sizeText(j.PeakBytes>>10<<10, cmp.Or(j.unit, 'K'))
+}
+
+// accountedExit leaves the signal of a cancellation or a time limit to the script's line.
+func accountedExit(j job) string {
+	if j.terminated() {
+		return "0:0"
+	}
+	return j.exitCode()
+}
+
+func stepTasks(j job) string {
+	if j.step == nil {
+		return ""
+	}
+	return j.Tags["ntasks"]
 }
 
 func allocatedTRES(j job) string {
@@ -190,8 +206,9 @@ func sacct(ctx context.Context, c *call) error {
 	if !until.IsZero() && until.Before(f.since) {
 		return fmt.Errorf("the start time %s is after the end time; choose an earlier --starttime", f.since.Format(time.DateTime))
 	}
-	// Without a field that tells steps from their job, a script that asks for one job's state gets one line.
-	listsSteps := !c.has("allocations") && (l.has("JobID", "JobIDRaw", "JobName") || slices.ContainsFunc(f.ids, func(id jobID) bool { return id.step }))
+	// A script that asks only for the state gets one word for each job.
+	onlyState := len(l.columns) == 1 && l.has("State")
+	listsSteps := !c.has("allocations") && (!onlyState || slices.ContainsFunc(f.ids, func(id jobID) bool { return id.step }))
 	f.steps = listsSteps || l.has("DerivedExitCode")
 	jobs, err := c.jobs(ctx, &f)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/hostlist"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/cli/submit"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
@@ -79,7 +80,7 @@ func scontrol(ctx context.Context, c *call) error {
 	case "show hostlist":
 		hosts, err := parseHostsOrFile(argument)
 		if err == nil {
-			_, err = fmt.Fprintln(c.out, hostList(hosts))
+			_, err = fmt.Fprintln(c.out, hostlist.Format(hosts))
 		}
 		return err
 	}
@@ -103,6 +104,11 @@ func (c *call) control(ctx context.Context, op api.ChangeQueueRequest_Op, list s
 	if err := c.dial(ctx); err != nil {
 		return err
 	}
+	if op == api.ChangeQueueRequest_REQUEUE {
+		if err := c.refuseNoRequeue(ctx, ids); err != nil {
+			return err
+		}
+	}
 	var faults []error
 	for _, id := range ids {
 		if ctx.Err() != nil {
@@ -115,6 +121,17 @@ func (c *call) control(ctx context.Context, op api.ChangeQueueRequest_Op, list s
 		cancel()
 	}
 	return errors.Join(faults...)
+}
+
+// refuseNoRequeue protects jobs that must not run twice.
+func (c *call) refuseNoRequeue(ctx context.Context, ids []jobID) error {
+	jobs, err := c.jobs(ctx, &filter{ids: ids})
+	for _, j := range jobs {
+		if j.NoRestart && !j.Interactive {
+			return fmt.Errorf("job %s was submitted with --no-requeue\ntry: scontrol update JobId=%d Requeue=1", j.id(), j.Submission)
+		}
+	}
+	return err
 }
 
 func (c *call) ping(ctx context.Context) error {
@@ -169,30 +186,38 @@ func jobLines(j job) []string {
 	if array != "" && j.ArrayLimit > 0 {
 		array += " ArrayTaskThrottle=" + number(j.ArrayLimit)
 	}
-	submitted, flags := "SubmitTime="+timeText(j.Submitted, "Unknown"), map[bool]int{true: 1}
+	submitted := "SubmitTime=" + timeText(j.Submitted, "Unknown")
+	code, signal := j.scriptExit()
+	memory := "MinMemoryNode="
+	if j.Tags["mem-per-cpu"] != "" {
+		memory = "MinMemoryCPU="
+	}
 	if j.Begin != nil {
 		submitted += " EligibleTime=" + timeText(j.Begin, "")
 	}
 	lines := []string{
 		fmt.Sprintf("JobId=%d%s JobName=%s", j.Job, array, j.name()),
 		fmt.Sprintf("UserId=%s(%d)", j.User, j.Uid),
-		fmt.Sprintf("Priority=%d Account=%s QOS=%s", j.Priority, tag("account", "(null)")(j), tag("qos", defaultQOS)(j)),
+		fmt.Sprintf("Priority=%d Nice=%s Account=%s QOS=%s", j.Priority, j.nice(), tag("account", "(null)")(j), tag("qos", defaultQOS)(j)),
 		fmt.Sprintf("JobState=%s Reason=%s Dependency=%s", j.state(), j.reason(), j.dependencies()),
-		fmt.Sprintf("Requeue=%d Restarts=%d BatchFlag=%d ExitCode=%s", flags[!j.NoRestart], max(j.Starts, 1)-1, flags[!j.Interactive], j.exitCode()),
+		fmt.Sprintf("Requeue=%s Restarts=%d BatchFlag=%s ExitCode=%d:%d", j.requeue(), max(j.Starts, 1)-1, flagText(!j.Interactive), code, signal),
 		fmt.Sprintf("RunTime=%s TimeLimit=%s", longDuration(j.elapsed()), j.limit(0, longDuration)),
 		submitted,
 		fmt.Sprintf("StartTime=%s EndTime=%s Deadline=%s", timeText(j.Start, "Unknown"), timeText(j.expectedEnd(), "Unknown"), timeText(j.Deadline, "N/A")),
 		"Partition=" + j.partition(),
+		"ReqNodeList=" + tag("nodelist", "(null)")(j) + " ExcNodeList=" + tag("exclude", "(null)")(j),
 		"NodeList=" + cmp.Or(j.hosts(), "(null)"),
 		"BatchHost=" + j.batchHost("(null)"),
-		fmt.Sprintf("NumNodes=%d NumCPUs=%d NumTasks=%s", j.nodes(), j.cpus(), tag("ntasks", "1")(j)),
+		fmt.Sprintf("NumNodes=%d NumCPUs=%d NumTasks=%s CPUs/Task=%s", j.nodes(), j.cpus(), tag("ntasks", "1")(j), tag("cpus-per-task", "1")(j)),
 		"TRES=" + j.tres(),
-		fmt.Sprintf("MinMemoryNode=%s TresPerNode=%s", memoryText(j.Each.GetMemoryBytes()), resourcesText(j.Each, "(null)")),
+		"MinCPUsNode=" + j.minCPUs() + " " + memory + j.minMemory() + " TresPerNode=" + resourcesText(j.Each, "(null)"),
+		"Features=" + tag("constraint", "(null)")(j),
 		"Licenses=" + j.licenses() + " Reservation=" + j.reservation(),
 		"Command=" + j.command(),
 		"WorkDir=" + j.workDir(),
 		"Comment=" + tag("comment", "(null)")(j),
 		"StdErr=" + j.stderr(),
+		"StdIn=" + j.file([]byte(tag("input", os.DevNull)(j))),
 		"StdOut=" + j.stdout(),
 	}
 	if j.Mail != nil {

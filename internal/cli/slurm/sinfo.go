@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/hostlist"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
 )
@@ -17,11 +18,11 @@ import (
 const (
 	// These follow a column of partitions.
 	sinfoFormat  = " %.5a %.10l %.6D %.6t %N"
-	sinfoLong    = " %.5a %.10l %.10s %.10g %.6D %.11T %N"
+	sinfoLong    = " %.5a %.10l %.10s %.4r %.8h %.10g %.6D %.11T %N"
 	sinfoSummary = " %.5a %.10l %.16F %N"
 	// These follow the columns of host names and partitions.
 	sinfoNodes     = " %6t"
-	sinfoNodesLong = " %.11T %.4c %.8m %f"
+	sinfoNodesLong = " %.11T %4c %.8z %.6m %.8d %.6w %.8f %20E"
 
 	sinfoReasons     = "%20E %9u %19H %N"
 	sinfoReasonsLong = "%20E %12u %19H %6t %N"
@@ -72,7 +73,7 @@ var sinfoFields = fields[group]{
 	{letter: 'D', names: "Nodes", header: "NODES", text: func(g group) string { return number(len(g.nodes)) }},
 	{letter: 't', names: "StateCompact", header: "STATE", text: func(g group) string { return g.state().code }},
 	{letter: 'T', names: "StateLong", header: "STATE", text: func(g group) string { return g.state().name }},
-	{letter: 'N', names: "NodeList", header: "NODELIST", text: func(g group) string { return hostList(hostsOf(g.nodes)) }},
+	{letter: 'N', names: "NodeList", header: "NODELIST", text: func(g group) string { return hostlist.Format(hostsOf(g.nodes)) }},
 	{letter: 'n', names: "NodeHost", header: "HOSTNAMES", text: func(g group) string { return g.first().Host }},
 	{letter: 'c', names: "CPUs", header: "CPUS", text: func(g group) string { return number(wholeCPUs(g.first().Capacity)) }},
 	{letter: 'C', names: "CPUsState", header: "CPUS(A/I/O/T)", text: func(g group) string { return g.cpus().String() }},
@@ -87,6 +88,15 @@ var sinfoFields = fields[group]{
 	{letter: 'f', names: "Features", header: "AVAIL_FEATURES", text: func(g group) string { return features(g.first()) }, free: true},
 	{letter: 'b', names: "Features_Act", header: "ACTIVE_FEATURES", text: func(g group) string { return features(g.first()) }, free: true},
 	{letter: 'E', names: "Reason", header: "REASON", text: func(g group) string { return cmp.Or(nodeReason(g.first()), "none") }, free: true},
+	// These have Slurm's defaults, in which each CPU is a socket.
+	{letter: 'X', names: "Sockets", header: "SOCKETS", text: func(g group) string { return number(wholeCPUs(g.first().Capacity)) }},
+	{letter: 'Y', names: "Cores", header: "CORES", text: constant("1")},
+	{letter: 'Z', names: "Threads", header: "THREADS", text: constant("1")},
+	{letter: 'z', names: "SocketCoreThread", header: "S:C:T", text: func(g group) string { return number(wholeCPUs(g.first().Capacity)) + ":1:1" }},
+	{letter: 'd', names: "Disk", header: "TMP_DISK", text: constant("0")},
+	{letter: 'w', names: "Weight", header: "WEIGHT", text: constant("1")},
+	{letter: 'h', names: "OverSubscribe", header: "OVERSUBSCRIBE", text: constant("NO")},
+	{letter: 'r', names: "Root", header: "ROOT", text: constant("no")},
 	// The cluster does not record these about a reason.
 	{letter: 'u', names: "User", header: "USER", text: constant("Unknown")},
 	{letter: 'H', names: "TimeStamp", header: "TIMESTAMP", text: constant("Unknown")},
@@ -131,6 +141,9 @@ func (g group) state() stateName {
 	}
 	return stateName{"alloc", "allocated"}
 }
+
+// stateOrder is the order of a partition's rows.
+var stateOrder = []string{"down", "drng", "drain", "resv", "mix", "alloc", "idle"}
 
 // nodeReason says why a node takes no jobs, or none of some users.
 func nodeReason(n *api.QueueNode) string {
@@ -262,6 +275,7 @@ func sinfo(ctx context.Context, c *call) error {
 	}
 	var rows []group
 	for _, p := range shown {
+		first := len(rows)
 		for _, n := range nodesNamed(nodes, p.Nodes) {
 			g := group{p, []*api.QueueNode{n}, isReserved(site, n), loads[n.Node]}
 			s, dead := g.state(), n.Status == "down"
@@ -269,6 +283,11 @@ func sinfo(ctx context.Context, c *call) error {
 				!(c.has("list-reasons") && nodeReason(n) == "") && !(c.has("dead") && !dead) && !(c.has("responding") && dead) {
 				rows = append(rows, g)
 			}
+		}
+		if l.has("StateCompact", "StateLong") {
+			slices.SortStableFunc(rows[first:], func(a, b group) int {
+				return slices.Index(stateOrder, a.state().code) - slices.Index(stateOrder, b.state().code)
+			})
 		}
 	}
 	if c.has("Node") {
@@ -317,7 +336,7 @@ func merge(single []group, columns []column[group]) (rows []group) {
 }
 
 func sinfoLayout(c *call, shown []*api.Partition, nodes []*api.QueueNode) (layout[group], error) {
-	hostWidth, nameWidth := len("NODELIST"), len("PARTITION")
+	hostWidth, nameWidth := len("NODELIST "), len("PARTITION")
 	for _, n := range nodes {
 		hostWidth = max(hostWidth, len(n.Host))
 	}

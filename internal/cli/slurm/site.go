@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/hostlist"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -266,7 +267,7 @@ func (c *call) showSite(ctx context.Context, kind, name string) error {
 		return show(c, "reservation", name, "No reservations in the system", site.Reservations, func(r *api.Reservation) []string {
 			return []string{
 				fmt.Sprintf("ReservationName=%s StartTime=%s EndTime=%s Duration=%s", r.Name, timeText(r.Start, "Unknown"), timeText(r.End, "Unknown"), reservedFor(r)),
-				fmt.Sprintf("Nodes=%s NodeCnt=%d CoreCnt=%d", hostList(r.Nodes), len(r.Nodes), cpus(r.Nodes)),
+				fmt.Sprintf("Nodes=%s NodeCnt=%d CoreCnt=%d", hostlist.Format(r.Nodes), len(r.Nodes), cpus(r.Nodes)),
 				fmt.Sprintf("Users=%s Groups=%s State=%s", listText(r.Users, "(null)"), listText(r.Groups, "(null)"), reservationState(r))}
 		})
 	}
@@ -276,7 +277,7 @@ func (c *call) showSite(ctx context.Context, kind, name string) error {
 			"AllowGroups=" + listText(p.Groups, "ALL"),
 			fmt.Sprintf("Default=%s DefaultTime=%s MaxTime=%s MaxNodes=%s", map[bool]string{true: "YES", false: "NO"}[p.Default],
 				limitText(p.DefaultTime, longDuration, "NONE"), limitText(p.MaxTime, longDuration, "UNLIMITED"), countText(p.MaxNodes, "UNLIMITED")),
-			"Nodes=" + cmp.Or(hostList(p.Nodes), "(null)"),
+			"Nodes=" + cmp.Or(hostlist.Format(p.Nodes), "(null)"),
 			fmt.Sprintf("State=%s TotalCPUs=%d TotalNodes=%d", partitionState(p), cpus(p.Nodes), len(p.Nodes))}
 	})
 }
@@ -301,7 +302,7 @@ var reservationFields = fields[*api.Reservation]{
 	{letter: 'S', header: "START_TIME", text: func(r *api.Reservation) string { return timeText(r.Start, "Unknown") }},
 	{letter: 'e', header: "END_TIME", text: func(r *api.Reservation) string { return timeText(r.End, "Unknown") }},
 	{letter: 'l', header: "DURATION", text: reservedFor},
-	{letter: 'N', header: "NODELIST", text: func(r *api.Reservation) string { return hostList(r.Nodes) }},
+	{letter: 'N', header: "NODELIST", text: func(r *api.Reservation) string { return hostlist.Format(r.Nodes) }},
 }
 
 // listReservations is sinfo --reservation.

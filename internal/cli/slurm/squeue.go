@@ -4,12 +4,16 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"os"
 	"slices"
+	"strconv"
 	"time"
 
+	"github.com/unum-os/unum/internal/cli/submit"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/sched/queue"
 )
 
 // finishedShown is how long squeue and scontrol can show a job after its end. It is Slurm's default MinJobAge.
@@ -37,7 +41,7 @@ var squeueOptions = []option{
 	{"nodelist", 'w', "HOSTS", "only jobs on these nodes"},
 	{"noheader", 'h', "", "omit the header"},
 	{"partition", 'p', "LIST", "only jobs of these partitions"},
-	{"qos", 'q', "LIST", "only jobs that named these QOS"},
+	{"qos", 'q', "LIST", "only jobs with these QOS"},
 	{"reservation", 'R', "NAME", "only jobs of this reservation"},
 	{"sort", 'S', "LIST", "sort by these format letters, such as u,-M"},
 	{"start", 0, "", "show when pending jobs are likely to start"},
@@ -62,7 +66,7 @@ var squeueFields = fields[job]{
 	{letter: 'L', names: "TimeLeft", header: "TIME_LEFT", text: func(j job) string { return j.limit(j.elapsed(), shortDuration) }, key: func(j job) int64 { return timeLeft(j, j.elapsed()) }},
 	{letter: 'D', names: "NumNodes", header: "NODES", text: func(j job) string { return number(j.nodes()) }, key: job.nodes},
 	{letter: 'C', names: "NumCPUs", header: "CPUS", text: func(j job) string { return number(j.cpus()) }, key: job.cpus},
-	{letter: 'm', names: "MinMemory", header: "MIN_MEMORY", text: func(j job) string { return memoryText(j.Each.GetMemoryBytes()) }, key: func(j job) int64 { return j.Each.GetMemoryBytes() }},
+	{letter: 'm', names: "MinMemory", header: "MIN_MEMORY", text: job.minMemory, key: func(j job) int64 { return j.Each.GetMemoryBytes() }},
 	{letter: 'b', names: "tres-per-node Gres", header: "TRES_PER_NODE", text: func(j job) string { return resourcesText(j.Each, "N/A") }, free: true},
 	{letter: 'N', names: "NodeList", header: "NODELIST", text: job.hosts},
 	{letter: 'Y', names: "SchedNodes", header: "SCHEDNODES", text: func(job) string { return "(null)" }},
@@ -77,14 +81,20 @@ var squeueFields = fields[job]{
 	{letter: 'e', names: "EndTime", header: "END_TIME", text: func(j job) string { return timeText(j.expectedEnd(), "N/A") }},
 	{letter: 'Z', names: "WorkDir", header: "WORK_DIR", text: job.workDir, free: true},
 	{letter: 'o', names: "Command", header: "COMMAND", text: job.command, free: true},
-	{letter: 'Q', names: "PriorityLong", header: "PRIORITY", text: func(j job) string { return number(j.Priority) }, key: func(j job) int64 { return int64(j.Priority) }},
-	{letter: 'p', names: "Priority", header: "PRIORITY", text: func(j job) string { return number(j.Priority) }, key: func(j job) int64 { return int64(j.Priority) }},
+	{letter: 'Q', names: "PriorityLong", header: "PRIORITY", text: func(j job) string { return number(j.Priority) }, key: rank},
+	{letter: 'p', names: "Priority", header: "PRIORITY", text: func(j job) string { return number(j.Priority) }, key: rank},
 	{letter: 'E', names: "Dependency", header: "DEPENDENCY", text: job.dependencies},
 	{letter: 'B', names: "BatchHost", header: "EXEC_HOST", text: func(j job) string { return j.batchHost("n/a") }},
-	{letter: 'c', names: "MinCPUs", header: "MIN_CPUS", text: func(j job) string { return number(wholeCPUs(j.Each)) }, key: func(j job) int64 { return wholeCPUs(j.Each) }},
+	{letter: 'c', names: "MinCPUs", header: "MIN_CPUS", text: job.minCPUs, key: func(j job) int64 { n, _ := strconv.ParseInt(j.minCPUs(), 10, 64); return n }},
 	{letter: 'w', names: "WCKey", header: "WCKEY", text: tag("wckey", "(null)"), free: true},
 	{letter: 'W', names: "Licenses", header: "LICENSES", text: job.licenses, free: true},
 	{letter: 'v', names: "Reservation", header: "RESERVATION", text: job.reservation, free: true},
+	{letter: 'f', names: "Feature", header: "FEATURES", text: tag("constraint", "(null)"), free: true},
+	{letter: 'n', names: "ReqNodes", header: "REQ_NODES", text: tag("nodelist", ""), free: true},
+	{letter: 'x', names: "ExcNodes", header: "EXC_NODES", text: tag("exclude", ""), free: true},
+	{letter: 'y', names: "Nice", header: "NICE", text: job.nice, key: func(j job) int64 { return -int64(j.Priority) }},
+	{names: "cpus-per-task", header: "CPUS_PER_TASK", text: tag("cpus-per-task", "1")},
+	{names: "Requeue", header: "REQUEUE", text: job.requeue},
 	{names: "Cluster", header: "CLUSTER", text: func(job) string { return cluster }},
 	{names: "Deadline", header: "DEADLINE", text: func(j job) string { return timeText(j.Deadline, "N/A") }},
 	{names: "NumTasks", header: "TASKS", text: tag("ntasks", "1")},
@@ -92,6 +102,14 @@ var squeueFields = fields[job]{
 	{names: "StdErr", header: "STDERR", text: job.stderr, free: true},
 	{names: "StdOut", header: "STDOUT", text: job.stdout, free: true},
 	{names: "tres-alloc tres", header: "TRES_ALLOC", text: job.tres, free: true},
+}
+
+// rank orders jobs by priority. A held job has the lowest.
+func rank(j job) int64 {
+	if queue.Code(j.Reason) == queue.Held {
+		return math.MinInt64
+	}
+	return int64(j.Priority)
 }
 
 func timeLeft(j job, used time.Duration) int64 {
@@ -107,7 +125,7 @@ func hostsOrReason(j job) string {
 
 func squeue(ctx context.Context, c *call) error {
 	var f filter
-	letters, names, order := squeueFormat, "", "t"
+	letters, names, order := squeueFormat, "", "P,t,-p"
 	if c.has("start") {
 		letters, order = squeueStart, "S"
 	}
@@ -162,6 +180,9 @@ func squeue(ctx context.Context, c *call) error {
 		}
 	}
 	jobs, err := c.jobs(ctx, &f)
+	if submit.Transient(err) { // after any other first line, JupyterHub concludes that the job has gone
+		fmt.Fprintln(c.errOut, "slurm_load_jobs error: Unable to contact slurm controller (connect failure)")
+	}
 	if err != nil {
 		return err
 	}

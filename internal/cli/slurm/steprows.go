@@ -35,8 +35,8 @@ func (j job) steps() (rows []job) {
 		rows = append(rows, job{QueueEntry: e, task: j.task, unit: j.unit, step: &row})
 	}
 	if !j.Interactive {
-		e := &api.QueueEntry{Name: batchStep, State: j.State, Nodes: j.Nodes[:1], Each: j.Each, Start: j.Start, End: j.End, Elapsed: j.Elapsed, Code: j.Code, Signal: j.Signal}
-		if j.State == api.QueueEntry_TIMEOUT || j.State == api.QueueEntry_NODE_FAILED {
+		e := &api.QueueEntry{Name: batchStep, State: j.State, Nodes: j.Nodes[:1], Each: j.Each, Start: j.Start, End: j.End, Elapsed: j.Elapsed}
+		if e.Code, e.Signal = j.scriptExit(); e.Signal != 0 && j.State != api.QueueEntry_OUT_OF_MEMORY || j.State == api.QueueEntry_NODE_FAILED {
 			e.State = api.QueueEntry_CANCELLED
 		}
 		// The job's figures include its steps. The script's own are known only by subtraction, and only while all steps are kept.

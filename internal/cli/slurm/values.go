@@ -55,7 +55,7 @@ func timeText(t *timestamppb.Timestamp, missing string) string {
 	return t.AsTime().Local().Format(timeLayout)
 }
 
-// memoryText writes bytes in the largest unit that divides them, and at least in MiB.
+// memoryText writes bytes in the largest unit that holds a multiple of one half, and at least in MiB.
 func memoryText(bytes int64) string {
 	if bytes == 0 {
 		return "0"
@@ -63,6 +63,9 @@ func memoryText(bytes int64) string {
 	n, units := (bytes+1<<20-1)>>20, "MGT"
 	for n%1024 == 0 && len(units) > 1 {
 		n, units = n/1024, units[1:]
+	}
+	if n > 1024 && n%512 == 0 && len(units) > 1 {
+		return number(n/1024) + ".50" + units[1:2]
 	}
 	return number(n) + units[:1]
 }
@@ -111,6 +114,13 @@ func countText(n uint32, none string) string {
 	return number(n)
 }
 
+func flagText(set bool) string {
+	if set {
+		return "1"
+	}
+	return "0"
+}
+
 func listText(items []string, none string) string { return cmp.Or(strings.Join(items, ","), none) }
 
 // resourcesText writes named resources as in "gpu:a100:2,tape:1".
@@ -130,46 +140,4 @@ func countsText(counts map[string]uint32, missing string) string {
 		items = append(items, name+":"+number(counts[name]))
 	}
 	return listText(items, missing)
-}
-
-// hostList abbreviates host names as in "alpha,node[01-03,7]", and keeps their order.
-func hostList(hosts []string) string {
-	stem := func(host string) string {
-		s := strings.TrimRight(host, "0123456789")
-		if _, err := strconv.ParseUint(host[len(s):], 10, 32); err != nil {
-			return ""
-		}
-		return s
-	}
-	var items []string
-	for len(hosts) > 0 {
-		prefix, n := stem(hosts[0]), 1
-		for prefix != "" && n < len(hosts) && stem(hosts[n]) == prefix {
-			n++
-		}
-		if n == 1 {
-			items = append(items, hosts[0])
-		} else {
-			items = append(items, prefix+"["+numberRanges(hosts[:n], len(prefix))+"]")
-		}
-		hosts = hosts[n:]
-	}
-	return strings.Join(items, ",")
-}
-
-// numberRanges abbreviates the numbers that begin at offset in each host name.
-func numberRanges(hosts []string, offset int) string {
-	var ranges []string
-	for len(hosts) > 0 {
-		text, n := hosts[0][offset:], 1
-		first, _ := strconv.Atoi(text)
-		for n < len(hosts) && hosts[n][offset:] == fmt.Sprintf("%0*d", len(text), first+n) {
-			n++
-		}
-		if n > 1 {
-			text += "-" + hosts[n-1][offset:]
-		}
-		ranges, hosts = append(ranges, text), hosts[n:]
-	}
-	return strings.Join(ranges, ",")
 }

@@ -80,7 +80,7 @@ func (c *Command) run(ctx context.Context, j *job, args []string, stdout, stderr
 	}
 	code := 0
 	if err == nil && j.wait && !j.req.TestOnly {
-		code, err = j.daemon.wait(ctx, id, stderr, prefix)
+		code, _, err = j.daemon.wait(ctx, id, stderr, prefix)
 	}
 	if err != nil {
 		return fail(err)

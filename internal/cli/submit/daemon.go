@@ -40,7 +40,8 @@ type daemon struct {
 	known *api.SiteResponse
 }
 
-func transient(err error) bool {
+// Transient reports whether a request failed only because the daemon or the queue was out of reach.
+func Transient(err error) bool {
 	switch errs.ClassOf(err) {
 	case errs.Unavailable, errs.Timeout, errs.NoQuorum, errs.NotLeader:
 		return true
@@ -70,7 +71,7 @@ func (d *daemon) ask(ctx context.Context, f func(context.Context, *api.Client) e
 			giveUp = time.Now().Add(d.patience)
 		}
 		// The daemon reports the end of an attempt as an interruption.
-		again := transient(err) || errs.Has(err, errs.Interrupted)
+		again := Transient(err) || errs.Has(err, errs.Interrupted)
 		expected := d.seen || socket.Patience(d.socket, 0) > 0
 		if !again || !expected || ctx.Err() != nil || !time.Now().Before(giveUp) {
 			return err
@@ -121,7 +122,7 @@ func (d *daemon) submit(ctx context.Context, req *api.SubmitRequest) (resp *api.
 	inDoubt := false // an attempt without an answer may have stored the job
 	err = d.ask(ctx, func(ctx context.Context, c *api.Client) (err error) {
 		resp, err = c.Queue.Submit(ctx, req)
-		inDoubt = inDoubt || transient(err) || errs.Has(err, errs.Interrupted)
+		inDoubt = inDoubt || Transient(err) || errs.Has(err, errs.Interrupted)
 		return err
 	})
 	if err != nil && inDoubt && !req.TestOnly {
@@ -132,7 +133,8 @@ func (d *daemon) submit(ctx context.Context, req *api.SubmitRequest) (resp *api.
 }
 
 // wait returns the exit code of a job or an array when it has ended, and prints why it ended if the queue says so.
-func (d *daemon) wait(ctx context.Context, id uint64, stderr io.Writer, prefix string) (int, error) {
+// Without exited, the code is not the program's own.
+func (d *daemon) wait(ctx context.Context, id uint64, stderr io.Writer, prefix string) (code int, exited bool, err error) {
 	var resp *api.WaitResponse
 	for away := time.Duration(0); ; away += retryPause {
 		began := time.Now()
@@ -146,8 +148,8 @@ func (d *daemon) wait(ctx context.Context, id uint64, stderr io.Writer, prefix s
 		if time.Since(began) > retryPause { // the daemon was there, and went away meanwhile
 			away = 0
 		}
-		if !transient(err) || ctx.Err() != nil || away >= d.patience {
-			return 0, errs.E(errs.ClassOf(err), "", "", "job %d was submitted, but waiting for it failed: %s", id, errs.Line(err)).
+		if !Transient(err) || ctx.Err() != nil || away >= d.patience {
+			return 0, false, errs.E(errs.ClassOf(err), "", "", "job %d was submitted, but waiting for it failed: %s", id, errs.Line(err)).
 				WithRemedy("unum wait %d", id)
 		}
 		clock.Sleep(ctx, retryPause)
@@ -158,9 +160,9 @@ func (d *daemon) wait(ctx context.Context, id uint64, stderr io.Writer, prefix s
 	}
 	switch state := end.GetState(); {
 	case state != api.Job_EXITED && (state != api.Job_KILLED || end.Code == 0):
-		return jobapi.CodeFailed, nil
+		return jobapi.CodeFailed, false, nil
 	case end.Signal != 0:
-		return jobapi.CodeSignal + int(end.Signal), nil
+		return jobapi.CodeSignal + int(end.Signal), false, nil
 	}
-	return int(end.Code), nil
+	return int(end.Code), end.State == api.Job_EXITED, nil
 }

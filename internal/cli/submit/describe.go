@@ -100,6 +100,7 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 	tags := maps.Clone(r.Tags)
 	delete(tags, ScriptTag)
 	delete(tags, LineTag)
+	maps.DeleteFunc(tags, func(name, _ string) bool { return slices.Contains(shownOptions, name) })
 	row(true, "tags", pairs(tags))
 	_, err := io.WriteString(w, b.String())
 	return err

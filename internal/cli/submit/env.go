@@ -19,11 +19,14 @@ import (
 // clusterName is the name that Slurm's interface gives to every cluster.
 const clusterName = "unum"
 
+// DefaultQOS is the QOS of a job that names none.
+const DefaultQOS = "normal"
+
 // jobPrefixes begin the names of variables that describe one job. A job that submits another must not pass them on.
 var jobPrefixes = []string{
 	"SLURM_JOB", "SLURM_ARRAY_", "SLURM_STEP", "SLURM_NTASKS", "SLURM_NPROCS", "SLURM_NNODES", "SLURM_NODE", "SLURM_TASK",
 	"SLURM_CPUS_", "SLURM_MEM_PER_", "SLURM_GPUS", "SLURM_SUBMIT_", "SLURM_PROCID", "SLURM_LOCALID", "SLURM_GTIDS",
-	"SLURM_RESTART_COUNT", "SLURM_CLUSTER_NAME", "SLURM_OPEN_MODE", "SLURMD_",
+	"SLURM_RESTART_COUNT", "SLURM_CLUSTER_NAME", "SLURM_OPEN_MODE", "SLURMD_", "PMI_FD", "PMI_RANK", "PMI_SIZE", "PMI_JOBID",
 	"PBS_JOB", "PBS_O_", "PBS_ARRAY", "PBS_NODE", "PBS_QUEUE", "PBS_NP", "PBS_NUM_", "PBS_ENVIRONMENT", "UNUM_PBS_SLOTS",
 }
 
@@ -97,6 +100,7 @@ func (j *job) environment(p *jobapi.Program, l layout) map[string]string {
 	host, _ := os.Hostname() // only for display
 	if j.req.SlurmVariables {
 		env["SLURM_SUBMIT_DIR"], env["SLURM_SUBMIT_HOST"] = string(p.Cwd), host
+		delete(env, "HOSTNAME") // it names this machine; without it, bash sets the right one on each node
 		j.addSlurmVariables(env, l)
 		addMPIVariables(env)
 	}
@@ -121,11 +125,14 @@ func (j *job) addSlurmVariables(env map[string]string, l layout) {
 	}
 	env["SLURM_JOB_NAME"], env["SLURM_CLUSTER_NAME"] = j.req.Name, clusterName
 	env["SLURM_JOB_PARTITION"] = cmp.Or(tags["partition"], clusterName)
-	env["SLURM_TASKS_PER_NODE"] = l.tasksPerNode()
-	for name, tag := range map[string]string{"SLURM_NTASKS": "ntasks", "SLURM_NPROCS": "ntasks", "SLURM_JOB_ACCOUNT": "account", "SLURM_JOB_QOS": "qos"} {
+	env["SLURM_TASKS_PER_NODE"], env["SLURM_JOB_QOS"] = l.tasksPerNode(), cmp.Or(tags["qos"], DefaultQOS)
+	for name, tag := range map[string]string{"SLURM_NTASKS": "ntasks", "SLURM_NPROCS": "ntasks", "SLURM_JOB_ACCOUNT": "account"} {
 		if tags[tag] != "" {
 			env[name] = tags[tag]
 		}
+	}
+	if !j.req.Interactive {
+		env["ENVIRONMENT"], env["SLURM_GTIDS"] = "BATCH", "0"
 	}
 	if j.req.Append {
 		env["SLURM_OPEN_MODE"] = "a"

@@ -58,11 +58,10 @@ type job struct {
 
 	wait, parsable, quiet bool
 
-	at       origin // of the option that is being read
-	siteOnly []string
-	hints    []string
-	remarks  []string
-	faults   []error
+	at      origin // of the option that is being read
+	hints   []string
+	remarks []string
+	faults  []error
 }
 
 // origin is where an option comes from. The zero value is the command line.
@@ -110,22 +109,19 @@ func (j *job) fault(err error) {
 	}
 }
 
-// ignore adds an option to one of the lists of options without effect.
-func (j *job) ignore(list *[]string, option string) {
-	if slices.ContainsFunc(*list, func(s string) bool { return s == option || strings.HasPrefix(s, option+" (") }) {
+// ignore adds an option to those without effect.
+func (j *job) ignore(option string) {
+	if slices.ContainsFunc(j.hints, func(s string) bool { return s == option || strings.HasPrefix(s, option+" (") }) {
 		return
 	}
 	if j.at.line > 0 {
 		option += fmt.Sprintf(" (line %d)", j.at.line)
 	}
-	*list = append(*list, option)
+	j.hints = append(j.hints, option)
 }
 
 // complete builds the rest of the request after all options have been read. It creates missing output directories.
 func (j *job) complete(ctx context.Context) error {
-	if len(j.siteOnly) > 0 {
-		j.remark("no effect on scheduling, because Unum has one cluster, and limits only by user: %s", strings.Join(j.siteOnly, ", "))
-	}
 	if len(j.hints) > 0 {
 		j.remark("ignored, because Unum has no such setting: %s", strings.Join(j.hints, ", "))
 	}

@@ -48,7 +48,7 @@ func TestSbatchOptions(t *testing.T) {
 		"--signal=B:USR2@30":                               {"no effect without --time", "signal: SIGUSR2"},
 		"-t 5 -t infinite -i in -o x -e x":                 {"!time limit", "input: in", "!errors:"},
 		"--comment=c --wckey=w":                            {"tags: comment=c, wckey=w", "!sbatch: "},
-		"-p p -A a -q q":                                   {"by user: --account, --qos\n", "partition=p", "SLURM_JOB_PARTITION=p", "SLURM_JOB_ACCOUNT=a"},
+		"-p p -A a -q q":                                   {"account=a", "SLURM_JOB_QOS=q", "partition=p", "SLURM_JOB_PARTITION=p", "SLURM_JOB_ACCOUNT=a"},
 		"-L x -L a:2,b@db --reservation r":                 {"license: a=2\nlicense: b@db=1\nreservation: r\n", "!x=1"},
 		"--mail-type=begin --mail-type=END,TIME_LIMIT_90":  {"mail: BEGIN,END to you", "no mail is sent for TIME_LIMIT_90"},
 		"--mail-user=a@b --mail-type=all":                  {"mail: BEGIN,END,FAIL,REQUEUE to a@b"},

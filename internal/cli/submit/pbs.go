@@ -78,7 +78,6 @@ func (j *job) setPBS(letter, v string) (err error) {
 		r.Tags["partition"] = api.Text(v)
 	case "A", "P":
 		r.Tags["account"] = api.Text(v)
-		j.ignore(&j.siteOnly, "-"+letter)
 	case "M":
 		j.mail().To, j.defaultMail = api.Text(v), "FAIL"
 	case "m":
@@ -89,7 +88,7 @@ func (j *job) setPBS(letter, v string) (err error) {
 			}
 		}
 	case "k":
-		j.ignore(&j.hints, "-k")
+		j.ignore("-k")
 	}
 	return err
 }
@@ -124,11 +123,11 @@ func (j *job) setPBSResource(item string) (err error) {
 			if strings.HasPrefix(how, "excl") {
 				j.req.Exclusive = true
 			} else if how != "scatter" && how != "free" && how != "shared" {
-				j.ignore(&j.hints, "-l place")
+				j.ignore("-l place")
 			}
 		}
 	case "vmem", "pvmem", "file":
-		j.ignore(&j.hints, "-l "+name)
+		j.ignore("-l " + name)
 	default:
 		err = fmt.Errorf("%q is not supported", item)
 	}

@@ -44,8 +44,8 @@ override SBATCH_ variables, which override the script's #SBATCH or #PBS lines.
       --test-only            check the job, and submit nothing
   -Q, --quiet                print only errors
 
-Account, QOS and hints about binding are accepted with a remark, and have no
-effect. Other options are refused. See also unum submit --help.
+Account and QOS are only recorded. Hints about binding are accepted with a remark,
+and have no effect. Other options are refused. See also unum submit --help.
 `
 
 // Tags of a submission that only the Slurm commands show.
@@ -54,7 +54,7 @@ const (
 	LineTag   = "submit-line" // the command line of sbatch
 )
 
-// maxLine bounds the bytes of LineTag, which the history keeps for every submission.
+// maxLine bounds the bytes of a tag that repeats options, which the history keeps for every submission.
 const maxLine = 512
 
 // inputVariables maps the names after SBATCH_ to options.
@@ -124,9 +124,12 @@ func (j *job) sbatch(ctx context.Context, args []string, stdin io.Reader, stdout
 	if !j.wait {
 		return 0
 	}
-	code, err := j.daemon.wait(ctx, id, stderr, prefix)
-	if err != nil {
+	code, exited, err := j.daemon.wait(ctx, id, stderr, prefix)
+	switch {
+	case err != nil:
 		return fail(err)
+	case !exited:
+		return 1
 	}
 	return code
 }
@@ -145,11 +148,14 @@ func submitLine(command string, args []string, found []slurmopt.Found) string {
 			}
 		}
 	}
-	line := strings.Join(words, " ")
-	if len(line) > maxLine {
-		line = strings.ToValidUTF8(line[:maxLine], "") + "..."
+	return shortened(strings.Join(words, " "))
+}
+
+func shortened(tag string) string {
+	if len(tag) > maxLine {
+		tag = strings.ToValidUTF8(tag[:maxLine], "") + "..."
 	}
-	return api.Text(line)
+	return api.Text(tag)
 }
 
 func (j *job) loadBatchScript(ctx context.Context, wrap *string, operands []string, stdin io.Reader) (err error) {
@@ -196,7 +202,7 @@ func (j *job) applyInputVariables() {
 	for _, e := range os.Environ() {
 		name, value, _ := strings.Cut(e, "=")
 		if suffix, ok := strings.CutPrefix(name, "SBATCH_"); ok && value != "" && inputVariables[suffix] == "" {
-			j.ignore(&j.hints, name)
+			j.ignore(name)
 		}
 	}
 }

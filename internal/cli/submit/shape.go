@@ -59,6 +59,7 @@ const (
 // setMemory refuses two kinds of memory option from one source, as Slurm does.
 func (j *job) setMemory(bytes int64, per memoryUnit) error {
 	old := j.shape.memory
+	delete(j.req.Tags, "mem-per-cpu") // it may come from an option that this one overrides
 	j.shape.memory = memory{bytes, per, j.at.source}
 	if old.per != 0 && old.per != per && old.source == j.at.source {
 		return errors.New("conflicts with an earlier option: state the memory in only one way")

@@ -80,10 +80,15 @@ func (j *job) scanLine(options []slurmopt.Option, words []string) []slurmopt.Fou
 
 func (j *job) applySlurmLine(words []string) { j.applySlurm(j.scanLine(slurmOptions, words)) }
 
+// shownOptions become tags, so that squeue and scontrol can show them.
+var shownOptions = []string{"constraint", "cpus-per-task", "exclude", "input", "mem-per-cpu", "nodelist"}
+
 func (j *job) applySlurm(found []slurmopt.Found) {
 	for _, f := range found {
 		if err := j.setSlurm(f.Name, f.Value); err != nil {
 			j.fault(fmt.Errorf("--%s %w", f.Name, err))
+		} else if slices.Contains(shownOptions, f.Name) {
+			j.req.Tags[f.Name] = shortened(f.Value)
 		}
 	}
 }
@@ -204,16 +209,15 @@ func (j *job) setSlurm(name, v string) (err error) {
 		j.mail().To = api.Text(v)
 	case "comment", "partition", "wckey":
 		r.Tags[name] = api.Text(v)
-	case "account", "qos":
+	case "account", "qos": // no remark, because scripts read the job's ID from both streams
 		r.Tags[name] = api.Text(v)
-		j.ignore(&j.siteOnly, "--"+name)
 	case "clusters":
-		j.ignore(&j.siteOnly, "--"+name)
+		j.ignore("--" + name)
 	default:
 		if !slices.ContainsFunc(slurmHintOptions, func(o slurmopt.Option) bool { return o.Name == name }) {
 			return errors.New("is not supported")
 		}
-		j.ignore(&j.hints, "--"+name)
+		j.ignore("--" + name)
 	}
 	return err
 }

@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/unum-os/unum/internal/base/hostlist"
 )
 
 // Task describes one run of a queued job.
@@ -98,8 +100,8 @@ func (t *Task) variables() []variable {
 		{"SLURM_ARRAY_TASK_MAX", t.Slurm && array, a.Max},
 		{"SLURM_ARRAY_TASK_STEP", t.Slurm && array, a.Step},
 		{"SLURM_ARRAY_TASK_COUNT", t.Slurm && array, a.Count},
-		{"SLURM_JOB_NODELIST", t.Slurm, hosts},
-		{"SLURM_NODELIST", t.Slurm, hosts},
+		{"SLURM_JOB_NODELIST", t.Slurm, hostlist.Format(t.Hosts)},
+		{"SLURM_NODELIST", t.Slurm, hostlist.Format(t.Hosts)},
 		{"SLURM_JOB_NUM_NODES", t.Slurm, len(t.Hosts)},
 		{"SLURM_NNODES", t.Slurm, len(t.Hosts)},
 		{"SLURM_CPUS_ON_NODE", t.Slurm, t.CPUs},
