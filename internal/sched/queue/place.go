@@ -102,6 +102,11 @@ func (r *round) start(c *candidate, fit []*node) {
 		return
 	}
 	nodes, receipt := r.choose(c, c.job(), fit)
+	if chosen := nodes[0]; len(nodes) > 1 { // scripts expect Slurm's order, and run on the first
+		if slices.SortFunc(nodes, func(a, b *node) int { return cmp.Compare(a.id, b.id) }); nodes[0] != chosen {
+			receipt = nil
+		}
+	}
 	s := queuestate.Start{Job: c.job(), Nodes: idsOf(nodes), Each: c.need(nodes[0]), Receipt: receipt}
 	if p := c.sub.Request.Partitions; len(p) > 0 {
 		s.Partition = p[0]

@@ -85,6 +85,15 @@ func TestGPUsAreReused(t *testing.T) {
 	}
 }
 
+func TestGangHasItsNodesInOrder(t *testing.T) {
+	c := equal(t, 3, 4)
+	c.change(1, func(n *Node) { n.Load.Runnable = 8 })
+	c.submit(alice, hour, gang(3))
+	if starts := Schedule(&c.Inputs).Decision.Starts; len(starts) != 1 || !reflect.DeepEqual(starts[0].Nodes, []ids.Node{1, 2, 3}) {
+		t.Errorf("%+v", starts)
+	}
+}
+
 func TestExclusiveGangTakesUnequalNodes(t *testing.T) {
 	c := newCluster(t, size(2, gib, 0), size(8, 8*gib, 0))
 	c.submit(alice, hour, gang(2), exclusive)
