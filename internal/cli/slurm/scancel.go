@@ -128,6 +128,12 @@ func (c *call) cancelOrSignal(ctx context.Context, f filter, req *api.KillReques
 	if !c.has("quiet") {
 		faults = unknownJobs(f.ids, jobs)
 	}
+	if req == nil { // as in Slurm, that is no failure: scripts cancel jobs that may have been forgotten
+		for _, unknown := range faults {
+			c.warn(unknown.Error())
+		}
+		faults = nil
+	}
 	// Like Slurm, say nothing about jobs that have ended: workflow tools cancel them when they clean up.
 	jobs = slices.DeleteFunc(f.apply(jobs), job.finished)
 	placed := slices.DeleteFunc(slices.Clone(jobs), job.pending)
