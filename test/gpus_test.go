@@ -24,14 +24,15 @@ containerEdits:
   env: [NVIDIA_VISIBLE_DEVICES=void]
   deviceNodes: [path: /dev/urandom]
   hooks:
-    - {hookName: createContainer, path: /bin/sh, args: [sh, /run/driver/hook], env: [PATH=/usr/bin:/bin], timeout: 600}
+    - {hookName: createContainer, path: /bin/sh, args: [sh, /run/driver/hook], env: [PATH=/usr/bin:/bin:/sbin], timeout: 600}
   mounts:
     - {hostPath: /run/driver/libcuda.so.1.2, containerPath: /opt/gpu/libcuda.so.1.2, options: [ro, nosuid, nodev, bind]}
 `
 
-// gpuHook finds the root as an OCI hook does. It also shows whether it has root's rights on the node.
+// gpuHook finds the root and pivots to it, as NVIDIA's does. It also shows whether it has root's rights on the node.
 const gpuHook = `set -e
 cd "$(sed 's/.*"path":"\([^"]*\)".*/\1/' "$(sed 's/.*"bundle":"\([^"]*\)".*/\1/')/config.json")"
+unshare -m pivot_root . .
 ln -s libcuda.so.1.2 opt/gpu/libcuda.so.1
 if test -r /run/driver/private; then echo root; else echo user; fi > opt/gpu/rights
 sleep 1000 &

@@ -2,6 +2,7 @@ package mounts
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/sys/signals"
 )
 
 // Hook is a program of the node that completes a job's root, like a createContainer hook of an OCI runtime.
@@ -29,8 +32,8 @@ const (
 	hookConfig = `{"ociVersion":"1.0.2","root":{"path":"` + rootfs + `"}}`
 	hookState  = `{"ociVersion":"1.0.2","id":"job","status":"creating","pid":1,"bundle":"` + bundle + `"}`
 
-	// maxHookOutput is how many of a failed hook's last bytes the error shows.
-	maxHookOutput = 400
+	// maxHookOutput is how many of a failed hook's last bytes the error shows. The queue keeps only short reasons.
+	maxHookOutput = 120
 )
 
 // runHooks needs process 1 of a PID namespace that has no other. root is mounted over /, before and afterwards.
@@ -52,7 +55,7 @@ func (d *Driver) runHooks(root int) error {
 	}
 	for _, h := range d.Hooks {
 		if err := d.run(h); err != nil {
-			return fmt.Errorf("the driver's hook %.100s: %w", strings.Join(append([]string{h.Path}, h.Args[min(len(h.Args), 1):]...), " "), err)
+			return fmt.Errorf("the driver's hook %s: %w", cmp.Or(strings.Join(h.Args[:min(len(h.Args), 2)], " "), h.Path), err)
 		}
 	}
 	return errors.Join(move("/"), unix.Unmount(bundle, unix.MNT_DETACH))
@@ -78,6 +81,7 @@ func (d *Driver) run(h Hook) error {
 		sys.UidMappings = []syscall.SysProcIDMap{{HostID: int(d.User.UID), Size: 1}}
 		sys.GidMappings = []syscall.SysProcIDMap{{HostID: int(d.User.GID), Size: 1}}
 		sys.GidMappingsEnableSetgroups, sys.Credential = true, &syscall.Credential{}
+		sys.Ptrace = true // for unlockRoot
 	}
 	args := h.Args
 	if len(args) == 0 {
@@ -88,6 +92,12 @@ func (d *Driver) run(h Hook) error {
 		return err
 	}
 	defer unix.Close(pidfd)
+	if sys.Ptrace {
+		if err := unlockRoot(pid, pidfd); err != nil {
+			reapAll(pid)
+			return err
+		}
+	}
 	ended := await(pidfd, h.Timeout)
 	status := reapAll(pid)
 	if !ended {
@@ -102,6 +112,24 @@ func (d *Driver) run(h Hook) error {
 		code = 128 + int(status.Signal())
 	}
 	return fmt.Errorf("exit code %d: %q", code, bytes.TrimSpace(text))
+}
+
+// unlockRoot mounts the root over itself for a hook that has stopped at exec, and lets it run. The kernel locks the mounts
+// that a user namespace inherits, and NVIDIA's hook could not pivot to a locked one. This thread returns to its own mounts.
+func unlockRoot(pid, pidfd int) error {
+	own, err := os.Open("/proc/thread-self/ns/mnt")
+	if err != nil {
+		return err
+	}
+	defer own.Close()
+	if err := signals.Retry(func() error { _, err := unix.Wait4(pid, nil, 0, nil); return err }); err != nil {
+		return os.NewSyscallError("wait", err)
+	}
+	if err := unix.Setns(pidfd, unix.CLONE_NEWNS); err != nil {
+		return os.NewSyscallError("setns", err)
+	}
+	return cmp.Or(pathError("mount", rootfs, unix.Mount(rootfs, rootfs, "", unix.MS_BIND|unix.MS_REC, "")),
+		os.NewSyscallError("setns", unix.Setns(int(own.Fd()), unix.CLONE_NEWNS)), os.NewSyscallError("ptrace", unix.PtraceDetach(pid)))
 }
 
 // await reports whether a process ends in time.
