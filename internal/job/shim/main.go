@@ -555,7 +555,7 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 	s.mu.Unlock()
 }
 
-// leave writes the exit file, whole or not at all.
+// leave writes the exit file, whole or not at all. It is not synced, because it does not count after a reboot.
 func leave(dir int, e Exited) {
 	const tmp = ExitFile + ".new"
 	fd, err := unix.Openat(dir, tmp, unix.O_WRONLY|unix.O_CREAT|unix.O_TRUNC|unix.O_CLOEXEC, 0o644)
@@ -564,7 +564,7 @@ func leave(dir int, e Exited) {
 	}
 	f := os.NewFile(uintptr(fd), tmp)
 	defer f.Close()
-	if _, err := f.Write(wire.MustMarshal(e)); err != nil || f.Sync() != nil {
+	if _, err := f.Write(wire.MustMarshal(e)); err != nil {
 		return
 	}
 	unix.Renameat(dir, tmp, dir, ExitFile)

@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Dir is the directory of one group, of either version. A missing file reads as empty: the group
@@ -14,13 +16,42 @@ type Dir string
 
 // Read returns the text of a file, without surrounding space.
 func (d Dir) Read(file string) string {
-	b, _ := os.ReadFile(filepath.Join(string(d), file))
-	return strings.TrimSpace(string(b))
+	fd, err := d.open(file, unix.O_RDONLY)
+	if err != nil {
+		return ""
+	}
+	defer unix.Close(fd)
+	var text strings.Builder
+	for buf := make([]byte, 4096); ; {
+		if n, err := unix.Read(fd, buf); n > 0 {
+			text.Write(buf[:n])
+		} else if err != unix.EINTR {
+			return strings.TrimSpace(text.String())
+		}
+	}
+}
+
+// open avoids package os, which would register the file with the poller and so double the system calls.
+func (d Dir) open(file string, flags int) (fd int, err error) {
+	for err = unix.EINTR; err == unix.EINTR; {
+		fd, err = unix.Open(filepath.Join(string(d), file), flags|unix.O_CLOEXEC, 0)
+	}
+	return fd, err
 }
 
 // Write writes text to a file.
 func (d Dir) Write(file, text string) error {
-	return os.WriteFile(filepath.Join(string(d), file), []byte(text), 0)
+	fd, err := d.open(file, unix.O_WRONLY|unix.O_CREAT|unix.O_TRUNC)
+	if err == nil {
+		defer unix.Close(fd)
+		for err = unix.EINTR; err == unix.EINTR; {
+			_, err = unix.Write(fd, []byte(text))
+		}
+	}
+	if err != nil {
+		return &os.PathError{Op: "write", Path: filepath.Join(string(d), file), Err: err}
+	}
+	return nil
 }
 
 // Words returns the words of a file.

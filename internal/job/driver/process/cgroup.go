@@ -170,7 +170,7 @@ func (c *cgroups) make(name string, pid int) (*cgroup, error) {
 			continue
 		}
 		g.dirs = append(g.dirs, d)
-		if err := os.WriteFile(filepath.Join(d, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0); err != nil {
+		if err := unified.Dir(d).Write("cgroup.procs", strconv.Itoa(pid)); err != nil {
 			problems = errors.Join(problems, err)
 		}
 	}

@@ -200,7 +200,9 @@ func (c *Copier) sendCopy(ctx context.Context, to ids.Node, r jobstate.Job, whol
 		return nil
 	}
 	dir := jobdir.Path(c.cfg.Dir, r.ID)
-	if mt, err := jobdir.Read(dir); err != nil || mt.Record.Runs() != r.Runs() { // it has not begun, or its output has gone
+	mt, err := jobdir.Read(dir)
+	missing := err != nil || mt.Record.Runs() != r.Runs()                                           // it has not begun, or its output has gone
+	if missing || mt.Batch != nil && len(mt.Batch.Output[0]) > 0 && outputEnds(dir) == [2]int64{} { // its output goes to a file
 		if r.State.Finished() {
 			c.set(at, Status{Record: r, Whole: true})
 		}
