@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/checkpoint"
+	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobdir"
 	"github.com/unum-os/unum/internal/job/logs"
@@ -75,6 +76,10 @@ func (d *detachment) run(ctx context.Context, begun chan<- *proto.Ending) {
 	if j.l.Checkpointed() {
 		e = r.Start(alive, j.start)
 	} else {
+		// Starting a shim costs more than a short job. Other drivers hide this method.
+		if task, ok := j.task.(interface{ KeepShim() }); ok && j.queued && j.l.Root == nil && len(j.l.Secrets) == 0 {
+			task.KeepShim()
+		}
 		e = j.start()
 	}
 	r.Close()
@@ -165,8 +170,18 @@ func (d *detachment) attend(ctx context.Context) {
 	}
 	if j.fate.Moved != nil {
 		os.RemoveAll(j.dir)
-	} else if err := d.save(); err != nil {
+	} else if err = d.save(); err != nil {
 		j.m.cfg.Log.Warn("cannot write a job's exit status to its directory", "job", j.l.Job, "err", err)
+	}
+	if exit.Draining == nil {
+		return
+	}
+	// Until its end is saved, the next daemon would take the shim's next job for this one.
+	if task, ok := j.task.(driver.Recyclable); ok && err == nil {
+		task.Recycle()
+	} else {
+		j.task.Kill()
+		j.reap()
 	}
 }
 

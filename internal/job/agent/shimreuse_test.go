@@ -15,6 +15,9 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -118,3 +121,35 @@ func TestTimeOfTheNext(t *testing.T) {
 
 // idleShims is at least the size of the process driver's pool.
 const idleShims = 8
+
+// Queued jobs share shims, and each has only its own log and exit status.
+func TestQueuedJobsShareShims(t *testing.T) {
+	r := newRig(t)
+	shims := map[string]bool{}
+	for i := range 4 * idleShims {
+		q := queueOn(r, fmt.Sprintf("echo $(readlink /proc/self/ns/pid) $(cut -d' ' -f22 /proc/1/stat) > shim; echo %d; exit %[1]d", i))
+		q.Job += ids.Job(i + 1)
+		q.Submission, q.sub.ID, q.Record.ID = q.Job, q.Job, q.Job
+		q.reg.Put(q.Record)
+		q.follow(queuestate.Run)
+		end := q.end()
+		if got, err := r.printed(q.Job, 0, false); end.State != jobstate.Exited || end.Code != i || err != nil || got[1] != fmt.Sprintln(i) {
+			t.Fatalf("job %d printed %q, %v: %+v", i, got, err, end)
+		}
+		if shims[q.file("shim")] {
+			return
+		}
+		shims[q.file("shim")] = true
+	}
+	t.Errorf("no shim was used again: %v", shims)
+}
+
+func TestEmptyLogsOfQueuedJobsAreNotCopied(t *testing.T) {
+	q := newQueuedTask(t, "echo to the file")
+	q.launch.Batch = &proto.Batch{Output: [2][]byte{[]byte("out")}}
+	q.follow(queuestate.Run)
+	q.end()
+	if q.mgrs[2].copies.Send(q.ctx()); q.file("out") != "to the file\n" || q.hasCopy(q.Job) {
+		t.Errorf("output %q, copied: %v", q.file("out"), q.hasCopy(q.Job))
+	}
+}

@@ -106,8 +106,11 @@ func Extend(dir, name string, b Bound, from int64, p []byte) error {
 		}
 	}
 	w.Write(p)
-	return unix.Close(w.f)
+	return w.Close()
 }
+
+// Close closes the stream's last piece. It fails if that could not be created.
+func (w *Writer) Close() error { return unix.Close(w.f) }
 
 // pace waits until n more bytes are due.
 func (w *Writer) pace(n int) {

@@ -2,6 +2,7 @@ package logs
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"sort"
@@ -47,7 +48,7 @@ func timesOf(stream string) string { return stream + "-times" }
 func (b Bound) forTimes() Bound { return Bound{Most: b.Most / timesShare, Spare: b.Spare} }
 
 // Open is NewWriter for a program's output. With Bound.Times it also records the time of each write.
-func Open(dir int, name string, b Bound) io.Writer {
+func Open(dir int, name string, b Bound) io.WriteCloser {
 	if !b.Times {
 		return NewWriter(dir, name, b)
 	}
@@ -55,6 +56,8 @@ func Open(dir int, name string, b Bound) io.Writer {
 }
 
 type timedWriter struct{ data, times *Writer }
+
+func (w timedWriter) Close() error { return errors.Join(w.data.Close(), w.times.Close()) }
 
 func (w timedWriter) Write(p []byte) (int, error) {
 	w.times.Write(mark{w.data.at, time.Now().UnixNano()}.append(nil)) // first, so that a reader of p finds it

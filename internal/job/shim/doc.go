@@ -16,8 +16,8 @@
 // confirms that the home node has all output. It then accepts another job, because starting a shim
 // costs more than a short command. The next job finds nothing of the previous one: the old processes
 // are dead, and it gets its own mount and IPC namespaces, waiting thread, streams and session keys.
-// The shim of a detached job writes the output to the job's directory (package logs) and exits with
-// the job.
+// The shim of a detached job writes the output to the job's directory (package logs). It exits with
+// the job, unless the manager that started it has asked it to stay.
 //
 // A job's PIDs are unique among the live processes of all jobs in the cluster (Numbers).
 //

@@ -171,7 +171,10 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		permit.await()
 	}
 	s.run()
-	streams = <-s.next // the streams are kept until the manager has no more need of them, or the lease ends
+	streams = <-s.next  // the streams are kept until the manager has no more need of them, or the lease ends
+	if streams == nil { // the next daemon waits for the shim's end, and reads the exit file
+		os.Exit(0)
+	}
 	close(over)
 	host.Wait()
 	s.timer.close()
@@ -181,6 +184,9 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 	s.procs.dir.Close()
 	s.ends.free(s.set)
 	s.set.Close()
+	if s.dir >= 0 {
+		unix.Close(s.dir)
+	}
 	return streams
 }
 
@@ -327,6 +333,7 @@ func (s *shim) listen() {
 				if s.permit != nil {
 					s.permit.note()
 				}
+				close(s.next)
 				return
 			}
 			s.back()
@@ -549,7 +556,7 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 	s.mu.Lock()
 	s.pgid, s.end = 0, &e
 	Write(s.link, FromShim{Exited: &e})
-	if s.dir >= 0 {
+	if s.dir >= 0 && !s.spec.Stays {
 		os.Exit(0)
 	}
 	s.mu.Unlock()

@@ -80,6 +80,8 @@ type Spec struct {
 	Away bool `cbor:"10,keyasint,omitempty"` // it was typed on another node
 	Only bool `cbor:"11,keyasint,omitempty"` // look, and start nothing
 
+	Stays bool `cbor:"18,keyasint,omitempty"` // after a detached job, wait for ToShim.Next as after an attached one
+
 	Files int `cbor:"90,keyasint,omitempty"` // the program inherits so many descriptors, the last that come with the spec
 
 	View     string `cbor:"140,keyasint,omitempty"` // where to attach the mount that is the first descriptor of the spec

@@ -38,6 +38,7 @@ type ends struct {
 	master  *os.File                  // of its terminal
 	outlets [ringbuf.Streams]*outlet  // what it writes; its terminal is 1
 	kept    [2]io.Writer              // where that goes if it is detached
+	opened  [2]io.Closer              // the logs behind kept, from their first write on
 	first   []byte                    // input that it gets before the ring's, after a move
 	typed   []byte                    // what was taken out of its terminal, for a move
 	watch   func(keys []byte)         // sees what is typed before the terminal does; may be nil
@@ -298,7 +299,11 @@ func (k keys) Write(p []byte) (int, error) {
 // keepIn has what the program of a detached job prints written to the job's directory.
 func (e *ends) keepIn(dir int, b logs.Bound) {
 	for i, name := range logs.Streams {
-		e.kept[i] = lazyLog(sync.OnceValue(func() io.Writer { return logs.Open(dir, name, b) }))
+		e.kept[i] = lazyLog(sync.OnceValue(func() io.Writer {
+			log := logs.Open(dir, name, b)
+			e.opened[i] = log
+			return log
+		}))
 	}
 }
 
@@ -352,6 +357,11 @@ func (e *ends) free(set *ringbuf.Set) {
 		out.Refuse()
 	}
 	e.wg.Wait()
+	for _, log := range e.opened {
+		if log != nil {
+			log.Close()
+		}
+	}
 }
 
 // close is told that no process of the job is left.

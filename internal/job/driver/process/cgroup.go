@@ -111,6 +111,9 @@ func (c *cgroups) fenceBases() []string { return []string{c.cpuset, c.devices} }
 // close removes the base directories where nothing is left in them, and those
 // made on the way to them, which other nodes of this machine may use.
 func (c *cgroups) close() {
+	if c.v2 != "" {
+		os.Remove(filepath.Join(c.v2, lobby))
+	}
 	for _, d := range c.allBases() {
 		for range 1 + strings.Count(c.base, "/") {
 			if os.Remove(d) != nil {

@@ -2,12 +2,12 @@
 //
 // Each job has a shim (package shim), which is PID 1 of the job's namespaces and owns its cgroup. The shim
 // assumes the user's identity and limits, starts the program and enforces its lease. The daemon talks to it
-// over a socket, the link. Idle shims wait in a pool, and a shim whose attached job has ended returns there.
+// over a socket, the link. Idle shims wait in a pool, and a shim whose attached or queued job has ended returns there.
 //
 // Invariants:
 //   - The next job in a shim finds no process, descriptor, key or memory of the previous one.
-//   - A cgroup belongs to its shim and is removed with it. A shim whose job had limits or was suspended gets
-//     no other job.
+//   - A cgroup belongs to its shim and is removed with it. A shim whose job was detached, had limits or was
+//     frozen gets new cgroups before its next job (regroup.go).
 //   - A job's limits are in force before its program exists (limits.go).
 //   - A job's PIDs come from ranges that the cluster state has granted to this node (pids.go).
 //

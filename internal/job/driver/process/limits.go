@@ -152,7 +152,7 @@ func (t *task) separate() error {
 	if len(t.programPIDs()) == 0 {
 		return errNotRunning
 	}
-	t.spent = true
+	t.leaving = true
 	for _, dir := range cg.ofShim().dirs {
 		if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
 			return err

@@ -34,6 +34,9 @@ func (t *task) Connect() (*shim.Door, inspect.Job, error) {
 	if proc == nil {
 		return nil, inspect.Job{}, errEnded
 	}
+	if t.dir != "" {
+		t.spend()
+	}
 	_ = t.escapeLimits() // it fails before a restore, which must begin inside them; Cgroups covers other failures
 	mine, theirs, err := newLink()
 	if err != nil {

@@ -81,7 +81,11 @@ func (r *rig) need(what string, controller func(unified.Dir) bool) {
 // start starts a script, as a detached job if dir is set.
 func (r *rig) start(dir, script string, spec driver.Spec) *task {
 	r.Helper()
-	t := r.d.newTask(1, dir)
+	return r.startTask(r.d.newTask(1, dir), script, spec)
+}
+
+func (r *rig) startTask(t *task, script string, spec driver.Spec) *task {
+	r.Helper()
 	set, err := t.Create()
 	r.must(err)
 	r.Cleanup(func() {
@@ -91,7 +95,7 @@ func (r *rig) start(dir, script string, spec driver.Spec) *task {
 	})
 	spec.Program = jobapi.Program{Argv: [][]byte{[]byte("sh"), []byte("-c"), []byte(script)}, Cwd: []byte(r.cwd),
 		Stdio: [3]uint8{jobapi.Null, jobapi.Null, jobapi.Null}}
-	if dir != "" { // the shim copies both outputs to the directory
+	if t.dir != "" { // the shim copies both outputs to the directory
 		spec.Program.Stdio = [3]uint8{jobapi.Null, jobapi.Pipe, jobapi.Pipe}
 	}
 	_, err = t.Start(&spec)
@@ -185,21 +189,6 @@ func TestCPULimit(t *testing.T) {
 		pids := dir.Pids()
 		return n > 0 && len(pids) == 1 && pids[0] != task.PID()
 	})
-}
-
-func TestOnlyShimsWithoutLimitsAreRecycled(t *testing.T) {
-	r := newRig(t)
-	r.need("memory", unified.Dir.HasMemory)
-	for idle, spec := range []driver.Spec{smallMemory, {}} {
-		task := r.start("", "true", spec)
-		r.wait(task)
-		if task.Recycle(); len(r.d.ready) != idle {
-			t.Fatalf("%d idle shims after a job with %+v", len(r.d.ready), spec.Limits)
-		}
-	}
-	if r.start("", "true", driver.Spec{}).cg.hasLimits() {
-		t.Error("a recycled shim has limits")
-	}
 }
 
 // halted reports whether no process of a task can run.

@@ -71,6 +71,7 @@ func (t *task) Linger(limit time.Duration) error {
 }
 
 func (t *task) Enclose(step uint32, pid int) (driver.Step, error) {
+	t.spend() // the result names its cgroup by a path that the next job would have too
 	_, cg := t.parts()
 	parent := cg.stepParent()
 	if parent == "" {

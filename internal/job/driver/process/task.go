@@ -40,6 +40,7 @@ type task struct {
 	namespaces uintptr       // clone flags that rule out a shim of the pool
 	unstarted  *net.UnixConn // the link, until the shim has its spec
 	numbers    shim.Numbers
+	stays      bool // the shim of a detached job waits for another
 	reaped     bool
 	memory     memoryUse       // watch has it while it runs
 	deferred   jobstate.Limits // what Resume enforces
@@ -48,7 +49,8 @@ type task struct {
 
 	control   sync.Mutex // guards what follows, and is held while the task is frozen, thawed or separated
 	separated bool       // the shim has left the program's cgroup
-	spent     bool       // it has begun to, and so cannot serve another job
+	leaving   bool       // it has begun to
+	spent     bool       // it must not serve another job
 
 	sending   sync.Mutex    // guards what follows, and is held while writing to the shim
 	link      *net.UnixConn // nil until the shim has its spec, and for a recovered task
@@ -90,6 +92,22 @@ func (t *task) Create() (*ringbuf.Set, error) {
 
 // OwnNetwork implements driver.Networked.
 func (t *task) OwnNetwork() { t.namespaces = unix.CLONE_NEWNET }
+
+// KeepShim precedes Start. It makes a detached task end as an attached one does, draining, so that it can be recycled.
+func (t *task) KeepShim() { t.stays = true }
+
+// spend keeps the shim from serving another job.
+func (t *task) spend() {
+	t.control.Lock()
+	defer t.control.Unlock()
+	t.spent = true
+}
+
+func (t *task) isSpent() bool {
+	t.control.Lock()
+	defer t.control.Unlock()
+	return t.spent
+}
 
 func (t *task) sandbox() (*sandbox, error) {
 	if t.namespaces != 0 {
@@ -165,7 +183,7 @@ func (t *task) Start(spec *driver.Spec) (driver.Started, error) {
 func (t *task) shimSpec(spec *driver.Spec) *shim.Spec {
 	s := shimSpec(spec)
 	s.Job, s.Socket, s.Numbers, s.Output = uint64(t.id), t.d.cfg.Socket, t.numbers, t.d.cfg.Output
-	s.Output.Times = spec.Server
+	s.Output.Times, s.Stays = spec.Server, t.stays
 	s.Hosts = t.d.cfg.Dir + "/" + shim.HostsFile
 	if t.cg.canFreeze() {
 		s.Cgroup = t.cg.file(".")
@@ -275,13 +293,18 @@ func (t *task) Wait(ctx context.Context, stopped func(*jobapi.Stopped)) (driver.
 	}
 	stopWatching()
 	if ctx.Err() != nil && errors.Is(err, os.ErrDeadlineExceeded) {
+		if t.stays { // nobody will recycle the shim, and the next daemon waits for its end
+			link.Close()
+		}
 		return driver.Exit{}, ctx.Err()
 	}
 	if err != nil || m.Exited == nil {
 		return t.exit(nil), nil
 	}
 	exit := t.exit(status(m.Exited))
-	if t.dir == "" {
+	if t.stays && t.isSpent() { // a migration may be waiting for the shim's end
+		t.Kill()
+	} else if t.dir == "" || t.stays {
 		close(t.done) // the shim has killed the rest
 		t.drained = make(chan struct{})
 		exit.Draining = t.drained
@@ -356,13 +379,14 @@ func (t *task) Recycle() {
 	t.control.Lock()
 	t.sending.Lock()
 	t.mu.Lock()
-	spent := t.spent || t.permit != 0 && t.cg.ofShim().canFreeze() || t.limited || t.namespaces != 0
+	spent := t.spent || t.namespaces != 0
+	altered := t.dir != "" || t.limited || t.leaving || t.permit != 0 && t.cg.ofShim().canFreeze()
 	box := &sandbox{proc: t.proc, link: t.link, cg: t.cg, pidLock: t.pidLock}
-	t.proc, t.link, t.pidLock, t.reaped = nil, nil, nil, true // late signals must not reach the next job
+	t.proc, t.link, t.cg, t.pidLock, t.reaped = nil, nil, &cgroup{}, nil, true // late calls must not reach the next job
 	t.mu.Unlock()
 	t.sending.Unlock()
 	t.control.Unlock()
-	if spent {
+	if spent || altered && len(t.d.ready) == maxReady {
 		box.discard()
 		return
 	}
@@ -377,12 +401,16 @@ func (t *task) Recycle() {
 		<-t.drained
 		err = t.drainErr
 	}
+	if err == nil && altered {
+		err = t.d.regroup(box)
+	} else if err == nil {
+		box.cg = box.cg.next()
+	}
 	if err != nil || t.d.serving() == nil {
 		box.discard()
 		return
 	}
 	box.link.SetDeadline(time.Time{})
-	box.cg = box.cg.next()
 	t.d.put(box)
 }
 
