@@ -44,9 +44,9 @@ func affinity(tid int) (set unix.CPUSet) {
 	return set
 }
 
-// take reserves n free processors out of all, beginning the search at the given place. If too few are free, it
-// reserves none and returns all, because the kernel balances better than a fixed assignment.
-func (p *processors) take(t *task, n int, all unix.CPUSet, from int) (set unix.CPUSet) {
+// take reserves n free processors out of all: the old ones if it can, and otherwise from the given place on. If too few
+// are free, it reserves none and returns all, because the kernel balances better than a fixed assignment.
+func (p *processors) take(t *task, n int, all, old unix.CPUSet, from int) (set unix.CPUSet) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	maps.DeleteFunc(p.taken, func(other *task, _ unix.CPUSet) bool { return other == t || other.ended() })
@@ -58,6 +58,12 @@ func (p *processors) take(t *task, n int, all unix.CPUSet, from int) (set unix.C
 	}
 	if free.Count() < n {
 		return all
+	}
+	for i := range set { // the program may remember them, and pin later threads to them
+		set[i] = old[i] & free[i]
+	}
+	if set != old || set.Count() != n {
+		set.Zero()
 	}
 	cpus := cpusOf(&all)
 	for i := from; set.Count() < n; i++ {
@@ -121,7 +127,8 @@ func (t *task) rebind() {
 		return
 	}
 	// The nodes of a lab share a machine, and should not all begin with its first processor.
-	old, set := affinity(proc.Pid), t.d.processors.take(t, n, all, int(t.d.cfg.Self-1)*n)
+	old := affinity(proc.Pid)
+	set := t.d.processors.take(t, n, all, old, int(t.d.cfg.Self-1)*n)
 	if old == set {
 		return
 	}

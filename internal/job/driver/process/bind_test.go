@@ -23,7 +23,8 @@ func TestBoundTasksHaveProcessorsOfTheirOwn(t *testing.T) {
 	if all.Count() < 2 || one.cg.sharesProcessors(all.Count()) {
 		testenv.Missing(t, "needs two processors without a quota")
 	}
-	own, rest := has(one), has(start(all.Count()-1))
+	other := start(all.Count() - 1)
+	own, rest := has(one), has(other)
 	if own.Count() != 1 || rest.Count() != all.Count()-1 || rest.IsSet(cpusOf(&own)[0]) {
 		t.Fatalf("the tasks have the processors %v and %v", cpusOf(&own), cpusOf(&rest))
 	}
@@ -31,6 +32,10 @@ func TestBoundTasksHaveProcessorsOfTheirOwn(t *testing.T) {
 		t.Errorf("with none free, a task has only %v", cpusOf(&extra))
 	}
 	r.must(one.Suspend())
+	r.must(other.Suspend())
+	if r.must(other.Continue()); has(other) != rest {
+		t.Errorf("a continued task has lost the processors %v, which were free", cpusOf(&rest))
+	}
 	if next := has(start(1)); next != own {
 		t.Errorf("a task has %v, although those of a suspended one are free", cpusOf(&next))
 	}

@@ -83,7 +83,8 @@ type Driver struct {
 
 	noCpuset sync.Once // warns that a cpuset has failed
 
-	processors processors
+	processors   processors
+	recycleLimit time.Duration // tests raise it
 
 	mu       sync.Mutex       // guards what follows
 	base     context.Context  // of Serve; nil before
@@ -106,6 +107,7 @@ func New(cfg Config) (*Driver, error) {
 	}
 	d := &Driver{cfg: cfg, exe: high, cg: &cgroups{}, ready: make(chan *sandbox, maxReady), checking: map[ids.Job]bool{}, adopted: map[string]bool{}}
 	d.opened, d.processors.taken = make(chan struct{}), map[*task]unix.CPUSet{}
+	d.recycleLimit = recycleLimit
 	d.pids = pidPool{grant: cfg.GrantPIDs, log: cfg.Log, wg: &d.wg, lent: map[ids.Job]*os.File{}}
 	return d, nil
 }

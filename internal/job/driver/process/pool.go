@@ -144,6 +144,9 @@ func (d *Driver) spawn(namespaces uintptr) (*sandbox, error) {
 	// Jobs must not inherit the daemon's protection from the OOM killer. Raising the score cannot fail.
 	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", p.Pid), []byte("0"), 0)
 	cg, err := d.cg.make(groupName(p.Pid), p.Pid)
+	if err == nil && cg.file("cpuset.cpus.effective") != "" { // before Linux 6.2, joining has reset the daemon's affinity
+		err = cg.unbind(p.Pid)
+	}
 	if err != nil {
 		d.cfg.Log.Warn("cannot use cgroup", "err", err)
 	}

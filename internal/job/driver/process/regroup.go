@@ -33,17 +33,22 @@ func (d *Driver) regroup(b *sandbox) error {
 	if b.cg, err = d.cg.make(groupName(pid), pid); err != nil {
 		return err
 	}
-	all := b.cg.usable()
+	return b.cg.unbind(pid)
+}
+
+// unbind gives an idle shim all processors that jobs may use, and no others.
+func (g *cgroup) unbind(shim int) error {
+	all := g.usable()
 	for range stopRounds { // a new thread inherits from its creator
-		narrow := slices.DeleteFunc(procinfo.Threads(pid), func(tid int) bool { return affinity(tid) == all })
-		if len(narrow) == 0 {
+		others := slices.DeleteFunc(procinfo.Threads(shim), func(tid int) bool { return affinity(tid) == all })
+		if len(others) == 0 {
 			return nil
 		}
-		for _, tid := range narrow {
+		for _, tid := range others {
 			_ = unix.SchedSetaffinity(tid, &all) // it may have ended; the next round tells
 		}
 	}
-	return errors.New("the shim keeps the processors of its last job")
+	return errors.New("the shim does not accept its CPU affinity")
 }
 
 // vacate moves a shim out of its groups below base.

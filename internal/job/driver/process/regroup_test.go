@@ -30,7 +30,7 @@ func TestNextJobOfAShimInheritsNothing(t *testing.T) {
 	limited := driver.Spec{Limits: jobstate.Limits{Memory: small, MilliCPUs: 1000, Bind: true, Urgent: true}}
 	// surroundings runs a job without limits, and returns what it sees and what its shim then holds.
 	surroundings := func() (string, int) {
-		task := r.startKept("(cat /proc/self/cgroup; grep Cpus_allowed: /proc/self/status; ls /proc/self/fd; echo /proc/[0-9]* | wc -w) > seen; "+hog+" 2>/dev/null", driver.Spec{})
+		task := r.startKept("(cat /proc/self/cgroup; grep Cpus_allowed: /proc/self/status; ls /proc/self/fd; set -- /proc/[0-9]*; echo $#) > seen; "+hog+" 2>/dev/null", driver.Spec{})
 		exit, shim := r.wait(task), task.PID()
 		if exit.Status == nil || exit.Status.Code != 0 || exit.Starved || exit.OverLimit || task.cg.hasLimits() {
 			t.Fatalf("a job without limits: %+v, %+v", exit, exit.Status)

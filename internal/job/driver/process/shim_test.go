@@ -48,6 +48,7 @@ func newRig(t *testing.T) *rig {
 	if err != nil {
 		t.Fatal(err)
 	}
+	d.recycleLimit = time.Minute
 	d.base = t.Context() // Serve would fill the pool
 	t.Cleanup(func() {
 		d.Close()

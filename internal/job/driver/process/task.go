@@ -390,7 +390,7 @@ func (t *task) Recycle() {
 		box.discard()
 		return
 	}
-	box.link.SetDeadline(time.Now().Add(recycleLimit))
+	box.link.SetDeadline(time.Now().Add(t.d.recycleLimit))
 	set, streams, err := ringbuf.New()
 	if err == nil {
 		box.set = set
