@@ -24,6 +24,6 @@ func TestOutputFilesDoNotPreventAResume(t *testing.T) {
 	c.q("n1", "echo other >>shared")
 	c.lab("kill", "n2")
 	c.lab("start", "n2")
-	c.qWant("n1", "touch stop; for j in "+strings.Join(jobs, " ")+"; do unum wait $j 2>/dev/null || unum why $j; done; echo $(cat read) / $(cat shared) / $(cat new/young)",
-		"one two / one two other two / one two")
+	c.qWant("n1", "touch stop; for j in "+strings.Join(jobs, " ")+"; do unum wait $j 2>/dev/null || unum why $j; done; echo $(cat read) / $(cut -d' ' -f1-7 shared) / $(cat new/young)",
+		"one two / one two other unum: job "+jobs[1]+" runs again from its two / one two")
 }

@@ -231,6 +231,9 @@ func (r *Resumption) rollBack(ctx context.Context) error {
 		resumed.Files = back.Files
 		r.Local.Resumed = &resumed
 	})
+	if err == nil {
+		err = s.Undo.Remark(ctx, c.Log, back, r.repetition())
+	}
 	if err != nil {
 		return err
 	}
@@ -243,6 +246,15 @@ func (r *Resumption) rollBack(ctx context.Context) error {
 		c.State, holds = c.encode(), &c.Pack.Holds
 	}
 	return c.Renew(ctx, r.l.Job, func(log ids.Inode) error { return s.hold(ctx, log, holds) }, j.Flush)
+}
+
+// repetition returns the line for an output file that could not be rolled back.
+func (r *Resumption) repetition() string {
+	from := "from its beginning"
+	if r.from.Number > 0 {
+		from = "from its checkpoint of " + time.Unix(0, r.from.Time).UTC().Format(time.RFC3339)
+	}
+	return fmt.Sprintf("unum: job %d runs again %s and repeats its output since then; this file was not rolled back, because others write to it too", r.from.Job, from)
 }
 
 // isOver returns nil when an earlier job of a checkpoint neither runs nor writes.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -16,7 +17,7 @@ import (
 
 // The output files of queued jobs exist to be watched, and tasks may share one. While a job only appends to such a
 // file, readers are no conflict. Another writer is none either: the file then stays as it is, and the resumed job
-// appends its latest output again.
+// appends its latest output again. A line in the file says so.
 
 const (
 	// outputName is an extended attribute of each file that the launcher of a tracked job has opened for output.
@@ -114,4 +115,37 @@ func (p *plan) sharedMeanwhile() (string, error) {
 		}
 	}
 	return "", nil
+}
+
+// Remark appends a line to the output files that the rollback of a log has left as they are.
+func (t *Tree) Remark(ctx context.Context, log ids.Inode, b Back, line string) error {
+	since, volumes := clock.Now(), map[ids.Volume]bool{}
+	for _, ino := range b.Shared {
+		a, err := t.alive(ctx, ino)
+		if err == nil && isFile(&a) {
+			volumes[ino.Volume()] = true
+			err = t.appendLine(ctx, &a, line)
+		}
+		if err == nil { // another job's rollback must not remove the line
+			err = t.tellMarked(ctx, ino, &job{followed: followed{Logs: []ids.Inode{log}}}, wasChanged, "for another job")
+		}
+		if err != nil && !errs.Has(err, errs.NotFound) {
+			return errs.Wrap(err, "write to", t.shown(t.lastPath(ino), ino))
+		}
+	}
+	return t.secure(ctx, volumes, since)
+}
+
+// appendLine first ends the file's last line, which the job may have left unfinished.
+func (t *Tree) appendLine(ctx context.Context, a *meta.Attr, line string) error {
+	last := []byte{'\n'}
+	if a.Size > 0 {
+		if _, err := t.direct.ReadAt(ctx, a.Ino, last, int64(a.Size-1)); err != nil {
+			return err
+		}
+	}
+	if last[0] != '\n' {
+		line = "\n" + line
+	}
+	return t.direct.Append(ctx, a.Ino, []byte(line+"\n"))
 }

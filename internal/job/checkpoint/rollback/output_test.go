@@ -15,8 +15,9 @@ func TestOutputFiles(t *testing.T) {
 	for i, c := range []struct{ before, after, job, want, doubt string }{
 		{after: "tail out", want: "early\n"},
 		{before: "echo other >>out", after: "cat out", want: "early\nother\n"},
-		{after: "echo other >>out", want: "early\nlate\nother\n"},
-		{after: "echo other >>out", job: "echo later >>out", want: "early\nlate\nother\nlater\n"},
+		{after: "echo other >>out", want: "early\nlate\nother\nagain\n"},
+		{after: "printf other >>out", want: "early\nlate\nother\nagain\n"},
+		{after: "echo other >>out", job: "echo later >>out", want: "early\nlate\nother\nlater\nagain\n"},
 		{after: "echo other >>out", job: ": >out", doubt: "out was changed on node NODE by user 0"},
 		{after: ": >>out", want: "early\n"},
 		{after: "cat data", doubt: "data was read on node NODE by user 0"},
@@ -37,7 +38,7 @@ func TestOutputFiles(t *testing.T) {
 				continue
 			}
 			w.same(w.b.look(first).Doubt, "")
-			job.putBack(log, false)
+			w.ok(w.b.Remark(w.ctx, log, job.putBack(log, false), "again"))
 			w.same(w.a.content(out), c.want)
 			other.sh("test ! -e ." + dir + "/data")
 		}

@@ -3,6 +3,7 @@ package rollback
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 
@@ -50,6 +51,8 @@ type Back struct {
 	Files int
 	Anew  map[ids.Inode]ids.Inode // removed inodes that were made again: the old numbers, and the new ones
 	Lost  []uint64                // the rests on this node that have the later content
+
+	Shared []ids.Inode // output files that stay as they are, and so keep what the job will append again
 }
 
 // PutBack makes what a job has changed as it was when the log began. The job is dead, and nothing of it is pending anywhere.
@@ -79,6 +82,7 @@ func (t *Tree) PutBack(ctx context.Context, log ids.Inode, why string, force *in
 	} else if err != nil {
 		return Back{}, errs.Wrap(err, "roll back files", "")
 	}
+	b.Shared = slices.Sorted(maps.Keys(p.shared))
 	if p.begun.Node == t.cfg.Self {
 		b.Lost = p.begun.Lost
 	}
