@@ -35,6 +35,7 @@ func TestOrphansAndTerminalsMove(t *testing.T) {
 		{"ptys", user + "/usr/bin/python3 /unum/bin/ptys.py 50", "terminals kept\ncode 7\n", false},
 		{"two-way-pipe", user + `bash -c 'exec 3<> <(:); echo kept >&3; ` + untilStop + `; echo more >/dev/fd/3; echo last >&3; while :; do read -t 1 <&3 || { echo $?; exit; }; echo $REPLY; done'`,
 			"kept\nmore\nlast\n142\ncode 0\n", false},
+		{"reopened-pipes", user + `bash -c 'exec 3< <(echo kept); { ` + untilStop + `; cat /dev/fd/3 >/dev/stdout; } | cat'`, "kept\ncode 0\n", false},
 		{"tmux", `RUN sh -c 'tmux -f /dev/null new -d "read word; echo got \$word > answer; tmux wait -S said; sleep 1000"; ` + untilStop +
 			`; tmux send hello Enter; tmux wait said; cat answer'`, "got hello\ncode 0\n", false},
 		{"Rscript", `RUN Rscript -e 'cl <- parallel::makeCluster(2); invisible(file.create("ready")); while (!file.exists("stop")) Sys.sleep(.1); ` +

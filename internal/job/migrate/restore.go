@@ -188,6 +188,9 @@ func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) e
 	if err == nil {
 		err = holds.Reinstate(&p.Holds, s.images.ProtectionKeys)
 	}
+	if err == nil {
+		err = unlockPipes(holds.Here)
+	}
 	if err == nil && s.pages != nil {
 		err = s.pages.Ready()
 	}
