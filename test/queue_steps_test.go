@@ -87,6 +87,39 @@ EOF`, "n1 n2 1 2 3")
 	})
 }
 
+func TestStepsUnderFaults(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
+	c := queueLab(t)
+	// No front end forwards XCPU, so only the daemon can deliver it.
+	c.q("n1", `printf '#!/bin/bash\ntrap "echo XCPU >>heard$1$SLURM_PROCID" XCPU; echo up; until [ -e go$1 ]; do sleep .1 & wait $!; done; echo back; while :; do sleep 1000 & wait $!; done\n' >task; chmod +x task`)
+	t.Run("the daemon restarts", func(t *testing.T) {
+		c := c.in(t)
+		id := c.q("n1", `sbatch --parsable -N2 -w n2,n3 -o restarted --wrap 'srun ./task r; srun true'`)
+		c.qUntil("n1", "cat restarted", "up\nup")
+		c.lab("restart", "n2")
+		c.qUntil("n1", "touch gor; grep -c back restarted", "2")
+		c.q("n1", "scancel -s XCPU "+id)
+		c.qUntil("n1", "cat heardr?", "XCPU\nXCPU")
+		c.qWant("n1", "scancel "+id+".0; unum wait "+id+"; "+stepsOf(id), "|COMPLETED|0:0 .batch|COMPLETED|0:0 .0|CANCELLED|0:9 .1|COMPLETED|0:0")
+	})
+	t.Run("a checkpoint resumes", func(t *testing.T) {
+		testenv.CRIU(t, criu.Find)
+		c := c.in(t)
+		id := c.q("n1", `unum submit --on n2 --cpus 2 --checkpoint-every 1h --out resumed sh -c 'srun true; srun -n2 ./task c; srun true'`)
+		c.qUntil("n1", "cat resumed", "up\nup")
+		c.q("n1", "unum checkpoint "+id)
+		c.lab("kill", "n2")
+		c.lab("start", "n2")
+		c.installCommands("n2")
+		c.qUntil("n1", "unum why "+id+" | grep -c 'resumed from its checkpoint 1'", "1")
+		c.qUntil("n1", "touch goc; cat resumed", "up\nup\nback\nback")
+		c.q("n1", "scancel -s XCPU "+id)
+		c.qUntil("n1", "cat heardc?", "XCPU\nXCPU")
+		c.qWant("n1", "scancel "+id+".1; unum wait "+id+" 2>/dev/null; "+stepsOf(id), "|COMPLETED|0:0 .batch|COMPLETED|0:0 .0|COMPLETED|0:0 .1|CANCELLED|0:9 .2|COMPLETED|0:0")
+	})
+}
+
 func TestMPIUnderSrun(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Queue)
 	t.Parallel()
@@ -106,8 +139,27 @@ func TestMPIUnderSrun(t *testing.T) {
 			id := c.q("n1", "sbatch --parsable -N2 --wrap 'srun -o "+mpi+".%t"+program+" signal'")
 			c.qUntil("n1", "cat "+mpi+".?", "ready\nready")
 			c.qWant("n1", "scancel -s USR1 "+id+"; scancel -s USR2 "+id+"; unum wait "+id+"; grep -h heard "+mpi+".?", "heard 1\nheard 1")
+
+			c.qWant("n1", "srun -Q --mpi=pmix -N2 -n3 env"+program+" </dev/null"+hostsInOrder, "0 0 host1 3\n1 1 host1 3\n2 2 host2 3")
+			c.qFails("n1", "srun -Q --mpi=pmix -N2 env"+program+" abort </dev/null", 7)
+			id = c.q("n1", "rm "+mpi+".?; sbatch --parsable -N2 -n3 --wrap 'srun -o "+mpi+".%t"+program+" save & until [ -e "+mpi+"-hup ]; do sleep .1; done; kill -HUP $!; wait'")
+			c.qUntil("n1", "cat "+mpi+".? | grep -c ready", "3")
+			c.qUntil("n1", "touch "+mpi+"-hup; cat "+mpi+".? | grep -c hung", "3")
+			c.qWant("n1", "scancel "+id+"; unum wait "+id+" 2>/dev/null || grep -h saved "+mpi+".?", "saved after 2 signals\nsaved after 2 signals")
 		})
 	}
+	t.Run("a part is killed", func(t *testing.T) {
+		testenv.Program(t, "mpicc.mpich")
+		c := c.in(t)
+		c.q("n1", "mpicc.mpich -o waiter "+dir+`/ranks.c; echo '[ $SLURM_PROCID = 1 ] && { until [ -e die ]; do sleep .1; done; kill -9 $PPID; } & exec ./waiter signal' >wrapper`)
+		id := c.q("n1", "sbatch --parsable -N2 -o waiters --wrap 'srun sh wrapper'")
+		c.qUntil("n1", "cat waiters", "ready\nready")
+		c.qFails("n1", "touch die; timeout 90 unum wait "+id, 137)
+	})
+	t.Run("Open MPI behind a script", func(t *testing.T) {
+		testenv.Program(t, "mpicc.openmpi")
+		c.in(t).qWant("n1", "mpicc.openmpi -o hidden "+dir+"/ranks.c; srun -Q -n2 env ./hidden </dev/null >/dev/null 2>&1 || echo refused", "refused")
+	})
 	t.Run("PMI-2", func(t *testing.T) {
 		if _, err := os.Stat("/usr/include/slurm/pmi2.h"); err != nil {
 			testenv.Missing(t, "needs libpmi2-0-dev")

@@ -179,7 +179,8 @@ func TestFailures(t *testing.T) {
 	j.env = append(j.env, "SLURM_KILL_BAD_EXIT=1")
 	j.expect(j.command("srun -n2", "[ $SLURM_PROCID = 0 ] && exit 4; sleep 600"), 4, "srun: error: a: task 0: Exited with exit code 4")
 	j.expect(j.command("srun -n1", "kill -9 $$"), 137, "srun: error: a: task 0: killed")
-	j.expect(j.command("srun -n1 ./missing", ""), 127, `srun: error: a: task 0: exec: "./missing": stat ./missing: no such file or directory`)
+	j.expect(j.command("srun -n1 ./missing", ""), 2, `srun: error: a: task 0: exec: "./missing": stat ./missing: no such file or directory`)
+	j.expect(j.command("srun -n1 -t 0:02", "trap 'echo saved; exit 0' TERM; sleep 600 & wait; :"), 143, "saved; srun: error: the step has reached its time limit of 2s")
 	j.expect(j.command("srun -n1 -l -o /dev/full echo", ""), 125, "srun: error: a: task 0: write /dev/full: no space left on device")
 }
 

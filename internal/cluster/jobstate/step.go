@@ -36,7 +36,7 @@ type Step struct {
 	// While it runs, only its job's node knows these.
 	PID    int       `cbor:"20,keyasint,omitempty"` // of its srun, in the job's namespace
 	Fate   StepState `cbor:"21,keyasint,omitempty"` // if set, it ends so, whatever srun reports
-	Relays bool      `cbor:"22,keyasint,omitempty"` // a launcher has started its tasks and forwards their signals, so only srun gets them
+	Relays bool      `cbor:"22,keyasint,omitempty"` // mpirun starts its tasks, and must not get their signals
 }
 
 // StepState says whether a step runs, or how it ended.

@@ -25,8 +25,9 @@ type part struct {
 	of     *job
 	id     ids.Job
 	node   ids.Node
-	caller int // its front end
-	srun   int // of the step that has started it, or 0
+	caller int  // its front end
+	srun   int  // of the step that has started it, or 0
+	relays bool // of that step
 
 	abandoned bool // its caller has gone, and its node is killing it; guarded by of.steps.mu
 }
@@ -66,7 +67,7 @@ func (r *run) joinAllocation(ctx context.Context, peer socket.Cred) (leave func(
 	j.adoptSteps()
 	for _, s := range j.runningSteps() { // the innermost comes last
 		if live := j.steps.live[s.Number]; live != nil && above[live.srun] {
-			p.srun = live.srun
+			p.srun, p.relays = live.srun, live.relays
 		}
 	}
 	r.part, j.steps.parts = p, append(j.steps.parts, p)
@@ -142,9 +143,12 @@ func (p *part) owner() uint32 { return p.of.record().Spec.UID }
 
 // signal signals the part's tasks.
 func (p *part) signal(rpc proto.RPC, r proto.SignalReq) error {
+	if r.Target = proto.ToTasks; p.relays && r.Signal != int(unix.SIGKILL) {
+		r.Target = proto.ToRanks
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), proto.AskTimeout)
 	defer cancel()
-	_, err := rpc.Call(ctx, p.node, proto.MethodSignal, proto.SignalReq{Job: p.id, UID: p.owner(), Signal: r.Signal, Target: proto.ToTasks, Grace: r.Grace}, nil, nil)
+	_, err := rpc.Call(ctx, p.node, proto.MethodSignal, proto.SignalReq{Job: p.id, UID: p.owner(), Signal: r.Signal, Target: r.Target, Grace: r.Grace}, nil, nil)
 	if errs.Has(err, errs.NotFound) || errs.Has(err, errs.Stale) || errs.Has(err, errs.NotSupported) { // it is starting or ending, or its node is older
 		// The caller may be gone, and its PID reused.
 		if w := p.of.worker(); w != nil && ancestors(p.caller)[w.task.PID()] {

@@ -67,6 +67,8 @@ func (h *Home) serveStep(_ context.Context, c *socket.Conn, req []byte) error {
 		return nil
 	case !j.move.Idle(): // the record that goes with its processes may have been taken already
 		return errs.E(errs.Stale, "", "", "job %d is being moved or checkpointed", j.l.Job)
+	case r.Signal != 0:
+		return j.signalRanks(r.Step.Number, r.Signal)
 	case r.Step.State < jobstate.StepRunning || r.Step.State > jobstate.StepOutOfMemory:
 		return errs.E(errs.Invalid, "", "", "unknown state %d of a step", r.Step.State)
 	case r.Step.State != jobstate.StepRunning:

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -14,7 +15,9 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/driver"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // Signal signals some processes of a queued job.
@@ -39,7 +42,7 @@ func (s peerServer) handleSignal(_ context.Context, _ ids.Node, req, _ []byte) (
 	switch {
 	case err != nil:
 		return nil, nil, err
-	case r.Signal < 0 || r.Signal > maxSignals || r.Target < proto.ToSteps || r.Target > proto.ToTasks:
+	case r.Signal < 0 || r.Signal > maxSignals || r.Target < proto.ToSteps || r.Target > proto.ToRanks:
 		return nil, nil, errs.E(errs.Invalid, "", "", "invalid signal %d or target %d", r.Signal, r.Target)
 	case j.move.Busy(), !movable{j}.Started():
 		return nil, nil, errs.E(errs.Stale, "", "", "job %d is starting, moving or being checkpointed", r.Job)
@@ -93,6 +96,8 @@ func (j *job) selected(r *proto.SignalReq) (pids []int, parts []*part, err error
 		return nil, nil, task.SignalFirst(r.Signal)
 	case proto.ToTasks: // before there are any, the first process keeps the signal for them
 		return all[min(max(len(all)-1, 0), 1):], nil, nil
+	case proto.ToRanks:
+		return ranks(all), nil, nil
 	case proto.ToAll:
 		pids = t.withoutSteps(all, r.Signal == int(unix.SIGKILL) || r.Signal == int(unix.SIGCONT))
 	case proto.ToStep:
@@ -108,7 +113,7 @@ func (j *job) selected(r *proto.SignalReq) (pids []int, parts []*part, err error
 		tasks := t.tasks(live)
 		remote := slices.DeleteFunc(slices.Clone(t.parts), func(p *part) bool { return p.srun != live.srun || p.abandoned })
 		if live.relays && r.Signal != int(unix.SIGKILL) {
-			tasks, remote = nil, nil
+			tasks = ranks(tasks)
 		}
 		if len(tasks)+len(remote) == 0 && !live.ended && !live.orphaned() { // srun keeps the signal until it has started them
 			tasks = []int{live.srun}
@@ -123,6 +128,40 @@ func (j *job) selected(r *proto.SignalReq) (pids []int, parts []*part, err error
 		})
 	}
 	return pids, parts, nil
+}
+
+// ranks returns the tasks among the processes of a step that mpirun has started. It spares mpirun and its daemons, which
+// forward only some signals, and kill the tasks a second after TERM.
+func ranks(pids []int) (tasks []int) {
+	for _, pid := range pids {
+		if !slices.Equal(procinfo.StatusOf(pid).Words("Name"), []string{jobapi.RankName}) {
+			continue
+		}
+		found := slices.DeleteFunc(slices.Collect(maps.Values(procinfo.Descendants(pid))), func(p int) bool { return !slices.Contains(pids, p) })
+		if len(found) == 0 { // it keeps the signal until it has started its task
+			found = []int{pid}
+		}
+		tasks = append(tasks, found...)
+	}
+	slices.Sort(tasks)
+	return slices.Compact(tasks)
+}
+
+// signalRanks forwards a signal that the srun of a step with mpirun has received. Class NotFound: it has no tasks yet.
+func (j *job) signalRanks(number uint32, sig int) error {
+	t := &j.steps
+	t.mu.Lock()
+	j.adoptSteps()
+	live := t.live[number]
+	begun := live != nil && (len(ranks(t.tasks(live))) > 0 || slices.ContainsFunc(t.parts, func(p *part) bool { return p.srun == live.srun }))
+	t.mu.Unlock()
+	if !begun {
+		return errs.E(errs.NotFound, "", "", "step %d has no tasks", number)
+	}
+	if err := j.signalSome(proto.SignalReq{Signal: sig, Target: proto.ToStep, Step: number}); err != nil { // srun must not repeat the request
+		return errs.E(errs.IO, "", "", "%s", errs.Line(err))
+	}
+	return nil
 }
 
 // withoutSteps removes the processes of the steps, unless keep is set. t.mu is held.

@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // buildCore builds the program that has srun, and links that name to the light binary.
@@ -99,7 +100,7 @@ func TestStepsAreRecorded(t *testing.T) {
 	testenv.Await(t, "the cluster state has the running step", func() bool { return len(q.recorded().Steps) == 5 })
 	q.create("go")
 	r := q.end()
-	q.wantSteps(r, "0 true [n2 n1] completed 0:0; 1 named [n2] failed 3:0; 2 sleep [n2] timeout 0:9; 3 bash [n1] completed 0:0; 4 task [n2 n1] cancelled 0:9")
+	q.wantSteps(r, "0 true [n2 n1] completed 0:0; 1 named [n2] failed 3:0; 2 sleep [n2] timeout 0:15; 3 bash [n1] completed 0:0; 4 task [n2 n1] cancelled 0:9")
 	if r.ExitCode() != 0 || q.file("out") != "/tmp\n" || len(q.mgrs[1].unfinished(false)) != 0 {
 		t.Errorf("%+v; left on the other node: %v", r, q.mgrs[1].Jobs())
 	}
@@ -209,6 +210,28 @@ func TestPartsAreSignalledAsTheirUser(t *testing.T) {
 	}
 }
 
+// Another process has the PID of a step's srun, and that of a part's front end.
+func TestReusedPIDsGetNoSignal(t *testing.T) {
+	q := newQueuedTask(t, idleScript)
+	j, other := q.start(), exec.Command("sleep", "1000")
+	if err := other.Start(); err != nil {
+		t.Fatal(err)
+	}
+	pid := other.Process.Pid
+	j.steps.mu.Lock()
+	j.steps.live = map[uint32]*liveStep{0: {srun: pid, born: procinfo.StatOf(pid).Born - 1}}
+	j.steps.mu.Unlock()
+	q.signal(syscall.SIGTERM, proto.ToSteps, 0)
+	ended := &part{of: j, id: q.Job + 1, node: j.m.cfg.Self, caller: pid}
+	if err := ended.signal(j.m.cfg.RPC, proto.SignalReq{Signal: int(syscall.SIGHUP)}); err != nil {
+		t.Error(err)
+	}
+	other.Process.Kill()
+	if other.Wait(); other.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL { // the first fatal signal counts
+		t.Errorf("the other process: %v", other.ProcessState)
+	}
+}
+
 // Without Slurm's variables there are no steps, so the commands of a script get the warning.
 func TestWarningWithoutSteps(t *testing.T) {
 	q := newQueuedTask(t, `sh -c 'trap "echo warned >heard; exit" USR2; : >up; while :; do sleep 0.02; done'; true`)
@@ -262,6 +285,23 @@ func TestInteractiveJobEndsWithItsSession(t *testing.T) {
 	q.wantSteps(r, "0 cat [n2 n1] completed 0:0")
 	if _, session, _ := q.mgrs[2].find(r.Local.Session); r.State != jobstate.Exited || r.Code != 3 || r.CPU < session.CPU {
 		t.Errorf("%+v", r)
+	}
+}
+
+func TestSignalReachesTheSession(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	q, front := attach(t, `trap ": >heard" USR1; trap "exit 4" USR2; `+idleScript)
+	if err := front.Start(); err != nil {
+		t.Fatal(err)
+	}
+	q.await("up")
+	if _, err := q.home.cfg.RPC.Call(q.ctx(), 2, proto.MethodKill, proto.KillReq{Job: q.Job, Signal: int(syscall.SIGUSR1)}, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	q.await("heard")
+	q.signal(syscall.SIGUSR2, proto.ToScript, 0)
+	if front.Wait(); q.end().Code != 4 || front.ProcessState.ExitCode() != 4 {
+		t.Errorf("%+v; its caller: %v", q.end(), front.ProcessState)
 	}
 }
 

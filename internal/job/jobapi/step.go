@@ -12,7 +12,12 @@ const VerbStep = "step"
 type StepReport struct {
 	Step  jobstate.Step `cbor:"1,keyasint"` // the daemon sets nodes, times and usage
 	Hosts []string      `cbor:"2,keyasint,omitempty"`
+	// Signal, if not 0, reports nothing, but has the daemon send this signal to the tasks of a step with Relays.
+	Signal int `cbor:"3,keyasint,omitempty"`
 }
+
+// RankName is the name of each process that runs one task of a step for mpirun.
+const RankName = "unum-rank"
 
 // AllocationVariable, in the environment of an attached command for a named node, holds the ID of the queued job whose
 // resources the command uses. With limits of its own, the command is a part of that job. Without, it is the session of

@@ -19,6 +19,7 @@ const (
 	ToAll    Target = 3
 	ToStep   Target = 4 // the tasks of one step
 	ToTasks  Target = 5 // of a step's part on another node: all but the first process, which waits for them
+	ToRanks  Target = 6 // likewise, if mpirun has started them: the descendants of each jobapi.RankName
 )
 
 // SignalReq signals a job for a user.

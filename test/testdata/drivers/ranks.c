@@ -1,5 +1,6 @@
 // Prints each task's rank, its SLURM_PROCID, its host and the sum of all ranks. With "abort" or "crash", the last
 // task does that while the others wait for it. With "signal", each task first counts USR1 until it gets USR2.
+// With "save", each task waits for HUP and then TERM. Task 0 then dies, and the others take three seconds to save.
 #include <mpi.h>
 #include <signal.h>
 #include <stdio.h>
@@ -29,6 +30,18 @@ int main(int argc, char **argv) {
     fflush(stdout);
     while (!heard[1]) usleep(10000);
     printf("heard %d\n", heard[0]);
+  }
+  if (!strcmp(mode, "save")) {
+    signal(SIGHUP, hear);
+    if (rank > 0) signal(SIGTERM, hear);
+    setvbuf(stdout, NULL, _IOLBF, 0);
+    puts("ready");
+    while (heard[0] < 1) usleep(10000);
+    puts("hung up");
+    while (heard[0] < 2) usleep(10000);
+    sleep(3);
+    printf("saved after %d signals\n", heard[0]);
+    return 0;
   }
   MPI_Allreduce(&rank, &sum, 1, MPI_INT, MPI_SUM, MPI_COMM_WORLD);
   gethostname(host, sizeof host - 1);

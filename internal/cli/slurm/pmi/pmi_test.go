@@ -84,3 +84,22 @@ func FuzzServe(f *testing.F) {
 		converse(ctx, NewServer(Config{Layout: []int{1}}), 0, requests)
 	})
 }
+
+// Under mpirun, the two tasks of one node have a server each.
+func TestServerForEachTask(t *testing.T) {
+	var table gather.Table
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for rank := range 2 {
+		s := NewServer(Config{Layout: []int{2}, Single: true, Exchange: func(round int, data []byte) ([][]byte, error) {
+			return table.Join(t.Context(), 0, &jobapi.Gather{Name: fmt.Sprint(round), Index: rank, Count: 2, Data: data})
+		}})
+		wg.Go(func() {
+			got, err := converse(t.Context(), s, rank, fmt.Sprintf("cmd=put key=%d value=from%[1]d\ncmd=barrier_in\ncmd=get key=%d\n", rank, 1-rank)+
+				"cmd=init pmi_version=2\n"+second("cmd=info-getnodeattr;key=n;wait=TRUE;"))
+			if !strings.Contains(got, fmt.Sprint("value=from", 1-rank)) || err != errAttributes {
+				t.Errorf("rank %d got %q, %v", rank, got, err)
+			}
+		})
+	}
+}

@@ -30,7 +30,8 @@ type Config struct {
 	Name   string // of the step's key-value space; it has no blanks or semicolons
 	Layout []int  // the number of tasks on each node; ranks are consecutive
 	Node   int    // this node's place in Layout
-	// Exchange contributes data to a numbered round, and returns that of all nodes. With one node it is not called.
+	Single bool   // each task has a server of its own, so the tasks of a node cannot share attributes
+	// Exchange contributes data to a numbered round, and returns that of all servers. With one server it is not called.
 	Exchange func(round int, data []byte) ([][]byte, error)
 }
 
@@ -173,7 +174,7 @@ func (s *Server) barrier(ctx context.Context) error {
 	s.mu.Lock()
 	r, fresh := s.round, s.fresh
 	r.arrived++
-	last := r.arrived == s.cfg.Layout[s.cfg.Node]
+	last := s.cfg.Single || r.arrived == s.cfg.Layout[s.cfg.Node]
 	if last {
 		s.round, s.fresh = &round{number: r.number + 1, done: make(chan struct{})}, map[string]string{}
 	}
@@ -191,7 +192,7 @@ func (s *Server) barrier(ctx context.Context) error {
 }
 
 func (s *Server) share(round int, fresh map[string]string) error {
-	if len(s.cfg.Layout) == 1 {
+	if s.size == 1 || len(s.cfg.Layout) == 1 && !s.cfg.Single {
 		return nil
 	}
 	var pairs [][2][]byte // values need not be text

@@ -71,6 +71,8 @@ func (t *task) serve1() error {
 
 var errSpawn = errors.New("wants to spawn further tasks, which only mpirun can")
 
+var errAttributes = errors.New("uses the node attributes of PMI-2, and so needs srun --mpi=pmi2")
+
 // lengthWidth is the size of the decimal length that precedes a message of PMI-2.
 const lengthWidth = 6
 
@@ -110,6 +112,9 @@ func (t *task) serve2() error {
 	f, err := read2(t.in)
 	if err != nil {
 		return err
+	}
+	if t.cfg.Single && t.cfg.Layout[t.cfg.Node] > 1 && strings.HasSuffix(f["cmd"], "nodeattr") {
+		return errAttributes
 	}
 	found := func(value string, ok bool) string {
 		if !ok {

@@ -1,6 +1,7 @@
 package step
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -27,6 +28,8 @@ type group struct {
 	meeting string // the name of the step's PMI servers, if it has any
 	remote  bool   // srun is on another node
 	aborts  chan abort
+
+	forward func(syscall.Signal) bool // if set, it is asked to pass a signal on in place of the members
 }
 
 // member leads a process group of its own, so that a signal reaches its children too.
@@ -90,17 +93,28 @@ func (g *group) run(signals <-chan os.Signal, limit time.Duration) (o outcome) {
 			ended <- m
 		}()
 	}
+	pass := func(sig syscall.Signal) {
+		if g.forward == nil || !g.forward(sig) {
+			g.signal(sig)
+		}
+	}
 	var whole, rest, broken countdown
 	for whole.start(limit); running > 0; {
 		select {
 		case s := <-signals:
-			g.signal(s.(syscall.Signal))
+			pass(s.(syscall.Signal))
 		case <-whole.ticks:
-			if whole.over() && !killed {
-				complain("the step has reached its time limit of %v", limit)
+			switch {
+			case !whole.over() || killed:
+			case o.timeout:
 				o.note(codeKilled, true)
-				o.timeout = true
 				kill()
+			default:
+				complain("the step has reached its time limit of %v", limit)
+				o.note(codeTerminated, true) // also if the tasks then exit with 0
+				o.timeout = true
+				pass(syscall.SIGTERM)
+				whole.start(gracePeriod)
 			}
 		case <-rest.ticks:
 			if rest.over() && !killed {
@@ -117,6 +131,7 @@ func (g *group) run(signals <-chan os.Signal, limit time.Duration) (o outcome) {
 			if !killed {
 				complain("%s %v", a.m.name, a.err)
 				o.note(a.code(), false)
+				o.aborted = true
 				g.announceAbort()
 				kill()
 			}
@@ -128,7 +143,7 @@ func (g *group) run(signals <-chan os.Signal, limit time.Duration) (o outcome) {
 				kill()
 			} else if m.err != nil && broken.ticks == nil && g.breaksMPI(m) {
 				g.announceAbort()
-				broken.start(mpiGrace)
+				broken.start(gracePeriod)
 			}
 			if running == len(g.members)-1 {
 				rest.start(g.Wait)
@@ -139,7 +154,8 @@ func (g *group) run(signals <-chan os.Signal, limit time.Duration) (o outcome) {
 }
 
 const (
-	codeKilled = jobapi.CodeSignal + int(syscall.SIGKILL)
+	codeTerminated = jobapi.CodeSignal + int(syscall.SIGTERM)
+	codeKilled     = jobapi.CodeSignal + int(syscall.SIGKILL)
 	// maxSignal is the highest that Linux has.
 	maxSignal = 64
 )
@@ -186,7 +202,7 @@ func (m *member) wait() {
 	}
 }
 
-// report explains a member's failure, and returns its exit code as a shell would.
+// report explains a member's failure, and returns its exit code.
 func (m *member) report() (code int, signaled bool) {
 	if m.err == nil {
 		return 0, false
@@ -202,9 +218,10 @@ func (m *member) report() (code int, signaled bool) {
 		}
 	case m.cmd.Process != nil: // its output could not be written
 	case errors.Is(m.err, exec.ErrNotFound) || errors.Is(m.err, fs.ErrNotExist):
-		code = jobapi.CodeNotFound
+		code = int(syscall.ENOENT) // Slurm gives the error's number
 	default:
-		code = jobapi.CodeNotExecutable
+		errno, _ := errors.AsType[syscall.Errno](m.err)
+		code = int(cmp.Or(errno, syscall.EACCES))
 	}
 	if m.name != "" {
 		complain("%s: %s", m.name, text)

@@ -23,7 +23,7 @@ func TestFrozenTimeDoesNotCount(t *testing.T) {
 	step := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
 	step.Env = append(os.Environ(), variable+"=sleep 0.5; kill -STOP $PPID; sleep 7; kill -CONT $PPID; sleep 0.5; echo survived; exec sleep 60")
 	out, err := step.Output()
-	if string(out) != "survived\n" || step.ProcessState.ExitCode() != jobapi.CodeSignal+int(syscall.SIGKILL) {
+	if string(out) != "survived\n" || step.ProcessState.ExitCode() != jobapi.CodeSignal+int(syscall.SIGTERM) {
 		t.Errorf("%q, %v; want the task to survive the freeze and then reach the limit", out, err)
 	}
 }

@@ -24,7 +24,7 @@ const (
 	AnyMPI  MPI = iota // OpenMPI for a program that links that library, and otherwise PMI for several tasks
 	NoMPI              // not at all
 	PMI                // through a PMI server in each part
-	OpenMPI            // through mpirun, which starts the tasks
+	OpenMPI            // through mpirun, which starts the tasks; they have PMI too
 )
 
 // pmiFD is the descriptor of a task's socket to the PMI server. Scripts use those below 10, and shells the next few.
@@ -75,8 +75,12 @@ func (g *group) newServer(p *part) *pmi.Server {
 		return nil
 	}
 	layout := p.Meeting.tasks()
-	return pmi.NewServer(pmi.Config{Name: p.Meeting.Name, Layout: layout, Node: p.Node, Exchange: func(round int, data []byte) ([][]byte, error) {
-		return g.gather(strconv.Itoa(round), jobapi.Gather{Index: p.Node, Count: len(layout), Data: data})
+	index, count := p.Node, len(layout)
+	if p.Single {
+		index, count = p.First+p.Tasks-1, p.Total
+	}
+	return pmi.NewServer(pmi.Config{Name: p.Meeting.Name, Layout: layout, Node: p.Node, Single: p.Single, Exchange: func(round int, data []byte) ([][]byte, error) {
+		return g.gather(strconv.Itoa(round), jobapi.Gather{Index: index, Count: count, Data: data})
 	}})
 }
 
@@ -112,9 +116,9 @@ func (g *group) connect(m *member, s *pmi.Server, rank, size int) error {
 	return nil
 }
 
-// mpiGrace is how long the tasks of an MPI program may outlive one that has failed. They may be saving their work after
-// TERM, so this is a job's grace period.
-const mpiGrace = 10 * time.Second
+// gracePeriod is how long tasks may outlive their time limit, or an MPI task that has failed. They may be saving their
+// work after TERM, so this is a job's grace period.
+const gracePeriod = 10 * time.Second
 
 const abortSuffix = "abort"
 

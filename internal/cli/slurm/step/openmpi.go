@@ -12,11 +12,13 @@ import (
 	"strings"
 	"syscall"
 
-	"golang.org/x/sys/unix"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sys/proctitle"
 )
 
 // Open MPI needs a PMIx server, which only its own mpirun has. So that starts the tasks, each through serveRank, which
-// gives it what srun would have.
+// gives it what srun would have. That includes PMI, because a script may hide another MPI library, whose tasks would
+// otherwise each run alone and succeed.
 
 // rankVariable describes the step to serveRank. mpirun would interpret some arguments, such as a colon.
 const rankVariable = "UNUM_STEP"
@@ -49,7 +51,7 @@ func mpiOf(libraries []string) MPI {
 }
 
 // addMpirun adds the mpirun that starts all parts.
-func (a *Allocation) addMpirun(g *group, parts []*part, command []string) error {
+func (a *Allocation) addMpirun(g *group, s *shape, parts []*part, command []string) error {
 	mpirun, err := exec.LookPath("mpirun")
 	if err != nil {
 		return fmt.Errorf("the tasks of an Open MPI program need its mpirun: %w", err)
@@ -62,7 +64,10 @@ func (a *Allocation) addMpirun(g *group, parts []*part, command []string) error 
 		return err
 	}
 	first, input := *parts[0], "none"
-	first.NodeGPUs = map[string][]string{}
+	first.Single, first.NodeGPUs, first.Home, first.Meeting = true, map[string][]string{}, a.Hosts[a.own], newMeeting(g.meeting, s.parts)
+	if os.Getenv("UNUM_JOB") != "" {
+		g.forward = func(sig syscall.Signal) bool { return signalRanks(first.Step, sig) }
+	}
 	var hosts []string
 	for _, p := range parts {
 		host := p.Host
@@ -76,6 +81,8 @@ func (a *Allocation) addMpirun(g *group, parts []*part, command []string) error 
 	}
 	cmd := exec.Command(mpirun, "--allow-run-as-root", "--mca", "ras", "^slurm", "--host", strings.Join(hosts, ","), "-n", strconv.Itoa(first.Total),
 		"--map-by", "slot", "--bind-to", "none", "--stdin", input,
+		"--mca", "plm_rsh_no_tree_spawn", "1", // all parts must have this node as their home
+		"--leave-session-attached", // a part ends with its first process
 		"/bin/sh", "-c", `[ -x "$0" ] && exec "$0" "$@"; exec unum "$@"`, self, "slurm", ServeName)
 	cmd.Env = append(Environ(), rankVariable+"="+base64.StdEncoding.EncodeToString([]byte(strings.Join(append(first.encode(), command...), "\x00"))))
 	g.add(&member{cmd: cmd, reads: input != "none"}, g.stdout, g.stderr, "")
@@ -106,7 +113,7 @@ func rankPart() (*part, []string, error) {
 	return p, command, os.Unsetenv(rankVariable)
 }
 
-// serveRank runs one task for mpirun. Unless its lines get labels, this process becomes the task.
+// serveRank runs one task for mpirun.
 func serveRank(signals <-chan os.Signal) (int, error) {
 	p, command, err := rankPart()
 	if err != nil {
@@ -117,20 +124,37 @@ func serveRank(signals <-chan os.Signal) (int, error) {
 			p.Env = append(p.Env, e)
 		}
 	}
+	os.Args[0] = jobapi.RankName
+	proctitle.Set()
 	g := newGroup(&p.Options, 1)
+	g.meeting, g.remote = p.Meeting.Name, p.Host != p.Home
 	if err := g.addTasks(p, p.Tasks-1, command); err != nil {
 		return 0, fmt.Errorf("%s: %w", p.Host, err)
 	}
-	cmd := g.members[0].cmd
-	if p.Label || cmd.Err != nil {
-		return g.run(signals, 0).code, nil
+	o := g.run(signals, 0)
+	if o.aborted || o.code != 0 && p.KillOnFailure || p.Total == 1 || os.Getenv("UNUM_JOB") == "" {
+		return o.code, nil
 	}
-	for fd, stream := range []any{cmd.Stdin, cmd.Stdout, cmd.Stderr} {
-		if f, ok := stream.(*os.File); ok && int(f.Fd()) != fd {
-			if err := unix.Dup3(int(f.Fd()), fd, 0); err != nil {
-				return 0, err
+	return g.awaitRanks(p, o.code), nil
+}
+
+// awaitRanks gives the other tasks their grace period, because mpirun kills them as soon as one fails or ends without
+// finalizing MPI. If they all end within it, awaitRanks returns their highest exit code, and otherwise this task's.
+func (g *group) awaitRanks(p *part, code int) int {
+	ended := make(chan [][]byte, 1)
+	go func() { // without an answer, the step only ends sooner
+		codes, _ := g.gather("end", jobapi.Gather{Index: p.First + p.Tasks - 1, Count: p.Total, Data: []byte{byte(code)}})
+		ended <- codes
+	}()
+	var grace countdown
+	for grace.start(gracePeriod); ; {
+		select {
+		case codes := <-ended:
+			return int(slices.Max(append(slices.Concat(codes...), byte(code))))
+		case <-grace.ticks:
+			if grace.over() {
+				return code
 			}
 		}
 	}
-	return 0, &os.PathError{Op: "execute", Path: cmd.Path, Err: syscall.Exec(cmd.Path, cmd.Args, cmd.Environ())}
 }

@@ -49,7 +49,12 @@ type part struct {
 	TasksPerGPU  int // if not 0, so many consecutive tasks see one GPU
 	Env          []string
 	Meeting      meeting
-	NodeGPUs     map[string][]string // for serveRank: the GPUs of all parts, by host
+
+	// For serveRank:
+
+	Single   bool                // the process runs only the part's last task
+	NodeGPUs map[string][]string // the GPUs of all parts, by host
+	Home     string              // srun's node
 }
 
 // texts are the fields that travel as arguments of their own, because JSON cannot hold arbitrary bytes.

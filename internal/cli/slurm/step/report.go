@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -80,11 +81,22 @@ func (a *Allocation) register(s *shape, parts []*part, command string, relays bo
 	}, nil
 }
 
+// signalRanks has the daemon signal the tasks that mpirun has started, and reports whether it has found any.
+func signalRanks(step int, sig syscall.Signal) bool {
+	_, err := call(jobapi.VerbStep, jobapi.StepReport{Step: jobstate.Step{Number: uint32(step)}, Signal: int(sig)})
+	if errs.Has(err, errs.IO) {
+		complain("%s", errs.Line(err))
+		return true
+	}
+	return err == nil
+}
+
 // outcome is how a group ended.
 type outcome struct {
 	code     int  // the highest exit code, as a shell gives it
 	signaled bool // it stands for a signal
 	timeout  bool
+	aborted  bool // by a task's PMI request
 }
 
 // note adds the end of a member.

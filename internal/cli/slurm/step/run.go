@@ -74,11 +74,11 @@ func (a *Allocation) Run(r Request, command []string, signals <-chan os.Signal) 
 	defer func() { end(result) }()
 
 	g := newGroup(&r.Options, s.tasks)
-	if r.MPI == PMI {
+	if r.MPI == PMI || r.MPI == OpenMPI {
 		g.meeting = fmt.Sprintf("%d.%d.%.8s", a.Job, parts[0].Step, rand.Text()) // another run of the job has the same numbers
 	}
 	if err = g.redirect(parts); err == nil && r.MPI == OpenMPI {
-		err = a.addMpirun(g, parts, command)
+		err = a.addMpirun(g, &s, parts, command)
 	} else if err == nil {
 		err = a.addParts(g, &s, places, parts, r.Exact, command)
 	}
