@@ -57,6 +57,9 @@ func (r *run) joinAllocation(ctx context.Context, peer socket.Cred) (leave func(
 	}
 	j := cmp.Or(here.parent(r.l.Allocation), here.parent(r.l.Parent)) // the latter is a part itself
 	node, err := r.h.cfg.Resolve(r.ask.On)
+	if at := r.ask.Again; at != nil { // a restarted daemon may not know the name yet
+		node, err = ids.Node(at.Node), nil
+	}
 	if j == nil || err != nil || j.record().Spec.UID != r.l.UID {
 		return func() {}
 	}

@@ -43,7 +43,7 @@ func newGang(t *testing.T, script string) *queuedTask {
 	q, bin := queueOn(newRigAt(t, 2), script), filepath.Dir(unumBin)
 	q.Nodes, q.Each.CPUs = []ids.Node{2, 1}, 2*queuestate.CPU
 	q.launch.Batch = &proto.Batch{Slurm: true, Output: [2][]byte{[]byte("out")}}
-	q.launch.Program.Env = [][]byte{[]byte("PATH=/bin:/usr/bin:" + bin), []byte("UNUM_CORE=" + bin + "/unum-core")}
+	q.launch.Program.Env = [][]byte{[]byte("PATH=" + bin + ":/bin:/usr/bin"), []byte("UNUM_CORE=" + bin + "/unum-core")}
 	task := "#!/bin/bash\nrank=$SLURM_PROCID\neval \"$1\"\n: >up.$rank\nwhile :; do sleep 1000 & wait $!; done\n"
 	if err := os.WriteFile(q.dir+"/task", []byte(task), 0o755); err != nil {
 		t.Fatal(err)
