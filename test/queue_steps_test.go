@@ -67,6 +67,15 @@ func TestSteps(t *testing.T) {
 		c.qUntil("n1", "cat heardm*", "USR1\nUSR1")
 		c.qWant("n1", "scancel "+id+".0; unum wait "+id+"; "+stepsOf(id), "|COMPLETED|0:0 .batch|COMPLETED|0:0 .0|CANCELLED|0:9 .1|COMPLETED|0:0")
 	})
+	t.Run("uneven nodes", func(t *testing.T) {
+		c := c.in(t)
+		others := c.q("n1", "sbatch --parsable -w n1 --wrap 'sleep 1000'; sbatch --parsable -w n3 --wrap 'sleep 1000'")
+		defer c.q("n1", "scancel $(echo '"+others+"')")
+		c.qUntil("n1", "squeue -h -o %t | xargs", "R R")
+		id := c.q("n1", asUser(1001)+`sbatch --parsable -n4 --mem-per-cpu 100M -o uneven --wrap 'echo $SLURM_TASKS_PER_NODE $SLURM_JOB_CPUS_PER_NODE
+			srun -l sh -c "echo \$(hostname) \$SLURM_CPUS_ON_NODE" | sort'`)
+		c.qWant("n1", "timeout 90 unum wait "+id+"; xargs <uneven; sacct -nPX -o AllocCPUS -j "+id, "1,2,1 1,2,1 0: n1 1 1: n2 2 2: n2 2 3: n3 1\n4")
+	})
 	t.Run("interactive", func(t *testing.T) {
 		c, user := c.in(t), asUser(1001)
 		c.qWant("n2", "echo x | "+user+"srun -Q -N2 -l cat | sort; "+user+"salloc -Q -N3 srun hostname | sort | xargs", "0: x\n1: x\nn1 n2 n3")
@@ -100,7 +109,7 @@ func TestStepsUnderFaults(t *testing.T) {
 		c.lab("restart", "n2")
 		c.qUntil("n1", "touch gor; grep -c back restarted", "2")
 		c.q("n1", "scancel -s XCPU "+id)
-		c.qUntil("n1", "cat heardr?", "XCPU\nXCPU")
+		c.qUntil("n1", "grep . heardr?", "heardr0:XCPU\nheardr1:XCPU")
 		c.qWant("n1", "scancel "+id+".0; unum wait "+id+"; "+stepsOf(id), "|COMPLETED|0:0 .batch|COMPLETED|0:0 .0|CANCELLED|0:9 .1|COMPLETED|0:0")
 	})
 	t.Run("a checkpoint resumes", func(t *testing.T) {
@@ -115,7 +124,7 @@ func TestStepsUnderFaults(t *testing.T) {
 		c.qUntil("n1", "unum why "+id+" | grep -c 'resumed from its checkpoint 1'", "1")
 		c.qUntil("n1", "touch goc; cat resumed", "up\nup\nback\nback")
 		c.q("n1", "scancel -s XCPU "+id)
-		c.qUntil("n1", "cat heardc?", "XCPU\nXCPU")
+		c.qUntil("n1", "grep . heardc?", "heardc0:XCPU\nheardc1:XCPU")
 		c.qWant("n1", "scancel "+id+".1; unum wait "+id+" 2>/dev/null; "+stepsOf(id), "|COMPLETED|0:0 .batch|COMPLETED|0:0 .0|COMPLETED|0:0 .1|CANCELLED|0:9 .2|COMPLETED|0:0")
 	})
 }

@@ -107,6 +107,9 @@ func (j job) cpus() int64 {
 	if j.step != nil {
 		return j.step.cpus
 	}
+	if j.Tags["ntasks"] != "" { // its nodes may differ, and Each is then their mean
+		return wholeCPUs(&api.Amount{MilliCpus: j.Each.GetMilliCpus() * j.nodes()})
+	}
 	return wholeCPUs(j.Each) * j.nodes()
 }
 

@@ -178,6 +178,7 @@ func (j *job) complete(ctx context.Context) error {
 	}
 	r.SlurmVariables = r.SlurmVariables || layouts[len(layouts)-1].nodes > 1 || j.readsSlurmVariables()
 	j.setEnvironment(&p, layouts)
+	j.allowUneven()
 	j.checkProgram(&p)
 	return j.prepareFiles()
 }

@@ -19,6 +19,13 @@ func TestLayouts(t *testing.T) {
 		t.Errorf("layouts %v", l)
 	}
 	f.expect("sbatch -n4 -N1 --wrap true", 0, "!or:")
+	for options, want := range map[string]string{"-n4": "4 1000 0", "-n3 -c2 --mem-per-cpu 1M": "3 2000 2097152", "-n4 --mem 1G": "4 1000 0",
+		"-n4 -N2": "0 0 0", "-n4 --mincpus 2": "0 0 0"} {
+		req := f.expect("sbatch "+options+" --wrap true", 0).req
+		if got := fmt.Sprint(req.GetSplitTasks(), req.GetSplitEach().GetMilliCpus(), req.GetSplitEach().GetMemoryBytes()); got != want {
+			t.Errorf("%s: the tasks, and the CPUs and memory of each, are %s, want %s", options, got, want)
+		}
+	}
 
 	f.set(&api.SiteResponse{
 		Partitions:   []*api.Partition{{Name: "big", Nodes: []string{"big"}}, {Name: "small", Default: true, Nodes: []string{"a1", "a2"}}},

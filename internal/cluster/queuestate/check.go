@@ -123,6 +123,10 @@ func (r *Request) check() error {
 }
 
 func (r *Request) checkLayouts() error {
+	if s := r.Split; s != nil && (s.Count < r.Nodes || s.CPUs <= 0 || s.CPUs%CPU != 0 || s.Memory < 0 || s.Nodes > MaxNodes || r.Exclusive || len(r.Each.Resources) > 0 ||
+		r.Each.CPUs/s.CPUs != CPUs((s.Count-1)/r.Nodes+1) || s.Memory > 0 && r.Each.Memory/s.Memory != int64(r.Each.CPUs/s.CPUs)) {
+		return invalid("the tasks of a job must have whole CPUs and make up its first layout, which must have no named resources")
+	}
 	nodes := r.Nodes
 	for _, l := range r.Layouts {
 		if l.Nodes <= nodes || l.Nodes > MaxNodes || l.Each.CPUs <= 0 {
@@ -181,6 +185,10 @@ func (d *Decision) check() error {
 	for _, s := range d.Starts {
 		if n := len(s.Nodes); n == 0 || n > MaxNodes || !distinct(s.Nodes) {
 			return invalid("job %d must start on 1 to %d different nodes", s.Job, MaxNodes)
+		}
+		if len(s.Shares) > 0 && len(s.Shares) != len(s.Nodes) ||
+			slices.ContainsFunc(s.Shares, func(h Share) bool { return h.CPUs <= 0 || (&Amount{CPUs: h.CPUs, Memory: h.Memory}).Check() != nil }) {
+			return invalid("job %d must have no shares, or a valid one for each node", s.Job)
 		}
 		if len(s.GPUs) > len(s.Nodes) || slices.ContainsFunc(s.GPUs, func(g []uint32) bool { return len(g) > MaxGPUs }) {
 			return invalid("job %d may have one list of at most %d GPUs for each node", s.Job, MaxGPUs)

@@ -48,6 +48,7 @@ func (c *Command) siteParts(remove bool) (found bool) {
 		part(len(r.Layouts)+len(r.Partitions)+len(r.Licenses) > 0 || r.Reservation != "" || r.AnyOf || r.Interactive, func() {
 			r.Layouts, r.Partitions, r.Licenses, r.Reservation, r.AnyOf, r.Interactive = nil, nil, nil, "", false, false
 		})
+		part(r.Split != nil, func() { r.Split = nil })
 		for i := range r.After {
 			d := &r.After[i]
 			part(d.Delay != 0, func() { d.Delay = 0 })
@@ -60,6 +61,7 @@ func (c *Command) siteParts(remove bool) (found bool) {
 		}
 		for i := range d.Starts {
 			part(d.Starts[i].Partition != "", func() { d.Starts[i].Partition = "" })
+			part(len(d.Starts[i].Shares) > 0, func() { d.Starts[i].Shares = nil })
 		}
 		for i := range d.Failures {
 			part(len(d.Failures[i].Tasks) > 0, func() { d.Failures[i].Tasks = nil })
@@ -117,7 +119,8 @@ type Start struct {
 	GPUs    [][]uint32 `cbor:"4,keyasint,omitempty"`
 	Receipt []byte     `cbor:"5,keyasint,omitempty"` // of the choice of the first node (package policy)
 
-	Partition string `cbor:"6,keyasint,omitempty"`
+	Partition string  `cbor:"6,keyasint,omitempty"`
+	Shares    []Share `cbor:"7,keyasint,omitempty"` // see Task; needs SiteRules
 }
 
 // Order changes Task.Want of a placed task to Run, Suspend, Evict or Move. It never replaces Requeue or Stop.

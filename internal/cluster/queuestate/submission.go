@@ -90,6 +90,24 @@ type Request struct {
 	Reservation string     `cbor:"21,keyasint,omitempty"`
 	AnyOf       bool       `cbor:"22,keyasint,omitempty"` // one of After and Singleton suffices
 	Interactive bool       `cbor:"23,keyasint,omitempty"` // it holds an allocation for a terminal, and never yields
+
+	Split *Split `cbor:"24,keyasint,omitempty"`
+}
+
+// Split says that a task consists of equal processes, which Slurm calls tasks. They may be spread unevenly, over at least as
+// many nodes as the first layout has, and with no more on one.
+type Split struct {
+	Count  uint32 `cbor:"1,keyasint"`
+	CPUs   CPUs   `cbor:"2,keyasint"`           // of each
+	Memory int64  `cbor:"3,keyasint,omitempty"` // of each; 0: every node has that of the first layout
+	Nodes  uint32 `cbor:"4,keyasint"`           // at most
+}
+
+// Share is what one node has of a task that is spread unevenly.
+type Share struct {
+	Count  uint32 `cbor:"1,keyasint"` // processes
+	CPUs   CPUs   `cbor:"2,keyasint"`
+	Memory int64  `cbor:"3,keyasint,omitempty"`
 }
 
 // Layout is a way to spread a task over nodes.

@@ -1,6 +1,8 @@
 package queuestate
 
 import (
+	"slices"
+
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 )
@@ -39,6 +41,16 @@ type Task struct {
 	Losses    uint32     `cbor:"20,keyasint,omitempty"` // runs that were lost since it last made a checkpoint or was held for that
 	// Limit is the time limit that an Update has set since the task's first start, or Unlimited; 0: there was none.
 	Limit int64 `cbor:"21,keyasint,omitempty"`
+	// Shares has an entry for each node if they differ. Each is then their mean, rounded down.
+	Shares []Share `cbor:"22,keyasint,omitempty"`
+}
+
+// On returns what is reserved on one of the task's nodes.
+func (t *Task) On(node ids.Node) Amount {
+	if i := slices.Index(t.Nodes, node); 0 <= i && i < len(t.Shares) {
+		return Amount{CPUs: t.Shares[i].CPUs, Memory: t.Shares[i].Memory}
+	}
+	return t.Each
 }
 
 // Transfer is a migration that the scheduler has ordered. Until it ends, the task's allocation counts on both nodes.

@@ -32,7 +32,11 @@ func (t *Task) Placed() bool { return len(t.Nodes) > 0 }
 // Place applies a Start to a task that is unplaced, or to the zero Active for a pending one. It reports whether the
 // Start applies, and changes nothing otherwise.
 func (a *Active) Place(s *Submission, start *Start, now int64) bool {
-	if _, allowed := s.Request.Layout(len(start.Nodes)); s.Held || a.Placed() || !allowed {
+	_, allowed := s.Request.Layout(len(start.Nodes))
+	if len(start.Shares) > 0 {
+		allowed = s.Request.Split != nil && len(start.Nodes) <= int(s.Request.Split.Nodes)
+	}
+	if s.Held || a.Placed() || !allowed {
 		return false
 	}
 	if a.Job == 0 {
@@ -46,7 +50,7 @@ func (a *Active) Place(s *Submission, start *Start, now int64) bool {
 		}
 	}
 	a.Nodes, a.Each, a.GPUs, a.Partition, a.Changed = start.Nodes, start.Each, start.GPUs, start.Partition, now
-	a.Starts++
+	a.Shares, a.Starts = start.Shares, a.Starts+1
 	a.Record.Node, a.Record.Receipt, a.Record.Start = start.Nodes[0], start.Receipt, now
 	return true
 }
@@ -203,7 +207,7 @@ func (a *Active) requeue(end jobstate.Job, now int64) Effect {
 	end.State, end.Code, end.Signal, end.Peak, end.Cause = jobstate.Lost, 0, 0, 0, 0
 	a.record(end)
 	a.Nodes, a.Each, a.GPUs, a.Want, a.Why, a.Move = nil, Amount{}, nil, Run, "", nil
-	a.Earlier, a.Ran = addTimes(a.Earlier, a.Ran), 0
+	a.Shares, a.Earlier, a.Ran = nil, addTimes(a.Earlier, a.Ran), 0
 	return Effect{Charge: charge}
 }
 

@@ -106,11 +106,12 @@ func (s *store) unqueued(claims []claim, now int64) (held queuestate.Holding) {
 // stepOf returns the gang that has room for c besides its other steps, or 0. Steps take whole CPUs, and share the memory.
 func (t *txn) stepOf(c *Claim, others []claim) ids.Job {
 	a, ok := t.gang(c)
-	if !ok || a.Each.Memory > 0 && c.Memory > a.Each.Memory {
+	has := a.On(c.Node)
+	if !ok || has.Memory > 0 && c.Memory > has.Memory {
 		return 0
 	}
 	whole := func(n queuestate.CPUs) queuestate.CPUs { return (n + queuestate.CPU - 1) / queuestate.CPU }
-	free := whole(a.Each.CPUs) - whole(c.CPUs)
+	free := whole(has.CPUs) - whole(c.CPUs)
 	for _, o := range others {
 		if o.Parent == a.Job && o.Node == c.Node && o.holds(t.count.Time) {
 			free -= whole(o.CPUs)

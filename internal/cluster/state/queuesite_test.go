@@ -170,6 +170,27 @@ func TestUpdate(t *testing.T) {
 	q.replay()
 }
 
+func TestSharesLastForOneRun(t *testing.T) {
+	q := newSited(t)
+	even := q.submit(0)
+	id := q.submit(0, func(c *qs.Submit) {
+		r := &c.Submission.Request
+		r.Each, r.Split, r.Layouts = qs.Amount{CPUs: 4 * qs.CPU}, &qs.Split{Count: 4, CPUs: qs.CPU, Nodes: 4}, []qs.Layout{{Nodes: 4, Each: qs.Amount{CPUs: 1}}}
+	})
+	start := qs.Start{Job: id, Nodes: []ids.Node{1, 3}, Each: qs.Amount{CPUs: 2}, Shares: []qs.Share{{Count: 1, CPUs: 1}, {Count: 3, CPUs: 3}}}
+	other := start
+	other.Job = even
+	q.decide(qs.Decision{Starts: []qs.Start{other, start}})
+	if tasks := sure(q.view().Queue()).Tasks; len(tasks) != 1 || tasks[0].On(1).CPUs != 1 || tasks[0].On(3).CPUs != 3 {
+		t.Fatalf("%+v", tasks)
+	}
+	q.end(id, jobstate.Lost, 0)
+	if task := sure(q.view().Queue()).Tasks[0]; task.Placed() || task.Shares != nil {
+		t.Errorf("%+v", task)
+	}
+	q.replay()
+}
+
 func TestLayoutPartitionAndStepsAreRecorded(t *testing.T) {
 	q := newSited(t)
 	id := q.submit(0, func(c *qs.Submit) { c.Submission.Request.Layouts = []qs.Layout{{Nodes: 2, Each: qs.Amount{CPUs: 1}}} })

@@ -9750,7 +9750,11 @@ type SubmitRequest struct {
 	On        []string             `protobuf:"bytes,25,rep,name=on,proto3" json:"on,omitempty"` // only these nodes
 	NotOn     []string             `protobuf:"bytes,26,rep,name=not_on,json=notOn,proto3" json:"not_on,omitempty"`
 	// Up to 15 alternatives to nodes and each, with ever more nodes. The job gets the first layout that has room.
-	Layouts     []*Layout         `protobuf:"bytes,27,rep,name=layouts,proto3" json:"layouts,omitempty"`
+	Layouts []*Layout `protobuf:"bytes,27,rep,name=layouts,proto3" json:"layouts,omitempty"`
+	// The job is this many equal tasks, which may also be spread unevenly, with no more on a node than in the first layout.
+	SplitTasks  uint32            `protobuf:"varint,18,opt,name=split_tasks,json=splitTasks,proto3" json:"split_tasks,omitempty"`
+	SplitNodes  uint32            `protobuf:"varint,39,opt,name=split_nodes,json=splitNodes,proto3" json:"split_nodes,omitempty"`                                                     // over at most so many nodes
+	SplitEach   *Amount           `protobuf:"bytes,19,opt,name=split_each,json=splitEach,proto3" json:"split_each,omitempty"`                                                         // the CPUs of one task, and its memory unless each node is to have that of the first layout
 	Licenses    map[string]uint32 `protobuf:"bytes,28,rep,name=licenses,proto3" json:"licenses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // for each task
 	Reservation string            `protobuf:"bytes,29,opt,name=reservation,proto3" json:"reservation,omitempty"`
 	// Order.
@@ -9988,6 +9992,27 @@ func (x *SubmitRequest) GetNotOn() []string {
 func (x *SubmitRequest) GetLayouts() []*Layout {
 	if x != nil {
 		return x.Layouts
+	}
+	return nil
+}
+
+func (x *SubmitRequest) GetSplitTasks() uint32 {
+	if x != nil {
+		return x.SplitTasks
+	}
+	return 0
+}
+
+func (x *SubmitRequest) GetSplitNodes() uint32 {
+	if x != nil {
+		return x.SplitNodes
+	}
+	return 0
+}
+
+func (x *SubmitRequest) GetSplitEach() *Amount {
+	if x != nil {
+		return x.SplitEach
 	}
 	return nil
 }
@@ -15155,7 +15180,7 @@ const file_unum_proto_rawDesc = "" +
 	"\rResourceLimit\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\x05R\bresource\x12\x12\n" +
 	"\x04soft\x18\x02 \x01(\x04R\x04soft\x12\x12\n" +
-	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xda\x0e\n" +
+	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xcc\x0f\n" +
 	"\rSubmitRequest\x12\x17\n" +
 	"\x06mounts\x18\x8c\x01 \x03(\tR\x06mounts\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x12\n" +
@@ -15183,7 +15208,13 @@ const file_unum_proto_rawDesc = "" +
 	"\x06labels\x18\x18 \x03(\v2\".unum.v1.SubmitRequest.LabelsEntryR\x06labels\x12\x0e\n" +
 	"\x02on\x18\x19 \x03(\tR\x02on\x12\x15\n" +
 	"\x06not_on\x18\x1a \x03(\tR\x05notOn\x12)\n" +
-	"\alayouts\x18\x1b \x03(\v2\x0f.unum.v1.LayoutR\alayouts\x12@\n" +
+	"\alayouts\x18\x1b \x03(\v2\x0f.unum.v1.LayoutR\alayouts\x12\x1f\n" +
+	"\vsplit_tasks\x18\x12 \x01(\rR\n" +
+	"splitTasks\x12\x1f\n" +
+	"\vsplit_nodes\x18' \x01(\rR\n" +
+	"splitNodes\x12.\n" +
+	"\n" +
+	"split_each\x18\x13 \x01(\v2\x0f.unum.v1.AmountR\tsplitEach\x12@\n" +
 	"\blicenses\x18\x1c \x03(\v2$.unum.v1.SubmitRequest.LicensesEntryR\blicenses\x12 \n" +
 	"\vreservation\x18\x1d \x01(\tR\vreservation\x12)\n" +
 	"\x05array\x18\x1e \x03(\v2\x13.unum.v1.IndexRangeR\x05array\x12\x1f\n" +
@@ -16051,267 +16082,268 @@ var file_unum_proto_depIdxs = []int32{
 	233, // 77: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
 	226, // 78: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
 	152, // 79: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
-	227, // 80: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
-	150, // 81: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
-	151, // 82: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	234, // 83: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	234, // 84: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	233, // 85: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	233, // 86: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	233, // 87: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
-	153, // 88: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
-	234, // 89: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	159, // 90: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	150, // 91: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
-	4,   // 92: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	228, // 93: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	149, // 94: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	233, // 95: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	151, // 96: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	234, // 97: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	234, // 98: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
-	229, // 99: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
-	153, // 100: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
-	160, // 101: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
-	234, // 102: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	234, // 103: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	234, // 104: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	233, // 105: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	233, // 106: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	5,   // 107: unum.v1.Step.state:type_name -> unum.v1.Step.State
-	234, // 108: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
-	234, // 109: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
-	233, // 110: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
-	230, // 111: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
-	233, // 112: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
-	153, // 113: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
-	234, // 114: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
-	231, // 115: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
-	233, // 116: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
-	233, // 117: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
-	234, // 118: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
-	234, // 119: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
-	163, // 120: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
-	164, // 121: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
-	165, // 122: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
-	6,   // 123: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
-	163, // 124: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
-	164, // 125: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
-	165, // 126: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
-	7,   // 127: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	150, // 128: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	174, // 129: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	149, // 130: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	149, // 131: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	232, // 132: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	177, // 133: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	178, // 134: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	178, // 135: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	149, // 136: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	234, // 137: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	234, // 138: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	181, // 139: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	234, // 140: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	234, // 141: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	183, // 142: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	182, // 143: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	182, // 144: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	182, // 145: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
-	182, // 146: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
-	182, // 147: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	234, // 148: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	234, // 149: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	233, // 150: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	192, // 151: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	192, // 152: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	234, // 153: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	207, // 154: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	216, // 155: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	234, // 156: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	151, // 157: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
-	34,  // 158: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	41,  // 159: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	43,  // 160: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	45,  // 161: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	48,  // 162: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	50,  // 163: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	52,  // 164: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	15,  // 165: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	17,  // 166: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	18,  // 167: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	21,  // 168: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	23,  // 169: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	25,  // 170: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	27,  // 171: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	29,  // 172: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	32,  // 173: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	9,   // 174: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	11,  // 175: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	13,  // 176: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	56,  // 177: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	58,  // 178: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	66,  // 179: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	68,  // 180: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	70,  // 181: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	72,  // 182: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	60,  // 183: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	62,  // 184: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	62,  // 185: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	64,  // 186: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	75,  // 187: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	77,  // 188: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	79,  // 189: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	81,  // 190: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	83,  // 191: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	86,  // 192: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	95,  // 193: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	97,  // 194: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	99,  // 195: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	101, // 196: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	103, // 197: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	105, // 198: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	107, // 199: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	90,  // 200: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	92,  // 201: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	109, // 202: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	112, // 203: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	115, // 204: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	141, // 205: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	143, // 206: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	147, // 207: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	144, // 208: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	129, // 209: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	131, // 210: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	133, // 211: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	117, // 212: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	121, // 213: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	125, // 214: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	135, // 215: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	137, // 216: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	155, // 217: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	157, // 218: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	170, // 219: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	172, // 220: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	179, // 221: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	175, // 222: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	161, // 223: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
-	166, // 224: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
-	168, // 225: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
-	184, // 226: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	186, // 227: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
-	188, // 228: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	190, // 229: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	193, // 230: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	195, // 231: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	197, // 232: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	199, // 233: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	201, // 234: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	203, // 235: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	203, // 236: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	203, // 237: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	203, // 238: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	209, // 239: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	210, // 240: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	203, // 241: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	212, // 242: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	214, // 243: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	203, // 244: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	217, // 245: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	217, // 246: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	35,  // 247: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	42,  // 248: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	44,  // 249: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	46,  // 250: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	49,  // 251: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	51,  // 252: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	53,  // 253: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	16,  // 254: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	20,  // 255: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	19,  // 256: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	22,  // 257: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	24,  // 258: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	26,  // 259: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	28,  // 260: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	30,  // 261: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	33,  // 262: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	10,  // 263: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	12,  // 264: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	14,  // 265: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	57,  // 266: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	59,  // 267: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	67,  // 268: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	69,  // 269: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	71,  // 270: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	73,  // 271: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	61,  // 272: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	63,  // 273: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	63,  // 274: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	65,  // 275: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	76,  // 276: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	78,  // 277: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	80,  // 278: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	82,  // 279: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	84,  // 280: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	87,  // 281: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	96,  // 282: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	98,  // 283: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	100, // 284: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	102, // 285: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	104, // 286: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	106, // 287: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	108, // 288: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	91,  // 289: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	93,  // 290: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	110, // 291: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	113, // 292: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	116, // 293: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	142, // 294: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	146, // 295: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	148, // 296: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	145, // 297: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	130, // 298: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	132, // 299: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	134, // 300: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	118, // 301: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	122, // 302: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	126, // 303: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	136, // 304: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	138, // 305: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	156, // 306: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	158, // 307: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	171, // 308: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	173, // 309: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	180, // 310: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	176, // 311: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	162, // 312: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
-	167, // 313: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
-	169, // 314: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
-	185, // 315: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	187, // 316: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
-	189, // 317: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	191, // 318: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	194, // 319: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	196, // 320: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	198, // 321: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	200, // 322: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	202, // 323: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	206, // 324: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	208, // 325: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	204, // 326: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	205, // 327: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	204, // 328: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	204, // 329: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	211, // 330: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	213, // 331: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	215, // 332: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	218, // 333: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	205, // 334: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	204, // 335: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	247, // [247:336] is the sub-list for method output_type
-	158, // [158:247] is the sub-list for method input_type
-	158, // [158:158] is the sub-list for extension type_name
-	158, // [158:158] is the sub-list for extension extendee
-	0,   // [0:158] is the sub-list for field type_name
+	149, // 80: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
+	227, // 81: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
+	150, // 82: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
+	151, // 83: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
+	234, // 84: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	234, // 85: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	233, // 86: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	233, // 87: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	233, // 88: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	153, // 89: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
+	234, // 90: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	159, // 91: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	150, // 92: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	4,   // 93: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
+	228, // 94: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	149, // 95: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	233, // 96: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	151, // 97: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	234, // 98: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	234, // 99: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
+	229, // 100: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
+	153, // 101: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
+	160, // 102: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
+	234, // 103: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	234, // 104: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	234, // 105: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	233, // 106: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	233, // 107: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	5,   // 108: unum.v1.Step.state:type_name -> unum.v1.Step.State
+	234, // 109: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
+	234, // 110: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
+	233, // 111: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
+	230, // 112: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
+	233, // 113: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
+	153, // 114: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
+	234, // 115: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
+	231, // 116: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
+	233, // 117: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
+	233, // 118: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
+	234, // 119: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
+	234, // 120: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
+	163, // 121: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
+	164, // 122: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
+	165, // 123: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
+	6,   // 124: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
+	163, // 125: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
+	164, // 126: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
+	165, // 127: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
+	7,   // 128: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
+	150, // 129: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	174, // 130: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	149, // 131: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	149, // 132: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	232, // 133: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	177, // 134: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	178, // 135: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	178, // 136: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	149, // 137: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	234, // 138: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	234, // 139: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	181, // 140: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	234, // 141: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	234, // 142: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	183, // 143: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	182, // 144: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	182, // 145: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	182, // 146: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
+	182, // 147: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
+	182, // 148: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	234, // 149: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	234, // 150: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	233, // 151: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	192, // 152: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	192, // 153: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	234, // 154: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	207, // 155: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	216, // 156: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	234, // 157: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	151, // 158: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
+	34,  // 159: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	41,  // 160: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	43,  // 161: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	45,  // 162: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	48,  // 163: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	50,  // 164: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	52,  // 165: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	15,  // 166: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	17,  // 167: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	18,  // 168: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	21,  // 169: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	23,  // 170: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	25,  // 171: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	27,  // 172: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	29,  // 173: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	32,  // 174: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	9,   // 175: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	11,  // 176: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	13,  // 177: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	56,  // 178: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	58,  // 179: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	66,  // 180: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	68,  // 181: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	70,  // 182: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	72,  // 183: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	60,  // 184: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	62,  // 185: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	62,  // 186: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	64,  // 187: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	75,  // 188: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	77,  // 189: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	79,  // 190: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	81,  // 191: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	83,  // 192: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	86,  // 193: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	95,  // 194: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	97,  // 195: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	99,  // 196: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	101, // 197: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	103, // 198: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	105, // 199: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	107, // 200: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	90,  // 201: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	92,  // 202: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	109, // 203: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	112, // 204: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	115, // 205: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	141, // 206: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	143, // 207: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	147, // 208: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	144, // 209: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	129, // 210: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	131, // 211: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	133, // 212: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	117, // 213: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	121, // 214: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	125, // 215: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	135, // 216: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	137, // 217: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	155, // 218: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	157, // 219: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	170, // 220: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	172, // 221: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	179, // 222: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	175, // 223: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	161, // 224: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
+	166, // 225: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
+	168, // 226: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
+	184, // 227: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	186, // 228: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
+	188, // 229: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	190, // 230: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	193, // 231: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	195, // 232: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	197, // 233: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	199, // 234: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	201, // 235: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	203, // 236: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	203, // 237: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	203, // 238: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	203, // 239: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	209, // 240: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	210, // 241: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	203, // 242: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	212, // 243: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	214, // 244: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	203, // 245: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	217, // 246: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	217, // 247: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	35,  // 248: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	42,  // 249: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	44,  // 250: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	46,  // 251: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	49,  // 252: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	51,  // 253: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	53,  // 254: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	16,  // 255: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	20,  // 256: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	19,  // 257: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	22,  // 258: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	24,  // 259: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	26,  // 260: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	28,  // 261: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	30,  // 262: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	33,  // 263: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	10,  // 264: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	12,  // 265: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	14,  // 266: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	57,  // 267: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	59,  // 268: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	67,  // 269: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	69,  // 270: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	71,  // 271: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	73,  // 272: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	61,  // 273: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	63,  // 274: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	63,  // 275: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	65,  // 276: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	76,  // 277: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	78,  // 278: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	80,  // 279: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	82,  // 280: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	84,  // 281: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	87,  // 282: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	96,  // 283: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	98,  // 284: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	100, // 285: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	102, // 286: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	104, // 287: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	106, // 288: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	108, // 289: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	91,  // 290: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	93,  // 291: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	110, // 292: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	113, // 293: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	116, // 294: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	142, // 295: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	146, // 296: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	148, // 297: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	145, // 298: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	130, // 299: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	132, // 300: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	134, // 301: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	118, // 302: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	122, // 303: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	126, // 304: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	136, // 305: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	138, // 306: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	156, // 307: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	158, // 308: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	171, // 309: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	173, // 310: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	180, // 311: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	176, // 312: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	162, // 313: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
+	167, // 314: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
+	169, // 315: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
+	185, // 316: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	187, // 317: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
+	189, // 318: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	191, // 319: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	194, // 320: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	196, // 321: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	198, // 322: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	200, // 323: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	202, // 324: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	206, // 325: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	208, // 326: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	204, // 327: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	205, // 328: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	204, // 329: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	204, // 330: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	211, // 331: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	213, // 332: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	215, // 333: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	218, // 334: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	205, // 335: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	204, // 336: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	248, // [248:337] is the sub-list for method output_type
+	159, // [159:248] is the sub-list for method input_type
+	159, // [159:159] is the sub-list for extension type_name
+	159, // [159:159] is the sub-list for extension extendee
+	0,   // [0:159] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }

@@ -232,6 +232,9 @@ func (f *TaskFollower) newJob(t *queuestate.Active) (*job, error) {
 	layout, _ := s.Request.Layout(len(t.Nodes))
 	l.Name, l.Timeout = cmp.Or(s.Name, l.Name), s.Request.Time // an update may have changed them
 	l.Limits = jobstate.Limits{MilliCPUs: int64(t.Each.CPUs), Memory: layout.Each.Memory, Urgent: s.Promise != nil, Bind: !l.Batch.Interactive}
+	if split := s.Request.Split; split != nil && len(t.Shares) > 0 {
+		l.Limits.MilliCPUs, l.Limits.Memory = int64(t.Shares[0].CPUs), cmp.Or(split.Memory*int64(t.Shares[0].Count), s.Request.Each.Memory)
+	}
 	l.Wants = cmp.Or(l.Wants, &jobstate.Demand{Labels: s.Request.Labels, NotOn: s.Request.NotOn, Memory: uint64(l.Limits.Memory)})
 	switch {
 	case l.Batch.Interactive:
@@ -256,11 +259,14 @@ func (f *TaskFollower) newJob(t *queuestate.Active) (*job, error) {
 func (f *TaskFollower) describe(t *queuestate.Active, s *queuestate.Submission, l *proto.Launch) *batch.Task {
 	b := l.Batch
 	d := &batch.Task{Job: uint64(t.Job), Name: cmp.Or(l.Name, filepath.Base(string(l.Program.Argv[0]))), User: cmp.Or(l.As.Name, fmt.Sprint(l.As.Here.UID)),
-		Hosts: []string{f.src.Host(f.m.cfg.Self)}, CPUs: int64(max((t.Each.CPUs+queuestate.CPU-1)/queuestate.CPU, 1)), Memory: l.Limits.Memory,
+		Hosts: []string{f.src.Host(f.m.cfg.Self)}, CPUs: int64(max((t.On(f.m.cfg.Self).CPUs+queuestate.CPU-1)/queuestate.CPU, 1)), Memory: l.Limits.Memory,
 		GPUs: t.GPUs, HasGPUs: f.src.HasGPUs(), Starts: max(t.Starts, 1),
 		Input: string(b.Input), Output: [2]string{string(b.Output[0]), string(b.Output[1])}, Append: b.Append, Slurm: b.Slurm, PBS: b.PBS}
 	layout, _ := s.Request.Layout(len(t.Nodes))
 	d.Layout, d.Partition, d.Reservation = layout.Env, t.Partition, s.Request.Reservation
+	for _, h := range t.Shares {
+		d.NodeTasks, d.NodeCPUs = append(d.NodeTasks, int64(h.Count)), append(d.NodeCPUs, int64((h.CPUs+queuestate.CPU-1)/queuestate.CPU))
+	}
 	for _, r := range s.Request.Licenses {
 		d.Licenses = append(d.Licenses, fmt.Sprintf("%s:%d", r.Name, r.Count))
 	}

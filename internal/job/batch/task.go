@@ -32,6 +32,9 @@ type Task struct {
 	HasGPUs bool       // the first node has some, whether or not the task does
 	Starts  uint32     // including this one
 
+	// If the nodes differ, these have an entry for each, and CPUs and Memory are those of the first.
+	NodeTasks, NodeCPUs []int64
+
 	Partition, Reservation string   // may be empty
 	Licenses               []string // NAME:COUNT
 	Layout                 []string // KEY=value: the variables that depend on the number of its nodes
@@ -78,7 +81,9 @@ func (t *Task) variables() []variable {
 		gpus[i] = strings.ReplaceAll(strings.Trim(fmt.Sprint(units), "[]"), " ", ",")
 	}
 	array, gang, cpusPerNode := a.ID != 0, len(t.Hosts) > 1, fmt.Sprint(t.CPUs)
-	if gang {
+	if len(t.NodeCPUs) > 0 {
+		cpusPerNode = repeats(t.NodeCPUs)
+	} else if gang {
 		cpusPerNode += fmt.Sprintf("(x%d)", len(t.Hosts))
 	}
 	vars := []variable{
@@ -127,6 +132,9 @@ func (t *Task) variables() []variable {
 	if t.Partition != "" {
 		vars = append(vars, variable{"SLURM_JOB_PARTITION", t.Slurm, t.Partition}, variable{"PBS_QUEUE", t.PBS, t.Partition})
 	}
+	if t.Slurm && len(t.NodeTasks) > 0 {
+		vars = append(vars, variable{"SLURM_TASKS_PER_NODE", true, repeats(t.NodeTasks)})
+	}
 	for _, entry := range t.Layout {
 		name, value, _ := strings.Cut(entry, "=")
 		if !slices.ContainsFunc(vars, func(v variable) bool { return v.name == name }) {
@@ -137,6 +145,22 @@ func (t *Task) variables() []variable {
 		vars = append(vars, variable{"CUDA_VISIBLE_DEVICES", true, gpus[0]})
 	}
 	return vars
+}
+
+// repeats returns numbers in Slurm's form, such as 3(x2),1.
+func repeats(numbers []int64) string {
+	var words []string
+	for len(numbers) > 0 {
+		n, word := 1, fmt.Sprint(numbers[0])
+		for n < len(numbers) && numbers[n] == numbers[0] {
+			n++
+		}
+		if n > 1 {
+			word += fmt.Sprintf("(x%d)", n)
+		}
+		words, numbers = append(words, word), numbers[n:]
+	}
+	return strings.Join(words, ",")
 }
 
 // Environment returns the submitter's environment with the task's variables. It removes those that do not apply,

@@ -34,6 +34,9 @@ func (s *Server) request(req *api.SubmitRequest) (r queuestate.Request, err erro
 			r.Layouts = append(r.Layouts, queuestate.Layout{Nodes: l.Nodes, Each: amountOf(l.Each), Env: l.Env})
 		}
 	}
+	if req.SplitTasks > 0 && !r.Checkpoints && req.Deadline == nil {
+		r.Split = &queuestate.Split{Count: req.SplitTasks, Nodes: req.SplitNodes, CPUs: queuestate.CPUs(req.SplitEach.GetMilliCpus()), Memory: req.SplitEach.GetMemoryBytes()}
+	}
 	if r.On, err = s.resolve(req.On); err != nil {
 		return r, err
 	}

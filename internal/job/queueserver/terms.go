@@ -37,7 +37,7 @@ func (s *Server) applySite(ctx context.Context, sub *queuestate.Submission, req 
 	if current, err := v.SiteRules(); err != nil {
 		return err
 	} else if !current {
-		q.Layouts = nil // the first one is as good as it was for the older release
+		q.Layouts, q.Split = nil, nil // the first one is as good as it was for the older release
 	}
 	if q.Partitions, err = choosePartitions(&site, req.Tags[partitionTag], caller); err != nil {
 		return err

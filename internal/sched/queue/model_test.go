@@ -252,6 +252,15 @@ func (c *cluster) place(start qs.Start) {
 	if p := c.Site.Partition(start.Partition); p != nil && (p.Down || slices.ContainsFunc(start.Nodes, func(n ids.Node) bool { return !p.Has(n) })) {
 		c.t.Fatalf("start %+v in %+v", start, p)
 	}
+	if len(start.Shares) > 0 {
+		split, count := s.Request.Split, uint32(0)
+		allowed, layout.Each = len(start.Shares) == len(start.Nodes), amount{}
+		for _, h := range start.Shares {
+			count += h.Count
+			allowed = allowed && h.CPUs == split.CPUs*qs.CPUs(h.Count) && h.Memory >= split.Memory*int64(h.Count)
+		}
+		allowed = allowed && count == split.Count
+	}
 	if len(a.Nodes) > 0 || s.Held || !allowed || !fits(layout.Each, amount{}, start.Each) ||
 		slices.ContainsFunc(start.Nodes, func(n ids.Node) bool { return c.Nodes[n].Status != Up }) {
 		c.t.Fatalf("start %+v for %+v", start, s)
@@ -262,7 +271,7 @@ func (c *cluster) place(start qs.Start) {
 		}
 	}
 	a.Nodes, a.Each, a.GPUs, a.Changed, a.Record.State = start.Nodes, start.Each, start.GPUs, c.Now, jobstate.Running
-	a.Starts, a.Partition = a.Starts+1, start.Partition
+	a.Starts, a.Partition, a.Shares = a.Starts+1, start.Partition, start.Shares
 }
 
 // checkRoom adds up the allocations by itself, so that it does not share a mistake with the scheduler.
@@ -276,6 +285,9 @@ func (c *cluster) checkRoom() {
 				used.CPUs, used.Memory = used.CPUs+a.Each.CPUs, used.Memory+a.Each.Memory
 			}
 			if i := slices.Index(a.Nodes, n.Node); i >= 0 {
+				if len(a.Shares) > 0 {
+					a.Each = qs.Amount{CPUs: a.Shares[i].CPUs, Memory: a.Shares[i].Memory}
+				}
 				if used.Memory += a.Each.Memory; a.Want != qs.Suspend && !c.frozen[a.Job] {
 					used.CPUs += a.Each.CPUs
 				}

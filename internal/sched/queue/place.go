@@ -31,7 +31,7 @@ func (r *round) startInFreeRoom(c *candidate) bool {
 	}
 	var fit []*node
 	for _, n := range nodes {
-		if n.hasRoom(c) && !n.resumesFirst(c) && r.backfills(c, n) && r.calendarAllows(c, n, r.now) && r.measuredFits(c, n, 0) {
+		if r.fitsNow(c, n) {
 			fit = append(fit, n)
 		}
 	}
@@ -40,6 +40,10 @@ func (r *round) startInFreeRoom(c *candidate) bool {
 	}
 	r.start(c, fit)
 	return true
+}
+
+func (r *round) fitsNow(c *candidate, n *node) bool {
+	return n.hasRoom(c) && !n.resumesFirst(c) && r.backfills(c, n) && r.calendarAllows(c, n, r.now) && r.measuredFits(c, n, 0)
 }
 
 // hasRoom reports whether the candidate fits now, and still does once the evictions are over and their heirs have started.
@@ -108,9 +112,6 @@ func (r *round) start(c *candidate, fit []*node) {
 		}
 	}
 	s := queuestate.Start{Job: c.job(), Nodes: idsOf(nodes), Each: c.need(nodes[0]), Receipt: receipt}
-	if p := c.sub.Request.Partitions; len(p) > 0 {
-		s.Partition = p[0]
-	}
 	gpus := count(s.Each, queuestate.GPU)
 	for _, n := range nodes {
 		need := c.need(n)
@@ -121,12 +122,20 @@ func (r *round) start(c *candidate, fit []*node) {
 		r.enterCalendar(c, n)
 		r.enterReservation(c, n)
 	}
+	r.addStart(c, s)
+}
+
+// addStart adds the start of the candidate's next task to the decision and to the accounts.
+func (r *round) addStart(c *candidate, s queuestate.Start) {
+	if p := c.sub.Request.Partitions; len(p) > 0 {
+		s.Partition = p[0]
+	}
 	r.plan.Decision.Starts = append(r.plan.Decision.Starts, s)
-	r.bytes += entryBytes + len(receipt) + len(s.Partition) + len(nodes)*(1+int(gpus))*numberBytes
+	r.bytes += entryBytes + len(s.Receipt) + len(s.Partition) + len(s.Nodes)*(1+int(count(s.Each, queuestate.GPU)))*numberBytes + len(s.Shares)*3*numberBytes
 	for _, res := range s.Each.Resources {
 		r.bytes += len(res.Name) + numberBytes
 	}
-	t := &task{Task: queuestate.Task{Job: s.Job, Nodes: s.Nodes, Each: s.Each, GPUs: s.GPUs, Changed: r.now}, sub: c.sub, user: c.user}
+	t := &task{Task: queuestate.Task{Job: s.Job, Nodes: s.Nodes, Each: s.Each, Shares: s.Shares, GPUs: s.GPUs, Changed: r.now}, sub: c.sub, user: c.user}
 	if r.occupy(t); c.sub.Promise == nil {
 		r.holdPlaced(t)
 	}

@@ -42,6 +42,9 @@ func submitAny(c *cluster, rng *rand.Rand, earlier []ids.Job) (ids.Job, error) {
 			options = append(options, o)
 		}
 	}
+	if rng.IntN(8) == 0 {
+		options = []option{split(3+rng.Uint32N(3), rng.Int64N(2)*gib)}
+	}
 	return c.try(1+rng.Uint32N(3), work, options...)
 }
 

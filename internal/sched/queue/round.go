@@ -222,7 +222,7 @@ func (r *round) occupy(t *task) {
 		case t.Want == queuestate.Move:
 			r.transfer(t, n)
 		case t.Ran == 0 && t.Changed > r.sampled(n):
-			n.unseen = plus(n.unseen, t.Each)
+			n.unseen = plus(n.unseen, t.On(n.id))
 		}
 	}
 	if t.Want != queuestate.Suspend && t.Want != queuestate.Evict {
@@ -237,7 +237,7 @@ func (t *task) charge(sign int64) {
 }
 
 // on returns what the task takes on one of its nodes while it runs.
-func (t *task) on(n *node) amount { return allocation(t.Each, t.sub, n.capacity) }
+func (t *task) on(n *node) amount { return allocation(t.On(n.id), t.sub, n.capacity) }
 
 // held returns what the task takes on one of its nodes now.
 func (t *task) held(n *node) amount {
@@ -278,7 +278,7 @@ func Allocated(q *queuestate.Queue) map[ids.Node]queuestate.Amount {
 	for i := range q.Tasks {
 		t := &q.Tasks[i]
 		for _, n := range t.Nodes {
-			a := allocation(t.Each, submission(q, t.Submission), capacities[n])
+			a := allocation(t.On(n), submission(q, t.Submission), capacities[n])
 			if frozen(&t.Task) {
 				a = restOf(a)
 			}

@@ -99,6 +99,7 @@ func alike(a, b *candidate) bool {
 		p.Time == q.Time && p.Priority == q.Priority && p.Processor == q.Processor && p.Preemptible == q.Preemptible &&
 		p.Checkpoints == q.Checkpoints && slices.Equal(p.Each.Resources, q.Each.Resources) && slices.Equal(p.Labels, q.Labels) &&
 		slices.Equal(p.On, q.On) && slices.Equal(p.NotOn, q.NotOn) && p.Interactive == q.Interactive && p.Reservation == q.Reservation &&
+		(p.Split == q.Split || p.Split != nil && q.Split != nil && *p.Split == *q.Split) &&
 		slices.Equal(p.Partitions, q.Partitions) && slices.Equal(p.Licenses, q.Licenses) && slices.EqualFunc(p.Layouts, q.Layouts, sameLayout)
 }
 

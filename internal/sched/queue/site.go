@@ -81,6 +81,9 @@ func (r *round) asPlaced(s *queuestate.Submission, t *queuestate.Task) *queuesta
 		}
 	}
 	l, _ := s.Request.Layout(len(t.Nodes))
+	if len(t.Shares) > 0 { // no layout may have that many nodes
+		l.Nodes = uint32(len(t.Nodes))
+	}
 	if s = inForm(s, l, partitions); s.Request.Reservation != "" && r.outOfReservation(&s.Request, true) != nil {
 		free := *s
 		free.Request.Reservation = ""
@@ -173,7 +176,7 @@ func (r *round) outOfReservation(q *queuestate.Request, now bool) obstacle {
 func (r *round) shape(c *candidate) (first obstacle) {
 	whole := c.sub
 	q := &whole.Request
-	if len(q.Layouts) == 0 && len(q.Partitions) <= 1 {
+	if len(q.Layouts) == 0 && len(q.Partitions) <= 1 && q.Split == nil {
 		return r.hinders(whole, true)
 	}
 	var best *queuestate.Submission
@@ -213,7 +216,7 @@ func (r *round) startInAnyForm(c *candidate) bool {
 			return true
 		}
 	}
-	return false
+	return r.startUnevenly(c)
 }
 
 func licenses(s *queuestate.Submission) amount { return amount{Resources: s.Request.Licenses} }

@@ -70,6 +70,55 @@ func TestSchedulerChoosesTheLayout(t *testing.T) {
 	c.runsOn(c.submit(alice, hour, cpus(8), spread(2, 4)), 1, 2)
 }
 
+// split is sbatch -n, with up to three nodes.
+func split(count uint32, memory int64) option {
+	return func(s *qs.Submission) {
+		q := &s.Request
+		q.Split, q.Nodes, q.Layouts = &qs.Split{Count: count, CPUs: qs.CPU, Memory: memory, Nodes: 3}, 1, nil
+		each := func(k uint32) qs.Amount { return qs.Amount{CPUs: qs.CPU * qs.CPUs(k), Memory: memory * int64(k)} }
+		q.Each = each(count)
+		for n := uint32(2); n <= 3; n++ {
+			q.Layouts = append(q.Layouts, qs.Layout{Nodes: n, Each: each((count + n - 1) / n)})
+		}
+	}
+}
+
+func TestTasksSpreadUnevenly(t *testing.T) {
+	c := newCluster(t, size(4, 8*gib, 0), size(4, 8*gib, 0))
+	c.submit(bob, hour, cpus(3), on(1))
+	c.submit(bob, hour, cpus(1), on(2))
+	c.settle()
+	c.Quotas = map[uint32]Quota{alice: {Limit: qs.Holding{Amount: size(4, 4*gib, 0)}}}
+	c.runsOn(c.submit(bob, hour, split(4, 3*gib), priority(-1))) // n2 has the memory for only two
+	job := c.submit(alice, hour, split(4, gib))
+	c.runsOn(job, 1, 2)
+	want := []qs.Share{{Count: 1, CPUs: qs.CPU, Memory: gib}, {Count: 3, CPUs: 3 * qs.CPU, Memory: 3 * gib}}
+	if a, used := c.task(job), Allocated(&c.Queue); !slices.Equal(a.Shares, want) || a.Each.CPUs != 2*qs.CPU || used[1].CPUs != 4*qs.CPU || used[2].CPUs != 4*qs.CPU {
+		t.Errorf("%+v; allocated: %+v", a.Task, used)
+	}
+	c.runsOn(c.submit(bob, hour))
+
+	// It has only one layout, because a third node would need as much.
+	c = equal(t, 3, 2)
+	c.submit(bob, hour, on(1))
+	c.submit(bob, hour, on(3))
+	c.settle()
+	c.runsOn(c.submit(bob, hour, split(4, 0), gang(2), cpus(2), func(s *qs.Submission) { s.Request.Layouts = nil }), 1, 2, 3)
+}
+
+// No layout has as many nodes as the job gets.
+func TestUnevenGangIsNotPromisedAway(t *testing.T) {
+	c := equal(t, 3, 4)
+	for node, used := range []int{2, 3, 3} {
+		c.submit(bob, hour, cpus(used), on(ids.Node(node+1)))
+	}
+	c.settle()
+	c.runsOn(c.submit(bob, hour, split(4, 0), func(s *qs.Submission) { s.Request.Layouts = s.Request.Layouts[:1] }), 1, 2, 3)
+	if _, err := c.try(alice, sec, cpus(4), limit(10*sec), deadline(c.Now+600*sec)); err == nil {
+		t.Error("a deadline relies on the gang's CPUs")
+	}
+}
+
 func TestAnotherLayoutKeepsToTheUsersLimit(t *testing.T) {
 	c := equal(t, 2, 4)
 	c.Quotas = map[uint32]Quota{alice: {Limit: qs.Holding{Amount: size(3, 0, 0)}}}

@@ -25,6 +25,11 @@ type Allocation struct {
 	cpus   int        // on each node
 	memory int64      // bytes on each node; 0: no limit
 	gpus   [][]string // for each node
+
+	// If the nodes differ, cpus and memory are those of the largest.
+
+	nodeCPUs     []int
+	memoryPerCPU int64 // 0: each node has the same memory
 }
 
 // Current returns the allocation that the environment describes, or nil outside a queued job.
@@ -50,6 +55,9 @@ func Current() (*Allocation, error) {
 	}
 	if a.memory, err = slurmopt.ParseMemory(cmp.Or(os.Getenv("SLURM_MEM_PER_NODE"), "0")); err != nil {
 		return nil, fmt.Errorf("SLURM_MEM_PER_NODE %w", err)
+	}
+	if slurm {
+		a.readUneven()
 	}
 	a.own = max(a.find(os.Getenv(nodeVariable)), 0)
 	a.gpus = make([][]string, len(a.Hosts))
@@ -130,6 +138,9 @@ func Session(job uint64, host string, terminal bool, command []string) ([]string
 
 // remote returns the command line that runs a command on another node of the allocation, within limits.
 func (a *Allocation) remote(node, cpus int, memory int64, terminal bool, command []string) ([]string, error) {
+	if has := a.on(node); has.memory > 0 { // a part's size is set before its node
+		memory = min(memory, has.memory)
+	}
 	flags := []string{"--limit", "--cpus", strconv.Itoa(cpus)}
 	if memory > 0 {
 		flags = append(flags, "--mem", strconv.FormatInt(memory, 10))
@@ -156,5 +167,6 @@ func Shell(host, script string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return a.remote(nodes[0], a.cpus, a.memory, false, command)
+	has := a.on(nodes[0])
+	return a.remote(nodes[0], has.cpus, has.memory, false, command)
 }

@@ -1,6 +1,6 @@
 // Package step runs tasks on the nodes of a queued job, for srun and for MPI launchers.
 //
-// An allocation is the nodes of a job, with the same CPUs and memory on each. A step is a set of tasks that start
+// An allocation is the nodes of a job, with their CPUs and memory. A step is a set of tasks that start
 // together. A part is the tasks of a step on one node. The part on the caller's node consists of child processes, so the
 // job's limits cover it. Every other part is one attached job with limits of its own, which ends when srun does.
 //

@@ -107,6 +107,9 @@ func rankPart() (*part, []string, error) {
 		}
 	}
 	p.GPUs, p.First, p.Tasks = p.NodeGPUs[p.Host], rank-local, local+1
+	if a, _ := Current(); a != nil {
+		p.Env = append(p.Env, a.nodeVariables(max(a.find(p.Host), 0))...)
+	}
 	if local < 0 || p.Node < 0 || !p.valid() {
 		return nil, nil, fmt.Errorf("mpirun has placed task %d on %s, where the step has no room for it", rank, p.Host)
 	}

@@ -95,7 +95,7 @@ func (a *Allocation) addParts(g *group, s *shape, places []placement, parts []*p
 	for i := 0; i < len(parts) && err == nil; i++ {
 		p, node, size := parts[i], places[i].node, s.parts[i]
 		if p.Meeting = meeting; !exact {
-			size.cpus = a.cpus
+			size.cpus = a.on(node).cpus
 		}
 		if node == a.own {
 			err = g.addTasks(p, 0, command)
@@ -146,7 +146,7 @@ func (a *Allocation) parts(s *shape, places []placement, o Options, step int) []
 	parts, first := make([]*part, len(places)), 0
 	for i, p := range places {
 		parts[i] = &part{Options: o, Job: a.Job, Step: step, Host: hosts[i], Node: i, First: first, Tasks: s.parts[i].tasks,
-			Total: s.tasks, GPUsPerTask: s.gpusPerTask, TasksPerGPU: s.tasksPerGPU, Env: shared}
+			Total: s.tasks, GPUsPerTask: s.gpusPerTask, TasksPerGPU: s.tasksPerGPU, Env: slices.Concat(shared, a.nodeVariables(p.node))}
 		for _, gpu := range p.gpus {
 			parts[i].GPUs = append(parts[i].GPUs, a.gpus[p.node][gpu])
 		}

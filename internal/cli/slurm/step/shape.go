@@ -31,7 +31,7 @@ type Request struct {
 
 // shape is a request that is known to fit the allocation when that is idle.
 type shape struct {
-	parts             []size // the larger ones first
+	parts             []size // in the order of their nodes
 	required, allowed []int  // nodes
 	tasks             int
 	cpusPerTask       int
@@ -122,6 +122,10 @@ func (a *Allocation) shape(r Request) (s shape, err error) {
 		return s, fmt.Errorf("%d GPUs cannot be divided evenly among %d nodes", r.GPUs, nodes)
 	}
 	s.cpusPerTask, s.gpusPerTask, s.tasksPerGPU = r.CPUsPerTask, r.GPUsPerTask, r.TasksPerGPU
+	if a.nodeCPUs != nil {
+		err = a.divideUnevenly(&s, &r, nodes)
+		return s, err
+	}
 	for i := range nodes {
 		part, err := a.size(&r, (s.tasks+nodes-1-i)/nodes, nodes)
 		if err != nil {

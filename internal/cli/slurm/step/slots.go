@@ -2,6 +2,7 @@ package step
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -50,8 +51,8 @@ func (a *Allocation) board() (*board, error) {
 	}
 	all := unsafe.Slice((*slot)(unsafe.Pointer(&memory[0])), words)
 	b, rest := &board{steps: &all[0], head: &all[1]}, all[2:]
-	for _, gpus := range a.gpus {
-		b.cpus, b.gpus = append(b.cpus, rest[:a.cpus]), append(b.gpus, rest[a.cpus:][:len(gpus)])
+	for node, gpus := range a.gpus {
+		b.cpus, b.gpus = append(b.cpus, rest[:a.on(node).cpus]), append(b.gpus, rest[a.cpus:][:len(gpus)])
 		rest = rest[a.cpus+len(gpus):]
 	}
 	return b, nil
@@ -90,7 +91,7 @@ type placement struct {
 // choose places the parts on the nodes with the most free CPUs. With overlap, it regards all slots as free.
 func (b *board) choose(s *shape, overlap bool) ([]placement, bool) {
 	var open []placement
-	live, smallest := liveness{}, s.parts[len(s.parts)-1]
+	live, smallest := liveness{}, slices.MinFunc(s.parts, func(a, b size) int { return cmp.Or(a.cpus-b.cpus, a.gpus-b.gpus) })
 	for _, node := range s.allowed {
 		cpus, gpus := b.cpus[node], b.gpus[node]
 		if overlap {
