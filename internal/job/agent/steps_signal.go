@@ -97,7 +97,11 @@ func (j *job) selected(r *proto.SignalReq) (pids []int, parts []*part, err error
 	case proto.ToTasks: // before there are any, the first process keeps the signal for them
 		return all[min(max(len(all)-1, 0), 1):], nil, nil
 	case proto.ToRanks:
-		return ranks(all), nil, nil
+		ends := slices.Contains([]unix.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM}, unix.Signal(r.Signal))
+		if pids = ranks(all); len(pids) == 0 && ends && r.Grace == 0 { // no KILL follows, so mpirun's daemon must get it instead
+			return nil, nil, errs.E(errs.NotFound, "", "", "job %d has no tasks", j.l.Job)
+		}
+		return pids, nil, nil
 	case proto.ToAll:
 		pids = t.withoutSteps(all, r.Signal == int(unix.SIGKILL) || r.Signal == int(unix.SIGCONT))
 	case proto.ToStep:

@@ -232,6 +232,14 @@ func TestReusedPIDsGetNoSignal(t *testing.T) {
 	}
 }
 
+// mpirun has not started the tasks of a part yet. After NotFound, the job's node signals the part's front end.
+func TestSignalBeforeTheRanksIsNotLost(t *testing.T) {
+	j := newQueuedTask(t, idleScript).start()
+	if err := j.signalSome(proto.SignalReq{Signal: int(syscall.SIGTERM), Target: proto.ToRanks}); !errs.Has(err, errs.NotFound) {
+		t.Error(err)
+	}
+}
+
 // Without Slurm's variables there are no steps, so the commands of a script get the warning.
 func TestWarningWithoutSteps(t *testing.T) {
 	q := newQueuedTask(t, `sh -c 'trap "echo warned >heard; exit" USR2; : >up; while :; do sleep 0.02; done'; true`)
