@@ -300,6 +300,9 @@ func (d *Dump) takeMemory(ctx context.Context, lazy bool) error {
 	if !postcopy.Readable(d.holds.Here) {
 		return errs.E(errs.Busy, "", "", "it has just made some of its memory unreadable; try again")
 	}
+	if limit := d.j.Record().Local.Limits.Memory; lazy && limit > 0 && len(d.holds.Here) > 1 && copiesExceed(postcopy.Measure(d.holds.Here), limit) {
+		return errs.E(errs.Busy, "", "", "it has just forked, and would exceed its memory limit after a post-copy move; try again")
+	}
 	layout, err := postcopy.NewLayout(d.images, d.holds.PIDs)
 	if err != nil {
 		return err

@@ -35,9 +35,14 @@ func measure(holds *inspect.Survey) memory {
 // forked reports whether its processes share so much that the images hold those pages once.
 func (m memory) forked() bool { return m.readable && m.Copies >= max(lazyFrom, m.Own/4) }
 
-// fewCopies is how many bytes a post-copy move may add to a job with a memory limit. The limit of a restored job is
+// fewCopies is how many bytes a post-copy move may add to a job near its memory limit. The limit of a restored job is
 // higher by more than that.
 const fewCopies = 4 << 20
+
+// copiesExceed reports whether a post-copy move would take a job beyond a limit, which is 0 if it has none.
+func copiesExceed(u postcopy.Usage, limit int64) bool {
+	return limit > 0 && u.Copies > 0 && u.Own+u.Copies > limit
+}
 
 // images returns how much its complete images take at least.
 func (m memory) images() int64 {

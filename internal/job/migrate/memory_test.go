@@ -41,6 +41,7 @@ func TestChooseMethod(t *testing.T) {
 		"few copies":                   {"", Lazy, of(500, 1, true)},
 		"copies would use up its room": {"", Straight, of(500, 50, true)},
 		"they fit, lazy on request":    {Lazy, Lazy, of(500, 50, true)},
+		"far from it":                  {"", Lazy, of(300, 50, true)},
 		"they exceed it":               {Lazy, Straight, of(500, 101, true)},
 	} {
 		if got, why := choose(c.asked, c.memory, 1000*mib, 600*mib, true); got != c.want {

@@ -203,9 +203,9 @@ func choose(asked Method, m memory, free, limit int64, can bool) (Method, string
 	switch lazy := asked == Lazy || asked == "" && m.sum >= lazyFrom; {
 	case lazy && !m.readable:
 		return Straight, "it has protected pages, which this kernel lets only CRIU read"
-	case lazy && limit > 0 && m.Copies > 0 && m.Own+m.Copies > limit:
+	case lazy && copiesExceed(m.Usage, limit):
 		return Straight, "its processes share memory through fork, and would exceed its memory limit after a post-copy move"
-	case lazy && asked == "" && (m.forked() && m.Own <= free || limit > 0 && m.Copies > fewCopies && m.images() <= free):
+	case lazy && asked == "" && (m.forked() && m.Own <= free || m.Copies > fewCopies && copiesExceed(m.Usage, limit/4*3) && m.images() <= free):
 		return Straight, fmt.Sprintf("its processes share memory through fork, and would need %d MiB more after a post-copy move", m.Copies>>20)
 	case lazy && !can:
 		return Straight, "the destination's kernel does not support post-copy"
