@@ -80,6 +80,9 @@ func (j *job) confine(spec *driver.Spec, node *gpu.Node, own []uint32) error {
 		root.Mounts.Driver, files.User = files, spec.User
 		gpu.Setenv(&spec.Program, env...)
 	}
+	if err := node.Ignored(); err != nil && len(own) > 0 {
+		j.m.cfg.Log.Warn("ignoring a CDI specification", "job", j.l.Job, "err", err)
+	}
 	task, ok := j.task.(driver.Confinable)
 	if !ok || !node.Known() {
 		return nil

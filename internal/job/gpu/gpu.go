@@ -57,6 +57,10 @@ func Find(root string) *Node {
 		}
 		n.files = append(n.files, files)
 	}
+	if len(n.files) < len(n.detected) {
+		n.broken = errors.Join(n.broken, fmt.Errorf("%s is outdated: it has %d of the driver's %d GPUs", n.specs.GetDevice(n.name(0)).GetSpec().GetPath(), len(n.files), len(n.detected)))
+		n.files, n.kind = n.detected, ""
+	}
 	return n
 }
 
@@ -89,23 +93,28 @@ func detect(root string) (gpus [][]string) {
 // Known reports whether the node knows the devices of its GPUs. Otherwise they are only a count.
 func (n *Node) Known() bool { return len(n.files) > 0 }
 
+// Ignored says why specifications were ignored, or returns nil.
+func (n *Node) Ignored() error { return n.broken }
+
 // Others returns the devices that a job with the given GPUs must not open. Those that GPUs share, such as /dev/kfd,
 // are among them only if it has none.
 func (n *Node) Others(own []uint32) (others []devfilter.Device, _ error) {
-	if len(own) > 0 && !n.Known() {
-		return nil, n.broken
+	if !n.Known() {
+		return nil, nil
 	}
 	allowed := map[devfilter.Device]bool{}
 	for _, number := range own {
 		if int(number) >= len(n.files) {
 			return nil, fmt.Errorf("it has devices for %d GPUs, and none for GPU %d; correct its setting resources or its CDI specification", len(n.files), number)
 		}
-		for _, path := range n.files[number] {
-			d, err := devfilter.Of(path)
-			if err != nil {
-				return nil, fmt.Errorf("GPU %d: %w", number, err)
+		had := len(allowed)
+		for _, path := range n.files[number] { // the files for graphics may have other names since the last boot
+			if d, err := devfilter.Of(path); err == nil {
+				allowed[d] = true
 			}
-			allowed[d] = true
+		}
+		if len(allowed) == had {
+			return nil, fmt.Errorf("GPU %d has no device of its own among %q; generate the CDI specification again", number, n.files[number])
 		}
 	}
 	for _, path := range slices.Concat(slices.Concat(n.files...), slices.Concat(n.detected...)) {

@@ -108,9 +108,10 @@ func TestOthers(t *testing.T) {
 		{"a shared device, none", []files{amd}, nil, "[{1 5} {1 9} {1 7}] <nil>"},
 		{"two makers", []files{amd, nvidia}, []uint32{0}, "[{1 7} {1 8}] <nil>"},
 		{"another maker's beside the driver", []files{amd, driver}, []uint32{0}, "[{1 7} {1 9}] <nil>"},
-		{"a device is gone", []files{{"etc/cdi/a.json": strings.Replace(amdSpec, "/dev/full", "/dev/gone", 1)}}, []uint32{1}, "GPU 1: stat /dev/gone"},
-		{"broken", []files{broken}, []uint32{0}, "bad.json"},
-		{"broken, none", []files{broken}, nil, "[] <nil>"},
+		{"a file is gone", []files{{"etc/cdi/a.yaml": strings.Replace(nvidiaSpec, "/dev/random", "/dev/gone", 1)}}, []uint32{1}, "[{1 5}] <nil>"},
+		{"a GPU is gone", []files{{"etc/cdi/a.yaml": strings.Replace(nvidiaSpec, "/dev/zero", "/dev/gone", 1)}}, []uint32{0}, "GPU 0 has no device"},
+		{"a GPU was added", []files{driver, {"etc/cdi/a.yaml": strings.Replace(nvidiaSpec, `"1"`, "other", 1)}}, []uint32{1}, "[{1 5}] <nil>"},
+		{"broken", []files{broken}, []uint32{0}, "[] <nil>"},
 		{"broken beside a good one", []files{broken, nvidia}, []uint32{1}, "[{1 5}] <nil>"},
 	} {
 		if got := fmt.Sprintln(machine(t, c.files...).Others(c.own)); !strings.Contains(got, c.want) {

@@ -19,7 +19,7 @@ import (
 // specification that asks for more than a job's root can have.
 func (n *Node) ForImage(own []uint32) (*mounts.Driver, []string, error) {
 	if n.kind == "" {
-		return nil, nil, errors.Join(fmt.Errorf("an image gets the GPU driver by a CDI specification, and none in %s describes GPU 0; write one with nvidia-ctk or amd-ctk",
+		return nil, nil, errors.Join(fmt.Errorf("an image gets the GPU driver by a CDI specification, and %s has no usable one; write one with nvidia-ctk or amd-ctk",
 			strings.Join(cdi.DefaultSpecDirs, " or ")), n.broken)
 	}
 	var names []string
