@@ -104,15 +104,16 @@ func (c *call) control(ctx context.Context, op api.ChangeQueueRequest_Op, list s
 	if err := c.dial(ctx); err != nil {
 		return err
 	}
-	if op == api.ChangeQueueRequest_REQUEUE {
-		if err := c.refuseNoRequeue(ctx, ids); err != nil {
-			return err
-		}
-	}
 	var faults []error
 	for _, id := range ids {
 		if ctx.Err() != nil {
 			return errors.Join(append(faults, context.Cause(ctx))...)
+		}
+		if op == api.ChangeQueueRequest_REQUEUE {
+			if err := c.checkRequeue(ctx, id); err != nil {
+				faults = append(faults, err)
+				continue
+			}
 		}
 		ctx, cancel := changeContext(ctx)
 		if err := c.change(ctx, op, id.job, id.indexes); err != nil {
@@ -123,11 +124,11 @@ func (c *call) control(ctx context.Context, op api.ChangeQueueRequest_Op, list s
 	return errors.Join(faults...)
 }
 
-// refuseNoRequeue protects jobs that must not run twice.
-func (c *call) refuseNoRequeue(ctx context.Context, ids []jobID) error {
-	jobs, err := c.jobs(ctx, &filter{ids: ids})
+// checkRequeue refuses a job that must not run twice.
+func (c *call) checkRequeue(ctx context.Context, id jobID) error {
+	jobs, err := c.jobs(ctx, &filter{ids: []jobID{id}})
 	for _, j := range jobs {
-		if j.NoRestart && !j.Interactive {
+		if j.NoRestart && !j.Interactive && !j.finished() {
 			return fmt.Errorf("job %s was submitted with --no-requeue\ntry: scontrol update JobId=%d Requeue=1", j.id(), j.Submission)
 		}
 	}

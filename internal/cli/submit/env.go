@@ -131,8 +131,8 @@ func (j *job) addSlurmVariables(env map[string]string, l layout) {
 			env[name] = tags[tag]
 		}
 	}
-	if !j.req.Interactive {
-		env["ENVIRONMENT"], env["SLURM_GTIDS"] = "BATCH", "0"
+	if j.slurmFiles { // other programs have their own use for the name
+		env["ENVIRONMENT"] = "BATCH"
 	}
 	if j.req.Append {
 		env["SLURM_OPEN_MODE"] = "a"
