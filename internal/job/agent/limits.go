@@ -45,7 +45,18 @@ func (j *job) limit() (stop func()) {
 		j.setAlarms()
 	}
 	set(true)
+	if task, ok := j.task.(driver.Batch); ok && j.outlivesKills() {
+		task.Spare()
+	}
 	return func() { set(false) }
+}
+
+// outlivesKills reports whether the job continues after its memory limit has killed a process. Scripts for Slurm rely on
+// that to record the failure. They need a time limit, because the other processes may wait for the lost one for ever.
+func (j *job) outlivesKills() bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.l.Batch != nil && j.l.Batch.Slurm && j.l.Timeout > 0 && j.l.Limits.Memory > 0
 }
 
 // setAlarms makes the timers match j.timeout. j.mu is held.

@@ -353,11 +353,12 @@ func (j *job) tendSteps() bool {
 func (j *job) endSteps(exit driver.Exit) {
 	j.endSession()
 	j.endParts()
+	starved := exit.OverLimit && !j.outlivesKills()
 	j.steps.mu.Lock()
 	defer j.steps.mu.Unlock()
 	now := j.m.cfg.Clock.Wall().UnixNano()
 	j.changeSteps(func(s *jobstate.Step) {
-		if s.Signal = int32(unix.SIGKILL); exit.OverLimit {
+		if s.Signal = int32(unix.SIGKILL); starved {
 			s.Fate = jobstate.StepOutOfMemory
 		}
 		closeStep(s, jobstate.StepCancelled, now)

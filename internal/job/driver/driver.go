@@ -150,7 +150,8 @@ func (e *StartError) Error() string { return e.Text }
 type Exit struct {
 	Status  *Status // nil: the task was killed, or its lease expired
 	Starved bool    // the kernel killed one of its processes for lack of memory
-	// OverLimit says that the lack was due to Spec.Limits. The driver has then ended the whole task.
+	// OverLimit says that the lack was due to Spec.Limits. The driver has then ended the whole task, unless it
+	// was told to Spare it.
 	OverLimit bool
 	// Peak is the most memory that the task was seen to use, in bytes, without the page cache; 0: unknown.
 	Peak int64
@@ -242,6 +243,9 @@ type Batch interface {
 	Processes() []int
 	// Linger lets the other processes outlive the program by up to limit. Wait then waits for them too.
 	Linger(limit time.Duration) error
+	// Spare lets the task continue when the kernel kills one of its processes for exceeding the memory limit.
+	// A recovered or restored task must be told again, before Wait.
+	Spare()
 	// Enclose returns a step of the task. If the step is new, a process becomes a member, with the process groups that it has started.
 	// A PID of 0 names no process.
 	Enclose(step uint32, pid int) (Step, error)
@@ -252,7 +256,7 @@ type Step interface {
 	Processes() []int
 	// CPU returns the time that they have used in the step.
 	CPU() time.Duration
-	// OverLimit reports whether the task has exceeded its memory limit.
+	// OverLimit reports whether the task's memory limit has killed a process since Enclose.
 	OverLimit() bool
 	// Remove frees the step. It returns false while that has processes.
 	Remove() bool
@@ -271,6 +275,8 @@ type Migratable interface {
 	Waits() *waits.Keeper
 	// Cgroups returns the directories of the task's cgroups and of their ancestors.
 	Cgroups() []string
+	// OverLimit reports whether the task's memory limit has killed one of its processes.
+	OverLimit() bool
 	// ReservePIDs keeps this node from reusing PIDs of a job that has moved away, until that job ends.
 	ReservePIDs(pids []int)
 

@@ -139,12 +139,18 @@ func (d *Dump) reserveMeasured(ctx context.Context) (err error) {
 	return err
 }
 
+// errStarved keeps a job on its node, because only its cgroup there records that it has failed.
+var errStarved = errs.E(errs.NotSupported, "", "", "its memory limit has killed one of its processes")
+
 // Look inspects the running job and describes it for a target.
 func (d *Dump) Look(ctx context.Context) (*Proposal, error) {
 	j, m := d.j, d.m
 	r := j.Record()
 	if proto.IsWorker(&r) {
 		return nil, errWorker
+	}
+	if d.task.OverLimit() {
+		return nil, errStarved
 	}
 	if r.Local.Net != nil && d.copyFile != nil {
 		return nil, errs.E(errs.NotSupported, "", "", "it has its own network, whose connections cannot be rolled back to a checkpoint")
@@ -227,6 +233,9 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 	frozen, err := d.stop(ctx, reads)
 	if err != nil {
 		return nil, err
+	}
+	if d.task.OverLimit() { // since Look
+		return nil, errStarved
 	}
 	if err := cmp.Or(j.Network().Drain(ctx), j.Network().Shut()); err != nil {
 		return nil, err

@@ -136,10 +136,13 @@ func (d Dir) Memory() (m Memory) {
 }
 
 // OOMKilled reports whether the kernel has killed a process of the group for lack of memory.
-func (d Dir) OOMKilled() bool {
+func (d Dir) OOMKilled() bool { return d.OOMKills() > 0 }
+
+// OOMKills returns how many it has killed.
+func (d Dir) OOMKills() uint64 {
 	v1, _ := d.Field("memory.oom_control", "oom_kill")
 	v2, _ := d.Field("memory.events", "oom_kill")
-	return v1 > 0 || v2 > 0
+	return v1 + v2
 }
 
 func number(text string) (uint64, bool) {

@@ -163,7 +163,7 @@ func (t *task) separate() error {
 	}
 	t.separated = true
 	// Only now may the kernel kill the whole group at once. That ends a script even while no daemon runs.
-	if path := cg.file(oomGroupFile); path != "" && cg.memoryLimited() {
+	if path := cg.file(oomGroupFile); path != "" && cg.memoryLimited() && !t.isSpared() {
 		_ = os.WriteFile(path, []byte("1"), 0) // watch ends the job otherwise
 	}
 	return nil

@@ -166,6 +166,17 @@ func TestMemoryLimit(t *testing.T) {
 	}
 }
 
+func TestSparedTaskOutlivesAKill(t *testing.T) {
+	r := newRig(t)
+	r.need("memory", unified.Dir.HasMemory)
+	task := r.recover(r.start(t.TempDir(), gate+"; "+hog+"; sleep 1; exit 7", smallMemory))
+	task.Spare() // otherwise, the watch would end it within the script's last second
+	r.write("go")
+	if exit := r.wait(task); !exit.OverLimit || exit.Status == nil || exit.Status.Code != 7 {
+		t.Errorf("%+v, status %+v", exit, exit.Status)
+	}
+}
+
 func TestWithinTheMemoryLimit(t *testing.T) {
 	r := newRig(t)
 	r.need("memory", unified.Dir.HasMemory)

@@ -77,7 +77,7 @@ func (t *task) Enclose(step uint32, pid int) (driver.Step, error) {
 	if parent == "" {
 		return nil, errors.New("the job has no cgroup")
 	}
-	g := stepGroup{unified.Dir(filepath.Join(string(parent), fmt.Sprint(stepPrefix, step))), cg}
+	g := stepGroup{unified.Dir(filepath.Join(string(parent), fmt.Sprint(stepPrefix, step))), cg, cg.oomKills()}
 	if err := os.Mkdir(string(g.dir), 0o755); errors.Is(err, os.ErrExist) { // an earlier daemon has made it
 		return g, nil
 	} else if err != nil {
@@ -103,8 +103,9 @@ func (t *task) Enclose(step uint32, pid int) (driver.Step, error) {
 
 // stepGroup implements driver.Step.
 type stepGroup struct {
-	dir unified.Dir
-	job *cgroup
+	dir   unified.Dir
+	job   *cgroup
+	kills uint64 // of the job for lack of memory, before the step
 }
 
 func (g stepGroup) Processes() []int {
@@ -116,7 +117,16 @@ func (g stepGroup) CPU() time.Duration {
 	return used
 }
 
-func (g stepGroup) OverLimit() bool { return g.job.with(unified.Dir.OverLimit) != "" }
+func (g stepGroup) OverLimit() bool {
+	return g.job.with(unified.Dir.OverLimit) != "" && g.job.oomKills() > g.kills
+}
+
+func (g *cgroup) oomKills() uint64 {
+	if dir := g.with(unified.Dir.HasMemory); dir != "" {
+		return dir.OOMKills()
+	}
+	return 0
+}
 
 func (g stepGroup) Remove() bool {
 	err := os.Remove(string(g.dir))

@@ -66,6 +66,7 @@ type task struct {
 	lease   clock.Instant
 	killed  bool
 	limited bool
+	spared  bool
 
 	permit clock.Instant // of RunUntil; if it is set, the shim may have left the cgroup
 }

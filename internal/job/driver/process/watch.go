@@ -2,6 +2,7 @@ package process
 
 import (
 	"errors"
+	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -65,7 +66,7 @@ func (t *task) watch() (stop func()) {
 			if dir != "" {
 				t.memory.sample(dir)
 			}
-			if guard && dir.OverLimit() { // the shim stays, to deliver the output and the exit status
+			if guard && !t.isSpared() && dir.OverLimit() { // the shim stays, to deliver the output and the exit status
 				_ = signalAll(t.programPIDs(), unix.SIGKILL) // the next look tries again
 			}
 		}
@@ -74,6 +75,30 @@ func (t *task) watch() (stop func()) {
 		close(quit)
 		<-done
 	}
+}
+
+// Spare implements driver.Batch.
+func (t *task) Spare() {
+	t.control.Lock() // separate may be setting the file
+	defer t.control.Unlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.spared = true
+	if path := t.cg.file(oomGroupFile); path != "" {
+		_ = os.WriteFile(path, []byte("0"), 0) // the kernel ends the whole task otherwise
+	}
+}
+
+func (t *task) isSpared() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.spared
+}
+
+// OverLimit implements driver.Migratable.
+func (t *task) OverLimit() bool {
+	_, cg := t.parts()
+	return cg.with(unified.Dir.OverLimit) != ""
 }
 
 func (u *memoryUse) sample(dir unified.Dir) {
