@@ -83,6 +83,17 @@ func TestTranscripts(t *testing.T) {
 	}
 }
 
+func TestStepsAreListedInOrder(t *testing.T) {
+	j := job{QueueEntry: &api.QueueEntry{Job: 1, State: api.QueueEntry_RUNNING, Nodes: []string{"oak"}, Steps: []*api.Step{{Number: 1}, {Number: 0}}}}
+	var ids []string
+	for _, row := range j.steps() {
+		ids = append(ids, row.id())
+	}
+	if want := []string{"1.batch", "1.0", "1.1"}; !slices.Equal(ids, want) {
+		t.Errorf("got %q, want %q", ids, want)
+	}
+}
+
 func TestOwnJobsByDefault(t *testing.T) {
 	own := &api.QueueEntry{Job: 1, Submission: 1, Name: "x", State: api.QueueEntry_RUNNING, Uid: uint32(os.Getuid())}
 	other := &api.QueueEntry{Job: 2, Submission: 2, Name: "x", State: api.QueueEntry_RUNNING, Uid: own.Uid + 1}

@@ -1,6 +1,7 @@
 package slurm
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -49,7 +50,8 @@ func (j job) steps() (rows []job) {
 		}
 		add(stepRow{batchStep, wholeCPUs(j.Each), !complete}, 1, e)
 	}
-	for _, s := range j.Steps {
+	// Steps that start together can be recorded in either order.
+	for _, s := range slices.SortedFunc(slices.Values(j.Steps), func(a, b *api.Step) int { return cmp.Compare(a.Number, b.Number) }) {
 		end := time.Now()
 		if s.End != nil {
 			end = s.End.AsTime()
