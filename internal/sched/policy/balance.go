@@ -154,7 +154,7 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 		}
 		// Rounded up: a job must not take a part of its own load for that of others.
 		m, d := common, Demand{CPUs: max(math.Ceil(wants-idleCPUs), 1), Memory: j.Memory, Age: amount(j.Age), Processor: here.Runs(),
-			Reads: j.reads(), Talk: j.talk(), Overhead: overhead}
+			Reads: j.reads(), Talk: j.talk(measured), Overhead: overhead}
 		if len(d.Reads)+len(j.NotOn)+len(j.NoRoom) > 0 || j.Waiting() > 0 {
 			in.Loads, in.NotOn, in.NoRoom = idealized(&in, measured, &d), j.NotOn, j.NoRoom
 			m = openFor(in)

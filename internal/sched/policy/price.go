@@ -180,7 +180,7 @@ func (m *market) unum(l *Load, job, jobs float64, add func(string, float64)) {
 	if len(d.Reads) > 0 {
 		add(Reads, job*ownWeight*m.best*d.remoteWait(l.Node))
 	}
-	if talk := m.talking(l); talk > 0 {
+	if talk := d.talking(l); talk > 0 {
 		add(Talk, job*m.best*talk)
 	}
 	m.rest(l, add)

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -14,9 +15,10 @@ const leastRoundTrip = time.Second / 5000
 // Exchange is the rate at which a job communicates with the jobs of one node.
 type Exchange struct {
 	Node  ids.Node `cbor:"1,keyasint" json:"node"`
-	Bytes uint64   `cbor:"2,keyasint" json:"bytes"`                     // in a second
-	Wait  float64  `cbor:"3,keyasint,omitempty" json:"wait,omitempty"`  // the part of its time that it waits if it runs elsewhere
-	Files bool     `cbor:"4,keyasint,omitempty" json:"files,omitempty"` // it waits for leases on files that both use
+	Bytes uint64   `cbor:"2,keyasint" json:"bytes"`                                 // in a second
+	Wait  float64  `cbor:"3,keyasint,omitempty" json:"wait,omitempty"`              // the part of its time that it waits if it runs elsewhere
+	Files bool     `cbor:"4,keyasint,omitempty" json:"files,omitempty"`             // it waits for leases on files that both use
+	Link  uint64   `cbor:"5,keyasint,omitempty" json:"link_bytes_second,omitempty"` // of that node; 0: unknown
 }
 
 // Traffic returns the Exchange of a connection that carried so many bytes and round trips in the elapsed time.
@@ -43,13 +45,10 @@ func (j *Running) Waiting() (part float64) {
 }
 
 // talk returns what a job is priced for. As with reads, its waits fit into the time in which it did not compute.
-func (j *Running) talk() []Exchange {
+func (j *Running) talk(loads []Load) []Exchange {
 	sum := 0.0
 	for _, e := range j.Talk {
 		sum += amount(e.Wait)
-	}
-	if sum == 0 && j.Joined.Node == 0 {
-		return j.Talk
 	}
 	talk := slices.Clone(j.Talk)
 	if idle := 1 - min(amount(j.Use), 1); sum > idle {
@@ -60,21 +59,21 @@ func (j *Running) talk() []Exchange {
 	if j.Joined.Node != 0 {
 		talk = append(talk, j.Joined)
 	}
+	for i, e := range talk {
+		if k := slices.IndexFunc(loads, func(l Load) bool { return l.Node == e.Node }); k >= 0 {
+			talk[i].Link = loads[k].NetMax
+		}
+	}
 	return talk
 }
 
 // talking returns the part of its time that the job would spend on communication with other nodes if it ran on l's.
-func (m *market) talking(l *Load) (part float64) {
-	for _, e := range m.in.Demand.Talk {
+func (d *Demand) talking(l *Load) (part float64) {
+	for _, e := range d.Talk {
 		if e.Node == l.Node {
 			continue
 		}
-		link := l.NetMax // of the slower end that is known
-		for i := range m.in.Loads {
-			if peer := &m.in.Loads[i]; peer.Node == e.Node && peer.NetMax > 0 && (link == 0 || peer.NetMax < link) {
-				link = peer.NetMax
-			}
-		}
+		link := min(cmp.Or(l.NetMax, e.Link), cmp.Or(e.Link, l.NetMax)) // the slower end that is known
 		if part += amount(e.Wait); link > 0 {
 			part += float64(e.Bytes) / float64(link)
 		}
