@@ -1,5 +1,5 @@
 // Package queue is the scheduler of the batch queue. It admits submissions, decides which tasks start, yield or fail,
-// and explains why the others wait. docs/internals/scheduling.md describes the rules.
+// and explains why the others wait. docs/internals/queue-scheduling.md describes the rules.
 //
 // The package is pure: a result depends only on the Inputs, which it never modifies. It keeps nothing between rounds,
 // so each round derives the calendar of deadlines and the reservation for a large job anew.

@@ -16,7 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 )
 
-// format is the version of the layout in docs/internals/formats.md.
+// format is the version of the layout in docs/internals/feature-formats.md.
 const format = 0x2
 
 // firstFormat lacks the undo log and node.Flushed.
