@@ -1,6 +1,7 @@
 package test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -53,7 +54,8 @@ func TestBalanceDrawsJobToItsData(t *testing.T) {
 	c.qWant("n1", "touch read; unum wait "+kept+" "+swapped+"; echo $(unum logs "+kept+"; unum logs "+swapped+")", "1 2 1 2")
 }
 
-// TestBalanceJoinsJobsThatShareAFile has two jobs on different nodes take turns at a counter.
+// TestBalanceJoinsJobsThatShareAFile has two jobs on different nodes take turns at a counter. It has one digit,
+// because the shell reads it byte by byte.
 func TestBalanceJoinsJobsThatShareAFile(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
@@ -62,7 +64,7 @@ func TestBalanceJoinsJobsThatShareAFile(t *testing.T) {
 exec 2>&1
 until [ -e enough ]; do
 	read -r n < counter
-	if [ $((n % 2)) = "$1" ]; then echo $((n + 1)) 1<> counter; echo "$n"; fi
+	if [ $((n % 2)) = "$1" ]; then echo $(((n + 1) % 10)) 1<> counter; echo "$n"; fi
 done
 END`)
 	free := c.q("n1", "unum drain n2 >/dev/null; unum run -d sh turns 1")
@@ -73,7 +75,9 @@ END`)
 	c.qUntil("n1", "unum why "+free+" | grep -c 'shares written files with n2'", "1")
 	c.wantWhy(free, "TALK", "to n2")
 	c.q("n1", "touch enough; unum wait "+fixed+" "+free)
-	c.qWant("n1", "(unum logs "+fixed+"; unum logs "+free+") | sort -n | awk '$1 != NR - 1' | wc -l", "0")
+	for first, job := range []string{fixed, free} {
+		c.qWant("n1", fmt.Sprintf("unum logs %s | awk '$1 != (2 * NR - 2 + %d) %% 10 { wrong++ } END { print (NR > 0), wrong + 0 }'", job, first), "1 0")
+	}
 }
 
 // TestBalanceJoinsJobsThatTalk has a job send requests over one connection to a server on another node.

@@ -108,6 +108,8 @@ func (f *fabric) get(n ids.Node) *endpoint {
 }
 
 func (e *endpoint) Handle(m string, h func(context.Context, ids.Node, []byte, []byte) (any, []byte, error)) {
+	e.f.mu.Lock() // a node that has recovered its jobs may already call this one
+	defer e.f.mu.Unlock()
 	e.handlers[m] = h
 }
 
@@ -120,7 +122,13 @@ func (e *endpoint) Call(ctx context.Context, to ids.Node, method string, req any
 	if p == nil || (to != e.self && (e.f.down.Load() || e.f.cut.Load())) {
 		return nil, errs.E(errs.Unavailable, "call", to.String(), "not reachable")
 	}
-	r, d, err := p.handlers[method](ctx, e.self, wire.MustMarshal(req), data)
+	e.f.mu.Lock()
+	handler := p.handlers[method]
+	e.f.mu.Unlock()
+	if handler == nil {
+		return nil, errs.E(errs.Unavailable, "call", to.String(), "still starting")
+	}
+	r, d, err := handler(ctx, e.self, wire.MustMarshal(req), data)
 	if err != nil {
 		return nil, err
 	}
@@ -307,6 +315,7 @@ type rig struct {
 	f      *fabric
 	reg    *registry
 	sock   string
+	server *socket.Server
 	mgrs   map[ids.Node]*Manager
 	home   *Home
 	at     ids.Node // of home
@@ -446,6 +455,7 @@ func (r *rig) up() {
 		Explain: func(b []byte, json bool) (string, error) { return string(b), nil },
 	})
 	s := socket.New(socket.Config{Path: r.sock, Log: log})
+	r.server = s
 	calls := api.NewServer(0)
 	s.HandleHTTP2(calls.Serve)
 	r.home.Register(s)
@@ -485,6 +495,10 @@ func (w testWriter) Write(b []byte) (int, error) {
 
 // cmd makes the command line for `unum ARGS...`.
 func (r *rig) cmd(args ...string) *exec.Cmd {
+	if r.server != nil {
+		// This takes the server's lock. The race detector cannot see that the command follows a test's changes to the rig.
+		r.server.Connections()
+	}
 	c := exec.Command(unumBin, args...)
 	c.Env = append(os.Environ(), "UNUM_SOCKET="+r.sock)
 	c.Dir = "/"
