@@ -71,7 +71,9 @@ var (
 // scanLine reads the options of a directive, which has no operands.
 func (j *job) scanLine(options []slurmopt.Option, words []string) []slurmopt.Found {
 	found, operands, err := slurmopt.ScanAll(options, words)
-	if err == nil && len(operands) > 0 {
+	if err == nil && len(operands) > 0 && (operands[0] == "hetjob" || operands[0] == "packjob") {
+		err = errors.New("heterogeneous jobs are not supported; ask for the largest part on every node, or submit the parts separately")
+	} else if err == nil && len(operands) > 0 {
 		err = fmt.Errorf("%q is not an option; quote a value that contains blanks, and start a comment with #", operands[0])
 	}
 	j.fault(err)

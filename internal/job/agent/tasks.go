@@ -260,7 +260,7 @@ func (f *TaskFollower) describe(t *queuestate.Active, s *queuestate.Submission, 
 	b := l.Batch
 	d := &batch.Task{Job: uint64(t.Job), Name: cmp.Or(l.Name, filepath.Base(string(l.Program.Argv[0]))), User: cmp.Or(l.As.Name, fmt.Sprint(l.As.Here.UID)),
 		Hosts: []string{f.src.Host(f.m.cfg.Self)}, CPUs: int64(max((t.On(f.m.cfg.Self).CPUs+queuestate.CPU-1)/queuestate.CPU, 1)), Memory: l.Limits.Memory,
-		GPUs: t.GPUs, HasGPUs: f.src.HasGPUs(), Starts: max(t.Starts, 1),
+		GPUs: t.GPUs, HasGPUs: f.src.HasGPUs(), Starts: max(t.Starts, 1), Began: time.Now(), Limit: time.Duration(cmp.Or(t.Limit, l.Timeout)),
 		Input: string(b.Input), Output: [2]string{string(b.Output[0]), string(b.Output[1])}, Append: b.Append, Slurm: b.Slurm, PBS: b.PBS}
 	layout, _ := s.Request.Layout(len(t.Nodes))
 	d.Layout, d.Partition, d.Reservation = layout.Env, t.Partition, s.Request.Reservation

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
@@ -66,11 +67,12 @@ func TestUserName(t *testing.T) {
 
 func TestEnvironment(t *testing.T) {
 	gang := &Task{Job: 43, Array: Array{ID: 40, Index: 5, Min: 1, Max: 9, Step: 2, Count: 5}, User: "ann", Hosts: []string{"oak", "elm"}, CPUs: 4,
-		Memory: 2 << 30, GPUs: [][]uint32{{0, 1}, {2, 3}}, Starts: 3, Slurm: true, PBS: true}
+		Memory: 2 << 30, GPUs: [][]uint32{{0, 1}, {2, 3}}, Starts: 3, Began: time.Unix(1000, 0), Limit: time.Minute, Slurm: true, PBS: true}
 	env := environment(gang, "SLURM_JOB_NAME=mine", "CUDA_VISIBLE_DEVICES=7")
 	for want := range strings.FieldsSeq(`SLURM_JOB_NAME=mine UNUM_TASK=5 UNUM_ARRAY=40 UNUM_NODES=oak,elm UNUM_CPUS=4 UNUM_STARTS=3 UNUM_GPUS=0,1;2,3
 		CUDA_VISIBLE_DEVICES=0,1 SLURM_JOB_ID=43 SLURM_ARRAY_JOB_ID=40 SLURM_ARRAY_TASK_STEP=2 SLURM_ARRAY_TASK_COUNT=5 SLURM_JOB_CPUS_PER_NODE=4(x2)
-		SLURM_MEM_PER_NODE=2048 SLURM_RESTART_COUNT=2 SLURM_JOB_GPUS=0,1 SLURMD_NODENAME=oak SLURM_NNODES=2 PBS_ARRAY_INDEX=5`) {
+		SLURM_MEM_PER_NODE=2048 SLURM_RESTART_COUNT=2 SLURM_JOB_GPUS=0,1 SLURMD_NODENAME=oak SLURM_NNODES=2 PBS_ARRAY_INDEX=5
+		SLURM_JOB_START_TIME=1000 SLURM_JOB_END_TIME=1060`) {
 		if !slices.Contains(env, want) {
 			t.Errorf("%s is missing from %q", want, env)
 		}

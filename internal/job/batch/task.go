@@ -9,11 +9,13 @@ package batch
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"os/user"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/hostlist"
 )
@@ -31,6 +33,9 @@ type Task struct {
 	GPUs    [][]uint32 // for each node
 	HasGPUs bool       // the first node has some, whether or not the task does
 	Starts  uint32     // including this one
+
+	Began time.Time
+	Limit time.Duration // of this run; not positive: none
 
 	// If the nodes differ, these have an entry for each, and CPUs and Memory are those of the first.
 	NodeTasks, NodeCPUs []int64
@@ -51,6 +56,9 @@ type Array struct {
 	ID                           uint64
 	Index, Min, Max, Step, Count uint32
 }
+
+// endless is how far away Slurm puts the end of a job without a time limit.
+const endless = 365 * 24 * time.Hour
 
 // These variables of the program tell the launcher what to put in PBS_NODEFILE.
 const (
@@ -97,6 +105,8 @@ func (t *Task) variables() []variable {
 		{"SLURM_JOB_ID", t.Slurm, t.Job},
 		{"SLURM_JOBID", t.Slurm, t.Job},
 		{"SLURM_JOB_USER", t.Slurm, t.userName()},
+		{"SLURM_JOB_START_TIME", t.Slurm, t.Began.Unix()},
+		{"SLURM_JOB_END_TIME", t.Slurm, t.Began.Add(cmp.Or(max(t.Limit, 0), endless)).Unix()},
 		{"SLURM_JOB_RESERVATION", t.Slurm && t.Reservation != "", t.Reservation},
 		{"SLURM_JOB_LICENSES", t.Slurm && len(t.Licenses) > 0, strings.Join(t.Licenses, ",")},
 		{"SLURM_ARRAY_JOB_ID", t.Slurm && array, a.ID},
