@@ -159,3 +159,20 @@ func (rs *Set) CallLeader(ctx context.Context, v state.Volume, method string, re
 func (rs *Set) Usage(g *multiraft.Group) (meta.Usage, error) {
 	return meta.NewView(rs.host.State(), g.Space()).Stat()
 }
+
+// Holders lists the nodes with a full replica of a volume, best first: the leader, the other voters, then the
+// learners. It is empty if none is known.
+func (rs *Set) Holders(v ids.Volume) []ids.Node {
+	g, err := rs.of(v)
+	if err != nil {
+		return nil
+	}
+	st := g.Status()
+	var out []ids.Node
+	for _, n := range slices.Concat([]ids.Node{st.Leader}, st.Voters, st.Learners) {
+		if n != 0 && !rs.cfg.Catalog.IsWitness(n) && !slices.Contains(out, n) {
+			out = append(out, n)
+		}
+	}
+	return out
+}
