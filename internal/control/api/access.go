@@ -72,6 +72,7 @@ var access = map[string]rule{
 	Volumes_Check_FullMethodName:          everyone,
 	Volumes_Room_FullMethodName:           everyone,
 	Volumes_Usage_FullMethodName:          everyone, // each what he could list himself
+	Volumes_Find_FullMethodName:           everyone, // likewise
 	Volumes_Send_FullMethodName:           everyone,
 	Volumes_Compare_FullMethodName:        everyone,
 

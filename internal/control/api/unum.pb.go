@@ -249,7 +249,7 @@ func (x Dependency_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Dependency_Condition.Descriptor instead.
 func (Dependency_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{143, 0}
+	return file_unum_proto_rawDescGZIP(), []int{149, 0}
 }
 
 type QueueEntry_State int32
@@ -322,7 +322,7 @@ func (x QueueEntry_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use QueueEntry_State.Descriptor instead.
 func (QueueEntry_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{151, 0}
+	return file_unum_proto_rawDescGZIP(), []int{157, 0}
 }
 
 type Step_State int32
@@ -383,7 +383,7 @@ func (x Step_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Step_State.Descriptor instead.
 func (Step_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{152, 0}
+	return file_unum_proto_rawDescGZIP(), []int{158, 0}
 }
 
 type ChangeSiteRequest_Op int32
@@ -435,7 +435,7 @@ func (x ChangeSiteRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeSiteRequest_Op.Descriptor instead.
 func (ChangeSiteRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{160, 0}
+	return file_unum_proto_rawDescGZIP(), []int{166, 0}
 }
 
 type ChangeQueueRequest_Op int32
@@ -490,7 +490,7 @@ func (x ChangeQueueRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueueRequest_Op.Descriptor instead.
 func (ChangeQueueRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{162, 0}
+	return file_unum_proto_rawDescGZIP(), []int{168, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -8058,6 +8058,458 @@ func (x *UsageEntry) GetCompressed() bool {
 	return false
 }
 
+type FindRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`           // absolute, without symbolic links
+	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`           // the name by which the path itself is tested; empty: its last element
+	Patterns      []*FindPattern         `protobuf:"bytes,3,rep,name=patterns,proto3" json:"patterns,omitempty"`   // at most 64
+	Types         []uint32               `protobuf:"varint,4,rep,packed,name=types,proto3" json:"types,omitempty"` // S_IFMT values, of which one must apply
+	Uid           *uint32                `protobuf:"varint,5,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
+	Gid           *uint32                `protobuf:"varint,6,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
+	Size          *FindRange             `protobuf:"bytes,7,opt,name=size,proto3" json:"size,omitempty"`         // bytes
+	Accessed      *FindRange             `protobuf:"bytes,8,opt,name=accessed,proto3" json:"accessed,omitempty"` // Unix nanoseconds
+	Modified      *FindRange             `protobuf:"bytes,9,opt,name=modified,proto3" json:"modified,omitempty"`
+	Changed       *FindRange             `protobuf:"bytes,10,opt,name=changed,proto3" json:"changed,omitempty"`
+	Empty         bool                   `protobuf:"varint,11,opt,name=empty,proto3" json:"empty,omitempty"`                       // a regular file or a directory without content
+	MinDepth      uint32                 `protobuf:"varint,12,opt,name=min_depth,json=minDepth,proto3" json:"min_depth,omitempty"` // the path has depth 0
+	MaxDepth      *uint32                `protobuf:"varint,13,opt,name=max_depth,json=maxDepth,proto3,oneof" json:"max_depth,omitempty"`
+	OneVolume     bool                   `protobuf:"varint,14,opt,name=one_volume,json=oneVolume,proto3" json:"one_volume,omitempty"` // test the roots of other volumes, but do not enter them
+	Details       bool                   `protobuf:"varint,15,opt,name=details,proto3" json:"details,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindRequest) Reset() {
+	*x = FindRequest{}
+	mi := &file_unum_proto_msgTypes[120]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindRequest) ProtoMessage() {}
+
+func (x *FindRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[120]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindRequest.ProtoReflect.Descriptor instead.
+func (*FindRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{120}
+}
+
+func (x *FindRequest) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *FindRequest) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *FindRequest) GetPatterns() []*FindPattern {
+	if x != nil {
+		return x.Patterns
+	}
+	return nil
+}
+
+func (x *FindRequest) GetTypes() []uint32 {
+	if x != nil {
+		return x.Types
+	}
+	return nil
+}
+
+func (x *FindRequest) GetUid() uint32 {
+	if x != nil && x.Uid != nil {
+		return *x.Uid
+	}
+	return 0
+}
+
+func (x *FindRequest) GetGid() uint32 {
+	if x != nil && x.Gid != nil {
+		return *x.Gid
+	}
+	return 0
+}
+
+func (x *FindRequest) GetSize() *FindRange {
+	if x != nil {
+		return x.Size
+	}
+	return nil
+}
+
+func (x *FindRequest) GetAccessed() *FindRange {
+	if x != nil {
+		return x.Accessed
+	}
+	return nil
+}
+
+func (x *FindRequest) GetModified() *FindRange {
+	if x != nil {
+		return x.Modified
+	}
+	return nil
+}
+
+func (x *FindRequest) GetChanged() *FindRange {
+	if x != nil {
+		return x.Changed
+	}
+	return nil
+}
+
+func (x *FindRequest) GetEmpty() bool {
+	if x != nil {
+		return x.Empty
+	}
+	return false
+}
+
+func (x *FindRequest) GetMinDepth() uint32 {
+	if x != nil {
+		return x.MinDepth
+	}
+	return 0
+}
+
+func (x *FindRequest) GetMaxDepth() uint32 {
+	if x != nil && x.MaxDepth != nil {
+		return *x.MaxDepth
+	}
+	return 0
+}
+
+func (x *FindRequest) GetOneVolume() bool {
+	if x != nil {
+		return x.OneVolume
+	}
+	return false
+}
+
+func (x *FindRequest) GetDetails() bool {
+	if x != nil {
+		return x.Details
+	}
+	return false
+}
+
+// FindPattern is a shell pattern for a file's name.
+type FindPattern struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	IgnoreCase    bool                   `protobuf:"varint,2,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindPattern) Reset() {
+	*x = FindPattern{}
+	mi := &file_unum_proto_msgTypes[121]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindPattern) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindPattern) ProtoMessage() {}
+
+func (x *FindPattern) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[121]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindPattern.ProtoReflect.Descriptor instead.
+func (*FindPattern) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{121}
+}
+
+func (x *FindPattern) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *FindPattern) GetIgnoreCase() bool {
+	if x != nil {
+		return x.IgnoreCase
+	}
+	return false
+}
+
+// FindRange includes both its bounds.
+type FindRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Min           int64                  `protobuf:"varint,1,opt,name=min,proto3" json:"min,omitempty"`
+	Max           int64                  `protobuf:"varint,2,opt,name=max,proto3" json:"max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindRange) Reset() {
+	*x = FindRange{}
+	mi := &file_unum_proto_msgTypes[122]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindRange) ProtoMessage() {}
+
+func (x *FindRange) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[122]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindRange.ProtoReflect.Descriptor instead.
+func (*FindRange) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{122}
+}
+
+func (x *FindRange) GetMin() int64 {
+	if x != nil {
+		return x.Min
+	}
+	return 0
+}
+
+func (x *FindRange) GetMax() int64 {
+	if x != nil {
+		return x.Max
+	}
+	return 0
+}
+
+// FindResponse has some results. Its paths are relative to the request's, for which they are empty.
+type FindResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Paths         [][]byte               `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
+	Details       []*FindDetails         `protobuf:"bytes,2,rep,name=details,proto3" json:"details,omitempty"` // one for each path, if requested
+	Problems      []*FindProblem         `protobuf:"bytes,3,rep,name=problems,proto3" json:"problems,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindResponse) Reset() {
+	*x = FindResponse{}
+	mi := &file_unum_proto_msgTypes[123]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindResponse) ProtoMessage() {}
+
+func (x *FindResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[123]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindResponse.ProtoReflect.Descriptor instead.
+func (*FindResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{123}
+}
+
+func (x *FindResponse) GetPaths() [][]byte {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+func (x *FindResponse) GetDetails() []*FindDetails {
+	if x != nil {
+		return x.Details
+	}
+	return nil
+}
+
+func (x *FindResponse) GetProblems() []*FindProblem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+type FindDetails struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Mode          uint32                 `protobuf:"varint,1,opt,name=mode,proto3" json:"mode,omitempty"`
+	Uid           uint32                 `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid           uint32                 `protobuf:"varint,3,opt,name=gid,proto3" json:"gid,omitempty"`
+	Size          uint64                 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
+	Modified      int64                  `protobuf:"varint,5,opt,name=modified,proto3" json:"modified,omitempty"` // Unix nanoseconds
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindDetails) Reset() {
+	*x = FindDetails{}
+	mi := &file_unum_proto_msgTypes[124]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindDetails) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindDetails) ProtoMessage() {}
+
+func (x *FindDetails) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[124]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindDetails.ProtoReflect.Descriptor instead.
+func (*FindDetails) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{124}
+}
+
+func (x *FindDetails) GetMode() uint32 {
+	if x != nil {
+		return x.Mode
+	}
+	return 0
+}
+
+func (x *FindDetails) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *FindDetails) GetGid() uint32 {
+	if x != nil {
+		return x.Gid
+	}
+	return 0
+}
+
+func (x *FindDetails) GetSize() uint64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *FindDetails) GetModified() int64 {
+	if x != nil {
+		return x.Modified
+	}
+	return 0
+}
+
+// FindProblem is a path that was not searched, or not to its end.
+type FindProblem struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindProblem) Reset() {
+	*x = FindProblem{}
+	mi := &file_unum_proto_msgTypes[125]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindProblem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindProblem) ProtoMessage() {}
+
+func (x *FindProblem) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[125]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindProblem.ProtoReflect.Descriptor instead.
+func (*FindProblem) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{125}
+}
+
+func (x *FindProblem) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *FindProblem) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 type Snapshot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"` // its name
@@ -8072,7 +8524,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8084,7 +8536,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8097,7 +8549,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{120}
+	return file_unum_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *Snapshot) GetVolume() string {
@@ -8155,7 +8607,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8167,7 +8619,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8180,7 +8632,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{121}
+	return file_unum_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SnapshotRequest) GetVolume() string {
@@ -8222,7 +8674,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8234,7 +8686,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8247,7 +8699,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{122}
+	return file_unum_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SnapshotResponse) GetSnapshot() *Snapshot {
@@ -8273,7 +8725,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8285,7 +8737,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8298,7 +8750,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{123}
+	return file_unum_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -8317,7 +8769,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8329,7 +8781,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8342,7 +8794,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{124}
+	return file_unum_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -8362,7 +8814,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8374,7 +8826,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8387,7 +8839,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{125}
+	return file_unum_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *DeleteSnapshotRequest) GetVolume() string {
@@ -8412,7 +8864,7 @@ type DeleteSnapshotResponse struct {
 
 func (x *DeleteSnapshotResponse) Reset() {
 	*x = DeleteSnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8424,7 +8876,7 @@ func (x *DeleteSnapshotResponse) String() string {
 func (*DeleteSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8437,7 +8889,7 @@ func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{126}
+	return file_unum_proto_rawDescGZIP(), []int{132}
 }
 
 type SendRequest struct {
@@ -8454,7 +8906,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8466,7 +8918,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8479,7 +8931,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{127}
+	return file_unum_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *SendRequest) GetVolume() string {
@@ -8534,7 +8986,7 @@ type SendResponse struct {
 
 func (x *SendResponse) Reset() {
 	*x = SendResponse{}
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8546,7 +8998,7 @@ func (x *SendResponse) String() string {
 func (*SendResponse) ProtoMessage() {}
 
 func (x *SendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8559,7 +9011,7 @@ func (x *SendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendResponse.ProtoReflect.Descriptor instead.
 func (*SendResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{128}
+	return file_unum_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *SendResponse) GetData() []byte {
@@ -8587,7 +9039,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8599,7 +9051,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8612,7 +9064,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{129}
+	return file_unum_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *CompareRequest) GetVolume() string {
@@ -8646,7 +9098,7 @@ type CompareResponse struct {
 
 func (x *CompareResponse) Reset() {
 	*x = CompareResponse{}
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8658,7 +9110,7 @@ func (x *CompareResponse) String() string {
 func (*CompareResponse) ProtoMessage() {}
 
 func (x *CompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8671,7 +9123,7 @@ func (x *CompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareResponse.ProtoReflect.Descriptor instead.
 func (*CompareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{130}
+	return file_unum_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *CompareResponse) GetDiffers() bool {
@@ -8712,7 +9164,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8724,7 +9176,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8737,7 +9189,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{131}
+	return file_unum_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *Volume) GetId() uint32 {
@@ -8864,7 +9316,7 @@ type Stripes struct {
 
 func (x *Stripes) Reset() {
 	*x = Stripes{}
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8876,7 +9328,7 @@ func (x *Stripes) String() string {
 func (*Stripes) ProtoMessage() {}
 
 func (x *Stripes) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8889,7 +9341,7 @@ func (x *Stripes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stripes.ProtoReflect.Descriptor instead.
 func (*Stripes) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{132}
+	return file_unum_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *Stripes) GetData() uint32 {
@@ -8921,7 +9373,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8933,7 +9385,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8946,7 +9398,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{133}
+	return file_unum_proto_rawDescGZIP(), []int{139}
 }
 
 type ListVolumesResponse struct {
@@ -8958,7 +9410,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8970,7 +9422,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8983,7 +9435,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{134}
+	return file_unum_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -9003,7 +9455,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9015,7 +9467,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9028,7 +9480,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{135}
+	return file_unum_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -9061,7 +9513,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9073,7 +9525,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9086,7 +9538,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{136}
+	return file_unum_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -9147,7 +9599,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9159,7 +9611,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9172,7 +9624,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{137}
+	return file_unum_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -9191,7 +9643,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9203,7 +9655,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9216,7 +9668,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{138}
+	return file_unum_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -9236,7 +9688,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9248,7 +9700,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9261,7 +9713,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{139}
+	return file_unum_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -9286,7 +9738,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9298,7 +9750,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9311,7 +9763,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{140}
+	return file_unum_proto_rawDescGZIP(), []int{146}
 }
 
 // Amount is what a node has, or what a job needs on each of its nodes.
@@ -9326,7 +9778,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9338,7 +9790,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9351,7 +9803,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{141}
+	return file_unum_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *Amount) GetMilliCpus() int64 {
@@ -9387,7 +9839,7 @@ type IndexRange struct {
 
 func (x *IndexRange) Reset() {
 	*x = IndexRange{}
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9399,7 +9851,7 @@ func (x *IndexRange) String() string {
 func (*IndexRange) ProtoMessage() {}
 
 func (x *IndexRange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9412,7 +9864,7 @@ func (x *IndexRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexRange.ProtoReflect.Descriptor instead.
 func (*IndexRange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{142}
+	return file_unum_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *IndexRange) GetFirst() uint32 {
@@ -9448,7 +9900,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9460,7 +9912,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9473,7 +9925,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{143}
+	return file_unum_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *Dependency) GetJob() uint64 {
@@ -9516,7 +9968,7 @@ type Layout struct {
 
 func (x *Layout) Reset() {
 	*x = Layout{}
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9528,7 +9980,7 @@ func (x *Layout) String() string {
 func (*Layout) ProtoMessage() {}
 
 func (x *Layout) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9541,7 +9993,7 @@ func (x *Layout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layout.ProtoReflect.Descriptor instead.
 func (*Layout) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{144}
+	return file_unum_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *Layout) GetNodes() uint32 {
@@ -9581,7 +10033,7 @@ type Mail struct {
 
 func (x *Mail) Reset() {
 	*x = Mail{}
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9593,7 +10045,7 @@ func (x *Mail) String() string {
 func (*Mail) ProtoMessage() {}
 
 func (x *Mail) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9606,7 +10058,7 @@ func (x *Mail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mail.ProtoReflect.Descriptor instead.
 func (*Mail) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{145}
+	return file_unum_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *Mail) GetTo() string {
@@ -9669,7 +10121,7 @@ type ResourceLimit struct {
 
 func (x *ResourceLimit) Reset() {
 	*x = ResourceLimit{}
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9681,7 +10133,7 @@ func (x *ResourceLimit) String() string {
 func (*ResourceLimit) ProtoMessage() {}
 
 func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9694,7 +10146,7 @@ func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceLimit.ProtoReflect.Descriptor instead.
 func (*ResourceLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{146}
+	return file_unum_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *ResourceLimit) GetResource() int32 {
@@ -9786,7 +10238,7 @@ type SubmitRequest struct {
 
 func (x *SubmitRequest) Reset() {
 	*x = SubmitRequest{}
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9798,7 +10250,7 @@ func (x *SubmitRequest) String() string {
 func (*SubmitRequest) ProtoMessage() {}
 
 func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9811,7 +10263,7 @@ func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitRequest.ProtoReflect.Descriptor instead.
 func (*SubmitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147}
+	return file_unum_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *SubmitRequest) GetMounts() []string {
@@ -10188,7 +10640,7 @@ type SubmitResponse struct {
 
 func (x *SubmitResponse) Reset() {
 	*x = SubmitResponse{}
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10200,7 +10652,7 @@ func (x *SubmitResponse) String() string {
 func (*SubmitResponse) ProtoMessage() {}
 
 func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10213,7 +10665,7 @@ func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitResponse.ProtoReflect.Descriptor instead.
 func (*SubmitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{148}
+	return file_unum_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *SubmitResponse) GetJob() uint64 {
@@ -10244,7 +10696,7 @@ type ListQueueRequest struct {
 
 func (x *ListQueueRequest) Reset() {
 	*x = ListQueueRequest{}
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10256,7 +10708,7 @@ func (x *ListQueueRequest) String() string {
 func (*ListQueueRequest) ProtoMessage() {}
 
 func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10269,7 +10721,7 @@ func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueRequest.ProtoReflect.Descriptor instead.
 func (*ListQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{149}
+	return file_unum_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *ListQueueRequest) GetJobs() []uint64 {
@@ -10309,7 +10761,7 @@ type ListQueueResponse struct {
 
 func (x *ListQueueResponse) Reset() {
 	*x = ListQueueResponse{}
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10321,7 +10773,7 @@ func (x *ListQueueResponse) String() string {
 func (*ListQueueResponse) ProtoMessage() {}
 
 func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10334,7 +10786,7 @@ func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueResponse.ProtoReflect.Descriptor instead.
 func (*ListQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{150}
+	return file_unum_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *ListQueueResponse) GetEntries() []*QueueEntry {
@@ -10399,7 +10851,7 @@ type QueueEntry struct {
 
 func (x *QueueEntry) Reset() {
 	*x = QueueEntry{}
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10411,7 +10863,7 @@ func (x *QueueEntry) String() string {
 func (*QueueEntry) ProtoMessage() {}
 
 func (x *QueueEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10424,7 +10876,7 @@ func (x *QueueEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueEntry.ProtoReflect.Descriptor instead.
 func (*QueueEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{151}
+	return file_unum_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *QueueEntry) GetJob() uint64 {
@@ -10750,7 +11202,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10762,7 +11214,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10775,7 +11227,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{152}
+	return file_unum_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *Step) GetNumber() uint32 {
@@ -10891,7 +11343,7 @@ type UpdateJobRequest struct {
 
 func (x *UpdateJobRequest) Reset() {
 	*x = UpdateJobRequest{}
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10903,7 +11355,7 @@ func (x *UpdateJobRequest) String() string {
 func (*UpdateJobRequest) ProtoMessage() {}
 
 func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10916,7 +11368,7 @@ func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{153}
+	return file_unum_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *UpdateJobRequest) GetJob() uint64 {
@@ -11012,7 +11464,7 @@ type UpdateJobResponse struct {
 
 func (x *UpdateJobResponse) Reset() {
 	*x = UpdateJobResponse{}
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11024,7 +11476,7 @@ func (x *UpdateJobResponse) String() string {
 func (*UpdateJobResponse) ProtoMessage() {}
 
 func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11037,7 +11489,7 @@ func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{154}
+	return file_unum_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *UpdateJobResponse) GetRemarks() []string {
@@ -11066,7 +11518,7 @@ type Partition struct {
 
 func (x *Partition) Reset() {
 	*x = Partition{}
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11078,7 +11530,7 @@ func (x *Partition) String() string {
 func (*Partition) ProtoMessage() {}
 
 func (x *Partition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11091,7 +11543,7 @@ func (x *Partition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Partition.ProtoReflect.Descriptor instead.
 func (*Partition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{155}
+	return file_unum_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *Partition) GetName() string {
@@ -11176,7 +11628,7 @@ type License struct {
 
 func (x *License) Reset() {
 	*x = License{}
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11188,7 +11640,7 @@ func (x *License) String() string {
 func (*License) ProtoMessage() {}
 
 func (x *License) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11201,7 +11653,7 @@ func (x *License) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use License.ProtoReflect.Descriptor instead.
 func (*License) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{156}
+	return file_unum_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *License) GetName() string {
@@ -11240,7 +11692,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11252,7 +11704,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11265,7 +11717,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{157}
+	return file_unum_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *Reservation) GetName() string {
@@ -11318,7 +11770,7 @@ type SiteRequest struct {
 
 func (x *SiteRequest) Reset() {
 	*x = SiteRequest{}
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11330,7 +11782,7 @@ func (x *SiteRequest) String() string {
 func (*SiteRequest) ProtoMessage() {}
 
 func (x *SiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11343,7 +11795,7 @@ func (x *SiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRequest.ProtoReflect.Descriptor instead.
 func (*SiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{158}
+	return file_unum_proto_rawDescGZIP(), []int{164}
 }
 
 // SiteResponse has each list in order of name. Without partitions, a job may name any, to no effect.
@@ -11359,7 +11811,7 @@ type SiteResponse struct {
 
 func (x *SiteResponse) Reset() {
 	*x = SiteResponse{}
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11371,7 +11823,7 @@ func (x *SiteResponse) String() string {
 func (*SiteResponse) ProtoMessage() {}
 
 func (x *SiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11384,7 +11836,7 @@ func (x *SiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteResponse.ProtoReflect.Descriptor instead.
 func (*SiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{159}
+	return file_unum_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *SiteResponse) GetPartitions() []*Partition {
@@ -11430,7 +11882,7 @@ type ChangeSiteRequest struct {
 
 func (x *ChangeSiteRequest) Reset() {
 	*x = ChangeSiteRequest{}
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11442,7 +11894,7 @@ func (x *ChangeSiteRequest) String() string {
 func (*ChangeSiteRequest) ProtoMessage() {}
 
 func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11455,7 +11907,7 @@ func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{160}
+	return file_unum_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *ChangeSiteRequest) GetOp() ChangeSiteRequest_Op {
@@ -11530,7 +11982,7 @@ type ChangeSiteResponse struct {
 
 func (x *ChangeSiteResponse) Reset() {
 	*x = ChangeSiteResponse{}
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11542,7 +11994,7 @@ func (x *ChangeSiteResponse) String() string {
 func (*ChangeSiteResponse) ProtoMessage() {}
 
 func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11555,7 +12007,7 @@ func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{161}
+	return file_unum_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *ChangeSiteResponse) GetRemarks() []string {
@@ -11576,7 +12028,7 @@ type ChangeQueueRequest struct {
 
 func (x *ChangeQueueRequest) Reset() {
 	*x = ChangeQueueRequest{}
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11588,7 +12040,7 @@ func (x *ChangeQueueRequest) String() string {
 func (*ChangeQueueRequest) ProtoMessage() {}
 
 func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11601,7 +12053,7 @@ func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ChangeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{162}
+	return file_unum_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *ChangeQueueRequest) GetOp() ChangeQueueRequest_Op {
@@ -11633,7 +12085,7 @@ type ChangeQueueResponse struct {
 
 func (x *ChangeQueueResponse) Reset() {
 	*x = ChangeQueueResponse{}
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11645,7 +12097,7 @@ func (x *ChangeQueueResponse) String() string {
 func (*ChangeQueueResponse) ProtoMessage() {}
 
 func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11658,7 +12110,7 @@ func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ChangeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{163}
+	return file_unum_proto_rawDescGZIP(), []int{169}
 }
 
 type QueueNodesRequest struct {
@@ -11669,7 +12121,7 @@ type QueueNodesRequest struct {
 
 func (x *QueueNodesRequest) Reset() {
 	*x = QueueNodesRequest{}
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11681,7 +12133,7 @@ func (x *QueueNodesRequest) String() string {
 func (*QueueNodesRequest) ProtoMessage() {}
 
 func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11694,7 +12146,7 @@ func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesRequest.ProtoReflect.Descriptor instead.
 func (*QueueNodesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{164}
+	return file_unum_proto_rawDescGZIP(), []int{170}
 }
 
 type QueueNodesResponse struct {
@@ -11706,7 +12158,7 @@ type QueueNodesResponse struct {
 
 func (x *QueueNodesResponse) Reset() {
 	*x = QueueNodesResponse{}
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11718,7 +12170,7 @@ func (x *QueueNodesResponse) String() string {
 func (*QueueNodesResponse) ProtoMessage() {}
 
 func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11731,7 +12183,7 @@ func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesResponse.ProtoReflect.Descriptor instead.
 func (*QueueNodesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{165}
+	return file_unum_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *QueueNodesResponse) GetNodes() []*QueueNode {
@@ -11756,7 +12208,7 @@ type QueueNode struct {
 
 func (x *QueueNode) Reset() {
 	*x = QueueNode{}
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11768,7 +12220,7 @@ func (x *QueueNode) String() string {
 func (*QueueNode) ProtoMessage() {}
 
 func (x *QueueNode) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11781,7 +12233,7 @@ func (x *QueueNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNode.ProtoReflect.Descriptor instead.
 func (*QueueNode) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166}
+	return file_unum_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *QueueNode) GetNode() uint64 {
@@ -11844,7 +12296,7 @@ type UserLimitsRequest struct {
 
 func (x *UserLimitsRequest) Reset() {
 	*x = UserLimitsRequest{}
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11856,7 +12308,7 @@ func (x *UserLimitsRequest) String() string {
 func (*UserLimitsRequest) ProtoMessage() {}
 
 func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11869,7 +12321,7 @@ func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsRequest.ProtoReflect.Descriptor instead.
 func (*UserLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167}
+	return file_unum_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *UserLimitsRequest) GetUid() uint32 {
@@ -11896,7 +12348,7 @@ type UserLimitsResponse struct {
 
 func (x *UserLimitsResponse) Reset() {
 	*x = UserLimitsResponse{}
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11908,7 +12360,7 @@ func (x *UserLimitsResponse) String() string {
 func (*UserLimitsResponse) ProtoMessage() {}
 
 func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11921,7 +12373,7 @@ func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsResponse.ProtoReflect.Descriptor instead.
 func (*UserLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168}
+	return file_unum_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *UserLimitsResponse) GetLimits() []*UserLimit {
@@ -11954,7 +12406,7 @@ type UserLimit struct {
 
 func (x *UserLimit) Reset() {
 	*x = UserLimit{}
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11966,7 +12418,7 @@ func (x *UserLimit) String() string {
 func (*UserLimit) ProtoMessage() {}
 
 func (x *UserLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11979,7 +12431,7 @@ func (x *UserLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimit.ProtoReflect.Descriptor instead.
 func (*UserLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{169}
+	return file_unum_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *UserLimit) GetUid() uint32 {
@@ -12042,7 +12494,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12054,7 +12506,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12067,7 +12519,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170}
+	return file_unum_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *Holding) GetJobs() uint32 {
@@ -12094,7 +12546,7 @@ type AccountsRequest struct {
 
 func (x *AccountsRequest) Reset() {
 	*x = AccountsRequest{}
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12106,7 +12558,7 @@ func (x *AccountsRequest) String() string {
 func (*AccountsRequest) ProtoMessage() {}
 
 func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12119,7 +12571,7 @@ func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsRequest.ProtoReflect.Descriptor instead.
 func (*AccountsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{171}
+	return file_unum_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *AccountsRequest) GetSince() *timestamppb.Timestamp {
@@ -12145,7 +12597,7 @@ type AccountsResponse struct {
 
 func (x *AccountsResponse) Reset() {
 	*x = AccountsResponse{}
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12157,7 +12609,7 @@ func (x *AccountsResponse) String() string {
 func (*AccountsResponse) ProtoMessage() {}
 
 func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12170,7 +12622,7 @@ func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsResponse.ProtoReflect.Descriptor instead.
 func (*AccountsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172}
+	return file_unum_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *AccountsResponse) GetAccounts() []*Account {
@@ -12197,7 +12649,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12209,7 +12661,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12222,7 +12674,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{173}
+	return file_unum_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *Account) GetHour() *timestamppb.Timestamp {
@@ -12298,7 +12750,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12310,7 +12762,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12323,7 +12775,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174}
+	return file_unum_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *Share) GetName() string {
@@ -12446,7 +12898,7 @@ type ShareServer struct {
 
 func (x *ShareServer) Reset() {
 	*x = ShareServer{}
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12458,7 +12910,7 @@ func (x *ShareServer) String() string {
 func (*ShareServer) ProtoMessage() {}
 
 func (x *ShareServer) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12471,7 +12923,7 @@ func (x *ShareServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareServer.ProtoReflect.Descriptor instead.
 func (*ShareServer) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175}
+	return file_unum_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *ShareServer) GetNode() uint64 {
@@ -12525,7 +12977,7 @@ type AddShareRequest struct {
 
 func (x *AddShareRequest) Reset() {
 	*x = AddShareRequest{}
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12537,7 +12989,7 @@ func (x *AddShareRequest) String() string {
 func (*AddShareRequest) ProtoMessage() {}
 
 func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12550,7 +13002,7 @@ func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareRequest.ProtoReflect.Descriptor instead.
 func (*AddShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176}
+	return file_unum_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *AddShareRequest) GetShare() *Share {
@@ -12569,7 +13021,7 @@ type AddShareResponse struct {
 
 func (x *AddShareResponse) Reset() {
 	*x = AddShareResponse{}
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12581,7 +13033,7 @@ func (x *AddShareResponse) String() string {
 func (*AddShareResponse) ProtoMessage() {}
 
 func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12594,7 +13046,7 @@ func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareResponse.ProtoReflect.Descriptor instead.
 func (*AddShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177}
+	return file_unum_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *AddShareResponse) GetShare() *Share {
@@ -12614,7 +13066,7 @@ type SetShareRequest struct {
 
 func (x *SetShareRequest) Reset() {
 	*x = SetShareRequest{}
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12626,7 +13078,7 @@ func (x *SetShareRequest) String() string {
 func (*SetShareRequest) ProtoMessage() {}
 
 func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12639,7 +13091,7 @@ func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareRequest.ProtoReflect.Descriptor instead.
 func (*SetShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{178}
+	return file_unum_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *SetShareRequest) GetShare() *Share {
@@ -12665,7 +13117,7 @@ type SetShareResponse struct {
 
 func (x *SetShareResponse) Reset() {
 	*x = SetShareResponse{}
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12677,7 +13129,7 @@ func (x *SetShareResponse) String() string {
 func (*SetShareResponse) ProtoMessage() {}
 
 func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12690,7 +13142,7 @@ func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareResponse.ProtoReflect.Descriptor instead.
 func (*SetShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{179}
+	return file_unum_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *SetShareResponse) GetShare() *Share {
@@ -12708,7 +13160,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12720,7 +13172,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12733,7 +13185,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{180}
+	return file_unum_proto_rawDescGZIP(), []int{186}
 }
 
 type ListSharesResponse struct {
@@ -12745,7 +13197,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12757,7 +13209,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12770,7 +13222,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{181}
+	return file_unum_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -12789,7 +13241,7 @@ type RemoveShareRequest struct {
 
 func (x *RemoveShareRequest) Reset() {
 	*x = RemoveShareRequest{}
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12801,7 +13253,7 @@ func (x *RemoveShareRequest) String() string {
 func (*RemoveShareRequest) ProtoMessage() {}
 
 func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12814,7 +13266,7 @@ func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{182}
+	return file_unum_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *RemoveShareRequest) GetName() string {
@@ -12832,7 +13284,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12844,7 +13296,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12857,7 +13309,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{183}
+	return file_unum_proto_rawDescGZIP(), []int{189}
 }
 
 // AccessKey lets S3 and WebDAV clients act as a user.
@@ -12879,7 +13331,7 @@ type AccessKey struct {
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12891,7 +13343,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12904,7 +13356,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{184}
+	return file_unum_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *AccessKey) GetId() string {
@@ -12990,7 +13442,7 @@ type CreateAccessKeyRequest struct {
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13002,7 +13454,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13015,7 +13467,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{185}
+	return file_unum_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *CreateAccessKeyRequest) GetUser() string {
@@ -13056,7 +13508,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13068,7 +13520,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13081,7 +13533,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{186}
+	return file_unum_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() *AccessKey {
@@ -13106,7 +13558,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13118,7 +13570,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13131,7 +13583,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{187}
+	return file_unum_proto_rawDescGZIP(), []int{193}
 }
 
 type ListAccessKeysResponse struct {
@@ -13143,7 +13595,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13155,7 +13607,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13168,7 +13620,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{188}
+	return file_unum_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -13187,7 +13639,7 @@ type RevokeAccessKeyRequest struct {
 
 func (x *RevokeAccessKeyRequest) Reset() {
 	*x = RevokeAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13199,7 +13651,7 @@ func (x *RevokeAccessKeyRequest) String() string {
 func (*RevokeAccessKeyRequest) ProtoMessage() {}
 
 func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13212,7 +13664,7 @@ func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{189}
+	return file_unum_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *RevokeAccessKeyRequest) GetId() string {
@@ -13230,7 +13682,7 @@ type RevokeAccessKeyResponse struct {
 
 func (x *RevokeAccessKeyResponse) Reset() {
 	*x = RevokeAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13242,7 +13694,7 @@ func (x *RevokeAccessKeyResponse) String() string {
 func (*RevokeAccessKeyResponse) ProtoMessage() {}
 
 func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13255,7 +13707,7 @@ func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{190}
+	return file_unum_proto_rawDescGZIP(), []int{196}
 }
 
 type ShareCertificateRequest struct {
@@ -13266,7 +13718,7 @@ type ShareCertificateRequest struct {
 
 func (x *ShareCertificateRequest) Reset() {
 	*x = ShareCertificateRequest{}
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13278,7 +13730,7 @@ func (x *ShareCertificateRequest) String() string {
 func (*ShareCertificateRequest) ProtoMessage() {}
 
 func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13291,7 +13743,7 @@ func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ShareCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{191}
+	return file_unum_proto_rawDescGZIP(), []int{197}
 }
 
 type ShareCertificateResponse struct {
@@ -13303,7 +13755,7 @@ type ShareCertificateResponse struct {
 
 func (x *ShareCertificateResponse) Reset() {
 	*x = ShareCertificateResponse{}
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13315,7 +13767,7 @@ func (x *ShareCertificateResponse) String() string {
 func (*ShareCertificateResponse) ProtoMessage() {}
 
 func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13328,7 +13780,7 @@ func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ShareCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{192}
+	return file_unum_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *ShareCertificateResponse) GetPem() string {
@@ -13346,7 +13798,7 @@ type ConsoleLoginRequest struct {
 
 func (x *ConsoleLoginRequest) Reset() {
 	*x = ConsoleLoginRequest{}
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13358,7 +13810,7 @@ func (x *ConsoleLoginRequest) String() string {
 func (*ConsoleLoginRequest) ProtoMessage() {}
 
 func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13371,7 +13823,7 @@ func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{193}
+	return file_unum_proto_rawDescGZIP(), []int{199}
 }
 
 type ConsoleLoginResponse struct {
@@ -13384,7 +13836,7 @@ type ConsoleLoginResponse struct {
 
 func (x *ConsoleLoginResponse) Reset() {
 	*x = ConsoleLoginResponse{}
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13396,7 +13848,7 @@ func (x *ConsoleLoginResponse) String() string {
 func (*ConsoleLoginResponse) ProtoMessage() {}
 
 func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13409,7 +13861,7 @@ func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{194}
+	return file_unum_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *ConsoleLoginResponse) GetUrl() string {
@@ -13434,7 +13886,7 @@ type OfflineRequest struct {
 
 func (x *OfflineRequest) Reset() {
 	*x = OfflineRequest{}
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13446,7 +13898,7 @@ func (x *OfflineRequest) String() string {
 func (*OfflineRequest) ProtoMessage() {}
 
 func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13459,7 +13911,7 @@ func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
 func (*OfflineRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{195}
+	return file_unum_proto_rawDescGZIP(), []int{201}
 }
 
 type OfflineResponse struct {
@@ -13470,7 +13922,7 @@ type OfflineResponse struct {
 
 func (x *OfflineResponse) Reset() {
 	*x = OfflineResponse{}
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13482,7 +13934,7 @@ func (x *OfflineResponse) String() string {
 func (*OfflineResponse) ProtoMessage() {}
 
 func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13495,7 +13947,7 @@ func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
 func (*OfflineResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{196}
+	return file_unum_proto_rawDescGZIP(), []int{202}
 }
 
 type OfflineData struct {
@@ -13507,7 +13959,7 @@ type OfflineData struct {
 
 func (x *OfflineData) Reset() {
 	*x = OfflineData{}
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13519,7 +13971,7 @@ func (x *OfflineData) String() string {
 func (*OfflineData) ProtoMessage() {}
 
 func (x *OfflineData) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13532,7 +13984,7 @@ func (x *OfflineData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
 func (*OfflineData) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{197}
+	return file_unum_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *OfflineData) GetData() []byte {
@@ -13553,7 +14005,7 @@ type OfflineVolumesResponse struct {
 
 func (x *OfflineVolumesResponse) Reset() {
 	*x = OfflineVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13565,7 +14017,7 @@ func (x *OfflineVolumesResponse) String() string {
 func (*OfflineVolumesResponse) ProtoMessage() {}
 
 func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13578,7 +14030,7 @@ func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
 func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{198}
+	return file_unum_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *OfflineVolumesResponse) GetMount() []byte {
@@ -13619,7 +14071,7 @@ type OfflineVolume struct {
 
 func (x *OfflineVolume) Reset() {
 	*x = OfflineVolume{}
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13631,7 +14083,7 @@ func (x *OfflineVolume) String() string {
 func (*OfflineVolume) ProtoMessage() {}
 
 func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13644,7 +14096,7 @@ func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
 func (*OfflineVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{199}
+	return file_unum_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *OfflineVolume) GetId() uint32 {
@@ -13723,7 +14175,7 @@ type OfflineChange struct {
 
 func (x *OfflineChange) Reset() {
 	*x = OfflineChange{}
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13735,7 +14187,7 @@ func (x *OfflineChange) String() string {
 func (*OfflineChange) ProtoMessage() {}
 
 func (x *OfflineChange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13748,7 +14200,7 @@ func (x *OfflineChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
 func (*OfflineChange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{200}
+	return file_unum_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *OfflineChange) GetAction() string {
@@ -13795,7 +14247,7 @@ type DiscardRequest struct {
 
 func (x *DiscardRequest) Reset() {
 	*x = DiscardRequest{}
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13807,7 +14259,7 @@ func (x *DiscardRequest) String() string {
 func (*DiscardRequest) ProtoMessage() {}
 
 func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13820,7 +14272,7 @@ func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
 func (*DiscardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{201}
+	return file_unum_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *DiscardRequest) GetVolume() uint32 {
@@ -13840,7 +14292,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13852,7 +14304,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13865,7 +14317,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{202}
+	return file_unum_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *KeepRequest) GetPath() []byte {
@@ -13894,7 +14346,7 @@ type KeepOpenedResponse struct {
 
 func (x *KeepOpenedResponse) Reset() {
 	*x = KeepOpenedResponse{}
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13906,7 +14358,7 @@ func (x *KeepOpenedResponse) String() string {
 func (*KeepOpenedResponse) ProtoMessage() {}
 
 func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13919,7 +14371,7 @@ func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
 func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{203}
+	return file_unum_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *KeepOpenedResponse) GetPath() []byte {
@@ -13952,7 +14404,7 @@ type UnkeepRequest struct {
 
 func (x *UnkeepRequest) Reset() {
 	*x = UnkeepRequest{}
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13964,7 +14416,7 @@ func (x *UnkeepRequest) String() string {
 func (*UnkeepRequest) ProtoMessage() {}
 
 func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13977,7 +14429,7 @@ func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
 func (*UnkeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{204}
+	return file_unum_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *UnkeepRequest) GetPath() []byte {
@@ -13996,7 +14448,7 @@ type UnkeepResponse struct {
 
 func (x *UnkeepResponse) Reset() {
 	*x = UnkeepResponse{}
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14008,7 +14460,7 @@ func (x *UnkeepResponse) String() string {
 func (*UnkeepResponse) ProtoMessage() {}
 
 func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14021,7 +14473,7 @@ func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
 func (*UnkeepResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{205}
+	return file_unum_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *UnkeepResponse) GetRemoved() int64 {
@@ -14040,7 +14492,7 @@ type HoardRequest struct {
 
 func (x *HoardRequest) Reset() {
 	*x = HoardRequest{}
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14052,7 +14504,7 @@ func (x *HoardRequest) String() string {
 func (*HoardRequest) ProtoMessage() {}
 
 func (x *HoardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14065,7 +14517,7 @@ func (x *HoardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
 func (*HoardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{206}
+	return file_unum_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *HoardRequest) GetFetch() bool {
@@ -14091,7 +14543,7 @@ type KeptPath struct {
 
 func (x *KeptPath) Reset() {
 	*x = KeptPath{}
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14103,7 +14555,7 @@ func (x *KeptPath) String() string {
 func (*KeptPath) ProtoMessage() {}
 
 func (x *KeptPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14116,7 +14568,7 @@ func (x *KeptPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
 func (*KeptPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{207}
+	return file_unum_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *KeptPath) GetPath() []byte {
@@ -14185,7 +14637,7 @@ type MissingPath struct {
 
 func (x *MissingPath) Reset() {
 	*x = MissingPath{}
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14197,7 +14649,7 @@ func (x *MissingPath) String() string {
 func (*MissingPath) ProtoMessage() {}
 
 func (x *MissingPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14210,7 +14662,7 @@ func (x *MissingPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
 func (*MissingPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{208}
+	return file_unum_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *MissingPath) GetPath() []byte {
@@ -14237,7 +14689,7 @@ type ConflictRequest struct {
 
 func (x *ConflictRequest) Reset() {
 	*x = ConflictRequest{}
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14249,7 +14701,7 @@ func (x *ConflictRequest) String() string {
 func (*ConflictRequest) ProtoMessage() {}
 
 func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14262,7 +14714,7 @@ func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
 func (*ConflictRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{209}
+	return file_unum_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *ConflictRequest) GetVolume() uint32 {
@@ -14296,7 +14748,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14308,7 +14760,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14321,7 +14773,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{210}
+	return file_unum_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *Conflict) GetVolume() uint32 {
@@ -14398,7 +14850,7 @@ type UpdateJobRequest_Dependencies struct {
 
 func (x *UpdateJobRequest_Dependencies) Reset() {
 	*x = UpdateJobRequest_Dependencies{}
-	mi := &file_unum_proto_msgTypes[223]
+	mi := &file_unum_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14410,7 +14862,7 @@ func (x *UpdateJobRequest_Dependencies) String() string {
 func (*UpdateJobRequest_Dependencies) ProtoMessage() {}
 
 func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[223]
+	mi := &file_unum_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14423,7 +14875,7 @@ func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest_Dependencies.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest_Dependencies) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{153, 1}
+	return file_unum_proto_rawDescGZIP(), []int{159, 1}
 }
 
 func (x *UpdateJobRequest_Dependencies) GetAfter() []*Dependency {
@@ -15042,7 +15494,49 @@ const file_unum_proto_rawDesc = "" +
 	"\aproblem\x18\x06 \x01(\tR\aproblem\x12\x1e\n" +
 	"\n" +
 	"compressed\x18\a \x01(\bR\n" +
-	"compressed\"\xa8\x01\n" +
+	"compressed\"\x8d\x04\n" +
+	"\vFindRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\fR\x04name\x120\n" +
+	"\bpatterns\x18\x03 \x03(\v2\x14.unum.v1.FindPatternR\bpatterns\x12\x14\n" +
+	"\x05types\x18\x04 \x03(\rR\x05types\x12\x15\n" +
+	"\x03uid\x18\x05 \x01(\rH\x00R\x03uid\x88\x01\x01\x12\x15\n" +
+	"\x03gid\x18\x06 \x01(\rH\x01R\x03gid\x88\x01\x01\x12&\n" +
+	"\x04size\x18\a \x01(\v2\x12.unum.v1.FindRangeR\x04size\x12.\n" +
+	"\baccessed\x18\b \x01(\v2\x12.unum.v1.FindRangeR\baccessed\x12.\n" +
+	"\bmodified\x18\t \x01(\v2\x12.unum.v1.FindRangeR\bmodified\x12,\n" +
+	"\achanged\x18\n" +
+	" \x01(\v2\x12.unum.v1.FindRangeR\achanged\x12\x14\n" +
+	"\x05empty\x18\v \x01(\bR\x05empty\x12\x1b\n" +
+	"\tmin_depth\x18\f \x01(\rR\bminDepth\x12 \n" +
+	"\tmax_depth\x18\r \x01(\rH\x02R\bmaxDepth\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"one_volume\x18\x0e \x01(\bR\toneVolume\x12\x18\n" +
+	"\adetails\x18\x0f \x01(\bR\adetailsB\x06\n" +
+	"\x04_uidB\x06\n" +
+	"\x04_gidB\f\n" +
+	"\n" +
+	"_max_depth\"B\n" +
+	"\vFindPattern\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\x12\x1f\n" +
+	"\vignore_case\x18\x02 \x01(\bR\n" +
+	"ignoreCase\"/\n" +
+	"\tFindRange\x12\x10\n" +
+	"\x03min\x18\x01 \x01(\x03R\x03min\x12\x10\n" +
+	"\x03max\x18\x02 \x01(\x03R\x03max\"\x86\x01\n" +
+	"\fFindResponse\x12\x14\n" +
+	"\x05paths\x18\x01 \x03(\fR\x05paths\x12.\n" +
+	"\adetails\x18\x02 \x03(\v2\x14.unum.v1.FindDetailsR\adetails\x120\n" +
+	"\bproblems\x18\x03 \x03(\v2\x14.unum.v1.FindProblemR\bproblems\"u\n" +
+	"\vFindDetails\x12\x12\n" +
+	"\x04mode\x18\x01 \x01(\rR\x04mode\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x10\n" +
+	"\x03gid\x18\x03 \x01(\rR\x03gid\x12\x12\n" +
+	"\x04size\x18\x04 \x01(\x04R\x04size\x12\x1a\n" +
+	"\bmodified\x18\x05 \x01(\x03R\bmodified\";\n" +
+	"\vFindProblem\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\"\xa8\x01\n" +
 	"\bSnapshot\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -15698,7 +16192,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x04Lost\x12;\n" +
 	"\x04List\x12\x18.unum.v1.ListLostRequest\x1a\x19.unum.v1.ListLostResponse\x12=\n" +
 	"\x04Read\x12\x18.unum.v1.ReadLostRequest\x1a\x19.unum.v1.ReadLostResponse0\x01\x12;\n" +
-	"\x04Drop\x12\x18.unum.v1.DropLostRequest\x1a\x19.unum.v1.DropLostResponse2\x9a\x06\n" +
+	"\x04Drop\x12\x18.unum.v1.DropLostRequest\x1a\x19.unum.v1.DropLostResponse2\xd1\x06\n" +
 	"\aVolumes\x12A\n" +
 	"\x04List\x12\x1b.unum.v1.ListVolumesRequest\x1a\x1c.unum.v1.ListVolumesResponse\x12E\n" +
 	"\x06Create\x12\x1c.unum.v1.CreateVolumeRequest\x1a\x1d.unum.v1.CreateVolumeResponse\x12E\n" +
@@ -15710,6 +16204,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05Check\x12\x15.unum.v1.CheckRequest\x1a\x16.unum.v1.CheckResponse0\x01\x123\n" +
 	"\x04Room\x12\x14.unum.v1.RoomRequest\x1a\x15.unum.v1.RoomResponse\x128\n" +
 	"\x05Usage\x12\x15.unum.v1.UsageRequest\x1a\x16.unum.v1.UsageResponse0\x01\x125\n" +
+	"\x04Find\x12\x14.unum.v1.FindRequest\x1a\x15.unum.v1.FindResponse0\x01\x125\n" +
 	"\x04Send\x12\x14.unum.v1.SendRequest\x1a\x15.unum.v1.SendResponse0\x01\x12<\n" +
 	"\aCompare\x12\x17.unum.v1.CompareRequest\x1a\x18.unum.v1.CompareResponse2\xd1\x04\n" +
 	"\x05Queue\x129\n" +
@@ -15763,7 +16258,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 225)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 231)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                             // 0: unum.v1.Role
 	(Job_State)(0),                        // 1: unum.v1.Job.State
@@ -15893,457 +16388,472 @@ var file_unum_proto_goTypes = []any{
 	(*UsageRequest)(nil),                  // 125: unum.v1.UsageRequest
 	(*UsageResponse)(nil),                 // 126: unum.v1.UsageResponse
 	(*UsageEntry)(nil),                    // 127: unum.v1.UsageEntry
-	(*Snapshot)(nil),                      // 128: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),               // 129: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),              // 130: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),          // 131: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),         // 132: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),         // 133: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil),        // 134: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),                   // 135: unum.v1.SendRequest
-	(*SendResponse)(nil),                  // 136: unum.v1.SendResponse
-	(*CompareRequest)(nil),                // 137: unum.v1.CompareRequest
-	(*CompareResponse)(nil),               // 138: unum.v1.CompareResponse
-	(*Volume)(nil),                        // 139: unum.v1.Volume
-	(*Stripes)(nil),                       // 140: unum.v1.Stripes
-	(*ListVolumesRequest)(nil),            // 141: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),           // 142: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),           // 143: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),              // 144: unum.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),             // 145: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),          // 146: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),           // 147: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),          // 148: unum.v1.DeleteVolumeResponse
-	(*Amount)(nil),                        // 149: unum.v1.Amount
-	(*IndexRange)(nil),                    // 150: unum.v1.IndexRange
-	(*Dependency)(nil),                    // 151: unum.v1.Dependency
-	(*Layout)(nil),                        // 152: unum.v1.Layout
-	(*Mail)(nil),                          // 153: unum.v1.Mail
-	(*ResourceLimit)(nil),                 // 154: unum.v1.ResourceLimit
-	(*SubmitRequest)(nil),                 // 155: unum.v1.SubmitRequest
-	(*SubmitResponse)(nil),                // 156: unum.v1.SubmitResponse
-	(*ListQueueRequest)(nil),              // 157: unum.v1.ListQueueRequest
-	(*ListQueueResponse)(nil),             // 158: unum.v1.ListQueueResponse
-	(*QueueEntry)(nil),                    // 159: unum.v1.QueueEntry
-	(*Step)(nil),                          // 160: unum.v1.Step
-	(*UpdateJobRequest)(nil),              // 161: unum.v1.UpdateJobRequest
-	(*UpdateJobResponse)(nil),             // 162: unum.v1.UpdateJobResponse
-	(*Partition)(nil),                     // 163: unum.v1.Partition
-	(*License)(nil),                       // 164: unum.v1.License
-	(*Reservation)(nil),                   // 165: unum.v1.Reservation
-	(*SiteRequest)(nil),                   // 166: unum.v1.SiteRequest
-	(*SiteResponse)(nil),                  // 167: unum.v1.SiteResponse
-	(*ChangeSiteRequest)(nil),             // 168: unum.v1.ChangeSiteRequest
-	(*ChangeSiteResponse)(nil),            // 169: unum.v1.ChangeSiteResponse
-	(*ChangeQueueRequest)(nil),            // 170: unum.v1.ChangeQueueRequest
-	(*ChangeQueueResponse)(nil),           // 171: unum.v1.ChangeQueueResponse
-	(*QueueNodesRequest)(nil),             // 172: unum.v1.QueueNodesRequest
-	(*QueueNodesResponse)(nil),            // 173: unum.v1.QueueNodesResponse
-	(*QueueNode)(nil),                     // 174: unum.v1.QueueNode
-	(*UserLimitsRequest)(nil),             // 175: unum.v1.UserLimitsRequest
-	(*UserLimitsResponse)(nil),            // 176: unum.v1.UserLimitsResponse
-	(*UserLimit)(nil),                     // 177: unum.v1.UserLimit
-	(*Holding)(nil),                       // 178: unum.v1.Holding
-	(*AccountsRequest)(nil),               // 179: unum.v1.AccountsRequest
-	(*AccountsResponse)(nil),              // 180: unum.v1.AccountsResponse
-	(*Account)(nil),                       // 181: unum.v1.Account
-	(*Share)(nil),                         // 182: unum.v1.Share
-	(*ShareServer)(nil),                   // 183: unum.v1.ShareServer
-	(*AddShareRequest)(nil),               // 184: unum.v1.AddShareRequest
-	(*AddShareResponse)(nil),              // 185: unum.v1.AddShareResponse
-	(*SetShareRequest)(nil),               // 186: unum.v1.SetShareRequest
-	(*SetShareResponse)(nil),              // 187: unum.v1.SetShareResponse
-	(*ListSharesRequest)(nil),             // 188: unum.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),            // 189: unum.v1.ListSharesResponse
-	(*RemoveShareRequest)(nil),            // 190: unum.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),           // 191: unum.v1.RemoveShareResponse
-	(*AccessKey)(nil),                     // 192: unum.v1.AccessKey
-	(*CreateAccessKeyRequest)(nil),        // 193: unum.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil),       // 194: unum.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),         // 195: unum.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),        // 196: unum.v1.ListAccessKeysResponse
-	(*RevokeAccessKeyRequest)(nil),        // 197: unum.v1.RevokeAccessKeyRequest
-	(*RevokeAccessKeyResponse)(nil),       // 198: unum.v1.RevokeAccessKeyResponse
-	(*ShareCertificateRequest)(nil),       // 199: unum.v1.ShareCertificateRequest
-	(*ShareCertificateResponse)(nil),      // 200: unum.v1.ShareCertificateResponse
-	(*ConsoleLoginRequest)(nil),           // 201: unum.v1.ConsoleLoginRequest
-	(*ConsoleLoginResponse)(nil),          // 202: unum.v1.ConsoleLoginResponse
-	(*OfflineRequest)(nil),                // 203: unum.v1.OfflineRequest
-	(*OfflineResponse)(nil),               // 204: unum.v1.OfflineResponse
-	(*OfflineData)(nil),                   // 205: unum.v1.OfflineData
-	(*OfflineVolumesResponse)(nil),        // 206: unum.v1.OfflineVolumesResponse
-	(*OfflineVolume)(nil),                 // 207: unum.v1.OfflineVolume
-	(*OfflineChange)(nil),                 // 208: unum.v1.OfflineChange
-	(*DiscardRequest)(nil),                // 209: unum.v1.DiscardRequest
-	(*KeepRequest)(nil),                   // 210: unum.v1.KeepRequest
-	(*KeepOpenedResponse)(nil),            // 211: unum.v1.KeepOpenedResponse
-	(*UnkeepRequest)(nil),                 // 212: unum.v1.UnkeepRequest
-	(*UnkeepResponse)(nil),                // 213: unum.v1.UnkeepResponse
-	(*HoardRequest)(nil),                  // 214: unum.v1.HoardRequest
-	(*KeptPath)(nil),                      // 215: unum.v1.KeptPath
-	(*MissingPath)(nil),                   // 216: unum.v1.MissingPath
-	(*ConflictRequest)(nil),               // 217: unum.v1.ConflictRequest
-	(*Conflict)(nil),                      // 218: unum.v1.Conflict
-	nil,                                   // 219: unum.v1.Member.LabelsEntry
-	nil,                                   // 220: unum.v1.Person.AccountsEntry
-	nil,                                   // 221: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                                   // 222: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                                   // 223: unum.v1.LostFile.XattrsEntry
-	nil,                                   // 224: unum.v1.Amount.ResourcesEntry
-	nil,                                   // 225: unum.v1.SubmitRequest.TagsEntry
-	nil,                                   // 226: unum.v1.SubmitRequest.LabelsEntry
-	nil,                                   // 227: unum.v1.SubmitRequest.LicensesEntry
-	nil,                                   // 228: unum.v1.QueueEntry.TagsEntry
-	nil,                                   // 229: unum.v1.QueueEntry.LicensesEntry
-	nil,                                   // 230: unum.v1.UpdateJobRequest.TagsEntry
-	(*UpdateJobRequest_Dependencies)(nil), // 231: unum.v1.UpdateJobRequest.Dependencies
-	nil,                                   // 232: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),           // 233: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),         // 234: google.protobuf.Timestamp
+	(*FindRequest)(nil),                   // 128: unum.v1.FindRequest
+	(*FindPattern)(nil),                   // 129: unum.v1.FindPattern
+	(*FindRange)(nil),                     // 130: unum.v1.FindRange
+	(*FindResponse)(nil),                  // 131: unum.v1.FindResponse
+	(*FindDetails)(nil),                   // 132: unum.v1.FindDetails
+	(*FindProblem)(nil),                   // 133: unum.v1.FindProblem
+	(*Snapshot)(nil),                      // 134: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),               // 135: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),              // 136: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),          // 137: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),         // 138: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),         // 139: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil),        // 140: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),                   // 141: unum.v1.SendRequest
+	(*SendResponse)(nil),                  // 142: unum.v1.SendResponse
+	(*CompareRequest)(nil),                // 143: unum.v1.CompareRequest
+	(*CompareResponse)(nil),               // 144: unum.v1.CompareResponse
+	(*Volume)(nil),                        // 145: unum.v1.Volume
+	(*Stripes)(nil),                       // 146: unum.v1.Stripes
+	(*ListVolumesRequest)(nil),            // 147: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),           // 148: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),           // 149: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),              // 150: unum.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),             // 151: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),          // 152: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),           // 153: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),          // 154: unum.v1.DeleteVolumeResponse
+	(*Amount)(nil),                        // 155: unum.v1.Amount
+	(*IndexRange)(nil),                    // 156: unum.v1.IndexRange
+	(*Dependency)(nil),                    // 157: unum.v1.Dependency
+	(*Layout)(nil),                        // 158: unum.v1.Layout
+	(*Mail)(nil),                          // 159: unum.v1.Mail
+	(*ResourceLimit)(nil),                 // 160: unum.v1.ResourceLimit
+	(*SubmitRequest)(nil),                 // 161: unum.v1.SubmitRequest
+	(*SubmitResponse)(nil),                // 162: unum.v1.SubmitResponse
+	(*ListQueueRequest)(nil),              // 163: unum.v1.ListQueueRequest
+	(*ListQueueResponse)(nil),             // 164: unum.v1.ListQueueResponse
+	(*QueueEntry)(nil),                    // 165: unum.v1.QueueEntry
+	(*Step)(nil),                          // 166: unum.v1.Step
+	(*UpdateJobRequest)(nil),              // 167: unum.v1.UpdateJobRequest
+	(*UpdateJobResponse)(nil),             // 168: unum.v1.UpdateJobResponse
+	(*Partition)(nil),                     // 169: unum.v1.Partition
+	(*License)(nil),                       // 170: unum.v1.License
+	(*Reservation)(nil),                   // 171: unum.v1.Reservation
+	(*SiteRequest)(nil),                   // 172: unum.v1.SiteRequest
+	(*SiteResponse)(nil),                  // 173: unum.v1.SiteResponse
+	(*ChangeSiteRequest)(nil),             // 174: unum.v1.ChangeSiteRequest
+	(*ChangeSiteResponse)(nil),            // 175: unum.v1.ChangeSiteResponse
+	(*ChangeQueueRequest)(nil),            // 176: unum.v1.ChangeQueueRequest
+	(*ChangeQueueResponse)(nil),           // 177: unum.v1.ChangeQueueResponse
+	(*QueueNodesRequest)(nil),             // 178: unum.v1.QueueNodesRequest
+	(*QueueNodesResponse)(nil),            // 179: unum.v1.QueueNodesResponse
+	(*QueueNode)(nil),                     // 180: unum.v1.QueueNode
+	(*UserLimitsRequest)(nil),             // 181: unum.v1.UserLimitsRequest
+	(*UserLimitsResponse)(nil),            // 182: unum.v1.UserLimitsResponse
+	(*UserLimit)(nil),                     // 183: unum.v1.UserLimit
+	(*Holding)(nil),                       // 184: unum.v1.Holding
+	(*AccountsRequest)(nil),               // 185: unum.v1.AccountsRequest
+	(*AccountsResponse)(nil),              // 186: unum.v1.AccountsResponse
+	(*Account)(nil),                       // 187: unum.v1.Account
+	(*Share)(nil),                         // 188: unum.v1.Share
+	(*ShareServer)(nil),                   // 189: unum.v1.ShareServer
+	(*AddShareRequest)(nil),               // 190: unum.v1.AddShareRequest
+	(*AddShareResponse)(nil),              // 191: unum.v1.AddShareResponse
+	(*SetShareRequest)(nil),               // 192: unum.v1.SetShareRequest
+	(*SetShareResponse)(nil),              // 193: unum.v1.SetShareResponse
+	(*ListSharesRequest)(nil),             // 194: unum.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),            // 195: unum.v1.ListSharesResponse
+	(*RemoveShareRequest)(nil),            // 196: unum.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),           // 197: unum.v1.RemoveShareResponse
+	(*AccessKey)(nil),                     // 198: unum.v1.AccessKey
+	(*CreateAccessKeyRequest)(nil),        // 199: unum.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil),       // 200: unum.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),         // 201: unum.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),        // 202: unum.v1.ListAccessKeysResponse
+	(*RevokeAccessKeyRequest)(nil),        // 203: unum.v1.RevokeAccessKeyRequest
+	(*RevokeAccessKeyResponse)(nil),       // 204: unum.v1.RevokeAccessKeyResponse
+	(*ShareCertificateRequest)(nil),       // 205: unum.v1.ShareCertificateRequest
+	(*ShareCertificateResponse)(nil),      // 206: unum.v1.ShareCertificateResponse
+	(*ConsoleLoginRequest)(nil),           // 207: unum.v1.ConsoleLoginRequest
+	(*ConsoleLoginResponse)(nil),          // 208: unum.v1.ConsoleLoginResponse
+	(*OfflineRequest)(nil),                // 209: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),               // 210: unum.v1.OfflineResponse
+	(*OfflineData)(nil),                   // 211: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),        // 212: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),                 // 213: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),                 // 214: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),                // 215: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),                   // 216: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),            // 217: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),                 // 218: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),                // 219: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),                  // 220: unum.v1.HoardRequest
+	(*KeptPath)(nil),                      // 221: unum.v1.KeptPath
+	(*MissingPath)(nil),                   // 222: unum.v1.MissingPath
+	(*ConflictRequest)(nil),               // 223: unum.v1.ConflictRequest
+	(*Conflict)(nil),                      // 224: unum.v1.Conflict
+	nil,                                   // 225: unum.v1.Member.LabelsEntry
+	nil,                                   // 226: unum.v1.Person.AccountsEntry
+	nil,                                   // 227: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                                   // 228: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                                   // 229: unum.v1.LostFile.XattrsEntry
+	nil,                                   // 230: unum.v1.Amount.ResourcesEntry
+	nil,                                   // 231: unum.v1.SubmitRequest.TagsEntry
+	nil,                                   // 232: unum.v1.SubmitRequest.LabelsEntry
+	nil,                                   // 233: unum.v1.SubmitRequest.LicensesEntry
+	nil,                                   // 234: unum.v1.QueueEntry.TagsEntry
+	nil,                                   // 235: unum.v1.QueueEntry.LicensesEntry
+	nil,                                   // 236: unum.v1.UpdateJobRequest.TagsEntry
+	(*UpdateJobRequest_Dependencies)(nil), // 237: unum.v1.UpdateJobRequest.Dependencies
+	nil,                                   // 238: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),           // 239: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),         // 240: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	233, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	239, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
 	31,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	233, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	239, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	37,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	36,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	38,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	233, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	219, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	239, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	225, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
 	40,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	233, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	234, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	239, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	240, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	39,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	233, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	233, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	233, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	233, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	239, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	239, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	239, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	239, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	47,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	234, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	240, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	54,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	234, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	234, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	233, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	240, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	240, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	239, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	55,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
 	2,   // 26: unum.v1.KillRequest.target:type_name -> unum.v1.KillRequest.Target
-	233, // 27: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	233, // 28: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	234, // 29: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	233, // 30: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	239, // 27: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	239, // 28: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	240, // 29: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	239, // 30: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
 	55,  // 31: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
 	74,  // 32: unum.v1.GetResponse.key:type_name -> unum.v1.Key
 	74,  // 33: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
 	85,  // 34: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
 	88,  // 35: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	234, // 36: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	220, // 37: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	240, // 36: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	226, // 37: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
 	89,  // 38: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	221, // 39: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	222, // 40: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	227, // 39: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	228, // 40: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
 	94,  // 41: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
 	94,  // 42: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	233, // 43: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	239, // 43: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
 	94,  // 44: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	234, // 45: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	240, // 45: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
 	94,  // 46: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	234, // 47: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	240, // 47: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
 	111, // 48: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	234, // 49: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	234, // 50: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
+	240, // 49: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	240, // 50: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
 	114, // 51: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	234, // 52: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	234, // 53: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	223, // 54: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
+	240, // 52: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	240, // 53: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	229, // 54: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
 	119, // 55: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
 	120, // 56: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
 	123, // 57: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
 	124, // 58: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	139, // 59: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	145, // 59: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
 	127, // 60: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	234, // 61: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	234, // 62: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	128, // 63: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	128, // 64: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	234, // 65: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	140, // 66: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
-	139, // 67: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	139, // 68: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	139, // 69: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	224, // 70: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
-	3,   // 71: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
-	233, // 72: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
-	149, // 73: unum.v1.Layout.each:type_name -> unum.v1.Amount
-	154, // 74: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	225, // 75: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
-	149, // 76: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	233, // 77: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	226, // 78: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
-	152, // 79: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
-	149, // 80: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
-	227, // 81: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
-	150, // 82: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
-	151, // 83: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	234, // 84: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	234, // 85: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	233, // 86: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	233, // 87: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	233, // 88: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
-	153, // 89: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
-	234, // 90: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	159, // 91: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	150, // 92: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
-	4,   // 93: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	228, // 94: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	149, // 95: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	233, // 96: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	151, // 97: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	234, // 98: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	234, // 99: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
-	229, // 100: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
-	153, // 101: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
-	160, // 102: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
-	234, // 103: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	234, // 104: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	234, // 105: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	233, // 106: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	233, // 107: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	5,   // 108: unum.v1.Step.state:type_name -> unum.v1.Step.State
-	234, // 109: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
-	234, // 110: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
-	233, // 111: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
-	230, // 112: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
-	233, // 113: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
-	153, // 114: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
-	234, // 115: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
-	231, // 116: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
-	233, // 117: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
-	233, // 118: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
-	234, // 119: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
-	234, // 120: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
-	163, // 121: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
-	164, // 122: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
-	165, // 123: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
-	6,   // 124: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
-	163, // 125: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
-	164, // 126: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
-	165, // 127: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
-	7,   // 128: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	150, // 129: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	174, // 130: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	149, // 131: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	149, // 132: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	232, // 133: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	177, // 134: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	178, // 135: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	178, // 136: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	149, // 137: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	234, // 138: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	234, // 139: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	181, // 140: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	234, // 141: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	234, // 142: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	183, // 143: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	182, // 144: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	182, // 145: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	182, // 146: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
-	182, // 147: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
-	182, // 148: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	234, // 149: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	234, // 150: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	233, // 151: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	192, // 152: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	192, // 153: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	234, // 154: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	207, // 155: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	216, // 156: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	234, // 157: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	151, // 158: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
-	34,  // 159: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	41,  // 160: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	43,  // 161: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	45,  // 162: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	48,  // 163: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	50,  // 164: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	52,  // 165: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	15,  // 166: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	17,  // 167: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	18,  // 168: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	21,  // 169: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	23,  // 170: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	25,  // 171: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	27,  // 172: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	29,  // 173: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	32,  // 174: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	9,   // 175: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	11,  // 176: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	13,  // 177: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	56,  // 178: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	58,  // 179: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	66,  // 180: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	68,  // 181: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	70,  // 182: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	72,  // 183: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	60,  // 184: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	62,  // 185: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	62,  // 186: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	64,  // 187: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	75,  // 188: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	77,  // 189: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	79,  // 190: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	81,  // 191: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	83,  // 192: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	86,  // 193: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	95,  // 194: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	97,  // 195: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	99,  // 196: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	101, // 197: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	103, // 198: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	105, // 199: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	107, // 200: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	90,  // 201: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	92,  // 202: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	109, // 203: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	112, // 204: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	115, // 205: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	141, // 206: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	143, // 207: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	147, // 208: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	144, // 209: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	129, // 210: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	131, // 211: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	133, // 212: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	117, // 213: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	121, // 214: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	125, // 215: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	135, // 216: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	137, // 217: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	155, // 218: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	157, // 219: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	170, // 220: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	172, // 221: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	179, // 222: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	175, // 223: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	161, // 224: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
-	166, // 225: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
-	168, // 226: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
-	184, // 227: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	186, // 228: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
-	188, // 229: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	190, // 230: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	193, // 231: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	195, // 232: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	197, // 233: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	199, // 234: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	201, // 235: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	203, // 236: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	203, // 237: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	203, // 238: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	203, // 239: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	209, // 240: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	210, // 241: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	203, // 242: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	212, // 243: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	214, // 244: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	203, // 245: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	217, // 246: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	217, // 247: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	35,  // 248: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	42,  // 249: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	44,  // 250: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	46,  // 251: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	49,  // 252: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	51,  // 253: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	53,  // 254: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	16,  // 255: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	20,  // 256: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	19,  // 257: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	22,  // 258: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	24,  // 259: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	26,  // 260: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	28,  // 261: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	30,  // 262: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	33,  // 263: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	10,  // 264: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	12,  // 265: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	14,  // 266: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	57,  // 267: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	59,  // 268: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	67,  // 269: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	69,  // 270: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	71,  // 271: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	73,  // 272: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	61,  // 273: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	63,  // 274: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	63,  // 275: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	65,  // 276: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	76,  // 277: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	78,  // 278: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	80,  // 279: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	82,  // 280: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	84,  // 281: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	87,  // 282: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	96,  // 283: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	98,  // 284: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	100, // 285: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	102, // 286: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	104, // 287: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	106, // 288: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	108, // 289: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	91,  // 290: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	93,  // 291: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	110, // 292: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	113, // 293: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	116, // 294: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	142, // 295: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	146, // 296: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	148, // 297: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	145, // 298: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	130, // 299: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	132, // 300: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	134, // 301: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	118, // 302: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	122, // 303: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	126, // 304: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	136, // 305: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	138, // 306: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	156, // 307: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	158, // 308: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	171, // 309: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	173, // 310: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	180, // 311: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	176, // 312: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	162, // 313: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
-	167, // 314: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
-	169, // 315: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
-	185, // 316: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	187, // 317: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
-	189, // 318: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	191, // 319: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	194, // 320: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	196, // 321: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	198, // 322: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	200, // 323: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	202, // 324: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	206, // 325: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	208, // 326: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	204, // 327: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	205, // 328: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	204, // 329: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	204, // 330: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	211, // 331: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	213, // 332: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	215, // 333: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	218, // 334: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	205, // 335: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	204, // 336: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	248, // [248:337] is the sub-list for method output_type
-	159, // [159:248] is the sub-list for method input_type
-	159, // [159:159] is the sub-list for extension type_name
-	159, // [159:159] is the sub-list for extension extendee
-	0,   // [0:159] is the sub-list for field type_name
+	129, // 61: unum.v1.FindRequest.patterns:type_name -> unum.v1.FindPattern
+	130, // 62: unum.v1.FindRequest.size:type_name -> unum.v1.FindRange
+	130, // 63: unum.v1.FindRequest.accessed:type_name -> unum.v1.FindRange
+	130, // 64: unum.v1.FindRequest.modified:type_name -> unum.v1.FindRange
+	130, // 65: unum.v1.FindRequest.changed:type_name -> unum.v1.FindRange
+	132, // 66: unum.v1.FindResponse.details:type_name -> unum.v1.FindDetails
+	133, // 67: unum.v1.FindResponse.problems:type_name -> unum.v1.FindProblem
+	240, // 68: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	240, // 69: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	134, // 70: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	134, // 71: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	240, // 72: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	146, // 73: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
+	145, // 74: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	145, // 75: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	145, // 76: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	230, // 77: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	3,   // 78: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
+	239, // 79: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
+	155, // 80: unum.v1.Layout.each:type_name -> unum.v1.Amount
+	160, // 81: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
+	231, // 82: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	155, // 83: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
+	239, // 84: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	232, // 85: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	158, // 86: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
+	155, // 87: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
+	233, // 88: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
+	156, // 89: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
+	157, // 90: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
+	240, // 91: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	240, // 92: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	239, // 93: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	239, // 94: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	239, // 95: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	159, // 96: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
+	240, // 97: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	165, // 98: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	156, // 99: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	4,   // 100: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
+	234, // 101: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	155, // 102: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	239, // 103: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	157, // 104: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	240, // 105: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	240, // 106: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
+	235, // 107: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
+	159, // 108: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
+	166, // 109: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
+	240, // 110: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	240, // 111: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	240, // 112: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	239, // 113: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	239, // 114: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	5,   // 115: unum.v1.Step.state:type_name -> unum.v1.Step.State
+	240, // 116: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
+	240, // 117: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
+	239, // 118: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
+	236, // 119: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
+	239, // 120: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
+	159, // 121: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
+	240, // 122: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
+	237, // 123: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
+	239, // 124: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
+	239, // 125: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
+	240, // 126: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
+	240, // 127: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
+	169, // 128: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
+	170, // 129: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
+	171, // 130: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
+	6,   // 131: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
+	169, // 132: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
+	170, // 133: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
+	171, // 134: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
+	7,   // 135: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
+	156, // 136: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	180, // 137: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	155, // 138: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	155, // 139: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	238, // 140: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	183, // 141: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	184, // 142: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	184, // 143: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	155, // 144: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	240, // 145: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	240, // 146: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	187, // 147: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	240, // 148: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	240, // 149: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	189, // 150: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	188, // 151: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	188, // 152: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	188, // 153: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
+	188, // 154: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
+	188, // 155: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	240, // 156: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	240, // 157: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	239, // 158: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	198, // 159: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	198, // 160: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	240, // 161: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	213, // 162: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	222, // 163: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	240, // 164: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	157, // 165: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
+	34,  // 166: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	41,  // 167: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	43,  // 168: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	45,  // 169: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	48,  // 170: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	50,  // 171: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	52,  // 172: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	15,  // 173: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	17,  // 174: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	18,  // 175: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	21,  // 176: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	23,  // 177: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	25,  // 178: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	27,  // 179: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	29,  // 180: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	32,  // 181: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	9,   // 182: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	11,  // 183: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	13,  // 184: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	56,  // 185: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	58,  // 186: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	66,  // 187: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	68,  // 188: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	70,  // 189: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	72,  // 190: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	60,  // 191: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	62,  // 192: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	62,  // 193: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	64,  // 194: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	75,  // 195: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	77,  // 196: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	79,  // 197: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	81,  // 198: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	83,  // 199: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	86,  // 200: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	95,  // 201: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	97,  // 202: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	99,  // 203: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	101, // 204: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	103, // 205: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	105, // 206: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	107, // 207: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	90,  // 208: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	92,  // 209: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	109, // 210: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	112, // 211: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	115, // 212: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	147, // 213: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	149, // 214: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	153, // 215: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	150, // 216: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	135, // 217: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	137, // 218: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	139, // 219: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	117, // 220: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	121, // 221: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	125, // 222: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	128, // 223: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
+	141, // 224: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	143, // 225: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	161, // 226: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	163, // 227: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	176, // 228: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	178, // 229: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	185, // 230: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	181, // 231: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	167, // 232: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
+	172, // 233: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
+	174, // 234: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
+	190, // 235: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	192, // 236: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
+	194, // 237: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	196, // 238: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	199, // 239: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	201, // 240: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	203, // 241: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	205, // 242: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	207, // 243: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	209, // 244: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	209, // 245: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	209, // 246: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	209, // 247: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	215, // 248: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	216, // 249: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	209, // 250: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	218, // 251: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	220, // 252: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	209, // 253: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	223, // 254: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	223, // 255: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	35,  // 256: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	42,  // 257: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	44,  // 258: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	46,  // 259: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	49,  // 260: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	51,  // 261: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	53,  // 262: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	16,  // 263: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	20,  // 264: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	19,  // 265: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	22,  // 266: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	24,  // 267: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	26,  // 268: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	28,  // 269: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	30,  // 270: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	33,  // 271: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	10,  // 272: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	12,  // 273: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	14,  // 274: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	57,  // 275: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	59,  // 276: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	67,  // 277: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	69,  // 278: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	71,  // 279: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	73,  // 280: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	61,  // 281: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	63,  // 282: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	63,  // 283: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	65,  // 284: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	76,  // 285: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	78,  // 286: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	80,  // 287: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	82,  // 288: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	84,  // 289: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	87,  // 290: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	96,  // 291: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	98,  // 292: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	100, // 293: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	102, // 294: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	104, // 295: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	106, // 296: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	108, // 297: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	91,  // 298: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	93,  // 299: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	110, // 300: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	113, // 301: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	116, // 302: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	148, // 303: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	152, // 304: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	154, // 305: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	151, // 306: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	136, // 307: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	138, // 308: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	140, // 309: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	118, // 310: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	122, // 311: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	126, // 312: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	131, // 313: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
+	142, // 314: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	144, // 315: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	162, // 316: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	164, // 317: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	177, // 318: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	179, // 319: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	186, // 320: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	182, // 321: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	168, // 322: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
+	173, // 323: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
+	175, // 324: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
+	191, // 325: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	193, // 326: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
+	195, // 327: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	197, // 328: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	200, // 329: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	202, // 330: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	204, // 331: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	206, // 332: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	208, // 333: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	212, // 334: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	214, // 335: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	210, // 336: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	211, // 337: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	210, // 338: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	210, // 339: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	217, // 340: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	219, // 341: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	221, // 342: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	224, // 343: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	211, // 344: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	210, // 345: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	256, // [256:346] is the sub-list for method output_type
+	166, // [166:256] is the sub-list for method input_type
+	166, // [166:166] is the sub-list for extension type_name
+	166, // [166:166] is the sub-list for extension extendee
+	0,   // [0:166] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -16355,25 +16865,26 @@ func file_unum_proto_init() {
 	file_unum_proto_msgTypes[71].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[95].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[97].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[136].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[143].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[151].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[153].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[160].OneofWrappers = []any{
+	file_unum_proto_msgTypes[120].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[142].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[149].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[157].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[159].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[166].OneofWrappers = []any{
 		(*ChangeSiteRequest_Partition)(nil),
 		(*ChangeSiteRequest_License)(nil),
 		(*ChangeSiteRequest_Reservation)(nil),
 	}
-	file_unum_proto_msgTypes[167].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[169].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[201].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[173].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[175].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[207].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   225,
+			NumMessages:   231,
 			NumExtensions: 0,
 			NumServices:   10,
 		},

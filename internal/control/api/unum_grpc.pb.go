@@ -2322,6 +2322,7 @@ const (
 	Volumes_Check_FullMethodName          = "/unum.v1.Volumes/Check"
 	Volumes_Room_FullMethodName           = "/unum.v1.Volumes/Room"
 	Volumes_Usage_FullMethodName          = "/unum.v1.Volumes/Usage"
+	Volumes_Find_FullMethodName           = "/unum.v1.Volumes/Find"
 	Volumes_Send_FullMethodName           = "/unum.v1.Volumes/Send"
 	Volumes_Compare_FullMethodName        = "/unum.v1.Volumes/Compare"
 )
@@ -2354,6 +2355,9 @@ type VolumesClient interface {
 	// Usage counts what the files below some paths take, and tells each directory after what
 	// is in it. Who asks learns nothing that he could not list himself.
 	Usage(ctx context.Context, in *UsageRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[UsageResponse], error)
+	// Find searches below a path for files that pass all tests, and returns them in no fixed order.
+	// Callers learn nothing that they could not list themselves.
+	Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FindResponse], error)
 	// Send gives a backup of a snapshot, whole or of what has changed since another one.
 	// Administrators only.
 	Send(ctx context.Context, in *SendRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SendResponse], error)
@@ -2487,9 +2491,28 @@ func (c *volumesClient) Usage(ctx context.Context, in *UsageRequest, opts ...grp
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Volumes_UsageClient = grpc.ServerStreamingClient[UsageResponse]
 
+func (c *volumesClient) Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FindResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Volumes_ServiceDesc.Streams[2], Volumes_Find_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[FindRequest, FindResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Volumes_FindClient = grpc.ServerStreamingClient[FindResponse]
+
 func (c *volumesClient) Send(ctx context.Context, in *SendRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SendResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Volumes_ServiceDesc.Streams[2], Volumes_Send_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Volumes_ServiceDesc.Streams[3], Volumes_Send_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -2544,6 +2567,9 @@ type VolumesServer interface {
 	// Usage counts what the files below some paths take, and tells each directory after what
 	// is in it. Who asks learns nothing that he could not list himself.
 	Usage(*UsageRequest, grpc.ServerStreamingServer[UsageResponse]) error
+	// Find searches below a path for files that pass all tests, and returns them in no fixed order.
+	// Callers learn nothing that they could not list themselves.
+	Find(*FindRequest, grpc.ServerStreamingServer[FindResponse]) error
 	// Send gives a backup of a snapshot, whole or of what has changed since another one.
 	// Administrators only.
 	Send(*SendRequest, grpc.ServerStreamingServer[SendResponse]) error
@@ -2588,6 +2614,9 @@ func (UnimplementedVolumesServer) Room(context.Context, *RoomRequest) (*RoomResp
 }
 func (UnimplementedVolumesServer) Usage(*UsageRequest, grpc.ServerStreamingServer[UsageResponse]) error {
 	return status.Error(codes.Unimplemented, "method Usage not implemented")
+}
+func (UnimplementedVolumesServer) Find(*FindRequest, grpc.ServerStreamingServer[FindResponse]) error {
+	return status.Error(codes.Unimplemented, "method Find not implemented")
 }
 func (UnimplementedVolumesServer) Send(*SendRequest, grpc.ServerStreamingServer[SendResponse]) error {
 	return status.Error(codes.Unimplemented, "method Send not implemented")
@@ -2782,6 +2811,17 @@ func _Volumes_Usage_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Volumes_UsageServer = grpc.ServerStreamingServer[UsageResponse]
 
+func _Volumes_Find_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(FindRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(VolumesServer).Find(m, &grpc.GenericServerStream[FindRequest, FindResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Volumes_FindServer = grpc.ServerStreamingServer[FindResponse]
+
 func _Volumes_Send_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(SendRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -2864,6 +2904,11 @@ var Volumes_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Usage",
 			Handler:       _Volumes_Usage_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "Find",
+			Handler:       _Volumes_Find_Handler,
 			ServerStreams: true,
 		},
 		{
