@@ -21,6 +21,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -263,6 +264,41 @@ func TestScrubAndSweepCoverAllDisks(t *testing.T) {
 	}
 	w.Drop(func(segment.Name) bool { return false })
 	m.expect(30)
+}
+
+func TestNamesAndDropsCoverAllDisks(t *testing.T) {
+	m := filled(t, "/a", "/b")
+	kind := erasure.Kind{Form: 4, Row: 2}
+	shard := kind.Name([32]byte{7})
+	for _, d := range m.set.members[1:] {
+		must(t, d.store.Put(shard, []byte("on two disks")))
+	}
+	if got := m.set.Kinds(); !slices.Equal(got, []erasure.Kind{kind}) {
+		t.Errorf("kinds %v", got)
+	}
+	var all []segment.Name
+	for from := (segment.Name{}); ; {
+		names, err := m.set.Names(from, 7)
+		must(t, err)
+		if all = append(all, names...); len(names) < 7 {
+			break
+		}
+		from, _ = segment.After(names[6])
+	}
+	if len(all) != blocks+1 || !slices.IsSortedFunc(all, segment.Compare) {
+		t.Fatalf("%d names, or not in order", len(all))
+	}
+	w := m.set.Sweep()
+	must(t, m.set.Put(block(3)))
+	if n, _, err := w.DropNames(all); n != blocks+1 || err != nil {
+		t.Errorf("%d dropped: %v", n, err)
+	}
+	must(t, m.set.Put(block(4)))
+	w.End()
+	m.expect(2)
+	if has, err := m.set.Lookup(shard); has || err != nil {
+		t.Errorf("the dropped shard: %v, %v", has, err)
+	}
 }
 
 func TestRefusals(t *testing.T) {

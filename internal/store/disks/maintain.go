@@ -38,6 +38,34 @@ func (w *Sweep) Drop(needed func(segment.Name) bool) (blocks int, bytes int64) {
 	return blocks, bytes
 }
 
+// DropNames drops those of the blocks that were neither put nor claimed since the sweep began, from all disks. The
+// sweep continues. After an error, some of the blocks may have been dropped.
+func (w *Sweep) DropNames(names []segment.Name) (blocks int, bytes int64, err error) {
+	s := w.set
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, m := range s.members {
+		if !m.working() {
+			continue
+		}
+		n, size, failed := w.sweeps[i].DropNames(names)
+		blocks, bytes = blocks+n, bytes+size
+		if m.working() {
+			err = errors.Join(err, failed)
+		}
+	}
+	return blocks, bytes, err
+}
+
+// End ends the sweep, which keeps the name of every block that is put until then.
+func (w *Sweep) End() {
+	for _, sweep := range w.sweeps {
+		if sweep != nil {
+			sweep.End()
+		}
+	}
+}
+
 // Clean frees the space of dropped blocks on all disks, and returns how many bytes that was.
 func (s *Set) Clean(ctx context.Context) (int64, error) { return s.clean(ctx, (*segment.Store).Clean) }
 

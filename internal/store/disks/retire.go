@@ -3,6 +3,7 @@ package disks
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"sync"
 
@@ -81,7 +82,11 @@ func (s *Set) drain(ctx context.Context, m *member, copied map[segment.Name]bool
 	if err := s.checkSpace(); err != nil && m.stalled.Load() != nil && m.store.Stats().Blocks > 0 {
 		return err // without listing all blocks again
 	}
-	names := slices.DeleteFunc(m.store.Names(), func(n segment.Name) bool { return copied[n] && s.stays(n) })
+	names, err := m.store.Names(segment.Name{}, math.MaxInt)
+	if err != nil {
+		return err
+	}
+	names = slices.DeleteFunc(names, func(n segment.Name) bool { return copied[n] && s.stays(n) })
 	for batch := range slices.Chunk(names, movers) {
 		if err := errors.Join(ctx.Err(), s.checkSpace()); err != nil {
 			return err
@@ -129,7 +134,11 @@ func (s *Set) move(m *member, name segment.Name) error {
 func (s *Set) finish(m *member) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if slices.ContainsFunc(m.store.Names(), func(n segment.Name) bool { return !s.stays(n) }) {
+	names, err := m.store.Names(segment.Name{}, math.MaxInt)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(names, func(n segment.Name) bool { return !s.stays(n) }) {
 		return errors.New("some blocks must be copied again")
 	}
 	if m.store.Stats().Damaged > 0 {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -43,14 +44,63 @@ func (s *Set) Has(name segment.Name) bool {
 	return slices.ContainsFunc(s.members, func(m *member) bool { return m.has(name) })
 }
 
-// EachName calls f for every block of every working disk. It does no I/O.
-func (s *Set) EachName(f func(segment.Name)) {
+// Lookup is Has for a caller that would report a loss or give up a claim. Has is also false while a disk's index
+// cannot answer; Lookup then fails with class Unavailable.
+func (s *Set) Lookup(name segment.Name) (bool, error) {
+	var unknown error
 	for _, m := range s.members {
-		if m.working() {
-			for _, name := range m.store.Names() {
-				f(name)
+		if !m.working() {
+			continue
+		}
+		if has, err := m.store.Lookup(name); has {
+			return true, nil
+		} else if err != nil && m.working() {
+			unknown = err
+		}
+	}
+	return false, unknown
+}
+
+// Names returns the first limit names on the working disks that are not less than from, in ascending order.
+func (s *Set) Names(from segment.Name, limit int) ([]segment.Name, error) {
+	var all []segment.Name
+	for _, m := range s.members {
+		if !m.working() {
+			continue
+		}
+		names, err := m.store.Names(from, limit)
+		if err != nil && m.working() {
+			return nil, err
+		}
+		all = append(all, names...)
+	}
+	slices.SortFunc(all, segment.Compare)
+	all = slices.Compact(all)
+	return all[:min(limit, len(all))], nil
+}
+
+// Kinds returns the kinds of shards that the disks may have. It does no I/O, and includes a shard's kind before its
+// put returns. The caller must not change the slice.
+func (s *Set) Kinds() []erasure.Kind {
+	kinds := s.primary.Kinds()
+	for _, m := range s.members[1:] {
+		if m.store == nil {
+			continue
+		}
+		for _, k := range m.store.Kinds() {
+			if !slices.Contains(kinds, k) {
+				kinds = append(slices.Clip(kinds), k)
 			}
 		}
+	}
+	return kinds
+}
+
+// EachName calls f for every block of every working disk.
+func (s *Set) EachName(f func(segment.Name)) {
+	names, _ := s.Names(segment.Name{}, math.MaxInt)
+	for _, name := range names {
+		f(name)
 	}
 }
 

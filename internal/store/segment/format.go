@@ -1,6 +1,7 @@
 package segment
 
 import (
+	"bytes"
 	"encoding/binary"
 	"hash/crc32"
 
@@ -9,6 +10,19 @@ import (
 
 // Name names a block; the store takes it as given.
 type Name = [32]byte
+
+// Compare orders names by their bytes.
+func Compare(a, b Name) int { return bytes.Compare(a[:], b[:]) }
+
+// After returns the name that follows name, or false if it is the last.
+func After(name Name) (Name, bool) {
+	for i := len(name) - 1; i >= 0; i-- {
+		if name[i]++; name[i] != 0 {
+			return name, true
+		}
+	}
+	return name, false
+}
 
 // MaxData bounds the bytes of one block.
 const MaxData = 1 << 20

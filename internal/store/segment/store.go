@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/store/erasure"
 )
 
 // Config says where and how a store keeps its blocks. Zero fields take the
@@ -49,6 +49,7 @@ type Store struct {
 	mu       sync.RWMutex
 	index    map[Name]entry
 	usage    map[uint32]*usage // of each segment
+	kinds    []erasure.Kind    // of the shards that were ever in the index
 	inflight map[Name]*unit    // being put
 	queue    []*unit           // for the next leader
 	queued   int64             // bytes in queue
@@ -191,11 +192,39 @@ func (s *Store) Has(name Name) bool {
 	return ok
 }
 
-// Names lists all blocks.
-func (s *Store) Names() []Name {
+// Lookup is Has for a caller that must tell an absent block from one of which the store knows nothing now.
+func (s *Store) Lookup(name Name) (bool, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return slices.Collect(maps.Keys(s.index))
+	if s.closed {
+		return false, errs.E(errs.Unavailable, "look up block", s.dir, "the store is closed")
+	}
+	_, ok := s.index[name]
+	return ok, nil
+}
+
+// Names returns the first limit names that are not less than from, in ascending order.
+func (s *Store) Names(from Name, limit int) ([]Name, error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if s.closed {
+		return nil, errs.E(errs.Unavailable, "list blocks", s.dir, "the store is closed")
+	}
+	var names []Name
+	for name := range s.index {
+		if Compare(name, from) >= 0 {
+			names = append(names, name)
+		}
+	}
+	slices.SortFunc(names, Compare)
+	return names[:min(limit, len(names))], nil
+}
+
+// Kinds returns the kinds of shards that the store may have. The caller must not change the slice.
+func (s *Store) Kinds() []erasure.Kind {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.kinds
 }
 
 // Get returns the block's bytes, in buf if they fit into its capacity, else in a
@@ -308,6 +337,9 @@ func (s *Store) enter(name Name, e entry) {
 		s.remove(name, old)
 	}
 	s.index[name] = e
+	if k := erasure.KindOf(name); k.Form != 0 && !slices.Contains(s.kinds, k) {
+		s.kinds = append(slices.Clip(s.kinds), k)
+	}
 	s.usage[e.segment].live += e.span()
 	s.stats.Live += e.span()
 	s.stats.Bytes += int64(e.len.bytes())

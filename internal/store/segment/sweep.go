@@ -1,5 +1,7 @@
 package segment
 
+import "github.com/unum-os/unum/internal/base/errs"
+
 // Sweep finds the blocks that nobody needs. While it is under way the store
 // notes which blocks are put, so that none of them goes: a name in memory for each,
 // until Drop or the next Sweep.
@@ -54,15 +56,8 @@ func (w *Sweep) Drop(needed func(Name) bool) (blocks int, bytes int64) {
 				useless = append(useless, name)
 			}
 		}
-		s.mu.Lock()
-		for _, name := range useless {
-			if e, ok := s.index[name]; ok && w.mayDrop(name) {
-				s.remove(name, e)
-				blocks++
-				bytes += int64(e.len.bytes())
-			}
-		}
-		s.mu.Unlock()
+		n, size, _ := w.DropNames(useless) // a closed store drops nothing
+		blocks, bytes = blocks+n, bytes+size
 		step = step[:0]
 	}
 
@@ -82,13 +77,37 @@ func (w *Sweep) Drop(needed func(Name) bool) (blocks int, bytes int64) {
 	}
 	s.mu.RUnlock()
 	drop()
+	w.End()
+	return blocks, bytes
+}
 
+// DropNames forgets those of the blocks that were neither put nor claimed since the sweep began, and returns how many
+// blocks and bytes went. The sweep continues. One that has ended or was replaced drops nothing.
+func (w *Sweep) DropNames(names []Name) (blocks int, bytes int64, err error) {
+	s := w.store
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return 0, 0, errs.E(errs.Unavailable, "drop blocks", s.dir, "the store is closed")
+	}
+	for _, name := range names {
+		if e, ok := s.index[name]; ok && w.mayDrop(name) {
+			s.remove(name, e)
+			blocks++
+			bytes += int64(e.len.bytes())
+		}
+	}
+	return blocks, bytes, nil
+}
+
+// End ends the sweep, so that the store stops noting puts.
+func (w *Sweep) End() {
+	s := w.store
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.sweep == w {
 		s.sweep = nil
 	}
-	return blocks, bytes
 }
 
 // mayDrop reports whether the sweep is under way and the block was neither put
