@@ -299,11 +299,21 @@ func (g *Group) barrier(ctx context.Context, only bool) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
+	return g.await(r)
+}
+
+// await waits for r's outcome. One that is already there counts even if r's context has ended.
+func (g *Group) await(r *reader) (uint64, error) {
 	select {
 	case o := <-r.done:
 		return o.index, o.err
-	case <-ctx.Done():
-		return 0, waitErr(ctx, "read from group", g.id, "; no leader confirmed the read")
+	case <-r.ctx.Done():
+	}
+	select {
+	case o := <-r.done:
+		return o.index, o.err
+	default:
+		return 0, waitErr(r.ctx, "read from group", g.id, "; no leader confirmed the read")
 	}
 }
 
