@@ -1,96 +1,139 @@
 package block
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
-	"slices"
+	"maps"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
-// The scrub reads the own store again and again, a segment at a time, so that damage is found while
-// other nodes have good copies. All of it is read once in times.scrub, or as fast as these allow:
+// The scrub reads every disk once in times.scrub, so that damage is found while other nodes have good copies. The
+// disks are read in parallel, a segment at a time.
 
 const (
-	// scrubRate is how many bytes a second are read of a segment: four reads, which keep a
-	// turning disk busy for some 50 ms, and 17 s for a whole one.
-	scrubRate = 4 << 20
-	// scrubPart is the part of the time that its reads may take, as 1 of so many: on a disk
-	// that is busy, and slow for that, it reads less.
-	scrubPart = 20
+	// scrubLeast is the lowest rate within a segment, in bytes a second: 17 s for a full one.
+	scrubLeast = 4 << 20
+	// scrubRate is the highest rate on one disk, in bytes a second, which is about all that a spinning disk gives.
+	scrubRate = 200 << 20
+	// scrubPart is the part of the time that the scrub's reads may take while others use the disk, as 1 of so many.
+	scrubPart = 10
 	// scrubAgain is the pause after a read that the disk refused: one that is dying is not hurried.
 	scrubAgain = time.Minute
-	// scrubLook is the longest pause before it is looked anew how many segments there are.
+	// scrubLook is the longest pause before the segments are counted again.
 	scrubLook = time.Minute
+	// scrubSave is the interval at which progress is saved. Saving after each segment would write gigabytes a day.
+	scrubSave = time.Hour
 )
 
-// scrubbed is what outlives the process.
+// scrubbed is the saved progress.
 type scrubbed struct {
-	Next    uint64    `json:"next"`    // the segment that is to be read, or the first one after it
-	Read    time.Time `json:"read"`    // when the one before was
-	Ended   time.Time `json:"ended"`   // when all had been read; zero: not yet
-	Damaged uint64    `json:"damaged"` // places, ever
-	Mended  uint64    `json:"mended"`
+	Disks   map[string]scrubPosition `json:"disks"`   // by disks.Disk.Path
+	Ended   time.Time                `json:"ended"`   // when every disk had been read; zero: not yet
+	Damaged uint64                   `json:"damaged"` // places, ever
+	Mended  uint64                   `json:"mended"`
 }
 
-// scrubs reads all blocks here again and again until ctx ends.
+// scrubPosition is the progress on one disk.
+type scrubPosition struct {
+	Next  uint32    `json:"next"`  // the segment to read, or the first one after it
+	Read  time.Time `json:"read"`  // when the one before was begun
+	Ended time.Time `json:"ended"` // when the last pass ended; zero: none has
+}
+
+// scrubber runs the scrub.
+type scrubber struct {
+	c     *Client
+	disks []disks.Disk
+
+	mu    sync.Mutex
+	state scrubbed
+	saved time.Time
+}
+
+// scrubs reads all local blocks again and again until ctx ends.
 func (c *Client) scrubs(ctx context.Context) {
-	var s scrubbed
-	if err := json.Unmarshal(c.cfg.Local.Note(), &s); err != nil {
-		s = scrubbed{} // it begins anew
+	s := &scrubber{c: c, disks: c.cfg.Local.Disks()}
+	if err := json.Unmarshal(c.cfg.Local.Note(), &s.state); err != nil {
+		s.state = scrubbed{} // it begins again
 	}
-	c.count.damaged.Add(s.Damaged)
-	c.repair.mended.Add(s.Mended)
-	if !s.Ended.IsZero() {
-		c.count.scrubbed.Store(s.Ended.Unix())
+	c.count.damaged.Add(s.state.Damaged)
+	c.repair.mended.Add(s.state.Mended)
+	if !s.state.Ended.IsZero() {
+		c.count.scrubbed.Store(s.state.Ended.Unix())
 	}
-	save := func() {
-		s.Damaged, s.Mended = c.count.damaged.Load(), c.repair.mended.Load()
-		b, err := json.Marshal(s)
-		if err == nil {
-			err = c.cfg.Local.SetNote(b)
+	known := s.state.Disks
+	s.state.Disks = map[string]scrubPosition{}
+	for _, d := range s.disks {
+		at := known[d.Path()]
+		if at.Read.IsZero() || at.Read.After(time.Now()) {
+			at.Read = time.Now()
 		}
-		if err != nil {
-			c.log.Warn("cannot save the scrub position", "err", err)
+		s.state.Disks[d.Path()] = at
+	}
+	if s.saved = time.Now(); !maps.Equal(known, s.state.Disks) {
+		s.save()
+	}
+	var wg sync.WaitGroup
+	for _, d := range s.disks {
+		wg.Go(func() { s.run(ctx, d) })
+	}
+	wg.Wait()
+	s.save()
+}
+
+// save writes the progress. The caller holds mu, or no disk is being scrubbed.
+func (s *scrubber) save() {
+	s.saved = time.Now()
+	s.state.Damaged, s.state.Mended = s.c.count.damaged.Load(), s.c.repair.mended.Load()
+	b, err := json.Marshal(s.state)
+	if err == nil {
+		err = s.c.cfg.Local.SetNote(b)
+	}
+	if err != nil {
+		s.c.log.Warn("cannot save the scrub position", "err", err)
+	}
+}
+
+// run scrubs one disk until it is taken out or ctx ends.
+func (s *scrubber) run(ctx context.Context, d disks.Disk) {
+	c := s.c
+	s.mu.Lock()
+	at := s.state.Disks[d.Path()]
+	s.mu.Unlock()
+	for d.Working() {
+		st := d.Stats()
+		wait := time.Until(at.Read.Add(c.times.scrub / time.Duration(max(st.Files, 1))))
+		num := cmp.Or(d.Next(at.Next), d.Next(0))
+		if num == 0 {
+			wait = scrubLook
 		}
-	}
-	defer save()
-	if s.Read.IsZero() || s.Read.After(time.Now()) {
-		s.Read = time.Now()
-		save()
-	}
-	for {
-		all := c.cfg.Local.Numbers()
-		wait := time.Until(s.Read.Add(c.times.scrub / time.Duration(max(len(all), 1))))
-		if len(all) == 0 || wait > 0 {
-			if !clock.Sleep(ctx, min(max(wait, c.times.tick), scrubLook)) {
+		if wait > 0 {
+			if !clock.Sleep(ctx, min(wait, scrubLook)) {
 				return
 			}
 			continue
 		}
-		i, _ := slices.BinarySearch(all, s.Next)
-		if i == len(all) { // what was written since the last one
-			i = 0
-		}
-		err := c.scrub(ctx, all[i])
+		at.Read = time.Now()
+		err := s.verify(ctx, d, num, st.Disk)
 		if ctx.Err() != nil {
 			return
 		}
-		s.Next, s.Read = all[i]+1, time.Now()
-		if i == len(all)-1 {
-			s.Next, s.Ended = 0, s.Read
-			c.count.scrubbed.Store(s.Ended.Unix())
-			c.log.Info("scrub finished", "damaged", c.count.damaged.Load(), "mended", c.repair.mended.Load())
+		if at.Next = num + 1; num >= st.Segments {
+			at.Next, at.Ended = 0, time.Now()
 		}
-		save()
+		s.record(d, at)
 		if err != nil {
-			c.log.Warn("blocks not verified", "segment", all[i], "err", err)
+			c.log.Warn("blocks not verified", "disk", d.Path(), "segment", num, "err", err)
 			if !clock.Sleep(ctx, scrubAgain) {
 				return
 			}
@@ -98,11 +141,40 @@ func (c *Client) scrubs(ctx context.Context) {
 	}
 }
 
-// scrub verifies one segment, and has what is damaged fetched from the others.
-func (c *Client) scrub(ctx context.Context, num uint64) error {
-	last := time.Now()
+// record notes a disk's progress. The node's scrub has ended when that of its slowest disk has.
+func (s *scrubber) record(d disks.Disk, at scrubPosition) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.state.Disks[d.Path()] = at
+	ended := at.Ended
+	for _, other := range s.disks {
+		if t := s.state.Disks[other.Path()].Ended; t.Before(ended) && other.Working() && other.Stats().Files > 0 {
+			ended = t
+		}
+	}
+	finished, damaged := at.Next == 0 && ended.After(s.state.Ended), s.c.count.damaged.Load()
+	if finished {
+		s.state.Ended = ended
+		s.c.count.scrubbed.Store(ended.Unix())
+		s.c.log.Info("scrub finished", "damaged", damaged, "mended", s.c.repair.mended.Load())
+	}
+	if finished || damaged != s.state.Damaged || time.Since(s.saved) >= scrubSave {
+		s.save()
+	}
+}
+
+// verify reads one segment of a disk that stores size bytes, and has what is damaged fetched from other nodes.
+func (s *scrubber) verify(ctx context.Context, d disks.Disk, num uint32, size int64) error {
+	c := s.c
+	// Twice the mean rate leaves time to yield.
+	rate := min(max(2*float64(size)/c.times.scrub.Seconds(), scrubLeast), scrubRate)
+	last, uses := time.Now(), d.Uses()
 	pace := func(bytes int64, err error) error {
-		wait := max(time.Duration(bytes)*time.Second/scrubRate, scrubPart*time.Since(last))
+		took := time.Since(last)
+		wait := time.Duration(float64(bytes)/rate*float64(time.Second)) - took
+		if now := d.Uses(); now != uses {
+			wait, uses = max(wait, (scrubPart-1)*took), now
+		}
 		if errs.Has(err, errs.IO) {
 			wait = max(wait, scrubAgain)
 		}
@@ -112,7 +184,7 @@ func (c *Client) scrub(ctx context.Context, num uint64) error {
 		last = time.Now()
 		return nil
 	}
-	v, err := c.cfg.Local.Verify(ctx, num, segment.Verifier{Is: c.is, Lost: c.lost, Pace: pace})
+	v, err := d.Verify(ctx, num, segment.Verifier{Is: c.is, Lost: c.lost, Pace: pace})
 	c.count.read.Add(uint64(v.Bytes))
 	c.count.damaged.Add(uint64(v.Damaged))
 	c.repair.mended.Add(uint64(v.Mended))

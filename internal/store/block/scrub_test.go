@@ -1,14 +1,21 @@
 package block
 
 import (
+	"context"
 	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -44,7 +51,7 @@ func TestScrub(t *testing.T) {
 		for i := range 20 {
 			names = append(names, c.put(1, data(i, 30_000)))
 		}
-		segments := len(n.store.Numbers())
+		segments := n.store.Stats().Files
 		c.spoil(1, data(3, 30_000))
 		c.spoil(1, data(12, 30_000))
 		stop := c.run()
@@ -98,6 +105,82 @@ func TestScrubGoesOn(t *testing.T) {
 			t.Fatalf("%+v, %v", s, err)
 		}
 	})
+}
+
+// slowDisks take 10 ms for each read of a segment.
+type slowDisks struct{ disk.FS }
+
+type slowSegment struct{ disk.File }
+
+func (d slowDisks) Open(path string, opts ...vfs.OpenOption) (disk.File, error) {
+	f, err := d.FS.Open(path, opts...)
+	if err == nil && filepath.Ext(path) == ".seg" {
+		f = slowSegment{f}
+	}
+	return f, err
+}
+
+func (f slowSegment) ReadAt(b []byte, off int64) (int, error) {
+	time.Sleep(10 * time.Millisecond)
+	return f.File.ReadAt(b, off)
+}
+
+// Each disk is read once in the period, at whatever rate that takes, except while programs use it.
+func TestScrubKeepsItsPeriodAndYields(t *testing.T) {
+	const blocks, size = 16, 512 << 10
+	for _, busy := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c, fs := newCluster(t, 1), slowDisks{disk.NewMem()}
+			n := c.nodes[1]
+			var first ids.BlockName
+			for k, dir := range []string{"/data/blocks", "/a/unum/blocks", "/b/unum/blocks"} {
+				store, err := segment.Open(segment.Config{Dir: dir, FS: fs, SegmentSize: 64 << 10})
+				if err != nil {
+					t.Fatal(err)
+				}
+				for i := range blocks {
+					b := data(k*blocks+i, size)
+					if first == (ids.BlockName{}) {
+						first = NameOf(n.cfg.Key, b)
+					}
+					err = errors.Join(err, store.Put(NameOf(n.cfg.Key, b), b))
+				}
+				if err := errors.Join(err, store.Close()); err != nil {
+					t.Fatal(err)
+				}
+			}
+			primary, err := segment.Open(segment.Config{Dir: "/data/blocks", FS: fs})
+			if err != nil {
+				t.Fatal(err)
+			}
+			local, err := disks.Open(primary, disks.Config{Dir: "/data", Add: []string{"/a", "/b"}, Owner: disks.Owner{Cluster: "c", Node: 1}, Rescue: true, FS: fs})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer local.Close()
+			n.cfg.Local, n.times.scrub = local, time.Second // 8 MiB a second on each disk
+			ctx, cancel := context.WithTimeout(t.Context(), 1200*time.Millisecond)
+			defer cancel()
+			var wg sync.WaitGroup
+			wg.Go(func() {
+				for busy && ctx.Err() == nil {
+					if _, err := local.Get(first, nil); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+			n.scrubs(ctx)
+			wg.Wait()
+			var s scrubbed
+			if err := json.Unmarshal(local.Note(), &s); err != nil {
+				t.Fatal(err)
+			}
+			if s.Disks["/a"].Ended.IsZero() || s.Disks["/b"].Ended.IsZero() || s.Disks[""].Ended.IsZero() != busy || s.Ended.IsZero() != busy || s.Damaged > 0 {
+				t.Errorf("with the first disk busy: %v: %+v", busy, s)
+			}
+		})
+	}
 }
 
 // TestLostBlock says that a block of which there is no good copy is told of, and no more once

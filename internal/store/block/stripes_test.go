@@ -347,7 +347,8 @@ func TestStripesFlippedBit(t *testing.T) {
 			time.Sleep(3 * time.Minute)
 			good := s.flip(1, name, finder == "hash")
 			if finder == "scrub" {
-				n.scrub(t.Context(), slices.Max(n.cfg.Local.Numbers()))
+				d := n.cfg.Local.Disks()[0]
+				(&scrubber{c: n.Client}).verify(t.Context(), d, d.Stats().Segments, 0)
 			} else {
 				s.readAll(1)
 			}

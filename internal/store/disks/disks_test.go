@@ -36,7 +36,7 @@ type machine struct {
 	free    sync.Map // file system to bytes
 
 	rechecks, asked atomic.Int32
-	whole           atomic.Bool
+	whole, readOnly atomic.Bool
 }
 
 func (m *machine) Recheck()    { m.rechecks.Add(1) }
@@ -47,6 +47,13 @@ func top(path string) string { return "/" + strings.Split(filepath.Clean(path), 
 func (m *machine) GetDiskUsage(path string) (vfs.DiskUsage, error) {
 	free, _ := m.free.LoadOrStore(top(path), 100<<30)
 	return vfs.DiskUsage{TotalBytes: 1 << 40, AvailBytes: uint64(free.(int))}, nil
+}
+
+func (m *machine) OpenReadWrite(path string, c vfs.DiskWriteCategory, opts ...vfs.OpenOption) (disk.File, error) {
+	if top(path) == "/a" && m.readOnly.Load() {
+		return nil, syscall.EROFS
+	}
+	return m.Failing.OpenReadWrite(path, c, opts...)
 }
 
 func must(t *testing.T, err error) {
@@ -181,8 +188,8 @@ func TestFullDiskStaysIn(t *testing.T) {
 
 func TestFailureCostsOneDisk(t *testing.T) {
 	for cause, fail := range map[string]func(*machine){
-		"input/output":      func(m *machine) { m.fault(disk.Fault{Err: syscall.EIO}) },
-		"read-only":         func(m *machine) { m.fault(disk.Fault{Err: syscall.EROFS}) },
+		"input/output":      func(m *machine) { m.fault(disk.Fault{Kinds: disk.OpRead, Err: syscall.EIO}) },
+		"read-only":         func(m *machine) { m.readOnly.Store(true) },
 		"no longer mounted": func(m *machine) { must(m.t, m.Remove("/a/unum/disk.json")) },
 	} {
 		t.Run(cause, func(t *testing.T) {
@@ -196,6 +203,27 @@ func TestFailureCostsOneDisk(t *testing.T) {
 			m.expect(blocks)
 		})
 	}
+}
+
+// An idle disk is written to every ten minutes, which is when a fault that only writes reveal is noticed.
+func TestIdleDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMachine(t, "/a")
+		m.cfg.probeEvery = probeEvery
+		must(t, m.restart())
+		m.fill()
+		m.fault(disk.Fault{Kinds: disk.OpSync})
+		time.Sleep(time.Hour + time.Second)
+		if n := m.Count(); n != 6 {
+			t.Errorf("%d syncs in an idle hour", n)
+		}
+		m.fault(disk.Fault{Kinds: disk.OpSync, Err: syscall.EIO})
+		time.Sleep(10 * time.Minute)
+		if p := m.set.Problems(); len(p) != 1 || !p[0].Failed {
+			t.Errorf("problems: %v", p)
+		}
+		m.stop()
+	})
 }
 
 func TestHangingDisk(t *testing.T) {
@@ -251,8 +279,8 @@ func TestReplacementSurvivesRestart(t *testing.T) {
 
 func TestScrubAndSweepCoverAllDisks(t *testing.T) {
 	m, seen := filled(t, "/a", "/b"), 0
-	for _, n := range m.set.Numbers() {
-		_, err := m.set.Verify(t.Context(), n, segment.Verifier{Is: func(segment.Name, []byte) bool { seen++; return true }, Pace: func(int64, error) error { return nil }})
+	for _, d := range m.set.Disks() {
+		_, err := d.Verify(t.Context(), d.Next(0), segment.Verifier{Is: func(segment.Name, []byte) bool { seen++; return true }, Pace: func(int64, error) error { return nil }})
 		must(t, err)
 	}
 	if seen != blocks {

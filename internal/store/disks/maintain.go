@@ -92,22 +92,49 @@ func (s *Set) clean(ctx context.Context, clean func(*segment.Store, context.Cont
 	return freed, failed
 }
 
-// Numbers identifies all segments, in ascending order. The upper half of a number is the disk.
-func (s *Set) Numbers() (out []uint64) {
-	for i, m := range s.members {
+// Disk is one disk of a Set, for the scrub.
+type Disk struct{ m *member }
+
+// Disks returns the disks that were working when the Set was opened, and still are.
+func (s *Set) Disks() (out []Disk) {
+	for _, m := range s.members {
 		if m.working() {
-			for _, n := range m.store.Numbers() {
-				out = append(out, uint64(i)<<32|uint64(n))
-			}
+			out = append(out, Disk{m})
 		}
 	}
 	return out
 }
 
-// Verify scrubs one of the segments that Numbers returned.
-func (s *Set) Verify(ctx context.Context, num uint64, v segment.Verifier) (segment.Verified, error) {
-	m := s.members[num>>32]
-	return call(m, 0, func() (segment.Verified, error) { return m.store.Verify(ctx, uint32(num), v) })
+// Path returns the disk's mount point, or "" for the primary disk.
+func (d Disk) Path() string {
+	if d.m.primary {
+		return ""
+	}
+	return d.m.path
+}
+
+// Working reports whether the disk has not been taken out.
+func (d Disk) Working() bool { return d.m.working() }
+
+// Uses returns a number that grows with each get and put.
+func (d Disk) Uses() uint64 { return d.m.uses.Load() }
+
+// Stats returns the counts of the disk's store.
+func (d Disk) Stats() segment.Stats { return d.m.store.Stats() }
+
+// Next returns the first segment whose number is at least from, or 0.
+func (d Disk) Next(from uint32) uint32 { return d.m.store.Next(from) }
+
+// Verify scrubs one segment.
+func (d Disk) Verify(ctx context.Context, num uint32, v segment.Verifier) (segment.Verified, error) {
+	pace := v.Pace
+	v.Pace = func(bytes int64, err error) error {
+		if err != nil {
+			d.m.doubt()
+		}
+		return pace(bytes, err)
+	}
+	return call(d.m, 0, func() (segment.Verified, error) { return d.m.store.Verify(ctx, num, v) })
 }
 
 // Note returns what SetNote has saved.

@@ -14,8 +14,10 @@ import (
 )
 
 const (
-	// probeEvery is the interval at which an extra disk is tested, so that an idle one is not trusted for long.
+	// probeEvery is the interval at which the kernel is asked whether an extra disk is still mounted and writable.
 	probeEvery = 2 * time.Second
+	// writeEvery is how many probes make one that also writes. That costs about 37 kB, so ten minutes give 5 MB a day.
+	writeEvery = 300
 	// hangAfter is how long an operation may take: longer than the kernel's 30 s before it resets a drive.
 	hangAfter = time.Minute
 	// hangSteps is the number of ticks in which that time is counted, so that a pause of this process counts as one.
@@ -32,7 +34,8 @@ type member struct {
 
 	life    context.Context // ends when the disk is taken out, with the cause
 	takeOut context.CancelCauseFunc
-	suspect chan struct{} // asks for a probe
+	suspect chan struct{} // asks for a probe that writes
+	uses    atomic.Uint64 // gets and puts, to which the scrub yields
 	retired atomic.Bool
 	stalled atomic.Pointer[error] // why retiring makes no progress
 
@@ -120,38 +123,56 @@ func (m *member) measure(fs disk.FS) error {
 	return err
 }
 
-// probe takes the disk out unless it is still there and can make a write durable.
-func (s *Set) probe(m *member) {
+// probe takes the disk out unless it is still mounted and writable. With write, it must also make a write durable.
+// Without, the kernel answers from memory, and the drive stays idle.
+func (s *Set) probe(m *member, write bool) {
 	err := m.do(s.cfg.hangAfter, func() error {
 		if owner, err := readMarker(s.cfg.FS, m.path); err != nil {
 			return err
 		} else if owner != s.cfg.Owner {
 			return errors.New("it is no longer mounted, or its marker is gone")
 		}
-		return writeFile(s.cfg.FS, filepath.Join(m.path, dirOwn, fileProbe), []byte{0})
+		if write {
+			return writeFile(s.cfg.FS, filepath.Join(m.path, dirOwn, fileProbe), []byte{0})
+		}
+		f, err := disk.OpenReadWrite(s.cfg.FS, filepath.Join(m.path, dirOwn, fileMarker))
+		if err != nil {
+			return err
+		}
+		return f.Close()
 	})
 	if broken(err) {
 		m.takeOut(err)
 	}
 }
 
-// watch probes a disk until it is out or ctx ends.
+// watch probes a disk until it is out or ctx ends. Puts test a disk in use by themselves.
 func (s *Set) watch(ctx context.Context, m *member) {
 	tick := time.NewTicker(s.cfg.probeEvery)
 	defer tick.Stop()
-	for {
+	for n := 1; ; n++ {
+		write := n%writeEvery == 0
 		select {
 		case <-ctx.Done():
 			return
 		case <-m.life.Done():
 			return
 		case <-m.suspect:
+			write = true
 		case <-tick.C:
 		}
-		s.probe(m)
+		s.probe(m, write)
 		if err := m.do(s.cfg.hangAfter, func() error { return m.measure(s.cfg.FS) }); broken(err) {
 			m.takeOut(err)
 		}
+	}
+}
+
+// doubt asks for a probe that writes, after a failed read.
+func (m *member) doubt() {
+	select {
+	case m.suspect <- struct{}{}:
+	default:
 	}
 }
 

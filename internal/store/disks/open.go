@@ -248,7 +248,7 @@ func (s *Set) openStore(m *member) error {
 	}()
 	for {
 		if !s.cfg.Rescue {
-			s.probe(m)
+			s.probe(m, true)
 		}
 		select {
 		case err := <-done:

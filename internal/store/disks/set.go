@@ -178,10 +178,7 @@ func (s *Set) read(name segment.Name, f func(*member) ([]byte, error)) ([]byte, 
 			return data, nil
 		}
 		failed = err
-		select {
-		case m.suspect <- struct{}{}:
-		default:
-		}
+		m.doubt()
 	}
 	switch {
 	case s.retirements.Load() != before: // the block may have moved to a disk that was already asked
@@ -193,6 +190,7 @@ func (s *Set) read(name segment.Name, f func(*member) ([]byte, error)) ([]byte, 
 }
 
 func (s *Set) get(m *member, get func(*segment.Store, segment.Name, []byte) ([]byte, error), name segment.Name, buf []byte) ([]byte, error) {
+	m.uses.Add(1)
 	if m.primary {
 		return get(m.store, name, buf)
 	}
@@ -219,10 +217,12 @@ type putFunc func(*segment.Store, segment.Name, []byte) error
 
 func (s *Set) write(put putFunc, name segment.Name, data []byte) error {
 	if s.single() {
+		s.members[0].uses.Add(1)
 		return put(s.primary, name, data)
 	}
 	var failed error
 	for _, m := range s.order(name) {
+		m.uses.Add(1)
 		if m.primary {
 			if failed = put(m.store, name, data); failed == nil {
 				return nil

@@ -95,6 +95,7 @@ func (s *Set) Stats() segment.Stats {
 			sum.Bytes += st.Bytes
 			sum.Disk += st.Disk
 			sum.Live += st.Live
+			sum.Files += st.Files
 			sum.Segments += st.Segments
 		}
 	}

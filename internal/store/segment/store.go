@@ -82,12 +82,13 @@ type Damage struct {
 // maxDamage bounds the list that Damage returns; Stats counts on.
 const maxDamage = 1000
 
-// Stats counts since Open, except the first five, which are totals.
+// Stats counts since Open, except the first six, which are totals.
 type Stats struct {
 	Blocks   int
 	Bytes    int64  // of payloads of all blocks
 	Disk     int64  // bytes of all segments
 	Live     int64  // bytes of them that blocks take; Clean can give most of the others back
+	Files    int    // segments
 	Segments uint32 // number of the newest segment
 	Moved    int64  // bytes that Clean has copied
 	Puts     uint64 // blocks written
@@ -392,7 +393,7 @@ func (s *Store) Stats() Stats {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	st := s.stats
-	st.Blocks = len(s.index)
+	st.Blocks, st.Files = len(s.index), len(s.usage)
 	return st
 }
 

@@ -6,7 +6,6 @@ import (
 	"io"
 	"io/fs"
 	"path/filepath"
-	"slices"
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/disk"
@@ -32,17 +31,16 @@ type Verifier struct {
 	Pace func(bytes int64, err error) error
 }
 
-// Numbers returns the numbers of all segments, in ascending order. A block that is moved comes to
-// a greater one.
-func (s *Store) Numbers() []uint32 {
+// Next returns the number of the first segment from from on, or 0. A block that is moved comes to a greater one.
+func (s *Store) Next(from uint32) (next uint32) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	out := make([]uint32, 0, len(s.usage))
 	for n := range s.usage {
-		out = append(out, n)
+		if n >= from && (next == 0 || n < next) {
+			next = n
+		}
 	}
-	slices.Sort(out)
-	return out
+	return next
 }
 
 // Verify reads the blocks of a segment from the disk, not from what the kernel remembers of it, and

@@ -29,7 +29,7 @@ func verifier(put []Block) (v Verifier, lost *int) {
 // verifyAll verifies all segments.
 func verifyAll(t *testing.T, s *Store, v Verifier) (sum Verified) {
 	t.Helper()
-	for _, n := range s.Numbers() {
+	for n := s.Next(0); n != 0; n = s.Next(n + 1) {
 		r, err := s.Verify(t.Context(), n, v)
 		if err != nil {
 			t.Fatalf("segment %d: %v", n, err)
