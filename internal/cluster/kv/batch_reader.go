@@ -37,6 +37,9 @@ func NewBatchReader(b pebble.Reader, prefix []byte) *BatchReader {
 
 // Get implements pebble.Reader, except that the value is valid only until the next call.
 func (r *BatchReader) Get(key []byte) ([]byte, io.Closer, error) {
+	if _, remote := r.Reader.(Ranger); remote {
+		return r.Reader.Get(key)
+	}
 	n := len(r.prefix)
 	if r.reads++; r.reads <= plainReads || len(key) <= n || !bytes.HasPrefix(key, r.prefix) {
 		return r.Reader.Get(key)
@@ -61,6 +64,9 @@ func (r *BatchReader) Get(key []byte) ([]byte, io.Closer, error) {
 	v, err := f.it.ValueAndErr()
 	return v, f, err
 }
+
+// Range implements Ranger.
+func (r *BatchReader) Range(lo, hi []byte) (Cursor, error) { return Range(r.Reader, lo, hi) }
 
 // Close releases the iterators, whose errors Get has already returned. The batch stays open.
 func (r *BatchReader) Close() (err error) {

@@ -39,10 +39,14 @@ func Catch(err *error) {
 	}
 }
 
-// ReadClass returns the class of an error that Pebble returned for a read.
+// ReadClass returns the class of an error that a reader returned. Unavailable means that another node's state is out
+// of reach, so that the query can be repeated.
 func ReadClass(err error) errs.Class {
 	if pebble.IsCorruptionError(err) {
 		return errs.Corrupt
+	}
+	if e, ok := errors.AsType[*errs.Error](err); ok && (e.Class == errs.Unavailable || e.Class == errs.Corrupt) {
+		return e.Class
 	}
 	return errs.IO
 }
@@ -85,6 +89,32 @@ type Iterator interface {
 	ValueAndErr() ([]byte, error)
 	Error() error
 	Close() error
+}
+
+// Cursor is the part of pebble.Iterator that also works on another node's state.
+type Cursor interface {
+	Iterator
+	Valid() bool
+	SeekGE(key []byte) bool
+	SeekLT(key []byte) bool
+	SetBounds(lo, hi []byte)
+}
+
+// Ranger is a pebble.Reader whose NewIter may not work. A reader that wraps another implements it with Range.
+type Ranger interface {
+	Range(lo, hi []byte) (Cursor, error)
+}
+
+// Range returns a cursor over the keys of r in [lo, hi), which the caller closes.
+func Range(r pebble.Reader, lo, hi []byte) (Cursor, error) {
+	if r, ok := r.(Ranger); ok {
+		return r.Range(lo, hi)
+	}
+	it, err := r.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
+	if err != nil {
+		return nil, err
+	}
+	return it, nil
 }
 
 // Overlay presents another state than the stored one, such as a snapshot. It raises its errors.
@@ -186,8 +216,8 @@ func (s *Store) EraseRange(lo, hi []byte) {
 }
 
 // Present returns an iterator over the stored keys in [lo, hi), which the caller closes. It ignores the overlay.
-func (s *Store) Present(lo, hi []byte) *pebble.Iterator {
-	it, err := s.Reader.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
+func (s *Store) Present(lo, hi []byte) Cursor {
+	it, err := Range(s.Reader, lo, hi)
 	if err != nil {
 		s.Name.FailRead(lo, err)
 	}

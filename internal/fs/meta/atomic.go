@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/kv"
 )
 
 const (
@@ -222,6 +223,9 @@ type scratchReader struct {
 	pebble.Reader
 	values map[string][]byte
 }
+
+// Range implements kv.Ranger.
+func (r scratchReader) Range(lo, hi []byte) (kv.Cursor, error) { return kv.Range(r.Reader, lo, hi) }
 
 func (r scratchReader) Get(key []byte) ([]byte, io.Closer, error) {
 	switch v, written := r.values[string(key)]; {

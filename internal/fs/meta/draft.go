@@ -175,7 +175,7 @@ func (o *draftKeys) Iter(lo, hi []byte) kv.Iterator {
 // draftIterator merges changed keys with the base's, in a single pass.
 type draftIterator struct {
 	changed  *btree.BTreeG[draftKey]
-	base     *pebble.Iterator // may be nil
+	base     kv.Cursor // may be nil
 	from, hi string
 	at       draftKey
 	err      error

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"math"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/kv"
@@ -298,7 +296,7 @@ func (t *txn) heir(last uint64) *snapshot {
 // a key costs nothing where they keep nothing.
 type marks struct {
 	ways  [][]byte // the beginning of what each keeps
-	its   []*pebble.Iterator
+	its   []kv.Cursor
 	valid []bool
 }
 

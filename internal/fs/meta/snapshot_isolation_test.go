@@ -139,7 +139,11 @@ func present(r *replica) string {
 		case tagCounters:
 			continue
 		}
-		fmt.Fprintf(&out, "%q %x\n", k, it.Value())
+		value, err := it.ValueAndErr()
+		if err != nil {
+			panic(err)
+		}
+		fmt.Fprintf(&out, "%q %x\n", k, value)
 	}
 	c := s.counters()
 	c.Newest, c.Below, c.Later, c.Remains = 0, 0, nil, 0

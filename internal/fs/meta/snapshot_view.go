@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/kv"
@@ -89,7 +87,7 @@ func (p *then) Iter(lo, hi []byte) kv.Iterator {
 
 // source is one iterator of merged.
 type source struct {
-	it    *pebble.Iterator
+	it    kv.Cursor
 	skip  int // bytes before the part of its keys by which they are compared
 	past  bool
 	valid bool

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"context"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/kv"
 	"github.com/unum-os/unum/internal/store/blockset"
@@ -15,7 +13,7 @@ import (
 // several times as fast as GetAttr. One goroutine uses it at a time.
 type Attrs struct {
 	s  store
-	it *pebble.Iterator
+	it kv.Cursor
 }
 
 // Attrs returns a reader, which must be closed.
@@ -109,7 +107,7 @@ func (s *store) remains(ctx context.Context, blocks *blockset.Sample, n *uint64)
 
 // uses returns how many bytes of the block of e, up to the end of e, ino still has in their old place. it is
 // over all extents.
-func (s *store) uses(it *pebble.Iterator, ino ids.Inode, e *Extent) (n uint32) {
+func (s *store) uses(it kv.Cursor, ino ids.Inode, e *Extent) (n uint32) {
 	file := s.Key(tagExtent, uint64(ino))
 	from := e.Off - min(e.Off, uint64(e.From))
 	for ok := it.SeekGE(s.Key(tagExtent, uint64(ino), from)); ok && bytes.HasPrefix(it.Key(), file); ok = it.Next() {
