@@ -193,6 +193,9 @@ func TestSetVolume(t *testing.T) {
 	n, _ := founded(t)
 	ctx := asRoot(t.Context(), n)
 	v := addVolume(t, ctx, n, "v")
+	for _, name := range []string{"w", "x", "y", "z"} {
+		addVolume(t, ctx, n, name)
+	}
 	done := make(chan error)
 	for i := range 5 {
 		go func() {

@@ -88,6 +88,11 @@ func (t *txn) act(c *Command, res *Result) (what, on string, admin bool) {
 			on = res.Volume.Name
 		}
 		return "delete volume", on, true
+	case c.SetVolume != nil:
+		if on = strconv.FormatUint(uint64(c.SetVolume.ID), 10); res.Volume != nil {
+			on = res.Volume.Name
+		}
+		return "set volume", on, true
 	case c.Put != nil:
 		return "put key", c.Put.Key, t.foreign(c.Put.Key)
 	case c.Delete != nil:

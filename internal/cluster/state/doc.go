@@ -31,14 +31,17 @@
 //	'l' hash               LoginToken
 //	'e' revision           events of the command that produced this revision
 //	'a' ring slot          Audit; ring 0 holds actions, ring 1 refusals
-//	'm' number             Volume
+//	'm' number             Volume; the root volume's only after its first change
+//	'W' name               the volume's number
+//	'Y' parent number      the name of a volume that is mounted in another
+//	'V' revision           the number of the volume whose last change or deletion that was
 //	'b'                    the owner of each page of PIDs
 //	'x' 0, or node         the ID mapping table; a node's accounts
 //	'y' name               Share
 //	'z' ID                 AccessKey
 //	'u', 'v', 'd', 'h'     obsolete layouts of clients and events; cleared
 //
-// The queue's keys have capital tags. "last" is the highest job ID of a submission.
+// The queue's keys follow. "last" is the highest job ID of a submission.
 //
 //	'S' last               submission, finished or not
 //	'O' last               unfinished submissions

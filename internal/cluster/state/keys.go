@@ -193,27 +193,43 @@ func (t *txn) put(p *Put) (mod uint64, r Refusal) {
 	if r.refused() {
 		return was.mod, r
 	}
-	use := t.usage(space)
-	now := *use
-	if was.mod == 0 {
-		now.Keys++
-		now.Bytes += uint64(len(p.Key))
+	if p.Key == VolumesKey && t.count.Volumes.Indexed {
+		if r := t.putVolumesKey(p.Value); r.refused() {
+			return was.mod, r
+		}
+		return t.touchVolumesKey(), done
 	}
-	now.Bytes += uint64(len(p.Value)) - was.size
+	use := t.usage(space)
+	now := use.with(p.Key, was, p.Value)
 	if now.Keys > use.Keys && now.Keys > MaxKeys || now.Bytes > use.Bytes && now.Bytes > MaxKeyBytes {
 		return was.mod, no(errs.NoSpace, "%s would make %d keys of %d bytes in all; limits %d and %d", p.Key, now.Keys, now.Bytes, MaxKeys, MaxKeyBytes)
 	}
 	*use = now
+	return t.writeKey(dbKey, was, space, p.Value), done
+}
+
+// with returns the usage after a key has got a value.
+func (u usage) with(key string, was *keyMeta, value []byte) usage {
+	if was.mod == 0 {
+		u.Keys++
+		u.Bytes += uint64(len(key))
+	}
+	u.Bytes += uint64(len(value)) - was.size
+	return u
+}
+
+// writeKey stores a key and returns its new revision.
+func (t *txn) writeKey(dbKey []byte, was *keyMeta, space uint64, value []byte) uint64 {
 	t.count.Revision++
-	k := keyMeta{create: was.create, mod: t.count.Revision, version: was.version + 1, size: uint64(len(p.Value))}
+	k := keyMeta{create: was.create, mod: t.count.Revision, version: was.version + 1, size: uint64(len(value))}
 	if k.version == 1 {
 		k.create = k.mod
 	}
 	owner := uint32(space) // 0 of the settings and of floating addresses
-	t.buf = (&Key{Value: p.Value, Create: k.create, Mod: k.mod, Version: k.version, Owner: owner}).append(t.buf[:0])
+	t.buf = (&Key{Value: value, Create: k.create, Mod: k.mod, Version: k.version, Owner: owner}).append(t.buf[:0])
 	t.set(dbKey, t.buf)
 	*was = k
-	return k.mod, done
+	return k.mod
 }
 
 func (t *txn) remove(d *Delete) (mod uint64, r Refusal) {
@@ -223,6 +239,9 @@ func (t *txn) remove(d *Delete) (mod uint64, r Refusal) {
 	}
 	if r.refused() {
 		return was.mod, r
+	}
+	if d.Key == VolumesKey && t.count.Volumes.Indexed {
+		t.replaceAllSettings(nil)
 	}
 	use := t.usage(space)
 	use.Keys--
@@ -254,6 +273,7 @@ func (v View) Get(key string) (k Key, err error) {
 		return Key{}, errs.E(errs.NotFound, "key", shown(key), "there is no such key")
 	}
 	k.Key = key
+	v.s.fill(&k)
 	return k, nil
 }
 
@@ -275,7 +295,8 @@ func (v View) List(prefix, from string, limit int) (out []Key, more bool, err er
 		}
 		k := Key{Key: string(key)}
 		v.s.Decode(key, val, &k)
-		size += len(key) + len(val)
+		v.s.fill(&k)
+		size += len(key) + max(len(val), len(k.Value))
 		out = append(out, k)
 		return true
 	})

@@ -92,13 +92,16 @@ func DecodeCommand(b []byte) (*Command, error) {
 	if c.Rules < ObjectRules {
 		c.Object = nil
 	}
+	if c.Rules < VolumeRules {
+		c.SetVolume = nil
+	}
 	kinds := 0
 	for _, is := range []bool{
 		c.Init != nil, c.AddToken != nil, c.DropToken != nil, c.AddMember != nil,
 		c.UpdateMember != nil, c.GrantJobs != 0, len(c.PutJobs) > 0, c.Barrier,
 		c.Put != nil, c.Delete != nil, len(c.Batch) > 0, c.PutUser != nil, c.DropUser != "",
 		c.AddLogin != nil, c.Login != nil, c.Note != nil,
-		c.AddVolume != nil, c.UpdateVolume != nil, c.DropVolume != 0,
+		c.AddVolume != nil, c.UpdateVolume != nil, c.DropVolume != 0, c.SetVolume != nil,
 		c.GrantNumbers != nil, c.DropJob != 0, c.PutPeople != nil, c.Queue != nil, c.Claim != nil, c.Release != nil,
 		c.Sharing != nil, c.Object != nil,
 	} {
@@ -414,6 +417,8 @@ func (t *txn) carryOut(c *Command, res *Result) {
 		res.Volume, res.Refusal = t.updateVolume(c.UpdateVolume)
 	case c.DropVolume != 0:
 		res.Volume, res.Refusal = t.dropVolume(c.DropVolume)
+	case c.SetVolume != nil:
+		res.Volume, res.Refusal = t.setVolume(c.SetVolume)
 	case c.GrantNumbers != nil:
 		res.Pages = t.grantNumbers(c.GrantNumbers)
 	case c.PutPeople != nil:

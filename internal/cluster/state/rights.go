@@ -84,6 +84,8 @@ func (t *txn) may(c *Command) Refusal {
 	switch {
 	case c.AddToken != nil, c.DropToken != nil, c.PutUser != nil, c.DropUser != "", c.AddVolume != nil, c.UpdateVolume != nil, c.DropVolume != 0:
 		ok, need = r.admits(), "an administrator on a storing node"
+	case c.SetVolume != nil:
+		ok, need = r.admin, "an administrator"
 	case c.AddLogin != nil: // not from a client node: a credential must not prolong itself
 		u := t.user(c.AddLogin.User)
 		self := u != nil && r.stores && !r.who.System && u.UID == r.who.UID

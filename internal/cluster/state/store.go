@@ -52,6 +52,10 @@ const (
 	tagAccessKey = 'z'
 	tagObject    = 'B'
 
+	tagVolumeName   = 'W'
+	tagVolumeChild  = 'Y'
+	tagVolumeChange = 'V'
+
 	// Of before clients belonged to nodes, and of before a command's events stood
 	// under one key; read by nobody, and cleared.
 	tagOldClient   = 'u'

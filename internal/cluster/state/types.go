@@ -117,6 +117,8 @@ type Counters struct {
 
 	ClaimRound uint64 `cbor:"16,keyasint,omitempty"` // the queue's epoch, plus 1, when a limit last admitted a Claim
 	Objects    uint64 `cbor:"17,keyasint,omitempty"` // the revision at which an object last changed
+
+	Volumes VolumeCounters `cbor:"20,keyasint,omitzero"`
 }
 
 // Member is a machine of the cluster.
@@ -211,6 +213,8 @@ type Command struct {
 
 	Sharing *Sharing      `cbor:"32,keyasint,omitempty"` // ignored below SharingRules; see SharingCommand
 	Object  *ObjectChange `cbor:"33,keyasint,omitempty"` // ignored below ObjectRules; see ObjectCommand
+
+	SetVolume *SetVolume `cbor:"40,keyasint,omitempty"` // ignored below VolumeRules; see View.SettingsCommand
 }
 
 // GrantNumbers asks that the node that asks own so many pages of process numbers in all.
@@ -276,6 +280,6 @@ type Result struct {
 	Keys []KeyResult `cbor:"8,keyasint,omitempty"` // Batch: one for each
 	User *User       `cbor:"9,keyasint,omitempty"` // Login: who logged in
 
-	Volume *Volume  `cbor:"10,keyasint,omitempty"` // AddVolume, UpdateVolume: as it is then; DropVolume: as it was
+	Volume *Volume  `cbor:"10,keyasint,omitempty"` // AddVolume, UpdateVolume, SetVolume: as it is then; DropVolume: as it was
 	Pages  []uint32 `cbor:"11,keyasint,omitempty"` // GrantNumbers: all that the node owns now
 }

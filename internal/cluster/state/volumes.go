@@ -16,9 +16,13 @@ const (
 	MaxVolumeName = 64  // bytes
 )
 
-// RootVolume is the name of the volume that every cluster has; the record keeps
-// nothing else of it.
+// RootVolume is the name of the volume that every cluster has.
 const RootVolume = "root"
+
+// NewRootVolume returns the root volume's record until its first change, which stores it.
+func NewRootVolume() Volume {
+	return Volume{Name: RootVolume, State: VolumeMounted, Mount: ids.RootInode}
+}
 
 // VolumeState says where a volume is in its life.
 type VolumeState uint8
@@ -45,6 +49,11 @@ type Volume struct {
 	Voters  []ids.Node          `cbor:"7,keyasint"`           // with whom its group began
 	Maker   principal.Principal `cbor:"8,keyasint"`
 	Created int64               `cbor:"9,keyasint"` // cluster time, ns
+
+	// Settings is a JSON object with the volume's number under "id", or nil. The machine reads nothing else in it, so a
+	// new setting needs no rule version.
+	Settings []byte `cbor:"10,keyasint,omitempty"`
+	Mod      uint64 `cbor:"11,keyasint,omitempty"` // the revision of the last change; 0 below VolumeRules
 }
 
 // AddVolume makes a volume, which is then Making. Asked again for the same place
@@ -66,10 +75,10 @@ type UpdateVolume struct {
 	Keep   bool       `cbor:"4,keyasint,omitempty"`
 }
 
+// volumes returns all volumes but the root volume.
 func (s *store) volumes() []Volume {
 	var out []Volume
-	lo := s.Key(tagVolume)
-	s.Scan(lo, kv.After(lo), func(k, v []byte) bool {
+	s.Scan(s.Key(tagVolume, 1), kv.After(s.Key(tagVolume)), func(k, v []byte) bool {
 		var x Volume
 		s.Decode(k, v, &x)
 		out = append(out, x)
@@ -78,8 +87,28 @@ func (s *store) volumes() []Volume {
 	return out
 }
 
-func (s *store) volume(id ids.Volume) (v Volume, ok bool) {
-	return v, s.Load(s.Key(tagVolume, uint64(id)), &v)
+// volume finds a volume other than the root volume.
+func (s *store) volume(id ids.Volume) (Volume, bool) {
+	if id == 0 {
+		return Volume{}, false
+	}
+	return s.volumeRecord(id)
+}
+
+// volumeRecord is volume for any volume.
+func (s *store) volumeRecord(id ids.Volume) (Volume, bool) {
+	var v Volume
+	ok := s.Load(s.Key(tagVolume, uint64(id)), &v)
+	if !ok && id == 0 {
+		return NewRootVolume(), true
+	}
+	return v, ok
+}
+
+// volumeRecords returns all volumes, beginning with the root volume.
+func (s *store) volumeRecords() []Volume {
+	root, _ := s.volumeRecord(0)
+	return append([]Volume{root}, s.volumes()...)
 }
 
 // ValidVolumeName reports whether a volume can have the name.
@@ -97,17 +126,14 @@ func (t *txn) addVolume(c *AddVolume) (*Volume, Refusal) {
 	case c.Entry == "" || len(c.Entry) > MaxText || c.Dir == 0:
 		return nil, no(errs.Invalid, "a mount entry has a directory, and a name of 1 to %d bytes", MaxText)
 	}
-	all := t.volumes()
-	for i := range all {
-		if v := &all[i]; v.Name == c.Name {
-			if v.State == VolumeMaking && v.Dir == c.Dir && v.Entry == c.Entry {
-				return v, done
-			}
-			return nil, no(errs.Exists, "there is such a volume: it is %s", v.State)
+	if v, ok := t.volumeNamed(t.count.Volumes, c.Name); ok {
+		if v.State == VolumeMaking && v.Dir == c.Dir && v.Entry == c.Entry {
+			return &v, done
 		}
+		return nil, no(errs.Exists, "there is such a volume: it is %s", v.State)
 	}
-	if len(all) >= MaxVolumes || t.count.NextVolume > ids.MaxVolume {
-		return nil, no(errs.NoSpace, "there are %d volumes, limit %d", len(all), MaxVolumes)
+	if r := t.checkVolumeLimit(); r.refused() {
+		return nil, r
 	}
 	if in := c.Dir.Volume(); in != 0 {
 		if v, ok := t.volume(in); !ok || v.State == VolumeDeleting {
@@ -137,10 +163,15 @@ func (t *txn) addVolume(c *AddVolume) (*Volume, Refusal) {
 	return v, done
 }
 
-func (t *txn) saveVolume(v *Volume) {
-	t.count.Revision++
-	t.save(t.Key(tagVolume, uint64(v.ID)), *v)
-	t.event(KindVolume, v.Name, false)
+func (t *txn) checkVolumeLimit() Refusal {
+	n := t.count.Volumes.Count
+	if !t.count.Volumes.Indexed {
+		n = uint64(len(t.volumes()))
+	}
+	if n >= MaxVolumes || t.count.NextVolume > ids.MaxVolume {
+		return no(errs.NoSpace, "there are %d volumes, limit %d", n, MaxVolumes)
+	}
+	return done
 }
 
 func (t *txn) updateVolume(c *UpdateVolume) (*Volume, Refusal) {
@@ -151,10 +182,8 @@ func (t *txn) updateVolume(c *UpdateVolume) (*Volume, Refusal) {
 	was := v
 	switch {
 	case c.Delete && !c.Keep && c.Mount == 0:
-		for _, x := range t.volumes() {
-			if x.Dir.Volume() == v.ID {
-				return nil, no(errs.NotEmpty, "volume %s stands in it", x.Name)
-			}
+		if name := t.volumeInside(v.ID); name != "" {
+			return nil, no(errs.NotEmpty, "volume %s stands in it", name)
 		}
 		for _, s := range t.shares() {
 			if s.Root.Volume() == v.ID {
@@ -190,22 +219,50 @@ func (t *txn) dropVolume(id ids.Volume) (*Volume, Refusal) {
 	case v.State != VolumeDeleting:
 		return nil, no(errs.Invalid, "it is %s, and not to be deleted", v.State)
 	}
-	t.count.Revision++
-	t.delete(t.Key(tagVolume, uint64(id)))
-	t.event(KindVolume, v.Name, true)
+	t.deleteVolume(&v)
 	return &v, done
 }
 
-// Volumes is what there is beside the root volume.
+// Volumes lists the volumes.
 type Volumes struct {
-	List []Volume   `cbor:"1,keyasint,omitempty"` // by number
+	List []Volume   `cbor:"1,keyasint,omitempty"` // by number, without the root volume
 	Next ids.Volume `cbor:"2,keyasint,omitempty"` // all from here on are still to come; those before it that are not listed are gone for good
+	Root Volume     `cbor:"3,keyasint,omitzero"`
 }
 
 // Volumes returns the volumes.
 func (v View) Volumes() (out Volumes, err error) {
 	defer kv.Catch(&err)
-	var c Counters // first: a volume that is made meanwhile is then one to come
-	v.s.Load(v.s.Key(tagCounters), &c)
-	return Volumes{List: v.s.volumes(), Next: max(c.NextVolume, 1)}, nil
+	c := v.s.counters() // first: a volume that is made meanwhile is then one to come
+	out.Next = max(c.NextVolume, 1)
+	out.Root, _ = v.s.volumeRecord(0)
+	if c.Volumes.Indexed {
+		out.List = v.s.volumes()
+	} else if out.List = v.s.unindexedVolumes(); len(out.List) > 0 && out.List[0].ID == 0 {
+		out.Root, out.List = out.List[0], out.List[1:]
+	}
+	return out, nil
+}
+
+// Volume returns one volume, which may be the root volume; class NotFound if there is none.
+func (v View) Volume(id ids.Volume) (_ Volume, err error) {
+	defer kv.Catch(&err)
+	x, ok := v.s.volumeRecord(id)
+	if !ok {
+		return x, errs.E(errs.NotFound, "", "", "there is no volume %d", id)
+	}
+	if !v.s.counters().Volumes.Indexed {
+		x.Settings = v.s.listedSettings()[id]
+	}
+	return x, nil
+}
+
+// VolumeNamed is Volume for a name.
+func (v View) VolumeNamed(name string) (_ Volume, err error) {
+	defer kv.Catch(&err)
+	x, ok := v.s.volumeNamed(v.s.counters().Volumes, name)
+	if !ok && name != RootVolume {
+		return x, errs.E(errs.NotFound, "", "", "there is no such volume")
+	}
+	return v.Volume(x.ID)
 }

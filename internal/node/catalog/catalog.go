@@ -3,6 +3,7 @@ package catalog
 import (
 	"context"
 	"log/slog"
+	"math"
 	"reflect"
 	"slices"
 	"sync"
@@ -42,24 +43,25 @@ type Catalog struct {
 
 	mu       sync.Mutex // serializes changes of now
 	revision uint64     // of the cluster state, as of now
+	volumes  volumeFollower
 }
 
 // New creates the Catalog.
 func New(cfg Config) *Catalog {
 	cat := &Catalog{cfg: cfg, revision: cfg.File.Info().Revision}
-	cat.now.Store(&contents{})
+	cat.volumes.index = newVolumeIndex(1)
+	cat.now.Store(&contents{volumes: cat.volumes.index.publish()})
 	return cat
 }
 
 // contents is an immutable, indexed Snapshot.
 type contents struct {
 	members   map[ids.Node]state.Member
-	volumes   state.Volumes
+	volumes   *volumeIndex
 	policy    policy.Policy
 	patience  patience.Choice
 	drained   []ids.Node
 	power     map[ids.Node]power.Summary
-	settings  []VolumeSettings
 	placement *Placement // nil: the cluster state has no placement table
 }
 
@@ -73,7 +75,7 @@ func (cat *Catalog) Sync(ctx context.Context) error {
 
 // Preload sets the members alone, before the replica of the cluster state is open.
 func (cat *Catalog) Preload(members []state.Member) {
-	c := &contents{members: map[ids.Node]state.Member{}}
+	c := &contents{members: map[ids.Node]state.Member{}, volumes: cat.now.Load().volumes}
 	for _, m := range members {
 		c.members[m.ID] = m
 	}
@@ -112,28 +114,57 @@ func (cat *Catalog) Refresh() error {
 	if cat.cfg.Role != state.RoleStore {
 		return nil
 	}
-	l, err := cat.Read()
-	if err != nil {
-		cat.cfg.Log.Error("cannot read the members", "err", err)
-		return err
+	for {
+		l, err := cat.read(cat.VolumeCursor(), math.MaxInt)
+		if err != nil {
+			cat.cfg.Log.Error("cannot read the members", "err", err)
+			return err
+		}
+		if !cat.Set(l) || !cat.Incomplete() {
+			return nil
+		}
 	}
-	cat.Set(l)
-	return nil
 }
 
-// Read returns a Snapshot of the local replica.
-func (cat *Catalog) Read() (l Snapshot, err error) {
-	v := cat.cfg.State.View()
-	if l.Revision, err = v.Revision(); err == nil { // before the members, which may then be newer
-		if l.Volumes, err = v.Volumes(); err == nil {
+// volumePage is how many bytes of volumes ReadAfter returns, of the 4 MiB that a message may have.
+const volumePage = 1 << 20
+
+// Read returns a Snapshot of the local replica, with all volumes.
+func (cat *Catalog) Read() (Snapshot, error) { return cat.read(0, math.MaxInt) }
+
+// ReadAfter is Read with one page of the volumes that have changed after another catalog's VolumeCursor.
+func (cat *Catalog) ReadAfter(cursor uint64) (Snapshot, error) { return cat.read(cursor, volumePage) }
+
+// VolumeCursor returns the revision after which Set needs the changes of volumes.
+func (cat *Catalog) VolumeCursor() uint64 {
+	cat.mu.Lock()
+	defer cat.mu.Unlock()
+	return cat.volumes.cursor
+}
+
+// Incomplete reports whether Set needs more changes of volumes before it can show those that it has got.
+func (cat *Catalog) Incomplete() bool {
+	cat.mu.Lock()
+	defer cat.mu.Unlock()
+	return cat.volumes.incomplete
+}
+
+func (cat *Catalog) read(cursor uint64, limit int) (l Snapshot, err error) {
+	err = cat.cfg.State.Snapshot(func(v state.View) error {
+		l, err = readSnapshot(v, cursor, limit)
+		return err
+	})
+	return l, err
+}
+
+func readSnapshot(v state.View, cursor uint64, limit int) (l Snapshot, err error) {
+	if l.Revision, err = v.Revision(); err == nil {
+		if l.Volumes, err = v.VolumeChanges(cursor, limit); err == nil {
 			l.Members, err = v.Members()
 		}
 	}
 	if err == nil {
 		l.Blocks, err = readTable(v.Get)
-	}
-	if err == nil {
-		l.Sets, _, err = ReadSettings(v.Get)
 	}
 	if err == nil {
 		l.Drained, err = dispatch.DrainedNodes(v)
@@ -176,7 +207,8 @@ func (cat *Catalog) Set(l Snapshot) bool {
 	} else if placed == nil || !reflect.DeepEqual(placed.Table, l.Blocks) {
 		placed = NewPlacement(l.Blocks)
 	}
-	cat.now.Store(&contents{members: m, volumes: l.Volumes, policy: l.Policy, patience: l.Patience, drained: l.Drained, power: l.Power, settings: l.Sets, placement: placed})
+	volumes := cat.volumes.apply(&l.Volumes, cat.now.Load().volumes)
+	cat.now.Store(&contents{members: m, volumes: volumes, policy: l.Policy, patience: l.Patience, drained: l.Drained, power: l.Power, placement: placed})
 	cat.cfg.Changed()
 	cat.changed.Notify()
 	return true
@@ -184,16 +216,15 @@ func (cat *Catalog) Set(l Snapshot) bool {
 
 // Snapshot is the catalog's content at one revision, as nodes exchange it.
 type Snapshot struct {
-	Members  []state.Member   `cbor:"1,keyasint"`
-	Alive    []ids.Node       `cbor:"2,keyasint"` // as the node that answers believes
-	Revision uint64           `cbor:"3,keyasint"` // of the cluster state
-	Volumes  state.Volumes    `cbor:"4,keyasint"`
-	Policy   policy.Policy    `cbor:"5,keyasint,omitempty"` // by which jobs are placed, as it was set
-	Blocks   placement.Table  `cbor:"6,keyasint,omitzero"`  // who keeps which
-	Sets     []VolumeSettings `cbor:"7,keyasint,omitempty"`
-	Drained  []ids.Node       `cbor:"8,keyasint,omitempty"`
-	Wall     int64            `cbor:"9,keyasint,omitempty"` // the sender's time of day, in Unix nanoseconds
-	Patience patience.Choice  `cbor:"10,keyasint,omitempty"`
+	Members  []state.Member      `cbor:"1,keyasint"`
+	Alive    []ids.Node          `cbor:"2,keyasint"` // as the node that answers believes
+	Revision uint64              `cbor:"3,keyasint"` // of the cluster state
+	Volumes  state.VolumeChanges `cbor:"11,keyasint"`
+	Policy   policy.Policy       `cbor:"5,keyasint,omitempty"` // by which jobs are placed, as it was set
+	Blocks   placement.Table     `cbor:"6,keyasint,omitzero"`  // who keeps which
+	Drained  []ids.Node          `cbor:"8,keyasint,omitempty"`
+	Wall     int64               `cbor:"9,keyasint,omitempty"` // the sender's time of day, in Unix nanoseconds
+	Patience patience.Choice     `cbor:"10,keyasint,omitempty"`
 
 	Power map[ids.Node]power.Summary `cbor:"120,keyasint,omitempty"`
 }

@@ -8,7 +8,7 @@ import (
 )
 
 func FuzzCatalogRecord(f *testing.F) {
-	recordtest.Fuzz(f, "testdata/catalog-v1", Snapshot{
+	recordtest.Fuzz(f, "testdata/catalog-v1", savedCatalog{
 		Members: []state.Member{{ID: 1, Role: state.RoleStore, Addr: "alpha:7400"}},
 		Volumes: state.Volumes{Next: 2},
 		Sets:    []VolumeSettings{{ID: 1, Quota: 1 << 20, Offline: true}},

@@ -1,24 +1,54 @@
 package catalog
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
-	"github.com/unum-os/unum/internal/store/erasure"
 )
 
-// Volumes returns the volumes other than the root volume.
-func (cat *Catalog) Volumes() *state.Volumes { return &cat.now.Load().volumes }
+// Volumes returns all volumes. Like AllVolumes and AllSettings, it visits them all at its first call after a change, so
+// code that runs on every change uses VolumesChanged.
+func (cat *Catalog) Volumes() *state.Volumes { return &cat.now.Load().volumes.lists().volumes }
 
-// AllVolumes lists the volumes, beginning with the root volume.
-func (cat *Catalog) AllVolumes() []state.Volume { return WithRoot(*cat.Volumes()) }
+// AllVolumes lists the volumes by number, beginning with the root volume.
+func (cat *Catalog) AllVolumes() []state.Volume { return cat.now.Load().volumes.lists().all }
 
-// AllSettings lists the settings of the volumes that have any.
-func (cat *Catalog) AllSettings() []VolumeSettings { return cat.now.Load().settings }
+// VolumesChanged lists the volumes that were created, changed or deleted after a version, possibly more than once, and
+// returns the version for the next call. If all is set, the caller must check every volume; version 0 always sets it.
+func (cat *Catalog) VolumesChanged(after uint64) (changed []ids.Volume, version uint64, all bool) {
+	x := cat.now.Load().volumes
+	n := x.version - after
+	if n > uint64(len(x.changed)) {
+		return nil, x.version, true
+	}
+	return slices.Clip(x.changed[uint64(len(x.changed))-n:]), x.version, false
+}
+
+// Volume looks up a volume other than the root volume.
+func (cat *Catalog) Volume(v ids.Volume) (state.Volume, bool) {
+	if r := cat.now.Load().volumes.get(v); r != nil && v != 0 {
+		return r.Volume, true
+	}
+	return state.Volume{}, false
+}
+
+// RootVolume returns the root volume's record.
+func (cat *Catalog) RootVolume() state.Volume { return cat.now.Load().volumes.root() }
+
+// VolumeNamed looks up any volume by its name.
+func (cat *Catalog) VolumeNamed(name string) (state.Volume, bool) {
+	if name == state.RootVolume {
+		return cat.RootVolume(), true
+	}
+	if r, ok := cat.now.Load().volumes.byName.Get(keyed[string]{key: name}); ok {
+		return r.Volume, true
+	}
+	return state.Volume{}, false
+}
 
 // MountEntry returns the inode at which a volume is mounted, or 0.
 func (cat *Catalog) MountEntry(v ids.Volume) ids.Inode {
@@ -26,89 +56,34 @@ func (cat *Catalog) MountEntry(v ids.Volume) ids.Inode {
 	return x.Mount
 }
 
-// WithRoot prepends the root volume, which the cluster state does not list.
-func WithRoot(vs state.Volumes) []state.Volume {
-	return append([]state.Volume{{Name: state.RootVolume, State: state.VolumeMounted, Mount: ids.RootInode}}, vs.List...)
-}
+// WithRoot returns one list that begins with the root volume.
+func WithRoot(vs state.Volumes) []state.Volume { return append([]state.Volume{vs.Root}, vs.List...) }
 
 // Deleted reports whether a volume was deleted: its ID was assigned, but it is not listed. A list that is merely
 // behind does not qualify.
 func Deleted(vs *state.Volumes, v ids.Volume) bool {
-	return v != 0 && v < vs.Next && !slices.ContainsFunc(vs.List, func(x state.Volume) bool { return x.ID == v })
+	_, listed := slices.BinarySearchFunc(vs.List, v, func(x state.Volume, v ids.Volume) int { return cmp.Compare(x.ID, v) })
+	return v != 0 && v < vs.Next && !listed
+}
+
+// Deleted is the function Deleted for the current volumes, without the cost of listing them.
+func (cat *Catalog) Deleted(v ids.Volume) bool {
+	x := cat.now.Load().volumes
+	return v != 0 && v < x.next && x.get(v) == nil
 }
 
 // FindVolume returns nil if a volume exists, and class NotFound otherwise. It calls Sync before it gives up on
 // an unknown ID.
 func (cat *Catalog) FindVolume(ctx context.Context, v ids.Volume) error {
 	for fresh := false; ; fresh = true {
-		vs := cat.Volumes()
-		switch {
-		case slices.ContainsFunc(vs.List, func(x state.Volume) bool { return x.ID == v }):
+		if _, ok := cat.Volume(v); ok {
 			return nil
-		case Deleted(vs, v) || fresh:
+		}
+		if fresh || cat.Deleted(v) {
 			return errs.E(errs.NotFound, "use volume", "", "volume %d no longer exists", v)
 		}
 		if err := cat.Sync(ctx); err != nil {
 			return err
 		}
 	}
-}
-
-// Volume looks up a volume other than the root volume.
-func (cat *Catalog) Volume(v ids.Volume) (state.Volume, bool) {
-	vs := cat.Volumes()
-	i := slices.IndexFunc(vs.List, func(x state.Volume) bool { return x.ID == v })
-	if i < 0 {
-		return state.Volume{}, false
-	}
-	return vs.List[i], true
-}
-
-// VolumesKey is the key in the cluster state that holds a JSON list of VolumeSettings.
-const VolumesKey = "settings/volumes"
-
-// VolumeSettings are the settings of one volume. A zero field means the cluster's default.
-type VolumeSettings struct {
-	ID         ids.Volume `cbor:"1,keyasint" json:"id"`
-	Copies     int        `cbor:"2,keyasint,omitempty" json:"copies,omitempty"`
-	Quota      uint64     `cbor:"3,keyasint,omitempty" json:"quota,omitempty"` // bytes that its files may take
-	Compressed bool       `cbor:"4,keyasint,omitempty" json:"compressed,omitempty"`
-	// Offline lets clients work in the volume while they are disconnected.
-	Offline bool `cbor:"5,keyasint,omitempty" json:"offline,omitempty"`
-	// Session selects session semantics: files are fetched at open and published at close. It excludes Offline.
-	Session bool `cbor:"6,keyasint,omitempty" json:"session,omitempty"`
-	// EC is the layout of the stripes that replace the copies of cold blocks.
-	EC erasure.Layout `cbor:"7,keyasint,omitzero" json:"ec,omitzero"`
-}
-
-// ReadSettings reads VolumesKey and returns its modification revision. Invalid values are ignored.
-func ReadSettings(get func(key string) (state.Key, error)) (list []VolumeSettings, mod uint64, err error) {
-	k, err := get(VolumesKey)
-	if errs.Has(err, errs.NotFound) {
-		return nil, 0, nil
-	}
-	if json.Unmarshal(k.Value, &list) != nil {
-		list = nil
-	}
-	for i := range list {
-		if list[i].Copies < 1 || list[i].Copies > MaxCopies {
-			list[i].Copies = 0
-		}
-		if !list[i].EC.Valid() {
-			list[i].EC = erasure.Layout{}
-		}
-		if list[i].Offline && list[i].Session {
-			list[i].Offline, list[i].Session = false, false
-		}
-	}
-	return list, k.Mod, err
-}
-
-// Settings returns a volume's settings.
-func (cat *Catalog) Settings(v ids.Volume) VolumeSettings {
-	l := cat.AllSettings()
-	if i := slices.IndexFunc(l, func(s VolumeSettings) bool { return s.ID == v }); i >= 0 {
-		return l[i]
-	}
-	return VolumeSettings{ID: v}
 }

@@ -48,7 +48,7 @@ func original(t testing.TB) *rig {
 	r := newRig(t, "old", "ana:x:1000:\nbob:x:1001:")
 	r.admin(state.Command{PutUser: &state.User{Name: "eve", UID: 4001, GID: 4001, Admin: true}})
 	for key, value := range map[string]string{"settings/patience": "1h", "user/1000/x": "y", "settings/drained/n1": "1", catalog.PlacementKey: "{}",
-		catalog.VolumesKey: fmt.Sprintf(`[{"id":%d,"quota":7000000,"session":true}]`, r.addVolume("v"))} {
+		state.VolumesKey: fmt.Sprintf(`[{"id":%d,"quota":7000000,"session":true}]`, r.addVolume("v"))} {
 		r.admin(state.Command{Put: &state.Put{Key: key, Value: []byte(value)}})
 	}
 	r.admin(state.SharingCommand(state.Sharing{AddShare: &state.Share{ID: 5, Name: "pub", Path: "/before", Root: r.inodes["/pub"], S3: true, CORS: []string{"*"}, Address: "192.0.2.7"}}))

@@ -31,7 +31,7 @@ var kinds = []state.ObjectKind{state.SecretObject, state.PowerObject, state.Aler
 
 // transientKey reports whether a key describes the cluster's own nodes, or is exported in another form.
 func transientKey(key string) bool {
-	return key == catalog.PlacementKey || key == catalog.VolumesKey || strings.HasPrefix(key, state.FloatingPrefix) || strings.HasPrefix(key, dispatch.DrainedPrefix)
+	return key == catalog.PlacementKey || key == state.VolumesKey || strings.HasPrefix(key, state.FloatingPrefix) || strings.HasPrefix(key, dispatch.DrainedPrefix)
 }
 
 // Source is a cluster whose definitions are exported.
@@ -131,10 +131,6 @@ func (e *exporter) volumes() error {
 	if err != nil {
 		return err
 	}
-	settings, _, err := catalog.ReadSettings(e.View.Get)
-	if err != nil {
-		return err
-	}
 	for _, v := range catalog.WithRoot(all) {
 		if v.Mount == 0 {
 			e.omit("volume %s: its creation has not finished", v.Name)
@@ -152,11 +148,7 @@ func (e *exporter) volumes() error {
 		case err != nil:
 			return errs.Wrap(err, "locate volume", v.Name)
 		}
-		out := Volume{Name: v.Name, Path: at, Settings: catalog.VolumeSettings{ID: v.ID}}
-		if i := slices.IndexFunc(settings, func(s catalog.VolumeSettings) bool { return s.ID == v.ID }); i >= 0 {
-			out.Settings = settings[i]
-		}
-		e.doc.Volumes = append(e.doc.Volumes, out)
+		e.doc.Volumes = append(e.doc.Volumes, Volume{Name: v.Name, Path: at, Settings: catalog.SettingsOf(v)})
 	}
 	slices.SortFunc(e.doc.Volumes, func(a, b Volume) int { return cmp.Compare(a.Path, b.Path) })
 	return nil

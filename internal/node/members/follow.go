@@ -23,7 +23,7 @@ func (tr *Tracker) serveMembers(ctx context.Context, _ ids.Node, req, _ []byte) 
 	if wire.Unmarshal(req, &q) == nil && q.Sum != 0 {
 		tr.awaitVolumes(ctx, q.Sum)
 	}
-	l, err := tr.cfg.Catalog.Read()
+	l, err := tr.cfg.Catalog.ReadAfter(q.After)
 	l.Wall = tr.cfg.Clock.Wall().UnixNano()
 	for _, m := range l.Members {
 		if m.State.Belongs() && tr.Alive(m.ID) {
@@ -33,7 +33,7 @@ func (tr *Tracker) serveMembers(ctx context.Context, _ ids.Node, req, _ []byte) 
 	return l, nil, err
 }
 
-// MethodMembers asks a storage node for its catalog: nothing or watchRequest -> catalog.Snapshot.
+// MethodMembers asks a storage node for its catalog: watchRequest -> catalog.Snapshot.
 const MethodMembers = "node.members"
 
 const (
@@ -57,7 +57,7 @@ func (tr *Tracker) Follow(ctx context.Context) error {
 		} else if err != nil {
 			tr.cfg.Log.Debug("cannot refresh the member list", "err", err)
 			wait = followAgain
-		} else if tr.cfg.Catalog.Known()[tr.cfg.Self].State != state.Active { // soon it is
+		} else if tr.cfg.Catalog.Known()[tr.cfg.Self].State != state.Active || tr.cfg.Catalog.Incomplete() { // more is to come
 			wait = followAgain
 		}
 		clock.Sleep(ctx, followAgain) // it is asked no more often, whatever there is news of
@@ -91,7 +91,7 @@ func (tr *Tracker) Fetch(ctx context.Context) error {
 	for _, p := range ask {
 		go func() {
 			a := answer{from: p}
-			_, a.err = tr.cfg.RPC.Call(ctx, p, MethodMembers, nil, nil, &a.list)
+			_, a.err = tr.cfg.RPC.Call(ctx, p, MethodMembers, watchRequest{After: tr.cfg.Catalog.VolumeCursor()}, nil, &a.list)
 			answers <- a
 		}()
 	}

@@ -15,7 +15,8 @@ const watchFor = 20 * time.Second
 
 // watchRequest delays the reply to MethodMembers until the volumes or their settings differ from the caller's.
 type watchRequest struct {
-	Sum uint64 `cbor:"1,keyasint,omitempty"` // catalog.Catalog.VolumesSum
+	Sum   uint64 `cbor:"1,keyasint,omitempty"` // catalog.Catalog.VolumesSum
+	After uint64 `cbor:"2,keyasint,omitempty"` // catalog.Catalog.VolumeCursor
 }
 
 // awaitVolumes serves a watchRequest.
@@ -38,7 +39,7 @@ func (tr *Tracker) awaitVolumes(ctx context.Context, sum uint64) {
 func (tr *Tracker) Watch(ctx context.Context) error {
 	for turn := int(tr.cfg.Self); ctx.Err() == nil; turn++ {
 		if ask := tr.Reachable(); len(ask) > 0 {
-			_, _ = tr.fetchFrom(ctx, ask[turn%len(ask)], watchRequest{tr.cfg.Catalog.VolumesSum()})
+			_, _ = tr.fetchFrom(ctx, ask[turn%len(ask)], watchRequest{Sum: tr.cfg.Catalog.VolumesSum()})
 		}
 		clock.Sleep(ctx, followAgain)
 	}
@@ -66,6 +67,7 @@ func (tr *Tracker) TimeAt(ctx context.Context, p ids.Node) (time.Time, error) {
 func (tr *Tracker) fetchFrom(ctx context.Context, p ids.Node, q watchRequest) (l catalog.Snapshot, err error) {
 	ctx, cancel := context.WithTimeout(ctx, watchFor+followLimit)
 	defer cancel()
+	q.After = tr.cfg.Catalog.VolumeCursor()
 	if _, err = tr.cfg.RPC.Call(ctx, p, MethodMembers, q, nil, &l); err == nil {
 		_ = tr.Accept(p, &l) // Follow reports a list that is refused
 	}

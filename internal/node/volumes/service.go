@@ -100,13 +100,11 @@ func (sv *Service) Named(ctx context.Context, name string) (state.Volume, bool, 
 	if err := sv.cfg.State.Sync(ctx); err != nil {
 		return state.Volume{}, false, stateclient.NoResponse(err)
 	}
-	vs, err := sv.cfg.State.View().Volumes()
-	for _, v := range vs.List {
-		if v.Name == name {
-			return v, true, err
-		}
+	v, err := sv.cfg.State.View().VolumeNamed(name)
+	if errs.Has(err, errs.NotFound) || err == nil && v.ID == 0 {
+		return state.Volume{}, false, nil
 	}
-	return state.Volume{}, false, err
+	return v, err == nil, err
 }
 
 // List lists the volumes.
@@ -312,7 +310,7 @@ func (sv *Service) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (*a
 		}
 		return fail(err)
 	}
-	if err = sv.Update(ctx, v.ID, func(s *catalog.VolumeSettings) { *s = catalog.VolumeSettings{ID: v.ID} }); err != nil {
+	if err = sv.Update(ctx, v.ID, func(s *catalog.VolumeSettings) { *s = catalog.VolumeSettings{ID: v.ID} }); err != nil { // below state.VolumeRules they would stay
 		return unfinished(err)
 	}
 	if err = sv.cfg.Files.Unmount(ctx, v.ID, v.Mount, v.Dir, v.Entry); err == nil {

@@ -1,9 +1,8 @@
 package volumes
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
-	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -17,36 +16,35 @@ import (
 // leastQuota is the least that can be set, in bytes: less is a number without its unit.
 const leastQuota = 1 << 20
 
-// Update changes a volume's settings, and retries if another caller changes any at the same time.
-func (sv *Service) Update(ctx context.Context, v ids.Volume, change func(*catalog.VolumeSettings)) error {
+// Update changes a volume's settings, and retries if another caller changes its record at the same time.
+func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catalog.VolumeSettings)) error {
 	for {
 		if err := sv.cfg.State.Sync(ctx); err != nil {
 			return stateclient.NoResponse(err)
 		}
-		list, mod, err := catalog.ReadSettings(sv.cfg.State.View().Get)
-		if err != nil {
+		var cmd *state.Command
+		err := sv.cfg.State.Snapshot(func(view state.View) error {
+			v, err := view.Volume(id)
+			if err != nil {
+				return err
+			}
+			s := catalog.SettingsOf(v)
+			was := s.Encode()
+			if change(&s); bytes.Equal(s.Encode(), was) {
+				return nil
+			}
+			if s.Offline && s.Session {
+				return errs.E(errs.Invalid, "", "", "a volume with session semantics cannot allow offline work").
+					WithRemedy("add --semantics unix or --offline no")
+			}
+			c, err := view.SettingsCommand(v, s.Encode())
+			cmd = &c
+			return err
+		})
+		if err != nil || cmd == nil {
 			return err
 		}
-		i := slices.IndexFunc(list, func(s catalog.VolumeSettings) bool { return s.ID == v })
-		if i < 0 {
-			i, list = len(list), append(list, catalog.VolumeSettings{ID: v})
-		}
-		was := list[i]
-		if change(&list[i]); list[i] == was {
-			return nil
-		}
-		if list[i].Offline && list[i].Session {
-			return errs.E(errs.Invalid, "", "", "a volume with session semantics cannot allow offline work").
-				WithRemedy("add --semantics unix or --offline no")
-		}
-		if list[i] == (catalog.VolumeSettings{ID: v}) {
-			list = slices.Delete(list, i, i+1)
-		}
-		b, err := json.Marshal(list)
-		if err != nil {
-			return err
-		}
-		if _, err = sv.cfg.Callers.Do(ctx, state.Command{Put: &state.Put{Key: catalog.VolumesKey, Value: b, Expect: &mod}}); !errs.Has(err, errs.Stale) && !errs.Has(err, errs.Exists) {
+		if _, err = sv.cfg.Callers.Do(ctx, *cmd); !errs.Has(err, errs.Stale) && !errs.Has(err, errs.Exists) {
 			return err
 		}
 	}
@@ -106,7 +104,7 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 		return fail(err)
 	}
 	if v.ID == 0 {
-		v = catalog.WithRoot(state.Volumes{})[0]
+		v = sv.cfg.Catalog.RootVolume()
 	}
 	return &api.SetVolumeResponse{Volume: sv.Describe(ctx, v)}, nil
 }

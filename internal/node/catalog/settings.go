@@ -1,0 +1,64 @@
+package catalog
+
+import (
+	"encoding/json"
+	"reflect"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/store/erasure"
+)
+
+// VolumeSettings are the settings of one volume. A zero field means the cluster's default.
+type VolumeSettings struct {
+	ID         ids.Volume `cbor:"1,keyasint" json:"id"`
+	Copies     int        `cbor:"2,keyasint,omitempty" json:"copies,omitempty"`
+	Quota      uint64     `cbor:"3,keyasint,omitempty" json:"quota,omitempty"` // bytes that its files may take
+	Compressed bool       `cbor:"4,keyasint,omitempty" json:"compressed,omitempty"`
+	// Offline lets clients work in the volume while they are disconnected.
+	Offline bool `cbor:"5,keyasint,omitempty" json:"offline,omitempty"`
+	// Session selects session semantics: files are fetched at open and published at close. It excludes Offline.
+	Session bool `cbor:"6,keyasint,omitempty" json:"session,omitempty"`
+	// EC is the layout of the stripes that replace the copies of cold blocks.
+	EC erasure.Layout `cbor:"7,keyasint,omitzero" json:"ec,omitzero"`
+}
+
+// SettingsOf decodes a record's settings. It ignores invalid values, which unum record put may have stored.
+func SettingsOf(v state.Volume) (s VolumeSettings) {
+	if v.Settings == nil || json.Unmarshal(v.Settings, &s) != nil {
+		return VolumeSettings{ID: v.ID}
+	}
+	if s.Copies < 1 || s.Copies > MaxCopies {
+		s.Copies = 0
+	}
+	if !s.EC.Valid() {
+		s.EC = erasure.Layout{}
+	}
+	if s.Offline && s.Session {
+		s.Offline, s.Session = false, false
+	}
+	return s
+}
+
+// Encode returns the value for state.Volume.Settings, which is nil if all settings have their defaults.
+func (s VolumeSettings) Encode() []byte {
+	if reflect.DeepEqual(s, VolumeSettings{ID: s.ID}) {
+		return nil
+	}
+	b, err := json.Marshal(s)
+	if err != nil {
+		panic(err) // numbers and booleans
+	}
+	return b
+}
+
+// Settings returns a volume's settings.
+func (cat *Catalog) Settings(v ids.Volume) VolumeSettings {
+	if r := cat.now.Load().volumes.get(v); r != nil {
+		return r.settings
+	}
+	return VolumeSettings{ID: v}
+}
+
+// AllSettings lists the settings of the volumes that have any, by number.
+func (cat *Catalog) AllSettings() []VolumeSettings { return cat.now.Load().volumes.lists().settings }
