@@ -73,7 +73,7 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 func absent(place *placement.Map, silent map[ids.Node]time.Duration, grace, patience time.Duration) map[ids.Node]bool {
 	away := map[ids.Node]bool{}
 	if place != nil {
-		if len(silent) < place.Margin() {
+		if len(silent) > 0 && place.MarginWithout(func(n ids.Node) bool { _, is := silent[n]; return is }) > 0 {
 			grace = max(grace, patience)
 		}
 		for _, n := range place.Table().Nodes {

@@ -4,7 +4,9 @@
 // # Terms
 //
 //   - A placement group is all blocks whose names share their first 12 bits. Names are hashes, so
-//     the 4,096 groups are equally large.
+//     the 4,096 groups are equally large. A table with a split node has 65,536 groups, of 16 bits.
+//   - A split node is one that joined a large cluster. Any other node has the same rank in the 16 parts
+//     of a former group, so splitting the groups moves no block.
 //   - A node's share is the fraction of groups, and so of blocks, that it keeps.
 //   - A node's weight determines its share. Only the ratios between weights matter.
 //   - A failure domain is a set of nodes that can fail together, such as a rack.

@@ -17,13 +17,17 @@ const (
 )
 
 // ranker works out a node's ranks.
-type ranker struct{ key, weight uint64 }
+type ranker struct {
+	key, weight uint64
+	split       bool
+}
 
-func rankerOf(n Node) ranker { return ranker{mix(uint64(n.ID)), log2(uint64(n.Weight))} }
+func rankerOf(n Node) ranker { return ranker{mix(uint64(n.ID)), log2(uint64(n.Weight)), n.Split} }
 
-// rank returns the node's rank in the group: the less, the better. It has 39 bits.
-func (r ranker) rank(group int) uint64 {
-	return 32<<logOne + log2(64<<logOne-log2(mix(r.key+uint64(group)))) - r.weight
+// rank returns the node's rank for its hash in a group: the less, the better. It has 39 bits, and never rises
+// with the hash.
+func (r ranker) rank(hash uint64) uint64 {
+	return 32<<logOne + log2(64<<logOne-log2(hash)) - r.weight
 }
 
 // mix is the finalizer of SplitMix64: each bit of x changes half of the result's.

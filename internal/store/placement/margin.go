@@ -1,12 +1,37 @@
 package placement
 
-// Margin returns how many nodes can be lost before the weakest volume loses a block.
-func (m *Map) Margin() int {
-	margin := m.copies - 1
-	for _, v := range m.table.Volumes {
-		if margin = min(margin, m.Copies(v.ID)-1); v.EC.Valid() {
-			margin = min(margin, v.EC.M, len(m.nodes)-v.EC.K)
+import "github.com/unum-os/unum/internal/base/ids"
+
+// MarginWithout returns how many more nodes can be lost, beside the given ones, before some volume loses a block.
+// It is negative if one has.
+func (m *Map) MarginWithout(lost func(ids.Node) bool) int {
+	gone, unrepaired := map[ids.Node]bool{}, 0
+	for _, n := range m.nodes {
+		if gone[n.ID] = lost(n.ID); gone[n.ID] && n.Away { // their former blocks may be in any group
+			unrepaired++
 		}
 	}
-	return margin
+	spare := func(sets [][]ids.Node, need int) int {
+		least := len(m.nodes)
+		for _, set := range sets {
+			have := 0
+			for _, n := range set {
+				if !gone[n] {
+					have++
+				}
+			}
+			least = min(least, have-need)
+		}
+		return least
+	}
+	margin, seen := spare(m.Sets(m.copies), 1), map[Class]bool{}
+	for _, v := range m.table.Volumes {
+		if c := m.Class(v.ID); !seen[c] {
+			seen[c] = true
+			if margin = min(margin, spare(m.Sets(c.Copies), 1)); c.EC.Valid() {
+				margin = min(margin, spare(m.StripeSets(c.EC.Width()), c.EC.K))
+			}
+		}
+	}
+	return margin - unrepaired
 }

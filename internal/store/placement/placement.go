@@ -11,10 +11,13 @@ import (
 )
 
 const (
-	groupBits = 12             // groupBits is how many bits of a block's name say its group. Another number would move all blocks.
-	groups    = 1 << groupBits // groups is how many placement groups there are: a node's share has steps of 1/4096.
+	groups      = 1 << 12 // groups is how many placement groups a table without split nodes has.
+	splitGroups = 1 << 16 // splitGroups is how many any other table has.
 
-	maxNodes = 1000 // maxNodes bounds a table's nodes, and so its memory: 8 MiB for so many. Those with higher numbers keep nothing.
+	maxNodes = 1000 // maxNodes bounds a table's nodes, and so the time to compute it. Those with higher numbers keep nothing.
+
+	wholeUpTo   = 64 // wholeUpTo is the number of nodes up to which a map stores each group's whole order.
+	sparePlaces = 2  // sparePlaces is how many places a larger map stores beyond the widest stripe, for nodes that share a row.
 )
 
 // Node is a storing node as the table has it.
@@ -23,6 +26,9 @@ type Node struct {
 	Weight uint32   `cbor:"2,keyasint" json:"weight"`                     // the greater, the more blocks it keeps; 0 is as 1
 	Domain string   `cbor:"3,keyasint,omitempty" json:"domain,omitempty"` // failure domain; empty: its own
 	Away   bool     `cbor:"4,keyasint,omitempty" json:"away,omitempty"`   // silent for long: it keeps what there is nobody else for
+
+	// Split says that the node is ranked in each of 65,536 groups. The others have one rank for 16 neighbouring groups.
+	Split bool `cbor:"5,keyasint,omitempty" json:"split,omitempty"`
 }
 
 // Volume is one whose blocks have their own number of copies, or become stripes.
@@ -51,90 +57,87 @@ type Map struct {
 	nodes  []Node             // the table's that count, by number
 	copies int                // how many keep a block: no more than there are nodes
 	own    map[ids.Volume]int // the same, of volumes that have a number of their own, and of Any
-	first  int                // how many places of each group are worked out: all, but while planning
+	groups int                // groups or splitGroups
+	first  int                // how many places of each group are stored: at least those of the keepers
 	places []uint16           // of each group so many nodes, in its order, by their index in nodes
-	kept   []int              // by index: how many groups the node keeps
+	kept   map[int][]int      // by number of copies and index: how many groups the node keeps
+
+	rankers []ranker // by index
+	domain  []int    // by index
+	domains int
 
 	striped map[ids.Volume]Volume
-	stripes map[int][]Stripe // by width and group
+	widest  int
 }
 
 // NewMap works the table out. What makes no sense in it is mended, everywhere in the
 // same way.
-func NewMap(t Table) *Map {
-	m := newMap(t, maxNodes)
-	m.placeStripes()
-	return m
-}
+func NewMap(t Table) *Map { return newMap(t, wholeUpTo) }
 
-// newMap works out only the first places of each group, those of the keepers at least.
-func newMap(t Table, first int) *Map {
+// newMap stores whole orders if the table has at most that many nodes.
+func newMap(t Table, whole int) *Map {
 	t.Nodes = slices.Clone(t.Nodes)
-	m := &Map{table: t, nodes: once(t.Nodes, func(n Node) ids.Node { return n.ID })}
+	m := &Map{table: t, nodes: once(t.Nodes, func(n Node) ids.Node { return n.ID }), groups: groups, striped: map[ids.Volume]Volume{}}
 	n := len(m.nodes)
 	m.copies = clamp(t.Copies, 1, n)
 	m.own = map[ids.Volume]int{Any: m.copies}
+	m.kept = map[int][]int{m.copies: nil}
 	for _, v := range t.Volumes {
 		c := clamp(max(v.Copies, v.EC.M+1), 1, n) // compaction turns stripes into copies, which must be as safe
-		m.own[v.ID], m.own[Any] = c, max(m.own[Any], c)
+		m.own[v.ID], m.own[Any], m.kept[c] = c, max(m.own[Any], c), nil
+		if v.EC.Valid() && v.ID != Any {
+			m.striped[v.ID], m.widest = v, max(m.widest, v.EC.Width())
+		}
 	}
-	m.first = clamp(first, m.own[Any], n)
-	m.places = make([]uint16, 0, groups*m.first)
-	m.kept = make([]int, n)
-
-	domain, domains := domains(m.nodes)
-	rankers, order, best := make([]ranker, n), make([]uint64, n), make([]uint64, domains)
-	for i, node := range m.nodes {
-		rankers[i] = rankerOf(node)
+	m.domain, m.domains = domains(m.nodes)
+	for _, node := range m.nodes {
+		if m.rankers = append(m.rankers, rankerOf(node)); node.Split {
+			m.groups = splitGroups
+		}
 	}
-	for g := range groups {
-		for d := range best {
-			best[d] = math.MaxUint64
+	if m.first = n; n > whole {
+		m.first = clamp(m.widest+sparePlaces, m.own[Any], n)
+	}
+	m.places = make([]uint16, 0, m.groups*m.first)
+	for g, s := 0, m.sieve(m.first); g < m.groups; g++ {
+		if n > wholeUpTo {
+			m.places = s.first(m.places, g)
+		} else {
+			m.places = s.sorter.first(m.places, g, m.first)
 		}
-		for i, r := range rankers {
-			order[i] = r.rank(g)<<indexBits | uint64(i) // so that of equals the lower number is first
-			if m.nodes[i].Away {
-				order[i] |= 1 << 63 // after all others
+	}
+	for copies := range m.kept {
+		kept := make([]int, n)
+		for g := range m.groups {
+			for _, i := range m.keepers(g, copies) {
+				kept[i]++
 			}
-			best[domain[i]] = min(best[domain[i]], order[i])
 		}
-		for i, d := range domain {
-			if order[i] != best[d] {
-				order[i] |= 1 << 62 // after the best of all domains
-			}
-		}
-		sortFirst(order, m.first)
-		for _, o := range order[:m.first] {
-			m.places = append(m.places, uint16(o))
-		}
-		for _, i := range m.keepers(g, m.copies) {
-			m.kept[i]++
-		}
+		m.kept[copies] = kept
 	}
 	return m
 }
 
-// sortFirst puts the k least in front, in order. A few are found sooner than all are sorted.
-func sortFirst(order []uint64, k int) {
-	if k > 8 {
-		slices.Sort(order)
-		return
+// hash returns the hash of the node with index i in a group.
+func (m *Map) hash(i, group int) uint64 {
+	r := &m.rankers[i]
+	switch {
+	case r.split:
+		group += groups
+	case m.groups == splitGroups:
+		group /= splitGroups / groups
 	}
-	for i := range k {
-		for j := i + 1; j < len(order); j++ {
-			order[i], order[j] = min(order[i], order[j]), max(order[i], order[j])
-		}
-	}
+	return mix(r.key + uint64(group))
 }
 
 // Table returns the table as it was given. Nobody may change its nodes.
 func (m *Map) Table() Table { return m.table }
 
 // Order returns all nodes of the table: first those that are to keep the block, best
-// first, then those that stand in for dead ones. Nobody may change the slice.
+// first, then those that stand in for dead ones. Nobody may change the slice. A large map
+// sorts its nodes for each call.
 func (m *Map) Order(name [32]byte) []ids.Node {
-	n := len(m.nodes)
-	return m.named(m.places[groupOf(name)*n:][:n])
+	return m.named(m.keepers(m.groupOf(name), len(m.nodes)))
 }
 
 // Copies returns how many nodes keep a block of the volume: no more than there are.
@@ -148,12 +151,12 @@ func (m *Map) Copies(v ids.Volume) int {
 // Of returns the nodes that are to keep a block of the volume, best first: as many as it is
 // to have copies, or all if there are fewer. Nobody may change the slice.
 func (m *Map) Of(v ids.Volume, name [32]byte) []ids.Node {
-	return m.named(m.keepers(groupOf(name), m.Copies(v)))
+	return m.named(m.keepers(m.groupOf(name), m.Copies(v)))
 }
 
 // Keeps says whether n is one of those that are to keep a block of the volume.
 func (m *Map) Keeps(n ids.Node, v ids.Volume, name [32]byte) bool {
-	for _, i := range m.keepers(groupOf(name), m.Copies(v)) {
+	for _, i := range m.keepers(m.groupOf(name), m.Copies(v)) {
 		if m.nodes[i].ID == n {
 			return true
 		}
@@ -187,21 +190,13 @@ func (m *Map) Share(n ids.Node) float64 {
 	return m.share(i)
 }
 
-func (m *Map) share(i int) float64 { return float64(m.kept[i]) / groups }
+func (m *Map) share(i int) float64 { return float64(m.kept[m.copies][i]) / float64(m.groups) }
 
 // Room returns how many bytes of the volume's content fit in all if each node has so much free: the
 // least of free / share. A node of which free knows nothing does not count; 0 if it
 // knows none.
 func (m *Map) Room(v ids.Volume, free func(ids.Node) (uint64, bool)) uint64 {
-	kept := m.kept
-	if c := m.Copies(v); c != m.copies {
-		kept = make([]int, len(m.nodes))
-		for g := range groups {
-			for _, i := range m.keepers(g, c) {
-				kept[i]++
-			}
-		}
-	}
+	kept := m.kept[m.Copies(v)]
 	room, known := uint64(math.MaxUint64), false
 	for i, n := range m.nodes {
 		f, ok := free(n.ID)
@@ -209,7 +204,7 @@ func (m *Map) Room(v ids.Volume, free func(ids.Node) (uint64, bool)) uint64 {
 			continue
 		}
 		known = true
-		if hi, lo := bits.Mul64(f, groups); hi < uint64(kept[i]) { // else it is more than can be said
+		if hi, lo := bits.Mul64(f, uint64(m.groups)); hi < uint64(kept[i]) { // else it is more than can be said
 			fits, _ := bits.Div64(hi, lo, uint64(kept[i]))
 			room = min(room, fits)
 		}
@@ -221,7 +216,12 @@ func (m *Map) Room(v ids.Volume, free func(ids.Node) (uint64, bool)) uint64 {
 }
 
 // keepers returns the group's first places, for so many copies.
-func (m *Map) keepers(g, copies int) []uint16 { return m.places[g*m.first:][:copies] }
+func (m *Map) keepers(g, copies int) []uint16 {
+	if copies > m.first {
+		return m.sorter().first(nil, g, copies)
+	}
+	return m.places[g*m.first:][:copies]
+}
 
 func (m *Map) named(places []uint16) []ids.Node {
 	out := make([]ids.Node, len(places))
@@ -232,8 +232,8 @@ func (m *Map) named(places []uint16) []ids.Node {
 }
 
 // groupOf returns the block's group. Names are hashes: their first bits are as good as any.
-func groupOf(name [32]byte) int {
-	return (int(name[0])<<8 | int(name[1])) >> (16 - groupBits)
+func (m *Map) groupOf(name [32]byte) int {
+	return (int(name[0])<<8 | int(name[1])) / (splitGroups / m.groups)
 }
 
 // once returns a new list in the order of the nodes' numbers, with the first entry of

@@ -15,6 +15,10 @@ type Disk struct {
 	Away   bool   // its node has been silent for long: others get its share, if there are enough
 }
 
+// splitFrom is the number of nodes beyond which new ones are Split. Up to there, each has about 100 of the 4,096
+// groups, which is fine enough. A node never changes its kind, because all its blocks would move.
+const splitFrom = 128
+
 const (
 	tolerated  = 0.25  // tolerated is how far a disk may be off its share before blocks are moved for it, as a part of that share.
 	worthwhile = 0.8   // worthwhile is how far off it may still be after that, as a part of how far it was: else nothing is moved.
@@ -36,10 +40,16 @@ func Plan(old Table, disks []Disk, copies int) Table {
 	}
 	was := old
 	was.Nodes = slices.DeleteFunc(slices.Clone(old.Nodes), func(n Node) bool { return n.Away })
-	next := plan(was, here, copies)
+	split := func(id ids.Node) bool {
+		if i := slices.IndexFunc(old.Nodes, func(n Node) bool { return n.ID == id }); i >= 0 {
+			return old.Nodes[i].Split
+		}
+		return len(disks) > splitFrom
+	}
+	next := plan(was, here, copies, split)
 	for _, d := range disks {
 		if d.Away {
-			n := Node{ID: d.ID, Weight: 1, Domain: d.Domain, Away: true}
+			n := Node{ID: d.ID, Weight: 1, Domain: d.Domain, Away: true, Split: split(d.ID)}
 			if i := slices.IndexFunc(old.Nodes, func(n Node) bool { return n.ID == d.ID }); i >= 0 {
 				n.Weight = old.Nodes[i].Weight
 			}
@@ -57,17 +67,36 @@ func Plan(old Table, disks []Disk, copies int) Table {
 // puts it. Those that are away hold nothing.
 func Holds(disks []Disk, copies int) uint64 {
 	here := slices.DeleteFunc(slices.Clone(disks), func(d Disk) bool { return d.Away })
+	if len(here) > splitFrom { // a plan would take seconds
+		return uint64(reached * possibleBytes(here, copies))
+	}
 	return NewMap(Plan(Table{}, here, copies)).Room(0, func(n ids.Node) (uint64, bool) {
 		i := slices.IndexFunc(here, func(d Disk) bool { return d.ID == n })
 		return here[i].Size, true
 	})
 }
 
+// reached is the part of the possible capacity that the plan for a large cluster reaches at least.
+const reached = 0.93
+
+// possibleBytes returns how much content the disks hold if each has exactly its share.
+func possibleBytes(disks []Disk, copies int) float64 {
+	nodes, sizes := make([]Node, len(disks)), make([]float64, len(disks))
+	for i, d := range disks {
+		nodes[i], sizes[i] = Node{ID: d.ID, Domain: d.Domain}, float64(max(d.Size, 1))
+	}
+	least := float64(math.MaxInt64)
+	for i, share := range ideal(sizes, nodes, copies) {
+		least = min(least, sizes[i]/share)
+	}
+	return least
+}
+
 // plan is Plan without disks that are away.
-func plan(old Table, disks []Disk, copies int) Table {
+func plan(old Table, disks []Disk, copies int, split func(ids.Node) bool) Table {
 	next, sizes := Table{Copies: copies}, make([]float64, len(disks))
 	for i, d := range disks {
-		next.Nodes = append(next.Nodes, Node{ID: d.ID, Domain: d.Domain})
+		next.Nodes = append(next.Nodes, Node{ID: d.ID, Domain: d.Domain, Split: split(d.ID)})
 		sizes[i] = float64(max(d.Size, 1))
 	}
 	was, want := newMap(old, 0), ideal(sizes, next.Nodes, copies)
@@ -132,8 +161,8 @@ func fit(was, now *Map, want []float64, may float64) *Map {
 		weights := make([]float64, len(want))
 		for i, n := range now.nodes {
 			weights[i] = float64(n.Weight)
-			if got := now.share(i); off(got, want[i]) > 0 {
-				weights[i] *= math.Pow(odds(want[i])/odds(got), step)
+			if got := now.share(i); off(got, want[i], n.step()) > 0 {
+				weights[i] *= math.Pow(odds(want[i], n.step())/odds(got, n.step()), step)
 			}
 		}
 		step *= 0.8
@@ -153,36 +182,45 @@ func fit(was, now *Map, want []float64, may float64) *Map {
 // farthest returns how far off its share a node is at most, as a part of it.
 func farthest(m *Map, want []float64) (most float64) {
 	for i, w := range want {
-		most = max(most, off(m.share(i), w))
+		most = max(most, off(m.share(i), w, m.nodes[i].step()))
 	}
 	return most
 }
 
+// step returns the share of one of the groups in which the node is ranked.
+func (n Node) step() float64 {
+	if n.Split {
+		return 1.0 / splitGroups
+	}
+	return 1.0 / groups
+}
+
 // off returns how far a share is off the one wanted, as a part of that; 0 if none is. One group less does not
 // count: there are no halves.
-func off(got, want float64) float64 {
+func off(got, want, step float64) float64 {
 	if want == 0 {
 		return 0
 	}
-	return max(got/want-1, 1-(got+1.0/groups)/want)
+	return max(got/want-1, 1-(got+step)/want)
 }
 
 // odds grows with a node's share about as its weight must: beyond all bounds towards 1.
-func odds(share float64) float64 {
-	const step = 1.0 / groups
+func odds(share, step float64) float64 {
 	return -math.Log1p(-min(max(share, step/2), 1-step/2))
 }
 
-// moved returns how many copies nodes get that have not got them.
-func moved(was, is *Map) (n float64) {
-	for g := range groups {
-		for _, i := range is.keepers(g, is.copies) {
-			if !slices.ContainsFunc(was.keepers(g, was.copies), func(w uint16) bool { return was.nodes[w].ID == is.nodes[i].ID }) {
+// moved returns how many copies nodes get that have not got them, for each block.
+func moved(was, is *Map) float64 {
+	all, n := max(was.groups, is.groups), 0
+	for g := range all {
+		before := was.keepers(g/(all/was.groups), was.copies)
+		for _, i := range is.keepers(g/(all/is.groups), is.copies) {
+			if !slices.ContainsFunc(before, func(w uint16) bool { return was.nodes[w].ID == is.nodes[i].ID }) {
 				n++
 			}
 		}
 	}
-	return n
+	return float64(n) / float64(all)
 }
 
 // ideal returns which part of all blocks each node should keep so that as many as can
@@ -195,14 +233,16 @@ func ideal(sizes []float64, nodes []Node, copies int) []float64 {
 	if domains <= copies {
 		low, high = 1, float64(copies-domains+1)
 	}
+	byDomain := make([][]float64, domains)
+	for i, s := range sizes {
+		byDomain[domain[i]] = append(byDomain[domain[i]], s)
+	}
 	// With how much content at most can a domain keep this part of it?
 	until := func(d int, part float64) float64 {
 		return most(func(content float64) bool {
 			sum := 0.0
-			for i, s := range sizes {
-				if domain[i] == d {
-					sum += min(1, s/content)
-				}
+			for _, s := range byDomain[d] {
+				sum += min(1, s/content)
 			}
 			return sum >= part
 		})

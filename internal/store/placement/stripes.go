@@ -29,12 +29,7 @@ func (m *Map) Layout(v ids.Volume) erasure.Layout { return m.striped[v].EC }
 func (m *Map) Striped(v ids.Volume) bool { return m.Layout(v).Valid() }
 
 // Widest returns the most shards that a block has, or 0 if no volume is striped.
-func (m *Map) Widest() (width int) {
-	for w := range m.stripes {
-		width = max(width, w)
-	}
-	return width
-}
+func (m *Map) Widest() int { return m.widest }
 
 // Stripe returns a block's stripe, which is zero unless the volume is striped.
 func (m *Map) Stripe(v ids.Volume, name [32]byte) Stripe {
@@ -42,37 +37,31 @@ func (m *Map) Stripe(v ids.Volume, name [32]byte) Stripe {
 	if !ok {
 		return Stripe{}
 	}
-	s := m.stripes[vol.EC.Width()][groupOf(name)]
+	s := m.stripe(m.groupOf(name), vol.EC.Width())
 	s.Form = vol.EC.Form(vol.Compressed)
 	return s
 }
 
-// placeStripes computes the holders for each width in use. It needs the groups' whole orders.
-func (m *Map) placeStripes() {
-	m.striped, m.stripes = map[ids.Volume]Volume{}, map[int][]Stripe{}
-	domain, _ := domains(m.nodes)
-	for _, v := range m.table.Volumes {
-		if !v.EC.Valid() || v.ID == Any {
-			continue
-		}
-		m.striped[v.ID] = v
-		for width := v.EC.Width(); len(m.stripes[width]) < groups; {
-			m.stripes[width] = append(m.stripes[width], m.stripe(len(m.stripes[width]), width, domain))
-		}
+func (m *Map) stripe(group, width int) Stripe {
+	s := m.stripeAmong(m.keepers(group, m.first), width)
+	if len(s.Holders) < width && m.first < len(m.nodes) {
+		return m.stripeAmong(m.keepers(group, len(m.nodes)), width)
 	}
+	return s
 }
 
-func (m *Map) stripe(group, width int, domain []int) (s Stripe) {
+func (m *Map) stripeAmong(places []uint16, width int) (s Stripe) {
+	s.Holders = make([]ids.Node, 0, width)
 	var rows [256]bool
 	used := make([]int, 0, width)
-	for _, i := range m.keepers(group, len(m.nodes)) {
+	for _, i := range places {
 		n := m.nodes[i].ID
 		if rows[erasure.Row(n)] {
 			continue
 		}
 		rows[erasure.Row(n)] = true
-		if !slices.Contains(used, domain[i]) {
-			used = append(used, domain[i])
+		if !slices.Contains(used, m.domain[i]) {
+			used = append(used, m.domain[i])
 		}
 		if s.Holders = append(s.Holders, n); len(s.Holders) == width {
 			break
