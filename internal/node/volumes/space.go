@@ -119,8 +119,13 @@ func (sp *Space) capacity(but ids.Node) (bytes uint64, known bool) {
 	return placement.Holds(disks, copies), len(disks) > 0
 }
 
-// spaceFor is how long computed amounts are cached, because every new file asks for them.
-const spaceFor = 20 * time.Millisecond
+const (
+	// spaceFor is how long computed amounts are cached, because every new file asks for them.
+	spaceFor = 20 * time.Millisecond
+	// spaceNodes is the number of nodes for each of which that time is added again. The computation reads all nodes, so
+	// its cost per second stays the same, and a larger cluster fills more slowly.
+	spaceNodes = 32
+)
 
 // amounts is the space for file content on the storage nodes, each byte counted once.
 type amounts struct {
@@ -128,15 +133,15 @@ type amounts struct {
 	used uint64 // bytes that are content, with what is not given back yet
 }
 
-// cachedAmounts is an amounts with the time at which it was computed.
+// cachedAmounts is an amounts with its expiry, which counts from the end of its computation.
 type cachedAmounts struct {
 	amounts
-	at clock.Instant
+	until clock.Instant
 }
 
 // of returns what there is now for a volume, as many copies as it has.
 func (sp *Space) of(v ids.Volume) amounts {
-	if s, ok := sp.cache.Load(v); ok && clock.Now().Sub(s.(*cachedAmounts).at) < spaceFor {
+	if s, ok := sp.cache.Load(v); ok && clock.Now() < s.(*cachedAmounts).until {
 		return s.(*cachedAmounts).amounts
 	}
 	disk, m := sp.disks(), sp.cfg.Layout.Map()
@@ -148,7 +153,8 @@ func (sp *Space) of(v ids.Volume) amounts {
 		free, stored, known := disk(p)
 		return free - min(free, client.Reserve) + stored, known
 	})
-	s := &cachedAmounts{amounts{free + client.Reserve, all - min(all, free)}, clock.Now()}
+	valid := spaceFor * time.Duration(1+len(m.Table().Nodes)/spaceNodes)
+	s := &cachedAmounts{amounts{free + client.Reserve, all - min(all, free)}, clock.Now().Add(valid)}
 	sp.cache.Store(v, s)
 	return s.amounts
 }

@@ -105,16 +105,30 @@ func (t *Table) Snapshot(now clock.Instant) []policy.Load {
 			delete(t.nodes, n)
 			continue
 		}
-		l := e.load
-		l.Age = max(now.Sub(e.at), 0)
-		for _, p := range e.pending {
-			l.PendingJobs += cmp.Or(p.demand.CPUs, 1)
-			l.PendingMemory += p.demand.Memory
-		}
-		ls = append(ls, l)
+		ls = append(ls, e.current(now))
 	}
 	slices.SortFunc(ls, func(a, b policy.Load) int { return cmp.Compare(a.Node, b.Node) })
 	return ls
+}
+
+// Get returns one node's part of Snapshot.
+func (t *Table) Get(now clock.Instant, n ids.Node) (policy.Load, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := t.nodes[n]; e != nil && e.known && now.Sub(e.at) <= Forget {
+		return e.current(now), true
+	}
+	return policy.Load{}, false
+}
+
+func (e *entry) current(now clock.Instant) policy.Load {
+	l := e.load
+	l.Age = max(now.Sub(e.at), 0)
+	for _, p := range e.pending {
+		l.PendingJobs += cmp.Or(p.demand.CPUs, 1)
+		l.PendingMemory += p.demand.Memory
+	}
+	return l
 }
 
 // Limit returns the limit of the CPU's load for policy.Inputs.
