@@ -7,11 +7,9 @@ import (
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
-	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/ids"
 )
 
 // applyBatch is the size at which a batch of effects is committed.
@@ -244,87 +242,4 @@ func (g *Group) answer(results []result) {
 		}
 		g.resolveLocked(r.id, outcome{result: r.value, index: r.index})
 	}
-}
-
-// trim asks for the truncation of a log up to an index.
-type trim struct {
-	g  *Group
-	to uint64
-}
-
-// maxLogEntries bounds the log of a group whose entries are small.
-const maxLogEntries = 100_000
-
-// trim starts a truncation if the log is long: of three quarters of what is
-// applied, or less if a full replica needs more and the log is not far too long.
-func (w *worker) trim(g *Group) {
-	l := g.log
-	if g.trims || l.bytes < w.h.cfg.LogBytes && l.last-l.trunc < maxLogEntries {
-		return
-	}
-	applied := g.applied.Load()
-	if applied <= l.trunc {
-		return
-	}
-	to := l.trunc + (applied-l.trunc+1)*3/4
-	if w.h.cfg.Witness {
-		to = w.spare(g, applied, to)
-	} else if g.leading && l.bytes < 4*w.h.cfg.LogBytes && l.last-l.trunc < 4*maxLogEntries {
-		g.rn.WithProgress(func(id uint64, _ raft.ProgressType, p raftProgress) {
-			if !w.h.witness(ids.Node(id)) { // a snapshot brings a witness up for nothing
-				to = min(to, p.Match)
-			}
-		})
-		for _, i := range g.holds {
-			to = min(to, i)
-		}
-	}
-	if to <= l.trunc+(l.last-l.trunc)/16 { // not worth it
-		return
-	}
-	select {
-	case w.h.trims <- trim{g, to}:
-		g.trims = true
-	default:
-	}
-}
-
-// runTrimmer makes the state durable before logs are truncated.
-func (h *Host) runTrimmer(ctx context.Context) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case t := <-h.trims:
-			if err := h.trim(t); err != nil {
-				return err
-			}
-		}
-	}
-}
-
-// trim syncs the state for t and all others that wait, and passes them on.
-func (h *Host) trim(t trim) error {
-	list := []trim{t}
-	for n := len(h.trims); n > 0; n-- {
-		list = append(list, <-h.trims)
-	}
-	if !h.cfg.Hooks.plants(TrimUnsynced) {
-		if err := h.stateDB.LogData(nil, pebble.Sync); err != nil {
-			return dbErr(err, "sync", "state")
-		}
-	}
-	for _, t := range list {
-		h.in.push(event{kind: evTrim, g: t.g, index: t.to})
-	}
-	return nil
-}
-
-// truncate cuts the log up to index, on the worker. Nobody waits for it.
-func (w *worker) truncate(g *Group, index uint64) error {
-	g.trims = false
-	if g.parked != nil || index <= g.log.trunc || index > g.log.last {
-		return nil // a snapshot has replaced the log, or will
-	}
-	return dbErr(g.log.truncate(w.next.b, index), "truncate log of group", fmt.Sprint(g.id))
 }

@@ -58,6 +58,7 @@ const isGone = "the group was deleted"
 // what it was given before.
 func (w *worker) drop(g *Group) error {
 	g.dropped = true
+	g.releaseAll()
 	w.groups = slices.DeleteFunc(w.groups, func(x *Group) bool { return x == g })
 	w.dirty = slices.DeleteFunc(w.dirty, func(x *Group) bool { return x == g })
 	g.log.dropTail(0, len(g.log.tail))

@@ -38,6 +38,9 @@ type Progress struct {
 	Learner     bool
 	CaughtUp    bool // lacks so little that it may be promoted
 	Witness     bool
+	Lag         time.Duration // how long ago the first entry that it lacks was committed, counted from this leader's election at most
+
+	lacksSince clock.Instant // 0: it lacks nothing
 }
 
 // Status is a replica's view of its group.
@@ -140,7 +143,7 @@ func newGroup(h *Host, g ids.Group, m Machine) *Group {
 	return &Group{
 		h: h, id: g, m: m, space: NewSpace(g), gate: gate{free: maxUnresolved},
 		changed: make(chan struct{}), props: map[proposalID]*proposal{}, byIndex: map[uint64]*proposal{},
-		stepped: stepped{asking: map[proposalID]readBatch{}, holds: map[uint64]uint64{}, heard: map[ids.Node]uint64{}},
+		stepped: stepped{asking: map[proposalID]readBatch{}, retention: retention{holds: map[uint64]*hold{}}, heard: map[ids.Node]uint64{}},
 	}
 }
 
@@ -399,6 +402,9 @@ func (g *Group) statusLocked() Status {
 	if st.Progress != nil {
 		st.Progress = make(map[ids.Node]Progress, len(g.st.Progress))
 		for n, p := range g.st.Progress {
+			if p.lacksSince != 0 {
+				p.Lag = g.h.cfg.Now().Sub(p.lacksSince)
+			}
 			st.Progress[n] = p
 		}
 	}
@@ -485,6 +491,10 @@ func (g *Group) publish() {
 
 // showProgress copies a leader's view of the others into the status.
 func (g *Group) showProgress() {
+	commit := g.rn.BasicStatus().GetCommit()
+	everywhere := commit
+	g.rn.WithProgress(func(_ uint64, _ raft.ProgressType, p raftProgress) { everywhere = min(everywhere, p.Match) })
+	g.commits.note(commit, everywhere, g.h.cfg.Now())
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.st.Progress == nil {
@@ -496,6 +506,8 @@ func (g *Group) showProgress() {
 			Match: p.Match, Next: p.Next, State: stateWord(p), Active: p.RecentActive, Learner: t == raft.ProgressTypeLearner,
 			CaughtUp: g.caughtUp(ids.Node(id), p),
 			Witness:  g.h.witness(ids.Node(id)),
+
+			lacksSince: g.commits.lacksSince(p.Match),
 		}
 	})
 }

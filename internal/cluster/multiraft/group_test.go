@@ -241,7 +241,7 @@ func TestGrow(t *testing.T) {
 		t.Fatalf("promotion of a stranger: %v", err)
 	}
 	n.mu.Lock()
-	n.tear = 100_000 // the first streams break off, damaged
+	n.tear = 500 // the first streams break off, damaged
 	n.mu.Unlock()
 	for id := ids.Node(2); id <= 3; id++ {
 		if err := g.AddLearner(ctx, id); err != nil {

@@ -11,6 +11,7 @@ import (
 type Hooks struct {
 	Wrote     func(g ids.Group, ents []*pb.Entry)              // entries have come into the log
 	Committed func(g ids.Group, term uint64, ents []*pb.Entry) // seen as committed in a term, not yet applied
+	Sizes     func() Sizes                                     // replaces the measurement, which depends on the engine's background work
 	Fault     Fault
 }
 

@@ -26,17 +26,19 @@ const (
 	evKnown                      // from told of an entry that it is committed
 	evDrop                       // g is no more
 	evTrim                       // the state has all up to index: the log may be cut there
+	evSizes                      // the trimmer has measured sizes
 )
 
 // event is something the worker has to deal with.
 type event struct {
-	kind eventKind
-	g    *Group
-	msg  *pb.Message
-	size int
-	p    *proposal
-	fill *filling
-	fn   func()
+	kind  eventKind
+	g     *Group
+	msg   *pb.Message
+	size  int
+	p     *proposal
+	fill  *filling
+	fn    func()
+	sizes Sizes
 
 	from        ids.Node
 	index, term uint64

@@ -357,13 +357,16 @@ func (l *groupLog) truncate(b *pebble.Batch, index uint64) error {
 		l.runs = nil
 	}
 	n := sort.Search(len(l.steps), func(k int) bool { return l.steps[k].index > index })
+	before, after := step{l.trunc, l.bytesWritten - l.bytes}, step{l.last, l.bytesWritten}
+	if n < len(l.steps) {
+		after = l.steps[n]
+	}
 	if n > 0 {
-		l.bytes = l.bytesWritten - l.steps[n-1].bytes
+		before = l.steps[n-1]
 		l.steps = append([]step(nil), l.steps[n:]...)
 	}
-	if index == l.last {
-		l.bytes = 0
-	}
+	// Between two steps, all entries count as equal in size.
+	l.bytes = l.bytesWritten - before.bytes - (after.bytes-before.bytes)*int64(index-before.index)/int64(max(after.index-before.index, 1))
 	l.trunc, l.truncTerm = index, term
 	return nil
 }

@@ -128,6 +128,15 @@ func (h *Host) Collectors() []prometheus.Collector {
 			st := g.Status()
 			return int64(st.Commit - min(st.Applied, st.Commit))
 		})),
+		metric.Gauge("unum_group_replica_lag_seconds", "Age of the oldest committed entry that some replica lacks, in the groups that this node leads.", func() float64 {
+			var lag time.Duration
+			for _, g := range *h.groups.Load() {
+				for _, p := range g.Status().Progress {
+					lag = max(lag, p.Lag)
+				}
+			}
+			return lag.Seconds()
+		}),
 		metric.Counter("unum_group_leader_changes_total", "Times a replica here found a new leader.", &c.leaders),
 		metric.Counter("unum_group_messages_dropped_total", "Raft messages dropped on send or receive because a queue was full or there was no connection.", &c.dropped),
 		metric.Counter("unum_group_snapshots_sent_total", "Snapshots that another node has installed from here.", &c.snapshotsOut),

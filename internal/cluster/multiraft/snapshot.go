@@ -56,7 +56,8 @@ type snapBegin struct {
 }
 
 type snapChunk struct {
-	CRC uint32 `cbor:"1,keyasint"`
+	CRC        uint32 `cbor:"1,keyasint"`           // of the bodies as they are sent
+	Compressed bool   `cbor:"2,keyasint,omitempty"` // the body is a Zstandard frame
 }
 
 type snapEnd struct {
@@ -77,6 +78,8 @@ type shipment struct {
 	g     *Group
 	to    ids.Node
 	term  uint64
+	hold  *hold                // nil: it did not start
+	ctx   context.Context      // ends with the hold
 	bare  *pb.SnapshotMetadata // for a witness: all that it gets
 	ready *reader              // let go when the state has the configuration raft uses, which has the peer
 }
@@ -86,7 +89,7 @@ func (s *shipment) place() string { return fmt.Sprintf("snapshot of group %d to 
 // startSnapshot begins to send a snapshot. How it went is reported to raft;
 // without the report the follower would stay paused.
 func (w *worker) startSnapshot(g *Group, m *pb.Message) {
-	g.holds[m.GetTo()] = m.GetSnapshot().GetMetadata().GetIndex()
+	g.release(m.GetTo())
 	s := &shipment{w: w, g: g, to: ids.Node(m.GetTo()), term: m.GetTerm()}
 	if w.h.witness(s.to) {
 		s.bare = m.GetSnapshot().GetMetadata()
@@ -94,6 +97,9 @@ func (w *worker) startSnapshot(g *Group, m *pb.Message) {
 	}
 	select {
 	case w.h.sending <- struct{}{}:
+		s.hold = &hold{index: m.GetSnapshot().GetMetadata().GetIndex()}
+		s.ctx, s.hold.cancel = context.WithCancel(w.ctx)
+		g.holds[m.GetTo()] = s.hold
 		s.ready = g.awaitApplied(w.ctx, g.confAt)
 		w.launch(s)
 	default:
@@ -107,9 +113,10 @@ func (s *shipment) run(ctx context.Context) error {
 	select {
 	case o := <-s.ready.done:
 		if err = o.err; err == nil {
-			err = s.send(ctx)
+			err = s.send(s.ctx)
 		}
-	case <-ctx.Done():
+	case <-s.ctx.Done():
+		err = s.ctx.Err()
 	}
 	if ctx.Err() == nil {
 		s.over(err)
@@ -126,18 +133,23 @@ func (s *shipment) over(err error) {
 // report tells raft, on the worker: of a failure only when it is time to try
 // again.
 func (s *shipment) report(err error) {
-	w, status := s.w, raft.SnapshotFinish
-	tell := func() {
-		delete(s.g.holds, uint64(s.to))
-		s.g.rn.ReportSnapshot(uint64(s.to), status)
+	w, g, to := s.w, s.g, uint64(s.to)
+	if g.holds[to] != s.hold {
+		return // the leadership has ended, the replica was removed, or another snapshot has started
 	}
 	if err == nil {
-		tell()
+		s.hold.cancel()
+		s.hold.cancel, s.hold.moved = nil, w.ticks
+		g.rn.ReportSnapshot(to, raft.SnapshotFinish)
 		return
 	}
-	status = raft.SnapshotFailure
-	w.h.log.Info("snapshot not delivered", "group", uint64(s.g.id), "to", s.to, "err", err)
-	w.later = append(w.later, delayed{w.ticks + snapshotRetry, s.g, tell})
+	g.release(to)
+	w.h.log.Info("snapshot not delivered", "group", uint64(g.id), "to", s.to, "err", err)
+	w.later = append(w.later, delayed{w.ticks + snapshotRetry, g, func() {
+		if g.holds[to] == nil {
+			g.rn.ReportSnapshot(to, raft.SnapshotFailure)
+		}
+	}})
 }
 
 // send streams the snapshot and waits for the answer.
@@ -243,7 +255,7 @@ func (h *Host) sendState(g *Group, place string, s *snapWriter, begin func(*pb.S
 type snapWriter struct {
 	c            net.Conn
 	w            *bufio.Writer
-	buf          []byte
+	buf, packed  []byte
 	crc          uint32
 	chunks, keys uint64
 }
@@ -274,9 +286,15 @@ func (s *snapWriter) add(key, value []byte) error {
 }
 
 func (s *snapWriter) chunk() error {
-	s.crc = crc32.Update(s.crc, castagnoli, s.buf)
+	body := s.buf
+	if len(body) >= compressFrom && len(body) <= wire.MaxFrame {
+		if s.packed = encoder().EncodeAll(body, s.packed[:0]); len(s.packed) < len(body) {
+			body = s.packed
+		}
+	}
+	s.crc = crc32.Update(s.crc, castagnoli, body)
 	s.chunks++
-	err := s.frame(frameChunk, wire.MustMarshal(snapChunk{s.crc}), s.buf)
+	err := s.frame(frameChunk, wire.MustMarshal(snapChunk{s.crc, len(body) < len(s.buf)}), body)
 	s.buf = s.buf[:0]
 	return err
 }
@@ -415,6 +433,7 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 	}
 	var crc uint32
 	var chunks, keys uint64
+	var unpacked []byte
 	for {
 		fr, err := next()
 		if err != nil {
@@ -439,7 +458,14 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 		if err == nil && begin.Bare {
 			err = bad("state in a snapshot for a witness")
 		}
-		for b := fr.Body; err == nil && len(b) > 0; keys++ {
+		body := fr.Body
+		if err == nil && ch.Compressed {
+			if unpacked, err = decoder().DecodeAll(body, unpacked[:0]); err != nil {
+				err = bad("chunk %d: %v", chunks, err)
+			}
+			body = unpacked
+		}
+		for b := body; err == nil && len(b) > 0; keys++ {
 			var k, v []byte
 			if k, v, b, err = cutKey(b); err == nil {
 				err = t.set(k, v)

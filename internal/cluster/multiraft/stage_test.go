@@ -28,6 +28,7 @@ type stage struct {
 	witness ids.Node // if any
 	plant   Fault
 	rng     *rand.Rand
+	sizes   Sizes
 
 	victim  ids.Node // it gets the fault
 	fault   disk.Fault
@@ -44,6 +45,7 @@ type stage struct {
 	offErr  error // why the victim went off, unless its power failed
 
 	mu      sync.Mutex
+	stalled bool // no snapshot arrives
 	mail    []letter
 	parcels []*parcel
 	cut     map[ids.Node]bool // from all others
@@ -193,7 +195,7 @@ func (a *actor) boot(f disk.Fault, prepare func(*Host) error) {
 	h, err := New(Config{
 		Self: a.id, Dir: "/d", Transport: l, LogBytes: 16 << 10, FS: l.fs,
 		Witness: a.id == st.witness, IsWitness: func(n ids.Node) bool { return n == st.witness },
-		Hooks: &Hooks{Fault: st.plant},
+		Hooks: &Hooks{Fault: st.plant, Sizes: func() Sizes { return st.sizes }},
 		Now:   func() clock.Instant { return clock.Instant(1 + st.ticks*int(DefaultTick)) },
 	})
 	if err != nil {
@@ -359,6 +361,8 @@ func (st *stage) carry() (moved bool) {
 		case to.l == nil || p.there != nil && to.l != p.there || !st.reaches(p.from.a.id, p.to):
 			over(errs.E(errs.Unavailable, "send snapshot", p.to.String(), "cut"))
 		case p.from.a.l != p.from: // the sender is no more
+		case st.stalled:
+			left = append(left, p)
 		case p.there == nil:
 			moved = true
 			p.there, p.receiver = to.l, &tray{r: bytes.NewReader(p.data.Bytes()), w: &p.back}

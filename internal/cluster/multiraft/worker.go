@@ -33,14 +33,14 @@ type stepped struct {
 	rate     commitRate
 	lacking  int                      // heartbeats in a row that spoke of entries which are not here
 	asking   map[proposalID]readBatch // barriers not yet confirmed
-	holds    map[uint64]uint64        // snapshots on their way: peer to index, which the log must keep
 	change   *proposal                // of the configuration, handed to raft in this round
 	fill     *filling                 // a snapshot that raft was told of in this round
 	parked   *parked                  // waits for its snapshot to be installed
 	synced   *logWrite                // the last one with something that must be durable
 	changing *logWrite                // the last one with the commit of a change of replicas
-	trims    bool                     // a trim of the log is under way
 	dropped  bool                     // nothing is done for it any more
+
+	retention
 
 	// Of a leader.
 	since   uint64 // tick at which it began
@@ -53,6 +53,9 @@ type stepped struct {
 	heard   map[ids.Node]uint64 // of a witness: when others last spoke
 	heir    ids.Node            // to whom it handed over, at tick handed
 	handed  uint64
+
+	commits         timeline // of the entries that some replica lacks
+	truncAtElection uint64
 
 	ruled   clock.Instant // when a leader was heard here last, or this replica was it
 	voted   clock.Instant // the latest such moment of those who have voted for this one in term votedIn
@@ -172,6 +175,7 @@ func (w *worker) tick() {
 			}
 		}
 		if w.ticks%heartbeatTicks == 0 && g.leading {
+			w.reviewHolds(g)
 			g.showProgress()
 			if w.h.cfg.Witness {
 				w.showNeeds(g)
@@ -254,6 +258,9 @@ func (w *worker) handle(e *event) (err error) {
 		err = w.unpark(g)
 	case evTrim:
 		err = w.truncate(g, e.index)
+	case evSizes:
+		g.trims, g.sizes = false, e.sizes
+		w.trim(g)
 	case evFloor:
 		w.hear(g, e.from, e.index)
 	case evKnown:
@@ -573,7 +580,7 @@ func (w *worker) notice(g *Group) {
 	if g.leading && (!leading || b.GetTerm() != g.term) {
 		g.failProposals(errs.E(errs.Timeout, "propose to group", fmt.Sprint(g.id),
 			"this node stopped leading the group; the outcome is unknown"))
-		clear(g.holds)
+		g.releaseAll()
 	}
 	again := b.Lead != g.lead && b.Lead != 0 // what the old leader was asked is lost
 	if !leading || b.GetTerm() != g.term {
@@ -582,6 +589,7 @@ func (w *worker) notice(g *Group) {
 	if leading && (!g.leading || b.GetTerm() != g.term) {
 		g.since, g.settled, g.told, g.sent, g.heir, g.proof = w.ticks, 0, 0, 0, 0, 0
 		g.mark, g.behind = 0, false
+		g.commits, g.truncAtElection = nil, g.log.trunc
 		clear(g.heard)
 		g.reign()
 	}

@@ -116,11 +116,12 @@ type world struct {
 	late    *node                  // stays down until all others are up
 	configs map[ids.Group][]config // in force, and those before it since a leader last called one done
 
-	stewarded bool    // package voters decides who votes
-	ambushes  int     // one of so many votes is ambushed; 0: none
-	votes     int     // were
-	jitter    float64 // of the ticks
-	logBytes  int64   // short logs make snapshots
+	stewarded bool            // package voters decides who votes
+	ambushes  int             // one of so many votes is ambushed; 0: none
+	votes     int             // were
+	jitter    float64         // of the ticks
+	logBytes  int64           // short logs make snapshots
+	sizes     multiraft.Sizes // what hosts take their states and disks for
 
 	stamps   int64
 	uniques  uint64
@@ -290,6 +291,7 @@ func (w *world) build() {
 	w.stewarded = w.rng.IntN(3) == 0
 	w.ambushes = []int{0, 1, 2, 6}[w.rng.IntN(4)]
 	w.logBytes = []int64{1 << 10, 4 << 10, 64 << 10}[w.rng.IntN(3)]
+	w.sizes = multiraft.Sizes{State: int64(w.cfg.Seed%3) * 4 * w.logBytes, Free: int64(w.cfg.Seed%2) << 40}
 	w.jitter = []float64{0.05, 0.2, 0.6}[w.rng.IntN(3)]
 	for id := range size {
 		w.nodes = append(w.nodes, &node{w: w, id: ids.Node(id + 1), rest: disk.CrashClone(vfs.CrashCloneCfg{}),

@@ -23,8 +23,10 @@ const (
 	LeastLeft = 192 << 20
 	// Behind is how many entries a replica may lag: some seconds of a busy group.
 	Behind = 50_000
+	// BehindFor is how long a live replica may lack a committed entry.
+	BehindFor = 30 * time.Second
 	// LogTimes is how much longer than its aim a log may be: it is cut when it has
-	// grown to that, and grows to four times for a replica that needs it.
+	// grown to that, and grows to four times for a replica that needs it, or further if that saves a snapshot.
 	LogTimes = 5
 	// BlocksFor is how long copies may be missing before it is said: a new node
 	// lacks all at first, and busy ones a few at any moment.
@@ -257,10 +259,16 @@ func (d *decision) log(g Group) {
 	if g.Commit > g.Applied && g.Commit-g.Applied > Behind {
 		d.say(ReplicaBehind, g.subject()+" on "+d.self(), "", "%v has yet to apply %s of %s (%s)", d.here(), many(g.Commit-g.Applied, "entry", "entries"), g.subject(), g.Name)
 	}
-	for n, match := range g.Match {
-		if n != d.in.Self && g.Commit > match && g.Commit-match > Behind && d.alive(n) {
-			d.say(ReplicaBehind, g.subject()+" on "+n.String(), "", "%s lacks %s of %s (%s)", d.member(n).name(), many(g.Commit-match, "entry", "entries"), g.subject(), g.Name)
+	for n, r := range g.Replicas {
+		if n == d.in.Self || g.Commit <= r.Match || !d.alive(n) || g.Commit-r.Match <= Behind && r.Lag <= BehindFor {
+			continue
 		}
+		snapshot := ""
+		if r.Snapshot {
+			snapshot = "; it is receiving a snapshot"
+		}
+		d.say(ReplicaBehind, g.subject()+" on "+n.String(), "", "%s lacks %s of %s (%s) and is %d s behind%s",
+			d.member(n).name(), many(g.Commit-r.Match, "entry", "entries"), g.subject(), g.Name, r.Lag/time.Second, snapshot)
 	}
 }
 

@@ -24,7 +24,7 @@ func three() Input {
 	}
 	for g := ids.Group(1); g <= 2; g++ {
 		in.Groups = append(in.Groups, Group{ID: g, Name: [...]string{"", "the record", "the tree"}[g], Leader: 1, Voters: []ids.Node{1, 2, 3}, Commit: 1e6, Applied: 1e6,
-			LogBytes: 1 << 20, LogAim: 16 << 20, Match: map[ids.Node]uint64{1: 1e6, 2: 1e6, 3: 1e6}})
+			LogBytes: 1 << 20, LogAim: 16 << 20, Replicas: map[ids.Node]Replica{1: {Match: 1e6}, 2: {Match: 1e6}, 3: {Match: 1e6}}})
 	}
 	return in
 }
@@ -243,8 +243,10 @@ func TestDecide(t *testing.T) {
 			[]string{"clock-differs n1, n2;too few other nodes;", "clock-differs n1, n3;"}},
 		{"a long log", func(in *Input) { in.Groups[0].LogBytes = 81 << 20 }, []string{"log-long group 1;is 81 MiB on this node; the target is 16 MiB;"}},
 		{"this replica is behind", func(in *Input) { in.Groups[1].Applied -= Behind + 1 }, []string{"replica-behind group 2 on n1;n1 (a) has yet to apply 50001 entries;"}},
-		{"another is behind", func(in *Input) { in.Groups[1].Match[3] = 0 }, []string{"replica-behind group 2 on n3;n3 (c) lacks 1000000 entries;"}},
-		{"another is dead, not behind", func(in *Input) { in.Groups[1].Match[3] = 0; in.die(3, 1); in.grow() }, []string{"member-dead n3;"}},
+		{"another is behind", func(in *Input) { in.Groups[1].Replicas[3] = Replica{} }, []string{"replica-behind group 2 on n3;n3 (c) lacks 1000000 entries;"}},
+		{"another lags briefly", func(in *Input) { in.Groups[1].Replicas[3] = Replica{Match: 1e6 - 9, Lag: BehindFor} }, nil},
+		{"another lags for long", func(in *Input) { in.Groups[1].Replicas[3] = Replica{1e6 - 9, 45 * time.Second, true} }, []string{"replica-behind group 2 on n3;is 45 s behind;"}},
+		{"another is dead, not behind", func(in *Input) { in.Groups[1].Replicas[3] = Replica{}; in.die(3, 1); in.grow() }, []string{"member-dead n3;"}},
 		{"descriptors", func(in *Input) { in.Files = 950 }, []string{"descriptors-low n1;950 of 1024;ulimit -n"}},
 		{"leader", func(in *Input) { in.FailingLoops = map[string]error{"queue": errors.New("no space")} }, []string{"leader-failing queue;cannot manage the queue: no space;log"}},
 		{"failed backup", func(in *Input) { in.FailedBackups = []string{"/b"} }, []string{"backup-failed /b;backup to /b failed;unum backup status"}},

@@ -122,6 +122,13 @@ type Miss struct {
 	Astray   bool   // the machine of To says that it has no such address
 }
 
+// Replica is what a group's leader knows of one of its replicas.
+type Replica struct {
+	Match    uint64        // the last entry that it has
+	Lag      time.Duration // the age of the first committed entry that it lacks
+	Snapshot bool          // it is being sent a snapshot
+}
+
 // Group is a replicated group as this node's replica of it sees it.
 type Group struct {
 	ID          ids.Group
@@ -132,10 +139,10 @@ type Group struct {
 	Commit      uint64
 	Applied     uint64
 	LogBytes    int64
-	LogAim      int64               // what its log should not much exceed
-	Match       map[ids.Node]uint64 // on the leader: what each other replica has
-	Contradicts ids.Node            // who has other entries committed than this node; 0: nobody
-	Unreplaced  []ids.Node          // voters silent for long whose seat nobody can take
+	LogAim      int64                // what its log should not much exceed
+	Replicas    map[ids.Node]Replica // only on the leader
+	Contradicts ids.Node             // who has other entries committed than this node; 0: nobody
+	Unreplaced  []ids.Node           // voters silent for long whose seat nobody can take
 }
 
 func (g Group) subject() string { return fmt.Sprintf("group %d", g.ID) }

@@ -236,9 +236,9 @@ func (mo *Monitor) groupHealth(g *multiraft.Group) health.Group {
 	h := health.Group{ID: g.ID(), Name: name, Leader: st.Leader, Voters: st.Voters, Commit: st.Commit, Applied: st.Applied, LogAim: mo.cfg.Replicas.Host().LogAim(), Contradicts: st.Contradicts, Leaderless: mo.cfg.Replicas.LeaderlessFor(g.ID())}
 	h.LogBytes, _ = g.LogSize()
 	if len(st.Progress) > 0 {
-		h.Match = make(map[ids.Node]uint64, len(st.Progress))
+		h.Replicas = make(map[ids.Node]health.Replica, len(st.Progress))
 		for p, x := range st.Progress {
-			h.Match[p] = x.Match
+			h.Replicas[p] = health.Replica{Match: x.Match, Lag: x.Lag, Snapshot: x.State == "snapshot"}
 		}
 	}
 	return h
