@@ -189,7 +189,12 @@ func addLearner(n ids.Node) plan {
 // full one nothing that a witness may lack too, or if this leader died then
 // nobody could bring it up. On the worker.
 func (g *Group) caughtUp(n ids.Node, p raftProgress) bool {
-	return p.RecentActive && p.State == tracker.StateReplicate && p.Match+caughtUp >= g.log.last && (p.Match >= g.told || g.h.witness(n))
+	return g.active(n, p) && g.near(n, p)
+}
+
+// near is caughtUp, whether or not n is alive.
+func (g *Group) near(n ids.Node, p raftProgress) bool {
+	return p.State == tracker.StateReplicate && p.Match+caughtUp >= g.log.last && (p.Match >= g.told || g.h.witness(n))
 }
 
 // Promote makes learners voters, all at once. Errors: Invalid if one is no

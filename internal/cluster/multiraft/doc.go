@@ -14,6 +14,10 @@
 // Other replicas are full. A floor is the last entry that every full replica has. A bare snapshot,
 // sent to a witness, has an index, a term and a configuration, but no state.
 //
+// A replica that sleeps gets no ticks. One pair heartbeat on the link between two nodes stands for the
+// heartbeats of all groups that sleep on it. The leader offers sleep, and notices carry offers and
+// their ends. An orphan is a sleeping replica without a live leader, or a leader without a majority.
+//
 // # Goroutines
 //
 // The worker steps all groups and owns their Raft state and log; nothing else touches the log
@@ -38,6 +42,9 @@
 //     ID, is applied, or else with an error that says whether it was lost or its outcome is unknown.
 //     An index alone never implies success.
 //   - Each attempt of a read barrier has its own context, which is never reused.
+//   - A replica that sleeps under an offer follows in the offer's term. It queues a notice before
+//     anything can change that, and an answer confirms a barrier only if all earlier notices arrived.
+//   - A sleeping leader's log is committed and on its disk, and its configuration is proven.
 //   - A witness truncates up to a floor, and further only at its size limit. A full learner becomes a
 //     voter only when it has every entry that a witness may lack.
 //   - Nothing is written for a dropped group once the applier has erased it. A marker in the log lets

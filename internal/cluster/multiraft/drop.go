@@ -57,12 +57,12 @@ const isGone = "the group was deleted"
 // drop has the worker forget a group; the applier erases it when it has done with
 // what it was given before.
 func (w *worker) drop(g *Group) error {
+	w.wake(g) // the other replicas must not count on this one
 	g.dropped = true
 	g.releaseAll()
-	w.groups = slices.DeleteFunc(w.groups, func(x *Group) bool { return x == g })
+	delete(w.groups, g.id)
 	w.dirty = slices.DeleteFunc(w.dirty, func(x *Group) bool { return x == g })
 	g.log.dropTail(0, len(g.log.tail))
-	w.h.tails.logs = slices.DeleteFunc(w.h.tails.logs, func(l *groupLog) bool { return l == g.log })
 	g.dropFill(isGone) // if one is parked, refuse says so when the applier has done with its files
 	g.failAll(errGone(g.id), errGone(g.id))
 	w.mustSync(g) // what the log was given of it before must not come after its end

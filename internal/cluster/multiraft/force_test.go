@@ -185,7 +185,7 @@ func TestForcedChanges(t *testing.T) {
 		{Voters: []uint64{2, 3, 4}, VotersOutgoing: []uint64{1, 2, 3}, LearnersNext: []uint64{1}, AutoLeave: new(true)},
 		{Voters: []uint64{1, 2, 3}, VotersOutgoing: []uint64{2, 3, 4}, LearnersNext: []uint64{4}, AutoLeave: new(true)},
 	} {
-		l := &groupLog{tails: &tails{}}
+		l := &groupLog{tails: &tails{logs: map[*groupLog]bool{}}}
 		for _, cc := range forcedChanges(c, []ids.Node{1}, []ids.Node{2, 3, 9}) {
 			data, err := proto.Marshal(cc)
 			if err != nil {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -87,6 +88,7 @@ type Group struct {
 	space   Space
 	gate    gate
 	applied atomic.Uint64
+	wanted  atomic.Bool // an evUse is on its way
 
 	size measured
 
@@ -137,6 +139,10 @@ type readBatch struct {
 	readers []*reader
 	tick    uint64       // when asked
 	earlier []proposalID // contexts of earlier requests for the same readers, whose answers count too
+
+	// Of a sleeping leader.
+	beat    uint64      // the first pair heartbeat whose answers count
+	request *pb.Message // another replica's, instead of readers
 }
 
 func newGroup(h *Host, g ids.Group, m Machine) *Group {
@@ -172,6 +178,7 @@ func (g *Group) proposal(ctx, room context.Context, cmd []byte) (*proposal, erro
 		return nil, errs.E(errs.TooLarge, "propose to group", place, "%d bytes, want 1 to %d", len(cmd), MaxCommand)
 	}
 	if leader, _ := g.Leader(); leader != g.h.cfg.Self {
+		g.Use()
 		return nil, &NotLeaderError{g.id, leader}
 	}
 	if g.h.cfg.Witness {
@@ -503,7 +510,7 @@ func (g *Group) showProgress() {
 	clear(g.st.Progress)
 	g.rn.WithProgress(func(id uint64, t raft.ProgressType, p raftProgress) {
 		g.st.Progress[ids.Node(id)] = Progress{
-			Match: p.Match, Next: p.Next, State: stateWord(p), Active: p.RecentActive, Learner: t == raft.ProgressTypeLearner,
+			Match: p.Match, Next: p.Next, State: stateWord(p), Active: g.active(ids.Node(id), p), Learner: t == raft.ProgressTypeLearner,
 			CaughtUp: g.caughtUp(ids.Node(id), p),
 			Witness:  g.h.witness(ids.Node(id)),
 
@@ -547,9 +554,7 @@ func (g *Group) Get(parts ...[]byte) (value []byte, ok bool, err error) {
 func (g *Group) Space() Space { return g.space }
 
 func (g *Group) usable() error {
-	g.h.mu.Lock()
-	defer g.h.mu.Unlock()
-	if g.h.closed {
+	if g.h.closed.Load() {
 		return errStopped()
 	}
 	if g.h.cfg.Witness {

@@ -81,8 +81,8 @@ func (w *worker) handOver(g *Group) {
 
 // In a transport message what hosts tell each other has the place of a raft
 // message, under the group number 0, which no group has: a floor, [group
-// uvarint][index uvarint], or an entry that is committed, [group][index][term]. A
-// host that does not know the second kind refuses all that came with it: the nodes
+// uvarint][index uvarint], or an entry that is committed, [group][index][term], or a
+// pair heartbeat (appendPair). A host that does not know a kind refuses all that came with it: the nodes
 // of a cluster are all of one version.
 func appendOwn(b []byte, g ids.Group, index, term uint64) []byte {
 	if len(b) == 0 {
@@ -96,6 +96,10 @@ func appendOwn(b []byte, g ids.Group, index, term uint64) []byte {
 }
 
 func decodeOwn(b []byte) (groupMessage, error) {
+	if isPair(b) {
+		m, err := decodePair(b)
+		return groupMessage{pair: m, size: 128 + len(b)}, err
+	}
 	var v [3]uint64
 	n := 0
 	for rest := b; len(rest) > 0; n++ {

@@ -12,6 +12,7 @@ type Hooks struct {
 	Wrote     func(g ids.Group, ents []*pb.Entry)              // entries have come into the log
 	Committed func(g ids.Group, term uint64, ents []*pb.Entry) // seen as committed in a term, not yet applied
 	Sizes     func() Sizes                                     // replaces the measurement, which depends on the engine's background work
+	Tight     bool                                             // the limits for sleeping groups are so low that a few groups reach them
 	Fault     Fault
 }
 
@@ -34,6 +35,12 @@ const (
 	NoMarker               // a snapshot is installed without its marker in the log
 	ForgetConf             // the configuration applied is not kept
 	Unproven               // a change of replicas is told before a majority of the voters know it
+	StaleAnswer            // a sleeping group's barrier is confirmed by answers to earlier pair heartbeats
+	PartialAnswer          // an answer confirms although some of its sender's notices have not arrived
+	LeaveSilently          // a follower wakes without a notice to its leader
+	ForgetPairBeats        // a vote's silence does not count pair heartbeats
+	IgnoreRestart          // a session continues after the follower has restarted
+	NeverLapse             // followers sleep on when pair heartbeats stop
 )
 
 // plants tells whether f is planted.

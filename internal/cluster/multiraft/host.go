@@ -138,15 +138,17 @@ type Host struct {
 	failed  chan struct{} // closed by the first fail
 	stopped chan struct{} // closed when Run has ended, or the host was closed without
 
-	// Those that are open. It changes under mu, and never in place: messages must not
-	// wait for a group that is being made.
-	groups atomic.Pointer[map[ids.Group]*Group]
+	// Those that are open. It changes under mu and has a lock of its own: messages must not wait for a group that
+	// is being made.
+	groupsMu sync.RWMutex
+	groups   map[ids.Group]*Group
+
+	closed atomic.Bool // set under mu
 
 	mu      sync.Mutex
 	disk    map[ids.Group]bool // replicas on disk
 	running bool
 	ended   bool
-	closed  bool
 
 	failMu sync.Mutex // innermost: the databases call fail from anywhere
 	err    error
@@ -182,9 +184,8 @@ func New(cfg Config) (*Host, error) {
 		count: newCounts(), in: newInbox(), apply: newApplyQueue(), trims: make(chan trim, 64),
 		sending: make(chan struct{}, snapshotsOut), filling: make(chan struct{}, snapshotsIn),
 		failed: make(chan struct{}), stopped: make(chan struct{}),
-		disk: map[ids.Group]bool{},
+		disk: map[ids.Group]bool{}, groups: map[ids.Group]*Group{}, tails: tails{logs: map[*groupLog]bool{}},
 	}
-	h.groups.Store(&map[ids.Group]*Group{})
 	var n [8]byte
 	if cfg.Rand == nil {
 		cfg.Rand = rand.Reader
@@ -378,28 +379,39 @@ func (h *Host) Open(g ids.Group, m Machine) (*Group, error) {
 		return nil, errs.E(errs.Corrupt, "open", place, "%v", err)
 	}
 	gr.publish()
+	h.in.push(event{kind: evOpen, g: gr}) // before any message for it
 	h.setOpen(g, gr)
-	h.in.push(event{kind: evOpen, g: gr})
 	return gr, nil
 }
 
 // Group returns the open group g, or nil.
-func (h *Host) Group(g ids.Group) *Group { return (*h.groups.Load())[g] }
+func (h *Host) Group(g ids.Group) *Group {
+	h.groupsMu.RLock()
+	defer h.groupsMu.RUnlock()
+	return h.groups[g]
+}
+
+// openGroups returns the open groups, in no order.
+func (h *Host) openGroups() []*Group {
+	h.groupsMu.RLock()
+	defer h.groupsMu.RUnlock()
+	return slices.Collect(maps.Values(h.groups))
+}
 
 // setOpen changes which groups are open; nil: it is not. The caller holds h.mu.
 func (h *Host) setOpen(g ids.Group, gr *Group) {
-	all := maps.Clone(*h.groups.Load())
-	if all[g] = gr; gr == nil {
-		delete(all, g)
+	h.groupsMu.Lock()
+	defer h.groupsMu.Unlock()
+	if h.groups[g] = gr; gr == nil {
+		delete(h.groups, g)
 	}
-	h.groups.Store(&all)
 }
 
 func (h *Host) unusable() error {
 	if err := h.failure(); err != nil {
 		return err
 	}
-	if h.closed || h.ended {
+	if h.closed.Load() || h.ended {
 		return errStopped()
 	}
 	return nil
@@ -477,7 +489,7 @@ func (h *Host) end() error {
 	err := h.failure()
 	h.mu.Unlock()
 	close(h.stopped)
-	for _, g := range *h.groups.Load() {
+	for _, g := range h.openGroups() {
 		g.failAll(errs.E(errs.Timeout, "propose to group", fmt.Sprint(g.id), "this node is stopping; the outcome is unknown"), errStopped())
 	}
 	return err
@@ -530,10 +542,9 @@ func (h *Host) Close() error {
 	if h.running {
 		return errs.E(errs.Busy, "close groups", h.cfg.Dir, "the groups are still running")
 	}
-	if h.closed {
+	if h.closed.Swap(true) {
 		return nil
 	}
-	h.closed = true
 	if !h.ended {
 		close(h.stopped)
 	}

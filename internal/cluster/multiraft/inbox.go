@@ -18,6 +18,8 @@ const (
 	evMessage   eventKind = iota // msg came from another node
 	evPropose                    // p is new
 	evRead                       // g.reads has grown
+	evUse                        // g.wanted is set
+	evPair                       // pair came from another node; there is no g
 	evOpen                       // g is new
 	evCall                       // fn wants to run on the worker
 	evSnapshot                   // fill is complete on disk
@@ -39,6 +41,7 @@ type event struct {
 	fill  *filling
 	fn    func()
 	sizes Sizes
+	pair  *pairMessage
 
 	from        ids.Node
 	index, term uint64
@@ -85,7 +88,7 @@ func (q *inbox) waiting() bool {
 
 // take empties the queue; spare becomes its memory.
 func (q *inbox) take(spare []event) []event {
-	clear(spare[:cap(spare)])
+	clear(spare)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	out := q.events

@@ -49,13 +49,13 @@ type run struct{ first, term uint64 }
 // tails counts the memory of all groups' cached tails. Only the worker uses it.
 type tails struct {
 	bytes int
-	logs  []*groupLog
+	logs  map[*groupLog]bool // those that have a tail
 }
 
 // shrink brings the tails down to half the limit, the same share for each.
 func (t *tails) shrink() {
 	share := tailBytesHost / 2 / max(1, len(t.logs))
-	for _, l := range t.logs {
+	for l := range t.logs {
 		l.evict(share)
 	}
 }
@@ -264,6 +264,7 @@ func (l *groupLog) take(ents []*pb.Entry, hard *pb.HardState) {
 		l.tailSize += n
 		l.tails.bytes += n
 	}
+	l.tails.logs[l] = true
 	if l.tailSize > tailBytesGroup {
 		l.evict(tailBytesGroup * 3 / 4) // what stays is copied: not in every round
 	}
@@ -326,6 +327,13 @@ func (l *groupLog) dropTail(from, to int) {
 		l.tailSize -= n
 		l.tails.bytes -= n
 	}
+	if from == 0 && to == len(l.tail) {
+		if to > 0 {
+			delete(l.tails.logs, l)
+		}
+		l.tail = nil
+		return
+	}
 	if to == len(l.tail) {
 		clear(l.tail[from:])
 		l.tail = l.tail[:from]
@@ -377,6 +385,11 @@ func (l *groupLog) reset(b *pebble.Batch, p point) error {
 	if err := b.DeleteRange(logKey(l.g, logEntry), logKey(l.g, logEntry+1), nil); err != nil {
 		return err
 	}
+	return l.startAt(b, p)
+}
+
+// startAt is reset for a log without entries.
+func (l *groupLog) startAt(b *pebble.Batch, p point) error {
 	if err := b.Delete(logKey(l.g, logMarker), nil); err != nil {
 		return err
 	}

@@ -51,6 +51,7 @@ type groupMessage struct {
 	g    ids.Group
 	m    *pb.Message // nil: it is the host's own, see appendOwn
 	size int
+	pair *pairMessage // instead of all but size
 
 	index, term uint64 // term 0: a floor
 }

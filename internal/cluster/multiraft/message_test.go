@@ -3,6 +3,7 @@ package multiraft
 import (
 	"bytes"
 	"net"
+	"slices"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -51,6 +52,10 @@ func TestGarbageIsRefused(t *testing.T) {
 		"cut":             good[:len(good)-1],
 		"length too long": {1, 7, 0xff, 0xff, 0xff, 0xff, 0x0f},
 		"noise":           append([]byte{1, 7, 20}, bytes.Repeat([]byte{0xa7}, 20)...),
+		"no session":      appendPair(nil, &pairMessage{beat: 1}),
+		"termless offer":  appendPair(nil, &pairMessage{session: 1, beat: 1, notices: []notice{{group: tg}}}),
+		"offer in answer": appendPair(nil, &pairMessage{answer: true, session: 1, beat: 1, notices: []notice{{noticeSleep, tg, 2, 3}}}),
+		"many notices":    appendPair(nil, &pairMessage{session: 1, beat: 1, notices: slices.Repeat([]notice{{noticeSleep, tg, 2, 3}}, maxNotices+1)}),
 		"too large":       make([]byte, MaxMessage+1),
 		"from another":    framed(t, message(pb.MsgHeartbeat, func(m *pb.Message) { m.From = new(uint64(3)) })),
 		"for another":     framed(t, message(pb.MsgHeartbeat, func(m *pb.Message) { m.To = new(uint64(3)) })),
@@ -198,6 +203,8 @@ func TestBadSnapshotsAreRefused(t *testing.T) {
 func FuzzMessages(f *testing.F) {
 	f.Add(framed(f, message(pb.MsgHeartbeat, nil), message(pb.MsgVote, nil)))
 	f.Add(appendOwn(framed(f, message(pb.MsgHeartbeat, nil)), tg, 300, 0))
+	f.Add(appendPair(nil, &pairMessage{session: 1, beat: 1, notices: []notice{{noticeSleep, tg, 2, 3}, {kind: noticeUsed, group: tg}}}))
+	f.Add(appendPair(nil, &pairMessage{answer: true, session: 1, beat: 1, notices: []notice{{noticeLeft, tg, 0, 1}}}))
 	f.Add(appendOwn(framed(f, message(pb.MsgVote, nil)), tg, 300, 7))
 	f.Add(framed(f, message(pb.MsgApp, func(m *pb.Message) { m.Entries = []*pb.Entry{entry(1, 1, ""), entry(2, 3, "")} })))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -207,7 +214,9 @@ func FuzzMessages(f *testing.F) {
 		}
 		var again []byte
 		for _, m := range ms {
-			if m.m == nil {
+			if m.pair != nil {
+				again = appendPair(again, m.pair)
+			} else if m.m == nil {
 				again = appendOwn(again, m.g, m.index, m.term)
 			} else if again, err = appendMessage(again, m.g, m.m); err != nil {
 				t.Fatal(err)

@@ -19,6 +19,7 @@ type counts struct {
 	dropped                     atomic.Uint64 // messages
 	snapshotsOut, snapshotsIn   atomic.Uint64
 	snapshotSent, snapshotTaken atomic.Uint64 // bytes
+	awake                       atomic.Int64  // groups, at the last tick
 	commits, syncs              prometheus.Histogram
 }
 
@@ -93,7 +94,7 @@ func (h *Host) Collectors() []prometheus.Collector {
 	sum := func(f func(*Group) int64) func() float64 {
 		return func() float64 {
 			var n int64
-			for _, g := range *h.groups.Load() {
+			for _, g := range h.openGroups() {
 				n += f(g)
 			}
 			return float64(n)
@@ -109,13 +110,14 @@ func (h *Host) Collectors() []prometheus.Collector {
 			}),
 		metric.Gauges("unum_group_replicas", "Groups with a replica here, by its role.", "role", func(yield func(string, float64)) {
 			roles := map[Role]int{}
-			for _, g := range *h.groups.Load() {
+			for _, g := range h.openGroups() {
 				roles[g.Status().Role]++
 			}
 			for r := Follower; r <= Leader; r++ {
 				yield(r.String(), float64(roles[r]))
 			}
 		}),
+		metric.Gauge("unum_group_awake", "Groups with a replica here that is not asleep.", func() float64 { return float64(c.awake.Load()) }),
 		metric.Gauge("unum_group_leaderless", "Groups with a replica here that know no leader.", sum(func(g *Group) int64 {
 			if leader, _ := g.Leader(); leader == 0 {
 				return 1
@@ -130,7 +132,7 @@ func (h *Host) Collectors() []prometheus.Collector {
 		})),
 		metric.Gauge("unum_group_replica_lag_seconds", "Age of the oldest committed entry that some replica lacks, in the groups that this node leads.", func() float64 {
 			var lag time.Duration
-			for _, g := range *h.groups.Load() {
+			for _, g := range h.openGroups() {
 				for _, p := range g.Status().Progress {
 					lag = max(lag, p.Lag)
 				}

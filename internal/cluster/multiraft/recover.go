@@ -147,7 +147,11 @@ func (h *Host) finishInstall(g ids.Group) (point, error) {
 	defer b.Close()
 	if applied.index == p.index && applied.term == p.term {
 		l := groupLog{g: g, tails: &h.tails}
-		if err := l.reset(b, p); err != nil {
+		reset := l.reset
+		if p.index == 1 { // a bootstrap; each range deletion would slow down all reads until the next flush
+			reset = l.startAt
+		}
+		if err := reset(b, p); err != nil {
 			return point{}, err
 		}
 		hard, err := h.readHard(g)

@@ -22,6 +22,8 @@ const (
 	spareBytes = 256 << 20
 	// holdTicks is how long the log is held for a replica that has its snapshot and then acknowledges nothing.
 	holdTicks = 300
+	// idleLogBytes is how much log a group keeps after a long sleep, or an eighth of its state if that is more.
+	idleLogBytes = 64 << 10
 )
 
 // hold keeps the log for a replica from the start of its snapshot until it has caught up.
@@ -39,10 +41,12 @@ type Sizes struct {
 
 // retention is the part of a Group that decides on truncation. Only the worker touches it.
 type retention struct {
-	holds   map[uint64]*hold // by replica
-	trims   bool             // the trimmer has a request
-	sizes   Sizes
-	sizesAt int64 // groupLog.bytesWritten when sizes were asked for
+	holds     map[uint64]*hold // by replica
+	trims     bool             // the trimmer has a request
+	sizes     Sizes
+	sizesAt   int64 // groupLog.bytesWritten when sizes were asked for
+	idle      bool  // it has slept for long
+	idleTimer bool  // trimWhenIdle is waiting
 }
 
 // trim asks the trimmer to make the state durable up to an index, or, with index 0, for the group's Sizes.
@@ -59,10 +63,13 @@ func (w *worker) weight(l *groupLog) int64 {
 // trim starts a truncation if the log is long: of three quarters of what is applied, or less if a replica needs more.
 func (w *worker) trim(g *Group) {
 	l, applied := g.log, g.applied.Load()
-	if g.trims || w.weight(l) < w.h.cfg.LogBytes || applied <= l.trunc {
+	aim, to := w.h.cfg.LogBytes, l.trunc+(applied-l.trunc+1)*3/4
+	if g.idle && max(idleLogBytes, g.sizes.State/8) < aim {
+		aim, to = max(idleLogBytes, g.sizes.State/8), applied
+	}
+	if g.trims || w.weight(l) < aim || applied <= l.trunc {
 		return
 	}
-	to := l.trunc + (applied-l.trunc+1)*3/4
 	if w.h.cfg.Witness {
 		to = w.spare(g, applied, to)
 	} else if g.leading {
@@ -77,6 +84,24 @@ func (w *worker) trim(g *Group) {
 	if to > l.trunc+(l.last-l.trunc)/16 { // less is not worth a sync
 		w.request(trim{g, to})
 	}
+}
+
+// trimWhenIdle cuts the log of a group that has fallen asleep, if it stays so. Otherwise the logs of many small volumes
+// would fill the disk, and a restart would read them all.
+func (w *worker) trimWhenIdle(g *Group) {
+	if g.idleTimer || g.id <= ids.RootGroup || w.weight(g.log) < idleLogBytes {
+		return
+	}
+	woke := g.woke
+	g.idleTimer = true
+	w.at(w.ticks+w.limits.idle+uint64(g.id)%w.limits.idle, g, func() {
+		if g.idleTimer = false; !g.asleep {
+			return
+		}
+		if g.idle = g.woke == woke && !g.trims && w.request(trim{g: g}); !g.idle {
+			w.trimWhenIdle(g)
+		}
+	})
 }
 
 // request passes t to the trimmer, unless its queue is full.
@@ -100,7 +125,7 @@ func (w *worker) needed(g *Group) uint64 {
 		if has == 0 { // it has not answered in this term
 			has = g.truncAtElection
 		}
-		if h := g.holds[id]; h != nil {
+		if h := g.holds[id]; h != nil && !w.stalled(h) {
 			has, worth = max(has, h.index), true
 		} else if w.h.witness(ids.Node(id)) { // a snapshot brings a witness up for nothing
 			return
@@ -127,7 +152,7 @@ func (w *worker) reviewHolds(g *Group) {
 		if p.Match > h.index {
 			h.index, h.moved = p.Match, w.ticks
 		}
-		if p.Match >= g.mark || w.ticks-h.moved > holdTicks {
+		if p.Match >= g.mark || w.stalled(h) {
 			g.release(id)
 		}
 	})
@@ -138,12 +163,23 @@ func (w *worker) reviewHolds(g *Group) {
 	}
 }
 
+func (w *worker) stalled(h *hold) bool { return h.cancel == nil && w.ticks-h.moved > holdTicks }
+
 // release ends the hold for a replica, and the transfer of its snapshot.
 func (g *Group) release(id uint64) {
 	if h := g.holds[id]; h != nil && h.cancel != nil {
 		h.cancel()
 	}
 	delete(g.holds, id)
+}
+
+func (g *Group) sendsSnapshot() bool {
+	for _, h := range g.holds {
+		if h.cancel != nil {
+			return true
+		}
+	}
+	return false
 }
 
 func (g *Group) releaseAll() {

@@ -145,11 +145,11 @@ func (s *shipment) report(err error) {
 	}
 	g.release(to)
 	w.h.log.Info("snapshot not delivered", "group", uint64(g.id), "to", s.to, "err", err)
-	w.later = append(w.later, delayed{w.ticks + snapshotRetry, g, func() {
+	w.at(w.ticks+snapshotRetry, g, func() {
 		if g.holds[to] == nil {
 			g.rn.ReportSnapshot(to, raft.SnapshotFailure)
 		}
-	}})
+	})
 }
 
 // send streams the snapshot and waits for the answer.

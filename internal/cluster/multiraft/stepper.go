@@ -56,7 +56,7 @@ func (s *Stepper) Stop() error {
 
 // Due tells what there is to do.
 func (s *Stepper) Due() (d Due) {
-	d.Work = len(s.w.dirty) > 0 || s.h.in.waiting()
+	d.Work = s.w.unfinished() || s.h.in.waiting()
 	d.Write = s.lw != nil
 	d.Apply = s.h.apply.waiting()
 	d.Trim = len(s.h.trims) > 0
@@ -307,6 +307,9 @@ func (s *Stepper) LogTerm(g *Group, index uint64) (term uint64, ok bool) {
 func (s *Stepper) Config(g *Group) (voters, outgoing []ids.Node, at uint64) {
 	return nodes(g.conf.Voters), nodes(g.conf.VotersOutgoing), g.confAt
 }
+
+// Asleep reports whether the replica sleeps, and knows a live leader or is one.
+func (s *Stepper) Asleep(g *Group) bool { return g.asleep && !g.orphaned() }
 
 // LogBounds returns the truncation point and the last entry of the log.
 func (s *Stepper) LogBounds(g *Group) (trunc, last uint64) { return g.log.trunc, g.log.last }

@@ -23,15 +23,25 @@ type outgoing struct {
 
 // outgoing returns the transport message for to, which gets something of g.
 func (w *worker) outgoing(to ids.Node, g *Group) *outgoing {
+	o := w.frame(to)
+	if n := len(o.groups); n == 0 || o.groups[n-1] != g {
+		o.groups = append(o.groups, g)
+	}
+	return o
+}
+
+func (w *worker) frame(to ids.Node) *outgoing {
 	o := w.out[to]
 	if o == nil {
 		o = &outgoing{}
 		w.out[to] = o
 	}
-	if n := len(o.groups); n == 0 || o.groups[n-1] != g {
-		o.groups = append(o.groups, g)
-	}
 	return o
+}
+
+func (w *worker) postPair(to ids.Node, m *pairMessage) {
+	o := w.frame(to)
+	o.buf, o.due, o.notice = appendPair(o.buf, m), true, nil
 }
 
 func (w *worker) post(g *Group, m *pb.Message) {
@@ -39,6 +49,9 @@ func (w *worker) post(g *Group, m *pb.Message) {
 	if m.GetType() == pb.MsgSnap {
 		w.startSnapshot(g, m)
 		return
+	}
+	if g.under != nil && m.GetType() == pb.MsgHeartbeatResp && len(m.Context) == 0 {
+		return // the pair's answer stands for it
 	}
 	o := w.outgoing(to, g)
 	if o.notice == g && !o.due && m.GetType() == pb.MsgApp {
@@ -103,6 +116,12 @@ func (h *Host) Receive(from ids.Node, msg []byte) error {
 	}
 	dropped := 0
 	for _, m := range ms {
+		if m.pair != nil {
+			if !h.in.push(event{kind: evPair, from: from, pair: m.pair, size: m.size}) {
+				dropped++
+			}
+			continue
+		}
 		g := h.Group(m.g)
 		if g == nil { // not here, or not open yet
 			if h.cfg.Unknown != nil {

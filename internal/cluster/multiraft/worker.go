@@ -41,6 +41,7 @@ type stepped struct {
 	dropped  bool                     // nothing is done for it any more
 
 	retention
+	sleeper
 
 	// Of a leader.
 	since   uint64 // tick at which it began
@@ -81,7 +82,8 @@ type worker struct {
 
 	h       *Host
 	ctx     context.Context // of Run
-	groups  []*Group
+	groups  map[ids.Group]*Group
+	ticking []*Group // those that are awake or have a read barrier to repeat, and some that were
 	dirty   []*Group
 	ticks   uint64
 	ticked  clock.Instant // the last one
@@ -90,22 +92,36 @@ type worker struct {
 	out     map[ids.Node]*outgoing
 	peers   []ids.Node // memory of flush
 	failed  []unreachable
-	later   []delayed         // in no order
-	next    *logWrite         // gathers
-	writing *logWrite         // is being written; nil: none
-	waiting []offered         // proposals that came meanwhile
-	ending  bool              // a log must not go on, and neither may the host
-	launch  func(s *shipment) // begins to send a snapshot
+	later   map[uint64][]delayed // by tick
+	next    *logWrite            // gathers
+	writing *logWrite            // is being written; nil: none
+	waiting []offered            // proposals that came meanwhile
+	ending  bool                 // a log must not go on, and neither may the host
+	launch  func(s *shipment)    // begins to send a snapshot
 
 	postponed bool        // overdue is running
 	overdue   *time.Timer // see postpone
+
+	limits   limits
+	queue    []*Group // unused groups that wait to be woken
+	budget   int      // how many of them may still wake in this tick
+	seeking  int      // unused groups that look for a leader, at the last tick
+	pairs    []*pair
+	pairsDue bool     // some link has a message to send
+	beats    uint64   // the number of the latest pair heartbeats
+	polling  []*Group // sleeping leaders with read barriers
+	recheck  bool     // one of those may have been confirmed
 }
 
 // delayed is something to be done at a tick.
 type delayed struct {
-	tick uint64
-	g    *Group
-	fn   func()
+	g  *Group
+	fn func()
+}
+
+// at has fn called at a later tick, unless g is dropped by then.
+func (w *worker) at(tick uint64, g *Group, fn func()) {
+	w.later[tick] = append(w.later[tick], delayed{g, fn})
 }
 
 type unreachable struct {
@@ -121,7 +137,12 @@ type turn struct {
 }
 
 func newWorker(h *Host, ctx context.Context) *worker {
-	w := &worker{h: h, ctx: ctx, out: map[ids.Node]*outgoing{}, next: h.newWrite(), watch: make(chan struct{}, 1)}
+	w := &worker{h: h, ctx: ctx, out: map[ids.Node]*outgoing{}, next: h.newWrite(), watch: make(chan struct{}, 1),
+		groups: map[ids.Group]*Group{}, later: map[uint64][]delayed{}, limits: usualLimits}
+	if k := h.cfg.Hooks; k != nil && k.Tight {
+		w.limits = tightLimits
+	}
+	w.budget = w.limits.wakes
 	w.watch <- struct{}{}
 	w.overdue = time.NewTimer(postponeFor)
 	return w
@@ -141,6 +162,9 @@ func (w *worker) step() error {
 	return w.round()
 }
 
+// unfinished reports whether another round is needed, without anything coming in.
+func (w *worker) unfinished() bool { return len(w.dirty) > 0 || w.pairsDue || w.recheck }
+
 func (w *worker) mark(g *Group) {
 	if !g.dirty && !g.dropped {
 		g.dirty = true
@@ -159,43 +183,65 @@ func (w *worker) tick() {
 	}
 	w.ticked = now
 	w.catchUp()
-	for _, g := range w.groups {
-		g.rate.tick()
-		if g.leading || w.ticks > w.listen {
-			g.rn.Tick()
-		}
-		w.weigh(g)
-		w.prove(g)
-		w.leaveJoint(g)
-		w.mark(g)
-		for _, id := range g.askedIDs() {
-			if b := g.asking[id]; w.ticks-b.tick >= readRetryTicks {
-				delete(g.asking, id)
-				w.ask(g, b.readers, append(b.earlier, id)...)
-			}
-		}
-		if w.ticks%heartbeatTicks == 0 && g.leading {
-			w.reviewHolds(g)
-			g.showProgress()
-			if w.h.cfg.Witness {
-				w.showNeeds(g)
-			}
-		}
-		if w.ticks%electionTicks == 0 && g.leading {
-			w.tellFloor(g)
+	w.serveQueue()
+	w.tickLinks()
+	for _, d := range w.later[w.ticks] {
+		if !d.g.dropped {
+			d.fn()
+			w.mark(d.g)
 		}
 	}
+	delete(w.later, w.ticks)
+	seeking, awake := 0, 0
+	w.ticking = slices.DeleteFunc(w.ticking, func(g *Group) bool {
+		if !g.dropped && !g.asleep && !w.sleepLeader(g) && !w.makeWay(g) {
+			w.tickGroup(g)
+			if awake++; w.seeks(g) && !w.inUse(g) {
+				seeking++
+			}
+		}
+		g.ticking = !g.dropped && (!g.asleep || !g.leading && len(g.asking) > 0)
+		if g.ticking {
+			w.askAgain(g)
+			w.mark(g)
+		}
+		return !g.ticking
+	})
+	w.seeking = seeking
+	w.h.count.awake.Store(int64(awake))
 	w.next.due = w.next.due || !w.next.b.Empty()
 	w.admit()
-	due := w.later
-	w.later = nil
-	for _, d := range due {
-		if d.tick > w.ticks {
-			w.later = append(w.later, d)
-			continue
+}
+
+// tickGroup lets a tick pass for a group that is awake.
+func (w *worker) tickGroup(g *Group) {
+	g.rate.tick()
+	if g.leading || w.ticks > w.listen {
+		g.rn.Tick()
+	}
+	w.weigh(g)
+	w.prove(g)
+	w.leaveJoint(g)
+	if !g.leading {
+		return
+	}
+	w.reviewHolds(g)
+	g.showProgress()
+	if w.h.cfg.Witness {
+		w.showNeeds(g)
+	}
+	if w.ticks%electionTicks == 0 {
+		w.tellFloor(g)
+	}
+}
+
+// askAgain repeats the read barriers that have had no answer for too long.
+func (w *worker) askAgain(g *Group) {
+	for _, id := range g.askedIDs() {
+		if b := g.asking[id]; w.ticks-b.tick >= readRetryTicks {
+			delete(g.asking, id)
+			w.ask(g, b.readers, append(b.earlier, id)...)
 		}
-		d.fn()
-		w.mark(d.g)
 	}
 }
 
@@ -214,12 +260,21 @@ func (w *worker) handle(e *event) (err error) {
 	switch {
 	case w.ending:
 		return nil
+	case e.kind == evPair && e.pair.answer:
+		w.hearAnswer(e.from, e.pair)
+		return nil
+	case e.kind == evPair:
+		w.hearBeat(e.from, e.pair)
+		return nil
 	case g.dropped:
 		g.refuse(e)
 		return nil
 	}
 	switch e.kind {
 	case evMessage:
+		if !w.disturb(g, e.msg) {
+			return nil
+		}
 		w.rule(g, e.msg)
 		if g.lacks(e.msg) {
 			return w.lost(g, e.msg)
@@ -242,17 +297,18 @@ func (w *worker) handle(e *event) (err error) {
 		readers := g.reads
 		g.reads, g.asked = nil, false
 		g.mu.Unlock()
+		w.use(g)
 		w.ask(g, readers)
+	case evUse:
+		g.wanted.Store(false)
+		w.use(g)
 	case evOpen:
-		g.ruled = w.h.cfg.Now() // before that it may have been any moment
-		w.groups = append(w.groups, g)
-		w.h.tails.logs = append(w.h.tails.logs, g.log)
-		if c := (conf{g.conf}).voters(); len(c) == 1 && c[0] == w.h.cfg.Self {
-			_ = g.rn.Campaign() // nobody to wait for; the first tick tries again
-		}
+		w.open(g)
 	case evCall:
+		w.wake(g)
 		e.fn()
 	case evSnapshot:
+		w.wake(g)
 		w.offer(g, e.fill)
 	case evInstalled:
 		err = w.unpark(g)
@@ -295,6 +351,8 @@ func (w *worker) admit() {
 
 func (w *worker) propose(g *Group, p *proposal) {
 	refuse := func(err error) { g.resolve(p.id, outcome{err: err}) }
+	w.wake(g)
+	w.use(g)
 	b := g.rn.BasicStatus()
 	switch {
 	case p.ctx.Err() != nil:
@@ -359,6 +417,11 @@ func (w *worker) ask(g *Group, readers []*reader, earlier ...proposalID) {
 		return
 	}
 	id := w.h.newID()
+	if g.asleep && g.leading {
+		w.poll(g, id, readBatch{readers: left})
+		return
+	}
+	w.startTicking(g)
 	g.asking[id] = readBatch{readers: left, tick: w.ticks, earlier: earlier[max(0, len(earlier)-lateReadAnswers):]}
 	if g.leading && !g.ready || g.out() {
 		return // raft checks this itself, but not for a single voter
@@ -368,6 +431,7 @@ func (w *worker) ask(g *Group, readers []*reader, earlier ...proposalID) {
 
 // round does what raft asks for, for all groups that have something.
 func (w *worker) round() error {
+	w.confirmPolls()
 	work := w.dirty
 	w.dirty = nil
 	for _, g := range work {
@@ -376,6 +440,7 @@ func (w *worker) round() error {
 			return err
 		}
 	}
+	w.sendPairs()
 	w.flush()
 	for _, f := range w.failed {
 		f.g.rn.ReportUnreachable(uint64(f.to))

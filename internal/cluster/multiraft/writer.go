@@ -111,7 +111,7 @@ func (w *worker) work(wrote *logWrite, ticked bool) (*logWrite, error) {
 	if ticked { // now: there may have been a beat among what came in
 		w.tick()
 	}
-	if len(w.dirty) > 0 && !w.ending {
+	if w.unfinished() && !w.ending {
 		w.h.in.poke()
 	}
 	w.broken = false

@@ -36,15 +36,22 @@ var acts = []act{
 	{"membership", 12, (*world).reconfigure},
 }
 
+// sleepyActs are those of a sleepy run.
+var sleepyActs = append(slices.Clone(acts), act{"depose", 20, (*world).depose})
+
 // chaos does one act after the other until the world is to be quiet. Each seed
 // likes some acts more than others.
 func (w *world) chaos() {
+	acts, pause := acts, 1200
+	if w.sleepy {
+		acts, pause = sleepyActs, 2500
+	}
 	weights, sum := make([]int, len(acts)), 0
 	for i, a := range acts {
 		weights[i] = a.weight * w.rng.IntN(4)
 		sum += weights[i]
 	}
-	pace := time.Duration(200+w.rng.IntN(1200)) * time.Millisecond
+	pace := time.Duration(200+w.rng.IntN(pause)) * time.Millisecond
 	var next func()
 	next = func() {
 		if w.quiet {
@@ -65,7 +72,7 @@ func (w *world) chaos() {
 
 func (w *world) anyNode() *node { return w.nodes[w.rng.IntN(len(w.nodes))] }
 
-func (w *world) anyGroup() ids.Group { return groups[w.rng.IntN(len(groups))] }
+func (w *world) anyGroup() ids.Group { return w.groups[w.rng.IntN(len(w.groups))] }
 
 // leader returns who leads g in the latest term, or nil.
 func (w *world) leader(g ids.Group) (lead *node) {
@@ -323,7 +330,7 @@ func (w *world) steward() {
 	if w.quiet {
 		return
 	}
-	for _, g := range groups {
+	for _, g := range w.groups {
 		if n := w.leader(g); n != nil && !n.pausedUntil.After(w.now) {
 			w.govern(n, n.group(g))
 		}
@@ -398,7 +405,7 @@ func (w *world) depart(lead *node, st multiraft.Status) {
 
 // hasReplicaBut tells whether n may belong to a group other than g.
 func (w *world) hasReplicaBut(n *node, g ids.Group) bool {
-	for _, o := range groups {
+	for _, o := range w.groups {
 		if o == g || !n.had[o] {
 			continue
 		}
@@ -437,7 +444,7 @@ func (w *world) comeOrGo() {
 }
 
 func (w *world) hasReplica(n *node) bool {
-	for _, g := range groups {
+	for _, g := range w.groups {
 		lead := w.leader(g)
 		if lead == nil || slices.Contains(members(lead.group(g).Status()), n.id) {
 			return true

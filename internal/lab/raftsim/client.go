@@ -78,7 +78,7 @@ func (c *client) draw() command {
 	}
 	x := r.IntN(100)
 	switch {
-	case x < 45:
+	case x < 45, c.w.lull:
 	case op.key == jobsKey:
 		op.kind, op.a = opAdd, 1+uint64(r.IntN(5))
 	case op.key == labelKey || x < 75:
@@ -270,6 +270,7 @@ func (w *world) poll(n *node) {
 			c.poll()
 		}
 	}
+	w.pollProbes(n)
 }
 
 // lost tells the clients that n is dead.

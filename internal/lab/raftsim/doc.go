@@ -21,7 +21,9 @@
 // Each run checks one leader per term, log matching, leader completeness, state machine safety,
 // exactly-once commands, linearizability of the registers and the cluster state, durability of
 // acknowledged commands after all nodes lose power, byte-for-byte equality of replicas, and liveness:
-// every client has an answer one minute after the last fault.
+// every client has an answer one minute after the last fault, and all groups then fall asleep. It also
+// checks that a read barrier covers every earlier commit, and that no leader confirms anything after
+// its successor's Sole. Two seeds in five are sleepy: their groups sleep most of the time.
 //
 // # Failure
 //

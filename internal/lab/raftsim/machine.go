@@ -19,8 +19,6 @@ const (
 	registerGroup ids.Group = 2
 )
 
-var groups = []ids.Group{recordGroup, registerGroup}
-
 // kind says what an operation does to a register.
 type kind uint8
 

@@ -59,6 +59,7 @@ func (n *node) boot(prepare func(h *multiraft.Host) error) {
 		Rand: &source{w.rng}, Log: slog.New(slog.DiscardHandler),
 		Hooks: &multiraft.Hooks{
 			Fault:     w.cfg.Plant.group(),
+			Tight:     w.tight,
 			Sizes:     func() multiraft.Sizes { return w.sizes },
 			Wrote:     func(g ids.Group, ents []*pb.Entry) { w.check.wrote(n, g, ents) },
 			Committed: func(g ids.Group, term uint64, ents []*pb.Entry) { w.check.committed(n, g, term, ents) },

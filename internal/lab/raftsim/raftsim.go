@@ -49,6 +49,12 @@ var plants = map[Plant]multiraft.Fault{
 	"no snapshot marker":  multiraft.NoMarker,
 	"forget conf":         multiraft.ForgetConf,
 	"unproven change":     multiraft.Unproven,
+	"stale answer":        multiraft.StaleAnswer,
+	"partial answer":      multiraft.PartialAnswer,
+	"leave silently":      multiraft.LeaveSilently,
+	"forget pair beats":   multiraft.ForgetPairBeats,
+	"ignore restart":      multiraft.IgnoreRestart,
+	"never lapse":         multiraft.NeverLapse,
 	plantForgetSession:    multiraft.NoFault,
 	plantNondeterministic: multiraft.NoFault,
 }
@@ -70,12 +76,14 @@ type Config struct {
 // failures at a message and at a sync, Crashes those between two steps; Unjudged
 // are histories that were too long to judge, Gone machines that were taken out and
 // stopped for ever, OutLed leaders without a vote, LedWithout groups that had to
-// have a leader with a node down, Rivals pairs that were told to seek one term.
+// have a leader with a node down, Rivals pairs that were told to seek one term,
+// ReadAsleep probes that passed without waking their group.
 type Stats struct {
 	Ops, Attempts, Unknown, Abandoned, Unjudged int
 	Crashes, CrashesSending, CrashesSyncing     int
 	Blackouts, Partitions, OneWay, Cuts, Storms int
 	Pauses, Hangs, Slow, Skews                  int
+	Deposed, ReadAsleep                         int
 	Transfers, Rivals                           int
 	Ambushes, Stewarded, Witnesses, WitnessLed  int
 	Gone, OutLed, LedWithout                    int
@@ -106,12 +114,18 @@ type world struct {
 	stats Stats
 
 	nodes   []*node
+	groups  []ids.Group // each node has a replica of each
 	net     *network
 	check   *checker
 	clients []*client
 	think   time.Duration // between a client's operations
 	quiet   bool          // no more faults and no new operations
 	stormy  bool
+
+	sleepy  bool // see sleep.go
+	tight   bool // see multiraft.Hooks
+	lull    bool // clients only read
+	probing []*probe
 
 	late    *node                  // stays down until all others are up
 	configs map[ids.Group][]config // in force, and those before it since a leader last called one done
@@ -163,7 +177,9 @@ func (w *world) at(d time.Duration, do func()) {
 }
 
 // instant is what all clocks say.
-func (w *world) instant() clock.Instant { return clock.Instant(w.now.UnixNano()) }
+func (w *world) instant() clock.Instant { return instant(w.now) }
+
+func instant(t time.Time) clock.Instant { return clock.Instant(t.UnixNano()) }
 
 func (w *world) stamp() int64 {
 	w.stamps++
@@ -283,6 +299,10 @@ func (w *world) build() {
 		w.net.loss, w.net.dup, w.net.late = 0.05*w.rng.Float64(), 0.05*w.rng.Float64(), 0.02*w.rng.Float64()
 	}
 	w.think = time.Duration(5+w.rng.IntN(60)) * time.Millisecond
+	w.groups = []ids.Group{recordGroup, registerGroup}
+	if w.sleepy = w.cfg.Seed%5 < 2; w.sleepy {
+		w.groups, w.tight, w.think = append(w.groups, idleGroups...), w.rng.IntN(2) == 0, 10*w.think
+	}
 	w.tracef("%d nodes, %d voters, delay %v", size, voters, w.net.delay)
 	var first []ids.Node
 	for id := range voters {
@@ -304,7 +324,7 @@ func (w *world) build() {
 	}
 	for _, n := range w.nodes {
 		n.boot(func(h *multiraft.Host) error {
-			for _, g := range groups {
+			for _, g := range w.groups {
 				begin := h.Join
 				if int(n.id) <= voters {
 					begin = func(g ids.Group) error { return h.Bootstrap(g, first) }
@@ -338,6 +358,11 @@ func (w *world) live() {
 		c.next()
 	}
 	founder.g = recordGroup
+	if w.sleepy {
+		w.lulls()
+		w.probes(time.Duration(20+w.rng.IntN(400)) * time.Millisecond)
+		w.runUntil(3*time.Second, nil)
+	}
 	w.chaos()
 	if w.stewarded {
 		w.steward()
@@ -355,7 +380,7 @@ func (w *world) finish() {
 	}
 	w.late = nil
 	w.heal()
-	if !w.settle() {
+	if !w.settle() || !w.asleep() {
 		return
 	}
 	w.tracef("all nodes lose power")
@@ -445,7 +470,7 @@ func (w *world) leads() bool {
 		return true
 	}
 	w.runUntil(10*time.Second, nil) // whoever leads alone notices
-	for _, g := range groups {
+	for _, g := range w.groups {
 		able := true
 		for _, c := range w.configs[g] {
 			for _, side := range c.sides {
@@ -484,7 +509,7 @@ func (w *world) settle() bool {
 				return false
 			}
 		}
-		for _, g := range groups {
+		for _, g := range w.groups {
 			if same[g] = w.together(g); same[g] == nil {
 				return false
 			}
@@ -498,7 +523,7 @@ func (w *world) settle() bool {
 		w.violated("a minute after the last fault it has not settled: %s", w.state())
 		return false
 	}
-	for _, g := range groups {
+	for _, g := range w.groups {
 		w.check.equal(g, same[g])
 		for _, n := range w.nodes {
 			if n.up && n.had[g] {
@@ -559,7 +584,7 @@ func (w *world) durable() {
 func (w *world) state() string {
 	s := ""
 	for _, n := range w.nodes {
-		for _, g := range groups {
+		for _, g := range w.groups {
 			if n.up {
 				s += fmt.Sprintf("\n%v: %+v", n.id, n.group(g).Status())
 			} else {
