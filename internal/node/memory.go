@@ -9,7 +9,10 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/sys/cgroup"
 )
 
 const (
@@ -27,6 +30,19 @@ const (
 	trimFrom  = 16 << 20
 	trimBusy  = 8 << 20
 )
+
+// machineMemory returns the bytes of memory of the machine or the daemon's container, or 0 if that is unknown.
+func machineMemory() uint64 {
+	var info unix.Sysinfo_t
+	if unix.Sysinfo(&info) != nil {
+		return 0
+	}
+	total := uint64(info.Totalram) * uint64(info.Unit)
+	if limit, ok := cgroup.Dir(cgroup.Mount()).Number("memory.max"); ok {
+		return min(total, limit)
+	}
+	return total
+}
 
 // trim gives memory back to the machine when the work is done that needed it. The runtime keeps
 // it for minutes.

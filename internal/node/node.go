@@ -307,7 +307,7 @@ func (n *Node) openGroups(undo *cleanup) error {
 	if !witness {
 		machine = &state.Machine{OnChange: func(uint64) { n.catalog.Refresh(); n.state.NotifyChanged() }, OnInterruption: n.events.interruptions.Add}
 	}
-	err := n.replicas.Open(multiraft.Config{Log: n.part("raft"), Witness: witness, IsWitness: n.catalog.IsWitness, Tick: n.cfg.tick,
+	err := n.replicas.Open(multiraft.Config{Log: n.part("raft"), Witness: witness, IsWitness: n.catalog.IsWitness, Tick: n.cfg.tick, Memory: machineMemory(),
 		FS: vfs.OnDiskFull(n.cfg.FS, n.ballast.Release), Unknown: func(ids.Group) { n.tracker.Hurry() }}, machine, n.recovery.CheckWithout)
 	if err != nil {
 		return err

@@ -12,8 +12,10 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 )
 
-// applyBatch is the size at which a batch of effects is committed.
-const applyBatch = 1 << 20
+const (
+	applyBatch = 1 << 20 // bytes at which a batch of effects is committed
+	appliers   = 4       // groups that are applied at once
+)
 
 // applyItem is work for the applier: committed entries, or a snapshot.
 type applyItem struct {
@@ -25,13 +27,19 @@ type applyItem struct {
 	drop    bool // the group is to be erased
 }
 
-// applyQueue hands items to the applier. The backlog bounds it: see acceptable
-// and maxUnresolved.
+// applyQueue hands items to the appliers. It gives a group to one applier at a time, so its items stay in order. The
+// backlog bounds it: see acceptable and maxUnresolved.
 type applyQueue struct {
 	wake chan struct{}
 
 	mu    sync.Mutex
-	items []applyItem
+	ready []*Group // those that have items and no applier
+}
+
+// applying is the part of a Group that applyQueue.mu guards.
+type applying struct {
+	items  []applyItem
+	listed bool // it is ready, or an applier has it
 }
 
 func newApplyQueue() *applyQueue { return &applyQueue{wake: make(chan struct{}, 1)} }
@@ -41,14 +49,17 @@ func (q *applyQueue) push(a applyItem) {
 	q.start()
 }
 
-// add queues a without waking the applier.
+// add queues a without waking an applier.
 func (q *applyQueue) add(a applyItem) {
 	q.mu.Lock()
-	q.items = append(q.items, a)
-	q.mu.Unlock()
+	defer q.mu.Unlock()
+	s := &a.g.applying
+	if s.items = append(s.items, a); !s.listed {
+		s.listed, q.ready = true, append(q.ready, a.g)
+	}
 }
 
-// start wakes the applier if it has work.
+// start wakes an applier if there is work.
 func (q *applyQueue) start() {
 	if !q.waiting() {
 		return
@@ -62,25 +73,36 @@ func (q *applyQueue) start() {
 func (q *applyQueue) waiting() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return len(q.items) > 0
+	return len(q.ready) > 0
 }
 
-func (q *applyQueue) take() []applyItem {
+// take returns the group that has waited longest, if any, and its items. The caller calls finish afterwards.
+func (q *applyQueue) take() (g *Group, items []applyItem) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	out := q.items
-	q.items = nil
-	return out
+	if len(q.ready) > 0 {
+		g, q.ready[0], q.ready = q.ready[0], nil, q.ready[1:]
+		items, g.applying.items = g.applying.items, nil
+	}
+	return g, items
 }
 
-// applier owns the writes to the state database.
+func (q *applyQueue) finish(g *Group) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if g.applying.listed = len(g.applying.items) > 0; g.applying.listed {
+		q.ready = append(q.ready, g)
+	}
+}
+
+// applier writes to the state database, for one group at a time.
 type applier struct {
 	h       *Host
-	b       *pebble.Batch
-	touched []*Group            // with effects in b, in order
-	at      map[*Group]point    // where b brings them
-	results map[*Group][]result // of commands in b
-	bytes   int64               // of the entries in b
+	g       *Group
+	b       *pebble.Batch // nil: there are no effects to commit
+	at      point         // where b brings g
+	results []result      // of commands in b
+	bytes   int64         // of the entries in b
 }
 
 type result struct {
@@ -90,7 +112,7 @@ type result struct {
 }
 
 func (h *Host) runApplier(ctx context.Context) error {
-	a := newApplier(h)
+	a := &applier{h: h}
 	defer a.drop()
 	for {
 		select {
@@ -104,21 +126,27 @@ func (h *Host) runApplier(ctx context.Context) error {
 	}
 }
 
-func newApplier(h *Host) *applier {
-	return &applier{h: h, at: map[*Group]point{}, results: map[*Group][]result{}}
-}
-
-// step applies what waits.
+// step applies until no group is ready.
 func (a *applier) step(ctx context.Context) error {
-	for _, it := range a.h.apply.take() {
-		if err := a.take(it); err != nil {
+	for {
+		var items []applyItem
+		if a.g, items = a.h.apply.take(); a.g == nil {
+			return nil
+		}
+		a.h.apply.start() // the other groups do not wait for this one
+		for _, it := range items {
+			if err := a.take(it); err != nil {
+				return err
+			}
+			if ctx.Err() != nil {
+				return nil // what is in the batch is dropped: the log has it
+			}
+		}
+		if err := a.commit(); err != nil {
 			return err
 		}
-		if ctx.Err() != nil {
-			return nil // what is in the batch is dropped: the log has it
-		}
+		a.h.apply.finish(a.g)
 	}
-	return a.commit()
 }
 
 // drop gives up what is not committed.
@@ -145,13 +173,9 @@ func (a *applier) take(it applyItem) error {
 	}
 	for _, e := range it.entries {
 		if a.b == nil {
-			a.b = a.h.stateDB.NewIndexedBatch()
+			a.b, a.at = a.h.stateDB.NewIndexedBatch(), g.point()
 		}
-		p, ok := a.at[g]
-		if !ok {
-			p = g.point()
-			a.touched = append(a.touched, g)
-		}
+		p := a.at
 		if e.GetIndex() != p.index+1 {
 			return errs.E(errs.Corrupt, "apply", fmt.Sprintf("group %d", g.id), "entry %d after %d", e.GetIndex(), p.index)
 		}
@@ -170,11 +194,11 @@ func (a *applier) take(it applyItem) error {
 			if a.h.cfg.Hooks.plants(ApplyTwice) && p.index%8 == 0 {
 				v = g.m.Apply(a.b, g.space, p.index, e.Data[entryHeader:])
 			}
-			a.results[g] = append(a.results[g], result{entryID(e), p.index, v})
+			a.results = append(a.results, result{entryID(e), p.index, v})
 		default:
-			a.results[g] = append(a.results[g], result{index: p.index})
+			a.results = append(a.results, result{index: p.index})
 		}
-		a.at[g] = p
+		a.at = p
 		if a.b.Len() >= applyBatch {
 			if err := a.commit(); err != nil {
 				return err
@@ -187,6 +211,7 @@ func (a *applier) take(it applyItem) error {
 
 // commit writes the batch and answers.
 func (a *applier) commit() error {
+	g := a.g
 	if a.b != nil {
 		if a.h.cfg.Hooks.plants(ForgetApplied) {
 			if err := errors.Join(a.b.Commit(pebble.NoSync), a.b.Close()); err != nil {
@@ -194,14 +219,12 @@ func (a *applier) commit() error {
 			}
 			a.b = a.h.stateDB.NewIndexedBatch()
 		}
-		for _, g := range a.touched {
-			v, err := a.at[g].encode()
-			if err != nil {
-				return err
-			}
-			if err := a.b.Set(appliedKey(g.id), v, nil); err != nil {
-				return err
-			}
+		v, err := a.at.encode()
+		if err != nil {
+			return err
+		}
+		if err := a.b.Set(appliedKey(g.id), v, nil); err != nil {
+			return err
 		}
 		if err := a.b.Commit(pebble.NoSync); err != nil {
 			return dbErr(err, "write", "state")
@@ -210,22 +233,28 @@ func (a *applier) commit() error {
 			return dbErr(err, "write", "state")
 		}
 		a.b = nil
-	}
-	for _, g := range a.touched {
-		p := a.at[g]
-		g.setApplied(p)
-		g.m.Applied(p.index)
-		g.answer(a.results[g])
+		g.setApplied(a.at)
+		g.m.Applied(a.at.index)
+		g.answer(a.results)
 		g.releaseReads()
-		clear(a.results[g])
-		a.results[g] = a.results[g][:0]
+		clear(a.results)
+		a.results = a.results[:0]
 	}
-	clear(a.touched)
-	a.touched = a.touched[:0]
-	clear(a.at)
-	a.h.backlog.Add(-a.bytes)
+	g.addBacklog(-a.bytes)
 	a.bytes = 0
 	return nil
+}
+
+// addBacklog counts bytes that are committed and not applied.
+func (g *Group) addBacklog(bytes int64) {
+	g.backlog.Add(bytes)
+	g.h.backlog.Add(bytes)
+}
+
+// backlogged reports whether a follower is to refuse entries. One group's backlog does not stop those that have none.
+func (g *Group) backlogged() bool {
+	all := g.h.backlog.Load()
+	return all >= 2*maxBacklog || all >= maxBacklog && g.backlog.Load() >= maxAppend
 }
 
 // answer gives the results of applied entries to those who proposed them here.

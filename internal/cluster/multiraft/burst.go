@@ -61,7 +61,7 @@ func (g *Group) mayPostponeMessage(m *pb.Message) bool {
 
 // mayPostponeApply reports whether nobody on this node waits for the entries to be applied.
 func (g *Group) mayPostponeApply(item applyItem) bool {
-	if g.leading || !g.inBurst() || len(item.confs) > 0 || g.h.backlog.Load() >= postponeBytes {
+	if g.leading || !g.inBurst() || len(item.confs) > 0 || g.backlog.Load() >= postponeBytes {
 		return false
 	}
 	g.mu.Lock()

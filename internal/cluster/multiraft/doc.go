@@ -22,8 +22,8 @@
 //
 // The worker steps all groups and owns their Raft state and log; nothing else touches the log
 // database after Open. It consists of two alternating goroutines, so that one can continue while the
-// other waits for the disk. The applier makes all writes to the state database: it applies commands
-// and installs snapshots. The trimmer syncs the state so that the worker can truncate logs. A few
+// other waits for the disk. The appliers make all writes to the state database: each applies commands
+// and installs snapshots for one group at a time. The trimmer syncs the state so that the worker can truncate logs. A few
 // goroutines send and receive snapshots. All of them only call step functions, which a Stepper calls
 // from a single goroutine for the simulator.
 //
@@ -47,7 +47,7 @@
 //   - A sleeping leader's log is committed and on its disk, and its configuration is proven.
 //   - A witness truncates up to a floor, and further only at its size limit. A full learner becomes a
 //     voter only when it has every entry that a witness may lack.
-//   - Nothing is written for a dropped group once the applier has erased it. A marker in the log lets
+//   - Nothing is written for a dropped group once an applier has erased it. A marker in the log lets
 //     a restart finish the erasure.
 //   - A full replica never accepts a bare snapshot, and a witness never accepts, stores or sends
 //     state. A directory never changes between the two roles.

@@ -90,7 +90,9 @@ type Group struct {
 	applied atomic.Uint64
 	wanted  atomic.Bool // an evUse is on its way
 
-	size measured
+	size     measured
+	backlog  atomic.Int64 // bytes committed and not applied
+	applying applying
 
 	stepped // what belongs to the worker goroutine
 

@@ -55,13 +55,13 @@ const (
 	maxInflightMsgs = 256             // appends a follower has not acknowledged
 	maxAppend       = 1 << 20         // bytes of entries in one append
 	maxReady        = 8 << 20         // bytes of committed entries given to the applier at a time
-	maxBacklog      = 64 << 20        // bytes committed but not applied, all groups; beyond it followers take no more
+	maxBacklog      = 64 << 20        // bytes committed but not applied, all groups; beyond it followers take no more, see backlogged
 	stopGrace       = 5 * time.Second // how long a stop waits for goroutines stuck in a broken database
 	DefaultLogBytes = 16 << 20        // bytes of a group's log from which it is cut, to a quarter unless a replica needs more
 )
 
 // Machine is a deterministic state machine. Its whole state is the keys of its
-// group's Space in the state database.
+// group's Space in the state database. The machines of different groups run concurrently.
 type Machine interface {
 	// Apply does one committed command. All reads and writes go through b, an
 	// indexed batch that sees the effects of earlier commands, under
@@ -95,6 +95,7 @@ type Config struct {
 	Transport Transport     //
 	Tick      time.Duration // 0: DefaultTick; the same on all nodes
 	LogBytes  int64         // log a group keeps for followers that lag; 0: DefaultLogBytes
+	Memory    uint64        // bytes of the machine, for the size of the cache; 0: the smallest cache
 	Log       *slog.Logger
 	FS        vfs.FS               // nil: the real one
 	Rand      io.Reader            // of the ids of proposals; nil: crypto/rand
@@ -208,7 +209,7 @@ func (h *Host) openAll() (err error) {
 	if err := clearDir(h.fs, dir("snapshots")); err != nil {
 		return err
 	}
-	cache := pebble.NewCache(cacheBytes)
+	cache := pebble.NewCache(cacheSize(h.cfg.Memory))
 	defer cache.Unref() // the databases hold their own references
 	for _, d := range []string{"raftlog", "state"} {
 		if err := createDB(h.fs, dir(d), cache, h.log, h.fail); err != nil {
@@ -439,7 +440,9 @@ func (h *Host) Run(ctx context.Context) error {
 	for range 2 {
 		h.spawn(&wg, "worker", func() error { return w.run(ctx, tick.C) })
 	}
-	h.spawn(&wg, "applier", func() error { return h.runApplier(ctx) })
+	for range appliers {
+		h.spawn(&wg, "applier", func() error { return h.runApplier(ctx) })
+	}
 	h.spawn(&wg, "trimmer", func() error { return h.runTrimmer(ctx) })
 	select {
 	case <-ctx.Done():

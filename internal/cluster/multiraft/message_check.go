@@ -39,7 +39,7 @@ func (w *worker) acceptable(g *Group, m *pb.Message) bool {
 		if w.contradicts(g, m) {
 			return false
 		}
-		return len(m.Entries) == 0 || w.h.backlog.Load() < maxBacklog
+		return len(m.Entries) == 0 || !g.backlogged()
 	case pb.MsgHeartbeat:
 		if m.GetCommit() > g.log.last && g.parked == nil {
 			// The leader is heard, so that nobody is elected meanwhile; what it says of

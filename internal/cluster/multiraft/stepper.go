@@ -43,7 +43,7 @@ func (h *Host) Stepper() (*Stepper, error) {
 	if err := h.begin(); err != nil {
 		return nil, err
 	}
-	s := &Stepper{h: h, w: newWorker(h, context.Background()), a: newApplier(h)}
+	s := &Stepper{h: h, w: newWorker(h, context.Background()), a: &applier{h: h}}
 	s.w.launch = func(m *shipment) { s.out = append(s.out, &sending{shipment: m}) }
 	return s, nil
 }

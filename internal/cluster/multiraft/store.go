@@ -22,9 +22,14 @@ const (
 	// cacheBytes is for blocks read, of both databases together, and for their memtables: these take their
 	// place from it, two each, since the one that was flushed is kept to be used again. With less no
 	// block would be cached once they have grown.
-	cacheBytes   = 4*memtableBytes + 16<<20
-	maxOpenFiles = 256 // files that each database keeps open
+	cacheBytes    = 4*memtableBytes + 16<<20
+	maxOpenFiles  = 256       // files that each database keeps open
+	maxCacheBytes = 512 << 20 // bytes of the cache on the largest machines, which withhold 1 GiB from jobs
 )
+
+// cacheSize gives the cache a 128th of the machine's memory. Jobs need the rest, and the kernel caches the compressed
+// blocks as well.
+func cacheSize(memory uint64) int64 { return int64(min(max(memory/128, cacheBytes), maxCacheBytes)) }
 
 // openDB opens or creates one database; cleaner may be nil. fatal is told of errors after which the
 // database can no longer be trusted.

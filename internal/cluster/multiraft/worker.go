@@ -575,7 +575,7 @@ func (w *worker) commit(g *Group, t turn) error {
 			item.confs = append(item.confs, cs)
 		}
 	}
-	w.h.backlog.Add(item.bytes)
+	g.addBacklog(item.bytes)
 	g.rate.current++
 	if w.h.apply.add(item); g.mayPostponeApply(item) {
 		w.postpone()
