@@ -7,7 +7,6 @@ import (
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/block"
 )
@@ -42,9 +41,9 @@ func (n *Node) volumeMachine(v ids.Volume) multiraft.Machine {
 	f := &n.fs
 	return &meta.Machine{
 		OnBlocks:    func(names []ids.BlockName) { f.blocks.Ensure(v, names) },
-		OnFreed:     func(bytes uint64) { f.blocks.Freed(bytes); f.servers.Freed(v.Group(), bytes) },
-		OnFolded:    func(bytes uint64) { f.gc.Moved(bytes) },
-		OnInstalled: func() { f.blocks.Recheck(); f.servers.Freed(v.Group(), server.FreedUnknown) },
+		OnFreed:     func(bytes uint64) { f.blocks.Freed(bytes) },
+		OnFolded:    func(files []meta.Folded) { f.tidier.Moved(files) },
+		OnInstalled: func() { f.blocks.Recheck() },
 	}
 }
 

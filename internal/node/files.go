@@ -52,6 +52,7 @@ type fileParts struct {
 	blocks   *block.Client
 	space    *volumes.Space
 	gc       *volumes.Collector
+	tidier   *volumes.Tidier
 	servers  *server.Servers
 	tx       *tx.Manager
 
@@ -101,6 +102,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 		Self: n.id, RPC: n.ep, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker, Layout: n.fs.layout,
 		Segments: n.fs.segments, Blocks: n.fs.blocks, Cache: f.cache, Flush: n.flush,
 	})
+	f.tidier = volumes.NewTidier(n.replicas.Host().State(), n.cfg.Log)
 	f.servers = server.NewServers(n.id, n.ep, func(p ids.Node) bool {
 		m, known := n.catalog.Known()[p]
 		return known && !m.State.Belongs()

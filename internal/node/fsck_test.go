@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/kv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -138,6 +139,16 @@ func TestFsck(t *testing.T) {
 		t.Fatal(err)
 	}
 	is("and when it is back", &api.CheckRequest{Read: true})
+
+	// A block that one replica's index has lost.
+	record := n2.replicas.Root().Space().Key([]byte{'R'}, names[0][:])
+	if err := n2.replicas.Host().State().DeleteRange(record, kv.After(record), pebble.NoSync); err != nil {
+		t.Fatal(err)
+	}
+	wrong := ": volume root has a wrong index: its references to blocks differ from those of the files, snapshots and transactions, according to n2 (host); the replicas on other nodes are correct"
+	is("a wrong index", &api.CheckRequest{}, "left"+wrong)
+	is("a wrong index, to be rebuilt", &api.CheckRequest{Repair: true}, "mended"+wrong+"; it has been rebuilt")
+	is("and afterwards", &api.CheckRequest{})
 
 	// A file that is said to have two names, on one node and on both.
 	key := n1.replicas.Root().Space().Key([]byte{'i'}, []byte{0, 0, 0, 0, 0, 0, 0, byte(ino)})

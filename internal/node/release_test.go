@@ -61,6 +61,16 @@ func TestStoredByReleases(t *testing.T) {
 			if got := strings.Join(got, ""); got != string(want) {
 				t.Errorf("the tree is now\n%swant\n%s", got, want)
 			}
+			for _, v := range n.catalog.AllVolumes() {
+				testenv.Await(t, "volume "+v.Name+" is indexed", func() bool {
+					return n.replicas.View(v.ID, func(now meta.View) error { _, err := now.BlockSequence(); return err }) == nil
+				})
+				if err := n.replicas.View(v.ID, func(now meta.View) error { // Check compares the index with a scan
+					return now.Check(func(f meta.Flaw) { t.Errorf("volume %s: %+v", v.Name, f) }, func(int) bool { return true })
+				}); err != nil {
+					t.Error(err)
+				}
+			}
 			if k, err := n.state.View().Get("settings/note"); err != nil || string(k.Value) != "hello" {
 				t.Errorf("a key of the record: %+v, %v", k, err)
 			}

@@ -143,7 +143,7 @@ func TestAtomicAgainstSingleOperations(t *testing.T) {
 		if got := r.atomic(Command{Ops: ops}); got != 0 {
 			t.Fatalf("seed %d: %v", seed, got)
 		}
-		if got, want := r.dumpBut(tagDone, tagSession, tagAtomic), single.dumpBut(tagDone, tagSession); got != want {
+		if got, want := r.dumpPrimary(tagDone, tagSession, tagAtomic), single.dumpPrimary(tagDone, tagSession); got != want {
 			t.Fatalf("seed %d: state\n%s\nwant\n%s", seed, got, want)
 		}
 		single.close()

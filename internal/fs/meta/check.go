@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"hash/maphash"
+	"maps"
 	"math"
 	"path"
 	"slices"
@@ -18,10 +20,11 @@ import (
 type Flaw struct {
 	Ino  ids.Inode `cbor:"1,keyasint,omitempty"` // the file or directory; 0: the volume itself
 	What string    `cbor:"2,keyasint"`           // of it, as the rest of a sentence
+
+	Index bool `cbor:"3,keyasint,omitempty"` // IndexCommand.Rebuild repairs it
 }
 
-// checkAtOnce is how many inodes Check has in memory, 32 MB. It goes over all names once for
-// each so many.
+// checkAtOnce is how many inode numbers Check covers at a time, in 32 MB.
 const checkAtOnce = 1 << 19
 
 // checkTell is how many keys Check reads before it says that it goes on.
@@ -41,10 +44,17 @@ type checked struct {
 // checker is the work of one Check.
 type checker struct {
 	View
-	found func(Flaw)
-	more  func(keys int) bool
-	keys  int
-	stop  bool
+	found  func(Flaw)
+	more   func(keys int) bool
+	keys   int
+	stop   bool
+	flawed bool // apart from the index
+	seed   maphash.Seed
+	span   ids.Inode // checkAtOnce
+
+	named  map[ids.Inode]uint64 // sum of nameHash over the entries that lead into each span, by its first number
+	spans  []ids.Inode          // the sorted keys of named, from from on
+	owners map[uint32]OwnerUsage
 
 	inos   []checked // in the order of their numbers: all from from on, and before to
 	from   ids.Inode
@@ -57,17 +67,24 @@ type checker struct {
 // read since, and ends when that returns false. An error is that the state cannot be read.
 func (v View) Check(found func(Flaw), more func(keys int) bool) (err error) {
 	defer kv.Catch(&err)
-	return v.check(checkAtOnce, found, more)
+	newChecker(v, checkAtOnce, found, more).run()
+	return nil
 }
 
-func (v View) check(atOnce int, found func(Flaw), more func(keys int) bool) error {
-	c := &checker{View: v, found: found, more: more, rooted: map[ids.Inode]struct{}{}}
+func newChecker(v View, atOnce int, found func(Flaw), more func(keys int) bool) *checker {
+	return &checker{View: v, found: found, more: more, seed: maphash.MakeSeed(), span: ids.Inode(atOnce),
+		named: map[ids.Inode]uint64{}, owners: map[uint32]OwnerUsage{}, rooted: map[ids.Inode]struct{}{}}
+}
+
+func (c *checker) run() {
+	v := c.View
 	if v.s.Overlay != nil {
 		v.s.then().check()
 	}
 	inodes, bytes, last := uint64(0), uint64(0), ids.Inode(0)
+	c.sumNames()
 	for !c.stop && c.from != math.MaxUint64 {
-		c.load(atOnce)
+		c.load()
 		c.entries()
 		c.extents()
 		c.xattrs()
@@ -80,10 +97,11 @@ func (v View) check(atOnce int, found func(Flaw), more func(keys int) bool) erro
 		c.from = c.to
 	}
 	if c.stop || v.s.Overlay != nil { // what a snapshot was counted to have is with the orphans of then
-		return nil
+		return
 	}
 	n := v.s.counters()
 	c.transactions(&n)
+	c.index()
 	if n.Inodes != inodes {
 		c.say(0, "records %d files and directories, but has %d", n.Inodes, inodes)
 	}
@@ -93,11 +111,11 @@ func (v View) check(atOnce int, found func(Flaw), more func(keys int) bool) erro
 	if n.Next <= last {
 		c.say(0, "would assign inode number %d next, but inode %d already exists", n.Next, last)
 	}
-	return nil
 }
 
 func (c *checker) say(ino ids.Inode, format string, args ...any) {
-	c.found(Flaw{ino, fmt.Sprintf(format, args...)})
+	c.flawed = true
+	c.found(Flaw{Ino: ino, What: fmt.Sprintf(format, args...)})
 }
 
 // next counts a key, and reports whether to go on.
@@ -109,14 +127,14 @@ func (c *checker) next() bool {
 	return !c.stop
 }
 
-// load reads the next inodes.
-func (c *checker) load(atOnce int) {
+// load reads the inodes of the next span that has any.
+func (c *checker) load() {
 	s, root := &c.s, c.s.volume.Root()
 	c.inos, c.to = c.inos[:0], math.MaxUint64
 	s.Scan(s.Key(tagInode, uint64(c.from)), kv.After(s.Key(tagInode)), func(k, v []byte) bool {
 		ino := inoOf(k)
-		if len(c.inos) == atOnce {
-			c.to = ino
+		if first := ino - ino%c.span; len(c.inos) > 0 && first > c.inos[len(c.inos)-1].ino {
+			c.to = first
 			return false
 		}
 		if len(c.inos) == 0 && c.from <= root && ino != root { // it is not written yet
@@ -145,6 +163,9 @@ func (c *checker) load(atOnce int) {
 func (c *checker) remember(n inode) {
 	a := &n.Attr
 	c.inos = append(c.inos, checked{ino: a.Ino, parent: a.Parent, size: a.Size, alloc: a.Alloc, mode: a.Mode, nlink: a.Nlink, xattrs: n.Xattrs})
+	if u := c.owners[a.Uid]; a.Ino != c.s.volume.Root() {
+		c.owners[a.Uid] = OwnerUsage{a.Uid, u.Inodes + 1, u.Bytes + a.Alloc}
+	}
 	if a.Mode&sIFMT == sIFLNK && a.Size != uint64(len(n.Target)) {
 		c.say(a.Ino, "is a symbolic link of size %d, but its target has %d bytes", a.Size, len(n.Target))
 	}
@@ -162,14 +183,71 @@ func (c *checker) of(ino ids.Inode) (n *checked, here bool) {
 	return &c.inos[i], true
 }
 
-// entries goes over all names: to count those in the directories, and those that lead to the inodes.
+// nameHash stands for a directory entry, as far as the inode to which it leads can predict it.
+func (c *checker) nameHash(dir, to ids.Inode, mode uint32) uint64 {
+	if !isDir(mode) {
+		dir = 0
+	}
+	return maphash.Comparable(c.seed, [3]uint64{uint64(dir), uint64(to), uint64(mode & sIFMT)})
+}
+
+// sumNames reads all names once, so that a span of inodes can verify its link counts without reading them again.
+func (c *checker) sumNames() {
+	s := &c.s
+	last, skip := ids.Inode(0), false
+	s.Scan(s.Key(tagEntry), kv.After(s.Key(tagEntry)), func(k, v []byte) bool {
+		if in := inoOf(k); in != last && s.Overlay != nil {
+			_, there := s.inode(in)
+			last, skip = in, !there
+		}
+		if !skip && len(v) == 12 {
+			to, mode := decodeEntry(k, v)
+			c.named[to-to%c.span] += c.nameHash(inoOf(k), to, mode)
+		}
+		return c.next()
+	})
+	c.spans = slices.Sorted(maps.Keys(c.named))
+}
+
+// links returns how many names an inode should have.
+func (c *checker) links(n *checked) uint32 {
+	switch {
+	case n.ino == c.s.volume.Root():
+		return 0
+	case isDir(n.mode):
+		return min(n.nlink, 1)
+	}
+	return n.nlink
+}
+
+// namesAgree reports whether the inodes in memory have exactly the names that they record.
+func (c *checker) namesAgree() bool {
+	sum := uint64(0)
+	for ; len(c.spans) > 0 && (c.spans[0] < c.to || c.to == math.MaxUint64); c.spans = c.spans[1:] {
+		sum += c.named[c.spans[0]]
+	}
+	for i := range c.inos {
+		n := &c.inos[i]
+		sum -= uint64(c.links(n)) * c.nameHash(n.parent, n.ino, n.mode)
+	}
+	return sum == 0
+}
+
+// entries counts the names in the directories, and those that lead to the inodes. Only damage makes it read all names.
 func (c *checker) entries() {
 	s := &c.s
-	lo := s.Key(tagEntry)
+	lo, hi := s.Key(tagEntry), kv.After(s.Key(tagEntry))
+	agree := c.namesAgree()
+	if agree {
+		lo, hi = c.bounds(tagEntry)
+		for i := range c.inos {
+			c.inos[i].names = c.links(&c.inos[i])
+		}
+	}
 	var dir *checked
 	var last ids.Inode // dir's number
 	here, skip := false, false
-	s.Scan(lo, kv.After(lo), func(k, v []byte) bool {
+	s.Scan(lo, hi, func(k, v []byte) bool {
 		in, name := inoOf(k), string(k[8:])
 		if in != last {
 			last = in
@@ -198,6 +276,9 @@ func (c *checker) entries() {
 			if isDir(mode) {
 				dir.dirs++
 			}
+		}
+		if agree {
+			return c.next()
 		}
 		switch n, here := c.of(to); {
 		case !here:
@@ -294,13 +375,18 @@ func (c *checker) xattrs() {
 	}
 }
 
+// bounds returns the range of a family's keys that belong to the inodes in memory.
+func (c *checker) bounds(tag byte) (lo, hi []byte) {
+	if c.to == math.MaxUint64 {
+		return c.s.Key(tag, uint64(c.from)), kv.After(c.s.Key(tag))
+	}
+	return c.s.Key(tag, uint64(c.from)), c.s.Key(tag, uint64(c.to))
+}
+
 // each calls f with the keys of the inodes in memory.
 func (c *checker) each(tag byte, f func(k, v []byte)) {
-	hi := kv.After(c.s.Key(tag))
-	if c.to != math.MaxUint64 {
-		hi = c.s.Key(tag, uint64(c.to))
-	}
-	c.s.Scan(c.s.Key(tag, uint64(c.from)), hi, func(k, v []byte) bool { f(k, v); return c.next() })
+	lo, hi := c.bounds(tag)
+	c.s.Scan(lo, hi, func(k, v []byte) bool { f(k, v); return c.next() })
 }
 
 // left judges what an inode has that does not exist: of one that was removed it may still go to a

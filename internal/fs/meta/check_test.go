@@ -20,7 +20,8 @@ func flaws(t fataler, v View, atOnce int) (out []string) {
 	found := func(f Flaw) { out = append(out, fmt.Sprintf("%d %s", f.Ino, f.What)) }
 	if err := func() (err error) {
 		defer kv.Catch(&err)
-		return v.check(atOnce, found, func(int) bool { return true })
+		newChecker(v, atOnce, found, func(int) bool { return true }).run()
+		return nil
 	}(); err != nil {
 		t.Fatalf("check: %v", err)
 	}

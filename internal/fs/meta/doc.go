@@ -14,6 +14,10 @@
 //     receives its preserved keys when it is dropped.
 //   - A fold moves inline data from the state to blocks. A relocation points extents at copies of
 //     their bytes in other blocks.
+//   - A reference is a use of a block by an extent, also a preserved one, or by a transaction's pin.
+//     Its source is the key that holds it.
+//   - The index is the keys that are derived from the others. A survey measures how much of a block
+//     is in use.
 //
 // # Keys
 //
@@ -51,6 +55,18 @@
 //	                       1 and the value, or empty if the key did not exist
 //	'g' ino                remains: a deleted inode whose extents and extended
 //	                       attributes stay in place for a snapshot (CBOR)
+//	'X'                    state of the index: build cursor, journal bounds, totals (CBOR)
+//	'R' block              number of references, size, last survey (CBOR)
+//	'R' block source       a reference: offset in the block u32, length u32
+//	'D' number             references to be removed: block, length of the source u8, source
+//	'J' position           journal: previous sequence number u64, then for each change the block and
+//	                       its size u32, whose top bit means released
+//	'Q' block              the block needs a survey
+//	'S' fullness block     the block has dead bytes; fullness is a byte
+//	'I' ino                the file has received inline data
+//	'U' uid                OwnerUsage (CBOR)
+//	'V' key 0 snapshot     this snapshot preserves this key
+//	'N' name               the snapshot's number, followed by 1 if it is being dropped
 //
 // The root directory exists implicitly in an empty state and is written when it first changes.
 //
@@ -59,7 +75,7 @@
 //   - Apply depends only on the state, the index and the command, never on a clock, randomness or
 //     map order. Equal logs give equal keys and values.
 //   - A refused operation or command changes nothing, except that it may preserve data for a
-//     snapshot in advance (txn.keepAhead).
+//     snapshot in advance (txn.keepAhead) or start the index.
 //   - A file's extents do not overlap and end at or before its size. Attr.Alloc is the sum of their
 //     lengths, and Stat's bytes are the sum of Alloc.
 //   - A directory's Attr.Size is its number of entries, Attr.Nlink is 2 plus its subdirectories,
@@ -76,9 +92,11 @@
 //   - A snapshot contains the inodes that had a name when it was taken, so no orphans.
 //   - WalkBlocks reports every block of the live volume and its snapshots. A block that it has
 //     stopped reporting reappears only if it is written again.
+//   - A complete index has every reference that WalkBlocks reports, and others only until their
+//     deferred removal. Every write passes through the indexer.
 //   - While a transaction is prepared, no session changes its inodes or retires the volume, and no
 //     snapshot is taken.
-//   - Without snapshots, the state holds no snapshot data.
+//   - Without snapshots, the state holds no snapshot data, and remains only of large files.
 //   - Each operation that changes an inode increments its Version and advances its Ctime. A data
 //     change sets Mtime to that Ctime, so Mtime also advances unless a program had set it in the
 //     future.

@@ -6,6 +6,12 @@ import (
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
 
+// Folded says how many bytes of a file a command has moved from the state to blocks.
+type Folded struct {
+	Ino   ids.Inode
+	Bytes uint64
+}
+
 // fold is Command.Fold. It changes what keys say and not what they mean, so nothing is kept for
 // snapshots: they read the same bytes under the same keys.
 func (t *txn) fold(folds []Fold) *Results {
@@ -15,7 +21,9 @@ func (t *txn) fold(folds []Fold) *Results {
 		if r.refused() || n.Attr.Version != f.Version { // whoever has changed it has told the leader
 			continue
 		}
-		t.foldOne(f.Ino, &f.Extent)
+		if n := t.foldOne(f.Ino, &f.Extent); n > 0 {
+			t.folded = append(t.folded, Folded{f.Ino, n})
+		}
 		if k := len(t.blocks); k == 0 || t.blocks[k-1] != *f.Extent.Block {
 			t.blocks = append(t.blocks, *f.Extent.Block)
 		}
@@ -25,7 +33,7 @@ func (t *txn) fold(folds []Fold) *Results {
 
 // foldOne has what lies inside the state of a range say where it is in the block of to. Pieces that
 // touch become one, unless a snapshot has the file too: it may have changed some of them since.
-func (t *txn) foldOne(ino ids.Inode, to *Extent) {
+func (t *txn) foldOne(ino ids.Inode, to *Extent) (moved uint64) {
 	var one Extent // of pieces
 	pieces := 0
 	save := func() {
@@ -49,36 +57,35 @@ func (t *txn) foldOne(ino ids.Inode, to *Extent) {
 			one = to.Part(e.Off, e.Off)
 		}
 		one.Len += e.Len
-		t.folded += uint64(e.Len)
+		moved += uint64(e.Len)
 		pieces++
 	}
 	save()
+	return moved
 }
 
-// Inside returns the files from one on of which content lies inside the state, in order, and where to
-// go on: NoInode if that was all. It stops at the next file when it has seen so many extents.
-func (v View) Inside(from ids.Inode, extents int) (inos []ids.Inode, next ids.Inode, err error) {
+// Inside returns up to limit files, in order from one on, that have received inline data since an IndexCommand last
+// listed them as packed. It also returns where to go on: NoInode if that was all.
+func (v View) Inside(from ids.Inode, limit int) (inos []ids.Inode, next ids.Inode, err error) {
 	defer kv.Catch(&err)
-	next = NoInode
-	last, found := ids.Inode(0), false
-	v.s.Scan(v.s.Key(tagExtent, uint64(from)), kv.After(v.s.Key(tagExtent)), func(k, val []byte) bool {
-		ino := inoOf(k)
-		if ino != last {
-			if extents <= 0 {
-				next = ino
-				return false
-			}
-			last, found = ino, false
+	v.s.Overlay, next = nil, NoInode
+	v.s.Scan(v.s.Key(tagInline, uint64(from)), kv.After(v.s.Key(tagInline)), func(k, _ []byte) bool {
+		if len(inos) == limit {
+			next = inoOf(k)
+			return false
 		}
-		if extents--; found {
-			return true
-		}
-		var e Extent
-		v.s.Decode(k, val, &e)
-		if found = e.Data != nil; found {
-			inos = append(inos, ino)
-		}
+		inos = append(inos, inoOf(k))
 		return true
 	})
 	return inos, next, nil
+}
+
+// InlineBytes returns an upper bound on the inline data of the files that Inside lists. It is 0 while the index is being
+// built.
+func (v View) InlineBytes() (_ uint64, err error) {
+	defer kv.Catch(&err)
+	if state := v.s.indexState(); state.complete() {
+		return state.Inline, nil
+	}
+	return 0, nil
 }

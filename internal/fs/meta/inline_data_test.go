@@ -63,11 +63,11 @@ func (r *replica) fold(folds []Fold) {
 		return
 	}
 	changes := []byte{tagExtent, tagPast, tagRemains, tagXattr, tagCounters} // the last four by any command: see txn.digest
-	before := r.dumpBut(changes...)
+	before := r.dumpPrimary(changes...)
 	if res := r.apply(Command{Fold: folds}); res.Err != 0 {
 		r.t.Fatalf("%+v", res)
 	}
-	if r.dumpBut(changes...) != before {
+	if r.dumpPrimary(changes...) != before {
 		r.t.Fatalf("a fold changes more than extents")
 	}
 }
@@ -234,7 +234,7 @@ func TestInside(t *testing.T) {
 			got, from = append(got, some...), next
 		}
 		if !slices.Equal(got, want) || step < 3 && steps < 5 {
-			t.Errorf("%d extents at a time: %d steps find %v, want %v", step, steps, got, want)
+			t.Errorf("%d files at a time: %d steps find %v, want %v", step, steps, got, want)
 		}
 	}
 }
@@ -244,7 +244,7 @@ func TestTidy(t *testing.T) {
 	r := newReplica(t)
 	defer r.close()
 	moved := uint64(0)
-	r.m.OnFolded = func(n uint64) { moved += n }
+	r.m.OnFolded = func(files []Folded) { moved += files[0].Bytes }
 	const files, size = 200, MaxInline
 	random := rand.NewChaCha8([32]byte{1})
 	var inos []ids.Inode
@@ -276,7 +276,7 @@ func TestTidy(t *testing.T) {
 		t.Errorf("%d bytes are there before it is tidied, %d were moved", n, moved)
 	}
 	for from := ids.Inode(0); from != NoInode; {
-		next, err := Tidy(t.Context(), r.db, space, from)
+		next, err := Tidy(t.Context(), r.db, space, from, NoInode)
 		if err != nil || next <= from {
 			t.Fatalf("from %d on to %d: %v", from, next, err)
 		}
@@ -336,13 +336,13 @@ func BenchmarkMetadataOfSmallFiles(b *testing.B) {
 			r.apply(Command{Fold: some})
 		}
 		for from := ids.Inode(0); from != NoInode; {
-			if from, err = Tidy(b.Context(), db, space, from); err != nil {
+			if from, err = Tidy(b.Context(), db, space, from, NoInode); err != nil {
 				b.Fatal(err)
 			}
 		}
 		takes("moved")
-		if some, _, err := r.view().Inside(0, files); err != nil || len(some) > 0 {
-			b.Fatalf("%d files are inside still: %v", len(some), err)
+		if n, _ := r.inside(folds[len(folds)-1].Ino); n > 0 {
+			b.Fatalf("%d bytes are inside still", n)
 		}
 		db.Close()
 	}

@@ -37,9 +37,10 @@ type Machine struct {
 	// OnFreed is told how many bytes of files are gone with a command, likewise. Nil:
 	// nobody is told.
 	OnFreed func(bytes uint64)
-	// OnFolded is told how many bytes of content a command has moved from the state to blocks,
-	// likewise. Nil: nobody is told.
-	OnFolded func(bytes uint64)
+	// OnFolded is told what content a command has moved from the state to blocks, likewise. Nil: nobody is told.
+	OnFolded func(files []Folded)
+	// OnJournal is called when a command has advanced View.BlockSequence, likewise. Nil: nobody is told.
+	OnJournal func()
 	// OnInstalled is called when the state was replaced by another replica's, whose
 	// blocks nobody was told of. It must not block. Nil: nobody is told.
 	OnInstalled func()
@@ -70,25 +71,36 @@ func (m *Machine) Installed() {
 func (m *Machine) ApplyTo(b *pebble.Batch, space Space, index uint64, cmd []byte) *Results {
 	r := kv.NewBatchReader(b, space.Key())
 	defer r.Close()
-	t := &txn{store: newStore(r, b, space), index: index, nodes: map[ids.Inode]*node{}, most: stepKeys, room: maxKept}
+	return m.apply(r, b, space, index, cmd)
+}
+
+func (m *Machine) apply(r pebble.Reader, w pebble.Writer, space Space, index uint64, cmd []byte) *Results {
+	t := &txn{store: newStore(r, w, space), index: index, nodes: map[ids.Inode]*node{}, most: stepKeys, room: maxKept}
 	if m.few > 0 {
 		t.most = m.few
 	}
 	if m.little > 0 {
 		t.room = m.little
 	}
+	t.openIndex()
 	res := t.command(cmd)
 	if res.Err == 0 && (t.seen != nil || t.count != nil) {
 		t.digest()
 	}
 	t.flush()
+	if x := t.indexer; x != nil {
+		res.Due = t.closeIndex()
+		if m.OnJournal != nil && x.Head != x.stored.Head {
+			m.OnJournal()
+		}
+	}
 	if m.OnBlocks != nil && len(t.blocks) > 0 {
 		m.OnBlocks(t.blocks)
 	}
 	if m.OnFreed != nil && t.freed > 0 {
 		m.OnFreed(t.freed)
 	}
-	if m.OnFolded != nil && t.folded > 0 {
+	if m.OnFolded != nil && len(t.folded) > 0 {
 		m.OnFolded(t.folded)
 	}
 	return res
@@ -110,14 +122,14 @@ func DecodeCommand(b []byte) (*Command, error) {
 	}
 	kinds := 0
 	for _, is := range []bool{c.Open != nil, c.End != 0, len(c.Ops) > 0 || c.Atomic, c.Barrier, c.Reach != nil, c.Away != nil, c.Back != 0, c.Collect != 0,
-		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil, c.Domain != nil, c.Tx != nil, c.Take != nil, c.FenceJob != nil} {
+		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil, c.Domain != nil, c.Tx != nil, c.Take != nil, c.FenceJob != nil, c.Index != nil} {
 		if is {
 			kinds++
 		}
 	}
 	switch {
 	case kinds != 1:
-		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold, relocate, domain, transaction, take, fence; want one", kinds)
+		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold, relocate, domain, transaction, take, fence, index; want one", kinds)
 	case c.Open != nil && c.Open.Node == 0:
 		return nil, errs.E(errs.Invalid, "command", "", "session of no node")
 	case c.Rules > Rules:
@@ -131,7 +143,7 @@ func DecodeCommand(b []byte) (*Command, error) {
 	case c.Snapshot != nil && (c.Snapshot.Time > maxTime || c.Snapshot.Time < -maxTime):
 		return nil, errs.E(errs.Invalid, "command", "", "time %d", c.Snapshot.Time)
 	}
-	if err := cmp.Or(c.checkAtomic(), c.checkTx(), c.checkAway()); err != nil {
+	if err := cmp.Or(c.checkAtomic(), c.checkTx(), c.checkAway(), c.checkIndex()); err != nil {
 		return nil, err
 	}
 	for i := range c.Fold {
@@ -165,6 +177,9 @@ func refused(class errs.Class, format string, args ...any) *Results {
 
 func (t *txn) command(cmd []byte) *Results {
 	c, err := DecodeCommand(cmd)
+	if err == nil && c.Rules >= indexRules && t.indexer == nil {
+		t.startIndex()
+	}
 	var res *Results
 	switch {
 	case err != nil:
@@ -177,6 +192,8 @@ func (t *txn) command(cmd []byte) *Results {
 		res = t.end(c.End)
 	case c.Barrier:
 		res = &Results{}
+	case c.Index != nil:
+		res = t.indexStep(c.Index)
 	case c.Reach != nil:
 		t.save(t.Key(tagReach), c.Reach)
 		res = &Results{}

@@ -11,11 +11,15 @@ import (
 // remove makes an inode without names and keepers cease to exist.
 func (t *txn) remove(n *node) {
 	ino := uint64(n.Attr.Ino)
-	buried := (n.Attr.Alloc > 0 || n.Xattrs > 0) && t.shared(n.Attr.Ino)
+	large := t.indexer != nil && n.Attr.Alloc > uint64(promptSteps*t.most)*ids.MaxBlock // too many references for one command
+	buried := large || (n.Attr.Alloc > 0 || n.Xattrs > 0) && t.shared(n.Attr.Ino)
 	if buried {
 		t.bury(n)
 	}
 	if n.Attr.Alloc > 0 {
+		if key := t.Key(tagInline, ino); t.indexer != nil && t.Has(key) {
+			t.Erase(key)
+		}
 		if !buried {
 			t.clearExtents(n)
 		}

@@ -18,15 +18,15 @@ const (
 	tidySlack = 1 << 20
 )
 
-// Tidy gives room back that the extents of files took before a fold, from one file on, and returns where
-// to go on: NoInode if that was all. The database does so by itself where as much is written again as was
+// Tidy gives room back that the extents of files took before a fold, for the inodes in [from, end), and returns where
+// to go on: end if that was all. The database does so by itself where as much is written again as was
 // there. A fold writes a few bytes in the place of many, and these would stay below for ever.
-func Tidy(ctx context.Context, db *pebble.DB, space Space, from ids.Inode) (next ids.Inode, err error) {
+func Tidy(ctx context.Context, db *pebble.DB, space Space, from, end ids.Inode) (next ids.Inode, err error) {
 	defer kv.Catch(&err)
 	s := newStore(db, nil, space)
-	next = NoInode
+	next = end
 	last, extents, live := from, 0, uint64(0)
-	s.Scan(s.Key(tagExtent, uint64(from)), kv.After(s.Key(tagExtent)), func(k, v []byte) bool {
+	s.Scan(s.Key(tagExtent, uint64(from)), s.Key(tagExtent, uint64(end)), func(k, v []byte) bool {
 		if ino := inoOf(k); ino != last {
 			if extents >= tidyExtents {
 				next = ino

@@ -44,7 +44,11 @@ func (c *Relocate) check() error {
 // same bytes. It also changes the extents that snapshots keep, so they go on sharing blocks with the present.
 func (t *txn) relocate(c *Relocate) *Results {
 	t.moveBelow(t.Key(tagExtent), nil, c.Moves)
-	for _, s := range t.all() {
+	h := t.history()
+	if h.counts != nil {
+		t.moveKept(c.Moves)
+	}
+	for _, s := range h.all {
 		t.moveBelow(t.kept(s.id, t.Key(tagExtent)), []byte{1}, c.Moves)
 	}
 	for i := range c.Moves {
@@ -72,19 +76,61 @@ func (t *txn) moveBelow(prefix, head []byte, moves []Move) {
 			if err != nil {
 				stateName.FailRead(it.Key(), err)
 			}
-			if len(val) == 0 { // the snapshot had no such key
-				continue
-			}
-			var e Extent
-			t.Decode(it.Key(), val[len(head):], &e)
-			if e.Block == nil || *e.Block != *m.Old.Block || e.From < m.Old.From || e.From+e.Len > m.Old.From+m.Old.Len {
-				continue
-			}
-			e.Block, e.From = &m.To, m.At+e.From-m.Old.From
-			t.Put(it.Key(), append(head[:len(head):len(head)], wire.MustMarshal(e)...))
+			t.moveOne(it.Key(), head, val, m)
 		}
 		if err := it.Error(); err != nil {
 			stateName.FailRead(prefix, err)
 		}
 	}
+}
+
+// moveKept applies moves to the extents that snapshots keep, which it finds in the index.
+func (t *txn) moveKept(moves []Move) {
+	type file struct {
+		block ids.BlockName
+		ino   ids.Inode
+	}
+	of, scanned := map[file][]*Move{}, map[ids.BlockName]bool{}
+	for i := range moves {
+		f := file{*moves[i].Old.Block, moves[i].Ino}
+		of[f] = append(of[f], &moves[i])
+	}
+	for i := range moves {
+		block := moves[i].Old.Block
+		if scanned[*block] {
+			continue
+		}
+		scanned[*block] = true
+		lo := t.blockKey(block, []byte{tagPast})
+		t.Scan(lo, kv.After(lo), func(k, _ []byte) bool {
+			source := k[nameLen:]
+			if !isSource(source) {
+				return true
+			}
+			key, off := t.whole(source), number(source[pastKeyLen+1:], 1)
+			for _, m := range of[file{*block, inoOf(source[pastKeyLen+1:])}] {
+				if m.Old.Off <= off && off < m.Old.End() {
+					if val, _ := t.Get(key); t.moveOne(key, []byte{1}, val, m) {
+						break
+					}
+				}
+			}
+			return true
+		})
+	}
+}
+
+// moveOne applies a move to an extent's key if the extent still lies within the old one, and reports whether it does.
+func (t *txn) moveOne(key, head, val []byte, m *Move) bool {
+	if len(val) == 0 { // the snapshot had no such key
+		return false
+	}
+	var e Extent
+	t.Decode(key, val[len(head):], &e)
+	if e.Block == nil || *e.Block != *m.Old.Block || e.From < m.Old.From || e.From+e.Len > m.Old.From+m.Old.Len {
+		return false
+	}
+	e.Block, e.From = &m.To, m.At+e.From-m.Old.From
+	t.Put(key, append(head[:len(head):len(head)], wire.MustMarshal(e)...))
+	return true
 }

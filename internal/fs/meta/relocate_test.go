@@ -15,7 +15,7 @@ import (
 // moves plans to copy every extent of the present and of the snapshots into a block of its own.
 func (r *replica) moves() (out []Move) {
 	r.t.Helper()
-	if err := r.view().WalkExtents(func(ino ids.Inode, e *Extent) bool {
+	if err := r.view().walkExtents(func(ino ids.Inode, e *Extent) bool {
 		block := []byte("pad")
 		for off := e.Off; off < e.End(); off++ {
 			block = append(block, e.byteAt(off))
@@ -36,11 +36,11 @@ func (r *replica) relocate(moves []Move) {
 	r.t.Helper()
 	changes := []byte{tagExtent, tagPast, tagRemains, tagXattr, tagCounters} // as in fold
 	for some := range slices.Chunk(moves, MaxMoves) {
-		before := r.dumpBut(changes...)
+		before := r.dumpPrimary(changes...)
 		if res := r.apply(Command{Relocate: &Relocate{Moves: some}}); res.Err != 0 {
 			r.t.Fatalf("%+v", res)
 		}
-		if r.dumpBut(changes...) != before {
+		if r.dumpPrimary(changes...) != before {
 			r.t.Fatalf("a relocation changes more than extents")
 		}
 	}

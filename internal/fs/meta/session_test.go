@@ -310,10 +310,18 @@ func TestLayoutIsGolden(t *testing.T) {
 	r.replay()
 }
 
-// golden wants the state to be as in file.
-func (r *replica) golden(t *testing.T, file string) {
+// golden wants the state to be as in file: the keys with the given tags, or else all but the index.
+func (r *replica) golden(t *testing.T, file string, only ...byte) {
 	t.Helper()
-	got := []byte(r.dumpBut())
+	got := []byte(r.dumpPrimary())
+	if only != nil {
+		got = nil
+		for line := range bytes.Lines([]byte(r.dumpBut())) {
+			if line[0] == 'G' && bytes.IndexByte(only, line[1]) >= 0 {
+				got = append(got, line...)
+			}
+		}
+	}
 	if *update {
 		if err := os.WriteFile(file, got, 0o644); err != nil {
 			t.Fatal(err)
@@ -347,6 +355,7 @@ func FuzzCommand(f *testing.F) {
 	f.Add(wire.MustMarshal(Command{Rules: Rules, Session: r.session, Ops: []Op{{Kind: OpReclaim, Ino: 3, Lock: &Lock{Kind: LockPosix, Domain: 1, Server: 2}}}}))
 	f.Add(wire.MustMarshal(Command{Rules: Rules, Session: r.session, Seq: 999, Atomic: true, Number: 1, Fence: true,
 		Guards: []Guard{{Ino: 1, Unlocked: true}, {Parent: 1, Name: "new"}}, Ops: []Op{{Kind: OpCreate, Parent: 1, Name: "new", Mode: sIFREG}}}))
+	f.Add(wire.MustMarshal(Command{Rules: Rules, Index: &IndexCommand{Rebuild: true, Packed: []FileVersion{{3, 1}}, Surveyed: []Survey{{*blockName(9), 1, 2, 1}}}}))
 	f.Cleanup(r.close)
 	f.Fuzz(func(t *testing.T, cmd []byte) {
 		b := r.db.NewIndexedBatch() // never committed: each input meets the same state

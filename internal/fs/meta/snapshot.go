@@ -29,6 +29,9 @@ const (
 // all of it is in memory at once. What needs more takes several: see txn.keepAhead.
 const maxKept = 256 << 20
 
+// maxKeptIndexed replaces maxKept in a volume with an index, where each kept extent also adds a reference.
+const maxKeptIndexed = maxKept / 4
+
 // keptExtent is more than an extent costs that is kept, but for data of its own.
 const keptExtent = 128
 
@@ -48,7 +51,7 @@ type snapshot struct {
 }
 
 // remains is the record of an inode that is gone, but whose extents and extended
-// attributes are still in their place, for snapshots have them: see txn.bury.
+// attributes are still in their place, for snapshots have them or they are many: see txn.bury.
 type remains struct {
 	Last  uint64 `cbor:"1,keyasint"` // the last snapshot then; none later has the inode
 	Bytes uint64 `cbor:"2,keyasint,omitempty"`
@@ -67,6 +70,27 @@ func (s *store) snapshots() []*snapshot {
 	return out
 }
 
+// snapshot returns a snapshot's record, or nil.
+func (s *store) snapshot(id uint64) *snapshot {
+	if n := (&snapshot{id: id}); s.Load(s.Key(tagSnapshot, id), n) {
+		return n
+	}
+	return nil
+}
+
+// snapshotIDs returns up to limit snapshots in [first, end), the oldest first.
+func (s *store) snapshotIDs(first, end uint64, limit int) (out []uint64) {
+	s.Scan(s.Key(tagSnapshot, first), s.Key(tagSnapshot, end), func(k, _ []byte) bool {
+		out = append(out, number(k, 0))
+		return len(out) < limit
+	})
+	return out
+}
+
+func (s *snapshot) public() Snapshot {
+	return Snapshot{ID: s.id, Name: s.Name, Time: s.Time, Inodes: s.Inodes, Bytes: s.Bytes}
+}
+
 // kept returns the key under which snapshot id keeps what key said.
 func (s *store) kept(id uint64, key []byte) []byte {
 	return append(s.Key(tagPast, id), key[len(s.Prefix):]...)
@@ -83,35 +107,23 @@ func pastValue(v []byte) (old []byte, there bool) {
 
 func inoOf(rest []byte) ids.Inode { return ids.Inode(number(rest, 0)) }
 
-// all returns the snapshots for change: the caller saves them.
-func (t *txn) all() []*snapshot {
-	if t.snaps == nil {
-		t.snaps = t.store.snapshots()
-	}
-	return t.snaps
-}
-
 func (t *txn) takeSnapshot(c *TakeSnapshot) *Results {
 	n := t.known()
 	if n.Retired {
 		return refused(errs.NotFound, "the volume is being deleted")
 	}
-	all := t.all()
-	for _, s := range all {
-		switch {
-		case s.Name != c.Name:
-		case s.Dropped:
-			return refused(errs.Exists, "snapshot %q is still being dropped", c.Name)
-		default:
-			return refused(errs.Exists, "snapshot %q exists", c.Name)
-		}
-	}
-	if len(all) >= MaxSnapshots {
-		return refused(errs.TooLarge, "the volume has %d snapshots already", len(all))
+	h := t.history()
+	switch s := h.named(c.Name); {
+	case s != nil && s.Dropped:
+		return refused(errs.Exists, "snapshot %q is still being dropped", c.Name)
+	case s != nil:
+		return refused(errs.Exists, "snapshot %q exists", c.Name)
+	case h.count() >= MaxSnapshots, h.count() >= maxUnindexedSnapshots && t.indexer == nil:
+		return refused(errs.TooLarge, "the volume has %d snapshots already", h.count())
 	}
 	s := &snapshot{Name: c.Name, Time: c.Time, Inodes: n.Inodes, Bytes: n.Bytes, Next: n.Next, id: t.index}
 	t.save(t.Key(tagSnapshot, s.id), s)
-	t.snaps = append(all, s)
+	t.past = nil
 	t.aim()
 	return &Results{}
 }
@@ -130,12 +142,8 @@ func (t *txn) blocksSnapshot(rules uint8) bool {
 func (t *txn) aim() {
 	c := t.counts()
 	c.Newest, c.Below, c.Later = 0, 0, nil
-	for _, s := range t.all() {
-		if !s.Dropped {
-			c.Newest, c.Below, c.Later = s.id, s.Next, nil
-		} else if c.Newest != 0 {
-			c.Later = append(c.Later, s.id)
-		}
+	if s := t.heir(math.MaxUint64); s != nil {
+		c.Newest, c.Below, c.Later = s.id, s.Next, t.snapshotIDs(s.id+1, math.MaxUint64, math.MaxInt)
 	}
 }
 
@@ -252,27 +260,14 @@ func (t *txn) wasThere(ino ids.Inode) bool {
 // inSnapshot reports whether a snapshot that is not dropped, last or an older one, has
 // ino under a name.
 func (t *txn) inSnapshot(ino ids.Inode, last uint64) bool {
-	key := t.Key(tagInode, uint64(ino))
-	now, there := t.Get(key)
-	all := t.all()
-	for i := len(all) - 1; i >= 0; i-- {
-		s := all[i]
-		if v, ok := t.Get(t.kept(s.id, key)); ok {
-			now, there = pastValue(v)
-		}
-		if s.id > last || s.Dropped {
-			continue
-		}
-		if ino >= s.Next {
-			return false
-		}
+	key, h := t.Key(tagInode, uint64(ino)), t.history()
+	for s := t.heir(last); s != nil && ino < s.Next; s = t.heir(h.keeper(key, 0, s.id, true)) { // those in between read the same
 		if ino == t.volume.Root() {
 			return true
 		}
-		if there {
+		if v, there := h.at(key, s.id); there {
 			var n inode
-			t.Decode(key, now, &n)
-			if n.Attr.Nlink > 0 {
+			if t.Decode(key, v, &n); n.Attr.Nlink > 0 {
 				return true
 			}
 		}
@@ -282,12 +277,18 @@ func (t *txn) inSnapshot(ino ids.Inode, last uint64) bool {
 
 // heir returns the newest snapshot up to last that is not dropped, which keeps from now on
 // what those after it up to last have kept; nil if there is none.
-func (t *txn) heir(last uint64) *snapshot {
-	all := t.all()
-	for i := len(all) - 1; i >= 0; i-- {
-		if all[i].id <= last && !all[i].Dropped {
-			return all[i]
+func (s *store) heir(last uint64) *snapshot {
+	lo := s.Key(tagSnapshot)
+	it := s.Present(lo, kv.After(lo))
+	defer it.Close() // its error is checked below
+	for at := append(s.Key(tagSnapshot, last), 0); it.SeekLT(at); {
+		at = bytes.Clone(it.Key())
+		if n := s.snapshot(number(at[len(lo):], 0)); !n.Dropped {
+			return n
 		}
+	}
+	if err := it.Error(); err != nil {
+		stateName.FailRead(lo, err)
 	}
 	return nil
 }
@@ -304,12 +305,10 @@ type marks struct {
 // are given without the space's prefix. It must be closed.
 func (t *txn) marks(first, end uint64, from []byte) *marks {
 	m := &marks{}
-	for _, s := range t.all() {
-		if s.id >= first && s.id < end {
-			way := t.Key(tagPast, s.id)
-			it := t.Present(append(way[:len(way):len(way)], from...), kv.After(way))
-			m.ways, m.its, m.valid = append(m.ways, way), append(m.its, it), append(m.valid, it.First())
-		}
+	for _, id := range t.snapshotIDs(first, end, math.MaxInt) {
+		way := t.Key(tagPast, id)
+		it := t.Present(append(way[:len(way):len(way)], from...), kv.After(way))
+		m.ways, m.its, m.valid = append(m.ways, way), append(m.its, it), append(m.valid, it.First())
 	}
 	return m
 }
@@ -407,7 +406,7 @@ func (t *txn) cost(pieces []piece) (need uint64) {
 	return need
 }
 
-// bury leaves what n has in its place, for a snapshot has it too: this command and
+// bury leaves what n has in its place, for a snapshot has it too or it is large: this command and
 // later ones take it apart, each a part of it.
 func (t *txn) bury(n *node) {
 	c := t.counts()
@@ -431,6 +430,9 @@ func (t *txn) digest() {
 		ino := inoOf(k)
 		heir := t.heir(r.Last)
 		if heir == nil || !t.inSnapshot(ino, heir.id) {
+			if t.indexer != nil && !t.wipeSome(ino) {
+				return false
+			}
 			t.freed += r.Bytes
 			for _, tag := range []byte{tagExtent, tagXattr} {
 				lo := t.Key(tag, uint64(ino))
@@ -444,6 +446,23 @@ func (t *txn) digest() {
 		t.counts().Remains--
 		return t.mayStep()
 	})
+}
+
+// wipeSome deletes as many extents of ino as the command may, and reports whether that was all. Each costs random
+// reads of the index, so a client's command deletes only a few.
+func (t *txn) wipeSome(ino ids.Inode) bool {
+	lo := t.Key(tagExtent, uint64(ino))
+	end, all := kv.After(lo), true
+	t.Scan(lo, end, func(k, v []byte) bool {
+		if all = t.mayStep() && (t.chore || t.steps < clearOneByOne); all {
+			t.step(v)
+		} else {
+			end = append(t.Key(tagExtent), k...)
+		}
+		return all
+	})
+	t.wipe(lo, end)
+	return all
 }
 
 // moveAway hands the extents and extended attributes of ino to a snapshot, and reports
@@ -501,17 +520,13 @@ func (t *txn) step(v []byte) {
 // dropSnapshot takes a step in giving a snapshot up: each thing that it keeps goes to the one
 // before it, if that has the same and does not keep it itself.
 func (t *txn) dropSnapshot(name string) *Results {
-	var s *snapshot
-	for _, o := range t.all() {
-		if o.Name == name {
-			s = o
-		}
-	}
+	s := t.history().named(name)
 	if s == nil {
 		return refused(errs.NotFound, "no snapshot %q", name)
 	}
-	if !s.Dropped {
+	if t.chore = true; !s.Dropped {
 		s.Dropped = true
+		t.save(t.Key(tagSnapshot, s.id), s)
 		t.aim()
 	}
 	t.digest()
@@ -556,12 +571,7 @@ func (t *txn) dropSnapshot(name string) *Results {
 		return &Results{More: true}
 	}
 	t.Erase(t.Key(tagSnapshot, s.id))
-	for i, o := range t.snaps {
-		if o == s {
-			t.snaps = append(t.snaps[:i:i], t.snaps[i+1:]...)
-			break
-		}
-	}
+	t.past = nil
 	t.aim()
 	return &Results{}
 }
@@ -583,9 +593,12 @@ func (v View) Dropping() (out []Snapshot, err error) { return v.list(true) }
 
 func (v View) list(dropped bool) (out []Snapshot, err error) {
 	defer kv.Catch(&err)
+	if state := v.s.indexState(); dropped && state.complete() && state.Dropping == 0 {
+		return nil, nil
+	}
 	for _, s := range v.s.snapshots() {
 		if s.Dropped == dropped {
-			out = append(out, Snapshot{ID: s.id, Name: s.Name, Time: s.Time, Inodes: s.Inodes, Bytes: s.Bytes})
+			out = append(out, s.public())
 		}
 	}
 	return out, nil

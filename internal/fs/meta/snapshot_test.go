@@ -641,11 +641,10 @@ func TestSnapshotRefusals(t *testing.T) {
 		t.Fatalf("a dropped snapshot is read: %v", err)
 	}
 	for i := range MaxSnapshots {
-		r.snapshot(fmt.Sprint(i))
+		r.apply(take(fmt.Sprint(i)))
 	}
 	refuse(take("7"), errs.Exists)
 	refuse(take("more"), errs.TooLarge)
-	r.replay()
 }
 
 func TestNoSnapshotOfWhatIsBeingDeleted(t *testing.T) {

@@ -2,12 +2,17 @@ package meta
 
 import (
 	"bytes"
+	"math"
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
+
+// chainMost is how many snapshots a view looks through one by one. With more it uses the index, which also lists the
+// changes before its snapshot.
+var chainMost = 16
 
 // then makes a store read the state as it was when a snapshot was taken: what that keeps of a key,
 // or the first later one that keeps something of it, or else the present.
@@ -16,6 +21,7 @@ type then struct {
 	now   store     // without an overlay
 	next  ids.Inode // it has no inode from here on
 	chain []uint64  // it and the later ones
+	index *history  // instead of a long chain
 	err   error     // it cannot be read
 }
 
@@ -38,16 +44,17 @@ func (v View) At(s Snapshot) View {
 
 func (p *then) find() (err error) {
 	defer kv.Catch(&err)
-	for _, o := range p.now.snapshots() {
-		if o.id == p.ID && !o.Dropped {
-			p.next = o.Next
-		}
-		if p.next != 0 {
-			p.chain = append(p.chain, o.id)
-		}
-	}
-	if p.next == 0 {
+	s := p.now.snapshot(p.ID)
+	if s == nil || s.Dropped {
 		return errs.E(errs.NotFound, "snapshot", p.Name, "it was dropped")
+	}
+	if p.next, p.chain = s.Next, p.now.snapshotIDs(p.ID, math.MaxUint64, chainMost+1); len(p.chain) <= chainMost {
+		return nil
+	}
+	if state := p.now.indexState(); state.complete() {
+		p.chain, p.index = nil, new(newHistory(&p.now, &state))
+	} else {
+		p.chain = p.now.snapshotIDs(p.ID, math.MaxUint64, math.MaxInt)
 	}
 	return nil
 }
@@ -65,6 +72,9 @@ func (p *then) has(n *inode) bool { return n.Attr.Ino < p.next && n.Attr.Nlink >
 // Get implements kv.Overlay.
 func (p *then) Get(key []byte) ([]byte, bool) {
 	p.check()
+	if p.index != nil {
+		return p.index.at(key, p.ID)
+	}
 	for _, id := range p.chain {
 		if v, ok := p.now.Get(p.now.kept(id, key)); ok {
 			return pastValue(v)
@@ -78,6 +88,9 @@ func (p *then) Iter(lo, hi []byte) kv.Iterator {
 	p.check()
 	s := &p.now
 	m := &merged{prefix: len(s.Prefix), sources: make([]source, 0, len(p.chain)+1)}
+	if p.index != nil {
+		m.sources = append(m.sources, source{it: p.index.iterate(lo, hi, p.ID), skip: len(s.Prefix) + 9, past: true})
+	}
 	for _, id := range p.chain {
 		m.sources = append(m.sources, source{it: s.Present(s.kept(id, lo), s.kept(id, hi)), skip: len(s.Prefix) + 9, past: true})
 	}
@@ -87,7 +100,7 @@ func (p *then) Iter(lo, hi []byte) kv.Iterator {
 
 // source is one iterator of merged.
 type source struct {
-	it    kv.Cursor
+	it    kv.Iterator
 	skip  int // bytes before the part of its keys by which they are compared
 	past  bool
 	valid bool

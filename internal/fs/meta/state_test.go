@@ -46,6 +46,8 @@ type replica struct {
 	session ids.Session
 	again   int  // commands that had to be sent again
 	passing bool // locks are inherited, and may conflict
+
+	follower follower
 }
 
 func openDB(t fataler) *pebble.DB {
@@ -69,10 +71,10 @@ func (quiet) Infof(string, ...any)      {}
 func (quiet) Errorf(string, ...any)     {}
 func (quiet) Fatalf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }
 
-// newReplica has one open session, number 1, of node 1.
+// newReplica has an index and one open session, number 1, of node 1.
 func newReplica(t fataler) *replica {
 	r := &replica{t: t, db: openDB(t), seq: map[ids.Session]uint64{}}
-	r.session = r.open(1, 11)
+	r.session = r.apply(Command{Rules: Rules, Open: &OpenSession{Node: 1, Nonce: 11}}).Session
 	return r
 }
 
@@ -213,6 +215,7 @@ func (r *replica) replay() {
 // check verifies the invariants of the package comment on the whole state.
 func (r *replica) check() {
 	r.t.Helper()
+	r.checkIndex()
 	v := r.view()
 	s := &v.s
 	inodes := map[ids.Inode]inode{ids.RootInode: rootInode(0)}

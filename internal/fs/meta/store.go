@@ -40,6 +40,17 @@ const (
 	tagLatest   = 'y'
 	tagLoss     = 'L'
 	tagFences   = 'F'
+
+	tagIndex     = 'X'
+	tagReference = 'R'
+	tagJournal   = 'J'
+	tagDeferred  = 'D'
+	tagQueued    = 'Q'
+	tagSparse    = 'S'
+	tagInline    = 'I'
+	tagOwner     = 'U'
+	tagVersion   = 'V'
+	tagName      = 'N'
 )
 
 // clearOneByOne is how many keys are deleted singly before a range tombstone is

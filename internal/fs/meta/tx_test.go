@@ -101,7 +101,8 @@ func TestTxAgainstSingleOperations(t *testing.T) {
 			r.tx(TxCommand{Step: TxApply, Seq: seq}, 0)
 		}
 		flawless(t, r.view())
-		if but := []byte{tagDone, tagSession, tagCounters, tagOutcome, tagDecided}; r.dumpBut(but...) != single.dumpBut(but...) {
+		r.checkIndex()
+		if but := []byte{tagDone, tagSession, tagCounters, tagOutcome, tagDecided}; r.dumpPrimary(but...) != single.dumpPrimary(but...) {
 			t.Fatalf("seed %d: state\n%s\nwant\n%s", seed, r.dumpBut(but...), single.dumpBut(but...))
 		}
 		single.close()

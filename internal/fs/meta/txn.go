@@ -12,6 +12,8 @@ type node struct {
 	op    int  // the operation that last touched it
 	dirty bool // differs from the state
 	gone  bool // does not exist
+
+	stored OwnerUsage // what it counts for in the state
 }
 
 func (n *node) isDir() bool { return n.Attr.Mode&sIFMT == sIFDIR }
@@ -33,14 +35,16 @@ type txn struct {
 	seen     *counters // as the state has them; count goes before
 	blocks   []ids.BlockName
 	freed    uint64 // bytes that were in a file
-	folded   uint64 // bytes that were inside the state
+	folded   []Folded
+	indexer  *indexer // nil: the volume has no index
 
 	authorizer *Authorizer // nil for a trusted node
 	denied     bool        // it has refused an operation
 	work       int         // see maxClientWork
 
 	// of snapshots
-	snaps          []*snapshot        // nil: not read yet
+	chore          bool               // no client waits for the command
+	past           *history           // nil: not needed yet
 	old            map[ids.Inode]bool // see shared; never ranged over
 	room           uint64             // bytes that this command may still keep: see maxKept
 	steps, stepped int                // keys and bytes that were moved
@@ -66,6 +70,9 @@ func (t *txn) node(ino ids.Inode) *node {
 	if !ok {
 		rec, found := t.store.inode(ino)
 		n = &node{inode: rec, gone: !found}
+		if found {
+			n.stored = usageOf(&rec.Attr)
+		}
 		t.nodes[ino] = n
 	}
 	if n.gone {
@@ -198,7 +205,11 @@ func (t *txn) alloc(n *node, by int64) {
 // flush writes what the command changed.
 func (t *txn) flush() {
 	for _, n := range t.order {
-		if key := t.Key(tagInode, uint64(n.Attr.Ino)); n.gone {
+		key := t.Key(tagInode, uint64(n.Attr.Ino))
+		if t.indexer != nil {
+			t.indexer.inodeChanged(key, n)
+		}
+		if n.gone {
 			t.delete(key)
 		} else {
 			t.save(key, &n.inode)

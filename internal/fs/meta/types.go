@@ -274,7 +274,7 @@ func (r *Result) AttrOf(ino ids.Inode) *Attr {
 }
 
 // Command is one entry of a volume's log. Exactly one of Open, End, Ops, Barrier, Reach,
-// Away, Back, Collect, Snapshot, DropSnapshot, Fold, Relocate, Domain, Tx, Take, FenceJob.
+// Away, Back, Collect, Snapshot, DropSnapshot, Fold, Relocate, Domain, Tx, Take, FenceJob, Index.
 type Command struct {
 	Open *OpenSession `cbor:"1,keyasint,omitempty"`
 	End  ids.Session  `cbor:"2,keyasint,omitempty"`
@@ -338,6 +338,8 @@ type Command struct {
 	At int64 `cbor:"28,keyasint,omitempty"`
 	// User limits Ops to this user's rights. The leader sets it for the sessions of client nodes.
 	User *User `cbor:"30,keyasint,omitempty"`
+	// Index maintains the keys that are derived from the others.
+	Index *IndexCommand `cbor:"40,keyasint,omitempty"`
 }
 
 // Fold says that the block of Extent has the bytes that the file has there, in its Version. There are
@@ -354,8 +356,12 @@ type TakeSnapshot struct {
 	Time int64  `cbor:"2,keyasint"` // in nanoseconds since 1970; it is data
 }
 
-// MaxSnapshots is how many a volume has at most, those included that are being dropped.
-const MaxSnapshots = 64
+// MaxSnapshots is how many a volume has at most, those included that are being dropped. A year of hourly, daily and
+// monthly snapshots is 9,162.
+const MaxSnapshots = 10_000
+
+// maxUnindexedSnapshots is the limit of rules without an index.
+const maxUnindexedSnapshots = 64
 
 // StoredFor is how many collections a block outlives, though nothing names it yet.
 const StoredFor = 2
@@ -378,7 +384,7 @@ const MaxReserved = 1 << 16
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
 // the first release; 2 add lock domains, atomic commands, transactions, the users of client nodes and the boundary of ImagesName.
-// 3 add Attr.TxCtime, Take, FenceJob, KillSetgid and TxKeep.
+// 3 add Attr.TxCtime, Take, FenceJob, KillSetgid, TxKeep and the index.
 const Rules = 3
 
 // Reach says where the leases of one session can be, that of the leader's own
@@ -426,4 +432,6 @@ type Results struct {
 	Fingerprint []byte `cbor:"20,keyasint,omitempty"`
 	// Work is what a command with a User has cost beyond its size: see maxClientWork. It is not stored.
 	Work int `cbor:"-"`
+	// Due is what the leader has to do after the command. It is not stored.
+	Due Chores `cbor:"-"`
 }

@@ -51,7 +51,7 @@ func (a *Attrs) Get(ino ids.Inode) (at Attr, bare bool, err error) {
 func (a *Attrs) Close() error { return a.it.Close() }
 
 // PastBytes returns how many bytes snapshots alone keep: the content of what was changed or removed
-// since. It looks at that alone, until ctx ends; whole: that was all. A block counts once, without
+// since. It looks at that alone, until ctx ends; whole: that was all, and otherwise n is an estimate that is too low. A block counts once, without
 // the parts that the file still has. The view's reader has to give one moment.
 func (v View) PastBytes(ctx context.Context) (n uint64, whole bool, err error) {
 	defer kv.Catch(&err)
@@ -83,7 +83,13 @@ func (v View) PastBytes(ctx context.Context) (n uint64, whole bool, err error) {
 		})
 	}
 	_, bytes := blocks.Count()
-	return n + bytes, ctx.Err() == nil, nil
+	if n += bytes; ctx.Err() == nil {
+		return n, true, nil
+	}
+	if state := s.indexState(); state.complete() && state.Snapshots > 0 { // blocks beyond what the files could need
+		n = max(n, state.Live-min(state.Live, state.Freed+s.counters().Bytes))
+	}
+	return n, false, nil
 }
 
 // remains counts what removed files have left in its place until the log comes to it.

@@ -269,11 +269,11 @@ func (v View) WalkBlocks(fn func(name ids.BlockName, need uint32) bool) error {
 	if more, err := v.s.walkPins(fn); err != nil || !more {
 		return err
 	}
-	return v.WalkExtents(func(_ ids.Inode, e *Extent) bool { return fn(*e.Block, e.From+e.Len) })
+	return v.walkExtents(func(_ ids.Inode, e *Extent) bool { return fn(*e.Block, e.From+e.Len) })
 }
 
-// WalkExtents is WalkBlocks with the extents themselves and their files, and without transactions.
-func (v View) WalkExtents(fn func(ino ids.Inode, e *Extent) bool) (err error) {
+// walkExtents is WalkBlocks with the extents themselves and their files, and without transactions.
+func (v View) walkExtents(fn func(ino ids.Inode, e *Extent) bool) (err error) {
 	defer kv.Catch(&err)
 	v.s.Overlay = nil
 	more := true

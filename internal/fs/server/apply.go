@@ -120,7 +120,6 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 	removed()
 	all = all[:len(res.Ops)] // an earlier attempt may have done the last operation, or left it out
 	s.count.done(all)
-	l.written(all)
 	l.moved(q.Session, all, res.Ops)
 	r := ApplyReply{Results: res.Ops}
 	var given []Grant

@@ -66,7 +66,6 @@ func (s *Server) commit(ctx context.Context, l *leadership, q *ApplyRequest) (Ap
 	}
 	if res.Aborted == nil {
 		s.count.done(q.Ops)
-		l.written(q.Ops)
 		l.moved(0, q.Ops, res.Ops) // the committer's kernel has not seen the moves either
 	}
 	l.mu.Lock()

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -16,22 +15,17 @@ import (
 
 // A block occupies its full size while any extent names one byte of it. Compaction copies the live bytes of the
 // emptiest blocks to new ones and points the extents there (meta.Relocate); a collection then frees the old blocks.
+// The index queues the blocks whose use has changed, and orders the surveyed ones by their emptiness.
 
 const (
-	// compactPart sets when a pass is due: after 1/compactPart of the volume's bytes were freed, and compactLeast
-	// bytes at least. A pass reads all extents, so this keeps its cost proportional to the changes.
-	compactPart  = 32
-	compactLeast = 1 << 20
-	// compactLooks is how often per Config.FoldAfter the leader checks whether a pass is due. While files keep
-	// changing, a due pass waits for so many checks: more of the data dies in the meantime.
+	// compactLooks is how often per Config.FoldAfter a due pass checks whether files keep changing. It waits for
+	// so many checks at most: more of the data dies in the meantime.
 	compactLooks = 6
 	// compactStep is about how many live bytes are copied at a time.
 	compactStep = 8 << 20
 	// compactRoom is how many bytes compaction may write before the old blocks are collected, out of the storage
 	// nodes' reserve if the disks are full. It may use half of the free space if that is more.
 	compactRoom = 32 << 20
-	// FreedUnknown, as the number of freed bytes, makes a pass due.
-	FreedUnknown = 1 << 52
 )
 
 // Compactable is a Blocks that supports compaction.
@@ -61,124 +55,144 @@ func (b *budget) left(blocks Compactable) uint64 {
 	return most - min(most, b.spent)
 }
 
-// Freed notes that the replica has dropped so many bytes of files. Followers count too, so a new leader knows
-// whether a pass is due.
-func (s *Server) Freed(bytes uint64) {
-	if s.freed.Load() < FreedUnknown {
-		s.freed.Add(bytes)
-	}
-}
-
-// compact runs passes when they are due, until the leadership ends.
-func (l *leadership) compact() {
-	s := l.s
-	blocks, ok := s.cfg.Blocks.(Compactable)
+// compact runs a pass if one is due.
+func (l *leadership) compact() (again bool, err error) {
+	blocks, ok := l.s.cfg.Blocks.(Compactable)
 	if !ok {
-		return
+		return false, nil
 	}
-	every := s.cfg.FoldAfter / compactLooks
-	pause, waited := every, 0
-	retries := backoff.New(2*every, 2*s.cfg.FoldAfter)
-	var copies budget
-	for last := s.freed.Load(); clock.Sleep(l.ctx, pause); {
-		freed := s.freed.Load()
-		busy := freed != last
-		last = freed
-		if u, err := s.cfg.State.totals(); err != nil || freed < max(compactLeast, u.Bytes/compactPart) {
-			continue
+	var totals meta.BlockTotals
+	for looks := 0; ; looks++ {
+		last := totals
+		if totals, err = read(l.s.cfg.State, meta.View.BlockTotals); errs.Has(err, errs.Busy) { // the build wakes it
+			return false, nil
 		}
-		if waited++; busy && waited < compactLooks {
-			continue
+		if err != nil || !totals.CompactionDue() {
+			return false, err
 		}
-		room := copies.left(blocks)
-		if room < compactStep {
-			continue
+		if totals == last || looks == compactLooks {
+			break
 		}
-		freed, last, waited = s.freed.Swap(0), 0, 0
-		p := pass{l: l, blocks: blocks, budget: &copies, room: room, woke: time.Now()}
-		if err := p.run(); err == nil {
-			pause = every
-			retries.Reset()
-		} else {
-			s.Freed(freed)
-			last, pause = s.freed.Load(), retries.Next()
-			s.cfg.Log.Debug("compaction is incomplete and will be retried", "group", uint64(s.cfg.Group), "err", err)
+		if !clock.Sleep(l.ctx, l.s.cfg.FoldAfter/compactLooks) {
+			return false, context.Cause(l.ctx)
 		}
-		s.count.compactions.Add(1)
 	}
+	defer l.s.count.compactions.Add(1)
+	p := pass{l: l, blocks: blocks, budget: &l.upkeep.copies, woke: time.Now()}
+	if err := p.run(totals.Freed); err != nil {
+		return false, err
+	}
+	// What the pass could not deal with, such as a lost block, must not start another one by itself.
+	l.upkeep.take(meta.ChoreCompact, false)
+	totals, err = read(l.s.cfg.State, meta.View.BlockTotals)
+	totals.Dead, totals.Queued = 0, totals.Queued-min(totals.Queued, p.unsized)
+	return totals.CompactionDue(), err
 }
 
 // pass is one compaction of a volume.
 type pass struct {
-	l      *leadership
-	blocks Compactable
-	budget *budget
-	room   uint64 // bytes that it may still write
-	woke   time.Time
-	missed error // why a block was skipped that a later pass may get
+	l       *leadership
+	blocks  Compactable
+	budget  *budget
+	room    uint64 // bytes that it may still write
+	woke    time.Time
+	unsized uint64 // blocks whose size no node has told
+	missed  error  // why a block was skipped that a later pass may get
 }
 
-func (p *pass) run() error {
-	if _, err := p.l.s.cfg.Replica.ReadIndex(p.l.ctx); err != nil { // freed bytes are counted before they are visible
+// run surveys the queued blocks, and then rewrites the emptiest ones until the rest have few enough dead bytes.
+func (p *pass) run(freed uint64) error {
+	if err := p.pages(meta.View.QueuedBlocks, func(page []meta.Survey) (bool, error) { return true, p.survey(page) }); err != nil {
 		return err
 	}
-	for r, more := allNames, true; more; r, more = r.next() {
-		uses, err := p.survey(&r)
-		if err != nil {
-			return err
-		}
-		for victims := emptiest(uses); len(victims) > 0; {
-			n, refs := 0, 0
-			for ; n < len(victims) && refs < surveyRefs; n++ {
-				refs += int(victims[n].refs)
-			}
-			if err := p.rewrite(victims[:n]); err != nil {
-				return err
-			}
-			victims = victims[n:]
-		}
+	totals, err := read(p.l.s.cfg.State, meta.View.BlockTotals)
+	if err != nil {
+		return err
 	}
-	return p.missed
+	if excess := totals.Excess(); excess > 0 {
+		p.room = p.budget.left(p.blocks)
+		err = p.pages(meta.View.SparseBlocks, func(page []meta.Survey) (bool, error) {
+			n := 0
+			for ; n < len(page) && excess > 0; n++ {
+				excess -= min(excess, uint64(page[n].Dead))
+			}
+			return excess > 0, p.rewrite(page[:n])
+		})
+	}
+	if err = cmp.Or(err, p.missed); err == nil && freed > 0 {
+		_, err = p.l.propose(p.l.ctx, &meta.Command{Index: &meta.IndexCommand{Handled: freed}})
+	}
+	return err
 }
 
-// survey finds the use of the blocks in r, which it narrows if they are too many.
-func (p *pass) survey(r *nameRange) ([]*use, error) {
-	uses, err := read(p.l.s.cfg.State, func(v meta.View) ([]*use, error) { return survey(p.l.ctx, v, r, surveyBlocks) })
-	if err != nil {
-		return nil, err
+// pages calls f with the pages of a list of blocks while it wants more.
+func (p *pass) pages(list func(meta.View, []byte, int) ([]meta.Survey, []byte, error), f func([]meta.Survey) (bool, error)) error {
+	for from := []byte(nil); ; {
+		page, err := read(p.l.s.cfg.State, func(v meta.View) (page []meta.Survey, err error) {
+			page, from, err = list(v, from, surveyBlocks)
+			return page, err
+		})
+		if err != nil || len(page) == 0 {
+			return err
+		}
+		if more, err := f(page); err != nil || !more || from == nil {
+			return err
+		}
 	}
-	var ask []*use
+}
+
+// survey measures the use of blocks, and records it in the index.
+func (p *pass) survey(page []meta.Survey) error {
+	var ask []*meta.Survey
 	var names []ids.BlockName
-	for _, u := range uses {
-		if u.size < ids.MaxBlock {
-			ask, names = append(ask, u), append(names, u.name)
+	for i := range page {
+		if b := &page[i]; b.Live+b.Dead < ids.MaxBlock {
+			ask, names = append(ask, b), append(names, b.Name)
 		}
 	}
 	sizes, err := p.blocks.Sizes(p.l.ctx, names)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	for i, u := range ask {
-		u.size = max(u.size, sizes[i])
+	for i, b := range ask {
+		if b.Dead = max(b.Live+b.Dead, sizes[i]) - b.Live; sizes[i] == 0 { // unknown, so the block stays queued
+			b.Changes = 0
+			p.unsized++
+		}
 	}
-	return uses, p.l.rest(&p.woke)
-}
-
-// rewrite moves the live bytes out of blocks, in their order.
-func (p *pass) rewrite(victims []*use) error {
-	refs, err := read(p.l.s.cfg.State, func(v meta.View) (map[ids.BlockName][]meta.Move, error) {
-		return references(p.l.ctx, v, victims)
+	_, err = read(p.l.s.cfg.State, func(v meta.View) (Empty, error) {
+		for i := range page {
+			b := &page[i]
+			s, err := survey(v, b.Name, b.Live+b.Dead, 0)
+			if err != nil {
+				return Empty{}, err
+			}
+			b.Live, b.Dead = s.live(), s.size-s.live()
+		}
+		return Empty{}, nil
 	})
+	if err == nil {
+		_, err = p.l.propose(p.l.ctx, &meta.Command{Index: &meta.IndexCommand{Surveyed: page}})
+	}
 	if err != nil {
 		return err
 	}
+	return p.l.rest(&p.woke)
+}
+
+// rewrite moves the live bytes out of blocks, in their order.
+func (p *pass) rewrite(victims []meta.Survey) error {
 	var step []source
-	bytes := uint64(0)
-	for i, u := range victims {
-		if moves := refs[u.name]; len(moves) > 0 {
-			step, bytes = append(step, source{u, moves}), bytes+uint64(u.live())
+	bytes, refs := uint64(0), 0
+	for i, b := range victims {
+		s, err := read(p.l.s.cfg.State, func(v meta.View) (source, error) { return survey(v, b.Name, b.Live+b.Dead, surveyRefs) })
+		if err != nil {
+			return err
 		}
-		if bytes < compactStep && i < len(victims)-1 {
+		if len(s.moves) > 0 && s.live() < s.size {
+			step, bytes, refs = append(step, s), bytes+uint64(s.live()), refs+len(s.moves)
+		}
+		if bytes < compactStep && refs < surveyRefs && i < len(victims)-1 {
 			continue
 		}
 		if bytes > p.room {
@@ -188,7 +202,7 @@ func (p *pass) rewrite(victims []*use) error {
 		if err := p.step(step); err != nil {
 			return err
 		}
-		step, bytes = nil, 0
+		step, bytes, refs = nil, 0, 0
 	}
 	return nil
 }

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -25,15 +24,13 @@ const (
 	foldAfter = time.Minute
 	// foldStep is how many bytes are moved at once.
 	foldStep = 1 << 20
-	// foldPage is at how many extents, or files, there is looked at once.
+	// foldPage is how many files are examined at a time.
 	foldPage = 1024
 	// foldRest is for how many times as long as it was at work the mover rests afterwards: a quarter
 	// of the disks' time is enough for what programs make.
 	foldRest = 3
 	// foldNap is how long it rests at most: the machine may have stood still while it worked.
 	foldNap = 10 * time.Second
-	// foldNoted is of how many files a leader remembers that they were written.
-	foldNoted = 1 << 16
 	// unfoldFor bounds the reading of blocks for an answer about many files; of the others the blocks' names are sent.
 	unfoldFor = 200 * time.Millisecond
 	// foldAtOnce is how many blocks are on their way to the disks: they share a sync.
@@ -50,73 +47,35 @@ type Blocks interface {
 	Near(ctx context.Context, name ids.BlockName) (data []byte, done func(), ok bool)
 }
 
-// inside says which files may have content inside the metadata.
-type inside struct {
-	noted map[ids.Inode]bool
-	from  ids.Inode // and all from this one on; a new leader knows nothing: 0
-}
-
-func (i *inside) note(ino ids.Inode) {
-	switch {
-	case ino >= i.from || i.noted[ino]:
-	case len(i.noted) < foldNoted:
-		i.noted[ino] = true
-	default:
-		i.since(ino)
-	}
-}
-
-// since notes all files from one on.
-func (i *inside) since(ino ids.Inode) {
-	i.from = min(i.from, ino)
-	maps.DeleteFunc(i.noted, func(ino ids.Inode, _ bool) bool { return ino >= i.from })
-}
-
-// written notes the files to which operations have brought content inside the log. They are applied: else
-// a fold might look too early, and forget the file.
-func (l *leadership) written(ops []meta.Op) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for i := range ops {
-		if slices.ContainsFunc(ops[i].Extents, func(e meta.Extent) bool { return e.Data != nil }) {
-			l.inside.note(ops[i].Ino)
-		}
-	}
-}
-
-// fold moves what is due.
-func (l *leadership) fold() {
+// fold moves the inline data of the files that the index lists, and reports whether some have changed too recently.
+// Less than a block's worth stays until another write wakes it.
+func (l *leadership) fold() (again bool, err error) {
 	if l.s.cfg.Blocks == nil {
-		return
+		return false, nil
 	}
-	select {
-	case l.folding <- struct{}{}:
-		defer func() { <-l.folding }()
-	default:
-		return // the last one is not through
+	if bytes, err := read(l.s.cfg.State, meta.View.InlineBytes); err != nil || bytes < uint64(l.s.cfg.FoldBlock) {
+		return false, err
 	}
-	l.mu.Lock()
-	todo := l.inside
-	l.inside = inside{noted: map[ids.Inode]bool{}, from: meta.NoInode}
-	l.mu.Unlock()
+	if !clock.Sleep(l.ctx, l.s.cfg.FoldAfter) {
+		return false, context.Cause(l.ctx)
+	}
+	l.upkeep.take(meta.ChorePack, false)
 	defer l.s.count.folds.Add(1)
 	f := folder{l: l, woke: time.Now()}
-	if err := f.all(todo); err != nil {
-		l.mu.Lock()
-		l.inside.since(f.first)
-		l.mu.Unlock()
-		l.s.cfg.Log.Debug("cannot move inline data to blocks yet", "err", err)
-	}
+	err = f.all()
+	return f.again, err
 }
 
 // folder is the work of one fold. It takes files in ascending order.
 type folder struct {
-	l     *leadership
-	first ids.Inode // what lies inside of those before it is moved, or noted anew
-	full  []*bundle
-	open  bundle
-	bytes int // in full
-	woke  time.Time
+	l      *leadership
+	full   []*bundle
+	open   bundle
+	bytes  int                // in full
+	moving []meta.FileVersion // the files in the bundles
+	packed []meta.FileVersion // those that have nothing more to move
+	again  bool
+	woke   time.Time
 }
 
 // bundle is what goes into one block.
@@ -125,21 +84,23 @@ type bundle struct {
 	folds []meta.Fold
 }
 
-func (f *folder) all(todo inside) error {
-	for some := range slices.Chunk(slices.Sorted(maps.Keys(todo.noted)), foldPage) {
-		if err := f.files(some); err != nil {
-			return err
-		}
+func (f *folder) all() error {
+	listed, err := read(f.l.s.cfg.State, meta.View.InlineBytes)
+	if err != nil {
+		return err
 	}
-	for todo.from != meta.NoInode {
-		some, next, err := f.l.s.cfg.State.inside(todo.from, foldPage)
+	for from := ids.Inode(0); from != meta.NoInode; {
+		some, next, err := f.l.s.cfg.State.inside(from, foldPage)
 		if err == nil {
 			err = f.files(some)
+		}
+		if err == nil && len(f.packed) >= foldPage {
+			err = f.unlist()
 		}
 		if err != nil {
 			return err
 		}
-		todo.from = next
+		from = next
 	}
 	if len(f.open.data) >= f.l.s.cfg.FoldBlock {
 		f.shut()
@@ -147,16 +108,27 @@ func (f *folder) all(todo inside) error {
 	if err := f.move(); err != nil {
 		return err
 	}
-	f.again(f.open.folds) // until there is enough for a block
+	if err := f.unlist(); err != nil || f.again {
+		return err
+	}
+	_, err = f.l.propose(f.l.ctx, &meta.Command{Index: &meta.IndexCommand{Examined: listed - min(listed, uint64(len(f.open.data)))}})
+	return err
+}
+
+// unlist takes the packed files out of the index, unless they have changed.
+func (f *folder) unlist() error {
+	for some := range slices.Chunk(f.packed, meta.MaxIndexItems) {
+		if _, err := f.l.propose(f.l.ctx, &meta.Command{Index: &meta.IndexCommand{Packed: some}}); err != nil {
+			return err
+		}
+	}
+	f.packed = nil
 	return nil
 }
 
 // files gathers what is due of some files, and moves it when there is enough.
 func (f *folder) files(inos []ids.Inode) error {
 	for _, ino := range inos {
-		if len(f.full)+len(f.open.folds) == 0 {
-			f.first = ino
-		}
 		if err := f.file(ino); err != nil {
 			return err
 		}
@@ -173,12 +145,14 @@ func (f *folder) file(ino ids.Inode) error {
 	state := f.l.s.cfg.State
 	a, err := state.GetAttr(ino)
 	if errs.Has(err, errs.NotFound) {
+		f.packed = append(f.packed, meta.FileVersion{Ino: ino})
 		return nil
 	}
 	if err == nil && time.Duration(clock.Wall().UnixNano()-a.Ctime).Abs() < f.l.s.cfg.FoldAfter { // if its clock was ahead, sooner
-		f.again([]meta.Fold{{Ino: ino}})
+		f.again = true
 		return nil
 	}
+	file, list := meta.FileVersion{Ino: ino, Version: a.Version}, &f.packed
 	for off, more := uint64(0), true; more && err == nil; {
 		var r ExtentsReply
 		if a, r, err = state.lies(ino, off); errs.Has(err, errs.NotFound) {
@@ -191,11 +165,13 @@ func (f *folder) file(ino ids.Inode) error {
 			at := meta.Extent{Off: e.Off, Len: e.Len, From: uint32(len(f.open.data))}
 			f.open.data = append(f.open.data, e.Data...)
 			f.open.folds = append(f.open.folds, meta.Fold{Ino: ino, Version: a.Version, Extent: at})
+			list = &f.moving
 		}
 		if more = r.More && len(r.Extents) > 0; more {
 			off = r.Extents[len(r.Extents)-1].End()
 		}
 	}
+	*list = append(*list, file)
 	return err
 }
 
@@ -203,15 +179,6 @@ func (f *folder) file(ino ids.Inode) error {
 func (f *folder) shut() {
 	b := f.open
 	f.full, f.bytes, f.open = append(f.full, &b), f.bytes+len(b.data), bundle{}
-}
-
-// again notes files for the next time.
-func (f *folder) again(folds []meta.Fold) {
-	f.l.mu.Lock()
-	defer f.l.mu.Unlock()
-	for i := range folds {
-		f.l.inside.note(folds[i].Ino)
-	}
 }
 
 // move stores the full bundles as blocks, and has the log say so.
@@ -237,15 +204,13 @@ func (f *folder) move() error {
 		}
 	}
 	s.count.folded.Add(uint64(f.bytes))
-	for i := range folds { // what was changed meanwhile was left out
-		if a, err := s.cfg.State.GetAttr(folds[i].Ino); err == nil && a.Version != folds[i].Version {
-			f.again(folds[i : i+1])
+	for len(f.moving) > 0 && (len(f.open.folds) == 0 || f.moving[0].Ino < f.open.folds[0].Ino) {
+		if a, err := s.cfg.State.GetAttr(f.moving[0].Ino); err == nil && a.Version != f.moving[0].Version {
+			f.again = true // the fold has left it out
 		}
+		f.packed, f.moving = append(f.packed, f.moving[0]), f.moving[1:]
 	}
 	f.full, f.bytes = nil, 0
-	if len(f.open.folds) > 0 {
-		f.first = f.open.folds[0].Ino
-	}
 	return f.l.rest(&f.woke)
 }
 

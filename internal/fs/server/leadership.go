@@ -26,6 +26,8 @@ type leadership struct {
 	wg    sync.WaitGroup
 	tx    txState
 
+	upkeep upkeep
+
 	domains domainWatch
 
 	mu       sync.Mutex
@@ -51,10 +53,6 @@ type leadership struct {
 	names       map[ids.Inode]bool            // directories on which leases for writing were given: who has one changes names there by himself
 
 	collected clock.Instant // when a collection began last, or the role
-	clearing  chan struct{} // semaphore of one, to clear snapshots
-
-	folding chan struct{} // likewise, to move content to blocks
-	inside  inside
 
 	telling chan struct{} // semaphore of one, to change reach
 	apart   []*apart
@@ -95,8 +93,7 @@ func newLeadership(ctx context.Context, s *Server, term uint64) *leadership {
 		freed: map[ids.Inode]chan struct{}{}, removals: map[ids.Inode][]chan struct{}{},
 		creates: map[ids.Inode][]chan struct{}{}, born: map[ids.Inode]*birth{},
 		changes: lease.Changes{Quiet: sharedFor}, locked: lease.Changes{Quiet: sharedFor}, locking: map[ids.Inode]*locking{}, telling: make(chan struct{}, 1), names: map[ids.Inode]bool{},
-		began: clock.Awake(), collected: clock.Now(), clearing: make(chan struct{}, 1),
-		folding: make(chan struct{}, 1), inside: inside{noted: map[ids.Inode]bool{}},
+		began: clock.Awake(), collected: clock.Now(),
 	}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx)) // Run ends it, and says why
 	return l
@@ -122,14 +119,12 @@ func (l *leadership) run() {
 		return
 	}
 	close(l.ready)
-	l.wg.Go(l.clear)
-	l.wg.Go(l.compact)
+	l.wakeUpkeep(meta.AllChores)
 	l.wg.Go(l.watchDomains)
 	log.Info("serving", "after", clock.Now().Sub(elected).Round(time.Millisecond))
-	tick, minute, fold := time.NewTicker(expireTick), time.NewTicker(time.Minute), time.NewTicker(l.s.cfg.FoldAfter)
+	tick, minute := time.NewTicker(expireTick), time.NewTicker(time.Minute)
 	defer tick.Stop()
 	defer minute.Stop()
-	defer fold.Stop()
 	for {
 		select {
 		case <-l.ctx.Done():
@@ -142,10 +137,7 @@ func (l *leadership) run() {
 			}
 		case <-minute.C:
 			l.wg.Go(l.narrow)
-			l.wg.Go(l.clear)
 			l.bury()
-		case <-fold.C:
-			l.wg.Go(l.fold)
 		}
 	}
 }
@@ -177,9 +169,15 @@ func (l *leadership) replicate(ctx context.Context, c *meta.Command) (*meta.Resu
 			err = context.Cause(l.ctx)
 		}
 		if err != nil {
+			if ctx.Err() != nil {
+				l.wakeUpkeepLater()
+			}
 			return nil, err
 		}
 		r, ok := res.(*meta.Results)
+		if ok {
+			l.wakeUpkeep(r.Due)
+		}
 		switch {
 		case !ok:
 			return nil, errs.E(errs.Unknown, "propose", "", "unexpected result %T", res)

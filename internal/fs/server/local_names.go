@@ -33,7 +33,6 @@ func (s *Server) applyOwn(ctx context.Context, l *leadership, q *ApplyRequest) (
 		return ApplyReply{}, err
 	}
 	s.count.done(q.Ops)
-	l.written(q.Ops)
 	l.moved(q.Session, q.Ops, res.Ops)
 	r := ApplyReply{Results: res.Ops}
 	for _, g := range born {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -100,7 +99,6 @@ type Server struct {
 	cfg   Config
 	nudge chan struct{}
 	count *counts
-	freed atomic.Uint64 // bytes of files dropped since this server's last compaction
 
 	hints       hints
 	clientNodes sync.Map // ids.Node to *clientNode
@@ -123,9 +121,7 @@ func New(cfg Config) *Server {
 	if cfg.Patience == nil {
 		cfg.Patience = func() time.Duration { return 0 }
 	}
-	s := &Server{cfg: cfg, nudge: make(chan struct{}, 1), count: newCounts()}
-	s.Freed(FreedUnknown)
-	return s
+	return &Server{cfg: cfg, nudge: make(chan struct{}, 1), count: newCounts()}
 }
 
 // Serve registers the methods of the leaders of all groups; of returns the server of
@@ -151,6 +147,7 @@ func Serve(p Peers, of func(ids.Group) *Server) {
 	handle(p, of, MethodStat, (*Server).stat)
 	handle(p, of, MethodWhere, (*Server).where)
 	handle(p, of, MethodFence, (*Server).fence)
+	handle(p, of, MethodReindex, (*Server).reindex)
 	handle(p, of, MethodCollect, (*Server).collect)
 	handle(p, of, MethodSnapshot, (*Server).snapshot)
 	handle(p, of, MethodDropSnapshot, (*Server).dropSnapshot)

@@ -93,13 +93,6 @@ func (s *Servers) Nudge(g ids.Group) {
 	}
 }
 
-// Freed is Server.Freed for a group.
-func (s *Servers) Freed(g ids.Group, bytes uint64) {
-	if x := s.of(g); x != nil {
-		x.Freed(bytes)
-	}
-}
-
 // Run serves all groups until ctx ends.
 func (s *Servers) Run(ctx context.Context) error {
 	s.mu.Lock()

@@ -146,31 +146,18 @@ func (s *Server) dropSnapshot(ctx context.Context, _ ids.Node, q *DropSnapshotRe
 	if _, err := l.propose(ctx, &meta.Command{DropSnapshot: q.Name}); err != nil {
 		return Empty{}, err
 	}
-	l.mu.Lock()
-	l.begin(l.clear)
-	l.mu.Unlock()
+	l.wakeUpkeep(meta.ChoreSnapshots)
 	return Empty{}, nil
 }
 
-// clear goes on with the snapshots that are being dropped, until there are none.
-func (l *leadership) clear() {
-	select {
-	case l.clearing <- struct{}{}:
-		defer func() { <-l.clearing }()
-	default:
-		return // somebody does so
+// dropSnapshots does a step for the snapshots that are being dropped.
+func (l *leadership) dropSnapshots() (again bool, err error) {
+	ss, err := l.s.cfg.State.dropping()
+	if err != nil || len(ss) == 0 {
+		return false, err
 	}
-	for l.ctx.Err() == nil {
-		ss, err := l.s.cfg.State.dropping()
-		if err == nil && len(ss) == 0 {
-			return
-		}
-		if err == nil {
-			_, err = l.propose(l.ctx, &meta.Command{DropSnapshot: ss[0].Name})
-		}
-		if err != nil && !errs.Has(err, errs.NotFound) {
-			l.s.cfg.Log.Debug("cannot finish deleting a snapshot yet", "err", err)
-			return // until the next minute
-		}
+	if _, err = l.propose(l.ctx, &meta.Command{DropSnapshot: ss[0].Name}); errs.Has(err, errs.NotFound) {
+		err = nil
 	}
+	return true, err
 }

@@ -87,9 +87,9 @@ func (s State) extents(ino ids.Inode, from uint64, limit int) (ExtentsReply, err
 }
 
 // inside returns files of which content lies inside the metadata: see meta.View.Inside.
-func (s State) inside(from ids.Inode, extents int) (inos []ids.Inode, next ids.Inode, err error) {
+func (s State) inside(from ids.Inode, limit int) (inos []ids.Inode, next ids.Inode, err error) {
 	_, err = read(s, func(v meta.View) (_ struct{}, err error) {
-		inos, next, err = v.Inside(from, extents)
+		inos, next, err = v.Inside(from, limit)
 		return struct{}{}, err
 	})
 	return inos, next, err

@@ -217,7 +217,6 @@ func (l *leadership) applyChunk(id meta.TxID) ([]meta.Op, []meta.Result, error) 
 		return nil, nil, err
 	}
 	l.s.count.done(q.Ops)
-	l.written(q.Ops)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.changed(0, q.Ops, res.Ops)

@@ -67,17 +67,12 @@ func New(cfg Config) *Tree {
 // find returns a snapshot of a volume, and calls f with the volume as it was then, if that is
 // not nil. What is not there may be missing at this replica only, and is looked for again
 // behind a barrier.
-func (t *Tree) find(ctx context.Context, v ids.Volume, is func(meta.Snapshot) bool, f func(meta.View) error) (s meta.Snapshot, err error) {
+func (t *Tree) find(ctx context.Context, v ids.Volume, get func(meta.View) (meta.Snapshot, bool, error), f func(meta.View) error) (s meta.Snapshot, err error) {
 	for fresh := false; ; fresh = true {
 		there := false
-		err := t.look(ctx, v, func(now meta.View) error {
-			ss, err := now.Snapshots()
-			i := slices.IndexFunc(ss, is)
-			if there = i >= 0; !there || err != nil {
+		err := t.look(ctx, v, func(now meta.View) (err error) {
+			if s, there, err = get(now); !there || err != nil || f == nil {
 				return err
-			}
-			if s = ss[i]; f == nil {
-				return nil
 			}
 			return f(now.At(s))
 		})
@@ -115,7 +110,7 @@ func (t *Tree) see(ctx context.Context, ino ids.Inode, f func(v meta.View, own i
 		return err
 	}
 	found := false
-	_, err = t.find(ctx, p.volume, func(s meta.Snapshot) bool { return s.ID == p.id }, func(v meta.View) error {
+	_, err = t.find(ctx, p.volume, func(now meta.View) (meta.Snapshot, bool, error) { return now.SnapshotByID(p.id) }, func(v meta.View) error {
 		found = true
 		return f(v, in(p.volume, ino))
 	})
@@ -155,11 +150,8 @@ func (t *Tree) top(ctx context.Context, v ids.Volume) (vfs.Entry, error) {
 	}
 	a := meta.Attr{Ino: at.Root(), Mode: syscall.S_IFDIR | 0o555, Nlink: 2, Parent: v.Root()}
 	err = t.look(ctx, v, func(now meta.View) error {
-		ss, err := now.Snapshots()
-		for _, s := range ss {
-			a.Nlink++
-			a.Mtime = max(a.Mtime, s.Time)
-		}
+		newest, count, err := now.NewestSnapshot()
+		a.Nlink, a.Mtime = 2+uint32(count), newest.Time
 		return err
 	})
 	a.Atime, a.Ctime, a.Btime = a.Mtime, a.Mtime, a.Mtime
@@ -202,7 +194,7 @@ func (t *Tree) lookupTop(ctx context.Context, v ids.Volume, name string) (vfs.En
 		return vfs.Entry{}, errs.Stale.Err() // the volume's root is counted elsewhere
 	}
 	var a meta.Attr
-	s, err := t.find(ctx, v, func(s meta.Snapshot) bool { return s.Name == name }, func(then meta.View) (err error) {
+	s, err := t.find(ctx, v, func(now meta.View) (meta.Snapshot, bool, error) { return now.SnapshotNamed(name) }, func(then meta.View) (err error) {
 		a, err = then.GetAttr(v.Root())
 		return err
 	})

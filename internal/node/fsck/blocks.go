@@ -3,7 +3,6 @@ package fsck
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -54,8 +53,8 @@ type damagedFile struct {
 
 // fileID names a file of the present, or of what a snapshot keeps.
 type fileID struct {
-	snapshot uint64
-	ino      ids.Inode
+	Snapshot uint64    `cbor:"1,keyasint,omitempty"`
+	Ino      ids.Inode `cbor:"2,keyasint"`
 }
 
 // blocks looks for the copies of all blocks of a volume, some thousand at a time. In between the volume
@@ -172,7 +171,7 @@ func (c *check) recheck(ctx context.Context, v state.Volume, open []*suspect, fi
 			return context.Cause(ctx)
 		}
 		// After the answers: what was removed before them may be gone for that.
-		err := c.cfg.Replicas.View(v.ID, func(now meta.View) error {
+		err := c.freshView(ctx, v.ID, func(now meta.View) error {
 			for _, d := range open {
 				var err error
 				d.uses = slices.DeleteFunc(d.uses, func(u meta.Use) bool {
@@ -206,6 +205,16 @@ func (c *check) recheck(ctx context.Context, v state.Volume, open []*suspect, fi
 		open = still
 	}
 	return nil
+}
+
+// freshView calls f with a view that has everything that was committed before the call.
+func (c *check) freshView(ctx context.Context, v ids.Volume, f func(meta.View) error) error {
+	ctx, cancel := context.WithTimeout(ctx, syncLimit)
+	defer cancel()
+	if err := c.cfg.Replicas.Sync(ctx, v); err != nil {
+		return err
+	}
+	return c.cfg.Replicas.View(v, f)
 }
 
 // judge takes the nodes' latest answers, and reports whether to ask again. late means that no copy has arrived for long.
@@ -321,63 +330,26 @@ func (c *check) report(ctx context.Context, v state.Volume, files map[fileID]*da
 	if len(files) == 0 {
 		return nil
 	}
-	type named struct{ snapshot, path string }
-	at := map[fileID]named{}
-	removed := map[fileID]bool{} // but possibly still open; a file below a damaged directory has no path either
-	err := c.cfg.Replicas.View(v.ID, func(now meta.View) error {
-		left := slices.Collect(maps.Keys(files))
-		find := func(view meta.View, snapshot string, which func(fileID) bool) error {
-			var inos []ids.Inode
-			for _, f := range left {
-				if which(f) {
-					inos = append(inos, f.ino)
-				}
-			}
-			if len(inos) == 0 {
-				return nil
-			}
-			paths, err := view.Paths(inos)
-			left = slices.DeleteFunc(left, func(f fileID) bool {
-				p, ok := paths[f.ino]
-				if ok = ok && which(f); ok {
-					at[f] = named{snapshot, p}
-				}
-				return ok
-			})
-			return err
-		}
-		err := find(now, "", func(f fileID) bool { return f.snapshot == 0 })
-		ss, serr := now.Snapshots()
-		for _, s := range slices.Backward(ss) { // what one keeps the older ones may have too
-			if err == nil && serr == nil {
-				err = find(now.At(s), s.Name, func(f fileID) bool { return f.snapshot >= s.ID })
-			}
-		}
-		for _, f := range left {
-			a, aerr := now.GetAttr(f.ino)
-			removed[f] = aerr == nil && a.Nlink == 0 || errs.Has(aerr, errs.NotFound)
-		}
-		return errors.Join(err, serr)
-	})
+	at, err := c.locate(ctx, v.ID, slices.Collect(maps.Keys(files)))
 	if err != nil {
 		return err
 	}
 	order := slices.SortedFunc(maps.Keys(files), func(a, b fileID) int {
-		return cmp.Or(cmp.Compare(a.snapshot, b.snapshot), cmp.Compare(at[a].path, at[b].path), cmp.Compare(a.ino, b.ino))
+		return cmp.Or(cmp.Compare(a.Snapshot, b.Snapshot), cmp.Compare(at[a].Path, at[b].Path), cmp.Compare(a.Ino, b.Ino))
 	})
 	for _, id := range order {
 		f, n := files[id], at[id]
-		if id.snapshot != 0 && n.snapshot == "" { // it is being deleted
+		if id.Snapshot != 0 && n.Snapshot == "" { // it is being deleted
 			continue
 		}
-		who := c.subject(ctx, v, n.snapshot, n.path, id.ino)
+		who := c.subject(ctx, v, n.Snapshot, n.Path, id.Ino)
 		lost := f.bytes
-		if removed[id] {
+		if n.Removed {
 			lost = 0
 		}
 		say := func(st, remedy, format string, args ...any) {
 			if err == nil {
-				err = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), Snapshot: api.Text(n.snapshot), Path: []byte(c.path(ctx, v, n.snapshot, n.path)), Inode: uint64(id.ino), Lost: lost,
+				err = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), Snapshot: api.Text(n.Snapshot), Path: []byte(c.path(ctx, v, n.Snapshot, n.Path)), Inode: uint64(id.Ino), Lost: lost,
 					Text: api.Text(who + ": " + fmt.Sprintf(format, args...)), Remedy: remedy, State: st, Harmless: lost == 0 && st != stateUnknown}})
 			}
 		}

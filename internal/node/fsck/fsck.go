@@ -1,8 +1,10 @@
 package fsck
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -11,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -18,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/snapshot"
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/catalog"
@@ -42,28 +46,34 @@ type Config struct {
 
 // Checker coordinates checks, and checks the local replicas for other nodes.
 type Checker struct {
-	cfg Config
+	cfg   Config
+	scans *scans
 }
 
 // New creates the Checker and registers its handlers.
 func New(cfg Config) *Checker {
 	ck := &Checker{cfg: cfg}
-	cfg.RPC.Handle(methodNames, ck.serveNames)
+	ck.scans = newScans(ck.scanReplica)
+	cfg.RPC.Handle(methodScan, ck.scans.serve)
 	cfg.RPC.Handle(methodCurrent, ck.serveCurrent)
 	return ck
+}
+
+// Run waits until ctx ends, and then ends the scans of the local replicas.
+func (ck *Checker) Run(ctx context.Context) error {
+	<-ctx.Done()
+	ck.scans.close()
+	return nil
 }
 
 // syncLimit bounds the wait for a replica to catch up before it is checked.
 const syncLimit = 30 * time.Second
 
-const (
-	methodNames   = "node.names"   // volumeMsg -> checkedNames
-	methodCurrent = "node.current" // volumeMsg -> nothing, when the replica has all that was acknowledged
-)
+// methodCurrent takes a volumeMsg, and returns when the node has all that was acknowledged.
+const methodCurrent = "node.current"
 
 type volumeMsg struct {
-	Volume    ids.Volume `cbor:"1,keyasint"`
-	Snapshots bool       `cbor:"2,keyasint,omitempty"` // check these too, which takes as long for each
+	Volume ids.Volume `cbor:"1,keyasint"`
 }
 
 // checkedNames is what a node finds in its replica.
@@ -79,21 +89,8 @@ type nameFault struct {
 	Flaw     meta.Flaw `cbor:"3,keyasint"`
 }
 
-const (
-	// maxFaults is how many faults of a volume are listed; others are counted.
-	maxFaults = 1000
-	// namesLimit bounds the reading of a replica: some minutes for a hundred million files.
-	namesLimit = time.Hour
-)
-
-func (ck *Checker) serveNames(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
-	var q volumeMsg
-	if err := wire.Unmarshal(req, &q); err != nil {
-		return nil, nil, err
-	}
-	r, err := ck.checkNames(ctx, q, func(int) {})
-	return r, nil, err
-}
+// maxFaults is how many faults of a volume are listed; others are counted.
+const maxFaults = 1000
 
 func (ck *Checker) serveCurrent(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
 	var q volumeMsg
@@ -103,14 +100,26 @@ func (ck *Checker) serveCurrent(ctx context.Context, _ ids.Node, req, _ []byte) 
 	return nil, nil, ck.cfg.Replicas.Sync(ctx, q.Volume)
 }
 
-// checkNames holds this node's replica of a volume against the invariants. tell is called with how many
-// keys were read since.
-func (ck *Checker) checkNames(ctx context.Context, q volumeMsg, tell func(keys int)) (r checkedNames, err error) {
+// scanReplica runs a scan of this node's replica. tell is called with how many keys were read since.
+func (ck *Checker) scanReplica(ctx context.Context, q scanRequest, tell func(keys int)) (r scanReply, err error) {
 	uctx, cancel := context.WithTimeout(ctx, syncLimit)
 	defer cancel()
 	if err := ck.cfg.Replicas.Sync(uctx, q.Volume); err != nil {
 		return r, err
 	}
+	if q.Locate == nil {
+		r.Checked, err = ck.checkNames(ctx, q, tell)
+		return r, err
+	}
+	err = ck.cfg.Replicas.View(q.Volume, func(now meta.View) (err error) {
+		r.Located, err = locate(now, q.Locate, func() bool { tell(1); return ctx.Err() == nil })
+		return err
+	})
+	return r, cmp.Or(context.Cause(ctx), err)
+}
+
+// checkNames holds this node's replica of a volume against the invariants.
+func (ck *Checker) checkNames(ctx context.Context, q scanRequest, tell func(keys int)) (r checkedNames, err error) {
 	err = ck.cfg.Replicas.View(q.Volume, func(now meta.View) error {
 		look := func(snapshot string, view meta.View) error {
 			var flaws []meta.Flaw
@@ -125,7 +134,10 @@ func (ck *Checker) checkNames(ctx context.Context, q volumeMsg, tell func(keys i
 			if err != nil || len(flaws) == 0 {
 				return err
 			}
-			at, err := view.Paths(inos)
+			var at map[ids.Inode]string
+			if slices.Max(inos) != 0 {
+				at, err = view.Paths(inos)
+			}
 			for _, f := range flaws {
 				r.Faults = append(r.Faults, nameFault{snapshot, at[f.Ino], f})
 			}
@@ -136,7 +148,7 @@ func (ck *Checker) checkNames(ctx context.Context, q volumeMsg, tell func(keys i
 		}
 		ss, err := now.Snapshots()
 		for _, s := range ss {
-			if err == nil {
+			if tell(1); err == nil && ctx.Err() == nil {
 				err = look(s.Name, now.At(s))
 			}
 		}
@@ -262,7 +274,7 @@ func (c *check) volume(ctx context.Context, v state.Volume) error {
 	return c.send(&api.CheckResponse{Volume: done})
 }
 
-// metadata makes all storage nodes check their replicas of a volume.
+// metadata makes the nodes that have a replica of a volume check it.
 func (c *check) metadata(ctx context.Context, v state.Volume, done *api.CheckedVolume) error {
 	var mu sync.Mutex // over the following
 	found := map[nameFault][]ids.Node{}
@@ -285,36 +297,34 @@ func (c *check) metadata(ctx context.Context, v state.Volume, done *api.CheckedV
 			found[f] = append(found[f], p)
 		}
 	}
-	var wg sync.WaitGroup
-	nctx, cancel := context.WithTimeout(ctx, namesLimit)
-	defer cancel()
-	q := volumeMsg{v.ID, c.read}
-	others := slices.DeleteFunc(c.cfg.Catalog.Holders(), func(p ids.Node) bool { return p == c.cfg.Self })
-	wg.Go(func() {
-		c.each(nctx, others, func(p ids.Node) error {
-			var r checkedNames
-			_, err := c.cfg.RPC.Call(nctx, p, methodNames, q, nil, &r)
-			if err == nil || errs.Has(err, errs.Corrupt) {
-				take(p, r, err)
-				return nil
+	holders := c.cfg.Replicas.Holders(v.ID)
+	q, read := newScanRequest(v.ID), map[ids.Node]uint64{}
+	q.Snapshots = c.read
+	sent := c.doing("volume %s: reading its replicas", v.Name)
+	c.each(ctx, holders, func(p ids.Node) error {
+		r, err := c.scan(ctx, p, q, func(keys uint64) {
+			mu.Lock()
+			defer mu.Unlock()
+			if read[p] = keys; sent == nil {
+				sent = c.doing("volume %s: %d names and files read", v.Name, slices.Min(slices.Collect(maps.Values(read))))
 			}
-			return unlessGone(err)
 		})
-	})
-	keys := 0
-	var sent error
-	r, err := c.checkNames(nctx, q, func(n int) {
-		if keys += n; sent == nil {
-			sent = c.doing("volume %s: %d names and files read", v.Name, keys)
+		if err == nil || errs.Has(err, errs.Corrupt) {
+			take(p, r.Checked, err)
+			return nil
 		}
+		return unlessGone(err)
 	})
-	take(c.cfg.Self, r, err)
-	if sent == nil {
-		sent = c.doing("volume %s: waiting for the other nodes to read their replicas", v.Name)
+	if len(asked)+len(failed) == 0 {
+		if i := slices.IndexFunc(holders, func(p ids.Node) bool { return c.silent[p] != nil }); i >= 0 {
+			return errs.Wrap(c.silent[holders[i]], "", c.name(holders[i]))
+		}
+		return errs.E(errs.Unavailable, "", "", "no node has checked a replica")
 	}
-	wg.Wait()
-	if err != nil && !errs.Has(err, errs.Corrupt) {
-		return err
+	rebuilt := false
+	if c.repair && sent == nil && slices.ContainsFunc(order, func(f nameFault) bool { return f.Flaw.Index }) {
+		sent = c.rebuildIndex(ctx, v)
+		rebuilt = sent == nil
 	}
 	for p, err := range failed {
 		if sent == nil {
@@ -332,13 +342,46 @@ func (c *check) metadata(ctx context.Context, v state.Volume, done *api.CheckedV
 			text += fmt.Sprintf(", according to %s; the replicas on other nodes are correct", c.names(nodes))
 			remedy = fmt.Sprintf("sudo unum leave on %s, then join again: the node receives a copy of the other nodes' data", c.names(nodes))
 		}
+		st := stateLeft
+		if f.Flaw.Index && rebuilt {
+			text, remedy, st = text+"; it has been rebuilt", "", stateMended
+		} else if f.Flaw.Index {
+			remedy = "sudo unum fsck --repair rebuilds the index; until then it can make blocks look unused"
+		}
 		if sent == nil {
 			sent = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), Snapshot: api.Text(f.Snapshot), Inode: uint64(f.Flaw.Ino), Path: []byte(c.path(ctx, v, f.Snapshot, f.Path)),
-				Text: api.Text(text), Remedy: api.Text(remedy), State: stateLeft}})
+				Text: api.Text(text), Remedy: api.Text(remedy), State: st}})
 		}
 	}
 	return sent
 }
+
+// rebuildIndex makes all replicas of a volume build their index again, and waits while that makes progress.
+func (c *check) rebuildIndex(ctx context.Context, v state.Volume) error {
+	start, cancel := context.WithTimeout(ctx, syncLimit)
+	defer cancel()
+	_, err := c.cfg.Replicas.CallLeader(start, v, server.MethodReindex, server.Caller{Group: v.ID.Group()}, nil)
+	if err == nil {
+		err = c.cfg.Replicas.Sync(start, v.ID)
+	}
+	for last, moved := -1, time.Now(); err == nil; clock.Sleep(ctx, checkPause) {
+		percent := 0
+		err = c.cfg.Replicas.View(v.ID, func(now meta.View) (err error) { percent, err = now.IndexProgress(); return err })
+		switch {
+		case err != nil || percent == 100:
+			return err
+		case percent != last:
+			last, moved = percent, time.Now()
+		case time.Since(moved) > rebuildStall:
+			return errs.E(errs.Timeout, "", "", "the new index has stayed at %d%% for %v", percent, rebuildStall)
+		}
+		err = cmp.Or(context.Cause(ctx), c.doing("volume %s: rebuilding the index, %d%%", v.Name, percent))
+	}
+	return err
+}
+
+// rebuildStall is how long the percentage of a rebuild may stay the same. It does so for all that snapshots keep.
+const rebuildStall = time.Hour
 
 // unlessGone is err, but for that of a volume that was deleted meanwhile.
 func unlessGone(err error) error {

@@ -253,6 +253,9 @@ func (d *decision) log(g Group) {
 	if g.Contradicts != 0 {
 		d.say(ReplicasDiffer, g.subject(), "", "%s and %v have committed different entries in %s (%s): one of them lacks acknowledged changes", d.member(g.Contradicts).name(), d.here(), g.subject(), g.Name)
 	}
+	if g.Unindexed > 0 {
+		d.say(Indexing, g.subject(), "", "the index of %s is %d%% built", g.Name, 100-g.Unindexed)
+	}
 	if g.LogAim > 0 && g.LogBytes > LogTimes*g.LogAim {
 		d.say(LogLong, g.subject(), "", "the log of %s (%s) is %d MiB on this node; the target is %d MiB", g.subject(), g.Name, g.LogBytes>>20, g.LogAim>>20)
 	}

@@ -243,6 +243,7 @@ func TestDecide(t *testing.T) {
 			[]string{"clock-differs n1, n2;too few other nodes;", "clock-differs n1, n3;"}},
 		{"a long log", func(in *Input) { in.Groups[0].LogBytes = 81 << 20 }, []string{"log-long group 1;is 81 MiB on this node; the target is 16 MiB;"}},
 		{"this replica is behind", func(in *Input) { in.Groups[1].Applied -= Behind + 1 }, []string{"replica-behind group 2 on n1;n1 (a) has yet to apply 50001 entries;"}},
+		{"an index is being built", func(in *Input) { in.Groups[1].Unindexed = 60 }, []string{"indexing group 2;the index of the tree is 40% built;"}},
 		{"another is behind", func(in *Input) { in.Groups[1].Replicas[3] = Replica{} }, []string{"replica-behind group 2 on n3;n3 (c) lacks 1000000 entries;"}},
 		{"another lags briefly", func(in *Input) { in.Groups[1].Replicas[3] = Replica{Match: 1e6 - 9, Lag: BehindFor} }, nil},
 		{"another lags for long", func(in *Input) { in.Groups[1].Replicas[3] = Replica{1e6 - 9, 45 * time.Second, true} }, []string{"replica-behind group 2 on n3;is 45 s behind;"}},

@@ -25,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/catalog"
@@ -235,6 +236,11 @@ func (mo *Monitor) groupHealth(g *multiraft.Group) health.Group {
 	}
 	h := health.Group{ID: g.ID(), Name: name, Leader: st.Leader, Voters: st.Voters, Commit: st.Commit, Applied: st.Applied, LogAim: mo.cfg.Replicas.Host().LogAim(), Contradicts: st.Contradicts, Leaderless: mo.cfg.Replicas.LeaderlessFor(g.ID())}
 	h.LogBytes, _ = g.LogSize()
+	if _, is := g.ID().Volume(); is {
+		if percent, err := meta.NewView(mo.cfg.Replicas.Host().State(), g.Space()).IndexProgress(); err == nil {
+			h.Unindexed = 100 - percent
+		}
+	}
 	if len(st.Progress) > 0 {
 		h.Replicas = make(map[ids.Node]health.Replica, len(st.Progress))
 		for p, x := range st.Progress {

@@ -3,7 +3,6 @@ package volumes
 import (
 	"context"
 	"log/slog"
-	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -24,63 +23,13 @@ type CollectorConfig struct {
 	Blocks   *block.Client
 }
 
-// Collector drives the volumes' part of garbage collection, and compacts their metadata.
+// Collector drives the volumes' part of garbage collection.
 type Collector struct {
 	cfg CollectorConfig
-
-	moved atomic.Uint64 // bytes moved to blocks since the last compaction
 }
 
 // NewCollector creates the Collector.
 func NewCollector(cfg CollectorConfig) *Collector { return &Collector{cfg: cfg} }
-
-// Moved notes that inline data has moved from the metadata to blocks.
-func (gc *Collector) Moved(bytes uint64) { gc.moved.Add(bytes) }
-
-const (
-	// compactBytes is how much content must have gone from the metadata to blocks before its room there
-	// is looked for.
-	compactBytes = 64 << 20
-	// compactEvery is how often there is looked whether it has.
-	compactEvery = time.Minute
-	// compactRest is how many times longer compaction rests than it works.
-	compactRest = 3
-	// compactNap is how long it rests at most: the machine may have stood still while it worked.
-	compactNap = time.Minute
-)
-
-// Compact frees the space that inline data took in the metadata, until ctx ends.
-func (gc *Collector) Compact(ctx context.Context) error {
-	gc.moved.Store(compactBytes) // an earlier process may have left some
-	for {
-		clock.Sleep(ctx, compactEvery)
-		if ctx.Err() != nil {
-			return nil
-		}
-		folded := gc.moved.Load()
-		if folded < compactBytes {
-			continue
-		}
-		gc.moved.Add(-folded)
-		for _, g := range gc.cfg.Replicas.All() {
-			if _, is := g.ID().Volume(); !is {
-				continue
-			}
-			for from := ids.Inode(0); from != meta.NoInode && ctx.Err() == nil; {
-				began := time.Now()
-				next, err := meta.Tidy(ctx, gc.cfg.Replicas.Host().State(), g.Space(), from)
-				if err != nil {
-					if ctx.Err() == nil {
-						gc.cfg.Log.Warn("cannot compact the metadata", "group", uint64(g.ID()), "err", err)
-					}
-					break
-				}
-				from = next
-				clock.Sleep(ctx, min(compactRest*time.Since(began), compactNap))
-			}
-		}
-	}
-}
 
 const (
 	// CollectRetry is the pause before a volume's leader is asked again for another collection.

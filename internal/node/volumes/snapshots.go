@@ -52,7 +52,7 @@ func showSnapshot(v state.Volume, at string, s meta.Snapshot) *api.Snapshot {
 }
 
 // maxUnique is how many names are tried for a snapshot that may have another one.
-const maxUnique = meta.MaxSnapshots
+const maxUnique = 64
 
 // Snapshot creates a snapshot of a volume.
 func (sv *Service) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*api.SnapshotResponse, error) {

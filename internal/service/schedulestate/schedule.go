@@ -4,6 +4,7 @@ package schedulestate
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 )
@@ -54,12 +55,18 @@ type Snapshot struct {
 }
 
 // maxMade bounds Schedule.Made. It exceeds the snapshots of a volume, so only a series of failures reaches it.
-const maxMade = 128
+const maxMade = 10_100
+
+// namedMade is how many of the newest entries of Schedule.Made keep their names. Without them, the others fit the record.
+const namedMade = 128
 
 // BeginSnapshot notes that the current run is about to take a snapshot.
 func (s *Schedule) BeginSnapshot(snap Snapshot) {
 	s.Last.Snapshot = snap
 	s.Made = slices.Concat(s.Made[:min(len(s.Made), maxMade-1)], []Snapshot{snap})
+	for i := range max(len(s.Made)-namedMade, 0) {
+		s.Made[i].Name = ""
+	}
 }
 
 // Expire takes the snapshots that the volume has, and returns those to delete: the schedule's own, except for the
@@ -68,6 +75,18 @@ func (s *Schedule) Expire(existing []Snapshot) []Snapshot {
 	if !slices.Contains(existing, s.Last.Snapshot) {
 		return nil
 	}
-	s.Made = slices.DeleteFunc(slices.Clone(s.Made), func(m Snapshot) bool { return !slices.Contains(existing, m) })
-	return s.Made[:max(len(s.Made)-int(max(s.Keep, 1)), 0)]
+	// An entry without a name matches by its time, and by the schedule's name with which all its snapshots begin.
+	prefix := s.Last.Snapshot.Name[:strings.LastIndex(s.Last.Snapshot.Name, "-")+1]
+	found := map[Snapshot]Snapshot{}
+	for _, x := range existing {
+		if found[x] = x; strings.HasPrefix(x.Name, prefix) {
+			found[Snapshot{Taken: x.Taken}] = x
+		}
+	}
+	s.Made = slices.DeleteFunc(slices.Clone(s.Made), func(m Snapshot) bool { _, ok := found[m]; return !ok })
+	var expired []Snapshot
+	for _, m := range s.Made[:max(len(s.Made)-int(max(s.Keep, 1)), 0)] {
+		expired = append(expired, found[m])
+	}
+	return expired
 }

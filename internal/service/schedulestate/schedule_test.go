@@ -2,9 +2,11 @@ package schedulestate
 
 import (
 	"bytes"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -72,6 +74,22 @@ func TestExpire(t *testing.T) {
 		if got := s.Expire(x[0]); !slices.Equal(got, x[1]) {
 			t.Errorf("%s: deletes %v, want %v", name, got, x[1])
 		}
+	}
+}
+
+// A schedule remembers a year of hourly snapshots within the 256 KiB of its record.
+func TestExpireAfterAYear(t *testing.T) {
+	const hours = 366 * 24
+	s := Schedule{Keep: hours}
+	var existing []Snapshot
+	for i := range int64(hours + 2) {
+		existing = append(existing, Snapshot{fmt.Sprint(strings.Repeat("long", 15), "-", i), 2e18 + i})
+	}
+	s.Made = slices.Clone(existing[:hours+1])
+	s.BeginSnapshot(existing[hours+1])
+	existing[0].Name = "a user's, with the same time"
+	if got := s.Expire(existing); !slices.Equal(got, existing[1:2]) || len(wire.MustMarshal(s)) > 128<<10 {
+		t.Errorf("deletes %v, in a record of %d bytes", got, len(wire.MustMarshal(s)))
 	}
 }
 

@@ -1,0 +1,161 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/backoff"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// choreRetry is the first pause after a chore has failed, unless Config.FoldAfter is shorter. It grows to FoldAfter.
+const choreRetry = time.Second
+
+// indexRoom is the free space in each replica's data directory below which a build waits, because a full one stops its
+// node. It is half of what clients leave free, so that a full cluster can still index some volumes.
+const indexRoom = 48 << 20
+
+// MetadataDisks is a Blocks that knows the disks of the volume's replicas.
+type MetadataDisks interface {
+	// MetadataRoom returns the least free space in their data directories, in bytes.
+	MetadataRoom() uint64
+}
+
+// upkeep runs a leader's background work. The replicated state says what is due, so a new leader continues without a
+// scan. A chore has a goroutine and timers only while it is due.
+type upkeep struct {
+	mu           sync.Mutex
+	due, running meta.Chores
+
+	copies budget // only compaction uses it
+}
+
+// take clears a chore's flag, and reports whether it was set. If it was not and end is true, the chore stops running.
+func (u *upkeep) take(c meta.Chores, end bool) (due bool) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	due, u.due = u.due&c != 0, u.due&^c
+	if end && !due {
+		u.running &^= c
+	}
+	return due
+}
+
+// upkeepIdle reports whether no chore is running.
+func (l *leadership) upkeepIdle() bool {
+	l.upkeep.mu.Lock()
+	defer l.upkeep.mu.Unlock()
+	return l.upkeep.running == 0
+}
+
+// upkeepDue reports whether a new leader would have a chore.
+func (s *Server) upkeepDue() (bool, error) {
+	return read(s.cfg.State, func(v meta.View) (bool, error) {
+		if behind, err := v.IndexBehind(); behind || err != nil {
+			return behind, err
+		}
+		dropping, err1 := v.Dropping()
+		inline, err2 := v.InlineBytes()
+		totals, err3 := v.BlockTotals()
+		return len(dropping) > 0 || inline >= uint64(s.cfg.FoldBlock) || totals.CompactionDue(), errors.Join(err1, err2, err3)
+	})
+}
+
+// wakeUpkeep starts chores, or makes them run once more. The caller does not hold l.mu.
+func (l *leadership) wakeUpkeep(due meta.Chores) {
+	if due == 0 {
+		return
+	}
+	u := &l.upkeep
+	u.mu.Lock()
+	start := due &^ u.running
+	u.due, u.running = u.due|due, u.running|due
+	u.mu.Unlock()
+	if start == 0 {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, c := range []struct {
+		meta.Chores
+		name string
+		do   func() (again bool, err error)
+	}{
+		{meta.ChoreIndex, "update the index", l.updateIndex},
+		{meta.ChoreSnapshots, "delete snapshots", l.dropSnapshots},
+		{meta.ChorePack, "move inline data to blocks", l.fold},
+		{meta.ChoreCompact, "compact blocks", l.compact},
+	} {
+		if start&c.Chores != 0 {
+			l.begin(func() { l.runChore(c.Chores, c.name, c.do) })
+		}
+	}
+}
+
+// wakeUpkeepLater stands in for the results of a command whose proposer has stopped waiting.
+func (l *leadership) wakeUpkeepLater() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.ctx.Err() != nil {
+		return
+	}
+	l.begin(func() {
+		if _, err := l.propose(l.ctx, &meta.Command{Barrier: true}); err == nil {
+			l.wakeUpkeep(meta.AllChores)
+		}
+	})
+}
+
+// runChore calls do until it has succeeded, has no more to do, and was not woken meanwhile.
+func (l *leadership) runChore(c meta.Chores, name string, do func() (again bool, err error)) {
+	select {
+	case <-l.ready:
+	case <-l.ctx.Done():
+	}
+	most := l.s.cfg.FoldAfter
+	retries := backoff.New(min(choreRetry, most), most)
+	for l.ctx.Err() == nil {
+		l.upkeep.take(c, false)
+		again, err := do()
+		if err != nil {
+			l.s.cfg.Log.Debug("background work is incomplete and will be retried", "group", uint64(l.s.cfg.Group), "work", name, "err", err)
+			clock.Sleep(l.ctx, retries.Next())
+			continue
+		}
+		if retries.Reset(); !again && !l.upkeep.take(c, true) {
+			return
+		}
+	}
+}
+
+// updateIndex does one step of a build or of deferred removals. It does not rest, because collection and repair wait
+// for a build; the log interleaves the clients' commands.
+func (l *leadership) updateIndex() (again bool, err error) {
+	if again, err = read(l.s.cfg.State, meta.View.IndexBehind); !again {
+		return false, err
+	}
+	if disks, ok := l.s.cfg.Blocks.(MetadataDisks); ok && disks.MetadataRoom() < indexRoom {
+		if percent, err := read(l.s.cfg.State, meta.View.IndexProgress); percent < 100 {
+			return false, cmp.Or(err, error(errs.E(errs.NoSpace, "", "", "a replica's data directory is nearly full")))
+		}
+	}
+	_, err = l.propose(l.ctx, &meta.Command{Index: &meta.IndexCommand{}})
+	return true, err
+}
+
+// MethodReindex takes a Caller and returns Empty once the volume has discarded its index and begun a new one.
+const MethodReindex = "vice.reindex"
+
+func (s *Server) reindex(ctx context.Context, _ ids.Node, _ *Caller) (Empty, error) {
+	l, err := s.serving(ctx)
+	if err == nil {
+		_, err = l.propose(ctx, &meta.Command{Index: &meta.IndexCommand{Rebuild: true}})
+	}
+	return Empty{}, err
+}
