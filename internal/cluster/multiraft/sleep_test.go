@@ -448,6 +448,41 @@ func TestOfferOfLostEntriesStopsVotes(t *testing.T) {
 	}
 }
 
+// Node 2 votes in a later term of the last group, and node 1 hears of that only through the pair heartbeats.
+func TestVoterOfALaterTermConfirmsNothing(t *testing.T) {
+	for fault, before := range map[Fault]func(*dorm){
+		LeaveSilently: func(*dorm) {},
+		PartialAnswer: func(d *dorm) { // so that the notice does not fit into the first answer
+			for _, id := range d.groups[:len(d.groups)-1] {
+				g := d.group(2, id)
+				g.h.in.push(event{kind: evCall, g: g, fn: func() {}})
+			}
+		},
+		IgnoreRestart: func(d *dorm) {
+			d.stop(2)
+			d.boot(2, nil)
+			open(t, d.hosts[2].h)
+		},
+	} {
+		for _, planted := range []Fault{NoFault, fault} {
+			d := newDorm(t, 3)
+			d.stop(3)
+			before(d)
+			for _, s := range d.hosts {
+				s.h.cfg.Hooks, s.w.limits.notices = &Hooks{Fault: planted}, 1
+			}
+			vote, err := appendMessage(nil, 12, &pb.Message{Type: pb.MsgVote.Enum(), From: new(uint64(3)), To: new(uint64(2)),
+				Term: new(uint64(3)), LogTerm: new(uint64(2)), Index: new(uint64(2)), Context: []byte("CampaignTransfer")})
+			d.must(err)
+			d.must(d.hosts[2].h.Receive(3, vote))
+			d.pump()
+			if passed := d.hops(d.hosts[1].Confirm(d.group(1, 12))) >= 0; passed != (planted != NoFault) {
+				t.Errorf("case %d, with fault %d: the barrier passed: %v", fault, planted, passed)
+			}
+		}
+	}
+}
+
 func TestDroppedFollowerConfirmsNothing(t *testing.T) {
 	d := newDorm(t, 2)
 	d.stop(3)
