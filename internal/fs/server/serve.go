@@ -13,6 +13,7 @@ import (
 )
 
 func (s *Server) where(context.Context, ids.Node, *Caller) (WhereReply, error) {
+	s.cfg.Replica.Use()
 	leader, _ := s.cfg.Replica.Leader()
 	return WhereReply{Leader: leader}, nil
 }

@@ -64,6 +64,7 @@ type Replica interface {
 	ReadIndex(ctx context.Context) (uint64, error)
 	Confirm(ctx context.Context) error // that its leader leads: waits for no disk
 	Leader() (leader ids.Node, term uint64)
+	Use()                // somebody waits for the group: if it has lost its leader, it elects before the unused ones
 	Sole() clock.Instant // a leader's: no earlier one has confirmed what was asked for later
 }
 
