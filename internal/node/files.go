@@ -108,6 +108,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 		return known && !m.State.Belongs()
 	}, n.part("fileserver"))
 	f.servers.FoldAfter = cfg.fold
+	f.servers.ConfirmWith(n.confirm)
 	f.servers.Patience = n.catalog.Patience
 	f.servers.ServeClients(server.Clients{Gate: n.gate, Storage: f.space.ForClients(), Secret: f.key})
 	n.replicaAdded(n.replicas.Root())
@@ -211,6 +212,15 @@ func (n *Node) replicaAdded(g *multiraft.Group) {
 	if n.fs.servers != nil {
 		n.fs.space.Serve(n.fs.servers, g)
 	}
+}
+
+// confirm checks the leadership of the file servers' replicas in one round.
+func (n *Node) confirm(ctx context.Context, replicas []server.Replica) []error {
+	groups := make([]*multiraft.Group, len(replicas))
+	for i, r := range replicas {
+		groups[i] = r.(*multiraft.Group)
+	}
+	return n.replicas.Host().Confirms(ctx, groups)
 }
 
 func (n *Node) flush(ctx context.Context) error { return n.fs.tree.Settle(ctx) }

@@ -145,6 +145,11 @@ func TestLyingClientCannotRead(t *testing.T) {
 	c.caller.Session = r.session(n.id)
 	c.refused("another node's session", c.acquire(public, server.Read))
 	c.refused("its renewal", c.call(server.MethodRenew, server.RenewRequest{Caller: c.caller}, nil))
+	var set server.RenewSetReply
+	r.ok(c.call(server.MethodRenewSet, server.RenewSetRequest{Update: []server.RenewRequest{{Caller: c.caller}}}, &set))
+	if len(set.Dropped) != 1 || len(set.News) != 0 {
+		t.Errorf("its renewal in a set: %+v", set)
+	}
 	c.open(hiddenVolume)
 	c.refused("volume below a closed directory", c.acquire(hiddenVolume.Root(), server.Read))
 	r.ok(cmp.Or(r.chmod(r.root, closed, 0o711), n.flush(ctx), c.acquire(hiddenVolume.Root(), server.Read)))

@@ -112,6 +112,7 @@ type Config struct {
 	slot    *fusefs.Slot      // the previous process's session state, or nil
 	count   *counts           // shared by all volumes; nil for a client of its own
 	authors *authors.Registry // likewise
+	renewer *session.Renewer  // likewise
 	// Lost is when changes of an earlier process were lost, if they were; see Secure.
 	Lost clock.Instant
 
@@ -156,10 +157,14 @@ func New(config Config) *Client {
 	if cfg.authors == nil {
 		cfg.authors = authors.NewRegistry(cfg.Memory, slotAuthors)
 	}
+	if cfg.renewer == nil {
+		cfg.renewer = session.NewRenewer(cfg.Peers)
+	}
 	if cfg.slot == nil {
 		cfg.slot = cfg.Memory.Take(slotSession, uint64(cfg.Group))
 	}
-	sess := session.New(session.Config{Group: cfg.Group, Peers: cfg.Peers, Members: cfg.Members, Storing: cfg.Storing, Rests: cfg.Rests, Slot: cfg.slot, Log: cfg.Log, Patience: c.patience})
+	sess := session.New(session.Config{Group: cfg.Group, Peers: cfg.Peers, Members: cfg.Members, Storing: cfg.Storing, Rests: cfg.Rests,
+		Renewer: cfg.renewer, Slot: cfg.slot, Log: cfg.Log, Patience: c.patience})
 	c.sess = sess
 	c.inodes = newInodeTable(cfg)
 	c.handles = &handleTable{cfg: cfg, byNumber: map[uint64]*handle{}}

@@ -111,7 +111,7 @@ func (h *hub) calls(m string) *atomic.Int64 {
 // all is the number of calls for programs so far: not those that keep sessions.
 func (h *hub) all() (n int64) {
 	h.sent.Range(func(m, v any) bool {
-		if m != server.MethodRenew && m != server.MethodWhere {
+		if m != server.MethodRenew && m != server.MethodRenewSet && m != server.MethodWhere {
 			n += v.(*atomic.Int64).Load()
 		}
 		return true

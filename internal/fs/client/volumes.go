@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/locks"
+	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -50,6 +51,7 @@ var _ vfs.Tree = (*Tree)(nil)
 // not know yet.
 func NewTree(cfg Config, find func(ctx context.Context, v ids.Volume) error) *Tree {
 	cfg.authors = authors.NewRegistry(cfg.Memory, slotAuthors)
+	cfg.renewer = session.NewRenewer(cfg.Peers)
 	t := &Tree{cfg: cfg, find: find, count: newCounts(), stops: map[ids.Volume]context.CancelFunc{}}
 	t.by.Store(&map[ids.Volume]*Client{})
 	cfg.authors.Restore(lastLoss(cfg.Memory), t.restore)

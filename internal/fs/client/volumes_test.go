@@ -47,8 +47,10 @@ func newWoods(t *testing.T, vs ...ids.Volume) *woods {
 	return w
 }
 
-func (w *woods) tree(n ids.Node) *Tree {
-	t := NewTree(Config{Self: n, Peers: port{w.hub, n}, Blocks: w.b, Members: func() []ids.Node { return []ids.Node{1} }, Space: func() uint64 { return 1 << 40 }, Log: slog.New(slog.DiscardHandler)},
+func (w *woods) tree(n ids.Node) *Tree { return w.treeAt(port{w.hub, n}, n) }
+
+func (w *woods) treeAt(p Peers, n ids.Node) *Tree {
+	t := NewTree(Config{Self: n, Peers: p, Blocks: w.b, Members: func() []ids.Node { return []ids.Node{1} }, Space: func() uint64 { return 1 << 40 }, Log: slog.New(slog.DiscardHandler)},
 		func(_ context.Context, v ids.Volume) error {
 			if _, gone := w.gone.Load(v); gone {
 				return errs.NotFound.Err()

@@ -92,6 +92,9 @@ func (r *Remote) Call(ctx context.Context, to ids.Node, method string, req any, 
 	if method == server.MethodWhere {
 		return r.cfg.RPC.Call(ctx, to, method, req, nil, resp)
 	}
+	if q, ok := req.(server.RenewSetRequest); ok {
+		return nil, r.renewSet(ctx, to, q, resp.(*server.RenewSetReply))
+	}
 	q, ok := req.(interface{ Header() server.Caller })
 	if !ok {
 		return nil, errs.E(errs.Invalid, method, "", "%T is not a request to a volume's leader", req)
@@ -108,15 +111,36 @@ func (r *Remote) Call(ctx context.Context, to ids.Node, method string, req any, 
 	if err != nil {
 		return nil, err
 	}
-	v.leader.Store(uint64(to))
-	if len(data) > 0 {
-		var s server.Status
-		if err := wire.Unmarshal(data, &s); err != nil {
-			return nil, err
-		}
-		v.status.Store(&s)
+	return nil, v.answered(to, data)
+}
+
+// renewSet is Call for the one method that concerns several volumes.
+func (r *Remote) renewSet(ctx context.Context, to ids.Node, q server.RenewSetRequest, reply *server.RenewSetReply) error {
+	q.Steps += r.up.steps.Load()
+	envelope := wire.MustMarshal(server.Envelope{Proof: r.cfg.Proof()})
+	if _, err := r.cfg.RPC.Call(ctx, to, server.UntrustedPrefix+server.MethodRenewSet, q, envelope, reply); err != nil {
+		return err
 	}
-	return nil, nil
+	for _, n := range reply.News {
+		if err := r.volume(n.Group).answered(to, n.Status); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// answered notes the leader of a reply, and its status if it has one.
+func (v *volume) answered(leader ids.Node, status []byte) error {
+	v.leader.Store(uint64(leader))
+	if len(status) == 0 {
+		return nil
+	}
+	var s server.Status
+	if err := wire.Unmarshal(status, &s); err != nil {
+		return err
+	}
+	v.status.Store(&s)
+	return nil
 }
 
 // call makes one attempt at the leader, which the session's renewals keep track of.

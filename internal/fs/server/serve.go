@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"slices"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -63,56 +62,6 @@ func (s *Server) openAs(ctx context.Context, from ids.Node, uid uint32, q *OpenR
 	}
 	u, err := s.cfg.State.totals()
 	return OpenReply{Session: r.Session, Term: l.term, Collections: u.Collections}, err
-}
-
-// renew prolongs a session, unless it leaves recalls unanswered.
-func (s *Server) renew(ctx context.Context, from ids.Node, q *RenewRequest) (RenewReply, error) {
-	arrived, awake := clock.Now(), clock.Awake()
-	l, err := s.leading()
-	if err != nil {
-		return RenewReply{}, err
-	}
-	if err := l.leads(ctx); err != nil {
-		return RenewReply{}, err
-	}
-	u, err := s.cfg.State.totals()
-	if err != nil {
-		return RenewReply{}, err
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	ss := l.sessions[q.Session]
-	if ss == nil {
-		select {
-		case <-l.ready:
-			return RenewReply{}, errs.E(errs.Stale, "renew", "", "session %d has ended", q.Session)
-		default:
-			return RenewReply{}, errs.E(errs.Unavailable, "renew", "", "the new leader is taking over")
-		}
-	}
-	if ss.node != from || ss.ending {
-		return RenewReply{}, errs.E(errs.Stale, "renew", "", "session %d has ended", q.Session)
-	}
-	if !ss.greeted || ss.away {
-		if a := l.apartOf(q.Session); a != nil {
-			poke(a.there)
-		}
-		return RenewReply{}, errs.E(errs.Unavailable, "renew", "", "the new leader is taking over")
-	}
-	patience := recallPatience
-	if q.Steps != ss.steps { // it may have much to ship first, to slow disks
-		ss.steps, patience = q.Steps, recallLimit
-	}
-	if slices.Contains(l.table.Overdue(arrived, patience), ss.id) {
-		return RenewReply{}, errs.E(errs.Busy, "renew", "", "a recall has not been answered")
-	}
-	ss.renewed = max(ss.renewed, awake)
-	if ss.wanted || ss.contested { // it was silent for a moment, and nobody is to wait for its end
-		ss.wanted, ss.contested = false, false
-		wakeAll(l.locks)
-	}
-	l.grown(q.Session, q.Acked)
-	return RenewReply{Term: l.term, Collections: u.Collections, Relocations: u.Relocations, TxProgress: l.tx.hold.Load().progress()}, nil
 }
 
 // acquire gives a lease and the attributes under it.

@@ -127,7 +127,10 @@ func New(cfg Config) *Server {
 
 // Serve registers the methods of the leaders of all groups; of returns the server of
 // one, nil if this node has none.
-func Serve(p Peers, of func(ids.Group) *Server) {
+func Serve(p Peers, of func(ids.Group) *Server) { serve(p, of, newRenewals(of)) }
+
+func serve(p Peers, of func(ids.Group) *Server, rn *renewals) {
+	p.Handle(MethodRenewSet, rn.serve)
 	handle(p, of, MethodOpen, (*Server).open)
 	handle(p, of, MethodRenew, (*Server).renew)
 	handle(p, of, MethodAcquire, (*Server).acquire)
@@ -248,12 +251,23 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 }
 
+// current returns the leadership in force, or nil. s may be nil.
+func (s *Server) current() *leadership {
+	if s == nil {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.lead == nil || s.lead.ctx.Err() != nil {
+		return nil
+	}
+	return s.lead
+}
+
 // leading returns the leadership in force, ready or not.
 func (s *Server) leading() (*leadership, error) {
-	s.mu.Lock()
-	l := s.lead
-	s.mu.Unlock()
-	if l == nil || l.ctx.Err() != nil {
+	l := s.current()
+	if l == nil {
 		leader, _ := s.cfg.Replica.Leader()
 		return nil, errs.E(errs.NotLeader, "serve", "", "group %d is led by %v", s.cfg.Group, leader)
 	}

@@ -23,6 +23,7 @@ type Servers struct {
 	log   *slog.Logger
 	count *counts
 
+	renewals *renewals
 	clients  *Clients
 	decoding sync.Map // ids.Node to *sync.Mutex: see admit
 
@@ -41,9 +42,14 @@ type serving struct {
 // NewServers registers the leaders' methods, for all groups. Left is as in Config.
 func NewServers(self ids.Node, peers Peers, left func(ids.Node) bool, log *slog.Logger) *Servers {
 	s := &Servers{self: self, peers: peers, left: left, log: log, count: newCounts(), by: map[ids.Group]*serving{}}
-	Serve(peers, s.of)
+	s.renewals = newRenewals(s.of)
+	serve(peers, s.of, s.renewals)
 	return s
 }
+
+// ConfirmWith sets a function that does Replica.Confirm for many replicas at once, and returns an error for each. It
+// must be called before the first Add.
+func (s *Servers) ConfirmWith(f func(context.Context, []Replica) []error) { s.renewals.confirm = f }
 
 // of returns the server of a group, nil if there is none.
 func (s *Servers) of(g ids.Group) *Server {

@@ -135,6 +135,9 @@ func (s *Servers) ServeClients(c Clients) {
 	s.clients = &c
 	serveClients(s, MethodOpen, costSession, (*request).open)
 	serveClients(s, MethodRenew, costPropose, (*request).renew)
+	serveClients(s, MethodRenewSet, costPropose, func(r *request, ctx context.Context, q *RenewSetRequest) (RenewSetReply, error) {
+		return s.renewals.renew(ctx, r.who.Node, q, r), nil
+	})
 	serveClients(s, MethodAcquire, costRead, inSession((*request).acquire))
 	serveClients(s, MethodLookup, costRead, inSession((*request).lookup))
 	serveClients(s, MethodReadDir, costPropose, inSession((*request).readdir))
@@ -154,13 +157,15 @@ func (s *Servers) ServeClients(c Clients) {
 	serveClients(s, MethodReclaim, costSession, (*request).reclaim)
 }
 
+func isRenewal(method string) bool { return method == MethodRenew || method == MethodRenewSet }
+
 type clientMethod[Q, R any] func(*request, context.Context, *Q) (R, error)
 
 func serveClients[Q, R any](s *Servers, method string, cost time.Duration, f clientMethod[Q, R]) {
 	s.peers.Handle(UntrustedPrefix+method, func(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
 		ctx, cancel := context.WithTimeout(ctx, maxClientCall)
 		defer cancel()
-		if err := s.clients.Gate.AdmitWork(from, cost+time.Duration((len(req)+len(data))>>10)*costKiB, method == MethodRenew); err != nil {
+		if err := s.clients.Gate.AdmitWork(from, cost+time.Duration((len(req)+len(data))>>10)*costKiB, isRenewal(method)); err != nil {
 			return nil, nil, err
 		}
 		var q Q
@@ -199,13 +204,21 @@ func (s *Servers) identify(ctx context.Context, from ids.Node, method string, re
 	if err != nil {
 		return nil, err
 	}
-	r := &request{Clients: s.clients, s: s.of(callerOf(q).Group), who: who, user: &user, tickets: e.Tickets}
-	if r.s == nil {
+	r := &request{Clients: s.clients, who: who, user: &user, tickets: e.Tickets}
+	if method == MethodRenewSet { // it has no single volume; see in
+		return r, nil
+	}
+	if r.s = s.of(callerOf(q).Group); r.s == nil {
 		return nil, notServed(method, callerOf(q).Group)
 	}
 	r.node = r.s.clientNode(from)
 	r.l, err = r.s.leading()
 	return r, err
+}
+
+// in returns the same caller's request to one volume.
+func (r *request) in(l *leadership) *request {
+	return &request{Clients: r.Clients, s: l.s, l: l, node: l.s.clientNode(r.who.Node), who: r.who, user: r.user}
 }
 
 // inSession makes a method require the caller's own live session.
@@ -296,13 +309,20 @@ func (r *request) open(ctx context.Context, q *OpenRequest) (OpenReply, error) {
 }
 
 func (r *request) renew(ctx context.Context, q *RenewRequest) (RenewReply, error) {
-	if err := r.node.checkEvicted(); err != nil {
-		return RenewReply{}, err
-	}
-	if err := r.bind(q.Session); r.denial != nil { // an unknown session may be one that the takeover has not loaded
+	if err := r.mayRenew(q.Session); err != nil {
 		return RenewReply{}, err
 	}
 	return r.s.renew(ctx, r.who.Node, q)
+}
+
+func (r *request) mayRenew(id ids.Session) error {
+	if err := r.node.checkEvicted(); err != nil {
+		return err
+	}
+	if err := r.bind(id); r.denial != nil { // an unknown session may be one that the takeover has not loaded
+		return err
+	}
+	return nil
 }
 
 func (r *request) closed(ctx context.Context, q *ClosedRequest) (Empty, error) {

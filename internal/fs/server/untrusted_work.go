@@ -39,7 +39,7 @@ func (s *Servers) admit(ctx context.Context, from ids.Node, method string, req, 
 		turn, _ := s.decoding.LoadOrStore(from, new(sync.Mutex))
 		turn.(*sync.Mutex).Lock()
 		defer turn.(*sync.Mutex).Unlock()
-		if err := s.clients.Gate.AdmitWork(from, 0, method == MethodRenew); err != nil {
+		if err := s.clients.Gate.AdmitWork(from, 0, isRenewal(method)); err != nil {
 			return nil, err
 		}
 	}
@@ -65,6 +65,8 @@ func elements(q any) (n int) {
 		n = len(q.Inos)
 	case *ReleaseRequest:
 		n = len(q.Leases)
+	case *RenewSetRequest:
+		n = len(q.Update) + len(q.Remove)
 	case *LockRequest:
 		n = len(q.Passes)
 	}

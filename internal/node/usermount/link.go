@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -33,8 +34,12 @@ func (l link) Call(ctx context.Context, to ids.Node, method string, req any, dat
 		return nil, errs.E(errs.Unavailable, "", "", "the login of %s has ended", l.user.Name).WithRemedy("unum login")
 	}
 	reply, err := l.RPC.Call(ctx, to, method, req, data, resp)
-	if !errs.Has(err, errs.Unauthorized) || method == server.UntrustedPrefix+server.MethodOpen || method == server.UntrustedPrefix+server.MethodRenew {
+	switch strings.TrimPrefix(method, server.UntrustedPrefix) {
+	case server.MethodOpen, server.MethodRenew, server.MethodRenewSet:
 		return reply, err // a session retries by itself
+	}
+	if !errs.Has(err, errs.Unauthorized) {
+		return reply, err
 	}
 	if l.outdated(ctx, to, data) {
 		return nil, errs.E(errs.Unavailable, "", "", "waiting for a new credential: %s", errs.Line(err))

@@ -8,6 +8,9 @@
 // away files that have pending changes here. The epoch counts the sessions that have ended; leases
 // of an earlier epoch are void. A client without anything in use rests, and has no session.
 //
+// A session renews itself until that succeeds. The node's Renewer then renews it together with all others that
+// have the same leader, and hands it back at the first failure.
+//
 // # Invariants
 //
 //   - The session's time counts from when a request was sent, so it ends here before it ends at
@@ -19,7 +22,7 @@
 // # Lock order
 //
 // Callers may hold an inode's lock. Hooks.Changed and the callbacks of Rest and While run under
-// Session.mu, and must not call the Session or wait for an inode's lock.
+// Session.mu, and must not call the Session or wait for an inode's lock. Renewer.mu is a leaf.
 //
 // # Failure
 //

@@ -44,6 +44,7 @@ type Config struct {
 	Members func() []ids.Node // nodes that may know the leader, nearest first
 	Storing func() bool       // reports whether blocks can be stored; resumption waits for it. May be nil.
 	Rests   bool              // whether Rest may release the session
+	Renewer *Renewer          // the node's
 	Slot    *fusefs.Slot      // outlives the process
 	Log     *slog.Logger
 
@@ -182,13 +183,16 @@ func (s *Session) Run(ctx context.Context) {
 		if !valid {
 			s.doubt()
 		}
-		next := server.RenewEvery
-		if err := s.Renew(ctx, st); errs.Has(err, errs.Stale) {
+		err := s.Renew(ctx, st)
+		if errs.Has(err, errs.Stale) {
 			s.Lose(st.Epoch, err.Error())
 			continue
-		} else if err != nil {
-			next = renewAgain
 		}
+		if leader := ids.Node(s.leader.Load()); err == nil && leader != 0 && s.Alive() {
+			s.cfg.Renewer.keep(ctx, s, st, leader)
+			continue
+		}
+		next := renewAgain
 		if left := s.Expires().Sub(clock.Now()); left > 0 {
 			next = min(next, left)
 		}
@@ -242,13 +246,23 @@ func (s *Session) Renew(ctx context.Context, st State) error {
 	defer cancel()
 	sent := clock.Now()
 	var r server.RenewReply
-	if err := s.call(ctx, server.MethodRenew, server.RenewRequest{Caller: s.Caller(st), Acked: s.Acked(), Steps: s.steps.Load()}, &r); err != nil {
+	if err := s.call(ctx, server.MethodRenew, s.renewal(st), &r); err != nil {
 		return err
 	}
+	s.renewed(st, sent, &r)
+	return nil
+}
+
+func (s *Session) renewal(st State) server.RenewRequest {
+	return server.RenewRequest{Caller: s.Caller(st), Acked: s.Acked(), Steps: s.steps.Load()}
+}
+
+// renewed extends the session st, whose leader has confirmed a request that left at sent.
+func (s *Session) renewed(st State, sent clock.Instant, r *server.RenewReply) {
 	s.mu.Lock()
 	if s.state.ID != st.ID {
 		s.mu.Unlock()
-		return nil
+		return
 	}
 	s.collections.Store(r.Collections)
 	s.relocations.Store(r.Relocations)
@@ -268,7 +282,6 @@ func (s *Session) Renew(ctx context.Context, st State) error {
 	if doubted {
 		s.cfg.Log.Info("session resumed", "session", uint64(st.ID), "after", clock.Now().Sub(clock.Instant(s.parted.Swap(0))).Round(time.Millisecond))
 	}
-	return nil
 }
 
 // wake makes waiters look at the session again. The caller holds s.mu.

@@ -72,7 +72,7 @@ func (p port) Call(ctx context.Context, to ids.Node, method string, req any, dat
 		p.mu.Unlock()
 		return nil, errs.Unavailable.Err()
 	}
-	if method != server.MethodRenew { // their number depends on the time
+	if method != server.MethodRenew && method != server.MethodRenewSet { // their number depends on the time
 		p.calls[p.self]++
 	}
 	p.serving.Add(1)
