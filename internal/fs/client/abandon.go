@@ -9,7 +9,7 @@ import (
 // and open files may rest on entries that will not exist, and their inode numbers may be given
 // out again, so all open files give EIO from now on.
 func (t *Tree) Abandon(v ids.Volume, why string) {
-	c := (*t.by.Load())[v]
+	c := t.at(v.Root())
 	if c == nil {
 		return
 	}

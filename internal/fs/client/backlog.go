@@ -23,6 +23,8 @@ const (
 	// minDirty and maxDirty bound that limit, in bytes.
 	minDirty = 1 << 20
 	maxDirty = 64 << 20
+	// maxNodeDirty bounds the backlogs of all volumes together. Above it, each may have minDirty.
+	maxNodeDirty = 4 * maxDirty
 	// maxRecord is the cost at which writers flush: about a thousand small files. Inline content, a fold and the
 	// requests in progress still fit into the log entry (meta.MaxBatch).
 	maxRecord = 448 << 10
@@ -46,7 +48,7 @@ type backlog struct {
 	log    *fusefs.Log   // the journal's entries, for the next process
 	ledger *authors.Ledger
 
-	bytes atomic.Int64 // of uncommitted content
+	bytes share        // of uncommitted content
 	limit atomic.Int64 // of bytes, above which writers flush
 	cost  atomic.Int64 // the size of the pending changes in a log entry, without content
 
@@ -65,6 +67,7 @@ type backlog struct {
 
 func newBacklog(cfg *Config, sess *session.Session, inodes *inodeTable) *backlog {
 	bl := &backlog{cfg: cfg, sess: sess, inodes: inodes, turn: make(chan struct{}, 1), urgent: make(chan struct{}, 1), log: cfg.Memory.Log(uint64(cfg.Group))}
+	bl.bytes.total = &cfg.totals.dirty
 	volume, _ := cfg.Group.Volume()
 	bl.ledger = cfg.authors.NewLedger(volume)
 	bl.namesDue = time.AfterFunc(math.MaxInt64, bl.hurry)
@@ -168,9 +171,15 @@ func (bl *backlog) hurry() {
 	}
 }
 
+// tooLarge reports whether the pending content exceeds the volume's or the node's limit.
+func (bl *backlog) tooLarge() bool {
+	own := bl.bytes.Load()
+	return own > bl.limit.Load() || own > minDirty && bl.bytes.total.Load() > maxNodeDirty
+}
+
 // full reports whether writers must wait for a flush.
 func (bl *backlog) full() bool {
-	return bl.bytes.Load() > bl.limit.Load() || bl.cost.Load() > maxRecord || bl.log.Size() > maxLog
+	return bl.tooLarge() || bl.cost.Load() > maxRecord || bl.log.Size() > maxLog
 }
 
 // changeFile calls f to change a file's pending changes, and logs what it did. The caller holds bl.cut

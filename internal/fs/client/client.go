@@ -113,6 +113,8 @@ type Config struct {
 	count   *counts           // shared by all volumes; nil for a client of its own
 	authors *authors.Registry // likewise
 	renewer *session.Renewer  // likewise
+	totals  *cacheTotals      // likewise
+	woke    func()            // see session.Config
 	// Lost is when changes of an earlier process were lost, if they were; see Secure.
 	Lost clock.Instant
 
@@ -143,6 +145,7 @@ type Client struct {
 	locks     *locks.Client
 
 	begin func(context.Context) // finishes restore when Run starts
+	peeks peekRate
 }
 
 var _ vfs.Tree = (*Client)(nil)
@@ -160,11 +163,14 @@ func New(config Config) *Client {
 	if cfg.renewer == nil {
 		cfg.renewer = session.NewRenewer(cfg.Peers)
 	}
+	if cfg.totals == nil {
+		cfg.totals = &cacheTotals{}
+	}
 	if cfg.slot == nil {
 		cfg.slot = cfg.Memory.Take(slotSession, uint64(cfg.Group))
 	}
 	sess := session.New(session.Config{Group: cfg.Group, Peers: cfg.Peers, Members: cfg.Members, Storing: cfg.Storing, Rests: cfg.Rests,
-		Renewer: cfg.renewer, Slot: cfg.slot, Log: cfg.Log, Patience: c.patience})
+		Woke: cfg.woke, Renewer: cfg.renewer, Slot: cfg.slot, Log: cfg.Log, Patience: c.patience})
 	c.sess = sess
 	c.inodes = newInodeTable(cfg)
 	c.handles = &handleTable{cfg: cfg, byNumber: map[uint64]*handle{}}
@@ -179,7 +185,7 @@ func New(config Config) *Client {
 	c.writer = &fileWriter{cfg: cfg, sess: sess, backlog: c.backlog, kernel: c.kernel, content: c.content, flusher: c.flusher, leases: c.leases, recovery: c.recovery}
 	c.namespace = &namespace{sess: sess, inodes: c.inodes, backlog: c.backlog, kernel: c.kernel, flusher: c.flusher, leases: c.leases,
 		names: c.names, recovery: c.recovery, writer: c.writer}
-	c.sweeper = &sweeper{sess: sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel, leases: c.leases}
+	c.sweeper = newSweeper(c)
 	c.locks = &locks.Client{Session: sess, Cache: lockCache{c}, Memory: cfg.Memory, Limited: cfg.User != nil, SlotKind: slotLock, Log: cfg.Log}
 	sess.SetHooks(session.Hooks{
 		Opened: c.leases.reportOpen, Expired: c.recovery.dropAllPages, Lost: c.recovery.recover,
@@ -226,15 +232,18 @@ func (c *Client) SetKernel(k Kernel) {
 }
 
 // Run keeps the session and flushes what is pending, until ctx ends; then it flushes
-// once more.
+// once more. It also returns when the client has come to rest, and must then be called again for the next operation.
 func (c *Client) Run(ctx context.Context) error {
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
 	var wg sync.WaitGroup
-	if c.begin != nil {
-		wg.Go(func() { c.begin(ctx) })
+	if begin := c.begin; begin != nil {
+		c.begin = nil
+		wg.Go(func() { begin(ctx) })
 	}
 	wg.Go(func() { c.sess.Run(ctx) })
 	wg.Go(func() { c.flusher.run(ctx) })
-	wg.Go(func() { c.sweeper.run(ctx) })
+	wg.Go(func() { c.sweeper.run(ctx, stop) })
 	wg.Go(func() { c.content.followRelocations(ctx) })
 	wg.Wait()
 	c.sess.AwaitRecovery()

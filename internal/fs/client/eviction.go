@@ -22,11 +22,20 @@ type sweeper struct {
 	kernel  *kernelCache
 	leases  *leaseHolder
 
+	done chan struct{} // asks run to release all idle leases now
+
 	// Used only by run.
-	contents int       // bytes of inline content after the last sweep
-	pruned   []newFile // see evictNew
+	cached, names, contents share     // inodes, directory entries and bytes of inline content at the last sweep
+	pruned                  []newFile // see evictNew
 }
 
+func newSweeper(c *Client) *sweeper {
+	t := c.cfg.totals
+	return &sweeper{sess: c.sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel, leases: c.leases,
+		done: make(chan struct{}, 1), cached: share{total: &t.inodes}, names: share{total: &t.names}, contents: share{total: &t.contents}}
+}
+
+// The limits apply to all volumes together.
 const (
 	// keepInodes is how many idle inodes the cache keeps.
 	keepInodes = 100_000
@@ -47,21 +56,31 @@ const (
 	sweepsKept = 2
 	// releasesAtOnce is how many idle leases are given back with one message.
 	releasesAtOnce = 1024
+	// leftBehind is how many unused inodes may stay in the table of a client that is no longer swept.
+	leftBehind = 16
 )
 
-// run releases idle leases and drops unused inodes until ctx ends.
-func (sw *sweeper) run(ctx context.Context) {
+// run releases idle leases and drops unused inodes until ctx ends. It stops a resting client that has nothing left to
+// drop.
+func (sw *sweeper) run(ctx context.Context, stop context.CancelCauseFunc) {
 	timer := time.NewTimer(sweepEvery)
 	defer timer.Stop()
+	defer func() { sw.cached.set(0); sw.names.set(0); sw.contents.set(0) }()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-sw.inodes.created.due:
 			sw.evictNew(ctx)
+		case <-sw.done:
+			sw.releaseAll(ctx)
+			sw.rest()
 		case <-timer.C:
 			sw.sweepAll(ctx, keepNames)
 			timer.Reset(sweepEvery)
+		}
+		if sw.sess.Resting() && sw.inodes.swept() {
+			sw.sess.StopIfResting(stop)
 		}
 	}
 }
@@ -69,13 +88,15 @@ func (sw *sweeper) run(ctx context.Context) {
 // sweepAll is one periodic sweep. It releases idle directories while more than mostNames entries are cached.
 func (sw *sweeper) sweepAll(ctx context.Context, mostNames int) {
 	all := sw.inodes.beginSweep()
-	out := evictions{sweeper: sw, prune: len(all) > keepInodes}
-	much, names := sw.contents > contentsUpTo, 0
-	sw.contents = 0
+	full := sw.cached.set(len(all)) > keepInodes
+	out := evictions{sweeper: sw, prune: full}
+	much, contents, names := sw.contents.total.Load() > contentsUpTo, 0, 0
 	for _, in := range all {
-		sw.contents += in.thin(much)
+		contents += in.thin(much)
 		names += in.cachedNames()
 	}
+	sw.contents.set(contents)
+	names = sw.names.set(names)
 	for _, in := range all {
 		if ctx.Err() != nil {
 			return
@@ -84,10 +105,11 @@ func (sw *sweeper) sweepAll(ctx context.Context, mostNames int) {
 		switch {
 		case own > 0 && names > mostNames:
 			idle = namesIdle
-		case len(all) > keepInodes:
+		case full:
 			idle = idleForFull
 		}
 		if out.try(ctx, in, idle) {
+			sw.names.Add(-int64(own))
 			names -= own
 		}
 	}

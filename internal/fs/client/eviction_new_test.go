@@ -173,7 +173,7 @@ func TestIdleDirectoriesYieldTheirNames(t *testing.T) {
 	d.mu.Lock()
 	d.used = d.used.Add(-namesIdle)
 	d.mu.Unlock()
-	sw := &sweeper{sess: c.sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel, leases: c.leases}
+	sw := newSweeper(c)
 	if sw.sweepAll(w.ctx, 10); d.cachedNames() != 5 {
 		t.Errorf("%d of 5 names are cached below the limit", d.cachedNames())
 	}

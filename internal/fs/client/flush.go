@@ -263,7 +263,9 @@ func (fl *flusher) run(ctx context.Context) {
 		case <-ctx.Done():
 		}
 		t.Stop()
-		if ctx.Err() != nil {
+		if cause := context.Cause(ctx); cause == session.ErrResting {
+			return
+		} else if cause != nil {
 			last, cancel := context.WithTimeout(context.Background(), lastFlush)
 			fl.kernel.mount.Store(nil) // the mount has already ended
 			s, _ := fl.sess.Current()

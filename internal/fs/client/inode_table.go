@@ -149,6 +149,27 @@ func (it *inodeTable) unused() bool {
 	return true
 }
 
+// swept reports whether further sweeps would free next to nothing. It then shrinks the table.
+func (it *inodeTable) swept() bool {
+	it.mu.Lock()
+	defer it.mu.Unlock()
+	left := len(it.evicted)
+	for _, in := range it.byNumber {
+		if !in.mu.TryLock() { // against the lock order
+			return false
+		}
+		if in.mayDrop() && (in.kernel.lookups == 0 || in.maySleep()) {
+			left++
+		}
+		in.mu.Unlock()
+	}
+	if left > leftBehind {
+		return false
+	}
+	it.byNumber, it.evicted = maps.Collect(maps.All(it.byNumber)), maps.Collect(maps.All(it.evicted)) // a map keeps its size
+	return true
+}
+
 // get returns an inode, which it creates if necessary.
 func (it *inodeTable) get(ino ids.Inode) *inode {
 	it.mu.Lock()

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"maps"
 	"path"
 	"slices"
 	"time"
@@ -210,7 +209,7 @@ type Handle struct {
 
 // Handles lists the open files of an inode, all if that is 0. They outlive the daemon.
 func (t *Tree) Handles(ino ids.Inode) (out []Handle) {
-	for c := range maps.Values(*t.by.Load()) {
+	for _, c := range t.clients() {
 		out = c.handles.appendFiles(out, ino)
 	}
 	return out

@@ -327,4 +327,12 @@ func (nc *nameCache) target(ctx context.Context, req vfs.Request, d *inode, name
 }
 
 // Forget subtracts from the kernel's lookups.
-func (c *Client) Forget(ino ids.Inode, n uint64) { c.kernel.forget(ino, n) }
+func (c *Client) Forget(ino ids.Inode, n uint64) {
+	c.kernel.forget(ino, n)
+	if !c.sess.Resting() {
+		return
+	}
+	if in := c.inodes.awake(ino); in != nil && ino != ino.Volume().Root() { // no sweep may follow
+		c.inodes.drop(in, true)
+	}
+}

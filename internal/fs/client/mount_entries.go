@@ -5,6 +5,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -19,6 +20,11 @@ import (
 
 // cross returns the root that is mounted on a mount entry, which was looked up in c.
 func (t *Tree) cross(ctx context.Context, req vfs.Request, c *Client, e vfs.Entry) (vfs.Entry, error) {
+	root := e.Attr.Volume.Root()
+	if peeked, ok := t.peekEntry(ctx, req, root, true); ok {
+		c.kernel.forget(e.Attr.Ino, 1)
+		return peeked, nil
+	}
 	o, err := t.use(ctx, e.Attr.Volume)
 	if errs.Has(err, errs.NotFound) {
 		return e, nil // an empty directory, which rmdir removes
@@ -28,7 +34,6 @@ func (t *Tree) cross(ctx context.Context, req vfs.Request, c *Client, e vfs.Entr
 		return vfs.Entry{}, err
 	}
 	defer o.sess.Leave()
-	root := e.Attr.Volume.Root()
 	return o.names.entry(ctx, req, o.inodes.get(root), "", root) // it has no name in its volume
 }
 
@@ -139,6 +144,53 @@ func (t *Tree) Path(ctx context.Context, ino ids.Inode, mount func(ids.Volume) i
 		ino, p = at.dir, path.Join(at.name, p)
 	}
 	return "", errs.E(errs.Loop, "find path", "", "more than %d directories", maxDepth)
+}
+
+// MountEntry says where a volume's mount entry is.
+type MountEntry struct {
+	Ino  ids.Inode // 0 if it has not been made yet
+	Dir  ids.Inode // where it was made; it may have been moved since
+	Name string
+}
+
+// listFrom is from how many mount entries in a directory MountPaths lists it, instead of looking each up.
+const listFrom = 8
+
+// MountPaths is Path for mount entries, and visits each directory once. A path that cannot be determined is "".
+func (t *Tree) MountPaths(ctx context.Context, entries []MountEntry, mount func(ids.Volume) ids.Inode) []string {
+	paths, in := make([]string, len(entries)), map[ids.Inode][]int{}
+	for i, e := range entries {
+		in[e.Dir] = append(in[e.Dir], i)
+	}
+	var wg sync.WaitGroup
+	for dir, indexes := range in {
+		wg.Go(func() {
+			parent, err := t.Path(ctx, dir, mount)
+			var list []meta.Dirent
+			if err == nil && len(indexes) >= listFrom {
+				list, err = t.Entries(ctx, dir)
+			}
+			for _, i := range indexes {
+				if e := entries[i]; err == nil && (e.Ino == 0 || t.isAt(ctx, e, list)) {
+					paths[i] = path.Join(parent, e.Name)
+				} else if e.Ino != 0 {
+					wg.Go(func() { paths[i], _ = t.Path(ctx, e.Ino, mount) })
+				}
+			}
+		})
+	}
+	wg.Wait()
+	return paths
+}
+
+// isAt reports whether a mount entry is where it was made. list is that directory's, or nil.
+func (t *Tree) isAt(ctx context.Context, e MountEntry, list []meta.Dirent) bool {
+	if list != nil {
+		i, found := slices.BinarySearchFunc(list, e.Name, func(d meta.Dirent, name string) int { return strings.Compare(d.Name, name) })
+		return found && list[i].Ino == e.Ino
+	}
+	a, err := on(t, ctx, e.Dir, func(c *Client) (meta.Attr, error) { return c.names.stat(ctx, inProcess, e.Dir, e.Name) })
+	return err == nil && a.Ino == e.Ino
 }
 
 // Dir returns the inode of the directory at a path below the root of all. Symbolic

@@ -185,6 +185,13 @@ func (l *lossTime) mark() {
 	l.saved.Store(uint64(l.at))
 }
 
+// when returns when changes were last lost, or 0.
+func (l *lossTime) when() clock.Instant {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.at
+}
+
 // since reports whether changes were lost at or after t.
 func (l *lossTime) since(t clock.Instant) bool {
 	l.mu.Lock()

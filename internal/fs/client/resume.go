@@ -246,7 +246,11 @@ func (t *Tree) restore(attribution authors.Inheritance) {
 		for _, u := range attribution.Uses[v] { // last, so that they outlast an unanswered batch
 			c.backlog.ledger.Add(u)
 		}
-		t.put(v, c)
+		held := func(s *fusefs.Slot) bool { return s[0].Load() != slotSession && s[0].Load() != slotInode }
+		if c.sess.ID() == 0 && c.backlog.clean() && !slices.ContainsFunc(slots, held) {
+			c.sess.StartResting()
+		}
+		t.add(c)
 	}
 }
 

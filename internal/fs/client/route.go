@@ -69,6 +69,9 @@ func (t *Tree) Forget(ino ids.Inode, n uint64) {
 
 // GetAttr returns attributes.
 func (t *Tree) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.Entry, error) {
+	if e, ok := t.peekEntry(ctx, req, ino, false); ok {
+		return e, nil
+	}
 	if req.InProcess {
 		return t.getAttrInProcess(ctx, ino)
 	}
@@ -260,6 +263,9 @@ func (t *Tree) StatFS(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.
 
 // GetXattr returns one extended attribute.
 func (t *Tree) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, name string) ([]byte, error) {
+	if c, r := t.peek(ctx, ino, true); c != nil {
+		return peekedXattr(&r, name)
+	}
 	present := true
 	last := func() ([]byte, bool) {
 		_, values, known := t.lastXattrs()
@@ -286,6 +292,9 @@ func (t *Tree) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, nam
 
 // ListXattr returns the names of all extended attributes.
 func (t *Tree) ListXattr(ctx context.Context, req vfs.Request, ino ids.Inode) ([]string, error) {
+	if c, r := t.peek(ctx, ino, true); c != nil {
+		return r.Xattrs.Names, nil
+	}
 	last := func() ([]string, bool) { names, _, known := t.lastXattrs(); return names, known }
 	names, err := orLast(t, ctx, req, ino, last, func(ctx context.Context, c *Client) ([]string, error) { return c.ListXattr(ctx, req, ino) })
 	return names, t.noList(ino, err)

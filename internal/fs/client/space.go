@@ -36,7 +36,7 @@ func (fw *fileWriter) checkSpace(ctx context.Context, req vfs.Request, more int)
 	if free <= Reserve+need() {
 		return errs.E(errs.NoSpace, "write", "", "a storage node has %d MiB free, and %d MiB are reserved", free>>20, Reserve>>20)
 	}
-	if fw.backlog.bytes.Load() > fw.backlog.limit.Load() {
+	if fw.backlog.tooLarge() {
 		defer fw.cfg.yieldToRecalls(ctx, clock.Now())
 		return fw.makeRoom(ctx, req)
 	}

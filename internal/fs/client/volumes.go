@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -24,7 +23,8 @@ import (
 const othersWait = time.Second
 
 // Tree joins all volumes into the file system that the kernel sees. Each volume gets a client at its first use. An
-// inode's number selects the client (route.go), and mount entries link the volumes.
+// inode's number selects the client (route.go), and mount entries link the volumes. The client of an idle volume
+// has no goroutines, and keeps only its counters and the inodes that the kernel knows.
 type Tree struct {
 	cfg   Config
 	find  func(ctx context.Context, v ids.Volume) error
@@ -36,12 +36,13 @@ type Tree struct {
 	arrivals locks.Arrivals
 
 	kernel Kernel
-	by     atomic.Pointer[map[ids.Volume]*Client] // never changed in place
+	by     sync.Map // ids.Volume to *Client
 
-	mu    sync.Mutex
-	ctx   context.Context // of Run; nil: it does not run
-	stops map[ids.Volume]context.CancelFunc
-	wg    sync.WaitGroup
+	mu     sync.Mutex
+	ctx    context.Context                // of Run; nil: it does not run
+	active map[*Client]context.CancelFunc // the clients that run, or will; the others rest and hold nothing
+	lost   clock.Instant                  // when one of those others last lost changes
+	wg     sync.WaitGroup
 }
 
 var _ vfs.Tree = (*Tree)(nil)
@@ -52,20 +53,20 @@ var _ vfs.Tree = (*Tree)(nil)
 func NewTree(cfg Config, find func(ctx context.Context, v ids.Volume) error) *Tree {
 	cfg.authors = authors.NewRegistry(cfg.Memory, slotAuthors)
 	cfg.renewer = session.NewRenewer(cfg.Peers)
-	t := &Tree{cfg: cfg, find: find, count: newCounts(), stops: map[ids.Volume]context.CancelFunc{}}
-	t.by.Store(&map[ids.Volume]*Client{})
+	cfg.totals = &cacheTotals{}
+	t := &Tree{cfg: cfg, find: find, count: newCounts(), active: map[*Client]context.CancelFunc{}}
 	cfg.authors.Restore(lastLoss(cfg.Memory), t.restore)
 	cfg.authors.Doubt(cfg.Lost)
 	if t.root = t.at(ids.RootInode); t.root == nil {
 		t.root = t.newClient(0, nil)
-		t.put(0, t.root)
+		t.add(t.root)
 	}
 	Serve(cfg.Peers, func(g ids.Group) *Client {
 		v, ok := g.Volume()
 		if !ok {
 			return nil
 		}
-		return (*t.by.Load())[v]
+		return t.at(v.Root())
 	})
 	return t
 }
@@ -80,7 +81,13 @@ func (t *Tree) newClient(v ids.Volume, slot *fusefs.Slot) *Client {
 	if cfg.Own != nil {
 		cfg.Own(v, &cfg)
 	}
-	c := New(cfg)
+	var c *Client
+	cfg.woke = func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.start(c)
+	}
+	c = New(cfg)
 	if t.kernel != nil {
 		c.SetKernel(t.kernel)
 	}
@@ -90,8 +97,8 @@ func (t *Tree) newClient(v ids.Volume, slot *fusefs.Slot) *Client {
 // SetKernel sets the kernel cache that the clients invalidate. It is called before Run.
 func (t *Tree) SetKernel(k Kernel) {
 	t.kernel = k
-	for _, c := range t.clients() {
-		c.SetKernel(k)
+	for _, c := range t.by.Range {
+		c.(*Client).SetKernel(k)
 	}
 }
 
@@ -108,8 +115,8 @@ func (t *Tree) Until() clock.Instant {
 func (t *Tree) Run(ctx context.Context) error {
 	t.mu.Lock()
 	t.ctx = ctx
-	for v, c := range *t.by.Load() {
-		t.start(v, c)
+	for c := range t.active {
+		t.start(c)
 	}
 	t.mu.Unlock()
 	t.wg.Go(func() { t.countMissed(ctx) })
@@ -125,42 +132,76 @@ func (t *Tree) Run(ctx context.Context) error {
 	return nil
 }
 
-// start runs a client if the tree runs. The caller holds t.mu.
-func (t *Tree) start(v ids.Volume, c *Client) {
-	if t.ctx == nil {
+// add adds a new client. The caller holds t.mu, unless the tree is being created.
+func (t *Tree) add(c *Client) {
+	if c.sess.Resting() {
+		t.lost = max(t.lost, c.recovery.last.when())
+	} else {
+		t.start(c)
+	}
+	v, _ := c.cfg.Group.Volume()
+	t.by.Store(v, c)
+}
+
+// start makes a client active. The caller holds t.mu.
+func (t *Tree) start(c *Client) {
+	if t.active[c] != nil {
+		return
+	}
+	if t.active[c] = nil; t.ctx == nil {
 		return
 	}
 	ctx, stop := context.WithCancel(t.ctx)
-	t.stops[v] = stop
-	t.wg.Go(func() { c.Run(ctx) })
+	t.active[c] = stop
+	t.wg.Go(func() {
+		defer stop()
+		for c.Run(ctx); !t.deactivate(ctx, c); {
+			c.Run(ctx)
+		}
+	})
 }
 
-// put changes which client a volume has; nil: none. The caller holds t.mu.
-func (t *Tree) put(v ids.Volume, c *Client) {
-	by := maps.Clone(*t.by.Load())
-	if by[v] = c; c == nil {
-		delete(by, v)
+// deactivate follows Client.Run. It returns false if an operation has ended the client's rest meanwhile.
+func (t *Tree) deactivate(ctx context.Context, c *Client) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if ctx.Err() != nil {
+		return true
 	}
-	t.by.Store(&by)
+	if !c.sess.Resting() {
+		return false
+	}
+	t.lost = max(t.lost, c.recovery.last.when())
+	delete(t.active, c)
+	return true
 }
 
-// use returns the client of a volume, made now if this is the volume's first use, and
-// begins an operation on it, which leave ends.
+// clientOf returns the client of a volume. At the volume's first use it creates one, which rests.
+func (t *Tree) clientOf(ctx context.Context, v ids.Volume) (*Client, error) {
+	if c := t.at(v.Root()); c != nil {
+		return c, nil
+	}
+	ctx, cancel := t.root.sess.Bounded(ctx)
+	defer cancel()
+	if err := t.root.sess.Retry(ctx, func() error { return t.find(ctx, v) }); err != nil {
+		return nil, err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c := t.at(v.Root())
+	if c == nil {
+		c = t.newClient(v, nil)
+		c.sess.StartResting()
+		t.add(c)
+	}
+	return c, nil
+}
+
+// use returns the client of a volume, and begins an operation on it, which Session.Leave ends.
 func (t *Tree) use(ctx context.Context, v ids.Volume) (*Client, error) {
-	c, known := (*t.by.Load())[v]
-	if !known {
-		ctx, cancel := t.root.sess.Bounded(ctx)
-		defer cancel()
-		if err := t.root.sess.Retry(ctx, func() error { return t.find(ctx, v) }); err != nil {
-			return nil, err
-		}
-		t.mu.Lock()
-		if c, known = (*t.by.Load())[v]; !known {
-			c = t.newClient(v, nil)
-			t.put(v, c)
-			t.start(v, c)
-		}
-		t.mu.Unlock()
+	c, err := t.clientOf(ctx, v)
+	if err != nil {
+		return nil, err
 	}
 	if c.sess.Gone() {
 		return nil, errs.E(errs.NotFound, "use volume", "", "volume %d no longer exists", v)
@@ -170,37 +211,61 @@ func (t *Tree) use(ctx context.Context, v ids.Volume) (*Client, error) {
 }
 
 // at returns the client that knows an inode, nil if none does.
-func (t *Tree) at(ino ids.Inode) *Client { return (*t.by.Load())[ino.Volume()] }
-
-// clients lists those that there are, the root volume's first.
-func (t *Tree) clients() []*Client {
-	by := *t.by.Load()
-	out := make([]*Client, 0, len(by))
-	for _, c := range by {
-		out = append(out, c)
+func (t *Tree) at(ino ids.Inode) *Client {
+	if v := ino.Volume(); v == 0 && t.root != nil {
+		return t.root
+	} else if c, ok := t.by.Load(v); ok {
+		return c.(*Client)
 	}
-	slices.SortFunc(out, func(a, b *Client) int { return int(a.cfg.Group) - int(b.cfg.Group) })
-	return out
+	return nil
+}
+
+// clients lists the active clients, in no order.
+func (t *Tree) clients() []*Client {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.AppendSeq(make([]*Client, 0, len(t.active)), maps.Keys(t.active))
+}
+
+// Volumes lists the volumes that this node has used, and that it has not dropped.
+func (t *Tree) Volumes() (vs []ids.Volume) {
+	for v := range t.by.Range {
+		vs = append(vs, v.(ids.Volume))
+	}
+	return vs
+}
+
+// Done flushes a volume's changes, and gives up its session soon unless programs use it. It is for a caller that has
+// used the volume only once.
+func (t *Tree) Done(ctx context.Context, v ids.Volume) error {
+	c, err := t.use(ctx, v)
+	if err != nil {
+		return err
+	}
+	err = c.flusher.settle(ctx, vfs.Request{})
+	c.sess.Leave()
+	select {
+	case c.sweeper.done <- struct{}{}:
+	default:
+	}
+	return err
 }
 
 // Drop forgets a deleted volume. All later operations on its files fail.
 func (t *Tree) Drop(v ids.Volume) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	c := (*t.by.Load())[v]
+	c := t.at(v.Root())
 	if v == 0 || c == nil || !c.sess.MarkGone() {
 		return
 	}
 	c.sess.Lose(c.sess.Epoch(), "the volume is gone")
-	stop := t.stops[v]
-	delete(t.stops, v)
 	go func() { // it is needed until the kernel has nothing of it, and the last request was replied to
 		c.sess.AwaitRecovery()
-		if stop != nil {
+		t.mu.Lock()
+		if stop := t.active[c]; stop != nil {
 			stop()
 		}
-		t.mu.Lock()
-		t.put(v, nil)
+		delete(t.active, c)
+		t.by.Delete(v)
 		t.mu.Unlock()
 		c.end()
 	}()
@@ -224,12 +289,17 @@ func (t *Tree) Secure(ctx context.Context, since clock.Instant) error {
 			return err
 		}
 	}
+	t.mu.Lock() // last, because a client may have come to rest meanwhile
+	defer t.mu.Unlock()
+	if t.lost != 0 && t.lost >= since {
+		return authors.ErrLost
+	}
 	return nil
 }
 
 // unsettled lists the clients with something pending, but one.
 func (t *Tree) unsettled(but *Client) (out []*Client) {
-	for _, c := range *t.by.Load() {
+	for _, c := range t.clients() {
 		if c != but && !c.backlog.clean() {
 			out = append(out, c)
 		}
@@ -283,12 +353,13 @@ func (t *Tree) Parted(long time.Duration) (vs []ids.Volume) {
 			vs = append(vs, v)
 		}
 	}
+	slices.Sort(vs)
 	return vs
 }
 
 // Busy returns how many files and directories of a volume are open here.
 func (t *Tree) Busy(v ids.Volume) int {
-	c := (*t.by.Load())[v]
+	c := t.at(v.Root())
 	if c == nil {
 		return 0
 	}

@@ -215,7 +215,7 @@ func TestDroppedVolumeLeavesTheKernel(t *testing.T) {
 	a.Drop(v)
 	_, err := c.Mkdir(w.ctx, who, v.Root(), "late", 0o755) // by who was under way
 	w.refused(err, errs.NotFound)
-	w.until(func() bool { return (*a.by.Load())[v] == nil })
+	w.until(func() bool { return a.at(v.Root()) == nil })
 	if n := emptied.Load(); n < files {
 		t.Errorf("%d files were taken from the kernel, there were %d", n, files)
 	}
@@ -230,7 +230,7 @@ func TestVolumeRests(t *testing.T) {
 	a, b := w.tree(2), w.tree(3)
 	e, o, err := a.Create(w.ctx, who, v.Root(), "f", 0o644, syscall.O_RDWR)
 	w.ok(err)
-	c := (*a.by.Load())[v]
+	c := a.at(v.Root())
 	idle := func() { // as the sweeper after five minutes
 		c.inodes.mu.Lock()
 		ins := make([]*inode, 0, len(c.inodes.byNumber))

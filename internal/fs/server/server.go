@@ -150,6 +150,7 @@ func serve(p Peers, of func(ids.Group) *Server, rn *renewals) {
 	handle(p, of, MethodKeep, (*Server).keepOpen)
 	handle(p, of, MethodStat, (*Server).stat)
 	handle(p, of, MethodWhere, (*Server).where)
+	handle(p, of, MethodPeek, (*Server).peek)
 	handle(p, of, MethodFence, (*Server).fence)
 	handle(p, of, MethodReindex, (*Server).reindex)
 	handle(p, of, MethodCollect, (*Server).collect)

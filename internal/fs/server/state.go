@@ -112,18 +112,20 @@ func (s State) readlink(ino ids.Inode) (string, error) {
 
 // xattrs returns all extended attributes of an inode, sorted by name.
 func (s State) xattrs(ino ids.Inode) (XattrsReply, error) {
-	return read(s, func(v meta.View) (r XattrsReply, err error) {
-		if r.Names, err = v.ListXattr(ino); err != nil {
+	return read(s, func(v meta.View) (XattrsReply, error) { return xattrsOf(v, ino) })
+}
+
+func xattrsOf(v meta.View, ino ids.Inode) (r XattrsReply, err error) {
+	if r.Names, err = v.ListXattr(ino); err != nil {
+		return r, err
+	}
+	r.Values = make([][]byte, len(r.Names))
+	for i, n := range r.Names {
+		if r.Values[i], err = v.GetXattr(ino, n); err != nil {
 			return r, err
 		}
-		r.Values = make([][]byte, len(r.Names))
-		for i, n := range r.Names {
-			if r.Values[i], err = v.GetXattr(ino, n); err != nil {
-				return r, err
-			}
-		}
-		return r, nil
-	})
+	}
+	return r, nil
 }
 
 // maxXattrs is how many bytes the values of an inode's extended attributes may have

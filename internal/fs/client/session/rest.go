@@ -1,5 +1,12 @@
 package session
 
+import (
+	"context"
+	"errors"
+
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
 // A resting client has no session, so an unused volume costs the node nothing. The leader lets the old session
 // expire, which delays no other node because the session holds nothing.
 
@@ -11,10 +18,14 @@ func (s *Session) Enter() {
 	s.users.Add(1)
 	if s.resting.Load() { // or Rest is deciding
 		s.mu.Lock()
-		if s.resting.Swap(false) {
+		woke := s.resting.Swap(false)
+		if woke {
 			s.wake()
 		}
 		s.mu.Unlock()
+		if woke && s.cfg.Woke != nil {
+			s.cfg.Woke()
+		}
 	}
 }
 
@@ -49,3 +60,26 @@ func (s *Session) Rest(idle func() bool) {
 
 // Resting reports whether the client rests.
 func (s *Session) Resting() bool { return s.resting.Load() }
+
+// StartResting makes a client without a session rest. It is called before the first operation.
+func (s *Session) StartResting() { s.resting.Store(s.cfg.Rests) }
+
+// ErrResting is the cause that ends Run until the volume is used again.
+var ErrResting = errors.New("the volume is idle")
+
+// StopIfResting calls stop with ErrResting if the client rests, before any later operation begins.
+func (s *Session) StopIfResting(stop context.CancelCauseFunc) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.resting.Load() {
+		stop(ErrResting)
+	}
+}
+
+// Peek makes one attempt to read the volume's root without a session.
+func (s *Session) Peek(ctx context.Context, xattrs bool) (r server.PeekReply, err error) {
+	ctx, cancel := context.WithTimeout(ctx, renewLimit)
+	defer cancel()
+	err = s.call(ctx, server.MethodPeek, server.PeekRequest{Caller: server.Caller{Group: s.cfg.Group}, Xattrs: xattrs}, &r)
+	return r, err
+}

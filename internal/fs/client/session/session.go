@@ -44,6 +44,7 @@ type Config struct {
 	Members func() []ids.Node // nodes that may know the leader, nearest first
 	Storing func() bool       // reports whether blocks can be stored; resumption waits for it. May be nil.
 	Rests   bool              // whether Rest may release the session
+	Woke    func()            // is called when an operation has ended a rest. May be nil.
 	Renewer *Renewer          // the node's
 	Slot    *fusefs.Slot      // outlives the process
 	Log     *slog.Logger
@@ -143,7 +144,7 @@ func (s *Session) patience() time.Duration {
 	return s.cfg.Patience()
 }
 
-// Stopped reports whether Run has ended, so that the session is never renewed again.
+// Stopped reports whether Run has ended for another cause than ErrResting, so that the session is never renewed again.
 func (s *Session) Stopped() bool { return s.stopped.Load() }
 
 // SetHooks must be called once, before any other method.
@@ -153,7 +154,7 @@ func (s *Session) SetHooks(h Hooks) { s.hooks = h }
 func (s *Session) Run(ctx context.Context) {
 	var opened sync.WaitGroup
 	defer opened.Wait()
-	defer s.stopped.Store(true)
+	defer func() { s.stopped.Store(context.Cause(ctx) != ErrResting) }()
 	for ctx.Err() == nil {
 		s.mu.Lock()
 		wait, changed := s.losing || s.resting.Load() || s.gone.Load(), s.changed
