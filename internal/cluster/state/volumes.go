@@ -12,8 +12,10 @@ import (
 
 // Limits of volumes.
 const (
-	MaxVolumes    = 256 // beside the root volume; each has a group that beats, on every node
-	MaxVolumeName = 64  // bytes
+	MaxVolumes    = 1 << 16 // besides the root volume
+	MaxVolumeName = 64      // bytes
+
+	maxUnindexedVolumes = 256 // replaces MaxVolumes below VolumeRules
 )
 
 // RootVolume is the name of the volume that every cluster has.
@@ -164,12 +166,15 @@ func (t *txn) addVolume(c *AddVolume) (*Volume, Refusal) {
 }
 
 func (t *txn) checkVolumeLimit() Refusal {
-	n := t.count.Volumes.Count
-	if !t.count.Volumes.Indexed {
-		n = uint64(len(t.volumes()))
-	}
-	if n >= MaxVolumes || t.count.NextVolume > ids.MaxVolume {
-		return no(errs.NoSpace, "there are %d volumes, limit %d", n, MaxVolumes)
+	switch c := &t.count; {
+	case !c.Volumes.Indexed:
+		if n := len(t.volumes()); n >= maxUnindexedVolumes || c.NextVolume > ids.MaxVolume {
+			return no(errs.NoSpace, "there are %d volumes, limit %d", n, maxUnindexedVolumes)
+		}
+	case c.Volumes.Count >= MaxVolumes:
+		return no(errs.NoSpace, "the cluster has %d volumes, which is the limit; delete one first", c.Volumes.Count)
+	case c.NextVolume > ids.MaxVolume:
+		return no(errs.NoSpace, "the cluster has used all %d volume numbers, which are never reused", ids.MaxVolume)
 	}
 	return done
 }

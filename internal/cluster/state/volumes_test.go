@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
 )
 
 // A volume from its making to its end, each step said twice, and what is refused on
@@ -91,9 +92,29 @@ func TestVolumes(t *testing.T) {
 	if err != nil || !slices.ContainsFunc(all, func(a Audit) bool { return a.What == "delete volume" && a.On == "src" && a.Err == 0 }) {
 		t.Errorf("the audit lacks the deletion: %+v %v", all[len(all)-3:], err)
 	}
-	for i := range MaxVolumes - 1 {
+	for i := range maxUnindexedVolumes - 1 {
 		r.must(add(fmt.Sprint("v", i), 1))
 	}
 	r.refuse(add("one-more", 1), errs.NoSpace, "limit")
+	r.indexVolumes()
+	r.must(add("one-more", 1))
 	r.replay()
+
+	counters := r.info().Counters
+	if counters.Volumes.Count != maxUnindexedVolumes+1 {
+		t.Fatalf("%+v", counters.Volumes)
+	}
+	store := newStore(r.db, r.db, space)
+	pretend := func(volumes uint64, next ids.Volume) {
+		counters.Volumes.Count, counters.NextVolume = volumes, next
+		store.Put(store.Key(tagCounters), wire.MustMarshal(counters))
+	}
+	pretend(MaxVolumes-1, 1000)
+	r.must(add("last", 1))
+	r.refuse(add("beyond", 1), errs.NoSpace, "65536 volumes")
+	pretend(1, ids.MaxVolume)
+	if v := r.must(add("last-number", 1)).Volume; v.ID.Root().Volume() != ids.MaxVolume {
+		t.Errorf("%+v", v)
+	}
+	r.refuse(add("beyond", 1), errs.NoSpace, "never reused")
 }
