@@ -273,7 +273,7 @@ func (c *Client) flushingNames() int {
 // The timer of a batch that was flushed early must not cut the next batch short.
 func TestNamesWaitForTheirOwnTimer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cfg := &Config{authors: authors.NewRegistry(nil, slotAuthors)}
+		cfg := &Config{authors: authors.NewRegistry(nil, slotAuthors), totals: &cacheTotals{}}
 		bl := newBacklog(cfg, nil, newInodeTable(cfg))
 		op := &meta.Op{Kind: meta.OpUnlink, Parent: ids.RootInode, Name: "f"}
 		bl.addName(who, nil, op, nil, nil)

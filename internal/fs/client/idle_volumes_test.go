@@ -31,7 +31,7 @@ func TestListingOpensNoSessions(t *testing.T) {
 	t.Parallel()
 	const v = ids.Volume(1)
 	w := newWoods(t, v)
-	a, b := w.tree(2), w.tree(3)
+	a, b := w.tree(1), w.tree(3) // a's node leads
 	_, err := a.Mount(w.ctx, who, ids.RootInode, "v", v)
 	w.ok(err)
 	w.ok(a.SetXattr(w.ctx, who, v.Root(), "user.a", []byte("1"), 0))

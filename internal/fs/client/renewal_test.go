@@ -59,7 +59,7 @@ func TestSessionsAreRenewedTogether(t *testing.T) {
 	quiet := func() bool {
 		single, expires := w.hub.calls(server.MethodRenew).Load(), tr.at(volumes[1].Root()).sess.Expires()
 		rounds(2)
-		return w.hub.calls(server.MethodRenew).Load() == single && p.bytes.Load() < 20 && tr.at(volumes[1].Root()).sess.Expires() > expires
+		return w.hub.calls(server.MethodRenew).Load() == single && p.bytes.Load() < 24 && tr.at(volumes[1].Root()).sess.Expires() > expires
 	}
 	w.until(quiet)
 

@@ -27,6 +27,7 @@ const DomainTerm = 90 * time.Second
 const (
 	MethodOpen    = "vice.open"    // OpenRequest -> OpenReply
 	MethodRenew   = "vice.renew"   // RenewRequest -> RenewReply
+	MethodEnd     = "vice.end"     // Caller -> Empty; the client has given its session up
 	MethodAcquire = "vice.acquire" // AcquireRequest -> AcquireReply
 	MethodLookup  = "vice.lookup"  // LookupRequest -> LookupReply
 	MethodReadDir = "vice.readdir" // ReadDirRequest -> ReadDirReply

@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -17,9 +18,14 @@ import (
 // MethodRenewSet renews all sessions that the caller has with this node: RenewSetRequest -> RenewSetReply.
 const MethodRenewSet = "vice.renewset"
 
-// confirmLimit bounds how long one volume without a majority can delay the renewal of the others. It is half of what
-// a client waits for the reply.
-const confirmLimit = 500 * time.Millisecond
+const (
+	// confirmLimit bounds how long one volume without a majority can delay the renewal of the others, and setLimit how
+	// long a busy one can. A client waits a second for the reply.
+	confirmLimit = 500 * time.Millisecond
+	setLimit     = 800 * time.Millisecond
+	// setWorkers is how many members are renewed at a time, so that a busy volume does not stop the others.
+	setWorkers = 8
+)
 
 // RenewSetRequest stands for one RenewRequest for each member of a set of sessions. Both ends remember the set, so the
 // request lists only its changes. Round 0 starts with an empty set. Any other round must follow the previous one, so
@@ -37,6 +43,7 @@ type RenewSetReply struct {
 	Unknown bool        `cbor:"1,keyasint,omitempty"` // nothing was renewed; the client starts again with round 0
 	Dropped []ids.Group `cbor:"2,keyasint,omitempty"` // they have left the set; MethodRenew tells why
 	News    []Renewal   `cbor:"3,keyasint,omitempty"` // of the updated members, and those whose reply has changed
+	Renewed int         `cbor:"4,keyasint,omitempty"` // how many; the client checks that it has as many members left
 }
 
 // Renewal is the reply for one member of a set.
@@ -132,50 +139,86 @@ func (rn *renewals) renew(ctx context.Context, from ids.Node, q *RenewSetRequest
 	for _, u := range q.Update {
 		set.members[u.Group] = &setMember{request: u}
 	}
-	drop := func(g ids.Group) {
-		delete(set.members, g)
-		reply.Dropped = append(reply.Dropped, g)
-	}
-	type candidate struct {
-		*setMember
-		l *leadership
-	}
-	candidates, replicas := make([]candidate, 0, len(set.members)), make([]Replica, 0, len(set.members))
+	var members []setCandidate
+	var replicas []Replica
 	for g, m := range set.members {
-		l := rn.of(g).current()
-		if l == nil || caller != nil && caller.in(l).mayRenew(m.request.Session) != nil {
-			drop(g)
-			continue
+		if l := rn.of(g).current(); l != nil {
+			c := setCandidate{l, m.request}
+			c.request.Steps += q.Steps
+			members, replicas = append(members, c), append(replicas, l.s.cfg.Replica)
 		}
-		candidates, replicas = append(candidates, candidate{m, l}), append(replicas, l.s.cfg.Replica)
 	}
-	ctx, cancel := context.WithTimeout(ctx, confirmLimit)
+	ctx, cancel := context.WithTimeout(ctx, setLimit)
 	defer cancel()
-	for i, err := range rn.confirm(ctx, replicas) {
-		c, request := candidates[i], candidates[i].request
-		request.Steps += q.Steps
-		now := Renewal{Group: request.Group}
+	confirming, stop := context.WithTimeout(ctx, confirmLimit)
+	defer stop()
+	confirmed := make(chan setCandidate, len(members))
+	for i, err := range rn.confirm(confirming, replicas) {
 		if err == nil {
-			err = c.l.still()
-		}
-		if err == nil {
-			now.Reply, err = c.l.renew(from, &request, arrived, awake)
-		}
-		if err != nil {
-			drop(request.Group)
-			continue
-		}
-		if caller != nil {
-			now.Status = caller.in(c.l).status()
-		}
-		if now.Group != c.told.Group || now.Reply != c.told.Reply || !bytes.Equal(now.Status, c.told.Status) {
-			c.told, reply.News = now, append(reply.News, now)
+			confirmed <- members[i]
 		}
 	}
+	close(confirmed)
+	renewed := renewEach(ctx, confirmed, func(c setCandidate) (r Renewal, err error) {
+		if err = cmp.Or(ctx.Err(), c.l.still()); err == nil && caller != nil {
+			err = caller.in(c.l).mayRenew(c.request.Session)
+		}
+		if r.Group = c.request.Group; err == nil {
+			r.Reply, err = c.l.renew(from, &c.request, arrived, awake)
+		}
+		if err == nil && caller != nil {
+			r.Status = caller.in(c.l).status()
+		}
+		return r, err
+	})
+	for g, m := range set.members {
+		switch now, ok := renewed[g]; {
+		case !ok:
+			delete(set.members, g)
+			reply.Dropped = append(reply.Dropped, g)
+		case now.Group != m.told.Group || now.Reply != m.told.Reply || !bytes.Equal(now.Status, m.told.Status):
+			m.told, reply.News = now, append(reply.News, now)
+		}
+	}
+	reply.Renewed = len(set.members)
 	if caller != nil { // a client that has used up its share fails in the next round
-		_ = caller.Gate.AdmitWork(from, time.Duration(len(candidates))*costItem, true)
+		_ = caller.Gate.AdmitWork(from, time.Duration(len(members))*costItem, true)
 	}
 	return reply
+}
+
+// setCandidate is a member with the leadership that it had when the request arrived.
+type setCandidate struct {
+	l       *leadership
+	request RenewRequest
+}
+
+// renewEach returns the renewals that have succeeded before ctx has ended.
+func renewEach(ctx context.Context, todo <-chan setCandidate, renew func(setCandidate) (Renewal, error)) map[ids.Group]Renewal {
+	n := len(todo)
+	results, renewed := make(chan *Renewal, n), make(map[ids.Group]Renewal, n)
+	for range min(n, setWorkers) {
+		go func() {
+			for c := range todo {
+				if r, err := renew(c); err == nil {
+					results <- &r
+				} else {
+					results <- nil
+				}
+			}
+		}()
+	}
+	for range n {
+		select {
+		case r := <-results:
+			if r != nil {
+				renewed[r.Group] = *r
+			}
+		case <-ctx.Done():
+			return renewed
+		}
+	}
+	return renewed
 }
 
 // renew prolongs one session.

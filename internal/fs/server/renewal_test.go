@@ -63,4 +63,12 @@ func TestRenewalSet(t *testing.T) {
 	}
 	unconfirmed, sessions[4].away = nil, false
 	round(2, RenewSetRequest{Set: 9, Round: 3}, 2)
+
+	busy := servers[2].lead
+	busy.mu.Lock()
+	r = rn.renew(t.Context(), 2, &RenewSetRequest{Update: all}, nil)
+	busy.mu.Unlock()
+	if !slices.Equal(r.Dropped, []ids.Group{2}) || r.Renewed != 3 {
+		t.Errorf("one volume is busy: %+v", r)
+	}
 }

@@ -64,6 +64,25 @@ func (s *Server) openAs(ctx context.Context, from ids.Node, uid uint32, q *OpenR
 	return OpenReply{Session: r.Session, Term: l.term, Collections: u.Collections}, err
 }
 
+// end ends the caller's session.
+func (s *Server) end(ctx context.Context, from ids.Node, q *Caller) (Empty, error) {
+	l, err := s.enter(ctx, from, q)
+	if err != nil {
+		return Empty{}, err
+	}
+	l.mu.Lock()
+	ss := l.sessions[q.Session]
+	l.mu.Unlock()
+	if ss == nil {
+		return Empty{}, nil
+	}
+	err = l.endSession(ss, "the volume is idle on that node")
+	if err != nil { // the session can neither be renewed nor expire now
+		l.end(err)
+	}
+	return Empty{}, err
+}
+
 // acquire gives a lease and the attributes under it.
 func (s *Server) acquire(ctx context.Context, from ids.Node, q *AcquireRequest) (AcquireReply, error) {
 	l, err := s.enter(ctx, from, &q.Caller)

@@ -133,6 +133,7 @@ func serve(p Peers, of func(ids.Group) *Server, rn *renewals) {
 	p.Handle(MethodRenewSet, rn.serve)
 	handle(p, of, MethodOpen, (*Server).open)
 	handle(p, of, MethodRenew, (*Server).renew)
+	handle(p, of, MethodEnd, (*Server).end)
 	handle(p, of, MethodAcquire, (*Server).acquire)
 	handle(p, of, MethodLookup, (*Server).lookup)
 	handle(p, of, MethodReadDir, (*Server).readdir)

@@ -138,6 +138,7 @@ func (s *Servers) ServeClients(c Clients) {
 	serveClients(s, MethodRenewSet, costPropose, func(r *request, ctx context.Context, q *RenewSetRequest) (RenewSetReply, error) {
 		return s.renewals.renew(ctx, r.who.Node, q, r), nil
 	})
+	serveClients(s, MethodEnd, costPropose, harmless((*Server).end))
 	serveClients(s, MethodAcquire, costRead, inSession((*request).acquire))
 	serveClients(s, MethodLookup, costRead, inSession((*request).lookup))
 	serveClients(s, MethodReadDir, costPropose, inSession((*request).readdir))

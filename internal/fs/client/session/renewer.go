@@ -131,6 +131,9 @@ func (rn *Renewer) run(ctx context.Context, set *renewalSet) {
 			rn.leave(set, members...)
 		case reply.Unknown && set.round > 0:
 			set.round, wait = 0, 0
+		case reply.Renewed != len(set.known)-len(reply.Dropped): // the two ends disagree
+			set.round, wait = 0, renewAgain
+			rn.leave(set, members...)
 		default:
 			rn.leave(set, set.adopt(sent, &reply)...)
 			wait = max(server.RenewEvery-clock.Now().Sub(sent), 0)

@@ -7,8 +7,8 @@ import (
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
-// A resting client has no session, so an unused volume costs the node nothing. The leader lets the old session
-// expire, which delays no other node because the session holds nothing.
+// A resting client has no session, so an unused volume costs the node nothing. If the leader does not hear of
+// the old session's end, it lets it expire, which delays no other node because the session holds nothing.
 
 // Enter begins an operation. The client does not rest until Leave is called.
 func (s *Session) Enter() {
@@ -42,20 +42,32 @@ func (s *Session) Rest(idle func() bool) {
 	if !s.cfg.Rests || s.resting.Load() {
 		return
 	}
+	if old := s.rest(idle); old.ID != 0 { // a session with the leader's own node would not expire
+		ctx, cancel := context.WithTimeout(context.Background(), renewLimit)
+		defer cancel()
+		if err := s.call(ctx, server.MethodEnd, s.Caller(old), &server.Empty{}); err != nil {
+			s.cfg.Log.Debug("cannot end the session", "session", uint64(old.ID), "err", err)
+		}
+	}
+}
+
+// rest returns the session that it has released, if any.
+func (s *Session) rest(idle func() bool) (old State) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.resting.Store(true) // first, so that Enter waits for the decision
 	if s.users.Load() > 0 || s.losing || len(s.inFlight) > 0 || !idle() {
 		s.resting.Store(false)
-		return
+		return old
 	}
-	if s.state.ID != 0 {
-		s.cfg.Log.Info("session released: the volume is idle", "session", uint64(s.state.ID))
+	if old = s.state; old.ID != 0 {
+		s.cfg.Log.Debug("session released: the volume is idle", "session", uint64(s.state.ID))
 	}
 	s.expires.Store(0)
 	s.parted.Store(0)
 	s.set(State{Epoch: s.state.Epoch + 1})
 	s.wake()
+	return old
 }
 
 // Resting reports whether the client rests.
