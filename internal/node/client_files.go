@@ -14,7 +14,6 @@ import (
 	"github.com/unum-os/unum/internal/fs/remote"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
 	"github.com/unum-os/unum/internal/fs/userfs"
-	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/usermount"
 )
@@ -83,9 +82,9 @@ const lastFlushLimit = 3 * time.Second
 // unum lost.
 func (n *Node) tendUserFiles(ctx context.Context, files *client.Tree) error {
 	for ctx.Err() == nil {
-		changed, volumes := n.catalog.Changed(), n.catalog.Volumes()
-		for v := ids.Volume(1); v < volumes.Next; v++ {
-			if catalog.Deleted(volumes, v) {
+		changed := n.catalog.Changed()
+		for _, v := range files.Volumes() {
+			if n.catalog.Deleted(v) {
 				files.Drop(v)
 			}
 		}
@@ -95,8 +94,8 @@ func (n *Node) tendUserFiles(ctx context.Context, files *client.Tree) error {
 		}
 	}
 	abandon := sync.OnceFunc(func() {
-		for _, v := range n.catalog.AllVolumes() {
-			files.Abandon(v.ID, "the file system was unmounted before the changes could be flushed")
+		for _, v := range files.Volumes() {
+			files.Abandon(v, "the file system was unmounted before the changes could be flushed")
 		}
 	})
 	late := time.AfterFunc(lastFlushLimit, abandon) // a flush that has begun ignores its context

@@ -6,6 +6,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline"
@@ -21,19 +22,31 @@ func (n *Node) openOffline(u *usermount.User, files *client.Tree) (*offline.Tree
 		Client: files, Probe: n.probeStorage, WeakDelay: n.cfg.WeakLink, User: u.Name, Machine: n.cfg.Hostname, Log: n.part("offline"),
 		FS: n.cfg.FS, Dir: n.cfg.dir().Join(datadir.DirOffline, fmt.Sprint(u.UID)),
 		Limit: n.fs.cache.Limit, Reserve: func(bytes int64) { n.fs.cache.Reserve("offline", bytes) },
-		Deleted: func(v ids.Volume) bool { return catalog.Deleted(n.catalog.Volumes(), v) },
+		Deleted: n.catalog.Deleted,
 		Rights: func() meta.User {
 			id := u.IDs()
 			return meta.User{UID: id.UID, GID: id.GID, Groups: id.Groups}
 		},
-		Volumes: func() map[ids.Volume]offline.Volume {
-			all := map[ids.Volume]offline.Volume{}
-			for _, v := range n.catalog.AllVolumes() {
-				all[v.ID] = offline.Volume{Name: v.Name, Allowed: n.catalog.Settings(v.ID).Offline}
-			}
-			return all
-		},
+		Volumes: offlineVolumes(n.catalog),
 	})
+}
+
+// offlineVolumes returns an offline.Config.Volumes that builds its map only after a change.
+func offlineVolumes(cat *catalog.Catalog) func() map[ids.Volume]offline.Volume {
+	var mu sync.Mutex
+	var listed *state.Volumes
+	var all map[ids.Volume]offline.Volume
+	return func() map[ids.Volume]offline.Volume {
+		mu.Lock()
+		defer mu.Unlock()
+		if now := cat.Volumes(); now != listed {
+			listed, all = now, map[ids.Volume]offline.Volume{}
+			for _, v := range catalog.WithRoot(*now) {
+				all[v.ID] = offline.Volume{Name: v.Name, Allowed: cat.Settings(v.ID).Offline}
+			}
+		}
+		return all
+	}
 }
 
 // offlineTree returns that layer, or nil if no user has the mount.

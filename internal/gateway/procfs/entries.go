@@ -1,8 +1,10 @@
 package procfs
 
 import (
+	"cmp"
 	"context"
 	"maps"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -34,10 +36,11 @@ type Config struct {
 	Disks vfs.Tree // of the nodes (package hostfs), from the inode Disks on
 	Past  vfs.Tree // the volumes' snapshots (package snapshot), from the inode snapshot.Inodes on
 	Jobs  Jobs
-	// Members lists who belongs to the cluster; Volumes all volumes, the root volume too.
-	// Neither waits.
-	Members func() []state.Member
-	Volumes func() []state.Volume
+	// Members lists who belongs to the cluster; Volumes all volumes by number, the root volume too.
+	// None of these waits.
+	Members     func() []state.Member
+	Volumes     func() []state.Volume
+	VolumeNamed func(string) (state.Volume, bool)
 	// Node and Volume say what the control API says of one, Load what it is placed by.
 	Node   func(ctx context.Context, m state.Member) *api.Member
 	Load   func(id ids.Node) (l policy.Load, ok bool) // not of one that is down
@@ -180,10 +183,9 @@ func (f *files) member(id ids.Node) (state.Member, error) {
 }
 
 func (f *files) volume(id ids.Volume) (state.Volume, error) {
-	for _, v := range f.cfg.Volumes() {
-		if v.ID == id {
-			return v, nil
-		}
+	all := f.cfg.Volumes()
+	if i, ok := slices.BinarySearchFunc(all, id, func(v state.Volume, id ids.Volume) int { return cmp.Compare(v.ID, id) }); ok {
+		return all[i], nil
 	}
 	return state.Volume{}, errs.E(errs.NotFound, "", "", "no volume %d", id)
 }
@@ -274,12 +276,8 @@ func (f *files) named(in thing, name string) (thing, bool) {
 		n, err := strconv.ParseUint(name, 10, kindShift)
 		return thing{job, n}, err == nil && n > 0 && strconv.FormatUint(n, 10) == name
 	case volumes:
-		for _, v := range f.cfg.Volumes() {
-			if v.Name == name {
-				return thing{aVolume, uint64(v.ID)}, true
-			}
-		}
-		return thing{}, false
+		v, ok := f.cfg.VolumeNamed(name)
+		return thing{aVolume, uint64(v.ID)}, ok
 	}
 	for k := top + 1; int(k) < len(kinds); k++ {
 		if kinds[k].in == in.kind && kinds[k].name == name {

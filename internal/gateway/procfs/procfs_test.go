@@ -167,6 +167,10 @@ func computer() (Config, *table, *volumesHere) {
 			return []state.Member{{ID: 1, Role: state.RoleStore}, {ID: 2, Role: state.RoleStore}, {ID: 3, Role: state.RoleWitness}}
 		},
 		Volumes: func() []state.Volume { return []state.Volume{{Name: state.RootVolume}, {ID: 5, Name: "src"}} },
+		VolumeNamed: func(name string) (state.Volume, bool) {
+			id, ok := map[string]ids.Volume{state.RootVolume: 0, "src": 5}[name]
+			return state.Volume{ID: id, Name: name}, ok
+		},
 		Node: func(_ context.Context, m state.Member) *api.Member {
 			return &api.Member{Id: uint64(m.ID), Alive: m.ID != 2}
 		},

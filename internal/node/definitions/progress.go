@@ -81,9 +81,11 @@ func (r *Restore) checkUnused(ctx context.Context, resumed bool) (failed error) 
 		}
 	}
 	listed, err := r.View.Volumes()
-	count("volumes", len(slices.DeleteFunc(listed.List, func(v state.Volume) bool {
-		return resumed && slices.ContainsFunc(r.Doc.Volumes, func(x Volume) bool { return x.Name == v.Name })
-	})), err)
+	restored := map[string]bool{}
+	for _, v := range r.Doc.Volumes {
+		restored[v.Name] = resumed
+	}
+	count("volumes", len(slices.DeleteFunc(listed.List, func(v state.Volume) bool { return restored[v.Name] })), err)
 	services, err := r.View.Objects(state.ServiceObject)
 	count("services or virtual machines", len(services), err)
 	schedules, err := r.View.Objects(state.ScheduleObject)

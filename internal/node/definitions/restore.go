@@ -208,17 +208,14 @@ func (r *Restore) rootLayout(ctx context.Context) error {
 }
 
 func (r *Restore) volumes(ctx context.Context) error {
-	listed, err := r.View.Volumes()
-	if err != nil {
-		return err
-	}
-	all := catalog.WithRoot(listed)
 	return each(ctx, r.Doc.Volumes, func(v Volume) error {
-		i := slices.IndexFunc(all, func(x state.Volume) bool { return x.Name == v.Name })
-		if i < 0 {
+		received, err := r.View.VolumeNamed(v.Name)
+		if errs.Has(err, errs.NotFound) {
 			return errs.E(errs.NotFound, "", "", "volume %s has not been received", v.Name)
+		} else if err != nil {
+			return err
 		}
-		v.Settings.ID = all[i].ID
+		v.Settings.ID = received.ID
 		note, err := r.Site.SetVolume(ctx, v.Settings)
 		if note != "" {
 			r.note("volume %s: %s", v.Name, note)

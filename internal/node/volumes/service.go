@@ -133,18 +133,24 @@ func (sv *Service) All(ctx context.Context) ([]state.Volume, error) {
 
 // Path returns where a volume is or will be mounted, or "" if that cannot be determined.
 func (sv *Service) Path(ctx context.Context, v state.Volume) string {
-	at := v.Mount
-	if at == 0 {
-		at = v.Dir
+	return sv.paths(ctx, []state.Volume{v})[0]
+}
+
+// paths is Path for many volumes.
+func (sv *Service) paths(ctx context.Context, all []state.Volume) []string {
+	entries := make([]client.MountEntry, len(all))
+	for i, v := range all {
+		if entries[i] = (client.MountEntry{Ino: v.Mount, Dir: v.Dir, Name: v.Entry}); v.ID == 0 {
+			entries[i] = client.MountEntry{Dir: ids.RootInode}
+		}
 	}
-	p, err := sv.cfg.Files.Path(ctx, at, sv.cfg.Catalog.MountEntry)
-	if err != nil {
-		return ""
+	paths := sv.cfg.Files.MountPaths(ctx, entries, sv.cfg.Catalog.MountEntry)
+	for i, p := range paths {
+		if p != "" {
+			paths[i] = path.Join(sv.cfg.Mount, p)
+		}
 	}
-	if v.Mount == 0 {
-		p = path.Join(p, v.Entry)
-	}
-	return path.Join(sv.cfg.Mount, p)
+	return paths
 }
 
 // Describe describes a volume, leaving out what cannot be determined in time.
@@ -246,6 +252,9 @@ func (sv *Service) Create(ctx context.Context, req *api.CreateVolumeRequest) (*a
 	who, now := api.Peer(ctx), time.Now().UnixNano()
 	if _, err := sv.cfg.Files.SetAttr(ctx, vfs.Request{}, v.ID.Root(), 0, vfs.SetAttr{Mask: meta.SetUid | meta.SetGid | meta.SetAtime | meta.SetMtime,
 		Uid: who.UID, Gid: who.GID, Atime: now, Mtime: now}); err != nil {
+		return cut(err)
+	}
+	if err := sv.cfg.Files.Done(ctx, v.ID); err != nil {
 		return cut(err)
 	}
 	mount, err := sv.cfg.Files.Mount(ctx, vfs.Request{}, dir, name, v.ID)

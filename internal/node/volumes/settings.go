@@ -16,6 +16,21 @@ import (
 // leastQuota is the least that can be set, in bytes: less is a number without its unit.
 const leastQuota = 1 << 20
 
+// maxLayouts bounds the volumes that do not use the default copies. The placement table lists them all in one value.
+const maxLayouts = 5000
+
+func hasLayout(s catalog.VolumeSettings) bool { return s.Copies != 0 || s.EC.Valid() }
+
+// layouts counts the volumes that maxLayouts bounds.
+func (sv *Service) layouts() (n int) {
+	for _, s := range sv.cfg.Catalog.AllSettings() {
+		if hasLayout(s) {
+			n++
+		}
+	}
+	return n
+}
+
 // Update changes a volume's settings, and retries if another caller changes its record at the same time.
 func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catalog.VolumeSettings)) error {
 	for {
@@ -29,13 +44,17 @@ func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catal
 				return err
 			}
 			s := catalog.SettingsOf(v)
-			was := s.Encode()
+			was, hadLayout := s.Encode(), hasLayout(s)
 			if change(&s); bytes.Equal(s.Encode(), was) {
 				return nil
 			}
 			if s.Offline && s.Session {
 				return errs.E(errs.Invalid, "", "", "a volume with session semantics cannot allow offline work").
 					WithRemedy("add --semantics unix or --offline no")
+			}
+			if !hadLayout && hasLayout(s) && sv.layouts() >= maxLayouts {
+				return errs.E(errs.NoSpace, "", "", "%d volumes have their own number of copies or erasure coding, which is the limit", maxLayouts).
+					WithRemedy("change the default with unum record put settings/copies N, and reset those volumes with --copies 0")
 			}
 			c, err := view.SettingsCommand(v, s.Encode())
 			cmd = &c
