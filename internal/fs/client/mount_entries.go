@@ -168,7 +168,7 @@ func (t *Tree) MountPaths(ctx context.Context, entries []MountEntry, mount func(
 			parent, err := t.Path(ctx, dir, mount)
 			var list []meta.Dirent
 			if err == nil && len(indexes) >= listFrom {
-				list, err = t.Entries(ctx, dir)
+				list, _ = t.Entries(ctx, dir) // without it, each entry is looked up
 			}
 			for _, i := range indexes {
 				if e := entries[i]; err == nil && (e.Ino == 0 || t.isAt(ctx, e, list)) {
