@@ -27,12 +27,14 @@
 // Reads need no quorum round: a reply is used only within a session, and a new leader changes
 // nothing that a session may have been told while that session can still be alive.
 //
+// A leader without sessions or work has no leadership until the next request (activation.go).
+//
 // Client nodes are not trusted, and reach these methods only through the checks in untrusted*.go.
 //
 // # Lock order
 //
 // leadership.mu guards the lease table, the waiters and the sessions. It is never held across an
-// RPC, a proposal or a read of the state.
+// RPC, a proposal or a read of the state. Server.mu and leadership.mu are never held together.
 //
 // # Failure
 //

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// leadership is one term during which this node leads.
+// leadership is a time during which this node leads and serves, within one term.
 type leadership struct {
 	s     *Server
 	term  uint64
@@ -85,7 +86,7 @@ type session struct {
 	client *clientSession // nil for a trusted node
 }
 
-func newLeadership(ctx context.Context, s *Server, term uint64) *leadership {
+func newLeadership(s *Server, term uint64) *leadership {
 	l := &leadership{
 		s: s, term: term, ready: make(chan struct{}),
 		table: lease.New(), waits: map[uint64]chan lease.Effect{},
@@ -93,9 +94,9 @@ func newLeadership(ctx context.Context, s *Server, term uint64) *leadership {
 		freed: map[ids.Inode]chan struct{}{}, removals: map[ids.Inode][]chan struct{}{},
 		creates: map[ids.Inode][]chan struct{}{}, born: map[ids.Inode]*birth{},
 		changes: lease.Changes{Quiet: sharedFor}, locked: lease.Changes{Quiet: sharedFor}, locking: map[ids.Inode]*locking{}, telling: make(chan struct{}, 1), names: map[ids.Inode]bool{},
-		began: clock.Awake(), collected: clock.Now(),
+		began: clock.Awake(), collected: s.collected,
 	}
-	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx)) // Run ends it, and says why
+	l.ctx, l.end = context.WithCancelCause(context.Background()) // the Server ends it, and says why
 	return l
 }
 
@@ -114,14 +115,13 @@ func (l *leadership) run() {
 		if l.ctx.Err() == nil {
 			log.Warn("takeover failed", "err", err)
 			l.end(err)
-			// Stand back; Run tries again at the next poll.
 		}
 		return
 	}
 	close(l.ready)
 	l.wakeUpkeep(meta.AllChores)
 	l.wg.Go(l.watchDomains)
-	log.Info("serving", "after", clock.Now().Sub(elected).Round(time.Millisecond))
+	log.Log(l.ctx, l.servingLevel(), "serving", "after", clock.Now().Sub(elected).Round(time.Millisecond))
 	tick, minute := time.NewTicker(expireTick), time.NewTicker(time.Minute)
 	defer tick.Stop()
 	defer minute.Stop()
@@ -132,6 +132,7 @@ func (l *leadership) run() {
 		case <-tick.C:
 			l.chargeStalls()
 			l.expire()
+			l.s.endIfIdle(l)
 			if l.wide() {
 				l.wg.Go(l.narrow)
 			}
@@ -140,6 +141,16 @@ func (l *leadership) run() {
 			l.bury()
 		}
 	}
+}
+
+// servingLevel keeps the log free of the idle volumes that wake up.
+func (l *leadership) servingLevel() slog.Level {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.sessions) == 0 && l.s.cfg.Group != ids.RootGroup {
+		return slog.LevelDebug
+	}
+	return slog.LevelInfo
 }
 
 // propose puts one command into the log and returns its results. If the role ends

@@ -45,7 +45,7 @@ func (s *Servers) Folds() uint64 { return s.count.folds.Load() }
 // Collectors returns what the servers count, all volumes together.
 func (s *Servers) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{
-		metric.Gauge("unum_vice_leading", "Volumes that this node leads and serves.", s.sum(func(*leadership) int { return 1 })),
+		metric.Gauge("unum_vice_leading", "Volumes that this node leads and serves.", s.led),
 		metric.Gauge("unum_vice_sessions", "Open sessions on the volumes that this node leads.", s.sum(func(l *leadership) int { return len(l.sessions) })),
 		metric.Gauges("unum_vice_leases", "Leases held on the volumes that this node leads, by mode.", "mode", func(yield func(string, float64)) {
 			yield("read", s.sum(func(l *leadership) int { return l.table.Counts().Read })())

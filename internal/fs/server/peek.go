@@ -29,7 +29,7 @@ func (s *Server) peek(ctx context.Context, _ ids.Node, q *PeekRequest) (PeekRepl
 		return PeekReply{}, err
 	}
 	volume, _ := s.cfg.Group.Volume()
-	return read(s.cfg.State, func(v meta.View) (r PeekReply, err error) {
+	r, err := read(s.cfg.State, func(v meta.View) (r PeekReply, err error) {
 		if r.InUse, err = inUse(v); r.InUse || err != nil {
 			return r, err
 		}
@@ -38,6 +38,12 @@ func (s *Server) peek(ctx context.Context, _ ids.Node, q *PeekRequest) (PeekRepl
 		}
 		return r, err
 	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.dropped { // an erased replica looks like an empty volume
+		return PeekReply{}, s.stopped()
+	}
+	return r, err
 }
 
 // inUse reports whether a volume has sessions, a prepared transaction, or locks of NFS clients.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -47,9 +48,6 @@ const (
 	// greetFor is how long a new leader has every client answer it at least: they may all
 	// have stood still until just now.
 	greetFor = 2 * time.Second
-	// nudgePoll is how often there is looked whether this node leads, if nobody said
-	// so.
-	nudgePoll = time.Second
 	// takeoverLimit bounds one question of a new leader to a session what it holds;
 	// it is asked again until its Term is over.
 	takeoverLimit = 2 * time.Second
@@ -97,19 +95,29 @@ type Config struct {
 
 // Server serves the clients of one group whenever this node leads it.
 type Server struct {
-	cfg   Config
-	nudge chan struct{}
-	count *counts
+	cfg       Config
+	runner    *runner
+	count     *counts
+	idleAfter time.Duration // tests lower it
+	requests  atomic.Int32  // in progress
 
 	hints       hints
 	clientNodes sync.Map // ids.Node to *clientNode
 
-	mu   sync.Mutex
-	lead *leadership // nil while another leads
+	mu        sync.Mutex
+	lead      *leadership   // nil while another node leads, or the volume is idle
+	term      uint64        // in which this node leads, as last seen; 0 if it does not
+	checked   uint64        // the term in which follow has looked for work
+	served    uint64        // the term of the last leadership
+	used      clock.Instant // when a request last needed the leadership
+	collected clock.Instant // for the next leadership of this term
+	dropped   bool
 }
 
 // New returns a server; it serves once Run runs and Serve has registered it.
-func New(cfg Config) *Server {
+func New(cfg Config) *Server { return newServer(cfg, &runner{}, newCounts()) }
+
+func newServer(cfg Config, r *runner, count *counts) *Server {
 	if cfg.FoldAfter == 0 {
 		cfg.FoldAfter = foldAfter
 	}
@@ -122,7 +130,7 @@ func New(cfg Config) *Server {
 	if cfg.Patience == nil {
 		cfg.Patience = func() time.Duration { return 0 }
 	}
-	return &Server{cfg: cfg, nudge: make(chan struct{}, 1), count: newCounts()}
+	return &Server{cfg: cfg, runner: r, count: count, idleAfter: idleAfter}
 }
 
 // Serve registers the methods of the leaders of all groups; of returns the server of
@@ -176,6 +184,8 @@ func handle[Q any, R any](p Peers, of func(ids.Group) *Server, method string, f 
 		if s == nil {
 			return nil, nil, notServed(method, g)
 		}
+		s.requests.Add(1)
+		defer s.requests.Add(-1)
 		r, err := isolated(ctx, s, &q, func() (R, error) { return f(s, ctx, from, &q) })
 		if err != nil {
 			return nil, nil, forClient(method, err)
@@ -197,84 +207,6 @@ func forClient(method string, err error) error {
 func (c Caller) Header() Caller { return c }
 
 func callerOf(q any) Caller { return q.(interface{ Header() Caller }).Header() }
-
-// Nudge tells the server that the group's leader or term may have changed. It
-// never blocks.
-func (s *Server) Nudge() {
-	select {
-	case s.nudge <- struct{}{}:
-	default:
-	}
-}
-
-// Run serves until ctx ends.
-func (s *Server) Run(ctx context.Context) error {
-	poll := time.NewTicker(nudgePoll) // a lost nudge costs a second, no more
-	defer poll.Stop()
-	var last uint64 // term in which this node led
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	for {
-		leader, term := s.cfg.Replica.Leader()
-		s.mu.Lock()
-		l := s.lead
-		s.mu.Unlock()
-		if l != nil && (leader != s.cfg.Self || term != l.term) {
-			l.end(errs.E(errs.NotLeader, "serve", "", "n%d leads group %d now", leader, s.cfg.Group))
-			l = nil
-		}
-		if l == nil && leader == s.cfg.Self {
-			l = newLeadership(ctx, s, term)
-			if l.since = s.cfg.Replica.Sole(); term == last { // it has renewed sessions itself
-				l.since = clock.Now()
-			}
-			last = term
-			s.mu.Lock()
-			s.lead = l
-			s.mu.Unlock()
-			wg.Go(func() {
-				l.run()
-				s.mu.Lock()
-				if s.lead == l {
-					s.lead = nil
-				}
-				s.mu.Unlock()
-			})
-		}
-		select {
-		case <-ctx.Done():
-			if l != nil { // clients go on with the next leader
-				l.end(errs.E(errs.Unavailable, "serve", "", "this node is no longer serving group %d", s.cfg.Group))
-			}
-			return nil
-		case <-s.nudge:
-		case <-poll.C:
-		}
-	}
-}
-
-// current returns the leadership in force, or nil. s may be nil.
-func (s *Server) current() *leadership {
-	if s == nil {
-		return nil
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.lead == nil || s.lead.ctx.Err() != nil {
-		return nil
-	}
-	return s.lead
-}
-
-// leading returns the leadership in force, ready or not.
-func (s *Server) leading() (*leadership, error) {
-	l := s.current()
-	if l == nil {
-		leader, _ := s.cfg.Replica.Leader()
-		return nil, errs.E(errs.NotLeader, "serve", "", "group %d is led by %v", s.cfg.Group, leader)
-	}
-	return l, nil
-}
 
 // enter returns the leadership once it is ready, and the caller's session.
 func (s *Server) enter(ctx context.Context, from ids.Node, c *Caller) (*leadership, error) {

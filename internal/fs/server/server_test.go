@@ -33,7 +33,7 @@ func (deposed) Propose(context.Context, []byte) (any, uint64, error) {
 // Requests that entered before the role ended may let others' leases be recalled when
 // it has waited for all that it had begun: a WaitGroup does not bear that.
 func TestLateRequestsBeginNothing(t *testing.T) {
-	l := newLeadership(t.Context(), New(Config{Replica: deposed{}, Log: slog.New(slog.DiscardHandler)}), 1)
+	l := newLeadership(New(Config{Replica: deposed{}, Log: slog.New(slog.DiscardHandler)}), 1)
 	l.end(errors.New("another leads"))
 	l.run()
 	l.mu.Lock()

@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -27,21 +29,15 @@ type Servers struct {
 	clients  *Clients
 	decoding sync.Map // ids.Node to *sync.Mutex: see admit
 
-	mu  sync.Mutex
-	by  map[ids.Group]*serving
-	ctx context.Context // of Run; nil: it does not run
-	wg  sync.WaitGroup
-}
+	runner runner
 
-// serving is a server with what ends it.
-type serving struct {
-	*Server
-	stop context.CancelFunc // nil: it does not run
+	mu sync.Mutex
+	by map[ids.Group]*Server
 }
 
 // NewServers registers the leaders' methods, for all groups. Left is as in Config.
 func NewServers(self ids.Node, peers Peers, left func(ids.Node) bool, log *slog.Logger) *Servers {
-	s := &Servers{self: self, peers: peers, left: left, log: log, count: newCounts(), by: map[ids.Group]*serving{}}
+	s := &Servers{self: self, peers: peers, left: left, log: log, count: newCounts(), by: map[ids.Group]*Server{}}
 	s.renewals = newRenewals(s.of)
 	serve(peers, s.of, s.renewals)
 	return s
@@ -55,40 +51,34 @@ func (s *Servers) ConfirmWith(f func(context.Context, []Replica) []error) { s.re
 func (s *Servers) of(g ids.Group) *Server {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if x := s.by[g]; x != nil {
-		return x.Server
-	}
-	return nil
+	return s.by[g]
 }
 
 // Add serves a group whenever its replica here leads. The blocks are its volume's.
 func (s *Servers) Add(g ids.Group, r Replica, state State, b Blocks) {
-	x := &serving{Server: New(Config{Self: s.self, Group: g, Replica: r, State: state, Peers: s.peers, Left: s.left, Blocks: b, Clients: s.clients, FoldAfter: s.FoldAfter, Patience: s.Patience, Log: s.log})}
-	x.count = s.count
+	x := newServer(Config{Self: s.self, Group: g, Replica: r, State: state, Peers: s.peers, Left: s.left, Blocks: b, Clients: s.clients, FoldAfter: s.FoldAfter, Patience: s.Patience, Log: s.log}, &s.runner, s.count)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.by[g] = x
-	s.start(x)
+	x.Nudge()
 }
 
-// start runs a server if others run. The caller holds s.mu.
-func (s *Servers) start(x *serving) {
-	if s.ctx == nil {
-		return
-	}
-	ctx, stop := context.WithCancel(s.ctx)
-	x.stop = stop
-	s.wg.Go(func() { x.Run(ctx) })
+// all lists the servers.
+func (s *Servers) all() []*Server {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.by))
 }
 
 // Drop serves a group no more.
 func (s *Servers) Drop(g ids.Group) {
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	if x := s.by[g]; x != nil && x.stop != nil {
-		x.stop()
-	}
+	x := s.by[g]
 	delete(s.by, g)
+	s.mu.Unlock()
+	if x != nil {
+		x.drop()
+	}
 }
 
 // Nudge tells that a group's leader or term may have changed. It never blocks for
@@ -101,34 +91,29 @@ func (s *Servers) Nudge(g ids.Group) {
 
 // Run serves all groups until ctx ends.
 func (s *Servers) Run(ctx context.Context) error {
-	s.mu.Lock()
-	s.ctx = ctx
-	for _, x := range s.by {
-		s.start(x)
-	}
-	s.mu.Unlock()
-	<-ctx.Done()
-	s.mu.Lock() // whoever was adding one has begun; who comes now begins nothing
-	s.ctx = nil
-	s.mu.Unlock()
-	s.wg.Wait()
+	s.runner.run(ctx, func() {
+		for _, x := range s.all() {
+			x.Nudge()
+		}
+	})
 	return nil
 }
 
-// sum adds up what f says of the groups that are led here.
+// led counts the groups that this node leads, including idle ones.
+func (s *Servers) led() (n float64) {
+	for _, x := range s.all() {
+		if leader, _ := x.cfg.Replica.Leader(); leader == s.self {
+			n++
+		}
+	}
+	return n
+}
+
+// sum adds up what f says of the leaderships.
 func (s *Servers) sum(f func(l *leadership) int) func() float64 {
 	return func() (n float64) {
-		s.mu.Lock()
-		all := make([]*Server, 0, len(s.by))
-		for _, x := range s.by {
-			all = append(all, x.Server)
-		}
-		s.mu.Unlock()
-		for _, x := range all {
-			x.mu.Lock()
-			l := x.lead
-			x.mu.Unlock()
-			if l != nil {
+		for _, x := range s.all() {
+			if l := x.current(); l != nil {
 				l.mu.Lock()
 				n += float64(f(l))
 				l.mu.Unlock()

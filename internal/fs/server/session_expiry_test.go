@@ -61,7 +61,7 @@ func leads(t *testing.T, c *client, ago time.Duration) (*leadership, *session, *
 	}
 	t.Cleanup(func() { db.Close() })
 	s := New(Config{Self: 1, Replica: r, State: NewState(db, multiraft.NewSpace(ids.RootGroup)), Peers: c, Log: slog.New(slog.DiscardHandler)})
-	l := newLeadership(t.Context(), s, 1)
+	l := newLeadership(s, 1)
 	t.Cleanup(func() { l.end(context.Canceled); l.wg.Wait() })
 	s.lead = l
 	ss := &session{id: 7, node: 2, greeted: true, taken: true, renewed: clock.Awake().Add(-ago)}

@@ -55,6 +55,12 @@ func (h *hints) put(ino, dir ids.Inode, name string) {
 	h.recent[ino] = hint{dir, name}
 }
 
+func (h *hints) clear() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.recent, h.old = nil, nil
+}
+
 func (h *hints) get(ino ids.Inode) hint {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -121,7 +121,7 @@ func (r *upkeepRig) MetadataRoom() uint64 {
 // lead runs a new leader, with f as its client, until it has no more chores or ends.
 func (r *upkeepRig) lead(f func(l *leadership)) (idle bool) {
 	s := New(Config{Replica: r, State: NewState(r.db, upkeepSpace), Blocks: r, Log: slog.New(slog.DiscardHandler)})
-	l := newLeadership(r.t.Context(), s, 1)
+	l := newLeadership(s, 1)
 	close(l.ready)
 	l.wakeUpkeep(meta.AllChores)
 	f(l)

@@ -13,7 +13,7 @@ import (
 // A reader is told that there is no lease now, because of a claim. When it looks for whom to wait the claim
 // is over, and another session has got the lease for writing, which nobody asks back.
 func TestNobodyIsWaitedFor(t *testing.T) {
-	l := newLeadership(t.Context(), &Server{}, 1)
+	l := newLeadership(&Server{}, 1)
 	const reader, writer, ino = ids.Session(1), ids.Session(2), ids.Inode(100)
 	now := clock.Now()
 	l.table.Claim(now, 1, []ids.Inode{ino}, writer, nil)

@@ -17,7 +17,7 @@ import (
 const leastQuota = 1 << 20
 
 // maxLayouts bounds the volumes that do not use the default copies. The placement table lists them all in one value.
-const maxLayouts = 5000
+const maxLayouts = 10_000
 
 func hasLayout(s catalog.VolumeSettings) bool { return s.Copies != 0 || s.EC.Valid() }
 
