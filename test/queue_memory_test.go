@@ -15,7 +15,7 @@ func TestSlurmScriptOutlivesMemoryKill(t *testing.T) {
 	id := c.q("n1", `sbatch --parsable --mem 60M -t 10 -o out --wrap 'srun dd if=/dev/zero of=/dev/null bs=300M count=1; echo status $?; srun false
 		echo waiting; until test -e go; do sleep 0.2; done; echo saved'`)
 	c.qUntil("n1", "grep -v srun: out", "status 137\nwaiting")
-	c.qWant("n1", "unum migrate "+id+" --to $(echo n1 n2 | sed \"s/$(squeue -h -j "+id+" -o %N)//\" | awk '{print $1}') 2>&1 | grep -o 'memory limit has killed'; touch go", "memory limit has killed")
+	c.q("n1", "unum migrate "+id+" --to $(echo n1 n2 | sed \"s/$(squeue -h -j "+id+" -o %N)//\" | awk '{print $1}') && touch go")
 	c.qFails("n1", "unum wait "+id, 137, "out of memory")
 	c.qWant("n1", "tail -n 1 out; sacct -nP -j "+id+" -o JobID,State | sed 's/^[0-9]*//' | xargs", "saved\n|OUT_OF_MEMORY .batch|OUT_OF_MEMORY .0|OUT_OF_MEMORY .1|FAILED")
 }

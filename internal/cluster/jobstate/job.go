@@ -139,7 +139,7 @@ type Local struct {
 type Parts struct {
 	CPU     int64  `cbor:"1,keyasint,omitempty"` // nanoseconds
 	Peak    int64  `cbor:"2,keyasint,omitempty"` // bytes of memory, of the largest
-	Starved string `cbor:"3,keyasint,omitempty"` // how the first ran out of memory
+	Starved string `cbor:"3,keyasint,omitempty"` // how the first ran out of memory, or the job itself before it moved
 }
 
 // Caller identifies the process that waits for an attached job.

@@ -59,6 +59,14 @@ func (j *job) outlivesKills() bool {
 	return j.l.Batch != nil && j.l.Batch.Slurm && j.l.Timeout > 0 && j.l.Limits.Memory > 0
 }
 
+func (v movable) RecordMemoryKill() bool {
+	if !v.j.outlivesKills() {
+		return false
+	}
+	v.j.addParts(jobstate.Parts{Starved: v.j.overMemory(driver.Exit{}).Text})
+	return true
+}
+
 // setAlarms makes the timers match j.timeout. j.mu is held.
 func (j *job) setAlarms() {
 	a := &j.alarms

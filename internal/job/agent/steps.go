@@ -190,6 +190,9 @@ func (j *job) enclose(task driver.Batch, s *jobstate.Step, srun int) {
 	} else if srun != 0 {
 		j.m.cfg.Log.Warn("cannot give a step a cgroup; its srun forwards its signals", "job", j.l.Job, "step", number, "err", err)
 	}
+	if j.killed() == nil { // else its processes have had TERM
+		task.Terminate(queuedGrace) // without that, a step that outlives the script is killed at once
+	}
 	if j.steps.live == nil {
 		j.steps.live = map[uint32]*liveStep{}
 	}

@@ -170,6 +170,17 @@ func TestStepsGetTheGracePeriod(t *testing.T) {
 	}
 }
 
+func TestStepOutlivesItsScript(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	q := newGang(t, `(srun -N2 ./task 'trap "echo TERM >>saved.$rank; sleep 0.5; echo saved >>saved.$rank; exit" TERM'; true) &
+		until [ -e up.0 ] && [ -e up.1 ]; do sleep 0.02; done`)
+	q.follow(queuestate.Run)
+	r := q.end()
+	if got := q.file("saved.0") + q.file("saved.1"); r.ExitCode() != 0 || got != "TERM\nsaved\nTERM\nsaved\n" {
+		t.Errorf("%+v, saved: %q", r, got)
+	}
+}
+
 func TestStepOutOfMemoryFailsItsJob(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Queue)
 	for _, host := range []string{"host-n1", "host-n2"} {

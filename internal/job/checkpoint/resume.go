@@ -178,7 +178,7 @@ func (r *Resumption) Load(ctx context.Context) (err error) {
 	}
 	j.Update(func(r *jobstate.Job) {
 		if r.Local.Saves, r.Local.Saved, r.Local.Resumed = c.Number, c.Time, resumed; c.Description != nil {
-			r.Steps = c.Was.Record.Steps
+			r.Steps, r.Local.Parts.Starved = c.Was.Record.Steps, c.Was.Record.Local.Parts.Starved
 		}
 	})
 	return nil

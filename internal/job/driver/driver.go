@@ -243,6 +243,8 @@ type Batch interface {
 	Processes() []int
 	// Linger lets the other processes outlive the program by up to limit. Wait then waits for them too.
 	Linger(limit time.Duration) error
+	// Terminate is Linger, and also has the processes that outlive the program get TERM when it ends. The later call counts.
+	Terminate(limit time.Duration) error
 	// Spare lets the task continue when the kernel kills one of its processes for exceeding the memory limit.
 	// A recovered or restored task must be told again, before Wait.
 	Spare()

@@ -59,6 +59,7 @@ type Dump struct {
 	copyFile CopyFunc // set if the images are to outlive the job
 	lends    bool     // the job may continue with this node's files
 	user     string   // see shim.Tool
+	starved  bool     // the proposed record says that the job has run out of memory
 
 	workspace
 	before *inspect.Survey  // taken while the job runs
@@ -139,18 +140,18 @@ func (d *Dump) reserveMeasured(ctx context.Context) (err error) {
 	return err
 }
 
-// errStarved keeps a job on its node, because only its cgroup there records that it has failed.
-var errStarved = errs.E(errs.NotSupported, "", "", "its memory limit has killed one of its processes")
+// errStarved keeps a job on its node while only its cgroup there records that it has failed.
+var errStarved = errs.E(errs.Busy, "", "", "its memory limit has just killed one of its processes")
 
 // Look inspects the running job and describes it for a target.
 func (d *Dump) Look(ctx context.Context) (*Proposal, error) {
 	j, m := d.j, d.m
+	if d.starved = d.task.OverLimit(); d.starved && !j.RecordMemoryKill() {
+		return nil, errStarved
+	}
 	r := j.Record()
 	if proto.IsWorker(&r) {
 		return nil, errWorker
-	}
-	if d.task.OverLimit() {
-		return nil, errStarved
 	}
 	if r.Local.Net != nil && d.copyFile != nil {
 		return nil, errs.E(errs.NotSupported, "", "", "it has its own network, whose connections cannot be rolled back to a checkpoint")
@@ -234,7 +235,7 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 	if err != nil {
 		return nil, err
 	}
-	if d.task.OverLimit() { // since Look
+	if !d.starved && d.task.OverLimit() { // since Look
 		return nil, errStarved
 	}
 	if err := cmp.Or(j.Network().Drain(ctx), j.Network().Shut()); err != nil {

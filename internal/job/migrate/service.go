@@ -87,6 +87,9 @@ type Source interface {
 	Hold() (ctx context.Context, release func(), ok bool)
 	// Times returns when the job began on this node, when it times out (0: never), and its whole time limit.
 	Times() (began, timeout clock.Instant, limit time.Duration)
+	// RecordMemoryKill notes in the record that the job's memory limit has killed a process, so that the job fails
+	// wherever it ends. It reports false if the job is being ended for that.
+	RecordMemoryKill() bool
 	// Batch returns what remains to be done of the job's proto.Launch.Batch, or nil.
 	Batch() *proto.Batch
 	// Suspended reports whether the queue has frozen the job. That cannot begin during a checkpoint or migration.

@@ -1,24 +1,45 @@
 package shim
 
 import (
+	"os"
 	"strconv"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // lingerLook is how often a shim whose program has ended looks for the processes that are left.
 const lingerLook = 10 * time.Millisecond
 
-// linger waits for the job's other processes if the daemon is terminating the job. A script dies of TERM at once, while
-// its commands may be saving their work.
+// linger waits for the job's other processes, which may be saving their work. A script dies of TERM at once, or ends
+// before its steps.
 func (s *shim) linger() {
-	for end := time.Now().Add(s.lingerLimit()); time.Now().Before(end); {
-		if pid, err := syscall.Wait4(-1, nil, unix.WNOHANG, nil); err == unix.ECHILD {
+	limit, told := s.lingerLimit(), map[int]bool{}
+	for end := time.Now().Add(limit.Abs()); time.Now().Before(end); {
+		pid, err := syscall.Wait4(-1, nil, unix.WNOHANG, nil)
+		if err == unix.ECHILD {
 			return
-		} else if pid <= 0 {
-			time.Sleep(lingerLook)
+		} else if pid > 0 {
+			continue
+		}
+		if limit < 0 {
+			terminateOrphans(told)
+		}
+		time.Sleep(lingerLook)
+	}
+}
+
+// terminateOrphans sends TERM once to each process whose parent has ended. An srun forwards it to its tasks, which
+// would otherwise get it twice.
+func terminateOrphans(told map[int]bool) {
+	for _, pid := range procinfo.Children(os.Getpid()) {
+		if !told[pid] {
+			told[pid] = true
+			unix.Kill(pid, unix.SIGTERM) // it may have just ended
+			unix.Kill(pid, unix.SIGCONT)
 		}
 	}
 }

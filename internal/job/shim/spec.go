@@ -106,7 +106,7 @@ type ToShim struct {
 	Turn     int            `cbor:"6,keyasint,omitempty"`
 	Next     bool           `cbor:"7,keyasint,omitempty"` // this job is done with; the descriptors of a ringbuf.Set for the next one come with it
 	RunUntil int64          `cbor:"8,keyasint,omitempty"` // an attached job is frozen from then on, until a later time arrives
-	Linger   int64          `cbor:"9,keyasint,omitempty"` // nanoseconds for which other processes may outlive the program
+	Linger   int64          `cbor:"9,keyasint,omitempty"` // nanoseconds for which other processes may outlive the program; negated if they get TERM
 }
 
 // FromShim is a message of the shim: one of its fields is set, but for Size and Crowded.

@@ -58,6 +58,8 @@ func (t *task) firstAhead(first int) []int {
 	return pids
 }
 
+func (t *task) Terminate(limit time.Duration) error { return t.Linger(-limit) } // see shim.ToShim.Linger
+
 func (t *task) Linger(limit time.Duration) error {
 	if t.dir != "" { // a recovered task has no link
 		return os.WriteFile(filepath.Join(t.dir, shim.LingerFile), fmt.Append(nil, int64(limit)), 0o600)
