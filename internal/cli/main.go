@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/alertcmd"
 	"github.com/unum-os/unum/internal/cli/backupcmd"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
+	"github.com/unum-os/unum/internal/cli/findcmd"
 	_ "github.com/unum-os/unum/internal/cli/gopath" // before others look into the caller's home
 	"github.com/unum-os/unum/internal/cli/httpscmd"
 	"github.com/unum-os/unum/internal/cli/imagecmd"
@@ -46,7 +47,7 @@ func Main() {
 	frontend.Program = os.Getenv("UNUM_EXE")
 	ctx := signals.Context(context.Background())
 	root := rootCommand()
-	root.SetArgs(imagecmd.Arguments(signalFlag(os.Args[1:])))
+	root.SetArgs(findcmd.Arguments(imagecmd.Arguments(signalFlag(os.Args[1:]))))
 	end(ctx, code(ctx, root.ExecuteContext(ctx)))
 }
 
@@ -92,7 +93,8 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		schedulecmd.Command(), secretcmd.Command(), httpscmd.Command())...)
 	group("placement", "Place and move jobs", append(priceCommands(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
 		balanceCommand(), powercmd.Command(), policyCommand(), simCommand())...)
-	group("files", "Manage files and volumes", volumeCommand(), backupcmd.Command(), txcmd.Command(), dfCommand(), duCommand(), fsckCommand(), reliabilitycmd.Command(), lostCommand())
+	group("files", "Manage files and volumes", volumeCommand(), backupcmd.Command(), txcmd.Command(), dfCommand(), duCommand(), findcmd.Command(),
+		fsckCommand(), reliabilitycmd.Command(), lostCommand())
 	group("offline", "Work without a network", offlinecmd.Commands()...)
 	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand())
 	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())

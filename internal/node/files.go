@@ -36,6 +36,7 @@ import (
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/fsck"
 	"github.com/unum-os/unum/internal/node/reliabilityapi"
+	"github.com/unum-os/unum/internal/node/search"
 	"github.com/unum-os/unum/internal/node/usermount"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/block"
@@ -64,6 +65,7 @@ type fileParts struct {
 	sessions    *sessionfs.Tree
 	volumes     *volumes.Service
 	checker     *fsck.Checker
+	search      *search.Service
 	reliability *reliabilityapi.Service
 
 	people   *idmapfs.Ledger
@@ -137,6 +139,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 		Self: n.id, Mount: n.cfg.Mount, Log: n.cfg.Log, RPC: n.ep, State: n.state, Catalog: n.catalog, Replicas: n.replicas,
 		Tracker: n.tracker, Callers: n.callers, Layout: n.fs.layout, Blocks: n.fs.blocks, Files: n.fs.tree, Space: n.fs.space,
 	})
+	f.search = search.New(search.Config{Self: n.id, Mount: n.cfg.Mount, RPC: n.ep, Replicas: n.replicas, Alive: n.tracker.Alive, Accounts: f.people.Map, Flush: n.flush})
 	f.checker = fsck.New(fsck.Config{
 		Self: n.id, RPC: n.ep, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker, Callers: n.callers,
 		Layout: n.fs.layout, Blocks: n.fs.blocks, Volumes: n.fs.volumes,

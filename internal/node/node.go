@@ -329,7 +329,7 @@ func (n *Node) apiConfig() apiserver.Config {
 		Callers: n.callers, Recoverer: n.recovery, Leaver: n.leaver, Monitor: n.monitor, Blocks: n.fs.blocks, Files: n.fs.tree,
 		Lost: n.fs.lost, People: n.fs.people, Accounts: n.fs.accounts, Volumes: n.fs.volumes, Checker: n.fs.checker,
 		Home: n.job.home, Scheduler: n.job.scheduler, Balancer: n.job.balancer, Drainer: n.job.drainer, HandOver: n.HandOver, Halter: n.halter,
-		Shares: n.shares, ConsoleLogin: n.console.login, UserMount: n.fs.user,
+		Search: n.fs.search, Shares: n.shares, ConsoleLogin: n.console.login, UserMount: n.fs.user,
 	}
 }
 

@@ -31,6 +31,7 @@ import (
 	"github.com/unum-os/unum/internal/node/monitor"
 	"github.com/unum-os/unum/internal/node/recovery"
 	"github.com/unum-os/unum/internal/node/replicas"
+	"github.com/unum-os/unum/internal/node/search"
 	"github.com/unum-os/unum/internal/node/shares"
 	"github.com/unum-os/unum/internal/node/usermount"
 	"github.com/unum-os/unum/internal/node/volumes"
@@ -70,6 +71,7 @@ type Config struct {
 	Accounts  *access.Accounts
 	Volumes   *volumes.Service
 	Checker   *fsck.Checker
+	Search    *search.Service
 	Home      *agent.Home
 	Scheduler *dispatch.Scheduler
 	Balancer  *dispatch.Balancer
@@ -89,7 +91,7 @@ func Register(s *api.Server, cfg Config) {
 		api.RegisterConsoleServer(s, &consoleAPI{cfg: cfg})
 	}
 	if cfg.Role == state.RoleStore {
-		api.RegisterVolumesServer(s, volumesAPI{cfg.Volumes, cfg.Checker})
+		api.RegisterVolumesServer(s, volumesAPI{cfg.Volumes, cfg.Checker, cfg.Search})
 		api.RegisterSharesServer(s, cfg.Shares)
 	}
 }
@@ -98,10 +100,15 @@ func Register(s *api.Server, cfg Config) {
 type volumesAPI struct {
 	*volumes.Service
 	checker *fsck.Checker
+	search  *search.Service
 }
 
 func (a volumesAPI) Check(req *api.CheckRequest, s grpc.ServerStreamingServer[api.CheckResponse]) error {
 	return a.checker.Check(req, s)
+}
+
+func (a volumesAPI) Find(req *api.FindRequest, s grpc.ServerStreamingServer[api.FindResponse]) error {
+	return a.search.Find(req, s)
 }
 
 // NewNode returns the Node service.
