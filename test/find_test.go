@@ -38,7 +38,9 @@ func TestFind(t *testing.T) {
 	if got := c.must("n2", "UNUM find /unum/t/v/big --json"); !strings.Contains(got, `{"path":"/unum/t/v/big","type":"f","mode":"0644","uid":0,"gid":0,"size":3145728,"modified":"2`) {
 		t.Errorf("--json prints %q", got)
 	}
-	c.refuses("UNUM find /etc", 1, "use plain find")
-	c.refuses("UNUM find /unum ! -name a", 125, "operators")
-	c.refuses("UNUM find /unum -delete", 125, "--delete")
+	for query, want := range map[string]string{"/etc": "use plain find\n1", "/unum ! -name a": "operators", "/unum -delete": "unknown flag: --delete"} {
+		if got := c.must("n1", "UNUM find "+query+" 2>&1 || echo $?"); !strings.Contains(got, want) {
+			t.Errorf("unum find %s prints %q", query, got)
+		}
+	}
 }

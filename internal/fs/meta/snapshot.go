@@ -3,6 +3,7 @@ package meta
 import (
 	"bytes"
 	"math"
+	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -133,8 +134,7 @@ const cutRules = 3
 
 // blocksSnapshot reports whether a prepared transaction rules out a snapshot.
 func (t *txn) blocksSnapshot(rules uint8) bool {
-	id := t.known().Prepared
-	return id != nil && (rules < cutRules || t.txRecord(*id).Chunks > 0)
+	return slices.ContainsFunc(t.known().allPrepared(), func(id TxID) bool { return rules < cutRules || t.txRecord(id).Chunks > 0 })
 }
 
 // aim has the counters say under which snapshot changes are kept: the newest that is

@@ -126,6 +126,8 @@ type counters struct {
 	Prepared *TxID  `cbor:"11,keyasint,omitempty"`
 	Outcomes uint64 `cbor:"12,keyasint,omitempty"`
 	Commits  uint64 `cbor:"13,keyasint,omitempty"`
+	// AlsoPrepared continues the list that Prepared begins.
+	AlsoPrepared []TxID `cbor:"20,keyasint,omitempty"`
 }
 
 // session is the record of an open session.

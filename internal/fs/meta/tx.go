@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -17,9 +18,11 @@ const (
 	txCtimeRules = 3
 	// txKeepRules are the first Rules with TxKeep and TxForget.
 	txKeepRules = 3
+	// txConcurrentRules are the first Rules that prepare several transactions at a time, and have TxSettle.
+	txConcurrentRules = 3
 	// MaxChunkOps bounds the operations that one entry stages or applies, so that the applier pauses only briefly.
 	MaxChunkOps = 1024
-	// KeptOutcomes is how many outcomes of transactions a volume remembers, besides those of View.TxLatest.
+	// KeptOutcomes is how many outcomes of transactions a volume remembers, besides those of View.TxUnsettled.
 	KeptOutcomes = 1 << 18
 	// maxTxRanges bounds the reservations of one transaction, which are part of its record.
 	maxTxRanges = 1024
@@ -48,6 +51,11 @@ func (id TxID) String() string {
 	return fmt.Sprintf("%d-%d-%d-%016x", uint64(id.Node), id.Owner, id.Epoch, id.Nonce)
 }
 
+// Older orders transactions roughly by their start.
+func (id TxID) Older(than TxID) bool {
+	return cmp.Or(cmp.Compare(id.Epoch, than.Epoch), cmp.Compare(id.Nonce, than.Nonce), cmp.Compare(id.Node, than.Node)) < 0
+}
+
 // TxStep says what a TxCommand does. Every step may be repeated.
 type TxStep uint8
 
@@ -63,6 +71,7 @@ const (
 	TxAbort                     // abort, unless it is committed
 	TxKeep                      // let the pins outlast an abort, from Time on
 	TxForget                    // remove the pins that have outlasted an abort
+	TxSettle                    // remove Settled from View.TxUnsettled; ID names only the proposer
 )
 
 // TxCommand is one step of a transaction in one volume.
@@ -77,9 +86,19 @@ type TxCommand struct {
 	Keepers []TxKeeper     `cbor:"8,keyasint,omitempty"`
 	Time    int64          `cbor:"11,keyasint,omitempty"` // Unix nanoseconds
 
+	// With TxPrepare:
+	Excludes TxExclusion `cbor:"12,keyasint,omitempty"`
 	// With TxPrepare in the root volume:
 	Volumes []ids.Volume `cbor:"9,keyasint,omitempty"`  // all that the transaction prepares
-	Deleted []ids.Volume `cbor:"10,keyasint,omitempty"` // to remove from View.TxLatest
+	Deleted []ids.Volume `cbor:"10,keyasint,omitempty"` // before txConcurrentRules: volumes that need no decision any more
+
+	Settled []TxShare `cbor:"13,keyasint,omitempty"`
+}
+
+// TxShare is one volume's share of a committed transaction.
+type TxShare struct {
+	Volume ids.Volume `cbor:"1,keyasint"`
+	ID     TxID       `cbor:"2,keyasint"`
 }
 
 // TxKeeper adds a session to Op.Keep in the chunk that is applied.
@@ -122,6 +141,7 @@ type TxRecord struct {
 	Volumes  []ids.Volume `cbor:"6,keyasint,omitempty"` // as in TxCommand
 	Kept     int64        `cbor:"7,keyasint,omitempty"` // the Time of TxKeep
 	Aborted  bool         `cbor:"8,keyasint,omitempty"` // only its pins remain
+	Excludes TxExclusion  `cbor:"9,keyasint,omitempty"` // as in TxCommand
 }
 
 // Reserved reports whether an inode number belongs to the transaction.
@@ -138,7 +158,8 @@ func (c *Command) checkTx() error {
 	switch {
 	case x == nil:
 		return nil
-	case c.Rules < txRules, x.ID.Node == 0, x.Step < TxReserve, x.Step > TxForget, x.Step > TxAbort && c.Rules < txKeepRules, len(x.Ops) > MaxChunkOps,
+	case c.Rules < txRules, x.ID.Node == 0, x.Step < TxReserve, x.Step > TxSettle, x.Step > TxAbort && c.Rules < txKeepRules,
+		len(x.Ops) > MaxChunkOps, len(x.Settled) > MaxChunkOps,
 		x.Step == TxPin && (x.Block == nil || x.Count > ids.MaxBlock):
 		return errs.E(errs.Invalid, "command", "", "malformed step %d of a transaction", x.Step)
 	}
@@ -159,26 +180,39 @@ func (s *store) txRecord(id TxID) (r TxRecord) {
 }
 
 func (s *store) txOutcome(id TxID) (o TxOutcome) {
-	if s.Load(s.txKey(tagOutcome, id), &o) || s.counters().Outcomes <= KeptOutcomes {
+	if s.Load(s.txKey(tagOutcome, id), &o) || s.counters().Outcomes <= id.Epoch+KeptOutcomes {
 		return o
 	}
-	for _, latest := range s.txLatest() {
-		if latest == id {
-			return TxCommitted
-		}
+	if slices.ContainsFunc(s.txUnsettled(), func(x TxShare) bool { return x.ID == id }) {
+		return TxCommitted
 	}
 	return TxUndecided
 }
 
-func (s *store) txLatest() map[ids.Volume]TxID {
-	lo, all := s.Key(tagLatest), map[ids.Volume]TxID{}
+// shareKey is the key of an unsettled share. Before txConcurrentRules it had only the volume.
+func (s *store) shareKey(x TxShare) []byte {
+	return s.Key(tagLatest, uint64(x.Volume), uint64(x.ID.Node), x.ID.Epoch, x.ID.Nonce, uint64(x.ID.Owner))
+}
+
+func (s *store) txUnsettled() (all []TxShare) {
+	lo := s.Key(tagLatest)
 	s.Scan(lo, kv.After(lo), func(k, v []byte) bool {
-		var id TxID
-		s.Decode(k, v, &id)
-		all[ids.Volume(number(k, 0))] = id
+		x := TxShare{Volume: ids.Volume(number(k, 0))}
+		s.Decode(k, v, &x.ID)
+		all = append(all, x)
 		return true
 	})
 	return all
+}
+
+func (t *txn) txSettle(shares []TxShare) {
+	for _, x := range shares {
+		var old TxID
+		if key := t.Key(tagLatest, uint64(x.Volume)); t.Load(key, &old) && old == x.ID {
+			t.delete(key)
+		}
+		t.delete(t.shareKey(x))
+	}
 }
 
 // txChunk returns no operations beyond the last chunk.
@@ -189,12 +223,14 @@ func (s *store) txChunk(id TxID, r *TxRecord, seq uint64) (ops []Op) {
 	return ops
 }
 
-func (c *counters) prepared(id TxID) bool { return c.Prepared != nil && *c.Prepared == id }
-
 func committing() *Results { return refused(errs.Busy, "a transaction is being committed") }
 
 // txStep is Command.Tx.
 func (t *txn) txStep(c *TxCommand) *Results {
+	if c.Step == TxSettle {
+		t.txSettle(c.Settled)
+		return &Results{}
+	}
 	rec, outcome, prepared := t.txRecord(c.ID), t.txOutcome(c.ID), t.known().prepared(c.ID)
 	res, r := &Results{}, done
 	if rec.Aborted { // the record can outlast the outcome
@@ -221,7 +257,7 @@ func (t *txn) txStep(c *TxCommand) *Results {
 		return res
 	case c.Step == TxRelease:
 		if prepared && c.Attempt > rec.Released {
-			t.counts().Prepared = nil
+			t.unprepare(c.ID)
 		}
 		rec.Released = max(rec.Released, c.Attempt)
 	case t.known().Retired:
@@ -240,11 +276,12 @@ func (t *txn) txStep(c *TxCommand) *Results {
 			t.save(key, c.Count)
 			t.blocks, rec.Unused = append(t.blocks, *c.Block), rec.Unused+uint64(c.Count)
 		}
-	case c.Step == TxPrepare && t.known().Prepared != nil:
+	case c.Step == TxPrepare && !t.mayPrepare(c, &rec):
 		return committing()
 	default:
 		if r = t.txStage(c, &rec); c.Step == TxPrepare && !r.refused() {
-			t.counts().Prepared, rec.Volumes = &c.ID, c.Volumes
+			t.counts().setPrepared(append(t.known().allPrepared(), c.ID))
+			rec.Volumes, rec.Excludes = c.Volumes, c.Excludes
 			for _, v := range c.Deleted {
 				t.delete(t.Key(tagLatest, uint64(v)))
 			}
@@ -320,7 +357,11 @@ func (t *txn) txApply(c *TxCommand, rec *TxRecord) *Results {
 		t.txDecide(c.ID, TxCommitted)
 		t.counts().Commits++
 		for _, v := range rec.Volumes {
-			t.save(t.Key(tagLatest, uint64(v)), c.ID)
+			key := t.Key(tagLatest, uint64(v))
+			if t.rules >= txConcurrentRules {
+				key = t.shareKey(TxShare{v, c.ID})
+			}
+			t.save(key, c.ID)
 		}
 	}
 	marks := t.rules >= txCtimeRules
@@ -384,9 +425,7 @@ func (t *txn) txAbort(id TxID, rec *TxRecord) {
 	}
 	t.clear(t.txKey(tagStaged, id), t.txKey(tagStaged, id, stagedPin))
 	t.save(t.txKey(tagTx, id), &TxRecord{Unused: rec.Unused, Kept: rec.Kept, Aborted: true})
-	if t.known().prepared(id) {
-		t.counts().Prepared = nil
-	}
+	t.unprepare(id)
 }
 
 // txDiscard deletes everything of a transaction but its outcome.
@@ -394,38 +433,6 @@ func (t *txn) txDiscard(id TxID, rec *TxRecord) {
 	lo := t.txKey(tagStaged, id)
 	t.clear(lo, kv.After(lo))
 	t.delete(t.txKey(tagTx, id))
-	if t.freed += rec.Unused; t.known().prepared(id) {
-		t.counts().Prepared = nil
-	}
-}
-
-// checkHolds refuses a session's command that changes or tests an inode of the prepared transaction.
-func (t *txn) checkHolds(c *Command) *Results {
-	id := t.known().Prepared
-	if id == nil {
-		return nil
-	}
-	rec := t.txRecord(*id)
-	held := func(inos ...ids.Inode) bool {
-		return slices.ContainsFunc(inos, func(ino ids.Inode) bool {
-			return ino != 0 && (rec.Reserved(ino) || t.Has(t.txKey(tagStaged, *id, stagedHold, uint64(ino))))
-		})
-	}
-	changes := func(op Op) bool {
-		switch op.Kind {
-		case OpAccess, OpDrop, OpKeep, OpReserve, OpSetLock, OpReclaim, OpInherit, OpSucceed:
-			return false
-		case OpUnlink, OpRmdir, OpRename:
-			if op.Ino == 0 { // it could be any inode
-				return true
-			}
-		}
-		return op.Kind == OpRetire || held(op.Ino, op.Parent, op.ToIno, op.ToParent)
-	}
-	if !slices.ContainsFunc(c.Ops, changes) && !slices.ContainsFunc(c.Guards, func(g Guard) bool { return held(g.Ino, g.Parent) }) {
-		return nil
-	}
-	r := committing()
-	r.Index = t.index
-	return r
+	t.freed += rec.Unused
+	t.unprepare(id)
 }

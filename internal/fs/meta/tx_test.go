@@ -39,7 +39,8 @@ func txStory(r *replica) {
 	r.tx(TxCommand{Step: TxPrepare, Attempt: 1}, errs.Stale)
 	r.tx(TxCommand{Step: TxPrepare, Attempt: 2, Seq: 1, Ops: write, Volumes: []ids.Volume{0, 5}}, 0)
 	r.tx(TxCommand{Step: TxRelease, Attempt: 1}, 0)
-	r.tx(TxCommand{Step: TxPrepare, Attempt: 1, ID: other}, errs.Busy)
+	r.tx(TxCommand{Step: TxPrepare, Attempt: 1, ID: other, Excludes: TxExcludesAll}, errs.Busy)
+	r.tx(TxCommand{Step: TxPrepare, Attempt: 1, ID: other, Ops: []Op{{Kind: OpSetAttr, Ino: 1}}}, errs.Busy)
 	r.tx(TxCommand{Step: TxAbort, ID: other}, 0)
 	r.tx(TxCommand{Step: TxPrepare, Attempt: 1, ID: other}, errs.Stale)
 	r.tx(TxCommand{Step: TxApply}, 0)
@@ -127,5 +128,27 @@ func TestTxDryRunSkipsExtents(t *testing.T) {
 	}
 	if one, many := memory(1), memory(50); many != one {
 		t.Errorf("truncating 50 extents takes %d bytes, and one takes %d", many, one)
+	}
+}
+
+// Entries of release 0.3 prepare one transaction at a time, and leave a key for each volume that TxSettle removes.
+func TestTxOfOlderRules(t *testing.T) {
+	r := newReplica(t)
+	defer r.close()
+	old := func(c TxCommand) errs.Class { return errs.Class(r.apply(Command{Rules: txRules, Tx: &c}).Err) }
+	other := TxID{Node: 2}
+	if got := [...]errs.Class{old(TxCommand{Step: TxPrepare, ID: testTx, Attempt: 1, Volumes: []ids.Volume{5}}),
+		old(TxCommand{Step: TxPrepare, ID: other, Attempt: 1}), old(TxCommand{Step: TxApply, ID: testTx})}; got != [...]errs.Class{0, errs.Busy, 0} {
+		t.Fatal(got)
+	}
+	s := r.view().s
+	for _, id := range []TxID{other, testTx} {
+		if !s.Has(s.Key(tagLatest, 5)) {
+			t.Fatal("the decision is gone")
+		}
+		r.tx(TxCommand{Step: TxSettle, Settled: []TxShare{{5, id}}}, 0)
+	}
+	if left, err := r.view().TxUnsettled(); len(left) != 0 || err != nil {
+		t.Error(left, err)
 	}
 }

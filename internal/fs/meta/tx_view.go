@@ -13,8 +13,7 @@ import (
 
 // TxCounts summarizes a volume's transactions.
 type TxCounts struct {
-	Prepared *TxID  // the one that holds inodes, or nil
-	Applied  uint64 // chunks of that transaction
+	Prepared []TxID // those that hold inodes
 	Outcomes uint64 // ever recorded
 	Commits  uint64 // of prepared transactions
 }
@@ -23,11 +22,7 @@ type TxCounts struct {
 func (v View) TxCounts() (_ TxCounts, err error) {
 	defer kv.Catch(&err)
 	c := v.s.counters()
-	counts := TxCounts{Prepared: c.Prepared, Outcomes: c.Outcomes, Commits: c.Commits}
-	if c.Prepared != nil {
-		counts.Applied = v.s.txRecord(*c.Prepared).Applied
-	}
-	return counts, nil
+	return TxCounts{Prepared: c.allPrepared(), Outcomes: c.Outcomes, Commits: c.Commits}, nil
 }
 
 // Transactions lists the unfinished transactions, and the aborted ones that still pin blocks.
@@ -52,11 +47,11 @@ func (v View) TxOutcome(id TxID) (_ TxOutcome, err error) {
 	return v.s.txOutcome(id), nil
 }
 
-// TxLatest returns, from the root volume, each volume's last committed transaction. These outcomes never expire. A volume
-// needs no older one, because it has prepared this transaction only after applying the previous one.
-func (v View) TxLatest() (_ map[ids.Volume]TxID, err error) {
+// TxUnsettled returns, from the root volume, the shares of committed transactions that may still be unapplied. Their
+// outcomes do not expire.
+func (v View) TxUnsettled() (_ []TxShare, err error) {
 	defer kv.Catch(&err)
-	return v.s.txLatest(), nil
+	return v.s.txUnsettled(), nil
 }
 
 // TxRecord returns a transaction's record.
@@ -120,7 +115,7 @@ func (w *meteredWriter) Delete(key []byte, o *pebble.WriteOptions) error {
 	return w.scratchWriter.Delete(key, o)
 }
 
-// TxDryRun returns the first refusal among the operations of the prepared transaction. After each chunk it reports
+// TxDryRun returns the first refusal among the operations of a prepared transaction. After each chunk it reports
 // its size to memory, whose error stops it.
 func (v View) TxDryRun(id TxID, memory func(bytes int) error) (err error) {
 	defer kv.Catch(&err)
@@ -150,16 +145,21 @@ func (v View) TxDryRun(id TxID, memory func(bytes int) error) (err error) {
 	return nil
 }
 
-// RollForward applies the rest of a volume's committed transaction to a private copy of its state, for readers that
+// RollForward applies the rest of a volume's committed transactions to a private copy of its state, for readers that
 // cannot wait for a leader. root is the root volume.
 func RollForward(b *pebble.Batch, space Space, root View) (err error) {
 	defer kv.Catch(&err)
-	for s := newStore(b, nil, space); ; {
-		id := s.counters().Prepared
-		if id == nil || s.txOutcome(*id) != TxCommitted && root.s.txOutcome(*id) != TxCommitted {
+	s := newStore(b, nil, space)
+	committed := func(id TxID) bool { return s.txOutcome(id) == TxCommitted || root.s.txOutcome(id) == TxCommitted }
+	for {
+		count := s.counters()
+		prepared := count.allPrepared()
+		i := slices.IndexFunc(prepared, committed)
+		if i < 0 {
 			return nil
 		}
-		c := Command{Rules: Rules, Tx: &TxCommand{Step: TxApply, ID: *id, Seq: s.txRecord(*id).Applied}}
+		id := prepared[i]
+		c := Command{Rules: Rules, Tx: &TxCommand{Step: TxApply, ID: id, Seq: s.txRecord(id).Applied}}
 		if r := new(Machine).ApplyTo(b, space, 0, wire.MustMarshal(c)); r.Err != 0 && !r.More {
 			return errs.E(errs.Class(r.Err), "finish transaction", id.String(), "%s", r.Why)
 		}
@@ -200,8 +200,10 @@ func (c *checker) transactions(n *counters) {
 		chunks[id] = count
 		return c.next()
 	})
-	if n.Prepared != nil && !slices.Contains(all, *n.Prepared) {
-		c.say(0, "is held by transaction %v, which has ended", *n.Prepared)
+	for _, id := range n.allPrepared() {
+		if !slices.Contains(all, id) {
+			c.say(0, "is held by transaction %v, which has ended", id)
+		}
 	}
 	for _, id := range all {
 		switch rec := s.txRecord(id); {

@@ -34,11 +34,12 @@ func (s *Server) snapshot(ctx context.Context, _ ids.Node, q *SnapshotRequest) (
 		return r, nil
 	}
 	r.Without = l.settle(ctx, true)
-	if h := l.tx.hold.Load(); h == nil || q.Within == nil || h.id != *q.Within {
-		if err := l.takeTurn(ctx); err != nil {
+	if q.Within == nil || l.tx.hold.Load().of(*q.Within) == nil {
+		turn := &hold{record: meta.TxRecord{Excludes: meta.TxExcludesAll}, done: make(chan struct{})}
+		if _, err := l.admit(ctx, turn, false); err != nil {
 			return SnapshotReply{}, err
 		}
-		defer l.endTurn()
+		defer l.tx.remove(turn)
 	}
 	_, err = l.propose(ctx, &meta.Command{Snapshot: &meta.TakeSnapshot{Name: q.Name, Time: q.Time}})
 	if errs.Has(err, errs.Exists) { // perhaps since an earlier leader was asked

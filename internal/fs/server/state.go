@@ -14,16 +14,20 @@ import (
 // State reads the volume's applied state on this node. Every read is of one
 // moment.
 type State struct {
-	db    *pebble.DB
+	db    pebble.Reader
 	space meta.Space
 }
 
-// NewState returns the state of space in db.
-func NewState(db *pebble.DB, space meta.Space) State { return State{db, space} }
+// NewState returns the state of space in db, which is a database or a snapshot.
+func NewState(db pebble.Reader, space meta.Space) State { return State{db, space} }
 
 // read calls f with a view of this moment.
 func read[R any](s State, f func(v meta.View) (R, error)) (R, error) {
-	snap := s.db.NewSnapshot()
+	db, changes := s.db.(*pebble.DB)
+	if !changes {
+		return f(meta.NewView(s.db, s.space))
+	}
+	snap := db.NewSnapshot()
 	r, err := f(meta.NewView(snap, s.space))
 	if cerr := snap.Close(); err == nil {
 		err = cerr

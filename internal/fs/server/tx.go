@@ -17,7 +17,7 @@ import (
 // are separate, so that its steps do not queue behind them.
 const (
 	MethodTxFlush    = "vice.txflush"    // Caller -> Empty: all responsive sessions have flushed
-	MethodTxRecall   = "vice.txrecall"   // TxRecallRequest -> Empty
+	MethodTxRecall   = "vice.txrecall"   // TxRecallRequest -> TxReply
 	MethodTxPrepare  = "vice.txprepare"  // TxRequest with meta.TxPrepare -> TxReply
 	MethodTxStep     = "vice.txstep"     // TxRequest with another step -> TxReply
 	MethodTxProgress = "vice.txprogress" // TxRequest with only an ID -> Empty: its coordinator has advanced
@@ -37,6 +37,8 @@ type TxRequest struct {
 type TxReply struct {
 	First   ids.Inode      `cbor:"1,keyasint,omitempty"` // of the reserved numbers
 	Outcome meta.TxOutcome `cbor:"2,keyasint,omitempty"`
+	// Yield says that nothing was done, and that the transaction must release its holds for an older one.
+	Yield bool `cbor:"3,keyasint,omitempty"`
 }
 
 // TxRecallRequest brings into the log whatever an ordinary reader of some inodes would see.
@@ -46,6 +48,9 @@ type TxRecallRequest struct {
 	Inos   []ids.Inode `cbor:"4,keyasint,omitempty"`
 	All    bool        `cbor:"5,keyasint,omitempty"` // recall read leases too
 	Locker ids.Session `cbor:"6,keyasint,omitempty"` // has a lock in the way, and is ended if it is unresponsive
+
+	Holding  bool             `cbor:"7,keyasint,omitempty"` // the transaction is prepared
+	Excludes meta.TxExclusion `cbor:"8,keyasint,omitempty"` // also wait for the transactions that conflict with this
 }
 
 func (s *Server) txFlush(ctx context.Context, _ ids.Node, _ *Caller) (Empty, error) {
@@ -57,15 +62,16 @@ func (s *Server) txFlush(ctx context.Context, _ ids.Node, _ *Caller) (Empty, err
 	return Empty{}, l.leads(ctx)
 }
 
-func (s *Server) txRecall(ctx context.Context, _ ids.Node, q *TxRecallRequest) (Empty, error) {
+func (s *Server) txRecall(ctx context.Context, _ ids.Node, q *TxRecallRequest) (TxReply, error) {
 	l, err := s.serving(ctx)
 	if err != nil {
-		return Empty{}, err
+		return TxReply{}, err
 	}
-	if h := l.tx.hold.Load(); h != nil && h.id != q.ID {
-		if err := l.awaitHold(ctx, q.Inos...); err != nil {
-			return Empty{}, err
-		}
+	inTheWay := slices.DeleteFunc(slices.Clone(l.tx.hold.Load().all()), func(h *hold) bool {
+		return h.id == q.ID || !h.covers(q.Inos...) && (q.Excludes == meta.TxExcludesNone || !q.Excludes.Conflicts(h.record.Excludes))
+	})
+	if yield, err := l.awaitHolds(ctx, inTheWay, q.ID, q.Holding); yield || err != nil {
+		return TxReply{Yield: yield}, err
 	}
 	mode := lockMode
 	if q.All {
@@ -80,10 +86,10 @@ func (s *Server) txRecall(ctx context.Context, _ ids.Node, q *TxRecallRequest) (
 	l.mu.Unlock()
 	claim, err := l.claimMany(ctx, 0, leased)
 	if err != nil {
-		return Empty{}, err
+		return TxReply{}, err
 	}
 	l.unclaim(claim)
-	return Empty{}, l.leads(ctx)
+	return TxReply{}, l.leads(ctx)
 }
 
 func (s *Server) txPrepare(ctx context.Context, _ ids.Node, q *TxRequest) (TxReply, error) {
@@ -92,27 +98,30 @@ func (s *Server) txPrepare(ctx context.Context, _ ids.Node, q *TxRequest) (TxRep
 		return TxReply{}, err
 	}
 	q.Tx.Step = meta.TxPrepare
-	h := l.tx.hold.Load()
-	repeated := h != nil && h.id == q.Tx.ID
+	h := l.tx.hold.Load().of(q.Tx.ID)
+	repeated := h != nil
 	if !repeated {
-		if err := l.takeTurn(ctx); err != nil {
+		if h, err = s.cfg.State.hold(q.Tx.ID, q.Tx.Ops); err != nil {
 			return TxReply{}, err
 		}
-		if h, err = s.cfg.State.hold(q.Tx.ID, q.Tx.Ops); err == nil {
-			h.claim, err = l.claimMany(ctx, 0, h.inos)
+		h.record.Excludes = q.Tx.Excludes
+		// A transaction prepares the root volume first.
+		if yield, err := l.admit(ctx, h, s.cfg.Group != ids.RootGroup); yield || err != nil {
+			return TxReply{Yield: yield}, err
 		}
-		if err != nil {
-			l.endTurn()
+		if h.claim, err = l.claimMany(ctx, 0, h.inos); err != nil {
+			l.tx.remove(h)
 			return TxReply{}, err
 		}
 	}
 	defer l.dropHold(h.id)
-	l.tx.preparing.Lock()
-	defer l.tx.preparing.Unlock()
-	if repeated && l.tx.hold.Load() != h {
+	h.preparing.Lock()
+	defer h.preparing.Unlock()
+	if !repeated {
+		l.tx.enforce(h)
+	} else if l.tx.hold.Load().of(h.id) != h {
 		return TxReply{}, errCommitting
 	}
-	l.tx.hold.Store(h)
 	_, err = l.proposeTx(&q.Tx, 0)
 	return TxReply{}, err
 }
@@ -122,7 +131,7 @@ func (s *Server) txProgress(ctx context.Context, _ ids.Node, q *TxRequest) (Empt
 	if err != nil {
 		return Empty{}, err
 	}
-	if h := l.tx.hold.Load(); h != nil && h.id == q.Tx.ID {
+	if h := l.tx.hold.Load().of(q.Tx.ID); h != nil {
 		h.steps.Add(1)
 	}
 	return Empty{}, nil
@@ -142,14 +151,16 @@ func (s *Server) txStep(ctx context.Context, _ ids.Node, q *TxRequest) (r TxRepl
 	if err != nil {
 		return r, err
 	}
-	switch c, h := &q.Tx, l.tx.hold.Load(); {
+	switch c, h := &q.Tx, l.tx.hold.Load().of(q.Tx.ID); {
 	case c.Step == meta.TxPrepare || c.Step == meta.TxApply:
 		return r, errs.E(errs.Invalid, "transaction", "", "step %d", c.Step)
-	case c.Step == meta.TxCommit && h != nil && h.id == c.ID:
+	case c.Step == meta.TxCommit && h != nil:
 		l.mu.Lock()
-		h.applying.Do(func() { l.begin(func() { l.applyTx(h) }) })
+		if !h.applying.Swap(true) {
+			l.begin(func() { l.applyTx(h) })
+		}
 		l.mu.Unlock()
-		if err := l.awaitTx(ctx, h.done); err != nil {
+		if err := l.awaitEnd(ctx, h); err != nil {
 			return r, err
 		}
 	default:
@@ -165,7 +176,7 @@ func (s *Server) txStep(ctx context.Context, _ ids.Node, q *TxRequest) (r TxRepl
 	return r, err
 }
 
-// applyTx applies the prepared transaction's remaining chunks.
+// applyTx applies a prepared transaction's remaining chunks.
 func (l *leadership) applyTx(h *hold) {
 	for h.claim == 0 && l.ctx.Err() == nil { // an earlier leader prepared it, and may have had its files open
 		if claim, err := l.claimMany(l.ctx, 0, h.inos); err == nil {
@@ -175,7 +186,7 @@ func (l *leadership) applyTx(h *hold) {
 		clock.Sleep(l.ctx, txRetry)
 	}
 	var announce []func()
-	for l.ctx.Err() == nil && l.tx.hold.Load() == h {
+	for l.ctx.Err() == nil && l.tx.hold.Load().of(h.id) == h {
 		ops, results, err := l.applyChunk(h.id)
 		if err != nil && clock.Sleep(l.ctx, txRetry) {
 			l.s.cfg.Log.Warn("cannot apply a transaction yet", "id", h.id.String(), "err", err)

@@ -18,23 +18,24 @@ var (
 	errStalled    error = errs.E(errs.Timeout, "", "", "the commit of a transaction is making no progress").WithRemedy("unum status")
 )
 
-// txState is what a leader knows of the volume's prepared transaction.
+// txState is what a leader knows of the volume's prepared transactions.
 type txState struct {
-	turn      chan struct{}        // has a token unless a transaction or a snapshot has taken it
-	preparing sync.Mutex           // held while hold is ahead of the log; taken before leadership.mu
-	hold      atomic.Pointer[hold] // nil if no transaction is prepared
-	stepwise  atomic.Uint64        // counts the transactions that are applied in several entries
+	mu       sync.Mutex            // innermost
+	queue    []*hold               // the holds, and those that wait to become one, in order of arrival
+	hold     atomic.Pointer[holds] // those in force; replaced under mu
+	stepwise atomic.Uint64         // counts the transactions that are applied in several entries
 }
 
-// hold keeps all sessions from the inodes of a prepared transaction.
+// hold keeps all sessions from the inodes of a prepared transaction. One without an ID is a snapshot's place in the queue.
 type hold struct {
-	id       meta.TxID
-	record   meta.TxRecord
-	inos     []ids.Inode   // sorted; without those that it creates
-	claim    uint64        // 0 if an earlier leader prepared it
-	steps    atomic.Uint64 // applied chunks, and reports that the coordinator has advanced
-	applying sync.Once
-	done     chan struct{}
+	id        meta.TxID
+	record    meta.TxRecord
+	inos      []ids.Inode   // sorted; without those that it creates
+	claim     uint64        // 0 if an earlier leader prepared it
+	steps     atomic.Uint64 // applied chunks, and reports that the coordinator has advanced
+	preparing sync.Mutex    // held while the hold is ahead of the log; taken before leadership.mu
+	applying  atomic.Bool
+	done      chan struct{} // closed when it leaves the queue
 }
 
 // hold returns the hold for a transaction's staged operations and further ones.
@@ -47,81 +48,174 @@ func (s State) hold(id meta.TxID, more []meta.Op) (*hold, error) {
 	})
 }
 
-// covers reports whether h, which may be nil, holds any of the inodes.
+// covers reports whether h holds any of the inodes.
 func (h *hold) covers(inos ...ids.Inode) bool {
-	return h != nil && slices.ContainsFunc(inos, func(ino ids.Inode) bool {
+	return slices.ContainsFunc(inos, func(ino ids.Inode) bool {
 		_, found := slices.BinarySearch(h.inos, ino)
 		return found || h.record.Reserved(ino)
 	})
 }
 
-// progress returns the steps of h, which may be nil.
-func (h *hold) progress() uint64 {
-	if h == nil {
-		return 0
+// conflicts reports whether two holds cannot be in force together.
+func (h *hold) conflicts(other *hold) bool {
+	if len(h.inos) < len(other.inos) {
+		h, other = other, h
 	}
-	return h.steps.Load()
+	return h.record.Excludes.Conflicts(other.record.Excludes) || h.covers(other.inos...)
 }
 
-func (l *leadership) held(inos ...ids.Inode) bool { return l.tx.hold.Load().covers(inos...) }
+// outranks reports whether a transaction that holds inodes must release them instead of waiting for h. Only the older
+// of two waits, so no cycle forms. A hold that is being applied waits for nobody.
+func (h *hold) outranks(waiter meta.TxID) bool { return h.id.Older(waiter) && !h.applying.Load() }
 
-// restoreHold takes over an earlier leader's hold.
-func (l *leadership) restoreHold() error {
-	l.tx.turn = make(chan struct{}, 1)
-	c, err := read(l.s.cfg.State, meta.View.TxCounts)
-	if c.Prepared == nil {
-		l.endTurn()
-		return err
+// holds is an immutable list. Its methods accept nil.
+type holds []*hold
+
+func (hs *holds) all() []*hold {
+	if hs == nil {
+		return nil
 	}
-	h, err := l.s.cfg.State.hold(*c.Prepared, nil)
-	l.tx.hold.Store(h)
+	return *hs
+}
+
+// of returns a transaction's hold, or nil.
+func (hs *holds) of(id meta.TxID) *hold {
+	for _, h := range hs.all() {
+		if h.id == id {
+			return h
+		}
+	}
+	return nil
+}
+
+// progress returns a number that changes while commits advance.
+func (hs *holds) progress() (steps uint64) {
+	for _, h := range hs.all() {
+		steps += h.steps.Load()
+	}
+	return steps
+}
+
+// enqueue appends a hold, and returns those before it. It refuses a second one for a transaction.
+func (x *txState) enqueue(h *hold) (earlier []*hold, ok bool) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if h.id.Node != 0 && (*holds)(&x.queue).of(h.id) != nil {
+		return nil, false
+	}
+	earlier, x.queue = slices.Clone(x.queue), append(x.queue, h)
+	return earlier, true
+}
+
+// enforce puts a queued hold into force.
+func (x *txState) enforce(h *hold) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.hold.Store(new(holds(append(slices.Clone(x.hold.Load().all()), h))))
+}
+
+// remove takes a hold out of force and out of the queue.
+func (x *txState) remove(h *hold) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	is := func(other *hold) bool { return other == h }
+	x.queue = slices.DeleteFunc(x.queue, is)
+	x.hold.Store(new(holds(slices.DeleteFunc(slices.Clone(x.hold.Load().all()), is))))
+	close(h.done)
+}
+
+func (l *leadership) held(inos ...ids.Inode) bool {
+	return slices.ContainsFunc(l.tx.hold.Load().all(), func(h *hold) bool { return h.covers(inos...) })
+}
+
+// restoreHold takes over an earlier leader's holds.
+func (l *leadership) restoreHold() error {
+	c, err := read(l.s.cfg.State, meta.View.TxCounts)
+	for _, id := range c.Prepared {
+		h, err := l.s.cfg.State.hold(id, nil)
+		if err != nil {
+			return err
+		}
+		l.tx.enqueue(h)
+		l.tx.enforce(h)
+	}
 	return err
 }
 
 // dropHold ends a transaction's hold, unless the log has it prepared.
 func (l *leadership) dropHold(id meta.TxID) {
-	h := l.tx.hold.Load()
-	if h == nil || h.id != id {
+	h := l.tx.hold.Load().of(id)
+	if h == nil {
 		return
 	}
-	l.tx.preparing.Lock()
-	defer l.tx.preparing.Unlock()
+	h.preparing.Lock()
+	defer h.preparing.Unlock()
 	c, err := read(l.s.cfg.State, meta.View.TxCounts)
 	if err != nil {
 		l.end(err)
 	}
-	if l.ctx.Err() == nil && c.Prepared == nil && l.tx.hold.CompareAndSwap(h, nil) {
+	if l.ctx.Err() == nil && !slices.Contains(c.Prepared, id) && l.tx.hold.Load().of(id) == h {
 		l.unclaim(h.claim)
-		close(h.done)
-		l.endTurn()
+		l.tx.remove(h)
 	}
 }
 
-// takeTurn waits, in order of arrival, until no transaction is prepared. None is prepared before endTurn.
-func (l *leadership) takeTurn(ctx context.Context) error { return l.awaitTx(ctx, l.tx.turn) }
+// admit queues a hold, and waits for the earlier ones that conflict with it. The caller removes it later, unless
+// admit fails or yields. holding says that its transaction holds inodes elsewhere.
+func (l *leadership) admit(ctx context.Context, h *hold, holding bool) (yield bool, err error) {
+	if h.record.Excludes == meta.TxExcludesAll { // outside the queue, so that others need not wait behind a long commit too
+		if _, err := l.awaitHolds(ctx, l.tx.hold.Load().all(), h.id, false); err != nil {
+			return false, err
+		}
+	}
+	earlier, ok := l.tx.enqueue(h)
+	if !ok {
+		return false, errCommitting
+	}
+	yield, err = l.awaitHolds(ctx, slices.DeleteFunc(earlier, func(e *hold) bool { return !e.conflicts(h) }), h.id, holding)
+	if yield || err != nil {
+		l.tx.remove(h)
+	}
+	return yield, err
+}
 
-func (l *leadership) endTurn() { l.tx.turn <- struct{}{} }
+// awaitHolds waits for the end of holds, unless the waiter holds inodes and must yield to one of them.
+func (l *leadership) awaitHolds(ctx context.Context, hs []*hold, waiter meta.TxID, holding bool) (yield bool, _ error) {
+	if holding && slices.ContainsFunc(hs, func(h *hold) bool { return h.outranks(waiter) }) {
+		return true, nil
+	}
+	for _, h := range hs {
+		if err := l.awaitEnd(ctx, h); err != nil {
+			return false, err
+		}
+	}
+	return false, nil
+}
 
-// awaitHold waits for the transaction that now holds any of the inodes. It ignores later ones, which could starve it.
+// awaitHold waits for the transactions that now hold any of the inodes. It ignores later ones, which could starve it.
 func (l *leadership) awaitHold(ctx context.Context, inos ...ids.Inode) error {
-	if h := l.tx.hold.Load(); h.covers(inos...) {
-		return l.awaitTx(ctx, h.done)
+	for _, h := range l.tx.hold.Load().all() {
+		if !h.covers(inos...) {
+			continue
+		}
+		if err := l.awaitEnd(ctx, h); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
-// awaitTx waits for at most maxWait. Class Busy then says that commits have advanced, so that waiting again makes sense.
-func (l *leadership) awaitTx(ctx context.Context, event <-chan struct{}) error {
-	h := l.tx.hold.Load()
-	before := h.progress()
+// awaitEnd waits for at most maxWait. Class Busy then says that commits have advanced, so that waiting again makes sense.
+func (l *leadership) awaitEnd(ctx context.Context, h *hold) error {
+	inForce, before := l.tx.hold.Load().of(h.id) == h, h.steps.Load()
 	select {
-	case <-event:
+	case <-h.done:
 		return nil
 	case <-l.ctx.Done():
 		return context.Cause(l.ctx)
 	case <-ctx.Done():
 	case <-time.After(maxWait):
-		if h != nil && l.tx.hold.Load() == h && h.progress() == before {
+		if inForce && h.steps.Load() == before {
 			return errStalled
 		}
 	}

@@ -7,8 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
-
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -24,11 +23,16 @@ const (
 	holdPatience = 3 * time.Second
 	// patiencePerInode is added to it for each inode of the read set, times the attempt's number.
 	patiencePerInode = 20 * time.Microsecond
-	// maxAttempts bounds the preparations of one transaction.
+	// optimisticValidations is how often commits may overtake a validation before it stops them.
+	optimisticValidations = 3
+	// maxAttempts bounds the preparations of one transaction that run out of patience.
 	maxAttempts = 10
 	// abortLimit is how long a coordinator tries to abort before it leaves that to the leaders.
 	abortLimit = 2 * time.Second
 )
+
+// errYield says that a transaction must release its inodes, so that an older one can finish.
+var errYield = errs.E(errs.Busy, "", "", "an older transaction needs the same files")
 
 var errImpatient = errs.E(errs.Timeout, "", "", "other nodes have not released the transaction's files in time").WithRemedy("unum status")
 
@@ -102,7 +106,7 @@ func (c *commit) run(ctx context.Context, parts []Part) error {
 func (c *commit) stage(ctx context.Context, parts []Part) error {
 	c.writers = []*participant{{t: c.Tx}}
 	for _, part := range parts {
-		if !slices.Contains(c.volumes, part.Volume) || slices.Contains(volumesOf(c.all), part.Volume) {
+		if c.base.reader(part.Volume) == nil || slices.Contains(volumesOf(c.all), part.Volume) {
 			return errs.E(errs.Invalid, "commit", "", "volume %d is not in the base, or is given twice", part.Volume)
 		}
 		p := &participant{Part: part, t: c.Tx}
@@ -124,17 +128,21 @@ func (c *commit) stage(ctx context.Context, parts []Part) error {
 // vote returns nil if the transaction is prepared and valid.
 func (c *commit) vote(ctx context.Context) error {
 	if len(c.writers) == 0 {
-		if err := c.validate(ctx, c.m.cut, nil); err != nil {
-			return err
-		}
-		return c.validate(ctx, c.m.cut, nil)
+		return c.m.outrun(ctx, optimisticValidations, func() error { return c.validate(func() context.Context { return ctx }) })
 	}
-	for {
+	impatient, overtaken := 0, 0
+	for delay := backoff.New(retryFirst, retryMost); ; delay.Wait(ctx) {
 		if err := c.rehearse(ctx); err != nil {
 			return err
 		}
 		c.attempt++
-		if err := c.prepare(ctx); !errors.Is(err, errImpatient) || c.attempt == maxAttempts {
+		switch err := c.prepare(ctx, overtaken >= optimisticValidations); {
+		case errors.Is(err, errYield):
+		case errors.Is(err, errOvertaken):
+			overtaken++
+		case errors.Is(err, errImpatient) && impatient+1 < maxAttempts:
+			impatient++
+		default:
 			return err
 		}
 		if err := each(c.writers, func(p *participant) error {
@@ -149,62 +157,62 @@ func (c *commit) vote(ctx context.Context) error {
 // rehearse does the slow waiting, and finds most conflicts, before the transaction holds any inodes.
 func (c *commit) rehearse(ctx context.Context) error {
 	if err := each(c.all, func(p *participant) error {
-		if err := p.recall(ctx, p.read, false); err != nil {
+		if err := p.recall(ctx, p.read, server.TxRecallRequest{}); err != nil {
 			return err
 		}
-		return p.recall(ctx, p.written, true)
+		return p.recall(ctx, p.written, server.TxRecallRequest{All: true, Excludes: p.excludes()})
 	}); err != nil {
 		return err
 	}
-	snap, err := c.m.awaitApplied(ctx, volumesOf(c.all))
-	if err != nil {
-		return err
+	mo, err := c.checkGuards(ctx, false)
+	if err == nil {
+		mo.Close()
 	}
-	defer snap.Close()
-	return c.checkGuards(snap, false)
+	return err
 }
 
-func (c *commit) checkGuards(snap *pebble.Snapshot, current bool) error {
+// checkGuards returns a new moment in which all guards hold. The caller closes it.
+func (c *commit) checkGuards(ctx context.Context, locks bool) (*moment, error) {
+	mo, err := c.m.pin(ctx, volumesOf(c.all)...)
+	if err != nil {
+		return nil, err
+	}
 	for _, p := range c.all {
-		if err := p.checkGuards(snap, current); err != nil {
-			return err
+		if err := p.checkGuards(mo, locks); err != nil {
+			mo.Close()
+			return nil, err
 		}
 	}
-	return nil
+	return mo, nil
 }
 
-// prepare holds the written inodes, and validates the transaction.
-func (c *commit) prepare(ctx context.Context) error {
-	latest, err := c.m.local(0).TxLatest()
-	if err != nil {
-		return err
-	}
-	step := meta.TxCommand{Step: meta.TxPrepare, Attempt: c.attempt}
-	root := step
-	root.Volumes = volumesOf(c.writers)
-	for v := range latest {
-		if c.m.cfg.Deleted(v) {
-			root.Deleted = append(root.Deleted, v)
-		}
+// prepare holds the written inodes, and validates the transaction. With alone, no other prepares meanwhile.
+func (c *commit) prepare(ctx context.Context, alone bool) error {
+	root := meta.TxCommand{Step: meta.TxPrepare, Attempt: c.attempt, Volumes: volumesOf(c.writers), Excludes: c.writers[0].excludes()}
+	if alone {
+		root.Excludes = meta.TxExcludesAll
 	}
 	if err := c.writers[0].send(ctx, root); err != nil {
 		return err
 	}
 	patience := holdPatience
 	for _, p := range c.all {
-		patience += time.Duration(len(p.read)*int(c.attempt)) * patiencePerInode
+		patience += time.Duration(len(p.read)*int(min(c.attempt, maxAttempts))) * patiencePerInode
 	}
-	first, cancel := c.withPatience(ctx, patience)
-	defer cancel()
-	if err := each(c.writers[1:], func(p *participant) error { return p.send(first, step) }); err != nil {
+	cancel := func() {}
+	defer func() { cancel() }()
+	limited := func() (step context.Context) {
+		cancel()
+		step, cancel = c.withPatience(ctx, patience)
+		return step
+	}
+	holding := limited()
+	if err := each(c.writers[1:], func(p *participant) error {
+		return p.send(holding, meta.TxCommand{Step: meta.TxPrepare, Attempt: c.attempt, Excludes: p.excludes()})
+	}); err != nil {
 		return err
 	}
-	if err := c.validate(first, c.m.tryCut, nil); err != nil {
-		return err
-	}
-	second, cancel := c.withPatience(ctx, patience)
-	defer cancel()
-	return c.validate(second, c.m.tryCut, c.writers)
+	return c.validate(limited)
 }
 
 // withPatience ends ctx with errImpatient after the limit, or sooner if the commit stops advancing, as behind another
@@ -223,24 +231,37 @@ func (t *Tx) withPatience(ctx context.Context, limit time.Duration) (context.Con
 	return ctx, func() { cancel(nil); end() }
 }
 
-// validate checks the read set against every change that has returned on any node, and then the operations of writers.
+// validate checks the read set against every change that has returned on any node, and then the operations. Each pass
+// gets its context from limited.
 //
-// A commit validates twice. A name, a permission or a lock can return to its old state between the recall and the cut,
-// after a write that is still pending. The second recall brings that write into the log.
-func (c *commit) validate(ctx context.Context, cut func(context.Context, []ids.Volume) (*pebble.Snapshot, error), writers []*participant) error {
-	if err := each(c.all, func(p *participant) error { return p.recall(ctx, p.read, false) }); err != nil {
-		return err
+// It takes two passes. A name, a permission or a lock can return to its old state between the recall and the moment,
+// after a write that is still pending. The second recall brings that write into the log. It also waits for the
+// transactions of which the first moment shows only a part, so that checkUntouched finds them.
+func (c *commit) validate(limited func() context.Context) error {
+	var moments [2]*moment
+	for i := range moments {
+		ctx := limited()
+		err := each(c.all, func(p *participant) error {
+			return p.recall(ctx, p.read, server.TxRecallRequest{Holding: len(c.writers) > 0})
+		})
+		if err == nil {
+			moments[i], err = c.checkGuards(ctx, true)
+		}
+		if err != nil {
+			return err
+		}
+		defer moments[i].Close()
 	}
-	snap, err := cut(ctx, volumesOf(c.all))
-	if err != nil {
-		return err
+	for _, p := range c.all {
+		if err := p.checkUntouched(moments[0], moments[1]); err != nil {
+			return err
+		}
 	}
-	defer snap.Close()
-	if err := c.checkGuards(snap, true); err != nil {
-		return err
-	}
-	for _, p := range writers {
-		if err := p.checkOps(snap); err != nil {
+	for _, p := range c.all {
+		if p.count == 0 {
+			continue
+		}
+		if err := p.checkOps(moments[1]); err != nil {
 			return err
 		}
 	}

@@ -6,109 +6,122 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
-
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // optimisticCuts is how often commits may overtake a reader before it stops them for a moment.
-const optimisticCuts = 4
+const optimisticCuts = 8
 
 var errOvertaken = errs.E(errs.Busy, "", "", "other transactions have overtaken this one")
 
 // cut returns a cut of some volumes that has everything that was acknowledged. The caller closes it.
-func (m *Manager) cut(ctx context.Context, volumes []ids.Volume) (*pebble.Snapshot, error) {
-	for attempt, try := 0, m.tryCut; ; attempt++ {
-		if attempt == optimisticCuts {
-			try = m.exclusiveCut
+func (m *Manager) cut(ctx context.Context, volumes []ids.Volume) (mo *moment, err error) {
+	err = m.outrun(ctx, optimisticCuts, func() (err error) { mo, err = m.tryCut(ctx, volumes); return err })
+	return mo, err
+}
+
+// outrun repeats a read that commits have overtaken. After some attempts, an empty transaction delays further commits.
+func (m *Manager) outrun(ctx context.Context, optimistic int, read func() error) error {
+	for attempt := 1; ; attempt++ {
+		if err := read(); !errors.Is(err, errOvertaken) {
+			return err
 		}
-		if snap, err := try(ctx, volumes); !errors.Is(err, errOvertaken) {
-			return snap, err
+		if attempt != optimistic {
+			continue
+		}
+		empty, err := m.newTx(ctx, 0)
+		if err != nil {
+			return err
+		}
+		defer empty.Close()
+		release, err := empty.prepareAlone(ctx)
+		defer release()
+		if err != nil {
+			return err
 		}
 	}
 }
 
-// exclusiveCut is tryCut while an empty transaction delays other commits. The leader aborts that if it waits too long.
-func (m *Manager) exclusiveCut(ctx context.Context, volumes []ids.Volume) (*pebble.Snapshot, error) {
-	empty, err := m.newTx(ctx, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer empty.Close()
-	defer empty.abort(ctx, []ids.Volume{0})
-	if _, err := m.step(ctx, 0, meta.TxCommand{Step: meta.TxPrepare, ID: empty.id, Attempt: 1}); err != nil {
-		return nil, err
-	}
-	return m.tryCut(ctx, volumes)
+// prepareAlone waits until no other transaction is prepared in the root volume, and keeps all out until release, which
+// the caller also calls after a failure.
+func (t *Tx) prepareAlone(ctx context.Context) (release func(), _ error) {
+	_, err := t.m.step(ctx, 0, meta.TxCommand{Step: meta.TxPrepare, ID: t.id, Attempt: 1, Excludes: meta.TxExcludesAll})
+	held, cancel := context.WithCancel(ctx)
+	go func() {
+		for clock.Sleep(held, t.m.timing.every/2) { // the leader aborts a transaction that does not advance
+			t.steps.Add(1)
+		}
+	}()
+	return func() { cancel(); t.abort(ctx, []ids.Volume{0}) }, err
 }
 
 // tryCut uses the root volume's count of commits like a sequence lock. After their barriers, the other replicas have
 // prepared every counted transaction. If the count stays the same, they have applied no other.
-func (m *Manager) tryCut(ctx context.Context, volumes []ids.Volume) (*pebble.Snapshot, error) {
+func (m *Manager) tryCut(ctx context.Context, volumes []ids.Volume) (*moment, error) {
 	commits := func() (uint64, error) {
-		if err := m.barrier(ctx, 0); err != nil {
+		if err := m.rootBarrier(ctx); err != nil {
 			return 0, err
 		}
 		c, err := m.local(0).TxCounts()
 		return c.Commits, err
 	}
-	others := withoutRoot(volumes)
 	before, err := commits()
-	if err == nil {
-		err = each(others, func(v ids.Volume) error { return m.barrier(ctx, v) })
-	}
 	if err != nil {
 		return nil, err
 	}
-	snap, err := m.awaitApplied(ctx, volumes)
-	if err != nil || len(others) == 0 {
-		return snap, err
+	mo, err := m.pin(ctx, volumes...)
+	if err != nil {
+		return nil, err
 	}
-	if after, err := commits(); err != nil || after != before {
-		return nil, errors.Join(cmp.Or[error](err, errOvertaken), snap.Close())
+	applying, err := m.applying(mo)
+	if err == nil && len(applying) == 0 {
+		var after uint64
+		if after, err = commits(); err == nil && after == before {
+			return mo, nil
+		}
 	}
-	return snap, nil
+	mo.Close()
+	return nil, cmp.Or[error](err, each(applying, func(x meta.TxShare) error { return m.awaitApplied(ctx, x) }), errOvertaken)
 }
 
 func withoutRoot(volumes []ids.Volume) []ids.Volume {
 	return slices.DeleteFunc(slices.Clone(volumes), func(v ids.Volume) bool { return v == 0 })
 }
 
-// awaitApplied returns a moment at which no volume has a transaction that is committed but not completely applied.
-func (m *Manager) awaitApplied(ctx context.Context, volumes []ids.Volume) (snap *pebble.Snapshot, err error) {
-	seen := map[ids.Volume]uint64{}
-	err = m.retry(ctx, func(ctx context.Context) error {
-		snap = m.cfg.Host.State().NewSnapshot()
-		for _, v := range volumes {
-			c, err := view(snap, v).TxCounts()
-			applying := false
-			if c.Prepared != nil {
-				applying, err = committedIn(snap, *c.Prepared, 0, v)
-			}
-			if err == nil && !applying {
-				continue
-			}
-			wait := errs.Busy.Err()
-			if steps := c.Commits<<32 + c.Applied; steps != seen[v] {
-				seen[v] = steps
-			} else {
-				wait = errs.E(errs.Timeout, "", "", "another commit in volume %d is making no progress", v).WithRemedy("unum status")
-			}
-			return cmp.Or(err, snap.Close(), m.barrier(ctx, v), wait) // the barrier notices a lost quorum
+// applying lists the transactions that are committed, and not completely applied in a moment.
+func (m *Manager) applying(mo *moment) (shares []meta.TxShare, _ error) {
+	for _, p := range mo.report.Prepared {
+		o, err := m.local(0).TxOutcome(p.Share.ID)
+		if err != nil {
+			return nil, err
 		}
-		return nil
-	})
-	return snap, err
-}
-
-// committedIn reports whether any of the volumes remembers that a transaction has committed.
-func committedIn(r pebble.Reader, id meta.TxID, volumes ...ids.Volume) (bool, error) {
-	for _, v := range volumes {
-		if o, err := view(r, v).TxOutcome(id); err != nil || o == meta.TxCommitted {
-			return err == nil, err
+		if o == meta.TxCommitted || p.Applied > 0 {
+			shares = append(shares, p.Share)
 		}
 	}
-	return false, nil
+	return shares, nil
+}
+
+// awaitApplied waits for as long as a volume advances in applying a committed transaction.
+func (m *Manager) awaitApplied(ctx context.Context, x meta.TxShare) error {
+	var seen uint64
+	return m.retry(ctx, func(ctx context.Context) error {
+		mo, err := m.pin(ctx, x.Volume)
+		if err != nil {
+			return err
+		}
+		defer mo.Close()
+		switch applied, is := mo.holding(x); {
+		case !is:
+			return nil
+		case applied == seen:
+			return errs.E(errs.Timeout, "", "", "another commit in volume %d is making no progress", x.Volume).WithRemedy("unum status")
+		default:
+			seen = applied
+			return errs.Busy.Err()
+		}
+	})
 }

@@ -2,21 +2,23 @@
 //
 // # Terms
 //
-//   - The base is the moment of the local replicas that a transaction reads. Guards name what it has read.
-//   - A cut is a moment of the local replicas that shows each transaction completely or not at all.
+//   - A moment is a fixed state of some volumes, pinned on this node or on others that have their replicas.
+//   - A cut is a moment that shows each transaction completely or not at all.
+//   - The base is the cut that a transaction reads. Guards name what it has read.
 //   - A prepared transaction holds the inodes that it changes: nobody else reads or changes them.
 //   - The coordinator is the Manager that began a transaction. It has no durable state.
 //
 // # Invariants
 //
-//   - A volume has at most one prepared transaction, and every writer prepares the root volume first.
+//   - No two prepared transactions hold the same inode, and every writer prepares the root volume first.
+//   - A transaction that holds inodes waits only for younger ones, and for those that are being applied.
 //   - Guards are validated while all volumes are prepared, after the write leases on their inodes were recalled.
 //   - The first outcome in the root volume's log is the decision. No volume applies anything before it.
 //   - The root volume remembers a commit for as long as any volume may have to apply it.
 //
 // # Lock order
 //
-// Tx.mu is the only lock.
+// Tx.late, then moment.mu. Tx.mu is taken alone.
 //
 // # Failure
 //

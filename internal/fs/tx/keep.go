@@ -45,13 +45,14 @@ func (t *Tx) mayKeep(ctx context.Context, v ids.Volume) error {
 	if quota == 0 {
 		return nil
 	}
-	if err := t.m.barrier(ctx, v); err != nil {
-		return err
-	}
-	all, err := t.m.local(v).Transactions()
+	return t.m.read(ctx, v, func(now meta.View) error { return t.checkKept(now, v, quota) })
+}
+
+func (t *Tx) checkKept(now meta.View, v ids.Volume, quota uint64) error {
+	all, err := now.Transactions()
 	var kept uint64
 	for _, id := range all {
-		switch rec, err := t.m.local(v).TxRecord(id); {
+		switch rec, err := now.TxRecord(id); {
 		case err != nil:
 			return err
 		case rec.Kept != 0 && id == t.id:

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -36,13 +37,33 @@ type Blocks interface {
 	Get(ctx context.Context, name ids.BlockName) ([]byte, error)
 }
 
+// Peers is the node's RPC endpoint.
+type Peers interface {
+	server.Peers
+	HandleStream(service string, h func(ctx context.Context, from ids.Node, c net.Conn))
+	Dial(ctx context.Context, to ids.Node, service string) (net.Conn, error)
+}
+
+// Replicas knows where the volumes are. This node has a replica of the root volume.
+type Replicas interface {
+	// Holds reports whether this node has a usable replica.
+	Holds(ids.Volume) bool
+	// Holders lists the nodes that have a replica, best first.
+	Holders(ids.Volume) []ids.Node
+	// Leader returns 0 if no leader is known.
+	Leader(context.Context, ids.Volume) ids.Node
+	// ForgetLeader reports that a node has not answered as the leader.
+	ForgetLeader(ids.Volume, ids.Node)
+}
+
 // Config is what New needs.
 type Config struct {
-	Cluster string // tells transaction IDs from those of other clusters
-	Self    ids.Node
-	Peers   server.Peers
-	Host    *multiraft.Host
-	Blocks  Blocks
+	Cluster  string // tells transaction IDs from those of other clusters
+	Self     ids.Node
+	Peers    Peers
+	Replicas Replicas
+	Host     *multiraft.Host
+	Blocks   Blocks
 	// Volumes lists all volumes, after a read barrier.
 	Volumes func(context.Context) ([]ids.Volume, error)
 	Deleted func(ids.Volume) bool
@@ -68,18 +89,20 @@ type Manager struct {
 	resolved atomic.Uint64
 }
 
-// New returns a manager and registers its handler.
+// New returns a manager and registers its handlers.
 func New(cfg Config) *Manager {
 	if cfg.Patience == nil {
 		cfg.Patience = func() time.Duration { return 0 }
 	}
-	m := &Manager{cfg: cfg, timing: timing{resolveEvery, preparedSilence, preparedStall, openSilence},
+	m := &Manager{cfg: cfg, timing: timing{resolveEvery, preparedSilence, preparedStall, openSilence, pinWait},
 		duration: metric.Durations("unum_tx_commit_seconds", "Duration of the commits that this node coordinated."),
 		commits:  prometheus.NewCounterVec(prometheus.CounterOpts{Name: "unum_tx_commits_total", Help: "Commits that this node coordinated, by outcome."}, []string{"outcome"})}
 	for _, outcome := range []string{"committed", "conflict", "failed", "unknown"} {
 		m.commits.WithLabelValues(outcome)
 	}
 	cfg.Peers.Handle(MethodRunning, m.serveRunning)
+	cfg.Peers.Handle(methodApplied, m.serveApplied)
+	cfg.Peers.HandleStream(streamPin, m.servePin)
 	return m
 }
 
@@ -106,7 +129,7 @@ func view(r pebble.Reader, v ids.Volume) meta.View {
 	return meta.NewView(r, multiraft.NewSpace(v.Group()))
 }
 
-// local returns the changing state of the local replica.
+// local returns the changing state of the root volume, or of a volume that this node leads.
 func (m *Manager) local(v ids.Volume) meta.View { return view(m.cfg.Host.State(), v) }
 
 func transient(err error) bool {
@@ -132,22 +155,25 @@ func (m *Manager) retry(ctx context.Context, f func(context.Context) error) erro
 	return context.Cause(ctx)
 }
 
-// onReplica retries f with a volume's local replica. Class NotFound means that the volume was deleted.
-func (m *Manager) onReplica(ctx context.Context, v ids.Volume, f func(context.Context, *multiraft.Group) error) error {
+// rootBarrier waits until the local replica of the root volume has everything that was acknowledged.
+func (m *Manager) rootBarrier(ctx context.Context) error {
 	return m.retry(ctx, func(ctx context.Context) error {
-		if m.cfg.Deleted(v) {
-			return errs.E(errs.NotFound, "", "", "volume %d no longer exists", v)
-		}
-		if g := m.cfg.Host.Group(v.Group()); g != nil {
-			return f(ctx, g)
-		}
-		return errs.E(errs.Unavailable, "", "", "this node has no replica of volume %d yet", v)
+		_, err := m.cfg.Host.Group(ids.RootGroup).ReadIndex(ctx)
+		return err
 	})
 }
 
-// barrier waits until a local replica has everything that was acknowledged, or its volume is deleted.
-func (m *Manager) barrier(ctx context.Context, v ids.Volume) error {
-	return unlessDeleted(m.onReplica(ctx, v, func(ctx context.Context, g *multiraft.Group) error { _, err := g.ReadIndex(ctx); return err }))
+// read calls f with a view of a volume that has everything that was acknowledged.
+func (m *Manager) read(ctx context.Context, v ids.Volume, f func(meta.View) error) error {
+	mo, err := m.pin(ctx, v)
+	if err != nil {
+		return err
+	}
+	defer mo.Close()
+	if mo.reader(v) == nil {
+		return deletedIsConflict(v, errs.NotFound.Err())
+	}
+	return f(mo.view(v))
 }
 
 func unlessDeleted(err error) error {
@@ -157,10 +183,13 @@ func unlessDeleted(err error) error {
 	return err
 }
 
-// call sends an idempotent request to a volume's leader.
+// call sends an idempotent request to a volume's leader. Class NotFound means that the volume was deleted.
 func (m *Manager) call(ctx context.Context, v ids.Volume, method string, req, resp any) error {
-	return m.onReplica(ctx, v, func(ctx context.Context, g *multiraft.Group) error {
-		leader, _ := g.Leader()
+	return m.retry(ctx, func(ctx context.Context) error {
+		if m.cfg.Deleted(v) {
+			return errs.E(errs.NotFound, "", "", "volume %d no longer exists", v)
+		}
+		leader := m.cfg.Replicas.Leader(ctx, v)
 		if leader == 0 {
 			return errs.E(errs.NoQuorum, "", "", "volume %d has no leader", v).WithRemedy("unum status")
 		}
@@ -168,12 +197,15 @@ func (m *Manager) call(ctx context.Context, v ids.Volume, method string, req, re
 		defer cancel()
 		go func() { // a leader that is cut off never answers
 			for clock.Sleep(ctx, retryMost) {
-				if now, _ := g.Leader(); now != leader {
+				if m.cfg.Replicas.Leader(ctx, v) != leader {
 					cancel()
 				}
 			}
 		}()
 		_, err := m.cfg.Peers.Call(ctx, leader, method, req, nil, resp)
+		if transient(err) && !errs.Has(err, errs.Busy) {
+			m.cfg.Replicas.ForgetLeader(v, leader)
+		}
 		if err != nil && ctx.Err() != nil {
 			return errs.E(errs.Unavailable, "", "", "the leader of volume %d has not answered", v).WithRemedy("unum status")
 		}
@@ -188,7 +220,9 @@ func (m *Manager) step(ctx context.Context, v ids.Volume, c meta.TxCommand) (r s
 	if c.Step == meta.TxPrepare {
 		method = server.MethodTxPrepare
 	}
-	err = m.call(ctx, v, method, server.TxRequest{Caller: caller(v), Tx: c}, &r)
+	if err = m.call(ctx, v, method, server.TxRequest{Caller: caller(v), Tx: c}, &r); r.Yield {
+		return r, errYield
+	}
 	return r, err
 }
 

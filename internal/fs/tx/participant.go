@@ -7,8 +7,6 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/kv"
@@ -59,8 +57,8 @@ func distinct(inos []ids.Inode) []ids.Inode {
 }
 
 // bulkView returns a view for many reads by one goroutine.
-func (p *participant) bulkView(snap *pebble.Snapshot) (_ meta.View, release func() error) {
-	r := kv.NewBatchReader(snap, multiraft.NewSpace(p.Volume.Group()).Key())
+func (p *participant) bulkView(mo *moment) (_ meta.View, release func() error) {
+	r := kv.NewBatchReader(mo.reader(p.Volume), multiraft.NewSpace(p.Volume.Group()).Key())
 	return view(r, p.Volume), r.Close
 }
 
@@ -166,12 +164,23 @@ func (p *participant) holdAncestors(ctx context.Context, moved []ids.Inode, newD
 	return failed
 }
 
-// recall recalls the write leases on inodes, or all leases.
-func (p *participant) recall(ctx context.Context, inos []ids.Inode, all bool) error {
-	for page := range slices.Chunk(inos, recallPage) {
-		q := server.TxRecallRequest{Caller: caller(p.Volume), ID: p.t.id, Inos: page, All: all}
-		if err := p.t.m.call(ctx, p.Volume, server.MethodTxRecall, q, nil); err != nil {
+// excludes returns which transactions must not be prepared in the volume beside this one.
+func (p *participant) excludes() meta.TxExclusion {
+	if p.count > 0 && p.t.m.cfg.Quota(p.Volume) != 0 {
+		return meta.TxExcludesQuota
+	}
+	return meta.TxExcludesNone
+}
+
+// recall waits for the transactions that hold inodes, and recalls the leases on them as q says.
+func (p *participant) recall(ctx context.Context, inos []ids.Inode, q server.TxRecallRequest) error {
+	q.Caller, q.ID = caller(p.Volume), p.t.id
+	for q.Inos = range slices.Chunk(inos, recallPage) {
+		var r server.TxReply
+		if err := p.t.m.call(ctx, p.Volume, server.MethodTxRecall, q, &r); err != nil {
 			return deletedIsConflict(p.Volume, err)
+		} else if r.Yield {
+			return errYield
 		}
 		p.t.steps.Add(1)
 	}
@@ -179,14 +188,14 @@ func (p *participant) recall(ctx context.Context, inos []ids.Inode, all bool) er
 }
 
 // checkGuards compares a moment with the base. Locks count only if the moment is current.
-func (p *participant) checkGuards(snap *pebble.Snapshot, current bool) error {
-	base, release := p.bulkView(p.t.base)
-	defer release()
-	now, release := p.bulkView(snap)
-	defer release()
-	if p.t.m.cfg.Deleted(p.Volume) {
+func (p *participant) checkGuards(mo *moment, current bool) error {
+	if p.t.m.cfg.Deleted(p.Volume) { // else the moment has it
 		return deletedIsConflict(p.Volume, errs.NotFound.Err())
 	}
+	base, release := p.bulkView(p.t.base)
+	defer release()
+	now, release := p.bulkView(mo)
+	defer release()
 	for g := range p.Guards {
 		p.t.steps.Add(1)
 		g.Unlocked, g.Shared = g.Unlocked && current, g.Shared && current
@@ -203,19 +212,48 @@ func (p *participant) checkGuards(snap *pebble.Snapshot, current bool) error {
 	return nil
 }
 
+// checkUntouched returns errOvertaken if another transaction may have changed the read set between two moments. If none
+// has in any volume, the first moment shows each transaction on those inodes completely or not at all.
+func (p *participant) checkUntouched(first, second *moment) error {
+	before, release := p.bulkView(first)
+	defer release()
+	after, release := p.bulkView(second)
+	defer release()
+	was, err1 := before.TxCounts()
+	is, err2 := after.TxCounts()
+	applying := slices.ContainsFunc(first.report.Prepared, func(x prepared) bool { return x.Share.Volume == p.Volume && x.Applied > 0 })
+	if err := cmp.Or(err1, err2); err != nil || was.Commits == is.Commits && !applying {
+		return err
+	}
+	for _, ino := range p.read {
+		p.t.steps.Add(1)
+		var versions [2]uint64
+		for i, v := range []meta.View{before, after} {
+			a, err := v.GetAttr(ino)
+			if err != nil && !errs.Has(err, errs.NotFound) {
+				return err
+			}
+			versions[i] = a.Version
+		}
+		if versions[0] != versions[1] {
+			return errOvertaken
+		}
+	}
+	return nil
+}
+
 // checkOps returns the reason why the prepared operations cannot be applied, if there is one.
-func (p *participant) checkOps(snap *pebble.Snapshot) error {
-	now, release := p.bulkView(snap)
+func (p *participant) checkOps(mo *moment) error {
+	now, release := p.bulkView(mo)
 	defer release()
 	if err := now.TxDryRun(p.t.id, func(bytes int) error {
 		p.t.steps.Add(1)
 		return cmp.Or(context.Cause(p.t.ctx), p.Memory(bytes))
-	}); err != nil || p.count == 0 {
+	}); err != nil {
 		return err
 	}
 	ops := func(yield func(meta.Op) bool) {
 		p.Ops(func(op meta.Op) bool { p.t.steps.Add(1); return yield(op) })
 	}
-	cfg := &p.t.m.cfg
-	return server.NewState(cfg.Host.State(), multiraft.NewSpace(p.Volume.Group())).Fits(ops, cfg.Quota(p.Volume))
+	return server.NewState(mo.reader(p.Volume), multiraft.NewSpace(p.Volume.Group())).Fits(ops, p.t.m.cfg.Quota(p.Volume))
 }

@@ -2,8 +2,10 @@ package tx
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -15,6 +17,9 @@ import (
 
 // MethodRunning asks a coordinator whether it still runs a transaction: meta.TxID -> activity.
 const MethodRunning = "tx.running"
+
+// methodApplied asks a node whether any of its replicas remembers a commit: meta.TxID -> bool.
+const methodApplied = "tx.applied"
 
 const (
 	// resolveEvery is how often leaders look for abandoned transactions.
@@ -33,8 +38,8 @@ const (
 	closeLimit = 10 * time.Second
 )
 
-// timing holds resolveEvery, preparedSilence, preparedStall and openSilence, which tests change.
-type timing struct{ every, silence, stall, openSilence time.Duration }
+// timing holds resolveEvery, preparedSilence, preparedStall, openSilence and pinWait, which tests change.
+type timing struct{ every, silence, stall, openSilence, pin time.Duration }
 
 // activity is a coordinator's report on a transaction.
 type activity struct {
@@ -68,9 +73,26 @@ func (m *Manager) ask(ctx context.Context, id meta.TxID) (a activity, err error)
 func (m *Manager) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	var watched sync.Map
+	wg.Go(func() { m.settleCommits(ctx) })
+	clean := map[ids.Volume]uint64{} // the applied index at which a volume had no transactions
 	for clock.Sleep(ctx, m.timing.every) {
-		for _, v := range m.replicas() {
-			for _, id := range m.unfinished(v) {
+		for _, id := range m.cfg.Host.Groups() {
+			v, is := id.Volume()
+			g := m.cfg.Host.Group(id)
+			if !is || g == nil || !g.IsLeader() {
+				continue
+			}
+			applied := g.Status().Applied
+			if clean[v] == applied {
+				continue
+			}
+			open, err := m.local(v).Transactions()
+			if err != nil {
+				m.cfg.Log.Warn("cannot list transactions", "volume", uint64(v), "err", err)
+			} else if len(open) == 0 {
+				clean[v] = applied
+			}
+			for _, id := range open {
 				key := [2]any{v, id}
 				if _, is := watched.LoadOrStore(key, nil); !is {
 					wg.Go(func() { m.watch(ctx, v, id); watched.Delete(key) })
@@ -90,27 +112,16 @@ func (m *Manager) Run(ctx context.Context) error {
 	return nil
 }
 
-func (m *Manager) replicas() (volumes []ids.Volume) {
-	for _, g := range m.cfg.Host.Groups() {
-		if v, is := g.Volume(); is {
-			volumes = append(volumes, v)
-		}
-	}
-	return volumes
+// leads reports whether this node leads a volume.
+func (m *Manager) leads(v ids.Volume) bool {
+	g := m.cfg.Host.Group(v.Group())
+	return g != nil && g.IsLeader()
 }
 
 // unfinished lists a volume's transactions if this node leads it.
-func (m *Manager) unfinished(v ids.Volume) []meta.TxID {
-	g := m.cfg.Host.Group(v.Group())
-	if g == nil {
-		return nil
-	}
-	if leader, _ := g.Leader(); leader != m.cfg.Self {
-		return nil
-	}
-	all, err := m.local(v).Transactions()
-	if err != nil {
-		m.cfg.Log.Warn("cannot list transactions", "volume", uint64(v), "err", err)
+func (m *Manager) unfinished(v ids.Volume) (all []meta.TxID) {
+	if m.leads(v) {
+		all, _ = m.local(v).Transactions() // Run reports an unreadable replica
 	}
 	return all
 }
@@ -126,9 +137,9 @@ type watchdog struct {
 // to the operations that wait for the transaction in the volume.
 func (m *Manager) abandoned(ctx context.Context, v ids.Volume, id meta.TxID, w *watchdog) bool {
 	a, err := m.ask(ctx, id)
-	c, _ := m.local(v).TxCounts() // unfinished reports an unreadable replica
+	c, _ := m.local(v).TxCounts() // Run reports an unreadable replica
 	now, wasPrepared := clock.Awake(), w.prepared
-	w.prepared = c.Prepared != nil && *c.Prepared == id
+	w.prepared = slices.Contains(c.Prepared, id)
 	switch {
 	case err != nil && w.prepared:
 		return now.Sub(w.heard) >= m.timing.silence
@@ -153,7 +164,7 @@ func (m *Manager) abandoned(ctx context.Context, v ids.Volume, id meta.TxID, w *
 func (m *Manager) watch(ctx context.Context, v ids.Volume, id meta.TxID) {
 	w := watchdog{heard: clock.Awake(), advanced: clock.Awake()}
 	for ; ctx.Err() == nil && slices.Contains(m.unfinished(v), id); clock.Sleep(ctx, m.timing.every) {
-		if rec, _ := m.local(v).TxRecord(id); rec.Aborted { // unfinished reports an unreadable replica
+		if rec, _ := m.local(v).TxRecord(id); rec.Aborted { // Run reports an unreadable replica
 			m.watchKept(ctx, v, id, time.Unix(0, rec.Kept))
 			return
 		}
@@ -191,16 +202,45 @@ func (m *Manager) finish(ctx context.Context, v ids.Volume, id meta.TxID, commit
 // force returns a transaction's decision, and aborts it if there is none. If a disaster recovery has cost the root
 // volume a decision that another volume remembers, it restores that.
 func (m *Manager) force(ctx context.Context, id meta.TxID) (meta.TxOutcome, error) {
-	if err := m.barrier(ctx, 0); err != nil {
+	if err := m.rootBarrier(ctx); err != nil {
 		return 0, err
 	}
-	brief, cancel := context.WithTimeout(ctx, askLimit)
-	defer cancel()
-	volumes := m.replicas()
-	_ = each(withoutRoot(volumes), func(v ids.Volume) error { return m.barrier(brief, v) }) // one volume must not block the others
-	committed, err := committedIn(m.cfg.Host.State(), id, volumes...)
+	volumes, err := m.cfg.Volumes(ctx)
 	if err != nil {
 		return 0, err
 	}
-	return m.finish(ctx, 0, id, committed)
+	nodes := map[ids.Node]bool{m.cfg.Self: true}
+	for _, v := range volumes {
+		for _, n := range m.cfg.Replicas.Holders(v) {
+			nodes[n] = true
+		}
+	}
+	brief, cancel := context.WithTimeout(ctx, askLimit)
+	defer cancel()
+	var committed atomic.Bool
+	_ = each(slices.Collect(maps.Keys(nodes)), func(n ids.Node) error { // one node must not block all transactions
+		var is bool
+		_, err := m.cfg.Peers.Call(brief, n, methodApplied, id, nil, &is)
+		committed.CompareAndSwap(false, is)
+		return err
+	})
+	return m.finish(ctx, 0, id, committed.Load())
+}
+
+// serveApplied needs no read barrier, because a commit is final.
+func (m *Manager) serveApplied(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+	var id meta.TxID
+	if err := wire.Unmarshal(req, &id); err != nil {
+		return nil, nil, err
+	}
+	for _, g := range m.cfg.Host.Groups() {
+		v, is := g.Volume()
+		if !is {
+			continue
+		}
+		if o, err := m.local(v).TxOutcome(id); err != nil || o == meta.TxCommitted {
+			return true, nil, err
+		}
+	}
+	return false, nil, nil
 }

@@ -36,6 +36,7 @@ type cluster struct {
 	nodes  []*node
 	blocks *blocks
 	quota  atomic.Uint64
+	hidden atomic.Uint64                                                       // a volume that no node can read
 	onStep atomic.Pointer[func(v ids.Volume, c *meta.TxCommand, applied bool)] // around each proposal
 	stop   func()
 	run    func(func(context.Context) error)
@@ -90,8 +91,46 @@ func (n *node) Send(to ids.Node, msg []byte) error {
 	return n.c.nodes[to-1].cfg.Host.Receive(n.id, bytes.Clone(msg))
 }
 
-func (*node) Dial(context.Context, ids.Node, string) (net.Conn, error) {
-	return nil, errs.Unavailable.Err()
+type streamHandler = func(context.Context, ids.Node, net.Conn)
+
+func (n *node) HandleStream(service string, h streamHandler) { n.handlers.Store(service, h) }
+
+func (n *node) Dial(_ context.Context, to ids.Node, service string) (net.Conn, error) {
+	h, ok := n.c.nodes[to-1].handlers.Load(service)
+	if !ok || !n.reaches(to) {
+		return nil, errs.Unavailable.Err()
+	}
+	here, there := net.Pipe()
+	n.c.run(func(ctx context.Context) error { h.(streamHandler)(ctx, n.id, there); return nil })
+	return here, nil
+}
+
+// Holds has each of three nodes read one volume from the others, although all have its replica.
+func (n *node) Holds(v ids.Volume) bool {
+	return v == 0 || uint64(v) != n.c.hidden.Load() && (len(n.c.nodes) < 3 || uint64(v) != uint64(n.id))
+}
+
+func (n *node) Holders(v ids.Volume) (all []ids.Node) {
+	for _, other := range n.c.nodes {
+		if other.Holds(v) {
+			all = append(all, other.id)
+		}
+	}
+	return all
+}
+
+func (n *node) Leader(_ context.Context, v ids.Volume) (leader ids.Node) {
+	if g := n.cfg.Host.Group(v.Group()); g != nil {
+		leader, _ = g.Leader()
+	}
+	return leader
+}
+
+func (*node) ForgetLeader(ids.Volume, ids.Node) {}
+
+// barrier brings the node's own replica of a volume up to date.
+func (n *node) barrier(ctx context.Context, v ids.Volume) error {
+	return n.retry(ctx, func(ctx context.Context) error { _, err := n.cfg.Host.Group(v.Group()).ReadIndex(ctx); return err })
 }
 
 type replica struct {
@@ -101,7 +140,7 @@ type replica struct {
 
 func (r replica) Propose(ctx context.Context, b []byte) (any, uint64, error) {
 	if f := r.c.onStep.Load(); f != nil {
-		if c, err := meta.DecodeCommand(b); err == nil && c.Tx != nil {
+		if c, err := meta.DecodeCommand(b); err == nil && c.Tx != nil && c.Tx.Step != meta.TxSettle {
 			v, _ := r.ID().Volume()
 			(*f)(v, c.Tx, false)
 			defer (*f)(v, c.Tx, true)
@@ -153,7 +192,7 @@ func boot(t *testing.T, disks []*disk.Mem, b *blocks, options ...func(*Manager))
 			servers.Add(g.ID(), replica{g, c}, server.NewState(host.State(), g.Space()), nil)
 			g.Watch(func(multiraft.Status) { servers.Nudge(g.ID()) })
 		}
-		n.Manager = New(Config{Self: n.id, Peers: n, Host: host, Blocks: b, Log: log,
+		n.Manager = New(Config{Self: n.id, Peers: n, Replicas: n, Host: host, Blocks: b, Log: log,
 			Volumes:      func(context.Context) ([]ids.Volume, error) { return slices.Clone(volumes), nil },
 			Deleted:      func(v ids.Volume) bool { return host.Group(v.Group()) == nil },
 			Needs:        func(string) bool { return false },
@@ -228,7 +267,9 @@ func (n *node) begin() *work {
 
 func (w *work) lookup(dir ids.Inode, name string) meta.Attr {
 	v := dir.Volume()
-	a, _ := view(w.base, v).Lookup(dir, name)
+	base, err := w.Base(w.ctx, v)
+	w.c.must(err)
+	a, _ := base.Lookup(dir, name)
 	if w.guards[v] = append(w.guards[v], Guard{Dir: dir, Name: name, Ino: a.Ino}); a.Ino != 0 {
 		w.guards[v] = append(w.guards[v], Guard{Ino: a.Ino, Unchanged: a.Parent == 0, Unlocked: true})
 	}
@@ -271,7 +312,9 @@ func (w *work) commit() error {
 	defer w.Close()
 	var parts []Part
 	for _, v := range w.volumes {
-		parts = append(parts, Part{v, slices.Values(w.guards[v]), slices.Values(w.ops[v]), w.memory})
+		if w.base.reader(v) != nil {
+			parts = append(parts, Part{v, slices.Values(w.guards[v]), slices.Values(w.ops[v]), w.memory})
+		}
 	}
 	return w.Commit(w.c.Context(), parts)
 }

@@ -3,13 +3,10 @@ package tx
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
@@ -44,27 +41,21 @@ func (m *Manager) Snapshot(ctx context.Context, volumes []ids.Volume, name strin
 
 // excludeCommits runs f while t is prepared. It fails if the leader has aborted t meanwhile.
 func (t *Tx) excludeCommits(ctx context.Context, f func(context.Context) error) error {
-	defer t.abort(ctx, []ids.Volume{0})
-	if _, err := t.m.step(ctx, 0, meta.TxCommand{Step: meta.TxPrepare, ID: t.id, Attempt: 1}); err != nil {
+	release, err := t.prepareAlone(ctx)
+	defer release()
+	if err != nil {
 		return err
 	}
-	var wg sync.WaitGroup
-	defer wg.Wait()
 	ctx, cancel := context.WithTimeoutCause(ctx, snapshotLimit, errs.E(errs.Timeout, "", "", "not all volumes have taken their snapshots within %v", snapshotLimit).WithRemedy("unum status"))
 	defer cancel()
-	wg.Go(func() {
-		for clock.Sleep(ctx, t.m.timing.every/2) { // waiting commits give up unless this one advances
-			t.steps.Add(1)
-		}
-	})
 	if err := f(ctx); err != nil {
 		return err
 	}
-	if err := t.m.barrier(ctx, 0); err != nil {
+	if err := t.m.rootBarrier(ctx); err != nil {
 		return err
 	}
 	c, err := t.m.local(0).TxCounts()
-	if err == nil && (c.Prepared == nil || *c.Prepared != t.id) {
+	if err == nil && !slices.Contains(c.Prepared, t.id) {
 		return errs.E(errs.Stale, "", "", "this node was unresponsive while the snapshots were taken, so a transaction may have come between them").WithRemedy("repeat the command")
 	}
 	return err

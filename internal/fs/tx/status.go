@@ -36,7 +36,7 @@ func (m *Manager) Committed(ctx context.Context, text string, allowed func(owner
 	if !allowed(id.Owner) {
 		return false, errs.E(errs.Permission, "", "", "the transaction belongs to another user").WithRemedy("sudo unum tx --status %s", text)
 	}
-	if err := m.barrier(ctx, 0); err != nil {
+	if err := m.rootBarrier(ctx); err != nil {
 		return false, err
 	}
 	outcome, err := m.local(0).TxOutcome(id)
@@ -57,7 +57,7 @@ func (m *Manager) Committed(ctx context.Context, text string, allowed func(owner
 // remembers fails if a transaction's first outcome may have expired. A recorded abort then proves nothing: a leader that
 // cleans up after a forgotten commit records one too.
 func (m *Manager) remembers(ctx context.Context, id meta.TxID) error {
-	if err := m.barrier(ctx, 0); err != nil {
+	if err := m.rootBarrier(ctx); err != nil {
 		return err
 	}
 	c, err := m.local(0).TxCounts()

@@ -43,6 +43,9 @@ func TestDecisionOutlastsAbsentVolume(t *testing.T) {
 	resume()
 	_, err := n.finish(ctx, 0, w.id, true) // waits for that entry
 	c.must(err)
+	if left, err := n.settle(ctx); err != nil || left != 1 {
+		t.Errorf("%d shares are unsettled, want that of volume 1: %v", left, err)
+	}
 	c.expire()
 	if is, err := n.Committed(ctx, w.ID(), isOwner); !is {
 		t.Error("not committed:", err)
@@ -52,13 +55,14 @@ func TestDecisionOutlastsAbsentVolume(t *testing.T) {
 		t.Fatal(n.numbers())
 	}
 
-	// The volume's next commit replaces the decision, and a deleted volume keeps none.
-	c.must(n.cfg.Host.Drop(ids.Volume(2).Group()))
+	// An applied transaction needs its decision no longer, nor does a deleted volume.
 	next := n.begin()
-	next.set(1, 3)
+	next.set(2, 3)
 	c.must(next.commit())
-	if latest, err := n.local(0).TxLatest(); len(latest) != 2 || latest[1] != next.id {
-		t.Error(latest, err)
+	c.must(n.cfg.Host.Drop(ids.Volume(2).Group()))
+	_, err = n.settle(ctx)
+	if left, unread := n.local(0).TxUnsettled(); len(left) != 0 || err != nil || unread != nil {
+		t.Error(left, err, unread)
 	}
 	for range 2 { // before and after a leader has recorded an abort for leftovers
 		if _, err := n.Committed(ctx, w.ID(), isOwner); !errs.Has(err, errs.NotFound) {

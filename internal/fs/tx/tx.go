@@ -3,13 +3,12 @@ package tx
 import (
 	"context"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -49,16 +48,19 @@ type Tx struct {
 	id      meta.TxID
 	ctx     context.Context
 	end     context.CancelCauseFunc
-	base    *pebble.Snapshot
+	base    *moment
 	volumes []ids.Volume
 	calls   sync.WaitGroup
 	closing sync.Once
 	steps   atomic.Uint64 // grows while the commit advances
 
-	mu       sync.Mutex
-	stored   map[ids.Volume]uint64 // bytes
-	total    uint64
-	reserved [][2]ids.Inode // the first number and the end of each range
+	late sync.Mutex // held while a volume is added to the base
+
+	mu          sync.Mutex
+	collections map[ids.Volume]uint64 // the newest collection number seen
+	stored      map[ids.Volume]uint64 // bytes
+	total       uint64
+	reserved    [][2]ids.Inode // the first number and the end of each range
 }
 
 func (m *Manager) newTx(ctx context.Context, owner uint32) (*Tx, error) {
@@ -66,7 +68,8 @@ func (m *Manager) newTx(ctx context.Context, owner uint32) (*Tx, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &Tx{m: m, id: meta.TxID{Node: m.cfg.Self, Epoch: c.Outcomes, Nonce: rand.Uint64(), Owner: owner}, stored: map[ids.Volume]uint64{}}
+	t := &Tx{m: m, id: meta.TxID{Node: m.cfg.Self, Epoch: c.Outcomes, Nonce: rand.Uint64(), Owner: owner},
+		stored: map[ids.Volume]uint64{}, collections: map[ids.Volume]uint64{}}
 	t.ctx, t.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	m.open.Store(t.id, t)
 	return t, nil
@@ -90,16 +93,25 @@ func (t *Tx) begin(ctx context.Context) error {
 	if err := t.m.retry(ctx, func(ctx context.Context) (err error) { t.volumes, err = t.m.cfg.Volumes(ctx); return err }); err != nil {
 		return err
 	}
-	if err := each(t.volumes, func(v ids.Volume) error {
-		return unlessDeleted(t.m.call(ctx, v, server.MethodTxFlush, caller(v), nil))
-	}); err != nil {
-		return err
-	}
-	base, err := t.m.cut(ctx, t.volumes)
+	// A volume that is down must not stop the transactions in others. Base waits for it.
+	found := t.m.pinAvailable(ctx, pinRequest{Volumes: withoutRoot(t.volumes), Wait: t.m.timing.pin, Sessions: true})
+	found.Close()
+	base, err := t.flushAndCut(ctx, append(found.report.InUse, 0), slices.AppendSeq([]ids.Volume{0}, maps.Keys(found.readers)))
 	if err == nil {
 		t.base, t.volumes = base, slices.DeleteFunc(t.volumes, t.m.cfg.Deleted)
+		slices.Sort(t.volumes)
 	}
 	return err
+}
+
+// flushAndCut returns a cut of volumes after the sessions of those in use have flushed.
+func (t *Tx) flushAndCut(ctx context.Context, inUse, volumes []ids.Volume) (*moment, error) {
+	if err := each(inUse, func(v ids.Volume) error {
+		return unlessDeleted(t.m.call(ctx, v, server.MethodTxFlush, caller(v), nil))
+	}); err != nil {
+		return nil, err
+	}
+	return t.m.cut(ctx, volumes)
 }
 
 // do runs a call that ends with the transaction.
@@ -135,15 +147,37 @@ func (t *Tx) Close() {
 	})
 }
 
-// Base returns a volume as it was when the transaction began, or class NotFound if it was deleted by then.
-func (t *Tx) Base(_ context.Context, v ids.Volume) (meta.View, error) {
+// Base returns a volume as it was when the transaction began, or class NotFound if it was deleted by then. It waits for
+// a volume that was unavailable then, and returns that as it is now.
+func (t *Tx) Base(ctx context.Context, v ids.Volume) (meta.View, error) {
+	_, known := slices.BinarySearch(t.volumes, v)
+	if known && t.base.reader(v) == nil {
+		if err := t.do(ctx, func(ctx context.Context) error { return t.extendBase(ctx, v) }); err != nil {
+			return meta.View{}, err
+		}
+	}
 	switch {
-	case slices.Contains(t.volumes, v):
-		return view(t.base, v), nil
+	case known && t.base.reader(v) != nil:
+		return t.base.view(v), nil
 	case t.m.cfg.Deleted(v):
 		return meta.View{}, errs.E(errs.NotFound, "", "", "volume %d no longer exists", v)
 	}
 	return meta.View{}, &Conflict{Ino: v.Root(), Reason: "a volume was created meanwhile"}
+}
+
+func (t *Tx) extendBase(ctx context.Context, v ids.Volume) error {
+	mo, err := t.flushAndCut(ctx, []ids.Volume{v}, []ids.Volume{v})
+	if err != nil {
+		return err
+	}
+	t.late.Lock()
+	defer t.late.Unlock()
+	if r := mo.reader(v); r != nil && t.base.reader(v) == nil {
+		t.base.add(r, &pinReply{Pinned: []ids.Volume{v}}) // it is the only source of mo
+	} else {
+		mo.Close()
+	}
+	return nil
 }
 
 // deletedIsConflict translates the error of a call to a volume's leader.
@@ -182,8 +216,8 @@ func (t *Tx) Store(ctx context.Context, v ids.Volume, data []byte) (name ids.Blo
 		if err := t.charge(ctx, v, uint64(len(data))); err != nil {
 			return err
 		}
-		for {
-			u, err := t.m.local(v).Stat()
+		for stale := false; ; stale = true {
+			number, err := t.collection(ctx, v, stale)
 			if err == nil {
 				err = t.m.retry(ctx, func(ctx context.Context) (err error) { name, err = t.m.cfg.Blocks.Put(ctx, v, data); return err })
 			}
@@ -191,16 +225,32 @@ func (t *Tx) Store(ctx context.Context, v ids.Volume, data []byte) (name ids.Blo
 				return err
 			}
 			pin := meta.TxCommand{Step: meta.TxPin, ID: t.id, Block: &name, Count: uint32(len(data))}
-			err = t.m.call(ctx, v, server.MethodTxStep, server.TxRequest{Caller: caller(v), Tx: pin, Stored: u.Collections}, nil)
+			err = t.m.call(ctx, v, server.MethodTxStep, server.TxRequest{Caller: caller(v), Tx: pin, Stored: number}, nil)
 			if !errs.Has(err, errs.BlockTooOld) {
 				return deletedIsConflict(v, err)
-			}
-			if err := t.m.barrier(ctx, v); err != nil {
-				return err
 			}
 		}
 	})
 	return name, err
+}
+
+// collection returns a collection number that a volume has reached. It asks the volume only at first, or if stale.
+func (t *Tx) collection(ctx context.Context, v ids.Volume, stale bool) (number uint64, err error) {
+	t.mu.Lock()
+	number, known := t.collections[v]
+	t.mu.Unlock()
+	if known && !stale {
+		return number, nil
+	}
+	err = t.m.read(ctx, v, func(now meta.View) error {
+		u, err := now.Stat()
+		number = u.Collections
+		return err
+	})
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.collections[v] = max(t.collections[v], number)
+	return number, err
 }
 
 // charge counts stored bytes against the limits. Only the commit knows how much the volume really grows.
@@ -224,10 +274,10 @@ func (t *Tx) charge(ctx context.Context, v ids.Volume, n uint64) error {
 func (t *Tx) Read(ctx context.Context, ino ids.Inode, e meta.Extent) (data []byte, err error) {
 	err = t.do(ctx, func(ctx context.Context) error {
 		return t.m.retry(ctx, func(ctx context.Context) (err error) {
-			if data, err = t.m.read(ctx, e); err == nil {
+			if data, err = t.m.content(ctx, e); err == nil {
 				return nil
 			}
-			if old, ok := extentAt(view(t.base, ino.Volume()), ino, e); ok && *old.Block == *e.Block && old.From == e.From {
+			if old, ok := extentAt(t.base.view(ino.Volume()), ino, e); ok && *old.Block == *e.Block && old.From == e.From {
 				data, err = t.readRelocated(ctx, ino, e)
 			}
 			return err
@@ -236,7 +286,7 @@ func (t *Tx) Read(ctx context.Context, ino ids.Inode, e meta.Extent) (data []byt
 	return data, err
 }
 
-func (m *Manager) read(ctx context.Context, e meta.Extent) ([]byte, error) {
+func (m *Manager) content(ctx context.Context, e meta.Extent) ([]byte, error) {
 	if e.Block == nil {
 		return e.Data, nil
 	}
@@ -262,14 +312,14 @@ func extentAt(v meta.View, ino ids.Inode, e meta.Extent) (meta.Extent, bool) {
 // readRelocated reads a range of the base from the present file, because the base's block may have been collected.
 func (t *Tx) readRelocated(ctx context.Context, ino ids.Inode, e meta.Extent) ([]byte, error) {
 	v := ino.Volume()
-	if err := t.m.barrier(ctx, v); err != nil {
+	if err := t.m.read(ctx, v, func(now meta.View) error {
+		if err := (Guard{Ino: ino, Unchanged: true}).check(t.base.view(v), now); err != nil {
+			return err
+		}
+		e, _ = extentAt(now, ino, e) // a relocation never splits an extent
+		return nil
+	}); err != nil {
 		return nil, err
 	}
-	snap := t.m.cfg.Host.State().NewSnapshot()
-	defer snap.Close()
-	if err := (Guard{Ino: ino, Unchanged: true}).check(view(t.base, v), view(snap, v)); err != nil {
-		return nil, err
-	}
-	e, _ = extentAt(view(snap, v), ino, e) // a relocation never splits an extent
-	return t.m.read(ctx, e)
+	return t.m.content(ctx, e)
 }

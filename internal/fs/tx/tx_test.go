@@ -272,7 +272,7 @@ func TestRefusalsChangeNothing(t *testing.T) {
 	w.set(1, w.get(2)+1)
 	c.must(n.cfg.Host.Drop(ids.Volume(2).Group()))
 	w.conflicts("deleted")
-	if got := n.numbers(); got[1] != 1000 {
+	if got := n.begin().get(1); got != 1000 {
 		t.Fatal(got)
 	}
 }
@@ -391,8 +391,10 @@ func powerLoss(t *testing.T, point int32, all bool) {
 			return
 		}
 		for _, n := range c.nodes {
-			is, _ := committedIn(n.cfg.Host.State(), w.id, volumes...)
-			decided = decided || is
+			for _, v := range volumes {
+				outcome, _ := n.local(v).TxOutcome(w.id)
+				decided = decided || outcome == meta.TxCommitted
+			}
 			n.off.Store(all || n.id == 1)
 		}
 		for _, n := range c.nodes {
@@ -449,7 +451,7 @@ func TestReleaseAndRetry(t *testing.T) {
 	c := start(t, 1)
 	c.fill()
 	n, other, w := c.nodes[0], c.nodes[0].begin(), c.nodes[0].begin()
-	_, err := n.step(t.Context(), 2, meta.TxCommand{Step: meta.TxPrepare, ID: other.id, Attempt: 1})
+	_, err := n.step(t.Context(), 2, meta.TxCommand{Step: meta.TxPrepare, ID: other.id, Attempt: 1, Excludes: meta.TxExcludesAll})
 	c.must(err)
 	c.hook(func(_ ids.Volume, x *meta.TxCommand, _ bool) {
 		if x.Step == meta.TxRelease {
