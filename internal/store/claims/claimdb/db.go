@@ -1,0 +1,355 @@
+// Package claimdb stores a storage node's claims in Pebble.
+//
+// # Invariants
+//
+//   - Changes become durable in their order. Only Harden, Sync and Close wait for the disk.
+//   - Stamps rise, also across restarts.
+//   - A directory holds a database only if it has the owner file, which is written last and removed first.
+//
+// # Lock order
+//
+// DB.open, then DB.mu. The function that Update calls runs under both.
+//
+// # Failure
+//
+// Open replaces a database that is missing, damaged or another node's with an empty one, which is always safe (see
+// package claims). A flush or compaction that lacks space is repeated. After any other failed read or write every
+// call fails, and the node must stop. If the cause was damage,
+// the next Open starts empty.
+package claimdb
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"path/filepath"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/bloom"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/store/claims"
+)
+
+const (
+	// memtableBytes is small because Pebble allocates log files of this size, also on a nearly full disk.
+	memtableBytes = 1 << 20
+	// cacheBytes bounds the memory for memtables, filters and index blocks.
+	cacheBytes = 16 << 20
+	// maxOpenFiles bounds the table files that stay open.
+	maxOpenFiles = 128
+	// baseBytes bounds what one compaction rewrites, and so the free space that it needs. The keys are hashes, so each
+	// flush overlaps the whole level below it.
+	baseBytes = 4 << 20
+	// shortagePause is the pause before Pebble repeats a flush or compaction that lacked space or file descriptors.
+	shortagePause = time.Second
+	// stampBits is how many low bits of a stamp count the changes since the database was opened.
+	stampBits = 40
+	// closeFailed is how long Close waits for a database that has failed, whose goroutines may be gone.
+	closeFailed = time.Second
+
+	fileOwner = "owner"
+	format    = "unum claims 1"
+)
+
+// Config says where the database is.
+type Config struct {
+	FS    disk.FS
+	Dir   string
+	Owner string // identifies the cluster and the node
+	Log   *slog.Logger
+}
+
+// DB is an open database. Its methods may be called concurrently.
+type DB struct {
+	cfg Config
+	db  *pebble.DB
+
+	open   sync.RWMutex // held for reading by every operation
+	closed bool
+
+	failOnce sync.Once
+	failed   chan struct{}
+	failure  error // set before failed is closed
+
+	mu    sync.Mutex // orders the changes
+	stamp claims.Stamp
+
+	// Batches are numbered: the last one, the last critical one, and the last one that is known to be durable.
+	written, critical, durable atomic.Uint64
+
+	reads atomic.Uint64
+	short atomic.Bool // a shortage has been logged
+}
+
+// Open opens or creates the database.
+func Open(cfg Config) (*DB, error) {
+	if cfg.Log == nil {
+		cfg.Log = slog.New(slog.DiscardHandler)
+	}
+	owned, err := cfg.owned()
+	if err == nil && owned {
+		var d *DB
+		if d, err = start(cfg, false); err == nil {
+			return d, nil
+		}
+		if errs.Has(err, errs.Corrupt) {
+			cfg.Log.Warn("rebuilding the damaged database of block claims", "err", err)
+			err = nil
+		}
+	}
+	if err != nil {
+		return nil, errs.Wrap(err, "open block claims", cfg.Dir)
+	}
+	d, err := create(cfg)
+	return d, errs.Wrap(err, "create block claims", cfg.Dir)
+}
+
+func (cfg Config) ownerText() string { return format + "\n" + cfg.Owner + "\n" }
+
+func (cfg Config) owned() (bool, error) {
+	f, err := cfg.FS.Open(filepath.Join(cfg.Dir, fileOwner))
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	text, err := io.ReadAll(io.LimitReader(f, int64(len(cfg.ownerText()))+1))
+	return string(text) == cfg.ownerText(), errors.Join(err, f.Close())
+}
+
+func (cfg Config) disown() error {
+	if err := cfg.FS.Remove(filepath.Join(cfg.Dir, fileOwner)); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return disk.SyncDir(cfg.FS, cfg.Dir)
+}
+
+func create(cfg Config) (*DB, error) {
+	err := cfg.disown()
+	if err == nil {
+		err = cfg.FS.RemoveAll(cfg.Dir)
+	}
+	if err == nil {
+		err = cfg.FS.MkdirAll(cfg.Dir, 0o700)
+	}
+	if err == nil {
+		err = disk.SyncDir(cfg.FS, filepath.Dir(cfg.Dir))
+	}
+	if err != nil {
+		return nil, err
+	}
+	d, err := start(cfg, true)
+	if err != nil {
+		return nil, err
+	}
+	f, err := disk.Create(cfg.FS, filepath.Join(cfg.Dir, fileOwner))
+	if err == nil {
+		_, err = f.Write([]byte(cfg.ownerText()))
+		err = errors.Join(err, f.Sync(), f.Close(), disk.SyncDir(cfg.FS, cfg.Dir))
+	}
+	if err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	return d, nil
+}
+
+// start opens Pebble and counts the start. Class Corrupt means that the files make no sense.
+func start(cfg Config, fresh bool) (*DB, error) {
+	d := &DB{cfg: cfg, failed: make(chan struct{})}
+	o := &pebble.Options{
+		FS: cfg.FS, ErrorIfNotExists: !fresh, FormatMajorVersion: pebble.FormatNewest, Logger: logger{d},
+		CacheSize: cacheBytes, MaxOpenFiles: maxOpenFiles, MemTableSize: memtableBytes,
+		MemTableStopWritesThreshold: 4, L0CompactionThreshold: 4, L0StopWritesThreshold: 1000, LBaseMaxBytes: baseBytes,
+		EventListener: &pebble.EventListener{
+			BackgroundError: d.backgroundError,
+			DataCorruption:  func(i pebble.DataCorruptionInfo) { d.fail(errs.E(errs.Corrupt, "read", i.Path, "%v", i.Details)) },
+		},
+	}
+	o.Experimental.ReadSamplingMultiplier = -1 // reads must not cause writes
+	for level := range o.TargetFileSizes {
+		o.TargetFileSizes[level] = baseBytes / 2
+	}
+	o.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // every put asks for a name that is usually new
+	err := d.guard(func() (err error) {
+		if d.db, err = pebble.Open(cfg.Dir, o); err != nil {
+			if errs.ClassOf(err) == errs.Unknown || errors.Is(err, fs.ErrNotExist) {
+				err = errs.E(errs.Corrupt, "", "", "%v", err)
+			}
+			return err
+		}
+		var starts uint64
+		if err := d.load([]byte{tagStarts}, &starts); err != nil {
+			return err
+		}
+		d.stamp = claims.Stamp(starts+1) << stampBits
+		return d.save([]byte{tagStarts}, starts+1, pebble.Sync)
+	})
+	if err != nil {
+		_ = d.Close() // it returns the same failure
+		return nil, err
+	}
+	return d, nil
+}
+
+// logger ends the goroutine in which Pebble meets a fatal error, because Pebble would continue with broken state.
+type logger struct{ d *DB }
+
+func (l logger) Infof(string, ...any) {}
+
+func (l logger) Errorf(f string, a ...any) {
+	l.d.cfg.Log.Warn("the database of block claims reports an error", "err", fmt.Sprintf(f, a...))
+}
+
+func (l logger) Fatalf(f string, a ...any) {
+	err := errors.New(fmt.Sprintf(f, a...))
+	for _, x := range a {
+		if cause, is := x.(error); is {
+			err = cause // it has the errno
+		}
+	}
+	l.d.fail(err)
+	runtime.Goexit()
+}
+
+// backgroundError tolerates a shortage, because only releases that this database records can end it.
+func (d *DB) backgroundError(err error) {
+	if !errs.Has(err, errs.NoSpace) && !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE) {
+		d.fail(err)
+	} else if !d.short.Swap(true) {
+		d.cfg.Log.Warn("cannot compact the database of block claims yet", "err", err)
+	}
+	select {
+	case <-d.failed:
+	case <-time.After(shortagePause):
+	}
+}
+
+func (d *DB) fail(err error) {
+	d.failOnce.Do(func() {
+		class := errs.ClassOf(err)
+		if pebble.IsCorruptionError(err) || errors.Is(err, fs.ErrNotExist) {
+			class = errs.Corrupt
+		} else if class == errs.Unknown {
+			class = errs.IO
+		}
+		failure := &errs.Error{Op: "use block claims", Subject: d.cfg.Dir, Class: class, Err: err}
+		if d.failure = failure; class == errs.Corrupt {
+			failure.Err = errors.Join(err, d.cfg.disown())
+			d.failure = failure.WithRemedy("start the node again (sudo unum up -d), which rebuilds them")
+		}
+		close(d.failed)
+	})
+}
+
+// Failed is closed when the database has failed.
+func (d *DB) Failed() <-chan struct{} { return d.failed }
+
+// Err returns why the database has failed, or nil.
+func (d *DB) Err() error {
+	select {
+	case <-d.failed:
+		return d.failure
+	default:
+		return nil
+	}
+}
+
+// guard runs f, whose error or panic fails the database. After a fatal error Pebble ends goroutines or waits for
+// ever, so f has a goroutine of its own.
+func (d *DB) guard(f func() error) error {
+	if err := d.Err(); err != nil {
+		return err
+	}
+	done := make(chan error, 1)
+	go func() {
+		d.open.RLock()
+		defer d.open.RUnlock()
+		if d.closed {
+			done <- errs.E(errs.Unavailable, "use block claims", d.cfg.Dir, "this node is stopping")
+			return
+		}
+		defer d.catch()
+		if err := f(); err != nil {
+			d.fail(err)
+		}
+		done <- d.Err()
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-d.failed:
+		return d.failure
+	}
+}
+
+func (d *DB) catch() {
+	switch r := recover().(type) {
+	case nil:
+	case error:
+		d.fail(r)
+	default:
+		d.fail(fmt.Errorf("%v", r))
+	}
+}
+
+// Close makes all changes durable and closes the database.
+func (d *DB) Close() error {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer d.catch()
+		d.open.Lock()
+		defer d.open.Unlock()
+		if was := d.closed; !was && d.db != nil {
+			d.closed = true
+			if err := d.db.Close(); err != nil {
+				d.fail(err)
+			}
+		}
+	}()
+	select {
+	case <-done:
+	case <-d.failed:
+		select {
+		case <-done:
+		case <-time.After(closeFailed):
+		}
+	}
+	return d.Err()
+}
+
+// Harden waits until all critical changes so far are durable.
+func (d *DB) Harden() error { return d.syncTo(d.critical.Load()) }
+
+// Sync waits until all changes so far are durable. It writes nothing if they are.
+func (d *DB) Sync() error { return d.syncTo(d.written.Load()) }
+
+func (d *DB) syncTo(batch uint64) error {
+	if d.durable.Load() >= batch {
+		return d.Err()
+	}
+	return d.guard(func() error {
+		covered := d.written.Load()
+		if err := d.db.LogData(nil, pebble.Sync); err != nil {
+			return err
+		}
+		for was := d.durable.Load(); was < covered && !d.durable.CompareAndSwap(was, covered); {
+			was = d.durable.Load()
+		}
+		return nil
+	})
+}
+
+// Reads returns the number of keys read since Open.
+func (d *DB) Reads() uint64 { return d.reads.Load() }
