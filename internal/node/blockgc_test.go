@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -11,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -21,11 +23,10 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/node/apiserver"
-	"github.com/unum-os/unum/internal/node/volumes"
 )
 
-// A node that looks for useless blocks waits for two collections, though another node leads the volume after
-// each: names of what was stored before are refused then. What lost changes lie over it keeps, when the file is gone.
+// A node drops an unreferenced block only after two collections, although another node leads the volume after each.
+// References to earlier puts are refused then. The node keeps the blocks under its lost changes when the file is gone.
 func TestLeadersChangeInCollection(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
@@ -58,8 +59,22 @@ func TestLeadersChangeInCollection(t *testing.T) {
 	}
 
 	before := collections()
+	put(t, ctx, n1, 0, "garbage", strings.Repeat("garbage", 140_000))
+	holds(t, n3, 0, 2)
+	garbage := blockOf(t, n3, 0, "garbage")
+	put(t, ctx, n1, 0, "more", strings.Repeat("more", 140_000)) // together enough for Reclaim
+	for _, name := range []string{"garbage", "more"} {
+		if err := errors.Join(n1.fs.tree.Unlink(ctx, vfs.Request{}, ids.RootInode, name), n1.fs.tree.Settle(ctx)); err != nil {
+			t.Fatal(err)
+		}
+	}
 	settled := make(chan error, 1)
-	go func() { settled <- n3.fs.gc.Settle(ctx) }()
+	go func() {
+		for n3.fs.segments.Has(garbage) && clock.Sleep(ctx, 100*time.Millisecond) {
+			n3.fs.blocks.Reclaim(ctx, func() bool { return !n3.fs.segments.Has(garbage) })
+		}
+		settled <- ctx.Err()
+	}()
 	propose := func(n *Node, c meta.Command) *meta.Results {
 		t.Helper()
 		r, _, err := n.replicas.Root().Propose(ctx, wire.MustMarshal(c))
@@ -85,7 +100,7 @@ func TestLeadersChangeInCollection(t *testing.T) {
 			if waits = false; err != nil || collections() < before+meta.StoredFor {
 				t.Fatalf("after %d collections there were %d: %v", before, collections(), err)
 			}
-		case <-time.After(volumes.CollectRetry * 3 / 2): // it has begun, or has looked again
+		case <-time.After(1500 * time.Millisecond): // it has begun, or has looked again
 			l := leader()
 			propose(l, meta.Command{Collect: n}) // for another node: a leader lets one begin after some seconds only
 			testenv.Await(t, "the leadership moves", func() bool { return leader().replicas.Root().TransferLeadership(ctx, l.id%3+1) == nil })

@@ -1,25 +1,34 @@
 package node
 
 import (
-	"context"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/node/volumes"
+	"github.com/unum-os/unum/internal/node/blockrefs"
+	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 )
 
-// openBlocks builds the replicated block store and its collector on this node's disks.
-func (n *Node) openBlocks(*cleanup) error {
+// openBlocks builds the replicated block store on this node's disks.
+func (n *Node) openBlocks(undo *cleanup) (err error) {
 	f := &n.fs
+	f.claims, err = claimdb.Open(claimdb.Config{FS: vfs.OnDiskFull(n.cfg.FS, n.ballast.Release), Dir: n.cfg.dir().Join(datadir.DirClaims),
+		Owner: n.file.Cluster + " " + n.id.String(), Log: n.part("claims")})
+	if err != nil {
+		return err
+	}
+	undo.add(f.claims.Close)
+	f.refs = blockrefs.New(blockrefs.Config{Log: n.part("blockrefs"), RPC: n.ep, Catalog: n.catalog, Replicas: n.replicas,
+		Alive: n.gossip.IsAlive, Hint: func(heads map[ids.Volume]uint64) { f.blocks.Hint(heads) }})
 	f.blocks = block.New(block.Config{Self: n.id, RPC: n.ep, Local: f.segments, DiskCache: f.cache, Key: f.key, Log: n.part("block"),
 		Placement: f.layout.Map, Holders: n.catalog.Holders, Alive: n.gossip.IsAlive, Witnessed: f.layout.Witnessed,
-		Walk: n.replicas.WalkBlocks, Changes: n.replicas.Applied,
+		Claims: f.claims, Volumes: f.refs, Changes: f.refs.Applied,
 		Votes:   func() int { return len(f.layout.Voters()) },
 		Leaving: func() bool { return f.layout.Unseated() != nil },
-		Settled: func(ctx context.Context) error { return f.gc.Settle(ctx) },
 		Kept:    func(yield func(ids.BlockName) bool) error { return f.lostChanges.Pinned(yield) },
 		Packed:  func(v ids.Volume) bool { return n.catalog.Settings(v).Compressed }})
 	// A leaving node may have been dropped from its groups while it was off. It accepts no blocks until the
@@ -29,7 +38,6 @@ func (n *Node) openBlocks(*cleanup) error {
 		f.layout.SetUnseated(&voters)
 	}
 	n.ep.Bulk(block.MethodGet) // small requests, large replies
-	f.gc = volumes.NewCollector(volumes.CollectorConfig{Log: n.cfg.Log, RPC: n.ep, Replicas: n.replicas, Blocks: n.fs.blocks})
 	return nil
 }
 
@@ -39,12 +47,9 @@ func (n *Node) volumeMachine(v ids.Volume) multiraft.Machine {
 		return nil
 	}
 	f := &n.fs
-	return &meta.Machine{
-		OnBlocks:    func(names []ids.BlockName) { f.blocks.Ensure(v, names) },
-		OnFreed:     func(bytes uint64) { f.blocks.Freed(bytes) },
-		OnFolded:    func(files []meta.Folded) { f.tidier.Moved(files) },
-		OnInstalled: func() { f.blocks.Recheck() },
-	}
+	m := &meta.Machine{OnFolded: func(files []meta.Folded) { f.tidier.Moved(files) }}
+	blockrefs.Attach(m, v, func() *blockrefs.Service { return f.refs })
+	return m
 }
 
 // replicaDropping releases a deleted volume's client, server and blocks.
@@ -54,7 +59,5 @@ func (n *Node) replicaDropping(v ids.Volume) {
 	}
 	n.fs.tree.Drop(v)
 	n.fs.servers.Drop(v.Group())
-	if u, err := meta.NewView(n.replicas.Host().State(), multiraft.NewSpace(v.Group())).Stat(); err == nil {
-		n.fs.blocks.Freed(u.Bytes)
-	}
+	n.fs.blocks.VolumeDeleted(v)
 }

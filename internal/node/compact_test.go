@@ -98,7 +98,7 @@ func TestCompactionAcrossLeaders(t *testing.T) {
 			n.fs.blocks.Reclaim(ctx, func() bool { return false }) // saves the wait for the next collection
 			return n.fs.segments.Stats().Disk <= size*13/10
 		})
-		testenv.Await(t, "the collection is reported", func() bool { return n.fs.blocks.Collected() != 0 })
+		testenv.Await(t, "the collection is reported", func() bool { return n.fs.blocks.Collected(0) != 0 })
 	}
 	for _, n := range []*Node{nodes[2], nodes[1]} {
 		got := make([]byte, size)

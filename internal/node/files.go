@@ -33,6 +33,7 @@ import (
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 	"github.com/unum-os/unum/internal/job/checkpoint/rollback"
 	"github.com/unum-os/unum/internal/node/access"
+	"github.com/unum-os/unum/internal/node/blockrefs"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/fsck"
 	"github.com/unum-os/unum/internal/node/reliabilityapi"
@@ -40,6 +41,7 @@ import (
 	"github.com/unum-os/unum/internal/node/usermount"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/diskcache"
 	"github.com/unum-os/unum/internal/store/disks"
 )
@@ -52,7 +54,8 @@ type fileParts struct {
 	segments *disks.Set
 	blocks   *block.Client
 	space    *volumes.Space
-	gc       *volumes.Collector
+	claims   *claimdb.DB
+	refs     *blockrefs.Service
 	tidier   *volumes.Tidier
 	servers  *server.Servers
 	tx       *tx.Manager
@@ -214,6 +217,7 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 func (n *Node) replicaAdded(g *multiraft.Group) {
 	if n.fs.servers != nil {
 		n.fs.space.Serve(n.fs.servers, g)
+		n.fs.refs.Watch(g)
 	}
 }
 

@@ -186,7 +186,7 @@ func (n *Node) open(undo *cleanup) error {
 	n.leaver = leave.New(leave.Config{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, State: n.state, Catalog: n.catalog, Replicas: n.replicas,
 		Tracker: n.tracker, Addresses: n.addrs, Authority: n.authority, Certificate: n.cert, Callers: n.callers,
-		Layout: n.fs.layout, Files: n.fs.tree, Registry: n.job.registry, Manager: n.job.manager, Home: n.job.home,
+		Layout: n.fs.layout, Blocks: n.fs.blocks, Files: n.fs.tree, Registry: n.job.registry, Manager: n.job.manager, Home: n.job.home,
 		Drainer: n.job.drainer, Stop: func(cause error) { n.end(cause) }, CheckSent: n.checkSent,
 	})
 	n.reconciler = reconciler.New(reconciler.Config{
@@ -374,7 +374,7 @@ func (n *Node) parts() []part {
 	f, j := &n.fs, &n.job
 	return append(ps, []part{
 		{"events", n.events.recorder.Run},
-		{"disks", n.runDisks}, {"blocks", f.blocks.Run}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
+		{"disks", n.runDisks}, {"blocks", f.blocks.Run}, {"block hints", f.refs.Run}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.tidier.Run}, {"fsck", f.checker.Run}, {"repair speed", f.reliability.Run},
 		{"transactions", f.tx.Run}, {"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
@@ -465,7 +465,7 @@ func (n *Node) closeData() (err error) {
 		err = n.replicas.Host().Close()
 	}
 	if n.fs.segments != nil {
-		err = errors.Join(err, n.fs.segments.Close(), n.fs.exports.Close())
+		err = errors.Join(err, n.fs.claims.Close(), n.fs.segments.Close(), n.fs.exports.Close())
 	}
 	return err
 }

@@ -36,8 +36,10 @@ func convertToStripes(t *testing.T, ctx context.Context, nodes []*Node, volumes 
 	t.Helper()
 	for _, n := range nodes {
 		settled(t, n, len(nodes))
-		if _, err := n.replicas.SyncAll(ctx); err != nil { // or the blocks would count as young
-			t.Fatal(err)
+		for _, v := range volumes {
+			if err := n.fs.blocks.ReadJournal(ctx, v); err != nil { // or the blocks would count as young
+				t.Fatal(err)
+			}
 		}
 	}
 	for _, v := range volumes {
@@ -55,7 +57,6 @@ func convertToStripes(t *testing.T, ctx context.Context, nodes []*Node, volumes 
 		}
 		wg.Go(func() {
 			for !done() && clock.Sleep(ctx, 100*time.Millisecond) {
-				n.fs.blocks.Freed(1 << 30)
 				n.fs.blocks.Reclaim(ctx, done) // hurries the collection
 			}
 		})

@@ -45,6 +45,7 @@ const (
 	DirIdentity   = "identity"
 	DirGroups     = "groups"
 	DirBlocks     = "blocks"
+	DirClaims     = "claims"       // which volumes need each block
 	DirCache      = "cache"        // the disk cache
 	DirVersions   = "versions"     // whole files of session volumes
 	DirKept       = "blocks.kept"  // blocks of a quarantined node, for its successor
@@ -170,7 +171,7 @@ func (dir Dir) purge() error {
 		return err
 	}
 	failed := disks.Wipe(dir.FS, dir.Path, dir.Log)
-	for _, p := range []string{DirBlocks, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileEvents, FileHistory, FileHosts, FileRepairSpeed, logcopy.DirName} {
+	for _, p := range []string{DirBlocks, DirClaims, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileEvents, FileHistory, FileHosts, FileRepairSpeed, logcopy.DirName} {
 		failed = errors.Join(failed, dir.FS.RemoveAll(dir.Join(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(dir.FS, dir.Path)); failed != nil {

@@ -69,7 +69,7 @@ func (ck *Checker) Run(ctx context.Context) error {
 // syncLimit bounds the wait for a replica to catch up before it is checked.
 const syncLimit = 30 * time.Second
 
-// methodCurrent takes a volumeMsg, and returns when the node has all that was acknowledged.
+// methodCurrent takes a volumeMsg, and returns when the node knows which blocks the volume references.
 const methodCurrent = "node.current"
 
 type volumeMsg struct {
@@ -97,7 +97,7 @@ func (ck *Checker) serveCurrent(ctx context.Context, _ ids.Node, req, _ []byte) 
 	if err := wire.Unmarshal(req, &q); err != nil {
 		return nil, nil, err
 	}
-	return nil, nil, ck.cfg.Replicas.Sync(ctx, q.Volume)
+	return nil, nil, ck.cfg.Blocks.ReadJournal(ctx, q.Volume)
 }
 
 // scanReplica runs a scan of this node's replica. tell is called with how many keys were read since.

@@ -35,6 +35,22 @@ func (lv *Leaver) unplaced(selves map[ids.Node]members.Report) string {
 	return ""
 }
 
+// uninformed makes each keeper read all volumes once. It returns "" if all had done so before the call, so that their
+// reports cover every reference to a block that this node accepted.
+func (lv *Leaver) uninformed(ctx context.Context, keepers []ids.Node) (why string) {
+	for _, k := range keepers {
+		if _, done := lv.caughtUp.Load(k); done {
+			continue
+		}
+		if lv.cfg.Blocks.CatchUp(ctx, k) != nil {
+			return fmt.Sprintf("for %v, which does not answer, to have every block", k)
+		}
+		lv.caughtUp.Store(k, true)
+		why = fmt.Sprintf("for %v to learn which blocks it must now store", k)
+	}
+	return why
+}
+
 // Blocker describes what keeps this node from leaving, or returns "". Once the node is in no group, it stores in
 // due the log indexes that the remaining nodes must reach.
 func (lv *Leaver) Blocker(ctx context.Context, due *map[ids.Group]uint64) (string, error) {
@@ -80,6 +96,7 @@ func (lv *Leaver) Blocker(ctx context.Context, due *map[ids.Group]uint64) (strin
 		// What a writer that was held up names later is on a majority of the voters that
 		// were: docs/internals/blocks.md says when that is not enough.
 		*due = map[ids.Group]uint64{}
+		lv.caughtUp.Clear()
 		for id, g := range leaders { // also of volumes that this node never heard of: it may have taken blocks of theirs
 			if _, is := id.Volume(); is {
 				(*due)[id] = g.Applied
@@ -95,6 +112,9 @@ func (lv *Leaver) Blocker(ctx context.Context, due *map[ids.Group]uint64) (strin
 		return "", err
 	}
 	if why := lv.unplaced(selves); why != "" {
+		return why, nil
+	}
+	if why := lv.uninformed(ctx, lv.cfg.Layout.Keepers(voters)); why != "" {
 		return why, nil
 	}
 	if why := missing(lv.cfg.Layout.Keepers(voters), lv.cfg.Authority.Signs(), leaders, selves, *due); why != "" {

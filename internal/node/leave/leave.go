@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/node/recovery"
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/node/volumes"
+	"github.com/unum-os/unum/internal/store/block"
 )
 
 // Config holds the dependencies of a Leaver.
@@ -42,6 +44,7 @@ type Config struct {
 	CheckSent   func() error // fails while offline changes are unsent, or files unpublished
 
 	// These are nil unless this is a storage node.
+	Blocks   *block.Client
 	Files    *client.Tree
 	Registry *dispatch.Registry
 	Manager  *agent.Manager
@@ -57,6 +60,7 @@ type Leaver struct {
 	FlushLimit time.Duration
 
 	attempts  attempts
+	caughtUp  sync.Map // the keepers that have been told to read all volumes, since this node stopped accepting blocks
 	committed atomic.Bool
 	left      atomic.Bool // the cluster state has recorded it
 	failure   error       // set by RunFlush and RunRecord, which stop one after the other

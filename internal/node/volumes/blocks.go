@@ -3,6 +3,7 @@ package volumes
 import (
 	"context"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/fs/client"
@@ -33,6 +34,9 @@ type LeaderBlocks struct {
 func (b LeaderBlocks) Put(ctx context.Context, data []byte) (ids.BlockName, error) {
 	return b.PutWhole(ctx, data)
 }
+
+// Collected returns when this node's last successful collection of the volume began.
+func (b LeaderBlocks) Collected() clock.Instant { return b.Client.Collected(b.of) }
 
 // Room returns the free space for the volume's files.
 func (b LeaderBlocks) Room() uint64 { return b.space.of(b.of).free - client.Reserve }

@@ -26,34 +26,29 @@ type LostChanges struct {
 func NewLostChanges(cfg LostChangesConfig) *LostChanges { return &LostChanges{cfg: cfg} }
 
 // pin makes this node keep the blocks that lost changes refer to.
-func (lc *LostChanges) pin() ([]ids.BlockName, error) {
+func (lc *LostChanges) pin() {
 	names, err := lc.cfg.Lost.Blocks()
-	lc.cfg.Blocks.Keep(names)
-	return names, err
+	if lc.cfg.Blocks.Keep(names); err != nil {
+		lc.cfg.Log.Warn("cannot read lost changes", "err", err)
+	}
 }
 
 // Run pins the blocks of earlier lost changes, and runs the store.
 func (lc *LostChanges) Run(ctx context.Context) error {
-	if _, err := lc.pin(); err != nil {
-		lc.cfg.Log.Warn("cannot read lost changes", "err", err)
-	}
+	lc.pin()
 	return lc.cfg.Lost.Run(ctx)
 }
 
 // Keep implements client.Config.SetAside.
 func (lc *LostChanges) Keep(r lostfound.Rest, files []lostfound.File) {
 	lc.cfg.Lost.Keep(r, files)
-	if _, err := lc.pin(); err != nil {
-		lc.cfg.Log.Warn("cannot read lost changes", "err", err)
-	}
+	lc.pin()
 }
 
 // Put implements rollback.Config.SetAside.
 func (lc *LostChanges) Put(r lostfound.Rest, files []lostfound.File) ([]uint64, error) {
 	rests, err := lc.cfg.Lost.Put(r, files)
-	if _, err := lc.pin(); err != nil {
-		lc.cfg.Log.Warn("cannot read lost changes", "err", err)
-	}
+	lc.pin()
 	return rests, err
 }
 
@@ -62,7 +57,7 @@ func (lc *LostChanges) Pinned(yield func(ids.BlockName) bool) error {
 	if err := lc.cfg.Bases(yield); err != nil { // first: what is lost from here on is in the other
 		return err
 	}
-	names, err := lc.pin()
+	names, err := lc.cfg.Lost.Blocks()
 	for _, b := range names {
 		if !yield(b) {
 			break

@@ -168,7 +168,7 @@ func (sp *Space) Stored() uint64 {
 // methodReclaim takes a reclaimRequest and returns the node's free bytes, as a uint64.
 const methodReclaim = "node.reclaim"
 
-// reclaimSync bounds how long a node waits to learn of all removals before it decides whether to collect.
+// reclaimSync bounds how long a node waits for its own removals to be flushed before it decides whether to collect.
 const reclaimSync = 2 * time.Second
 
 // reclaimRequest asks a storage node to collect its garbage now if it lacks space.
@@ -219,12 +219,11 @@ func (sp *Space) serveReclaim(ctx context.Context, _ ids.Node, req, _ []byte) (a
 	enough := func() bool { return free() > client.Reserve+q.Need }
 	short, cancel := context.WithTimeout(ctx, reclaimSync)
 	defer cancel()
-	// If either step fails, the node collects the garbage that it knows of.
+	// If the flush fails, the node collects the garbage that it knows of.
 	if q.Flush {
 		_ = sp.cfg.Flush(short)
 	}
 	if !enough() {
-		_, _ = sp.cfg.Replicas.SyncAll(short)
 		sp.cfg.Blocks.Reclaim(ctx, enough)
 	}
 	return free(), nil, nil

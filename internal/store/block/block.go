@@ -11,8 +11,10 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/diskcache"
 	"github.com/unum-os/unum/internal/store/disks"
+	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -49,24 +51,18 @@ type Config struct {
 	Packed func(ids.Volume) bool
 
 	// Changes returns a number that grows while files are changed, on whichever node: repair makes way
-	// then. It may not block. Nil: only this node's own gets and puts tell that programs work.
+	// then. It may not block. Nil: only gets, puts and hints tell that programs work.
 	Changes func() uint64
 
 	// Leaving reports whether this node is to take no blocks any more, because it
 	// leaves and others have its place. Nil: it never is.
 	Leaving func() bool
 
-	// Walk calls yield for every block that a volume's metadata names, of one volume after the
-	// other, until it returns false; a name may come twice. On storing nodes only. It runs in a
-	// goroutine of its own.
-	Walk func(yield func(ids.Volume, ids.BlockName) bool) error
-
-	// Settled returns nil when whatever names a block that was stored before the call is in
-	// the metadata that Walk walks, or never comes there. It may take a minute. Nil: blocks
-	// are never given back.
-	Settled func(ctx context.Context) error
-	// Kept calls yield for the blocks that this node needs besides those, like Walk. Nil:
-	// there are none.
+	// Claims records which volumes need the pieces in Local, and Volumes says what they reference. Both are
+	// required with Local.
+	Claims  *claimdb.DB
+	Volumes Volumes
+	// Kept calls yield for the blocks that this node needs for itself, until it returns false. Nil: there are none.
 	Kept func(yield func(ids.BlockName) bool) error
 
 	// DiskCache keeps blocks read from peers. It may be nil, and is used only with Local.
@@ -84,23 +80,17 @@ type Client struct {
 	cache   cache
 	repair  repair
 	pace    pace
-	shards  shardIndex
 	convert conversion
-	walked  atomic.Pointer[placement.Map] // by which every block that the metadata named was looked for; nil: they were not
+	walked  atomic.Pointer[placement.Map] // by which all wants were put on repair's list; nil: they were not
 	times   times
 	count   counters
 
 	restore    atomic.Pointer[Restore] // as it was last worked out
 	putLatency latency
 
-	freed    atomic.Uint64 // bytes of files that are gone since the last collection began
-	surplus  atomic.Uint64 // bytes stored in place of designated nodes, and not yet added to freed
-	rounds   atomic.Uint64 // grows when a collection begins and when it ends: odd while one runs
-	swept    atomic.Int64  // the clock.Instant at which the last successful collection began
-	waiters  atomic.Int64  // calls of Reclaim
-	installs atomic.Uint64 // how often Recheck was called
-	again    atomic.Bool   // the last collection has left what others are to keep, for they did not have it
-	spared   spared        // only the goroutine that collects uses it
+	journals  journals
+	collector collector
+	inventory inventory
 
 	base  context.Context // ends with Run: of work that outlives its caller
 	stop  context.CancelFunc
@@ -127,6 +117,8 @@ type times struct {
 	again   time.Duration // the same if others were to get some of it first
 	scrub   time.Duration // in which all blocks here are read once
 	cold    time.Duration // a block of a striped volume stays replicated after it was written
+	poll    time.Duration // between questions to all nodes for their journals' heads
+	compare time.Duration // between routine comparisons of the claims with each volume and with the store
 	rescan  time.Duration // between scans for blocks to convert; less just after a placement change
 }
 
@@ -146,6 +138,8 @@ var defaultTimes = times{
 	again:   time.Minute,
 	scrub:   7 * 24 * time.Hour,
 	cold:    time.Minute,
+	poll:    time.Hour,
+	compare: 30 * 24 * time.Hour,
 	rescan:  5 * time.Second,
 }
 
@@ -165,9 +159,11 @@ func New(cfg Config) *Client {
 	c.cache.init(cfg.CacheBytes)
 	c.repair.init()
 	c.convert.init()
+	c.journals.init()
+	c.collector.init()
+	c.inventory.wake = make(chan struct{}, 1)
 	c.base, c.stop = context.WithCancel(context.Background())
 	if cfg.Local != nil {
-		c.indexShards()
 		c.serve()
 	}
 	return c
@@ -201,13 +197,13 @@ type Stats struct {
 	BadPeer    uint64 // answers that were not the block asked for
 	Degraded   uint64 // puts that reached Need but not all replicas
 	Repaired   uint64 // copies fetched by repair, or replaced by a get
-	Walks      uint64 // of the metadata, finished
+	Walks      uint64 // of the wants, finished
 	Missing    int    // copies known to be missing here
 }
 
 type counters struct {
-	cacheHits, localReads, peerReads, badLocal, badPeer, degraded, repaired, walks atomic.Uint64
-	gets, puts, peerPuts, putBytes, collected, repairedBytes, decoded, converted   atomic.Uint64
+	cacheHits, localReads, peerReads, badLocal, badPeer, degraded, repaired, walks      atomic.Uint64
+	gets, puts, peerPuts, putBytes, collected, repairedBytes, decoded, converted, hints atomic.Uint64
 
 	read, damaged atomic.Uint64 // by the scrub: bytes, places
 	scrubbed      atomic.Int64  // when it ended last, in Unix seconds; 0: not yet
@@ -234,16 +230,14 @@ func (c *Client) Stats() Stats {
 // alive is Alive, but this node always is.
 func (c *Client) alive(n ids.Node) bool { return n == c.cfg.Self || c.cfg.Alive(n) }
 
-// keeps reports whether this node is to keep a block of the volume.
-func (c *Client) keeps(v ids.Volume, name ids.BlockName) bool {
-	return c.cfg.Local != nil && c.cfg.Placement().Keeps(c.cfg.Self, v, name)
-}
-
 // packed reports whether a block of the volume is to be packed.
 func (c *Client) packed(v ids.Volume) bool { return c.cfg.Packed != nil && c.cfg.Packed(v) }
 
-// write puts a block into the own store.
-func (c *Client) write(name ids.BlockName, data []byte, packed bool) error {
+// write claims a copy for a volume and puts it into the own store.
+func (c *Client) write(v ids.Volume, name ids.BlockName, data []byte, packed bool) error {
+	if err := c.claim(v, name, erasure.Kind{}); err != nil {
+		return err
+	}
 	if c.cfg.DiskCache != nil {
 		defer c.cfg.DiskCache.Remove(name)
 	}
@@ -279,10 +273,9 @@ func (c *Client) local(name ids.BlockName, buf *[ids.MaxBlock]byte) ([]byte, err
 	case errs.Has(err, errs.NotFound):
 		return nil, err
 	}
-	if !c.cfg.Local.Has(name) { // the store, or we, gave it up
-		c.count.badLocal.Add(1)
+	if !c.cfg.Local.Has(name) && !errs.Has(err, errs.Unavailable) { // the store, or we, gave it up
 		c.log.Warn("local copy of a block is bad", "block", short(name), "err", err)
-		c.want(placement.Any, name, c.times.backoff) // who asked may have it from a peer by now
+		c.replace(name, erasure.Kind{}, c.times.backoff, false) // who asked may have it from a peer by now
 	}
 	return nil, err
 }

@@ -18,9 +18,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/store/claims"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
@@ -44,10 +47,13 @@ type cluster struct {
 	calls    map[ids.Node]int                // made to each
 	sent     int                             // bytes with them
 	handlers map[ids.Node]map[string]handler //
-	named    map[ids.BlockName]bool          // by the metadata
-	copies   int                             // of a block; 0: all replicas have it
-	volumes  []placement.Volume              // that have another number
-	place    *placement.Map                  // as it was asked for last
+	indexes  map[ids.Volume]*testVolume
+	copies   int                // of a block; 0: all replicas have it
+	volumes  []placement.Volume // that have another number
+	place    *placement.Map     // as it was asked for last
+
+	fencing  func()              // if not nil, runs before a collection number rises
+	answered func(claims.Answer) // if not nil, runs before a node hears which blocks are referenced
 }
 
 type testNode struct {
@@ -55,6 +61,9 @@ type testNode struct {
 	id    ids.Node
 	store *segment.Store
 	dir   string
+
+	claims     *claimdb.DB
+	claimsDisk *disk.Mem
 }
 
 // endpoint is the RPC of one node.
@@ -109,7 +118,8 @@ func (e endpoint) Call(ctx context.Context, to ids.Node, method string, req any,
 // newCluster makes n storing nodes and one, number 100, that stores nothing.
 func newCluster(t *testing.T, n int) *cluster {
 	c := &cluster{t: t, nodes: map[ids.Node]*testNode{}, dead: map[ids.Node]bool{}, silent: map[ids.Node]bool{}, delay: map[ids.Node]time.Duration{},
-		lies: map[ids.Node]bool{}, leaving: map[ids.Node]bool{}, fails: map[ids.Node]error{}, calls: map[ids.Node]int{}, handlers: map[ids.Node]map[string]handler{}, named: map[ids.BlockName]bool{}}
+		lies: map[ids.Node]bool{}, leaving: map[ids.Node]bool{}, fails: map[ids.Node]error{}, calls: map[ids.Node]int{}, handlers: map[ids.Node]map[string]handler{}, indexes: map[ids.Volume]*testVolume{}}
+	c.volume(0)
 	for i := range n {
 		c.replicas = append(c.replicas, ids.Node(i+1))
 	}
@@ -129,7 +139,11 @@ func newCluster(t *testing.T, n int) *cluster {
 }
 
 func (c *cluster) client(tn *testNode) *Client {
+	if tn.store != nil && tn.claims == nil {
+		tn.openClaims(c.t, disk.NewMem())
+	}
 	return New(Config{
+		Claims: tn.claims, Volumes: volumesOf{c, tn.id},
 		Self: tn.id, RPC: endpoint{c, tn.id}, Local: disks.Single(tn.store), Key: [32]byte{42},
 		Placement: c.placement,
 		Leaving: func() bool {
@@ -140,21 +154,7 @@ func (c *cluster) client(tn *testNode) *Client {
 		Alive: func(n ids.Node) bool {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			return !c.dead[n]
-		},
-		Walk: func(yield func(ids.Volume, ids.BlockName) bool) error {
-			c.mu.Lock()
-			var names []ids.BlockName
-			for n := range c.named {
-				names = append(names, n)
-			}
-			c.mu.Unlock()
-			for _, n := range names {
-				if !yield(0, n) {
-					break
-				}
-			}
-			return nil
+			return !c.dead[n] && !c.dead[tn.id]
 		},
 	})
 }
@@ -568,7 +568,7 @@ func TestRepair(t *testing.T) {
 		// A block the metadata names and that nobody has: missing, then found.
 		b := data(1, 100)
 		lost := NameOf([32]byte{42}, b)
-		c.nodes[1].Ensure(0, []ids.BlockName{lost, lost})
+		c.reference(0, lost)
 		if n := c.nodes[1].Missing(); n != 0 {
 			t.Fatalf("%d missing before it had time to come", n)
 		}
@@ -584,15 +584,13 @@ func TestRepair(t *testing.T) {
 			t.Fatalf("%d missing", n)
 		}
 
-		// A node that was away catches up by the walk when it sees its peers again.
+		// A node that was away catches up from the journal when it sees its peers again.
 		set(c, c.dead, 3, true)
 		var names []ids.BlockName
 		for i := range 50 {
 			name := c.put(1, data(10+i, 2000))
 			names = append(names, name)
-			c.mu.Lock()
-			c.named[name] = true
-			c.mu.Unlock()
+			c.reference(0, name)
 		}
 		time.Sleep(10 * time.Second)
 		for _, n := range names {
@@ -601,10 +599,6 @@ func TestRepair(t *testing.T) {
 			}
 		}
 		set(c, c.dead, 3, false)
-		// It saw its peers all the time in this test, so let one go and come.
-		set(c, c.dead, 1, true)
-		time.Sleep(3 * time.Second)
-		set(c, c.dead, 1, false)
 		time.Sleep(30 * time.Second)
 		synctest.Wait()
 		for _, n := range names {
@@ -612,7 +606,7 @@ func TestRepair(t *testing.T) {
 				t.Fatalf("on %v afterwards", at)
 			}
 		}
-		if st := c.nodes[3].Stats(); st.Repaired != 50 || st.Missing != 0 || st.Walks < 2 {
+		if st := c.nodes[3].Stats(); st.Repaired != 51 || st.Missing != 0 {
 			t.Fatalf("%+v", st)
 		}
 	})
@@ -623,12 +617,10 @@ func TestRepairOverflowWalks(t *testing.T) {
 		c := newCluster(t, 3)
 		b := data(1, 100)
 		name := NameOf([32]byte{42}, b)
-		c.named[name] = true
 		c.nodes[2].store.Put(segment.Name(name), b)
 		n1 := c.nodes[1]
 		stop := c.run()
-		time.Sleep(30 * time.Second)
-		n1.store.Forget(segment.Name(name))
+		time.Sleep(10 * time.Second)
 		walks := n1.Stats().Walks
 		n1.repair.mu.Lock()
 		for i := range maxWanted {
@@ -637,7 +629,7 @@ func TestRepairOverflowWalks(t *testing.T) {
 			n1.repair.wanted[n] = &wanted{name: n}
 		}
 		n1.repair.mu.Unlock()
-		n1.Ensure(0, []ids.BlockName{name}) // no room
+		c.reference(0, name) // no room
 		time.Sleep(30 * time.Second)
 		synctest.Wait()
 		if n1.Stats().Walks != walks || n1.store.Has(segment.Name(name)) {
@@ -787,8 +779,9 @@ func FuzzServe(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Cleanup(func() { store.Close() })
-	c := &cluster{handlers: map[ids.Node]map[string]handler{}}
-	New(Config{Self: 1, RPC: endpoint{c, 1}, Local: disks.Single(store), Placement: c.placement, Alive: func(ids.Node) bool { return false }})
+	c, n := &cluster{handlers: map[ids.Node]map[string]handler{}}, &testNode{}
+	n.openClaims(f, disk.NewMem())
+	New(Config{Self: 1, Claims: n.claims, Volumes: volumesOf{c, 1}, RPC: endpoint{c, 1}, Local: disks.Single(store), Placement: c.placement, Alive: func(ids.Node) bool { return false }})
 	f.Fuzz(func(t *testing.T, req, data []byte) {
 		for method, h := range c.handlers[1] {
 			if _, out, err := h(t.Context(), 2, req, data); err == nil && method == MethodHas && len(out) != (len(data)/32+7)/8 {

@@ -113,7 +113,11 @@ func (c *Client) Readable(ctx context.Context, names []ids.BlockName) (readable 
 
 func (c *Client) piecesOn(ctx context.Context, n ids.Node, names []ids.BlockName) (all []holdings, space bool, err error) {
 	if n == c.cfg.Self {
-		return parsePieces(n, c.listPieces(names), len(names))
+		b, err := c.listPieces(names)
+		if err != nil {
+			return nil, false, err
+		}
+		return parsePieces(n, b, len(names))
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.times.census)
 	defer cancel()
@@ -129,22 +133,26 @@ func (c *Client) servePieces(_ context.Context, _ ids.Node, _, data []byte) (any
 	if err != nil {
 		return nil, nil, err
 	}
-	return nil, c.listPieces(names), nil
+	b, err := c.listPieces(names)
+	return nil, b, err
 }
 
-func (c *Client) listPieces(names []ids.BlockName) []byte {
+func (c *Client) listPieces(names []ids.BlockName) ([]byte, error) {
 	b := []byte{0}
 	if c.convertSpace() > 0 {
 		b[0] = 1
 	}
 	for _, name := range names {
-		kinds := c.pieces(name)
+		kinds, err := c.pieces(name)
+		if err != nil {
+			return nil, err
+		}
 		b = append(binary.BigEndian.AppendUint32(b, c.size(name)), byte(len(kinds)))
 		for _, k := range kinds {
 			b = append(b, byte(k.Form), k.Row)
 		}
 	}
-	return b
+	return b, nil
 }
 
 func parsePieces(from ids.Node, b []byte, names int) (all []holdings, space bool, err error) {

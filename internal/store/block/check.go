@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/store/claims"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -107,26 +108,30 @@ func (c *Client) copyOf(name ids.BlockName, m Query) (Copy, error) {
 			return Bad, err
 		}
 	}
-	place, w := c.cfg.Placement(), &wanted{name: name, of: m.Volume, due: time.Now()}
-	if place.Striped(m.Volume) {
-		w = wantStriped(m.Volume, name, w.due)
-	}
-	kind, keeps := erasure.Kind{}, place.Keeps(c.cfg.Self, m.Volume, name)
+	place := c.cfg.Placement()
+	w, duties := entryFor(place, ref{m.Volume, name}, time.Now()), c.dutiesOf(place, name)
+	d, kind := duties(m.Volume), erasure.Kind{}
 	if m.Shards {
-		if !w.striped { // the caller has another table
+		if !d.Striped { // the caller has another table
 			return Foreign, nil
 		}
-		kind, keeps = c.target(place, m.Volume, name)
+		kind = d.Target
 	}
 	coming := c.coming(w.name) // first, because it may come at this moment
-	switch {
-	case c.cfg.Local.Has(kind.Name(name)):
-		return there, nil
-	case !keeps:
+	switch has, err := c.cfg.Local.Lookup(kind.Name(name)); {
+	case has || err != nil:
+		return there, err
+	case !d.Needs(kind):
 		return Foreign, nil
 	case m.Bring:
+		err := c.update([]ids.BlockName{name}, func(_ int, r *claims.Record, now claims.Stamp) error {
+			stored, err := c.protect(kind.Name(name))
+			r.Use(m.Volume, kind, stored, now)
+			r.Lost(kind, duties, now)
+			return err
+		})
 		c.list(w)
-		return Coming, nil
+		return Coming, err
 	case coming:
 		return Coming, nil
 	}
@@ -135,8 +140,12 @@ func (c *Client) copyOf(name ids.BlockName, m Query) (Copy, error) {
 
 // verifyPieces reads a block's local pieces from the disk, and has the damaged ones replaced.
 func (c *Client) verifyPieces(name ids.BlockName) (good bool, err error) {
+	kinds, err := c.pieces(name)
+	if err != nil {
+		return false, err
+	}
 	good = true
-	for _, k := range c.pieces(name) {
+	for _, k := range kinds {
 		damaged, err := c.verifyPiece(k.Name(name), c.is)
 		if damaged {
 			good = false
@@ -159,8 +168,9 @@ func (c *Client) verifyPiece(stored segment.Name, is func(segment.Name, []byte) 
 
 // coming reports whether a block that is not here is on repair's list, or may be soon.
 func (c *Client) coming(name ids.BlockName) bool {
+	_, unread := c.unseen()
 	r := &c.repair
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.wanted[name] != nil || r.walk || c.walked.Load() != c.cfg.Placement()
+	return unread || r.wanted[name] != nil || r.walk || c.walked.Load() != c.cfg.Placement()
 }

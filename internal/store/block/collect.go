@@ -2,267 +2,363 @@ package block
 
 import (
 	"context"
-	"encoding/binary"
-	"math/rand/v2"
+	"errors"
 	"slices"
+	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/store/erasure"
+	"github.com/unum-os/unum/internal/store/claims"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
-// A collection gives back the blocks that nothing names. Each node does it for its own disk:
-//
-//  1. From here on the store notes which blocks are put or named. Those stay.
-//  2. All others were put before. Config.Settled waits until whoever put them has named them in
-//     the metadata that this node has, or cannot do so any more.
-//  3. What the metadata does not name now, and this node does not need for itself, is forgotten.
-//     So is what others are to keep, by the placement, when each of them has said that it does.
-//     That includes copies that a stripe replaces, and shards that copies or another stripe replace.
+// A collection judges one volume's queued claims by the rules of package claims, and drops the pieces whose last
+// claim it has released. It asks no other volume.
 
 const (
-	// collectBytes is how much must have been removed from files before a collection is
-	// worth a look at all names in the metadata; less than that waits for times.later.
-	collectBytes = 16 << 20
-	// scarceBytes is how much room is so little that nothing waits for that.
-	scarceBytes = 512 << 20
-	// collectPart is the part of the time that collections may take, as 1 of so many.
-	collectPart = 10
 	// thoroughPart: a collection that drops 1/thoroughPart of the store is worth a thorough cleaning.
 	thoroughPart = 16
-	// reclaimBytes is how much must have been removed for a write that lacks space to wait for a collection.
-	reclaimBytes = 1 << 20
-	// reclaimPoll is how often such a write checks whether it can continue.
-	reclaimPoll = 50 * time.Millisecond
+	// fenceLimit bounds the wait for a volume's fence. Its leader lets collections begin some seconds apart, and may
+	// change meanwhile.
+	fenceLimit = 2 * time.Minute
 )
 
-// Freed says that so many bytes of files are gone: there may be blocks that nothing names.
-func (c *Client) Freed(bytes uint64) { c.freed.Add(bytes) }
-
-// Reclaim has the garbage that exists now collected without delay. It returns when that is done, when enough
-// reports true, or when ctx ends; at once if there is hardly any garbage.
-func (c *Client) Reclaim(ctx context.Context, enough func() bool) {
-	c.waiters.Add(1)
-	defer c.waiters.Add(-1)
-	last := (c.rounds.Load() + 3) &^ 1 // the end of the first collection that begins from now on
-	for !enough() {
-		freed := c.freed.Load() // first: a collection begins before it resets this
-		if round := c.rounds.Load(); round >= last || round%2 == 0 && freed < reclaimBytes {
-			return
-		}
-		if !clock.Sleep(ctx, reclaimPoll) {
-			return
-		}
-	}
+// outcome sums up a collection.
+type outcome struct {
+	pages      int
+	released   int
+	unfenced   int             // claims that await a fence
+	fenced     []ids.BlockName // their blocks, if they fit into a page
+	onUnfenced func()          // if not nil, called after each page once there are any
+	waiting    int             // claims that the next collection should look at soon
+	blocks     int             // pieces dropped
+	bytes      int64
+	took       time.Duration // at work, as opposed to waiting for a fence or cleaning
 }
 
-// Urgent reports whether a write waits for a collection.
-func (c *Client) Urgent() bool { return c.waiters.Load() > 0 }
-
-// Collected returns when the last successful collection began; 0 if there was none.
-func (c *Client) Collected() clock.Instant { return clock.Instant(c.swept.Load()) }
-
-// collects gives blocks back whenever that is worth it, until ctx ends.
-func (c *Client) collects(ctx context.Context) {
-	if c.cfg.Settled == nil {
-		return
+// collect is one collection of a volume, of claims.Unknown or of claims.Local. Calls for one of them must not overlap.
+func (c *Client) collect(ctx context.Context, v ids.Volume) (out outcome, err error) {
+	queued, err := c.cfg.Claims.Count(claimdb.Queued, v, 1)
+	switch {
+	case err != nil || queued == 0:
+	case v == claims.Unknown:
+		err = c.collectUnknown(ctx, &out)
+	default:
+		err = c.collectVolume(ctx, v, &out)
 	}
-	c.freed.Store(collectBytes) // what an earlier process has forgotten is there again
-	last, took, pause := time.Now(), time.Duration(0), c.times.collect
-	retries := backoff.New(min(2*pause, c.times.later), c.times.later)
-	tick := time.NewTicker(c.times.tick)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-		since := time.Since(last)
-		if time.Since(c.spared.checked) >= min(since/sparedPart, c.times.again) {
-			c.Freed(c.spared.release(c.cfg.Kept))
-		}
-		if since >= c.times.again && c.surplus.Load() > 0 && c.allAlive() { // a dead node cannot confirm its copies
-			c.Freed(c.surplus.Swap(0))
-		}
-		freed := c.freed.Load()
-		if since >= c.times.again && c.again.Swap(false) {
-			freed = collectBytes
-			c.freed.Store(freed)
-		}
-		early := freed == 0 || since < pause || since < collectPart*took && !c.scarce() || freed < collectBytes && since < c.times.later && !c.scarce()
-		if early && !(c.Urgent() && freed >= reclaimBytes) {
-			continue
-		}
-		c.rounds.Add(1)
-		c.freed.Add(-freed)
-		last = time.Now()
-		began := clock.Now()
-		if err := c.collect(ctx, &took); err != nil && ctx.Err() == nil {
-			c.log.Warn("cannot collect unreferenced blocks yet", "err", err)
-			c.freed.Add(freed)
-			pause = retries.Next()
-		} else {
-			c.swept.Store(int64(began))
-			pause = c.times.collect
-			retries.Reset()
-		}
-		c.rounds.Add(1)
+	freed, failed := c.clean(ctx)
+	if out.blocks > 0 {
+		c.log.Info("unreferenced blocks collected", "volume", uint64(v), "blocks", out.blocks, "bytes", out.bytes, "disk_bytes", freed)
 	}
+	return out, errors.Join(err, failed)
 }
 
-// allAlive reports whether every node of the placement is alive.
-func (c *Client) allAlive() bool {
-	return !slices.ContainsFunc(c.cfg.Placement().Keepers(), func(n ids.Node) bool { return !c.alive(n) })
-}
+// gone reports whether no reference can rely on a claimant's claims any more.
+func (c *Client) gone(v ids.Volume) bool { return v == claims.Local || c.cfg.Volumes.Deleted(v) }
 
-// scarce reports whether the disk has so little room that a small part of it counts.
-func (c *Client) scarce() bool {
-	free, err := c.cfg.Local.Free()
-	return err == nil && free < scarceBytes
-}
-
-// collect is one collection. took is set to how long it was at work.
-func (c *Client) collect(ctx context.Context, took *time.Duration) error {
-	sweep, number := c.cfg.Local.Sweep(), c.repair.begin()
-	repaired := c.count.repairedBytes.Load()
-	named, err := c.named(ctx, took)
-	began := time.Now()
-	if err != nil {
-		named = func(segment.Name) bool { return true }
-	}
-	blocks, bytes := sweep.Drop(named)
+func (c *Client) collectVolume(ctx context.Context, v ids.Volume, out *outcome) error {
+	fence, err := c.beginFence(ctx, v, c.cfg.Claims.Now())
 	if err != nil {
 		return err
 	}
-	c.repair.useless(number, named)
-	c.repair.mended.Add(c.shards.resolve(func(n segment.Name) bool { return !named(n) }))
-	// What repair has brought meanwhile stays, though nothing may name it: after a power loss the log
-	// names removed files once more. The next collection looks at it.
-	c.Freed(c.count.repairedBytes.Load() - repaired)
-	*took += time.Since(began) // cleaning rests by itself
-	clean := c.cfg.Local.Clean
-	if c.cfg.Placement().Widest() > 0 && bytes*thoroughPart >= c.cfg.Local.Stats().Bytes { // dropped copies are interleaved with the new shards
-		clean = c.cfg.Local.CleanThoroughly
+	ask := func(names []ids.BlockName) ([]bool, func(claims.Claim) bool, error) {
+		if c.gone(v) {
+			return make([]bool, len(names)), func(claims.Claim) bool { return true }, nil
+		}
+		a, err := c.references(ctx, v, names)
+		return a.Referenced, func(cl claims.Claim) bool { return fence.Covers(cl, a.Collections) }, err
 	}
-	freed, err := clean(ctx)
-	c.count.collected.Add(uint64(bytes))
-	if blocks > 0 {
-		c.log.Info("unreferenced blocks collected", "blocks", blocks, "bytes", bytes, "disk_bytes", freed)
+	// The fence begins at the first unreferenced block, because the queue may be long with surplus pieces.
+	fenced := make(chan error, 1)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	limited, cancel := context.WithCancel(ctx)
+	defer cancel()
+	out.onUnfenced = sync.OnceFunc(func() { wg.Go(func() { fenced <- c.awaitFence(limited, v, fence) }) })
+	if err := c.judgeAll(ctx, v, ask, true, out); err != nil || out.unfenced == 0 {
+		return err
+	}
+	if err := <-fenced; err != nil {
+		return err
+	}
+	if out.pages == 1 || out.unfenced > claims.PageSize { // this also finds what was freed during the fence
+		return c.judgeAll(ctx, v, ask, false, out)
+	}
+	out.fenced = slices.Compact(out.fenced) // a block has a claim for each piece
+	page := make([]claims.Record, len(out.fenced))
+	for i, name := range out.fenced {
+		if page[i], err = c.cfg.Claims.Get(name); err != nil {
+			return err
+		}
+	}
+	return c.judge(ctx, v, page, ask, false, out)
+}
+
+func (c *Client) references(ctx context.Context, v ids.Volume, names []ids.BlockName) (claims.Answer, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.times.call)
+	defer cancel()
+	a, err := c.cfg.Volumes.References(ctx, v, names)
+	if err == nil && len(a.Referenced) != len(names) {
+		err = errs.E(errs.Corrupt, "ask for references", "", "%d answers for %d blocks", len(a.Referenced), len(names))
+	}
+	return a, err
+}
+
+// watchCollections reads a volume's collection number until done accepts it or the volume is gone. It reads again at
+// once if the number has changed.
+func (c *Client) watchCollections(ctx context.Context, v ids.Volume, done func(ctx context.Context, n uint64) bool) error {
+	ctx, cancel := context.WithTimeout(ctx, fenceLimit)
+	defer cancel()
+	for last, repeated := uint64(0), false; !c.gone(v); {
+		a, err := c.references(ctx, v, nil)
+		if err == nil && done(ctx, a.Collections) {
+			break
+		}
+		if (err != nil || repeated && a.Collections == last) && !clock.Sleep(ctx, c.times.tick) {
+			return errors.Join(errs.E(errs.Timeout, "collect blocks", "", "the volume has no reachable leader"), err)
+		}
+		last, repeated = a.Collections, true
+	}
+	return nil
+}
+
+// beginFence returns a fence for the puts before a stamp. It is zero if the volume is gone.
+func (c *Client) beginFence(ctx context.Context, v ids.Volume, began claims.Stamp) (fence claims.Fence, err error) {
+	err = c.watchCollections(ctx, v, func(_ context.Context, n uint64) bool {
+		fence = claims.NewFence(began, n)
+		return true
+	})
+	return fence, err
+}
+
+// awaitFence advances a volume's collection number to a fence.
+func (c *Client) awaitFence(ctx context.Context, v ids.Volume, fence claims.Fence) error {
+	return c.watchCollections(ctx, v, func(ctx context.Context, n uint64) bool {
+		if n >= fence.Until {
+			return true
+		}
+		ctx, cancel := context.WithTimeout(ctx, c.times.call)
+		defer cancel()
+		if err := c.cfg.Volumes.Advance(ctx, v, n, c.urgent()); err != nil {
+			c.log.Debug("cannot start garbage collection yet", "volume", uint64(v), "err", err)
+		}
+		return false
+	})
+}
+
+// question asks which blocks are referenced. final tells whether the answer holds for all references that could rely
+// on a claim.
+type question func(names []ids.BlockName) (referenced []bool, final func(claims.Claim) bool, err error)
+
+// acquire takes a token, which the caller returns by receiving it.
+func acquire(ctx context.Context, tokens chan struct{}) error {
+	select {
+	case tokens <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// eachQueued calls f with the pages of a claimant's queued records, taking turns with other collections.
+func (c *Client) eachQueued(ctx context.Context, v ids.Volume, f func([]claims.Record) error) error {
+	workers := c.collector.workers
+	waited := acquire(ctx, workers)
+	if waited != nil {
+		return waited
+	}
+	err := c.cfg.Claims.Each(claimdb.Queued, v, claimdb.Everything, func(page []claims.Record) error {
+		if err := f(page); err != nil || len(page) < claims.PageSize {
+			return err
+		}
+		<-workers
+		waited = acquire(ctx, workers)
+		return waited
+	})
+	if waited == nil {
+		<-workers
 	}
 	return err
 }
 
-// named returns what tells of the blocks that were put before the call whether they are needed.
-// Of some that are not it says so too.
-func (c *Client) named(ctx context.Context, took *time.Duration) (func(segment.Name) bool, error) {
-	installs := c.installs.Load()
-	if err := c.cfg.Settled(ctx); err != nil {
-		return nil, err
-	}
-	began := time.Now()
-	defer func() { *took = time.Since(began) }()
-	f := newFilter(c.cfg.Local.Stats().Blocks)
-	place, kinds := c.cfg.Placement(), c.shards.kinds()
-	var spare []ids.BlockName // here, and others' to keep, all of one volume
-	var of ids.Volume
-	sure, own := true, map[ids.BlockName]bool{}
-	settle := func() {
-		if place.Striped(of) { // or a write lease would keep the copies of an idle file; Keep protects its blocks itself
-			for _, n := range spare {
-				delete(own, n)
-			}
+// judgeAll judges a claimant's queued claims. With confirm, it asks the designated holders about surplus pieces.
+func (c *Client) judgeAll(ctx context.Context, v ids.Volume, ask question, confirm bool, out *outcome) error {
+	return c.eachQueued(ctx, v, func(page []claims.Record) error {
+		began := time.Now()
+		out.pages++
+		err := c.judge(ctx, v, page, ask, confirm, out)
+		if out.took += time.Since(began); out.unfenced > 0 && out.onUnfenced != nil {
+			out.onUnfenced()
 		}
-		for _, n := range c.unsure(ctx, place, of, spare) {
-			f.add(n)
-			for _, k := range kinds {
-				f.add(k.Name(n))
-			}
-			sure = sure && place.Striped(of) && !c.completable(place.Stripe(of, n)) // else a scan asks for the next collection
+		if err == nil && len(page) == claims.PageSize && c.urgent() {
+			_, err = c.clean(ctx)
 		}
-		spare = spare[:0]
-	}
-	// First what this node needs for itself: what was lost meanwhile is in one of the two.
-	if c.cfg.Kept != nil {
-		if err := c.cfg.Kept(func(n ids.BlockName) bool { own[n] = true; return ctx.Err() == nil }); err != nil {
-			return nil, err
-		}
-	}
-	err := c.cfg.Walk(func(v ids.Volume, n ids.BlockName) bool {
-		if v != of {
-			settle()
-			of = v
-		}
-		if k, keeps := c.target(place, v, n); keeps {
-			f.add(k.Name(n))
-		}
-		if place.Striped(v) {
-			if _, listed := c.repair.lists(stripedKey(v, n)); listed {
-				f.add(stripedKey(v, n))
-			}
-		}
-		if !slices.ContainsFunc(c.surplusOf(place, v, n), func(k erasure.Kind) bool { return !f.has(k.Name(n)) }) { // others' names would only fill the filter
-			return ctx.Err() == nil
-		}
-		if spare = append(spare, n); len(spare) == maxHas {
-			settle()
-		}
-		return ctx.Err() == nil
+		return err
 	})
+}
+
+// judge gathers the evidence for a page of records that were read before the call, and acts on it.
+func (c *Client) judge(ctx context.Context, v ids.Volume, page []claims.Record, ask question, confirm bool, out *outcome) error {
+	j := &c.journals
+	if v < claims.Local { // a later placement must find the claims that are settled here
+		j.mu.Lock()
+		j.volume(v)
+		j.mu.Unlock()
+	}
+	place, err := c.adoptPlacement()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	settle()
-	if !sure { // they may be on their way
-		c.again.Store(true)
+	names := make([]ids.BlockName, len(page))
+	for i := range page {
+		names[i] = page[i].Name
 	}
-	if ctx.Err() != nil {
-		return nil, context.Cause(ctx)
+	referenced, final, err := ask(names)
+	if err != nil {
+		return err
 	}
-	if c.installs.Load() != installs || c.cfg.Placement() != place { // names have come of which nobody was told
-		return nil, errs.E(errs.Busy, "collect blocks", "", "the metadata was replaced during the collection")
-	}
-	c.spared.sizes = map[ids.BlockName]uint32{}
-	for n := range own {
-		for _, k := range c.pieces(n) {
-			if size := c.cfg.Local.Size(k.Name(n)); size > 0 && !f.has(k.Name(n)) {
-				c.spared.sizes[n] += size
+	var surplus []ids.BlockName
+	pinned := map[ids.BlockName]bool{} // by stem, of the blocks whose claims may be released
+	for i, r := range page {
+		d := claims.DutyOf(place, c.cfg.Self, v, r.Name)
+		if slices.ContainsFunc(r.Of(v), func(cl claims.Claim) bool { return cl.Queued && !(referenced[i] && d.Keeps(cl.Kind)) }) {
+			if pinned[claims.Stem(r.Name)] = false; referenced[i] && confirm {
+				surplus = append(surplus, r.Name)
 			}
-			f.add(k.Name(n))
 		}
-		f.add(n)
 	}
-	return func(n segment.Name) bool {
-		if k := erasure.KindOf(n); k.Form != 0 && !slices.Contains(kinds, k) { // the walk has not looked for this kind
-			c.shards.add(k)
+	confirmed := map[ids.BlockName]bool{}
+	if len(surplus) > 0 {
+		for _, name := range surplus {
+			confirmed[name] = true
+		}
+		for _, name := range c.unsure(ctx, place, v, surplus) {
+			delete(confirmed, name)
+		}
+	}
+	// After the question, because a block that is unreferenced by then cannot come to lie under pending changes.
+	if len(pinned) > 0 && c.cfg.Kept != nil {
+		err := c.cfg.Kept(func(name ids.BlockName) bool {
+			if _, listed := pinned[claims.Stem(name)]; listed {
+				pinned[claims.Stem(name)] = true
+			}
 			return true
+		})
+		if err != nil {
+			return err
 		}
-		return f.has(n)
-	}, nil
-}
-
-// target returns the piece of a volume's block that this node keeps permanently, if there is one.
-func (c *Client) target(place *placement.Map, v ids.Volume, name ids.BlockName) (k erasure.Kind, keeps bool) {
-	if s := place.Stripe(v, name); s.Form != 0 {
-		return s.Kind(c.cfg.Self), s.Holds(c.cfg.Self)
 	}
-	return erasure.Kind{}, place.Keeps(c.cfg.Self, v, name)
+	return c.release(ctx, v, place, page, out, func(i int, cl claims.Claim) claims.Evidence {
+		return claims.Evidence{Referenced: referenced[i], Final: final(cl), Confirmed: confirmed[names[i]], Pinned: pinned[claims.Stem(names[i])]}
+	})
 }
 
-// surplusOf lists the local pieces of a volume's block other than the target.
-func (c *Client) surplusOf(place *placement.Map, v ids.Volume, name ids.BlockName) []erasure.Kind {
-	target, keeps := c.target(place, v, name)
-	return slices.DeleteFunc(c.pieces(name), func(k erasure.Kind) bool { return keeps && k == target })
+// release applies the verdicts on a page, makes them durable, and then drops the pieces that nobody needs.
+func (c *Client) release(ctx context.Context, v ids.Volume, place *placement.Map, page []claims.Record, out *outcome, evidence func(int, claims.Claim) claims.Evidence) error {
+	gc := &c.collector
+	if err := acquire(ctx, gc.dropping); err != nil {
+		return err
+	}
+	defer func() { <-gc.dropping }()
+	sweep := c.cfg.Local.Sweep() // keeps what is claimed between its release and the drop
+	defer sweep.End()
+
+	names := make([]ids.BlockName, len(page))
+	for i := range page {
+		names[i] = page[i].Name
+	}
+	var unneeded []segment.Name
+	var verdicts [claims.Outdated + 1]int
+	var orphaned uint64 // bytes that only claims.Unknown keeps now
+	current := c.cfg.Placement() == place
+	err := c.update(names, func(i int, r *claims.Record, now claims.Stamp) error {
+		if !current || c.journals.place.Load() != place {
+			verdicts[claims.AwaitHolders]++
+			return nil
+		}
+		for _, cl := range page[i].Of(v) {
+			if !cl.Queued {
+				continue
+			}
+			verdict, piece := r.Judge(cl, claims.DutyOf(place, c.cfg.Self, v, r.Name), evidence(i, cl), now), cl.Kind.Name(r.Name)
+			switch verdicts[verdict]++; {
+			case verdict == claims.Spared:
+				gc.spared.add(ref{v, r.Name}, c.cfg.Local.Size(piece))
+			case verdict == claims.AwaitFence:
+				if len(out.fenced) < claims.PageSize {
+					out.fenced = append(out.fenced, r.Name)
+				}
+			case verdict == claims.AwaitHolders && place.Striped(v) && !place.Stripe(v, r.Name).Spread:
+				verdicts[verdict]-- // only another placement can help, and that queues it again
+			case verdict != claims.Released:
+			case !r.Needed(cl.Kind):
+				unneeded = append(unneeded, piece)
+			case !slices.ContainsFunc(r.Claims, func(o claims.Claim) bool { return o.Kind == cl.Kind && o.Volume != claims.Unknown }):
+				orphaned += uint64(c.cfg.Local.Size(piece))
+			}
+		}
+		return nil
+	})
+	if err == nil {
+		unneeded, err = c.withoutLookalikes(unneeded)
+	}
+	if err == nil {
+		err = c.cfg.Claims.Harden()
+	}
+	if err != nil {
+		return err
+	}
+	gc.free(claims.Unknown, orphaned)
+	blocks, bytes, err := sweep.DropNames(unneeded)
+	gc.dropped.Add(bytes)
+	c.count.collected.Add(uint64(bytes))
+	out.blocks, out.bytes, out.released = out.blocks+blocks, out.bytes+bytes, out.released+verdicts[claims.Released]
+	out.unfenced, out.waiting = out.unfenced+verdicts[claims.AwaitFence], out.waiting+verdicts[claims.AwaitHolders]
+	return err
 }
 
-// unsure returns those blocks of a volume that not every node has that is to keep them. Such a node says so only if
-// it knows of that, and gives none up afterwards without asking in its turn: so one never counts
-// on another that counts on it.
+// withoutLookalikes removes the claimed copies whose names look like a shard's, as one in 2^48 does. The inventory
+// takes such a copy for a shard of a block that does not exist.
+func (c *Client) withoutLookalikes(pieces []segment.Name) (out []segment.Name, err error) {
+	for _, piece := range pieces {
+		if _, k := blockOf(piece); k.Form != 0 {
+			if r, err := c.cfg.Claims.Get(piece); err != nil {
+				return nil, err
+			} else if r.Name == piece && len(r.Claims) > 0 {
+				continue
+			}
+		}
+		out = append(out, piece)
+	}
+	return out, nil
+}
+
+// clean frees the space of dropped pieces. The store leaves less dead space as the disk fills, so that is also worth
+// doing when nothing was dropped.
+func (c *Client) clean(ctx context.Context) (int64, error) {
+	gc := &c.collector
+	if err := acquire(ctx, gc.cleaning); err != nil {
+		return 0, err
+	}
+	defer func() { <-gc.cleaning }()
+	dropped, clean := gc.dropped.Swap(0), c.cfg.Local.Clean
+	if dropped == 0 && gc.cleaned.Load() && !c.urgent() && !c.scarce() {
+		return 0, nil
+	}
+	if c.cfg.Placement().Widest() > 0 && dropped*thoroughPart >= c.cfg.Local.Stats().Bytes { // dropped copies are interleaved with the new shards
+		clean = c.cfg.Local.CleanThoroughly
+	}
+	freed, err := clean(ctx)
+	gc.cleaned.Store(err == nil)
+	return freed, err
+}
+
+// unsure returns the blocks of a volume that not all designated nodes confirm. A node confirms a piece only if its own
+// table designates it, and does not release that claim without asking again, so two nodes never rely on each other.
 func (c *Client) unsure(ctx context.Context, place *placement.Map, v ids.Volume, names []ids.BlockName) []ids.BlockName {
 	if place.Striped(v) {
 		return c.unconfirmed(ctx, place, v, names)
@@ -289,31 +385,4 @@ func (c *Client) unsure(ctx context.Context, place *placement.Map, v ids.Volume,
 		}
 	}
 	return out
-}
-
-// filter remembers names, in two bytes each. It may take one for another: one that was not
-// added in a hundred, and another one each time.
-type filter struct {
-	bits []uint64
-	at   int // where in a name it looks, for names are hashes
-}
-
-func newFilter(names int) *filter {
-	return &filter{bits: make([]uint64, names/4+1024+rand.IntN(64)), at: rand.IntN(erasure.HashBytes - 15)}
-}
-
-func (f *filter) places(n *ids.BlockName) (a, b uint64) {
-	size := uint64(len(f.bits)) * 64
-	return binary.LittleEndian.Uint64(n[f.at:]) % size, binary.LittleEndian.Uint64(n[f.at+8:]) % size
-}
-
-func (f *filter) add(n ids.BlockName) {
-	a, b := f.places(&n)
-	f.bits[a/64] |= 1 << (a % 64)
-	f.bits[b/64] |= 1 << (b % 64)
-}
-
-func (f *filter) has(n segment.Name) bool {
-	a, b := f.places((*ids.BlockName)(&n))
-	return f.bits[a/64]>>(a%64)&1 == 1 && f.bits[b/64]>>(b%64)&1 == 1
 }

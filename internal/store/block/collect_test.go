@@ -4,19 +4,41 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"maps"
+	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/claims"
+	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
-// A collection takes what nothing names, and of that nothing which somebody may still come to name:
-// what is put, put again or named while it waits, and what this node keeps for itself.
+// write puts block i for a volume and references it.
+func (c *cluster) write(v ids.Volume, i int) ids.BlockName {
+	c.t.Helper()
+	name, err := c.nodes[100].Put(c.t.Context(), v, data(i, 1000))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.reference(v, name)
+	return name
+}
+
+func (c *cluster) wantAt(what string, name ids.BlockName, want ...ids.Node) {
+	c.t.Helper()
+	if at := c.has(name); !slices.Equal(at, want) {
+		c.t.Errorf("%s is at %v, want %v", what, at, want)
+	}
+}
+
+// A collection keeps what is referenced, what is put or referenced while it runs, and what the node needs itself.
 func TestCollect(t *testing.T) {
 	c := newCluster(t, 3)
 	n := c.nodes[2]
@@ -24,272 +46,383 @@ func TestCollect(t *testing.T) {
 	for i := range 8 {
 		blocks = append(blocks, c.put(1, data(i, 10_000)))
 	}
-	named, before, again, told, kept, own := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4], blocks[5]
-	useless := blocks[6:]
-	c.named[named] = true
+	named, before, again, answered, kept, own := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4], blocks[5]
+	c.reference(0, named)
 	var late ids.BlockName
-	meanwhile := func(context.Context) error {
+	c.fencing = func() {
 		late = c.put(1, data(100, 10_000))
 		c.put(100, data(2, 10_000))
-		c.named[before] = true // it was put before, and its name comes to the metadata now
-		n.Ensure(0, []ids.BlockName{told})
+		c.reference(0, before)
 		n.Keep([]ids.BlockName{own})
-		return nil
 	}
-	n.cfg.Settled = meanwhile
-	n.cfg.Kept = func(yield func(ids.BlockName) bool) error { yield(kept); return nil }
-	var took time.Duration
-	if err := n.collect(t.Context(), &took); err != nil {
-		t.Fatal(err)
-	}
-	for what, b := range map[string]ids.BlockName{"named": named, "named meanwhile": before, "put again": again, "told of": told, "kept": kept, "asked to keep": own, "put meanwhile": late} {
-		if !slices.Contains(c.has(b), 2) {
-			t.Errorf("the block that was %s is gone", what)
+	c.answered = func(a claims.Answer) { // between the last answer and the drop
+		if a.Collections == claims.StoredFor {
+			c.reference(0, c.put(100, data(3, 10_000)))
 		}
 	}
-	for _, b := range useless {
-		if at := c.has(b); !slices.Equal(at, []ids.Node{1, 3}) {
-			t.Errorf("a block that nothing names is at %v", at)
-		}
+	n.cfg.Kept = func(yield func(ids.BlockName) bool) error { _ = yield(kept) && yield(own); return nil }
+	c.collect(2)
+	for what, b := range map[string]ids.BlockName{"referenced": named, "referenced during the fence": before, "put again": again,
+		"referenced after the answer": answered, "kept": kept, "asked to keep": own, "put during the fence": late} {
+		c.wantAt("the block that was "+what, b, 1, 2, 3)
 	}
-	c.wantGet(2, useless[0], data(6, 10_000)) // others have not looked yet
+	for _, b := range blocks[6:] {
+		c.wantAt("an unreferenced block", b, 1, 3)
+	}
+	c.wantGet(2, blocks[6], data(6, 10_000)) // others have not looked yet
 }
 
-// A block that repair brings during a collection outlives it, though nothing names it: so the next one is due.
-func TestRepairedInACollection(t *testing.T) {
-	c := newCluster(t, 3)
-	n := c.nodes[3]
-	set(c, c.dead, 3, true)
-	name := c.put(1, data(1, 10_000))
-	set(c, c.dead, 3, false)
-	n.cfg.Settled = func(ctx context.Context) error {
-		_, err := n.bring(ctx, 0, name)
-		return err
-	}
-	var took time.Duration
-	if err := n.collect(t.Context(), &took); err != nil {
-		t.Fatal(err)
-	}
-	if at, due := c.has(name), n.freed.Load(); !slices.Contains(at, 3) || due < 10_000 {
-		t.Errorf("it is at %v, and %d bytes wait for a collection", at, due)
-	}
-}
-
-// What is put again is sent to those only who have it no more, and stays where it is.
+// What is put again is sent only to the nodes that lack it, and outlives a collection.
 func TestPutAgain(t *testing.T) {
 	c := newCluster(t, 3)
 	b := data(1, 10_000)
 	name := c.put(1, b)
-	for _, n := range []ids.Node{2, 3} {
-		n := c.nodes[n]
-		n.cfg.Settled = func(context.Context) error {
-			if n.cfg.Self == 3 {
-				_, err := c.nodes[1].PutAgain(t.Context(), 0, b)
-				return err
-			}
-			return nil
-		}
-		c.mu.Lock()
-		c.sent = 0
-		c.mu.Unlock()
-		var took time.Duration
-		if err := n.collect(t.Context(), &took); err != nil {
-			t.Fatal(err)
+	c.collect(2)
+	c.sent = 0
+	c.fencing = func() {
+		if _, err := c.nodes[1].PutAgain(t.Context(), 0, b); err != nil {
+			t.Error(err)
 		}
 	}
-	if at := c.has(name); !slices.Equal(at, []ids.Node{1, 2, 3}) || c.sent != len(b) {
-		t.Errorf("it is at %v, and %d bytes were sent", at, c.sent)
+	c.collect(3)
+	if c.wantAt("the block", name, 1, 2, 3); c.sent != len(b) {
+		t.Errorf("%d bytes were sent", c.sent)
 	}
 }
 
-// A block that is missing here and that nothing names any more is not looked for: so it is when the log
-// is read again after a crash, and names what was removed since.
-func TestUselessIsNotMissed(t *testing.T) {
-	c := newCluster(t, 3)
-	n := c.nodes[2]
-	name := func(i int) ids.BlockName { return NameOf([32]byte{}, data(i, 8)) }
-	gone, named, late := name(1), name(2), name(3)
-	c.named[named] = true
-	n.Ensure(0, []ids.BlockName{gone, named, late})
-	n.cfg.Settled = func(context.Context) error { n.Ensure(0, []ids.BlockName{late}); return nil }
-	for _, w := range n.repair.wanted {
-		n.miss(w)
-	}
-	var took time.Duration
-	if err := n.collect(t.Context(), &took); err != nil {
-		t.Fatal(err)
-	}
-	if r := &n.repair; r.wanted[gone] != nil || r.wanted[named] == nil || r.wanted[late] == nil || n.Missing() != 2 || len(r.due) != 2 {
-		t.Errorf("%d are missing, %d wanted, %d due", n.Missing(), len(r.wanted), len(r.due))
-	}
+// A missing block that the volume releases is no longer looked for.
+func TestReleasedBlockIsNotMissed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		n := c.nodes[2]
+		defer c.run()()
+		c.reference(0, someName(1), someName(2))
+		time.Sleep(time.Minute)
+		before, _ := n.LostFor()
+		c.unreference(0, someName(1))
+		synctest.Wait()
+		if after, _ := n.LostFor(); before != 2 || after != 1 || n.Missing() != 1 {
+			t.Errorf("%d blocks were lost, then %d; %d are missing", before, after, n.Missing())
+		}
+	})
 }
 
-// In doubt nothing goes: when nobody can say what is still to be named, when the metadata cannot be
-// read, and when it was replaced by another replica's meanwhile.
+// In doubt nothing is dropped.
 func TestCollectInDoubt(t *testing.T) {
-	fail := func() error { return errs.IO.Err() }
-	for what, doubt := range map[string]func(n *testNode){
-		"not settled": func(n *testNode) { n.cfg.Settled = func(context.Context) error { return fail() } },
-		"not walked":  func(n *testNode) { n.cfg.Walk = func(func(ids.Volume, ids.BlockName) bool) error { return fail() } },
-		"not kept":    func(n *testNode) { n.cfg.Kept = func(func(ids.BlockName) bool) error { return fail() } },
-		"replaced":    func(n *testNode) { n.cfg.Settled = func(context.Context) error { n.Recheck(); return nil } },
+	for what, doubt := range map[string]func(c *cluster){
+		"volume down":       func(c *cluster) { c.volume(0).down = true },
+		"down in the fence": func(c *cluster) { c.fencing = func() { c.volume(0).down = true } },
+		"pins unknown": func(c *cluster) {
+			c.nodes[2].cfg.Kept = func(func(ids.BlockName) bool) error { return errs.Busy.Err() }
+		},
 	} {
 		t.Run(what, func(t *testing.T) {
-			c := newCluster(t, 3)
-			n := c.nodes[2]
-			b := c.put(1, data(1, 10_000))
-			n.cfg.Settled = func(context.Context) error { return nil }
-			doubt(n)
-			var took time.Duration
-			if err := n.collect(t.Context(), &took); err == nil || !slices.Contains(c.has(b), 2) {
-				t.Errorf("%v, and the block is at %v", err, c.has(b))
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t, 3)
+				n, b := c.nodes[2], c.put(1, data(1, 10_000))
+				doubt(c)
+				if _, err := n.collect(t.Context(), 0); err == nil {
+					t.Error("the collection succeeded")
+				}
+				c.wantAt("the block", b, 1, 2, 3)
+				c.volume(0).down, c.fencing, n.cfg.Kept = false, nil, nil
+				c.collect(2)
+				c.wantAt("afterwards, the block", b, 1, 3)
+			})
+		})
+	}
+}
+
+// A volume that is down keeps its blocks and stops no other, and a deleted one needs no leader.
+func TestVolumesAreCollectedSeparately(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		defer c.run()()
+		own, shared, other, bystander := c.write(1, 1), c.write(1, 2), c.write(2, 3), c.write(3, 4)
+		c.write(2, 2)
+		time.Sleep(2 * defaultTimes.later)
+		c.unreference(1, own)
+		synctest.Wait()
+		c.locked(func() { c.volume(1).down, c.volume(3).questions = true, 0 })
+		c.unreference(2, shared, other)
+		time.Sleep(2 * defaultTimes.later)
+		c.wantAt("a released block of the volume that is down", own, 1, 2, 3)
+		c.wantAt("a block that it shares", shared, 1, 2, 3)
+		c.wantAt("another volume's released block", other)
+		c.locked(func() {
+			if asked := c.volume(3).questions; asked > 0 {
+				t.Errorf("an idle volume was asked %d times", asked)
 			}
-			n.cfg = c.client(n).cfg
-			n.cfg.Settled = func(context.Context) error { return nil }
-			if err := n.collect(t.Context(), &took); err != nil || slices.Contains(c.has(b), 2) {
-				t.Errorf("%v, and the block is still there", err)
+			c.volume(1).deleted = true
+		})
+		for _, id := range c.replicas {
+			c.nodes[id].VolumeDeleted(1)
+			c.nodes[id].VolumeDeleted(3) // not confirmed
+		}
+		time.Sleep(defaultTimes.later)
+		c.wantAt("a deleted volume's block", shared)
+		c.wantAt("its released block", own)
+		c.wantAt("the idle volume's block", bystander, 1, 2, 3)
+	})
+}
+
+// A second volume's claim on a block survives a power loss right after its put.
+func TestSharedClaimIsDurable(t *testing.T) {
+	c := newCluster(t, 1)
+	name := c.write(1, 1)
+	c.collect(1)
+	if _, err := c.nodes[100].Put(t.Context(), 2, data(1, 1000)); err != nil {
+		t.Fatal(err)
+	}
+	n := c.restart(1, c.nodes[1].claimsDisk.Crash(0))
+	c.unreference(1, name)
+	if err := n.readVolumes(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := n.collect(t.Context(), 1); err != nil || out.released != 1 {
+		t.Fatalf("%+v, %v", out, err)
+	}
+	c.wantAt("the block", name, 1)
+}
+
+// Without claims, as after an upgrade or with a lost database, a node keeps everything until all volumes have answered.
+func TestUnknownClaims(t *testing.T) {
+	for _, garbage := range []int{1, claims.PageSize + 1} { // the node asks about its pieces, or lists the volumes
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, 1)
+			one, two, reused := c.write(1, 1), c.write(2, 2), c.write(2, 3)
+			var useless []segment.Block
+			for i := range garbage {
+				useless = append(useless, segment.Block{Name: someName(i), Data: []byte{1}})
+			}
+			useless = append(useless, segment.Block{Name: erasure.Kind{Form: 2}.Name(someName(-1)), Data: []byte{1}})
+			if err := c.nodes[1].store.PutBatch(useless); err != nil {
+				t.Fatal(err)
+			}
+			n := c.restart(1, disk.NewMem())
+			c.volume(2).down, c.volume(2).trimmed = true, 1
+			defer c.run()()
+			c.unreference(1, c.write(1, 3))
+			time.Sleep(4 * defaultTimes.later)
+			if blocks := n.store.Stats().Blocks; blocks != 3+len(useless) || !n.Behind() {
+				t.Errorf("with a volume down, %d of %d pieces are left; behind: %v", blocks, 3+len(useless), n.Behind())
+			}
+			c.locked(func() { c.volume(2).down = false })
+			time.Sleep(4 * defaultTimes.later)
+			for _, name := range []ids.BlockName{one, two, reused} {
+				c.wantAt("a referenced block", name, 1)
+				if r, err := n.claims.Get(name); err != nil || len(r.Claims) != 1 || r.Claims[0].Queued {
+					t.Errorf("its claims are %+v: %v", r.Claims, err)
+				}
+			}
+			if blocks := n.store.Stats().Blocks; blocks != 3 || !n.Whole() {
+				t.Errorf("%d pieces are left; whole: %v", blocks, n.Whole())
 			}
 		})
 	}
 }
 
-// A node that was away for long comes back with blocks that the others have given up since, and with the
-// metadata of then. Whoever reads there or asks it gets what is right, also before it has heard of anything; then
-// it has what it should, and nothing else.
+// A node that was away catches up from the journal, or by a comparison if that has moved on or gone back.
 func TestBackAfterAWeek(t *testing.T) {
-	c := newCluster(t, 3)
-	n := c.nodes[3]
-	var blocks []ids.BlockName
-	for i := range 6 {
-		blocks = append(blocks, c.put(1, data(i, 10_000)))
-		c.named[blocks[i]] = true
+	for _, journal := range []string{"kept", "trimmed", "rolled back"} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, 3)
+			defer c.run()()
+			var blocks []ids.BlockName
+			for i := range 6 {
+				blocks = append(blocks, c.write(0, i))
+			}
+			time.Sleep(2 * defaultTimes.later)
+			set(c, c.dead, 3, true)
+			c.unreference(0, blocks[:4]...)
+			time.Sleep(2 * defaultTimes.later)
+			c.wantAt("a removed block", blocks[0], 3)
+			c.write(0, 3)
+			blocks = append(blocks, c.write(0, 6))
+			synctest.Wait()
+			c.locked(func() {
+				if vol := c.volume(0); journal == "trimmed" {
+					vol.trimmed = len(vol.journal)
+				} else if journal == "rolled back" {
+					vol.journal = vol.journal[:1]
+				}
+			})
+			set(c, c.dead, 3, false)
+			time.Sleep(defaultTimes.later)
+			for i, b := range blocks {
+				if what := fmt.Sprintf("with the journal %s, block %d", journal, i); i < 3 {
+					c.wantAt(what, b)
+				} else {
+					c.wantAt(what, b, 1, 2, 3)
+				}
+			}
+		})
 	}
-	then := maps.Clone(c.named)
-	now := n.cfg.Walk
-	n.cfg.Walk = func(yield func(ids.Volume, ids.BlockName) bool) error { // what its replica says
-		for b := range then {
-			if !yield(0, b) {
-				break
+}
+
+// The routine comparison corrects what the journal has not told, and a poll makes up for a lost hint.
+func TestComparisonCorrects(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		n := c.nodes[1]
+		n.times.poll, n.times.compare = 10*time.Minute, 2*time.Hour
+		defer c.run()()
+		unheard, untold := c.write(0, 1), c.write(0, 2)
+		time.Sleep(2 * defaultTimes.later)
+		c.locked(func() {
+			vol := c.volume(0)
+			vol.sizes[unheard], vol.sizes[untold], vol.journal = 0, 0, append(vol.journal, unheard)
+		})
+		time.Sleep(2 * n.times.poll)
+		c.wantAt("a block whose hint was lost", unheard)
+		c.wantAt("a block that is missing from the journal", untold, 1)
+		time.Sleep(n.times.compare)
+		c.wantAt("after a comparison, that block", untold)
+	})
+}
+
+// After CatchUp, Whole covers references of which the node has had no hint.
+func TestCatchUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 2)
+		defer c.run()()
+		time.Sleep(time.Minute)
+		c.locked(func() {
+			vol := c.volume(1)
+			vol.sizes[someName(1)], vol.journal, vol.down = 1, []ids.BlockName{someName(1)}, true
+		})
+		n := c.nodes[2]
+		before := n.Whole()
+		if err := c.nodes[1].CatchUp(t.Context(), 2); err != nil || !before || n.Whole() {
+			t.Fatalf("whole: %v, then %v: %v", before, n.Whole(), err)
+		}
+		c.locked(func() { c.volume(1).down = false })
+		time.Sleep(time.Minute)
+		if n.Missing() != 1 || n.Whole() {
+			t.Errorf("%d blocks are missing", n.Missing())
+		}
+	})
+}
+
+// A write that lacks space does not wait for the schedule, or for the hint of the deletion.
+func TestReclaim(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		defer c.run()()
+		name := c.write(0, 1)
+		time.Sleep(time.Minute)
+		c.locked(func() { c.volume(0).sizes[name], c.volume(0).journal = 0, append(c.volume(0).journal, name) })
+		began := time.Now()
+		c.nodes[1].Reclaim(t.Context(), func() bool { return false })
+		if c.wantAt("the block", name); time.Since(began) > time.Second {
+			t.Errorf("it took %v", time.Since(began))
+		}
+		last := c.nodes[1].Collected(0)
+		if c.nodes[1].Reclaim(t.Context(), func() bool { return false }); c.nodes[1].Collected(0) != last {
+			t.Error("a collection ran without garbage")
+		}
+	})
+}
+
+// A restart, a peer's return and idleness ask no volume anything, and a new placement lists only what has moved.
+func TestRepairReadsWhatMoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const blocks = 400
+		c := newCluster(t, 5)
+		all := c.replicas
+		c.copies, c.replicas = 2, all[:4]
+		stop := c.run()
+		var names []ids.BlockName
+		for i := range blocks {
+			names = append(names, c.write(0, i))
+		}
+		time.Sleep(2 * defaultTimes.later)
+		stop()
+		vol, was := c.volume(0), c.placement()
+		vol.questions, vol.keys = 0, 0
+		c.restart(1, c.nodes[1].claimsDisk)
+		for _, id := range append(all[1:], 100) {
+			c.nodes[id].Client = c.client(c.nodes[id])
+		}
+		defer c.run()()
+		time.Sleep(time.Minute)
+		set(c, c.dead, 2, true)
+		time.Sleep(time.Minute)
+		set(c, c.dead, 2, false)
+		time.Sleep(2 * defaultTimes.later)
+		c.locked(func() {
+			if vol.keys > 0 || vol.questions > 0 {
+				t.Errorf("%d questions for %d keys", vol.questions, vol.keys)
+			}
+			c.replicas, vol.trimmed = all, len(vol.journal)
+		})
+		time.Sleep(2 * defaultTimes.later)
+		moved := 0
+		for _, name := range names {
+			want := c.placement().Of(0, name)
+			if c.wantAt("a block", name, slices.Sorted(slices.Values(want))...); !slices.Equal(want, was.Of(0, name)) {
+				moved++
 			}
 		}
-		return nil
-	}
-	collect := func(id ids.Node) {
-		t.Helper()
-		var took time.Duration
-		if err := c.nodes[id].collect(t.Context(), &took); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for _, id := range c.replicas {
-		c.nodes[id].cfg.Settled = func(context.Context) error { return nil }
-	}
-	set(c, c.dead, 3, true)
-	removed, again := blocks[:4], blocks[3] // the last of them comes again
-	for _, b := range removed {
-		delete(c.named, b)
-	}
-	collect(1)
-	collect(2)
-	late := c.put(1, data(100, 10_000))
-	c.named[late], c.named[c.put(1, data(3, 10_000))] = true, true
-	if at := c.has(removed[0]); !slices.Equal(at, []ids.Node{3}) {
-		t.Fatalf("a removed block is at %v", at)
-	}
-
-	set(c, c.dead, 3, false)
-	for _, id := range []ids.Node{1, 3, 100} {
-		c.wantGet(id, late, data(100, 10_000))
-		c.wantGet(id, again, data(3, 10_000))
-		c.wantGet(id, blocks[5], data(5, 10_000))
-	}
-	n.cfg.Settled = func(context.Context) error { n.cfg.Walk = now; n.Recheck(); return nil } // it is sent a snapshot
-	var took time.Duration
-	if err := n.collect(t.Context(), &took); !errs.Has(err, errs.Busy) {
-		t.Errorf("names have come that it was not told of: %v", err)
-	}
-	n.cfg.Settled = func(context.Context) error { return nil }
-	n.walk(t.Context())
-	for w := range n.repair.wanted {
-		if _, err := n.bring(t.Context(), 0, w); err != nil {
-			t.Fatal(err)
-		}
-	}
-	collect(3)
-	for i, b := range append(blocks, late) {
-		want := c.replicas
-		if i < 3 {
-			want = nil
-		}
-		if at := c.has(b); !slices.Equal(at, want) {
-			t.Errorf("block %d is at %v, want %v", i, at, want)
-		}
-	}
+		// The new holder lists a moved block once. The old one asks about it until it can drop it.
+		c.locked(func() {
+			if moved == 0 || vol.keys > 3*moved {
+				t.Errorf("%d keys were read for %d moved blocks", vol.keys, moved)
+			}
+		})
+	})
 }
 
 // Where nobody is to keep a block, this node does: a placement without nodes says nothing.
 func TestCollectWithoutPlacement(t *testing.T) {
 	c := newCluster(t, 3)
-	n := c.nodes[2]
-	b := c.put(1, data(1, 10_000))
-	c.named[b] = true
+	b := c.write(0, 1)
 	none := placement.NewMap(placement.Table{})
-	n.cfg.Placement = func() *placement.Map { return none }
-	n.cfg.Settled = func(context.Context) error { return nil }
-	var took time.Duration
-	if err := n.collect(t.Context(), &took); err != nil || !slices.Contains(c.has(b), 2) {
-		t.Errorf("%v, and a block that is named is at %v", err, c.has(b))
+	c.nodes[2].cfg.Placement = func() *placement.Map { return none }
+	c.collect(2)
+	c.wantAt("a referenced block", b, 1, 2, 3)
+}
+
+// A block that a collection left for the node's own use goes when that use ends, although nothing else is freed.
+// Until then it causes no collection.
+func TestSparedBlockIsCollectedLater(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		n, name := c.nodes[1], c.put(1, data(1, 1000))
+		var released atomic.Bool
+		n.cfg.Kept = func(yield func(ids.BlockName) bool) error {
+			_ = released.Load() || yield(name)
+			return nil
+		}
+		defer c.run()()
+		time.Sleep(2 * defaultTimes.later)
+		first := n.Collected(0)
+		time.Sleep(4 * defaultTimes.later)
+		if c.wantAt("the block", name, 1); first == 0 || n.Collected(0) != first {
+			t.Errorf("collections at %v and %v", first, n.Collected(0))
+		}
+		released.Store(true)
+		time.Sleep(2 * defaultTimes.again)
+		c.wantAt("the released block", name)
+	})
+}
+
+// A copy whose name looks like a shard's is not mistaken for an unreferenced shard.
+func TestCopyThatLooksLikeAShard(t *testing.T) {
+	c := newCluster(t, 1)
+	n, name := c.nodes[1], erasure.Kind{Form: 2}.Name(someName(1))
+	if err := n.Client.write(0, name, []byte{1}, false); err != nil {
+		t.Fatal(err)
 	}
+	c.reference(0, name)
+	if err := n.takeInventory(context.Background(), false); err != nil {
+		t.Fatal(err)
+	}
+	c.collect(1, 1)
+	c.wantAt("the copy", name, 1)
 }
 
 // someName returns one of many names, without a block.
 func someName(i int) ids.BlockName {
 	return sha256.Sum256(binary.LittleEndian.AppendUint64(nil, uint64(i)))
-}
-
-// However many blocks others keep, this node finds the useless ones among its own.
-func TestCollectAmongMany(t *testing.T) {
-	c := newCluster(t, 6)
-	c.copies = 1
-	n := c.nodes[2]
-	place := c.placement()
-	n.cfg.Placement = func() *placement.Map { return place }
-	n.cfg.Settled = func(context.Context) error { return nil }
-	for i := range 60_000 {
-		if name := someName(i); !place.Keeps(2, 0, name) {
-			c.named[name] = true
-		}
-	}
-	for i := range 300 {
-		c.put(2, data(i, 100))
-	}
-	before := n.store.Stats().Blocks
-	var took time.Duration
-	if err := n.collect(t.Context(), &took); err != nil {
-		t.Fatal(err)
-	}
-	if left := n.store.Stats().Blocks; before < 20 || left > before/5 {
-		t.Errorf("%d of %d blocks are left that nothing names", left, before)
-	}
-}
-
-// The filter knows every name that it was told, and of others one in fifty at most.
-func TestFilter(t *testing.T) {
-	const many = 100_000
-	f := newFilter(many)
-	for i := range many {
-		f.add(someName(i))
-	}
-	wrong := 0
-	for i := range many {
-		if !f.has(segment.Name(someName(i))) {
-			t.Fatalf("name %d is not known", i)
-		}
-		if f.has(segment.Name(someName(many + i))) {
-			wrong++
-		}
-	}
-	if wrong > many/50 {
-		t.Errorf("%d of %d others are taken for one", wrong, many)
-	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
-// Conversion gives cold blocks their shards. Each holder makes its own, and all go through the metadata in the
+// Conversion gives cold blocks their shards. Each holder makes its own, and all go through their wants in the
 // same order, so stripes complete without coordination. It only adds pieces: the collection drops the copies.
 
 const (
@@ -38,44 +38,38 @@ type ref struct {
 
 // conversion is the state of this node's conversion. None of it must survive a restart.
 type conversion struct {
-	mu        sync.Mutex
-	young     map[uint64]time.Time // by shortKey: when the block was written
-	written   map[ids.Volume]int   // blocks that no finished scan has seen
-	progress  map[ids.Volume]progress
-	unsettled time.Time // when the placement last changed, or a shard was rebuilt
+	mu       sync.Mutex
+	young    map[uint64]time.Time // by shortKey: when the block was written
+	written  map[ids.Volume]int   // blocks that no finished scan has seen
+	progress map[ids.Volume]progress
+	changed  map[ids.Volume]bool // those whose progress has to be estimated again
 
 	// Only the converting goroutine uses the rest.
 	spent     int64         // bytes of shards whose copies no collection has looked at
-	spentAt   clock.Instant // when the last of them was written
+	hurried   clock.Instant // when conversion asked for those collections; 0 if it has not
 	open      map[ref]int64 // the sizes of the shards made here whose stripes may be incomplete
-	droppable uint64        // scan.droppable of the last scan
 	activity  uint64        // as busy last saw it
 	busyUntil time.Time
 }
 
 func (cv *conversion) init() {
 	cv.young, cv.written, cv.open = map[uint64]time.Time{}, map[ids.Volume]int{}, map[ref]int64{}
-	cv.unsettled = time.Now()
+	cv.progress, cv.changed = map[ids.Volume]progress{}, map[ids.Volume]bool{}
 }
 
 func shortKey(name ids.BlockName) uint64 { return binary.BigEndian.Uint64(name[8:]) }
 
-func (cv *conversion) unsettle() {
+// noteWritten notes that a volume has changed and gained so many blocks, and marks some of them as young.
+func (cv *conversion) noteWritten(v ids.Volume, names []ids.BlockName, blocks int) {
 	cv.mu.Lock()
 	defer cv.mu.Unlock()
-	cv.unsettled = time.Now()
-}
-
-// noteWritten marks blocks as young, and returns the time since unsettle.
-func (cv *conversion) noteWritten(v ids.Volume, names []ids.BlockName) time.Duration {
-	cv.mu.Lock()
-	defer cv.mu.Unlock()
+	if cv.changed[v] = true; blocks > 0 {
+		cv.written[v] += blocks
+	}
 	now := time.Now()
-	cv.written[v] += len(names)
 	for _, name := range names[:min(len(names), maxYoung-len(cv.young))] {
 		cv.young[shortKey(name)] = now
 	}
-	return now.Sub(cv.unsettled)
 }
 
 func (cv *conversion) isYoung(name ids.BlockName) bool {
@@ -85,13 +79,13 @@ func (cv *conversion) isYoung(name ids.BlockName) bool {
 	return is
 }
 
-// age forgets the blocks that have become cold, and returns a copy of written.
-func (cv *conversion) age(cold time.Duration) map[ids.Volume]int {
+// age forgets the blocks that have become cold, and reports whether a volume has changed.
+func (cv *conversion) age(cold time.Duration) bool {
 	cv.mu.Lock()
 	defer cv.mu.Unlock()
 	before := time.Now().Add(-cold)
 	maps.DeleteFunc(cv.young, func(_ uint64, at time.Time) bool { return !at.After(before) })
-	return maps.Clone(cv.written)
+	return len(cv.changed) > 0
 }
 
 // convertSpace returns the free bytes that conversion may use.
@@ -103,10 +97,10 @@ func (c *Client) convertSpace() int64 {
 	return max(free-convertReserve, 0)
 }
 
-// busy reports whether programs have recently used the file system. A peer's puts show that before the metadata does.
+// busy reports whether programs have recently used the file system.
 func (c *Client) busy() bool {
 	cv := &c.convert
-	if now := c.work() + c.count.peerPuts.Load(); now != cv.activity {
+	if now := c.work(); now != cv.activity {
 		cv.activity, cv.busyUntil = now, time.Now().Add(2*busyFor) // writers flush every two seconds
 	}
 	return time.Now().Before(cv.busyUntil)
@@ -120,13 +114,8 @@ func (c *Client) converts(ctx context.Context) {
 	for next := time.Now(); clock.Sleep(ctx, max(time.Until(next), c.times.tick)); {
 		c.busy() // or old activity would look recent when there is work
 		place := c.cfg.Placement()
-		events := c.rounds.Load()/2 + c.count.walks.Load() + c.count.repaired.Load() + c.installs.Load()
-		written := c.convert.age(c.times.cold)
-		if place.Widest() == 0 {
-			c.convert.publish(nil, written)
-			continue
-		}
-		if !unfinished && place == was && events == seen && len(written) == 0 {
+		events := c.count.walks.Load() + c.count.repaired.Load()
+		if changed := c.convert.age(c.times.cold); !unfinished && place == was && events == seen && !changed {
 			continue
 		}
 		began := time.Now()
@@ -134,10 +123,11 @@ func (c *Client) converts(ctx context.Context) {
 		if interval = min(2*interval, c.times.rescan); place != was { // a small volume is soon done
 			interval = c.times.tick
 		}
-		next = time.Now().Add(max(interval, walkPart*time.Since(began)))
-		was, seen, unfinished = place, events, err != nil || s.unfinished
+		pause := max(interval, walkPart*time.Since(began))
+		converted := c.estimateAll(ctx, place, s.pending, place != was)
+		next = time.Now().Add(pause)
+		was, seen, unfinished = place, events, err != nil || len(s.pending) > 0 || !converted
 		if err == nil {
-			c.convert.publish(s.progress, written)
 			err = c.convertSome(ctx, place, s.todo, next)
 		}
 		if err != nil && ctx.Err() == nil {
@@ -149,15 +139,16 @@ func (c *Client) converts(ctx context.Context) {
 // convertSome makes shards until the time is up, or until it has used half of the free space since the last collection.
 func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []candidate, until time.Time) (failed error) {
 	cv := &c.convert
-	if c.Collected() > cv.spentAt {
-		cv.spent = 0
+	if cv.hurried != 0 && c.collector.doneSince(cv.hurried) {
+		cv.spent, cv.hurried = 0, 0
 	}
 	ahead := c.pruneOpen(ctx, place)
 	for len(todo) > 0 && ctx.Err() == nil && time.Now().Before(until) && c.cfg.Placement() == place {
 		free := c.convertSpace()
 		if cv.spent >= free {
-			if cv.spent > 0 {
-				c.Freed(collectBytes)
+			if cv.spent > 0 && cv.hurried == 0 {
+				cv.hurried = clock.Now()
+				c.collector.hurryAll()
 			}
 			return errs.E(errs.NoSpace, "convert blocks", "", "copies have to be collected first")
 		}
@@ -177,7 +168,10 @@ func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []c
 			}
 			atOnce--
 			wg.Go(func() {
-				size, _, err := c.makeShard(ctx, b.name, place.Stripe(b.of, b.name).Form)
+				size, _, err := c.makeShard(ctx, b.of, b.name, place.Stripe(b.of, b.name).Form)
+				if err == nil {
+					err = c.review(b.name)
+				}
 				mu.Lock()
 				defer mu.Unlock()
 				if err != nil {
@@ -185,7 +179,7 @@ func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []c
 					return
 				}
 				c.count.converted.Add(uint64(size))
-				cv.spent, cv.spentAt, ahead = cv.spent+int64(size), clock.Now(), ahead+int64(size)
+				cv.spent, ahead = cv.spent+int64(size), ahead+int64(size)
 				if len(cv.open) < maxWanted {
 					cv.open[b.ref] = int64(size)
 				}

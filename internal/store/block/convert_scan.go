@@ -8,12 +8,10 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/claims"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 )
-
-// progressSample is the most blocks of a volume from which its progress is estimated, to about two percent.
-const progressSample = 2048
 
 // candidate is a block whose shard this node can make now.
 type candidate struct {
@@ -21,12 +19,10 @@ type candidate struct {
 	begun bool // another holder has made its shard
 }
 
-// scan is the result of one pass over the striped volumes.
+// scan is the result of one pass over the wants of the striped volumes.
 type scan struct {
-	todo       []candidate // at most maxWanted, in the order of the metadata
-	progress   map[ids.Volume]progress
-	unfinished bool
-	droppable  uint64 // a checksum of the names of local pieces that complete stripes have replaced
+	todo    []candidate         // at most maxWanted, by volume and name
+	pending map[ids.Volume]bool // has open wants; true if one of those blocks is unconverted
 }
 
 // progress is how far a volume is converted, on all nodes together.
@@ -36,127 +32,109 @@ type progress struct {
 	left   float64 // the fraction of its bytes
 }
 
-// sample holds the blocks whose short keys end in some zero bits.
-type sample struct {
-	zeros   int
-	names   map[ids.BlockName]bool
-	pending bool // some block, perhaps outside the sample, is unconverted
-}
-
-func (s *sample) add(name ids.BlockName) {
-	outside := func(name ids.BlockName, _ bool) bool { return shortKey(name)&(1<<s.zeros-1) != 0 }
-	if !outside(name, true) {
-		s.names[name] = true
-	}
-	for len(s.names) > progressSample {
-		s.zeros++
-		maps.DeleteFunc(s.names, outside)
-	}
-}
-
 // unconverted reports whether the block still depends on copies, or on shards of another form.
 func (h holdings) unconverted(s placement.Stripe) bool {
 	return !h.complete(s) && slices.ContainsFunc(h.pieces, func(p piece) bool { return p.Form != s.Form })
 }
 
-// scan finds the blocks to convert and estimates the progress. It hands endangered blocks to repair, and asks for a
-// collection when there is something new to drop.
+// scan finds the blocks to convert, and hands endangered ones to repair.
 func (c *Client) scan(ctx context.Context, place *placement.Map) (s scan, err error) {
-	samples := map[ids.Volume]*sample{}
-	for _, v := range place.Table().Volumes {
-		if place.Striped(v.ID) {
-			samples[v.ID] = &sample{names: map[ids.BlockName]bool{}}
-		}
-	}
+	s.pending = map[ids.Volume]bool{}
 	var batch []ref
-	at, batched := 0, map[ref]int{} // positions in the walk; many small files share a block
 	flush := func() {
+		var converted []ref
+		allAsked := c.reachesAll(place)
 		all, hasSpace := c.census(ctx, namesOf(batch))
 		for i, r := range batch {
-			c.classify(&s, place, r, batched[r], all[i], hasSpace)
-			if all[i].unconverted(place.Stripe(r.of, r.name)) {
-				samples[r.of].pending = true
+			if c.consistsOfShards(place, r, all[i], allAsked) {
+				converted = append(converted, r)
 			}
+			c.classify(&s, place, r, all[i], hasSpace)
 		}
-		batch = batch[:0]
-		clear(batched)
+		err, batch = c.converted(place, converted), batch[:0]
 	}
-	err = c.cfg.Walk(func(v ids.Volume, name ids.BlockName) bool {
-		at++
-		if r := (ref{v, name}); samples[v] != nil && batched[r] == 0 {
-			samples[v].add(name)
-			if len(s.todo) < maxWanted && (c.lacksShard(place, v, name) || len(c.surplusOf(place, v, name)) > 0) {
-				batch, batched[r] = append(batch, r), at
-			}
-		}
-		if len(batch) == maxHas {
+	failed := c.eachWanted(ctx, place, true, func(r ref) bool {
+		if batch = append(batch, r); len(batch) == maxHas {
 			flush()
 		}
-		return ctx.Err() == nil
+		return err == nil && len(s.todo) < maxWanted
 	})
-	if err = cmp.Or(err, context.Cause(ctx)); err != nil {
-		return s, err
+	if err = cmp.Or(err, failed); err == nil && len(batch) > 0 {
+		flush()
 	}
-	flush()
-	// Pieces that another volume needs stay droppable, and must not cause repeated collections.
-	if s.droppable != 0 && s.droppable != c.convert.droppable {
-		c.Freed(collectBytes)
-	}
-	c.convert.droppable, s.progress = s.droppable, map[ids.Volume]progress{}
-	for v, sample := range samples {
-		s.progress[v] = c.estimate(ctx, place, v, sample)
-		s.unfinished = s.unfinished || s.progress[v].left > 0
-	}
-	return s, nil
+	return s, err
 }
 
-// classify enters the block at a position of the walk into a scan.
-func (c *Client) classify(s *scan, place *placement.Map, r ref, at int, h holdings, hasSpace map[ids.Node]bool) {
+// classify enters a block into a scan.
+func (c *Client) classify(s *scan, place *placement.Map, r ref, h holdings, hasSpace map[ids.Node]bool) {
 	stripe := place.Stripe(r.of, r.name)
 	if h.complete(stripe) {
-		s.droppable += shortKey(r.name)
 		return
 	}
-	s.unfinished = true
+	s.pending[r.of] = s.pending[r.of] || h.unconverted(stripe)
 	begun := h.count(stripe.Form) > 0
 	blocked := func(n ids.Node) bool { return !hasSpace[n] && !h.hasShard(stripe, n) }
 	switch duty := c.dutyFor(place, r.of, r.name, h); {
 	case duty.repairs():
-		w := wantStriped(r.of, r.name, time.Now().Add(c.times.settle))
-		w.at = at
-		c.list(w)
+		c.list(entryFor(place, r, time.Now().Add(c.times.settle)))
 	case duty != convertCopy || !begun && c.convert.isYoung(r.name):
 	case stripe.Spread && !slices.ContainsFunc(stripe.Holders, blocked) && len(s.todo) < maxWanted:
 		s.todo = append(s.todo, candidate{r, begun})
 	}
 }
 
-func (c *Client) estimate(ctx context.Context, place *placement.Map, v ids.Volume, s *sample) progress {
-	names := slices.Collect(maps.Keys(s.names))
-	all, _ := c.census(ctx, names)
+// estimateAll updates the progress of the striped volumes that have changed or are unconverted, or of all. It reports
+// whether all are converted.
+func (c *Client) estimateAll(ctx context.Context, place *placement.Map, pending map[ids.Volume]bool, all bool) (converted bool) {
+	cv := &c.convert
+	cv.mu.Lock()
+	changed, written := cv.changed, maps.Clone(cv.written)
+	cv.changed = map[ids.Volume]bool{}
+	maps.DeleteFunc(cv.written, func(v ids.Volume, _ int) bool { return !place.Striped(v) })
+	maps.DeleteFunc(cv.progress, func(v ids.Volume, _ progress) bool { return !place.Striped(v) })
+	before := maps.Clone(cv.progress)
+	cv.mu.Unlock()
+	converted = true
+	for _, vol := range place.Table().Volumes {
+		v, was := vol.ID, before[vol.ID]
+		if !place.Striped(v) || !all && !changed[v] && !pending[v] && was.left == 0 || c.cfg.Volumes.Deleted(v) {
+			continue
+		}
+		is, err := c.estimate(ctx, place, v, pending[v])
+		if err == nil && (is.left < was.left || is.layout != was.layout) { // stripes may have become complete
+			c.collector.hurry(v)
+		}
+		converted = converted && err == nil && is.left == 0
+		cv.mu.Lock()
+		if err != nil {
+			cv.changed[v] = true
+		} else if cv.progress[v], cv.written[v] = is, cv.written[v]-written[v]; cv.written[v] == 0 {
+			delete(cv.written, v)
+		}
+		cv.mu.Unlock()
+	}
+	return converted
+}
+
+// estimate takes a volume's first page of names as a sample, since names are hashes. pending says that some block,
+// perhaps outside the sample, is unconverted.
+func (c *Client) estimate(ctx context.Context, place *placement.Map, v ids.Volume, pending bool) (progress, error) {
+	page, err := c.read(ctx, v, claims.Query{List: claims.AllBuckets()})
+	if err != nil {
+		return progress{}, err
+	}
+	all, _ := c.census(ctx, page.Listed)
 	var left, total float64
 	for i, h := range all {
 		total += float64(h.size)
-		if h.unconverted(place.Stripe(v, names[i])) {
+		if h.unconverted(place.Stripe(v, page.Listed[i])) {
 			left += float64(h.size)
 		}
 	}
-	if s.pending {
+	if pending {
 		left = max(left, 1)
 	}
-	return progress{place.Layout(v), len(names) << s.zeros, left / max(total, 1)}
-}
-
-// publish stores the progress of a scan that has seen the written blocks.
-func (cv *conversion) publish(p map[ids.Volume]progress, written map[ids.Volume]int) {
-	cv.mu.Lock()
-	defer cv.mu.Unlock()
-	cv.progress = p
-	for v, n := range written {
-		if cv.written[v] -= n; cv.written[v] == 0 {
-			delete(cv.written, v)
-		}
-	}
+	return progress{place.Layout(v), page.Total(), left / max(total, 1)}, nil
 }
 
 // Unconverted estimates the fraction of a volume that is not yet stored in stripes of a layout. It is 1 until this
@@ -166,6 +144,9 @@ func (c *Client) Unconverted(v ids.Volume, l erasure.Layout) float64 {
 	cv.mu.Lock()
 	defer cv.mu.Unlock()
 	p, written := cv.progress[v], cv.written[v]
+	if !slices.Contains(c.cfg.Placement().Keepers(), c.cfg.Self) { // it follows no journal, so only a question renews the estimate
+		cv.changed[v] = true
+	}
 	if p.layout != l {
 		return 1
 	}

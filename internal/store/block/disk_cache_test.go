@@ -21,7 +21,7 @@ func TestDiskCacheIsNoReplica(t *testing.T) {
 			t.Fatalf("get: %q, %v", got, err)
 		}
 	}
-	if err := holder.write(name, data, false); err != nil {
+	if err := holder.write(0, name, data, false); err != nil {
 		t.Fatal(err)
 	}
 	cache.Put(name, []byte("fails the hash"))
@@ -34,7 +34,7 @@ func TestDiskCacheIsNoReplica(t *testing.T) {
 	if _, err := holder.Get(t.Context(), name); !errs.Has(err, errs.IO) {
 		t.Errorf("a peer finds a copy: %v", err)
 	}
-	if err := reader.write(name, data, false); err != nil {
+	if err := reader.write(0, name, data, false); err != nil {
 		t.Fatal(err)
 	}
 	get()

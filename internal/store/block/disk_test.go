@@ -134,6 +134,7 @@ func TestSlowBadSector(t *testing.T) {
 		defer stop()
 		b := data(1, 5000)
 		name := c.put(1, b)
+		c.reference(0, name)
 		c.spoil(1, b)
 		goOn := d.hang()
 		c.wantGet(1, name, b)
@@ -178,6 +179,7 @@ func TestFullDisk(t *testing.T) {
 		time.Sleep(time.Minute)
 		d.set(nil, true)
 		name := c.put(1, data(1, 1000)) // two of three are enough
+		c.reference(0, name)
 		time.Sleep(time.Minute)
 		calls := func() int {
 			c.mu.Lock()

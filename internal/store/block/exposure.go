@@ -11,10 +11,11 @@ func (c *Client) RepairedBytes() uint64 { return c.count.repairedBytes.Load() }
 // Behind reports whether this node may lack blocks that it should hold. Unlike Whole, it ignores new blocks that
 // may still be on their way from their writer.
 func (c *Client) Behind() bool {
+	old, _ := c.unseen()
 	r := &c.repair
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if c.walked.Load() != c.cfg.Placement() || r.walk {
+	if old || c.walked.Load() != c.cfg.Placement() || r.walk {
 		return true
 	}
 	for _, w := range r.wanted {

@@ -132,7 +132,7 @@ func (c *Client) mend(of ids.Volume, name ids.BlockName, data []byte) error {
 	if c.cfg.Local.Has(segment.Name(name)) {
 		return nil
 	}
-	if err := c.write(name, data, c.packed(of)); err != nil {
+	if err := c.write(of, name, data, c.packed(of)); err != nil {
 		return err
 	}
 	c.count.repaired.Add(1)
@@ -190,8 +190,7 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 			got.bad = got.bad || own
 			if r.err != nil {
 				failures = append(failures, r.err)
-				// A piece that is still in the local store has failed only temporarily.
-				silent = silent || (!own || len(c.pieces(name)) > 0) && !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt)
+				silent = silent || (!own || c.mayHave(name)) && !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt)
 				break
 			}
 			if own && buf != nil {
@@ -232,6 +231,12 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 		return got, errs.E(errs.Unavailable, "get block", short(name), "no replica returned it: %w", why)
 	}
 	return got, errs.E(errs.IO, "get block", short(name), "no replica has a good copy: %w", why)
+}
+
+// mayHave reports whether the local store has a piece of the block or cannot tell. A failed read is temporary then.
+func (c *Client) mayHave(name ids.BlockName) bool {
+	kinds, err := c.pieces(name)
+	return len(kinds) > 0 || err != nil
 }
 
 // maxReading is how many reads the own disk has in hand when it is asked last: each may

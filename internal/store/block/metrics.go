@@ -56,7 +56,7 @@ func (c *Client) Collectors() []prometheus.Collector {
 			yield("store", float64(n.badLocal.Load()))
 			yield("peer", float64(n.badPeer.Load()))
 		}),
-		metric.Counter("unum_block_walks_total", "Times that all block names in the metadata were compared with the store.", &n.walks),
+		metric.Counter("unum_block_walks_total", "Times that this node went through all the pieces that it lacks.", &n.walks),
 		metric.Gauge("unum_block_scrub_timestamp_seconds", "Unix time at which the last full scrub of this node finished; 0 if none has.", func() float64 { return float64(n.scrubbed.Load()) }),
 		metric.Counter("unum_block_scrub_read_bytes_total", "Bytes that the scrub has read.", &n.read),
 		metric.Counter("unum_block_scrub_damaged_total", "Damaged locations that the scrub found on this node's disk, including before the daemon started.", &n.damaged),

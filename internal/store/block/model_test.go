@@ -14,7 +14,6 @@ import (
 	"strconv"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -25,8 +24,12 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/fs/blockindex"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/store/claims"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/disks"
+	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -80,15 +83,15 @@ type model struct {
 	index   uint64
 	session ids.Session
 	seq     uint64
-	heard   uint64            // the number of a collection that writers know of
-	told    [][]ids.BlockName // that were named lately
+	heard   uint64 // the number of a collection that writers know of
 
 	mem    *disk.Mem
 	faults *disk.Failing // over mem
 	disk   *disk.Failing // over faults; it only tells when something is done
 	store  *segment.Store
 	client *Client
-	after  *disk.Mem // what the power failure has left; nil: there was none
+	claims *claimdb.DB // on mem, without faults
+	after  *disk.Mem   // what the power failure has left; nil: there was none
 
 	names []ids.BlockName // of data(i)
 	data  [][]byte
@@ -117,10 +120,6 @@ func newModel(t testing.TB, seed uint64) *model {
 	var err error
 	if m.db, err = pebble.Open("", &pebble.Options{FS: vfs.NewMem(), Logger: quiet{}, FormatMajorVersion: pebble.FormatNewest, DisableWAL: true}); err != nil {
 		t.Fatal(err)
-	}
-	m.machine.OnBlocks = func(names []ids.BlockName) {
-		m.told = append(m.told[max(0, len(m.told)-50):], names)
-		m.client.Ensure(0, names)
 	}
 	m.boot(disk.NewMem())
 	m.session = m.command(meta.Command{Open: &meta.OpenSession{Node: 1, Nonce: 1}}).Session
@@ -161,6 +160,7 @@ func (m *model) boot(d *disk.Mem) {
 	if m.client != nil {
 		m.client.stop()
 		m.client.tasks.close()
+		m.claims.Close()
 	}
 	for m.r.IntN(4) == 0 {
 		var left *disk.Mem
@@ -180,16 +180,29 @@ func (m *model) boot(d *disk.Mem) {
 	if m.store, err = m.open(m.disk); err != nil {
 		m.fatalf("%v", err)
 	}
+	if m.r.IntN(10) == 0 {
+		m.seen["claims lost"]++
+		err = d.RemoveAll("/claims/owner")
+	}
+	if err == nil {
+		m.claims, err = claimdb.Open(claimdb.Config{FS: d, Dir: "/claims"})
+	}
+	if err != nil {
+		m.fatalf("%v", err)
+	}
 	place := placement.NewMap(placement.Table{Copies: 1, Nodes: []placement.Node{{ID: 1, Weight: 1}}})
 	m.client = New(Config{
 		Self: 1, RPC: endpoint{&cluster{handlers: map[ids.Node]map[string]handler{}}, 1}, Local: disks.Single(m.store), Key: [32]byte{42},
 		Placement: func() *placement.Map { return place },
 		Alive:     func(ids.Node) bool { return true },
 		Packed:    func(ids.Volume) bool { return m.ops%2 == 0 },
-		Walk:      m.walk, Settled: m.settled, Kept: m.kept,
+		Claims:    m.claims, Volumes: m, Kept: m.kept,
 	})
-	for _, names := range m.told { // the end of the log is read again
-		m.client.Ensure(0, names)
+	if err := m.client.resume(); err != nil {
+		m.fatalf("%v", err)
+	}
+	if err := m.client.takeInventory(context.Background(), false); err != nil {
+		m.fatalf("%v", err)
 	}
 	m.keep()
 }
@@ -395,19 +408,15 @@ func (m *model) restore() {
 	}
 }
 
-func (m *model) keep() (names []ids.BlockName) {
-	for _, a := range m.asides {
-		for _, e := range a.extents {
-			names = append(names, *e.Block)
-		}
-	}
-	m.client.Keep(names)
-	return names
+func (m *model) keep() {
+	m.kept(func(name ids.BlockName) bool { m.client.Keep([]ids.BlockName{name}); return true })
 }
 
 func (m *model) kept(yield func(ids.BlockName) bool) error {
-	for _, n := range m.keep() {
-		yield(n)
+	for _, a := range m.asides {
+		for _, e := range a.extents {
+			yield(*e.Block)
+		}
 	}
 	return nil
 }
@@ -505,8 +514,7 @@ func (m *model) collections() uint64 {
 func (m *model) collect() {
 	m.waiting = true
 	moved := m.store.Stats().Moved
-	var took time.Duration
-	err := m.client.collect(context.Background(), &took)
+	err := m.client.collectAll(context.Background())
 	if err != nil && !m.excused(err) {
 		m.fatalf("%v", err)
 	}
@@ -532,31 +540,42 @@ func (m *model) meanwhile() {
 	}
 }
 
-func (m *model) settled(context.Context) error {
-	for range meta.StoredFor {
-		m.meanwhile()
-		m.command(meta.Command{Collect: m.collections() + 1})
+// follow reads the journal, as after a hint.
+func (m *model) follow() {
+	if err := m.client.readVolumes(context.Background()); err != nil && !m.excused(err) {
+		m.fatalf("%v", err)
 	}
+}
+
+func (m *model) List(context.Context) ([]ids.Volume, error) { return []ids.Volume{0}, nil }
+
+func (m *model) Deleted(ids.Volume) bool { return false }
+
+func (m *model) Heads(context.Context, ids.Node) (map[ids.Volume]uint64, error) { return nil, nil }
+
+func (m *model) Read(_ context.Context, _ ids.Volume, q claims.Query) (claims.Page, error) {
+	return blockindex.Read(meta.NewView(m.db, modelSpace), q)
+}
+
+func (m *model) Advance(_ context.Context, _ ids.Volume, after uint64, _ bool) error {
+	m.disk.Set(disk.Fault{})
 	m.meanwhile()
+	m.command(meta.Command{Collect: after + 1})
 	return nil
 }
 
-func (m *model) walk(yield func(ids.Volume, ids.BlockName) bool) error {
-	snap := m.db.NewSnapshot()
-	err := meta.NewView(snap, modelSpace).WalkBlocks(func(n ids.BlockName, _ uint32) bool {
-		if m.r.IntN(50) == 0 {
-			m.meanwhile()
-		}
-		return yield(0, n)
-	})
+func (m *model) References(_ context.Context, _ ids.Volume, names []ids.BlockName) (claims.Answer, error) {
+	m.disk.Set(disk.Fault{})
 	m.meanwhile()
-	// What comes next is cleaning. Others go on when it reads or removes something.
+	a, err := blockindex.References(meta.NewView(m.db, modelSpace), names)
+	m.meanwhile()
+	// Cleaning may come next. Others go on when it reads or removes something.
 	m.disk.Set(disk.Fault{
 		Kinds: disk.OpRead | disk.OpRemove, At: 1 + m.r.Int64N(8),
 		Do:    func() { m.seen["within cleaning"]++; m.meanwhile() },
 		Spare: func(k disk.Kind, path string) bool { return k == disk.OpRemove && filepath.Ext(path) != ".idx" }, // a write may be under way
 	})
-	return errors.Join(err, snap.Close())
+	return a, err
 }
 
 // fail has the disk fail soon: once, or for good, as when the power does.
@@ -595,12 +614,13 @@ func (m *model) step() {
 		{2, "set aside", m.setAside, false},
 		{2, "restore", m.restore, false},
 		{2, "hear of collections", func() { m.heard = m.collections() }, false},
+		{5, "read the journal", m.follow, false},
 		{3, "let the disk fail", m.fail, false},
 		{4, "collect", m.collect, true},
 		{1, "restart", func() { m.store.Close(); m.boot(m.mem); m.check() }, true},
 		{1, "kill", func() { m.boot(m.mem.Clone()); m.check() }, true},
 	}
-	n := m.r.IntN(103)
+	n := m.r.IntN(108)
 	for _, d := range do {
 		if n -= d.chance; n >= 0 {
 			continue
@@ -644,10 +664,9 @@ func (m *model) finish() {
 	for len(m.files) > 0 {
 		m.remove()
 	}
-	m.client.cfg.Settled = func(context.Context) error { return nil }
-	m.client.cfg.Walk = func(func(ids.Volume, ids.BlockName) bool) error { return nil }
-	var took time.Duration
-	if err := m.client.collect(context.Background(), &took); err != nil {
+	m.alone = true
+	ctx := context.Background()
+	if err := errors.Join(m.client.takeInventory(ctx, false), m.client.collectAll(ctx), m.client.collectAll(ctx)); err != nil {
 		m.fatalf("%v", err)
 	}
 	if st := m.store.Stats(); st.Blocks > 0 || st.Disk > 2*modelSegment {
@@ -655,7 +674,7 @@ func (m *model) finish() {
 	}
 	m.client.stop()
 	m.client.tasks.close()
-	if err := errors.Join(m.store.Close(), m.db.Close()); err != nil {
+	if err := errors.Join(m.store.Close(), m.claims.Close(), m.db.Close()); err != nil {
 		m.fatalf("%v", err)
 	}
 }
@@ -686,7 +705,7 @@ func TestFilesAgainstModel(t *testing.T) {
 		})
 	}
 	t.Logf("%d operations: %v", ops, seen)
-	for _, what := range []string{"disk full", "power failure", "failure", "stored again", "blocks moved", "within cleaning"} {
+	for _, what := range []string{"disk full", "power failure", "failure", "stored again", "blocks moved", "within cleaning", "claims lost"} {
 		if seen[what] == 0 {
 			t.Errorf("never seen: %s", what)
 		}
@@ -725,8 +744,7 @@ func TestCollectAtEachFault(t *testing.T) {
 				}
 			}
 			m.faults.Set(f)
-			var took time.Duration
-			err := m.client.collect(t.Context(), &took)
+			err := m.client.collectAll(t.Context())
 			fired := m.faults.Fired()
 			if err != nil && fired == "" {
 				t.Fatal(err)
@@ -745,4 +763,92 @@ func TestCollectAtEachFault(t *testing.T) {
 			t.Errorf("%d operations, %d bytes moved", f.At, moved)
 		}
 	}
+}
+
+// Freeing 20 MiB reads as many keys of the claims, and asks about as many blocks, among many files and volumes as
+// among few. The real index answers.
+func TestFreeingReadsNoMoreInALargeCluster(t *testing.T) {
+	cost := func(files int, volumes ids.Volume) (read uint64, asked map[ids.Volume]int) {
+		m := newModel(t, 1)
+		m.alone = true
+		defer m.claims.Close()
+		counted := &countedVolumes{model: m, volumes: volumes}
+		m.client.cfg.Volumes = counted
+		create := func(name string, blocks []ids.BlockName) ids.Inode {
+			op := meta.Op{Kind: meta.OpWrite, Ino: m.must(meta.Op{Kind: meta.OpCreate, Parent: ids.RootInode, Name: name, Mode: syscall.S_IFREG | 0o644}).Ino}
+			var pieces []segment.Block
+			for i := range blocks {
+				op.Extents = append(op.Extents, meta.Extent{Off: uint64(i) * ids.MaxBlock, Len: ids.MaxBlock, Block: &blocks[i]})
+				pieces = append(pieces, segment.Block{Name: blocks[i], Data: []byte{1}})
+				if err := m.client.claim(0, blocks[i], erasure.Kind{}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if err := m.store.PutBatch(pieces); err != nil {
+				t.Fatal(err)
+			}
+			m.must(op)
+			return op.Ino
+		}
+		for i := range files {
+			create(fmt.Sprint(i), []ids.BlockName{someName(i)})
+		}
+		var large []ids.BlockName
+		for i := range 20 {
+			large = append(large, someName(-1-i))
+		}
+		ino := create("large", large)
+		counted.asked = map[ids.Volume]int{}
+		if err := m.client.collectAll(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+
+		read, counted.asked = m.claims.Reads(), map[ids.Volume]int{}
+		m.must(meta.Op{Kind: meta.OpUnlink, Parent: ids.RootInode, Name: "large", Ino: ino})
+		if err := m.client.follow(t.Context(), 0); err != nil {
+			t.Fatal(err)
+		}
+		m.client.times.collect = 0
+		for v := range m.client.takeCollections() {
+			if _, err := m.client.collect(t.Context(), v); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if left := m.store.Stats().Blocks; left != files {
+			t.Fatalf("%d blocks are left of %d files", left, files)
+		}
+		return m.claims.Reads() - read, counted.asked
+	}
+	fewRead, fewAsked := cost(50, 1)
+	manyRead, manyAsked := cost(500, 200)
+	if t.Log(fewRead, fewAsked); manyRead != fewRead || !maps.Equal(manyAsked, fewAsked) || len(fewAsked) != 1 {
+		t.Errorf("%d keys and the questions %v among many; %d and %v among few", manyRead, manyAsked, fewRead, fewAsked)
+	}
+}
+
+// countedVolumes adds empty volumes to a model, and counts each question and each name that a volume is asked or tells.
+type countedVolumes struct {
+	*model
+	volumes ids.Volume
+	asked   map[ids.Volume]int
+}
+
+func (c *countedVolumes) List(context.Context) (all []ids.Volume, _ error) {
+	for v := range c.volumes {
+		all = append(all, v)
+	}
+	return all, nil
+}
+
+func (c *countedVolumes) Read(ctx context.Context, v ids.Volume, q claims.Query) (page claims.Page, err error) {
+	if v == 0 {
+		page, err = c.model.Read(ctx, v, q)
+	}
+	c.asked[v] += 1 + len(page.Added) + len(page.Released) + len(page.Listed)
+	return page, err
+}
+
+func (c *countedVolumes) References(ctx context.Context, v ids.Volume, names []ids.BlockName) (claims.Answer, error) {
+	c.asked[v] += 1 + len(names)
+	return c.model.References(ctx, v, names)
 }

@@ -16,7 +16,6 @@ type Offline struct{ nodes []*Client }
 func (o *Offline) Add(cfg Config) {
 	c := New(Config{Key: cfg.Key, Placement: func() *placement.Map { return &placement.Map{} }})
 	c.cfg.Local = cfg.Local // after New, which would register handlers
-	c.indexShards()
 	o.nodes = append(o.nodes, c)
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/store/claims"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -115,34 +116,29 @@ func TestSurplusCopyIsCollected(t *testing.T) {
 				name := NameOf([32]byte{42}, b)
 				order := c.placement().Order(name)
 				substitute := c.nodes[order[2]]
-				substitute.cfg.Settled = func(context.Context) error { return nil }
-				go substitute.collects(t.Context())
+				defer c.run()()
 				time.Sleep(2 * defaultTimes.later) // the collection at the start
 				set(c, c.dead, order[0], true)
-				c.mu.Lock()
-				c.named[name] = true
-				c.mu.Unlock()
 				switch how {
 				case "its own put":
 					c.put(substitute.id, b)
 				case "a peer's put":
 					c.put(100, b)
 				default:
-					if err := substitute.write(name, b, false); err != nil {
+					if err := substitute.write(0, name, b, false); err != nil {
 						t.Fatal(err)
 					}
 					if _, err := c.nodes[100].PutAgain(t.Context(), 0, b); err != nil {
 						t.Fatal(err)
 					}
 				}
-				rounds := substitute.rounds.Load()
+				c.reference(0, name)
 				time.Sleep(2 * defaultTimes.later)
-				if substitute.rounds.Load() != rounds || !slices.Contains(c.has(name), substitute.id) {
-					t.Fatalf("while a node is dead, %d collections have left the block at %v", (substitute.rounds.Load()-rounds)/2, c.has(name))
+				if !slices.Contains(c.has(name), substitute.id) {
+					t.Fatalf("while a node is dead, the block is at %v", c.has(name))
 				}
 				set(c, c.dead, order[0], false)
-				c.put(100, b)
-				time.Sleep(2 * defaultTimes.later)
+				time.Sleep(2 * defaultTimes.again)
 				if at := c.has(name); len(at) != 2 || slices.Contains(at, substitute.id) {
 					t.Errorf("the block is at %v, its order is %v", at, order)
 				}
@@ -196,21 +192,10 @@ func neverFewerCopies(t *testing.T, nodes int, copies []int) {
 	for _, n := range c.nodes {
 		n.cfg.Placement = func() *placement.Map { return tables[knows[n.id]] }
 		n.cfg.Holders = func() []ids.Node { return c.replicas }
-		n.cfg.Settled = func(context.Context) error { return nil }
 		n.cfg.Votes = func() int { return min(nodes, 5) } // who needs more than there are to be gets all of those
-		n.cfg.Walk = func(yield func(ids.Volume, ids.BlockName) bool) error {
-			others()
-			for _, v := range volumes {
-				for _, b := range names {
-					if slices.Contains(of[b], v) && !yield(v, b) {
-						return nil
-					}
-				}
-			}
-			return nil
-		}
 		n.cfg.RPC = asking{n.cfg.RPC, func() { others() }}
 	}
+	c.answered = func(claims.Answer) { others() }
 	// enough is how many copies a block is to have.
 	enough := func(m *placement.Map, b ids.BlockName) (n int) {
 		for _, v := range of[b] {
@@ -244,6 +229,7 @@ func neverFewerCopies(t *testing.T, nodes int, copies []int) {
 		}
 		if !slices.Contains(of[name], v) {
 			of[name] = append(of[name], v)
+			c.reference(v, name)
 		}
 	}
 	for range blocks {
@@ -265,15 +251,12 @@ func neverFewerCopies(t *testing.T, nodes int, copies []int) {
 		}
 		if rng.IntN(2) == 0 {
 			collecting[id] = true
-			var took time.Duration
-			if err := n.collect(t.Context(), &took); err != nil && !errs.Has(err, errs.Busy) { // it has heard of another table meanwhile
-				t.Fatal(err)
-			}
+			c.collect(id)
 			delete(collecting, id)
 		} else {
 			for _, b := range names {
 				for _, v := range of[b] {
-					if n.keeps(v, b) && !n.store.Has(segment.Name(b)) {
+					if n.cfg.Placement().Keeps(id, v, b) && !n.store.Has(segment.Name(b)) {
 						if _, err := n.bring(t.Context(), v, b); err != nil {
 							t.Fatal(err)
 						}
@@ -369,22 +352,14 @@ func TestPacked(t *testing.T) {
 func TestLastCopyIsRead(t *testing.T) {
 	c := newCluster(t, 3)
 	b := data(1, 10_000)
-	name := c.put(100, b)
+	name, err := c.nodes[100].Put(t.Context(), 5, b)
+	if err != nil {
+		t.Fatal(err)
+	}
 	c.volumes = []placement.Volume{{ID: 5, Copies: 1}}
 	keeper := c.placement().Of(5, name)[0]
-	for _, n := range c.nodes {
-		n.cfg.Settled = func(context.Context) error { return nil }
-		n.cfg.Walk = func(yield func(ids.Volume, ids.BlockName) bool) error { yield(5, name); return nil }
-	}
-	collect := func() {
-		t.Helper()
-		for _, id := range c.replicas {
-			var took time.Duration
-			if err := c.nodes[id].collect(t.Context(), &took); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
+	c.reference(5, name)
+	collect := func() { c.collect(c.replicas...) }
 	c.spoil(keeper, b)
 	collect()
 	if at := c.has(name); len(at) != 2 || slices.Contains(at, keeper) {

@@ -81,7 +81,7 @@ func (c *Client) putOnce(ctx context.Context, v ids.Volume, data []byte, again b
 		n := live[0]
 		live = live[1:]
 		left++
-		m, asked := nameMsg{Name: name, Held: again, Packed: c.packed(v), Surplus: !place.Keeps(n, v, name)}, time.Now()
+		m, asked := nameMsg{Name: name, Volume: v, Held: again, Packed: c.packed(v)}, time.Now()
 		started := c.tasks.goes(func() {
 			err := c.putTo(calls, n, m, data)
 			results <- result{n, err, time.Since(asked)}
@@ -103,7 +103,6 @@ func (c *Client) putOnce(ctx context.Context, v ids.Volume, data []byte, again b
 		}
 	}()
 	var failures []error
-	lacking := false // the own store
 	slow := time.NewTicker(hedge)
 	defer slow.Stop()
 	var grace <-chan time.Time
@@ -114,7 +113,6 @@ wait:
 			left--
 			if r.err != nil {
 				failures = append(failures, r.err)
-				lacking = lacking || r.node == c.cfg.Self
 				if len(live) > 0 {
 					ask()
 				}
@@ -143,9 +141,6 @@ wait:
 		cancel()
 		return name, c.tooFew(name, need, keep, got, failures)
 	}
-	if lacking {
-		c.want(v, name, c.times.settle)
-	}
 	c.count.puts.Add(1)
 	c.count.putBytes.Add(uint64(len(data)))
 	if got < keep {
@@ -171,7 +166,7 @@ func (c *Client) PutWhole(ctx context.Context, v ids.Volume, data []byte) (ids.B
 	defer cancel()
 	results := make(chan error, len(keepers))
 	for _, n := range keepers {
-		if !c.tasks.goes(func() { results <- c.putTo(ctx, n, nameMsg{Name: name, Packed: c.packed(v)}, data) }) {
+		if !c.tasks.goes(func() { results <- c.putTo(ctx, n, nameMsg{Name: name, Volume: v, Packed: c.packed(v)}, data) }) {
 			results <- errs.E(errs.Unavailable, "put block", short(name), "this node is stopping")
 		}
 	}
@@ -221,7 +216,7 @@ func (c *Client) putTo(ctx context.Context, n ids.Node, m nameMsg, data []byte) 
 		if c.count.writing.Add(int64(len(data))) > maxLate {
 			return errs.E(errs.Busy, "put block", short(m.Name), "this node's disk is still writing earlier blocks")
 		}
-		return c.take(func() error { return c.accept(&m, data) })
+		return c.take(func() error { return c.write(m.Volume, m.Name, data, m.Packed) })
 	}
 	if m.Held {
 		if _, err := c.cfg.RPC.Call(ctx, n, MethodPut, m, nil, nil); err == nil {
@@ -231,15 +226,6 @@ func (c *Client) putTo(ctx context.Context, n ids.Node, m nameMsg, data []byte) 
 	}
 	_, err := c.cfg.RPC.Call(ctx, n, MethodPut, m, data, nil)
 	return errs.Wrap(err, "put block on", n.String())
-}
-
-// accept writes the block of a put. It counts a surplus replica, or no collection would come to drop it.
-func (c *Client) accept(m *nameMsg, data []byte) error {
-	err := c.write(m.Name, data, m.Packed)
-	if err == nil && m.Surplus {
-		c.surplus.Add(uint64(len(data)))
-	}
-	return err
 }
 
 // latency is a moving average of the calls that completed a put's quorum. One slow replica does not

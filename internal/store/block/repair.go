@@ -1,6 +1,7 @@
 package block
 
 import (
+	"cmp"
 	"container/heap"
 	"context"
 	"slices"
@@ -13,8 +14,9 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/blockset"
+	"github.com/unum-os/unum/internal/store/claims"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/placement"
-	"github.com/unum-os/unum/internal/store/segment"
 )
 
 const (
@@ -23,11 +25,13 @@ const (
 	maxWanted = 1 << 16
 	// walkPart is the part of the time that walks may take, as 1 of so many.
 	walkPart = 20
-	// repairers is how many copies are fetched at a time at most; see repair_throttle.go.
+	// repairers is how many pieces are fetched at a time for each disk; see repair_throttle.go.
 	repairers = 4
+	// maxRepairers bounds that for a node with many disks, and so the memory for blocks in transit: 32 MiB.
+	maxRepairers = 32
 )
 
-// repair is the list of blocks that should be here and may not be.
+// repair is the list of the wants that this node works on. The claims hold all of them.
 type repair struct {
 	wake  chan struct{} // a name was added to due
 	work  chan struct{} // one was added to ready
@@ -45,7 +49,6 @@ type repair struct {
 	walk    bool            // names may be missing that are not in the list
 	news    bool            // of which the last walk knew nothing
 	beyond  blockset.Sample // all that is missing, when it is more than the list has room for
-	sweeps  int             // that have begun: see useless
 	deaths  int             // how often copies may have gone: see uncount
 }
 
@@ -54,7 +57,7 @@ type wanted struct {
 	striped bool          // of a striped volume; of is constant then
 	verdict verdict       // set by rank, for the repairer
 	of      ids.Volume    // that names it, as it was heard last
-	at      int           // its position in the walk that found it, or 0
+	order   ref           // its place in a walk, which is the same on all nodes
 	due     time.Time
 	delays  *backoff.Backoff // nil until an attempt fails
 	copies  int              // that others have, see assess; 0: not counted
@@ -62,7 +65,6 @@ type wanted struct {
 	lost    bool
 	damaged bool // found by the scrub
 	own     bool // this node needs it for itself, whether it stores or not
-	sweep   int  // repair.sweeps when somebody asked for it last
 }
 
 func (r *repair) init() {
@@ -77,42 +79,6 @@ func poke(c chan<- struct{}) {
 	}
 }
 
-// Ensure says that a volume's metadata names these blocks, so that this node
-// should have them if it is a replica: those that are still not here in a second
-// are fetched. It does not block and may be called before Run.
-func (c *Client) Ensure(v ids.Volume, names []ids.BlockName) {
-	if c.cfg.Local == nil {
-		return
-	}
-	if place := c.cfg.Placement(); place.Striped(v) {
-		c.ensureStriped(place, v, names)
-		return
-	}
-	for _, n := range names {
-		if !c.claim(n) && c.keeps(v, n) { // the running collection may consider it unreferenced
-			c.want(v, n, c.times.settle)
-		}
-	}
-}
-
-// Keep says that this node needs these blocks for itself, whatever the metadata names and whoever
-// stores that. Those that it has not are fetched, while there is a copy anywhere.
-func (c *Client) Keep(names []ids.BlockName) {
-	for _, n := range names {
-		if c.cfg.Local != nil && !c.claim(n) {
-			c.list(&wanted{name: n, due: time.Now(), own: true})
-		}
-	}
-}
-
-// Recheck says that the metadata has come to name blocks of which Ensure was not told:
-// all that it names are looked for once more. Nor was Freed told of what it names no more.
-func (c *Client) Recheck() {
-	c.installs.Add(1)
-	c.Freed(collectBytes)
-	c.repair.rewalk()
-}
-
 // rewalk asks for a walk, because something is missing that is not on the list.
 func (r *repair) rewalk() {
 	r.mu.Lock()
@@ -120,18 +86,7 @@ func (r *repair) rewalk() {
 	r.walk, r.news = true, true
 }
 
-// want puts a name on the list, to be looked at after a while; it reports whether
-// there was room.
-func (c *Client) want(v ids.Volume, name ids.BlockName, after time.Duration) bool {
-	if c.cfg.Local == nil || c.cfg.Local.Has(segment.Name(name)) {
-		return true
-	}
-	if c.cfg.Placement().Striped(v) {
-		return c.list(wantStriped(v, name, time.Now().Add(after)))
-	}
-	return c.list(&wanted{name: name, of: v, due: time.Now().Add(after)})
-}
-
+// list puts an entry on the list, and reports whether there was space.
 func (c *Client) list(w *wanted) bool {
 	r := &c.repair
 	r.mu.Lock()
@@ -146,10 +101,9 @@ func (c *Client) list(w *wanted) bool {
 
 // add puts w on the list, or notes what is new of one that is there. The caller holds mu.
 func (r *repair) add(w *wanted) {
-	w.sweep = r.sweeps
 	if old := r.wanted[w.name]; old != nil {
 		old.damaged = old.damaged || w.damaged
-		if old.own, old.sweep = old.own || w.own, w.sweep; !w.own && !w.striped {
+		if old.own = old.own || w.own; !w.own && !w.striped {
 			old.of = w.of
 		}
 		return
@@ -176,16 +130,25 @@ func (c *Client) Missing() int {
 	return c.repair.missing
 }
 
-// Whole reports whether this node has every block that it is to keep of those that the
-// metadata names, as far as it has looked: all were looked for, and none is missing.
-func (c *Client) Whole() bool {
-	c.repair.mu.Lock()
-	defer c.repair.mu.Unlock()
-	return c.walked.Load() == c.cfg.Placement() && len(c.repair.wanted) == 0 && !c.repair.walk
+// unseen reports whether pieces may be missing that this node does not want yet: of any age, or at least of the latest
+// writes.
+func (c *Client) unseen() (old, recent bool) {
+	old, recent = c.journals.lag(c.cfg.Placement())
+	pending := c.inventory.pending()
+	return old || pending, recent || pending
 }
 
-// Run repairs until ctx ends, and returns when all that the client started has
-// ended. Puts and gets fail after it. It returns nil.
+// Whole reports whether this node has every piece that it should hold, as far as it has heard of the volumes' changes.
+// See CatchUp.
+func (c *Client) Whole() bool {
+	_, unread := c.unseen() // first, because what it has read by then is on the list
+	c.repair.mu.Lock()
+	defer c.repair.mu.Unlock()
+	return !unread && c.walked.Load() == c.cfg.Placement() && len(c.repair.wanted) == 0 && !c.repair.walk
+}
+
+// Run repairs and collects until ctx ends, and returns when all that the client started has ended. Puts and gets fail
+// after it. It fails only if the claims cannot be read or written.
 func (c *Client) Run(ctx context.Context) error {
 	defer c.tasks.close()
 	defer c.stop()
@@ -193,16 +156,28 @@ func (c *Client) Run(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
+	if err := c.resume(); err != nil {
+		return err
+	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { c.watch(ctx) })
-	wg.Go(func() { c.collects(ctx) })
-	wg.Go(func() { c.scrubs(ctx) })
-	wg.Go(func() { c.restores(ctx) })
-	wg.Go(func() { c.converts(ctx) })
-	for range repairers {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for _, loop := range []func(context.Context){c.watch, c.follows, c.polls, c.ranks, c.collects, c.inventories, c.scrubs, c.restores, c.converts} {
+		wg.Go(func() { loop(ctx) })
+	}
+	for range min(repairers*len(c.cfg.Local.Disks()), maxRepairers) {
 		wg.Go(func() { c.repairs(ctx) })
 	}
+	select {
+	case <-ctx.Done():
+	case <-c.cfg.Claims.Failed():
+	}
+	return c.cfg.Claims.Err()
+}
+
+// ranks hands the entries that are due to the repairers, until ctx ends.
+func (c *Client) ranks(ctx context.Context) {
 	for ctx.Err() == nil {
 		due, wait := c.repair.takeDue(time.Now())
 		if len(due) > 0 {
@@ -217,13 +192,12 @@ func (c *Client) Run(ctx context.Context) error {
 		}
 		t.Stop()
 	}
-	return nil
 }
 
 // repairs fetches one block after the other, the most endangered first, until ctx ends.
 func (c *Client) repairs(ctx context.Context) {
 	for ctx.Err() == nil {
-		w, of, last := c.repair.takeReady()
+		w, last := c.repair.takeReady()
 		switch {
 		case w == nil:
 			select {
@@ -237,7 +211,7 @@ func (c *Client) repairs(ctx context.Context) {
 			clock.Sleep(ctx, c.times.tick)
 		case last || c.turn(ctx):
 			began := time.Now()
-			none, err := c.carryOut(ctx, w, of)
+			none, err := c.carryOut(ctx, w)
 			if err == nil {
 				c.pace.note(time.Since(began))
 			}
@@ -265,16 +239,63 @@ func (c *Client) full() bool {
 	return err == nil && free < ids.MaxBlock
 }
 
-// lacks reports whether a block has to be here, and is not. For a striped entry, only assess can be sure.
+// lacks reports whether an entry's piece is still wanted, and notes for which volume. For a striped entry, only assess
+// can be sure.
 func (c *Client) lacks(w *wanted) bool {
-	c.repair.mu.Lock()
-	own, of := w.own, w.of
-	c.repair.mu.Unlock()
 	place := c.cfg.Placement()
-	if w.striped {
-		return place.Striped(of) && (c.lacksCopy(place, of, w.block()) || c.lacksShard(place, of, w.block()))
+	record, err := c.cfg.Claims.Get(w.block())
+	if err != nil {
+		return true
 	}
-	return (own || !place.Striped(of) && c.keeps(of, w.name)) && !c.cfg.Local.Has(segment.Name(w.name))
+	missing := slices.DeleteFunc(record.Claims, func(cl claims.Claim) bool {
+		return place.Striped(cl.Volume) != w.striped || w.striped && cl.Volume != w.of || !c.misses(place, record.Name, cl)
+	})
+	if w.striped {
+		return len(missing) > 0
+	}
+	has := c.cfg.Local.Has(w.name)
+	c.repair.mu.Lock()
+	defer c.repair.mu.Unlock()
+	if w.of = claims.Local; len(missing) > 0 {
+		w.of = missing[0].Volume
+	}
+	return len(missing) > 0 || w.own && !has
+}
+
+// misses reports whether a want is still open under a placement.
+func (c *Client) misses(place *placement.Map, name ids.BlockName, cl claims.Claim) bool {
+	return cl.Wanted && claims.DutyOf(place, c.cfg.Self, cl.Volume, name).Needs(cl.Kind) && !c.cfg.Local.Has(cl.Kind.Name(name))
+}
+
+// eachWanted calls yield for the blocks of which this node lacks a piece, by volume and name, until it returns false.
+func (c *Client) eachWanted(ctx context.Context, place *placement.Map, onlyStriped bool, yield func(ref) bool) error {
+	volumes, err := c.cfg.Claims.Volumes(claimdb.Wanted)
+	for _, v := range volumes {
+		if err != nil || onlyStriped && !place.Striped(v) {
+			continue
+		}
+		err = c.cfg.Claims.Each(claimdb.Wanted, v, claimdb.Everything, func(page []claims.Record) error {
+			var arrived []ids.BlockName
+			for _, r := range page {
+				open := false
+				for _, cl := range r.Of(v) {
+					if c.misses(place, r.Name, cl) {
+						open = true
+					} else if cl.Wanted {
+						arrived = append(arrived, r.Name)
+					}
+				}
+				if open && !yield(ref{v, r.Name}) {
+					return errEnough
+				}
+			}
+			return cmp.Or(c.review(arrived...), context.Cause(ctx))
+		})
+	}
+	if err == errEnough {
+		return nil
+	}
+	return err
 }
 
 // takeDue takes names that are due, as many as a peer can be asked about, or says how long there is none.
@@ -290,19 +311,19 @@ func (r *repair) takeDue(now time.Time) (due []*wanted, wait time.Duration) {
 	return due, time.Hour // wake comes before
 }
 
-// takeReady takes the name that is to be fetched next, if there is one, and says of which volume it is
-// and whether it may be its last copy that is left.
-func (r *repair) takeReady() (w *wanted, of ids.Volume, last bool) {
+// takeReady takes the name that is to be fetched next, if there is one, and says whether it may be its last copy
+// that is left.
+func (r *repair) takeReady() (w *wanted, last bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ready.Len() == 0 {
-		return nil, 0, false
+		return nil, false
 	}
 	w = heap.Pop(&r.ready).(*wanted)
 	if r.ready.Len() > 0 {
 		poke(r.work) // for the next repairer
 	}
-	return w, w.of, w.copies <= 1
+	return w, w.copies <= 1
 }
 
 // putBack undoes takeReady.
@@ -330,9 +351,18 @@ func (c *Client) miss(w *wanted) {
 // done takes w off the list, or puts it back to be tried again after err.
 func (c *Client) done(w *wanted, none bool, err error) {
 	r := &c.repair
+	if err == nil {
+		err = c.review(w.block())
+	}
+	r.mu.Lock()
+	own := w.own
+	r.mu.Unlock()
+	if err == nil && own {
+		err = c.pin([]ids.BlockName{w.name})
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.wanted[w.name] != w { // useless meanwhile
+	if r.wanted[w.name] != w { // no longer wanted
 		return
 	}
 	if was := w.verdict.place; w.striped && was != nil && was != c.cfg.Placement() { // a walk may rely on this entry for another duty
@@ -341,7 +371,7 @@ func (c *Client) done(w *wanted, none bool, err error) {
 		poke(r.wake)
 		return
 	}
-	if err == nil || w.own && none {
+	if err == nil || w.of == claims.Local && none {
 		r.forget(w)
 		return
 	}
@@ -350,14 +380,23 @@ func (c *Client) done(w *wanted, none bool, err error) {
 	if first {
 		w.delays = new(backoff.New(c.times.backoff, c.times.longest))
 	}
-	if first && none { // perhaps nothing names it any more
-		c.Freed(collectBytes)
+	if first && none { // perhaps the volume never referenced it
+		c.collector.schedule(w.of, 0)
 	}
 	w.due, w.copies = time.Now().Add(w.delays.Next()), 0
 	heap.Push(&r.due, w)
 	poke(r.wake)
 	if first {
 		c.log.Debug("block not repaired yet", "block", short(w.block()), "err", err)
+	}
+}
+
+// unwant takes an entry off the list, unless this node needs the block itself. The queues skip it later.
+func (r *repair) unwant(key ids.BlockName) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if w := r.wanted[key]; w != nil && !w.own {
+		r.forget(w)
 	}
 }
 
@@ -387,33 +426,12 @@ func (r *repair) lose(w *wanted, is bool) {
 	w.lost = is
 }
 
-// useless takes those off the list that nothing names any more, of which nobody was told since
-// a sweep began. While the log is read again after a crash there are many: their files are gone.
-func (r *repair) useless(sweep int, named func(segment.Name) bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, w := range r.wanted {
-		if w.sweep < sweep && !named(segment.Name(w.name)) {
-			r.forget(w)
-		}
-	}
-	r.prune()
-}
-
 // prune takes out of the queues what is off the list. The caller holds mu.
 func (r *repair) prune() {
 	off := func(w *wanted) bool { return r.wanted[w.name] != w }
 	r.due, r.ready.dueHeap = slices.DeleteFunc(r.due, off), slices.DeleteFunc(r.ready.dueHeap, off)
 	heap.Init(&r.due)
 	heap.Init(&r.ready)
-}
-
-// begin counts a sweep.
-func (r *repair) begin() int {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.sweeps++
-	return r.sweeps
 }
 
 // hurry makes all that waits after a failure due now.
@@ -431,9 +449,8 @@ func (c *Client) hurry() {
 	poke(r.wake)
 }
 
-// watch looks who is alive, and walks the metadata when that is called for: when
-// this node begins to run, when other nodes keep blocks than before, when the list was full,
-// when a peer came back. When one has died, other blocks may be in most danger than before.
+// watch follows who is alive, and refills the list from the wants: at the start, after a change of the placement or a
+// peer's return, and when the list was full. After a peer's death, other blocks may be in most danger than before.
 func (c *Client) watch(ctx context.Context) {
 	up := map[ids.Node]bool{}
 	for _, n := range c.cfg.Placement().Table().Nodes {
@@ -449,15 +466,19 @@ func (c *Client) watch(ctx context.Context) {
 		back, died, now := false, false, c.cfg.Placement()
 		for _, n := range now.Table().Nodes {
 			is := c.alive(n.ID)
-			back, died = back || is && !up[n.ID], died || !is && up[n.ID]
+			if is && !up[n.ID] {
+				back = true
+				c.journals.peerReturned(n.ID)
+			}
+			died = died || !is && up[n.ID]
 			up[n.ID] = is
 		}
 		if back {
 			c.hurry()
+			c.collector.peerReturned()
 		}
-		if now != was && was != nil { // some blocks are others' to keep now
-			c.convert.unsettle()
-			c.Freed(collectBytes)
+		if now != was && was != nil {
+			poke(c.journals.wake)
 		}
 		r := &c.repair
 		if died || now != was {
@@ -476,7 +497,7 @@ func (c *Client) watch(ctx context.Context) {
 		}
 		r.mu.Unlock()
 		was = now
-		if walk && c.cfg.Walk != nil {
+		if walk {
 			began := time.Now()
 			c.walk(ctx)
 			last = time.Now()
@@ -490,8 +511,7 @@ func (c *Client) watch(ctx context.Context) {
 	}
 }
 
-// walk puts every block that the metadata names and that is not here on the list; of more than that
-// has room for, the most endangered.
+// walk puts the wants on the list; of more than fit, the most endangered.
 func (c *Client) walk(ctx context.Context) {
 	r, place := &c.repair, c.cfg.Placement()
 	var found []*wanted
@@ -501,24 +521,16 @@ func (c *Client) walk(ctx context.Context) {
 		least = min(least, c.admit(ctx, found))
 		found = found[:0]
 	}
-	at := 0
-	err := c.cfg.Walk(func(v ids.Volume, n ids.BlockName) bool {
-		switch at++; {
-		case !c.lacksCopy(place, v, n) && !c.lacksShard(place, v, n):
-		case place.Striped(v):
-			w := wantStriped(v, n, time.Time{})
-			w.at, found = at, append(found, w)
-		default:
-			found = append(found, &wanted{name: n, of: v, at: at})
-		}
+	err := c.eachWanted(ctx, place, false, func(b ref) bool {
+		found = append(found, entryFor(place, b, time.Time{}))
 		if len(found) == CheckAtOnce {
 			admit()
 		}
 		return more()
 	})
 	admit()
-	if err != nil {
-		c.log.Warn("cannot scan the metadata for missing blocks", "err", err)
+	if err != nil && ctx.Err() == nil {
+		c.log.Warn("cannot list the missing blocks", "err", err)
 		c.repair.mu.Lock()
 		c.repair.walk = true
 		c.repair.mu.Unlock()

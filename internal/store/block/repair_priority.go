@@ -1,10 +1,13 @@
 package block
 
 import (
+	"cmp"
 	"container/heap"
 	"context"
 	"slices"
 	"time"
+
+	"github.com/unum-os/unum/internal/store/claims"
 )
 
 // Repair fetches those blocks first of which the fewest copies are left. The placement does not tell
@@ -43,6 +46,9 @@ func (c *Client) rank(ctx context.Context, due []*wanted) {
 	}
 	due = slices.DeleteFunc(due, func(w *wanted) bool {
 		if w.striped && !w.verdict.duty.repairs() {
+			if w.verdict.converted {
+				_ = c.converted(w.verdict.place, []ref{{w.of, w.block()}}) // Run reports a failure
+			}
 			c.done(w, false, nil)
 			return true
 		}
@@ -92,6 +98,13 @@ func (c *Client) admit(ctx context.Context, found []*wanted) (least int) {
 	}
 	verdicts := c.assess(ctx, found)
 	due := time.Now().Add(c.times.settle)
+	var converted []ref
+	for i, w := range found {
+		if verdicts[i].converted {
+			converted = append(converted, ref{w.of, w.block()})
+		}
+	}
+	_ = c.converted(verdicts[0].place, converted) // Run reports a failure
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -104,6 +117,7 @@ func (c *Client) admit(ctx context.Context, found []*wanted) (least int) {
 	if len(r.wanted) <= maxWanted {
 		return least
 	}
+	r.prune()
 	var by [noCopy + 1][]*wanted // those that a walk finds again
 	for _, w := range slices.Concat(r.ready.dueHeap, r.due) {
 		switch {
@@ -137,7 +151,7 @@ func (h readyHeap) Less(i, j int) bool {
 	case a.copies != b.copies:
 		return a.copies < b.copies
 	case a.verdict.reshapes:
-		return a.at < b.at
+		return cmp.Or(cmp.Compare(a.order.of, b.order.of), claims.Compare(a.order.name, b.order.name)) < 0
 	}
 	return h.dueHeap.Less(i, j)
 }

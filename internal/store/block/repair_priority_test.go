@@ -42,12 +42,12 @@ func (f *fetching) begun() []ids.BlockName {
 func TestMostEndangeredFirst(t *testing.T) {
 	for _, tt := range []struct {
 		what   string
-		ensure bool
+		listed bool         // by a comparison instead of the journal
 		at     [][]ids.Node // who has the blocks, in turns
 		dies   ids.Node
 	}{
-		{what: "walked", at: [][]ids.Node{{1, 2, 3}, {2, 3}, {1}, {1, 3}, {3}}},
-		{what: "named in the log", ensure: true, at: [][]ids.Node{{1, 2, 3}, {2, 3}, {1}, {1, 3}, {3}}},
+		{what: "compared", listed: true, at: [][]ids.Node{{1, 2, 3}, {2, 3}, {1}, {1, 3}, {3}}},
+		{what: "in the journal", at: [][]ids.Node{{1, 2, 3}, {2, 3}, {1}, {1, 3}, {3}}},
 		{what: "another dies", at: [][]ids.Node{{1, 2}, {2, 3}}, dies: 1},
 	} {
 		t.Run(tt.what, func(t *testing.T) {
@@ -68,11 +68,10 @@ func TestMostEndangeredFirst(t *testing.T) {
 						}
 						c.delay[n] = time.Second
 					}
-					if tt.ensure {
-						n4.Ensure(0, []ids.BlockName{name})
-					} else {
-						c.named[name] = true
-					}
+					c.reference(0, name)
+				}
+				if tt.listed {
+					c.volume(0).trimmed = blocks
 				}
 				ctx, stop := context.WithCancel(t.Context())
 				var run sync.WaitGroup
@@ -107,7 +106,7 @@ func TestMostEndangeredFirst(t *testing.T) {
 	}
 }
 
-// Of more missing blocks than the list has room for it holds the most endangered, though the metadata names them
+// Of more missing blocks than the list has room for it holds the most endangered, though their names come
 // last. Once it is known that no others are in more danger, a walk ends when the list is full.
 func TestMostEndangeredOfMany(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Storage)
@@ -115,16 +114,21 @@ func TestMostEndangeredOfMany(t *testing.T) {
 	c := newCluster(t, 3)
 	n3 := c.nodes[3]
 	name := func(i int) (n ids.BlockName) {
-		binary.LittleEndian.PutUint32(n[:], uint32(i))
+		binary.BigEndian.PutUint32(n[:], uint32(i))
+		n[31] = 1
 		return n
 	}
 	has := map[ids.Node]int{1: safe + endangered, 2: safe} // the blocks below this number
+	walked := 0
 	for n, below := range has {
 		c.handlers[n][methodPieces] = func(_ context.Context, _ ids.Node, _, names []byte) (_ any, out []byte, _ error) {
 			out = []byte{1}
 			for b := range slices.Chunk(names, len(ids.BlockName{})) {
+				if n == 1 {
+					walked++
+				}
 				pieces := []byte{0, 0, 0, 0, 0}
-				if int(binary.LittleEndian.Uint32(b)) < below {
+				if int(binary.BigEndian.Uint32(b)) < below {
 					pieces = []byte{0, 0, 0, 1, 1, 0, 0} // a copy of one byte
 				}
 				out = append(out, pieces...)
@@ -132,16 +136,22 @@ func TestMostEndangeredOfMany(t *testing.T) {
 			return nil, out, nil
 		}
 	}
-	walked := 0
-	n3.cfg.Walk = func(yield func(ids.Volume, ids.BlockName) bool) error {
-		for walked = 0; walked < safe+endangered && yield(0, name(walked)); walked++ {
-			if n := len(n3.repair.wanted); n > maxWanted || len(n3.repair.due) != n {
-				t.Fatalf("%d in the list, %d wait", n, len(n3.repair.due))
-			}
-		}
-		return nil
+	var names []ids.BlockName
+	for i := range safe + endangered {
+		names = append(names, name(i))
 	}
-	n3.walk(t.Context())
+	c.reference(0, names...)
+	if err := n3.readVolumes(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	walk := func() {
+		walked = 0
+		n3.walk(t.Context())
+	}
+	for _, w := range n3.repair.wanted {
+		w.copies = 2
+	}
+	walk()
 	for i := range endangered {
 		if _, is := n3.repair.lists(name(safe + i)); !is {
 			t.Fatalf("block %d of those with one copy is not in the list", i)
@@ -150,11 +160,11 @@ func TestMostEndangeredOfMany(t *testing.T) {
 	if n := len(n3.repair.wanted); n != maxWanted || !n3.repair.walk || n3.Whole() {
 		t.Errorf("%d in the list; another walk: %v", n, n3.repair.walk)
 	}
-	if n3.walk(t.Context()); walked >= safe {
+	if walk(); walked >= safe {
 		t.Errorf("the second walk went over %d names", walked)
 	}
 	n3.repair.uncount()
-	if n3.walk(t.Context()); walked < safe {
+	if walk(); walked < safe {
 		t.Errorf("after a death it went over %d names only", walked)
 	}
 
@@ -189,20 +199,13 @@ func TestTwoLostWhileOneRepairs(t *testing.T) {
 		content := map[ids.BlockName][]byte{}
 		for i := range blocks {
 			name := c.put(100, data(i, 100))
-			content[name], c.named[name] = data(i, 100), true
+			content[name] = data(i, 100)
+			c.reference(0, name)
 		}
 		synctest.Wait()
-		// A collection that finds nothing rests until repair is over: the first waits until there is something.
-		begun := make(chan struct{})
+		c.collect(all[:5]...)
 		for _, n := range all {
 			c.delay[n] = time.Second
-			c.nodes[n].cfg.Settled = func(ctx context.Context) error {
-				select {
-				case <-begun:
-				case <-ctx.Done():
-				}
-				return ctx.Err()
-			}
 			c.nodes[n].times.collect, c.nodes[n].times.again = time.Second, time.Second
 		}
 		c.replicas = all
@@ -221,7 +224,6 @@ func TestTwoLostWhileOneRepairs(t *testing.T) {
 			}
 		}
 		until("fetched", func() bool { return c.nodes[6].store.Stats().Blocks >= 2*repairers })
-		close(begun)
 		until("given up", func() bool { return collected() > 0 })
 		if c.nodes[6].Missing() == 0 {
 			t.Fatal("the new node has all already")
@@ -272,10 +274,12 @@ func TestRepairYields(t *testing.T) {
 				c := newCluster(t, len(tt.at)+1)
 				n := c.nodes[ids.Node(len(tt.at)+1)]
 				here := c.put(n.id, data(blocks, 100))
+				c.reference(0, here)
 				var all []segment.Block
 				for i := range blocks {
 					name := NameOf([32]byte{42}, data(i, 100))
-					all, c.named[name] = append(all, segment.Block{Name: name, Data: data(i, 100)}), true
+					all = append(all, segment.Block{Name: name, Data: data(i, 100)})
+					c.reference(0, name)
 				}
 				for _, p := range tt.at {
 					if err := c.nodes[p].store.PutBatch(all); err != nil {

@@ -35,7 +35,7 @@ type pace struct {
 
 // work returns a number that grows while programs use the tree.
 func (c *Client) work() uint64 {
-	n := c.count.gets.Load() + c.count.puts.Load()
+	n := c.count.gets.Load() + c.count.puts.Load() + c.count.peerPuts.Load() + c.count.hints.Load()
 	if c.cfg.Changes != nil {
 		n += c.cfg.Changes()
 	}

@@ -86,7 +86,7 @@ func (c *Client) left() (blocks uint64, full bool) {
 	}
 	listed, now := r.missing, time.Now()
 	for _, w := range r.due {
-		if !w.missing && w.due.Before(now) { // else it may be on its way from who has just written it
+		if !w.missing && w.due.Before(now) && r.wanted[w.name] == w { // else it may be on its way from who has just written it
 			listed++
 		}
 	}
@@ -100,13 +100,13 @@ func (c *Client) countAll(ctx context.Context) {
 	r.mu.Lock()
 	r.beyond = blockset.Sample{}
 	r.mu.Unlock()
-	err := c.cfg.Walk(func(v ids.Volume, n ids.BlockName) bool {
-		if !place.Striped(v) && c.lacksCopy(place, v, n) || c.lacksShard(place, v, n) {
+	err := c.eachWanted(ctx, place, false, func(b ref) bool {
+		if !place.Striped(b.of) || c.lacksShard(place, b.of, b.name) {
 			r.mu.Lock()
-			r.beyond.Add(n, 1)
+			r.beyond.Add(b.name, 1)
 			r.mu.Unlock()
 		}
-		return ctx.Err() == nil
+		return true
 	})
 	if err != nil {
 		c.log.Warn("missing blocks not counted", "err", err)

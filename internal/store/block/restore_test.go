@@ -54,7 +54,7 @@ func TestRestore(t *testing.T) {
 		for i := range blocks {
 			b := data(i, size)
 			name := NameOf([32]byte{42}, b)
-			c.named[name] = true
+			c.reference(0, name)
 			c.nodes[1].store.Put(segment.Name(name), b)
 			c.nodes[2].store.Put(segment.Name(name), b)
 		}
@@ -79,7 +79,7 @@ func TestRestore(t *testing.T) {
 		}
 		for i := range 20 { // what comes a little later than its name is not missing
 			b := data(blocks+i, size)
-			n3.Ensure(0, []ids.BlockName{NameOf([32]byte{42}, b)})
+			c.reference(0, NameOf([32]byte{42}, b))
 			time.Sleep(500 * time.Millisecond)
 			n3.store.Put(segment.Name(NameOf([32]byte{42}, b)), b)
 			if r := n3.Restoring(); r.For != 0 {
@@ -99,7 +99,10 @@ func TestRestoreOfMany(t *testing.T) {
 	var names []ids.BlockName
 	for i := range many {
 		names = append(names, NameOf([32]byte{42}, binary.LittleEndian.AppendUint32(nil, uint32(i))))
-		c.named[names[i]] = true
+	}
+	c.reference(0, names...)
+	if err := n1.readVolumes(t.Context()); err != nil {
+		t.Fatal(err)
 	}
 	n1.walk(t.Context())
 	if n, full := n1.left(); n != maxWanted || !full {

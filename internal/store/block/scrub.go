@@ -10,10 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/disks"
-	"github.com/unum-os/unum/internal/store/erasure"
-	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -189,20 +186,4 @@ func (s *scrubber) verify(ctx context.Context, d disks.Disk, num uint32, size in
 	c.count.damaged.Add(uint64(v.Damaged))
 	c.repair.mended.Add(uint64(v.Mended))
 	return err
-}
-
-// is reports whether data is the block or shard of that name.
-func (c *Client) is(name segment.Name, data []byte) bool {
-	return erasure.Intact(name, data) || NameOf(c.cfg.Key, data) == ids.BlockName(name)
-}
-
-// lost has a block replaced whose copy or shard here was found damaged.
-func (c *Client) lost(name segment.Name) {
-	c.count.badLocal.Add(1)
-	if erasure.KindOf(name).Form != 0 { // only the metadata knows the block's full name
-		c.shards.noteDamage(name)
-		c.repair.rewalk()
-		return
-	}
-	c.list(&wanted{name: name, of: placement.Any, due: time.Now(), damaged: true})
 }

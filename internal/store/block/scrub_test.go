@@ -51,6 +51,7 @@ func TestScrub(t *testing.T) {
 		for i := range 20 {
 			names = append(names, c.put(1, data(i, 30_000)))
 		}
+		c.reference(0, names...)
 		segments := n.store.Stats().Files
 		c.spoil(1, data(3, 30_000))
 		c.spoil(1, data(12, 30_000))
@@ -82,7 +83,7 @@ func TestScrubGoesOn(t *testing.T) {
 		c := newCluster(t, 1)
 		n := c.small()
 		for i := range 20 {
-			c.put(1, data(i, 30_000))
+			c.reference(0, c.put(1, data(i, 30_000)))
 		}
 		c.spoil(1, data(19, 30_000)) // in the last segment
 		for hour := 0; n.count.scrubbed.Load() == 0; hour++ {
@@ -191,6 +192,7 @@ func TestLostBlock(t *testing.T) {
 		n := c.small()
 		b := data(1, 30_000)
 		name := c.put(1, b)
+		c.reference(0, name)
 		c.spoil(1, b)
 		c.spoil(2, b)
 		stop := c.run()
@@ -215,7 +217,7 @@ func TestScrubOnADyingDisk(t *testing.T) {
 		c := newCluster(t, 1)
 		n := c.small()
 		for i := range 40 {
-			c.put(1, data(i, 30_000))
+			c.reference(0, c.put(1, data(i, 30_000)))
 		}
 		files, _ := filepath.Glob(filepath.Join(n.dir, "*.seg"))
 		if err := n.store.Close(); err != nil {

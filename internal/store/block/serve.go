@@ -9,7 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/store/segment"
+	"github.com/unum-os/unum/internal/store/erasure"
 )
 
 // The calls that storing nodes answer. The answers of MethodGet are big: node
@@ -18,6 +18,8 @@ const (
 	MethodPut = "block.put" // nameMsg and the block, unless it is held; the answer means: durable here
 	MethodGet = "block.get" // nameMsg; the answer is the block, or else the node's shards of it
 	MethodHas = "block.has" // hasMsg, and names one after the other; the answer has a bit for each, lowest first: it is to keep the block, and has it
+
+	methodCatchUp = "block.catchup" // see Client.CatchUp
 )
 
 // maxHas bounds the names of one block.has.
@@ -28,10 +30,10 @@ type nameMsg struct {
 	Name   ids.BlockName `cbor:"1,keyasint"`
 	Held   bool          `cbor:"2,keyasint,omitempty"` // put what is there already: class NotFound if it is not
 	Packed bool          `cbor:"3,keyasint,omitempty"` // it is to be kept so
-	// Surplus says that the receiver only substitutes for a designated node.
-	Surplus bool `cbor:"4,keyasint,omitempty"`
 	// Shards asks for the shards even if there is a copy. The answer is empty if there are none.
 	Shards bool `cbor:"5,keyasint,omitempty"`
+	// Volume is the one for which a block is put.
+	Volume ids.Volume `cbor:"6,keyasint,omitempty"`
 }
 
 // hasMsg says of which volume the blocks are.
@@ -52,6 +54,7 @@ func (c *Client) serve() {
 	c.cfg.RPC.Handle(methodPieces, c.servePieces)
 	c.cfg.RPC.Handle(methodConfirm, c.serveConfirm)
 	c.cfg.RPC.Handle(methodRecompute, c.serveRecompute)
+	c.cfg.RPC.Handle(methodCatchUp, c.serveCatchUp)
 }
 
 func (c *Client) servePut(_ context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
@@ -64,13 +67,7 @@ func (c *Client) servePut(_ context.Context, from ids.Node, req, data []byte) (a
 		if !m.Held {
 			return c.store(&m, data, from)
 		}
-		if !c.cfg.Local.Claim(segment.Name(m.Name)) {
-			return errs.E(errs.NotFound, "put block", short(m.Name), "not in the store")
-		}
-		if m.Surplus { // the claim protects it from a collection that is under way
-			c.surplus.Add(uint64(c.cfg.Local.Size(segment.Name(m.Name))))
-		}
-		return nil
+		return c.putHeld(m.Volume, m.Name)
 	})
 }
 
@@ -106,7 +103,7 @@ func (c *Client) store(m *nameMsg, data []byte, from ids.Node) error {
 	if NameOf(c.cfg.Key, data) != name {
 		return errs.E(errs.Corrupt, "put block", short(name), "the data from %v does not match the block's hash", from)
 	}
-	return c.accept(m, data)
+	return c.write(m.Volume, name, data, m.Packed)
 }
 
 func (c *Client) serveGet(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
@@ -134,20 +131,28 @@ func (c *Client) serveHas(_ context.Context, _ ids.Node, req, data []byte) (any,
 	if err := wire.Unmarshal(req, &m); err != nil {
 		return nil, nil, err
 	}
-	n := len(data) / len(ids.BlockName{})
-	if n*len(ids.BlockName{}) != len(data) || n > maxHas {
-		return nil, nil, errs.E(errs.Invalid, "ask for blocks", "", "%d bytes of names, at most %d names", len(data), maxHas)
+	names, err := splitNames(data)
+	if err != nil {
+		return nil, nil, err
 	}
-	bits := make([]byte, (n+7)/8)
 	place, began := c.cfg.Placement(), time.Now()
+	var kept []int
+	for i, name := range names {
+		if !place.Striped(m.Volume) && place.Keeps(c.cfg.Self, m.Volume, name) {
+			kept = append(kept, i)
+		}
+	}
+	stored, err := c.vouch(m.Volume, pick(names, kept), erasure.Kind{})
+	if err != nil {
+		return nil, nil, err
+	}
+	bits := make([]byte, (len(names)+7)/8)
 	alone := place.Copies(m.Volume) == 1 // then this copy is read, before the others are given up
-	for i := range n {
+	for k, i := range kept {
 		if alone && time.Since(began) > c.times.call/2 { // who asks does so again
 			break
 		}
-		// Claimed, for who asks may give its own copy up by the answer.
-		name := segment.Name(data[i*len(segment.Name{}):])
-		if !place.Striped(m.Volume) && place.Keeps(c.cfg.Self, m.Volume, name) && c.cfg.Local.Claim(name) && (!alone || c.cfg.Local.Check(name, c.is) == nil) {
+		if stored[k] && (!alone || c.cfg.Local.Check(names[i], c.is) == nil) {
 			bits[i/8] |= 1 << (i % 8)
 		}
 	}

@@ -34,15 +34,21 @@ func (c *Client) serveConfirm(ctx context.Context, _ ids.Node, req, data []byte)
 	if err = cmp.Or(err, c.takes()); err != nil {
 		return nil, nil, err
 	}
-	place, out := c.cfg.Placement(), make([]byte, 8*len(names))
+	place, kind := c.cfg.Placement(), erasure.Kind{Form: m.Form, Row: erasure.Row(c.cfg.Self)}
+	var held []int
 	for i, name := range names {
-		s := place.Stripe(m.Volume, name)
-		kind := s.Kind(c.cfg.Self)
-		switch {
-		case ctx.Err() != nil || s.Form != m.Form || !s.Holds(c.cfg.Self):
-		case !c.cfg.Local.Claim(kind.Name(name)): // claimed, because the caller drops its piece on this answer
-		default:
-			binary.BigEndian.PutUint64(out[8*i:], c.sourceOnDisk(name, kind))
+		if s := place.Stripe(m.Volume, name); s.Form == m.Form && s.Holds(c.cfg.Self) {
+			held = append(held, i)
+		}
+	}
+	stored, err := c.vouch(m.Volume, pick(names, held), kind)
+	if err != nil {
+		return nil, nil, err
+	}
+	out := make([]byte, 8*len(names))
+	for k, i := range held {
+		if stored[k] && ctx.Err() == nil {
+			binary.BigEndian.PutUint64(out[8*i:], c.sourceOnDisk(names[i], kind))
 		}
 	}
 	return nil, out, nil
@@ -104,9 +110,4 @@ func (c *Client) unconfirmed(ctx context.Context, place *placement.Map, v ids.Vo
 		}
 	}
 	return out
-}
-
-// completable reports whether a stripe is spread over live nodes.
-func (c *Client) completable(s placement.Stripe) bool {
-	return s.Spread && !slices.ContainsFunc(s.Holders, func(n ids.Node) bool { return !c.alive(n) })
 }

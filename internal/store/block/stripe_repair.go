@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/claims"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 )
@@ -29,10 +30,14 @@ const (
 // repairs reports whether the duty belongs on repair's list.
 func (d duty) repairs() bool { return d != noDuty && d != convertCopy }
 
-// wantStriped returns a list entry for a block of a striped volume. Its key depends on the volume, because other
+// entryFor returns an entry of repair's list. In a striped volume its key depends on the volume, because other
 // volumes may need other pieces of the same block.
-func wantStriped(v ids.Volume, name ids.BlockName, due time.Time) *wanted {
-	return &wanted{name: stripedKey(v, name), of: v, striped: true, due: due}
+func entryFor(place *placement.Map, r ref, due time.Time) *wanted {
+	w := &wanted{name: r.name, of: r.of, order: r, due: due, own: r.of == claims.Local, striped: place.Striped(r.of)}
+	if w.striped {
+		w.name = stripedKey(r.of, r.name)
+	}
+	return w
 }
 
 // stripedKey is its own inverse.
@@ -80,14 +85,25 @@ func (c *Client) dutyFor(place *placement.Map, v ids.Volume, name ids.BlockName,
 	return convertCopy
 }
 
+// reachesAll reports whether a census can ask every node of the table.
+func (c *Client) reachesAll(place *placement.Map) bool {
+	return !slices.ContainsFunc(place.Table().Nodes, func(n placement.Node) bool { return !c.alive(n.ID) })
+}
+
+// consistsOfShards reports whether a block of a striped volume certainly needs no copy on this node.
+func (c *Client) consistsOfShards(place *placement.Map, r ref, h holdings, allAsked bool) bool {
+	return place.Striped(r.of) && (h.complete(place.Stripe(r.of, r.name)) || allAsked && !h.doubt && h.count(0) == 0 && h.strength() > 0)
+}
+
 // verdict is what a census means for an entry of repair's list.
 type verdict struct {
-	place    *placement.Map // by which it was made
-	copies   int            // that the remaining pieces are worth: 1 to noCopy
-	duty     duty           // only for a striped entry
-	lost     bool           // all nodes have answered, and have too few pieces
-	reshapes bool           // the block is redundant in an earlier layout, so it can wait for space
-	begun    bool           // it has a piece of the present layout
+	place     *placement.Map // by which it was made
+	copies    int            // that the remaining pieces are worth: 1 to noCopy
+	duty      duty           // only for a striped entry
+	converted bool           // the block consists of shards, so this node needs no copy
+	lost      bool           // all nodes have answered, and have too few pieces
+	reshapes  bool           // the block is redundant in an earlier layout, so it can wait for space
+	begun     bool           // it has a piece of the present layout
 }
 
 // assess returns a verdict for each entry. A peer that does not answer counts only where it may have the last copy.
@@ -97,12 +113,13 @@ func (c *Client) assess(ctx context.Context, ws []*wanted) []verdict {
 		names[i] = w.block()
 	}
 	place := c.cfg.Placement()
-	allAsked := !slices.ContainsFunc(place.Table().Nodes, func(n placement.Node) bool { return !c.alive(n.ID) })
+	allAsked := c.reachesAll(place)
 	all, _ := c.census(ctx, names)
 	for i, h := range all {
 		v, form := verdict{place: place, copies: min(h.strength(), maxAsked)}, erasure.Form(0)
 		if w := ws[i]; w.striped {
 			v.duty, form = c.dutyFor(place, w.of, names[i], h), place.Stripe(w.of, names[i]).Form
+			v.converted = c.consistsOfShards(place, ref{w.of, names[i]}, h, allAsked)
 		}
 		switch {
 		case v.copies > 0:
@@ -132,8 +149,10 @@ func (c *Client) waitsForSpace(ctx context.Context, w *wanted) bool {
 }
 
 // carryOut does what an entry needs. none says that the block is lost.
-func (c *Client) carryOut(ctx context.Context, w *wanted, of ids.Volume) (none bool, err error) {
-	name, v := w.block(), w.verdict
+func (c *Client) carryOut(ctx context.Context, w *wanted) (none bool, err error) {
+	c.repair.mu.Lock()
+	of, name, v := w.of, w.block(), w.verdict
+	c.repair.mu.Unlock()
 	switch {
 	case v.duty == awaitPieces:
 		return v.lost, errs.E(errs.Unavailable, "repair block", short(name), "too few shards are reachable")
@@ -144,24 +163,10 @@ func (c *Client) carryOut(ctx context.Context, w *wanted, of ids.Volume) (none b
 	case !c.lacksShard(v.place, of, name): // another volume needed the same shard
 		return false, nil
 	}
-	c.convert.unsettle()
-	size, none, err := c.makeShard(ctx, name, v.place.Stripe(of, name).Form)
+	size, none, err := c.makeShard(ctx, of, name, v.place.Stripe(of, name).Form)
 	if err == nil {
 		c.count.repaired.Add(1)
 		c.came(name, size)
 	}
 	return none, err
-}
-
-// ensureStriped is Ensure for a striped volume. A new block normally has copies, and its shards can wait. But a
-// node that has just become a holder may be replaying old entries, whose blocks have only shards.
-func (c *Client) ensureStriped(place *placement.Map, v ids.Volume, names []ids.BlockName) {
-	replaying := c.convert.noteWritten(v, names) < c.times.cold
-	due := time.Now().Add(c.times.settle)
-	for _, name := range names {
-		c.claim(name)
-		if c.lacksCopy(place, v, name) || replaying && c.lacksShard(place, v, name) && !c.cfg.Local.Has(name) {
-			c.list(wantStriped(v, name, due))
-		}
-	}
 }

@@ -3,7 +3,6 @@ package block
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -31,9 +30,10 @@ type striped struct {
 	*cluster
 	mems    map[ids.Node]*disk.Mem
 	faults  map[ids.Node]*disk.Failing
-	refs    []ref              // the metadata; guarded by mu
+	refs    []ref              // in the order of writing
 	sizes   map[ids.Node]int64 // of the disks that fill up with their content, if not nil
 	content map[ids.BlockName][]byte
+	crashes uint64
 }
 
 func newStriped(t *testing.T, nodes int) *striped {
@@ -54,20 +54,17 @@ func (s *striped) boot(id ids.Node, mem *disk.Mem) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	n := &testNode{id: id, store: store}
+	n, claimsDisk := &testNode{id: id, store: store}, disk.NewMem()
+	if old := s.nodes[id]; old != nil {
+		n.claims, claimsDisk = old.claims, old.claimsDisk.Crash(s.crashes)
+		s.crashes++
+	}
+	n.openClaims(s.t, claimsDisk)
 	n.Client, s.nodes[id] = s.client(n), n
-	n.cfg.Settled = func(context.Context) error { return nil }
-	n.cfg.Walk = func(yield func(ids.Volume, ids.BlockName) bool) error {
-		s.mu.Lock()
-		refs := slices.Clone(s.refs)
-		s.mu.Unlock()
-		slices.SortStableFunc(refs, func(a, b ref) int { return cmp.Compare(a.of, b.of) })
-		for _, r := range refs {
-			if !yield(r.of, r.name) {
-				break
-			}
+	if n.store.Stats().Blocks > 0 || s.crashes > 0 {
+		if err := cmp.Or(n.resume(), n.takeInventory(s.t.Context(), false)); err != nil {
+			s.t.Fatal(err)
 		}
-		return nil
 	}
 }
 
@@ -87,12 +84,6 @@ func (d fillingDisk) GetDiskUsage(path string) (vfs.DiskUsage, error) {
 		return vfs.DiskUsage{TotalBytes: uint64(size), AvailBytes: uint64(max(size-d.s.used(d.id), 0))}, nil
 	}
 	return d.FS.GetDiskUsage(path)
-}
-
-func (s *striped) locked(change func()) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	change()
 }
 
 func (s *striped) layout(l erasure.Layout, compress bool) {
@@ -115,9 +106,7 @@ func (s *striped) write(v ids.Volume, b []byte) ids.BlockName {
 		s.t.Fatal(err)
 	}
 	s.locked(func() { s.refs, s.content[name] = append(s.refs, ref{v, name}), b })
-	for _, n := range s.nodes {
-		n.Ensure(v, []ids.BlockName{name})
-	}
+	s.reference(v, name)
 	return name
 }
 
@@ -163,19 +152,20 @@ func (s *striped) expect(copies, shards int) {
 func (s *striped) build(id ids.Node) {
 	n, ctx := s.nodes[id], s.t.Context()
 	place := n.cfg.Placement()
+	n.readVolumes(ctx)
 	n.convert.age(0)
 	found, _ := n.scan(ctx, place)
 	n.convertSome(ctx, place, found.todo, time.Now().Add(time.Hour))
 	n.walk(ctx)
 	due, _ := n.repair.takeDue(time.Now().Add(time.Hour))
 	n.rank(ctx, due)
-	for w, of, _ := n.repair.takeReady(); w != nil; w, of, _ = n.repair.takeReady() {
-		none, err := n.carryOut(ctx, w, of)
+	for w, _ := n.repair.takeReady(); w != nil; w, _ = n.repair.takeReady() {
+		none, err := n.carryOut(ctx, w)
 		n.done(w, none, err)
 	}
 }
 
-func (s *striped) sweep(id ids.Node) { s.nodes[id].collect(s.t.Context(), new(time.Duration)) }
+func (s *striped) sweep(id ids.Node) { s.nodes[id].collectAll(s.t.Context()) }
 
 func (s *striped) converge() {
 	for _, step := range []func(ids.Node){s.build, s.build, s.sweep, s.sweep} {
@@ -234,9 +224,11 @@ func TestStripesShareBlocksAndAreCollected(t *testing.T) {
 		for _, want := range [][2]int{{3, 9}, {0, 9}, {0, 6}} {
 			time.Sleep(3 * time.Minute)
 			s.expect(want[0], want[1])
-			s.locked(func() { s.refs = s.refs[:len(s.refs)-1] })
-			for _, n := range s.nodes {
-				n.Freed(collectBytes)
+			last := s.refs[len(s.refs)-1]
+			s.refs = s.refs[:len(s.refs)-1]
+			s.unreference(last.of, last.name)
+			for _, id := range s.replicas {
+				s.nodes[id].collector.hurry(last.of)
 			}
 		}
 		time.Sleep(time.Minute)
@@ -301,11 +293,12 @@ func TestStripesLoseNodesDuringRepair(t *testing.T) {
 		s.remove(8)
 		s.readAll(100)
 		n := s.nodes[2]
+		n.readVolumes(t.Context())
 		n.walk(t.Context())
 		due, _ := n.repair.takeDue(time.Now().Add(time.Hour))
 		n.rank(t.Context(), due)
 		var left []int
-		for w, _, _ := n.repair.takeReady(); w != nil; w, _, _ = n.repair.takeReady() {
+		for w, _ := n.repair.takeReady(); w != nil; w, _ = n.repair.takeReady() {
 			left = append(left, len(s.stored(w.block()).pieces))
 			n.done(w, false, nil)
 		}
@@ -463,8 +456,10 @@ func TestConversionYieldsToPrograms(t *testing.T) {
 			s.fill(60, 999)
 			s.layout(fourTwo, false)
 			n := s.nodes[1]
+			n.readVolumes(t.Context())
 			n.busy()
 			time.Sleep(time.Minute)
+			n.convert.age(0)
 			switch activity { // just before the round of conversion begins
 			case "metadata":
 				n.cfg.Changes = func() uint64 { return 1 }
@@ -588,8 +583,8 @@ func TestStripesAndKeptBlocks(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, s *striped) {
 		s.layout(twoOne, false)
 		leased, lost, n := s.write(0, data(1, 999)), s.write(0, data(2, 999)), s.nodes[1]
+		n.Keep([]ids.BlockName{lost})
 		n.cfg.Kept = func(yield func(ids.BlockName) bool) error {
-			n.Keep([]ids.BlockName{lost})
 			_ = yield(leased) && yield(lost)
 			return nil
 		}
@@ -613,6 +608,7 @@ func TestStripesAreRepairedDespiteOneCopy(t *testing.T) {
 		n := s.nodes[stripe.Holders[5]]
 		shard := stripe.Kind(n.id).Name(name)
 		n.store.Forget(shard)
+		n.takeInventory(t.Context(), false)
 		if s.build(n.id); !n.store.Has(shard) {
 			t.Errorf("the shard was not rebuilt; whole: %v, behind: %v", n.Whole(), n.Behind())
 		}
@@ -643,16 +639,6 @@ func onTwoDisks(t *testing.T, mem *disk.Mem, name segment.Name, piece []byte) *C
 	c := New(Config{})
 	c.cfg.Local = local
 	return c
-}
-
-// Comparing duplicates reads them all, which must not delay the node's start.
-func TestIndexingShardsLeavesDuplicates(t *testing.T) {
-	kind := erasure.Kind{Form: 2, Row: 1}
-	c := onTwoDisks(t, disk.NewMem(), kind.Name(ids.BlockName{2}), data(1, 999))
-	c.indexShards()
-	if kinds, blocks := c.shards.kinds(), c.cfg.Local.Stats().Blocks; blocks != 2 || !slices.Equal(kinds, []erasure.Kind{kind}) {
-		t.Errorf("%d blocks of kinds %v, want 2 and %v", blocks, kinds, kind)
-	}
 }
 
 func TestDamagedShardLeavesItsDuplicate(t *testing.T) {
