@@ -149,6 +149,7 @@ var refusals = map[pair]string{
 // featureOfFlag names the feature behind each flag of unum volume set.
 var featureOfFlag = map[string]string{
 	"compress": "compression", "ec": "erasure coding", "quota": "quotas", "semantics": "session volumes", "offline": "offline work",
+	"file-quota": "quotas", "user-quota": "quotas", "user-file-quota": "quotas", "user": "quotas",
 	"copies": "", // every volume has copies
 	"json":   "",
 }

@@ -107,7 +107,7 @@ func TestUnknown(t *testing.T) {
 		"statsu": "unum: unknown subcommand \"statsu\": did you mean status?\ntry: unum --help\n", "vers --json": "did you mean version?",
 		"volume ls --json": "unum: volume: unknown subcommand \"ls\": did you mean list?\ntry: unum volume --help\n",
 		"snapshot src":     "unum: unknown subcommand \"snapshot\": did you mean unum volume snapshot?\ntry: unum volume snapshot --help\n",
-		"quota":            "did you mean unum volume set --quota?\ntry: unum volume set --help\n",
+		"quota":            "did you mean unum volume quota?\ntry: unum volume quota --help\n",
 		"compose down":     "did you mean unum app remove?",
 		"volume backup":    "did you mean unum volume send?", "lab backup": "unknown subcommand \"backup\"\n",
 		"help nosuch": "unum: unknown subcommand \"nosuch\"\ntry: unum --help\n", "help lab nosuch": "unum: lab: unknown subcommand \"nosuch\"\n",

@@ -46,7 +46,7 @@ func refuse(c *cobra.Command, format string, args ...any) *errs.Error {
 
 // meant has the commands for words that people try as verbs.
 var meant = map[string]string{
-	"snapshot": "unum volume snapshot", "snapshots": "unum volume snapshots", "backup": "unum volume send", "quota": "unum volume set --quota",
+	"snapshot": "unum volume snapshot", "snapshots": "unum volume snapshots", "backup": "unum volume send", "quota": "unum volume quota",
 	"move": "unum migrate", "cordon": "unum drain", "uncordon": "unum undrain",
 	"pull": "unum image pull", "exec": "unum service exec", "restart": "unum service update", "stop": "unum app stop",
 	"compose down": "unum app remove", "compose stop": "unum app stop", "compose ps": "unum app list", "compose logs": "unum app logs",

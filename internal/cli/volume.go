@@ -34,7 +34,7 @@ cannot cross them. A snapshot preserves a volume at one point in time.
 VOLUME is a volume's name or the path of its root directory.`,
 		Example: "  unum volume create src\n  unum volume list\n  unum volume snapshot src\n  unum volume delete src",
 	}
-	root.AddCommand(volumeList(), volumeCreate(), volumeDelete(), volumeSet(), volumeSnapshot(), volumeSnapshots(), volumeRestore(), volumeSend(), volumeReceive(), volumeExport())
+	root.AddCommand(volumeList(), volumeCreate(), volumeDelete(), volumeSet(), volumeQuota(), volumeSnapshot(), volumeSnapshots(), volumeRestore(), volumeSend(), volumeReceive(), volumeExport())
 	return root
 }
 
@@ -195,6 +195,7 @@ func volumeSet() *cobra.Command {
 	var copies uint32
 	var layout optionalLayout
 	quota := optionalSize{zero: "none"}
+	var quotas quotaFlags
 	offline, session := optionalChoice{off: "no", on: "yes"}, optionalChoice{off: "unix", on: "session"}
 	var compress, asJSON bool
 	cmd := &cobra.Command{
@@ -212,7 +213,10 @@ unum df shows the progress, and --ec none goes back to copies.
 
 The quota limits the total size of the files, excluding replicas and snapshots. At the limit,
 existing content can still be overwritten. Concurrent writers on several machines can exceed it by
-what they write in two seconds.
+what they write in two seconds. The file quota limits the number of files, directories and links.
+
+The user quotas limit what each user except root owns in the volume. With --user they apply to that
+user instead of the default. unum volume quota shows the usage.
 
 Compression applies only to new content, and only where it saves at least an eighth of the
 disk space. Text and programs use half the space or less, but are written more slowly.
@@ -220,7 +224,7 @@ disk space. Text and programs use half the space or less, but are written more s
 With session semantics, a file is fetched whole when it is opened, and its new version is published
 when it is closed. With --offline yes, clients can keep working in the volume without a network. A
 volume cannot have both.`,
-		Example: "  unum volume set scratch --copies 1 --quota 200GiB\n  unum volume set root --copies 3\n  unum volume set archive --ec 4+2\n  unum volume set scratch --quota none\n  unum volume set home --offline yes\n  unum volume set software --semantics session",
+		Example: "  unum volume set scratch --copies 1 --quota 200GiB\n  unum volume set root --copies 3\n  unum volume set archive --ec 4+2\n  unum volume set scratch --quota none\n  unum volume set home --user-quota 50GiB --user-file-quota 1000000\n  unum volume set home --user ana --user-quota 1TiB\n  unum volume set home --offline yes\n  unum volume set software --semantics session",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &api.SetVolumeRequest{Name: args[0], Ec: layout.text}
 			if cmd.Flags().Changed("copies") {
@@ -230,7 +234,11 @@ volume cannot have both.`,
 				req.Compress = &compress
 			}
 			req.Quota, req.Offline, req.Session = quota.bytes, offline.value, session.value
-			if req.Copies == nil && req.Ec == nil && req.Quota == nil && req.Compress == nil && req.Offline == nil && req.Session == nil {
+			given, err := quotas.fill(cmd, req)
+			if err != nil {
+				return err
+			}
+			if !given && req.Copies == nil && req.Ec == nil && req.Quota == nil && req.Compress == nil && req.Offline == nil && req.Session == nil {
 				return errs.E(errs.Invalid, "set volume", args[0], "no setting was given").WithRemedy("unum volume set --help")
 			}
 			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
@@ -253,6 +261,7 @@ volume cannot have both.`,
 	cmd.Flags().Var(&layout, "ec", "store cold data as K data and M parity shards, as in 2+1 or 4+2; none: as copies")
 	cmd.Flags().BoolVar(&compress, "compress", false, "compress new content; --compress=false turns it off")
 	cmd.Flags().Var(&quota, "quota", "the maximum total size of the files, as in 50GiB, or none")
+	quotas.add(cmd)
 	cmd.Flags().Var(&offline, "offline", "whether clients may work in the volume without a network")
 	cmd.Flags().Var(&session, "semantics", "when others see a write: at once (unix), or at close (session)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the volume as JSON")

@@ -3,7 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
-	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -231,7 +231,7 @@ func TestSetVolume(t *testing.T) {
 		want[v+i] = catalog.VolumeSettings{ID: v + i, Quota: uint64(i + 1)}
 	}
 	want[v] = catalog.VolumeSettings{ID: v, Quota: 1, Copies: 2, Offline: true}
-	if !maps.Equal(got, want) {
+	if !reflect.DeepEqual(got, want) {
 		t.Errorf("%v is set, want %v", got, want)
 	}
 }

@@ -254,6 +254,45 @@ func TestClientQuota(t *testing.T) {
 	r.ok(cmp.Or(files.WriteAt(ctx, ino, []byte("x"), 0), tree.Settle(ctx)))
 }
 
+// The leader holds a client node to the quota of a file's owner, and tells it no more of that user than what still fits.
+func TestClientUserQuota(t *testing.T) {
+	r := newTrustRig(t, 1)
+	ctx, n := r.ctx, r.stores[0]
+	v := r.volume("v")
+	ino := r.file(v.Root(), "f", 0o666, nil) // root's
+	_, err := n.fs.volumes.Set(asRoot(ctx, n), &api.SetVolumeRequest{Name: "v", Uid: new(uint32(0)), UserQuota: new(uint64(1 << 20))})
+	r.ok(cmp.Or(err, n.flush(ctx), n.catalog.Sync(ctx)))
+	c := r.liar()
+	c.open(v)
+	var cfg client.Config
+	c.remote.Configure(v, &cfg)
+	name, err := cfg.Blocks.Put(ctx, randomBytes(3, ids.MaxBlock))
+	write := func(mib uint64) []meta.Op {
+		return []meta.Op{{Kind: meta.OpWrite, Ino: ino, Extents: []meta.Extent{{Off: mib << 20, Len: ids.MaxBlock, Block: &name}}}}
+	}
+	r.ok(cmp.Or(err, c.apply(write(0)...)))
+	if err := c.send(server.ApplyRequest{Ops: write(1), Commit: &server.Commit{}}); !errs.Has(err, errs.Quota) {
+		t.Errorf("commit that omits the quota: %v", err)
+	}
+	r.ok(c.apply(write(1)...)) // an honest client may have had this pending
+	c.open(v)
+	c.refused("write beyond the allowance", c.apply(write(2)...))
+	if _, files := r.newClient().mount(); !errs.Has(files.Append(ctx, ino, []byte("x")), errs.Quota) {
+		t.Error("an honest client writes beyond the owner's quota")
+	}
+
+	list, err := n.fs.volumes.Quota(asRoot(ctx, n), &api.QuotaRequest{Volume: "v"})
+	if err != nil || len(list.Users) != 1 || list.Users[0].Bytes != 2<<20 || list.Users[0].Quota != 1<<20 {
+		t.Errorf("%v, %v", list, err)
+	}
+	if list, err = n.fs.volumes.Quota(asUser(ctx, 4711), &api.QuotaRequest{Volume: "v"}); err != nil || len(list.Users) != 1 || list.Users[0].Uid != 4711 {
+		t.Errorf("a user sees %v, %v", list, err)
+	}
+	if _, err = n.fs.volumes.Quota(asUser(ctx, 4711), &api.QuotaRequest{Volume: "v", Uid: new(uint32(0))}); !errs.Has(err, errs.Permission) {
+		t.Errorf("a user asks for another: %v", err)
+	}
+}
+
 func TestClientLosesAccess(t *testing.T) {
 	r := newTrustRig(t, 1)
 	c, other := r.liar(), r.liar()

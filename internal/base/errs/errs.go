@@ -47,6 +47,7 @@ const (
 	TooManyLinks        // an inode has as many names as it can have
 	Deadlock            // to wait for a file lock would be for ever
 	BlockTooOld         // a block that was stored so long ago may be gone: store it again
+	Quota               // the quota of a file's owner is used up
 	numClasses
 )
 
@@ -106,6 +107,7 @@ var table = [numClasses]struct {
 	NameTooOld:    {"presumption out of date", syscall.EAGAIN, codeAborted},
 	TooManyLinks:  {"too many links", syscall.EMLINK, codeFailedPrecondition},
 	Deadlock:      {"deadlock", syscall.EDEADLK, codeAborted},
+	Quota:         {"quota exceeded", syscall.EDQUOT, codeResourceExhausted},
 	BlockTooOld:   {"block stored too long ago", syscall.EIO, codeAborted},
 }
 

@@ -37,13 +37,14 @@ type Receiver struct {
 	Settings      bool      // apply the backup's settings; Receive sets it if it creates the volume
 	Out, Err      io.Writer // for results and for notices; either may be nil
 
-	ctx      context.Context
-	in       *backup.Reader
-	owners   idmap.Way
-	settings *backup.Settings // of the latest backup
-	path     string           // of the volume's root
-	id       ids.Volume
-	quota    uint64 // in bytes; 0: there is none
+	ctx       context.Context
+	in        *backup.Reader
+	owners    idmap.Way
+	settings  *backup.Settings // of the latest backup
+	path      string           // of the volume's root
+	id        ids.Volume
+	quota     uint64 // in bytes; 0: there is none
+	fileQuota uint64
 }
 
 func (r *Receiver) init(ctx context.Context) error {
@@ -68,14 +69,17 @@ func (r *Receiver) Receive(ctx context.Context, stream io.Reader) error {
 	if err == nil && r.settings != nil {
 		err = r.setAccess(*r.settings)
 	}
-	if errs.Has(err, errs.NoSpace) {
-		return errs.E(errs.NoSpace, "", "", "%w", err).WithRemedy("%s", r.moreRoom())
+	if errs.Has(err, errs.NoSpace) || errs.Has(err, errs.Quota) {
+		return errs.E(errs.ClassOf(err), "", "", "%w", err).WithRemedy("%s", r.moreRoom(err))
 	}
 	return err
 }
 
 // moreRoom is what to do when the volume takes no more.
-func (r *Receiver) moreRoom() string {
+func (r *Receiver) moreRoom(err error) string {
+	if errs.Has(err, errs.Quota) || r.fileQuota > 0 {
+		return fmt.Sprintf("unum df; unum volume quota %s; raise the quota with unum volume set, then repeat this command", r.Volume)
+	}
 	if r.quota > 0 {
 		return fmt.Sprintf("unum df; raise the quota with unum volume set %s --quota (now %s), then repeat this command", r.Volume, units.Size(r.quota))
 	}
@@ -112,7 +116,7 @@ func (r *Receiver) look() (all []*api.Volume, snapshots []*api.Snapshot, there b
 	if err != nil {
 		return nil, nil, false, err
 	}
-	r.id, r.quota = ids.Volume(vs.Volumes[i].Id), vs.Volumes[i].Quota
+	r.id, r.quota, r.fileQuota = ids.Volume(vs.Volumes[i].Id), vs.Volumes[i].Quota, vs.Volumes[i].FileQuota
 	if r.path = string(vs.Volumes[i].Mount); r.path == "" {
 		return nil, nil, false, errs.E(errs.Unavailable, "", "", "the volume's mount point cannot be determined now").WithRemedy("unum volume list")
 	}

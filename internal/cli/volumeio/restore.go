@@ -30,7 +30,7 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 	case i < 0:
 		return errs.E(errs.NotFound, "", "", "it has no snapshot %s", to).WithRemedy("unum volume snapshots %s", r.Volume)
 	case r.quota > 0 && snapshots[i].Bytes > r.quota:
-		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d bytes, and the quota is %s", to, snapshots[i].Bytes, units.Size(r.quota)).WithRemedy("%s", r.moreRoom())
+		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d bytes, and the quota is %s", to, snapshots[i].Bytes, units.Size(r.quota)).WithRemedy("%s", r.moreRoom(nil))
 	}
 	if err := r.checkNoWriters(volumes); err != nil {
 		return err
@@ -56,8 +56,8 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 	switch {
 	case err != nil && !begun:
 		return errors.Join(err, DropSnapshot(r.ctx, r.Client, r.Volume, before.Name))
-	case errs.Has(err, errs.NoSpace):
-		return errs.E(errs.NoSpace, "", "", "it is half done: %w", err).WithRemedy("%s", r.moreRoom())
+	case errs.Has(err, errs.NoSpace), errs.Has(err, errs.Quota):
+		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("%s", r.moreRoom(err))
 	case err != nil:
 		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("repeat this command")
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"reflect"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
@@ -25,7 +26,12 @@ func (r *Receiver) setLayout(s backup.Settings) error {
 
 // setAccess applies the other settings. They come last, because a quota may be below what the files once took.
 func (r *Receiver) setAccess(s backup.Settings) error {
-	return r.set(&api.SetVolumeRequest{Quota: &s.Quota, Offline: &s.Offline, Session: &s.Session})
+	users := &api.UserQuotas{}
+	for _, e := range s.Users {
+		users.List = append(users.List, &api.UserQuotas_Exception{Uid: e.UID, Bytes: e.Bytes, Files: e.Files})
+	}
+	return r.set(&api.SetVolumeRequest{Quota: &s.Quota, FileQuota: &s.FileQuota, UserQuota: &s.UserQuota, UserFileQuota: &s.UserFileQuota, Users: users,
+		Offline: &s.Offline, Session: &s.Session})
 }
 
 func (r *Receiver) set(req *api.SetVolumeRequest) error {
@@ -38,7 +44,7 @@ func (r *Receiver) set(req *api.SetVolumeRequest) error {
 
 // followSettings takes over a backup's settings before its files are written, if the volume is to get them.
 func (r *Receiver) followSettings(h *backup.Head) error {
-	if !r.Settings || h.Settings == nil || r.settings != nil && *r.settings == *h.Settings {
+	if !r.Settings || h.Settings == nil || reflect.DeepEqual(r.settings, h.Settings) {
 		return nil
 	}
 	r.settings = h.Settings

@@ -70,6 +70,7 @@ var access = map[string]rule{
 	Volumes_ListSnapshots_FullMethodName:  everyone,
 	Volumes_DeleteSnapshot_FullMethodName: everyone,
 	Volumes_Check_FullMethodName:          everyone,
+	Volumes_Quota_FullMethodName:          everyone, // only administrators see other users
 	Volumes_Room_FullMethodName:           everyone,
 	Volumes_Usage_FullMethodName:          everyone, // each what he could list himself
 	Volumes_Find_FullMethodName:           everyone, // likewise

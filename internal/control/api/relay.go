@@ -21,7 +21,7 @@ var relayed = []string{
 	Queue_Submit_FullMethodName, Queue_List_FullMethodName, Queue_Change_FullMethodName, Queue_Nodes_FullMethodName,
 	Queue_Accounts_FullMethodName, Queue_UserLimits_FullMethodName, Queue_Update_FullMethodName, Queue_Site_FullMethodName,
 	Volumes_List_FullMethodName, Volumes_ListSnapshots_FullMethodName, Volumes_Room_FullMethodName, Volumes_Usage_FullMethodName,
-	Volumes_Find_FullMethodName,
+	Volumes_Find_FullMethodName, Volumes_Quota_FullMethodName,
 }
 
 // Method is a method with one request and any number of responses.

@@ -249,7 +249,7 @@ func (x Dependency_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Dependency_Condition.Descriptor instead.
 func (Dependency_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{149, 0}
+	return file_unum_proto_rawDescGZIP(), []int{153, 0}
 }
 
 type QueueEntry_State int32
@@ -322,7 +322,7 @@ func (x QueueEntry_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use QueueEntry_State.Descriptor instead.
 func (QueueEntry_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{157, 0}
+	return file_unum_proto_rawDescGZIP(), []int{161, 0}
 }
 
 type Step_State int32
@@ -383,7 +383,7 @@ func (x Step_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Step_State.Descriptor instead.
 func (Step_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{158, 0}
+	return file_unum_proto_rawDescGZIP(), []int{162, 0}
 }
 
 type ChangeSiteRequest_Op int32
@@ -435,7 +435,7 @@ func (x ChangeSiteRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeSiteRequest_Op.Descriptor instead.
 func (ChangeSiteRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166, 0}
+	return file_unum_proto_rawDescGZIP(), []int{170, 0}
 }
 
 type ChangeQueueRequest_Op int32
@@ -490,7 +490,7 @@ func (x ChangeQueueRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueueRequest_Op.Descriptor instead.
 func (ChangeQueueRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168, 0}
+	return file_unum_proto_rawDescGZIP(), []int{172, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -9152,12 +9152,15 @@ type Volume struct {
 	Bytes         uint64                 `protobuf:"varint,8,opt,name=bytes,proto3" json:"bytes,omitempty"`    // that they take
 	Created       *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=created,proto3" json:"created,omitempty"` // missing for the root volume
 	Maker         string                 `protobuf:"bytes,10,opt,name=maker,proto3" json:"maker,omitempty"`
-	Copies        uint32                 `protobuf:"varint,11,opt,name=copies,proto3" json:"copies,omitempty"`         // how many nodes keep each of its blocks
-	Quota         uint64                 `protobuf:"varint,12,opt,name=quota,proto3" json:"quota,omitempty"`           // bytes that its files may take; 0: there is none
-	Compressed    bool                   `protobuf:"varint,13,opt,name=compressed,proto3" json:"compressed,omitempty"` // what is written to it now
-	Offline       bool                   `protobuf:"varint,14,opt,name=offline,proto3" json:"offline,omitempty"`       // clients may work in it while disconnected
-	Session       bool                   `protobuf:"varint,15,opt,name=session,proto3" json:"session,omitempty"`       // it has session semantics
-	Stripes       *Stripes               `protobuf:"bytes,16,opt,name=stripes,proto3" json:"stripes,omitempty"`        // missing unless it is erasure coded; copies then applies to new data
+	Copies        uint32                 `protobuf:"varint,11,opt,name=copies,proto3" json:"copies,omitempty"`                                      // how many nodes keep each of its blocks
+	Quota         uint64                 `protobuf:"varint,12,opt,name=quota,proto3" json:"quota,omitempty"`                                        // bytes that its files may take; 0: there is none
+	Compressed    bool                   `protobuf:"varint,13,opt,name=compressed,proto3" json:"compressed,omitempty"`                              // what is written to it now
+	Offline       bool                   `protobuf:"varint,14,opt,name=offline,proto3" json:"offline,omitempty"`                                    // clients may work in it while disconnected
+	Session       bool                   `protobuf:"varint,15,opt,name=session,proto3" json:"session,omitempty"`                                    // it has session semantics
+	Stripes       *Stripes               `protobuf:"bytes,16,opt,name=stripes,proto3" json:"stripes,omitempty"`                                     // missing unless it is erasure coded; copies then applies to new data
+	FileQuota     uint64                 `protobuf:"varint,30,opt,name=file_quota,json=fileQuota,proto3" json:"file_quota,omitempty"`               // files and directories that it may have; 0: no limit
+	UserQuota     uint64                 `protobuf:"varint,31,opt,name=user_quota,json=userQuota,proto3" json:"user_quota,omitempty"`               // the default for the bytes of each user; 0: no limit
+	UserFileQuota uint64                 `protobuf:"varint,32,opt,name=user_file_quota,json=userFileQuota,proto3" json:"user_file_quota,omitempty"` // likewise for files
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9302,6 +9305,27 @@ func (x *Volume) GetStripes() *Stripes {
 		return x.Stripes
 	}
 	return nil
+}
+
+func (x *Volume) GetFileQuota() uint64 {
+	if x != nil {
+		return x.FileQuota
+	}
+	return 0
+}
+
+func (x *Volume) GetUserQuota() uint64 {
+	if x != nil {
+		return x.UserQuota
+	}
+	return 0
+}
+
+func (x *Volume) GetUserFileQuota() uint64 {
+	if x != nil {
+		return x.UserFileQuota
+	}
+	return 0
 }
 
 // Stripes describes a volume's erasure coding.
@@ -9501,12 +9525,18 @@ func (x *CreateVolumeRequest) GetAt() []byte {
 type SetVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Copies        *uint32                `protobuf:"varint,2,opt,name=copies,proto3,oneof" json:"copies,omitempty"`     // 0: as many as those of other volumes
-	Quota         *uint64                `protobuf:"varint,3,opt,name=quota,proto3,oneof" json:"quota,omitempty"`       // 0: none
-	Compress      *bool                  `protobuf:"varint,4,opt,name=compress,proto3,oneof" json:"compress,omitempty"` // what is written from now on
-	Offline       *bool                  `protobuf:"varint,5,opt,name=offline,proto3,oneof" json:"offline,omitempty"`   // clients may work in it while disconnected
-	Session       *bool                  `protobuf:"varint,6,opt,name=session,proto3,oneof" json:"session,omitempty"`   // session semantics instead of Unix semantics; excludes offline
-	Ec            *string                `protobuf:"bytes,7,opt,name=ec,proto3,oneof" json:"ec,omitempty"`              // K+M, or "none" for copies
+	Copies        *uint32                `protobuf:"varint,2,opt,name=copies,proto3,oneof" json:"copies,omitempty"`                                       // 0: as many as those of other volumes
+	Quota         *uint64                `protobuf:"varint,3,opt,name=quota,proto3,oneof" json:"quota,omitempty"`                                         // 0: none
+	Compress      *bool                  `protobuf:"varint,4,opt,name=compress,proto3,oneof" json:"compress,omitempty"`                                   // what is written from now on
+	Offline       *bool                  `protobuf:"varint,5,opt,name=offline,proto3,oneof" json:"offline,omitempty"`                                     // clients may work in it while disconnected
+	Session       *bool                  `protobuf:"varint,6,opt,name=session,proto3,oneof" json:"session,omitempty"`                                     // session semantics instead of Unix semantics; excludes offline
+	Ec            *string                `protobuf:"bytes,7,opt,name=ec,proto3,oneof" json:"ec,omitempty"`                                                // K+M, or "none" for copies
+	FileQuota     *uint64                `protobuf:"varint,30,opt,name=file_quota,json=fileQuota,proto3,oneof" json:"file_quota,omitempty"`               // 0: none
+	UserQuota     *uint64                `protobuf:"varint,31,opt,name=user_quota,json=userQuota,proto3,oneof" json:"user_quota,omitempty"`               // the default for each user; 0: none
+	UserFileQuota *uint64                `protobuf:"varint,32,opt,name=user_file_quota,json=userFileQuota,proto3,oneof" json:"user_file_quota,omitempty"` // likewise
+	// With uid, a UID of this machine, the two user quotas are that user's own, with the values of UserQuotas.Exception.
+	Uid           *uint32     `protobuf:"varint,33,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
+	Users         *UserQuotas `protobuf:"bytes,34,opt,name=users,proto3" json:"users,omitempty"` // replaces the quotas of all single users
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9590,6 +9620,273 @@ func (x *SetVolumeRequest) GetEc() string {
 	return ""
 }
 
+func (x *SetVolumeRequest) GetFileQuota() uint64 {
+	if x != nil && x.FileQuota != nil {
+		return *x.FileQuota
+	}
+	return 0
+}
+
+func (x *SetVolumeRequest) GetUserQuota() uint64 {
+	if x != nil && x.UserQuota != nil {
+		return *x.UserQuota
+	}
+	return 0
+}
+
+func (x *SetVolumeRequest) GetUserFileQuota() uint64 {
+	if x != nil && x.UserFileQuota != nil {
+		return *x.UserFileQuota
+	}
+	return 0
+}
+
+func (x *SetVolumeRequest) GetUid() uint32 {
+	if x != nil && x.Uid != nil {
+		return *x.Uid
+	}
+	return 0
+}
+
+func (x *SetVolumeRequest) GetUsers() *UserQuotas {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+type UserQuotas struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	List          []*UserQuotas_Exception `protobuf:"bytes,1,rep,name=list,proto3" json:"list,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UserQuotas) Reset() {
+	*x = UserQuotas{}
+	mi := &file_unum_proto_msgTypes[143]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UserQuotas) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UserQuotas) ProtoMessage() {}
+
+func (x *UserQuotas) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[143]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UserQuotas.ProtoReflect.Descriptor instead.
+func (*UserQuotas) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{143}
+}
+
+func (x *UserQuotas) GetList() []*UserQuotas_Exception {
+	if x != nil {
+		return x.List
+	}
+	return nil
+}
+
+type QuotaRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Uid           *uint32                `protobuf:"varint,2,opt,name=uid,proto3,oneof" json:"uid,omitempty"` // only this user of this machine
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QuotaRequest) Reset() {
+	*x = QuotaRequest{}
+	mi := &file_unum_proto_msgTypes[144]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QuotaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QuotaRequest) ProtoMessage() {}
+
+func (x *QuotaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[144]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QuotaRequest.ProtoReflect.Descriptor instead.
+func (*QuotaRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{144}
+}
+
+func (x *QuotaRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *QuotaRequest) GetUid() uint32 {
+	if x != nil && x.Uid != nil {
+		return *x.Uid
+	}
+	return 0
+}
+
+type QuotaResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Users         []*UserUsage           `protobuf:"bytes,2,rep,name=users,proto3" json:"users,omitempty"` // who own files or have their own quota
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QuotaResponse) Reset() {
+	*x = QuotaResponse{}
+	mi := &file_unum_proto_msgTypes[145]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QuotaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QuotaResponse) ProtoMessage() {}
+
+func (x *QuotaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[145]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QuotaResponse.ProtoReflect.Descriptor instead.
+func (*QuotaResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{145}
+}
+
+func (x *QuotaResponse) GetVolume() *Volume {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
+func (x *QuotaResponse) GetUsers() []*UserUsage {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+type UserUsage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`  // on this machine
+	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"` // empty if the name is unknown
+	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Files         uint64                 `protobuf:"varint,4,opt,name=files,proto3" json:"files,omitempty"`
+	Quota         uint64                 `protobuf:"varint,5,opt,name=quota,proto3" json:"quota,omitempty"`                          // that applies; 0: none
+	FileQuota     uint64                 `protobuf:"varint,6,opt,name=file_quota,json=fileQuota,proto3" json:"file_quota,omitempty"` // likewise
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UserUsage) Reset() {
+	*x = UserUsage{}
+	mi := &file_unum_proto_msgTypes[146]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UserUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UserUsage) ProtoMessage() {}
+
+func (x *UserUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[146]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UserUsage.ProtoReflect.Descriptor instead.
+func (*UserUsage) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{146}
+}
+
+func (x *UserUsage) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *UserUsage) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *UserUsage) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *UserUsage) GetFiles() uint64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *UserUsage) GetQuota() uint64 {
+	if x != nil {
+		return x.Quota
+	}
+	return 0
+}
+
+func (x *UserUsage) GetFileQuota() uint64 {
+	if x != nil {
+		return x.FileQuota
+	}
+	return 0
+}
+
 type SetVolumeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -9599,7 +9896,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9611,7 +9908,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9624,7 +9921,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{143}
+	return file_unum_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -9643,7 +9940,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9655,7 +9952,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9668,7 +9965,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{144}
+	return file_unum_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -9688,7 +9985,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9700,7 +9997,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9713,7 +10010,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{145}
+	return file_unum_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -9738,7 +10035,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9750,7 +10047,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9763,7 +10060,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{146}
+	return file_unum_proto_rawDescGZIP(), []int{150}
 }
 
 // Amount is what a node has, or what a job needs on each of its nodes.
@@ -9778,7 +10075,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9790,7 +10087,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9803,7 +10100,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147}
+	return file_unum_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *Amount) GetMilliCpus() int64 {
@@ -9839,7 +10136,7 @@ type IndexRange struct {
 
 func (x *IndexRange) Reset() {
 	*x = IndexRange{}
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9851,7 +10148,7 @@ func (x *IndexRange) String() string {
 func (*IndexRange) ProtoMessage() {}
 
 func (x *IndexRange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9864,7 +10161,7 @@ func (x *IndexRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexRange.ProtoReflect.Descriptor instead.
 func (*IndexRange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{148}
+	return file_unum_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *IndexRange) GetFirst() uint32 {
@@ -9900,7 +10197,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9912,7 +10209,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9925,7 +10222,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{149}
+	return file_unum_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *Dependency) GetJob() uint64 {
@@ -9968,7 +10265,7 @@ type Layout struct {
 
 func (x *Layout) Reset() {
 	*x = Layout{}
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9980,7 +10277,7 @@ func (x *Layout) String() string {
 func (*Layout) ProtoMessage() {}
 
 func (x *Layout) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9993,7 +10290,7 @@ func (x *Layout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layout.ProtoReflect.Descriptor instead.
 func (*Layout) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{150}
+	return file_unum_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *Layout) GetNodes() uint32 {
@@ -10033,7 +10330,7 @@ type Mail struct {
 
 func (x *Mail) Reset() {
 	*x = Mail{}
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10045,7 +10342,7 @@ func (x *Mail) String() string {
 func (*Mail) ProtoMessage() {}
 
 func (x *Mail) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10058,7 +10355,7 @@ func (x *Mail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mail.ProtoReflect.Descriptor instead.
 func (*Mail) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{151}
+	return file_unum_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *Mail) GetTo() string {
@@ -10121,7 +10418,7 @@ type ResourceLimit struct {
 
 func (x *ResourceLimit) Reset() {
 	*x = ResourceLimit{}
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10133,7 +10430,7 @@ func (x *ResourceLimit) String() string {
 func (*ResourceLimit) ProtoMessage() {}
 
 func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10146,7 +10443,7 @@ func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceLimit.ProtoReflect.Descriptor instead.
 func (*ResourceLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{152}
+	return file_unum_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *ResourceLimit) GetResource() int32 {
@@ -10238,7 +10535,7 @@ type SubmitRequest struct {
 
 func (x *SubmitRequest) Reset() {
 	*x = SubmitRequest{}
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10250,7 +10547,7 @@ func (x *SubmitRequest) String() string {
 func (*SubmitRequest) ProtoMessage() {}
 
 func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10263,7 +10560,7 @@ func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitRequest.ProtoReflect.Descriptor instead.
 func (*SubmitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{153}
+	return file_unum_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *SubmitRequest) GetMounts() []string {
@@ -10640,7 +10937,7 @@ type SubmitResponse struct {
 
 func (x *SubmitResponse) Reset() {
 	*x = SubmitResponse{}
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10652,7 +10949,7 @@ func (x *SubmitResponse) String() string {
 func (*SubmitResponse) ProtoMessage() {}
 
 func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10665,7 +10962,7 @@ func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitResponse.ProtoReflect.Descriptor instead.
 func (*SubmitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{154}
+	return file_unum_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *SubmitResponse) GetJob() uint64 {
@@ -10696,7 +10993,7 @@ type ListQueueRequest struct {
 
 func (x *ListQueueRequest) Reset() {
 	*x = ListQueueRequest{}
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10708,7 +11005,7 @@ func (x *ListQueueRequest) String() string {
 func (*ListQueueRequest) ProtoMessage() {}
 
 func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10721,7 +11018,7 @@ func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueRequest.ProtoReflect.Descriptor instead.
 func (*ListQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{155}
+	return file_unum_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *ListQueueRequest) GetJobs() []uint64 {
@@ -10761,7 +11058,7 @@ type ListQueueResponse struct {
 
 func (x *ListQueueResponse) Reset() {
 	*x = ListQueueResponse{}
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10773,7 +11070,7 @@ func (x *ListQueueResponse) String() string {
 func (*ListQueueResponse) ProtoMessage() {}
 
 func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10786,7 +11083,7 @@ func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueResponse.ProtoReflect.Descriptor instead.
 func (*ListQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{156}
+	return file_unum_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *ListQueueResponse) GetEntries() []*QueueEntry {
@@ -10851,7 +11148,7 @@ type QueueEntry struct {
 
 func (x *QueueEntry) Reset() {
 	*x = QueueEntry{}
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10863,7 +11160,7 @@ func (x *QueueEntry) String() string {
 func (*QueueEntry) ProtoMessage() {}
 
 func (x *QueueEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10876,7 +11173,7 @@ func (x *QueueEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueEntry.ProtoReflect.Descriptor instead.
 func (*QueueEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{157}
+	return file_unum_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *QueueEntry) GetJob() uint64 {
@@ -11202,7 +11499,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11214,7 +11511,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11227,7 +11524,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{158}
+	return file_unum_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *Step) GetNumber() uint32 {
@@ -11343,7 +11640,7 @@ type UpdateJobRequest struct {
 
 func (x *UpdateJobRequest) Reset() {
 	*x = UpdateJobRequest{}
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11355,7 +11652,7 @@ func (x *UpdateJobRequest) String() string {
 func (*UpdateJobRequest) ProtoMessage() {}
 
 func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11368,7 +11665,7 @@ func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{159}
+	return file_unum_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *UpdateJobRequest) GetJob() uint64 {
@@ -11464,7 +11761,7 @@ type UpdateJobResponse struct {
 
 func (x *UpdateJobResponse) Reset() {
 	*x = UpdateJobResponse{}
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11476,7 +11773,7 @@ func (x *UpdateJobResponse) String() string {
 func (*UpdateJobResponse) ProtoMessage() {}
 
 func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11489,7 +11786,7 @@ func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{160}
+	return file_unum_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *UpdateJobResponse) GetRemarks() []string {
@@ -11518,7 +11815,7 @@ type Partition struct {
 
 func (x *Partition) Reset() {
 	*x = Partition{}
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11530,7 +11827,7 @@ func (x *Partition) String() string {
 func (*Partition) ProtoMessage() {}
 
 func (x *Partition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11543,7 +11840,7 @@ func (x *Partition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Partition.ProtoReflect.Descriptor instead.
 func (*Partition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{161}
+	return file_unum_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *Partition) GetName() string {
@@ -11628,7 +11925,7 @@ type License struct {
 
 func (x *License) Reset() {
 	*x = License{}
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11640,7 +11937,7 @@ func (x *License) String() string {
 func (*License) ProtoMessage() {}
 
 func (x *License) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11653,7 +11950,7 @@ func (x *License) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use License.ProtoReflect.Descriptor instead.
 func (*License) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{162}
+	return file_unum_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *License) GetName() string {
@@ -11692,7 +11989,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11704,7 +12001,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11717,7 +12014,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{163}
+	return file_unum_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *Reservation) GetName() string {
@@ -11770,7 +12067,7 @@ type SiteRequest struct {
 
 func (x *SiteRequest) Reset() {
 	*x = SiteRequest{}
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11782,7 +12079,7 @@ func (x *SiteRequest) String() string {
 func (*SiteRequest) ProtoMessage() {}
 
 func (x *SiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11795,7 +12092,7 @@ func (x *SiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRequest.ProtoReflect.Descriptor instead.
 func (*SiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{164}
+	return file_unum_proto_rawDescGZIP(), []int{168}
 }
 
 // SiteResponse has each list in order of name. Without partitions, a job may name any, to no effect.
@@ -11811,7 +12108,7 @@ type SiteResponse struct {
 
 func (x *SiteResponse) Reset() {
 	*x = SiteResponse{}
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11823,7 +12120,7 @@ func (x *SiteResponse) String() string {
 func (*SiteResponse) ProtoMessage() {}
 
 func (x *SiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11836,7 +12133,7 @@ func (x *SiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteResponse.ProtoReflect.Descriptor instead.
 func (*SiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{165}
+	return file_unum_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *SiteResponse) GetPartitions() []*Partition {
@@ -11882,7 +12179,7 @@ type ChangeSiteRequest struct {
 
 func (x *ChangeSiteRequest) Reset() {
 	*x = ChangeSiteRequest{}
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11894,7 +12191,7 @@ func (x *ChangeSiteRequest) String() string {
 func (*ChangeSiteRequest) ProtoMessage() {}
 
 func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11907,7 +12204,7 @@ func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166}
+	return file_unum_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *ChangeSiteRequest) GetOp() ChangeSiteRequest_Op {
@@ -11982,7 +12279,7 @@ type ChangeSiteResponse struct {
 
 func (x *ChangeSiteResponse) Reset() {
 	*x = ChangeSiteResponse{}
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11994,7 +12291,7 @@ func (x *ChangeSiteResponse) String() string {
 func (*ChangeSiteResponse) ProtoMessage() {}
 
 func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12007,7 +12304,7 @@ func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167}
+	return file_unum_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *ChangeSiteResponse) GetRemarks() []string {
@@ -12028,7 +12325,7 @@ type ChangeQueueRequest struct {
 
 func (x *ChangeQueueRequest) Reset() {
 	*x = ChangeQueueRequest{}
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12040,7 +12337,7 @@ func (x *ChangeQueueRequest) String() string {
 func (*ChangeQueueRequest) ProtoMessage() {}
 
 func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12053,7 +12350,7 @@ func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ChangeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168}
+	return file_unum_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *ChangeQueueRequest) GetOp() ChangeQueueRequest_Op {
@@ -12085,7 +12382,7 @@ type ChangeQueueResponse struct {
 
 func (x *ChangeQueueResponse) Reset() {
 	*x = ChangeQueueResponse{}
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12097,7 +12394,7 @@ func (x *ChangeQueueResponse) String() string {
 func (*ChangeQueueResponse) ProtoMessage() {}
 
 func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12110,7 +12407,7 @@ func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ChangeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{169}
+	return file_unum_proto_rawDescGZIP(), []int{173}
 }
 
 type QueueNodesRequest struct {
@@ -12121,7 +12418,7 @@ type QueueNodesRequest struct {
 
 func (x *QueueNodesRequest) Reset() {
 	*x = QueueNodesRequest{}
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12133,7 +12430,7 @@ func (x *QueueNodesRequest) String() string {
 func (*QueueNodesRequest) ProtoMessage() {}
 
 func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12146,7 +12443,7 @@ func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesRequest.ProtoReflect.Descriptor instead.
 func (*QueueNodesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170}
+	return file_unum_proto_rawDescGZIP(), []int{174}
 }
 
 type QueueNodesResponse struct {
@@ -12158,7 +12455,7 @@ type QueueNodesResponse struct {
 
 func (x *QueueNodesResponse) Reset() {
 	*x = QueueNodesResponse{}
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12170,7 +12467,7 @@ func (x *QueueNodesResponse) String() string {
 func (*QueueNodesResponse) ProtoMessage() {}
 
 func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12183,7 +12480,7 @@ func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesResponse.ProtoReflect.Descriptor instead.
 func (*QueueNodesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{171}
+	return file_unum_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *QueueNodesResponse) GetNodes() []*QueueNode {
@@ -12208,7 +12505,7 @@ type QueueNode struct {
 
 func (x *QueueNode) Reset() {
 	*x = QueueNode{}
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12220,7 +12517,7 @@ func (x *QueueNode) String() string {
 func (*QueueNode) ProtoMessage() {}
 
 func (x *QueueNode) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12233,7 +12530,7 @@ func (x *QueueNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNode.ProtoReflect.Descriptor instead.
 func (*QueueNode) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172}
+	return file_unum_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *QueueNode) GetNode() uint64 {
@@ -12296,7 +12593,7 @@ type UserLimitsRequest struct {
 
 func (x *UserLimitsRequest) Reset() {
 	*x = UserLimitsRequest{}
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12308,7 +12605,7 @@ func (x *UserLimitsRequest) String() string {
 func (*UserLimitsRequest) ProtoMessage() {}
 
 func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12321,7 +12618,7 @@ func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsRequest.ProtoReflect.Descriptor instead.
 func (*UserLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{173}
+	return file_unum_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *UserLimitsRequest) GetUid() uint32 {
@@ -12348,7 +12645,7 @@ type UserLimitsResponse struct {
 
 func (x *UserLimitsResponse) Reset() {
 	*x = UserLimitsResponse{}
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12360,7 +12657,7 @@ func (x *UserLimitsResponse) String() string {
 func (*UserLimitsResponse) ProtoMessage() {}
 
 func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12373,7 +12670,7 @@ func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsResponse.ProtoReflect.Descriptor instead.
 func (*UserLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174}
+	return file_unum_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *UserLimitsResponse) GetLimits() []*UserLimit {
@@ -12406,7 +12703,7 @@ type UserLimit struct {
 
 func (x *UserLimit) Reset() {
 	*x = UserLimit{}
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12418,7 +12715,7 @@ func (x *UserLimit) String() string {
 func (*UserLimit) ProtoMessage() {}
 
 func (x *UserLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12431,7 +12728,7 @@ func (x *UserLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimit.ProtoReflect.Descriptor instead.
 func (*UserLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175}
+	return file_unum_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *UserLimit) GetUid() uint32 {
@@ -12494,7 +12791,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12506,7 +12803,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12519,7 +12816,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176}
+	return file_unum_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *Holding) GetJobs() uint32 {
@@ -12546,7 +12843,7 @@ type AccountsRequest struct {
 
 func (x *AccountsRequest) Reset() {
 	*x = AccountsRequest{}
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12558,7 +12855,7 @@ func (x *AccountsRequest) String() string {
 func (*AccountsRequest) ProtoMessage() {}
 
 func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12571,7 +12868,7 @@ func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsRequest.ProtoReflect.Descriptor instead.
 func (*AccountsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177}
+	return file_unum_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *AccountsRequest) GetSince() *timestamppb.Timestamp {
@@ -12597,7 +12894,7 @@ type AccountsResponse struct {
 
 func (x *AccountsResponse) Reset() {
 	*x = AccountsResponse{}
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12609,7 +12906,7 @@ func (x *AccountsResponse) String() string {
 func (*AccountsResponse) ProtoMessage() {}
 
 func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12622,7 +12919,7 @@ func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsResponse.ProtoReflect.Descriptor instead.
 func (*AccountsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{178}
+	return file_unum_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *AccountsResponse) GetAccounts() []*Account {
@@ -12649,7 +12946,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12661,7 +12958,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12674,7 +12971,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{179}
+	return file_unum_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *Account) GetHour() *timestamppb.Timestamp {
@@ -12750,7 +13047,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12762,7 +13059,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12775,7 +13072,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{180}
+	return file_unum_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *Share) GetName() string {
@@ -12898,7 +13195,7 @@ type ShareServer struct {
 
 func (x *ShareServer) Reset() {
 	*x = ShareServer{}
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12910,7 +13207,7 @@ func (x *ShareServer) String() string {
 func (*ShareServer) ProtoMessage() {}
 
 func (x *ShareServer) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12923,7 +13220,7 @@ func (x *ShareServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareServer.ProtoReflect.Descriptor instead.
 func (*ShareServer) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{181}
+	return file_unum_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *ShareServer) GetNode() uint64 {
@@ -12977,7 +13274,7 @@ type AddShareRequest struct {
 
 func (x *AddShareRequest) Reset() {
 	*x = AddShareRequest{}
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12989,7 +13286,7 @@ func (x *AddShareRequest) String() string {
 func (*AddShareRequest) ProtoMessage() {}
 
 func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13002,7 +13299,7 @@ func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareRequest.ProtoReflect.Descriptor instead.
 func (*AddShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{182}
+	return file_unum_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *AddShareRequest) GetShare() *Share {
@@ -13021,7 +13318,7 @@ type AddShareResponse struct {
 
 func (x *AddShareResponse) Reset() {
 	*x = AddShareResponse{}
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13033,7 +13330,7 @@ func (x *AddShareResponse) String() string {
 func (*AddShareResponse) ProtoMessage() {}
 
 func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13046,7 +13343,7 @@ func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareResponse.ProtoReflect.Descriptor instead.
 func (*AddShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{183}
+	return file_unum_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *AddShareResponse) GetShare() *Share {
@@ -13066,7 +13363,7 @@ type SetShareRequest struct {
 
 func (x *SetShareRequest) Reset() {
 	*x = SetShareRequest{}
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13078,7 +13375,7 @@ func (x *SetShareRequest) String() string {
 func (*SetShareRequest) ProtoMessage() {}
 
 func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13091,7 +13388,7 @@ func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareRequest.ProtoReflect.Descriptor instead.
 func (*SetShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{184}
+	return file_unum_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *SetShareRequest) GetShare() *Share {
@@ -13117,7 +13414,7 @@ type SetShareResponse struct {
 
 func (x *SetShareResponse) Reset() {
 	*x = SetShareResponse{}
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13129,7 +13426,7 @@ func (x *SetShareResponse) String() string {
 func (*SetShareResponse) ProtoMessage() {}
 
 func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13142,7 +13439,7 @@ func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareResponse.ProtoReflect.Descriptor instead.
 func (*SetShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{185}
+	return file_unum_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *SetShareResponse) GetShare() *Share {
@@ -13160,7 +13457,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13172,7 +13469,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13185,7 +13482,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{186}
+	return file_unum_proto_rawDescGZIP(), []int{190}
 }
 
 type ListSharesResponse struct {
@@ -13197,7 +13494,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13209,7 +13506,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13222,7 +13519,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{187}
+	return file_unum_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -13241,7 +13538,7 @@ type RemoveShareRequest struct {
 
 func (x *RemoveShareRequest) Reset() {
 	*x = RemoveShareRequest{}
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13253,7 +13550,7 @@ func (x *RemoveShareRequest) String() string {
 func (*RemoveShareRequest) ProtoMessage() {}
 
 func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13266,7 +13563,7 @@ func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{188}
+	return file_unum_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *RemoveShareRequest) GetName() string {
@@ -13284,7 +13581,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13296,7 +13593,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13309,7 +13606,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{189}
+	return file_unum_proto_rawDescGZIP(), []int{193}
 }
 
 // AccessKey lets S3 and WebDAV clients act as a user.
@@ -13331,7 +13628,7 @@ type AccessKey struct {
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13343,7 +13640,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13356,7 +13653,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{190}
+	return file_unum_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *AccessKey) GetId() string {
@@ -13442,7 +13739,7 @@ type CreateAccessKeyRequest struct {
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13454,7 +13751,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13467,7 +13764,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{191}
+	return file_unum_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *CreateAccessKeyRequest) GetUser() string {
@@ -13508,7 +13805,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13520,7 +13817,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13533,7 +13830,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{192}
+	return file_unum_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() *AccessKey {
@@ -13558,7 +13855,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13570,7 +13867,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13583,7 +13880,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{193}
+	return file_unum_proto_rawDescGZIP(), []int{197}
 }
 
 type ListAccessKeysResponse struct {
@@ -13595,7 +13892,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13607,7 +13904,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13620,7 +13917,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{194}
+	return file_unum_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -13639,7 +13936,7 @@ type RevokeAccessKeyRequest struct {
 
 func (x *RevokeAccessKeyRequest) Reset() {
 	*x = RevokeAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13651,7 +13948,7 @@ func (x *RevokeAccessKeyRequest) String() string {
 func (*RevokeAccessKeyRequest) ProtoMessage() {}
 
 func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13664,7 +13961,7 @@ func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{195}
+	return file_unum_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *RevokeAccessKeyRequest) GetId() string {
@@ -13682,7 +13979,7 @@ type RevokeAccessKeyResponse struct {
 
 func (x *RevokeAccessKeyResponse) Reset() {
 	*x = RevokeAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13694,7 +13991,7 @@ func (x *RevokeAccessKeyResponse) String() string {
 func (*RevokeAccessKeyResponse) ProtoMessage() {}
 
 func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13707,7 +14004,7 @@ func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{196}
+	return file_unum_proto_rawDescGZIP(), []int{200}
 }
 
 type ShareCertificateRequest struct {
@@ -13718,7 +14015,7 @@ type ShareCertificateRequest struct {
 
 func (x *ShareCertificateRequest) Reset() {
 	*x = ShareCertificateRequest{}
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13730,7 +14027,7 @@ func (x *ShareCertificateRequest) String() string {
 func (*ShareCertificateRequest) ProtoMessage() {}
 
 func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13743,7 +14040,7 @@ func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ShareCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{197}
+	return file_unum_proto_rawDescGZIP(), []int{201}
 }
 
 type ShareCertificateResponse struct {
@@ -13755,7 +14052,7 @@ type ShareCertificateResponse struct {
 
 func (x *ShareCertificateResponse) Reset() {
 	*x = ShareCertificateResponse{}
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13767,7 +14064,7 @@ func (x *ShareCertificateResponse) String() string {
 func (*ShareCertificateResponse) ProtoMessage() {}
 
 func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13780,7 +14077,7 @@ func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ShareCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{198}
+	return file_unum_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *ShareCertificateResponse) GetPem() string {
@@ -13798,7 +14095,7 @@ type ConsoleLoginRequest struct {
 
 func (x *ConsoleLoginRequest) Reset() {
 	*x = ConsoleLoginRequest{}
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13810,7 +14107,7 @@ func (x *ConsoleLoginRequest) String() string {
 func (*ConsoleLoginRequest) ProtoMessage() {}
 
 func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13823,7 +14120,7 @@ func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{199}
+	return file_unum_proto_rawDescGZIP(), []int{203}
 }
 
 type ConsoleLoginResponse struct {
@@ -13836,7 +14133,7 @@ type ConsoleLoginResponse struct {
 
 func (x *ConsoleLoginResponse) Reset() {
 	*x = ConsoleLoginResponse{}
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13848,7 +14145,7 @@ func (x *ConsoleLoginResponse) String() string {
 func (*ConsoleLoginResponse) ProtoMessage() {}
 
 func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13861,7 +14158,7 @@ func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{200}
+	return file_unum_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *ConsoleLoginResponse) GetUrl() string {
@@ -13886,7 +14183,7 @@ type OfflineRequest struct {
 
 func (x *OfflineRequest) Reset() {
 	*x = OfflineRequest{}
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13898,7 +14195,7 @@ func (x *OfflineRequest) String() string {
 func (*OfflineRequest) ProtoMessage() {}
 
 func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13911,7 +14208,7 @@ func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
 func (*OfflineRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{201}
+	return file_unum_proto_rawDescGZIP(), []int{205}
 }
 
 type OfflineResponse struct {
@@ -13922,7 +14219,7 @@ type OfflineResponse struct {
 
 func (x *OfflineResponse) Reset() {
 	*x = OfflineResponse{}
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13934,7 +14231,7 @@ func (x *OfflineResponse) String() string {
 func (*OfflineResponse) ProtoMessage() {}
 
 func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13947,7 +14244,7 @@ func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
 func (*OfflineResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{202}
+	return file_unum_proto_rawDescGZIP(), []int{206}
 }
 
 type OfflineData struct {
@@ -13959,7 +14256,7 @@ type OfflineData struct {
 
 func (x *OfflineData) Reset() {
 	*x = OfflineData{}
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13971,7 +14268,7 @@ func (x *OfflineData) String() string {
 func (*OfflineData) ProtoMessage() {}
 
 func (x *OfflineData) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13984,7 +14281,7 @@ func (x *OfflineData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
 func (*OfflineData) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{203}
+	return file_unum_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *OfflineData) GetData() []byte {
@@ -14005,7 +14302,7 @@ type OfflineVolumesResponse struct {
 
 func (x *OfflineVolumesResponse) Reset() {
 	*x = OfflineVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14017,7 +14314,7 @@ func (x *OfflineVolumesResponse) String() string {
 func (*OfflineVolumesResponse) ProtoMessage() {}
 
 func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14030,7 +14327,7 @@ func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
 func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{204}
+	return file_unum_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *OfflineVolumesResponse) GetMount() []byte {
@@ -14071,7 +14368,7 @@ type OfflineVolume struct {
 
 func (x *OfflineVolume) Reset() {
 	*x = OfflineVolume{}
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14083,7 +14380,7 @@ func (x *OfflineVolume) String() string {
 func (*OfflineVolume) ProtoMessage() {}
 
 func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14096,7 +14393,7 @@ func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
 func (*OfflineVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{205}
+	return file_unum_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *OfflineVolume) GetId() uint32 {
@@ -14175,7 +14472,7 @@ type OfflineChange struct {
 
 func (x *OfflineChange) Reset() {
 	*x = OfflineChange{}
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14187,7 +14484,7 @@ func (x *OfflineChange) String() string {
 func (*OfflineChange) ProtoMessage() {}
 
 func (x *OfflineChange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14200,7 +14497,7 @@ func (x *OfflineChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
 func (*OfflineChange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{206}
+	return file_unum_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *OfflineChange) GetAction() string {
@@ -14247,7 +14544,7 @@ type DiscardRequest struct {
 
 func (x *DiscardRequest) Reset() {
 	*x = DiscardRequest{}
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14259,7 +14556,7 @@ func (x *DiscardRequest) String() string {
 func (*DiscardRequest) ProtoMessage() {}
 
 func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14272,7 +14569,7 @@ func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
 func (*DiscardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{207}
+	return file_unum_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *DiscardRequest) GetVolume() uint32 {
@@ -14292,7 +14589,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14304,7 +14601,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14317,7 +14614,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{208}
+	return file_unum_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *KeepRequest) GetPath() []byte {
@@ -14346,7 +14643,7 @@ type KeepOpenedResponse struct {
 
 func (x *KeepOpenedResponse) Reset() {
 	*x = KeepOpenedResponse{}
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14358,7 +14655,7 @@ func (x *KeepOpenedResponse) String() string {
 func (*KeepOpenedResponse) ProtoMessage() {}
 
 func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14371,7 +14668,7 @@ func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
 func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{209}
+	return file_unum_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *KeepOpenedResponse) GetPath() []byte {
@@ -14404,7 +14701,7 @@ type UnkeepRequest struct {
 
 func (x *UnkeepRequest) Reset() {
 	*x = UnkeepRequest{}
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14416,7 +14713,7 @@ func (x *UnkeepRequest) String() string {
 func (*UnkeepRequest) ProtoMessage() {}
 
 func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14429,7 +14726,7 @@ func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
 func (*UnkeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{210}
+	return file_unum_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *UnkeepRequest) GetPath() []byte {
@@ -14448,7 +14745,7 @@ type UnkeepResponse struct {
 
 func (x *UnkeepResponse) Reset() {
 	*x = UnkeepResponse{}
-	mi := &file_unum_proto_msgTypes[211]
+	mi := &file_unum_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14460,7 +14757,7 @@ func (x *UnkeepResponse) String() string {
 func (*UnkeepResponse) ProtoMessage() {}
 
 func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[211]
+	mi := &file_unum_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14473,7 +14770,7 @@ func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
 func (*UnkeepResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{211}
+	return file_unum_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *UnkeepResponse) GetRemoved() int64 {
@@ -14492,7 +14789,7 @@ type HoardRequest struct {
 
 func (x *HoardRequest) Reset() {
 	*x = HoardRequest{}
-	mi := &file_unum_proto_msgTypes[212]
+	mi := &file_unum_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14504,7 +14801,7 @@ func (x *HoardRequest) String() string {
 func (*HoardRequest) ProtoMessage() {}
 
 func (x *HoardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[212]
+	mi := &file_unum_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14517,7 +14814,7 @@ func (x *HoardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
 func (*HoardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{212}
+	return file_unum_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *HoardRequest) GetFetch() bool {
@@ -14543,7 +14840,7 @@ type KeptPath struct {
 
 func (x *KeptPath) Reset() {
 	*x = KeptPath{}
-	mi := &file_unum_proto_msgTypes[213]
+	mi := &file_unum_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14555,7 +14852,7 @@ func (x *KeptPath) String() string {
 func (*KeptPath) ProtoMessage() {}
 
 func (x *KeptPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[213]
+	mi := &file_unum_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14568,7 +14865,7 @@ func (x *KeptPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
 func (*KeptPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{213}
+	return file_unum_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *KeptPath) GetPath() []byte {
@@ -14637,7 +14934,7 @@ type MissingPath struct {
 
 func (x *MissingPath) Reset() {
 	*x = MissingPath{}
-	mi := &file_unum_proto_msgTypes[214]
+	mi := &file_unum_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14649,7 +14946,7 @@ func (x *MissingPath) String() string {
 func (*MissingPath) ProtoMessage() {}
 
 func (x *MissingPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[214]
+	mi := &file_unum_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14662,7 +14959,7 @@ func (x *MissingPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
 func (*MissingPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{214}
+	return file_unum_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *MissingPath) GetPath() []byte {
@@ -14689,7 +14986,7 @@ type ConflictRequest struct {
 
 func (x *ConflictRequest) Reset() {
 	*x = ConflictRequest{}
-	mi := &file_unum_proto_msgTypes[215]
+	mi := &file_unum_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14701,7 +14998,7 @@ func (x *ConflictRequest) String() string {
 func (*ConflictRequest) ProtoMessage() {}
 
 func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[215]
+	mi := &file_unum_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14714,7 +15011,7 @@ func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
 func (*ConflictRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{215}
+	return file_unum_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *ConflictRequest) GetVolume() uint32 {
@@ -14748,7 +15045,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_unum_proto_msgTypes[216]
+	mi := &file_unum_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14760,7 +15057,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[216]
+	mi := &file_unum_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14773,7 +15070,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{216}
+	return file_unum_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *Conflict) GetVolume() uint32 {
@@ -14839,6 +15136,67 @@ func (x *Conflict) GetHasBase() bool {
 	return false
 }
 
+// In a limit, 0 keeps the default, and 2^64-1 means none.
+type UserQuotas_Exception struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"` // in the cluster
+	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Files         uint64                 `protobuf:"varint,3,opt,name=files,proto3" json:"files,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UserQuotas_Exception) Reset() {
+	*x = UserQuotas_Exception{}
+	mi := &file_unum_proto_msgTypes[226]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UserQuotas_Exception) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UserQuotas_Exception) ProtoMessage() {}
+
+func (x *UserQuotas_Exception) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[226]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UserQuotas_Exception.ProtoReflect.Descriptor instead.
+func (*UserQuotas_Exception) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{143, 0}
+}
+
+func (x *UserQuotas_Exception) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *UserQuotas_Exception) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *UserQuotas_Exception) GetFiles() uint64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
 type UpdateJobRequest_Dependencies struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	After         []*Dependency          `protobuf:"bytes,1,rep,name=after,proto3" json:"after,omitempty"`
@@ -14850,7 +15208,7 @@ type UpdateJobRequest_Dependencies struct {
 
 func (x *UpdateJobRequest_Dependencies) Reset() {
 	*x = UpdateJobRequest_Dependencies{}
-	mi := &file_unum_proto_msgTypes[229]
+	mi := &file_unum_proto_msgTypes[234]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14862,7 +15220,7 @@ func (x *UpdateJobRequest_Dependencies) String() string {
 func (*UpdateJobRequest_Dependencies) ProtoMessage() {}
 
 func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[229]
+	mi := &file_unum_proto_msgTypes[234]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14875,7 +15233,7 @@ func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest_Dependencies.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest_Dependencies) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{159, 1}
+	return file_unum_proto_rawDescGZIP(), []int{163, 1}
 }
 
 func (x *UpdateJobRequest_Dependencies) GetAfter() []*Dependency {
@@ -15576,7 +15934,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05since\x18\x03 \x01(\tR\x05since\"?\n" +
 	"\x0fCompareResponse\x12\x18\n" +
 	"\adiffers\x18\x01 \x01(\bR\adiffers\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\fR\x04path\"\xac\x03\n" +
+	"\x04path\x18\x02 \x01(\fR\x04path\"\x92\x04\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -15596,7 +15954,12 @@ const file_unum_proto_rawDesc = "" +
 	"compressed\x12\x18\n" +
 	"\aoffline\x18\x0e \x01(\bR\aoffline\x12\x18\n" +
 	"\asession\x18\x0f \x01(\bR\asession\x12*\n" +
-	"\astripes\x18\x10 \x01(\v2\x10.unum.v1.StripesR\astripes\"W\n" +
+	"\astripes\x18\x10 \x01(\v2\x10.unum.v1.StripesR\astripes\x12\x1d\n" +
+	"\n" +
+	"file_quota\x18\x1e \x01(\x04R\tfileQuota\x12\x1d\n" +
+	"\n" +
+	"user_quota\x18\x1f \x01(\x04R\tuserQuota\x12&\n" +
+	"\x0fuser_file_quota\x18  \x01(\x04R\ruserFileQuota\"W\n" +
 	"\aStripes\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\rR\x04data\x12\x16\n" +
 	"\x06parity\x18\x02 \x01(\rR\x06parity\x12 \n" +
@@ -15606,7 +15969,7 @@ const file_unum_proto_rawDesc = "" +
 	"\avolumes\x18\x01 \x03(\v2\x0f.unum.v1.VolumeR\avolumes\"9\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02at\x18\x02 \x01(\fR\x02at\"\x93\x02\n" +
+	"\x02at\x18\x02 \x01(\fR\x02at\"\x84\x04\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\x06copies\x18\x02 \x01(\rH\x00R\x06copies\x88\x01\x01\x12\x19\n" +
@@ -15614,7 +15977,14 @@ const file_unum_proto_rawDesc = "" +
 	"\bcompress\x18\x04 \x01(\bH\x02R\bcompress\x88\x01\x01\x12\x1d\n" +
 	"\aoffline\x18\x05 \x01(\bH\x03R\aoffline\x88\x01\x01\x12\x1d\n" +
 	"\asession\x18\x06 \x01(\bH\x04R\asession\x88\x01\x01\x12\x13\n" +
-	"\x02ec\x18\a \x01(\tH\x05R\x02ec\x88\x01\x01B\t\n" +
+	"\x02ec\x18\a \x01(\tH\x05R\x02ec\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"file_quota\x18\x1e \x01(\x04H\x06R\tfileQuota\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"user_quota\x18\x1f \x01(\x04H\aR\tuserQuota\x88\x01\x01\x12+\n" +
+	"\x0fuser_file_quota\x18  \x01(\x04H\bR\ruserFileQuota\x88\x01\x01\x12\x15\n" +
+	"\x03uid\x18! \x01(\rH\tR\x03uid\x88\x01\x01\x12)\n" +
+	"\x05users\x18\" \x01(\v2\x13.unum.v1.UserQuotasR\x05usersB\t\n" +
 	"\a_copiesB\b\n" +
 	"\x06_quotaB\v\n" +
 	"\t_compressB\n" +
@@ -15622,7 +15992,33 @@ const file_unum_proto_rawDesc = "" +
 	"\b_offlineB\n" +
 	"\n" +
 	"\b_sessionB\x05\n" +
-	"\x03_ec\"<\n" +
+	"\x03_ecB\r\n" +
+	"\v_file_quotaB\r\n" +
+	"\v_user_quotaB\x12\n" +
+	"\x10_user_file_quotaB\x06\n" +
+	"\x04_uid\"\x8a\x01\n" +
+	"\n" +
+	"UserQuotas\x121\n" +
+	"\x04list\x18\x01 \x03(\v2\x1d.unum.v1.UserQuotas.ExceptionR\x04list\x1aI\n" +
+	"\tException\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x14\n" +
+	"\x05files\x18\x03 \x01(\x04R\x05files\"E\n" +
+	"\fQuotaRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x15\n" +
+	"\x03uid\x18\x02 \x01(\rH\x00R\x03uid\x88\x01\x01B\x06\n" +
+	"\x04_uid\"b\n" +
+	"\rQuotaResponse\x12'\n" +
+	"\x06volume\x18\x01 \x01(\v2\x0f.unum.v1.VolumeR\x06volume\x12(\n" +
+	"\x05users\x18\x02 \x03(\v2\x12.unum.v1.UserUsageR\x05users\"\x92\x01\n" +
+	"\tUserUsage\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x14\n" +
+	"\x05files\x18\x04 \x01(\x04R\x05files\x12\x14\n" +
+	"\x05quota\x18\x05 \x01(\x04R\x05quota\x12\x1d\n" +
+	"\n" +
+	"file_quota\x18\x06 \x01(\x04R\tfileQuota\"<\n" +
 	"\x11SetVolumeResponse\x12'\n" +
 	"\x06volume\x18\x01 \x01(\v2\x0f.unum.v1.VolumeR\x06volume\"?\n" +
 	"\x14CreateVolumeResponse\x12'\n" +
@@ -16192,12 +16588,13 @@ const file_unum_proto_rawDesc = "" +
 	"\x04Lost\x12;\n" +
 	"\x04List\x12\x18.unum.v1.ListLostRequest\x1a\x19.unum.v1.ListLostResponse\x12=\n" +
 	"\x04Read\x12\x18.unum.v1.ReadLostRequest\x1a\x19.unum.v1.ReadLostResponse0\x01\x12;\n" +
-	"\x04Drop\x12\x18.unum.v1.DropLostRequest\x1a\x19.unum.v1.DropLostResponse2\xd1\x06\n" +
+	"\x04Drop\x12\x18.unum.v1.DropLostRequest\x1a\x19.unum.v1.DropLostResponse2\x89\a\n" +
 	"\aVolumes\x12A\n" +
 	"\x04List\x12\x1b.unum.v1.ListVolumesRequest\x1a\x1c.unum.v1.ListVolumesResponse\x12E\n" +
 	"\x06Create\x12\x1c.unum.v1.CreateVolumeRequest\x1a\x1d.unum.v1.CreateVolumeResponse\x12E\n" +
 	"\x06Delete\x12\x1c.unum.v1.DeleteVolumeRequest\x1a\x1d.unum.v1.DeleteVolumeResponse\x12<\n" +
-	"\x03Set\x12\x19.unum.v1.SetVolumeRequest\x1a\x1a.unum.v1.SetVolumeResponse\x12?\n" +
+	"\x03Set\x12\x19.unum.v1.SetVolumeRequest\x1a\x1a.unum.v1.SetVolumeResponse\x126\n" +
+	"\x05Quota\x12\x15.unum.v1.QuotaRequest\x1a\x16.unum.v1.QuotaResponse\x12?\n" +
 	"\bSnapshot\x12\x18.unum.v1.SnapshotRequest\x1a\x19.unum.v1.SnapshotResponse\x12N\n" +
 	"\rListSnapshots\x12\x1d.unum.v1.ListSnapshotsRequest\x1a\x1e.unum.v1.ListSnapshotsResponse\x12Q\n" +
 	"\x0eDeleteSnapshot\x12\x1e.unum.v1.DeleteSnapshotRequest\x1a\x1f.unum.v1.DeleteSnapshotResponse\x128\n" +
@@ -16258,7 +16655,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 231)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 236)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                             // 0: unum.v1.Role
 	(Job_State)(0),                        // 1: unum.v1.Job.State
@@ -16411,153 +16808,158 @@ var file_unum_proto_goTypes = []any{
 	(*ListVolumesResponse)(nil),           // 148: unum.v1.ListVolumesResponse
 	(*CreateVolumeRequest)(nil),           // 149: unum.v1.CreateVolumeRequest
 	(*SetVolumeRequest)(nil),              // 150: unum.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),             // 151: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),          // 152: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),           // 153: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),          // 154: unum.v1.DeleteVolumeResponse
-	(*Amount)(nil),                        // 155: unum.v1.Amount
-	(*IndexRange)(nil),                    // 156: unum.v1.IndexRange
-	(*Dependency)(nil),                    // 157: unum.v1.Dependency
-	(*Layout)(nil),                        // 158: unum.v1.Layout
-	(*Mail)(nil),                          // 159: unum.v1.Mail
-	(*ResourceLimit)(nil),                 // 160: unum.v1.ResourceLimit
-	(*SubmitRequest)(nil),                 // 161: unum.v1.SubmitRequest
-	(*SubmitResponse)(nil),                // 162: unum.v1.SubmitResponse
-	(*ListQueueRequest)(nil),              // 163: unum.v1.ListQueueRequest
-	(*ListQueueResponse)(nil),             // 164: unum.v1.ListQueueResponse
-	(*QueueEntry)(nil),                    // 165: unum.v1.QueueEntry
-	(*Step)(nil),                          // 166: unum.v1.Step
-	(*UpdateJobRequest)(nil),              // 167: unum.v1.UpdateJobRequest
-	(*UpdateJobResponse)(nil),             // 168: unum.v1.UpdateJobResponse
-	(*Partition)(nil),                     // 169: unum.v1.Partition
-	(*License)(nil),                       // 170: unum.v1.License
-	(*Reservation)(nil),                   // 171: unum.v1.Reservation
-	(*SiteRequest)(nil),                   // 172: unum.v1.SiteRequest
-	(*SiteResponse)(nil),                  // 173: unum.v1.SiteResponse
-	(*ChangeSiteRequest)(nil),             // 174: unum.v1.ChangeSiteRequest
-	(*ChangeSiteResponse)(nil),            // 175: unum.v1.ChangeSiteResponse
-	(*ChangeQueueRequest)(nil),            // 176: unum.v1.ChangeQueueRequest
-	(*ChangeQueueResponse)(nil),           // 177: unum.v1.ChangeQueueResponse
-	(*QueueNodesRequest)(nil),             // 178: unum.v1.QueueNodesRequest
-	(*QueueNodesResponse)(nil),            // 179: unum.v1.QueueNodesResponse
-	(*QueueNode)(nil),                     // 180: unum.v1.QueueNode
-	(*UserLimitsRequest)(nil),             // 181: unum.v1.UserLimitsRequest
-	(*UserLimitsResponse)(nil),            // 182: unum.v1.UserLimitsResponse
-	(*UserLimit)(nil),                     // 183: unum.v1.UserLimit
-	(*Holding)(nil),                       // 184: unum.v1.Holding
-	(*AccountsRequest)(nil),               // 185: unum.v1.AccountsRequest
-	(*AccountsResponse)(nil),              // 186: unum.v1.AccountsResponse
-	(*Account)(nil),                       // 187: unum.v1.Account
-	(*Share)(nil),                         // 188: unum.v1.Share
-	(*ShareServer)(nil),                   // 189: unum.v1.ShareServer
-	(*AddShareRequest)(nil),               // 190: unum.v1.AddShareRequest
-	(*AddShareResponse)(nil),              // 191: unum.v1.AddShareResponse
-	(*SetShareRequest)(nil),               // 192: unum.v1.SetShareRequest
-	(*SetShareResponse)(nil),              // 193: unum.v1.SetShareResponse
-	(*ListSharesRequest)(nil),             // 194: unum.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),            // 195: unum.v1.ListSharesResponse
-	(*RemoveShareRequest)(nil),            // 196: unum.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),           // 197: unum.v1.RemoveShareResponse
-	(*AccessKey)(nil),                     // 198: unum.v1.AccessKey
-	(*CreateAccessKeyRequest)(nil),        // 199: unum.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil),       // 200: unum.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),         // 201: unum.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),        // 202: unum.v1.ListAccessKeysResponse
-	(*RevokeAccessKeyRequest)(nil),        // 203: unum.v1.RevokeAccessKeyRequest
-	(*RevokeAccessKeyResponse)(nil),       // 204: unum.v1.RevokeAccessKeyResponse
-	(*ShareCertificateRequest)(nil),       // 205: unum.v1.ShareCertificateRequest
-	(*ShareCertificateResponse)(nil),      // 206: unum.v1.ShareCertificateResponse
-	(*ConsoleLoginRequest)(nil),           // 207: unum.v1.ConsoleLoginRequest
-	(*ConsoleLoginResponse)(nil),          // 208: unum.v1.ConsoleLoginResponse
-	(*OfflineRequest)(nil),                // 209: unum.v1.OfflineRequest
-	(*OfflineResponse)(nil),               // 210: unum.v1.OfflineResponse
-	(*OfflineData)(nil),                   // 211: unum.v1.OfflineData
-	(*OfflineVolumesResponse)(nil),        // 212: unum.v1.OfflineVolumesResponse
-	(*OfflineVolume)(nil),                 // 213: unum.v1.OfflineVolume
-	(*OfflineChange)(nil),                 // 214: unum.v1.OfflineChange
-	(*DiscardRequest)(nil),                // 215: unum.v1.DiscardRequest
-	(*KeepRequest)(nil),                   // 216: unum.v1.KeepRequest
-	(*KeepOpenedResponse)(nil),            // 217: unum.v1.KeepOpenedResponse
-	(*UnkeepRequest)(nil),                 // 218: unum.v1.UnkeepRequest
-	(*UnkeepResponse)(nil),                // 219: unum.v1.UnkeepResponse
-	(*HoardRequest)(nil),                  // 220: unum.v1.HoardRequest
-	(*KeptPath)(nil),                      // 221: unum.v1.KeptPath
-	(*MissingPath)(nil),                   // 222: unum.v1.MissingPath
-	(*ConflictRequest)(nil),               // 223: unum.v1.ConflictRequest
-	(*Conflict)(nil),                      // 224: unum.v1.Conflict
-	nil,                                   // 225: unum.v1.Member.LabelsEntry
-	nil,                                   // 226: unum.v1.Person.AccountsEntry
-	nil,                                   // 227: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                                   // 228: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                                   // 229: unum.v1.LostFile.XattrsEntry
-	nil,                                   // 230: unum.v1.Amount.ResourcesEntry
-	nil,                                   // 231: unum.v1.SubmitRequest.TagsEntry
-	nil,                                   // 232: unum.v1.SubmitRequest.LabelsEntry
-	nil,                                   // 233: unum.v1.SubmitRequest.LicensesEntry
-	nil,                                   // 234: unum.v1.QueueEntry.TagsEntry
-	nil,                                   // 235: unum.v1.QueueEntry.LicensesEntry
-	nil,                                   // 236: unum.v1.UpdateJobRequest.TagsEntry
-	(*UpdateJobRequest_Dependencies)(nil), // 237: unum.v1.UpdateJobRequest.Dependencies
-	nil,                                   // 238: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),           // 239: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),         // 240: google.protobuf.Timestamp
+	(*UserQuotas)(nil),                    // 151: unum.v1.UserQuotas
+	(*QuotaRequest)(nil),                  // 152: unum.v1.QuotaRequest
+	(*QuotaResponse)(nil),                 // 153: unum.v1.QuotaResponse
+	(*UserUsage)(nil),                     // 154: unum.v1.UserUsage
+	(*SetVolumeResponse)(nil),             // 155: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),          // 156: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),           // 157: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),          // 158: unum.v1.DeleteVolumeResponse
+	(*Amount)(nil),                        // 159: unum.v1.Amount
+	(*IndexRange)(nil),                    // 160: unum.v1.IndexRange
+	(*Dependency)(nil),                    // 161: unum.v1.Dependency
+	(*Layout)(nil),                        // 162: unum.v1.Layout
+	(*Mail)(nil),                          // 163: unum.v1.Mail
+	(*ResourceLimit)(nil),                 // 164: unum.v1.ResourceLimit
+	(*SubmitRequest)(nil),                 // 165: unum.v1.SubmitRequest
+	(*SubmitResponse)(nil),                // 166: unum.v1.SubmitResponse
+	(*ListQueueRequest)(nil),              // 167: unum.v1.ListQueueRequest
+	(*ListQueueResponse)(nil),             // 168: unum.v1.ListQueueResponse
+	(*QueueEntry)(nil),                    // 169: unum.v1.QueueEntry
+	(*Step)(nil),                          // 170: unum.v1.Step
+	(*UpdateJobRequest)(nil),              // 171: unum.v1.UpdateJobRequest
+	(*UpdateJobResponse)(nil),             // 172: unum.v1.UpdateJobResponse
+	(*Partition)(nil),                     // 173: unum.v1.Partition
+	(*License)(nil),                       // 174: unum.v1.License
+	(*Reservation)(nil),                   // 175: unum.v1.Reservation
+	(*SiteRequest)(nil),                   // 176: unum.v1.SiteRequest
+	(*SiteResponse)(nil),                  // 177: unum.v1.SiteResponse
+	(*ChangeSiteRequest)(nil),             // 178: unum.v1.ChangeSiteRequest
+	(*ChangeSiteResponse)(nil),            // 179: unum.v1.ChangeSiteResponse
+	(*ChangeQueueRequest)(nil),            // 180: unum.v1.ChangeQueueRequest
+	(*ChangeQueueResponse)(nil),           // 181: unum.v1.ChangeQueueResponse
+	(*QueueNodesRequest)(nil),             // 182: unum.v1.QueueNodesRequest
+	(*QueueNodesResponse)(nil),            // 183: unum.v1.QueueNodesResponse
+	(*QueueNode)(nil),                     // 184: unum.v1.QueueNode
+	(*UserLimitsRequest)(nil),             // 185: unum.v1.UserLimitsRequest
+	(*UserLimitsResponse)(nil),            // 186: unum.v1.UserLimitsResponse
+	(*UserLimit)(nil),                     // 187: unum.v1.UserLimit
+	(*Holding)(nil),                       // 188: unum.v1.Holding
+	(*AccountsRequest)(nil),               // 189: unum.v1.AccountsRequest
+	(*AccountsResponse)(nil),              // 190: unum.v1.AccountsResponse
+	(*Account)(nil),                       // 191: unum.v1.Account
+	(*Share)(nil),                         // 192: unum.v1.Share
+	(*ShareServer)(nil),                   // 193: unum.v1.ShareServer
+	(*AddShareRequest)(nil),               // 194: unum.v1.AddShareRequest
+	(*AddShareResponse)(nil),              // 195: unum.v1.AddShareResponse
+	(*SetShareRequest)(nil),               // 196: unum.v1.SetShareRequest
+	(*SetShareResponse)(nil),              // 197: unum.v1.SetShareResponse
+	(*ListSharesRequest)(nil),             // 198: unum.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),            // 199: unum.v1.ListSharesResponse
+	(*RemoveShareRequest)(nil),            // 200: unum.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),           // 201: unum.v1.RemoveShareResponse
+	(*AccessKey)(nil),                     // 202: unum.v1.AccessKey
+	(*CreateAccessKeyRequest)(nil),        // 203: unum.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil),       // 204: unum.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),         // 205: unum.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),        // 206: unum.v1.ListAccessKeysResponse
+	(*RevokeAccessKeyRequest)(nil),        // 207: unum.v1.RevokeAccessKeyRequest
+	(*RevokeAccessKeyResponse)(nil),       // 208: unum.v1.RevokeAccessKeyResponse
+	(*ShareCertificateRequest)(nil),       // 209: unum.v1.ShareCertificateRequest
+	(*ShareCertificateResponse)(nil),      // 210: unum.v1.ShareCertificateResponse
+	(*ConsoleLoginRequest)(nil),           // 211: unum.v1.ConsoleLoginRequest
+	(*ConsoleLoginResponse)(nil),          // 212: unum.v1.ConsoleLoginResponse
+	(*OfflineRequest)(nil),                // 213: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),               // 214: unum.v1.OfflineResponse
+	(*OfflineData)(nil),                   // 215: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),        // 216: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),                 // 217: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),                 // 218: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),                // 219: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),                   // 220: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),            // 221: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),                 // 222: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),                // 223: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),                  // 224: unum.v1.HoardRequest
+	(*KeptPath)(nil),                      // 225: unum.v1.KeptPath
+	(*MissingPath)(nil),                   // 226: unum.v1.MissingPath
+	(*ConflictRequest)(nil),               // 227: unum.v1.ConflictRequest
+	(*Conflict)(nil),                      // 228: unum.v1.Conflict
+	nil,                                   // 229: unum.v1.Member.LabelsEntry
+	nil,                                   // 230: unum.v1.Person.AccountsEntry
+	nil,                                   // 231: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                                   // 232: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                                   // 233: unum.v1.LostFile.XattrsEntry
+	(*UserQuotas_Exception)(nil),          // 234: unum.v1.UserQuotas.Exception
+	nil,                                   // 235: unum.v1.Amount.ResourcesEntry
+	nil,                                   // 236: unum.v1.SubmitRequest.TagsEntry
+	nil,                                   // 237: unum.v1.SubmitRequest.LabelsEntry
+	nil,                                   // 238: unum.v1.SubmitRequest.LicensesEntry
+	nil,                                   // 239: unum.v1.QueueEntry.TagsEntry
+	nil,                                   // 240: unum.v1.QueueEntry.LicensesEntry
+	nil,                                   // 241: unum.v1.UpdateJobRequest.TagsEntry
+	(*UpdateJobRequest_Dependencies)(nil), // 242: unum.v1.UpdateJobRequest.Dependencies
+	nil,                                   // 243: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),           // 244: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),         // 245: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	239, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	244, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
 	31,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	239, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	244, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	37,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	36,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	38,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	239, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	225, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	244, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	229, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
 	40,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	239, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	240, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	244, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	245, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	39,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	239, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	239, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	239, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	239, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	244, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	244, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	244, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	244, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	47,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	240, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	245, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	54,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	240, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	240, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	239, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	245, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	245, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	244, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	55,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
 	2,   // 26: unum.v1.KillRequest.target:type_name -> unum.v1.KillRequest.Target
-	239, // 27: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	239, // 28: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	240, // 29: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	239, // 30: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	244, // 27: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	244, // 28: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	245, // 29: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	244, // 30: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
 	55,  // 31: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
 	74,  // 32: unum.v1.GetResponse.key:type_name -> unum.v1.Key
 	74,  // 33: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
 	85,  // 34: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
 	88,  // 35: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	240, // 36: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	226, // 37: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	245, // 36: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	230, // 37: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
 	89,  // 38: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	227, // 39: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	228, // 40: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	231, // 39: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	232, // 40: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
 	94,  // 41: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
 	94,  // 42: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	239, // 43: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	244, // 43: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
 	94,  // 44: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	240, // 45: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	245, // 45: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
 	94,  // 46: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	240, // 47: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	245, // 47: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
 	111, // 48: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	240, // 49: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	240, // 50: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
+	245, // 49: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	245, // 50: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
 	114, // 51: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	240, // 52: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	240, // 53: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	229, // 54: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
+	245, // 52: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	245, // 53: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	233, // 54: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
 	119, // 55: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
 	120, // 56: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
 	123, // 57: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
@@ -16571,289 +16973,295 @@ var file_unum_proto_depIdxs = []int32{
 	130, // 65: unum.v1.FindRequest.changed:type_name -> unum.v1.FindRange
 	132, // 66: unum.v1.FindResponse.details:type_name -> unum.v1.FindDetails
 	133, // 67: unum.v1.FindResponse.problems:type_name -> unum.v1.FindProblem
-	240, // 68: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	240, // 69: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	245, // 68: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	245, // 69: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
 	134, // 70: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
 	134, // 71: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	240, // 72: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	245, // 72: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
 	146, // 73: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
 	145, // 74: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	145, // 75: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	145, // 76: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	230, // 77: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
-	3,   // 78: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
-	239, // 79: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
-	155, // 80: unum.v1.Layout.each:type_name -> unum.v1.Amount
-	160, // 81: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	231, // 82: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
-	155, // 83: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	239, // 84: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	232, // 85: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
-	158, // 86: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
-	155, // 87: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
-	233, // 88: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
-	156, // 89: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
-	157, // 90: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	240, // 91: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	240, // 92: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	239, // 93: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	239, // 94: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	239, // 95: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
-	159, // 96: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
-	240, // 97: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	165, // 98: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	156, // 99: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
-	4,   // 100: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	234, // 101: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	155, // 102: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	239, // 103: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	157, // 104: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	240, // 105: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	240, // 106: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
-	235, // 107: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
-	159, // 108: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
-	166, // 109: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
-	240, // 110: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	240, // 111: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	240, // 112: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	239, // 113: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	239, // 114: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	5,   // 115: unum.v1.Step.state:type_name -> unum.v1.Step.State
-	240, // 116: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
-	240, // 117: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
-	239, // 118: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
-	236, // 119: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
-	239, // 120: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
-	159, // 121: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
-	240, // 122: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
-	237, // 123: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
-	239, // 124: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
-	239, // 125: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
-	240, // 126: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
-	240, // 127: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
-	169, // 128: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
-	170, // 129: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
-	171, // 130: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
-	6,   // 131: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
-	169, // 132: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
-	170, // 133: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
-	171, // 134: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
-	7,   // 135: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	156, // 136: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	180, // 137: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	155, // 138: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	155, // 139: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	238, // 140: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	183, // 141: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	184, // 142: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	184, // 143: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	155, // 144: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	240, // 145: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	240, // 146: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	187, // 147: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	240, // 148: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	240, // 149: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	189, // 150: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	188, // 151: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	188, // 152: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	188, // 153: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
-	188, // 154: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
-	188, // 155: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	240, // 156: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	240, // 157: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	239, // 158: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	198, // 159: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	198, // 160: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	240, // 161: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	213, // 162: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	222, // 163: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	240, // 164: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	157, // 165: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
-	34,  // 166: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	41,  // 167: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	43,  // 168: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	45,  // 169: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	48,  // 170: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	50,  // 171: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	52,  // 172: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	15,  // 173: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	17,  // 174: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	18,  // 175: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	21,  // 176: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	23,  // 177: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	25,  // 178: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	27,  // 179: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	29,  // 180: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	32,  // 181: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	9,   // 182: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	11,  // 183: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	13,  // 184: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	56,  // 185: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	58,  // 186: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	66,  // 187: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	68,  // 188: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	70,  // 189: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	72,  // 190: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	60,  // 191: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	62,  // 192: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	62,  // 193: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	64,  // 194: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	75,  // 195: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	77,  // 196: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	79,  // 197: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	81,  // 198: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	83,  // 199: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	86,  // 200: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	95,  // 201: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	97,  // 202: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	99,  // 203: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	101, // 204: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	103, // 205: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	105, // 206: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	107, // 207: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	90,  // 208: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	92,  // 209: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	109, // 210: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	112, // 211: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	115, // 212: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	147, // 213: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	149, // 214: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	153, // 215: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	150, // 216: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	135, // 217: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	137, // 218: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	139, // 219: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	117, // 220: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	121, // 221: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	125, // 222: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	128, // 223: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
-	141, // 224: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	143, // 225: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	161, // 226: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	163, // 227: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	176, // 228: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	178, // 229: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	185, // 230: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	181, // 231: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	167, // 232: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
-	172, // 233: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
-	174, // 234: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
-	190, // 235: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	192, // 236: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
-	194, // 237: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	196, // 238: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	199, // 239: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	201, // 240: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	203, // 241: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	205, // 242: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	207, // 243: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	209, // 244: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	209, // 245: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	209, // 246: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	209, // 247: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	215, // 248: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	216, // 249: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	209, // 250: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	218, // 251: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	220, // 252: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	209, // 253: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	223, // 254: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	223, // 255: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	35,  // 256: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	42,  // 257: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	44,  // 258: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	46,  // 259: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	49,  // 260: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	51,  // 261: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	53,  // 262: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	16,  // 263: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	20,  // 264: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	19,  // 265: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	22,  // 266: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	24,  // 267: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	26,  // 268: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	28,  // 269: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	30,  // 270: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	33,  // 271: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	10,  // 272: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	12,  // 273: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	14,  // 274: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	57,  // 275: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	59,  // 276: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	67,  // 277: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	69,  // 278: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	71,  // 279: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	73,  // 280: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	61,  // 281: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	63,  // 282: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	63,  // 283: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	65,  // 284: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	76,  // 285: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	78,  // 286: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	80,  // 287: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	82,  // 288: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	84,  // 289: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	87,  // 290: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	96,  // 291: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	98,  // 292: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	100, // 293: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	102, // 294: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	104, // 295: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	106, // 296: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	108, // 297: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	91,  // 298: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	93,  // 299: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	110, // 300: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	113, // 301: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	116, // 302: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	148, // 303: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	152, // 304: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	154, // 305: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	151, // 306: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	136, // 307: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	138, // 308: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	140, // 309: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	118, // 310: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	122, // 311: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	126, // 312: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	131, // 313: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
-	142, // 314: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	144, // 315: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	162, // 316: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	164, // 317: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	177, // 318: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	179, // 319: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	186, // 320: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	182, // 321: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	168, // 322: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
-	173, // 323: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
-	175, // 324: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
-	191, // 325: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	193, // 326: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
-	195, // 327: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	197, // 328: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	200, // 329: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	202, // 330: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	204, // 331: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	206, // 332: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	208, // 333: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	212, // 334: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	214, // 335: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	210, // 336: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	211, // 337: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	210, // 338: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	210, // 339: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	217, // 340: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	219, // 341: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	221, // 342: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	224, // 343: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	211, // 344: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	210, // 345: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	256, // [256:346] is the sub-list for method output_type
-	166, // [166:256] is the sub-list for method input_type
-	166, // [166:166] is the sub-list for extension type_name
-	166, // [166:166] is the sub-list for extension extendee
-	0,   // [0:166] is the sub-list for field type_name
+	151, // 75: unum.v1.SetVolumeRequest.users:type_name -> unum.v1.UserQuotas
+	234, // 76: unum.v1.UserQuotas.list:type_name -> unum.v1.UserQuotas.Exception
+	145, // 77: unum.v1.QuotaResponse.volume:type_name -> unum.v1.Volume
+	154, // 78: unum.v1.QuotaResponse.users:type_name -> unum.v1.UserUsage
+	145, // 79: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	145, // 80: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	235, // 81: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	3,   // 82: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
+	244, // 83: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
+	159, // 84: unum.v1.Layout.each:type_name -> unum.v1.Amount
+	164, // 85: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
+	236, // 86: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	159, // 87: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
+	244, // 88: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	237, // 89: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	162, // 90: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
+	159, // 91: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
+	238, // 92: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
+	160, // 93: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
+	161, // 94: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
+	245, // 95: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	245, // 96: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	244, // 97: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	244, // 98: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	244, // 99: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	163, // 100: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
+	245, // 101: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	169, // 102: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	160, // 103: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	4,   // 104: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
+	239, // 105: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	159, // 106: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	244, // 107: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	161, // 108: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	245, // 109: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	245, // 110: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
+	240, // 111: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
+	163, // 112: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
+	170, // 113: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
+	245, // 114: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	245, // 115: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	245, // 116: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	244, // 117: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	244, // 118: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	5,   // 119: unum.v1.Step.state:type_name -> unum.v1.Step.State
+	245, // 120: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
+	245, // 121: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
+	244, // 122: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
+	241, // 123: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
+	244, // 124: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
+	163, // 125: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
+	245, // 126: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
+	242, // 127: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
+	244, // 128: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
+	244, // 129: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
+	245, // 130: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
+	245, // 131: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
+	173, // 132: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
+	174, // 133: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
+	175, // 134: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
+	6,   // 135: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
+	173, // 136: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
+	174, // 137: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
+	175, // 138: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
+	7,   // 139: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
+	160, // 140: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	184, // 141: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	159, // 142: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	159, // 143: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	243, // 144: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	187, // 145: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	188, // 146: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	188, // 147: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	159, // 148: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	245, // 149: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	245, // 150: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	191, // 151: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	245, // 152: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	245, // 153: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	193, // 154: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	192, // 155: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	192, // 156: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	192, // 157: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
+	192, // 158: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
+	192, // 159: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	245, // 160: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	245, // 161: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	244, // 162: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	202, // 163: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	202, // 164: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	245, // 165: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	217, // 166: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	226, // 167: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	245, // 168: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	161, // 169: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
+	34,  // 170: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	41,  // 171: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	43,  // 172: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	45,  // 173: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	48,  // 174: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	50,  // 175: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	52,  // 176: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	15,  // 177: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	17,  // 178: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	18,  // 179: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	21,  // 180: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	23,  // 181: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	25,  // 182: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	27,  // 183: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	29,  // 184: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	32,  // 185: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	9,   // 186: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	11,  // 187: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	13,  // 188: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	56,  // 189: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	58,  // 190: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	66,  // 191: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	68,  // 192: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	70,  // 193: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	72,  // 194: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	60,  // 195: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	62,  // 196: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	62,  // 197: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	64,  // 198: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	75,  // 199: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	77,  // 200: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	79,  // 201: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	81,  // 202: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	83,  // 203: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	86,  // 204: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	95,  // 205: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	97,  // 206: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	99,  // 207: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	101, // 208: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	103, // 209: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	105, // 210: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	107, // 211: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	90,  // 212: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	92,  // 213: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	109, // 214: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	112, // 215: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	115, // 216: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	147, // 217: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	149, // 218: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	157, // 219: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	150, // 220: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	152, // 221: unum.v1.Volumes.Quota:input_type -> unum.v1.QuotaRequest
+	135, // 222: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	137, // 223: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	139, // 224: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	117, // 225: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	121, // 226: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	125, // 227: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	128, // 228: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
+	141, // 229: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	143, // 230: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	165, // 231: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	167, // 232: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	180, // 233: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	182, // 234: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	189, // 235: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	185, // 236: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	171, // 237: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
+	176, // 238: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
+	178, // 239: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
+	194, // 240: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	196, // 241: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
+	198, // 242: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	200, // 243: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	203, // 244: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	205, // 245: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	207, // 246: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	209, // 247: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	211, // 248: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	213, // 249: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	213, // 250: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	213, // 251: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	213, // 252: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	219, // 253: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	220, // 254: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	213, // 255: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	222, // 256: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	224, // 257: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	213, // 258: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	227, // 259: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	227, // 260: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	35,  // 261: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	42,  // 262: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	44,  // 263: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	46,  // 264: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	49,  // 265: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	51,  // 266: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	53,  // 267: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	16,  // 268: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	20,  // 269: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	19,  // 270: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	22,  // 271: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	24,  // 272: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	26,  // 273: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	28,  // 274: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	30,  // 275: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	33,  // 276: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	10,  // 277: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	12,  // 278: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	14,  // 279: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	57,  // 280: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	59,  // 281: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	67,  // 282: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	69,  // 283: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	71,  // 284: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	73,  // 285: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	61,  // 286: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	63,  // 287: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	63,  // 288: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	65,  // 289: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	76,  // 290: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	78,  // 291: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	80,  // 292: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	82,  // 293: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	84,  // 294: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	87,  // 295: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	96,  // 296: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	98,  // 297: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	100, // 298: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	102, // 299: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	104, // 300: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	106, // 301: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	108, // 302: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	91,  // 303: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	93,  // 304: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	110, // 305: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	113, // 306: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	116, // 307: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	148, // 308: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	156, // 309: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	158, // 310: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	155, // 311: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	153, // 312: unum.v1.Volumes.Quota:output_type -> unum.v1.QuotaResponse
+	136, // 313: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	138, // 314: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	140, // 315: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	118, // 316: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	122, // 317: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	126, // 318: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	131, // 319: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
+	142, // 320: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	144, // 321: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	166, // 322: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	168, // 323: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	181, // 324: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	183, // 325: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	190, // 326: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	186, // 327: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	172, // 328: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
+	177, // 329: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
+	179, // 330: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
+	195, // 331: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	197, // 332: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
+	199, // 333: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	201, // 334: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	204, // 335: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	206, // 336: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	208, // 337: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	210, // 338: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	212, // 339: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	216, // 340: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	218, // 341: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	214, // 342: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	215, // 343: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	214, // 344: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	214, // 345: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	221, // 346: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	223, // 347: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	225, // 348: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	228, // 349: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	215, // 350: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	214, // 351: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	261, // [261:352] is the sub-list for method output_type
+	170, // [170:261] is the sub-list for method input_type
+	170, // [170:170] is the sub-list for extension type_name
+	170, // [170:170] is the sub-list for extension extendee
+	0,   // [0:170] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -16867,24 +17275,25 @@ func file_unum_proto_init() {
 	file_unum_proto_msgTypes[97].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[120].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[142].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[149].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[157].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[159].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[166].OneofWrappers = []any{
+	file_unum_proto_msgTypes[144].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[153].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[161].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[163].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[170].OneofWrappers = []any{
 		(*ChangeSiteRequest_Partition)(nil),
 		(*ChangeSiteRequest_License)(nil),
 		(*ChangeSiteRequest_Reservation)(nil),
 	}
-	file_unum_proto_msgTypes[173].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[175].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[207].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[177].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[179].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[211].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   231,
+			NumMessages:   236,
 			NumExtensions: 0,
 			NumServices:   10,
 		},

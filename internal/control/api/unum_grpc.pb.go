@@ -2316,6 +2316,7 @@ const (
 	Volumes_Create_FullMethodName         = "/unum.v1.Volumes/Create"
 	Volumes_Delete_FullMethodName         = "/unum.v1.Volumes/Delete"
 	Volumes_Set_FullMethodName            = "/unum.v1.Volumes/Set"
+	Volumes_Quota_FullMethodName          = "/unum.v1.Volumes/Quota"
 	Volumes_Snapshot_FullMethodName       = "/unum.v1.Volumes/Snapshot"
 	Volumes_ListSnapshots_FullMethodName  = "/unum.v1.Volumes/ListSnapshots"
 	Volumes_DeleteSnapshot_FullMethodName = "/unum.v1.Volumes/DeleteSnapshot"
@@ -2342,6 +2343,8 @@ type VolumesClient interface {
 	Delete(ctx context.Context, in *DeleteVolumeRequest, opts ...grpc.CallOption) (*DeleteVolumeResponse, error)
 	// Set changes how a volume is kept. Administrators only.
 	Set(ctx context.Context, in *SetVolumeRequest, opts ...grpc.CallOption) (*SetVolumeResponse, error)
+	// Quota returns what the users own in a volume, and their quotas. Only administrators see other users.
+	Quota(ctx context.Context, in *QuotaRequest, opts ...grpc.CallOption) (*QuotaResponse, error)
 	// Snapshot keeps a volume as it is now. Administrators only.
 	Snapshot(ctx context.Context, in *SnapshotRequest, opts ...grpc.CallOption) (*SnapshotResponse, error)
 	ListSnapshots(ctx context.Context, in *ListSnapshotsRequest, opts ...grpc.CallOption) (*ListSnapshotsResponse, error)
@@ -2407,6 +2410,16 @@ func (c *volumesClient) Set(ctx context.Context, in *SetVolumeRequest, opts ...g
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SetVolumeResponse)
 	err := c.cc.Invoke(ctx, Volumes_Set_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *volumesClient) Quota(ctx context.Context, in *QuotaRequest, opts ...grpc.CallOption) (*QuotaResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(QuotaResponse)
+	err := c.cc.Invoke(ctx, Volumes_Quota_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -2554,6 +2567,8 @@ type VolumesServer interface {
 	Delete(context.Context, *DeleteVolumeRequest) (*DeleteVolumeResponse, error)
 	// Set changes how a volume is kept. Administrators only.
 	Set(context.Context, *SetVolumeRequest) (*SetVolumeResponse, error)
+	// Quota returns what the users own in a volume, and their quotas. Only administrators see other users.
+	Quota(context.Context, *QuotaRequest) (*QuotaResponse, error)
 	// Snapshot keeps a volume as it is now. Administrators only.
 	Snapshot(context.Context, *SnapshotRequest) (*SnapshotResponse, error)
 	ListSnapshots(context.Context, *ListSnapshotsRequest) (*ListSnapshotsResponse, error)
@@ -2596,6 +2611,9 @@ func (UnimplementedVolumesServer) Delete(context.Context, *DeleteVolumeRequest) 
 }
 func (UnimplementedVolumesServer) Set(context.Context, *SetVolumeRequest) (*SetVolumeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Set not implemented")
+}
+func (UnimplementedVolumesServer) Quota(context.Context, *QuotaRequest) (*QuotaResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Quota not implemented")
 }
 func (UnimplementedVolumesServer) Snapshot(context.Context, *SnapshotRequest) (*SnapshotResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Snapshot not implemented")
@@ -2713,6 +2731,24 @@ func _Volumes_Set_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(VolumesServer).Set(ctx, req.(*SetVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Volumes_Quota_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(QuotaRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VolumesServer).Quota(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Volumes_Quota_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VolumesServer).Quota(ctx, req.(*QuotaRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2873,6 +2909,10 @@ var Volumes_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Set",
 			Handler:    _Volumes_Set_Handler,
+		},
+		{
+			MethodName: "Quota",
+			Handler:    _Volumes_Quota_Handler,
 		},
 		{
 			MethodName: "Snapshot",

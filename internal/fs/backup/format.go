@@ -14,6 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 )
 
 const (
@@ -91,6 +92,11 @@ type Settings struct {
 	Offline    bool   `cbor:"4,keyasint,omitempty"`
 	Session    bool   `cbor:"5,keyasint,omitempty"`
 	EC         string `cbor:"6,keyasint,omitempty"` // K+M
+
+	FileQuota     uint64            `cbor:"7,keyasint,omitempty"`
+	UserQuota     uint64            `cbor:"8,keyasint,omitempty"`
+	UserFileQuota uint64            `cbor:"9,keyasint,omitempty"`
+	Users         []quota.Exception `cbor:"10,keyasint,omitempty"`
 }
 
 // File is a file of whatever kind.

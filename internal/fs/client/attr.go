@@ -81,6 +81,11 @@ func (c *Client) setAttrIf(ctx context.Context, req vfs.Request, ino ids.Inode, 
 	if err != nil {
 		return vfs.Entry{}, err
 	}
+	if a.Mask&meta.SetUid != 0 && a.Uid != first.Attr.Uid {
+		if err := c.writer.admitOwner(ctx, req, ino, a.Uid); err != nil {
+			return vfs.Entry{}, err
+		}
+	}
 	if first.Attr.Mode&syscall.S_IFMT == syscall.S_IFDIR {
 		op := meta.Op{Kind: meta.OpSetAttr, Ino: ino, Mask: a.Mask &^ meta.KillPriv, Mode: a.Mode, Uid: a.Uid, Gid: a.Gid, Atime: a.Atime, Mtime: a.Mtime, Time: now()}
 		if a.Mask&meta.SetSize != 0 {

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/fs/waits"
@@ -86,8 +87,8 @@ type Config struct {
 	// Reclaim has the storage nodes that lack need bytes collect their garbage now, and returns Space afterwards.
 	// With flush, other nodes first flush their pending removals. Nil: writes do not wait for a collection.
 	Reclaim func(ctx context.Context, need uint64, flush bool) (free uint64)
-	// Quota returns the volume's quota (0 for none) and its usage in bytes, as known on this node. It may be nil.
-	Quota func() (quota, used uint64)
+	// Quota returns the volume's limits. It must not block, and may be nil.
+	Quota func() quota.Limits
 	// User returns the user against whom the leader checks this node's requests. It is nil on a trusted node.
 	User func() meta.User
 	// Own adjusts this Config for one volume before its client is created. It may be nil.
@@ -183,6 +184,7 @@ func New(config Config) *Client {
 	c.recovery = &lossRecovery{cfg: cfg, count: c.count, sess: sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel,
 		last: lossTime{at: cfg.Lost, saved: &cfg.slot[session.SlotLostAt]}}
 	c.writer = &fileWriter{cfg: cfg, sess: sess, backlog: c.backlog, kernel: c.kernel, content: c.content, flusher: c.flusher, leases: c.leases, recovery: c.recovery}
+	c.writer.usage = &quotaUsage{cfg: cfg, sess: sess, backlog: c.backlog}
 	c.namespace = &namespace{sess: sess, inodes: c.inodes, backlog: c.backlog, kernel: c.kernel, flusher: c.flusher, leases: c.leases,
 		names: c.names, recovery: c.recovery, writer: c.writer}
 	c.sweeper = newSweeper(c)

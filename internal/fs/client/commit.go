@@ -128,10 +128,7 @@ func (b *Batch) Commit(ctx context.Context, number uint64, guards []meta.Guard, 
 	}); err != nil {
 		return nil, err
 	}
-	commit := &server.Commit{Guards: guards, Number: number}
-	if b.c.cfg.Quota != nil {
-		commit.Quota, _ = b.c.cfg.Quota()
-	}
+	commit := &server.Commit{Guards: guards, Number: number, Quota: b.c.cfg.limits()}
 	r, err := b.c.sess.Commit(ctx, b.under, server.ApplyRequest{Ops: ops, Stored: b.stored, Commit: commit})
 	return r.Results, err
 }

@@ -225,7 +225,7 @@ func TestCommitRefusals(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.client(2)
-	a.cfg.Quota = func() (uint64, uint64) { return 4, 0 }
+	a.cfg.Quota = volumeQuota(4)
 	b, f := w.newBatch(a, 2)
 	w.commit(b, errs.NoSpace, nil, createOp(f, "f"), writeOp(f, "12345"))
 	w.commit(b, errs.Exists, nil, createOp(f, "f"), createOp(f+1, "f"))

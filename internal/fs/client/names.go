@@ -83,6 +83,9 @@ func (ns *namespace) create(ctx context.Context, req vfs.Request, op meta.Op, op
 	if was, err := ns.sess.DoneBefore(ctx, req); was || err != nil {
 		return ns.createdBefore(ctx, req, &op, open, err)
 	}
+	if err = ns.writer.admitFile(ctx, req, op.Uid); err != nil {
+		return nil, unpin, a, err
+	}
 	if in, unpin, a, done, err := ns.createLocal(ctx, req, parent, op, open); done || err != nil {
 		if !done {
 			unpin = func() {}

@@ -2,50 +2,71 @@ package client
 
 import (
 	"context"
+	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// errQuota is the error of a change that would take a volume beyond its quota.
-var errQuota = errs.E(errs.NoSpace, "write", "", "the volume's quota is used up")
-
 // errHoles says that a change fits into the quota only if it overwrites data, and the file's extents are not known.
-var errHoles = errs.E(errs.NoSpace, "write", "", "the volume's quota is used up, and the file may have a hole here")
+var errHoles = errs.E(errs.NoSpace, "write", "", "the quota is used up, and the file may have a hole here")
 
-// checkQuota returns errQuota if new content would exceed the quota; overwriting is always allowed. p is the
-// file's pending changes. The caller holds in.mu.
+// checkQuota counts new content against the quotas; overwriting is always allowed. p is the file's pending changes.
+// The caller holds in.mu, and runs in withinQuota.
 func (fw *fileWriter) checkQuota(in *inode, p *journal.Pending, off, n uint64) error {
-	if fw.cfg.Quota == nil {
+	limits := fw.cfg.limits()
+	if limits.None() {
 		return nil
 	}
-	more := min(n, off+n-min(off+n, in.attr.Size))
-	holes := in.attr.Alloc+uint64(p.Bytes()) < in.attr.Size
-	if holes { // perhaps here
-		more = n
+	admit := func(bytes uint64) error {
+		return fw.usage.admit(limits, in.attr.Uid, quota.Amount{Bytes: bytes}, quota.Amount{Bytes: bytes}, true)
 	}
-	if more == 0 {
+	if in.attr.Alloc+uint64(p.Bytes()) >= in.attr.Size || off >= in.attr.Size { // no holes here
+		return admit(min(n, off+n-min(off+n, in.attr.Size)))
+	}
+	err := admit(n)
+	if miss, _ := err.(*quotaMiss); miss == nil || miss.refusal == nil {
+		return err
+	}
+	if !in.content.loaded {
+		return errHoles
+	}
+	return admit(n - in.committed(p, off, off+n))
+}
+
+// admitFile counts a new file against the quotas.
+func (fw *fileWriter) admitFile(ctx context.Context, req vfs.Request, uid uint32) error {
+	limits, file := fw.cfg.limits(), quota.Amount{Files: 1}
+	if limits.None() {
 		return nil
 	}
-	quota, used := fw.cfg.Quota()
-	used += uint64(fw.backlog.bytes.Load()) // counts all pending bytes as new
-	if quota == 0 || used+more <= quota {
+	return fw.withinQuota(ctx, req, nil, func() error { return fw.usage.admit(limits, uid, file, file, true) })
+}
+
+// admitOwner counts a file against the quota of its next owner.
+func (fw *fileWriter) admitOwner(ctx context.Context, req vfs.Request, ino ids.Inode, uid uint32) error {
+	limits := fw.cfg.limits()
+	if limits.Of(uid).IsZero() || ino == ino.Volume().Root() {
 		return nil
 	}
-	if holes && off < in.attr.Size {
-		if !in.content.loaded {
-			return errHoles
+	return fw.withinQuota(ctx, req, nil, func() error {
+		pending := uint64(fw.backlog.bytes.Load()) // Alloc may lack some
+		e, err := fw.leases.getAttr(ctx, req, ino)
+		if err != nil || e.Attr.Uid == uid {
+			return err
 		}
-		if more = n - in.committed(p, off, off+n); more == 0 || used+more <= quota {
-			return nil
+		file := quota.Amount{Files: 1}
+		if e.Attr.Mode&syscall.S_IFMT == syscall.S_IFREG {
+			file.Bytes = min(e.Attr.Size, e.Attr.Alloc+pending)
 		}
-	}
-	return errQuota
+		return fw.usage.admit(limits, uid, quota.Amount{}, file, true)
+	})
 }
 
 // committed returns how many bytes of [off, end) are committed data that no pending truncation removes.
@@ -60,44 +81,84 @@ func (in *inode) committed(p *journal.Pending, off, end uint64) (n uint64) {
 }
 
 // removedWithin is how long a write at a full quota or disk waits for the space of files that were just removed.
-// The removals must be flushed, the kernel must forget the files, and the local replica must apply the result.
+// The removals must be flushed, and the kernel must forget the files.
 const removedWithin = time.Second
 
-// withinQuota attempts a change, and retries for a short time after flushing if the quota refuses it.
+// withinQuota attempts a change that asks quotaUsage, and fetches what that lacks. If a quota refuses the change, it
+// flushes and retries for a short time. in is the file, if the attempt calls checkQuota.
 func (fw *fileWriter) withinQuota(ctx context.Context, req vfs.Request, in *inode, attempt func() error) error {
-	change := func() error {
-		for {
-			if err := attempt(); err != errHoles {
+	var refused time.Time // first
+	for {
+		err := attempt()
+		miss, _ := err.(*quotaMiss)
+		switch {
+		case err == errHoles:
+			if err := fw.loadExtents(ctx, in); err != nil {
 				return err
 			}
-			if _, err := fw.leases.ensure(ctx, in, need{mode: server.Write, content: true}, nil); err != nil {
-				return err
-			}
-			err := fw.content.load(ctx, in)
-			if err == nil {
-				in.mu.Unlock()
-			}
-			if in.done(); err != nil {
-				return err
-			}
+			continue
+		case miss == nil:
+			return err
+		case miss.refusal == nil:
+			fw.usage.refresh(ctx, fw.usage.mark(miss.uid), false)
+			continue
+		case refused.IsZero():
+			refused = time.Now()
+		case time.Since(refused) >= removedWithin || !clock.Sleep(ctx, removedWithin/20):
+			return miss.refusal
 		}
-	}
-	err := change()
-	for began := time.Now(); err == errQuota && time.Since(began) < removedWithin && ctx.Err() == nil; err = change() {
+		mark := fw.usage.mark(miss.uid)
 		if err := fw.makeRoom(ctx, req); err != nil {
 			return err
 		}
-		clock.Sleep(ctx, removedWithin/20)
+		fw.usage.refresh(ctx, mark, true)
+	}
+}
+
+func (fw *fileWriter) loadExtents(ctx context.Context, in *inode) error {
+	if _, err := fw.leases.ensure(ctx, in, need{mode: server.Write, content: true}, nil); err != nil {
+		return err
+	}
+	defer in.done()
+	err := fw.content.load(ctx, in)
+	if err == nil {
+		in.mu.Unlock()
 	}
 	return err
 }
 
-// quotaOf returns the quota of the volume that an inode is in, and what is left of it.
-func (t *Tree) quotaOf(ino ids.Inode) (quota, left uint64) {
-	c := t.at(ino)
-	if c == nil || c.cfg.Quota == nil {
-		return 0, 0
+// checkGrowth returns the error that the quotas would give a write that adds n bytes to a file.
+func (fw *fileWriter) checkGrowth(ctx context.Context, ino ids.Inode, n uint64) error {
+	limits, uid := fw.cfg.limits(), uint32(0)
+	if limits.PerUser() {
+		e, err := fw.leases.getAttr(ctx, vfs.Request{}, ino)
+		if err != nil {
+			return err
+		}
+		uid = e.Attr.Uid
 	}
-	quota, used := c.cfg.Quota()
-	return quota, quota - min(quota, used)
+	return fw.withinQuota(ctx, vfs.Request{}, nil, func() error {
+		return fw.usage.admit(limits, uid, quota.Amount{Bytes: n}, quota.Amount{Bytes: n}, false)
+	})
+}
+
+// limitToQuota lowers a file system's sizes to the quota of the volume that an inode is in.
+func (t *Tree) limitToQuota(ctx context.Context, ino ids.Inode, s *vfs.StatFS) {
+	c := t.at(ino)
+	if c == nil {
+		return
+	}
+	limit := c.cfg.limits().Volume
+	if limit.IsZero() {
+		return
+	}
+	used := c.writer.usage.volume(ctx).Min(limit)
+	left := limit.Minus(used)
+	if bs := uint64(s.BlockSize); limit.Bytes > 0 {
+		s.Free, s.Avail = min(left.Bytes/bs, s.Free), min(left.Bytes/bs, s.Avail)
+		s.Blocks = used.Bytes/bs + s.Free // the disks may have less free space than the quota
+	}
+	if limit.Files > 0 {
+		s.Files, s.FilesFree = limit.Files, left.Files
+	}
 }

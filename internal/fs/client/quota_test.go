@@ -18,11 +18,7 @@ func TestQuota(t *testing.T) {
 	w := newWorld(t)
 	c := w.client(2)
 	const quota, piece = 1 << 20, 64 << 10
-	c.cfg.Quota = func() (uint64, uint64) {
-		u, err := meta.NewView(w.host.State(), w.rep.Space()).Stat()
-		w.ok(err)
-		return quota, u.Bytes
-	}
+	c.cfg.Quota = volumeQuota(quota)
 	ino, fh := w.file(c, "f")
 	write := func(ino ids.Inode, fh, off uint64) error {
 		_, err := c.Write(w.ctx, who, ino, fh, off, bytes.Repeat([]byte{byte(off >> 16)}, piece), vfs.WriteInfo{})

@@ -253,10 +253,8 @@ func (t *Tree) ReleaseDir(ino ids.Inode, fh uint64) {
 // StatFS returns the root volume's totals and the cluster's free space, limited by the quota of ino's volume.
 func (t *Tree) StatFS(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.StatFS, error) {
 	s, err := t.space(ctx, req)
-	if quota, left := t.quotaOf(ino); quota > 0 && err == nil {
-		bs := uint64(s.BlockSize)
-		s.Free, s.Avail = min(left/bs, s.Free), min(left/bs, s.Avail)
-		s.Blocks = (quota-left)/bs + s.Free // the disks may have less free space than the quota
+	if err == nil {
+		t.limitToQuota(ctx, ino, &s)
 	}
 	return s, err
 }

@@ -83,11 +83,6 @@ func (t *Tree) CheckGrowth(ctx context.Context, ino ids.Inode, n uint64) error {
 		if err := c.writer.checkSpace(ctx, vfs.Request{}, int(n)); err != nil {
 			return err
 		}
-		return c.writer.withinQuota(ctx, vfs.Request{}, c.inodes.get(ino), func() error {
-			if quota, left := t.quotaOf(ino); quota != 0 && n > left {
-				return errQuota
-			}
-			return nil
-		})
+		return c.writer.checkGrowth(ctx, ino, n)
 	})
 }

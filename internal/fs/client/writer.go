@@ -24,6 +24,7 @@ type fileWriter struct {
 	flusher  *flusher
 	leases   *leaseHolder
 	recovery *lossRecovery
+	usage    *quotaUsage
 
 	removed atomic.Int64 // the clock.Instant at which a local program last removed a name; see checkSpace
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
@@ -79,7 +80,14 @@ func (r *Remote) Configure(id ids.Volume, c *client.Config) {
 	c.Blocks, c.Reclaim = v, v.reclaim
 	c.User = func() meta.User { return v.status.Load().User }
 	c.Space = func() uint64 { return client.Reserve + v.status.Load().Free }
-	c.Quota = func() (quota, used uint64) { s := v.status.Load(); return s.Quota, s.Used }
+	c.Quota = func() (limits quota.Limits) {
+		s := v.status.Load()
+		if limits.Volume = s.Quota; s.PerUser { // makes the client ask for each owner's real limit
+			limits.User = quota.Amount{Bytes: quota.Unlimited, Files: quota.Unlimited}
+			limits.Users = []quota.Exception{{UID: 0, Bytes: quota.Unlimited - 1, Files: quota.Unlimited - 1}}
+		}
+		return limits
+	}
 }
 
 // Handle registers a callback for leaders.

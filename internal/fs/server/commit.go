@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"iter"
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -10,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 )
 
 // Commit makes an ApplyRequest atomic. Guards, Number and Fence are those of meta.Command.
@@ -17,7 +17,7 @@ type Commit struct {
 	Guards []meta.Guard `cbor:"1,keyasint,omitempty"`
 	Number uint64       `cbor:"2,keyasint,omitempty"`
 	Fence  bool         `cbor:"3,keyasint,omitempty"`
-	Quota  uint64       `cbor:"4,keyasint,omitempty"` // bytes beyond which the volume must not grow; 0: no limit
+	Quota  quota.Limits `cbor:"4,keyasint,omitempty"`
 }
 
 // CommitReply is the log's decision about a Commit, as in meta.Results.
@@ -120,86 +120,4 @@ func (l *leadership) claimMany(ctx context.Context, by ids.Session, inos []ids.I
 		return 0, l.gone(by)
 	}
 	return e.Ticket, err
-}
-
-// Fits refuses operations that would exceed the quota, or the limit on an inode's extended attributes.
-func (s State) Fits(ops iter.Seq[meta.Op], quota uint64) error {
-	if err := s.xattrsFit(ops); err != nil || quota == 0 {
-		return err
-	}
-	u, err := s.totals()
-	if err != nil {
-		return err
-	}
-	more, err := s.growth(ops)
-	if err == nil && more > 0 && u.Bytes+more > quota {
-		return errs.E(errs.NoSpace, "write", "", "the volume's quota is used up")
-	}
-	if err != nil || u.Bytes <= quota {
-		return err
-	}
-	return s.orphansFit(ops)
-}
-
-// maxOrphanBytes is how much removed but open files may take in a volume that is above its quota and accepts content.
-const maxOrphanBytes = 64 << 20
-
-// orphansFit refuses content while removed files are too large. growth credits a removed file even if it stays open,
-// so replacing such files again and again would otherwise grow a volume without limit.
-func (s State) orphansFit(ops iter.Seq[meta.Op]) error {
-	for op := range ops {
-		if len(op.Extents) == 0 {
-			continue
-		}
-		bytes, err := read(s, meta.View.OrphanBytes)
-		if err == nil && bytes > maxOrphanBytes {
-			return errs.E(errs.NoSpace, "write", "", "the volume's quota is used up, and removed files that are still open take %d MiB", bytes>>20)
-		}
-		return err
-	}
-	return nil
-}
-
-// growth returns an upper bound on the bytes that a commit adds to the volume's named files. Content that
-// it overwrites, truncates or removes is credited, so a file can be replaced in a full volume.
-func (s State) growth(ops iter.Seq[meta.Op]) (uint64, error) {
-	var before, after uint64
-	files := map[ids.Inode]*meta.Attr{}
-	for op := range ops {
-		ino := op.Ino
-		if op.Kind == meta.OpRename {
-			ino = op.ToIno
-		}
-		a := files[ino]
-		if a == nil {
-			old, err := s.GetAttr(ino)
-			if err != nil && !errs.Has(err, errs.NotFound) {
-				return 0, err
-			}
-			old.Nlink = max(old.Nlink, 1) // new files and orphans count too
-			a, files[ino] = &old, &old
-			before += old.Alloc
-		}
-		switch {
-		case op.Kind == meta.OpWrite:
-			for _, e := range op.Extents {
-				if a.Size = max(a.Size, e.End()); !e.Hole() {
-					a.Alloc += uint64(e.Len)
-				}
-			}
-		case op.Kind == meta.OpSetAttr && op.Mask&meta.SetSize != 0:
-			a.Size = op.Size
-		case op.Kind == meta.OpLink:
-			a.Nlink++
-		case op.Kind == meta.OpUnlink, op.Kind == meta.OpRename && op.Flags&meta.RenameExchange == 0 && op.Ino != op.ToIno:
-			a.Nlink--
-		}
-		a.Alloc = min(a.Alloc, a.Size)
-	}
-	for _, a := range files {
-		if a.Nlink > 0 {
-			after += a.Alloc
-		}
-	}
-	return after - min(after, before), nil
 }

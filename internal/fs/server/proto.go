@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 )
 
 // Term is how long a session lasts after its last renewal was received, on the
@@ -388,12 +389,16 @@ type LockReply struct {
 // StatRequest asks for the volume's totals.
 type StatRequest struct {
 	Caller
+	Owner *uint32 `cbor:"3,keyasint,omitempty"` // also asks for this user's
 }
 
 // StatReply gives them.
 type StatReply struct {
 	Inodes uint64 `cbor:"1,keyasint"`
 	Bytes  uint64 `cbor:"2,keyasint"`
+
+	Owner quota.Amount  `cbor:"3,keyasint,omitempty"`
+	Limit *quota.Amount `cbor:"4,keyasint,omitempty"` // the owner's, only for a client node
 }
 
 // WhereReply says who leads the group, as far as the asked node knows (0: unknown).

@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 )
 
 func (s *Server) where(context.Context, ids.Node, *Caller) (WhereReply, error) {
@@ -279,7 +280,11 @@ func (s *Server) stat(ctx context.Context, from ids.Node, q *StatRequest) (StatR
 		return StatReply{}, err
 	}
 	u, err := s.cfg.State.totals()
-	return StatReply{Inodes: u.Inodes, Bytes: u.Bytes}, err
+	r := StatReply{Inodes: u.Inodes, Bytes: u.Bytes}
+	if err == nil && q.Owner != nil {
+		r.Owner, err = s.cfg.State.used(quota.Owner(*q.Owner))
+	}
+	return r, err
 }
 
 // release takes idle leases back.

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 )
 
 // Client nodes are not trusted. They can call only the methods that ServeClients registers, each of which checks
@@ -38,7 +39,7 @@ type Storage interface {
 	Get(ctx context.Context, name ids.BlockName) ([]byte, error)
 	Put(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error)
 	PutAgain(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error)
-	Room(v ids.Volume) (free, quota uint64)
+	Room(v ids.Volume) (free uint64, limits quota.Limits)
 	Reclaim(ctx context.Context, v ids.Volume, need uint64) (free uint64)
 	// Above calls f with a volume's mount entry and the volume that has it. With fresh, the view has everything
 	// that was committed before the call.
@@ -96,14 +97,13 @@ type clientNode struct {
 	proposing chan struct{} // a semaphore of maxClientProposals
 	reading   chan struct{} // a semaphore of maxReads
 
-	mu        sync.Mutex // a leaf
-	stalls    stallBudget
-	rested    clock.Instant      // when the pause for its expensive changes ends
-	applying  map[[2]uint64]bool // session and sequence number of the requests in progress
-	uploads   []*upload
-	overQuota uint64 // bytes added beyond the quota
-	growing   uint64 // bytes that requests in progress may add
-	overDisk  uint64 // bytes accepted although the disks are full
+	mu         sync.Mutex // a leaf
+	stalls     stallBudget
+	rested     clock.Instant      // when the pause for its expensive changes ends
+	applying   map[[2]uint64]bool // session and sequence number of the requests in progress
+	uploads    []*upload
+	overdrafts map[quota.Account]*overdraft
+	overDisk   uint64 // bytes accepted although the disks are full
 }
 
 func (s *Server) clientNode(n ids.Node) *clientNode {
@@ -152,7 +152,7 @@ func (s *Servers) ServeClients(c Clients) {
 	serveClients(s, MethodRelease, costRead, harmless((*Server).release))
 	serveClients(s, MethodKeep, costRead, inSession((*request).keepOpen))
 	serveClients(s, MethodClosed, costPropose, inSession((*request).closed))
-	serveClients(s, MethodStat, costRead, harmless((*Server).stat))
+	serveClients(s, MethodStat, costRead, inSession((*request).stat))
 	serveClients(s, MethodGet, costRead, (*request).get)
 	serveClients(s, MethodPut, costPropose, (*request).put)
 	serveClients(s, MethodReclaim, costSession, (*request).reclaim)
@@ -293,13 +293,8 @@ func (r *request) chargeItems(n int) {
 }
 
 func (r *request) status() []byte {
-	u, err := r.s.cfg.State.totals()
-	if err != nil {
-		return nil // the client keeps the last one
-	}
-	st := Status{User: *r.user, Used: u.Bytes}
-	st.Free, st.Quota = r.Storage.Room(r.volume())
-	return wire.MustMarshal(st)
+	free, limits := r.Storage.Room(r.volume())
+	return wire.MustMarshal(Status{User: *r.user, Free: free, Quota: limits.Volume, PerUser: limits.PerUser()})
 }
 
 func (r *request) open(ctx context.Context, q *OpenRequest) (OpenReply, error) {

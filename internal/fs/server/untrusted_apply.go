@@ -19,11 +19,8 @@ const (
 	clientWindow = 1 << 12
 	// maxClockLead bounds how far ahead a client node can set a ctime, which never goes back.
 	maxClockLead = 48 * time.Hour
-	// minOverQuota and maxOverQuota bound the bytes that a client node may flush beyond a quota; between them,
-	// the quota itself does. An honest client has accepted those writes before it knew that the volume was full.
-	minOverQuota = 1 << 20
-	maxOverQuota = 128 << 20
-	// maxOverDisk is the same for the reserve of the disks.
+	// maxOverDisk bounds the bytes that a client node may flush into the reserve of the disks. An honest one has
+	// accepted them before it knew that the disks were full.
 	maxOverDisk = 32 << 20
 	// metadataBytes is roughly what an operation that adds metadata takes on disk.
 	metadataBytes = 512
@@ -272,8 +269,7 @@ func (v *userView) checkEntry(dir ids.Inode, name string, ino ids.Inode) error {
 
 // admitGrowth enforces the quota and the disks' reserve. The caller calls settle when the request has ended.
 func (r *request) admitGrowth(q *ApplyRequest) (settle func(), err error) {
-	free, quota := r.Storage.Room(r.volume())
-	var writes []meta.Op // removals earn no credit, because they may fail
+	free, limits := r.Storage.Room(r.volume())
 	size := 0
 	for i := range q.Ops {
 		switch op := &q.Ops[i]; op.Kind {
@@ -281,41 +277,14 @@ func (r *request) admitGrowth(q *ApplyRequest) (settle func(), err error) {
 			for _, e := range op.Extents {
 				size += metadataBytes + len(e.Data)
 			}
-			if quota != 0 {
-				writes = append(writes, *op)
-			}
 		case meta.OpCreate, meta.OpLink, meta.OpSetXattr:
 			size += metadataBytes + len(op.Value) + len(op.Target)
 		}
 	}
-	allowance := min(max(quota, minOverQuota), maxOverQuota)
-	if q.Commit != nil { // it has an exact check, and may replace all that the volume holds
-		q.Commit.Quota, allowance = quota, max(quota, minOverQuota)
-	}
-	more, err := r.s.cfg.State.growth(slices.Values(writes))
-	if err = cmp.Or(err, r.admitBytes(free, size)); err != nil || more == 0 {
-		return func() {}, err
-	}
-	n := r.node
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	before, err := r.s.cfg.State.totals()
-	if err != nil {
+	if err := r.admitBytes(free, size); err != nil {
 		return nil, err
 	}
-	full := max(before.Bytes, quota)
-	if n.overQuota = min(n.overQuota, full-quota); before.Bytes+n.overQuota+n.growing+more > full+allowance {
-		return nil, r.refuseSpace("the volume's quota is used up")
-	}
-	n.growing += more
-	return func() {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		n.growing -= more
-		if after, err := r.s.cfg.State.totals(); err == nil && after.Bytes > full {
-			n.overQuota += min(more, after.Bytes-full)
-		}
-	}, nil
+	return r.admitQuota(q, limits)
 }
 
 // admitBytes refuses data that would use up the reserve of the disks.

@@ -6,6 +6,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/principal"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 )
 
 // UntrustedPrefix begins the methods that client nodes may call. The rest of the name is a method of the leader,
@@ -31,10 +32,11 @@ type Envelope struct {
 // Status is what a client node needs to refuse a change before it caches it. It is the data of the replies to
 // MethodOpen, MethodRenew and MethodApply.
 type Status struct {
-	User  meta.User `cbor:"1,keyasint"`
-	Free  uint64    `cbor:"2,keyasint"` // bytes that the storage nodes can still take
-	Quota uint64    `cbor:"3,keyasint,omitempty"`
-	Used  uint64    `cbor:"4,keyasint,omitempty"`
+	User meta.User `cbor:"1,keyasint"`
+	Free uint64    `cbor:"2,keyasint"` // bytes that the storage nodes can still take
+
+	Quota   quota.Amount `cbor:"3,keyasint,omitempty"` // the volume's
+	PerUser bool         `cbor:"4,keyasint,omitempty"` // owners may have quotas, which StatReply tells
 }
 
 // Ticket proves that a user has uploaded a block from a node to a volume. Only storage nodes can read it.

@@ -28,6 +28,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/sessionfs/copies"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -169,11 +170,11 @@ func (w *world) node(id ids.Node, name string, passthrough bool) *node {
 	log := slog.New(slog.NewTextHandler(w.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))
 	c := client.NewTree(client.Config{Self: id, Peers: port{&w.hub, id}, Blocks: &w.blocks, Log: quiet,
 		Members: func() []ids.Node { return []ids.Node{1} }, Space: func() uint64 { return 1 << 40 },
-		Quota: func() (quota, used uint64) {
+		Quota: func() (limits quota.Limits) {
 			if exists(filepath.Join(w.dir, "quota")) {
-				quota = 1 << 20
+				limits.Volume.Bytes = 1 << 20
 			}
-			return quota, 0
+			return limits
 		}}, func(context.Context, ids.Volume) error { return nil })
 	w.start(c.Run)
 	testenv.Await(w, "a session", c.Ready)

@@ -41,7 +41,7 @@ func (t *Tx) Keep(ctx context.Context) error {
 
 // mayKeep stops aborted transactions from storing without limit in a volume that has a quota.
 func (t *Tx) mayKeep(ctx context.Context, v ids.Volume) error {
-	quota := t.m.cfg.Quota(v)
+	quota := t.m.cfg.Quota(v).Volume.Bytes
 	if quota == 0 {
 		return nil
 	}

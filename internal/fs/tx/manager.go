@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/base/metric"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
@@ -67,8 +68,8 @@ type Config struct {
 	// Volumes lists all volumes, after a read barrier.
 	Volumes func(context.Context) ([]ids.Volume, error)
 	Deleted func(ids.Volume) bool
-	// Quota returns a volume's limit in bytes, or 0.
-	Quota func(ids.Volume) uint64
+	// Quota returns a volume's limits.
+	Quota func(ids.Volume) quota.Limits
 	// RequireSpace fails unless the disks have space for that many more bytes.
 	RequireSpace func(ctx context.Context, v ids.Volume, bytes uint64) error
 	// Needs reports whether this node still needs the blocks of a closed transaction that has called Keep.

@@ -166,7 +166,7 @@ func (p *participant) holdAncestors(ctx context.Context, moved []ids.Inode, newD
 
 // excludes returns which transactions must not be prepared in the volume beside this one.
 func (p *participant) excludes() meta.TxExclusion {
-	if p.count > 0 && p.t.m.cfg.Quota(p.Volume) != 0 {
+	if p.count > 0 && !p.t.m.cfg.Quota(p.Volume).None() {
 		return meta.TxExcludesQuota
 	}
 	return meta.TxExcludesNone

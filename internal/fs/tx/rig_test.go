@@ -25,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
@@ -196,7 +197,7 @@ func boot(t *testing.T, disks []*disk.Mem, b *blocks, options ...func(*Manager))
 			Volumes:      func(context.Context) ([]ids.Volume, error) { return slices.Clone(volumes), nil },
 			Deleted:      func(v ids.Volume) bool { return host.Group(v.Group()) == nil },
 			Needs:        func(string) bool { return false },
-			Quota:        func(ids.Volume) uint64 { return c.quota.Load() },
+			Quota:        func(ids.Volume) quota.Limits { return quota.Limits{Volume: quota.Amount{Bytes: c.quota.Load()}} },
 			RequireSpace: func(context.Context, ids.Volume, uint64) error { return nil }})
 		n.timing.every, n.timing.silence = resolveEvery/10, preparedSilence/10
 		for _, set := range options {

@@ -260,7 +260,7 @@ func (t *Tx) charge(ctx context.Context, v ids.Volume, n uint64) error {
 	t.total += n
 	stored, total := t.stored[v], t.total
 	t.mu.Unlock()
-	switch quota := t.m.cfg.Quota(v); {
+	switch quota := t.m.cfg.Quota(v).Volume.Bytes; {
 	case total > MaxBytes:
 		return errs.E(errs.NoSpace, "", "", "the transaction is too large: it writes more than %d GiB", MaxBytes>>30)
 	case quota != 0 && stored-min(stored, quotaSlack) > quota:

@@ -18,8 +18,6 @@ func Status(err error) int {
 		return http.StatusRequestTimeout
 	case errors.Is(err, syscall.EROFS):
 		return http.StatusForbidden
-	case errors.Is(err, syscall.EDQUOT):
-		return http.StatusInsufficientStorage
 	}
 	switch errs.ClassOf(err) {
 	case errs.NotFound, errs.NoData:
@@ -34,7 +32,7 @@ func Status(err error) int {
 		return http.StatusBadRequest
 	case errs.TooLarge:
 		return http.StatusRequestEntityTooLarge
-	case errs.NoSpace:
+	case errs.NoSpace, errs.Quota:
 		return http.StatusInsufficientStorage
 	case errs.LockHeld:
 		return http.StatusLocked

@@ -37,6 +37,7 @@ const (
 	errMLink             status = 31
 	errNameTooLong       status = 63
 	errNotEmpty          status = 66
+	errDQuot             status = 69
 	errStale             status = 70
 	errBadHandle         status = 10001
 	errBadCookie         status = 10003
@@ -202,6 +203,7 @@ var classStatus = map[errs.Class]status{
 	errs.Loop:         errInval,
 	errs.CrossVolume:  errXDev,
 	errs.NoSpace:      errNoSpc,
+	errs.Quota:        errDQuot,
 	errs.Stale:        errStale,
 	errs.Busy:         errAccess, // a volume's root or the like, which stays busy
 	errs.NotSupported: errNotSupp,

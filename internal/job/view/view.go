@@ -136,6 +136,10 @@ type VolumeJSON struct {
 	Copies  uint32     `json:"copies"`          // how many nodes keep each block
 	Quota   uint64     `json:"quota,omitempty"` // bytes that the files may take
 
+	FileQuota     uint64 `json:"file_quota,omitempty"`
+	UserQuota     uint64 `json:"user_quota,omitempty"` // the default for each user
+	UserFileQuota uint64 `json:"user_file_quota,omitempty"`
+
 	Compressed bool   `json:"compressed,omitempty"`
 	Offline    bool   `json:"offline,omitempty"` // clients may work in it while disconnected
 	Semantics  string `json:"semantics"`         // unix or session
@@ -168,7 +172,7 @@ func ToSnapshotJSON(s *api.Snapshot) SnapshotJSON {
 // ToVolumeJSON returns it.
 func ToVolumeJSON(v *api.Volume) VolumeJSON {
 	j := VolumeJSON{ID: v.Id, Name: v.Name, State: v.State, Mount: string(v.Mount), Group: v.Group, Files: v.Files, Bytes: v.Bytes, Maker: v.Maker, Copies: v.Copies, Quota: v.Quota, Compressed: v.Compressed,
-		Offline: v.Offline, Semantics: "unix"}
+		FileQuota: v.FileQuota, UserQuota: v.UserQuota, UserFileQuota: v.UserFileQuota, Offline: v.Offline, Semantics: "unix"}
 	if s := v.Stripes; s != nil {
 		j.EC = &StripesJSON{s.Data, s.Parity, uint32(100 * (1 - s.Unconverted))}
 	}

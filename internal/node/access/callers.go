@@ -119,8 +119,14 @@ func (cs *Callers) NewToken(ctx context.Context, uses uint32, life time.Duration
 // RequireAdmin refuses a caller of the control API who is not an administrator, and audits the refusal.
 func (cs *Callers) RequireAdmin(ctx context.Context, what string) error {
 	who := cs.vouched(api.Peer(ctx))
-	if r, err := cs.cfg.State.View().Rights(who); err != nil || !r.Admin() {
+	if !cs.IsAdmin(ctx) {
 		return cs.cfg.Gate.Refuse(ctx, who, what, cs.cfg.Self, errs.E(errs.Permission, "", "", "%v may not: it takes an administrator", who))
 	}
 	return nil
+}
+
+// IsAdmin reports whether the caller of the control API is an administrator.
+func (cs *Callers) IsAdmin(ctx context.Context) bool {
+	r, err := cs.cfg.State.View().Rights(cs.vouched(api.Peer(ctx)))
+	return err == nil && r.Admin()
 }

@@ -1,11 +1,14 @@
 package catalog
 
 import (
+	"cmp"
 	"encoding/json"
 	"reflect"
+	"slices"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/store/erasure"
 )
 
@@ -21,6 +24,17 @@ type VolumeSettings struct {
 	Session bool `cbor:"6,keyasint,omitempty" json:"session,omitempty"`
 	// EC is the layout of the stripes that replace the copies of cold blocks.
 	EC erasure.Layout `cbor:"7,keyasint,omitzero" json:"ec,omitzero"`
+
+	FileQuota uint64 `cbor:"20,keyasint,omitempty" json:"file_quota,omitempty"`
+	// UserQuota and UserFileQuota apply to each owner, and Users lists the exceptions, sorted by UID.
+	UserQuota     uint64            `cbor:"21,keyasint,omitempty" json:"user_quota,omitempty"`
+	UserFileQuota uint64            `cbor:"22,keyasint,omitempty" json:"user_file_quota,omitempty"`
+	Users         []quota.Exception `cbor:"23,keyasint,omitempty" json:"users,omitempty"`
+}
+
+// Limits returns the volume's quotas.
+func (s VolumeSettings) Limits() quota.Limits {
+	return quota.Limits{Volume: quota.Amount{Bytes: s.Quota, Files: s.FileQuota}, User: quota.Amount{Bytes: s.UserQuota, Files: s.UserFileQuota}, Users: s.Users}
 }
 
 // SettingsOf decodes a record's settings. It ignores invalid values, which unum record put may have stored.
@@ -31,6 +45,7 @@ func SettingsOf(v state.Volume) (s VolumeSettings) {
 	if s.Copies < 1 || s.Copies > MaxCopies {
 		s.Copies = 0
 	}
+	slices.SortFunc(s.Users, func(a, b quota.Exception) int { return cmp.Compare(a.UID, b.UID) })
 	if !s.EC.Valid() {
 		s.EC = erasure.Layout{}
 	}

@@ -7,6 +7,7 @@ package reliabilityapi
 import (
 	"context"
 	"log/slog"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -133,7 +134,8 @@ func (sv *Service) Facts(ctx context.Context, _ *api.ReliabilityRequest) (*api.R
 // parts lists every layout in which a volume has content. It refuses a setting that it does not know, which might
 // lower the redundancy.
 func parts(s catalog.VolumeSettings, copies int, bytes uint64, unconverted float64) ([]*api.ReliabilityVolume_Part, error) {
-	if s != (catalog.VolumeSettings{ID: s.ID, Copies: s.Copies, Quota: s.Quota, Compressed: s.Compressed, Offline: s.Offline, Session: s.Session, EC: s.EC}) {
+	if !reflect.DeepEqual(s, catalog.VolumeSettings{ID: s.ID, Copies: s.Copies, Quota: s.Quota, Compressed: s.Compressed, Offline: s.Offline, Session: s.Session, EC: s.EC,
+		FileQuota: s.FileQuota, UserQuota: s.UserQuota, UserFileQuota: s.UserFileQuota, Users: s.Users}) {
 		return nil, errs.E(errs.NotSupported, "", "", "the model does not cover one of its settings")
 	}
 	replicated := &api.ReliabilityVolume_Part{Data: 1, Width: uint32(copies), Bytes: bytes}

@@ -74,7 +74,8 @@ func (sv *Service) Send(req *api.SendRequest, out grpc.ServerStreamingServer[api
 		}
 	}
 	set := sv.cfg.Catalog.Settings(src.Volume)
-	src.Settings = &backup.Settings{Copies: uint32(set.Copies), Quota: set.Quota, Compressed: set.Compressed, Offline: set.Offline, Session: set.Session}
+	src.Settings = &backup.Settings{Copies: uint32(set.Copies), Quota: set.Quota, Compressed: set.Compressed, Offline: set.Offline, Session: set.Session,
+		FileQuota: set.FileQuota, UserQuota: set.UserQuota, UserFileQuota: set.UserFileQuota, Users: set.Users}
 	if set.EC.Valid() {
 		src.Settings.EC = set.EC.String()
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/store/block"
 )
@@ -64,17 +65,7 @@ func (sp *Space) Configure(v ids.Volume, c *client.Config) {
 	c.Blocks = volumeBlocks{sp.cfg.Blocks, v}
 	c.Space = func() uint64 { return sp.of(v).free }
 	c.Reclaim = func(ctx context.Context, need uint64, flush bool) uint64 { return sp.reclaim(ctx, v, need, flush) }
-	c.Quota = func() (quota, used uint64) {
-		if quota = sp.cfg.Catalog.Settings(v).Quota; quota == 0 {
-			return 0, 0
-		}
-		if g := sp.cfg.Replicas.Host().Group(v.Group()); g != nil {
-			if u, err := sp.cfg.Replicas.Usage(g); err == nil {
-				used = u.Bytes
-			}
-		}
-		return quota, used
-	}
+	c.Quota = func() quota.Limits { return sp.cfg.Catalog.Settings(v).Limits() }
 }
 
 var _ server.Compactable = LeaderBlocks{}

@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/store/block"
 )
@@ -19,8 +20,8 @@ type clientStorage struct {
 	sp *Space
 }
 
-func (s clientStorage) Room(v ids.Volume) (free, quota uint64) {
-	return s.sp.of(v).free - client.Reserve, s.sp.cfg.Catalog.Settings(v).Quota
+func (s clientStorage) Room(v ids.Volume) (free uint64, limits quota.Limits) {
+	return s.sp.of(v).free - client.Reserve, s.sp.cfg.Catalog.Settings(v).Limits()
 }
 
 func (s clientStorage) Reclaim(ctx context.Context, v ids.Volume, need uint64) uint64 {

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -45,6 +46,7 @@ type ServiceConfig struct {
 	Blocks   *block.Client
 	Files    *client.Tree
 	Space    *Space
+	People   func() idmap.Map
 }
 
 // Service implements the Volumes service of the control API, except for Check.
@@ -160,6 +162,7 @@ func (sv *Service) Describe(ctx context.Context, v state.Volume) *api.Volume {
 	out := &api.Volume{Id: uint32(v.ID), Name: api.Text(v.Name), State: v.State.String(), Group: uint64(v.ID.Group())}
 	set := sv.cfg.Catalog.Settings(v.ID)
 	out.Copies, out.Quota, out.Compressed = uint32(sv.cfg.Layout.Copies(v.ID)), set.Quota, set.Compressed
+	out.FileQuota, out.UserQuota, out.UserFileQuota = set.FileQuota, set.UserQuota, set.UserFileQuota
 	out.Offline, out.Session = set.Offline, set.Session
 	if v.ID != 0 {
 		out.Created, out.Maker = timestamppb.New(time.Unix(0, v.Created)), api.Text(v.Maker.String())

@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/store/erasure"
 )
@@ -48,6 +49,9 @@ func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catal
 			if change(&s); bytes.Equal(s.Encode(), was) {
 				return nil
 			}
+			if len(s.Users) > quota.MaxExceptions {
+				return tooManyExceptions()
+			}
 			if s.Offline && s.Session {
 				return errs.E(errs.Invalid, "", "", "a volume with session semantics cannot allow offline work").
 					WithRemedy("add --semantics unix or --offline no")
@@ -77,8 +81,8 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 	if c := req.GetCopies(); c > catalog.MaxCopies {
 		return fail(errs.E(errs.Invalid, "", "", "cannot keep %d copies: use 1 to %d, or 0 for the cluster's default", c, catalog.MaxCopies))
 	}
-	if q := req.GetQuota(); q > 0 && q < leastQuota {
-		return fail(errs.E(errs.Invalid, "", "", "a quota of %d bytes is too small", q).WithRemedy("give a size with its unit, as in 200GiB"))
+	if err := checkQuotas(req); err != nil {
+		return fail(err)
 	}
 	v, known, err := sv.Named(ctx, req.Name)
 	if req.Name == state.RootVolume {
@@ -104,9 +108,7 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 		if req.Ec != nil {
 			s.EC = layout
 		}
-		if req.Quota != nil {
-			s.Quota = *req.Quota
-		}
+		sv.setQuotas(s, req)
 		if req.Compress != nil {
 			s.Compressed = *req.Compress
 		}

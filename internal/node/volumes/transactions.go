@@ -8,6 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/tx"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/replicas"
@@ -20,7 +21,7 @@ func (sp *Space) Transactions(cluster string, patience func() time.Duration, nee
 		Blocks: sp.cfg.Blocks, RequireSpace: sp.require, Log: log,
 		Patience: patience,
 		Needs:    needs,
-		Quota:    func(v ids.Volume) uint64 { return cat.Settings(v).Quota },
+		Quota:    func(v ids.Volume) quota.Limits { return cat.Settings(v).Limits() },
 		Deleted:  func(v ids.Volume) bool { return catalog.Deleted(cat.Volumes(), v) },
 		Volumes: func(ctx context.Context) (all []ids.Volume, err error) {
 			err = cat.Sync(ctx)

@@ -75,7 +75,7 @@ func Outdated(err error) bool {
 
 // refused reports whether an error concerns some of a commit's changes, rather than the connection.
 func refused(err error) bool {
-	return Outdated(err) || slices.Contains([]errs.Class{errs.Permission, errs.Unauthorized, errs.NoSpace, errs.LockHeld, errs.Invalid,
+	return Outdated(err) || slices.Contains([]errs.Class{errs.Permission, errs.Unauthorized, errs.NoSpace, errs.Quota, errs.LockHeld, errs.Invalid,
 		errs.TooLarge, errs.TooLong, errs.TooManyLinks, errs.Range, errs.NotSupported, errs.Corrupt}, errs.ClassOf(err))
 }
 
@@ -216,7 +216,7 @@ func (p *push) refuse(u *unit, r *refusal) {
 	p.m.mu.Lock()
 	defer p.m.mu.Unlock()
 	p.stop(u)
-	p.wary = p.wary || len(u.uploads) > 0 && (r.pause == 0 || errs.Has(r.err, errs.NoSpace))
+	p.wary = p.wary || len(u.uploads) > 0 && (r.pause == 0 || errs.Has(r.err, errs.NoSpace) || errs.Has(r.err, errs.Quota))
 	if p.refusals[u.key] = r; p.first == nil || Outdated(p.first) && !Outdated(r.err) {
 		p.first = &RefusedError{p.m.path(u.key), r.err}
 	}

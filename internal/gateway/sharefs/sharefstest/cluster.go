@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/snapshot"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -41,7 +42,7 @@ type Cluster struct {
 
 	mu      sync.Mutex
 	entries map[ids.Volume]ids.Inode // mount entries
-	quotas  map[ids.Volume]uint64
+	quotas  map[ids.Volume]quota.Limits
 }
 
 // Node is one client of the file system.
@@ -68,7 +69,7 @@ func New(t testing.TB, nodes int) []*sharefs.Service {
 func NewCluster(t testing.TB, nodes int) *Cluster {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
-	c := &Cluster{t: t, net: newNetwork(), blocks: &blocks{}, entries: map[ids.Volume]ids.Inode{}, quotas: map[ids.Volume]uint64{}}
+	c := &Cluster{t: t, net: newNetwork(), blocks: &blocks{}, entries: map[ids.Volume]ids.Inode{}, quotas: map[ids.Volume]quota.Limits{}}
 	var err error
 	c.host, err = multiraft.New(multiraft.Config{Self: leader, Dir: "raft", FS: disk.NewMem(), Transport: noTransport{}, Log: log})
 	c.must(err)
@@ -117,7 +118,7 @@ func (c *Cluster) startNode(id ids.Node, log *slog.Logger) *Node {
 		Self: id, Peers: port{c.net, id}, Blocks: c.blocks, Log: log,
 		Members: func() []ids.Node { return []ids.Node{leader} },
 		Space:   func() uint64 { return 1 << 40 },
-		Own:     func(v ids.Volume, cfg *client.Config) { cfg.Quota = func() (uint64, uint64) { return c.quota(v) } },
+		Own:     func(v ids.Volume, cfg *client.Config) { cfg.Quota = func() quota.Limits { return c.quota(v) } },
 	}, func(_ context.Context, v ids.Volume) error { return c.look(v, func(meta.View) error { return nil }) })
 	n.Files = inproc.New(n.Client)
 	n.Service = sharefs.New(sharefs.Config{Files: n.Files, Client: n.Client, MountEntry: c.mountEntry,
@@ -170,19 +171,20 @@ func (c *Cluster) mountEntry(v ids.Volume) ids.Inode {
 
 // SetQuota limits the volume that contains a file. 0 removes the limit.
 func (c *Cluster) SetQuota(in sharefs.ID, bytes uint64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.quotas[in.Inode.Volume()] = bytes
+	c.SetLimits(in, quota.Limits{Volume: quota.Amount{Bytes: bytes}})
 }
 
-func (c *Cluster) quota(v ids.Volume) (quota, used uint64) {
+// SetLimits replaces all quotas of the volume that contains a file.
+func (c *Cluster) SetLimits(in sharefs.ID, limits quota.Limits) {
 	c.mu.Lock()
-	quota = c.quotas[v]
-	c.mu.Unlock()
-	if quota == 0 {
-		return 0, 0
-	}
-	return quota, c.Usage(sharefs.ID{Inode: v.Root()}).Bytes
+	defer c.mu.Unlock()
+	c.quotas[in.Inode.Volume()] = limits
+}
+
+func (c *Cluster) quota(v ids.Volume) quota.Limits {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.quotas[v]
 }
 
 // Usage returns the committed inodes and bytes of the volume that contains a file, including unnamed files.
