@@ -57,7 +57,7 @@ func offer(root *cobra.Command) {
 		"remove": cmdenv.Nodes, "kill": orQueued(jobNames(false)), "attach": orQueued(jobNames(false)),
 		"wait": orQueued(jobNames(true)), "logs": orQueued(jobNames(true)), "why": orQueued(jobNames(true)),
 		"queue": queuedNames, "hold": queuedNames, "release": queuedNames, "requeue": queuedNames,
-		"ps": jobNames(true), "run": ofRun, "migrate": ofMigrate, "checkpoint": jobNames(false), "drain": cmdenv.Nodes, "undrain": cmdenv.Nodes,
+		"ps": jobNames(true), "run": ofRun, "migrate": ofMigrate, "checkpoint": jobNames(false), "drain": cmdenv.Nodes, "undrain": cmdenv.Nodes, "maintenance": cmdenv.Nodes,
 	} {
 		c, _, _ := root.Find([]string{path})
 		c.ValidArgsFunction = f

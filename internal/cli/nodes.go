@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
@@ -61,6 +62,9 @@ func printNodes(out io.Writer, st *api.StatusResponse) error {
 		if j.Drained {
 			j.State += ",drained"
 		}
+		if j.Maintenance != "" {
+			j.State += ",maintenance"
+		}
 		if j.Power != "" {
 			j.State += "," + j.Power
 		}
@@ -75,6 +79,11 @@ func printNodes(out io.Writer, st *api.StatusResponse) error {
 	}
 	if err := w.Flush(); err != nil {
 		return err
+	}
+	for _, m := range st.Members {
+		if m.MaintenanceUntil != nil {
+			fmt.Fprintf(out, "%v is in maintenance until %s\n", ids.Node(m.Id), m.MaintenanceUntil.AsTime().Local().Format(time.DateTime))
+		}
 	}
 	if copies := restoring(toJSON(st)); copies != "" {
 		_, err := fmt.Fprintln(out, copies)

@@ -22,7 +22,7 @@ File operations, attached commands and jobs wait this long for an unreachable no
 quorum. A restartable job moves sooner if a restart loses less work than that. Services fail
 over within seconds, and virtual machines after a minute. The flag --patience overrides the
 setting for one job, service or virtual machine. With 0, everything fails or restarts within
-seconds.`,
+seconds. Repair waits ten minutes for a node, or for the patience if you have set one.`,
 		Example: "  unum patience\n  sudo unum patience 15m",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -32,8 +32,12 @@ seconds.`,
 			if err != nil {
 				return errs.E(errs.Invalid, "set the patience", "", "%w", err)
 			}
+			value := patience.Unset // repair has a default of its own
+			if choice != 0 {
+				value = choice.Or(0).String()
+			}
 			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
-				_, err := c.Record.Put(ctx, &api.PutRequest{Key: patience.Key, Value: []byte(choice.Or(patience.Default).String())})
+				_, err := c.Record.Put(ctx, &api.PutRequest{Key: patience.Key, Value: []byte(value)})
 				return err
 			})
 		}}

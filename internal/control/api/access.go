@@ -34,6 +34,7 @@ var access = map[string]rule{
 	Node_StopCluster_FullMethodName: admin("sudo unum down --all"),
 	Node_Drain_FullMethodName:       admin("sudo unum drain NODE"),
 	Node_Undrain_FullMethodName:     admin("sudo unum undrain NODE"),
+	Node_Maintain_FullMethodName:    admin("sudo unum maintenance NODE"),
 	Node_Balance_FullMethodName:     admin("sudo unum balance once --dry-run"),
 	Node_Digest_FullMethodName:      admin("run the command as root"),
 

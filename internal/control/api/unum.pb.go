@@ -138,7 +138,7 @@ func (x Job_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Job_State.Descriptor instead.
 func (Job_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{47, 0}
+	return file_unum_proto_rawDescGZIP(), []int{49, 0}
 }
 
 // Target selects the processes of a queued job that get the signal. Only DEFAULT can cancel the job.
@@ -194,7 +194,7 @@ func (x KillRequest_Target) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KillRequest_Target.Descriptor instead.
 func (KillRequest_Target) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{50, 0}
+	return file_unum_proto_rawDescGZIP(), []int{52, 0}
 }
 
 type Dependency_Condition int32
@@ -249,7 +249,7 @@ func (x Dependency_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Dependency_Condition.Descriptor instead.
 func (Dependency_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{153, 0}
+	return file_unum_proto_rawDescGZIP(), []int{155, 0}
 }
 
 type QueueEntry_State int32
@@ -322,7 +322,7 @@ func (x QueueEntry_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use QueueEntry_State.Descriptor instead.
 func (QueueEntry_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{161, 0}
+	return file_unum_proto_rawDescGZIP(), []int{163, 0}
 }
 
 type Step_State int32
@@ -383,7 +383,7 @@ func (x Step_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Step_State.Descriptor instead.
 func (Step_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{162, 0}
+	return file_unum_proto_rawDescGZIP(), []int{164, 0}
 }
 
 type ChangeSiteRequest_Op int32
@@ -435,7 +435,7 @@ func (x ChangeSiteRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeSiteRequest_Op.Descriptor instead.
 func (ChangeSiteRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170, 0}
+	return file_unum_proto_rawDescGZIP(), []int{172, 0}
 }
 
 type ChangeQueueRequest_Op int32
@@ -490,7 +490,7 @@ func (x ChangeQueueRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueueRequest_Op.Descriptor instead.
 func (ChangeQueueRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172, 0}
+	return file_unum_proto_rawDescGZIP(), []int{174, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -788,6 +788,126 @@ func (x *UndrainResponse) GetWasDrained() bool {
 	return false
 }
 
+type MaintainRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Duration      *durationpb.Duration   `protobuf:"bytes,2,opt,name=duration,proto3" json:"duration,omitempty"` // from now, at most 168 hours; 0 ends the maintenance
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintainRequest) Reset() {
+	*x = MaintainRequest{}
+	mi := &file_unum_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintainRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintainRequest) ProtoMessage() {}
+
+func (x *MaintainRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintainRequest.ProtoReflect.Descriptor instead.
+func (*MaintainRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *MaintainRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *MaintainRequest) GetDuration() *durationpb.Duration {
+	if x != nil {
+		return x.Duration
+	}
+	return nil
+}
+
+type MaintainResponse struct {
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Node             uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	Until            *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=until,proto3" json:"until,omitempty"` // missing if the maintenance has ended
+	WasInMaintenance bool                   `protobuf:"varint,3,opt,name=was_in_maintenance,json=wasInMaintenance,proto3" json:"was_in_maintenance,omitempty"`
+	Repairing        bool                   `protobuf:"varint,4,opt,name=repairing,proto3" json:"repairing,omitempty"` // the node has been absent so long that its blocks already belong to others
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *MaintainResponse) Reset() {
+	*x = MaintainResponse{}
+	mi := &file_unum_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintainResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintainResponse) ProtoMessage() {}
+
+func (x *MaintainResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintainResponse.ProtoReflect.Descriptor instead.
+func (*MaintainResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *MaintainResponse) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *MaintainResponse) GetUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
+func (x *MaintainResponse) GetWasInMaintenance() bool {
+	if x != nil {
+		return x.WasInMaintenance
+	}
+	return false
+}
+
+func (x *MaintainResponse) GetRepairing() bool {
+	if x != nil {
+		return x.Repairing
+	}
+	return false
+}
+
 type BalanceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	DryRun        bool                   `protobuf:"varint,1,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // only say what would move
@@ -797,7 +917,7 @@ type BalanceRequest struct {
 
 func (x *BalanceRequest) Reset() {
 	*x = BalanceRequest{}
-	mi := &file_unum_proto_msgTypes[5]
+	mi := &file_unum_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -809,7 +929,7 @@ func (x *BalanceRequest) String() string {
 func (*BalanceRequest) ProtoMessage() {}
 
 func (x *BalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[5]
+	mi := &file_unum_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -822,7 +942,7 @@ func (x *BalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceRequest.ProtoReflect.Descriptor instead.
 func (*BalanceRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{5}
+	return file_unum_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BalanceRequest) GetDryRun() bool {
@@ -844,7 +964,7 @@ type BalanceResponse struct {
 
 func (x *BalanceResponse) Reset() {
 	*x = BalanceResponse{}
-	mi := &file_unum_proto_msgTypes[6]
+	mi := &file_unum_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -856,7 +976,7 @@ func (x *BalanceResponse) String() string {
 func (*BalanceResponse) ProtoMessage() {}
 
 func (x *BalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[6]
+	mi := &file_unum_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -869,7 +989,7 @@ func (x *BalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceResponse.ProtoReflect.Descriptor instead.
 func (*BalanceResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{6}
+	return file_unum_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *BalanceResponse) GetNode() uint64 {
@@ -902,7 +1022,7 @@ type LeaveRequest struct {
 
 func (x *LeaveRequest) Reset() {
 	*x = LeaveRequest{}
-	mi := &file_unum_proto_msgTypes[7]
+	mi := &file_unum_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -914,7 +1034,7 @@ func (x *LeaveRequest) String() string {
 func (*LeaveRequest) ProtoMessage() {}
 
 func (x *LeaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[7]
+	mi := &file_unum_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -927,7 +1047,7 @@ func (x *LeaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveRequest.ProtoReflect.Descriptor instead.
 func (*LeaveRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{7}
+	return file_unum_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LeaveRequest) GetForce() bool {
@@ -946,7 +1066,7 @@ type LeaveResponse struct {
 
 func (x *LeaveResponse) Reset() {
 	*x = LeaveResponse{}
-	mi := &file_unum_proto_msgTypes[8]
+	mi := &file_unum_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -958,7 +1078,7 @@ func (x *LeaveResponse) String() string {
 func (*LeaveResponse) ProtoMessage() {}
 
 func (x *LeaveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[8]
+	mi := &file_unum_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -971,7 +1091,7 @@ func (x *LeaveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveResponse.ProtoReflect.Descriptor instead.
 func (*LeaveResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{8}
+	return file_unum_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *LeaveResponse) GetText() string {
@@ -992,7 +1112,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_unum_proto_msgTypes[9]
+	mi := &file_unum_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1004,7 +1124,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[9]
+	mi := &file_unum_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1017,7 +1137,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{9}
+	return file_unum_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RemoveRequest) GetNode() uint64 {
@@ -1051,7 +1171,7 @@ type RecoverRequest struct {
 
 func (x *RecoverRequest) Reset() {
 	*x = RecoverRequest{}
-	mi := &file_unum_proto_msgTypes[10]
+	mi := &file_unum_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1063,7 +1183,7 @@ func (x *RecoverRequest) String() string {
 func (*RecoverRequest) ProtoMessage() {}
 
 func (x *RecoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[10]
+	mi := &file_unum_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1076,7 +1196,7 @@ func (x *RecoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverRequest.ProtoReflect.Descriptor instead.
 func (*RecoverRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{10}
+	return file_unum_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RecoverRequest) GetLost() []string {
@@ -1106,7 +1226,7 @@ type RecoverResponse struct {
 
 func (x *RecoverResponse) Reset() {
 	*x = RecoverResponse{}
-	mi := &file_unum_proto_msgTypes[11]
+	mi := &file_unum_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1118,7 +1238,7 @@ func (x *RecoverResponse) String() string {
 func (*RecoverResponse) ProtoMessage() {}
 
 func (x *RecoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[11]
+	mi := &file_unum_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1131,7 +1251,7 @@ func (x *RecoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverResponse.ProtoReflect.Descriptor instead.
 func (*RecoverResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{11}
+	return file_unum_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RecoverResponse) GetLost() []string {
@@ -1179,7 +1299,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_unum_proto_msgTypes[12]
+	mi := &file_unum_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1191,7 +1311,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[12]
+	mi := &file_unum_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1204,7 +1324,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{12}
+	return file_unum_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RemoveResponse) GetWarning() string {
@@ -1230,7 +1350,7 @@ type MeetRequest struct {
 
 func (x *MeetRequest) Reset() {
 	*x = MeetRequest{}
-	mi := &file_unum_proto_msgTypes[13]
+	mi := &file_unum_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1242,7 +1362,7 @@ func (x *MeetRequest) String() string {
 func (*MeetRequest) ProtoMessage() {}
 
 func (x *MeetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[13]
+	mi := &file_unum_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1255,7 +1375,7 @@ func (x *MeetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetRequest.ProtoReflect.Descriptor instead.
 func (*MeetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{13}
+	return file_unum_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MeetRequest) GetAddr() string {
@@ -1275,7 +1395,7 @@ type MeetResponse struct {
 
 func (x *MeetResponse) Reset() {
 	*x = MeetResponse{}
-	mi := &file_unum_proto_msgTypes[14]
+	mi := &file_unum_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1407,7 @@ func (x *MeetResponse) String() string {
 func (*MeetResponse) ProtoMessage() {}
 
 func (x *MeetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[14]
+	mi := &file_unum_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1420,7 @@ func (x *MeetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetResponse.ProtoReflect.Descriptor instead.
 func (*MeetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{14}
+	return file_unum_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MeetResponse) GetNode() uint64 {
@@ -1325,7 +1445,7 @@ type HandOverRequest struct {
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_unum_proto_msgTypes[15]
+	mi := &file_unum_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1457,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[15]
+	mi := &file_unum_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1470,7 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{15}
+	return file_unum_proto_rawDescGZIP(), []int{17}
 }
 
 type HandOverResponse struct {
@@ -1361,7 +1481,7 @@ type HandOverResponse struct {
 
 func (x *HandOverResponse) Reset() {
 	*x = HandOverResponse{}
-	mi := &file_unum_proto_msgTypes[16]
+	mi := &file_unum_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1373,7 +1493,7 @@ func (x *HandOverResponse) String() string {
 func (*HandOverResponse) ProtoMessage() {}
 
 func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[16]
+	mi := &file_unum_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1386,7 +1506,7 @@ func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverResponse.ProtoReflect.Descriptor instead.
 func (*HandOverResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{16}
+	return file_unum_proto_rawDescGZIP(), []int{18}
 }
 
 type StopClusterRequest struct {
@@ -1397,7 +1517,7 @@ type StopClusterRequest struct {
 
 func (x *StopClusterRequest) Reset() {
 	*x = StopClusterRequest{}
-	mi := &file_unum_proto_msgTypes[17]
+	mi := &file_unum_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1409,7 +1529,7 @@ func (x *StopClusterRequest) String() string {
 func (*StopClusterRequest) ProtoMessage() {}
 
 func (x *StopClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[17]
+	mi := &file_unum_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1422,7 +1542,7 @@ func (x *StopClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopClusterRequest.ProtoReflect.Descriptor instead.
 func (*StopClusterRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{17}
+	return file_unum_proto_rawDescGZIP(), []int{19}
 }
 
 type StopClusterResponse struct {
@@ -1436,7 +1556,7 @@ type StopClusterResponse struct {
 
 func (x *StopClusterResponse) Reset() {
 	*x = StopClusterResponse{}
-	mi := &file_unum_proto_msgTypes[18]
+	mi := &file_unum_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1568,7 @@ func (x *StopClusterResponse) String() string {
 func (*StopClusterResponse) ProtoMessage() {}
 
 func (x *StopClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[18]
+	mi := &file_unum_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1581,7 @@ func (x *StopClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopClusterResponse.ProtoReflect.Descriptor instead.
 func (*StopClusterResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{18}
+	return file_unum_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StopClusterResponse) GetText() string {
@@ -1486,7 +1606,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_unum_proto_msgTypes[19]
+	mi := &file_unum_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1498,7 +1618,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[19]
+	mi := &file_unum_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1511,7 +1631,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{19}
+	return file_unum_proto_rawDescGZIP(), []int{21}
 }
 
 type LoadsResponse struct {
@@ -1527,7 +1647,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_unum_proto_msgTypes[20]
+	mi := &file_unum_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1539,7 +1659,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[20]
+	mi := &file_unum_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1552,7 +1672,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{20}
+	return file_unum_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LoadsResponse) GetNode() uint64 {
@@ -1599,7 +1719,7 @@ type ResolveRequest struct {
 
 func (x *ResolveRequest) Reset() {
 	*x = ResolveRequest{}
-	mi := &file_unum_proto_msgTypes[21]
+	mi := &file_unum_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1611,7 +1731,7 @@ func (x *ResolveRequest) String() string {
 func (*ResolveRequest) ProtoMessage() {}
 
 func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[21]
+	mi := &file_unum_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +1744,7 @@ func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{21}
+	return file_unum_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ResolveRequest) GetNames() []string {
@@ -1643,7 +1763,7 @@ type ResolveResponse struct {
 
 func (x *ResolveResponse) Reset() {
 	*x = ResolveResponse{}
-	mi := &file_unum_proto_msgTypes[22]
+	mi := &file_unum_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1655,7 +1775,7 @@ func (x *ResolveResponse) String() string {
 func (*ResolveResponse) ProtoMessage() {}
 
 func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[22]
+	mi := &file_unum_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1668,7 +1788,7 @@ func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveResponse.ProtoReflect.Descriptor instead.
 func (*ResolveResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{22}
+	return file_unum_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ResolveResponse) GetNodes() []uint64 {
@@ -1701,7 +1821,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_unum_proto_msgTypes[23]
+	mi := &file_unum_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +1833,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[23]
+	mi := &file_unum_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +1846,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{23}
+	return file_unum_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Load) GetNode() uint64 {
@@ -1836,7 +1956,7 @@ type DigestRequest struct {
 
 func (x *DigestRequest) Reset() {
 	*x = DigestRequest{}
-	mi := &file_unum_proto_msgTypes[24]
+	mi := &file_unum_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1848,7 +1968,7 @@ func (x *DigestRequest) String() string {
 func (*DigestRequest) ProtoMessage() {}
 
 func (x *DigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[24]
+	mi := &file_unum_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1861,7 +1981,7 @@ func (x *DigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestRequest.ProtoReflect.Descriptor instead.
 func (*DigestRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{24}
+	return file_unum_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DigestRequest) GetGroup() uint64 {
@@ -1881,7 +2001,7 @@ type DigestResponse struct {
 
 func (x *DigestResponse) Reset() {
 	*x = DigestResponse{}
-	mi := &file_unum_proto_msgTypes[25]
+	mi := &file_unum_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1893,7 +2013,7 @@ func (x *DigestResponse) String() string {
 func (*DigestResponse) ProtoMessage() {}
 
 func (x *DigestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[25]
+	mi := &file_unum_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1906,7 +2026,7 @@ func (x *DigestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResponse.ProtoReflect.Descriptor instead.
 func (*DigestResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{25}
+	return file_unum_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DigestResponse) GetIndex() uint64 {
@@ -1932,7 +2052,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_unum_proto_msgTypes[26]
+	mi := &file_unum_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1944,7 +2064,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[26]
+	mi := &file_unum_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1957,7 +2077,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{26}
+	return file_unum_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *StatusRequest) GetLocal() bool {
@@ -1984,7 +2104,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_unum_proto_msgTypes[27]
+	mi := &file_unum_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1996,7 +2116,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[27]
+	mi := &file_unum_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2009,7 +2129,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{27}
+	return file_unum_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *StatusResponse) GetNode() uint64 {
@@ -2090,7 +2210,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_unum_proto_msgTypes[28]
+	mi := &file_unum_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2102,7 +2222,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[28]
+	mi := &file_unum_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2115,7 +2235,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{28}
+	return file_unum_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Condition) GetCode() string {
@@ -2155,32 +2275,33 @@ func (x *Condition) GetRemedy() string {
 
 // Member is a member of the cluster as the asked node sees it.
 type Member struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Hostname      string                 `protobuf:"bytes,2,opt,name=hostname,proto3" json:"hostname,omitempty"`
-	Addr          string                 `protobuf:"bytes,3,opt,name=addr,proto3" json:"addr,omitempty"`
-	State         string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"` // the word that `unum nodes` shows: joining, member, ...
-	Role          string                 `protobuf:"bytes,5,opt,name=role,proto3" json:"role,omitempty"`   // store, client, witness
-	Alive         bool                   `protobuf:"varint,6,opt,name=alive,proto3" json:"alive,omitempty"`
-	LoadPerCpu    float64                `protobuf:"fixed64,7,opt,name=load_per_cpu,json=loadPerCpu,proto3" json:"load_per_cpu,omitempty"` // runnable jobs for each CPU
-	Cpus          float64                `protobuf:"fixed64,8,opt,name=cpus,proto3" json:"cpus,omitempty"`
-	Self          *Self                  `protobuf:"bytes,9,opt,name=self,proto3" json:"self,omitempty"`         // missing if it does not answer
-	Silent        *durationpb.Duration   `protobuf:"bytes,10,opt,name=silent,proto3" json:"silent,omitempty"`    // how long it has been dead; missing if it is alive
-	Unheard       bool                   `protobuf:"varint,11,opt,name=unheard,proto3" json:"unheard,omitempty"` // the asked node has not heard of it since its start, that long ago
-	Labels        map[string]string      `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Guest         bool                   `protobuf:"varint,14,opt,name=guest,proto3" json:"guest,omitempty"`       // of role store, and keeps no contents of files
-	Drained       bool                   `protobuf:"varint,15,opt,name=drained,proto3" json:"drained,omitempty"`   // it takes no jobs
-	Reserved      bool                   `protobuf:"varint,16,opt,name=reserved,proto3" json:"reserved,omitempty"` // for its owner, by the setting lend
-	Power         string                 `protobuf:"bytes,17,opt,name=power,proto3" json:"power,omitempty"`        // draining, asleep or waking; empty if it is awake
-	Behind        bool                   `protobuf:"varint,18,opt,name=behind,proto3" json:"behind,omitempty"`     // it is alive, but may lack copies or shards that it should hold
-	Version       string                 `protobuf:"bytes,13,opt,name=version,proto3" json:"version,omitempty"`    // of the program that it runs; "older" or "newer" if that and the asked node's do not speak with each other
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Id               uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Hostname         string                 `protobuf:"bytes,2,opt,name=hostname,proto3" json:"hostname,omitempty"`
+	Addr             string                 `protobuf:"bytes,3,opt,name=addr,proto3" json:"addr,omitempty"`
+	State            string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"` // the word that `unum nodes` shows: joining, member, ...
+	Role             string                 `protobuf:"bytes,5,opt,name=role,proto3" json:"role,omitempty"`   // store, client, witness
+	Alive            bool                   `protobuf:"varint,6,opt,name=alive,proto3" json:"alive,omitempty"`
+	LoadPerCpu       float64                `protobuf:"fixed64,7,opt,name=load_per_cpu,json=loadPerCpu,proto3" json:"load_per_cpu,omitempty"` // runnable jobs for each CPU
+	Cpus             float64                `protobuf:"fixed64,8,opt,name=cpus,proto3" json:"cpus,omitempty"`
+	Self             *Self                  `protobuf:"bytes,9,opt,name=self,proto3" json:"self,omitempty"`         // missing if it does not answer
+	Silent           *durationpb.Duration   `protobuf:"bytes,10,opt,name=silent,proto3" json:"silent,omitempty"`    // how long it has been dead; missing if it is alive
+	Unheard          bool                   `protobuf:"varint,11,opt,name=unheard,proto3" json:"unheard,omitempty"` // the asked node has not heard of it since its start, that long ago
+	Labels           map[string]string      `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Guest            bool                   `protobuf:"varint,14,opt,name=guest,proto3" json:"guest,omitempty"`                                              // of role store, and keeps no contents of files
+	Drained          bool                   `protobuf:"varint,15,opt,name=drained,proto3" json:"drained,omitempty"`                                          // it takes no jobs
+	Reserved         bool                   `protobuf:"varint,16,opt,name=reserved,proto3" json:"reserved,omitempty"`                                        // for its owner, by the setting lend
+	Power            string                 `protobuf:"bytes,17,opt,name=power,proto3" json:"power,omitempty"`                                               // draining, asleep or waking; empty if it is awake
+	Behind           bool                   `protobuf:"varint,18,opt,name=behind,proto3" json:"behind,omitempty"`                                            // it is alive, but may lack copies or shards that it should hold
+	MaintenanceUntil *timestamppb.Timestamp `protobuf:"bytes,19,opt,name=maintenance_until,json=maintenanceUntil,proto3" json:"maintenance_until,omitempty"` // missing unless it is in maintenance
+	Version          string                 `protobuf:"bytes,13,opt,name=version,proto3" json:"version,omitempty"`                                           // of the program that it runs; "older" or "newer" if that and the asked node's do not speak with each other
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_unum_proto_msgTypes[29]
+	mi := &file_unum_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2192,7 +2313,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[29]
+	mi := &file_unum_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2205,7 +2326,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{29}
+	return file_unum_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Member) GetId() uint64 {
@@ -2327,6 +2448,13 @@ func (x *Member) GetBehind() bool {
 	return false
 }
 
+func (x *Member) GetMaintenanceUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.MaintenanceUntil
+	}
+	return nil
+}
+
 func (x *Member) GetVersion() string {
 	if x != nil {
 		return x.Version
@@ -2356,7 +2484,7 @@ type Self struct {
 
 func (x *Self) Reset() {
 	*x = Self{}
-	mi := &file_unum_proto_msgTypes[30]
+	mi := &file_unum_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2368,7 +2496,7 @@ func (x *Self) String() string {
 func (*Self) ProtoMessage() {}
 
 func (x *Self) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[30]
+	mi := &file_unum_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2381,7 +2509,7 @@ func (x *Self) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Self.ProtoReflect.Descriptor instead.
 func (*Self) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{30}
+	return file_unum_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Self) GetMounted() bool {
@@ -2494,7 +2622,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_unum_proto_msgTypes[31]
+	mi := &file_unum_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +2634,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[31]
+	mi := &file_unum_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,7 +2647,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{31}
+	return file_unum_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Restore) GetBlocks() uint64 {
@@ -2595,7 +2723,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_unum_proto_msgTypes[32]
+	mi := &file_unum_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2607,7 +2735,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[32]
+	mi := &file_unum_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2620,7 +2748,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{32}
+	return file_unum_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Group) GetId() uint64 {
@@ -2687,7 +2815,7 @@ type HealthyRequest struct {
 
 func (x *HealthyRequest) Reset() {
 	*x = HealthyRequest{}
-	mi := &file_unum_proto_msgTypes[33]
+	mi := &file_unum_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2699,7 +2827,7 @@ func (x *HealthyRequest) String() string {
 func (*HealthyRequest) ProtoMessage() {}
 
 func (x *HealthyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[33]
+	mi := &file_unum_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2712,7 +2840,7 @@ func (x *HealthyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthyRequest.ProtoReflect.Descriptor instead.
 func (*HealthyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{33}
+	return file_unum_proto_rawDescGZIP(), []int{35}
 }
 
 type HealthyResponse struct {
@@ -2723,7 +2851,7 @@ type HealthyResponse struct {
 
 func (x *HealthyResponse) Reset() {
 	*x = HealthyResponse{}
-	mi := &file_unum_proto_msgTypes[34]
+	mi := &file_unum_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2735,7 +2863,7 @@ func (x *HealthyResponse) String() string {
 func (*HealthyResponse) ProtoMessage() {}
 
 func (x *HealthyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[34]
+	mi := &file_unum_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2748,7 +2876,7 @@ func (x *HealthyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthyResponse.ProtoReflect.Descriptor instead.
 func (*HealthyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{34}
+	return file_unum_proto_rawDescGZIP(), []int{36}
 }
 
 type TokenRequest struct {
@@ -2762,7 +2890,7 @@ type TokenRequest struct {
 
 func (x *TokenRequest) Reset() {
 	*x = TokenRequest{}
-	mi := &file_unum_proto_msgTypes[35]
+	mi := &file_unum_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2774,7 +2902,7 @@ func (x *TokenRequest) String() string {
 func (*TokenRequest) ProtoMessage() {}
 
 func (x *TokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[35]
+	mi := &file_unum_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2787,7 +2915,7 @@ func (x *TokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenRequest.ProtoReflect.Descriptor instead.
 func (*TokenRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{35}
+	return file_unum_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *TokenRequest) GetUses() uint32 {
@@ -2821,7 +2949,7 @@ type TokenResponse struct {
 
 func (x *TokenResponse) Reset() {
 	*x = TokenResponse{}
-	mi := &file_unum_proto_msgTypes[36]
+	mi := &file_unum_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2833,7 +2961,7 @@ func (x *TokenResponse) String() string {
 func (*TokenResponse) ProtoMessage() {}
 
 func (x *TokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[36]
+	mi := &file_unum_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2846,7 +2974,7 @@ func (x *TokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenResponse.ProtoReflect.Descriptor instead.
 func (*TokenResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{36}
+	return file_unum_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *TokenResponse) GetToken() string {
@@ -2871,7 +2999,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_unum_proto_msgTypes[37]
+	mi := &file_unum_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2883,7 +3011,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[37]
+	mi := &file_unum_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2896,7 +3024,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{37}
+	return file_unum_proto_rawDescGZIP(), []int{39}
 }
 
 type TokensResponse struct {
@@ -2908,7 +3036,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_unum_proto_msgTypes[38]
+	mi := &file_unum_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2920,7 +3048,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[38]
+	mi := &file_unum_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2933,7 +3061,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{38}
+	return file_unum_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *TokensResponse) GetTokens() []*JoinToken {
@@ -2956,7 +3084,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_unum_proto_msgTypes[39]
+	mi := &file_unum_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +3096,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[39]
+	mi := &file_unum_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +3109,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{39}
+	return file_unum_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *JoinToken) GetId() string {
@@ -3021,7 +3149,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_unum_proto_msgTypes[40]
+	mi := &file_unum_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3033,7 +3161,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[40]
+	mi := &file_unum_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3046,7 +3174,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{40}
+	return file_unum_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RevokeRequest) GetToken() string {
@@ -3064,7 +3192,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_unum_proto_msgTypes[41]
+	mi := &file_unum_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3076,7 +3204,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[41]
+	mi := &file_unum_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3089,7 +3217,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{41}
+	return file_unum_proto_rawDescGZIP(), []int{43}
 }
 
 type VersionRequest struct {
@@ -3100,7 +3228,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3112,7 +3240,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3125,7 +3253,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{42}
+	return file_unum_proto_rawDescGZIP(), []int{44}
 }
 
 type VersionResponse struct {
@@ -3140,7 +3268,7 @@ type VersionResponse struct {
 
 func (x *VersionResponse) Reset() {
 	*x = VersionResponse{}
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3152,7 +3280,7 @@ func (x *VersionResponse) String() string {
 func (*VersionResponse) ProtoMessage() {}
 
 func (x *VersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3165,7 +3293,7 @@ func (x *VersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionResponse.ProtoReflect.Descriptor instead.
 func (*VersionResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{43}
+	return file_unum_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *VersionResponse) GetMajor() uint32 {
@@ -3204,7 +3332,7 @@ type ConfigRequest struct {
 
 func (x *ConfigRequest) Reset() {
 	*x = ConfigRequest{}
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3216,7 +3344,7 @@ func (x *ConfigRequest) String() string {
 func (*ConfigRequest) ProtoMessage() {}
 
 func (x *ConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3229,7 +3357,7 @@ func (x *ConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigRequest.ProtoReflect.Descriptor instead.
 func (*ConfigRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{44}
+	return file_unum_proto_rawDescGZIP(), []int{46}
 }
 
 type ConfigResponse struct {
@@ -3241,7 +3369,7 @@ type ConfigResponse struct {
 
 func (x *ConfigResponse) Reset() {
 	*x = ConfigResponse{}
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3253,7 +3381,7 @@ func (x *ConfigResponse) String() string {
 func (*ConfigResponse) ProtoMessage() {}
 
 func (x *ConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3266,7 +3394,7 @@ func (x *ConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigResponse.ProtoReflect.Descriptor instead.
 func (*ConfigResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{45}
+	return file_unum_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ConfigResponse) GetSettings() []*Setting {
@@ -3288,7 +3416,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3300,7 +3428,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3313,7 +3441,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{46}
+	return file_unum_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Setting) GetName() string {
@@ -3377,7 +3505,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +3517,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +3530,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{47}
+	return file_unum_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Job) GetId() uint64 {
@@ -3618,7 +3746,7 @@ type ListJobsRequest struct {
 
 func (x *ListJobsRequest) Reset() {
 	*x = ListJobsRequest{}
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3630,7 +3758,7 @@ func (x *ListJobsRequest) String() string {
 func (*ListJobsRequest) ProtoMessage() {}
 
 func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3643,7 +3771,7 @@ func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListJobsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{48}
+	return file_unum_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListJobsRequest) GetAll() bool {
@@ -3673,7 +3801,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3685,7 +3813,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3698,7 +3826,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{49}
+	return file_unum_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListJobsResponse) GetJobs() []*Job {
@@ -3734,7 +3862,7 @@ type KillRequest struct {
 
 func (x *KillRequest) Reset() {
 	*x = KillRequest{}
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3746,7 +3874,7 @@ func (x *KillRequest) String() string {
 func (*KillRequest) ProtoMessage() {}
 
 func (x *KillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3759,7 +3887,7 @@ func (x *KillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillRequest.ProtoReflect.Descriptor instead.
 func (*KillRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{50}
+	return file_unum_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *KillRequest) GetJob() uint64 {
@@ -3798,7 +3926,7 @@ type KillResponse struct {
 
 func (x *KillResponse) Reset() {
 	*x = KillResponse{}
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3810,7 +3938,7 @@ func (x *KillResponse) String() string {
 func (*KillResponse) ProtoMessage() {}
 
 func (x *KillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3823,7 +3951,7 @@ func (x *KillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillResponse.ProtoReflect.Descriptor instead.
 func (*KillResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{51}
+	return file_unum_proto_rawDescGZIP(), []int{53}
 }
 
 type MigrateRequest struct {
@@ -3837,7 +3965,7 @@ type MigrateRequest struct {
 
 func (x *MigrateRequest) Reset() {
 	*x = MigrateRequest{}
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +3977,7 @@ func (x *MigrateRequest) String() string {
 func (*MigrateRequest) ProtoMessage() {}
 
 func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +3990,7 @@ func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateRequest.ProtoReflect.Descriptor instead.
 func (*MigrateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{52}
+	return file_unum_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *MigrateRequest) GetJob() uint64 {
@@ -3904,7 +4032,7 @@ type MigrateResponse struct {
 
 func (x *MigrateResponse) Reset() {
 	*x = MigrateResponse{}
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3916,7 +4044,7 @@ func (x *MigrateResponse) String() string {
 func (*MigrateResponse) ProtoMessage() {}
 
 func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3929,7 +4057,7 @@ func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateResponse.ProtoReflect.Descriptor instead.
 func (*MigrateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{53}
+	return file_unum_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MigrateResponse) GetFrom() uint64 {
@@ -4012,7 +4140,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4024,7 +4152,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4037,7 +4165,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{54}
+	return file_unum_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CheckpointRequest) GetJob() uint64 {
@@ -4079,7 +4207,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4091,7 +4219,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4104,7 +4232,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{55}
+	return file_unum_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CheckpointResponse) GetDir() []byte {
@@ -4231,7 +4359,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4243,7 +4371,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4256,7 +4384,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{56}
+	return file_unum_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RestoreRequest) GetJob() uint64 {
@@ -4300,7 +4428,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4440,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4453,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{57}
+	return file_unum_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RestoreResponse) GetJob() uint64 {
@@ -4372,7 +4500,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4384,7 +4512,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4397,7 +4525,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{58}
+	return file_unum_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ForgetRequest) GetJob() uint64 {
@@ -4415,7 +4543,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4427,7 +4555,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4440,7 +4568,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{59}
+	return file_unum_proto_rawDescGZIP(), []int{61}
 }
 
 type WaitRequest struct {
@@ -4452,7 +4580,7 @@ type WaitRequest struct {
 
 func (x *WaitRequest) Reset() {
 	*x = WaitRequest{}
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4464,7 +4592,7 @@ func (x *WaitRequest) String() string {
 func (*WaitRequest) ProtoMessage() {}
 
 func (x *WaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4477,7 +4605,7 @@ func (x *WaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitRequest.ProtoReflect.Descriptor instead.
 func (*WaitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{60}
+	return file_unum_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WaitRequest) GetJob() uint64 {
@@ -4496,7 +4624,7 @@ type WaitResponse struct {
 
 func (x *WaitResponse) Reset() {
 	*x = WaitResponse{}
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4508,7 +4636,7 @@ func (x *WaitResponse) String() string {
 func (*WaitResponse) ProtoMessage() {}
 
 func (x *WaitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4521,7 +4649,7 @@ func (x *WaitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitResponse.ProtoReflect.Descriptor instead.
 func (*WaitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{61}
+	return file_unum_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *WaitResponse) GetJob() *Job {
@@ -4545,7 +4673,7 @@ type LogsRequest struct {
 
 func (x *LogsRequest) Reset() {
 	*x = LogsRequest{}
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4557,7 +4685,7 @@ func (x *LogsRequest) String() string {
 func (*LogsRequest) ProtoMessage() {}
 
 func (x *LogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4570,7 +4698,7 @@ func (x *LogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsRequest.ProtoReflect.Descriptor instead.
 func (*LogsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{62}
+	return file_unum_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LogsRequest) GetJob() uint64 {
@@ -4624,7 +4752,7 @@ type LogsResponse struct {
 
 func (x *LogsResponse) Reset() {
 	*x = LogsResponse{}
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4636,7 +4764,7 @@ func (x *LogsResponse) String() string {
 func (*LogsResponse) ProtoMessage() {}
 
 func (x *LogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4649,7 +4777,7 @@ func (x *LogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsResponse.ProtoReflect.Descriptor instead.
 func (*LogsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{63}
+	return file_unum_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LogsResponse) GetFd() int32 {
@@ -4697,7 +4825,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4709,7 +4837,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4722,7 +4850,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{64}
+	return file_unum_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *WhyRequest) GetJob() uint64 {
@@ -4748,7 +4876,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +4888,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +4901,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{65}
+	return file_unum_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *WhyResponse) GetText() string {
@@ -4798,7 +4926,7 @@ type Key struct {
 
 func (x *Key) Reset() {
 	*x = Key{}
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4810,7 +4938,7 @@ func (x *Key) String() string {
 func (*Key) ProtoMessage() {}
 
 func (x *Key) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4823,7 +4951,7 @@ func (x *Key) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Key.ProtoReflect.Descriptor instead.
 func (*Key) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{66}
+	return file_unum_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Key) GetKey() string {
@@ -4878,7 +5006,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4890,7 +5018,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4903,7 +5031,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{67}
+	return file_unum_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *GetRequest) GetKey() string {
@@ -4930,7 +5058,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4942,7 +5070,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4955,7 +5083,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{68}
+	return file_unum_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetResponse) GetKey() *Key {
@@ -4983,7 +5111,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4995,7 +5123,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5008,7 +5136,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{69}
+	return file_unum_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *PutRequest) GetKey() string {
@@ -5041,7 +5169,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5053,7 +5181,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5066,7 +5194,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{70}
+	return file_unum_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *PutResponse) GetMod() uint64 {
@@ -5086,7 +5214,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5098,7 +5226,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5111,7 +5239,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{71}
+	return file_unum_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DeleteRequest) GetKey() string {
@@ -5137,7 +5265,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5149,7 +5277,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5162,7 +5290,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{72}
+	return file_unum_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DeleteResponse) GetRevision() uint64 {
@@ -5184,7 +5312,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5196,7 +5324,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5209,7 +5337,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{73}
+	return file_unum_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -5251,7 +5379,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5263,7 +5391,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5276,7 +5404,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{74}
+	return file_unum_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListResponse) GetKeys() []*Key {
@@ -5311,7 +5439,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5323,7 +5451,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5336,7 +5464,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{75}
+	return file_unum_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -5372,7 +5500,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5384,7 +5512,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5397,7 +5525,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{76}
+	return file_unum_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *WatchResponse) GetRevision() uint64 {
@@ -5425,7 +5553,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5437,7 +5565,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5450,7 +5578,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{77}
+	return file_unum_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Event) GetKind() string {
@@ -5485,7 +5613,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5497,7 +5625,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5510,7 +5638,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{78}
+	return file_unum_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AuditRequest) GetAfter() uint64 {
@@ -5543,7 +5671,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5555,7 +5683,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5568,7 +5696,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{79}
+	return file_unum_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AuditResponse) GetEntries() []*AuditEntry {
@@ -5594,7 +5722,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5606,7 +5734,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5619,7 +5747,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{80}
+	return file_unum_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *AuditEntry) GetSeq() uint64 {
@@ -5693,7 +5821,7 @@ type Person struct {
 
 func (x *Person) Reset() {
 	*x = Person{}
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5705,7 +5833,7 @@ func (x *Person) String() string {
 func (*Person) ProtoMessage() {}
 
 func (x *Person) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5718,7 +5846,7 @@ func (x *Person) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Person.ProtoReflect.Descriptor instead.
 func (*Person) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{81}
+	return file_unum_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Person) GetName() string {
@@ -5771,7 +5899,7 @@ type PeopleRequest struct {
 
 func (x *PeopleRequest) Reset() {
 	*x = PeopleRequest{}
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5783,7 +5911,7 @@ func (x *PeopleRequest) String() string {
 func (*PeopleRequest) ProtoMessage() {}
 
 func (x *PeopleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5796,7 +5924,7 @@ func (x *PeopleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeopleRequest.ProtoReflect.Descriptor instead.
 func (*PeopleRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{82}
+	return file_unum_proto_rawDescGZIP(), []int{84}
 }
 
 type PeopleResponse struct {
@@ -5811,7 +5939,7 @@ type PeopleResponse struct {
 
 func (x *PeopleResponse) Reset() {
 	*x = PeopleResponse{}
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5823,7 +5951,7 @@ func (x *PeopleResponse) String() string {
 func (*PeopleResponse) ProtoMessage() {}
 
 func (x *PeopleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5836,7 +5964,7 @@ func (x *PeopleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeopleResponse.ProtoReflect.Descriptor instead.
 func (*PeopleResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{83}
+	return file_unum_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *PeopleResponse) GetPeople() []*Person {
@@ -5871,7 +5999,7 @@ type MapUserRequest struct {
 
 func (x *MapUserRequest) Reset() {
 	*x = MapUserRequest{}
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5883,7 +6011,7 @@ func (x *MapUserRequest) String() string {
 func (*MapUserRequest) ProtoMessage() {}
 
 func (x *MapUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5896,7 +6024,7 @@ func (x *MapUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapUserRequest.ProtoReflect.Descriptor instead.
 func (*MapUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{84}
+	return file_unum_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *MapUserRequest) GetName() string {
@@ -5929,7 +6057,7 @@ type MapUserResponse struct {
 
 func (x *MapUserResponse) Reset() {
 	*x = MapUserResponse{}
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5941,7 +6069,7 @@ func (x *MapUserResponse) String() string {
 func (*MapUserResponse) ProtoMessage() {}
 
 func (x *MapUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5954,7 +6082,7 @@ func (x *MapUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapUserResponse.ProtoReflect.Descriptor instead.
 func (*MapUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{85}
+	return file_unum_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *MapUserResponse) GetWas() string {
@@ -5978,7 +6106,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5990,7 +6118,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6003,7 +6131,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{86}
+	return file_unum_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *User) GetName() string {
@@ -6056,7 +6184,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6068,7 +6196,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6081,7 +6209,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{87}
+	return file_unum_proto_rawDescGZIP(), []int{89}
 }
 
 type ListUsersResponse struct {
@@ -6093,7 +6221,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6105,7 +6233,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6118,7 +6246,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{88}
+	return file_unum_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -6137,7 +6265,7 @@ type PutUserRequest struct {
 
 func (x *PutUserRequest) Reset() {
 	*x = PutUserRequest{}
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6149,7 +6277,7 @@ func (x *PutUserRequest) String() string {
 func (*PutUserRequest) ProtoMessage() {}
 
 func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6162,7 +6290,7 @@ func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserRequest.ProtoReflect.Descriptor instead.
 func (*PutUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{89}
+	return file_unum_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *PutUserRequest) GetUser() *User {
@@ -6180,7 +6308,7 @@ type PutUserResponse struct {
 
 func (x *PutUserResponse) Reset() {
 	*x = PutUserResponse{}
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6192,7 +6320,7 @@ func (x *PutUserResponse) String() string {
 func (*PutUserResponse) ProtoMessage() {}
 
 func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6205,7 +6333,7 @@ func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserResponse.ProtoReflect.Descriptor instead.
 func (*PutUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{90}
+	return file_unum_proto_rawDescGZIP(), []int{92}
 }
 
 type DropUserRequest struct {
@@ -6217,7 +6345,7 @@ type DropUserRequest struct {
 
 func (x *DropUserRequest) Reset() {
 	*x = DropUserRequest{}
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6229,7 +6357,7 @@ func (x *DropUserRequest) String() string {
 func (*DropUserRequest) ProtoMessage() {}
 
 func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6242,7 +6370,7 @@ func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserRequest.ProtoReflect.Descriptor instead.
 func (*DropUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{91}
+	return file_unum_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DropUserRequest) GetName() string {
@@ -6260,7 +6388,7 @@ type DropUserResponse struct {
 
 func (x *DropUserResponse) Reset() {
 	*x = DropUserResponse{}
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6272,7 +6400,7 @@ func (x *DropUserResponse) String() string {
 func (*DropUserResponse) ProtoMessage() {}
 
 func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6285,7 +6413,7 @@ func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserResponse.ProtoReflect.Descriptor instead.
 func (*DropUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{92}
+	return file_unum_proto_rawDescGZIP(), []int{94}
 }
 
 type InviteRequest struct {
@@ -6298,7 +6426,7 @@ type InviteRequest struct {
 
 func (x *InviteRequest) Reset() {
 	*x = InviteRequest{}
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6310,7 +6438,7 @@ func (x *InviteRequest) String() string {
 func (*InviteRequest) ProtoMessage() {}
 
 func (x *InviteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6323,7 +6451,7 @@ func (x *InviteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteRequest.ProtoReflect.Descriptor instead.
 func (*InviteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{93}
+	return file_unum_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *InviteRequest) GetUser() string {
@@ -6349,7 +6477,7 @@ type InviteResponse struct {
 
 func (x *InviteResponse) Reset() {
 	*x = InviteResponse{}
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6361,7 +6489,7 @@ func (x *InviteResponse) String() string {
 func (*InviteResponse) ProtoMessage() {}
 
 func (x *InviteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6374,7 +6502,7 @@ func (x *InviteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteResponse.ProtoReflect.Descriptor instead.
 func (*InviteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{94}
+	return file_unum_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *InviteResponse) GetToken() string {
@@ -6394,7 +6522,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6406,7 +6534,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6419,7 +6547,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{95}
+	return file_unum_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *LoginRequest) GetToken() string {
@@ -6448,7 +6576,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6460,7 +6588,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6473,7 +6601,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{96}
+	return file_unum_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *LoginResponse) GetUser() *User {
@@ -6513,7 +6641,7 @@ type LogoutRequest struct {
 
 func (x *LogoutRequest) Reset() {
 	*x = LogoutRequest{}
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6525,7 +6653,7 @@ func (x *LogoutRequest) String() string {
 func (*LogoutRequest) ProtoMessage() {}
 
 func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6538,7 +6666,7 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{97}
+	return file_unum_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *LogoutRequest) GetAccount() uint32 {
@@ -6556,7 +6684,7 @@ type LogoutResponse struct {
 
 func (x *LogoutResponse) Reset() {
 	*x = LogoutResponse{}
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6568,7 +6696,7 @@ func (x *LogoutResponse) String() string {
 func (*LogoutResponse) ProtoMessage() {}
 
 func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6581,7 +6709,7 @@ func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutResponse.ProtoReflect.Descriptor instead.
 func (*LogoutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{98}
+	return file_unum_proto_rawDescGZIP(), []int{100}
 }
 
 type WhoamiRequest struct {
@@ -6592,7 +6720,7 @@ type WhoamiRequest struct {
 
 func (x *WhoamiRequest) Reset() {
 	*x = WhoamiRequest{}
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6604,7 +6732,7 @@ func (x *WhoamiRequest) String() string {
 func (*WhoamiRequest) ProtoMessage() {}
 
 func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6617,7 +6745,7 @@ func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiRequest.ProtoReflect.Descriptor instead.
 func (*WhoamiRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{99}
+	return file_unum_proto_rawDescGZIP(), []int{101}
 }
 
 type WhoamiResponse struct {
@@ -6632,7 +6760,7 @@ type WhoamiResponse struct {
 
 func (x *WhoamiResponse) Reset() {
 	*x = WhoamiResponse{}
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6644,7 +6772,7 @@ func (x *WhoamiResponse) String() string {
 func (*WhoamiResponse) ProtoMessage() {}
 
 func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6657,7 +6785,7 @@ func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiResponse.ProtoReflect.Descriptor instead.
 func (*WhoamiResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{100}
+	return file_unum_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *WhoamiResponse) GetPrincipal() string {
@@ -6696,7 +6824,7 @@ type ListLostRequest struct {
 
 func (x *ListLostRequest) Reset() {
 	*x = ListLostRequest{}
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6708,7 +6836,7 @@ func (x *ListLostRequest) String() string {
 func (*ListLostRequest) ProtoMessage() {}
 
 func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6721,7 +6849,7 @@ func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostRequest.ProtoReflect.Descriptor instead.
 func (*ListLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{101}
+	return file_unum_proto_rawDescGZIP(), []int{103}
 }
 
 type ListLostResponse struct {
@@ -6733,7 +6861,7 @@ type ListLostResponse struct {
 
 func (x *ListLostResponse) Reset() {
 	*x = ListLostResponse{}
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6745,7 +6873,7 @@ func (x *ListLostResponse) String() string {
 func (*ListLostResponse) ProtoMessage() {}
 
 func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6758,7 +6886,7 @@ func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostResponse.ProtoReflect.Descriptor instead.
 func (*ListLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{102}
+	return file_unum_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ListLostResponse) GetRests() []*LostRest {
@@ -6786,7 +6914,7 @@ type LostRest struct {
 
 func (x *LostRest) Reset() {
 	*x = LostRest{}
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6798,7 +6926,7 @@ func (x *LostRest) String() string {
 func (*LostRest) ProtoMessage() {}
 
 func (x *LostRest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6811,7 +6939,7 @@ func (x *LostRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostRest.ProtoReflect.Descriptor instead.
 func (*LostRest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{103}
+	return file_unum_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *LostRest) GetId() uint64 {
@@ -6887,7 +7015,7 @@ type ReadLostRequest struct {
 
 func (x *ReadLostRequest) Reset() {
 	*x = ReadLostRequest{}
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6899,7 +7027,7 @@ func (x *ReadLostRequest) String() string {
 func (*ReadLostRequest) ProtoMessage() {}
 
 func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6912,7 +7040,7 @@ func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostRequest.ProtoReflect.Descriptor instead.
 func (*ReadLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{104}
+	return file_unum_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ReadLostRequest) GetId() uint64 {
@@ -6942,7 +7070,7 @@ type ReadLostResponse struct {
 
 func (x *ReadLostResponse) Reset() {
 	*x = ReadLostResponse{}
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6954,7 +7082,7 @@ func (x *ReadLostResponse) String() string {
 func (*ReadLostResponse) ProtoMessage() {}
 
 func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6967,7 +7095,7 @@ func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostResponse.ProtoReflect.Descriptor instead.
 func (*ReadLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{105}
+	return file_unum_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ReadLostResponse) GetFile() *LostFile {
@@ -7027,7 +7155,7 @@ type LostFile struct {
 
 func (x *LostFile) Reset() {
 	*x = LostFile{}
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7039,7 +7167,7 @@ func (x *LostFile) String() string {
 func (*LostFile) ProtoMessage() {}
 
 func (x *LostFile) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7052,7 +7180,7 @@ func (x *LostFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostFile.ProtoReflect.Descriptor instead.
 func (*LostFile) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{106}
+	return file_unum_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *LostFile) GetPath() []byte {
@@ -7176,7 +7304,7 @@ type DropLostRequest struct {
 
 func (x *DropLostRequest) Reset() {
 	*x = DropLostRequest{}
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7188,7 +7316,7 @@ func (x *DropLostRequest) String() string {
 func (*DropLostRequest) ProtoMessage() {}
 
 func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7201,7 +7329,7 @@ func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostRequest.ProtoReflect.Descriptor instead.
 func (*DropLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{107}
+	return file_unum_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *DropLostRequest) GetId() uint64 {
@@ -7219,7 +7347,7 @@ type DropLostResponse struct {
 
 func (x *DropLostResponse) Reset() {
 	*x = DropLostResponse{}
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7231,7 +7359,7 @@ func (x *DropLostResponse) String() string {
 func (*DropLostResponse) ProtoMessage() {}
 
 func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7244,7 +7372,7 @@ func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostResponse.ProtoReflect.Descriptor instead.
 func (*DropLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{108}
+	return file_unum_proto_rawDescGZIP(), []int{110}
 }
 
 type CheckRequest struct {
@@ -7259,7 +7387,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7271,7 +7399,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7284,7 +7412,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{109}
+	return file_unum_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *CheckRequest) GetVolumes() []string {
@@ -7327,7 +7455,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7339,7 +7467,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7352,7 +7480,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{110}
+	return file_unum_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *CheckResponse) GetDoing() string {
@@ -7394,7 +7522,7 @@ type Fault struct {
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7406,7 +7534,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7419,7 +7547,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{111}
+	return file_unum_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Fault) GetVolume() string {
@@ -7499,7 +7627,7 @@ type CheckedVolume struct {
 
 func (x *CheckedVolume) Reset() {
 	*x = CheckedVolume{}
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7511,7 +7639,7 @@ func (x *CheckedVolume) String() string {
 func (*CheckedVolume) ProtoMessage() {}
 
 func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7524,7 +7652,7 @@ func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedVolume.ProtoReflect.Descriptor instead.
 func (*CheckedVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{112}
+	return file_unum_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *CheckedVolume) GetName() string {
@@ -7577,7 +7705,7 @@ type RoomRequest struct {
 
 func (x *RoomRequest) Reset() {
 	*x = RoomRequest{}
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7589,7 +7717,7 @@ func (x *RoomRequest) String() string {
 func (*RoomRequest) ProtoMessage() {}
 
 func (x *RoomRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7602,7 +7730,7 @@ func (x *RoomRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomRequest.ProtoReflect.Descriptor instead.
 func (*RoomRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{113}
+	return file_unum_proto_rawDescGZIP(), []int{115}
 }
 
 type RoomResponse struct {
@@ -7621,7 +7749,7 @@ type RoomResponse struct {
 
 func (x *RoomResponse) Reset() {
 	*x = RoomResponse{}
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7633,7 +7761,7 @@ func (x *RoomResponse) String() string {
 func (*RoomResponse) ProtoMessage() {}
 
 func (x *RoomResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7646,7 +7774,7 @@ func (x *RoomResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomResponse.ProtoReflect.Descriptor instead.
 func (*RoomResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{114}
+	return file_unum_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RoomResponse) GetDisks() []*Disk {
@@ -7713,7 +7841,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7725,7 +7853,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7738,7 +7866,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{115}
+	return file_unum_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *Disk) GetNode() uint64 {
@@ -7796,7 +7924,7 @@ type VolumeRoom struct {
 
 func (x *VolumeRoom) Reset() {
 	*x = VolumeRoom{}
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7808,7 +7936,7 @@ func (x *VolumeRoom) String() string {
 func (*VolumeRoom) ProtoMessage() {}
 
 func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7821,7 +7949,7 @@ func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRoom.ProtoReflect.Descriptor instead.
 func (*VolumeRoom) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{116}
+	return file_unum_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *VolumeRoom) GetVolume() *Volume {
@@ -7864,7 +7992,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7876,7 +8004,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7889,7 +8017,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{117}
+	return file_unum_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *UsageRequest) GetPaths() [][]byte {
@@ -7930,7 +8058,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7942,7 +8070,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7955,7 +8083,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{118}
+	return file_unum_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *UsageResponse) GetEntries() []*UsageEntry {
@@ -7981,7 +8109,7 @@ type UsageEntry struct {
 
 func (x *UsageEntry) Reset() {
 	*x = UsageEntry{}
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7993,7 +8121,7 @@ func (x *UsageEntry) String() string {
 func (*UsageEntry) ProtoMessage() {}
 
 func (x *UsageEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8006,7 +8134,7 @@ func (x *UsageEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageEntry.ProtoReflect.Descriptor instead.
 func (*UsageEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{119}
+	return file_unum_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *UsageEntry) GetAsked() uint32 {
@@ -8081,7 +8209,7 @@ type FindRequest struct {
 
 func (x *FindRequest) Reset() {
 	*x = FindRequest{}
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8093,7 +8221,7 @@ func (x *FindRequest) String() string {
 func (*FindRequest) ProtoMessage() {}
 
 func (x *FindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8106,7 +8234,7 @@ func (x *FindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRequest.ProtoReflect.Descriptor instead.
 func (*FindRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{120}
+	return file_unum_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *FindRequest) GetPath() []byte {
@@ -8225,7 +8353,7 @@ type FindPattern struct {
 
 func (x *FindPattern) Reset() {
 	*x = FindPattern{}
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8237,7 +8365,7 @@ func (x *FindPattern) String() string {
 func (*FindPattern) ProtoMessage() {}
 
 func (x *FindPattern) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8250,7 +8378,7 @@ func (x *FindPattern) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindPattern.ProtoReflect.Descriptor instead.
 func (*FindPattern) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{121}
+	return file_unum_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *FindPattern) GetText() string {
@@ -8278,7 +8406,7 @@ type FindRange struct {
 
 func (x *FindRange) Reset() {
 	*x = FindRange{}
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8290,7 +8418,7 @@ func (x *FindRange) String() string {
 func (*FindRange) ProtoMessage() {}
 
 func (x *FindRange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8303,7 +8431,7 @@ func (x *FindRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRange.ProtoReflect.Descriptor instead.
 func (*FindRange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{122}
+	return file_unum_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *FindRange) GetMin() int64 {
@@ -8332,7 +8460,7 @@ type FindResponse struct {
 
 func (x *FindResponse) Reset() {
 	*x = FindResponse{}
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8344,7 +8472,7 @@ func (x *FindResponse) String() string {
 func (*FindResponse) ProtoMessage() {}
 
 func (x *FindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8357,7 +8485,7 @@ func (x *FindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindResponse.ProtoReflect.Descriptor instead.
 func (*FindResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{123}
+	return file_unum_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *FindResponse) GetPaths() [][]byte {
@@ -8394,7 +8522,7 @@ type FindDetails struct {
 
 func (x *FindDetails) Reset() {
 	*x = FindDetails{}
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8406,7 +8534,7 @@ func (x *FindDetails) String() string {
 func (*FindDetails) ProtoMessage() {}
 
 func (x *FindDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8419,7 +8547,7 @@ func (x *FindDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindDetails.ProtoReflect.Descriptor instead.
 func (*FindDetails) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{124}
+	return file_unum_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *FindDetails) GetMode() uint32 {
@@ -8468,7 +8596,7 @@ type FindProblem struct {
 
 func (x *FindProblem) Reset() {
 	*x = FindProblem{}
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8480,7 +8608,7 @@ func (x *FindProblem) String() string {
 func (*FindProblem) ProtoMessage() {}
 
 func (x *FindProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8493,7 +8621,7 @@ func (x *FindProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindProblem.ProtoReflect.Descriptor instead.
 func (*FindProblem) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{125}
+	return file_unum_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *FindProblem) GetPath() []byte {
@@ -8524,7 +8652,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8536,7 +8664,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8549,7 +8677,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{126}
+	return file_unum_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *Snapshot) GetVolume() string {
@@ -8607,7 +8735,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8619,7 +8747,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8632,7 +8760,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{127}
+	return file_unum_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *SnapshotRequest) GetVolume() string {
@@ -8674,7 +8802,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8686,7 +8814,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8699,7 +8827,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{128}
+	return file_unum_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *SnapshotResponse) GetSnapshot() *Snapshot {
@@ -8725,7 +8853,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8737,7 +8865,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8750,7 +8878,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{129}
+	return file_unum_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -8769,7 +8897,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8781,7 +8909,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8794,7 +8922,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{130}
+	return file_unum_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -8814,7 +8942,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8826,7 +8954,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8839,7 +8967,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{131}
+	return file_unum_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *DeleteSnapshotRequest) GetVolume() string {
@@ -8864,7 +8992,7 @@ type DeleteSnapshotResponse struct {
 
 func (x *DeleteSnapshotResponse) Reset() {
 	*x = DeleteSnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8876,7 +9004,7 @@ func (x *DeleteSnapshotResponse) String() string {
 func (*DeleteSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8889,7 +9017,7 @@ func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{132}
+	return file_unum_proto_rawDescGZIP(), []int{134}
 }
 
 type SendRequest struct {
@@ -8906,7 +9034,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8918,7 +9046,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8931,7 +9059,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{133}
+	return file_unum_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *SendRequest) GetVolume() string {
@@ -8986,7 +9114,7 @@ type SendResponse struct {
 
 func (x *SendResponse) Reset() {
 	*x = SendResponse{}
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8998,7 +9126,7 @@ func (x *SendResponse) String() string {
 func (*SendResponse) ProtoMessage() {}
 
 func (x *SendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9011,7 +9139,7 @@ func (x *SendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendResponse.ProtoReflect.Descriptor instead.
 func (*SendResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{134}
+	return file_unum_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *SendResponse) GetData() []byte {
@@ -9039,7 +9167,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9051,7 +9179,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9064,7 +9192,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{135}
+	return file_unum_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *CompareRequest) GetVolume() string {
@@ -9098,7 +9226,7 @@ type CompareResponse struct {
 
 func (x *CompareResponse) Reset() {
 	*x = CompareResponse{}
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9110,7 +9238,7 @@ func (x *CompareResponse) String() string {
 func (*CompareResponse) ProtoMessage() {}
 
 func (x *CompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9123,7 +9251,7 @@ func (x *CompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareResponse.ProtoReflect.Descriptor instead.
 func (*CompareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{136}
+	return file_unum_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *CompareResponse) GetDiffers() bool {
@@ -9167,7 +9295,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9179,7 +9307,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9192,7 +9320,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{137}
+	return file_unum_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *Volume) GetId() uint32 {
@@ -9340,7 +9468,7 @@ type Stripes struct {
 
 func (x *Stripes) Reset() {
 	*x = Stripes{}
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9352,7 +9480,7 @@ func (x *Stripes) String() string {
 func (*Stripes) ProtoMessage() {}
 
 func (x *Stripes) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9365,7 +9493,7 @@ func (x *Stripes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stripes.ProtoReflect.Descriptor instead.
 func (*Stripes) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{138}
+	return file_unum_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *Stripes) GetData() uint32 {
@@ -9397,7 +9525,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9409,7 +9537,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9422,7 +9550,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{139}
+	return file_unum_proto_rawDescGZIP(), []int{141}
 }
 
 type ListVolumesResponse struct {
@@ -9434,7 +9562,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9446,7 +9574,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9459,7 +9587,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{140}
+	return file_unum_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -9479,7 +9607,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9491,7 +9619,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9504,7 +9632,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{141}
+	return file_unum_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -9543,7 +9671,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9555,7 +9683,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9568,7 +9696,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{142}
+	return file_unum_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -9664,7 +9792,7 @@ type UserQuotas struct {
 
 func (x *UserQuotas) Reset() {
 	*x = UserQuotas{}
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9676,7 +9804,7 @@ func (x *UserQuotas) String() string {
 func (*UserQuotas) ProtoMessage() {}
 
 func (x *UserQuotas) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9689,7 +9817,7 @@ func (x *UserQuotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserQuotas.ProtoReflect.Descriptor instead.
 func (*UserQuotas) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{143}
+	return file_unum_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *UserQuotas) GetList() []*UserQuotas_Exception {
@@ -9709,7 +9837,7 @@ type QuotaRequest struct {
 
 func (x *QuotaRequest) Reset() {
 	*x = QuotaRequest{}
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9721,7 +9849,7 @@ func (x *QuotaRequest) String() string {
 func (*QuotaRequest) ProtoMessage() {}
 
 func (x *QuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9734,7 +9862,7 @@ func (x *QuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaRequest.ProtoReflect.Descriptor instead.
 func (*QuotaRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{144}
+	return file_unum_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *QuotaRequest) GetVolume() string {
@@ -9761,7 +9889,7 @@ type QuotaResponse struct {
 
 func (x *QuotaResponse) Reset() {
 	*x = QuotaResponse{}
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9773,7 +9901,7 @@ func (x *QuotaResponse) String() string {
 func (*QuotaResponse) ProtoMessage() {}
 
 func (x *QuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9786,7 +9914,7 @@ func (x *QuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaResponse.ProtoReflect.Descriptor instead.
 func (*QuotaResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{145}
+	return file_unum_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *QuotaResponse) GetVolume() *Volume {
@@ -9817,7 +9945,7 @@ type UserUsage struct {
 
 func (x *UserUsage) Reset() {
 	*x = UserUsage{}
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9829,7 +9957,7 @@ func (x *UserUsage) String() string {
 func (*UserUsage) ProtoMessage() {}
 
 func (x *UserUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9842,7 +9970,7 @@ func (x *UserUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserUsage.ProtoReflect.Descriptor instead.
 func (*UserUsage) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{146}
+	return file_unum_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *UserUsage) GetUid() uint32 {
@@ -9896,7 +10024,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9908,7 +10036,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9921,7 +10049,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147}
+	return file_unum_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -9940,7 +10068,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9952,7 +10080,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9965,7 +10093,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{148}
+	return file_unum_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -9985,7 +10113,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9997,7 +10125,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10010,7 +10138,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{149}
+	return file_unum_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -10035,7 +10163,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10047,7 +10175,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10060,7 +10188,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{150}
+	return file_unum_proto_rawDescGZIP(), []int{152}
 }
 
 // Amount is what a node has, or what a job needs on each of its nodes.
@@ -10075,7 +10203,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10087,7 +10215,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10100,7 +10228,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{151}
+	return file_unum_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *Amount) GetMilliCpus() int64 {
@@ -10136,7 +10264,7 @@ type IndexRange struct {
 
 func (x *IndexRange) Reset() {
 	*x = IndexRange{}
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10148,7 +10276,7 @@ func (x *IndexRange) String() string {
 func (*IndexRange) ProtoMessage() {}
 
 func (x *IndexRange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10161,7 +10289,7 @@ func (x *IndexRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexRange.ProtoReflect.Descriptor instead.
 func (*IndexRange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{152}
+	return file_unum_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *IndexRange) GetFirst() uint32 {
@@ -10197,7 +10325,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10209,7 +10337,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10222,7 +10350,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{153}
+	return file_unum_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *Dependency) GetJob() uint64 {
@@ -10265,7 +10393,7 @@ type Layout struct {
 
 func (x *Layout) Reset() {
 	*x = Layout{}
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10277,7 +10405,7 @@ func (x *Layout) String() string {
 func (*Layout) ProtoMessage() {}
 
 func (x *Layout) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10290,7 +10418,7 @@ func (x *Layout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layout.ProtoReflect.Descriptor instead.
 func (*Layout) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{154}
+	return file_unum_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *Layout) GetNodes() uint32 {
@@ -10330,7 +10458,7 @@ type Mail struct {
 
 func (x *Mail) Reset() {
 	*x = Mail{}
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10342,7 +10470,7 @@ func (x *Mail) String() string {
 func (*Mail) ProtoMessage() {}
 
 func (x *Mail) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10355,7 +10483,7 @@ func (x *Mail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mail.ProtoReflect.Descriptor instead.
 func (*Mail) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{155}
+	return file_unum_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *Mail) GetTo() string {
@@ -10418,7 +10546,7 @@ type ResourceLimit struct {
 
 func (x *ResourceLimit) Reset() {
 	*x = ResourceLimit{}
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10430,7 +10558,7 @@ func (x *ResourceLimit) String() string {
 func (*ResourceLimit) ProtoMessage() {}
 
 func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10443,7 +10571,7 @@ func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceLimit.ProtoReflect.Descriptor instead.
 func (*ResourceLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{156}
+	return file_unum_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *ResourceLimit) GetResource() int32 {
@@ -10535,7 +10663,7 @@ type SubmitRequest struct {
 
 func (x *SubmitRequest) Reset() {
 	*x = SubmitRequest{}
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10547,7 +10675,7 @@ func (x *SubmitRequest) String() string {
 func (*SubmitRequest) ProtoMessage() {}
 
 func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10560,7 +10688,7 @@ func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitRequest.ProtoReflect.Descriptor instead.
 func (*SubmitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{157}
+	return file_unum_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *SubmitRequest) GetMounts() []string {
@@ -10937,7 +11065,7 @@ type SubmitResponse struct {
 
 func (x *SubmitResponse) Reset() {
 	*x = SubmitResponse{}
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10949,7 +11077,7 @@ func (x *SubmitResponse) String() string {
 func (*SubmitResponse) ProtoMessage() {}
 
 func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10962,7 +11090,7 @@ func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitResponse.ProtoReflect.Descriptor instead.
 func (*SubmitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{158}
+	return file_unum_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *SubmitResponse) GetJob() uint64 {
@@ -10993,7 +11121,7 @@ type ListQueueRequest struct {
 
 func (x *ListQueueRequest) Reset() {
 	*x = ListQueueRequest{}
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11005,7 +11133,7 @@ func (x *ListQueueRequest) String() string {
 func (*ListQueueRequest) ProtoMessage() {}
 
 func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11018,7 +11146,7 @@ func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueRequest.ProtoReflect.Descriptor instead.
 func (*ListQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{159}
+	return file_unum_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *ListQueueRequest) GetJobs() []uint64 {
@@ -11058,7 +11186,7 @@ type ListQueueResponse struct {
 
 func (x *ListQueueResponse) Reset() {
 	*x = ListQueueResponse{}
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11070,7 +11198,7 @@ func (x *ListQueueResponse) String() string {
 func (*ListQueueResponse) ProtoMessage() {}
 
 func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11083,7 +11211,7 @@ func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueResponse.ProtoReflect.Descriptor instead.
 func (*ListQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{160}
+	return file_unum_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *ListQueueResponse) GetEntries() []*QueueEntry {
@@ -11148,7 +11276,7 @@ type QueueEntry struct {
 
 func (x *QueueEntry) Reset() {
 	*x = QueueEntry{}
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11160,7 +11288,7 @@ func (x *QueueEntry) String() string {
 func (*QueueEntry) ProtoMessage() {}
 
 func (x *QueueEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11173,7 +11301,7 @@ func (x *QueueEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueEntry.ProtoReflect.Descriptor instead.
 func (*QueueEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{161}
+	return file_unum_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *QueueEntry) GetJob() uint64 {
@@ -11499,7 +11627,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11511,7 +11639,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11524,7 +11652,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{162}
+	return file_unum_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *Step) GetNumber() uint32 {
@@ -11640,7 +11768,7 @@ type UpdateJobRequest struct {
 
 func (x *UpdateJobRequest) Reset() {
 	*x = UpdateJobRequest{}
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11652,7 +11780,7 @@ func (x *UpdateJobRequest) String() string {
 func (*UpdateJobRequest) ProtoMessage() {}
 
 func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11665,7 +11793,7 @@ func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{163}
+	return file_unum_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *UpdateJobRequest) GetJob() uint64 {
@@ -11761,7 +11889,7 @@ type UpdateJobResponse struct {
 
 func (x *UpdateJobResponse) Reset() {
 	*x = UpdateJobResponse{}
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11773,7 +11901,7 @@ func (x *UpdateJobResponse) String() string {
 func (*UpdateJobResponse) ProtoMessage() {}
 
 func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11786,7 +11914,7 @@ func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{164}
+	return file_unum_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *UpdateJobResponse) GetRemarks() []string {
@@ -11815,7 +11943,7 @@ type Partition struct {
 
 func (x *Partition) Reset() {
 	*x = Partition{}
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11827,7 +11955,7 @@ func (x *Partition) String() string {
 func (*Partition) ProtoMessage() {}
 
 func (x *Partition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11840,7 +11968,7 @@ func (x *Partition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Partition.ProtoReflect.Descriptor instead.
 func (*Partition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{165}
+	return file_unum_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *Partition) GetName() string {
@@ -11925,7 +12053,7 @@ type License struct {
 
 func (x *License) Reset() {
 	*x = License{}
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11937,7 +12065,7 @@ func (x *License) String() string {
 func (*License) ProtoMessage() {}
 
 func (x *License) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11950,7 +12078,7 @@ func (x *License) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use License.ProtoReflect.Descriptor instead.
 func (*License) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166}
+	return file_unum_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *License) GetName() string {
@@ -11989,7 +12117,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12001,7 +12129,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12014,7 +12142,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167}
+	return file_unum_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *Reservation) GetName() string {
@@ -12067,7 +12195,7 @@ type SiteRequest struct {
 
 func (x *SiteRequest) Reset() {
 	*x = SiteRequest{}
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12079,7 +12207,7 @@ func (x *SiteRequest) String() string {
 func (*SiteRequest) ProtoMessage() {}
 
 func (x *SiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12092,7 +12220,7 @@ func (x *SiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRequest.ProtoReflect.Descriptor instead.
 func (*SiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168}
+	return file_unum_proto_rawDescGZIP(), []int{170}
 }
 
 // SiteResponse has each list in order of name. Without partitions, a job may name any, to no effect.
@@ -12108,7 +12236,7 @@ type SiteResponse struct {
 
 func (x *SiteResponse) Reset() {
 	*x = SiteResponse{}
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12120,7 +12248,7 @@ func (x *SiteResponse) String() string {
 func (*SiteResponse) ProtoMessage() {}
 
 func (x *SiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12133,7 +12261,7 @@ func (x *SiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteResponse.ProtoReflect.Descriptor instead.
 func (*SiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{169}
+	return file_unum_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *SiteResponse) GetPartitions() []*Partition {
@@ -12179,7 +12307,7 @@ type ChangeSiteRequest struct {
 
 func (x *ChangeSiteRequest) Reset() {
 	*x = ChangeSiteRequest{}
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12191,7 +12319,7 @@ func (x *ChangeSiteRequest) String() string {
 func (*ChangeSiteRequest) ProtoMessage() {}
 
 func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12204,7 +12332,7 @@ func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170}
+	return file_unum_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *ChangeSiteRequest) GetOp() ChangeSiteRequest_Op {
@@ -12279,7 +12407,7 @@ type ChangeSiteResponse struct {
 
 func (x *ChangeSiteResponse) Reset() {
 	*x = ChangeSiteResponse{}
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12291,7 +12419,7 @@ func (x *ChangeSiteResponse) String() string {
 func (*ChangeSiteResponse) ProtoMessage() {}
 
 func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12304,7 +12432,7 @@ func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{171}
+	return file_unum_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *ChangeSiteResponse) GetRemarks() []string {
@@ -12325,7 +12453,7 @@ type ChangeQueueRequest struct {
 
 func (x *ChangeQueueRequest) Reset() {
 	*x = ChangeQueueRequest{}
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12337,7 +12465,7 @@ func (x *ChangeQueueRequest) String() string {
 func (*ChangeQueueRequest) ProtoMessage() {}
 
 func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12350,7 +12478,7 @@ func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ChangeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172}
+	return file_unum_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *ChangeQueueRequest) GetOp() ChangeQueueRequest_Op {
@@ -12382,7 +12510,7 @@ type ChangeQueueResponse struct {
 
 func (x *ChangeQueueResponse) Reset() {
 	*x = ChangeQueueResponse{}
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12394,7 +12522,7 @@ func (x *ChangeQueueResponse) String() string {
 func (*ChangeQueueResponse) ProtoMessage() {}
 
 func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12407,7 +12535,7 @@ func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ChangeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{173}
+	return file_unum_proto_rawDescGZIP(), []int{175}
 }
 
 type QueueNodesRequest struct {
@@ -12418,7 +12546,7 @@ type QueueNodesRequest struct {
 
 func (x *QueueNodesRequest) Reset() {
 	*x = QueueNodesRequest{}
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12430,7 +12558,7 @@ func (x *QueueNodesRequest) String() string {
 func (*QueueNodesRequest) ProtoMessage() {}
 
 func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12443,7 +12571,7 @@ func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesRequest.ProtoReflect.Descriptor instead.
 func (*QueueNodesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174}
+	return file_unum_proto_rawDescGZIP(), []int{176}
 }
 
 type QueueNodesResponse struct {
@@ -12455,7 +12583,7 @@ type QueueNodesResponse struct {
 
 func (x *QueueNodesResponse) Reset() {
 	*x = QueueNodesResponse{}
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12467,7 +12595,7 @@ func (x *QueueNodesResponse) String() string {
 func (*QueueNodesResponse) ProtoMessage() {}
 
 func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12480,7 +12608,7 @@ func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesResponse.ProtoReflect.Descriptor instead.
 func (*QueueNodesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175}
+	return file_unum_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *QueueNodesResponse) GetNodes() []*QueueNode {
@@ -12505,7 +12633,7 @@ type QueueNode struct {
 
 func (x *QueueNode) Reset() {
 	*x = QueueNode{}
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12517,7 +12645,7 @@ func (x *QueueNode) String() string {
 func (*QueueNode) ProtoMessage() {}
 
 func (x *QueueNode) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12530,7 +12658,7 @@ func (x *QueueNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNode.ProtoReflect.Descriptor instead.
 func (*QueueNode) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176}
+	return file_unum_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *QueueNode) GetNode() uint64 {
@@ -12593,7 +12721,7 @@ type UserLimitsRequest struct {
 
 func (x *UserLimitsRequest) Reset() {
 	*x = UserLimitsRequest{}
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12605,7 +12733,7 @@ func (x *UserLimitsRequest) String() string {
 func (*UserLimitsRequest) ProtoMessage() {}
 
 func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12618,7 +12746,7 @@ func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsRequest.ProtoReflect.Descriptor instead.
 func (*UserLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177}
+	return file_unum_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *UserLimitsRequest) GetUid() uint32 {
@@ -12645,7 +12773,7 @@ type UserLimitsResponse struct {
 
 func (x *UserLimitsResponse) Reset() {
 	*x = UserLimitsResponse{}
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12657,7 +12785,7 @@ func (x *UserLimitsResponse) String() string {
 func (*UserLimitsResponse) ProtoMessage() {}
 
 func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12670,7 +12798,7 @@ func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsResponse.ProtoReflect.Descriptor instead.
 func (*UserLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{178}
+	return file_unum_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *UserLimitsResponse) GetLimits() []*UserLimit {
@@ -12703,7 +12831,7 @@ type UserLimit struct {
 
 func (x *UserLimit) Reset() {
 	*x = UserLimit{}
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12715,7 +12843,7 @@ func (x *UserLimit) String() string {
 func (*UserLimit) ProtoMessage() {}
 
 func (x *UserLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12728,7 +12856,7 @@ func (x *UserLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimit.ProtoReflect.Descriptor instead.
 func (*UserLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{179}
+	return file_unum_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *UserLimit) GetUid() uint32 {
@@ -12791,7 +12919,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12803,7 +12931,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12816,7 +12944,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{180}
+	return file_unum_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *Holding) GetJobs() uint32 {
@@ -12843,7 +12971,7 @@ type AccountsRequest struct {
 
 func (x *AccountsRequest) Reset() {
 	*x = AccountsRequest{}
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12855,7 +12983,7 @@ func (x *AccountsRequest) String() string {
 func (*AccountsRequest) ProtoMessage() {}
 
 func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12868,7 +12996,7 @@ func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsRequest.ProtoReflect.Descriptor instead.
 func (*AccountsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{181}
+	return file_unum_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *AccountsRequest) GetSince() *timestamppb.Timestamp {
@@ -12894,7 +13022,7 @@ type AccountsResponse struct {
 
 func (x *AccountsResponse) Reset() {
 	*x = AccountsResponse{}
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12906,7 +13034,7 @@ func (x *AccountsResponse) String() string {
 func (*AccountsResponse) ProtoMessage() {}
 
 func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12919,7 +13047,7 @@ func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsResponse.ProtoReflect.Descriptor instead.
 func (*AccountsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{182}
+	return file_unum_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *AccountsResponse) GetAccounts() []*Account {
@@ -12946,7 +13074,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12958,7 +13086,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12971,7 +13099,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{183}
+	return file_unum_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *Account) GetHour() *timestamppb.Timestamp {
@@ -13047,7 +13175,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13059,7 +13187,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13072,7 +13200,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{184}
+	return file_unum_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *Share) GetName() string {
@@ -13195,7 +13323,7 @@ type ShareServer struct {
 
 func (x *ShareServer) Reset() {
 	*x = ShareServer{}
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13207,7 +13335,7 @@ func (x *ShareServer) String() string {
 func (*ShareServer) ProtoMessage() {}
 
 func (x *ShareServer) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13220,7 +13348,7 @@ func (x *ShareServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareServer.ProtoReflect.Descriptor instead.
 func (*ShareServer) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{185}
+	return file_unum_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *ShareServer) GetNode() uint64 {
@@ -13274,7 +13402,7 @@ type AddShareRequest struct {
 
 func (x *AddShareRequest) Reset() {
 	*x = AddShareRequest{}
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13286,7 +13414,7 @@ func (x *AddShareRequest) String() string {
 func (*AddShareRequest) ProtoMessage() {}
 
 func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13299,7 +13427,7 @@ func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareRequest.ProtoReflect.Descriptor instead.
 func (*AddShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{186}
+	return file_unum_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *AddShareRequest) GetShare() *Share {
@@ -13318,7 +13446,7 @@ type AddShareResponse struct {
 
 func (x *AddShareResponse) Reset() {
 	*x = AddShareResponse{}
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13330,7 +13458,7 @@ func (x *AddShareResponse) String() string {
 func (*AddShareResponse) ProtoMessage() {}
 
 func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13343,7 +13471,7 @@ func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareResponse.ProtoReflect.Descriptor instead.
 func (*AddShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{187}
+	return file_unum_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *AddShareResponse) GetShare() *Share {
@@ -13363,7 +13491,7 @@ type SetShareRequest struct {
 
 func (x *SetShareRequest) Reset() {
 	*x = SetShareRequest{}
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13375,7 +13503,7 @@ func (x *SetShareRequest) String() string {
 func (*SetShareRequest) ProtoMessage() {}
 
 func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13388,7 +13516,7 @@ func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareRequest.ProtoReflect.Descriptor instead.
 func (*SetShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{188}
+	return file_unum_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *SetShareRequest) GetShare() *Share {
@@ -13414,7 +13542,7 @@ type SetShareResponse struct {
 
 func (x *SetShareResponse) Reset() {
 	*x = SetShareResponse{}
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13426,7 +13554,7 @@ func (x *SetShareResponse) String() string {
 func (*SetShareResponse) ProtoMessage() {}
 
 func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13439,7 +13567,7 @@ func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareResponse.ProtoReflect.Descriptor instead.
 func (*SetShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{189}
+	return file_unum_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *SetShareResponse) GetShare() *Share {
@@ -13457,7 +13585,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13469,7 +13597,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13482,7 +13610,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{190}
+	return file_unum_proto_rawDescGZIP(), []int{192}
 }
 
 type ListSharesResponse struct {
@@ -13494,7 +13622,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13506,7 +13634,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13519,7 +13647,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{191}
+	return file_unum_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -13538,7 +13666,7 @@ type RemoveShareRequest struct {
 
 func (x *RemoveShareRequest) Reset() {
 	*x = RemoveShareRequest{}
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13550,7 +13678,7 @@ func (x *RemoveShareRequest) String() string {
 func (*RemoveShareRequest) ProtoMessage() {}
 
 func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13563,7 +13691,7 @@ func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{192}
+	return file_unum_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *RemoveShareRequest) GetName() string {
@@ -13581,7 +13709,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13593,7 +13721,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13606,7 +13734,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{193}
+	return file_unum_proto_rawDescGZIP(), []int{195}
 }
 
 // AccessKey lets S3 and WebDAV clients act as a user.
@@ -13628,7 +13756,7 @@ type AccessKey struct {
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13640,7 +13768,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13653,7 +13781,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{194}
+	return file_unum_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *AccessKey) GetId() string {
@@ -13739,7 +13867,7 @@ type CreateAccessKeyRequest struct {
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13751,7 +13879,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13764,7 +13892,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{195}
+	return file_unum_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *CreateAccessKeyRequest) GetUser() string {
@@ -13805,7 +13933,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13817,7 +13945,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13830,7 +13958,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{196}
+	return file_unum_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() *AccessKey {
@@ -13855,7 +13983,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13867,7 +13995,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13880,7 +14008,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{197}
+	return file_unum_proto_rawDescGZIP(), []int{199}
 }
 
 type ListAccessKeysResponse struct {
@@ -13892,7 +14020,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13904,7 +14032,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13917,7 +14045,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{198}
+	return file_unum_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -13936,7 +14064,7 @@ type RevokeAccessKeyRequest struct {
 
 func (x *RevokeAccessKeyRequest) Reset() {
 	*x = RevokeAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13948,7 +14076,7 @@ func (x *RevokeAccessKeyRequest) String() string {
 func (*RevokeAccessKeyRequest) ProtoMessage() {}
 
 func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13961,7 +14089,7 @@ func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{199}
+	return file_unum_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *RevokeAccessKeyRequest) GetId() string {
@@ -13979,7 +14107,7 @@ type RevokeAccessKeyResponse struct {
 
 func (x *RevokeAccessKeyResponse) Reset() {
 	*x = RevokeAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13991,7 +14119,7 @@ func (x *RevokeAccessKeyResponse) String() string {
 func (*RevokeAccessKeyResponse) ProtoMessage() {}
 
 func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14004,7 +14132,7 @@ func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{200}
+	return file_unum_proto_rawDescGZIP(), []int{202}
 }
 
 type ShareCertificateRequest struct {
@@ -14015,7 +14143,7 @@ type ShareCertificateRequest struct {
 
 func (x *ShareCertificateRequest) Reset() {
 	*x = ShareCertificateRequest{}
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14027,7 +14155,7 @@ func (x *ShareCertificateRequest) String() string {
 func (*ShareCertificateRequest) ProtoMessage() {}
 
 func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14040,7 +14168,7 @@ func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ShareCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{201}
+	return file_unum_proto_rawDescGZIP(), []int{203}
 }
 
 type ShareCertificateResponse struct {
@@ -14052,7 +14180,7 @@ type ShareCertificateResponse struct {
 
 func (x *ShareCertificateResponse) Reset() {
 	*x = ShareCertificateResponse{}
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14064,7 +14192,7 @@ func (x *ShareCertificateResponse) String() string {
 func (*ShareCertificateResponse) ProtoMessage() {}
 
 func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14077,7 +14205,7 @@ func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ShareCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{202}
+	return file_unum_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *ShareCertificateResponse) GetPem() string {
@@ -14095,7 +14223,7 @@ type ConsoleLoginRequest struct {
 
 func (x *ConsoleLoginRequest) Reset() {
 	*x = ConsoleLoginRequest{}
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14107,7 +14235,7 @@ func (x *ConsoleLoginRequest) String() string {
 func (*ConsoleLoginRequest) ProtoMessage() {}
 
 func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14120,7 +14248,7 @@ func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{203}
+	return file_unum_proto_rawDescGZIP(), []int{205}
 }
 
 type ConsoleLoginResponse struct {
@@ -14133,7 +14261,7 @@ type ConsoleLoginResponse struct {
 
 func (x *ConsoleLoginResponse) Reset() {
 	*x = ConsoleLoginResponse{}
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14145,7 +14273,7 @@ func (x *ConsoleLoginResponse) String() string {
 func (*ConsoleLoginResponse) ProtoMessage() {}
 
 func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14158,7 +14286,7 @@ func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{204}
+	return file_unum_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *ConsoleLoginResponse) GetUrl() string {
@@ -14183,7 +14311,7 @@ type OfflineRequest struct {
 
 func (x *OfflineRequest) Reset() {
 	*x = OfflineRequest{}
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14195,7 +14323,7 @@ func (x *OfflineRequest) String() string {
 func (*OfflineRequest) ProtoMessage() {}
 
 func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14208,7 +14336,7 @@ func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
 func (*OfflineRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{205}
+	return file_unum_proto_rawDescGZIP(), []int{207}
 }
 
 type OfflineResponse struct {
@@ -14219,7 +14347,7 @@ type OfflineResponse struct {
 
 func (x *OfflineResponse) Reset() {
 	*x = OfflineResponse{}
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14231,7 +14359,7 @@ func (x *OfflineResponse) String() string {
 func (*OfflineResponse) ProtoMessage() {}
 
 func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14244,7 +14372,7 @@ func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
 func (*OfflineResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{206}
+	return file_unum_proto_rawDescGZIP(), []int{208}
 }
 
 type OfflineData struct {
@@ -14256,7 +14384,7 @@ type OfflineData struct {
 
 func (x *OfflineData) Reset() {
 	*x = OfflineData{}
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14268,7 +14396,7 @@ func (x *OfflineData) String() string {
 func (*OfflineData) ProtoMessage() {}
 
 func (x *OfflineData) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14281,7 +14409,7 @@ func (x *OfflineData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
 func (*OfflineData) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{207}
+	return file_unum_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *OfflineData) GetData() []byte {
@@ -14302,7 +14430,7 @@ type OfflineVolumesResponse struct {
 
 func (x *OfflineVolumesResponse) Reset() {
 	*x = OfflineVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14314,7 +14442,7 @@ func (x *OfflineVolumesResponse) String() string {
 func (*OfflineVolumesResponse) ProtoMessage() {}
 
 func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14327,7 +14455,7 @@ func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
 func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{208}
+	return file_unum_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *OfflineVolumesResponse) GetMount() []byte {
@@ -14368,7 +14496,7 @@ type OfflineVolume struct {
 
 func (x *OfflineVolume) Reset() {
 	*x = OfflineVolume{}
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14380,7 +14508,7 @@ func (x *OfflineVolume) String() string {
 func (*OfflineVolume) ProtoMessage() {}
 
 func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14393,7 +14521,7 @@ func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
 func (*OfflineVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{209}
+	return file_unum_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *OfflineVolume) GetId() uint32 {
@@ -14472,7 +14600,7 @@ type OfflineChange struct {
 
 func (x *OfflineChange) Reset() {
 	*x = OfflineChange{}
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14484,7 +14612,7 @@ func (x *OfflineChange) String() string {
 func (*OfflineChange) ProtoMessage() {}
 
 func (x *OfflineChange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14497,7 +14625,7 @@ func (x *OfflineChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
 func (*OfflineChange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{210}
+	return file_unum_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *OfflineChange) GetAction() string {
@@ -14544,7 +14672,7 @@ type DiscardRequest struct {
 
 func (x *DiscardRequest) Reset() {
 	*x = DiscardRequest{}
-	mi := &file_unum_proto_msgTypes[211]
+	mi := &file_unum_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14556,7 +14684,7 @@ func (x *DiscardRequest) String() string {
 func (*DiscardRequest) ProtoMessage() {}
 
 func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[211]
+	mi := &file_unum_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14569,7 +14697,7 @@ func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
 func (*DiscardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{211}
+	return file_unum_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *DiscardRequest) GetVolume() uint32 {
@@ -14589,7 +14717,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_unum_proto_msgTypes[212]
+	mi := &file_unum_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14601,7 +14729,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[212]
+	mi := &file_unum_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14614,7 +14742,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{212}
+	return file_unum_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *KeepRequest) GetPath() []byte {
@@ -14643,7 +14771,7 @@ type KeepOpenedResponse struct {
 
 func (x *KeepOpenedResponse) Reset() {
 	*x = KeepOpenedResponse{}
-	mi := &file_unum_proto_msgTypes[213]
+	mi := &file_unum_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14655,7 +14783,7 @@ func (x *KeepOpenedResponse) String() string {
 func (*KeepOpenedResponse) ProtoMessage() {}
 
 func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[213]
+	mi := &file_unum_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14668,7 +14796,7 @@ func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
 func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{213}
+	return file_unum_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *KeepOpenedResponse) GetPath() []byte {
@@ -14701,7 +14829,7 @@ type UnkeepRequest struct {
 
 func (x *UnkeepRequest) Reset() {
 	*x = UnkeepRequest{}
-	mi := &file_unum_proto_msgTypes[214]
+	mi := &file_unum_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14713,7 +14841,7 @@ func (x *UnkeepRequest) String() string {
 func (*UnkeepRequest) ProtoMessage() {}
 
 func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[214]
+	mi := &file_unum_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14726,7 +14854,7 @@ func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
 func (*UnkeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{214}
+	return file_unum_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *UnkeepRequest) GetPath() []byte {
@@ -14745,7 +14873,7 @@ type UnkeepResponse struct {
 
 func (x *UnkeepResponse) Reset() {
 	*x = UnkeepResponse{}
-	mi := &file_unum_proto_msgTypes[215]
+	mi := &file_unum_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14757,7 +14885,7 @@ func (x *UnkeepResponse) String() string {
 func (*UnkeepResponse) ProtoMessage() {}
 
 func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[215]
+	mi := &file_unum_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14770,7 +14898,7 @@ func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
 func (*UnkeepResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{215}
+	return file_unum_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *UnkeepResponse) GetRemoved() int64 {
@@ -14789,7 +14917,7 @@ type HoardRequest struct {
 
 func (x *HoardRequest) Reset() {
 	*x = HoardRequest{}
-	mi := &file_unum_proto_msgTypes[216]
+	mi := &file_unum_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14801,7 +14929,7 @@ func (x *HoardRequest) String() string {
 func (*HoardRequest) ProtoMessage() {}
 
 func (x *HoardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[216]
+	mi := &file_unum_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14814,7 +14942,7 @@ func (x *HoardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
 func (*HoardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{216}
+	return file_unum_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *HoardRequest) GetFetch() bool {
@@ -14840,7 +14968,7 @@ type KeptPath struct {
 
 func (x *KeptPath) Reset() {
 	*x = KeptPath{}
-	mi := &file_unum_proto_msgTypes[217]
+	mi := &file_unum_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14852,7 +14980,7 @@ func (x *KeptPath) String() string {
 func (*KeptPath) ProtoMessage() {}
 
 func (x *KeptPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[217]
+	mi := &file_unum_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14865,7 +14993,7 @@ func (x *KeptPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
 func (*KeptPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{217}
+	return file_unum_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *KeptPath) GetPath() []byte {
@@ -14934,7 +15062,7 @@ type MissingPath struct {
 
 func (x *MissingPath) Reset() {
 	*x = MissingPath{}
-	mi := &file_unum_proto_msgTypes[218]
+	mi := &file_unum_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14946,7 +15074,7 @@ func (x *MissingPath) String() string {
 func (*MissingPath) ProtoMessage() {}
 
 func (x *MissingPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[218]
+	mi := &file_unum_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14959,7 +15087,7 @@ func (x *MissingPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
 func (*MissingPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{218}
+	return file_unum_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *MissingPath) GetPath() []byte {
@@ -14986,7 +15114,7 @@ type ConflictRequest struct {
 
 func (x *ConflictRequest) Reset() {
 	*x = ConflictRequest{}
-	mi := &file_unum_proto_msgTypes[219]
+	mi := &file_unum_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14998,7 +15126,7 @@ func (x *ConflictRequest) String() string {
 func (*ConflictRequest) ProtoMessage() {}
 
 func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[219]
+	mi := &file_unum_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15011,7 +15139,7 @@ func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
 func (*ConflictRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{219}
+	return file_unum_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *ConflictRequest) GetVolume() uint32 {
@@ -15045,7 +15173,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_unum_proto_msgTypes[220]
+	mi := &file_unum_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15057,7 +15185,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[220]
+	mi := &file_unum_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15070,7 +15198,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{220}
+	return file_unum_proto_rawDescGZIP(), []int{222}
 }
 
 func (x *Conflict) GetVolume() uint32 {
@@ -15148,7 +15276,7 @@ type UserQuotas_Exception struct {
 
 func (x *UserQuotas_Exception) Reset() {
 	*x = UserQuotas_Exception{}
-	mi := &file_unum_proto_msgTypes[226]
+	mi := &file_unum_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15160,7 +15288,7 @@ func (x *UserQuotas_Exception) String() string {
 func (*UserQuotas_Exception) ProtoMessage() {}
 
 func (x *UserQuotas_Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[226]
+	mi := &file_unum_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15173,7 +15301,7 @@ func (x *UserQuotas_Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserQuotas_Exception.ProtoReflect.Descriptor instead.
 func (*UserQuotas_Exception) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{143, 0}
+	return file_unum_proto_rawDescGZIP(), []int{145, 0}
 }
 
 func (x *UserQuotas_Exception) GetUid() uint32 {
@@ -15208,7 +15336,7 @@ type UpdateJobRequest_Dependencies struct {
 
 func (x *UpdateJobRequest_Dependencies) Reset() {
 	*x = UpdateJobRequest_Dependencies{}
-	mi := &file_unum_proto_msgTypes[234]
+	mi := &file_unum_proto_msgTypes[236]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15220,7 +15348,7 @@ func (x *UpdateJobRequest_Dependencies) String() string {
 func (*UpdateJobRequest_Dependencies) ProtoMessage() {}
 
 func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[234]
+	mi := &file_unum_proto_msgTypes[236]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15233,7 +15361,7 @@ func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest_Dependencies.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest_Dependencies) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{163, 1}
+	return file_unum_proto_rawDescGZIP(), []int{165, 1}
 }
 
 func (x *UpdateJobRequest_Dependencies) GetAfter() []*Dependency {
@@ -15282,7 +15410,15 @@ const file_unum_proto_rawDesc = "" +
 	"\x0fUndrainResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1f\n" +
 	"\vwas_drained\x18\x02 \x01(\bR\n" +
-	"wasDrained\")\n" +
+	"wasDrained\"\\\n" +
+	"\x0fMaintainRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x125\n" +
+	"\bduration\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bduration\"\xa4\x01\n" +
+	"\x10MaintainResponse\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x120\n" +
+	"\x05until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12,\n" +
+	"\x12was_in_maintenance\x18\x03 \x01(\bR\x10wasInMaintenance\x12\x1c\n" +
+	"\trepairing\x18\x04 \x01(\bR\trepairing\")\n" +
 	"\x0eBalanceRequest\x12\x17\n" +
 	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"Q\n" +
 	"\x0fBalanceResponse\x12\x12\n" +
@@ -15374,7 +15510,7 @@ const file_unum_proto_rawDesc = "" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04text\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xb2\x04\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xfb\x04\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bhostname\x18\x02 \x01(\tR\bhostname\x12\x12\n" +
@@ -15394,7 +15530,8 @@ const file_unum_proto_rawDesc = "" +
 	"\adrained\x18\x0f \x01(\bR\adrained\x12\x1a\n" +
 	"\breserved\x18\x10 \x01(\bR\breserved\x12\x14\n" +
 	"\x05power\x18\x11 \x01(\tR\x05power\x12\x16\n" +
-	"\x06behind\x18\x12 \x01(\bR\x06behind\x12\x18\n" +
+	"\x06behind\x18\x12 \x01(\bR\x06behind\x12G\n" +
+	"\x11maintenance_until\x18\x13 \x01(\v2\x1a.google.protobuf.TimestampR\x10maintenanceUntil\x12\x18\n" +
 	"\aversion\x18\r \x01(\tR\aversion\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -16535,7 +16672,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05STORE\x10\x01\x12\n" +
 	"\n" +
 	"\x06CLIENT\x10\x02\x12\v\n" +
-	"\aWITNESS\x10\x032\x84\t\n" +
+	"\aWITNESS\x10\x032\xc5\t\n" +
 	"\x04Node\x129\n" +
 	"\x06Status\x12\x16.unum.v1.StatusRequest\x1a\x17.unum.v1.StatusResponse\x12<\n" +
 	"\aHealthy\x12\x17.unum.v1.HealthyRequest\x1a\x18.unum.v1.HealthyResponse\x126\n" +
@@ -16554,7 +16691,8 @@ const file_unum_proto_rawDesc = "" +
 	"\aResolve\x12\x17.unum.v1.ResolveRequest\x1a\x18.unum.v1.ResolveResponse\x129\n" +
 	"\x06Digest\x12\x16.unum.v1.DigestRequest\x1a\x17.unum.v1.DigestResponse\x128\n" +
 	"\x05Drain\x12\x15.unum.v1.DrainRequest\x1a\x16.unum.v1.DrainResponse0\x01\x12<\n" +
-	"\aUndrain\x12\x17.unum.v1.UndrainRequest\x1a\x18.unum.v1.UndrainResponse\x12>\n" +
+	"\aUndrain\x12\x17.unum.v1.UndrainRequest\x1a\x18.unum.v1.UndrainResponse\x12?\n" +
+	"\bMaintain\x12\x18.unum.v1.MaintainRequest\x1a\x19.unum.v1.MaintainResponse\x12>\n" +
 	"\aBalance\x12\x17.unum.v1.BalanceRequest\x1a\x18.unum.v1.BalanceResponse0\x012\xe1\x04\n" +
 	"\x04Jobs\x12=\n" +
 	"\x04List\x12\x18.unum.v1.ListJobsRequest\x1a\x19.unum.v1.ListJobsResponse0\x01\x123\n" +
@@ -16655,7 +16793,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 236)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 238)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                             // 0: unum.v1.Role
 	(Job_State)(0),                        // 1: unum.v1.Job.State
@@ -16670,598 +16808,605 @@ var file_unum_proto_goTypes = []any{
 	(*DrainResponse)(nil),                 // 10: unum.v1.DrainResponse
 	(*UndrainRequest)(nil),                // 11: unum.v1.UndrainRequest
 	(*UndrainResponse)(nil),               // 12: unum.v1.UndrainResponse
-	(*BalanceRequest)(nil),                // 13: unum.v1.BalanceRequest
-	(*BalanceResponse)(nil),               // 14: unum.v1.BalanceResponse
-	(*LeaveRequest)(nil),                  // 15: unum.v1.LeaveRequest
-	(*LeaveResponse)(nil),                 // 16: unum.v1.LeaveResponse
-	(*RemoveRequest)(nil),                 // 17: unum.v1.RemoveRequest
-	(*RecoverRequest)(nil),                // 18: unum.v1.RecoverRequest
-	(*RecoverResponse)(nil),               // 19: unum.v1.RecoverResponse
-	(*RemoveResponse)(nil),                // 20: unum.v1.RemoveResponse
-	(*MeetRequest)(nil),                   // 21: unum.v1.MeetRequest
-	(*MeetResponse)(nil),                  // 22: unum.v1.MeetResponse
-	(*HandOverRequest)(nil),               // 23: unum.v1.HandOverRequest
-	(*HandOverResponse)(nil),              // 24: unum.v1.HandOverResponse
-	(*StopClusterRequest)(nil),            // 25: unum.v1.StopClusterRequest
-	(*StopClusterResponse)(nil),           // 26: unum.v1.StopClusterResponse
-	(*LoadsRequest)(nil),                  // 27: unum.v1.LoadsRequest
-	(*LoadsResponse)(nil),                 // 28: unum.v1.LoadsResponse
-	(*ResolveRequest)(nil),                // 29: unum.v1.ResolveRequest
-	(*ResolveResponse)(nil),               // 30: unum.v1.ResolveResponse
-	(*Load)(nil),                          // 31: unum.v1.Load
-	(*DigestRequest)(nil),                 // 32: unum.v1.DigestRequest
-	(*DigestResponse)(nil),                // 33: unum.v1.DigestResponse
-	(*StatusRequest)(nil),                 // 34: unum.v1.StatusRequest
-	(*StatusResponse)(nil),                // 35: unum.v1.StatusResponse
-	(*Condition)(nil),                     // 36: unum.v1.Condition
-	(*Member)(nil),                        // 37: unum.v1.Member
-	(*Self)(nil),                          // 38: unum.v1.Self
-	(*Restore)(nil),                       // 39: unum.v1.Restore
-	(*Group)(nil),                         // 40: unum.v1.Group
-	(*HealthyRequest)(nil),                // 41: unum.v1.HealthyRequest
-	(*HealthyResponse)(nil),               // 42: unum.v1.HealthyResponse
-	(*TokenRequest)(nil),                  // 43: unum.v1.TokenRequest
-	(*TokenResponse)(nil),                 // 44: unum.v1.TokenResponse
-	(*TokensRequest)(nil),                 // 45: unum.v1.TokensRequest
-	(*TokensResponse)(nil),                // 46: unum.v1.TokensResponse
-	(*JoinToken)(nil),                     // 47: unum.v1.JoinToken
-	(*RevokeRequest)(nil),                 // 48: unum.v1.RevokeRequest
-	(*RevokeResponse)(nil),                // 49: unum.v1.RevokeResponse
-	(*VersionRequest)(nil),                // 50: unum.v1.VersionRequest
-	(*VersionResponse)(nil),               // 51: unum.v1.VersionResponse
-	(*ConfigRequest)(nil),                 // 52: unum.v1.ConfigRequest
-	(*ConfigResponse)(nil),                // 53: unum.v1.ConfigResponse
-	(*Setting)(nil),                       // 54: unum.v1.Setting
-	(*Job)(nil),                           // 55: unum.v1.Job
-	(*ListJobsRequest)(nil),               // 56: unum.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),              // 57: unum.v1.ListJobsResponse
-	(*KillRequest)(nil),                   // 58: unum.v1.KillRequest
-	(*KillResponse)(nil),                  // 59: unum.v1.KillResponse
-	(*MigrateRequest)(nil),                // 60: unum.v1.MigrateRequest
-	(*MigrateResponse)(nil),               // 61: unum.v1.MigrateResponse
-	(*CheckpointRequest)(nil),             // 62: unum.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),            // 63: unum.v1.CheckpointResponse
-	(*RestoreRequest)(nil),                // 64: unum.v1.RestoreRequest
-	(*RestoreResponse)(nil),               // 65: unum.v1.RestoreResponse
-	(*ForgetRequest)(nil),                 // 66: unum.v1.ForgetRequest
-	(*ForgetResponse)(nil),                // 67: unum.v1.ForgetResponse
-	(*WaitRequest)(nil),                   // 68: unum.v1.WaitRequest
-	(*WaitResponse)(nil),                  // 69: unum.v1.WaitResponse
-	(*LogsRequest)(nil),                   // 70: unum.v1.LogsRequest
-	(*LogsResponse)(nil),                  // 71: unum.v1.LogsResponse
-	(*WhyRequest)(nil),                    // 72: unum.v1.WhyRequest
-	(*WhyResponse)(nil),                   // 73: unum.v1.WhyResponse
-	(*Key)(nil),                           // 74: unum.v1.Key
-	(*GetRequest)(nil),                    // 75: unum.v1.GetRequest
-	(*GetResponse)(nil),                   // 76: unum.v1.GetResponse
-	(*PutRequest)(nil),                    // 77: unum.v1.PutRequest
-	(*PutResponse)(nil),                   // 78: unum.v1.PutResponse
-	(*DeleteRequest)(nil),                 // 79: unum.v1.DeleteRequest
-	(*DeleteResponse)(nil),                // 80: unum.v1.DeleteResponse
-	(*ListRequest)(nil),                   // 81: unum.v1.ListRequest
-	(*ListResponse)(nil),                  // 82: unum.v1.ListResponse
-	(*WatchRequest)(nil),                  // 83: unum.v1.WatchRequest
-	(*WatchResponse)(nil),                 // 84: unum.v1.WatchResponse
-	(*Event)(nil),                         // 85: unum.v1.Event
-	(*AuditRequest)(nil),                  // 86: unum.v1.AuditRequest
-	(*AuditResponse)(nil),                 // 87: unum.v1.AuditResponse
-	(*AuditEntry)(nil),                    // 88: unum.v1.AuditEntry
-	(*Person)(nil),                        // 89: unum.v1.Person
-	(*PeopleRequest)(nil),                 // 90: unum.v1.PeopleRequest
-	(*PeopleResponse)(nil),                // 91: unum.v1.PeopleResponse
-	(*MapUserRequest)(nil),                // 92: unum.v1.MapUserRequest
-	(*MapUserResponse)(nil),               // 93: unum.v1.MapUserResponse
-	(*User)(nil),                          // 94: unum.v1.User
-	(*ListUsersRequest)(nil),              // 95: unum.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),             // 96: unum.v1.ListUsersResponse
-	(*PutUserRequest)(nil),                // 97: unum.v1.PutUserRequest
-	(*PutUserResponse)(nil),               // 98: unum.v1.PutUserResponse
-	(*DropUserRequest)(nil),               // 99: unum.v1.DropUserRequest
-	(*DropUserResponse)(nil),              // 100: unum.v1.DropUserResponse
-	(*InviteRequest)(nil),                 // 101: unum.v1.InviteRequest
-	(*InviteResponse)(nil),                // 102: unum.v1.InviteResponse
-	(*LoginRequest)(nil),                  // 103: unum.v1.LoginRequest
-	(*LoginResponse)(nil),                 // 104: unum.v1.LoginResponse
-	(*LogoutRequest)(nil),                 // 105: unum.v1.LogoutRequest
-	(*LogoutResponse)(nil),                // 106: unum.v1.LogoutResponse
-	(*WhoamiRequest)(nil),                 // 107: unum.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),                // 108: unum.v1.WhoamiResponse
-	(*ListLostRequest)(nil),               // 109: unum.v1.ListLostRequest
-	(*ListLostResponse)(nil),              // 110: unum.v1.ListLostResponse
-	(*LostRest)(nil),                      // 111: unum.v1.LostRest
-	(*ReadLostRequest)(nil),               // 112: unum.v1.ReadLostRequest
-	(*ReadLostResponse)(nil),              // 113: unum.v1.ReadLostResponse
-	(*LostFile)(nil),                      // 114: unum.v1.LostFile
-	(*DropLostRequest)(nil),               // 115: unum.v1.DropLostRequest
-	(*DropLostResponse)(nil),              // 116: unum.v1.DropLostResponse
-	(*CheckRequest)(nil),                  // 117: unum.v1.CheckRequest
-	(*CheckResponse)(nil),                 // 118: unum.v1.CheckResponse
-	(*Fault)(nil),                         // 119: unum.v1.Fault
-	(*CheckedVolume)(nil),                 // 120: unum.v1.CheckedVolume
-	(*RoomRequest)(nil),                   // 121: unum.v1.RoomRequest
-	(*RoomResponse)(nil),                  // 122: unum.v1.RoomResponse
-	(*Disk)(nil),                          // 123: unum.v1.Disk
-	(*VolumeRoom)(nil),                    // 124: unum.v1.VolumeRoom
-	(*UsageRequest)(nil),                  // 125: unum.v1.UsageRequest
-	(*UsageResponse)(nil),                 // 126: unum.v1.UsageResponse
-	(*UsageEntry)(nil),                    // 127: unum.v1.UsageEntry
-	(*FindRequest)(nil),                   // 128: unum.v1.FindRequest
-	(*FindPattern)(nil),                   // 129: unum.v1.FindPattern
-	(*FindRange)(nil),                     // 130: unum.v1.FindRange
-	(*FindResponse)(nil),                  // 131: unum.v1.FindResponse
-	(*FindDetails)(nil),                   // 132: unum.v1.FindDetails
-	(*FindProblem)(nil),                   // 133: unum.v1.FindProblem
-	(*Snapshot)(nil),                      // 134: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),               // 135: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),              // 136: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),          // 137: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),         // 138: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),         // 139: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil),        // 140: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),                   // 141: unum.v1.SendRequest
-	(*SendResponse)(nil),                  // 142: unum.v1.SendResponse
-	(*CompareRequest)(nil),                // 143: unum.v1.CompareRequest
-	(*CompareResponse)(nil),               // 144: unum.v1.CompareResponse
-	(*Volume)(nil),                        // 145: unum.v1.Volume
-	(*Stripes)(nil),                       // 146: unum.v1.Stripes
-	(*ListVolumesRequest)(nil),            // 147: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),           // 148: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),           // 149: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),              // 150: unum.v1.SetVolumeRequest
-	(*UserQuotas)(nil),                    // 151: unum.v1.UserQuotas
-	(*QuotaRequest)(nil),                  // 152: unum.v1.QuotaRequest
-	(*QuotaResponse)(nil),                 // 153: unum.v1.QuotaResponse
-	(*UserUsage)(nil),                     // 154: unum.v1.UserUsage
-	(*SetVolumeResponse)(nil),             // 155: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),          // 156: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),           // 157: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),          // 158: unum.v1.DeleteVolumeResponse
-	(*Amount)(nil),                        // 159: unum.v1.Amount
-	(*IndexRange)(nil),                    // 160: unum.v1.IndexRange
-	(*Dependency)(nil),                    // 161: unum.v1.Dependency
-	(*Layout)(nil),                        // 162: unum.v1.Layout
-	(*Mail)(nil),                          // 163: unum.v1.Mail
-	(*ResourceLimit)(nil),                 // 164: unum.v1.ResourceLimit
-	(*SubmitRequest)(nil),                 // 165: unum.v1.SubmitRequest
-	(*SubmitResponse)(nil),                // 166: unum.v1.SubmitResponse
-	(*ListQueueRequest)(nil),              // 167: unum.v1.ListQueueRequest
-	(*ListQueueResponse)(nil),             // 168: unum.v1.ListQueueResponse
-	(*QueueEntry)(nil),                    // 169: unum.v1.QueueEntry
-	(*Step)(nil),                          // 170: unum.v1.Step
-	(*UpdateJobRequest)(nil),              // 171: unum.v1.UpdateJobRequest
-	(*UpdateJobResponse)(nil),             // 172: unum.v1.UpdateJobResponse
-	(*Partition)(nil),                     // 173: unum.v1.Partition
-	(*License)(nil),                       // 174: unum.v1.License
-	(*Reservation)(nil),                   // 175: unum.v1.Reservation
-	(*SiteRequest)(nil),                   // 176: unum.v1.SiteRequest
-	(*SiteResponse)(nil),                  // 177: unum.v1.SiteResponse
-	(*ChangeSiteRequest)(nil),             // 178: unum.v1.ChangeSiteRequest
-	(*ChangeSiteResponse)(nil),            // 179: unum.v1.ChangeSiteResponse
-	(*ChangeQueueRequest)(nil),            // 180: unum.v1.ChangeQueueRequest
-	(*ChangeQueueResponse)(nil),           // 181: unum.v1.ChangeQueueResponse
-	(*QueueNodesRequest)(nil),             // 182: unum.v1.QueueNodesRequest
-	(*QueueNodesResponse)(nil),            // 183: unum.v1.QueueNodesResponse
-	(*QueueNode)(nil),                     // 184: unum.v1.QueueNode
-	(*UserLimitsRequest)(nil),             // 185: unum.v1.UserLimitsRequest
-	(*UserLimitsResponse)(nil),            // 186: unum.v1.UserLimitsResponse
-	(*UserLimit)(nil),                     // 187: unum.v1.UserLimit
-	(*Holding)(nil),                       // 188: unum.v1.Holding
-	(*AccountsRequest)(nil),               // 189: unum.v1.AccountsRequest
-	(*AccountsResponse)(nil),              // 190: unum.v1.AccountsResponse
-	(*Account)(nil),                       // 191: unum.v1.Account
-	(*Share)(nil),                         // 192: unum.v1.Share
-	(*ShareServer)(nil),                   // 193: unum.v1.ShareServer
-	(*AddShareRequest)(nil),               // 194: unum.v1.AddShareRequest
-	(*AddShareResponse)(nil),              // 195: unum.v1.AddShareResponse
-	(*SetShareRequest)(nil),               // 196: unum.v1.SetShareRequest
-	(*SetShareResponse)(nil),              // 197: unum.v1.SetShareResponse
-	(*ListSharesRequest)(nil),             // 198: unum.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),            // 199: unum.v1.ListSharesResponse
-	(*RemoveShareRequest)(nil),            // 200: unum.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),           // 201: unum.v1.RemoveShareResponse
-	(*AccessKey)(nil),                     // 202: unum.v1.AccessKey
-	(*CreateAccessKeyRequest)(nil),        // 203: unum.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil),       // 204: unum.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),         // 205: unum.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),        // 206: unum.v1.ListAccessKeysResponse
-	(*RevokeAccessKeyRequest)(nil),        // 207: unum.v1.RevokeAccessKeyRequest
-	(*RevokeAccessKeyResponse)(nil),       // 208: unum.v1.RevokeAccessKeyResponse
-	(*ShareCertificateRequest)(nil),       // 209: unum.v1.ShareCertificateRequest
-	(*ShareCertificateResponse)(nil),      // 210: unum.v1.ShareCertificateResponse
-	(*ConsoleLoginRequest)(nil),           // 211: unum.v1.ConsoleLoginRequest
-	(*ConsoleLoginResponse)(nil),          // 212: unum.v1.ConsoleLoginResponse
-	(*OfflineRequest)(nil),                // 213: unum.v1.OfflineRequest
-	(*OfflineResponse)(nil),               // 214: unum.v1.OfflineResponse
-	(*OfflineData)(nil),                   // 215: unum.v1.OfflineData
-	(*OfflineVolumesResponse)(nil),        // 216: unum.v1.OfflineVolumesResponse
-	(*OfflineVolume)(nil),                 // 217: unum.v1.OfflineVolume
-	(*OfflineChange)(nil),                 // 218: unum.v1.OfflineChange
-	(*DiscardRequest)(nil),                // 219: unum.v1.DiscardRequest
-	(*KeepRequest)(nil),                   // 220: unum.v1.KeepRequest
-	(*KeepOpenedResponse)(nil),            // 221: unum.v1.KeepOpenedResponse
-	(*UnkeepRequest)(nil),                 // 222: unum.v1.UnkeepRequest
-	(*UnkeepResponse)(nil),                // 223: unum.v1.UnkeepResponse
-	(*HoardRequest)(nil),                  // 224: unum.v1.HoardRequest
-	(*KeptPath)(nil),                      // 225: unum.v1.KeptPath
-	(*MissingPath)(nil),                   // 226: unum.v1.MissingPath
-	(*ConflictRequest)(nil),               // 227: unum.v1.ConflictRequest
-	(*Conflict)(nil),                      // 228: unum.v1.Conflict
-	nil,                                   // 229: unum.v1.Member.LabelsEntry
-	nil,                                   // 230: unum.v1.Person.AccountsEntry
-	nil,                                   // 231: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                                   // 232: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                                   // 233: unum.v1.LostFile.XattrsEntry
-	(*UserQuotas_Exception)(nil),          // 234: unum.v1.UserQuotas.Exception
-	nil,                                   // 235: unum.v1.Amount.ResourcesEntry
-	nil,                                   // 236: unum.v1.SubmitRequest.TagsEntry
-	nil,                                   // 237: unum.v1.SubmitRequest.LabelsEntry
-	nil,                                   // 238: unum.v1.SubmitRequest.LicensesEntry
-	nil,                                   // 239: unum.v1.QueueEntry.TagsEntry
-	nil,                                   // 240: unum.v1.QueueEntry.LicensesEntry
-	nil,                                   // 241: unum.v1.UpdateJobRequest.TagsEntry
-	(*UpdateJobRequest_Dependencies)(nil), // 242: unum.v1.UpdateJobRequest.Dependencies
-	nil,                                   // 243: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),           // 244: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),         // 245: google.protobuf.Timestamp
+	(*MaintainRequest)(nil),               // 13: unum.v1.MaintainRequest
+	(*MaintainResponse)(nil),              // 14: unum.v1.MaintainResponse
+	(*BalanceRequest)(nil),                // 15: unum.v1.BalanceRequest
+	(*BalanceResponse)(nil),               // 16: unum.v1.BalanceResponse
+	(*LeaveRequest)(nil),                  // 17: unum.v1.LeaveRequest
+	(*LeaveResponse)(nil),                 // 18: unum.v1.LeaveResponse
+	(*RemoveRequest)(nil),                 // 19: unum.v1.RemoveRequest
+	(*RecoverRequest)(nil),                // 20: unum.v1.RecoverRequest
+	(*RecoverResponse)(nil),               // 21: unum.v1.RecoverResponse
+	(*RemoveResponse)(nil),                // 22: unum.v1.RemoveResponse
+	(*MeetRequest)(nil),                   // 23: unum.v1.MeetRequest
+	(*MeetResponse)(nil),                  // 24: unum.v1.MeetResponse
+	(*HandOverRequest)(nil),               // 25: unum.v1.HandOverRequest
+	(*HandOverResponse)(nil),              // 26: unum.v1.HandOverResponse
+	(*StopClusterRequest)(nil),            // 27: unum.v1.StopClusterRequest
+	(*StopClusterResponse)(nil),           // 28: unum.v1.StopClusterResponse
+	(*LoadsRequest)(nil),                  // 29: unum.v1.LoadsRequest
+	(*LoadsResponse)(nil),                 // 30: unum.v1.LoadsResponse
+	(*ResolveRequest)(nil),                // 31: unum.v1.ResolveRequest
+	(*ResolveResponse)(nil),               // 32: unum.v1.ResolveResponse
+	(*Load)(nil),                          // 33: unum.v1.Load
+	(*DigestRequest)(nil),                 // 34: unum.v1.DigestRequest
+	(*DigestResponse)(nil),                // 35: unum.v1.DigestResponse
+	(*StatusRequest)(nil),                 // 36: unum.v1.StatusRequest
+	(*StatusResponse)(nil),                // 37: unum.v1.StatusResponse
+	(*Condition)(nil),                     // 38: unum.v1.Condition
+	(*Member)(nil),                        // 39: unum.v1.Member
+	(*Self)(nil),                          // 40: unum.v1.Self
+	(*Restore)(nil),                       // 41: unum.v1.Restore
+	(*Group)(nil),                         // 42: unum.v1.Group
+	(*HealthyRequest)(nil),                // 43: unum.v1.HealthyRequest
+	(*HealthyResponse)(nil),               // 44: unum.v1.HealthyResponse
+	(*TokenRequest)(nil),                  // 45: unum.v1.TokenRequest
+	(*TokenResponse)(nil),                 // 46: unum.v1.TokenResponse
+	(*TokensRequest)(nil),                 // 47: unum.v1.TokensRequest
+	(*TokensResponse)(nil),                // 48: unum.v1.TokensResponse
+	(*JoinToken)(nil),                     // 49: unum.v1.JoinToken
+	(*RevokeRequest)(nil),                 // 50: unum.v1.RevokeRequest
+	(*RevokeResponse)(nil),                // 51: unum.v1.RevokeResponse
+	(*VersionRequest)(nil),                // 52: unum.v1.VersionRequest
+	(*VersionResponse)(nil),               // 53: unum.v1.VersionResponse
+	(*ConfigRequest)(nil),                 // 54: unum.v1.ConfigRequest
+	(*ConfigResponse)(nil),                // 55: unum.v1.ConfigResponse
+	(*Setting)(nil),                       // 56: unum.v1.Setting
+	(*Job)(nil),                           // 57: unum.v1.Job
+	(*ListJobsRequest)(nil),               // 58: unum.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),              // 59: unum.v1.ListJobsResponse
+	(*KillRequest)(nil),                   // 60: unum.v1.KillRequest
+	(*KillResponse)(nil),                  // 61: unum.v1.KillResponse
+	(*MigrateRequest)(nil),                // 62: unum.v1.MigrateRequest
+	(*MigrateResponse)(nil),               // 63: unum.v1.MigrateResponse
+	(*CheckpointRequest)(nil),             // 64: unum.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),            // 65: unum.v1.CheckpointResponse
+	(*RestoreRequest)(nil),                // 66: unum.v1.RestoreRequest
+	(*RestoreResponse)(nil),               // 67: unum.v1.RestoreResponse
+	(*ForgetRequest)(nil),                 // 68: unum.v1.ForgetRequest
+	(*ForgetResponse)(nil),                // 69: unum.v1.ForgetResponse
+	(*WaitRequest)(nil),                   // 70: unum.v1.WaitRequest
+	(*WaitResponse)(nil),                  // 71: unum.v1.WaitResponse
+	(*LogsRequest)(nil),                   // 72: unum.v1.LogsRequest
+	(*LogsResponse)(nil),                  // 73: unum.v1.LogsResponse
+	(*WhyRequest)(nil),                    // 74: unum.v1.WhyRequest
+	(*WhyResponse)(nil),                   // 75: unum.v1.WhyResponse
+	(*Key)(nil),                           // 76: unum.v1.Key
+	(*GetRequest)(nil),                    // 77: unum.v1.GetRequest
+	(*GetResponse)(nil),                   // 78: unum.v1.GetResponse
+	(*PutRequest)(nil),                    // 79: unum.v1.PutRequest
+	(*PutResponse)(nil),                   // 80: unum.v1.PutResponse
+	(*DeleteRequest)(nil),                 // 81: unum.v1.DeleteRequest
+	(*DeleteResponse)(nil),                // 82: unum.v1.DeleteResponse
+	(*ListRequest)(nil),                   // 83: unum.v1.ListRequest
+	(*ListResponse)(nil),                  // 84: unum.v1.ListResponse
+	(*WatchRequest)(nil),                  // 85: unum.v1.WatchRequest
+	(*WatchResponse)(nil),                 // 86: unum.v1.WatchResponse
+	(*Event)(nil),                         // 87: unum.v1.Event
+	(*AuditRequest)(nil),                  // 88: unum.v1.AuditRequest
+	(*AuditResponse)(nil),                 // 89: unum.v1.AuditResponse
+	(*AuditEntry)(nil),                    // 90: unum.v1.AuditEntry
+	(*Person)(nil),                        // 91: unum.v1.Person
+	(*PeopleRequest)(nil),                 // 92: unum.v1.PeopleRequest
+	(*PeopleResponse)(nil),                // 93: unum.v1.PeopleResponse
+	(*MapUserRequest)(nil),                // 94: unum.v1.MapUserRequest
+	(*MapUserResponse)(nil),               // 95: unum.v1.MapUserResponse
+	(*User)(nil),                          // 96: unum.v1.User
+	(*ListUsersRequest)(nil),              // 97: unum.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),             // 98: unum.v1.ListUsersResponse
+	(*PutUserRequest)(nil),                // 99: unum.v1.PutUserRequest
+	(*PutUserResponse)(nil),               // 100: unum.v1.PutUserResponse
+	(*DropUserRequest)(nil),               // 101: unum.v1.DropUserRequest
+	(*DropUserResponse)(nil),              // 102: unum.v1.DropUserResponse
+	(*InviteRequest)(nil),                 // 103: unum.v1.InviteRequest
+	(*InviteResponse)(nil),                // 104: unum.v1.InviteResponse
+	(*LoginRequest)(nil),                  // 105: unum.v1.LoginRequest
+	(*LoginResponse)(nil),                 // 106: unum.v1.LoginResponse
+	(*LogoutRequest)(nil),                 // 107: unum.v1.LogoutRequest
+	(*LogoutResponse)(nil),                // 108: unum.v1.LogoutResponse
+	(*WhoamiRequest)(nil),                 // 109: unum.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),                // 110: unum.v1.WhoamiResponse
+	(*ListLostRequest)(nil),               // 111: unum.v1.ListLostRequest
+	(*ListLostResponse)(nil),              // 112: unum.v1.ListLostResponse
+	(*LostRest)(nil),                      // 113: unum.v1.LostRest
+	(*ReadLostRequest)(nil),               // 114: unum.v1.ReadLostRequest
+	(*ReadLostResponse)(nil),              // 115: unum.v1.ReadLostResponse
+	(*LostFile)(nil),                      // 116: unum.v1.LostFile
+	(*DropLostRequest)(nil),               // 117: unum.v1.DropLostRequest
+	(*DropLostResponse)(nil),              // 118: unum.v1.DropLostResponse
+	(*CheckRequest)(nil),                  // 119: unum.v1.CheckRequest
+	(*CheckResponse)(nil),                 // 120: unum.v1.CheckResponse
+	(*Fault)(nil),                         // 121: unum.v1.Fault
+	(*CheckedVolume)(nil),                 // 122: unum.v1.CheckedVolume
+	(*RoomRequest)(nil),                   // 123: unum.v1.RoomRequest
+	(*RoomResponse)(nil),                  // 124: unum.v1.RoomResponse
+	(*Disk)(nil),                          // 125: unum.v1.Disk
+	(*VolumeRoom)(nil),                    // 126: unum.v1.VolumeRoom
+	(*UsageRequest)(nil),                  // 127: unum.v1.UsageRequest
+	(*UsageResponse)(nil),                 // 128: unum.v1.UsageResponse
+	(*UsageEntry)(nil),                    // 129: unum.v1.UsageEntry
+	(*FindRequest)(nil),                   // 130: unum.v1.FindRequest
+	(*FindPattern)(nil),                   // 131: unum.v1.FindPattern
+	(*FindRange)(nil),                     // 132: unum.v1.FindRange
+	(*FindResponse)(nil),                  // 133: unum.v1.FindResponse
+	(*FindDetails)(nil),                   // 134: unum.v1.FindDetails
+	(*FindProblem)(nil),                   // 135: unum.v1.FindProblem
+	(*Snapshot)(nil),                      // 136: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),               // 137: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),              // 138: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),          // 139: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),         // 140: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),         // 141: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil),        // 142: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),                   // 143: unum.v1.SendRequest
+	(*SendResponse)(nil),                  // 144: unum.v1.SendResponse
+	(*CompareRequest)(nil),                // 145: unum.v1.CompareRequest
+	(*CompareResponse)(nil),               // 146: unum.v1.CompareResponse
+	(*Volume)(nil),                        // 147: unum.v1.Volume
+	(*Stripes)(nil),                       // 148: unum.v1.Stripes
+	(*ListVolumesRequest)(nil),            // 149: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),           // 150: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),           // 151: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),              // 152: unum.v1.SetVolumeRequest
+	(*UserQuotas)(nil),                    // 153: unum.v1.UserQuotas
+	(*QuotaRequest)(nil),                  // 154: unum.v1.QuotaRequest
+	(*QuotaResponse)(nil),                 // 155: unum.v1.QuotaResponse
+	(*UserUsage)(nil),                     // 156: unum.v1.UserUsage
+	(*SetVolumeResponse)(nil),             // 157: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),          // 158: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),           // 159: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),          // 160: unum.v1.DeleteVolumeResponse
+	(*Amount)(nil),                        // 161: unum.v1.Amount
+	(*IndexRange)(nil),                    // 162: unum.v1.IndexRange
+	(*Dependency)(nil),                    // 163: unum.v1.Dependency
+	(*Layout)(nil),                        // 164: unum.v1.Layout
+	(*Mail)(nil),                          // 165: unum.v1.Mail
+	(*ResourceLimit)(nil),                 // 166: unum.v1.ResourceLimit
+	(*SubmitRequest)(nil),                 // 167: unum.v1.SubmitRequest
+	(*SubmitResponse)(nil),                // 168: unum.v1.SubmitResponse
+	(*ListQueueRequest)(nil),              // 169: unum.v1.ListQueueRequest
+	(*ListQueueResponse)(nil),             // 170: unum.v1.ListQueueResponse
+	(*QueueEntry)(nil),                    // 171: unum.v1.QueueEntry
+	(*Step)(nil),                          // 172: unum.v1.Step
+	(*UpdateJobRequest)(nil),              // 173: unum.v1.UpdateJobRequest
+	(*UpdateJobResponse)(nil),             // 174: unum.v1.UpdateJobResponse
+	(*Partition)(nil),                     // 175: unum.v1.Partition
+	(*License)(nil),                       // 176: unum.v1.License
+	(*Reservation)(nil),                   // 177: unum.v1.Reservation
+	(*SiteRequest)(nil),                   // 178: unum.v1.SiteRequest
+	(*SiteResponse)(nil),                  // 179: unum.v1.SiteResponse
+	(*ChangeSiteRequest)(nil),             // 180: unum.v1.ChangeSiteRequest
+	(*ChangeSiteResponse)(nil),            // 181: unum.v1.ChangeSiteResponse
+	(*ChangeQueueRequest)(nil),            // 182: unum.v1.ChangeQueueRequest
+	(*ChangeQueueResponse)(nil),           // 183: unum.v1.ChangeQueueResponse
+	(*QueueNodesRequest)(nil),             // 184: unum.v1.QueueNodesRequest
+	(*QueueNodesResponse)(nil),            // 185: unum.v1.QueueNodesResponse
+	(*QueueNode)(nil),                     // 186: unum.v1.QueueNode
+	(*UserLimitsRequest)(nil),             // 187: unum.v1.UserLimitsRequest
+	(*UserLimitsResponse)(nil),            // 188: unum.v1.UserLimitsResponse
+	(*UserLimit)(nil),                     // 189: unum.v1.UserLimit
+	(*Holding)(nil),                       // 190: unum.v1.Holding
+	(*AccountsRequest)(nil),               // 191: unum.v1.AccountsRequest
+	(*AccountsResponse)(nil),              // 192: unum.v1.AccountsResponse
+	(*Account)(nil),                       // 193: unum.v1.Account
+	(*Share)(nil),                         // 194: unum.v1.Share
+	(*ShareServer)(nil),                   // 195: unum.v1.ShareServer
+	(*AddShareRequest)(nil),               // 196: unum.v1.AddShareRequest
+	(*AddShareResponse)(nil),              // 197: unum.v1.AddShareResponse
+	(*SetShareRequest)(nil),               // 198: unum.v1.SetShareRequest
+	(*SetShareResponse)(nil),              // 199: unum.v1.SetShareResponse
+	(*ListSharesRequest)(nil),             // 200: unum.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),            // 201: unum.v1.ListSharesResponse
+	(*RemoveShareRequest)(nil),            // 202: unum.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),           // 203: unum.v1.RemoveShareResponse
+	(*AccessKey)(nil),                     // 204: unum.v1.AccessKey
+	(*CreateAccessKeyRequest)(nil),        // 205: unum.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil),       // 206: unum.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),         // 207: unum.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),        // 208: unum.v1.ListAccessKeysResponse
+	(*RevokeAccessKeyRequest)(nil),        // 209: unum.v1.RevokeAccessKeyRequest
+	(*RevokeAccessKeyResponse)(nil),       // 210: unum.v1.RevokeAccessKeyResponse
+	(*ShareCertificateRequest)(nil),       // 211: unum.v1.ShareCertificateRequest
+	(*ShareCertificateResponse)(nil),      // 212: unum.v1.ShareCertificateResponse
+	(*ConsoleLoginRequest)(nil),           // 213: unum.v1.ConsoleLoginRequest
+	(*ConsoleLoginResponse)(nil),          // 214: unum.v1.ConsoleLoginResponse
+	(*OfflineRequest)(nil),                // 215: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),               // 216: unum.v1.OfflineResponse
+	(*OfflineData)(nil),                   // 217: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),        // 218: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),                 // 219: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),                 // 220: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),                // 221: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),                   // 222: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),            // 223: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),                 // 224: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),                // 225: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),                  // 226: unum.v1.HoardRequest
+	(*KeptPath)(nil),                      // 227: unum.v1.KeptPath
+	(*MissingPath)(nil),                   // 228: unum.v1.MissingPath
+	(*ConflictRequest)(nil),               // 229: unum.v1.ConflictRequest
+	(*Conflict)(nil),                      // 230: unum.v1.Conflict
+	nil,                                   // 231: unum.v1.Member.LabelsEntry
+	nil,                                   // 232: unum.v1.Person.AccountsEntry
+	nil,                                   // 233: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                                   // 234: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                                   // 235: unum.v1.LostFile.XattrsEntry
+	(*UserQuotas_Exception)(nil),          // 236: unum.v1.UserQuotas.Exception
+	nil,                                   // 237: unum.v1.Amount.ResourcesEntry
+	nil,                                   // 238: unum.v1.SubmitRequest.TagsEntry
+	nil,                                   // 239: unum.v1.SubmitRequest.LabelsEntry
+	nil,                                   // 240: unum.v1.SubmitRequest.LicensesEntry
+	nil,                                   // 241: unum.v1.QueueEntry.TagsEntry
+	nil,                                   // 242: unum.v1.QueueEntry.LicensesEntry
+	nil,                                   // 243: unum.v1.UpdateJobRequest.TagsEntry
+	(*UpdateJobRequest_Dependencies)(nil), // 244: unum.v1.UpdateJobRequest.Dependencies
+	nil,                                   // 245: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),           // 246: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),         // 247: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	244, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
-	31,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	244, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
-	37,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
-	36,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
-	38,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	244, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	229, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
-	40,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	244, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	245, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
-	39,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	244, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	244, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	244, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	244, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
-	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
-	47,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
-	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	245, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
-	54,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
-	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	245, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	245, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	244, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
-	55,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	2,   // 26: unum.v1.KillRequest.target:type_name -> unum.v1.KillRequest.Target
-	244, // 27: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	244, // 28: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	245, // 29: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	244, // 30: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
-	55,  // 31: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
-	74,  // 32: unum.v1.GetResponse.key:type_name -> unum.v1.Key
-	74,  // 33: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
-	85,  // 34: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
-	88,  // 35: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	245, // 36: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	230, // 37: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
-	89,  // 38: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	231, // 39: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	232, // 40: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
-	94,  // 41: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
-	94,  // 42: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	244, // 43: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	94,  // 44: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	245, // 45: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
-	94,  // 46: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	245, // 47: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
-	111, // 48: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	245, // 49: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	245, // 50: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
-	114, // 51: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	245, // 52: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	245, // 53: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	233, // 54: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
-	119, // 55: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	120, // 56: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	123, // 57: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	124, // 58: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	145, // 59: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	127, // 60: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	129, // 61: unum.v1.FindRequest.patterns:type_name -> unum.v1.FindPattern
-	130, // 62: unum.v1.FindRequest.size:type_name -> unum.v1.FindRange
-	130, // 63: unum.v1.FindRequest.accessed:type_name -> unum.v1.FindRange
-	130, // 64: unum.v1.FindRequest.modified:type_name -> unum.v1.FindRange
-	130, // 65: unum.v1.FindRequest.changed:type_name -> unum.v1.FindRange
-	132, // 66: unum.v1.FindResponse.details:type_name -> unum.v1.FindDetails
-	133, // 67: unum.v1.FindResponse.problems:type_name -> unum.v1.FindProblem
-	245, // 68: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	245, // 69: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	134, // 70: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	134, // 71: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	245, // 72: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	146, // 73: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
-	145, // 74: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	151, // 75: unum.v1.SetVolumeRequest.users:type_name -> unum.v1.UserQuotas
-	234, // 76: unum.v1.UserQuotas.list:type_name -> unum.v1.UserQuotas.Exception
-	145, // 77: unum.v1.QuotaResponse.volume:type_name -> unum.v1.Volume
-	154, // 78: unum.v1.QuotaResponse.users:type_name -> unum.v1.UserUsage
-	145, // 79: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	145, // 80: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	235, // 81: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
-	3,   // 82: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
-	244, // 83: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
-	159, // 84: unum.v1.Layout.each:type_name -> unum.v1.Amount
-	164, // 85: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	236, // 86: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
-	159, // 87: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	244, // 88: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	237, // 89: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
-	162, // 90: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
-	159, // 91: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
-	238, // 92: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
-	160, // 93: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
-	161, // 94: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	245, // 95: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	245, // 96: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	244, // 97: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	244, // 98: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	244, // 99: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
-	163, // 100: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
-	245, // 101: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	169, // 102: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	160, // 103: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
-	4,   // 104: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	239, // 105: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	159, // 106: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	244, // 107: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	161, // 108: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	245, // 109: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	245, // 110: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
-	240, // 111: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
-	163, // 112: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
-	170, // 113: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
-	245, // 114: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	245, // 115: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	245, // 116: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	244, // 117: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	244, // 118: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	5,   // 119: unum.v1.Step.state:type_name -> unum.v1.Step.State
-	245, // 120: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
-	245, // 121: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
-	244, // 122: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
-	241, // 123: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
-	244, // 124: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
-	163, // 125: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
-	245, // 126: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
-	242, // 127: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
-	244, // 128: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
-	244, // 129: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
-	245, // 130: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
-	245, // 131: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
-	173, // 132: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
-	174, // 133: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
-	175, // 134: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
-	6,   // 135: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
-	173, // 136: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
-	174, // 137: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
-	175, // 138: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
-	7,   // 139: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	160, // 140: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	184, // 141: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	159, // 142: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	159, // 143: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	243, // 144: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	187, // 145: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	188, // 146: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	188, // 147: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	159, // 148: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	245, // 149: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	245, // 150: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	191, // 151: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	245, // 152: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	245, // 153: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	193, // 154: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	192, // 155: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	192, // 156: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	192, // 157: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
-	192, // 158: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
-	192, // 159: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	245, // 160: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	245, // 161: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	244, // 162: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	202, // 163: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	202, // 164: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	245, // 165: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	217, // 166: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	226, // 167: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	245, // 168: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	161, // 169: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
-	34,  // 170: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	41,  // 171: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	43,  // 172: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	45,  // 173: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	48,  // 174: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	50,  // 175: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	52,  // 176: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	15,  // 177: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	17,  // 178: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	18,  // 179: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	21,  // 180: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	23,  // 181: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	25,  // 182: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	27,  // 183: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	29,  // 184: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	32,  // 185: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	9,   // 186: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	11,  // 187: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	13,  // 188: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	56,  // 189: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	58,  // 190: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	66,  // 191: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	68,  // 192: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	70,  // 193: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	72,  // 194: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	60,  // 195: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	62,  // 196: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	62,  // 197: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	64,  // 198: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	75,  // 199: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	77,  // 200: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	79,  // 201: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	81,  // 202: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	83,  // 203: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	86,  // 204: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	95,  // 205: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	97,  // 206: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	99,  // 207: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	101, // 208: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	103, // 209: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	105, // 210: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	107, // 211: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	90,  // 212: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	92,  // 213: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	109, // 214: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	112, // 215: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	115, // 216: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	147, // 217: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	149, // 218: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	157, // 219: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	150, // 220: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	152, // 221: unum.v1.Volumes.Quota:input_type -> unum.v1.QuotaRequest
-	135, // 222: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	137, // 223: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	139, // 224: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	117, // 225: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	121, // 226: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	125, // 227: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	128, // 228: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
-	141, // 229: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	143, // 230: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	165, // 231: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	167, // 232: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	180, // 233: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	182, // 234: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	189, // 235: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	185, // 236: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	171, // 237: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
-	176, // 238: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
-	178, // 239: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
-	194, // 240: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	196, // 241: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
-	198, // 242: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	200, // 243: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	203, // 244: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	205, // 245: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	207, // 246: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	209, // 247: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	211, // 248: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	213, // 249: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	213, // 250: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	213, // 251: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	213, // 252: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	219, // 253: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	220, // 254: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	213, // 255: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	222, // 256: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	224, // 257: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	213, // 258: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	227, // 259: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	227, // 260: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	35,  // 261: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	42,  // 262: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	44,  // 263: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	46,  // 264: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	49,  // 265: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	51,  // 266: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	53,  // 267: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	16,  // 268: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	20,  // 269: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	19,  // 270: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	22,  // 271: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	24,  // 272: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	26,  // 273: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	28,  // 274: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	30,  // 275: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	33,  // 276: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	10,  // 277: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	12,  // 278: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	14,  // 279: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	57,  // 280: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	59,  // 281: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	67,  // 282: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	69,  // 283: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	71,  // 284: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	73,  // 285: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	61,  // 286: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	63,  // 287: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	63,  // 288: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	65,  // 289: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	76,  // 290: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	78,  // 291: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	80,  // 292: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	82,  // 293: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	84,  // 294: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	87,  // 295: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	96,  // 296: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	98,  // 297: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	100, // 298: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	102, // 299: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	104, // 300: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	106, // 301: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	108, // 302: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	91,  // 303: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	93,  // 304: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	110, // 305: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	113, // 306: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	116, // 307: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	148, // 308: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	156, // 309: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	158, // 310: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	155, // 311: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	153, // 312: unum.v1.Volumes.Quota:output_type -> unum.v1.QuotaResponse
-	136, // 313: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	138, // 314: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	140, // 315: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	118, // 316: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	122, // 317: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	126, // 318: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	131, // 319: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
-	142, // 320: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	144, // 321: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	166, // 322: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	168, // 323: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	181, // 324: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	183, // 325: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	190, // 326: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	186, // 327: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	172, // 328: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
-	177, // 329: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
-	179, // 330: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
-	195, // 331: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	197, // 332: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
-	199, // 333: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	201, // 334: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	204, // 335: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	206, // 336: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	208, // 337: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	210, // 338: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	212, // 339: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	216, // 340: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	218, // 341: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	214, // 342: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	215, // 343: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	214, // 344: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	214, // 345: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	221, // 346: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	223, // 347: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	225, // 348: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	228, // 349: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	215, // 350: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	214, // 351: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	261, // [261:352] is the sub-list for method output_type
-	170, // [170:261] is the sub-list for method input_type
-	170, // [170:170] is the sub-list for extension type_name
-	170, // [170:170] is the sub-list for extension extendee
-	0,   // [0:170] is the sub-list for field type_name
+	246, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	246, // 1: unum.v1.MaintainRequest.duration:type_name -> google.protobuf.Duration
+	247, // 2: unum.v1.MaintainResponse.until:type_name -> google.protobuf.Timestamp
+	33,  // 3: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
+	246, // 4: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	39,  // 5: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
+	38,  // 6: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
+	40,  // 7: unum.v1.Member.self:type_name -> unum.v1.Self
+	246, // 8: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	231, // 9: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	247, // 10: unum.v1.Member.maintenance_until:type_name -> google.protobuf.Timestamp
+	42,  // 11: unum.v1.Self.groups:type_name -> unum.v1.Group
+	246, // 12: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	247, // 13: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	41,  // 14: unum.v1.Self.restore:type_name -> unum.v1.Restore
+	246, // 15: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	246, // 16: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	246, // 17: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	246, // 18: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	0,   // 19: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
+	49,  // 20: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
+	0,   // 21: unum.v1.JoinToken.role:type_name -> unum.v1.Role
+	247, // 22: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	56,  // 23: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
+	1,   // 24: unum.v1.Job.state:type_name -> unum.v1.Job.State
+	247, // 25: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	247, // 26: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	246, // 27: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	57,  // 28: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
+	2,   // 29: unum.v1.KillRequest.target:type_name -> unum.v1.KillRequest.Target
+	246, // 30: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	246, // 31: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	247, // 32: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	246, // 33: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	57,  // 34: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
+	76,  // 35: unum.v1.GetResponse.key:type_name -> unum.v1.Key
+	76,  // 36: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
+	87,  // 37: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
+	90,  // 38: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
+	247, // 39: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	232, // 40: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	91,  // 41: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
+	233, // 42: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	234, // 43: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	96,  // 44: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
+	96,  // 45: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
+	246, // 46: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	96,  // 47: unum.v1.LoginResponse.user:type_name -> unum.v1.User
+	247, // 48: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	96,  // 49: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
+	247, // 50: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	113, // 51: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
+	247, // 52: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	247, // 53: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
+	116, // 54: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	247, // 55: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	247, // 56: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	235, // 57: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
+	121, // 58: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	122, // 59: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	125, // 60: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	126, // 61: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	147, // 62: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	129, // 63: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	131, // 64: unum.v1.FindRequest.patterns:type_name -> unum.v1.FindPattern
+	132, // 65: unum.v1.FindRequest.size:type_name -> unum.v1.FindRange
+	132, // 66: unum.v1.FindRequest.accessed:type_name -> unum.v1.FindRange
+	132, // 67: unum.v1.FindRequest.modified:type_name -> unum.v1.FindRange
+	132, // 68: unum.v1.FindRequest.changed:type_name -> unum.v1.FindRange
+	134, // 69: unum.v1.FindResponse.details:type_name -> unum.v1.FindDetails
+	135, // 70: unum.v1.FindResponse.problems:type_name -> unum.v1.FindProblem
+	247, // 71: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	247, // 72: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	136, // 73: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	136, // 74: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	247, // 75: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	148, // 76: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
+	147, // 77: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	153, // 78: unum.v1.SetVolumeRequest.users:type_name -> unum.v1.UserQuotas
+	236, // 79: unum.v1.UserQuotas.list:type_name -> unum.v1.UserQuotas.Exception
+	147, // 80: unum.v1.QuotaResponse.volume:type_name -> unum.v1.Volume
+	156, // 81: unum.v1.QuotaResponse.users:type_name -> unum.v1.UserUsage
+	147, // 82: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	147, // 83: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	237, // 84: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	3,   // 85: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
+	246, // 86: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
+	161, // 87: unum.v1.Layout.each:type_name -> unum.v1.Amount
+	166, // 88: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
+	238, // 89: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	161, // 90: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
+	246, // 91: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	239, // 92: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	164, // 93: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
+	161, // 94: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
+	240, // 95: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
+	162, // 96: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
+	163, // 97: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
+	247, // 98: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	247, // 99: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	246, // 100: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	246, // 101: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	246, // 102: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	165, // 103: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
+	247, // 104: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	171, // 105: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	162, // 106: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	4,   // 107: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
+	241, // 108: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	161, // 109: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	246, // 110: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	163, // 111: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	247, // 112: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	247, // 113: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
+	242, // 114: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
+	165, // 115: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
+	172, // 116: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
+	247, // 117: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	247, // 118: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	247, // 119: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	246, // 120: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	246, // 121: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	5,   // 122: unum.v1.Step.state:type_name -> unum.v1.Step.State
+	247, // 123: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
+	247, // 124: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
+	246, // 125: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
+	243, // 126: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
+	246, // 127: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
+	165, // 128: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
+	247, // 129: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
+	244, // 130: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
+	246, // 131: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
+	246, // 132: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
+	247, // 133: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
+	247, // 134: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
+	175, // 135: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
+	176, // 136: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
+	177, // 137: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
+	6,   // 138: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
+	175, // 139: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
+	176, // 140: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
+	177, // 141: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
+	7,   // 142: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
+	162, // 143: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	186, // 144: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	161, // 145: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	161, // 146: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	245, // 147: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	189, // 148: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	190, // 149: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	190, // 150: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	161, // 151: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	247, // 152: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	247, // 153: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	193, // 154: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	247, // 155: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	247, // 156: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	195, // 157: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	194, // 158: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	194, // 159: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	194, // 160: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
+	194, // 161: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
+	194, // 162: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	247, // 163: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	247, // 164: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	246, // 165: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	204, // 166: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	204, // 167: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	247, // 168: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	219, // 169: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	228, // 170: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	247, // 171: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	163, // 172: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
+	36,  // 173: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	43,  // 174: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	45,  // 175: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	47,  // 176: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	50,  // 177: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	52,  // 178: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	54,  // 179: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	17,  // 180: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	19,  // 181: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	20,  // 182: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	23,  // 183: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	25,  // 184: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	27,  // 185: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	29,  // 186: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	31,  // 187: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	34,  // 188: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	9,   // 189: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	11,  // 190: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	13,  // 191: unum.v1.Node.Maintain:input_type -> unum.v1.MaintainRequest
+	15,  // 192: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	58,  // 193: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	60,  // 194: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	68,  // 195: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	70,  // 196: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	72,  // 197: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	74,  // 198: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	62,  // 199: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	64,  // 200: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	64,  // 201: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	66,  // 202: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	77,  // 203: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	79,  // 204: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	81,  // 205: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	83,  // 206: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	85,  // 207: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	88,  // 208: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	97,  // 209: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	99,  // 210: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	101, // 211: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	103, // 212: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	105, // 213: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	107, // 214: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	109, // 215: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	92,  // 216: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	94,  // 217: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	111, // 218: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	114, // 219: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	117, // 220: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	149, // 221: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	151, // 222: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	159, // 223: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	152, // 224: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	154, // 225: unum.v1.Volumes.Quota:input_type -> unum.v1.QuotaRequest
+	137, // 226: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	139, // 227: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	141, // 228: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	119, // 229: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	123, // 230: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	127, // 231: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	130, // 232: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
+	143, // 233: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	145, // 234: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	167, // 235: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	169, // 236: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	182, // 237: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	184, // 238: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	191, // 239: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	187, // 240: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	173, // 241: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
+	178, // 242: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
+	180, // 243: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
+	196, // 244: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	198, // 245: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
+	200, // 246: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	202, // 247: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	205, // 248: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	207, // 249: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	209, // 250: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	211, // 251: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	213, // 252: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	215, // 253: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	215, // 254: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	215, // 255: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	215, // 256: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	221, // 257: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	222, // 258: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	215, // 259: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	224, // 260: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	226, // 261: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	215, // 262: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	229, // 263: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	229, // 264: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	37,  // 265: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	44,  // 266: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	46,  // 267: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	48,  // 268: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	51,  // 269: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	53,  // 270: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	55,  // 271: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	18,  // 272: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	22,  // 273: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	21,  // 274: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	24,  // 275: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	26,  // 276: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	28,  // 277: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	30,  // 278: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	32,  // 279: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	35,  // 280: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	10,  // 281: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	12,  // 282: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	14,  // 283: unum.v1.Node.Maintain:output_type -> unum.v1.MaintainResponse
+	16,  // 284: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	59,  // 285: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	61,  // 286: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	69,  // 287: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	71,  // 288: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	73,  // 289: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	75,  // 290: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	63,  // 291: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	65,  // 292: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	65,  // 293: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	67,  // 294: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	78,  // 295: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	80,  // 296: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	82,  // 297: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	84,  // 298: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	86,  // 299: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	89,  // 300: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	98,  // 301: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	100, // 302: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	102, // 303: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	104, // 304: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	106, // 305: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	108, // 306: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	110, // 307: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	93,  // 308: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	95,  // 309: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	112, // 310: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	115, // 311: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	118, // 312: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	150, // 313: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	158, // 314: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	160, // 315: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	157, // 316: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	155, // 317: unum.v1.Volumes.Quota:output_type -> unum.v1.QuotaResponse
+	138, // 318: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	140, // 319: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	142, // 320: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	120, // 321: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	124, // 322: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	128, // 323: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	133, // 324: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
+	144, // 325: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	146, // 326: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	168, // 327: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	170, // 328: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	183, // 329: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	185, // 330: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	192, // 331: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	188, // 332: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	174, // 333: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
+	179, // 334: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
+	181, // 335: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
+	197, // 336: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	199, // 337: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
+	201, // 338: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	203, // 339: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	206, // 340: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	208, // 341: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	210, // 342: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	212, // 343: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	214, // 344: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	218, // 345: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	220, // 346: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	216, // 347: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	217, // 348: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	216, // 349: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	216, // 350: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	223, // 351: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	225, // 352: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	227, // 353: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	230, // 354: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	217, // 355: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	216, // 356: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	265, // [265:357] is the sub-list for method output_type
+	173, // [173:265] is the sub-list for method input_type
+	173, // [173:173] is the sub-list for extension type_name
+	173, // [173:173] is the sub-list for extension extendee
+	0,   // [0:173] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -17269,31 +17414,31 @@ func file_unum_proto_init() {
 	if File_unum_proto != nil {
 		return
 	}
-	file_unum_proto_msgTypes[69].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[71].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[95].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[73].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[97].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[120].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[142].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[99].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[122].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[144].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[153].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[161].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[146].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[155].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[163].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[170].OneofWrappers = []any{
+	file_unum_proto_msgTypes[165].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[172].OneofWrappers = []any{
 		(*ChangeSiteRequest_Partition)(nil),
 		(*ChangeSiteRequest_License)(nil),
 		(*ChangeSiteRequest_Reservation)(nil),
 	}
-	file_unum_proto_msgTypes[177].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[179].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[211].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[181].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[213].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   236,
+			NumMessages:   238,
 			NumExtensions: 0,
 			NumServices:   10,
 		},

@@ -44,6 +44,7 @@ const (
 	Node_Digest_FullMethodName      = "/unum.v1.Node/Digest"
 	Node_Drain_FullMethodName       = "/unum.v1.Node/Drain"
 	Node_Undrain_FullMethodName     = "/unum.v1.Node/Undrain"
+	Node_Maintain_FullMethodName    = "/unum.v1.Node/Maintain"
 	Node_Balance_FullMethodName     = "/unum.v1.Node/Balance"
 )
 
@@ -100,6 +101,9 @@ type NodeClient interface {
 	Drain(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DrainResponse], error)
 	// Undrain has it take jobs again. Root only, on a storing node.
 	Undrain(ctx context.Context, in *UndrainRequest, opts ...grpc.CallOption) (*UndrainResponse, error)
+	// Maintain begins, changes or ends a node's maintenance, during which its absence moves no data. Root only, on a
+	// storage node.
+	Maintain(ctx context.Context, in *MaintainRequest, opts ...grpc.CallOption) (*MaintainResponse, error)
 	// Balance has each node in turn move the job that gains most by that, if one does, whether
 	// or not the balancer is on. Root only, on a storing node.
 	Balance(ctx context.Context, in *BalanceRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BalanceResponse], error)
@@ -320,6 +324,16 @@ func (c *nodeClient) Undrain(ctx context.Context, in *UndrainRequest, opts ...gr
 	return out, nil
 }
 
+func (c *nodeClient) Maintain(ctx context.Context, in *MaintainRequest, opts ...grpc.CallOption) (*MaintainResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MaintainResponse)
+	err := c.cc.Invoke(ctx, Node_Maintain_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *nodeClient) Balance(ctx context.Context, in *BalanceRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BalanceResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Node_ServiceDesc.Streams[3], Node_Balance_FullMethodName, cOpts...)
@@ -392,6 +406,9 @@ type NodeServer interface {
 	Drain(*DrainRequest, grpc.ServerStreamingServer[DrainResponse]) error
 	// Undrain has it take jobs again. Root only, on a storing node.
 	Undrain(context.Context, *UndrainRequest) (*UndrainResponse, error)
+	// Maintain begins, changes or ends a node's maintenance, during which its absence moves no data. Root only, on a
+	// storage node.
+	Maintain(context.Context, *MaintainRequest) (*MaintainResponse, error)
 	// Balance has each node in turn move the job that gains most by that, if one does, whether
 	// or not the balancer is on. Root only, on a storing node.
 	Balance(*BalanceRequest, grpc.ServerStreamingServer[BalanceResponse]) error
@@ -458,6 +475,9 @@ func (UnimplementedNodeServer) Drain(*DrainRequest, grpc.ServerStreamingServer[D
 }
 func (UnimplementedNodeServer) Undrain(context.Context, *UndrainRequest) (*UndrainResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Undrain not implemented")
+}
+func (UnimplementedNodeServer) Maintain(context.Context, *MaintainRequest) (*MaintainResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Maintain not implemented")
 }
 func (UnimplementedNodeServer) Balance(*BalanceRequest, grpc.ServerStreamingServer[BalanceResponse]) error {
 	return status.Error(codes.Unimplemented, "method Balance not implemented")
@@ -786,6 +806,24 @@ func _Node_Undrain_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Node_Maintain_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MaintainRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServer).Maintain(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Node_Maintain_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServer).Maintain(ctx, req.(*MaintainRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Node_Balance_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(BalanceRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -863,6 +901,10 @@ var Node_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Undrain",
 			Handler:    _Node_Undrain_Handler,
+		},
+		{
+			MethodName: "Maintain",
+			Handler:    _Node_Maintain_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -83,6 +83,8 @@ type NodeJSON struct {
 
 	Restore *RestoreJSON `json:"restore,omitempty"`
 
+	Maintenance string `json:"maintenance_until,omitempty"` // RFC 3339
+
 	Labels map[string]string `json:"labels,omitempty"`
 }
 
@@ -103,6 +105,9 @@ type RestoreJSON struct {
 func ToNodeJSON(m *api.Member) NodeJSON {
 	j := NodeJSON{ID: ids.Node(m.Id).String(), Hostname: m.Hostname, Addr: m.Addr, Role: m.Role, Guest: m.Guest, Stores: m.Role == "store" && !m.Guest, Version: m.Version, State: m.State,
 		Drained: m.Drained, Reserved: m.Reserved, Power: m.Power, Alive: m.Alive, Load: m.LoadPerCpu, CPUs: m.Cpus, Leads: []int{}, Labels: m.Labels}
+	if m.MaintenanceUntil != nil {
+		j.Maintenance = m.MaintenanceUntil.AsTime().Format(time.RFC3339)
+	}
 	if m.Silent != nil {
 		j.Silent, j.Unheard = m.Silent.AsDuration().Seconds(), m.Unheard
 	}

@@ -63,6 +63,8 @@ type contents struct {
 	drained   []ids.Node
 	power     map[ids.Node]power.Summary
 	placement *Placement // nil: the cluster state has no placement table
+
+	maintenance map[ids.Node]int64
 }
 
 // Sync is Refresh after a read barrier.
@@ -151,23 +153,26 @@ func (cat *Catalog) Incomplete() bool {
 
 func (cat *Catalog) read(cursor uint64, limit int) (l Snapshot, err error) {
 	err = cat.cfg.State.Snapshot(func(v state.View) error {
-		l, err = readSnapshot(v, cursor, limit)
+		l, err = cat.readSnapshot(v, cursor, limit)
 		return err
 	})
 	return l, err
 }
 
-func readSnapshot(v state.View, cursor uint64, limit int) (l Snapshot, err error) {
+func (cat *Catalog) readSnapshot(v state.View, cursor uint64, limit int) (l Snapshot, err error) {
 	if l.Revision, err = v.Revision(); err == nil {
 		if l.Volumes, err = v.VolumeChanges(cursor, limit); err == nil {
 			l.Members, err = v.Members()
 		}
 	}
 	if err == nil {
-		l.Blocks, err = readTable(v.Get)
+		l.Blocks, err = cat.readTable(v.Get)
 	}
 	if err == nil {
 		l.Drained, err = dispatch.DrainedNodes(v)
+	}
+	if err == nil {
+		l.Maintenance, err = readMaintenance(v)
 	}
 	if err == nil {
 		l.Power, err = power.Summaries(v)
@@ -208,7 +213,7 @@ func (cat *Catalog) Set(l Snapshot) bool {
 		placed = NewPlacement(l.Blocks)
 	}
 	volumes := cat.volumes.apply(&l.Volumes, cat.now.Load().volumes)
-	cat.now.Store(&contents{members: m, volumes: volumes, policy: l.Policy, patience: l.Patience, drained: l.Drained, power: l.Power, placement: placed})
+	cat.now.Store(&contents{members: m, volumes: volumes, policy: l.Policy, patience: l.Patience, drained: l.Drained, power: l.Power, placement: placed, maintenance: l.Maintenance})
 	cat.cfg.Changed()
 	cat.changed.Notify()
 	return true
@@ -226,5 +231,6 @@ type Snapshot struct {
 	Wall     int64               `cbor:"9,keyasint,omitempty"` // the sender's time of day, in Unix nanoseconds
 	Patience patience.Choice     `cbor:"10,keyasint,omitempty"`
 
-	Power map[ids.Node]power.Summary `cbor:"120,keyasint,omitempty"`
+	Power       map[ids.Node]power.Summary `cbor:"120,keyasint,omitempty"`
+	Maintenance map[ids.Node]int64         `cbor:"121,keyasint,omitempty"` // when it ends, in Unix seconds
 }

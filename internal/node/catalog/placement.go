@@ -1,9 +1,12 @@
 package catalog
 
 import (
+	"bytes"
+	"compress/gzip"
 	"encoding/json"
 	"fmt"
 	"hash/fnv"
+	"io"
 	"strconv"
 	"strings"
 
@@ -32,6 +35,8 @@ type Placement struct {
 	Table placement.Table
 	Map   *placement.Map
 	Sum   uint64 // of the table: two nodes have the same if they go by the same
+
+	value []byte // TableValue(Table)
 }
 
 // Endangered names the volumes that may lose content if only some nodes remain, with their layouts, or returns "".
@@ -41,9 +46,14 @@ func (cat *Catalog) Endangered(remains func(ids.Node) bool) string {
 		return ""
 	}
 	var names []string
+	survives := map[placement.Class]bool{}
 	for _, v := range cat.AllVolumes() {
-		switch l := p.Map.Layout(v.ID); {
-		case p.Map.Survives(v.ID, remains):
+		class := p.Map.Class(v.ID)
+		if _, known := survives[class]; !known {
+			survives[class] = p.Map.Survives(v.ID, remains)
+		}
+		switch l := class.EC; {
+		case survives[class]:
 		case l.Valid():
 			names = append(names, fmt.Sprintf("volume %s (erasure-coded, %d+%d)", v.Name, l.K, l.M))
 		default:
@@ -57,10 +67,39 @@ func (cat *Catalog) Endangered(remains func(ids.Node) bool) string {
 func NewPlacement(t placement.Table) *Placement {
 	h := fnv.New64a()
 	h.Write(EncodeTable(t))
-	return &Placement{t, placement.NewMap(t), h.Sum64()}
+	return &Placement{t, placement.NewMap(t), h.Sum64(), TableValue(t)}
 }
 
-// EncodeTable returns the value of PlacementKey.
+// maxTable bounds the JSON of a compressed table, in bytes. No table that fits its key comes near it.
+const maxTable = 16 << 20
+
+// TableValue returns the value of PlacementKey: JSON, compressed with gzip if it would not fit otherwise.
+func TableValue(t placement.Table) []byte {
+	plain := EncodeTable(t)
+	if len(plain) <= state.MaxValue {
+		return plain
+	}
+	var b bytes.Buffer
+	w := gzip.NewWriter(&b)
+	w.Write(plain) // a buffer does not fail
+	w.Close()
+	return b.Bytes()
+}
+
+// parseTable is the inverse of TableValue. An invalid value yields the empty table.
+func parseTable(value []byte) (t placement.Table) {
+	if r, err := gzip.NewReader(bytes.NewReader(value)); err == nil {
+		if value, err = io.ReadAll(io.LimitReader(r, maxTable)); err != nil {
+			return t
+		}
+	}
+	if json.Unmarshal(value, &t) != nil {
+		return placement.Table{}
+	}
+	return t
+}
+
+// EncodeTable returns a table as JSON.
 func EncodeTable(t placement.Table) []byte {
 	b, err := json.Marshal(t)
 	if err != nil {
@@ -83,14 +122,13 @@ func (cat *Catalog) Copies() (int, error) {
 }
 
 // readTable reads PlacementKey. A missing or invalid value yields the empty table.
-func readTable(get func(key string) (state.Key, error)) (placement.Table, error) {
+func (cat *Catalog) readTable(get func(key string) (state.Key, error)) (placement.Table, error) {
 	k, err := get(PlacementKey)
 	if errs.Has(err, errs.NotFound) {
 		return placement.Table{}, nil
 	}
-	var t placement.Table
-	if json.Unmarshal(k.Value, &t) != nil {
-		t = placement.Table{}
+	if p := cat.Placement(); p != nil && bytes.Equal(p.value, k.Value) { // it is read after every command
+		return p.Table, err
 	}
-	return t, err
+	return parseTable(k.Value), err
 }

@@ -79,7 +79,7 @@ func (s *source) change(rnd *rand.Rand) {
 }
 
 func (s *source) read(cat *Catalog, limit int) Snapshot {
-	l, err := readSnapshot(s.view(), cat.VolumeCursor(), limit)
+	l, err := cat.readSnapshot(s.view(), cat.VolumeCursor(), limit)
 	if err != nil {
 		s.t.Fatal(err)
 	}

@@ -31,7 +31,8 @@ var kinds = []state.ObjectKind{state.SecretObject, state.PowerObject, state.Aler
 
 // transientKey reports whether a key describes the cluster's own nodes, or is exported in another form.
 func transientKey(key string) bool {
-	return key == catalog.PlacementKey || key == state.VolumesKey || strings.HasPrefix(key, state.FloatingPrefix) || strings.HasPrefix(key, dispatch.DrainedPrefix)
+	return key == catalog.PlacementKey || key == state.VolumesKey || strings.HasPrefix(key, state.FloatingPrefix) || strings.HasPrefix(key, dispatch.DrainedPrefix) ||
+		strings.HasPrefix(key, catalog.MaintenancePrefix)
 }
 
 // Source is a cluster whose definitions are exported.

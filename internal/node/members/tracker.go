@@ -189,20 +189,20 @@ func (tr *Tracker) Down(p ids.Node) bool {
 }
 
 // Load returns a node's latest load.
-func (tr *Tracker) Load(id ids.Node) (policy.Load, bool) {
-	for _, l := range tr.loads.Snapshot(clock.Now()) {
-		if l.Node == id {
-			return l, true
-		}
-	}
-	return policy.Load{}, false
+func (tr *Tracker) Load(id ids.Node) (policy.Load, bool) { return tr.loads.Get(clock.Now(), id) }
+
+// Maintenance returns when a node's maintenance ends, or the zero time if it has none.
+func (tr *Tracker) Maintenance(p ids.Node) time.Time {
+	return tr.cfg.Catalog.Maintenance(p, tr.cfg.Clock.Wall())
 }
+
+// InMaintenance reports whether a node keeps its blocks, replicas and votes however long it is unresponsive.
+func (tr *Tracker) InMaintenance(p ids.Node) bool { return !tr.Maintenance(p).IsZero() }
 
 const (
 	// Settling is how long after its start a node declares no member dead, because gossip takes a few seconds to
 	// reach everyone.
 	Settling = 10 * time.Second
-	// defaultGrace is how long a voter may be unresponsive before it is replaced. A reboot takes less, and so causes
-	// no copying of blocks.
+	// defaultGrace is how long a voter may be unresponsive before it is replaced, and the least time that repair waits.
 	defaultGrace = time.Minute
 )

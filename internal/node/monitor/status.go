@@ -106,6 +106,9 @@ func (mo *Monitor) member(m state.Member) *api.Member {
 	for k, v := range m.Labels {
 		p.Labels[api.Text(k)] = api.Text(v)
 	}
+	if end := mo.cfg.Tracker.Maintenance(m.ID); !end.IsZero() {
+		p.MaintenanceUntil = timestamppb.New(end)
+	}
 	if l, ok := mo.cfg.Tracker.Load(m.ID); ok {
 		p.LoadPerCpu, p.Cpus, p.Reserved = l.PerCPU(), l.CPUs, p.Alive && l.Reclaimed
 		p.Labels[jobapi.LabelProcessor] = cmp.Or(p.Labels[jobapi.LabelProcessor], api.Text(l.Runs()))

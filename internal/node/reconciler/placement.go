@@ -3,8 +3,10 @@ package reconciler
 import (
 	"cmp"
 	"context"
+	"math"
 	"reflect"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/principal"
@@ -15,6 +17,33 @@ import (
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
+// planner is what planPlacement remembers between rounds.
+type planner struct {
+	sizes map[ids.Node]uint64 // each member's last known capacity in bytes
+	kept  planInputs          // the last ones for which the plan left the table as it was
+}
+
+// planInputs is everything on which a plan depends.
+type planInputs struct {
+	table   uint64 // catalog.Placement.Sum
+	disks   []placement.Disk
+	copies  int
+	volumes []placement.Volume
+}
+
+// sizeDrift is the part by which a disk's size may change without a new plan. Other files on the disk change it all the time.
+const sizeDrift = 0.02
+
+// like reports whether planning again would be a waste.
+func (a planInputs) like(b planInputs) bool {
+	return a.table == b.table && a.copies == b.copies && slices.Equal(a.volumes, b.volumes) &&
+		slices.EqualFunc(a.disks, b.disks, func(x, y placement.Disk) bool {
+			drift := math.Abs(float64(x.Size) - float64(y.Size))
+			y.Size = x.Size
+			return x == y && drift <= sizeDrift*float64(x.Size)
+		})
+}
+
 // planPlacement updates the block placement in the cluster state. An absent node keeps no blocks if enough others remain.
 func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member) error {
 	if rc.cfg.Tracker.Uptime() < members.Settling {
@@ -22,8 +51,9 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 	}
 	var old placement.Table
 	var place *placement.Map
+	var sum uint64
 	if p := rc.cfg.Catalog.Placement(); p != nil {
-		old, place = p.Table, p.Map
+		old, place, sum = p.Table, p.Map, p.Sum
 	}
 	silent := map[ids.Node]time.Duration{}
 	for _, m := range current {
@@ -31,7 +61,7 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 			silent[m.ID] = time.Since(since)
 		}
 	}
-	away := absent(place, silent, rc.cfg.Tracker.Grace, rc.cfg.Catalog.Patience())
+	away := absent(place, silent, rc.cfg.Tracker.InMaintenance, rc.cfg.Tracker.Grace, rc.cfg.Catalog.RepairDelay())
 	var disks []placement.Disk
 	for _, m := range current {
 		if !m.Keeps() || m.State != state.Active {
@@ -58,32 +88,36 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 	if len(old.Nodes) == 0 && len(disks) <= least { // all keep everything
 		return nil
 	}
+	in := planInputs{sum, disks, copies, own}
+	if rc.plan.kept.like(in) {
+		return nil
+	}
 	next := placement.Plan(old, disks, copies)
 	next.Volumes = own
 	if reflect.DeepEqual(next, old) {
+		rc.plan.kept = in
 		return nil
 	}
-	_, err = rc.cfg.State.Do(ctx, state.Command{Who: principal.Principal{Node: rc.cfg.Self}, Put: &state.Put{Key: catalog.PlacementKey, Value: catalog.EncodeTable(next)}})
+	_, err = rc.cfg.State.Do(ctx, state.Command{Who: principal.Principal{Node: rc.cfg.Self}, Put: &state.Put{Key: catalog.PlacementKey, Value: catalog.TableValue(next)}})
 	rc.cfg.Log.Info("changing the block placement", "nodes", len(next.Nodes), "copies", next.Copies, "err", err)
 	return err
 }
 
 // absent returns the unresponsive nodes whose blocks are to be rebuilt elsewhere. While every block would survive one
-// more loss, they have the patience to return, so that a reboot copies nothing. place may be nil.
-func absent(place *placement.Map, silent map[ids.Node]time.Duration, grace, patience time.Duration) map[ids.Node]bool {
+// more loss, they have the delay to return, so that a reboot copies nothing. place may be nil.
+func absent(place *placement.Map, silent map[ids.Node]time.Duration, maintained func(ids.Node) bool, grace, delay time.Duration) map[ids.Node]bool {
 	away := map[ids.Node]bool{}
+	isSilent := func(n ids.Node) bool { _, is := silent[n]; return is }
 	if place != nil {
-		if len(silent) > 0 && place.MarginWithout(func(n ids.Node) bool { _, is := silent[n]; return is }) > 0 {
-			grace = max(grace, patience)
-		}
 		for _, n := range place.Table().Nodes {
-			if _, still := silent[n.ID]; still && n.Away { // only its return undoes a repair
+			if n.Away && isSilent(n.ID) { // only its return undoes a repair
 				away[n.ID] = true
 			}
 		}
 	}
+	urgent := sync.OnceValue(func() bool { return place == nil || place.MarginWithout(isSilent) < 1 })
 	for n, lasted := range silent {
-		if lasted > grace {
+		if !away[n] && !maintained(n) && lasted > grace && (lasted > delay || urgent()) {
 			away[n] = true
 		}
 	}
@@ -93,12 +127,12 @@ func absent(place *placement.Map, silent map[ids.Node]time.Duration, grace, pati
 // diskSize returns how many bytes of content a node's disk can hold, as last known.
 func (rc *Reconciler) diskSize(p ids.Node) (uint64, bool) {
 	if l, ok := rc.cfg.Tracker.Load(p); ok && l.DiskTotal > 0 {
-		if rc.disks == nil {
-			rc.disks = map[ids.Node]uint64{}
+		if rc.plan.sizes == nil {
+			rc.plan.sizes = map[ids.Node]uint64{}
 		}
-		rc.disks[p] = l.DiskTotal - min(l.DiskUsed, l.DiskTotal) + l.Stored
+		rc.plan.sizes[p] = l.DiskTotal - min(l.DiskUsed, l.DiskTotal) + l.Stored
 	}
-	d, ok := rc.disks[p]
+	d, ok := rc.plan.sizes[p]
 	return d, ok
 }
 

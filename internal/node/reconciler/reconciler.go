@@ -55,7 +55,7 @@ type Reconciler struct {
 	mu     sync.Mutex             // only pass writes silent, so it reads without the lock
 	silent map[ids.Node]time.Time // since when a member has been unresponsive
 
-	disks map[ids.Node]uint64 // each member's last known capacity in bytes; only the leader's round uses it
+	plan planner // only the leader's round uses it
 
 	// Only pass uses these.
 	asked       time.Time // last membership check

@@ -90,7 +90,7 @@ func (sv *Service) Facts(ctx context.Context, _ *api.ReliabilityRequest) (*api.R
 	place := sv.cfg.Layout.Current()
 	period, speed := sv.cfg.Blocks.ScrubPace()
 	out := &api.ReliabilityFacts{Stale: stale, Placement: catalog.EncodeTable(place.Table), ScrubPeriod: durationpb.New(period), ScrubSpeed: speed,
-		Detection: durationpb.New(max(sv.cfg.Tracker.Grace, sv.cfg.Catalog.Patience()) + sv.cfg.Tracker.Grace)} // the longest wait, then the new placement and the scan
+		Detection: durationpb.New(max(sv.cfg.Tracker.Grace, sv.cfg.Catalog.RepairDelay()) + sv.cfg.Tracker.Grace)} // the longest wait, then the new placement and the scan
 
 	free, stored := map[uint64]uint64{}, uint64(0)
 	for _, d := range room.Disks {
