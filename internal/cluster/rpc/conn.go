@@ -19,6 +19,7 @@ type rawConn struct {
 	r     *bufio.Reader
 	count *counts      // of the endpoint
 	heard atomic.Int64 // when bytes last came, nanoseconds after base
+	owed  atomic.Bool  // nothing has come since link.expect
 
 	mu   sync.Mutex // over w and held; held over writes to Conn, which close ends
 	w    *bufio.Writer
@@ -41,6 +42,7 @@ func (c *rawConn) Read(p []byte) (int, error) {
 	n, err := c.r.Read(p)
 	if n > 0 {
 		c.heard.Store(mono())
+		c.owed.Store(false)
 		c.count.heard.Add(uint64(n))
 	}
 	return n, err

@@ -35,12 +35,15 @@ func (e *Endpoint) stayConnected(ctx context.Context) {
 	}
 }
 
-// redial starts to connect, unless the lane has a link or is backing off. Failing reports the outcome.
+// redial starts to connect, unless the lane has a link or is backing off, and keeps the link from idling.
+// Failing reports the outcome.
 func (n *lane) redial() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.link == nil || !n.link.alive() {
 		n.dialLocked()
+	} else {
+		n.link.touch()
 	}
 }
 

@@ -8,7 +8,8 @@
 // dialling node sends calls. Two nodes have up to four links in each direction, called lanes and
 // opened on first use: small calls, bulk calls (so that blocks do not delay small calls), casts, and
 // streams (multiplexed by yamux). ALPN selects the lane. An additional protocol, join, serves
-// machines that have no certificate.
+// machines that have no certificate. A link is pinged only while it is in use, and its dialler closes it
+// after an idle minute.
 //
 // A tunnel is a TLS connection that belongs to one user of the endpoint, who bounds their number. It
 // shares no queue with the lanes, and ends when its peer has had no call link for three seconds.
@@ -27,7 +28,7 @@
 //
 // # Locks
 //
-// lane.mu precedes queue.mu and Endpoint.smu; all others are leaves. No lock is held during a
+// lane.mu precedes link.mu, queue.mu and Endpoint.smu; all others are leaves. No lock is held during a
 // callback or I/O, except rawConn.mu during the writes that it orders (closing the connection
 // interrupts them).
 //

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"slices"
@@ -102,6 +103,7 @@ type Endpoint struct {
 	join    JoinHandler
 	tunnel  StreamHandler
 	onPeer  []func(ids.Node, bool)
+	keep    []func() []ids.Node
 
 	smu    sync.RWMutex // over closed and wg.Add
 	closed bool
@@ -110,11 +112,12 @@ type Endpoint struct {
 	mu    sync.Mutex
 	peers map[ids.Node]*peer
 	links map[*link]struct{}
-	live  map[ids.Node]int      // links per peer
+	live  map[ids.Node][]*link  // the same, by peer
 	dirty map[ids.Node]struct{} // peers whose liveness may have changed
 	// proven is, of the certificates that a peer with links has shown, the last to end.
 	proven  map[ids.Node]proof
 	renewed time.Duration // renewedWithin; tests change it
+	idle    time.Duration // idleAfter; likewise
 }
 
 // New makes an endpoint and begins to listen; nothing is accepted before Run.
@@ -148,8 +151,8 @@ func New(cfg Config) (*Endpoint, error) {
 	e := &Endpoint{
 		cfg: cfg, lis: lis, self: newQueue(castLimit), stir: make(chan struct{}, 1),
 		calls: make(map[string]Handler), bulk: make(map[string]bool), casts: make(map[string]CastHandler), streams: make(map[string]StreamHandler),
-		peers: make(map[ids.Node]*peer), links: make(map[*link]struct{}), live: make(map[ids.Node]int), dirty: make(map[ids.Node]struct{}),
-		proven: make(map[ids.Node]proof), renewed: renewedWithin,
+		peers: make(map[ids.Node]*peer), links: make(map[*link]struct{}), live: make(map[ids.Node][]*link), dirty: make(map[ids.Node]struct{}),
+		proven: make(map[ids.Node]proof), renewed: renewedWithin, idle: idleAfter,
 	}
 	e.ctx, e.cancel = context.WithCancelCause(context.Background())
 	return e, nil
@@ -202,7 +205,7 @@ func (e *Endpoint) HandleJoin(h func(ctx context.Context, remote net.Addr, req [
 
 // OnPeer makes f be told when the first connection with a peer is made and when
 // the last is lost, one at a time; quick changes may be told as none. Not being
-// connected does not mean that the peer is dead.
+// connected does not mean that the peer is dead: idle connections are closed, but see Keep.
 func (e *Endpoint) OnPeer(f func(n ids.Node, up bool)) {
 	e.hmu.Lock()
 	e.onPeer = append(e.onPeer, f)
@@ -214,7 +217,7 @@ func (e *Endpoint) OnPeer(f func(n ids.Node, up bool)) {
 func (e *Endpoint) Connected(n ids.Node) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return n == e.cfg.Self || e.live[n] > 0
+	return n == e.cfg.Self || len(e.live[n]) > 0
 }
 
 // Reached returns the address at which n has shown its certificate to this node,
@@ -317,7 +320,7 @@ func (e *Endpoint) callPeer(ctx context.Context, to ids.Node, method string, req
 			return reply{err: errs.Wrap(err, method, "")}
 		}
 		r, sent := l.call(ctx, method, req, data)
-		if r.err != nil && !sent && try == 0 && ctx.Err() == nil {
+		if r.err != nil && !sent && (try == 0 || errors.Is(r.err, errIdle)) && ctx.Err() == nil {
 			continue // the link had just ended: nothing was sent, another may do
 		}
 		if r.err != nil && ctx.Err() == nil {

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
@@ -9,14 +10,13 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 )
 
-// The watch asks peers for signs of life and gives up those that give none. A
-// dialler asks, the other side only listens: it hears a question at least every
-// second.
+// The watch pings the peers of links that are in use, and gives up those that do not answer. The dialler pings first,
+// so the other side usually only listens. Idle links are not pinged; see idle.go.
 const (
 	// watchTick is how often each link is looked at.
 	watchTick = 500 * time.Millisecond
-	// idleTick is how often an idle link is asked; one that owes answers is asked
-	// at every tick.
+	// idleTick is how often a link with streams or tunnels is asked; one that owes answers
+	// is asked at every tick.
 	idleTick = time.Second
 	// deadAfter is the silence after which a peer that was asked is dead.
 	deadAfter = 2 * time.Second
@@ -54,8 +54,10 @@ func (e *Endpoint) watch() {
 		if stalled {
 			for _, l := range links {
 				l.raw.excuse()
+				l.touch()
 			}
 		}
+		e.keepLinks()
 		nw := e.survey(links)
 		for _, l := range links {
 			e.judge(l, nw)
@@ -73,6 +75,21 @@ func (e *Endpoint) judge(l *link, nw network) {
 		l.close(errs.E(errs.Unavailable, "", l.peer.String(), "the peer's certificate for this connection expired at %s", l.shown.Until.UTC().Format(time.RFC3339)))
 		return
 	}
+	busy := l.busy()
+	if busy {
+		l.touch()
+	} else if l.dialled && e.closeIfIdle(l) {
+		return
+	}
+	if !l.dialled && l.raw.silence() > 2*idleAfter { // its dialler would have closed it
+		l.expect()
+	}
+	owed := l.raw.owed.Load()
+	if !busy && !owed && !l.roaming { // a client's network may vanish without gossip noticing
+		l.attended.Store(false)
+		return
+	}
+	l.attend()
 	silent := l.raw.silence()
 	lifeline := e.dialsOnly() && l.lane == laneCall
 	limit := goneAfter
@@ -94,8 +111,13 @@ func (e *Endpoint) judge(l *link, nw network) {
 	}
 	// Ticks come a little early at times: ask then too.
 	const early = watchTick / 10
-	if lifeline || l.dialled && (silent > idleTick-early || silent > watchTick-early && l.waiting.Load() > 0) {
+	switch {
+	case lifeline, l.dialled && (silent > idleTick-early || silent > watchTick-early && (owed || l.waiting.Load() > 0)), !l.roaming && silent > deadAfter:
+		l.raw.owed.Store(true)
 		l.ping()
+	}
+	if l.dialled && owed && silent > idleTick { // a ping is overdue, so the idle links are in doubt too
+		e.Check(l.peer)
 	}
 }
 
@@ -140,7 +162,7 @@ func (e *Endpoint) ended(l *link) bool {
 func (e *Endpoint) track(l *link) {
 	e.mu.Lock()
 	e.links[l] = struct{}{}
-	e.live[l.peer]++
+	e.live[l.peer] = append(e.live[l.peer], l)
 	if best := e.proven[l.peer]; best.key != l.proof.key || l.proof.until > best.until {
 		e.proven[l.peer] = l.proof
 	}
@@ -151,7 +173,8 @@ func (e *Endpoint) track(l *link) {
 func (e *Endpoint) untrack(l *link) {
 	e.mu.Lock()
 	delete(e.links, l)
-	if e.live[l.peer]--; e.live[l.peer] == 0 {
+	e.live[l.peer] = slices.DeleteFunc(e.live[l.peer], func(o *link) bool { return o == l })
+	if len(e.live[l.peer]) == 0 {
 		delete(e.live, l.peer)
 		delete(e.proven, l.peer)
 	}
@@ -179,7 +202,7 @@ func (e *Endpoint) tellPeers() {
 		e.mu.Lock()
 		changed := make(map[ids.Node]bool)
 		for n := range e.dirty {
-			if up := e.live[n] > 0; up != told[n] {
+			if up := len(e.live[n]) > 0; up != told[n] {
 				changed[n] = up
 			}
 		}

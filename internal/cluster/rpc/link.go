@@ -55,10 +55,16 @@ type link struct {
 	ping    func()  // asks the peer for a sign of life; never blocks
 	waiters waiters // on the mux lane
 
-	over    int64         // when the watch first saw that the certificate had ended; the watch's
-	acked   uint64        // bytes acknowledged at the last sign of life; the watch's
-	rtt     time.Duration // the watch's
-	made    time.Time
+	over  int64         // when the watch first saw that the certificate had ended; the watch's
+	acked uint64        // bytes acknowledged at the last sign of life; the watch's
+	rtt   time.Duration // the watch's
+	made  time.Time
+
+	used      atomic.Int64 // when it was last taken from its lane, or busy; see mono
+	attended  atomic.Bool  // the peer's silence counts
+	tunnelled atomic.Bool  // tunnels have depended on it since the watch last looked
+	streams   func() int   // counts the open ones
+
 	waiting atomic.Int64             // answers or streams waited for
 	serving atomic.Int64             // streams served
 	bytes   atomic.Int64             // see clientBytes
@@ -84,6 +90,8 @@ func (e *Endpoint) newLink(peer pki.Peer, lane laneKind, dialled bool, raw *rawC
 		raw.limitUnsent()
 	}
 	l.ctx, l.cancel = context.WithCancelCause(e.ctx)
+	l.streams = func() int { return 0 }
+	l.touch()
 	l.ping = func() { l.out.put(frame{typ: framePing}, true) }
 	return l
 }
@@ -261,6 +269,7 @@ func (l *link) gotCall(f wire.Frame) error {
 	if !l.servesCalls() {
 		return errs.E(errs.Corrupt, "receive", l.peer.String(), "a call on the wrong connection")
 	}
+	l.touch()
 	refused := l.permit(h.Method)
 	serving := l.shared(h.Method, refused == nil)
 	size := int64(len(f.Header) + len(f.Body))
@@ -344,6 +353,7 @@ func (l *link) call(ctx context.Context, method string, req, data []byte) (r rep
 	l.mu.Unlock()
 	l.waiting.Add(1)
 	defer l.waiting.Add(-1)
+	l.expect()
 
 	f := frame{typ: frameCall, header: wire.MustMarshal(callHeader{ID: id, Method: method, TTL: ttl(ctx), Req: req}), body: data}
 	if !l.out.putWait(ctx, f) {

@@ -234,6 +234,7 @@ func (n *lane) get(ctx context.Context) (*link, error) {
 	n.mu.Lock()
 	if n.link != nil && n.link.alive() {
 		l := n.link
+		l.touch()
 		n.mu.Unlock()
 		return l, nil
 	}
@@ -320,6 +321,7 @@ func (n *lane) dial(d *dialing) {
 	}
 	close(d.done)
 	if d.err != nil {
+		n.e.Check(n.node)
 		return
 	}
 	if session != nil {
@@ -329,6 +331,9 @@ func (n *lane) dial(d *dialing) {
 		d.link.run()
 	}
 	n.e.untrack(d.link)
+	if !errors.Is(context.Cause(d.link.ctx), errIdle) {
+		n.e.Check(n.node)
+	}
 }
 
 // cast sends f or keeps it until there is a connection.
@@ -336,6 +341,7 @@ func (n *lane) cast(method string, f frame) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.link != nil && n.link.alive() {
+		n.link.touch()
 		ok, closed := n.link.out.put(f, false)
 		if !closed {
 			return castError(method, n.node, ok, closed)

@@ -430,6 +430,10 @@ func TestDeadPeer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+	a.Bulk("bulk")
+	if _, err := a.Call(ctx, 2, "bulk", nil, nil, nil); err != nil { // this link stays idle, and must end too
+		t.Fatal(err)
+	}
 	if !a.Connected(2) {
 		t.Fatal("not connected")
 	}

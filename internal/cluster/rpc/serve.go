@@ -131,7 +131,11 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 		e.serveTunnel(p, raw, conn, known)
 		return
 	}
-	if n := e.linksFrom(p.Node, kind); n >= maxLinksFrom {
+	n := e.linksFrom(p.Node, kind)
+	if n > 0 { // the peer may have rebooted
+		e.Check(p.Node)
+	}
+	if n >= maxLinksFrom {
 		e.count.refused.Add(1)
 		e.cfg.Log.Warn("connection refused: the peer has too many connections", "node", p.Node, "lane", alpn[kind], "links", n)
 		return
@@ -144,9 +148,9 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 	}
 	known()
 	c.SetDeadline(time.Time{})
-	e.track(l)
-	defer e.untrack(l)
 	if kind != laneMux {
+		e.track(l)
+		defer e.untrack(l)
 		l.run()
 		return
 	}
@@ -156,6 +160,8 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 		return
 	}
 	e.attach(l, session)
+	e.track(l)
+	defer e.untrack(l)
 	e.serveStreams(l, session)
 }
 
@@ -164,8 +170,8 @@ func (e *Endpoint) linksFrom(n ids.Node, kind laneKind) int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	count := 0
-	for l := range e.links {
-		if l.peer == n && l.lane == kind && !l.dialled {
+	for _, l := range e.live[n] {
+		if l.lane == kind && !l.dialled {
 			count++
 		}
 	}

@@ -119,6 +119,7 @@ func (e *Endpoint) attach(l *link, s *yamux.Session) {
 		l.waiters.expire()
 		s.Close()
 	})
+	l.streams = s.NumStreams
 	var asking atomic.Bool
 	l.ping = func() {
 		if asking.CompareAndSwap(false, true) {
@@ -168,6 +169,7 @@ func (e *Endpoint) dialPeer(ctx context.Context, to ids.Node, service string) (n
 	ln.mu.Unlock()
 	l.waiting.Add(1)
 	defer l.waiting.Add(-1)
+	l.expect()
 	opened, err := session.OpenStream()
 	if err != nil {
 		free()

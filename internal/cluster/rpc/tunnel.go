@@ -145,6 +145,7 @@ func (e *Endpoint) watchTunnels(n ids.Node) {
 		calls.mu.Lock()
 		if without += watchTick; calls.link != nil && calls.link.alive() {
 			without, last = 0, calls.link
+			last.tunnelled.Store(true)
 		} else {
 			calls.dialLocked()
 		}

@@ -118,6 +118,18 @@ func (s *Server) answerOnce(ctx context.Context, g *guest, q *request, data []by
 // errUnfinished is no outcome, so it must not reach the guest as one.
 var errUnfinished = errs.E(errs.Timeout, "", "", "an earlier copy of the request is still running")
 
+// holders lists the nodes that would lose something if their idle connections were closed.
+func (s *Server) holders() (nodes []ids.Node) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for n, g := range s.guests {
+		if len(g.held) > 0 || g.views.Load() {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
+}
+
 // onPeer closes what a disconnected node has open, unless its views return in time.
 func (s *Server) onPeer(n ids.Node, up bool) {
 	s.mu.Lock()

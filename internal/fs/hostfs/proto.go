@@ -27,6 +27,7 @@ type RPC interface {
 	Handle(method string, h func(ctx context.Context, from ids.Node, req []byte, data []byte) (resp any, respData []byte, err error))
 	Bulk(methods ...string)
 	OnPeer(f func(n ids.Node, up bool))
+	Keep(f func() []ids.Node)
 	Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) (respData []byte, err error)
 }
 

@@ -100,6 +100,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	cfg.RPC.Handle(methodDo, s.serve)
 	cfg.RPC.Handle(methodRead, s.serve)
 	cfg.RPC.OnPeer(s.onPeer)
+	cfg.RPC.Keep(s.holders)
 	return s, nil
 }
 

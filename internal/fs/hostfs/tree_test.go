@@ -14,6 +14,7 @@ import (
 type noRPC struct{ RPC }
 
 func (noRPC) Bulk(...string)              {}
+func (noRPC) Keep(func() []ids.Node)      {}
 func (noRPC) OnPeer(func(ids.Node, bool)) {}
 func (noRPC) Handle(string, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error)) {
 }

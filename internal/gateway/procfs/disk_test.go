@@ -37,6 +37,7 @@ func (l *line) Handle(method string, h func(context.Context, ids.Node, []byte, [
 	l.handlers[method] = h
 }
 func (l *line) Bulk(...string)                {}
+func (*line) Keep(func() []ids.Node)          {}
 func (l *line) OnPeer(f func(ids.Node, bool)) { l.peer = f }
 
 func (l *line) Call(ctx context.Context, _ ids.Node, method string, req any, data []byte, resp any) ([]byte, error) {

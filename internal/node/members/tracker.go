@@ -179,6 +179,7 @@ func (tr *Tracker) onMember(p ids.Node, alive bool) {
 	tr.cfg.Changed()
 	if !alive {
 		tr.loads.Remove(p)
+		tr.cfg.RPC.Check(p)
 	}
 }
 
