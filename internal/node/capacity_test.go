@@ -6,20 +6,16 @@ import (
 	"io"
 	"os"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/vfs"
-	"github.com/unum-os/unum/internal/job/dispatch"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -112,21 +108,12 @@ func TestLeaveNeedsRoom(t *testing.T) {
 	if err := Found(cfg1); err != nil {
 		t.Fatal(err)
 	}
-	var free atomic.Uint64 // for files, on the other's disk
-	free.Store(100)
-	n1, _ := start(t, cfg1, func(n *Node) {
-		n.gossip.OnBroadcast(dispatch.TopicLoad, func(_ ids.Node, b []byte) {
-			var l policy.Load
-			if err := wire.Unmarshal(b, &l); err != nil {
-				t.Error(err)
-			}
-			l.DiskTotal, l.DiskUsed, l.Stored = 1<<30, 1<<30-client.Reserve-free.Load(), 0
-			n.tracker.Loads().Put(clock.Now(), l)
-		})
-	})
+	n1, _ := start(t, cfg1)
 	settled(t, n1, 1)
 	put(t, ctx, n1, 0, "f", strings.Repeat("f", 1000))
-	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore, func(n *Node) {
+		n.job.scheduler.Adjust = func(l *policy.Load) { l.DiskTotal, l.DiskUsed, l.Stored = 1<<30, 1<<30-client.Reserve-100, 0 }
+	})
 	awaitVoters(t, n1, 1, 2)
 	settled(t, n2, 2)
 	testenv.Await(t, "n1 knows n2's disk", func() bool { _, known := n1.tracker.Load(2); return known })

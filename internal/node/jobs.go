@@ -47,7 +47,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 	cfg, f, j := n.cfg, &n.fs, &n.job
 	j.registry = dispatch.NewRegistry(n.state, n.part("jobs"))
 	j.scheduler = dispatch.NewScheduler(dispatch.SchedulerConfig{
-		Self: n.id, Log: n.cfg.Log, Gossip: n.gossip, Cluster: n.catalog, Loads: n.tracker.Loads(), Resting: n.catalog.Resting,
+		Self: n.id, Gossip: n.gossip, Cluster: n.catalog, Loads: n.tracker.Loads(), Exchange: n.tracker.Exchange(), Resting: n.catalog.Resting,
 	})
 	shelf := &checkpoint.Store{Files: f.direct, Undo: f.rollback, Mount: cfg.Mount, Settle: f.tree.Settle}
 	group := filepath.Join("unum", n.file.Cluster[:8]+"-"+n.id.String())

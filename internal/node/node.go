@@ -27,7 +27,6 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/server"
-	"github.com/unum-os/unum/internal/job/dispatch"
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/apiserver"
 	"github.com/unum-os/unum/internal/node/catalog"
@@ -174,9 +173,6 @@ func (n *Node) open(undo *cleanup) error {
 				return err
 			}
 		}
-	}
-	if d.Role == state.RoleWitness {
-		dispatch.CollectLoads(n.gossip, n.tracker.Loads(), n.cfg.Log) // for the health of the others' disks
 	}
 	n.shutdown = members.NewShutdown(members.ShutdownConfig{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, RPC: n.ep, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker,
@@ -357,7 +353,7 @@ type part struct {
 func (n *Node) parts() []part {
 	ps := []part{{"clock", n.followClock}, {"suspend watch", clock.Watch}, {"memory", trim}, {"ballast", n.ballast.Run}, {"metrics", n.metrics.Run}, {"rpc", n.ep.Run}}
 	if n.replicas.Host() != nil {
-		ps = append(ps, part{partGroups, n.replicas.Host().Run}, part{"gossip", n.gossip.Run}, part{"clocks", n.monitor.WatchClocks})
+		ps = append(ps, part{partGroups, n.replicas.Host().Run}, part{"gossip", n.gossip.Run}, part{"loads", n.tracker.Exchange().Run}, part{"clocks", n.monitor.WatchClocks})
 	}
 	ps = append(ps, part{"addresses", n.addrs.Run}, part{"unknown peers", n.gate.Identify}, part{"leave", n.leaver.RunRecord})
 	if n.file.Role == state.RoleClient {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"runtime"
 	"slices"
 	"strings"
@@ -14,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/gossip"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -26,52 +24,37 @@ import (
 
 // SchedulerConfig holds the dependencies of a Scheduler.
 type SchedulerConfig struct {
-	Self    ids.Node
-	Log     *slog.Logger
-	Gossip  *gossip.Members
-	Cluster Cluster
-	Loads   *load.Table
+	Self     ids.Node
+	Gossip   *gossip.Members
+	Cluster  Cluster
+	Loads    *load.Table
+	Exchange *load.Exchange
 	// Resting reports whether a node counts as drained because it saves power. Nil: none does.
 	Resting func(ids.Node) bool
 }
 
-// Scheduler chooses nodes for jobs, admits jobs to this node, and exchanges loads by gossip.
+// Scheduler chooses nodes for jobs, admits jobs to this node, and publishes this node's load.
 type Scheduler struct {
 	cfg SchedulerConfig
 
 	// Processor is this node's architecture. Tests change it before the first use.
 	Processor string
+	// Adjust, which only tests set, changes each load of this node before it is published.
+	Adjust func(*policy.Load)
 
 	turn atomic.Uint64
 
-	mu          sync.Mutex // guards what follows
-	reclaimed   bool
-	published   policy.Load // the last broadcast
-	publishedAt clock.Instant
+	mu        sync.Mutex // guards what follows
+	reclaimed bool
+	published policy.Load
 }
 
-// NewScheduler creates the Scheduler and registers its handlers.
+// NewScheduler creates the Scheduler.
 func NewScheduler(cfg SchedulerConfig) *Scheduler {
-	CollectLoads(cfg.Gossip, cfg.Loads, cfg.Log)
 	return &Scheduler{cfg: cfg, Processor: runtime.GOARCH}
 }
 
-// CollectLoads puts the other nodes' load reports into a table.
-func CollectLoads(members *gossip.Members, loads *load.Table, log *slog.Logger) {
-	members.OnBroadcast(TopicLoad, func(from ids.Node, b []byte) {
-		var l policy.Load
-		if err := wire.Unmarshal(b, &l); err != nil || l.Node != from {
-			log.Warn("malformed load report", "from", from.String())
-			return
-		}
-		loads.Put(clock.Now(), l)
-	})
-}
-
-// TopicLoad is the gossip topic of a node's policy.Load.
-const TopicLoad = 'l' // policy.Load of the sender
-
-// Publish records this node's load, and broadcasts it if it has changed or is due.
+// Publish records this node's load, and passes it on to the others.
 func (sc *Scheduler) Publish(l policy.Load) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
@@ -94,16 +77,12 @@ func (sc *Scheduler) OthersAvailable() bool {
 
 // publish is Publish with sc.mu held.
 func (sc *Scheduler) publish(l policy.Load) {
-	now := clock.Now()
 	l.Processor, l.Reclaimed = sc.Processor, sc.reclaimed
-	sc.cfg.Loads.Put(now, l)
-	if now.Sub(sc.publishedAt) < load.TellEvery-load.Every/2 && !load.Changed(sc.published, l) {
-		return
+	if sc.Adjust != nil {
+		sc.Adjust(&l)
 	}
-	sc.published, sc.publishedAt = l, now
-	if err := sc.cfg.Gossip.Broadcast(TopicLoad, wire.MustMarshal(l)); err != nil {
-		sc.cfg.Log.Debug("cannot publish this node's load", "err", err)
-	}
+	sc.published = l
+	sc.cfg.Exchange.Publish(l)
 }
 
 // minMemory is what a node must have free to accept a command, in bytes; the
@@ -115,10 +94,7 @@ func (sc *Scheduler) Accept(d jobstate.Demand) error {
 	if sc.cfg.Cluster.Drained(sc.cfg.Self) {
 		return agent.ErrDrained(sc.cfg.Self)
 	}
-	for _, l := range sc.cfg.Loads.Snapshot(clock.Now()) {
-		if l.Node != sc.cfg.Self || l.MemTotal == 0 {
-			continue
-		}
+	if l, _ := sc.cfg.Loads.Get(clock.Now(), sc.cfg.Self); l.MemTotal > 0 {
 		switch free := l.MemTotal - min(l.MemUsed, l.MemTotal); {
 		case free < minMemory:
 			return errs.E(errs.Busy, "start", "", "%v has less than 64 MiB of memory left", sc.cfg.Self)
@@ -131,7 +107,8 @@ func (sc *Scheduler) Accept(d jobstate.Demand) error {
 
 // Reclaimed reports whether a node's latest load says that its owner is using it.
 func (sc *Scheduler) Reclaimed(n ids.Node) bool {
-	return slices.ContainsFunc(sc.cfg.Loads.Snapshot(clock.Now()), func(l policy.Load) bool { return l.Node == n && l.Reclaimed })
+	l, _ := sc.cfg.Loads.Get(clock.Now(), n)
+	return l.Reclaimed
 }
 
 // MostMemory returns the memory of the largest node. It is unknown while a node that runs jobs reports no load.
@@ -156,6 +133,7 @@ func (sc *Scheduler) Candidates(now clock.Instant) []policy.Load {
 
 // OwnCandidates is Candidates for the jobs that are started from this node, which takes them even if it is reclaimed.
 func (sc *Scheduler) OwnCandidates(now clock.Instant) []policy.Load {
+	sc.cfg.Exchange.Need()
 	known := sc.cfg.Cluster.Known()
 	return slices.DeleteFunc(sc.cfg.Loads.Snapshot(now), func(l policy.Load) bool {
 		return !sc.cfg.Gossip.IsAlive(l.Node) || known[l.Node].State == state.Leaving || sc.cfg.Cluster.Drained(l.Node) ||

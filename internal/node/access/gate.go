@@ -22,6 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/node/replicas"
+	"github.com/unum-os/unum/internal/sched/load"
 )
 
 // GateConfig holds the dependencies of a Gate.
@@ -51,7 +52,7 @@ func NewGate(cfg GateConfig) *Gate { return &Gate{cfg: cfg, unknown: newUnknownP
 
 // allowedMethods lists what witnesses and clients may call. Storage nodes are trusted and may call everything.
 var allowedMethods = map[pki.Role][]string{
-	pki.RoleWitness: {members.MethodReport, members.MethodMembers, members.MethodMoved, members.MethodStopping, MethodRenew, members.MethodClock, stateclient.MethodForward, stateclient.MethodPropose, replicas.CastRaft, multiraft.Service, gossip.Service},
+	pki.RoleWitness: {members.MethodReport, members.MethodMembers, members.MethodMoved, members.MethodStopping, MethodRenew, members.MethodClock, stateclient.MethodForward, stateclient.MethodPropose, replicas.CastRaft, multiraft.Service, gossip.Service, load.MethodExchange},
 	pki.RoleClient:  {members.MethodReport, members.MethodMembers, members.MethodMoved, MethodRenew, stateclient.MethodForward, stateclient.MethodRead, MethodLogin, MethodRelogin, relay.Service},
 }
 

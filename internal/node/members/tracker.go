@@ -44,6 +44,7 @@ type Tracker struct {
 	Grace   time.Duration
 
 	loads       *load.Table
+	exchange    *load.Exchange // nil on a client node
 	disconnects disconnects
 	heard       atomic.Pointer[[]ids.Node] // the live nodes, according to the last fetched member list
 	fetches     atomic.Uint64              // rotates the nodes that Fetch asks
@@ -57,6 +58,10 @@ func NewTracker(cfg TrackerConfig) *Tracker {
 	cfg.RPC.OnPeer(tr.disconnects.note)
 	if cfg.Gossip != nil {
 		cfg.Gossip.OnChange(tr.onMember)
+		tr.exchange = load.NewExchange(load.ExchangeConfig{Self: cfg.Self, RPC: cfg.RPC, Table: tr.loads, Log: cfg.Log, Relays: tr.Running,
+			Trusted: func(p ids.Node) bool { return !cfg.Catalog.IsWitness(p) },
+			Gone:    func(p ids.Node) bool { m, known := cfg.Catalog.Known()[p]; return known && !m.State.Belongs() },
+			Leads:   func() bool { return cfg.Replicas.Host().Group(ids.RecordGroup).IsLeader() }})
 	} else {
 		cfg.RPC.OnPeer(func(ids.Node, bool) { tr.Hurry() })
 	}
@@ -71,6 +76,9 @@ func (tr *Tracker) Uptime() time.Duration { return time.Since(tr.Started) }
 
 // Loads returns the latest loads of the live nodes.
 func (tr *Tracker) Loads() *load.Table { return tr.loads }
+
+// Exchange returns what keeps the loads current. A client node has none.
+func (tr *Tracker) Exchange() *load.Exchange { return tr.exchange }
 
 // Silence returns how long a dead node has been unresponsive, and whether it has not been heard from since this
 // node started.

@@ -2,8 +2,9 @@
 //
 // # Terms
 //
-// A Meter takes samples (policy.Load) of this node. A Table keeps each node's latest sample and its
-// age. A placement is pending from this node's decision until a sample can reflect it. The capacity is what
+// A Meter takes samples (policy.Load) of this node. An Exchange carries them to the other nodes. A Table
+// keeps each node's latest sample and its age.
+// A placement is pending from this node's decision until a sample can reflect it. The capacity is what
 // the node offers to the batch queue, whatever its load.
 //
 // # Invariants
@@ -18,10 +19,10 @@
 //
 // # Lock order
 //
-// Table has one mutex, which is a leaf. Only one goroutine samples with a Meter; any may read its Capacity.
+// Exchange.mu precedes Table.mu, which is a leaf. Only one goroutine samples with a Meter; any may read its Capacity.
 //
 // # Failures
 //
 // An unreadable source is logged once and leaves its fields zero, which means unknown. A node that
-// sends no samples becomes stale after policy.StaleAfter and leaves the table after Forget.
+// takes no samples, and every other node of one that reaches no relay, becomes stale after policy.StaleAfter and leaves the table after Forget.
 package load

@@ -22,8 +22,7 @@ import (
 // than a second old, long enough to cost nothing.
 const Every = 500 * time.Millisecond
 
-// TellEvery is how often a load is told that has not changed: thrice before it
-// is too old to place by (policy.StaleAfter).
+// TellEvery is how often small changes of a load are told, in a small cluster.
 const TellEvery = time.Second
 
 // What must have changed of a load for others to be told before TellEvery.
@@ -43,7 +42,7 @@ func Changed(old, now policy.Load) bool {
 	apart := func(a, b, by float64) bool { return math.Abs(a-b) >= by }
 	bytes := func(a, b, by uint64) bool { return max(a, b)-min(a, b) >= by }
 	return old.Node != now.Node || old.CPUs != now.CPUs || old.Speed != now.Speed || old.MemTotal != now.MemTotal ||
-		old.DiskTotal != now.DiskTotal || old.NetMax != now.NetMax || old.Reclaimed != now.Reclaimed ||
+		old.DiskTotal != now.DiskTotal || old.NetMax != now.NetMax || old.Reclaimed != now.Reclaimed || len(old.Disks.Problems) != len(now.Disks.Problems) ||
 		apart(old.Runnable, now.Runnable, tellRunnable) || apart(old.Used, now.Used, tellUsed) || apart(old.MemStall, now.MemStall, tellStall) ||
 		bytes(old.MemUsed, now.MemUsed, tellMemory) || bytes(old.DiskUsed, now.DiskUsed, tellDisk) || bytes(old.NetUsed, now.NetUsed, tellNet)
 }

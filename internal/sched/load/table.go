@@ -55,7 +55,7 @@ func (t *Table) Put(now clock.Instant, l policy.Load) {
 	if t.lastAt != 0 {
 		dt = max(now.Sub(t.lastAt), 0)
 	}
-	t.lastAt = now
+	t.lastAt = max(t.lastAt, now)
 	t.limit.Observe(l.PerCPU(), dt)
 	e := t.entry(l.Node)
 	e.load, e.at, e.known = l, now, true
