@@ -5,8 +5,9 @@
 // Liveness comes from SWIM (hashicorp/memberlist). Each node pings another every half second. A
 // node that answers neither directly nor indirectly is suspected, and is declared dead unless it
 // refutes that within 1.5 seconds. Liveness is advisory: only leases and quorums grant authority.
-// A broadcast is a node's latest value of one kind, such as its load; newer values eventually
-// replace older ones everywhere. A seed is a known member that the node keeps trying to reach while
+// A broadcast is a node's latest value of one kind, such as its address; newer values eventually
+// replace older ones everywhere. Each costs every node some work, so
+// they must be rare. A seed is a known member that the node keeps trying to reach while
 // that member is not alive.
 //
 // Packets and streams travel over package rpc, so gossip needs no port and accepts only peers with

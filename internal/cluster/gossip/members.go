@@ -5,6 +5,7 @@ import (
 	"context"
 	"log"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -27,7 +28,8 @@ const (
 	// suspicion is how long a suspect may contradict, in probe intervals: 1.5 s,
 	// enough for a machine whose processors are all taken. With the wait for its
 	// turn (half a second on average among three) and the failed ping, a dead node
-	// is known after about 2.3 s.
+	// is known after about 2.3 s. memberlist multiplies the suspicion by the
+	// logarithm of the size, as news takes longer to spread: 4.5 s at 1,000 nodes.
 	suspicion = 3
 	// gossipInterval is how often news is passed on: three nodes know it after
 	// one, a hundred after four or so. A tick without news does nothing but wake
@@ -38,6 +40,10 @@ const (
 	pushPull = 15 * time.Second
 	// seekInterval is how often one seed that is not alive is tried.
 	seekInterval = time.Second
+	// seekers is about how many nodes try a seed in that time. More would swamp it when it returns.
+	seekers = 16
+	// joinAtOnce is how many seeds Join tries at a time. One answer tells it of all nodes.
+	joinAtOnce = 8
 	// streamTimeout bounds an exchange of state.
 	streamTimeout = 5 * time.Second
 )
@@ -89,7 +95,7 @@ func New(cfg Config) (*Members, error) {
 		seq:    uint64(time.Now().UnixNano()), // beats those of an earlier life, mostly; if not, hear sees to it
 		onWord: make(map[byte][]func(ids.Node, []byte)),
 	}
-	m.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: 3, NumNodes: func() int { return len(m.Alive()) }}
+	m.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: 3, NumNodes: m.size}
 	m.trans.listen()
 	return m, nil
 }
@@ -127,7 +133,7 @@ func (m *Members) Run(ctx context.Context) error {
 	return errs.Wrap(err, "stop membership", m.cfg.Self.String())
 }
 
-// Join exchanges state with the seeds that are not alive, all at once, and returns when
+// Join exchanges state with the seeds that are not alive, several at once, and returns when
 // one has answered, with class Unavailable if none does. Without it they are tried one
 // after another.
 func (m *Members) Join(ctx context.Context) error {
@@ -141,21 +147,26 @@ func (m *Members) Join(ctx context.Context) error {
 		return nil
 	}
 	results := make(chan error, len(others))
-	for _, n := range others {
-		go func() { results <- m.meet(n) }() // ends within streamTimeout or so
+	try := func(n ids.Node) { results <- m.meet(n) } // ends within streamTimeout or so
+	rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
+	for _, n := range others[:min(len(others), joinAtOnce)] {
+		go try(n)
 	}
 	var last error
-	for range others {
+	for i := range others {
 		select {
 		case last = <-results:
 			if last == nil {
 				return nil
 			}
+			if next := i + joinAtOnce; next < len(others) {
+				go try(others[next])
+			}
 		case <-ctx.Done():
 			return errs.E(errs.Interrupted, "join gossip", m.cfg.Self.String(), "%w", context.Cause(ctx))
 		}
 	}
-	return errs.E(errs.Unavailable, "join gossip", m.cfg.Self.String(), "none of %v answers: %w", others, last)
+	return errs.E(errs.Unavailable, "join gossip", m.cfg.Self.String(), "none of %d nodes answers: %w", len(others), last)
 }
 
 // Meet exchanges state with one node that was found, without waiting for its turn. It
@@ -182,14 +193,14 @@ func (m *Members) away() []ids.Node { return slices.DeleteFunc(m.cfg.Seeds(), m.
 func (m *Members) seek(ctx context.Context) {
 	t := time.NewTicker(seekInterval)
 	defer t.Stop()
-	for i := 0; ; i++ {
+	for i := rand.IntN(1 << 16); ; i++ {
 		select {
 		case <-ctx.Done():
 			return
 		case <-t.C:
 		}
 		away := m.away()
-		if len(away) == 0 {
+		if rand.IntN(m.size()) >= seekers*len(away) {
 			continue
 		}
 		n := away[i%len(away)]
@@ -211,12 +222,29 @@ func (m *Members) Alive() []ids.Node {
 	return ns
 }
 
+// size returns the number of live nodes.
+func (m *Members) size() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return len(m.alive)
+}
+
 // IsAlive reports whether n is believed alive.
 func (m *Members) IsAlive(n ids.Node) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	_, ok := m.alive[n]
 	return ok
+}
+
+// Unanswered reports whether this node's pings have been failing, so that the others may take it for dead.
+func (m *Members) Unanswered() bool {
+	select {
+	case <-m.started:
+		return m.list.GetHealthScore() > 0 || m.size() == 1
+	default:
+		return false
+	}
 }
 
 // Meta returns what n told about itself, nil if it is not alive. Not to be

@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"maps"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -11,17 +10,14 @@ import (
 	"github.com/unum-os/unum/internal/base/metric"
 )
 
-// Dead returns the nodes that were alive since this one started and are not now,
-// and for how long.
-func (m *Members) Dead() map[ids.Node]time.Duration {
+// DeadFor returns how long a node has been dead, or 0 if it is alive or has not been since this one started.
+func (m *Members) DeadFor(n ids.Node) time.Duration {
 	m.mu.Lock()
-	gone := maps.Clone(m.gone)
-	m.mu.Unlock()
-	now, out := clock.Now(), make(map[ids.Node]time.Duration, len(gone))
-	for n, at := range gone {
-		out[n] = now.Sub(at)
+	defer m.mu.Unlock()
+	if at, ok := m.gone[n]; ok {
+		return max(clock.Now().Sub(at), 1)
 	}
-	return out
+	return 0
 }
 
 // Collectors returns what membership counts.

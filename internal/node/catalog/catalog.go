@@ -40,6 +40,7 @@ type Catalog struct {
 
 	now     atomic.Pointer[contents]
 	changed notify.Broadcast
+	index   atomic.Pointer[memberIndex]
 
 	mu       sync.Mutex // serializes changes of now
 	revision uint64     // of the cluster state, as of now

@@ -1,6 +1,8 @@
 package catalog
 
 import (
+	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -22,25 +24,46 @@ func (cat *Catalog) Name(p ids.Node) string {
 
 // Successor returns the last node that was admitted at m's address after m, or 0.
 func (cat *Catalog) Successor(m state.Member) (last ids.Node) {
-	for q, x := range cat.Known() {
-		if q > max(m.ID, last) && x.Addr == m.Addr && x.State > state.Joining && x.Role != state.RoleClient {
-			last = q
+	if last = cat.indexed().last[m.Addr]; last > m.ID {
+		return last
+	}
+	return 0
+}
+
+// memberIndex is derived from one map of members.
+type memberIndex struct {
+	of      map[ids.Node]state.Member
+	current []state.Member
+	at      map[string][]ids.Node
+	last    map[string]ids.Node // admitted at an address
+}
+
+func (cat *Catalog) indexed() *memberIndex {
+	known := cat.Known()
+	if x := cat.index.Load(); x != nil && reflect.ValueOf(x.of).UnsafePointer() == reflect.ValueOf(known).UnsafePointer() {
+		return x
+	}
+	x := &memberIndex{of: known, at: map[string][]ids.Node{}, last: map[string]ids.Node{}}
+	for _, id := range slices.Sorted(maps.Keys(known)) {
+		m := known[id]
+		if m.State > state.Joining && m.Role != state.RoleClient {
+			x.last[m.Addr] = id
+		}
+		if m.State.Belongs() {
+			if x.current = append(x.current, m); m.Role != state.RoleClient { // its address may be on another network
+				x.at[m.Addr] = append(x.at[m.Addr], id)
+			}
 		}
 	}
-	return last
+	cat.index.Store(x)
+	return x
 }
 
 // Members lists the current members in order of ID.
-func (cat *Catalog) Members() []state.Member {
-	var out []state.Member
-	for _, m := range cat.Known() {
-		if m.State.Belongs() {
-			out = append(out, m)
-		}
-	}
-	slices.SortFunc(out, func(a, b state.Member) int { return int(a.ID) - int(b.ID) })
-	return out
-}
+func (cat *Catalog) Members() []state.Member { return slices.Clone(cat.indexed().current) }
+
+// At lists the current members that listen at an address, according to the cluster state.
+func (cat *Catalog) At(addr string) []ids.Node { return cat.indexed().at[addr] }
 
 // Hostname returns a member's host name.
 func (cat *Catalog) Hostname(p ids.Node) string { return cat.Known()[p].Hostname }

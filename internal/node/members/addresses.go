@@ -136,10 +136,11 @@ const (
 	missedSince = 3 * time.Second
 	// triedWithin is how old the last attempt may be by which that is said.
 	triedWithin = 5 * time.Second
-	// announceEvery is how often a place is said though nothing has changed, and announceValid
-	// how long it counts.
+	// announceEvery is how often a node that misses others repeats its announcement, and announceValid
+	// how long its misses count. Both are added again for each announceNodes members, because all nodes hear it.
 	announceEvery = 5 * time.Second
 	announceValid = 15 * time.Second
+	announceNodes = 32 // members
 	// maxMisses is how many are said: a firewall shows in a few.
 	maxMisses = 32
 )
@@ -178,7 +179,7 @@ func (ad *Addresses) HeardOf(p ids.Node, failing time.Duration) bool {
 		return false
 	}
 	ago := time.Since(h.(received).at)
-	return ago < announceValid && ago < failing-MissedFor/2
+	return ago < ad.scaled(announceValid) && ago < failing-MissedFor/2
 }
 
 // Unreachable lists the pairs of members of which one cannot connect to the other.
@@ -186,8 +187,9 @@ func (ad *Addresses) Unreachable() (out []health.Miss) {
 	astray := map[ids.Node]bool{ad.cfg.Self: ad.astray()}
 	said := map[ids.Node][]miss{ad.cfg.Self: ad.misses()}
 	ad.announced.Range(func(k, v any) bool {
-		if h := v.(received); time.Since(h.at) < announceValid {
-			astray[k.(ids.Node)], said[k.(ids.Node)] = h.Astray, h.Misses
+		h := v.(received)
+		if astray[k.(ids.Node)] = h.Astray; time.Since(h.at) < ad.scaled(announceValid) {
+			said[k.(ids.Node)] = h.Misses
 		}
 		return true
 	})
@@ -224,8 +226,9 @@ func (ad *Addresses) Run(ctx context.Context) error {
 		if ad.cfg.Gossip == nil {
 			continue
 		}
-		now := wire.MustMarshal(announcement{Addr: ad.cfg.File.Addr(), Astray: ad.astray(), Misses: ad.misses()})
-		if bytes.Equal(now, told) && time.Since(at) < announceEvery {
+		a := announcement{Addr: ad.cfg.File.Addr(), Astray: ad.astray(), Misses: ad.misses()}
+		now, troubled := wire.MustMarshal(a), len(a.Misses) > 0 || ad.cfg.Gossip.Unanswered()
+		if bytes.Equal(now, told) && (!troubled || time.Since(at) < ad.scaled(announceEvery)) {
 			continue
 		}
 		if err := ad.cfg.Gossip.Broadcast(topicAddress, now); err != nil {
@@ -235,6 +238,11 @@ func (ad *Addresses) Run(ctx context.Context) error {
 		told, at = now, time.Now()
 	}
 	return nil
+}
+
+// scaled returns a period of announcements for the size of the cluster.
+func (ad *Addresses) scaled(d time.Duration) time.Duration {
+	return d * time.Duration(1+len(ad.cfg.Catalog.Known())/announceNodes)
 }
 
 // onAnnouncement receives another node's announcement.

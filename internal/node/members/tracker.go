@@ -84,7 +84,7 @@ func (tr *Tracker) Exchange() *load.Exchange { return tr.exchange }
 // node started.
 func (tr *Tracker) Silence(p ids.Node) (ago time.Duration, never bool) {
 	if tr.cfg.Gossip != nil && !tr.isClient(p) {
-		ago = tr.cfg.Gossip.Dead()[p]
+		ago = tr.cfg.Gossip.DeadFor(p)
 	} else {
 		ago = tr.disconnects.since(p)
 	}
@@ -148,18 +148,21 @@ func (tr *Tracker) isClient(p ids.Node) bool {
 
 // Displacer returns the member that answers at p's address instead of p, or 0.
 func (tr *Tracker) Displacer(p ids.Node) ids.Node {
-	known := tr.cfg.Catalog.Known()
-	m, ok := known[p]
+	m, ok := tr.cfg.Catalog.Known()[p]
 	if !ok || m.Addr == "" || p == tr.cfg.Self || m.Role == state.RoleClient {
+		return 0
+	}
+	rivals := tr.cfg.Catalog.At(m.Addr)
+	if len(rivals) == 0 || len(rivals) == 1 && rivals[0] == p {
 		return 0
 	}
 	at, when := tr.cfg.RPC.Reached(p)
 	if at != "" && at != m.Addr {
 		return 0 // it has moved, and lives
 	}
-	for q, x := range known {
+	for _, q := range rivals {
 		switch {
-		case q == p || x.Addr != m.Addr || !x.State.Belongs() || x.Role == state.RoleClient: // its address may be on another network
+		case q == p:
 		case q == tr.cfg.Self && at != m.Addr:
 			return q
 		case q != tr.cfg.Self:

@@ -26,6 +26,8 @@ const (
 	// them in clockRounds times.
 	defaultClockEvery = 10 * time.Second
 	clockRounds       = 6
+	// clockPeers is with how many nodes, the next by ID, a node compares its clock. So many notice one that is wrong.
+	clockPeers = 12
 	// clockTrip is the longest that question and answer may take to count: the
 	// answer is then right to half of it.
 	clockTrip = 500 * time.Millisecond
@@ -53,18 +55,20 @@ func (c *clocks) put(n ids.Node, by time.Duration) {
 	c.apart[n] = by
 }
 
-// keep forgets all but the nodes that are alive.
-func (c *clocks) keep(alive func(ids.Node) bool) {
+// keep forgets all but the given nodes.
+func (c *clocks) keep(wanted func(ids.Node) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.apart, func(n ids.Node, _ time.Duration) bool { return !alive(n) })
+	maps.DeleteFunc(c.apart, func(n ids.Node, _ time.Duration) bool { return !wanted(n) })
 }
 
 // WatchClocks compares this node's clock with those of the others, a few at a time.
 func (mo *Monitor) WatchClocks(ctx context.Context) error {
 	for turn := 0; ctx.Err() == nil; clock.Sleep(ctx, mo.ClockEvery) {
-		mo.clocks.keep(mo.cfg.Gossip.IsAlive)
-		others := slices.DeleteFunc(mo.cfg.Gossip.Alive(), func(p ids.Node) bool { return p == mo.cfg.Self })
+		alive := mo.cfg.Gossip.Alive()
+		self := slices.Index(alive, mo.cfg.Self)
+		others := slices.Concat(alive[self+1:], alive[:self])[:min(len(alive)-1, clockPeers)]
+		mo.clocks.keep(func(p ids.Node) bool { return slices.Contains(others, p) })
 		for range (len(others) + clockRounds - 1) / clockRounds {
 			turn++
 			mo.compareClock(ctx, others[turn%len(others)])
