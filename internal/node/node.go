@@ -220,7 +220,7 @@ func (n *Node) part(name string) *slog.Logger { return n.cfg.Log.With("part", na
 func (n *Node) openEndpoints(undo *cleanup) (err error) {
 	var servers func() []ids.Node
 	if n.file.Role == state.RoleClient {
-		servers = func() []ids.Node { return n.catalog.StorageNodes() }
+		servers = func() []ids.Node { return n.tracker.Servers() }
 	}
 	n.ep, err = rpc.New(rpc.Config{Self: n.id, Cert: n.holder, ListenAddr: members.ListenAddr(n.file.Addr()), Clock: n.cfg.Clock, Log: n.part("rpc"),
 		Servers: servers, Patience: func() time.Duration { return n.catalog.Patience() },

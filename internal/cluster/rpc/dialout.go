@@ -15,6 +15,11 @@ const (
 	// synEvery is how soon a client node starts another TCP connection while the earlier ones are unanswered.
 	// The kernel would wait a second, and keep a source address that may be gone.
 	synEvery = 500 * time.Millisecond
+	// offlineFrom is how many servers must be absent, and none connected, for a client node to spare the attempt to
+	// reach any other node.
+	offlineFrom = 3
+	// absentFor is how long a failed attempt counts. The next one to a server ends sooner.
+	absentFor = 2*dialLimit + 2*maxSlack
 )
 
 // dialsOnly reports whether this endpoint has no listener.
@@ -25,9 +30,15 @@ func (e *Endpoint) stayConnected(ctx context.Context) {
 	t := time.NewTicker(redialEvery)
 	defer t.Stop()
 	for ctx.Err() == nil {
+		absent, connected := 0, false
 		for _, n := range e.cfg.Servers() {
-			e.peer(n).lanes[laneCall].redial()
+			p := e.peer(n)
+			p.lanes[laneCall].redial()
+			if connected = connected || e.Connected(n); p.absence() != nil {
+				absent++
+			}
 		}
+		e.offline.Store(absent >= offlineFrom && !connected)
 		select {
 		case <-ctx.Done():
 		case <-t.C:
@@ -52,20 +63,30 @@ func (p *peer) setAbsent(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.absent = nil; errs.Has(err, errs.Unavailable) {
-		p.absent = err
+		p.absent, p.absentAt = err, time.Now()
 	}
 }
 
 // checkPresent fails at once while a client node cannot reach the peer, so that offline work never waits for
 // the network.
-func (p *peer) checkPresent() error {
-	p.mu.Lock()
-	err := p.absent
-	p.mu.Unlock()
+func (n *lane) checkPresent() error {
+	err := n.peer.absence()
+	if err == nil && n.e.offline.Load() && !n.e.Connected(n.node) {
+		return errs.E(errs.Unavailable, "", n.node.String(), "no storage node answers")
+	}
 	if err != nil {
-		p.lanes[laneCall].redial()
+		n.peer.lanes[laneCall].redial()
 	}
 	return err
+}
+
+func (p *peer) absence() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if time.Since(p.absentAt) > absentFor {
+		return nil
+	}
+	return p.absent
 }
 
 // dialStaggered starts a connection every synEvery, to each address in turn, and returns the first that is

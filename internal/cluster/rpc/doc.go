@@ -14,7 +14,8 @@
 // A tunnel is a TLS connection that belongs to one user of the endpoint, who bounds their number. It
 // shares no queue with the lanes, and ends when its peer has had no call link for three seconds.
 //
-// A client node only dials. It keeps a call link to each storage node, which also carries that node's
+// A client node only dials. It keeps a call link to some storage nodes, and to any that it uses. That link also
+// carries that node's
 // calls to it. Casts and streams do not reach a client.
 //
 // # Invariants

@@ -41,7 +41,7 @@ type Config struct {
 	// ListenAddr is used if Listener is nil.
 	ListenAddr string
 	// Servers is set on a client node. The endpoint then opens no listener, and stays connected to the listed
-	// nodes so that their calls reach it. It must be quick.
+	// nodes so that their calls reach it. Any other node can call only while the client uses it. It must be quick.
 	Servers func() []ids.Node
 	// Resolve lists the addresses (host:port) at which a node may listen, the likeliest
 	// first: an attempt that fails is followed by one at the next. Called at each
@@ -90,6 +90,7 @@ type Endpoint struct {
 	tunnels atomic.Int64    // open ones
 	lis     net.Listener    // nil on a client node
 	slack   atomic.Int64    // nanoseconds that a client node adds to dialLimit
+	offline atomic.Bool     // a client node reaches none of its servers
 	ctx     context.Context // ends when Run does
 	cancel  context.CancelCauseFunc
 	self    *queue        // casts to oneself

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 )
@@ -123,5 +124,39 @@ func TestClosingIdleLinksFailsNoCall(t *testing.T) {
 			t.Fatalf("call %d, after %d closes: %v", i, closed.Load(), err)
 		}
 		time.Sleep(time.Duration(i%20) * 100 * time.Microsecond)
+	}
+}
+
+func TestAClientKeepsOnlyItsServers(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	n := newLAN(t)
+	server, other := n.start(1, nil, echoAll), n.start(2, nil, echoAll)
+	client := n.start(3, holderAs(t, n.ca, 3, pki.RoleClient, time.Now()), func(e *Endpoint) {
+		echo(e)
+		e.lis.Close()
+		e.lis, e.idle, e.cfg.Servers = nil, 2*watchTick, func() []ids.Node { return []ids.Node{1} }
+	})
+	ctx := within(t, time.Minute)
+	for range 2 {
+		if _, err := client.Call(ctx, 2, "bulk", nil, nil, nil); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := client.Call(ctx, 2, "echo", nil, nil, nil); err != nil {
+			t.Fatal(err)
+		}
+		stream, err := client.Dial(ctx, 2, "echo")
+		if err != nil {
+			t.Fatal(err)
+		}
+		until(t, 10*time.Second, "the bulk link is closed", func() bool { return client.linksWith(2) == 2 })
+		if _, err := other.Call(ctx, 3, "echo", nil, nil, nil); err != nil {
+			t.Fatalf("a node with a stream cannot call back: %v", err)
+		}
+		stream.Close()
+		until(t, 10*time.Second, "the client leaves the other node", func() bool { return !other.Connected(3) })
+		if _, err := server.Call(ctx, 3, "echo", nil, nil, nil); err != nil {
+			t.Fatalf("the server cannot call: %v", err)
+		}
 	}
 }

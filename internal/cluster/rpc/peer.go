@@ -120,6 +120,8 @@ type peer struct {
 	last   time.Time // the last that failed
 	err    error     // why
 	absent error     // on a client node: why calls fail without an attempt to connect
+
+	absentAt time.Time
 }
 
 // note keeps how an attempt to connect ended.
@@ -227,7 +229,7 @@ func (n *lane) places(method string) chan struct{} {
 // Unavailable, Unauthorized, or the context's.
 func (n *lane) get(ctx context.Context) (*link, error) {
 	if n.e.dialsOnly() {
-		if err := n.peer.checkPresent(); err != nil {
+		if err := n.checkPresent(); err != nil {
 			return nil, err
 		}
 	}
@@ -296,6 +298,7 @@ func (n *lane) dial(d *dialing) {
 	if n.e.dialsOnly() && n.kind == laneCall {
 		if d.err == nil {
 			n.e.Retry(n.node)
+			n.e.offline.Store(false)
 		}
 		n.peer.setAbsent(d.err)
 	}

@@ -113,6 +113,8 @@ type announcement struct {
 	Addr   string `cbor:"1,keyasint"`
 	Astray bool   `cbor:"2,keyasint,omitempty"` // the address was given, and its machine has none like it
 	Misses []miss `cbor:"3,keyasint,omitempty"`
+
+	Clients []ids.Node `cbor:"4,keyasint,omitempty"` // see Tracker.clients
 }
 
 // miss is a member that lives, and that the node which says so cannot connect to.
@@ -226,7 +228,7 @@ func (ad *Addresses) Run(ctx context.Context) error {
 		if ad.cfg.Gossip == nil {
 			continue
 		}
-		a := announcement{Addr: ad.cfg.File.Addr(), Astray: ad.astray(), Misses: ad.misses()}
+		a := announcement{Addr: ad.cfg.File.Addr(), Astray: ad.astray(), Misses: ad.misses(), Clients: ad.cfg.Tracker.clients()}
 		now, troubled := wire.MustMarshal(a), len(a.Misses) > 0 || ad.cfg.Gossip.Unanswered()
 		if bytes.Equal(now, told) && (!troubled || time.Since(at) < ad.scaled(announceEvery)) {
 			continue
@@ -254,6 +256,9 @@ func (ad *Addresses) onAnnouncement(from ids.Node, b []byte) {
 	}
 	ad.announced.Store(from, received{p, time.Now()})
 	ad.Hint(from, p.Addr)
+	if !ad.cfg.Catalog.IsWitness(from) {
+		ad.cfg.Tracker.remote.set(from, p.Clients)
+	}
 }
 
 // MethodMoved tells a node that the caller's address differs from the recorded one: movedRequest -> nothing.
@@ -373,9 +378,13 @@ func (ad *Addresses) isolated() bool {
 // may be the only ones that know where to look for a third.
 func (ad *Addresses) worthTrying(door string) bool {
 	last, known := ad.atSeed.Load(door)
+	missing := func(p ids.Node) bool { return !ad.cfg.Gossip.IsAlive(p) }
+	if ad.cfg.Gossip == nil {
+		servers := ad.cfg.Tracker.Servers()
+		missing = func(p ids.Node) bool { return slices.Contains(servers, p) }
+	}
 	return ad.isolated() || slices.ContainsFunc(ad.cfg.Catalog.Members(), func(m state.Member) bool {
-		return m.ID != ad.cfg.Self && m.Role != state.RoleClient && (!known || m.ID == last) && !ad.cfg.RPC.Connected(m.ID) &&
-			(ad.cfg.Gossip == nil || !ad.cfg.Gossip.IsAlive(m.ID))
+		return m.ID != ad.cfg.Self && m.Role != state.RoleClient && (!known || m.ID == last) && !ad.cfg.RPC.Connected(m.ID) && missing(m.ID)
 	})
 }
 

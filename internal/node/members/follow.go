@@ -77,7 +77,7 @@ func (tr *Tracker) Follow(ctx context.Context) error {
 func (tr *Tracker) Fetch(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, followLimit)
 	defer cancel()
-	ask := slices.DeleteFunc(tr.cfg.Catalog.StorageNodes(), func(p ids.Node) bool { return p == tr.cfg.Self })
+	ask := slices.DeleteFunc(tr.asked(), func(p ids.Node) bool { return p == tr.cfg.Self })
 	if many := len(ask); many > membersAsked && len(tr.cfg.Catalog.Known()) > 0 {
 		first := int(tr.fetches.Add(1)) % many
 		ask = append(ask[first:], ask[:first]...)[:membersAsked]
@@ -117,6 +117,14 @@ func (tr *Tracker) Fetch(ctx context.Context) error {
 		return nil
 	}
 	return failed
+}
+
+// asked lists the nodes among which Fetch chooses: all of a small cluster, and the same few of a large one.
+func (tr *Tracker) asked() []ids.Node {
+	if tr.cfg.Role == state.RoleStore {
+		return tr.cfg.Catalog.StorageNodes()
+	}
+	return tr.Servers()
 }
 
 // Accept adopts a catalog that a storage node has sent.

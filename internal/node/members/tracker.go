@@ -46,6 +46,7 @@ type Tracker struct {
 	loads       *load.Table
 	exchange    *load.Exchange // nil on a client node
 	disconnects disconnects
+	remote      remoteClients
 	heard       atomic.Pointer[[]ids.Node] // the live nodes, according to the last fetched member list
 	fetches     atomic.Uint64              // rotates the nodes that Fetch asks
 	offset      atomic.Int64               // see ClockOffset
@@ -124,7 +125,7 @@ func (p *disconnects) since(n ids.Node) time.Duration {
 }
 
 // Alive reports whether a node is believed to be alive. Client nodes do not gossip: they count as alive while
-// connected, and judge others by the last member list while they reach any storage node. A node is dead at once
+// connected to any node, and judge others by the last member list while they reach any storage node. A node is dead at once
 // if another answers at its address.
 func (tr *Tracker) Alive(p ids.Node) bool {
 	switch {
@@ -137,7 +138,7 @@ func (tr *Tracker) Alive(p ids.Node) bool {
 		return tr.cfg.RPC.Connected(p) ||
 			heard != nil && slices.Contains(*heard, p) && slices.ContainsFunc(tr.cfg.Catalog.StorageNodes(), tr.cfg.RPC.Connected)
 	case tr.isClient(p):
-		return tr.cfg.RPC.Connected(p)
+		return tr.cfg.RPC.Connected(p) || tr.remote.connected(p, tr.cfg.Gossip.IsAlive)
 	}
 	return tr.cfg.Gossip.IsAlive(p)
 }
