@@ -58,7 +58,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 		Accept: j.scheduler.Accept, Events: n.events.recorder, Patience: n.catalog.Patience, Drained: func() bool { return n.catalog.Drained(n.id) },
 		GPUs:      jobGPUs{j},
 		Allocated: j.registry.Allocated, Fence: n.replicas.FenceJob, Members: n.catalog.StorageNodes, Files: jobFiles{f.tree, f},
-		Secure: jobFiles{f.tree, f}.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: j.registry.GrantPIDs,
+		Secure: jobFiles{f.tree, f}.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: dispatch.PIDs{State: n.state, Members: n.catalog.Members},
 		Published:  jobFiles{f.tree, f}.Published,
 		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: f.mounted.Load},
 		Tree:       jobFiles{f.tree, f}, Mount: cfg.Mount, Shelf: shelf, Views: f.views, Reach: cfg.holdMigration(), People: jobPeople{f.people}})

@@ -221,6 +221,10 @@ type Command struct {
 type GrantNumbers struct {
 	Pages uint32 `cbor:"1,keyasint"`
 	Below uint32 `cbor:"2,keyasint"` // new ones are to be below this one: its kernel knows no higher numbers
+
+	// Small says that the command counts in small pages. It needs SmallPageRules, as does Return.
+	Small  bool     `cbor:"3,keyasint,omitempty"`
+	Return []uint32 `cbor:"4,keyasint,omitempty"` // pages that the node gives up first
 }
 
 // Init founds the cluster; the first member is node 1 and active at once.

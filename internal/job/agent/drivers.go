@@ -20,7 +20,7 @@ import (
 func (m *Manager) newDrivers() (err error) {
 	cfg := &m.cfg
 	m.process, err = process.New(process.Config{Self: cfg.Self, Log: cfg.Log, Dir: cfg.Dir, Exe: cfg.Exe, Cgroup: cfg.Cgroup, CgroupParent: cfg.CgroupParent,
-		Socket: cfg.Socket, Mount: cfg.Mount, Output: cfg.Output, GrantPIDs: cfg.Numbers, Jobs: m.jobCount, Patience: cfg.Patience,
+		Socket: cfg.Socket, Mount: cfg.Mount, Output: cfg.Output, PIDs: cfg.Numbers, Jobs: m.jobCount, Patience: cfg.Patience,
 		Ended: func(ctx context.Context, id ids.Job) bool {
 			r, err := cfg.Registry.Get(ctx, id)
 			return errs.Has(err, errs.NotFound) || err == nil && r.State != jobstate.Running

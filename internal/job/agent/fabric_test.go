@@ -222,22 +222,32 @@ type registry struct {
 	pages []ids.Node // owners of the pages of process numbers
 }
 
-// numbers grants pages as the record does.
-func (r *registry) numbers(n ids.Node) func(context.Context, uint32, uint32) ([]uint32, error) {
-	return func(_ context.Context, pages, _ uint32) (own []uint32, err error) {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		for i, owner := range r.pages {
-			if owner == n {
-				own = append(own, uint32(i+1))
-			}
+// nodePIDs grants one node pages as the cluster state does.
+type nodePIDs struct {
+	r *registry
+	n ids.Node
+}
+
+func (r *registry) numbers(n ids.Node) nodePIDs { return nodePIDs{r, n} }
+
+func (nodePIDs) PIDShare() int { return 8 }
+
+func (nodePIDs) ReturnPIDs(context.Context, []uint32) error { return nil } // they stay the node's
+
+func (p nodePIDs) GrantPIDs(_ context.Context, pages, _ uint32) (own []uint32, err error) {
+	const first = 8 // the lower ones are the machines'
+	p.r.mu.Lock()
+	defer p.r.mu.Unlock()
+	for i, owner := range p.r.pages {
+		if owner == p.n {
+			own = append(own, uint32(first+i))
 		}
-		for len(own) < int(pages) {
-			r.pages = append(r.pages, n)
-			own = append(own, uint32(len(r.pages)))
-		}
-		return own, nil
 	}
+	for len(own) < int(pages) {
+		own = append(own, uint32(first+len(p.r.pages)))
+		p.r.pages = append(p.r.pages, p.n)
+	}
+	return own, nil
 }
 
 func (r *registry) NewID(context.Context) (ids.Job, error) {

@@ -97,10 +97,8 @@ type ManagerConfig struct {
 	Events *events.Recorder
 	// Clock gives the times of jobs; nil: the machine's.
 	Clock clock.Clock
-	// Numbers sees to it that this node owns so many pages of process numbers, new ones
-	// below the one given, and returns all that it owns; they may be fewer. Nil: it never
-	// has any.
-	Numbers func(ctx context.Context, pages, below uint32) ([]uint32, error)
+	// Numbers supplies the PIDs of jobs. It may be nil.
+	Numbers process.PIDs
 	// Tree is the file tree, for jobs that move, and Mount where it is. Nil: there is none.
 	Tree  migrate.Tree
 	Mount string

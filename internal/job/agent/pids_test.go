@@ -21,7 +21,7 @@ func TestNumbers(t *testing.T) {
 	enter := func(s, what string) {
 		t.Helper()
 		n, err := strconv.Atoi(strings.TrimSpace(s))
-		if err != nil || n < shim.PageSize || live[n] != "" {
+		if err != nil || n < shim.OwnNumbers || live[n] != "" {
 			t.Fatalf("%s has number %q (%v); with this one there is %q", what, s, err, live[n])
 		}
 		live[n] = what

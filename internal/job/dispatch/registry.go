@@ -82,16 +82,6 @@ func (g *Registry) SetRange(next, end ids.Job) {
 	g.next, g.last = next, end
 }
 
-// GrantPIDs requests pages of PIDs until this node owns the given number, if enough are free, and returns all
-// that it owns.
-func (g *Registry) GrantPIDs(ctx context.Context, pages, below uint32) ([]uint32, error) {
-	res, err := g.state.Do(ctx, state.Command{GrantNumbers: &state.GrantNumbers{Pages: pages, Below: below}})
-	if err != nil {
-		return nil, err
-	}
-	return res.Pages, nil
-}
-
 // Put queues a report, which is retried until the cluster state acknowledges it.
 func (g *Registry) Put(r jobstate.Job) { g.Outbox.Put(r) }
 

@@ -19,13 +19,15 @@ import (
 // the lock ends with the shim and not with the daemon, which also holds it until nothing
 // of the job is left.
 type Numbers struct {
-	Pages []uint32 `cbor:"1,keyasint,omitempty"` // of PageSize numbers each
+	Pages []uint32 `cbor:"3,keyasint,omitempty"` // of PageSize numbers each; key 1 had larger pages
 	Turn  uint32   `cbor:"2,keyasint"`           // counts the jobs of the node: each looks further on first
 }
 
 const (
-	// PageSize is how many process numbers a page has. The first is the machines' own.
-	PageSize = 1 << 15
+	// PageSize is how many process numbers a page has: Linux has enough for a thousand nodes.
+	PageSize = 1 << 12
+	// OwnNumbers is the end of the numbers that are the machines' own, and belong to no page.
+	OwnNumbers = 1 << 15
 	// RangeSize is how many process numbers a job takes at a time.
 	RangeSize = 1 << 10
 	// numberStep is how much further a job begins where another one of its node has begun.
@@ -66,7 +68,7 @@ func (w *walk) begin() (first, end int) {
 		}
 	}
 	// Where another that has none hardly ever is.
-	return firstFree + int(w.Turn*2654435761>>16)%(PageSize/2), PageSize
+	return firstFree + int(w.Turn*2654435761>>16)%(OwnNumbers/2), OwnNumbers
 }
 
 // end returns that of the present range.
@@ -109,7 +111,7 @@ func (w *walk) next(last int, live func() []int) (first, end int, moved bool) {
 		})
 	}
 	if !w.take(was + 1) { // so it has had none
-		return firstFree, PageSize, last >= PageSize
+		return firstFree, OwnNumbers, last >= OwnNumbers
 	}
 	if was >= 0 {
 		w.before = append(w.before, was)

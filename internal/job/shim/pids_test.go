@@ -34,7 +34,7 @@ func TestNoNumberTwice(t *testing.T) {
 			namespace
 			node int
 		}
-		pages := [][]uint32{{127}, {126, 124}, {1, 3, 2}}
+		pages := [][]uint32{pageRuns(127), pageRuns(126, 124), pageRuns(1, 3, 2)}
 		turns := make([]uint32, len(pages))
 		owner := map[int]*job{} // of ranges, as the locks have it
 		all := map[int]*job{}   // live processes of the cluster
@@ -120,11 +120,11 @@ func TestNoNumberTwice(t *testing.T) {
 // TestNumbersComeAgainLate: what a process has left behind under its number meets no other
 // soon: of short commands one after the other, or in one job.
 func TestNumbersComeAgainLate(t *testing.T) {
-	free := walk{Numbers: Numbers{Pages: []uint32{9}}, lock: func(int) bool { return true }, free: func(int) {}}
+	free := walk{Numbers: Numbers{Pages: pageRuns(9)}, lock: func(int) bool { return true }, free: func(int) {}}
 	seen := map[int]bool{}
 	for ; free.Turn < 4000; free.Turn++ {
 		first, end := free.begin()
-		if seen[first] || end-first < RangeSize/2 || first/PageSize != 9 {
+		if seen[first] || end-first < RangeSize/2 || first/PageSize/8 != 9 {
 			t.Fatalf("command %d begins with %d, before %d", free.Turn, first, end)
 		}
 		seen[first] = true
@@ -148,4 +148,14 @@ func TestNumbersComeAgainLate(t *testing.T) {
 			}
 		}
 	}
+}
+
+// pageRuns returns runs of eight pages, as the nodes of a small cluster get them.
+func pageRuns(runs ...uint32) (pages []uint32) {
+	for _, run := range runs {
+		for i := range uint32(8) {
+			pages = append(pages, 8*run+i)
+		}
+	}
+	return pages
 }

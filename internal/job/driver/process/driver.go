@@ -57,9 +57,8 @@ type Config struct {
 
 	Patience driver.Patience
 
-	// GrantPIDs makes this node own that many pages of PIDs, new ones below the given page. It returns all
-	// pages that the node owns, which may be fewer. Nil: the node gets none.
-	GrantPIDs func(ctx context.Context, pages, below uint32) ([]uint32, error)
+	// PIDs supplies the PIDs of jobs. Nil: jobs on different nodes may have the same.
+	PIDs PIDs
 	// Jobs returns the number of jobs on this node.
 	Jobs func() int
 	// Ended reports whether a job is known to run on no node.
@@ -108,7 +107,7 @@ func New(cfg Config) (*Driver, error) {
 	d := &Driver{cfg: cfg, exe: high, cg: &cgroups{}, ready: make(chan *sandbox, maxReady), checking: map[ids.Job]bool{}, adopted: map[string]bool{}}
 	d.opened, d.processors.taken = make(chan struct{}), map[*task]unix.CPUSet{}
 	d.recycleLimit = recycleLimit
-	d.pids = pidPool{grant: cfg.GrantPIDs, log: cfg.Log, wg: &d.wg, lent: map[ids.Job]*os.File{}}
+	d.pids = pidPool{grant: cfg.PIDs, log: cfg.Log, wg: &d.wg, lent: map[ids.Job]*os.File{}}
 	return d, nil
 }
 
@@ -137,6 +136,7 @@ func (d *Driver) Serve(ctx context.Context) {
 			select {
 			case <-time.After(reclaimEvery):
 				d.pids.reclaim(ctx, d.cfg.Ended)
+				d.pids.trim(ctx, d.cfg.Jobs)
 			case <-ctx.Done():
 				return
 			}

@@ -18,10 +18,21 @@ import (
 	"github.com/unum-os/unum/internal/job/shim"
 )
 
+// PIDs is the cluster's supply of pages of PIDs.
+type PIDs interface {
+	// GrantPIDs makes this node own that many pages, new ones below the given page. It returns all that the node
+	// owns, in order.
+	GrantPIDs(ctx context.Context, pages, below uint32) ([]uint32, error)
+	// ReturnPIDs gives pages up.
+	ReturnPIDs(ctx context.Context, pages []uint32) error
+	// PIDShare returns how many pages a node keeps while it has no jobs, at least 1.
+	PIDShare() int
+}
+
 // pidPool manages the PIDs of this node's jobs (see shim.Numbers). The ranges in use are locked in a file, so a
 // daemon need not know what its predecessor gave out.
 type pidPool struct {
-	grant func(ctx context.Context, pages, below uint32) ([]uint32, error) // Config.GrantPIDs
+	grant PIDs // nil: this node gets none
 	log   *slog.Logger
 	wg    *sync.WaitGroup // the driver's
 	file  *os.File        // in which they are locked
@@ -58,7 +69,7 @@ func (n *pidPool) open(path string) (err error) {
 		return errs.Wrap(err, "open the PID allocation file", path)
 	}
 	why := ""
-	if n.below = highestPage(); n.below < 2 {
+	if n.below = highestPage(); n.below <= shim.OwnNumbers/shim.PageSize {
 		why = "kernel.pid_max is too low; run sysctl kernel.pid_max=4194304 and restart the node"
 	} else if _, err := os.Stat("/proc/sys/kernel/ns_last_pid"); err != nil {
 		why = "the kernel was built without CONFIG_CHECKPOINT_RESTORE"
@@ -130,6 +141,36 @@ func (n *pidPool) reclaim(ctx context.Context, ended func(context.Context, ids.J
 	}
 }
 
+// trim returns the pages beyond the node's share if no job can use them, so that a growing cluster has some for its
+// new nodes. A running job may take a range from any page that the node had at its start.
+func (n *pidPool) trim(ctx context.Context, jobs func() int) {
+	n.mu.Lock()
+	turn, surplus := n.turn, 0
+	if n.grant != nil {
+		surplus = len(n.pages) - n.grant.PIDShare()
+	}
+	n.mu.Unlock()
+	if surplus <= 0 || jobs() > 0 {
+		return
+	}
+	n.mu.Lock()
+	lock := unix.Flock_t{Type: unix.F_WRLCK}
+	if n.turn != turn || n.heard != nil || unix.FcntlFlock(n.file.Fd(), unix.F_OFD_GETLK, &lock) != nil || lock.Type != unix.F_UNLCK {
+		n.mu.Unlock()
+		return
+	}
+	spare, heard := n.pages[:surplus], make(chan struct{}) // a node with a low pid_max needs the low ones
+	n.pages, n.heard, n.asked = n.pages[surplus:], heard, time.Now()
+	n.mu.Unlock()
+	if err := n.grant.ReturnPIDs(ctx, spare); err != nil && ctx.Err() == nil { // the next grant lists them again
+		n.log.Debug("cannot return unused PIDs", "err", err)
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.heard = nil
+	close(heard)
+}
+
 func (n *pidPool) close() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -160,23 +201,25 @@ func (n *pidPool) next(ctx context.Context, jobs int) shim.Numbers {
 	return shim.Numbers{Pages: n.pages, Turn: n.turn}
 }
 
-// more asks for another page.
+// more asks for further pages.
 func (n *pidPool) more(ctx context.Context) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.moreLocked(ctx, len(n.pages)+1)
 }
 
-// moreLocked asks the record to see to it that the node has so many pages, and does not
+// moreLocked asks the record to see to it that the node has so many pages, in whole shares, and does not
 // wait for the answer. n.wg is not at zero.
 func (n *pidPool) moreLocked(ctx context.Context, pages int) {
 	if n.grant == nil || n.heard != nil || time.Since(n.scarce) < numbersAgain {
 		return
 	}
+	share := n.grant.PIDShare()
+	pages = (pages + share - 1) / share * share
 	heard := make(chan struct{})
 	n.heard, n.asked = heard, time.Now()
 	n.wg.Go(func() {
-		own, err := n.grant(ctx, uint32(pages), n.below)
+		own, err := n.grant.GrantPIDs(ctx, uint32(pages), n.below)
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		if err == nil {

@@ -1,0 +1,63 @@
+package dispatch
+
+import (
+	"context"
+	"slices"
+
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/stateclient"
+)
+
+// PIDs gets this node's pages of PIDs from the cluster state. It implements process.PIDs, and counts in small pages.
+type PIDs struct {
+	State   *stateclient.Client
+	Members func() []state.Member
+}
+
+// GrantPIDs requests pages until this node owns the given number, if enough are free, and returns all that it owns.
+func (p PIDs) GrantPIDs(ctx context.Context, pages, below uint32) (own []uint32, err error) {
+	if !p.small() {
+		res, err := p.State.Do(ctx, state.Command{GrantNumbers: &state.GrantNumbers{Pages: (pages + state.PageParts - 1) / state.PageParts, Below: below / state.PageParts}})
+		if err != nil {
+			return nil, err
+		}
+		for _, page := range res.Pages {
+			for i := range uint32(state.PageParts) {
+				own = append(own, page*state.PageParts+i)
+			}
+		}
+		if slices.Sort(own); own != nil {
+			return own, nil
+		}
+		if err := p.State.Sync(ctx); err != nil || !p.small() { // the local replica may have been behind
+			return nil, err
+		}
+	}
+	res, err := p.State.Do(ctx, state.Command{Rules: state.SmallPageRules, GrantNumbers: &state.GrantNumbers{Pages: pages, Below: below, Small: true}})
+	return res.Pages, err
+}
+
+// ReturnPIDs gives pages up. Under older rules, they stay this node's.
+func (p PIDs) ReturnPIDs(ctx context.Context, pages []uint32) error {
+	if !p.small() {
+		return nil
+	}
+	_, err := p.State.Do(ctx, state.Command{Rules: state.SmallPageRules, GrantNumbers: &state.GrantNumbers{Small: true, Return: pages}})
+	return err
+}
+
+// PIDShare leaves about half of the pages to the busy nodes.
+func (p PIDs) PIDShare() int {
+	nodes := 0
+	for _, m := range p.Members() {
+		if m.Role == state.RoleStore {
+			nodes++
+		}
+	}
+	return min(max(state.MaxSmallPages/2/max(nodes, 1), 1), state.PageParts)
+}
+
+func (p PIDs) small() bool {
+	ok, _ := p.State.View().SmallPages() // a failure shows in the command
+	return ok
+}
