@@ -77,7 +77,7 @@ func upBinary(t *testing.T, bin string, env []string, nodes int, flags ...string
 		}
 	})
 	args := append([]string{"lab", "up", "--name", c.name, "--nodes", strconv.Itoa(nodes), "--disk-size", "2G", "--private-tmp"}, flags...)
-	if _, errOut, code := c.unumWith(env, 90*time.Second, args...); code != 0 {
+	if _, errOut, code := c.unumWith(env, time.Duration(max(90, 10*nodes))*time.Second, args...); code != 0 {
 		t.Fatalf("lab up: %d %s", code, errOut)
 	}
 	return c

@@ -14,7 +14,6 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/base/patience"
-	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/dispatch"
@@ -40,6 +39,7 @@ type Catalog struct {
 
 	now     atomic.Pointer[contents]
 	changed notify.Broadcast
+	decoded atomic.Pointer[memberList]
 	index   atomic.Pointer[memberIndex]
 
 	mu       sync.Mutex // serializes changes of now
@@ -163,7 +163,7 @@ func (cat *Catalog) read(cursor uint64, limit int) (l Snapshot, err error) {
 func (cat *Catalog) readSnapshot(v state.View, cursor uint64, limit int) (l Snapshot, err error) {
 	if l.Revision, err = v.Revision(); err == nil {
 		if l.Volumes, err = v.VolumeChanges(cursor, limit); err == nil {
-			l.Members, err = v.Members()
+			l.Members, err = cat.readMembers(v)
 		}
 	}
 	if err == nil {
@@ -196,11 +196,7 @@ func (cat *Catalog) readSnapshot(v state.View, cursor uint64, limit int) (l Snap
 
 // Set replaces the content unless l is older, and reports whether it did.
 func (cat *Catalog) Set(l Snapshot) bool {
-	m := make(map[ids.Node]state.Member, len(l.Members))
-	for _, x := range l.Members {
-		x.Hostname, x.Addr = printable.String(x.Hostname), printable.String(x.Addr) // any node says that itself, also one that is not trusted
-		m[x.ID] = x
-	}
+	m := cat.byID(l.Members)
 	cat.mu.Lock()
 	defer cat.mu.Unlock()
 	if l.Revision < cat.revision {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/cluster/state"
 )
 
@@ -28,6 +29,38 @@ func (cat *Catalog) Successor(m state.Member) (last ids.Node) {
 		return last
 	}
 	return 0
+}
+
+// memberList is the members as they were last decoded. The catalog is refreshed after every job, and they rarely change.
+type memberList struct {
+	sum  uint64
+	list []state.Member
+	byID map[ids.Node]state.Member
+}
+
+// readMembers returns the members in a view that does not change.
+func (cat *Catalog) readMembers(v state.View) ([]state.Member, error) {
+	sum, err := v.MembersSum()
+	if was := cat.decoded.Load(); err == nil && was != nil && was.sum == sum {
+		return was.list, nil
+	}
+	list, err := v.Members()
+	if err == nil {
+		cat.decoded.Store(&memberList{sum, list, cat.byID(list)})
+	}
+	return list, err
+}
+
+func (cat *Catalog) byID(list []state.Member) map[ids.Node]state.Member {
+	if was := cat.decoded.Load(); was != nil && len(list) > 0 && len(list) == len(was.list) && &list[0] == &was.list[0] {
+		return was.byID
+	}
+	m := make(map[ids.Node]state.Member, len(list))
+	for _, x := range list {
+		x.Hostname, x.Addr = printable.String(x.Hostname), printable.String(x.Addr) // any node says that itself, also one that is not trusted
+		m[x.ID] = x
+	}
+	return m
 }
 
 // memberIndex is derived from one map of members.

@@ -62,7 +62,7 @@ func NewTracker(cfg TrackerConfig) *Tracker {
 		tr.exchange = load.NewExchange(load.ExchangeConfig{Self: cfg.Self, RPC: cfg.RPC, Table: tr.loads, Log: cfg.Log, Relays: tr.Running,
 			Trusted: func(p ids.Node) bool { return !cfg.Catalog.IsWitness(p) },
 			Gone:    func(p ids.Node) bool { m, known := cfg.Catalog.Known()[p]; return known && !m.State.Belongs() },
-			Leads:   func() bool { return cfg.Replicas.Host().Group(ids.RecordGroup).IsLeader() }})
+			Leads:   func() bool { g := cfg.Replicas.Host().Group(ids.RecordGroup); return g != nil && g.IsLeader() }})
 	} else {
 		cfg.RPC.OnPeer(func(ids.Node, bool) { tr.Hurry() })
 	}
