@@ -129,7 +129,7 @@ func TestAtomicAgainstSingleOperations(t *testing.T) {
 		snapshot := Command{Snapshot: &TakeSnapshot{Name: "s"}}
 		single.apply(snapshot)
 		r.apply(snapshot)
-		r.m.OnBlocks = func([]ids.BlockName) { t.Fatalf("seed %d: an aborted command references blocks", seed) }
+		r.m.OnJournal = func() { t.Fatalf("seed %d: an aborted command references blocks", seed) }
 		var ops []Op
 		for range 80 {
 			op := randomAtomicOp(rng, single)
@@ -139,7 +139,7 @@ func TestAtomicAgainstSingleOperations(t *testing.T) {
 				t.Fatalf("seed %d: %+v: %v, want %v", seed, op, got, want)
 			}
 		}
-		r.m.OnBlocks = nil
+		r.m.OnJournal = nil
 		if got := r.atomic(Command{Ops: ops}); got != 0 {
 			t.Fatalf("seed %d: %v", seed, got)
 		}

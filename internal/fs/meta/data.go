@@ -166,9 +166,6 @@ func (t *txn) write(op *Op) refusal {
 			continue
 		}
 		t.putExtent(n, e)
-		if e.Block != nil {
-			t.blocks = append(t.blocks, *e.Block)
-		}
 	}
 	n.Attr.Size = max(n.Attr.Size, op.Size)
 	return done

@@ -465,3 +465,59 @@ func TestCheckIsLinear(t *testing.T) {
 		t.Errorf("%d keys for 50 files, %d for 500", few, many)
 	}
 }
+
+// watch returns a function that lists the blocks which the journal has added and released since.
+func (r *replica) watch() func() (added, released []ids.BlockName) {
+	after := must1(r.view().BlockSequence())
+	return func() (added, released []ids.BlockName) {
+		changes, _, err := r.view().BlockChanges(after, journalLeast)
+		if err != nil {
+			r.t.Fatalf("%v", err)
+		}
+		for _, c := range changes {
+			if c.Released {
+				released = append(released, c.Name)
+			} else {
+				added = append(added, c.Name)
+			}
+		}
+		return added, released
+	}
+}
+
+// Removing a file reads the same keys in a small and in a large volume.
+func TestCostOfRemoval(t *testing.T) {
+	reads := func(others int) int {
+		r := newReplica(t)
+		defer r.close()
+		r.fill("others", 20, others)
+		r.fill("f", 0, 20)
+		return r.reads(Command{Session: r.session, Ops: []Op{{Kind: OpUnlink, Parent: 1, Name: "f"}}})
+	}
+	if few, many := reads(100), reads(1000); many != few {
+		t.Errorf("%d reads beside 100 blocks, %d beside 1,000", few, many)
+	}
+}
+
+// BenchmarkIndex is the CPU time of appending an extent, without and with an index.
+func BenchmarkIndex(b *testing.B) {
+	for _, rules := range []uint8{indexRules - 1, indexRules} {
+		for _, what := range []string{"inline", "block"} {
+			b.Run(fmt.Sprintf("%s/rules=%d", what, rules), func(b *testing.B) {
+				r := &replica{t: b, db: openDB(b)}
+				defer r.close()
+				c := Command{Rules: rules, Session: r.open(1, 1), Ops: []Op{{Kind: OpCreate, Parent: 1, Name: "f", Mode: sIFREG}}}
+				ino, i, began := r.apply(c).Ops[0].Ino, 0, processor(b)
+				for ; b.Loop(); i++ {
+					e := Extent{Off: uint64(i) * ids.MaxBlock, Len: ids.MaxBlock, Block: numbered(i)}
+					if what == "inline" {
+						e = Extent{Off: uint64(i) * 4096, Len: 4096, Data: make([]byte, 4096)}
+					}
+					c.Ops, r.log = []Op{{Kind: OpWrite, Ino: ino, Extents: []Extent{e}}}, nil
+					r.apply(c)
+				}
+				b.ReportMetric(float64(processor(b)-began)/float64(i), "cpu-ns/op")
+			})
+		}
+	}
+}

@@ -24,9 +24,6 @@ func (t *txn) fold(folds []Fold) *Results {
 		if n := t.foldOne(f.Ino, &f.Extent); n > 0 {
 			t.folded = append(t.folded, Folded{f.Ino, n})
 		}
-		if k := len(t.blocks); k == 0 || t.blocks[k-1] != *f.Extent.Block {
-			t.blocks = append(t.blocks, *f.Extent.Block)
-		}
 	}
 	return &Results{}
 }

@@ -90,8 +90,7 @@ func (r *replica) inside(ino ids.Inode) (bytes, extents int) {
 func TestFold(t *testing.T) {
 	for _, with := range []bool{false, true} {
 		r := newReplica(t)
-		var told []ids.BlockName
-		r.m.OnBlocks = func(names []ids.BlockName) { told = append(told, names...) }
+		changes := r.watch()
 		ino := r.create(1, "f", sIFREG)
 		const n = 100 // more than are deleted one by one
 		for i := range uint64(n) {
@@ -109,7 +108,7 @@ func TestFold(t *testing.T) {
 		if got := string(readFile(t, r.view(), ino, 7)); got != want || bytes != 0 || !with && extents != 2 || r.attr(ino) != a {
 			t.Errorf("snapshot %v: %d bytes are inside still, in %d extents; %q", with, bytes, extents, got)
 		}
-		if len(told) != 1 || told[0] != *folds[0].Extent.Block {
+		if told, _ := changes(); len(told) != 1 || told[0] != *folds[0].Extent.Block {
 			t.Errorf("told of %d blocks", len(told))
 		}
 		if with {

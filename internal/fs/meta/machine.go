@@ -30,14 +30,8 @@ type Space interface {
 // space that Apply is given; the value itself holds only the hooks, which are
 // set before the group runs.
 type Machine struct {
-	// OnBlocks is told the blocks that a command has newly referenced, from
-	// Apply, before the command's effects are committed. It must not block; the
-	// slice is its own. Nil: nobody is told.
-	OnBlocks func(names []ids.BlockName)
-	// OnFreed is told how many bytes of files are gone with a command, likewise. Nil:
-	// nobody is told.
-	OnFreed func(bytes uint64)
-	// OnFolded is told what content a command has moved from the state to blocks, likewise. Nil: nobody is told.
+	// OnFolded is told what content a command has moved from the state to blocks. Apply calls it before the
+	// command's effects are committed. It must not block; the slice is its own. Nil: nobody is told.
 	OnFolded func(files []Folded)
 	// OnJournal is called when a command has advanced View.BlockSequence, likewise. Nil: nobody is told.
 	OnJournal func()
@@ -93,12 +87,6 @@ func (m *Machine) apply(r pebble.Reader, w pebble.Writer, space Space, index uin
 		if m.OnJournal != nil && x.Head != x.stored.Head {
 			m.OnJournal()
 		}
-	}
-	if m.OnBlocks != nil && len(t.blocks) > 0 {
-		m.OnBlocks(t.blocks)
-	}
-	if m.OnFreed != nil && t.freed > 0 {
-		m.OnFreed(t.freed)
 	}
 	if m.OnFolded != nil && len(t.folded) > 0 {
 		m.OnFolded(t.folded)

@@ -23,11 +23,7 @@ func (t *txn) remove(n *node) {
 		if !buried {
 			t.clearExtents(n)
 		}
-		bytes := n.Attr.Alloc
-		t.alloc(n, -int64(bytes))
-		if buried {
-			t.freed -= bytes // as yet
-		}
+		t.alloc(n, -int64(n.Attr.Alloc))
 	}
 	if n.Xattrs > 0 && !buried {
 		lo := t.Key(tagXattr, ino)

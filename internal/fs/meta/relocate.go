@@ -13,7 +13,7 @@ const MaxMoves = 1024
 // Relocate points extents at copies of their bytes, so that blocks with few live bytes can be collected.
 type Relocate struct {
 	Moves []Move `cbor:"1,keyasint"`
-	Freed uint64 `cbor:"2,keyasint,omitempty"` // size of the blocks that lose their last reference; it schedules a collection
+	Freed uint64 `cbor:"2,keyasint,omitempty"` // only in entries of rules 2, and ignored
 }
 
 // Move states that block To holds, from byte At on, the bytes that Old names. Blocks never change, so the
@@ -51,12 +51,6 @@ func (t *txn) relocate(c *Relocate) *Results {
 	for _, s := range h.all {
 		t.moveBelow(t.kept(s.id, t.Key(tagExtent)), []byte{1}, c.Moves)
 	}
-	for i := range c.Moves {
-		if to := c.Moves[i].To; i == 0 || to != c.Moves[i-1].To {
-			t.blocks = append(t.blocks, to)
-		}
-	}
-	t.freed += c.Freed
 	t.counts().Relocations++
 	return &Results{}
 }

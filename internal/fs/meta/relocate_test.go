@@ -58,11 +58,8 @@ func TestRelocate(t *testing.T) {
 	r.must(Op{Kind: OpWrite, Ino: ino, Extents: []Extent{{Off: 100, Len: 10, Block: blockName(2)}}})
 	after := string(readFile(t, r.view(), ino, 7))
 
-	var told []ids.BlockName
-	var freed uint64
-	r.m.OnBlocks = func(names []ids.BlockName) { told = append(told, names...) }
-	r.m.OnFreed = func(n uint64) { freed += n }
-	if res := r.apply(Command{Relocate: &Relocate{Moves: moves, Freed: 7}}); res.Err != 0 {
+	changes := r.watch()
+	if res := r.apply(Command{Relocate: &Relocate{Moves: moves}}); res.Err != 0 {
 		t.Fatalf("%+v", res)
 	}
 	if string(readFile(t, r.view(), ino, 7)) != after || string(readFile(t, r.view().At(s), ino, 7)) != before {
@@ -75,8 +72,9 @@ func TestRelocate(t *testing.T) {
 	if len(named) != 2 || named[moves[0].To] != 3 || named[*blockName(2)] != 1 {
 		t.Errorf("the extents name %v", named)
 	}
-	if u, err := r.view().Stat(); err != nil || u.Relocations != 1 || freed != 7 || !slices.Equal(told, []ids.BlockName{moves[0].To}) {
-		t.Errorf("%+v, %v; %d bytes freed, %d blocks announced", u, err, freed, len(told))
+	told, freed := changes()
+	if u, err := r.view().Stat(); err != nil || u.Relocations != 1 || !slices.Equal(freed, []ids.BlockName{*blockName(1)}) || !slices.Equal(told, []ids.BlockName{moves[0].To}) {
+		t.Errorf("%+v, %v; %d blocks freed, %d added", u, err, len(freed), len(told))
 	}
 
 	for what, m := range map[string]Move{

@@ -194,8 +194,7 @@ func TestTmpfile(t *testing.T) {
 func TestBlocksAreTold(t *testing.T) {
 	r := newReplica(t)
 	defer r.close()
-	var told []ids.BlockName
-	r.m.OnBlocks = func(names []ids.BlockName) { told = append(told, names...) }
+	changes := r.watch()
 	f := r.create(1, "f", sIFREG)
 	c := Command{Session: r.session, Seq: 100, Ops: []Op{
 		{Kind: OpWrite, Ino: f, Extents: []Extent{{Len: 5, Block: blockName(1), From: 3}, {Off: 5, Len: 1, Data: []byte("x")}, {Off: 9, Len: 7, Block: blockName(2)}}},
@@ -203,7 +202,7 @@ func TestBlocksAreTold(t *testing.T) {
 	}}
 	r.apply(c)
 	r.apply(c)
-	if len(told) != 2 || told[0] != *blockName(1) || told[1] != *blockName(2) {
+	if told, _ := changes(); len(told) != 2 || told[0] != *blockName(1) || told[1] != *blockName(2) {
 		t.Fatalf("%v", told)
 	}
 	need := map[ids.BlockName]uint32{}

@@ -433,7 +433,6 @@ func (t *txn) digest() {
 			if t.indexer != nil && !t.wipeSome(ino) {
 				return false
 			}
-			t.freed += r.Bytes
 			for _, tag := range []byte{tagExtent, tagXattr} {
 				lo := t.Key(tag, uint64(ino))
 				t.wipe(lo, kv.After(lo))
@@ -483,9 +482,7 @@ func (t *txn) moveAway(ino ids.Inode, heir *snapshot, last uint64) bool {
 			if m == nil { // what was moved before lies before the first key
 				m = t.marks(heir.id, last+1, key[len(t.Prefix):])
 			}
-			if m.has(key[len(t.Prefix):]) {
-				t.free(key, v)
-			} else {
+			if !m.has(key[len(t.Prefix):]) {
 				t.putPast(t.kept(heir.id, key), v, true)
 			}
 			return true
@@ -499,15 +496,6 @@ func (t *txn) moveAway(ino ids.Inode, heir *snapshot, last uint64) bool {
 		}
 	}
 	return true
-}
-
-// free notes that nobody has an extent any more; other keys are no matter.
-func (t *txn) free(key, v []byte) {
-	if key[len(t.Prefix)] == tagExtent {
-		var e Extent
-		t.Decode(key, v, &e)
-		t.freed += uint64(e.Len)
-	}
 }
 
 func (t *txn) mayStep() bool { return t.steps < t.most && t.stepped < stepBytes }
@@ -554,11 +542,7 @@ func (t *txn) dropSnapshot(name string) *Results {
 		if heir != nil && ino < heir.Next && (rest[0] == tagInode || t.inherits(ino, heir)) {
 			if !m.has(rest) {
 				t.Put(t.kept(heir.id, key), append([]byte(nil), v...))
-				return true
 			}
-		}
-		if old, there := pastValue(v); there {
-			t.free(key, old)
 		}
 		return true
 	})

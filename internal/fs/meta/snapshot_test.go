@@ -702,8 +702,7 @@ func TestLargeFileGoesInParts(t *testing.T) {
 	s := r.snapshot("s")
 	was := len(r.walked())
 	r.must(Op{Kind: OpPunch, Ino: f, Off: 100 << 20, Len: 10 << 20}) // kept before it is buried
-	var freed uint64
-	r.m.OnFreed = func(n uint64) { freed += n }
+	changes := r.watch()
 	r.must(Op{Kind: OpUnlink, Parent: 1, Name: "f"})
 	for steps := 0; ; steps++ {
 		v := r.view()
@@ -722,11 +721,12 @@ func TestLargeFileGoesInParts(t *testing.T) {
 		}
 		r.create(1, fmt.Sprint("g", steps), sIFREG)
 	}
-	if freed != 0 {
-		t.Fatalf("%d bytes are gone, and in a snapshot", freed)
+	if _, freed := changes(); len(freed) != 0 {
+		t.Fatalf("%d blocks are gone, and in a snapshot", len(freed))
 	}
-	if steps := r.dropAll("s"); steps != 4 || freed != n<<20 {
-		t.Fatalf("%d steps, %d bytes", steps, freed>>20)
+	steps := r.dropAll("s")
+	if _, freed := changes(); steps != 4 || len(freed) != n {
+		t.Fatalf("%d steps, %d blocks", steps, len(freed))
 	}
 	if len(r.walked()) != 0 {
 		t.Fatal("blocks are left")

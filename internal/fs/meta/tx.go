@@ -238,7 +238,7 @@ func (t *txn) txStep(c *TxCommand) *Results {
 	}
 	switch {
 	case c.Step == TxForget && rec.Aborted:
-		t.txDiscard(c.ID, &rec)
+		t.txDiscard(c.ID)
 		return res
 	case c.Step == TxApply && prepared && c.Seq == rec.Applied:
 		return t.txApply(c, &rec)
@@ -250,7 +250,7 @@ func (t *txn) txStep(c *TxCommand) *Results {
 		return committing()
 	case c.Step == TxCommit && c.Attempt == 0:
 		t.txDecide(c.ID, TxCommitted)
-		t.txDiscard(c.ID, &rec)
+		t.txDiscard(c.ID)
 		return res
 	case c.Step == TxCommit, c.Step == TxAbort: // a disaster recovery can lose a preparation
 		t.txAbort(c.ID, &rec)
@@ -274,7 +274,7 @@ func (t *txn) txStep(c *TxCommand) *Results {
 	case c.Step == TxPin:
 		if key := t.pinKey(c.ID, c.Block); !t.Has(key) {
 			t.save(key, c.Count)
-			t.blocks, rec.Unused = append(t.blocks, *c.Block), rec.Unused+uint64(c.Count)
+			rec.Unused += uint64(c.Count)
 		}
 	case c.Step == TxPrepare && !t.mayPrepare(c, &rec):
 		return committing()
@@ -388,7 +388,7 @@ func (t *txn) txApply(c *TxCommand, rec *TxRecord) *Results {
 	if rec.Applied++; rec.Applied < rec.Chunks {
 		t.save(t.txKey(tagTx, c.ID), rec)
 	} else {
-		t.txDiscard(c.ID, rec)
+		t.txDiscard(c.ID)
 	}
 	return res
 }
@@ -420,7 +420,7 @@ func (t *txn) txDecide(id TxID, o TxOutcome) {
 // txAbort leaves the outcome, and after TxKeep the pins.
 func (t *txn) txAbort(id TxID, rec *TxRecord) {
 	if t.txDecide(id, TxAborted); rec.Kept == 0 {
-		t.txDiscard(id, rec)
+		t.txDiscard(id)
 		return
 	}
 	t.clear(t.txKey(tagStaged, id), t.txKey(tagStaged, id, stagedPin))
@@ -429,10 +429,9 @@ func (t *txn) txAbort(id TxID, rec *TxRecord) {
 }
 
 // txDiscard deletes everything of a transaction but its outcome.
-func (t *txn) txDiscard(id TxID, rec *TxRecord) {
+func (t *txn) txDiscard(id TxID) {
 	lo := t.txKey(tagStaged, id)
 	t.clear(lo, kv.After(lo))
 	t.delete(t.txKey(tagTx, id))
-	t.freed += rec.Unused
 	t.unprepare(id)
 }

@@ -33,8 +33,6 @@ type txn struct {
 	order    []*node             // nodes in the order in which they became dirty
 	count    *counters
 	seen     *counters // as the state has them; count goes before
-	blocks   []ids.BlockName
-	freed    uint64 // bytes that were in a file
 	folded   []Folded
 	indexer  *indexer // nil: the volume has no index
 
@@ -198,7 +196,6 @@ func (t *txn) alloc(n *node, by int64) {
 		n.Attr.Alloc = uint64(int64(n.Attr.Alloc) + by)
 		c := t.counts()
 		c.Bytes = uint64(int64(c.Bytes) + by)
-		t.freed += uint64(max(-by, 0))
 	}
 }
 

@@ -273,8 +273,7 @@ func (p *pass) step(sources []source) error {
 			n := min(len(src.moves), meta.MaxMoves)
 			c.Moves, src.moves = append(c.Moves, src.moves[:n]...), src.moves[n:]
 			if len(src.moves) == 0 {
-				live += uint64(src.live())
-				c.Freed, copied = c.Freed+uint64(src.size), copied[1:]
+				live, copied = live+uint64(src.live()), copied[1:]
 			}
 		}
 		if _, err := p.l.propose(p.l.ctx, &meta.Command{Stored: u.Collections, Relocate: &c}); err != nil {
