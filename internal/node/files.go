@@ -247,10 +247,10 @@ func (k treeKernel) Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, erro
 	return a, err
 }
 
-// runMount mounts the file system once there is a session and the UID mapping is known. An inherited mount is
-// served at once.
+// runMount mounts the file system once there is a session, the UID mapping is known and blocks can be read. An
+// inherited mount is served at once.
 func (n *Node) runMount(ctx context.Context) error {
-	for !n.fs.kept.Inherited() && !(n.fs.tree.Ready() && n.fs.people.Tried()) {
+	for !n.fs.kept.Inherited() && !(n.fs.tree.Ready() && n.fs.people.Tried() && n.blocksReachable()) {
 		clock.Sleep(ctx, 10*time.Millisecond)
 		if ctx.Err() != nil {
 			return nil

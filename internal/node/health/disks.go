@@ -1,10 +1,11 @@
 package health
 
-// DiskProblem describes an extra data disk that has failed, or else is retiring.
+// DiskProblem describes a data disk that has failed, is loading, or else is retiring.
 type DiskProblem struct {
-	Path   string
-	Failed bool
-	Detail string
+	Path    string
+	Failed  bool
+	Detail  string
+	Loading bool
 }
 
 func low(free, size uint64) bool { return size > 0 && free < min(SpaceLeft, max(size/20, LeastLeft)) }
@@ -24,9 +25,12 @@ func (d *decision) disks(m Member) {
 	}
 	for _, p := range m.DiskProblems {
 		subject := m.ID.String() + ":" + p.Path
-		if p.Failed {
+		switch {
+		case p.Failed:
 			d.say(DiskFailed, subject, "", "disk %s of %s has failed: %s", p.Path, m.name(), p.Detail)
-		} else {
+		case p.Loading:
+			d.say(DiskLoading, subject, "", "the blocks in %s of %s cannot be read yet: %s", p.Path, m.name(), p.Detail)
+		default:
 			d.say(DiskRetiring, subject, "", "%s is set to retire disk %s: %s", m.name(), p.Path, p.Detail)
 		}
 	}

@@ -49,6 +49,7 @@ const (
 	ChangesLost     Code = "changes-lost"
 	Unpublished     Code = "files-unpublished"
 	DiskFailed      Code = "disk-failed"
+	DiskLoading     Code = "disk-loading"
 	DiskRetiring    Code = "disk-retiring"
 	DiskLow         Code = "disk-low"
 	ReserveUsed     Code = "reserve-used"
@@ -109,6 +110,7 @@ var table = []Kind{
 	{ChangesLost, Warning, "changes made by programs on this node are not in the shared file system: the node was cut off before it could flush them, and has set them aside", "unum lost list on this node, then unum lost restore ID or unum lost drop ID"},
 	{Unpublished, Warning, "files of session volumes could not be published, and did not fit among the lost changes", "as root on this node, move each file to where it belongs, or remove it"},
 	{DiskFailed, Warning, "an extra data disk was taken out: its blocks are fetched again from other nodes", "mount the disk or an empty replacement at that path, or add the path to the setting retire-disks; then restart that node"},
+	{DiskLoading, Warning, "a node is building the index of a disk's blocks, after an upgrade or because it was damaged; other nodes serve those blocks meanwhile", "wait, and do not stop other storage nodes; after a restart, the build continues"},
 	{DiskRetiring, Warning, "a disk in the setting retire-disks is not retired yet, or is unknown", "keep the disk mounted until this warning ends; if the node's other disks are full, add one or remove files"},
 	{DiskLow, Warning, "little space is left on a node's disk: writes to the shared file system are refused below 96 MiB", "free space there, or use a larger disk. Removing files from the shared file system frees their space within two minutes, unless a snapshot contains them (unum volume snapshots)"},
 	{ReserveUsed, Warning, "the disk was full, and the space reserved for the Raft logs is in use", "free space on the disk: the daemon stops when its logs cannot be written"},

@@ -101,11 +101,12 @@ type Disks struct {
 	Problems     []DiskProblem `cbor:"3,keyasint,omitempty"`
 }
 
-// DiskProblem describes a disk that has failed, or else is retiring.
+// DiskProblem describes a disk that has failed, is loading, or else is retiring.
 type DiskProblem struct {
-	Path   string `cbor:"1,keyasint"`
-	Failed bool   `cbor:"2,keyasint,omitempty"`
-	Detail string `cbor:"3,keyasint,omitempty"`
+	Path    string `cbor:"1,keyasint"`
+	Failed  bool   `cbor:"2,keyasint,omitempty"`
+	Detail  string `cbor:"3,keyasint,omitempty"`
+	Loading bool   `cbor:"4,keyasint,omitempty"`
 }
 
 // Count is a resource with a name of which a node has some and a job needs some:

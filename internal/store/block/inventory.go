@@ -35,16 +35,17 @@ type inventory struct {
 }
 
 // Recheck says that pieces may have vanished from the store or appeared in it. The request survives a crash. If it
-// cannot be recorded, Run fails.
-func (c *Client) Recheck() {
+// cannot be recorded, Run fails too.
+func (c *Client) Recheck() error {
 	inv := &c.inventory
 	inv.saving.Lock()
 	inv.asked.Add(1)
 	err := c.cfg.Claims.SaveInventoried(0)
 	inv.saving.Unlock()
-	if poke(inv.wake); err == nil {
-		_ = c.cfg.Claims.Sync()
+	if poke(inv.wake); err != nil {
+		return err
 	}
+	return c.cfg.Claims.Sync()
 }
 
 // once asks for an inventory unless this process has taken one.

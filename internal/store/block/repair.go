@@ -156,6 +156,9 @@ func (c *Client) Run(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
+	if c.cfg.Local.Await(ctx) != nil { // ctx has ended while a disk was loading
+		return nil
+	}
 	if err := c.resume(); err != nil {
 		return err
 	}

@@ -75,6 +75,7 @@ func (c *Client) readShard(name ids.BlockName, k erasure.Kind) ([]byte, error) {
 
 // readShards returns a block's local shards, concatenated. There are several while a layout changes.
 func (c *Client) readShards(name ids.BlockName) (all []byte, err error) {
+	loading := c.cfg.Local.Ready() // the kinds are incomplete then
 	for _, k := range c.cfg.Local.Kinds() {
 		switch b, err := c.readShard(name, k); {
 		case err != nil:
@@ -84,6 +85,9 @@ func (c *Client) readShards(name ids.BlockName) (all []byte, err error) {
 		case len(all)+len(b) <= maxShardReply:
 			all = append(all, b...)
 		}
+	}
+	if all == nil {
+		return nil, loading
 	}
 	return all, nil
 }

@@ -22,7 +22,10 @@ func (c *Client) Sizes(ctx context.Context, names []ids.BlockName) ([]uint32, er
 	place := c.cfg.Placement()
 	for i, name := range names {
 		if c.cfg.Local != nil {
-			sizes[i] = c.size(name)
+			var err error
+			if sizes[i], err = c.knownSize(name); err != nil {
+				return nil, err
+			}
 		}
 		if sizes[i] > 0 {
 			continue
@@ -64,7 +67,20 @@ func (c *Client) serveSizes(_ context.Context, _ ids.Node, _, data []byte) (any,
 	}
 	var out []byte
 	for name := range slices.Chunk(data, size) {
-		out = binary.BigEndian.AppendUint32(out, c.size(ids.BlockName(name)))
+		n, err := c.knownSize(ids.BlockName(name))
+		if err != nil {
+			return nil, nil, err
+		}
+		out = binary.BigEndian.AppendUint32(out, n)
 	}
 	return nil, out, nil
+}
+
+// knownSize is size, but fails instead of returning 0 while the store cannot tell.
+func (c *Client) knownSize(name ids.BlockName) (uint32, error) {
+	if n := c.size(name); n > 0 {
+		return n, nil
+	}
+	_, err := c.cfg.Local.Lookup(name)
+	return 0, err
 }

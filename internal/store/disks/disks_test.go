@@ -20,6 +20,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/segment"
@@ -39,8 +40,8 @@ type machine struct {
 	whole, readOnly atomic.Bool
 }
 
-func (m *machine) Recheck()    { m.rechecks.Add(1) }
-func (m *machine) Whole() bool { m.asked.Add(1); return m.whole.Load() }
+func (m *machine) Recheck() error { m.rechecks.Add(1); return nil }
+func (m *machine) Whole() bool    { m.asked.Add(1); return m.whole.Load() }
 
 func top(path string) string { return "/" + strings.Split(filepath.Clean(path), "/")[1] }
 
@@ -175,6 +176,50 @@ func TestSpreadsByFreeSpace(t *testing.T) {
 	}
 }
 
+func TestExtraOnly(t *testing.T) {
+	m := filled(t, "/a")
+	m.cfg.ExtraOnly = true
+	must(t, m.restart())
+	testenv.Await(t, "the blocks have moved", func() bool { m.expect(blocks); return m.on("/data") == 0 })
+	must(t, m.set.Put(block(blocks)))
+	if free, _ := m.set.Free(); m.on("/a") != blocks+1 || free > 100<<30 {
+		t.Errorf("%d blocks are on the extra disk, and %d bytes free", m.on("/a"), free)
+	}
+	m.free.Store("/a", 1<<20)
+	var err error
+	for i := byte(0); i < 5 && err == nil; i++ { // beyond what the segment has allocated
+		err = m.set.Put(segment.Name{i}, make([]byte, segment.MaxData))
+	}
+	if !errs.Has(err, errs.NoSpace) || m.on("/data") > 0 {
+		t.Errorf("with the extra disk full: %v, and %d blocks on the primary one", err, m.on("/data"))
+	}
+
+	m.readOnly.Store(true)
+	m.awaitProblem("/a true")
+	m.fill()
+	if free, _ := m.set.Free(); m.on("/data") != blocks || free < 99<<30 {
+		t.Errorf("without an extra disk, %d blocks are on the primary one, and %d bytes free", m.on("/data"), free)
+	}
+}
+
+// A block that was claimed on one disk survives the sweep on the disk that takes it over.
+func TestHandOverKeepsClaims(t *testing.T) {
+	m := newMachine(t, "/a")
+	must(t, m.restart())
+	s := m.set
+	name, data := block(0)
+	for _, d := range s.members {
+		must(t, d.store.Put(name, data))
+	}
+	w := s.Sweep()
+	s.Claim(name)
+	must(t, s.handOver(s.members[0], []segment.Name{name}, s.members[1:]))
+	if n, _, err := w.DropNames([]segment.Name{name}); n != 0 || err != nil || m.on("/data") != 0 {
+		t.Errorf("%d dropped: %v", n, err)
+	}
+	m.expect(1)
+}
+
 func TestFullDiskStaysIn(t *testing.T) {
 	m := newMachine(t, "/a")
 	must(t, m.restart())
@@ -195,10 +240,11 @@ func TestFailureCostsOneDisk(t *testing.T) {
 		t.Run(cause, func(t *testing.T) {
 			m := filled(t, "/a", "/b")
 			lost := m.on("/a")
+			testenv.Await(t, "repair is told of three new stores", func() bool { return m.rechecks.Load() == 3 })
 			fail(m)
 			m.awaitProblem(cause)
 			m.expect(blocks - lost)
-			testenv.Await(t, "repair is told", func() bool { return m.rechecks.Load() == 1 })
+			testenv.Await(t, "repair is told", func() bool { return m.rechecks.Load() == 4 })
 			m.fill()
 			m.expect(blocks)
 		})
@@ -236,7 +282,7 @@ func TestHangingDisk(t *testing.T) {
 		m.fault(disk.Fault{Kinds: disk.OpSync, Do: func() { <-hang }})
 		m.fill()
 		m.expect(blocks)
-		m.awaitProblem("/a true it did not respond")
+		m.awaitProblem("/a true false it did not respond")
 		m.stop()
 
 		m = filled(t, "/a")
@@ -244,7 +290,7 @@ func TestHangingDisk(t *testing.T) {
 		m.cfg.probeEvery = time.Hour
 		m.fault(disk.Fault{Kinds: disk.OpRead, Do: func() { <-hang }})
 		must(t, m.restart())
-		m.awaitProblem("/a true it did not respond")
+		m.awaitProblem("/a true false it did not respond")
 	})
 }
 
@@ -253,15 +299,73 @@ func TestMissingDiskReturns(t *testing.T) {
 	lost := m.on("/a")
 	m.cfg.Add, m.devices["/a"] = nil, 0 // the manifest remembers both
 	must(t, m.restart())
-	m.awaitProblem("/a true no separate file system")
+	m.awaitProblem("/a true false no separate file system")
 	m.expect(blocks - lost)
 	m.fill()
 	m.devices["/a"] = 2
 	must(t, m.restart())
-	if n, _ := m.set.Sweep().Drop(func(segment.Name) bool { return true }); n != lost {
-		t.Errorf("%d second copies dropped, want %d", n, lost)
-	}
+	testenv.Await(t, "the second copies are dropped", func() bool { return m.set.Stats().Blocks == blocks })
 	m.expect(blocks)
+}
+
+// While a disk loads, its blocks are unknown and not absent, the others serve, and the node's size stays.
+func TestSlowDiskLoadsInBackground(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMachine(t, "/a")
+		m.cfg.probeEvery = probeEvery
+		must(t, m.restart())
+		m.fill()
+		onA := m.on("/a")
+		m.stop()
+		release := make(chan struct{})
+		m.Set(disk.Fault{Kinds: disk.OpRead, At: 1, Do: func() { <-release },
+			Spare: func(_ disk.Kind, p string) bool { return top(p) != "/a" || filepath.Ext(p) != ".seg" }})
+		must(t, m.restart())
+		time.Sleep(2 * hangAfter)
+		m.awaitProblem("/a false true reading the block index")
+		unknown := 0
+		for i := range blocks {
+			name, _ := block(i)
+			_, lookup := m.set.Lookup(name)
+			if _, err := m.set.Get(name, nil); errs.Has(err, errs.Unavailable) && errs.Has(lookup, errs.Unavailable) {
+				unknown++
+			} else {
+				must(t, errors.Join(err, lookup))
+			}
+		}
+		if _, err := m.set.Names(segment.Name{}, 1); unknown != onA || err == nil || m.set.Ready() == nil || m.set.Stats().Disk < 900<<30 {
+			t.Errorf("%d of %d blocks are unknown; Names: %v; %+v", unknown, onA, err, m.set.Stats())
+		}
+		must(t, m.set.Put(block(blocks)))
+		m.free.Store("/data", 1<<30) // within its headroom
+		if err := m.set.Put(block(blocks + 1)); !errs.Has(err, errs.Unavailable) {
+			t.Errorf("a put that only the loading disk has space for: %v", err)
+		}
+		close(release)
+		must(t, m.set.Await(t.Context()))
+		m.expect(blocks)
+		m.awaitProblem("[]")
+		m.stop()
+	})
+}
+
+// Repair hears of a disk that is new, has failed or has returned, and not of an ordinary restart.
+func TestRecheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMachine(t, "/a")
+		for _, c := range []struct {
+			device uint64
+			want   int32
+		}{{2, 2}, {2, 0}, {0, 1}, {2, 1}, {2, 0}} {
+			m.devices["/a"] = c.device
+			must(t, m.restart())
+			synctest.Wait()
+			if got := m.rechecks.Swap(0); got != c.want {
+				t.Errorf("%+v: %d", c, got)
+			}
+		}
+		m.stop()
+	})
 }
 
 func TestReplacementSurvivesRestart(t *testing.T) {
@@ -290,7 +394,10 @@ func TestScrubAndSweepCoverAllDisks(t *testing.T) {
 	for i := range 30 {
 		must(t, m.set.Put(block(i)))
 	}
-	w.Drop(func(segment.Name) bool { return false })
+	names, err := m.set.Names(segment.Name{}, blocks)
+	must(t, err)
+	_, _, err = w.DropNames(names)
+	must(t, err)
 	m.expect(30)
 }
 

@@ -21,6 +21,7 @@ import (
 
 const (
 	fileManifest = "disks.json" // in the data directory
+	indexRoot    = "indexes"    // in the primary store's directory; it holds the extra disks' databases
 	dirOwn       = "unum"       // on an extra disk; it holds the following
 	fileMarker   = "disk.json"
 	fileProbe    = "probe"

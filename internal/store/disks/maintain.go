@@ -24,20 +24,6 @@ func (s *Set) Sweep() *Sweep {
 	return w
 }
 
-// Drop ends the sweep. It also drops second copies of needed blocks.
-func (w *Sweep) Drop(needed func(segment.Name) bool) (blocks int, bytes int64) {
-	s := w.set
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for i, m := range s.members {
-		if m.working() {
-			n, size := w.sweeps[i].Drop(func(name segment.Name) bool { return needed(name) && !s.duplicate(i, name) })
-			blocks, bytes = blocks+n, bytes+size
-		}
-	}
-	return blocks, bytes
-}
-
 // DropNames drops those of the blocks that were neither put nor claimed since the sweep began, from all disks. The
 // sweep continues. After an error, some of the blocks may have been dropped.
 func (w *Sweep) DropNames(names []segment.Name) (blocks int, bytes int64, err error) {

@@ -54,6 +54,14 @@ func (m *member) writable() bool { return m.working() && !m.retiring }
 
 func (m *member) has(name segment.Name) bool { return m.working() && m.store.Has(name) }
 
+// loading says what a working disk's store does instead of serving, if anything.
+func (m *member) loading() string {
+	if !m.working() {
+		return ""
+	}
+	return m.store.Status().Loading
+}
+
 func (m *member) failure() error {
 	return errs.E(errs.IO, "use disk", m.path, "%v", context.Cause(m.life))
 }
@@ -101,14 +109,14 @@ func (m *member) do(limit time.Duration, f func() error) error {
 	return err
 }
 
-// broken reports whether the error of a write is the disk's fault, and not a shortage or the caller's.
+// broken reports whether the error of a write is the disk's fault, and not a shortage, the index's or the caller's.
 func broken(err error) bool {
 	for _, other := range []error{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.EDQUOT} {
 		if errors.Is(err, other) {
 			return false
 		}
 	}
-	return err != nil && !errs.Has(err, errs.NoSpace) && !errs.Has(err, errs.TooLarge)
+	return err != nil && !errs.Has(err, errs.NoSpace) && !errs.Has(err, errs.TooLarge) && !errors.Is(err, segment.ErrUnready)
 }
 
 // measure updates the disk's size and free space.

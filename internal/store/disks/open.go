@@ -3,6 +3,8 @@ package disks
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -17,6 +19,15 @@ import (
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
+const (
+	// openWait is how long Open waits for the disks to load. It is far below the time for which a mount waits for its daemon.
+	openWait = 5 * time.Second
+	// extraCache is the memory in bytes that the indexes of all extra disks share.
+	extraCache = 64 << 20
+	// minCache is the memory in bytes that each of them gets at least.
+	minCache = 4 << 20
+)
+
 // Config describes a node's extra disks. Paths are clean.
 type Config struct {
 	Dir    string // the data directory
@@ -24,13 +35,19 @@ type Config struct {
 	Owner  Owner
 	Add    []string // used in addition to those of the manifest
 	Retire []string // emptied and forgotten; overrides Add
+	// ExtraOnly keeps blocks off the primary disk while any extra disk can be written to.
+	ExtraOnly bool
 	// Reserve is the free space of the primary disk below which the others' does not count, so that writers stop
 	// before the metadata runs out of space.
 	Reserve int64
 	// Rescue opens disks at any path, without testing them. FS must not write to them.
 	Rescue bool
-	FS     disk.FS
-	Log    *slog.Logger
+	// Complete makes Open wait until all disks have loaded, as Rescue does.
+	Complete bool
+	// Explain, if set, adds advice to the error with which the primary store fails to load.
+	Explain func(error) error
+	FS      disk.FS
+	Log     *slog.Logger
 
 	// Tests replace these.
 	device                func(string) (uint64, error)
@@ -48,6 +65,7 @@ func Single(primary *segment.Store) *Set {
 }
 
 // Open adds the extra disks to the primary disk's store. The Set owns that store, and closes it if Open fails.
+// Stores that take long to load continue in the background.
 func Open(primary *segment.Store, cfg Config) (*Set, error) {
 	if cfg.device == nil {
 		cfg.device = deviceOf
@@ -65,8 +83,34 @@ func (s *Set) open() (err error) {
 	if s.known, err = readManifest(s.cfg.FS, s.cfg.Dir); err != nil {
 		return err
 	}
-	if err := s.list(); err != nil || s.single() {
+	if err := s.list(); err != nil {
 		return err
+	}
+	ctx := context.Background()
+	if !s.cfg.Rescue && !s.cfg.Complete {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, openWait)
+		defer cancel()
+	}
+	if err := s.openExtra(ctx); err != nil {
+		return err
+	}
+	_ = s.primary.Await(ctx) // only its failure matters
+	return s.explain(s.primary.Status().Failure)
+}
+
+func (s *Set) explain(err error) error {
+	if err != nil && s.cfg.Explain != nil {
+		return s.cfg.Explain(err)
+	}
+	return err
+}
+
+// openExtra opens the extra disks, and waits for their stores until ctx ends.
+func (s *Set) openExtra(ctx context.Context) error {
+	s.removeIndexes()
+	if s.single() {
+		return nil
 	}
 	if !s.cfg.Rescue {
 		if err := s.checkDevices(); err != nil {
@@ -77,7 +121,7 @@ func (s *Set) open() (err error) {
 	if err := s.refusal(); err != nil { // before any disk is written to
 		return err
 	}
-	s.eachExtra(s.openStore)
+	s.eachExtra(func(m *member) error { return s.openStore(ctx, m) })
 	if err := s.refusal(); err != nil {
 		return err
 	}
@@ -233,32 +277,88 @@ func (s *Set) mark(m *member) error {
 	return writeJSON(d, filepath.Join(dir, fileMarker), s.cfg.Owner)
 }
 
-// openStore opens a disk's store. That can take any time, so probes decide whether the disk hangs.
-func (s *Set) openStore(m *member) error {
+func (s *Set) indexDir(m *member) string {
+	sum := sha256.Sum256([]byte(m.path))
+	return filepath.Join(s.primary.Dir(), indexRoot, hex.EncodeToString(sum[:8]))
+}
+
+// outMark is a file that exists from when a disk is taken out until it has returned.
+func (s *Set) outMark(m *member) string { return s.indexDir(m) + ".out" }
+
+// removeIndexes removes the databases of disks that the node no longer has. They only take space.
+func (s *Set) removeIndexes() {
+	root := filepath.Join(s.primary.Dir(), indexRoot)
+	names, _ := s.cfg.FS.List(root)
+	for _, name := range names {
+		path := filepath.Join(root, name)
+		if !slices.ContainsFunc(s.members[1:], func(m *member) bool { return path == s.indexDir(m) || path == s.outMark(m) }) {
+			_ = s.cfg.FS.RemoveAll(path)
+		}
+	}
+}
+
+// openStore opens a disk's store, and waits for it until ctx ends. Loading can take any time, so probes decide whether
+// the disk hangs.
+func (s *Set) openStore(ctx context.Context, m *member) (err error) {
 	if err := m.do(s.cfg.hangAfter, func() error { return s.mark(m) }); err != nil {
 		return err
 	}
-	done := make(chan error, 1)
-	go func() {
-		var err error
-		m.store, err = call(m, 0, func() (*segment.Store, error) {
-			return segment.Open(segment.Config{Dir: filepath.Join(m.path, dirOwn, dirBlocks), FS: s.cfg.FS, Log: s.cfg.Log})
-		})
-		done <- err
-	}()
-	for {
+	if root := filepath.Dir(s.indexDir(m)); s.cfg.FS.MkdirAll(root, 0o700) == nil { // or else the index stays in memory
+		_ = disk.SyncDir(s.cfg.FS, s.primary.Dir())
+	}
+	m.store, err = call(m, s.cfg.hangAfter, func() (*segment.Store, error) {
+		return segment.Start(segment.Config{Dir: filepath.Join(m.path, dirOwn, dirBlocks), FS: s.cfg.FS, Log: s.cfg.Log,
+			IndexDir: s.indexDir(m), IndexCache: max(extraCache/int64(len(s.members)-1), minCache)})
+	})
+	if err != nil {
+		return err
+	}
+	for write := true; m.working(); write = false {
 		if !s.cfg.Rescue {
-			s.probe(m, true)
+			s.probe(m, write)
+		}
+		st := m.store.Status()
+		if st.Failure != nil {
+			return st.Failure
+		} else if st.Loading == "" || ctx.Err() != nil {
+			break
 		}
 		select {
-		case err := <-done:
-			if err != nil {
-				return err
-			}
-			return m.do(s.cfg.hangAfter, func() error { return m.measure(s.cfg.FS) })
+		case <-st.Changed:
+		case <-ctx.Done():
 		case <-time.After(s.cfg.probeEvery):
 		}
 	}
+	return m.do(s.cfg.hangAfter, func() error { return m.measure(s.cfg.FS) })
+}
+
+// Await waits until the working disks have loaded. It fails only when ctx ends.
+func (s *Set) Await(ctx context.Context) error {
+	for _, m := range s.members {
+		for m.working() {
+			st := m.store.Status()
+			if st.Loading == "" {
+				break
+			}
+			select {
+			case <-st.Changed:
+			case <-m.life.Done():
+			case <-ctx.Done():
+				return s.Ready()
+			}
+		}
+	}
+	return nil
+}
+
+// Ready returns an error of class Unavailable while a working disk is loading. Its blocks are unknown until then.
+func (s *Set) Ready() error {
+	for _, m := range s.members {
+		if what := m.loading(); what != "" {
+			return errs.E(errs.Unavailable, "use disk", m.path, "%s", what)
+		}
+	}
+	return nil
 }
 
 // Close closes the stores. It does not wait for disks that are out.

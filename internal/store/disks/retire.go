@@ -1,45 +1,108 @@
 package disks
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"math"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
-// movers is how many blocks leave a retiring disk at once, so that they share syncs.
-const movers = 16
+const (
+	// movers is how many blocks leave a retiring disk at once, so that they share syncs.
+	movers = 16
+	// namesPage is how many of its names are held in memory at a time.
+	namesPage = 4096
+	// listAfter is how long after the start each disk's segments are listed, so that the start does not pay for it.
+	listAfter = time.Minute
+)
 
 // Repairer fetches the blocks that the node lacks.
 type Repairer interface {
-	// Recheck makes it look for missing blocks.
-	Recheck()
+	// Recheck makes it look for missing blocks. Once it has returned nil, that happens even after a crash.
+	Recheck() error
 	// Whole reports whether it has looked since then, and none is missing.
 	Whole() bool
 }
 
-// Run watches and retires disks until ctx ends. It returns nil.
+// Run watches and retires disks until ctx ends. It fails if the primary disk's store cannot be loaded.
 func (s *Set) Run(ctx context.Context, r Repairer) error {
+	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	altered := make(chan struct{}, 1)
+	wg.Go(func() { s.dropDuplicates(ctx, altered) })
+	for _, m := range s.members {
+		wg.Go(func() { s.findMissing(ctx, m) })
+	}
 	for _, m := range s.members[1:] {
 		wg.Go(func() { s.watch(ctx, m) })
 		wg.Go(func() { s.supervise(ctx, m, r) })
+		wg.Go(func() {
+			if err := s.follow(ctx, m, r, altered); err != nil {
+				m.takeOut(err)
+			}
+		})
 	}
-	<-ctx.Done()
-	wg.Wait()
+	wg.Go(func() { s.vacatePrimary(ctx) })
+	return s.explain(s.follow(ctx, s.members[0], r, altered))
+}
+
+// follow tells the Repairer, and signals altered, each time that a disk has other blocks than it had. It returns when
+// the disk is out or ctx ends, or with the store's failure.
+func (s *Set) follow(ctx context.Context, m *member, r Repairer, altered chan<- struct{}) error {
+	returned := false
+	if !m.primary {
+		returned, _ = disk.Exists(s.cfg.FS, s.outMark(m))
+	}
+	for m.working() {
+		st := m.store.Status()
+		if st.Failure != nil && m.working() {
+			return st.Failure
+		}
+		if st.Loading == "" && (st.Altered || returned) {
+			if m.do(0, func() error { return m.store.Acknowledge(r.Recheck) }) == nil && returned {
+				returned = s.cfg.FS.Remove(s.outMark(m)) != nil
+			}
+			select {
+			case altered <- struct{}{}:
+			default:
+			}
+		}
+		select {
+		case <-st.Changed:
+		case <-m.life.Done():
+		case <-ctx.Done():
+			return nil
+		}
+	}
 	return nil
+}
+
+// findMissing looks once for segments that have vanished while the node was stopped.
+func (s *Set) findMissing(ctx context.Context, m *member) {
+	if clock.Sleep(ctx, listAfter) && s.Await(ctx) == nil {
+		if err := m.do(0, func() error { return m.store.FindMissing() }); err != nil && m.working() {
+			s.cfg.Log.Warn("cannot look for missing segments", "disk", m.path, "err", err)
+		}
+	}
 }
 
 // supervise retires a disk if that was asked for, and has its blocks replaced if it fails.
 func (s *Set) supervise(ctx context.Context, m *member, r Repairer) {
-	copied := map[segment.Name]bool{}
+	var copied progress
 	for m.retiring && m.working() {
-		err := s.drain(ctx, m, copied)
+		if s.Await(ctx) != nil {
+			return
+		}
+		err := s.drain(ctx, m, &copied)
 		if err == nil {
 			err = s.finish(m)
 		}
@@ -59,7 +122,10 @@ func (s *Set) supervise(ctx context.Context, m *member, r Repairer) {
 	}
 	s.cfg.Log.Error("data disk taken out", "disk", m.path, "err", context.Cause(m.life))
 	m.release()
-	r.Recheck()
+	_ = writeFile(s.cfg.FS, s.outMark(m), nil) // without it, the disk's return only goes unnoticed for longer
+	if err := r.Recheck(); err != nil {
+		s.cfg.Log.Error("cannot start the repair of a data disk", "disk", m.path, "err", err)
+	}
 	// A failed disk may hold only copies, so it stays listed while blocks are missing, and keeps its files.
 	for m.retiring && !m.retired.Load() && clock.Sleep(ctx, s.cfg.probeEvery) {
 		if r.Whole() {
@@ -77,34 +143,67 @@ func (s *Set) stays(name segment.Name) bool {
 	return slices.ContainsFunc(s.members, func(m *member) bool { return !m.retiring && m.has(name) })
 }
 
-// drain copies a disk's blocks to the others. Each is put at least once, which verifies an existing copy.
-func (s *Set) drain(ctx context.Context, m *member, copied map[segment.Name]bool) error {
-	if err := s.checkSpace(); err != nil && m.stalled.Load() != nil && m.store.Stats().Blocks > 0 {
-		return err // without listing all blocks again
-	}
-	names, err := m.store.Names(segment.Name{}, math.MaxInt)
-	if err != nil {
-		return err
-	}
-	names = slices.DeleteFunc(names, func(n segment.Name) bool { return copied[n] && s.stays(n) })
-	for batch := range slices.Chunk(names, movers) {
-		if err := errors.Join(ctx.Err(), s.checkSpace()); err != nil {
+// progress says which of a disk's names have been copied once: those before next, or all.
+type progress struct {
+	next segment.Name
+	all  bool
+}
+
+// eachPage calls f with a store's names from a given one on, some at a time, until it fails.
+func eachPage(store *segment.Store, from segment.Name, f func([]segment.Name) error) error {
+	for more := true; more; {
+		names, err := store.Names(from, namesPage)
+		if err != nil || len(names) == 0 {
 			return err
 		}
-		failed := make([]error, len(batch))
-		var wg sync.WaitGroup
-		for i, name := range batch {
-			wg.Go(func() { failed[i] = s.move(m, name) })
+		from, more = segment.After(names[len(names)-1])
+		if err := f(names); err != nil {
+			return err
 		}
-		wg.Wait()
-		for i, name := range batch {
-			if failed[i] != nil {
-				return failed[i]
-			}
-			copied[name] = true
-		}
-		m.stalled.Store(nil)
 	}
+	return nil
+}
+
+// drain copies a disk's blocks to the others. Each is put at least once, which verifies an existing copy.
+func (s *Set) drain(ctx context.Context, m *member, copied *progress) error {
+	if err := s.checkSpace(); err != nil && m.stalled.Load() != nil && m.store.Stats().Blocks > 0 {
+		return err // without listing blocks again
+	}
+	err := eachPage(m.store, copied.next, func(names []segment.Name) error {
+		if copied.all {
+			names = slices.DeleteFunc(names, s.stays)
+		}
+		for batch := range slices.Chunk(names, movers) {
+			if err := s.moveAll(ctx, m, batch); err != nil {
+				return err
+			}
+			if !copied.all {
+				copied.next = batch[len(batch)-1]
+			}
+		}
+		return ctx.Err()
+	})
+	if err == nil {
+		*copied = progress{all: true}
+	}
+	return err
+}
+
+// moveAll copies some blocks of a disk to the others, in parallel.
+func (s *Set) moveAll(ctx context.Context, m *member, names []segment.Name) error {
+	if err := errors.Join(ctx.Err(), s.checkSpace()); err != nil {
+		return err
+	}
+	failed := make([]error, len(names))
+	var wg sync.WaitGroup
+	for i, name := range names {
+		wg.Go(func() { failed[i] = s.move(m, name) })
+	}
+	wg.Wait()
+	if err := cmp.Or(failed...); err != nil {
+		return err
+	}
+	m.stalled.Store(nil)
 	return nil
 }
 
@@ -118,7 +217,7 @@ func (s *Set) checkSpace() error {
 }
 
 func (s *Set) move(m *member, name segment.Name) error {
-	data, err := s.get(m, (*segment.Store).Get, name, nil)
+	data, err := s.getQuietly(m, name)
 	switch {
 	case errs.Has(err, errs.NotFound), errs.Has(err, errs.Corrupt): // collected, or counted as damage
 		return nil
@@ -134,12 +233,14 @@ func (s *Set) move(m *member, name segment.Name) error {
 func (s *Set) finish(m *member) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	names, err := m.store.Names(segment.Name{}, math.MaxInt)
+	err := eachPage(m.store, segment.Name{}, func(names []segment.Name) error {
+		if slices.ContainsFunc(names, func(n segment.Name) bool { return !s.stays(n) }) {
+			return errors.New("some blocks must be copied again")
+		}
+		return nil
+	})
 	if err != nil {
 		return err
-	}
-	if slices.ContainsFunc(names, func(n segment.Name) bool { return !s.stays(n) }) {
-		return errors.New("some blocks must be copied again")
 	}
 	if m.store.Stats().Damaged > 0 {
 		m.takeOut(errors.New("some of its blocks could not be read"))
@@ -170,7 +271,7 @@ func (s *Set) unlist(m *member) error {
 
 func (s *Set) eraseRetired(m *member) {
 	err := newMember(m.path).do(s.cfg.hangAfter, func() error { // m itself accepts no more calls
-		return errors.Join(m.store.Close(), erase(s.cfg.FS, m.path, s.cfg.Owner))
+		return errors.Join(m.store.Close(), s.cfg.FS.RemoveAll(s.indexDir(m)), erase(s.cfg.FS, m.path, s.cfg.Owner))
 	})
 	m.retired.Store(true)
 	s.cfg.Log.Info("data disk retired", "disk", m.path, "err", err)

@@ -1,14 +1,15 @@
 package disks
 
 import (
-	"bytes"
 	"cmp"
+	"errors"
 	"hash/maphash"
 	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -96,14 +97,6 @@ func (s *Set) Kinds() []erasure.Kind {
 	return kinds
 }
 
-// EachName calls f for every block of every working disk.
-func (s *Set) EachName(f func(segment.Name)) {
-	names, _ := s.Names(segment.Name{}, math.MaxInt)
-	for _, name := range names {
-		f(name)
-	}
-}
-
 // Claim is Has, and keeps the block from the sweep under way.
 func (s *Set) Claim(name segment.Name) bool {
 	return slices.ContainsFunc(s.members, func(m *member) bool { return m.working() && m.store.Claim(name) })
@@ -133,6 +126,9 @@ func (s *Set) Forget(name segment.Name) {
 // Replace puts data in place of a block that is wrong despite its checksum. It writes to each disk that has the
 // block, because only a later record there keeps the wrong one from returning at the next Open.
 func (s *Set) Replace(name segment.Name, data []byte) error {
+	if err := s.Ready(); err != nil {
+		return err
+	}
 	for _, m := range s.members {
 		if m.has(name) {
 			m.store.Forget(name)
@@ -168,23 +164,29 @@ func (s *Set) read(name segment.Name, f func(*member) ([]byte, error)) ([]byte, 
 		return f(s.members[0])
 	}
 	before := s.retirements.Load()
-	var failed error
+	var failed, unknown error
 	for _, m := range s.members {
-		if !m.has(name) {
+		if !m.working() {
+			continue
+		}
+		if has, err := m.store.Lookup(name); !has {
+			unknown = cmp.Or(unknown, err)
 			continue
 		}
 		data, err := f(m)
 		if err == nil {
 			return data, nil
 		}
-		failed = err
-		m.doubt()
+		if !errs.Has(err, errs.NotFound) { // else it has just been dropped, or moved
+			failed = err
+			m.doubt()
+		}
 	}
 	switch {
 	case s.retirements.Load() != before: // the block may have moved to a disk that was already asked
 		return s.read(name, f)
-	case failed != nil:
-		return nil, failed
+	case unknown != nil || failed != nil:
+		return nil, cmp.Or(unknown, failed)
 	}
 	return f(s.members[0]) // for its error
 }
@@ -222,13 +224,21 @@ func (s *Set) write(put putFunc, name segment.Name, data []byte) error {
 	}
 	var failed error
 	for _, m := range s.order(name) {
+		if m.primary && errors.Is(failed, segment.ErrUnready) && s.primarySpace() < 0 {
+			continue // its headroom is only for when the others are full
+		}
+		var err error
 		m.uses.Add(1)
 		if m.primary {
-			if failed = put(m.store, name, data); failed == nil {
-				return nil
-			}
-		} else if s.putExtra(m, put, name, data) == nil {
+			err = put(m.store, name, data)
+		} else {
+			err = s.putExtra(m, put, name, data)
+		}
+		if err == nil {
 			return nil
+		}
+		if !errors.Is(failed, segment.ErrUnready) && (failed == nil || m.primary || errors.Is(err, segment.ErrUnready)) {
+			failed = err // a writer waits for a disk that is not ready
 		}
 	}
 	return failed
@@ -251,6 +261,13 @@ func (s *Set) putExtra(m *member, put putFunc, name segment.Name, data []byte) e
 	return err
 }
 
+// primarySpace returns the primary disk's free bytes beyond its headroom, which may be negative.
+func (s *Set) primarySpace() int64 {
+	m := s.members[0]
+	_ = m.measure(s.cfg.FS) // a put reports the failure
+	return m.free.Load() - min(max(m.size.Load()/4, minHeadroom), maxHeadroom)
+}
+
 // order ranks the disks for a block: one that has it, then by rendezvous hashing weighted by free space.
 // Concurrent puts of a block therefore nearly always choose the same disk.
 func (s *Set) order(name segment.Name) []*member {
@@ -266,8 +283,7 @@ func (s *Set) order(name segment.Name) []*member {
 		}
 		free := m.free.Load()
 		if m.primary {
-			_ = m.measure(s.cfg.FS) // the put reports a failure
-			free = m.free.Load() - min(max(m.size.Load()/4, minHeadroom), maxHeadroom)
+			free = s.primarySpace()
 		}
 		uniform := (float64(maphash.Comparable(seed, key{name, i})>>12) + 0.5) / (1 << 52)
 		score[m] = float64(free) / -math.Log(uniform)
@@ -276,23 +292,18 @@ func (s *Set) order(name segment.Name) []*member {
 		}
 		out = append(out, m)
 	}
+	if s.cfg.ExtraOnly && len(out) > 1 {
+		out = out[1:]
+	}
 	slices.SortFunc(out, func(a, b *member) int { return cmp.Compare(score[b], score[a]) })
 	return out
 }
 
-// duplicate reports whether an earlier disk has an intact copy of disk i's block, as after a failed disk returns.
-func (s *Set) duplicate(i int, name segment.Name) bool {
-	for _, m := range s.members[:i] {
-		if m.retiring || !m.has(name) {
-			continue
-		}
-		kept, err := s.get(m, (*segment.Store).Get, name, nil)
-		if err != nil {
-			continue
-		}
-		if own, err := s.get(s.members[i], (*segment.Store).Get, name, nil); err == nil && bytes.Equal(kept, own) {
-			return true
-		}
+// getQuietly is get for the Set's own work, of which repair does not hear. If it loses a block, the store says so.
+func (s *Set) getQuietly(m *member, name segment.Name) ([]byte, error) {
+	data, err := s.get(m, (*segment.Store).Get, name, nil)
+	if errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO) {
+		_ = m.do(s.cfg.hangAfter, func() error { m.store.Alter(); return nil }) // repair hears of a disk that is out anyway
 	}
-	return false
+	return data, err
 }

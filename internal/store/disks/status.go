@@ -3,6 +3,7 @@ package disks
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -11,30 +12,38 @@ import (
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
-// Problem describes an extra disk that takes no blocks.
+// Problem describes a disk that takes no blocks.
 type Problem struct {
-	Path   string
-	Failed bool   // otherwise it was asked to retire
-	Detail string // the cause, or the state of retiring
+	Path    string
+	Failed  bool
+	Loading bool   // if neither, it was asked to retire
+	Detail  string // the cause, or the progress
 }
 
-// Problems lists the failed and the retiring disks.
+// Problems lists the disks that have failed, are loading or are retiring.
 func (s *Set) Problems() (out []Problem) {
-	for _, m := range s.members[1:] {
-		switch cause, stalled := context.Cause(m.life), m.stalled.Load(); {
+	for _, m := range s.members {
+		switch cause, loading, stalled := context.Cause(m.life), m.loading(), m.stalled.Load(); {
 		case m.retired.Load():
 		case cause != nil && !errors.Is(cause, errDrained):
-			out = append(out, Problem{m.path, true, errs.Line(cause)})
+			out = append(out, Problem{Path: m.path, Failed: true, Detail: errs.Line(cause)})
+		case loading != "":
+			out = append(out, Problem{Path: m.path, Loading: true, Detail: loading})
 		case stalled != nil:
-			out = append(out, Problem{m.path, false, errs.Line(*stalled)})
+			out = append(out, Problem{Path: m.path, Detail: errs.Line(*stalled)})
 		case m.retiring:
-			out = append(out, Problem{m.path, false, "its blocks are being copied"})
+			out = append(out, Problem{Path: m.path, Detail: "its blocks are being copied"})
 		}
 	}
 	for _, path := range s.unknown {
-		out = append(out, Problem{path, false, "the node has no such disk; correct the setting or remove it"})
+		out = append(out, Problem{Path: path, Detail: "the node has no such disk; correct the setting or remove it"})
 	}
 	return out
+}
+
+// ExtraOnly reports whether the primary disk takes no blocks now, so that its free space does not count.
+func (s *Set) ExtraOnly() bool {
+	return s.cfg.ExtraOnly && slices.ContainsFunc(s.members[1:], (*member).writable)
 }
 
 // Free returns the bytes that may still be put.
@@ -42,6 +51,9 @@ func (s *Set) Free() (int64, error) {
 	free, err := s.primary.Free()
 	if err != nil || free <= s.cfg.Reserve {
 		return free, err
+	}
+	if s.ExtraOnly() {
+		free = 0
 	}
 	for _, m := range s.members[1:] {
 		if m.writable() {
@@ -79,12 +91,12 @@ func (s *Set) Extra() (e Extra) {
 
 // Stats sums the stores' counts. Disks that are out still add to the counters, which must not fall.
 func (s *Set) Stats() segment.Stats {
-	sum := s.primary.Stats()
+	sum := s.stats(s.members[0])
 	for _, m := range s.members[1:] {
 		if m.store == nil {
 			continue
 		}
-		st := m.store.Stats()
+		st := s.stats(m)
 		sum.Moved += st.Moved
 		sum.Puts += st.Puts
 		sum.Syncs += st.Syncs
@@ -100,6 +112,20 @@ func (s *Set) Stats() segment.Stats {
 		}
 	}
 	return sum
+}
+
+// stats returns a store's counts. While it loads, all that its disk holds counts as segments, because placement takes
+// the sum of stored and free bytes for a node's size.
+func (s *Set) stats(m *member) segment.Stats {
+	loading := m.loading() != ""
+	st := m.store.Stats()
+	if loading && s.cfg.FS != nil {
+		if m.primary {
+			_ = m.measure(s.cfg.FS) // then the last figures count
+		}
+		st.Disk = max(st.Disk, m.size.Load()-m.free.Load())
+	}
+	return st
 }
 
 // Collectors returns the metrics of the whole set.

@@ -18,26 +18,12 @@ const (
 	fullShare   = 0.03    // the same on a disk that is full
 	newestShare = 0.02    // of the bytes of all segments may stay dead in the newest one, which cannot be cleaned
 	deadLeast   = 4 << 20 // bytes may stay dead in the newest segment in any case, and as many in the others
-	cleanStep   = 8       // segments cleaned after one walk over the whole index
+	cleanStep   = 8       // segments that are chosen at a time, from as many pages
+	emptyStep   = 1024    // empty segments that are removed after one checkpoint
 	lastReserve = 1 << 20 // bytes of the file system that copies leave free at least
 	yields      = 4       // while others put blocks, copying rests so many times as long as it worked: it has the time
 	ample       = 8       // segments for which there must be room for that
 )
-
-// usage says how much of a segment is of use.
-type usage struct {
-	size int64 // its length: all of it is durable
-	live int64 // bytes of the records that the index names
-	keep bool  // the disk did not give all of it: blocks may be there that the index does not name
-}
-
-func (u *usage) dead() int64 { return u.size - headerSize - u.live }
-
-// place is where a block lies that is to be moved.
-type place struct {
-	name Name
-	at   entry
-}
 
 // Clean gives the disk space of forgotten blocks back: it removes segments in
 // which nothing is left, and moves what is left of others to the active segment
@@ -62,31 +48,49 @@ func (s *Store) clean(ctx context.Context, thorough bool) (int64, error) {
 	failed := s.rotate() // and why segments could not be removed: others can
 	tried := map[uint32]bool{}
 	for {
-		victims, err := s.victims(tried, thorough)
+		victims, empty, err := s.victims(tried, thorough)
+		if err == nil && empty {
+			err = s.beforeRemoval()
+		}
 		if err != nil || len(victims) == 0 {
 			return freed, errors.Join(failed, err)
 		}
-		living := s.living(victims)
 		for _, v := range victims {
-			tried[v] = true
-			moved, err := s.move(ctx, living[v])
-			freed -= moved
-			if err != nil {
-				return freed, errors.Join(failed, err)
+			if !empty {
+				moved, err := s.vacate(ctx, v)
+				if freed -= moved; err != nil {
+					return freed, errors.Join(failed, err)
+				}
 			}
 			size, err := s.removeSegment(v)
-			freed += size
-			failed = errors.Join(failed, err)
+			if freed, failed = freed+size, errors.Join(failed, err); size == 0 {
+				tried[v] = true
+			}
+			if errs.Has(err, errs.Unavailable) {
+				return freed, failed
+			}
 		}
 	}
+}
+
+// vacate moves a segment's blocks to the active one, so that it can be removed. It returns the bytes that it wrote.
+func (s *Store) vacate(ctx context.Context, num uint32) (moved int64, err error) {
+	places, err := s.living(num)
+	if err == nil {
+		moved, err = s.move(ctx, places)
+	}
+	if err == nil {
+		err = s.beforeRemoval()
+	}
+	return moved, err
 }
 
 // rotate begins a new segment if much of the newest one is dead, so that it can be cleaned.
 func (s *Store) rotate() error {
 	total := s.Stats().Disk
 	s.mu.Lock()
-	newest := s.usage[s.stats.Segments]
-	if s.closed || newest == nil || newest.dead() <= max(int64(newestShare*float64(total)), deadLeast) {
+	newest := s.usage.get(s.stats.Segments)
+	if s.usable() != nil || newest.dead() <= max(int64(newestShare*float64(total)), deadLeast) {
 		s.mu.Unlock()
 		return nil
 	}
@@ -100,38 +104,43 @@ func interrupted(ctx context.Context, dir string) error {
 	return errs.E(errs.Interrupted, "clean", dir, "%w", context.Cause(ctx))
 }
 
-// victims chooses the segments to clean next, of those that were not tried:
-// all in which nothing lives, or else, if too much is dead, those that give the
-// most for their cost. None: nothing is worth it.
-func (s *Store) victims(tried map[uint32]bool, thorough bool) ([]uint32, error) {
+// victims chooses the segments to clean next, of those that were not tried: empty ones, or else, if too much is dead,
+// those that give the most for their cost. None: nothing is worth it.
+func (s *Store) victims(tried map[uint32]bool, thorough bool) (victims []uint32, empty bool, err error) {
 	free, err := s.free()
 	if err != nil {
-		return nil, errs.Wrap(err, "clean", s.dir)
+		return nil, false, errs.Wrap(err, "clean", s.dir)
 	}
 	room := free - s.copyReserve() - headerSize // the copies may begin a segment
 
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if s.closed {
-		return nil, errs.E(errs.Unavailable, "clean", s.dir, "the store is closed")
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.usable(); err != nil {
+		return nil, false, err
 	}
-	var empty, rest []uint32
+	for num := range tried {
+		if s.usage.get(num).num != 0 {
+			s.usage.update(num, func(*usage) {}) // see summarize
+		}
+	}
+	// The newest segment is skipped, and so is one to which a commit has written what the index does not name yet.
+	skip := func(num uint32) bool { return num >= s.stats.Segments || tried[num] }
+	var pages []*page
 	var size, dead int64
-	for num, u := range s.usage {
-		if !s.cleanable(num) || tried[num] {
-			continue
+	for _, p := range s.usage.pages {
+		sum := p.summarize(skip)
+		size, dead = size+sum.size, dead+sum.dead
+		if sum.least < 1 {
+			pages = append(pages, p)
 		}
-		size += u.size
-		dead += u.dead()
-		if u.live == 0 {
-			empty = append(empty, num)
-		} else if u.dead() > 0 {
-			rest = append(rest, num)
+		for i := 0; sum.least == 0 && i < len(p.segments) && len(victims) < emptyStep; i++ {
+			if u := p.segments[i]; u.live == 0 && !u.keep && !skip(u.num) {
+				victims = append(victims, u.num)
+			}
 		}
 	}
-	if len(empty) > 0 {
-		slices.Sort(empty) // so that what is done to the disk can be repeated
-		return empty, nil
+	if len(victims) > 0 {
+		return victims, true, nil
 	}
 	most := max(int64(deadShare*float64(size)), min(s.size, deadLeast))
 	enough := min(most, max(int64(fullShare*float64(size)), (free-s.reserve)/4)) // where room is scarce it is worth more copying
@@ -139,72 +148,115 @@ func (s *Store) victims(tried map[uint32]bool, thorough bool) ([]uint32, error) 
 		enough = int64(fullShare * float64(size))
 	}
 	if dead <= enough {
-		return nil, nil
+		return nil, false, nil
 	}
 
-	worth, tight := s.worth, room < s.size+MaxData
-	if tight { // each must fit, and makes room for the next
-		worth = func(num uint32) float64 { return -float64(s.usage[num].live) }
+	tight := room < s.size+MaxData // each must fit, and makes room for the next
+	best := s.rank(pages, skip, tight)
+	for _, u := range best {
+		if len(victims) == cleanStep || dead <= enough || int64(u.live) > room {
+			break
+		}
+		victims, dead = append(victims, u.num), dead-u.dead()
 	}
-	slices.SortFunc(rest, func(a, b uint32) int { return cmp.Or(cmp.Compare(worth(b), worth(a)), cmp.Compare(a, b)) })
-	n := 0
-	for n < len(rest) && n < cleanStep && dead > enough && s.usage[rest[n]].live <= room {
-		dead -= s.usage[rest[n]].dead()
-		n++
-	}
-	if n == 0 && len(rest) > 0 && dead > most {
-		return nil, noSpace(s.dir, errs.E(errs.NoSpace, "", "", "%d bytes must be moved to free any space, but only %d are available", s.usage[rest[0]].live, max(room, 0)))
+	if len(victims) == 0 && len(best) > 0 && dead > most {
+		return nil, false, noSpace(s.dir, errs.E(errs.NoSpace, "", "", "%d bytes must be moved to free any space, but only %d are available", best[0].live, max(room, 0)))
 	}
 	if !tight {
-		slices.Sort(rest[:n]) // copies of blocks that are as old lie together, and are likely to die together
+		slices.Sort(victims) // copies of blocks that are as old lie together, and are likely to die together
 	}
-	return rest[:n], nil
+	return victims, false, nil
 }
 
-// cleanable reports whether a segment may be cleaned: not the newest, nor one to
-// which a commit has just written what the index does not name yet, nor one that
-// could not be read, for the disk may recover. mu is held.
-func (s *Store) cleanable(num uint32) bool {
-	return num < s.stats.Segments && !s.usage[num].keep
+// rank returns the segments of the most promising pages, those first that are most worth cleaning, or, if space is
+// tight, that have the fewest live bytes. mu is held.
+func (s *Store) rank(pages []*page, skip func(uint32) bool, tight bool) (best []usage) {
+	promise := func(p *page) float64 { return s.worth(p.segments[0].num, p.summary.least) }
+	worth := func(u usage) float64 { return s.worth(u.num, float64(u.live)/float64(u.size)) }
+	if tight {
+		promise = func(p *page) float64 { return -p.summary.least }
+		worth = func(u usage) float64 { return -float64(u.live) }
+	}
+	slices.SortStableFunc(pages, func(a, b *page) int { return cmp.Compare(promise(b), promise(a)) })
+	for _, p := range pages[:min(len(pages), cleanStep)] {
+		for _, u := range p.segments {
+			if u.dead() > 0 && !u.keep && !skip(u.num) {
+				best = append(best, u)
+			}
+		}
+	}
+	slices.SortFunc(best, func(a, b usage) int { return cmp.Or(cmp.Compare(worth(b), worth(a)), cmp.Compare(a.num, b.num)) })
+	return best
 }
 
-// worth is the benefit of cleaning a segment by its cost: the space that it
+// worth is the benefit of cleaning a segment by its cost, given the share of it that is live: the space that it
 // gives, for as long as that is likely to last, by what is read and written. What
 // is in an old segment has lived long and will live on; of a new one more will
 // die soon without our doing. (Rosenblum and Ousterhout, 1992.) mu is held.
-func (s *Store) worth(num uint32) float64 {
-	u := s.usage[num]
-	live := float64(u.live) / float64(u.size)
-	age := float64(s.stats.Segments - num)
-	return (1 - live) * age / (1 + live)
+func (s *Store) worth(num uint32, live float64) float64 {
+	return (1 - live) * float64(s.stats.Segments-num) / (1 + live)
 }
 
-// living returns the blocks that the index has in the victims, as they lie there.
-func (s *Store) living(victims []uint32) map[uint32][]place {
-	found := map[uint32][]place{}
+// living returns the blocks that the index has in a segment, in the order in which they lie there. It looks up the
+// records that the segment's index file lists, or else its own, and walks the whole index only if both are damaged.
+func (s *Store) living(num uint32) ([]place, error) {
 	s.mu.RLock()
-	for _, v := range victims {
-		if u := s.usage[v]; u != nil && u.live > 0 {
-			found[v] = nil
-		}
-	}
-	if len(found) > 0 {
-		n := 0
-		for name, e := range s.index { // a map may change between two steps of a range
-			if places, ok := found[e.segment]; ok {
-				found[e.segment] = append(places, place{name, e})
-			}
-			if n++; n%sweepStep == 0 { // let others write
-				s.mu.RUnlock()
-				s.mu.RLock()
-			}
-		}
-	}
+	err, u, newest, large := s.usable(), s.usage.get(num), s.head, s.index.db != nil
 	s.mu.RUnlock()
-	for _, places := range found {
-		slices.SortFunc(places, func(a, b place) int { return cmp.Compare(a.at.off, b.at.off) })
+	if err != nil || u.live == 0 {
+		return nil, err
 	}
-	return found
+	if newest.num == num {
+		if places, all, err := s.alive(num, newest.recs); all || err != nil {
+			return places, err
+		}
+	}
+	recs, covered, _ := s.indexed(num, maxSegment)
+	if large && covered < int64(u.size) {
+		if f, err := s.open(num, false); err == nil {
+			recs = append(recs, s.scan(f, covered, int64(u.size), false).recs...)
+			f.close()
+		}
+	}
+	places, all, err := s.alive(num, recs)
+	if all || err != nil {
+		return places, err
+	}
+	places = nil
+	err = s.walk(func(some []place) error {
+		places = append(places, slices.DeleteFunc(some, func(p place) bool { return p.at.segment != num })...)
+		return nil
+	})
+	slices.SortFunc(places, func(a, b place) int { return cmp.Compare(a.at.off, b.at.off) })
+	return places, err
+}
+
+// alive returns those of a segment's records that the index names, and whether it names no others there.
+func (s *Store) alive(num uint32, recs []placed) (places []place, all bool, err error) {
+	hints := make([]hint, len(recs))
+	for i, r := range recs {
+		hints[i] = s.peek(r.name)
+	}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if s.head.num == num && len(s.head.recs) > len(recs) { // a hint is only of use for its own name
+		for i := range recs {
+			if recs[i].name != s.head.recs[i].name {
+				hints[i] = hint{}
+			}
+		}
+		recs = s.head.recs
+		hints = append(hints, make([]hint, len(recs)-len(hints))...)
+	}
+	var live int64
+	for i, r := range recs {
+		if e, err := s.current(r.name, hints[i]); err != nil {
+			return nil, false, err
+		} else if e == r.in(num) {
+			places, live = append(places, place{r.name, e}), live+e.span()
+		}
+	}
+	return places, live == int64(s.usage.get(num).live), s.usable()
 }
 
 // move copies the blocks to the active segment and returns, when they are durable
@@ -225,7 +277,9 @@ func (s *Store) move(ctx context.Context, places []place) (moved int64, err erro
 			places = places[1:]
 			data, damaged, err := s.readAt(p.name, p.at, buf[len(buf):], true)
 			if damaged {
-				s.bad(p.name, p.at, err)
+				if s.bad(p.name, p.at, err) {
+					s.Alter()
+				}
 				continue
 			}
 			if err != nil {
@@ -264,15 +318,17 @@ func (s *Store) puts() uint64 {
 // putCopies commits copies of blocks, and returns how many bytes that took.
 func (s *Store) putCopies(copies []*pending) (written int64, err error) {
 	u := newUnit()
-	s.mu.Lock()
-	if s.closed {
-		s.mu.Unlock()
-		return 0, errs.E(errs.Unavailable, "clean", s.dir, "the store is closed")
+	for _, r := range copies {
+		r.hint = s.peek(r.Name)
 	}
+	s.mu.Lock()
 	// After a crash the last record of a name counts. So a copy is queued only while
 	// what it is a copy of is the block: what is put later comes after it.
 	for _, r := range copies {
-		if s.index[r.Name] == r.from {
+		if e, err := s.current(r.Name, r.hint); err != nil {
+			s.mu.Unlock()
+			return 0, err
+		} else if e == r.from {
 			u.recs = append(u.recs, r)
 			u.size += r.span()
 		}
@@ -291,21 +347,15 @@ func (s *Store) putCopies(copies []*pending) (written int64, err error) {
 }
 
 // removeSegment removes a segment in which nothing lives, and returns how many
-// bytes of disk that gave.
+// bytes of disk that gave. It must have been empty at the last beforeRemoval.
 func (s *Store) removeSegment(num uint32) (int64, error) {
 	s.mu.RLock()
-	u, closed := *s.usage[num], s.closed
-	before := uint32(0)
-	for n := range s.usage {
-		if n < num {
-			before = max(before, n)
-		}
-	}
+	err, u, before := s.usable(), s.usage.get(num), s.usage.before(num)
 	s.mu.RUnlock()
 	path := s.segmentPath(num)
 	switch {
-	case closed:
-		return 0, errs.E(errs.Unavailable, "clean", s.dir, "the store is closed")
+	case err != nil:
+		return 0, err
 	case u.keep: // by now
 		return 0, nil
 	case u.live != 0:
@@ -319,22 +369,26 @@ func (s *Store) removeSegment(num uint32) (int64, error) {
 	if err := s.fs.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, errs.Wrap(err, "remove segment", path)
 	}
-	s.files.remove(num) // after the name: nobody opens it again
-	s.mu.Lock()
-	s.resize(num, 0)
-	delete(s.usage, num)
-	s.mu.Unlock()
+	s.forgetSegment(num)
+	return int64(u.size), nil
+}
+
+// forgetSegment clears away what is left of a segment whose file is gone.
+func (s *Store) forgetSegment(num uint32) {
+	s.files.remove(num)
 	if err := s.fs.Remove(s.indexPath(num)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		s.log.Warn("segment index not removed", "file", s.indexPath(num), "err", err) // Open does it
+		s.log.Warn("segment index not removed", "file", s.indexPath(num), "err", err)
 	}
-	return u.size, nil
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.usage.remove(num)
 }
 
 // settle makes a segment's file as long as what was written to it, durably: the
 // header of the segment after it, which tells that length, is about to go.
 func (s *Store) settle(num uint32) error {
 	s.mu.RLock()
-	want := s.usage[num].size
+	want := int64(s.usage.get(num).size)
 	s.mu.RUnlock()
 	f, err := disk.OpenReadWrite(s.fs, s.segmentPath(num))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -81,8 +81,8 @@ func TestClean(t *testing.T) {
 
 	// No file of a removed segment is left, in the directory or open.
 	names, err := os.ReadDir(cfg.Dir)
-	if err != nil || len(names) > 2*len(s.usage)+1 {
-		t.Fatalf("%d files of %d segments: %v", len(names), len(s.usage), err)
+	if err != nil || len(names) > 2*s.usage.count+1 {
+		t.Fatalf("%d files of %d segments: %v", len(names), s.usage.count, err)
 	}
 	open1, err := filepath.Glob("/proc/self/fd/*")
 	if err != nil || len(open1) == 0 {
@@ -95,7 +95,7 @@ func TestClean(t *testing.T) {
 	}
 	s.Close()
 	orphan := s.indexPath(5) // as a crash leaves it between two removals
-	if err := os.WriteFile(orphan, nil, 0o600); err != nil || s.usage[5] != nil {
+	if err := os.WriteFile(orphan, nil, 0o600); err != nil || s.Next(5) == 5 {
 		t.Fatal("segment 5 was not removed", err)
 	}
 	s = open(t, cfg)
@@ -107,8 +107,8 @@ func TestClean(t *testing.T) {
 	// The newest segment stays, though nothing is left in it, and so do the numbers.
 	drop(s, all, func(int) bool { return false })
 	clean(t, s)
-	if st := s.Stats(); len(s.usage) != 1 || st.Blocks != 0 || st.Live != 0 || s.last < last {
-		t.Fatalf("%d segments, %+v", len(s.usage), st)
+	if st := s.Stats(); s.usage.count != 1 || st.Blocks != 0 || st.Live != 0 || s.last < last {
+		t.Fatalf("%d segments, %+v", s.usage.count, st)
 	}
 	last = s.last
 	s.Close()
@@ -164,7 +164,7 @@ func TestForgottenWhileMoved(t *testing.T) {
 				}()
 				for { // until it is written, or waits for the copy to be
 					s.mu.Lock()
-					waits := s.inflight[good.Name] != nil && s.leading || s.index[good.Name] != entry{}
+					waits := s.inflight[good.Name] != nil && s.leading || s.index.recent[good.Name].exists()
 					s.mu.Unlock()
 					if waits {
 						break
@@ -249,7 +249,7 @@ func TestCleanDamage(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentSize: 1 << 20}
 	s := open(t, cfg)
 	all := fill(t, s, 50, 100_000)
-	e := s.index[all[4].Name]
+	e := s.at(all[4].Name)
 	flip(t, s.segmentPath(e.segment), int64(e.off)+recordSize+1234)
 	keep := func(i int) bool { return i%4 == 0 }
 	drop(s, all, keep)
@@ -287,7 +287,7 @@ func TestCleanAfterFailedWrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.Set(disk.Fault{})
-	if f, err := m.Stat(s.segmentPath(1)); err != nil || f.Size() <= s.usage[1].size {
+	if f, err := m.Stat(s.segmentPath(1)); err != nil || f.Size() <= int64(s.usage.get(1).size) {
 		t.Fatal("nothing was left after the end", err)
 	}
 	var waste []Block
@@ -297,7 +297,7 @@ func TestCleanAfterFailedWrite(t *testing.T) {
 	put(t, s, waste...)
 	drop(s, []Block{first}, func(int) bool { return true })
 	clean(t, s)
-	if s.usage[2] != nil {
+	if s.Next(2) == 2 {
 		t.Fatal("the second segment is still there")
 	}
 	for _, left := range []*disk.Mem{m.Clone(), m.Crash(0), m.Crash(1)} {
@@ -327,8 +327,8 @@ func TestCleanKeepsUnreadable(t *testing.T) {
 	for _, indexed := range []bool{true, false} {
 		n := m.Clone()
 		if !indexed {
-			for num := range s.usage {
-				if err := n.Remove(s.indexPath(num)); err != nil {
+			for u := range s.usage.from(0) {
+				if err := n.Remove(s.indexPath(u.num)); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -396,9 +396,9 @@ func TestCleanFullDisk(t *testing.T) {
 
 	// There is less room than what is left of any segment takes.
 	fewest := int64(size)
-	for num, u := range s.usage {
-		if num < s.last {
-			fewest = min(fewest, u.live)
+	for u := range s.usage.from(0) {
+		if u.num < s.last {
+			fewest = min(fewest, int64(u.live))
 		}
 	}
 	d.GetDiskUsage("/s")

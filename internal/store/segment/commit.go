@@ -44,6 +44,7 @@ type pending struct {
 	Block  // Data is the payload
 	packed bool
 	crc    uint32
+	hint   hint
 	from   entry // where it lies already, if this is a copy that Clean makes
 	at     entry
 	err    error
@@ -96,16 +97,24 @@ func (s *Store) PutBatch(blocks []Block) error {
 }
 
 // put is PutBatch for payloads.
-func (s *Store) put(blocks []Block, packed bool) error {
-	s.prove(blocks)
+func (s *Store) put(blocks []Block, packed bool) (err error) {
+	hints, damaged := s.prove(blocks)
+	defer func() {
+		if damaged && err != nil {
+			s.Alter()
+		}
+	}()
 	// A sweep may begin and end while we write: we are done when all blocks are
 	// seen to be there, and claimed, in one step.
 	for {
-		missing := s.claimAll(blocks)
+		missing, err := s.claimAll(blocks, hints)
 		if len(missing) == 0 {
-			return nil
+			return err
 		}
-		if err := s.store(missing, packed); err != nil {
+		for _, r := range missing {
+			r.packed, r.crc = packed, checksum(r.Data)
+		}
+		if err := s.store(missing); err != nil {
 			return err
 		}
 	}
@@ -113,49 +122,55 @@ func (s *Store) put(blocks []Block, packed bool) error {
 
 // prove reads those of the blocks that are there, for nobody may have done so for years: a damaged
 // copy is forgotten, so that the block is written anew.
-func (s *Store) prove(blocks []Block) {
-	for _, b := range blocks {
-		if s.Has(b.Name) {
+func (s *Store) prove(blocks []Block) (hints []hint, damaged bool) {
+	hints = make([]hint, len(blocks))
+	for i, b := range blocks {
+		if hints[i] = s.peek(b.Name); hints[i].at.exists() {
 			buf := packBuffers.Get().(*[]byte)
-			_, _ = s.Get(b.Name, *buf)
+			_, err := s.Get(b.Name, *buf)
+			damaged = damaged || errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO)
 			packBuffers.Put(buf)
 		}
 	}
+	return hints, damaged
 }
 
 // claimAll claims the blocks that are there and returns the others.
-func (s *Store) claimAll(blocks []Block) (missing []Block) {
+func (s *Store) claimAll(blocks []Block, hints []hint) (missing []*pending, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, b := range blocks {
-		if !s.claim(b.Name) {
-			missing = append(missing, b)
+	for i, b := range blocks {
+		e, err := s.current(b.Name, hints[i])
+		switch {
+		case err != nil:
+			return nil, errs.Wrap(err, "put block", short(b.Name))
+		case e.exists():
+			s.protect(b.Name)
+		default:
+			missing = append(missing, &pending{Block: b, hint: hints[i]})
 		}
 	}
-	return missing
+	return missing, nil
 }
 
 // store writes blocks, or waits for those who are writing them.
-func (s *Store) store(blocks []Block, packed bool) error {
+func (s *Store) store(recs []*pending) error {
 	u := newUnit()
-	for _, b := range blocks {
-		u.recs = append(u.recs, &pending{Block: b, packed: packed, crc: checksum(b.Data)})
-	}
-
 	s.mu.Lock()
 	for s.queued > maxQueued && !s.closed {
 		s.changed.Wait()
 	}
-	if s.closed {
-		s.mu.Unlock()
-		return errs.E(errs.Unavailable, "put block", s.dir, "the store is closed")
+	for _, r := range recs {
+		if e, err := s.current(r.Name, r.hint); err != nil {
+			s.mu.Unlock()
+			return errs.Wrap(err, "put block", short(r.Name))
+		} else if !e.exists() {
+			u.recs = append(u.recs, r)
+		}
 	}
 	var others []*unit // that are writing what we were asked to
 	mine := u.recs[:0]
 	for _, r := range u.recs {
-		if _, ok := s.index[r.Name]; ok {
-			continue
-		}
 		switch w := s.inflight[r.Name]; w {
 		case nil:
 			s.inflight[r.Name] = u
@@ -188,9 +203,9 @@ func (s *Store) store(blocks []Block, packed bool) error {
 func (s *Store) Sync() error {
 	u := newUnit()
 	s.mu.Lock()
-	if s.closed {
+	if err := s.usable(); err != nil {
 		s.mu.Unlock()
-		return errs.E(errs.Unavailable, "sync", s.dir, "the store is closed")
+		return err
 	}
 	s.submit(u)
 	return u.err
@@ -228,7 +243,7 @@ func (s *Store) lead() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stats.Syncs += syncs
-	s.stats.Segments = s.last
+	s.stats.Segments, s.entered = s.last, s.usage.get(s.last).size
 	for _, u := range batch {
 		for _, r := range u.recs {
 			if !r.isCopy() {
@@ -237,19 +252,23 @@ func (s *Store) lead() {
 			switch {
 			case r.err != nil:
 				u.err = r.err
-			case !r.isCopy():
-				s.enter(r.Name, r.at)
-				s.claim(r.Name)
+			case !r.isCopy(): // inflight has kept it absent
+				s.enter(r.Name, entry{}, r.at)
+				s.protect(r.Name)
 				s.stats.Puts++
 			default:
 				s.stats.Moved += r.span()
-				if s.index[r.Name] == r.from { // else it was forgotten meanwhile
-					s.enter(r.Name, r.at)
+				if e, err := s.index.get(r.Name, r.hint); err != nil {
+					u.err = err
+				} else if e == r.from { // else it was forgotten meanwhile
+					s.enter(r.Name, r.from, r.at)
 				}
 			}
 		}
+		s.unsaved += u.size
 		close(u.done)
 	}
+	s.checkpointSoon()
 	if len(s.queue) > 0 {
 		s.queue[0].lead <- struct{}{}
 		return
@@ -350,10 +369,10 @@ func (s *Store) write(a *active, run []*pending, end int64) error {
 	}
 	a.size = end
 	a.alloc = max(a.alloc, end)
-	s.grown(a)
 	for _, r := range run {
 		a.recs = append(a.recs, placed{r.Name, r.at.off, r.at.len, r.at.crc})
 	}
+	s.grown(a)
 	return nil
 }
 
@@ -361,7 +380,8 @@ func (s *Store) write(a *active, run []*pending, end int64) error {
 func (s *Store) grown(a *active) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.resize(a.num, a.size)
+	s.usage.update(a.num, func(u *usage) { u.size = uint32(a.size) })
+	s.head = head{a.num, a.recs}
 }
 
 // failed cleans up after a failed write or sync of a, and returns why.

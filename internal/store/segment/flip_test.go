@@ -45,7 +45,7 @@ func TestFlippedBits(t *testing.T) {
 	put(t, s, last)
 	all = append(all, last)
 	wasAt := func(i int) (string, int64) {
-		e := s.index[all[i].Name]
+		e := s.at(all[i].Name)
 		return s.segmentPath(e.segment), int64(e.off)
 	}
 	type place struct {
@@ -146,7 +146,7 @@ func TestPutOverDamage(t *testing.T) {
 		s := open(t, cfg)
 		b, other := block(1, 10_000), block(2, 10_000)
 		put(t, s, b, other)
-		flipIn(t, m, s.segmentPath(1), int64(s.index[b.Name].off)+recordSize+5000)
+		flipIn(t, m, s.segmentPath(1), int64(s.at(b.Name).off)+recordSize+5000)
 		if again {
 			if _, err := s.Get(b.Name, nil); !errs.Has(err, errs.Corrupt) {
 				t.Fatal(err)

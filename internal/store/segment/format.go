@@ -174,6 +174,9 @@ type placed struct {
 	crc  uint32
 }
 
+// in returns the record's entry, given its segment.
+func (r placed) in(segment uint32) entry { return entry{segment, r.off, r.len, r.crc} }
+
 // payload is how many bytes of payload a record has. The highest bit says that they are packed.
 type payload uint32
 

@@ -16,6 +16,7 @@ import (
 type model struct {
 	t     *testing.T
 	r     *rand.Rand
+	cfg   Config
 	disk  *disk.Mem
 	store *Store
 	has   map[int]bool // blocks that are there
@@ -120,8 +121,11 @@ func (m *model) clean() {
 
 // reopen opens what a process that has ended left on d.
 func (m *model) reopen(d *disk.Mem) {
-	m.disk = d
-	m.store = open(m.t, Config{Dir: "/s", SegmentSize: minSegment, MaxOpen: 2, FS: d})
+	if m.store != nil && d != m.disk {
+		m.store.Close()
+	}
+	m.disk, m.cfg.FS = d, d
+	m.store = open(m.t, m.cfg)
 	m.sweep, m.kept = nil, map[int]bool{}
 	for i := range m.back {
 		if m.store.Has(m.block(i).Name) {
@@ -144,20 +148,8 @@ func (m *model) check() {
 	for i := range m.has {
 		wantBlock(m.t, s, m.block(i))
 	}
-	live := map[uint32]int64{}
-	for _, e := range s.index {
-		live[e.segment] += e.span()
-	}
-	var sum Stats
-	for num, u := range s.usage {
-		sum.Disk += u.size
-		sum.Live += u.live
-		if u.live != live[num] {
-			m.t.Fatalf("%s: %d bytes live in segment %d, counted %d", m.step, live[num], num, u.live)
-		}
-	}
-	if st := s.Stats(); st.Disk != sum.Disk || st.Live != sum.Live {
-		m.t.Fatalf("%s: the totals are %+v, but the segments have %d bytes, %d of them live", m.step, st, sum.Disk, sum.Live)
+	if n := consistent(m.t, s, m.step); n != len(m.has) {
+		m.t.Fatalf("%s: %d blocks are listed, want %d", m.step, n, len(m.has))
 	}
 	if s.last < m.last {
 		m.t.Fatalf("%s: the newest segment is %d, it was %d", m.step, s.last, m.last)
@@ -166,9 +158,9 @@ func (m *model) check() {
 }
 
 // Random puts, sweeps, cleanings and ends of the process or the power, against a
-// map. UNUM_ROUNDS says how many rounds, UNUM_TIER=torture means a thousand.
+// map; every other round with a database. UNUM_ROUNDS says how many rounds, UNUM_TIER=torture means a thousand.
 func TestModel(t *testing.T) {
-	rounds := testenv.Pick(3, 12, 1000)
+	rounds := testenv.Pick(4, 12, 1000)
 	if n, err := strconv.Atoi(os.Getenv("UNUM_ROUNDS")); err == nil {
 		rounds = n
 	}
@@ -176,6 +168,9 @@ func TestModel(t *testing.T) {
 	for seed := range uint64(rounds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := &model{t: t, r: rand.New(rand.NewPCG(seed, 0)), has: map[int]bool{}, back: map[int]bool{}}
+			if m.cfg = (Config{Dir: "/s", SegmentSize: minSegment, MaxOpen: 2}); seed%2 == 1 {
+				m.cfg = large(t, nil)
+			}
 			m.reopen(disk.NewMem())
 			m.run(200)
 			moved += m.moved

@@ -93,7 +93,7 @@ func TestPackedDamage(t *testing.T) {
 		if err := s.PutPacked(Name{1}, data); err != nil {
 			t.Fatal(err)
 		}
-		e := s.index[Name{1}]
+		e := s.at(Name{1})
 		off := int64(e.off) + recordSize + int64(e.len.bytes())*int64(at)/30
 		f, err := os.OpenFile(s.segmentPath(1), os.O_RDWR, 0)
 		if err != nil {

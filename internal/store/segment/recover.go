@@ -3,7 +3,6 @@ package segment
 import (
 	"cmp"
 	"crypto/rand"
-	"errors"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -22,106 +21,79 @@ type found struct {
 	err    error // why there is no header
 }
 
-// recover locks the directory, finds out which store it is, reads what every
-// segment holds, and makes the last one fit to be appended to. Nobody else has s.
-func (s *Store) recover() error {
-	if err := s.fs.MkdirAll(s.dir, 0o700); err != nil {
-		return err
+func (f *found) close() {
+	if f.file != nil {
+		f.file.Close() // what was written to it is synced
+		f.file = nil
 	}
-	if err := disk.SyncDir(s.fs, filepath.Dir(s.dir)); err != nil {
-		return err
-	}
-	lock, err := disk.Lock(s.fs, filepath.Join(s.dir, "lock"))
-	if err != nil {
-		return err
-	}
-	s.lock = lock
-	segs, err := s.list()
-	if err != nil {
-		return err
-	}
-	defer func() {
-		for _, f := range segs {
-			if f.file != nil {
-				f.file.Close()
-			}
-		}
-	}()
-	if segs, err = s.identify(segs); err != nil {
-		return err
-	}
-	for len(segs) > 0 { // pass over a last file that a crash left half made
-		t := segs[len(segs)-1]
-		if t.err == nil {
-			break
-		}
-		if err := s.use(t); err != nil {
-			return errs.Wrap(err, "read", s.segmentPath(t.num))
-		}
-		if sc := s.scan(t, headerSize, t.size, true); len(sc.recs) > 0 || sc.unreadable {
-			break
-		}
-		segs = segs[:len(segs)-1]
-		if err := errors.Join(t.file.Close(), s.fs.Remove(s.segmentPath(t.num))); err != nil {
-			return err
-		}
-	}
-	for i, f := range segs {
-		if i == len(segs)-1 {
-			err = s.recoverTail(f)
-		} else {
-			err = s.recoverSealed(f, segs[i+1])
-		}
-		if err != nil {
-			return err
-		}
-	}
-	// Names made by an earlier process that did not live to sync them.
-	if err := disk.SyncDir(s.fs, s.dir); err != nil {
-		return err
-	}
-	s.stats.Segments = s.last
-	return nil
 }
 
-// list opens the segment files, in order, and clears away what is half written.
-func (s *Store) list() ([]*found, error) {
-	names, err := s.fs.List(s.dir)
+// list returns the numbers of all segments in ascending order, and clears away what is half written.
+func (s *Store) list() ([]uint32, error) {
+	var segs, indexes []uint32
+	var litter []string
+	err := disk.EachName(s.fs, s.dir, func(name string) {
+		switch num, ext := parseName(name); {
+		case strings.HasSuffix(name, ".tmp"):
+			litter = append(litter, filepath.Join(s.dir, name))
+		case ext == "seg":
+			segs = append(segs, num)
+		case ext == "idx":
+			indexes = append(indexes, num)
+		}
+	})
 	if err != nil {
 		return nil, err
 	}
-	slices.Sort(names)
-	var segs []*found
-	for _, n := range names {
-		if strings.HasSuffix(n, ".tmp") {
-			if err := s.fs.Remove(filepath.Join(s.dir, n)); err != nil {
-				return nil, err
-			}
-		}
-		base, ok := strings.CutSuffix(n, ".seg")
-		num, err := strconv.ParseUint(base, 16, 32)
-		if ok && err == nil && num > 0 && len(base) == 16 {
-			segs = append(segs, &found{num: uint32(num)})
+	slices.Sort(segs)
+	s.listed = len(segs)
+	for _, num := range indexes { // a segment was removed, and then the power failed
+		if _, there := slices.BinarySearch(segs, num); !there {
+			litter = append(litter, s.indexPath(num))
 		}
 	}
-	for _, n := range names { // a segment was removed, and then the power failed
-		base, ok := strings.CutSuffix(n, ".idx")
-		if _, there := slices.BinarySearch(names, base+".seg"); ok && !there {
-			if err := s.fs.Remove(filepath.Join(s.dir, n)); err != nil {
-				return nil, err
-			}
+	slices.Sort(litter)
+	for _, path := range litter {
+		if err := s.fs.Remove(path); err != nil {
+			return nil, err
 		}
 	}
-	slices.SortFunc(segs, func(a, b *found) int { return cmp.Compare(a.num, b.num) })
 	return segs, nil
 }
 
-// open opens f's file if it is not, and reads its header.
-func (s *Store) open(f *found) error {
-	var err error
-	if f.file, err = disk.OpenReadWrite(s.fs, s.segmentPath(f.num)); err != nil {
-		return err
+// parseName returns the number and the extension of a segment's file, or nothing for another file.
+func parseName(name string) (uint32, string) {
+	base, ext, _ := strings.Cut(name, ".")
+	num, err := strconv.ParseUint(base, 16, 32)
+	if err != nil || num == 0 || len(base) != 16 {
+		return 0, ""
 	}
+	return uint32(num), ext
+}
+
+// open opens a segment's file and reads its header.
+func (s *Store) open(num uint32, write bool) (*found, error) {
+	f, path := &found{num: num}, s.segmentPath(num)
+	var err error
+	if write {
+		f.file, err = disk.OpenReadWrite(s.fs, path)
+	} else {
+		f.file, err = s.fs.Open(path)
+	}
+	if err != nil {
+		return nil, errs.Wrap(err, "read", path)
+	}
+	if err := f.readHeader(); err != nil {
+		f.close()
+		return nil, errs.Wrap(err, "read", path)
+	}
+	if f.err == nil && s.id != (storeID{}) && f.header.store != s.id {
+		f.err = errs.E(errs.Corrupt, "read segment header", "", "it belongs to another store")
+	}
+	return f, nil
+}
+
+func (f *found) readHeader() (err error) {
 	if f.size, err = disk.Size(f.file); err != nil {
 		return err
 	}
@@ -144,54 +116,69 @@ func (s *Store) open(f *found) error {
 	return nil
 }
 
-// identify reads all headers and learns the store's id; a new store gets one.
-func (s *Store) identify(segs []*found) ([]*found, error) {
-	known := false
-	for _, f := range segs {
-		// Closed again below: there may be more files than may be open.
-		if err := s.open(f); err != nil {
-			return segs, errs.Wrap(err, "read", s.segmentPath(f.num))
-		}
-		switch {
-		case f.err != nil:
-		case !known:
-			s.id, known = f.header.store, true
-		case f.header.store != s.id:
-			f.err = errs.E(errs.Corrupt, "read segment header", "", "it belongs to another store")
-		}
-		if err := f.file.Close(); err != nil {
-			return segs, err
-		}
-		f.file = nil
+// identify learns the store's ID from the first good header or index file; a new store gets one. It returns the
+// segments that remain.
+func (s *Store) identify(nums []uint32) ([]uint32, error) {
+	if s.identified { // a running store keeps its ID, which others are reading
+		return nums, nil
 	}
-	for _, f := range segs {
-		if known {
+	s.id = storeID{}
+	var f *found
+	for _, num := range nums {
+		var err error
+		if f, err = s.open(num, false); err != nil {
+			return nil, err
+		}
+		if f.close(); f.err == nil {
+			s.id = f.header.store
+			return nums, nil
+		}
+	}
+	for _, num := range nums {
+		if id, n, _, _, ok := s.readIndex(num); ok && n == num {
+			s.id = id
+			return nums, nil
+		}
+	}
+	switch {
+	case len(nums) == 1 && nums[0] == 1: // a crash while the very first was made
+		blank, err := s.blank(f)
+		if err != nil {
+			return nil, err
+		}
+		if !blank {
+			return nil, errs.E(errs.Corrupt, "read", s.segmentPath(1), "no header or index identifies the store")
+		}
+		if err := s.fs.Remove(s.segmentPath(1)); err != nil {
+			return nil, err
+		}
+	case len(nums) > 0:
+		return nil, errs.E(errs.Corrupt, "read", s.dir, "none of %d segments identifies the store", len(nums))
+	}
+	rand.Read(s.id[:])
+	return nil, nil
+}
+
+// trim removes the last segments if a crash has left them half made, and returns the others.
+func (s *Store) trim(nums []uint32) ([]uint32, error) {
+	for ; len(nums) > 0; nums = nums[:len(nums)-1] {
+		f, err := s.open(nums[len(nums)-1], false)
+		if err != nil {
+			return nil, err
+		}
+		made := f.err == nil
+		if !made {
+			sc := s.scan(f, headerSize, f.size, true)
+			made = len(sc.recs) > 0 || sc.unreadable
+		}
+		if f.close(); made {
 			break
 		}
-		if id, n, _, _, ok := s.readIndex(f.num); ok && n == f.num {
-			s.id, known = id, true
+		if err := s.fs.Remove(s.segmentPath(f.num)); err != nil {
+			return nil, err
 		}
 	}
-	if !known {
-		switch {
-		case len(segs) == 1 && segs[0].num == 1: // a crash while the very first was made
-			blank, err := s.blank(segs[0])
-			if err != nil {
-				return segs, err
-			}
-			if !blank {
-				return segs, errs.E(errs.Corrupt, "read", s.segmentPath(1), "no header or index identifies the store")
-			}
-			if err := s.fs.Remove(s.segmentPath(1)); err != nil {
-				return segs, err
-			}
-			segs = nil
-		case len(segs) > 0:
-			return segs, errs.E(errs.Corrupt, "read", s.dir, "none of %d segments identifies the store", len(segs))
-		}
-		rand.Read(s.id[:])
-	}
-	return segs, nil
+	return nums, nil
 }
 
 // blank reports whether f holds nothing after its header.
@@ -210,16 +197,38 @@ func (s *Store) blank(f *found) (bool, error) {
 	return !w.failed, nil
 }
 
-// use makes f's file open.
-func (s *Store) use(f *found) (err error) {
-	if f.file == nil {
-		f.file, err = disk.OpenReadWrite(s.fs, s.segmentPath(f.num))
+// readSealed passes the records of segments to take, in order. end is the segment that follows them.
+func (s *Store) readSealed(nums []uint32, end *found, take func(uint32, []placed) error) error {
+	if len(nums) == 0 {
+		return nil
+	}
+	f, err := s.open(nums[0], false)
+	for i := 1; err == nil && f != end; i++ {
+		next := end
+		if i < len(nums) {
+			next, err = s.open(nums[i], false)
+		}
+		if err == nil {
+			err = cmp.Or(take(f.num, s.recoverSealed(f, next)), s.interruption())
+		}
+		f.close()
+		f = next
+	}
+	if f != nil && f != end {
+		f.close()
 	}
 	return err
 }
 
-// recoverSealed reads a segment that is not the last.
-func (s *Store) recoverSealed(f, next *found) error {
+// register records a segment's length, and whether the disk has failed to give some of it.
+func (s *Store) register(num uint32, size int64, keep bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.usage.update(num, func(u *usage) { u.size, u.keep, u.suspect = uint32(size), keep, false })
+}
+
+// recoverSealed returns the records of a segment that is not the last.
+func (s *Store) recoverSealed(f, next *found) []placed {
 	if f.err != nil {
 		s.note(f.num, 0, f.err)
 	}
@@ -234,9 +243,6 @@ func (s *Store) recoverSealed(f, next *found) error {
 		s.note(f.num, f.size, errs.E(errs.Corrupt, "read segment", s.segmentPath(f.num), "the segment is truncated"))
 	}
 	if covered < limit {
-		if err := s.use(f); err != nil {
-			return errs.Wrap(err, "read", s.segmentPath(f.num))
-		}
 		sc := s.scan(f, covered, min(limit, f.size), false)
 		recs = append(recs, sc.recs...)
 		keep = keep || sc.unreadable
@@ -250,28 +256,20 @@ func (s *Store) recoverSealed(f, next *found) error {
 			whole = false
 			s.note(f.num, g.from, errs.E(errs.Corrupt, "read segment", s.segmentPath(f.num), "no records from byte %d to %d", g.from, g.to))
 		}
-		if err := f.file.Close(); err != nil {
-			return err
-		}
-		f.file = nil
 		if whole {
 			if err := s.writeIndex(f.num, limit, recs); err != nil {
 				s.log.Warn("segment index not written", "file", s.indexPath(f.num), "err", err)
 			}
 		}
 	}
-	s.resize(f.num, min(limit, f.size)).keep = keep
-	s.adopt(f.num, recs)
-	return nil
+	s.register(f.num, min(limit, f.size), keep)
+	return recs
 }
 
 // recoverTail reads the last segment, cuts off what a crash has torn, makes the
 // rest durable, and takes it as the active one. A segment in which something
 // could not be read is left as it is, and closed.
-func (s *Store) recoverTail(f *found) error {
-	if err := s.use(f); err != nil {
-		return errs.Wrap(err, "read", s.segmentPath(f.num))
-	}
+func (s *Store) recoverTail(f *found, take func(uint32, []placed) error) error {
 	if f.err != nil {
 		s.note(f.num, 0, f.err)
 	}
@@ -307,8 +305,12 @@ func (s *Store) recoverTail(f *found) error {
 	if err := disk.SyncData(f.file); err != nil {
 		return errs.Wrap(err, "sync", s.segmentPath(f.num))
 	}
-	s.resize(f.num, a.size).keep = f.err != nil || sc.unreadable
-	s.adopt(f.num, recs)
+	s.register(f.num, a.size, f.err != nil || sc.unreadable)
+	if err := take(f.num, recs); err != nil {
+		return err
+	}
+	s.grown(a)
+	s.files.remove(f.num) // a running store may have it open
 	s.files.pin(f.num, f.file)
 	f.file = nil
 	s.active = a
@@ -320,13 +322,6 @@ func (s *Store) recoverTail(f *found) error {
 		s.close(a)
 	}
 	return nil
-}
-
-// adopt enters a segment's records into the index; later ones win.
-func (s *Store) adopt(num uint32, recs []placed) {
-	for _, r := range recs {
-		s.enter(r.name, entry{segment: num, off: r.off, len: r.len, crc: r.crc})
-	}
 }
 
 // indexed returns the records below covered, from the index file if it is good.

@@ -1,12 +1,13 @@
 package segment
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"path/filepath"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -25,52 +26,74 @@ type Config struct {
 	MaxOpen     int     // sealed segment files open at once; 64: the process may be limited to 256
 	FS          disk.FS // the operating system's
 	Log         *slog.Logger
+
+	IndexDir   string // of the index's database, whose parent must exist; "index" in Dir
+	IndexCache int64  // bytes of memory for the database; 32 MiB
+
+	// Tests replace the constants of these names.
+	checkpointBytes   int64
+	checkpointEntries int
 }
 
 // Store is an open block store. Its methods may be called concurrently.
 type Store struct {
-	dir     string
-	size    int64
-	reserve int64
-	fs      disk.FS
-	log     *slog.Logger
-	lock    io.Closer
-	id      storeID
-	files   *files
+	cfg        Config
+	dir        string
+	size       int64
+	reserve    int64
+	fs         disk.FS
+	log        *slog.Logger
+	lock       io.Closer
+	id         storeID
+	identified bool // a load has ended, so id is final
+	files      *files
 
 	// The leader's: only the put that leads, or Open, or Close when nobody
 	// leads, touches them.
 	active  *active
 	last    uint32 // number of the newest segment; 0: none yet
+	listed  int    // segments that the last listing found
 	lastLen uint32 // its final length, once it is not active
 
-	cleaning chan struct{} // holds one while Clean runs
+	cleaning   chan struct{}  // holds one while Clean runs
+	closing    chan struct{}  // closed with the store
+	altering   sync.Mutex     // orders Alter and Acknowledge
+	background sync.WaitGroup // loading and checkpoints
+
+	saving    chan struct{} // holds one while a checkpoint is made, and guards the following
+	committed checkpointID  // of the database; zero: it is not valid
+	stamped   checkpointID  // what the stamp is known to hold
 
 	mu       sync.RWMutex
-	index    map[Name]entry
-	usage    map[uint32]*usage // of each segment
-	kinds    []erasure.Kind    // of the shards that were ever in the index
-	inflight map[Name]*unit    // being put
-	queue    []*unit           // for the next leader
-	queued   int64             // bytes in queue
+	index    index
+	usage    usageTable
+	head     head
+	entered  uint32         // the length of segment stats.Segments up to which the index has its records
+	inflight map[Name]*unit // being put
+	queue    []*unit        // for the next leader
+	queued   int64          // bytes in queue
 	leading  bool
 	closed   bool
 	sweep    *Sweep    // under way
 	changed  sync.Cond // on mu: queue taken, or leading ended
 	damage   []Damage
 	stats    Stats
+
+	unsaved   int64 // bytes written since a checkpoint was last tried
+	postponed int   // changes of the index that a checkpoint has failed to save
+	scheduled bool  // a checkpoint runs in the background
+
+	loading       string // see Status
+	failure       error
+	altered       bool
+	statusChanged chan struct{}
 }
 
-// entry is where a block lies.
-type entry struct {
-	segment uint32
-	off     uint32 // of the record's header
-	len     payload
-	crc     uint32 // of the payload
+// head lists the records of the segment that was written last, which has no index file yet.
+type head struct {
+	num  uint32
+	recs []placed // only appended to
 }
-
-// span is the bytes that the block takes in its segment.
-func (e entry) span() int64 { return recordSize + padded(int64(e.len.bytes())) }
 
 // Damage is a place on disk whose bytes are not what was written.
 type Damage struct {
@@ -102,6 +125,7 @@ const (
 	defaultSegment = 64 << 20 // bytes of a full segment, if Config does not say
 	defaultReserve = 32 << 20 // bytes of the file system that are left to others, if Config does not say
 	defaultOpen    = 64       // segments open for reading at a time, if Config does not say
+	defaultCache   = 32 << 20 // bytes for the index's database, if Config does not say: the upper levels of 100 TB fit
 )
 
 // Open opens the store in cfg.Dir, or makes one. It fails with class Busy when
@@ -109,6 +133,19 @@ const (
 // store it is, NotSupported when a later program has written it, and IO or
 // NoSpace when the disk fails; damage in it is no failure.
 func Open(cfg Config) (*Store, error) {
+	s, err := Start(cfg)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.Await(context.Background()); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+// Start is Open, but returns as soon as it has locked the directory. Until the store has loaded, which takes long if
+// it must build its index, it has no blocks and its calls fail with class Unavailable. See Await.
+func Start(cfg Config) (*Store, error) {
 	if cfg.SegmentSize == 0 {
 		cfg.SegmentSize = defaultSegment
 	}
@@ -127,30 +164,48 @@ func Open(cfg Config) (*Store, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
+	cfg.IndexDir, cfg.IndexCache = cmp.Or(cfg.IndexDir, filepath.Join(cfg.Dir, "index")), cmp.Or(cfg.IndexCache, defaultCache)
+	cfg.checkpointBytes, cfg.checkpointEntries = cmp.Or(cfg.checkpointBytes, checkpointBytes), cmp.Or(cfg.checkpointEntries, checkpointEntries)
 	s := &Store{
-		dir:      cfg.Dir,
-		size:     cfg.SegmentSize,
-		reserve:  max(cfg.Reserve, 0),
-		fs:       cfg.FS,
-		log:      cfg.Log,
-		index:    map[Name]entry{},
-		usage:    map[uint32]*usage{},
-		inflight: map[Name]*unit{},
-		cleaning: make(chan struct{}, 1),
+		cfg:           cfg,
+		dir:           cfg.Dir,
+		size:          cfg.SegmentSize,
+		reserve:       max(cfg.Reserve, 0),
+		fs:            cfg.FS,
+		log:           cfg.Log,
+		index:         index{recent: map[Name]entry{}, generation: 1},
+		inflight:      map[Name]*unit{},
+		cleaning:      make(chan struct{}, 1),
+		closing:       make(chan struct{}),
+		saving:        make(chan struct{}, 1),
+		statusChanged: make(chan struct{}),
 	}
 	s.changed.L = &s.mu
 	s.files = newFiles(cfg.MaxOpen, func(n uint32) (disk.File, error) { return s.fs.Open(s.segmentPath(n)) })
-	began := time.Now()
-	if err := s.recover(); err != nil {
-		s.files.close()
-		if s.lock != nil {
-			err = errors.Join(err, s.lock.Close())
-		}
+	if err := s.lockDir(); err != nil {
 		return nil, errs.Wrap(err, "open block store", cfg.Dir)
 	}
-	s.stats.Recovery = time.Since(began)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.startLoading(false)
 	return s, nil
 }
+
+func (s *Store) lockDir() (err error) {
+	if err := s.fs.MkdirAll(s.dir, 0o700); err != nil {
+		return err
+	}
+	if err := disk.SyncDir(s.fs, filepath.Dir(s.dir)); err != nil {
+		return err
+	}
+	unaltered, _ := disk.Exists(s.fs, filepath.Join(s.dir, unalteredFile))
+	s.altered = !unaltered
+	s.lock, err = disk.Lock(s.fs, filepath.Join(s.dir, "lock"))
+	return err
+}
+
+// Dir returns the store's directory.
+func (s *Store) Dir() string { return s.dir }
 
 func (s *Store) segmentPath(n uint32) string {
 	return filepath.Join(s.dir, fmt.Sprintf("%016x.seg", n))
@@ -160,9 +215,8 @@ func (s *Store) indexPath(n uint32) string {
 	return filepath.Join(s.dir, fmt.Sprintf("%016x.idx", n))
 }
 
-// Close waits for the puts under way, ends a Clean, writes the index of the active segment,
-// and lets the directory go. Puts after it fail with class Unavailable, and so
-// do gets.
+// Close waits for the puts under way, ends a Clean or a build, saves the index, and releases the directory. Later calls
+// fail with class Unavailable.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	if s.closed {
@@ -170,62 +224,58 @@ func (s *Store) Close() error {
 		return nil
 	}
 	s.closed = true
+	close(s.closing)
 	for s.leading {
 		s.changed.Wait()
 	}
 	s.mu.Unlock()
+	s.background.Wait()
 	s.cleaning <- struct{}{} // it sees that the store is closed
 	defer func() { <-s.cleaning }()
-	if a := s.active; a != nil {
+	s.saving <- struct{}{}
+	defer func() { <-s.saving }()
+	if a := s.active; a != nil && s.failure == nil {
 		s.finish(a)
 		s.active = nil
 	}
+	if (s.index.db != nil || s.due()) && s.failure == nil {
+		if err := s.checkpoint(); err != nil {
+			s.log.Warn("block index not saved", "dir", s.dir, "err", err)
+		}
+	}
+	s.setDB(nil)
 	s.files.close()
 	return errs.Wrap(s.lock.Close(), "close block store", s.dir)
 }
 
-// Has reports whether the block is in the store, durable. Its bytes have not
-// been looked at.
-func (s *Store) Has(name Name) bool {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	_, ok := s.index[name]
-	return ok
-}
+// Has reports whether the block is known to be in the store, durable. Its bytes have not been looked at.
+func (s *Store) Has(name Name) bool { return s.peek(name).at.exists() }
 
-// Lookup is Has for a caller that must tell an absent block from one of which the store knows nothing now.
+// Lookup is Has, but fails with class Unavailable if the index cannot answer.
 func (s *Store) Lookup(name Name) (bool, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if s.closed {
-		return false, errs.E(errs.Unavailable, "look up block", s.dir, "the store is closed")
-	}
-	_, ok := s.index[name]
-	return ok, nil
+	h := s.peek(name)
+	return h.at.exists(), h.err
 }
 
 // Names returns the first limit names that are not less than from, in ascending order.
 func (s *Store) Names(from Name, limit int) ([]Name, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if s.closed {
-		return nil, errs.E(errs.Unavailable, "list blocks", s.dir, "the store is closed")
+	places, err := s.entries(from, limit)
+	return namesOf(places), err
+}
+
+func namesOf(places []place) []Name {
+	names := make([]Name, len(places))
+	for i, p := range places {
+		names[i] = p.name
 	}
-	var names []Name
-	for name := range s.index {
-		if Compare(name, from) >= 0 {
-			names = append(names, name)
-		}
-	}
-	slices.SortFunc(names, Compare)
-	return names[:min(limit, len(names))], nil
+	return names
 }
 
 // Kinds returns the kinds of shards that the store may have. The caller must not change the slice.
 func (s *Store) Kinds() []erasure.Kind {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.kinds
+	return s.index.kinds
 }
 
 // Get returns the block's bytes, in buf if they fit into its capacity, else in a
@@ -243,18 +293,15 @@ func (s *Store) GetUnverified(name Name, buf []byte) ([]byte, error) {
 
 func (s *Store) read(name Name, buf []byte, verify bool) ([]byte, error) {
 	for {
-		s.mu.RLock()
-		e, ok := s.index[name]
-		closed := s.closed
-		s.mu.RUnlock()
+		h := s.peek(name)
 		switch {
-		case closed:
-			return nil, errs.E(errs.Unavailable, "get block", s.dir, "the store is closed")
-		case !ok:
+		case h.err != nil:
+			return nil, errs.Wrap(h.err, "get block", short(name))
+		case !h.at.exists():
 			return nil, errs.E(errs.NotFound, "get block", short(name), "not in the store")
 		}
-		data, damaged, err := s.readBlock(name, e, buf, verify)
-		if !damaged || s.bad(name, e, err) {
+		data, damaged, err := s.readBlock(name, h.at, buf, verify)
+		if !damaged || s.bad(name, h.at, err) {
 			return data, err
 		}
 		// The block lies elsewhere by now.
@@ -311,68 +358,38 @@ func (s *Store) readAt(name Name, e entry, buf []byte, verify bool) (data []byte
 // for a caller that knows better than the checksum. Until then the old copy may
 // come back when the store is opened again.
 func (s *Store) Forget(name Name) {
-	s.mu.RLock()
-	e, ok := s.index[name]
-	s.mu.RUnlock()
-	if ok {
+	if e := s.peek(name).at; e.exists() {
 		s.bad(name, e, errs.E(errs.Corrupt, "forget block", short(name), "the data does not match the block's hash"))
 	}
 }
 
-// resize records the length of a segment, which may be new. mu is held, or nobody else has s yet.
-func (s *Store) resize(segment uint32, size int64) *usage {
-	u := s.usage[segment]
-	if u == nil {
-		u = &usage{}
-		s.usage[segment] = u
-	}
-	s.stats.Disk += size - u.size
-	u.size = size
-	return u
-}
-
-// enter makes the index say that the block lies at e. mu is held, or nobody else
-// has s yet.
-func (s *Store) enter(name Name, e entry) {
-	if old, ok := s.index[name]; ok {
-		s.remove(name, old)
-	}
-	s.index[name] = e
-	if k := erasure.KindOf(name); k.Form != 0 && !slices.Contains(s.kinds, k) {
-		s.kinds = append(slices.Clip(s.kinds), k)
-	}
-	s.usage[e.segment].live += e.span()
-	s.stats.Live += e.span()
-	s.stats.Bytes += int64(e.len.bytes())
-}
-
-// remove takes the block, which lies at e, out of the index. mu is held, or
-// nobody else has s yet.
-func (s *Store) remove(name Name, e entry) {
-	delete(s.index, name)
-	s.usage[e.segment].live -= e.span()
-	s.stats.Live -= e.span()
-	s.stats.Bytes -= int64(e.len.bytes())
-}
-
 // bad notes that the copy of name at e is damaged, and forgets it. It returns
-// false if the block is not there any more: another copy counts now, or none.
+// false if the block is not known to be there any more: another copy counts now, or none.
 func (s *Store) bad(name Name, e entry, err error) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.index[name] != e {
+	if !s.giveUp(name, e, errs.Has(err, errs.IO)) {
 		return false
-	}
-	s.remove(name, e)
-	if errs.Has(err, errs.IO) {
-		s.usage[e.segment].keep = true
 	}
 	s.note(e.segment, int64(e.off), err)
 	return true
 }
 
-// note adds to the list of damage. mu is held, or nobody else has s yet.
+// giveUp forgets a block until the next Open, if it still lies at e. With keep, its segment is not cleaned.
+func (s *Store) giveUp(name Name, e entry, keep bool) bool {
+	h := s.peek(name)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if now, _ := s.current(name, h); now != e {
+		return false
+	}
+	s.enter(name, e, entry{})
+	s.usage.update(e.segment, func(u *usage) { u.suspect, u.keep = true, u.keep || keep })
+	return true
+}
+
+// note adds to the list of damage.
 func (s *Store) note(segment uint32, off int64, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.stats.Damaged++
 	d := Damage{File: s.segmentPath(segment), Off: off, Err: err}
 	if len(s.damage) < maxDamage {
@@ -393,16 +410,13 @@ func (s *Store) Stats() Stats {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	st := s.stats
-	st.Blocks, st.Files = len(s.index), len(s.usage)
+	st.Blocks, st.Bytes = s.index.blocks, s.index.bytes
+	st.Files, st.Disk, st.Live = s.usage.count, s.usage.size, s.usage.live
 	return st
 }
 
 // Size returns the length of a block's payload on the disk, or 0 if the store lacks it.
-func (s *Store) Size(name Name) uint32 {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return uint32(s.index[name].len.bytes())
-}
+func (s *Store) Size(name Name) uint32 { return s.peek(name).at.len.bytes() }
 
 // Free returns the bytes that may still be put before the reserve is touched.
 func (s *Store) Free() (int64, error) {

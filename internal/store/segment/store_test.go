@@ -21,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/store/erasure"
 )
 
 // block returns the i-th block: its bytes and its name follow from i. Nobody may
@@ -46,6 +47,14 @@ func open(t testing.TB, cfg Config) *Store {
 	}
 	t.Cleanup(func() { s.Close() })
 	return s
+}
+
+// at returns where a block lies, also in a small store that is closed.
+func (s *Store) at(name Name) entry {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	e, _ := s.index.get(name, hint{})
+	return e
 }
 
 func wantBlock(t testing.TB, s *Store, b Block) {
@@ -252,7 +261,7 @@ func TestDamage(t *testing.T) {
 		}
 	}
 	where := func(i int) (string, int64) {
-		e := s.index[all[i].Name]
+		e := s.at(all[i].Name)
 		return s.segmentPath(e.segment), int64(e.off)
 	}
 	s.Close()
@@ -538,7 +547,18 @@ func FuzzDecode(f *testing.F) {
 	f.Add(appendRecord(nil, &record{name: Name{9}, length: 5}, id, 7, 4096))
 	f.Add(appendSegmentHeader(nil, segmentHeader{store: id, number: 7}))
 	f.Add(encodeIndex(id, 7, 8192, []placed{{Name{9}, 4160, 5, 1}}))
+	f.Add((&checkpoint{head: 7, kinds: []erasure.Kind{{Form: 4, Row: 1}}}).encode())
+	f.Add(encodePage([]usage{{num: 3, size: 8192, live: 64, keep: true}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
+		if c, ok := decodeCheckpoint(b); ok && !bytes.Equal(c.encode(), b) {
+			t.Fatal("checkpoint does not encode to what it was read from")
+		}
+		if page, ok := decodePage(savedPage{0, b}); ok && !bytes.Equal(encodePage(page), b) {
+			t.Fatal("page does not encode to what it was read from")
+		}
+		if e, ok := decodeEntry(b); ok && !bytes.Equal(e.encode(new([entrySize]byte)), b) {
+			t.Fatal("entry does not encode to what it was read from")
+		}
 		if r, ok := decodeRecord(b, id, 7, 4096); ok {
 			if !bytes.Equal(appendRecord(nil, &r, id, 7, 4096)[:52], b[:52]) {
 				t.Fatalf("record %+v does not encode to what it was read from", r)

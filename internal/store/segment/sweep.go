@@ -1,16 +1,17 @@
 package segment
 
-import "github.com/unum-os/unum/internal/base/errs"
+import "slices"
 
 // Sweep finds the blocks that nobody needs. While it is under way the store
 // notes which blocks are put, so that none of them goes: a name in memory for each,
-// until Drop or the next Sweep.
+// until End or the next Sweep.
 type Sweep struct {
-	store *Store
-	kept  map[Name]struct{} // put or claimed since it began; Store.mu guards it
+	store   *Store
+	kept    map[Name]struct{} // put or claimed since it began; Store.mu guards it
+	dropped bool              // likewise
 }
 
-// sweepStep is how many blocks Drop looks at between two locks.
+// sweepStep is how many blocks are dropped under one lock.
 const sweepStep = 1000
 
 // Sweep begins a sweep for blocks that nobody needs: from here on the store notes
@@ -23,81 +24,65 @@ func (s *Store) Sweep() *Sweep {
 	return s.sweep
 }
 
-// Claim reports whether the store has the block, and keeps it from the sweep
-// under way.
+// Claim is Has, and keeps the block from the sweep under way, even if the index cannot answer.
 func (s *Store) Claim(name Name) bool {
+	h := s.peek(name)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.claim(name)
+	e, err := s.current(name, h)
+	if e.exists() || err != nil {
+		s.protect(name)
+	}
+	return e.exists()
 }
 
-// claim is Claim with mu held: that the block is there and that it is to stay are
-// one step.
-func (s *Store) claim(name Name) bool {
-	_, ok := s.index[name]
-	if ok && s.sweep != nil {
+// protect keeps a block from the sweep under way. mu is held.
+func (s *Store) protect(name Name) {
+	if s.sweep != nil {
 		s.sweep.kept[name] = struct{}{}
 	}
-	return ok
-}
-
-// Drop forgets every block that was there when the sweep began, was neither put
-// nor claimed since, and of which needed returns false. It returns how many
-// blocks and bytes went. After it the sweep is over. A sweep that was replaced
-// drops nothing. needed is called without a lock. What was forgotten may be back
-// when the store is opened again: the next sweep finds it.
-func (w *Sweep) Drop(needed func(Name) bool) (blocks int, bytes int64) {
-	s := w.store
-	step := make([]Name, 0, sweepStep)
-	drop := func() {
-		useless := step[:0]
-		for _, name := range step {
-			if !needed(name) {
-				useless = append(useless, name)
-			}
-		}
-		n, size, _ := w.DropNames(useless) // a closed store drops nothing
-		blocks, bytes = blocks+n, bytes+size
-		step = step[:0]
-	}
-
-	s.mu.RLock()
-	for name := range s.index { // a map may change between two steps of a range
-		if s.sweep != w {
-			break
-		}
-		if !w.mayDrop(name) {
-			continue
-		}
-		if step = append(step, name); len(step) == sweepStep {
-			s.mu.RUnlock()
-			drop()
-			s.mu.RLock()
-		}
-	}
-	s.mu.RUnlock()
-	drop()
-	w.End()
-	return blocks, bytes
 }
 
 // DropNames forgets those of the blocks that were neither put nor claimed since the sweep began, and returns how many
 // blocks and bytes went. The sweep continues. One that has ended or was replaced drops nothing.
 func (w *Sweep) DropNames(names []Name) (blocks int, bytes int64, err error) {
-	s := w.store
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
-		return 0, 0, errs.E(errs.Unavailable, "drop blocks", s.dir, "the store is closed")
-	}
-	for _, name := range names {
-		if e, ok := s.index[name]; ok && w.mayDrop(name) {
-			s.remove(name, e)
-			blocks++
-			bytes += int64(e.len.bytes())
+	return w.store.drop(names, func(name Name) bool {
+		may := w.mayDrop(name)
+		w.dropped = w.dropped || may
+		return may
+	})
+}
+
+// Discard forgets blocks whatever a sweep says, for a caller that has stored them elsewhere.
+func (s *Store) Discard(names []Name) error {
+	_, _, err := s.drop(names, func(Name) bool { return true })
+	return err
+}
+
+// drop forgets the blocks for which may, which is called with mu held, returns true.
+func (s *Store) drop(names []Name, may func(Name) bool) (blocks int, bytes int64, err error) {
+	hints := make([]hint, min(len(names), sweepStep))
+	for step := range slices.Chunk(names, sweepStep) {
+		for i, name := range step {
+			hints[i] = s.peek(name)
 		}
+		s.mu.Lock()
+		for i, name := range step {
+			var e entry
+			if e, err = s.current(name, hints[i]); err != nil {
+				break
+			} else if e.exists() && may(name) {
+				s.enter(name, e, entry{})
+				blocks, bytes = blocks+1, bytes+int64(e.len.bytes())
+			}
+		}
+		s.mu.Unlock()
+		if err != nil {
+			break
+		}
+		s.checkpointIfDue() // not in the background, where drops could outrun it
 	}
-	return blocks, bytes, nil
+	return blocks, bytes, err
 }
 
 // End ends the sweep, so that the store stops noting puts.
@@ -107,6 +92,10 @@ func (w *Sweep) End() {
 	defer s.mu.Unlock()
 	if s.sweep == w {
 		s.sweep = nil
+	}
+	if w.dropped && s.index.db != nil { // or a crash would bring the blocks back
+		w.dropped, s.unsaved = false, s.cfg.checkpointBytes
+		s.checkpointSoon()
 	}
 }
 

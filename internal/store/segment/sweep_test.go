@@ -3,6 +3,7 @@ package segment
 import (
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -23,6 +24,17 @@ func wantGone(t testing.TB, s *Store, b Block) {
 	if _, err := s.Get(b.Name, nil); !errs.Has(err, errs.NotFound) || s.Has(b.Name) || s.Claim(b.Name) {
 		t.Fatalf("get %s, which was dropped: %v", short(b.Name), err)
 	}
+}
+
+// Drop offers the sweep all blocks that are not needed, and ends it.
+func (w *Sweep) Drop(needed func(Name) bool) (blocks int, bytes int64) {
+	defer w.End()
+	_ = w.store.walk(func(places []place) error {
+		n, size, err := w.DropNames(slices.DeleteFunc(namesOf(places), needed))
+		blocks, bytes = blocks+n, bytes+size
+		return err
+	})
+	return blocks, bytes
 }
 
 func none(Name) bool { return false }

@@ -31,16 +31,14 @@ type Verifier struct {
 	Pace func(bytes int64, err error) error
 }
 
-// Next returns the number of the first segment from from on, or 0. A block that is moved comes to a greater one.
-func (s *Store) Next(from uint32) (next uint32) {
+// Next returns the number of the first segment from from on, or 0, also while loading. A block that is moved comes to a greater one.
+func (s *Store) Next(from uint32) uint32 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for n := range s.usage {
-		if n >= from && (next == 0 || n < next) {
-			next = n
-		}
+	if s.usable() != nil {
+		return 0
 	}
-	return next
+	return s.usage.next(from)
 }
 
 // Verify reads the blocks of a segment from the disk, not from what the kernel remembers of it, and
@@ -49,9 +47,9 @@ func (s *Store) Next(from uint32) (next uint32) {
 // It fails if that cannot be, or the store is closed, or with v.Pace's error; what it returns counts
 // all the same. A segment that is gone has no damage.
 func (s *Store) Verify(ctx context.Context, num uint32, v Verifier) (r Verified, err error) {
-	places := s.living([]uint32{num})[num]
-	if len(places) == 0 { // Clean removes it, if that can be
-		return r, nil
+	places, err := s.living(num)
+	if err != nil || len(places) == 0 { // Clean removes it, if that can be
+		return r, err
 	}
 	torn, err := s.verifyHeader(num, &r, v)
 	if err != nil {
@@ -162,53 +160,51 @@ func (s *Store) Check(name Name, is func(Name, []byte) bool) error {
 	bp := writeBuffers.Get().(*[]byte)
 	defer writeBuffers.Put(bp)
 	for {
-		s.mu.RLock()
-		e, ok := s.index[name]
-		closed := s.closed
-		s.mu.RUnlock()
+		h := s.peek(name)
 		switch {
-		case closed:
-			return errs.E(errs.Unavailable, "check block", s.dir, "the store is closed")
-		case !ok:
+		case h.err != nil:
+			return errs.Wrap(h.err, "check block", short(name))
+		case !h.at.exists():
 			return errs.E(errs.NotFound, "check block", short(name), "not in the store")
 		}
-		_, damaged, err := s.verifyBlock(place{name, e}, (*bp)[:cap(*bp)], is)
-		if !damaged || s.bad(name, e, err) {
+		_, damaged, err := s.verifyBlock(place{name, h.at}, (*bp)[:cap(*bp)], is)
+		if !damaged || s.bad(name, h.at, err) {
 			return err
 		}
 	}
 }
 
-// verifyIndex has a sealed segment's index file written anew if it is damaged. The newest segment
-// gets its own when it is sealed; one that has none is read at Open.
+// verifyIndex writes a sealed segment's index file again if it is damaged, or was lost in a crash. The newest segment
+// gets its own when it is sealed.
 func (s *Store) verifyIndex(num uint32, r *Verified) error {
-	there, err := disk.Exists(s.fs, s.indexPath(num))
-	if err != nil || !there {
-		return err
-	}
-	id, n, covered, _, ok := s.readIndex(num)
-	if ok && id == s.id && n == num {
+	if id, n, _, _, ok := s.readIndex(num); ok && id == s.id && n == num {
 		return nil
 	}
 	s.mu.RLock()
-	u, sealed := s.usage[num], num < s.stats.Segments
-	if u != nil {
-		covered = u.size
-	}
+	u, sealed, large := s.usage.get(num), num < s.stats.Segments, s.index.db != nil
 	s.mu.RUnlock()
-	if u == nil || !sealed || u.keep {
-		return nil
+	there, err := disk.Exists(s.fs, s.indexPath(num))
+	// In a small store, the next Open writes a missing one.
+	if err != nil || u.num == 0 || !sealed || u.keep || !there && !large {
+		return err
 	}
-	r.Damaged++
-	// Blocks that are forgotten need not be found again.
+	places, err := s.living(num) // blocks that are forgotten need not be found again
+	if err != nil || len(places) == 0 {
+		return err
+	}
 	var recs []placed
-	for _, p := range s.living([]uint32{num})[num] {
+	for _, p := range places {
 		recs = append(recs, placed{p.name, p.at.off, p.at.len, p.at.crc})
 	}
-	if err := s.writeIndex(num, covered, recs); err != nil {
+	if there {
+		r.Damaged++
+	}
+	if err := s.writeIndex(num, int64(u.size), recs); err != nil {
 		return errs.Wrap(err, "write index", s.indexPath(num))
 	}
-	r.Mended++
+	if there {
+		r.Mended++
+	}
 	return nil
 }
 
@@ -223,20 +219,22 @@ func (s *Store) evacuate(ctx context.Context, num uint32) error {
 	u := newUnit()
 	u.seal = num // nothing more may come into it
 	s.mu.Lock()
-	if s.closed {
+	if err := s.usable(); err != nil {
 		s.mu.Unlock()
-		return errs.E(errs.Unavailable, "verify", s.dir, "the store is closed")
+		return err
 	}
 	s.submit(u)
-	if _, err := s.move(ctx, s.living([]uint32{num})[num]); err != nil {
+	if _, err := s.vacate(ctx, num); err != nil {
 		return err
 	}
 	s.mu.RLock()
-	_, there := s.usage[num]
-	newest := !s.cleanable(num)
+	there, newest := s.usage.get(num).num != 0, num >= s.stats.Segments
 	s.mu.RUnlock()
 	if !there || newest { // an empty one at the end goes when there is another
 		return nil
+	}
+	if err := s.beforeRemoval(); err != nil { // it may have been the newest one at the last checkpoint
+		return err
 	}
 	_, err := s.removeSegment(num)
 	return err
