@@ -73,6 +73,9 @@ func TestDataDiskProcedures(t *testing.T) {
 		return code == 0
 	})
 	c.must("n1", "umount /run/disks/1 && UNUM fsck && "+readOverDisks)
+	c.must("n1", "UNUM down && "+upWithDisks+"--block-disks extra")
+	awaitOutput(c, "n1", "test $(cat /var/lib/unum/blocks/*.seg | wc -c) -lt 4300000 && UNUM fsck && echo moved", "moved")
+	c.must("n1", readOverDisks)
 	c.must("n1", "UNUM down && UNUM volume export --dir /var/lib/unum root > /run/backup && test $(wc -c < /run/backup) -gt 12000000")
 }
 

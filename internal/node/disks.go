@@ -26,7 +26,7 @@ func (n *Node) openDisks() (*disks.Set, error) {
 		return nil, dir.DamagedBlocks(err)
 	}
 	return disks.Open(primary, disks.Config{Dir: cfg.Dir, Mount: cfg.Mount, Owner: disks.Owner{Cluster: n.file.Cluster, Node: n.id},
-		Add: cfg.Disks.Add, Retire: cfg.Disks.Retire, Reserve: client.Reserve, FS: cfg.FS, Log: log,
+		Add: cfg.Disks.Add, Retire: cfg.Disks.Retire, ExtraOnly: cfg.Disks.ExtraOnly, Reserve: client.Reserve, FS: cfg.FS, Log: log,
 		Complete: cfg.Without != 0, Explain: dir.DamagedBlocks}) // unum up --without checks for every block
 }
 
@@ -41,6 +41,9 @@ func (n *Node) runDisks(ctx context.Context) error { return n.fs.segments.Run(ct
 func (n *Node) addDisks(l *policy.Load) {
 	if e := n.fs.segments.Extra(); e.Count > 0 {
 		l.Disks.PrimaryTotal, l.Disks.PrimaryFree = l.DiskTotal, l.DiskTotal-min(l.DiskUsed, l.DiskTotal)
+		if n.fs.segments.ExtraOnly() {
+			l.DiskTotal, l.DiskUsed = 0, 0
+		}
 		l.DiskTotal += e.Size
 		l.DiskUsed += e.Size - min(e.Free, e.Size)
 	}

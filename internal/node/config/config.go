@@ -160,6 +160,7 @@ func keys() []key {
 			func(s *Settings, v string) error { return (*units.Duration)(&s.WeakLink).Set(v) }},
 		disksKey("disks", "mount points of extra data disks; the node uses them until they are retired",
 			func(s *Settings) *[]string { return &s.Disks.Add }),
+		blockDisksKey(),
 		disksKey("retire-disks", "extra data disks to give up, after copying their blocks to the node's other disks",
 			func(s *Settings) *[]string { return &s.Disks.Retire }),
 		{"resources", "NAME=AMOUNT,...", "what this node offers to the queue, such as cpus=8,mem=32GiB,gpu=2,matlab=3; CPUs, memory and GPUs are detected unless given", kindList,

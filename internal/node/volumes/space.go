@@ -63,7 +63,10 @@ func (sp *Space) disks() func(ids.Node) (free, stored uint64, known bool) {
 		}
 	}
 	if free, err := sp.cfg.Segments.Free(); err == nil {
-		by[sp.cfg.Self] = disk{uint64(max(free, 0) + sp.cfg.Cache.Size()), sp.Stored()}
+		if !sp.cfg.Segments.ExtraOnly() { // the cache makes way for blocks
+			free += sp.cfg.Cache.Size()
+		}
+		by[sp.cfg.Self] = disk{uint64(free), sp.Stored()}
 	}
 	return func(p ids.Node) (uint64, uint64, bool) {
 		d, known := by[p]
