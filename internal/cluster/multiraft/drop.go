@@ -14,10 +14,10 @@ import (
 // goes at the next start.
 var droppedRecord = []byte{replicaVersion, 'x'}
 
-// Drop ends this node's replica of a group that is no more and frees what it keeps,
+// Drop ends this node's replica of a group and frees what it keeps,
 // before Open or after, before or during Run. Who waits for the group gets an error
-// of class NotFound. Nothing happens if there is no replica. It is not for a node
-// that only loses its place in a group: such a replica has promised votes.
+// of class NotFound. Nothing happens if there is no replica. If the group lives on, the
+// caller needs a Proof without this node, and may return only through JoinAfter.
 func (h *Host) Drop(g ids.Group) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -30,7 +30,7 @@ func (g *Group) replica() voters.Replica {
 	r := voters.Replica{
 		Node: g.h.cfg.Self, Witness: g.h.cfg.Witness, Leads: b.RaftState == raft.StateLeader,
 		Busy: g.parked != nil || b.Applied < b.GetCommit() || b.GetCommit() > l.last,
-		Term: b.GetTerm(), Commit: b.GetCommit(), Last: l.last,
+		Term: b.GetTerm(), Commit: b.GetCommit(), Last: l.last, Abstains: !l.mayVote(),
 		Terms:  []voters.Run{{First: l.trunc, Term: l.truncTerm}},
 		Voters: nodes(g.conf.Voters), Outgoing: nodes(g.conf.VotersOutgoing),
 	}

@@ -73,6 +73,7 @@ type groupLog struct {
 	start        point        // applied when opened
 	trunc, last  uint64
 	changed      uint64 // no entry after this one changes the replicas
+	rejoin       point  // see JoinAfter
 	truncTerm    uint64
 	runs         []run       // terms of (trunc, last]
 	tail         []*pb.Entry // the newest entries, ending with last

@@ -47,7 +47,7 @@ func (w *worker) acceptable(g *Group, m *pb.Message) bool {
 			m.Commit = new(g.rn.BasicStatus().GetCommit())
 		}
 	case pb.MsgVote, pb.MsgPreVote, pb.MsgVoteResp, pb.MsgPreVoteResp, pb.MsgTimeoutNow:
-		return g.lacking == 0 // else this one might elect, or be, who lacks what is committed
+		return g.lacking == 0 && g.log.mayVote() // else this one might elect, or be, who lacks what is committed
 	case pb.MsgAppResp:
 		if m.GetIndex() <= g.log.last && m.GetRejectHint() <= g.log.last {
 			return true

@@ -226,6 +226,9 @@ func (h *Host) loadLog(g ids.Group) (*groupLog, error) {
 	if l.hard, err = h.readHard(g); err != nil {
 		return nil, err
 	}
+	if l.rejoin, err = h.readRejoin(g); err != nil {
+		return nil, err
+	}
 	switch t, terr := l.Term(applied.index); {
 	case applied.index < l.trunc || applied.index > l.last:
 		return nil, errs.E(errs.Corrupt, "open", place, "the log holds entries %d to %d, but the state is at %d", l.trunc, l.last, applied.index)

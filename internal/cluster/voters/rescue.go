@@ -23,6 +23,7 @@ type Replica struct {
 	Terms    []Run      `cbor:"8,keyasint"` // of the log, from its truncation point on
 	Voters   []ids.Node `cbor:"9,keyasint,omitempty"`
 	Outgoing []ids.Node `cbor:"10,keyasint,omitempty"` // the earlier voters, during a change
+	Abstains bool       `cbor:"11,keyasint,omitempty"` // it does not vote until it has caught up
 }
 
 // Run says that the entries from First up to the next run have this term.
@@ -111,7 +112,7 @@ func Rescue(all []Replica) (Verdict, Force) {
 			return Serving, Force{}
 		}
 		votes := slices.Contains(r.Voters, r.Node) || slices.Contains(r.Outgoing, r.Node)
-		electable := votes && r.hasMajority(all, func(o Replica) bool { return compareLogs(o, r) <= 0 })
+		electable := votes && r.hasMajority(all, func(o Replica) bool { return !o.Abstains && compareLogs(o, r) <= 0 })
 		settling = settling || r.Leads || r.Busy || electable
 		term = max(term, r.Term)
 	}

@@ -32,6 +32,7 @@ func TestRescue(t *testing.T) {
 		{"equal logs", []Replica{replica(5, five, 8, 9), replica(2, five, 9, 9)}, Stuck, []ids.Node{2}},
 		{"a later term that lacks a committed entry", []Replica{replica(1, five, 6, 6, Run{1, 1}, Run{6, 2}), replica(2, five, 5, 6, Run{1, 1}, Run{6, 3})}, Stuck, []ids.Node{1}},
 		{"an empty replica", []Replica{{Node: 1}, replica(4, three, 3, 3)}, Stuck, []ids.Node{4}},
+		{"an empty replica completes the majority", []Replica{{Node: 1, Abstains: true}, replica(2, three, 3, 3)}, Stuck, []ids.Node{2}},
 		{"a majority of the new voters only", []Replica{with(replica(1, []ids.Node{1}, 9, 9), func(r *Replica) { r.Outgoing = three })}, Stuck, []ids.Node{1}},
 		{"a witness with an equal log", []Replica{with(replica(1, five, 9, 9), witness), replica(2, five, 9, 9)}, Stuck, []ids.Node{2}},
 		{"a witness is ahead", []Replica{replica(1, three, 8, 9), with(replica(4, three, 12, 12, Run{9, 1}), witness)}, Stuck, []ids.Node{4, 1}},
