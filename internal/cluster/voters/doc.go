@@ -20,6 +20,8 @@
 //   - The node that leads the most groups transfers one to a node that leads at least two fewer, so
 //     leaderships converge to a stable, even spread.
 //
+// Place and Plan choose the voters of volumes, which have no other replicas. Next then steps towards that target.
+//
 // When the majority is lost, Rescue chooses the replica from which a group continues.
 //
 // Equal input yields an equal step, regardless of map order. Planning cannot fail: if nothing can be

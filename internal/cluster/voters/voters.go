@@ -16,6 +16,7 @@ type Member struct {
 	Missed  bool // silent for longer than the grace; never with Alive
 	// CaughtUp says of a member with a replica that it lacks little of the log.
 	CaughtUp bool
+	Domain   string // its failure domain; empty: one of its own
 }
 
 // Group is the configuration of a group, as its leader knows it.
@@ -24,6 +25,8 @@ type Group struct {
 	Voters   []ids.Node
 	Learners []ids.Node
 	Joint    bool // a change is under way
+	// Target, if set, lists the planned voters. The caller then marks as Leaving every member that is to have no replica.
+	Target []ids.Node
 }
 
 // Kind says what a step does.
@@ -80,6 +83,11 @@ func Next(g Group, members []Member) Step {
 			p.stay = append(p.stay, m)
 		}
 	}
+	for _, n := range g.Target {
+		if m, is := p.by[n]; !is || m.Leaving {
+			return Step{Why: fmt.Sprintf("waiting for a placement without %v", n)}
+		}
+	}
 	for _, m := range p.stay { // everybody who stays has a replica
 		if m.Alive && !p.voter(m.ID) && !slices.Contains(g.Learners, m.ID) {
 			return Step{Kind: AddLearner, Add: []ids.Node{m.ID}}
@@ -133,6 +141,10 @@ func (p *plan) alive(list []ids.Node) int {
 // target returns who should vote, whether or not it can already: the members
 // with the best claim first.
 func (p *plan) target() []ids.Node {
+	if len(p.g.Target) > 0 {
+		claim := func(n ids.Node) int { return 2*rank(!p.voter(n)) + rank(!p.by[n].Alive) }
+		return slices.SortedStableFunc(slices.Values(p.g.Target), func(a, b ids.Node) int { return claim(a) - claim(b) })
+	}
 	storing, witness := 0, false
 	for _, m := range p.stay {
 		if m.Witness {
@@ -247,7 +259,7 @@ func sorted(list []ids.Node) []ids.Node {
 }
 
 // Spread returns to whom self should hand over one of the groups that it leads, 0 if
-// to nobody: leads says how many each node leads, able who could lead that group. One
+// to nobody: leads says how many each of that group's voters leads, able who could lead it. One
 // node at a time gives, the one that leads most (the first of equals), and only to
 // one that leads at least two fewer: each step makes the numbers more alike, so there
 // is a last one.
