@@ -68,7 +68,7 @@ out; 125: there is no valid backup.`,
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", "", "the data directory (default: that of this machine's node)")
-	cmd.Flags().StringArrayVar(&with, "with", nil, "also read content from this data directory of another node, as erasure coding needs; can be repeated")
+	cmd.Flags().StringArrayVar(&with, "with", nil, "also read from this data directory of another node what --dir lacks; can be repeated")
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "the snapshot to export (default: the latest state)")
 	cmd.Flags().BoolVar(&list, "list", false, "print the names of the volumes")
 	return cmd

@@ -52,12 +52,18 @@ func (n *Node) volumeMachine(v ids.Volume) multiraft.Machine {
 	return m
 }
 
-// replicaDropping releases a deleted volume's client, server and blocks.
+// replicaDropping stops the server of a replica that is about to be erased.
 func (n *Node) replicaDropping(v ids.Volume) {
+	if n.file.Role == state.RoleStore {
+		n.fs.servers.Drop(v.Group())
+	}
+}
+
+// volumeDeleted releases a deleted volume's client and blocks.
+func (n *Node) volumeDeleted(v ids.Volume) {
 	if n.file.Role != state.RoleStore {
 		return
 	}
 	n.fs.tree.Drop(v)
-	n.fs.servers.Drop(v.Group())
 	n.fs.blocks.VolumeDeleted(v)
 }

@@ -44,6 +44,7 @@ func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
 	configure := func(v ids.Volume, c *client.Config) {
 		storage.Configure(v, c)
 		c.Blocks = n.fs.cache.Wrap(c.Blocks)
+		c.Members = func() []ids.Node { return n.replicas.Holders(v) }
 	}
 	s := &usermount.Stack{}
 	quarantine := func(rest lostfound.Rest, lost []lostfound.File) {

@@ -472,16 +472,10 @@ func TestLeaverTakesNoBlocks(t *testing.T) {
 	if err := n3.leaver.SetState(ctx, state.Leaving); err != nil {
 		t.Fatal(err)
 	}
-	var due map[ids.Group]uint64
+	unseated := false
 	testenv.Await(t, "others have its place", func() bool {
-		_, err := n3.leaver.Blocker(ctx, &due)
-		return err == nil && due != nil
-	})
-	v := addVolume(t, ctx, n1, "v") // of which it does not hear
-	testenv.Await(t, "it waits for what others have of all volumes", func() bool {
-		due = nil
-		_, err := n3.leaver.Blocker(ctx, &due)
-		return err == nil && due[v.Group()] > 0
+		_, err := n3.leaver.Blocker(ctx, &unseated)
+		return err == nil && unseated
 	})
 	refuses(t, ctx, old, n3, "others have its place")
 	name, err := n3.fs.blocks.Put(ctx, 0, []byte("its own"))

@@ -250,8 +250,9 @@ func (n *Node) openCluster() (err error) {
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, File: n.file, State: n.state, Changed: n.wake.Notify,
 	})
 	n.replicas = replicas.New(replicas.Config{
-		Self: n.id, Log: n.cfg.Log, Dir: n.cfg.dir(), RPC: n.ep, Catalog: n.catalog, Changed: n.wake.Notify,
-		Machine: n.volumeMachine, Added: n.replicaAdded, Dropping: n.replicaDropping,
+		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, Dir: n.cfg.dir(), RPC: n.ep, State: n.state, Catalog: n.catalog,
+		Alive: func(p ids.Node) bool { return n.tracker.Alive(p) }, Changed: n.wake.Notify,
+		Machine: n.volumeMachine, Added: n.replicaAdded, Dropping: n.replicaDropping, Deleted: n.volumeDeleted,
 	})
 	if n.file.Role != state.RoleClient {
 		if n.gossip, err = gossip.New(gossip.Config{Self: n.id, Seeds: n.catalog.Peers, RPC: n.ep, Log: n.part("gossip")}); err != nil {

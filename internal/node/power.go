@@ -23,8 +23,8 @@ func (n *Node) openPower(*cleanup) error {
 }
 
 func (n *Node) allVoters() (voters []ids.Node) {
-	for _, g := range n.replicas.All() {
-		voters = append(voters, g.Status().Voters...)
+	for _, some := range n.replicas.Voters() {
+		voters = append(voters, some...)
 	}
 	slices.Sort(voters)
 	return slices.Compact(voters)

@@ -340,11 +340,15 @@ func converged(t *testing.T, what string, boxes []*box) {
 				why = fmt.Sprintf("%v knows the members %v, want %v", n.id, have, want)
 				return false
 			}
-			if have, want := len(n.replicas.All()), len(boxes[0].node().replicas.All()); have != want {
-				why = fmt.Sprintf("%v has %d groups, want %d", n.id, have, want)
-				return false
+			for _, v := range n.catalog.Volumes().List {
+				p, g := &v.Placement, n.replicas.Host().Group(v.ID.Group())
+				if p.Target != nil || len(p.Voters) != voters.Seats(len(want), false) || slices.ContainsFunc(p.Voters, func(x ids.Node) bool { return !slices.Contains(want, x) }) ||
+					p.Keeps(n.id) != (g != nil) || g != nil && (g.Status().Leader == 0 || !slices.Equal(g.Status().Voters, p.Voters)) {
+					why = fmt.Sprintf("%v has the placement %+v of %d members, and a replica: %v", n.id, p, len(want), g != nil)
+					return false
+				}
 			}
-			for i, g := range n.replicas.All() {
+			for i, g := range n.replicas.All()[:2] {
 				st, first := g.Status(), boxes[0].node().replicas.All()[i].Status()
 				if st.Joint || st.Leader == 0 || len(st.Voters) != voters.Seats(len(want), false) || !slices.Equal(st.Voters, first.Voters) {
 					why = fmt.Sprintf("%v, group %d: voters %v (joint: %v), leader %v, of %d members", n.id, g.ID(), st.Voters, st.Joint, st.Leader, len(want))

@@ -343,28 +343,25 @@ func TestRecoverWithoutVoters(t *testing.T) {
 		n, cfg, stop := join(t, f.ctx, f.node[1], role)
 		f.node[n.id], f.cfg[n.id], f.halt[n.id] = n, cfg, stop
 	}
-	v := f.volume(1, "v")
+	placesVolumes(t, f.node[1])
+	v := f.volume(1, "v") // on n1, n2 and n3
 	put(t, f.ctx, f.node[1], 0, "small", "content")
 	for _, p := range []ids.Node{4, 5} {
 		settled(t, f.node[p], 5)
-		testenv.Await(t, "it has the volume", func() bool { return f.node[p].replicas.Host().Group(v.Group()) != nil })
+		testenv.Await(t, "it knows the volume", func() bool { _, listed := f.node[p].catalog.Volume(v); return listed })
 	}
 	testenv.Await(t, "n4 has the file", func() bool {
 		return nil == f.node[4].replicas.View(0, func(now meta.View) error { _, err := now.Lookup(ids.RootInode, "small"); return err })
 	})
 	testenv.Await(t, "n4 knows that it does not get every block", func() bool { return f.node[4].catalog.Placement() != nil })
-	f.stop(1, 2, 3, 4)
-	f.node[4], f.halt[4] = start(t, f.cfg[4], func(n *Node) { // as if its first snapshot had not arrived
-		if err := n.replicas.Host().Drop(v.Group()); err != nil {
-			t.Fatal(err)
-		}
-	})
+	f.stop(1, 2, 3)
 	f.refuses(5, errs.Invalid, "surviving storage node", "n1", "n2", "n3")
 	jobs := f.node[4].job.registry
 	jobs.SetRange(5001, 6001) // a grant that only the lost nodes have stored
 	r, err := f.recover(4, true, "n1", "n2", "n3")
 	if err != nil || !slices.Equal(r.Volumes, []string{"root"}) || !slices.Equal(r.LostVolumes, []string{"v"}) ||
-		len(r.Warnings) != 2 || !strings.Contains(r.Warnings[0], "may lack file content") || !strings.Contains(r.Warnings[1], "no machine can join") {
+		len(r.Warnings) != 3 || !strings.Contains(r.Warnings[0], "may lack file content") || !strings.Contains(r.Warnings[1], "metadata of volume v") ||
+		!strings.Contains(r.Warnings[2], "no machine can join") {
 		t.Fatalf("%v, %v", r, err)
 	}
 	n4 := f.node[4]

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/reliability"
@@ -141,6 +142,11 @@ func toCluster(facts *api.ReliabilityFacts) (reliability.Cluster, int, error) {
 			for _, n := range g.Voters {
 				vol.Voters[i] = append(vol.Voters[i], ids.Node(n))
 			}
+		}
+		if n := len(vol.Voters); n > 0 && v.Name != state.RootVolume { // its own group is the last
+			vol.Metadata = slices.DeleteFunc(slices.Clone(vol.Voters[n-1]), func(p ids.Node) bool {
+				return slices.ContainsFunc(c.Nodes, func(n reliability.Node) bool { return n.ID == p && !n.Stores })
+			})
 		}
 		c.Volumes = append(c.Volumes, vol)
 	}

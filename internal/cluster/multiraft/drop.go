@@ -16,8 +16,7 @@ var droppedRecord = []byte{replicaVersion, 'x'}
 
 // Drop ends this node's replica of a group and frees what it keeps,
 // before Open or after, before or during Run. Who waits for the group gets an error
-// of class NotFound. Nothing happens if there is no replica. If the group lives on, the
-// caller needs a Proof without this node, and may return only through JoinAfter.
+// of class NotFound. Nothing happens if there is no replica. If the group lives on, see Evict.
 func (h *Host) Drop(g ids.Group) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -64,7 +63,7 @@ func (w *worker) drop(g *Group) error {
 	w.dirty = slices.DeleteFunc(w.dirty, func(x *Group) bool { return x == g })
 	g.log.dropTail(0, len(g.log.tail))
 	g.dropFill(isGone) // if one is parked, refuse says so when the applier has done with its files
-	g.failAll(errGone(g.id), errGone(g.id))
+	g.failAll(g.gone(), g.gone())
 	w.mustSync(g) // what the log was given of it before must not come after its end
 	return w.after(g.synced, func() error {
 		w.h.apply.push(applyItem{g: g, drop: true})
@@ -76,7 +75,7 @@ func (w *worker) drop(g *Group) error {
 func (g *Group) refuse(e *event) {
 	switch e.kind {
 	case evPropose:
-		g.resolve(e.p.id, outcome{err: errGone(g.id)})
+		g.resolve(e.p.id, outcome{err: g.gone()})
 	case evSnapshot:
 		e.fill.over <- isGone
 	case evInstalled:

@@ -45,7 +45,7 @@ func (g *Group) onWorker(ctx context.Context, op string, f func() error) error {
 	done := make(chan error, 1)
 	g.h.in.push(event{kind: evCall, g: g, fn: func() {
 		if g.dropped {
-			done <- errGone(g.id)
+			done <- g.gone()
 			return
 		}
 		done <- f()

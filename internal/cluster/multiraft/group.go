@@ -88,6 +88,7 @@ type Group struct {
 	space   Space
 	gate    gate
 	applied atomic.Uint64
+	evicted atomic.Bool // see Host.Evict
 	wanted  atomic.Bool // an evUse is on its way
 
 	size     measured

@@ -54,6 +54,22 @@ func (g *Group) Prove(ctx context.Context) (Proof, error) {
 	}
 }
 
+// Evict is Drop for a group that lives on, after a Proof without this node. Who waits for the replica gets class Unavailable.
+func (h *Host) Evict(g ids.Group) error {
+	if gr := h.Group(g); gr != nil {
+		gr.evicted.Store(true)
+	}
+	return h.Drop(g)
+}
+
+// gone is the error of a replica that was dropped.
+func (g *Group) gone() error {
+	if g.evicted.Load() {
+		return errs.E(errs.Unavailable, "use group", fmt.Sprint(g.id), "the replica has moved to another node")
+	}
+	return errGone(g.id)
+}
+
 // JoinAfter is Join for a node that may have had a replica of g before, and has dropped it after a Proof. Replicas that
 // missed the removal still count on that replica's votes and entries. So the new one ignores leaders before the term
 // of the latest Proof, and votes only once its log reaches the index.

@@ -29,8 +29,12 @@ func TestRejoinedReplicaElectsNoStaleLeader(t *testing.T) {
 	if !slices.Equal(proof.Voters, []ids.Node{1}) || proof.Index <= n2.h.Group(tg).Status().Commit {
 		t.Fatalf("the proof is %+v, and n2 has %+v", proof, n2.h.Group(tg).Status())
 	}
-	if err := n2.h.Drop(tg); err != nil {
+	old := n2.h.Group(tg)
+	if err := n2.h.Evict(tg); err != nil {
 		t.Fatal(err)
+	}
+	if _, err := old.ReadIndex(ctx); !errs.Has(err, errs.Unavailable) {
+		t.Fatalf("a read of the erased replica: %v", err)
 	}
 	if err := n2.h.JoinAfter(ctx, tg, proof.Term, proof.Index); err != nil {
 		t.Fatal(err)

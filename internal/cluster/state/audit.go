@@ -118,6 +118,8 @@ func (t *txn) act(c *Command, res *Result) (what, on string, admin bool) {
 		return "change " + c.Object.Object.Kind.String(), c.Object.Object.Name, false
 	case c.Claim != nil, c.Release != nil:
 		return "admit job", "", false
+	case len(c.Place) > 0:
+		return "place volumes", "", false
 	case c.GrantJobs != 0:
 		return "grant jobs", "", false
 	case c.GrantNumbers != nil:

@@ -95,6 +95,9 @@ func DecodeCommand(b []byte) (*Command, error) {
 	if c.Rules < VolumeRules {
 		c.SetVolume = nil
 	}
+	if c.Rules < PlacementRules {
+		c.Place = nil
+	}
 	kinds := 0
 	for _, is := range []bool{
 		c.Init != nil, c.AddToken != nil, c.DropToken != nil, c.AddMember != nil,
@@ -103,7 +106,7 @@ func DecodeCommand(b []byte) (*Command, error) {
 		c.AddLogin != nil, c.Login != nil, c.Note != nil,
 		c.AddVolume != nil, c.UpdateVolume != nil, c.DropVolume != 0, c.SetVolume != nil,
 		c.GrantNumbers != nil, c.DropJob != 0, c.PutPeople != nil, c.Queue != nil, c.Claim != nil, c.Release != nil,
-		c.Sharing != nil, c.Object != nil,
+		c.Sharing != nil, c.Object != nil, len(c.Place) > 0,
 	} {
 		if is {
 			kinds++
@@ -419,6 +422,8 @@ func (t *txn) carryOut(c *Command, res *Result) {
 		res.Volume, res.Refusal = t.dropVolume(c.DropVolume)
 	case c.SetVolume != nil:
 		res.Volume, res.Refusal = t.setVolume(c.SetVolume)
+	case len(c.Place) > 0:
+		res.Refusal = t.place(c.Place)
 	case c.GrantNumbers != nil:
 		res.Pages = t.grantNumbers(c.GrantNumbers)
 	case c.PutPeople != nil:

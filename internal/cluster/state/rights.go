@@ -91,7 +91,7 @@ func (t *txn) may(c *Command) Refusal {
 		self := u != nil && r.stores && !r.who.System && u.UID == r.who.UID
 		ok, need = r.admits() || self, "an administrator, or the user, on a storing node"
 	case c.Init != nil, c.AddMember != nil, c.Login != nil, c.Note != nil, c.GrantJobs != 0, len(c.PutJobs) > 0, c.GrantNumbers != nil, c.DropJob != 0, c.Queue != nil,
-		c.Claim != nil, c.Release != nil:
+		c.Claim != nil, c.Release != nil, len(c.Place) > 0:
 		ok, need = r.who.System && r.stores || c.Init != nil && r.admits(), "a storing node"
 	case c.PutPeople != nil && len(c.PutPeople.Accounts) > 0:
 		ok, need = r.who.System && r.stores, "a storing node"

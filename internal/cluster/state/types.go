@@ -215,6 +215,8 @@ type Command struct {
 	Object  *ObjectChange `cbor:"33,keyasint,omitempty"` // ignored below ObjectRules; see ObjectCommand
 
 	SetVolume *SetVolume `cbor:"40,keyasint,omitempty"` // ignored below VolumeRules; see View.SettingsCommand
+
+	Place []Placing `cbor:"45,keyasint,omitempty"` // ignored below PlacementRules; see PlacingCommand
 }
 
 // GrantNumbers asks that the node that asks own so many pages of process numbers in all.

@@ -56,6 +56,8 @@ type Volume struct {
 	// new setting needs no rule version.
 	Settings []byte `cbor:"10,keyasint,omitempty"`
 	Mod      uint64 `cbor:"11,keyasint,omitempty"` // the revision of the last change; 0 below VolumeRules
+
+	Placement Placement `cbor:"20,keyasint,omitzero"`
 }
 
 // AddVolume makes a volume, which is then Making. Asked again for the same place
@@ -160,6 +162,9 @@ func (t *txn) addVolume(c *AddVolume) (*Volume, Refusal) {
 	}
 	t.count.NextVolume = max(t.count.NextVolume, 1)
 	v := &Volume{ID: t.count.NextVolume, Name: c.Name, State: VolumeMaking, Dir: c.Dir, Entry: c.Entry, Voters: voters, Maker: t.rights.who, Created: t.now}
+	if t.count.Rules >= PlacementRules {
+		v.Placement.Voters = voters
+	}
 	t.count.NextVolume++
 	t.saveVolume(v)
 	return v, done

@@ -9289,6 +9289,7 @@ type Volume struct {
 	FileQuota     uint64                 `protobuf:"varint,30,opt,name=file_quota,json=fileQuota,proto3" json:"file_quota,omitempty"`               // files and directories that it may have; 0: no limit
 	UserQuota     uint64                 `protobuf:"varint,31,opt,name=user_quota,json=userQuota,proto3" json:"user_quota,omitempty"`               // the default for the bytes of each user; 0: no limit
 	UserFileQuota uint64                 `protobuf:"varint,32,opt,name=user_file_quota,json=userFileQuota,proto3" json:"user_file_quota,omitempty"` // likewise for files
+	Voters        []uint64               `protobuf:"varint,40,rep,packed,name=voters,proto3" json:"voters,omitempty"`                               // of its group; but for the root volume, no other node keeps its metadata
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9454,6 +9455,13 @@ func (x *Volume) GetUserFileQuota() uint64 {
 		return x.UserFileQuota
 	}
 	return 0
+}
+
+func (x *Volume) GetVoters() []uint64 {
+	if x != nil {
+		return x.Voters
+	}
+	return nil
 }
 
 // Stripes describes a volume's erasure coding.
@@ -16071,7 +16079,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05since\x18\x03 \x01(\tR\x05since\"?\n" +
 	"\x0fCompareResponse\x12\x18\n" +
 	"\adiffers\x18\x01 \x01(\bR\adiffers\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\fR\x04path\"\x92\x04\n" +
+	"\x04path\x18\x02 \x01(\fR\x04path\"\xaa\x04\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -16096,7 +16104,8 @@ const file_unum_proto_rawDesc = "" +
 	"file_quota\x18\x1e \x01(\x04R\tfileQuota\x12\x1d\n" +
 	"\n" +
 	"user_quota\x18\x1f \x01(\x04R\tuserQuota\x12&\n" +
-	"\x0fuser_file_quota\x18  \x01(\x04R\ruserFileQuota\"W\n" +
+	"\x0fuser_file_quota\x18  \x01(\x04R\ruserFileQuota\x12\x16\n" +
+	"\x06voters\x18( \x03(\x04R\x06voters\"W\n" +
 	"\aStripes\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\rR\x04data\x12\x16\n" +
 	"\x06parity\x18\x02 \x01(\rR\x06parity\x12 \n" +

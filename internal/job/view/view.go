@@ -150,6 +150,8 @@ type VolumeJSON struct {
 	Semantics  string `json:"semantics"`         // unix or session
 
 	EC *StripesJSON `json:"ec,omitempty"` // with it, Copies applies to new data
+
+	Voters []string `json:"voters,omitempty"` // the nodes that keep its metadata
 }
 
 // StripesJSON describes a volume's erasure coding.
@@ -186,6 +188,9 @@ func ToVolumeJSON(v *api.Volume) VolumeJSON {
 	}
 	if v.Leader != 0 {
 		j.Leader = ids.Node(v.Leader).String()
+	}
+	for _, n := range v.Voters {
+		j.Voters = append(j.Voters, ids.Node(n).String())
 	}
 	if v.Created != nil {
 		t := v.Created.AsTime()

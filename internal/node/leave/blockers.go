@@ -3,7 +3,6 @@ package leave
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -51,9 +50,9 @@ func (lv *Leaver) uninformed(ctx context.Context, keepers []ids.Node) (why strin
 	return why
 }
 
-// Blocker describes what keeps this node from leaving, or returns "". Once the node is in no group, it stores in
-// due the log indexes that the remaining nodes must reach.
-func (lv *Leaver) Blocker(ctx context.Context, due *map[ids.Group]uint64) (string, error) {
+// Blocker describes what keeps this node from leaving, or returns "". It keeps in unseated whether the node was in
+// no group at the last call of this attempt.
+func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	if lv.cfg.Role == state.RoleClient {
 		return "", nil
 	}
@@ -63,9 +62,17 @@ func (lv *Leaver) Blocker(ctx context.Context, due *map[ids.Group]uint64) (strin
 	}
 	for _, g := range leaders {
 		if g.Joint || g.Includes(lv.cfg.Self) {
-			*due = nil
+			*unseated = false
 			lv.cfg.Layout.SetUnseated(nil)
 			return fmt.Sprintf("for another node to replace this one in group %d", g.Group), nil
+		}
+	}
+	if err := lv.cfg.Tracker.Fetch(ctx); err != nil && !errs.Has(err, errs.Stale) { // its own replica hears nothing more
+		return "", err
+	}
+	for _, v := range lv.cfg.Catalog.Volumes().List { // a volume without a leader has not reported its replicas
+		if v.Placement.Lists(lv.cfg.Self) {
+			return "for the replica of volume " + v.Name + " to move to another node", nil
 		}
 	}
 	if lv.cfg.Role != state.RoleStore {
@@ -91,25 +98,12 @@ func (lv *Leaver) Blocker(ctx context.Context, due *map[ids.Group]uint64) (strin
 		r := &jobs[0].Record
 		return fmt.Sprintf("for job %d, which runs on %v with this node's files (unum kill ends it)", r.ID, r.Node), nil
 	}
-	if *due == nil {
+	if !*unseated {
 		// What this node had taken and is named up to here, others have before it goes.
 		// What a writer that was held up names later is on a majority of the voters that
 		// were: docs/internals/blocks.md says when that is not enough.
-		*due = map[ids.Group]uint64{}
+		*unseated = true
 		lv.caughtUp.Clear()
-		for id, g := range leaders { // also of volumes that this node never heard of: it may have taken blocks of theirs
-			if _, is := id.Volume(); is {
-				(*due)[id] = g.Applied
-			}
-		}
-		for _, g := range lv.cfg.Replicas.All() {
-			if at, is := (*due)[g.ID()]; is {
-				(*due)[g.ID()] = max(at, g.Status().Applied)
-			}
-		}
-	}
-	if err := lv.cfg.Tracker.Fetch(ctx); err != nil && !errs.Has(err, errs.Stale) { // its own replica may not hear who is to keep its blocks
-		return "", err
 	}
 	if why := lv.unplaced(selves); why != "" {
 		return why, nil
@@ -117,7 +111,7 @@ func (lv *Leaver) Blocker(ctx context.Context, due *map[ids.Group]uint64) (strin
 	if why := lv.uninformed(ctx, lv.cfg.Layout.Keepers(voters)); why != "" {
 		return why, nil
 	}
-	if why := missing(lv.cfg.Layout.Keepers(voters), lv.cfg.Authority.Signs(), leaders, selves, *due); why != "" {
+	if why := missing(lv.cfg.Layout.Keepers(voters), lv.cfg.Authority.Signs(), leaders, selves); why != "" {
 		return why, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, lv.FlushLimit)
@@ -148,28 +142,13 @@ func (lv *Leaver) CheckSeat(ctx context.Context) {
 	lv.cfg.Layout.ReplaceUnseated(was, now) // a leaving that has begun meanwhile knows better
 }
 
-// missing describes what the keepers lack: the log entries up to due, their blocks, or the CA key if this node
-// has it.
-func missing(keepers []ids.Node, hasKey bool, leaders map[ids.Group]members.GroupStatus, selves map[ids.Node]members.Report, due map[ids.Group]uint64) string {
+// missing describes what the keepers lack: their blocks, or the CA key if this node has it.
+func missing(keepers []ids.Node, hasKey bool, leaders map[ids.Group]members.GroupStatus, selves map[ids.Node]members.Report) string {
 	for _, v := range keepers {
 		s, ok := selves[v]
-		lacks := uint64(0)
-		for g, to := range due {
-			if _, there := leaders[g]; !there {
-				continue // the volume was deleted meanwhile
-			}
-			i := slices.IndexFunc(s.Groups, func(x members.GroupStatus) bool { return x.Group == g })
-			if i < 0 {
-				lacks += to
-			} else {
-				lacks += to - min(to, s.Groups[i].Applied)
-			}
-		}
 		switch {
 		case !ok:
 			return fmt.Sprintf("for %v, which does not answer, to have every block", v)
-		case lacks > 0:
-			return fmt.Sprintf("for %v to have every file (it lacks %d entries)", v, lacks)
 		case !s.Whole && s.Missing == 0:
 			return fmt.Sprintf("for %v to learn which blocks it must now store", v)
 		case !s.Whole && s.Free < ids.MaxBlock:

@@ -126,10 +126,10 @@ func (lv *Leaver) leave(ctx context.Context, say func(string)) error {
 		lv.cfg.Stop(errLeft)
 		return nil
 	}
-	var due map[ids.Group]uint64
+	unseated := false
 	why := "for an answer"
 	for {
-		now, err := lv.Blocker(ctx, &due)
+		now, err := lv.Blocker(ctx, &unseated)
 		switch {
 		case err == nil && now == "":
 			say("nothing is left to do: this node is stopping" + lv.outputs())
@@ -203,22 +203,22 @@ func (lv *Leaver) Remove(ctx context.Context, p ids.Node, force bool) error {
 		return errs.E(errs.Busy, "remove node", p.String(), "it is alive").
 			WithRemedy("unum leave, on %s; or use --force, after which the node can never return", m.Hostname)
 	}
-	for _, g := range lv.cfg.Replicas.All() { // the change that takes its vote away needs the others' majority of all
-		st, live := g.Status(), 0
-		for _, v := range st.Voters {
+	for g, voters := range lv.cfg.Replicas.Voters() { // the change that takes its vote away needs the others' majority of all
+		live := 0
+		for _, v := range voters {
 			if v != p && lv.cfg.Tracker.Alive(v) {
 				live++
 			}
 		}
-		needed := slices.Contains(st.Voters, p) || g.ID() == ids.RecordGroup && len(st.Voters) > 0
-		if m.State.Belongs() && needed && live*2 <= len(st.Voters) {
+		needed := slices.Contains(voters, p) || g == ids.RecordGroup && len(voters) > 0
+		if m.State.Belongs() && needed && live*2 <= len(voters) {
 			lost := []ids.Node{p}
 			for _, o := range lv.cfg.Catalog.Members() {
 				if o.Role != state.RoleClient && !lv.cfg.Tracker.Alive(o.ID) {
 					lost = append(lost, o.ID)
 				}
 			}
-			return errs.E(errs.NoQuorum, "remove node", p.String(), "without it, %d of %d voters of group %d are alive: too few to remove it", live, len(st.Voters), g.ID()).
+			return errs.E(errs.NoQuorum, "remove node", p.String(), "without it, %d of %d voters of group %d are alive: too few to remove it", live, len(voters), g).
 				WithRemedy("start the missing nodes; or, if they are lost permanently and stay off: %s", recovery.Command(lost))
 		}
 	}

@@ -15,10 +15,8 @@ import (
 	"github.com/unum-os/unum/internal/node/members"
 )
 
-// What the others lack keeps a node from leaving: entries, blocks, the key.
+// What the others lack keeps a node from leaving: blocks, the key.
 func TestMissing(t *testing.T) {
-	const due = 100
-	all := map[ids.Group]uint64{ids.RootGroup: due, 9: 5} // group 9 is no more
 	leaders := map[ids.Group]members.GroupStatus{ids.RecordGroup: {Voters: []ids.Node{2, 3}}, ids.RootGroup: {Voters: []ids.Node{2, 3}}}
 	for _, c := range []struct {
 		what   string
@@ -27,7 +25,6 @@ func TestMissing(t *testing.T) {
 	}{
 		{"nothing", func(map[ids.Node]members.Report) {}, ""},
 		{"one is silent", func(s map[ids.Node]members.Report) { delete(s, 3) }, "n3, which does not answer"},
-		{"one is behind, and has the blocks of what it knows", func(s map[ids.Node]members.Report) { s[3].Groups[0].Applied = due - 1 }, "n3 to have every file (it lacks 1 entries)"},
 		{"blocks", func(s map[ids.Node]members.Report) { x := s[2]; x.Whole, x.Missing = false, 7; s[2] = x }, "n2 to have every block (7 are missing)"},
 		{"room", func(s map[ids.Node]members.Report) { x := s[2]; x.Whole, x.Missing, x.Free = false, 7, 1000; s[2] = x }, "its disk is full"},
 		{"one can sign", func(s map[ids.Node]members.Report) { x := s[2]; x.Signs = false; s[2] = x }, ""},
@@ -40,10 +37,10 @@ func TestMissing(t *testing.T) {
 	} {
 		selves := map[ids.Node]members.Report{}
 		for _, v := range []ids.Node{2, 3} {
-			selves[v] = members.Report{Node: v, Whole: true, Signs: true, Free: 1 << 30, Groups: []members.GroupStatus{{Group: ids.RootGroup, Applied: due}}}
+			selves[v] = members.Report{Node: v, Whole: true, Signs: true, Free: 1 << 30}
 		}
 		c.change(selves)
-		if got := missing([]ids.Node{2, 3}, true, leaders, selves, all); c.want == "" && got != "" || !strings.Contains(got, c.want) {
+		if got := missing([]ids.Node{2, 3}, true, leaders, selves); c.want == "" && got != "" || !strings.Contains(got, c.want) {
 			t.Errorf("%s: %q", c.what, got)
 		}
 	}

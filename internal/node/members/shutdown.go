@@ -83,8 +83,7 @@ func (sd *Shutdown) losesMajority() bool {
 		at, goes := sd.peers.Load(p)
 		return p == sd.cfg.Self || sd.cfg.Tracker.Alive(p) && !(goes && time.Since(at.(time.Time)) < stoppingFor)
 	}
-	for _, g := range sd.cfg.Replicas.All() {
-		voters := g.Status().Voters
+	for _, voters := range sd.cfg.Replicas.Voters() {
 		if left := len(slices.DeleteFunc(slices.Clone(voters), func(p ids.Node) bool { return !stays(p) })); 2*left <= len(voters) {
 			return true
 		}

@@ -121,7 +121,6 @@ func (mo *Monitor) Conditions() []health.Condition {
 	in := health.Input{Self: mo.cfg.Self, Mount: mo.cfg.Mount, Certificate: mo.cfg.Holder.NotAfter().Sub(mo.cfg.Clock.Wall()), Renewed: access.RenewBefore / 2, Clocks: mo.clocks.ahead(), Metrics: mo.cfg.MetricsError(),
 		Departing: mo.cfg.Leaver.Underway()}
 	var seats []voters.Member
-	loads := mo.cfg.Tracker.Loads().Snapshot(clock.Now())
 	for _, m := range mo.cfg.Catalog.Members() {
 		x := health.Member{ID: m.ID, Host: m.Hostname, Admitted: m.State != state.Joining, Leaving: m.State == state.Leaving,
 			Stores: m.Keeps(), Guest: m.Guest(), Witness: m.Role == state.RoleWitness, Alive: mo.cfg.Gossip == nil || mo.cfg.Tracker.Alive(m.ID)} // a client has no opinion
@@ -147,22 +146,23 @@ func (mo *Monitor) Conditions() []health.Condition {
 			}
 			x.Lives = x.Invalid == 0 && f.For >= members.MissedFor && mo.cfg.Addresses.HeardOf(m.ID, f.For)
 		}
-		for _, l := range loads {
-			if l.Node == m.ID {
-				x.Disk, x.Free = l.DiskTotal, l.DiskTotal-min(l.DiskUsed, l.DiskTotal)
-				x.PrimaryDisk, x.PrimaryFree = l.Disks.PrimaryTotal, l.Disks.PrimaryFree
-				for _, p := range l.Disks.Problems {
-					x.DiskProblems = append(x.DiskProblems, health.DiskProblem(p))
-				}
+		if l, ok := mo.cfg.Tracker.Load(m.ID); ok {
+			x.Disk, x.Free = l.DiskTotal, l.DiskTotal-min(l.DiskUsed, l.DiskTotal)
+			x.PrimaryDisk, x.PrimaryFree = l.Disks.PrimaryTotal, l.Disks.PrimaryFree
+			for _, p := range l.Disks.Problems {
+				x.DiskProblems = append(x.DiskProblems, health.DiskProblem(p))
 			}
 		}
 		in.Members = append(in.Members, x)
 		if x.Stores || x.Guest || x.Witness {
 			up := x.Alive || m.ID == mo.cfg.Self
-			seats = append(seats, voters.Member{ID: m.ID, Witness: x.Witness || x.Guest, Leaving: x.Leaving, Alive: up, Missed: !up && x.Silent > mo.cfg.Tracker.Grace})
+			seats = append(seats, voters.Member{ID: m.ID, Witness: x.Witness || x.Guest, Leaving: x.Leaving, Alive: up, Missed: !up && x.Silent > mo.cfg.Tracker.Grace && !mo.cfg.Tracker.InMaintenance(m.ID)})
 		}
 	}
 	for _, g := range mo.cfg.Replicas.All() {
+		if v, _ := g.ID().Volume(); v != 0 && !mo.cfg.Replicas.Current(v) {
+			continue
+		}
 		h := mo.groupHealth(g)
 		if v, _ := g.ID().Volume(); v != 0 && h.Leader == 0 && h.Leaderless < health.SilentFor {
 			if x, _ := mo.cfg.Catalog.Volume(v); x.State != state.VolumeMounted {
@@ -173,6 +173,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 		in.Groups = append(in.Groups, h)
 	}
 	if mo.cfg.Replicas.Host() != nil {
+		in.Groups = append(in.Groups, mo.stoppedVolumes()...)
 		in.Wanted, in.Leader = mo.wantedVoters(), mo.cfg.Replicas.Root().Status().Leader
 	}
 	if mo.cfg.Role == state.RoleStore {
@@ -224,6 +225,22 @@ func (mo *Monitor) Conditions() []health.Condition {
 	in.Reserve, in.ReserveWhole = mo.cfg.Ballast.Size()
 	in.Files, in.MaxFiles = openFiles()
 	return health.Decide(in)
+}
+
+// stoppedVolumes describes the volumes without a local replica of whose voters no majority is alive.
+func (mo *Monitor) stoppedVolumes() (out []health.Group) {
+	for _, v := range mo.cfg.Catalog.Volumes().List {
+		voters, alive := v.Placement.Voters, 0
+		for _, n := range voters {
+			if mo.cfg.Tracker.Alive(n) {
+				alive++
+			}
+		}
+		if len(voters) > 0 && 2*alive <= len(voters) && !mo.cfg.Replicas.Current(v.ID) {
+			out = append(out, health.Group{ID: v.ID.Group(), Name: "volume " + v.Name, Voters: voters})
+		}
+	}
+	return out
 }
 
 func (mo *Monitor) groupHealth(g *multiraft.Group) health.Group {

@@ -3,11 +3,15 @@ package offline
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/disk"
@@ -31,6 +35,7 @@ type Dir struct {
 	store   block.Config // this directory's blocks and their key
 	blocks  block.Offline
 	volumes []state.Volume
+	others  []*Dir // see AddBlocks
 	open    []io.Closer
 }
 
@@ -129,14 +134,14 @@ func (o *Dir) Export(ctx context.Context, w io.Writer, name, snapshot string, om
 		return errs.E(errs.NotFound, "", "", "there is no such volume; the directory has %q", o.Volumes())
 	}
 	id := o.volumes[i].ID
-	st, err := o.host.Replay(id.Group(), &meta.Machine{})
+	host, st, err := o.replay(&o.volumes[i])
 	if err != nil {
 		return err
 	}
 	defer st.Close()
 	root := st
 	if id != 0 {
-		if root, err = o.host.Replay(ids.RootGroup, &meta.Machine{}); err != nil {
+		if root, err = host.Replay(ids.RootGroup, &meta.Machine{}); err != nil {
 			root = st // it reads the root volume's applied state; damage there must not prevent this export
 		} else {
 			defer root.Close()
@@ -170,7 +175,23 @@ func (o *Dir) Export(ctx context.Context, w io.Writer, name, snapshot string, om
 	}, at, nil)
 }
 
-// AddBlocks lets Export also use the copies and shards in the data directory of another stopped node.
+// replay returns a volume's state from the first directory that has a replica of it.
+func (o *Dir) replay(v *state.Volume) (*multiraft.Host, *pebble.Batch, error) {
+	for _, d := range append([]*Dir{o}, o.others...) {
+		if st, err := d.host.Replay(v.ID.Group(), &meta.Machine{}); !errs.Has(err, errs.NotFound) {
+			return d.host, st, err
+		}
+	}
+	where := "another storage node"
+	if p := v.Placement; !p.Everywhere() {
+		where = "one of " + strings.Trim(fmt.Sprint(slices.Concat(p.Voters, p.Incoming)), "[]")
+	}
+	return nil, nil, errs.E(errs.NotFound, "", "", "the directory has no replica of the volume's metadata").
+		WithRemedy("add --with and the data directory of %s", where)
+}
+
+// AddBlocks lets Export also use the copies and shards in the data directory of another stopped node, and its replicas of
+// the volumes that this directory lacks.
 func (o *Dir) AddBlocks(dir string) error {
 	other, err := Open(dir)
 	if err != nil {
@@ -181,5 +202,6 @@ func (o *Dir) AddBlocks(dir string) error {
 		return errs.E(errs.Invalid, "read", dir, "it belongs to another cluster")
 	}
 	o.blocks.Add(other.store)
+	o.others = append(o.others, other)
 	return nil
 }

@@ -1,6 +1,9 @@
-// Package reconciler runs a node's control loop. Each pass updates the node's replicas, certificate and recorded
-// address, and takes one step towards the desired voters of each group that the node leads. On the leader of the
-// cluster state it also admits members and plans block placement.
+// Package reconciler runs a node's control loop. Each pass updates the node's certificate and recorded address, and takes
+// one step towards the desired voters of the cluster state and the root volume, if the node leads them. Other volumes are
+// looked at only when their group, their placement or the members change. On the leader of the cluster state the
+// reconciler also admits members, and plans where volumes and blocks go.
 //
-// On failure: a step that fails is retried in a later pass.
+// Invariant: a volume's leader changes its replicas only after a linearizable read of the placement in the same term.
+//
+// On failure: a step that fails is retried later.
 package reconciler

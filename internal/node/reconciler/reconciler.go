@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/cluster/leader"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -51,6 +52,8 @@ type Reconciler struct {
 	removed atomic.Pointer[error]
 
 	passed notify.Signal // wakes the leader's round
+	plans  notify.Signal // wakes the placement of volumes
+	moves  notify.Signal // wakes runMoves
 
 	mu     sync.Mutex             // only pass writes silent, so it reads without the lock
 	silent map[ids.Node]time.Time // since when a member has been unresponsive
@@ -60,12 +63,14 @@ type Reconciler struct {
 	// Only pass uses these.
 	asked       time.Time // last membership check
 	seatChecked time.Time
-	spread      time.Time // last handover of a volume
 }
 
 // New creates the Reconciler.
 func New(cfg Config) *Reconciler {
-	return &Reconciler{cfg: cfg, passed: notify.NewSignal(), silent: map[ids.Node]time.Time{}}
+	cfg.RPC.Handle(methodLed, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
+		return cfg.Replicas.Led(), nil, nil
+	})
+	return &Reconciler{cfg: cfg, passed: notify.NewSignal(), plans: notify.NewSignal(), moves: notify.NewSignal(), silent: map[ids.Node]time.Time{}}
 }
 
 // Removed returns the other nodes' refusal if this node is no longer a member, and otherwise nil.
@@ -84,25 +89,32 @@ const (
 )
 
 // Run reconciles every second and on every wake-up, until ctx ends. It fails only if a replica is damaged.
-func (rc *Reconciler) Run(ctx context.Context) error {
+func (rc *Reconciler) Run(ctx context.Context) (damage error) {
 	tick := time.NewTicker(tickEvery)
 	defer tick.Stop()
 	var alone sync.WaitGroup
-	defer alone.Wait()
+	var failure error
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	defer func() {
+		cancel()
+		if alone.Wait(); failure != nil {
+			damage = rc.cfg.Dir.Damaged(datadir.DirGroups, failure)
+		}
+	}()
 	alone.Go(func() { rc.cfg.Recoverer.RunWithout(ctx) })
+	if rc.cfg.Role != state.RoleClient {
+		alone.Go(func() { failure = rc.cfg.Replicas.Follow(ctx); cancel() })
+	}
 	if rc.cfg.Role == state.RoleStore {
 		alone.Go(func() {
 			rc.cfg.State.Loops().Run(ctx, leader.Loop{Name: "members", Wake: rc.passed, Begin: func(*sync.WaitGroup) leader.Round { return rc.leaderRound }})
 		})
+		alone.Go(func() {
+			rc.cfg.State.Loops().Run(ctx, leader.Loop{Name: "volume placement", Wake: rc.plans, Begin: func(*sync.WaitGroup) leader.Round { return (&volumePlanner{rc: rc}).round }})
+		})
+		alone.Go(func() { rc.runMoves(ctx) })
 	}
 	for ctx.Err() == nil {
-		if err := rc.cfg.Replicas.Reconcile(); errs.Has(err, errs.Corrupt) {
-			return rc.cfg.Dir.Damaged(datadir.DirGroups, err)
-		} else if err != nil {
-			rc.cfg.Log.Warn("cannot reconcile the volume replicas", "err", err)
-		}
 		if rc.pass(ctx) {
 			clock.Sleep(ctx, busyPause)
 			continue
@@ -135,21 +147,23 @@ func (rc *Reconciler) pass(ctx context.Context) bool {
 		}
 	}
 	rc.mu.Unlock()
+	rc.plans.Notify()
+	rc.moves.Notify()
 	defer rc.passed.Notify()
 	rc.checkMembership(ctx, current)
+	if rc.cfg.Role == state.RoleClient {
+		return false
+	}
 	busy := false
-	for _, g := range rc.cfg.Replicas.All() {
+	for _, g := range []*multiraft.Group{rc.cfg.State.Group(), rc.cfg.Replicas.Root()} {
 		if !g.IsLeader() {
 			continue
 		}
-		done, err := rc.stepVoters(ctx, g, current)
+		done, err := rc.takeStep(ctx, g, rc.nextStep(g.Status(), &state.Placement{}, rc.candidates(current)))
 		if err != nil && ctx.Err() == nil {
 			rc.cfg.Log.Debug("voters not changed yet", "group", uint64(g.ID()), "err", err)
 		}
 		busy = busy || !done
-	}
-	if !busy && time.Since(rc.spread) >= spreadEvery {
-		rc.spreadLeaders(ctx)
 	}
 	return busy
 }

@@ -11,39 +11,77 @@ import (
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/voters"
+	"github.com/unum-os/unum/internal/node/replicas"
 )
 
-const (
-	// stepLimit bounds one step of a group towards its voters.
-	stepLimit = 10 * time.Second
-	// spreadEvery is how often this node may hand over a volume that it leads so that
-	// another leads as many: a take-over makes the volume's users wait for a moment.
-	spreadEvery = 10 * time.Second
-)
+// stepLimit bounds one step of a group towards its voters.
+const stepLimit = 10 * time.Second
 
-// voterInputs converts the members to the input of package voters.
-func (rc *Reconciler) voterInputs(st multiraft.Status, current []state.Member) []voters.Member {
-	var out []voters.Member
+// candidate is a member that can have replicas.
+type candidate struct {
+	voters.Member
+	resting bool // it gets no vote
+}
+
+func (rc *Reconciler) candidates(current []state.Member) []candidate {
+	var out []candidate
 	for _, m := range current {
 		if m.Role == state.RoleClient {
 			continue
 		}
-		since := rc.silent[m.ID]
-		sleeper := rc.cfg.Catalog.Resting(m.ID) && !slices.Contains(st.Voters, m.ID) // it gets no vote
-		out = append(out, voters.Member{ID: m.ID, Witness: !m.Keeps(), Leaving: m.State == state.Leaving,
-			Alive: since.IsZero() && !sleeper, Missed: !since.IsZero() && time.Since(since) > rc.cfg.Tracker.Grace, CaughtUp: st.Progress[m.ID].CaughtUp})
+		c, since := candidate{replicas.Candidate(m), rc.cfg.Catalog.Resting(m.ID)}, rc.silentSince(m.ID)
+		c.Alive, c.Missed = since.IsZero(), !since.IsZero() && time.Since(since) > rc.cfg.Tracker.Grace && !rc.cfg.Tracker.InMaintenance(m.ID)
+		out = append(out, c)
 	}
 	return out
 }
 
-// stepVoters takes one step towards a group's desired voters, and reports whether none was needed.
-func (rc *Reconciler) stepVoters(ctx context.Context, g *multiraft.Group, current []state.Member) (bool, error) {
+// nextStep returns what this node, as a group's leader, should do to reach a placement.
+func (rc *Reconciler) nextStep(st multiraft.Status, p *state.Placement, candidates []candidate) voters.Step {
+	target := p.Planned()
+	members := make([]voters.Member, len(candidates))
+	for i, c := range candidates {
+		c.Alive = c.Alive && (!c.resting || slices.Contains(st.Voters, c.ID))
+		c.Leaving = c.Leaving || len(target) > 0 && !slices.Contains(target, c.ID)
+		c.CaughtUp = st.Progress[c.ID].CaughtUp
+		members[i] = c.Member
+	}
+	step := voters.Next(voters.Group{Leader: rc.cfg.Self, Voters: st.Voters, Learners: st.Learners, Joint: st.Joint, Target: target}, members)
+	if step.Kind == voters.Nothing && !rc.cfg.Catalog.KeepsFiles(rc.cfg.Self) { // a compute-only node may be switched off
+		if able, lagging := rc.successors(st); len(able) > 0 {
+			return voters.Step{Kind: voters.Transfer, Add: able[:1]}
+		} else if lagging && step.Why == "" {
+			step.Why = "waiting for a storage node that can lead"
+		}
+	}
+	return step
+}
+
+// successors lists the storage nodes that could take over a group, and reports whether a live one cannot yet.
+func (rc *Reconciler) successors(st multiraft.Status) (able []ids.Node, lagging bool) {
+	for _, v := range st.Voters {
+		switch {
+		case v == rc.cfg.Self || !rc.cfg.Catalog.KeepsFiles(v) || !rc.silentSince(v).IsZero():
+		case st.Progress[v].CaughtUp:
+			able = append(able, v)
+		default:
+			lagging = true
+		}
+	}
+	return able, lagging
+}
+
+// takeStep carries a step out, and reports whether none was needed.
+func (rc *Reconciler) takeStep(ctx context.Context, g *multiraft.Group, step voters.Step) (done bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, stepLimit)
 	defer cancel()
-	st := g.Status()
-	step := voters.Next(voters.Group{Leader: rc.cfg.Self, Voters: st.Voters, Learners: st.Learners, Joint: st.Joint}, rc.voterInputs(st, current))
 	switch step.Kind {
 	case voters.AddLearner:
+		if v, _ := g.ID().Volume(); v != 0 {
+			if err := rc.cfg.Replicas.Prepare(ctx, step.Add[0], v); err != nil {
+				return false, err
+			}
+		}
 		return false, g.AddLearner(ctx, step.Add[0])
 	case voters.Reseat:
 		for _, a := range step.Add { // before they vote, whoever dies then
@@ -60,60 +98,8 @@ func (rc *Reconciler) stepVoters(ctx context.Context, g *multiraft.Group, curren
 	case voters.Transfer:
 		return false, g.TransferLeadership(ctx, step.Add[0])
 	}
-	if to := rc.betterLeader(st); to != 0 {
-		return false, g.TransferLeadership(ctx, to)
-	}
 	if step.Why != "" {
 		return false, errs.E(errs.Busy, "change voters", fmt.Sprint("group ", g.ID()), "%s", step.Why)
 	}
 	return true, nil
-}
-
-// betterLeader returns a voter to take over from this node if it is compute-only, and otherwise 0.
-func (rc *Reconciler) betterLeader(st multiraft.Status) ids.Node {
-	if rc.cfg.Catalog.KeepsFiles(rc.cfg.Self) {
-		return 0
-	}
-	for _, v := range st.Voters {
-		if rc.cfg.Catalog.KeepsFiles(v) && rc.silent[v].IsZero() && st.Progress[v].CaughtUp {
-			return v
-		}
-	}
-	return 0
-}
-
-// spreadLeaders hands over one volume if this node leads more than its share. The root volume and the cluster
-// state stay, because everything would wait for them.
-func (rc *Reconciler) spreadLeaders(ctx context.Context) {
-	leads := map[ids.Node]int{}
-	var mine *multiraft.Group
-	for _, g := range rc.cfg.Replicas.All() {
-		st := g.Status()
-		if st.Leader == 0 || st.Joint {
-			return // first things first
-		}
-		leads[st.Leader]++
-		if v, _ := g.ID().Volume(); v != 0 && st.Leader == rc.cfg.Self {
-			mine = g
-		}
-	}
-	if mine == nil {
-		return
-	}
-	var able []ids.Node
-	st := mine.Status()
-	for _, v := range st.Voters {
-		if v != rc.cfg.Self && rc.cfg.Catalog.KeepsFiles(v) && rc.silent[v].IsZero() && st.Progress[v].CaughtUp {
-			able = append(able, v)
-		}
-	}
-	to := voters.Spread(rc.cfg.Self, leads, able)
-	if to == 0 {
-		return
-	}
-	rc.spread = time.Now()
-	ctx, cancel := context.WithTimeout(ctx, stepLimit)
-	defer cancel()
-	err := mine.TransferLeadership(ctx, to)
-	rc.cfg.Log.Info("transferring a volume's leadership: this node leads more volumes than others", "group", uint64(mine.ID()), "to", to.String(), "err", err)
 }

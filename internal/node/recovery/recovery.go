@@ -161,12 +161,16 @@ func (rc *Recoverer) Plan(ctx context.Context, names []string) (*Plan, error) {
 			return "", err
 		}
 		waiting := ""
-		for _, g := range rc.cfg.Replicas.All() {
-			switch v, _ := voters.Rescue(r.replicas(g.ID())); {
-			case v == voters.Stranded || v == voters.Gone && essential(g.ID()):
-				return "", r.hopeless(g.ID(), v)
+		r.gone = nil
+		for _, g := range append(r.volumeGroups(), ids.RecordGroup) {
+			switch v, _ := voters.Rescue(r.replicas(g)); {
+			case v == voters.Stranded || v == voters.Gone && essential(g):
+				return "", r.hopeless(g, v)
 			case v == voters.Settling:
-				waiting = r.election(g.ID())
+				waiting = r.election(g)
+			case v == voters.Gone:
+				r.gone = append(r.gone, g)
+				begun = begun || slices.ContainsFunc(r.lost, func(p ids.Node) bool { return r.keeps(p, g) })
 			case v != voters.Serving:
 				begun = true
 			}
@@ -322,12 +326,18 @@ func (r *Plan) ask(ctx context.Context, p ids.Node, q survivorRequest) (s survey
 // survey sends a request to all survivors and keeps their reports.
 func (r *Plan) survey(ctx context.Context, q survivorRequest) error {
 	var mu sync.Mutex // over r.reports and failed
-	r.reports = map[ids.Node]survey{}
+	r.reports, q.Cursor = map[ids.Node]survey{}, r.cfg.Catalog.VolumeCursor()
 	failed := map[ids.Node]error{}
 	var wg sync.WaitGroup
 	for _, p := range r.survivors {
 		wg.Go(func() {
 			s, err := r.ask(ctx, p, q)
+			for next := s.Next; err == nil && next != 0; {
+				var more survey
+				more, err = r.ask(ctx, p, survivorRequest{From: next})
+				maps.Copy(s.Replicas, more.Replicas)
+				next = more.Next
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
@@ -349,7 +359,27 @@ func (r *Plan) survey(ctx context.Context, q survivorRequest) error {
 		WithRemedy("start it with this version of unum (sudo unum up -d there) and repeat this command; or, if it is lost too: %s", Command(slices.Concat(r.lost, missing)))
 }
 
-// replicas returns the survivors' replicas of a group.
+// volumeGroups lists the groups of all volumes.
+func (r *Plan) volumeGroups() (groups []ids.Group) {
+	for _, v := range r.cfg.Catalog.AllVolumes() {
+		groups = append(groups, v.ID.Group())
+	}
+	return groups
+}
+
+// placement returns where a group's replicas should be.
+func (r *Plan) placement(g ids.Group) *state.Placement {
+	v, _ := g.Volume()
+	x, _ := r.cfg.Catalog.Volume(v)
+	return &x.Placement
+}
+
+// keeps reports whether a member should have a replica of a group.
+func (r *Plan) keeps(p ids.Node, g ids.Group) bool {
+	return r.cfg.Catalog.Known()[p].State.Belongs() && r.placement(g).Keeps(p)
+}
+
+// replicas returns the survivors' replicas of a group, including those that have moved away and are not erased yet.
 func (r *Plan) replicas(g ids.Group) (all []voters.Replica) {
 	for _, p := range r.survivors {
 		if x, has := r.reports[p].Replicas[g]; has {
@@ -364,13 +394,15 @@ func essential(g ids.Group) bool { return g == ids.RecordGroup || g == ids.RootG
 
 // groupName names a group for people.
 func (r *Plan) groupName(g ids.Group) string {
-	for _, v := range r.cfg.Catalog.AllVolumes() {
-		if v.ID.Group() == g {
-			return "volume " + v.Name
-		}
+	v, is := g.Volume()
+	if x, listed := r.cfg.Catalog.Volume(v); listed {
+		return "volume " + x.Name
 	}
-	if g == ids.RecordGroup {
+	if !is {
 		return "the cluster state"
+	}
+	if v == 0 {
+		return "volume " + state.RootVolume
 	}
 	return fmt.Sprint("group ", g)
 }
@@ -427,10 +459,7 @@ func (r *Plan) Run(ctx context.Context) error {
 		return err
 	}
 	return r.await(ctx, func() (string, error) {
-		var groups []ids.Group
-		for _, v := range r.cfg.Catalog.AllVolumes() {
-			groups = append(groups, v.ID.Group())
-		}
+		groups := r.volumeGroups()
 		if waiting, err := r.rescue(ctx, groups); waiting != "" || err != nil {
 			return waiting, err
 		}
@@ -452,12 +481,12 @@ func (r *Plan) rescue(ctx context.Context, groups []ids.Group) (waiting string, 
 	r.gone = nil
 	forces := map[ids.Group]voters.Force{}
 	for _, g := range groups {
-		all := r.replicas(g)
-		if len(all) < len(r.survivors) { // a replica that starts later could join in an election of its own
-			waiting = "not every survivor has a replica of " + r.groupName(g)
+		// A replica that starts later could join in an election of its own.
+		if i := slices.IndexFunc(r.survivors, func(p ids.Node) bool { _, has := r.reports[p].Replicas[g]; return !has && r.keeps(p, g) }); i >= 0 {
+			waiting = fmt.Sprintf("%v has not opened its replica of %s", r.survivors[i], r.groupName(g))
 			continue
 		}
-		switch v, f := voters.Rescue(all); {
+		switch v, f := voters.Rescue(r.replicas(g)); {
 		case v == voters.Gone && !essential(g):
 			r.gone = append(r.gone, g)
 		case v == voters.Gone || v == voters.Stranded:
@@ -475,6 +504,13 @@ func (r *Plan) rescue(ctx context.Context, groups []ids.Group) (waiting string, 
 		}
 	}
 	for g, f := range forces {
+		if v, _ := g.Volume(); !r.keeps(f.Node, g) { // the volume returns to it first, so that it keeps the replica
+			place := state.Placing{Volume: v, Epoch: r.placement(g).Epoch, Target: slices.Sorted(slices.Values(f.Voters))}
+			if _, err := r.cfg.State.Do(ctx, state.PlacingCommand(place)); err != nil {
+				waiting = fmt.Sprintf("%s cannot return to %v: %s", r.groupName(g), f.Node, errs.Line(err))
+			}
+			continue
+		}
 		if _, err := r.ask(ctx, f.Node, survivorRequest{Lost: r.lost, Group: g, Force: &f}); err != nil && !errs.Has(err, errs.Busy) {
 			return "", err
 		}
@@ -525,10 +561,14 @@ func (r *Plan) usable(ctx context.Context, groups []ids.Group) (waiting string) 
 			return r.cfg.Catalog.Name(p) + " is not known to be alive"
 		}
 	}
+	var volumes []ids.Volume
 	for _, g := range groups {
-		if v, _ := g.Volume(); !slices.Contains(r.gone, g) && r.cfg.Replicas.Sync(ctx, v) != nil {
-			return "this node has not caught up with " + r.groupName(g)
+		if v, _ := g.Volume(); !slices.Contains(r.gone, g) {
+			volumes = append(volumes, v)
 		}
+	}
+	if err := r.cfg.Replicas.SyncEach(ctx, volumes); err != nil {
+		return "this node cannot read every volume: " + errs.Line(err)
 	}
 	return ""
 }
@@ -545,6 +585,13 @@ func (r *Plan) warnings() (out []string) {
 	}
 	if volumes := r.cfg.Catalog.Endangered(func(p ids.Node) bool { return slices.Contains(r.survivors, p) }); volumes != "" {
 		out = append(out, "the survivors may lack file content of "+volumes+"; "+ExportHint)
+	}
+	if len(r.gone) > 0 {
+		var names []string
+		for _, g := range r.gone {
+			names = append(names, r.groupName(g))
+		}
+		out = append(out, "no survivor has the metadata of "+strings.Join(names, ", ")+"; "+ExportHint)
 	}
 	if !signs {
 		out = append(out, fmt.Sprintf("no survivor has the key of the certificate authority, which only voters keep: no machine can join, and the first node certificate expires at %s. "+

@@ -16,13 +16,19 @@ import (
 // methodSurvive is a survivor's part of a recovery : survivorRequest -> survey.
 const methodSurvive = "node.survive"
 
-// survivorRequest asks for a survey, after the steps that are set.
+// survivorRequest asks for a survey, after the steps that are set. With Force, it covers only that group.
 type survivorRequest struct {
 	Lost   []ids.Node    `cbor:"1,keyasint,omitempty"` // refuse these nodes from now on
 	Forget []ids.Group   `cbor:"2,keyasint,omitempty"` // drop what is cached of these groups, whose latest entries may be lost
 	Group  ids.Group     `cbor:"3,keyasint,omitempty"`
 	Force  *voters.Force `cbor:"4,keyasint,omitempty"` // of Group
+
+	From   ids.Group `cbor:"6,keyasint,omitempty"` // describe the replicas from this one on
+	Cursor uint64    `cbor:"7,keyasint,omitempty"` // the coordinator's catalog has the volumes up to this revision
 }
+
+// surveyPage is how many replicas one survey describes, so that it fits into a message.
+const surveyPage = 4096
 
 // survey is what a survivor has.
 type survey struct {
@@ -31,6 +37,7 @@ type survey struct {
 	Lost        []ids.Node                   `cbor:"3,keyasint,omitempty"` // that it refuses
 	Signs       bool                         `cbor:"4,keyasint,omitempty"` // it has the key of the certificate authority
 	Certificate int64                        `cbor:"5,keyasint"`           // when its own expires, Unix seconds
+	Next        ids.Group                    `cbor:"6,keyasint,omitempty"` // the first replica that did not fit
 }
 
 func (rc *Recoverer) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
@@ -48,8 +55,15 @@ func (rc *Recoverer) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte
 	}
 	s := survey{Replicas: map[ids.Group]voters.Replica{}, Lost: rc.cfg.File.Info().Lost, Certificate: rc.cfg.Holder.NotAfter().Unix()}
 	for _, g := range rc.cfg.Replicas.All() {
+		if g.ID() < q.From || q.Force != nil && g.ID() != q.Group {
+			continue
+		}
+		if len(s.Replicas) == surveyPage {
+			s.Next = g.ID()
+			break
+		}
 		var err error
-		if q.Force != nil && g.ID() == q.Group {
+		if q.Force != nil {
 			err = g.Force(ctx, *q.Force, q.Lost)
 		}
 		if err == nil {
@@ -61,8 +75,8 @@ func (rc *Recoverer) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte
 			return nil, nil, err
 		}
 	}
-	if rc.cfg.Role == state.RoleStore {
-		l, err := rc.cfg.Catalog.Read()
+	if rc.cfg.Role == state.RoleStore && q.From == 0 && q.Force == nil {
+		l, err := rc.cfg.Catalog.ReadAfter(q.Cursor)
 		if err != nil {
 			return nil, nil, err
 		}

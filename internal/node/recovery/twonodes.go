@@ -27,7 +27,12 @@ func (rc *Recoverer) CheckWithout(h *multiraft.Host) error {
 	case lost == rc.cfg.Self:
 		return refuse("%v is this node", lost)
 	}
-	members, err := state.NewView(h.State(), multiraft.NewSpace(ids.RecordGroup)).Members()
+	view := state.NewView(h.State(), multiraft.NewSpace(ids.RecordGroup))
+	members, err := view.Members()
+	if err != nil {
+		return err
+	}
+	volumes, err := view.Volumes()
 	if err != nil {
 		return err
 	}
@@ -39,8 +44,14 @@ func (rc *Recoverer) CheckWithout(h *multiraft.Host) error {
 	if err := rc.confirmLost(context.Background(), []ids.Node{lost}, false); err != nil {
 		return errs.Wrap(err, "continue alone as", rc.cfg.Self.String())
 	}
-	votes := false
-	for _, g := range h.Groups() {
+	votes, groups := false, h.Groups()
+	for _, v := range volumes.List {
+		if _, has := slices.BinarySearch(groups, v.ID.Group()); !has && v.Mount != 0 {
+			return refuse("this node has no replica of volume %s", v.Name).
+				WithRemedy("start %v if you can. To accept the loss: sudo unum up -d, then %s", lost, Command([]ids.Node{lost}))
+		}
+	}
+	for _, g := range groups {
 		voters, outgoing, err := h.LastVoters(g)
 		if err != nil {
 			return err

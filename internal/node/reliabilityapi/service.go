@@ -7,6 +7,7 @@ package reliabilityapi
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"reflect"
 	"slices"
 	"sync"
@@ -96,7 +97,7 @@ func (sv *Service) Facts(ctx context.Context, _ *api.ReliabilityRequest) (*api.R
 	for _, d := range room.Disks {
 		free[d.Node], stored = d.Free, stored+d.Content
 	}
-	votes := map[ids.Node]bool{}
+	votes, voters := map[ids.Node]bool{}, maps.Collect(sv.cfg.Replicas.Voters())
 	for _, v := range room.Volumes {
 		id, bytes := ids.Volume(v.Volume.Id), v.Volume.Bytes+v.SnapshotBytes
 		if v.More { // not all snapshots were counted
@@ -108,10 +109,8 @@ func (sv *Service) Facts(ctx context.Context, _ *api.ReliabilityRequest) (*api.R
 		}
 		for _, g := range []ids.Group{ids.RecordGroup, ids.Volume(0).Group(), id.Group()} {
 			group := &api.ReliabilityVolume_Group{}
-			if replica := sv.cfg.Replicas.Host().Group(g); replica != nil {
-				for _, n := range replica.Status().Voters {
-					group.Voters, votes[n] = append(group.Voters, uint64(n)), true
-				}
+			for _, n := range voters[g] {
+				group.Voters, votes[n] = append(group.Voters, uint64(n)), true
 			}
 			vol.Groups = append(vol.Groups, group)
 		}

@@ -2,8 +2,8 @@ package replicas
 
 import (
 	"context"
-	"errors"
 	"log/slog"
+	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 )
@@ -23,28 +23,51 @@ import (
 // Config holds the dependencies of a Set.
 type Config struct {
 	Self     ids.Node
+	Role     state.Role
 	Log      *slog.Logger
 	Dir      datadir.Dir
 	RPC      *rpc.Endpoint
+	State    *stateclient.Client
 	Catalog  *catalog.Catalog
+	Alive    func(ids.Node) bool
 	Changed  func()                             // wakes the reconciler; must not block
 	Machine  func(ids.Volume) multiraft.Machine // returns a volume's state machine; nil on a witness
 	Added    func(*multiraft.Group)             // called for each replica before All lists it
-	Dropping func(ids.Volume)                   // called before a deleted volume's replica is dropped
+	Dropping func(ids.Volume)                   // called before a replica is erased, also if its volume lives on
+	Deleted  func(ids.Volume)                   // called when a volume vanishes from the catalog
 }
 
 // Set holds a node's replicas of the Raft groups. It is empty on a client node.
 type Set struct {
 	cfg Config
 
-	host       *multiraft.Host
-	root       *multiraft.Group
-	all        atomic.Pointer[[]*multiraft.Group]
-	leaderless sync.Map // ids.Group to *leaderless
+	host   *multiraft.Host
+	root   *multiraft.Group
+	memory memory
+
+	changing sync.Mutex          // serializes the creation and erasure of replicas
+	unopened map[ids.Volume]bool // replicas on the disk
+
+	mu      sync.Mutex
+	open    map[ids.Group]*replica
+	all     []*multiraft.Group // nil after a change of open
+	changed map[ids.Group]*multiraft.Group
+	led     atomic.Int64
+}
+
+// replica is an open replica with what its last change of status has shown.
+type replica struct {
+	*multiraft.Group
+	leaderless atomic.Int64 // the clock.Instant since which it has no leader, or 0
+	member     atomic.Bool  // it is filled, and part of its own configuration
+	leads      bool         // guarded by Set.mu
+	dropped    atomic.Bool
 }
 
 // New creates the Set.
-func New(cfg Config) *Set { return &Set{cfg: cfg} }
+func New(cfg Config) *Set {
+	return &Set{cfg: cfg, unopened: map[ids.Volume]bool{}, open: map[ids.Group]*replica{}}
+}
 
 // Open opens the Raft host with the replicas of the cluster state and the root volume. It calls before when the
 // databases are open but the replicas are not. Client nodes do not call Open.
@@ -64,6 +87,20 @@ func (rs *Set) Open(hc multiraft.Config, clusterState multiraft.Machine, before 
 			rs.cfg.Log.Warn("cannot receive a raft snapshot", "from", from.String(), "err", err)
 		}
 	})
+	rs.cfg.RPC.Handle(methodPrepare, rs.servePrepare)
+	if rs.cfg.Role == state.RoleStore {
+		rs.cfg.RPC.Handle(MethodPlacements, rs.servePlacements)
+		rs.cfg.RPC.HandleStream(serviceRead, rs.serveRead)
+		syncQuery.register(rs)
+		statsQuery.register(rs)
+		sessionQuery.register(rs)
+		fenceQuery.register(rs)
+	}
+	for _, g := range rs.host.Groups() {
+		if v, _ := g.Volume(); v != 0 {
+			rs.unopened[v] = true
+		}
+	}
 	rs.add(first)
 	rs.add(rs.root)
 	return nil
@@ -72,35 +109,17 @@ func (rs *Set) Open(hc multiraft.Config, clusterState multiraft.Machine, before 
 // Host returns the Raft host, or nil on a client node.
 func (rs *Set) Host() *multiraft.Host { return rs.host }
 
-// Root returns the replica of the root volume, or nil on a client node.
+// Root returns the replica of the root volume, which every node has except a client node.
 func (rs *Set) Root() *multiraft.Group { return rs.root }
 
-// leaderless knows since when a group has no leader.
-type leaderless struct{ at atomic.Int64 } // clock.Instant; 0: it has one
-
-// watch is told of every change of the group's status.
-func (l *leaderless) watch(st multiraft.Status) {
-	if st.Leader != 0 {
-		l.at.Store(0)
-	} else {
-		l.at.CompareAndSwap(0, int64(clock.Now()))
-	}
-}
-
-// LeaderlessFor returns how long a group has had no leader.
+// LeaderlessFor returns how long a local replica has known no leader.
 func (rs *Set) LeaderlessFor(g ids.Group) time.Duration {
-	if l, ok := rs.leaderless.Load(g); ok {
-		return l.(*leaderless).since()
+	if r := rs.replica(g); r != nil {
+		if at := clock.Instant(r.leaderless.Load()); at != 0 {
+			return clock.Now().Sub(at)
+		}
 	}
 	return 0
-}
-
-func (l *leaderless) since() time.Duration {
-	at := clock.Instant(l.at.Load())
-	if at == 0 {
-		return 0
-	}
-	return clock.Now().Sub(at)
 }
 
 // CastRaft is the RPC method that carries Raft messages.
@@ -117,81 +136,100 @@ func (t transport) Dial(ctx context.Context, to ids.Node, service string) (net.C
 	return t.ep.Dial(ctx, to, service)
 }
 
-// HaveMember reports whether a node is a voter or learner in every group.
+// HaveMember reports whether a node is a voter or learner of the cluster state and of the root volume.
 func (rs *Set) HaveMember(p ids.Node) bool {
-	return !slices.ContainsFunc(rs.All(), func(g *multiraft.Group) bool {
-		st := g.Status()
-		return !slices.Contains(st.Voters, p) && !slices.Contains(st.Learners, p)
-	})
+	return includes(rs.replica(ids.RecordGroup).Status(), p) && includes(rs.root.Status(), p)
 }
 
-// All lists the replicas: that of the cluster state, then those of the volumes in order.
+func includes(st multiraft.Status, n ids.Node) bool {
+	return slices.Contains(st.Voters, n) || slices.Contains(st.Learners, n)
+}
+
+// All lists the local replicas: that of the cluster state, then those of volumes in order.
 func (rs *Set) All() []*multiraft.Group {
-	if g := rs.all.Load(); g != nil {
-		return *g
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if rs.all == nil {
+		for _, g := range slices.Sorted(maps.Keys(rs.open)) {
+			rs.all = append(rs.all, rs.open[g].Group)
+		}
 	}
-	return nil
+	return rs.all
 }
 
-// add adds an open replica to the set. Calls must not overlap.
+// TakeChanged returns the replicas whose role, term, leader or configuration has changed since the last call.
+func (rs *Set) TakeChanged() map[ids.Group]*multiraft.Group {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	changed := rs.changed
+	rs.changed = nil
+	return changed
+}
+
+// Led returns how many groups this node leads.
+func (rs *Set) Led() int { return int(rs.led.Load()) }
+
+func (rs *Set) replica(g ids.Group) *replica {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	return rs.open[g]
+}
+
+// add adds an open replica to the set.
 func (rs *Set) add(g *multiraft.Group) {
-	l := &leaderless{}
-	rs.leaderless.Store(g.ID(), l)
-	g.Watch(l.watch)
-	l.watch(g.Status())
-	g.Watch(func(multiraft.Status) { rs.cfg.Changed() })
+	r := &replica{Group: g}
+	watched := false // guarded by rs.mu
+	g.Watch(func(st multiraft.Status) {
+		rs.mu.Lock()
+		watched = true
+		rs.note(r, st)
+		rs.mu.Unlock()
+		rs.cfg.Changed()
+	})
+	st := g.Status()
 	rs.cfg.Added(g)
-	all := append(slices.Clone(rs.All()), g)
-	slices.SortFunc(all, func(a, b *multiraft.Group) int { return int(a.ID()) - int(b.ID()) })
-	rs.all.Store(&all)
+	rs.mu.Lock()
+	if !watched { // otherwise st may be outdated
+		rs.note(r, st)
+	}
+	rs.open[g.ID()], rs.all = r, nil
+	rs.mu.Unlock()
+	rs.cfg.Changed()
 }
 
-// Reconcile creates replicas of the volumes in the catalog and drops those of deleted volumes. Class Corrupt
-// means that a replica is damaged.
-func (rs *Set) Reconcile() error {
-	if rs.host == nil {
-		return nil
+// note records a replica's status. The caller holds rs.mu.
+func (rs *Set) note(r *replica, st multiraft.Status) {
+	if r.dropped.Load() {
+		return
 	}
-	vs := rs.cfg.Catalog.Volumes()
-	var failed error
-	for i := range vs.List {
-		if v := &vs.List[i]; rs.host.Group(v.ID.Group()) == nil {
-			failed = errors.Join(failed, errs.Wrap(rs.create(v), "create a replica of volume", v.Name))
-		}
-	}
-	for _, g := range rs.host.Groups() {
-		v, is := g.Volume()
-		if !is || !catalog.Deleted(vs, v) {
-			continue
-		}
-		rs.cfg.Log.Info("volume deleted", "volume", uint64(v))
-		rs.cfg.Dropping(v)
-		left := slices.DeleteFunc(slices.Clone(rs.All()), func(x *multiraft.Group) bool { return x.ID() == g })
-		rs.all.Store(&left)
-		rs.leaderless.Delete(g)
-		failed = errors.Join(failed, rs.host.Drop(g))
-	}
-	return failed
-}
-
-// create creates and opens a replica. The volume's initial voters bootstrap the group, and other nodes are
-// filled by its leader. It can be repeated after a crash.
-func (rs *Set) create(v *state.Volume) error {
-	id := v.ID.Group()
-	err := error(nil)
-	if slices.Contains(v.Voters, rs.cfg.Self) {
-		if err = rs.host.Bootstrap(id, v.Voters); errs.Has(err, errs.Exists) {
-			err = nil // it has begun
-		}
+	if st.Leader != 0 {
+		r.leaderless.Store(0)
 	} else {
-		err = rs.host.Join(id)
+		r.leaderless.CompareAndSwap(0, int64(clock.Now()))
 	}
-	if err != nil {
-		return err
+	r.member.Store(includes(st, rs.cfg.Self))
+	rs.setLeads(r, st.Role == multiraft.Leader)
+	if rs.changed == nil {
+		rs.changed = map[ids.Group]*multiraft.Group{}
 	}
-	g, err := rs.host.Open(id, rs.cfg.Machine(v.ID))
-	if err == nil {
-		rs.add(g)
+	rs.changed[r.ID()] = r.Group
+}
+
+func (rs *Set) setLeads(r *replica, leads bool) {
+	if leads && !r.leads {
+		rs.led.Add(1)
+	} else if !leads && r.leads {
+		rs.led.Add(-1)
 	}
-	return err
+	r.leads = leads
+}
+
+// remove takes a replica out of the set, before it is erased.
+func (rs *Set) remove(r *replica) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	r.dropped.Store(true)
+	rs.setLeads(r, false)
+	delete(rs.open, r.ID())
+	rs.all = nil
 }

@@ -60,11 +60,12 @@ func (b volumeBlocks) PutWhole(ctx context.Context, data []byte) (ids.BlockName,
 	return b.Client.PutWhole(ctx, b.of, data)
 }
 
-// Configure gives a volume's client its block store, free space and quota.
+// Configure gives a volume's client its block store, holders, free space and quota.
 func (sp *Space) Configure(v ids.Volume, c *client.Config) {
 	c.Blocks = volumeBlocks{sp.cfg.Blocks, v}
 	c.Space = func() uint64 { return sp.of(v).free }
 	c.Reclaim = func(ctx context.Context, need uint64, flush bool) uint64 { return sp.reclaim(ctx, v, need, flush) }
+	c.Members = func() []ids.Node { return sp.cfg.Replicas.Holders(v) }
 	c.Quota = func() quota.Limits { return sp.cfg.Catalog.Settings(v).Limits() }
 }
 

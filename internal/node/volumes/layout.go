@@ -70,8 +70,17 @@ func (ly *Layout) Map() *placement.Map { return ly.Current().Map }
 // the nodes do not know which blocks they lack.
 func (ly *Layout) Outdated() bool {
 	place, known := ly.Map(), ly.cfg.Catalog.Known()
-	for _, v := range ly.cfg.Catalog.AllVolumes() {
-		if place.Layout(v.ID) != ly.cfg.Catalog.Settings(v.ID).EC || place.Copies(v.ID) < ly.Copies(v.ID) {
+	volumes := []ids.Volume{ids.MaxVolume} // it stands for all that have the defaults
+	for _, s := range ly.cfg.Catalog.AllSettings() {
+		if s.Copies != 0 || s.EC.Valid() {
+			volumes = append(volumes, s.ID)
+		}
+	}
+	for _, v := range place.Table().Volumes {
+		volumes = append(volumes, v.ID)
+	}
+	for _, v := range volumes {
+		if place.Layout(v) != ly.cfg.Catalog.Settings(v).EC || place.Copies(v) < ly.Copies(v) {
 			return true
 		}
 	}

@@ -115,12 +115,10 @@ func (sv *Service) List(ctx context.Context, _ *api.ListVolumesRequest) (*api.Li
 	if err != nil {
 		return nil, err
 	}
-	out := &api.ListVolumesResponse{Volumes: make([]*api.Volume, len(all))}
-	var wg sync.WaitGroup
-	for i, v := range all {
-		wg.Go(func() { out.Volumes[i] = sv.Describe(ctx, v) })
+	out := &api.ListVolumesResponse{}
+	for _, v := range sv.describe(ctx, all, false) {
+		out.Volumes = append(out.Volumes, v.Volume)
 	}
-	wg.Wait()
 	return out, nil
 }
 
@@ -157,8 +155,47 @@ func (sv *Service) paths(ctx context.Context, all []state.Volume) []string {
 
 // Describe describes a volume, leaving out what cannot be determined in time.
 func (sv *Service) Describe(ctx context.Context, v state.Volume) *api.Volume {
-	ctx, cancel := context.WithTimeout(ctx, shownLimit)
+	return sv.describe(ctx, []state.Volume{v}, false)[0].Volume
+}
+
+// describe is Describe for many volumes, with the space that they take. It counts the snapshots only if asked to.
+func (sv *Service) describe(ctx context.Context, all []state.Volume, snapshots bool) []*api.VolumeRoom {
+	out, numbers := make([]*api.VolumeRoom, len(all)), make([]ids.Volume, len(all))
+	for i, v := range all {
+		out[i], numbers[i] = &api.VolumeRoom{Volume: sv.describeRecord(v)}, v.ID
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, shownLimit)
+		defer cancel()
+		for i, at := range sv.paths(ctx, all) {
+			if at != "" {
+				out[i].Volume.Mount = []byte(at)
+			}
+		}
+	})
+	asking, cancel := context.WithTimeout(ctx, 2*shownLimit)
 	defer cancel()
+	stats := sv.cfg.Replicas.Stats(asking, numbers, snapshots)
+	wg.Wait()
+	for i, room := range out {
+		s, answered := stats[all[i].ID]
+		if answered {
+			room.Volume.Leader, room.Volume.Files, room.Volume.Bytes = uint64(s.Leader), s.Usage.Inodes-1, s.Usage.Bytes
+		} else {
+			s.Voters, s.Partial = all[i].Placement.Voters, true
+		}
+		for _, n := range s.Voters {
+			room.Volume.Voters = append(room.Volume.Voters, uint64(n))
+		}
+		room.DiskBytes = uint64(float64(s.Usage.Bytes) * sv.cfg.Space.overhead(all[i].ID))
+		room.SnapshotBytes, room.More = s.SnapshotBytes, s.Partial
+	}
+	return out
+}
+
+// describeRecord describes what needs none of a volume's replicas.
+func (sv *Service) describeRecord(v state.Volume) *api.Volume {
 	out := &api.Volume{Id: uint32(v.ID), Name: api.Text(v.Name), State: v.State.String(), Group: uint64(v.ID.Group())}
 	set := sv.cfg.Catalog.Settings(v.ID)
 	out.Copies, out.Quota, out.Compressed = uint32(sv.cfg.Layout.Copies(v.ID)), set.Quota, set.Compressed
@@ -166,18 +203,6 @@ func (sv *Service) Describe(ctx context.Context, v state.Volume) *api.Volume {
 	out.Offline, out.Session = set.Offline, set.Session
 	if v.ID != 0 {
 		out.Created, out.Maker = timestamppb.New(time.Unix(0, v.Created)), api.Text(v.Maker.String())
-	}
-	if at := sv.Path(ctx, v); at != "" {
-		out.Mount = []byte(at)
-	}
-	if g := sv.cfg.Replicas.Host().Group(v.ID.Group()); g != nil {
-		if leader, _ := g.Leader(); leader != 0 {
-			out.Leader = uint64(leader)
-			g.ReadIndex(ctx) // without an answer it is what is known here
-		}
-		if u, err := sv.cfg.Replicas.Usage(g); err == nil {
-			out.Files, out.Bytes = u.Inodes-1, u.Bytes
-		}
 	}
 	if set.EC.Valid() {
 		out.Stripes = &api.Stripes{Data: uint32(set.EC.K), Parity: uint32(set.EC.M), Unconverted: sv.cfg.Blocks.Unconverted(v.ID, set.EC)}
@@ -201,7 +226,7 @@ func (sv *Service) splitPath(p string) (dir, name string, err error) {
 	return dir, name, meta.CheckName(name)
 }
 
-// Create creates a volume in idempotent steps. The cluster state assigns an ID, which makes all nodes create
+// Create creates a volume in idempotent steps. The cluster state assigns an ID, which makes its voters create
 // replicas. The volume's root then gets its owner and a mount entry, which the cluster state records.
 func (sv *Service) Create(ctx context.Context, req *api.CreateVolumeRequest) (*api.CreateVolumeResponse, error) {
 	fail := func(err error) (*api.CreateVolumeResponse, error) {
@@ -238,7 +263,7 @@ func (sv *Service) Create(ctx context.Context, req *api.CreateVolumeRequest) (*a
 	case !errs.Has(err, errs.NotFound):
 		return fail(err)
 	}
-	res, err := sv.cfg.Callers.Do(ctx, state.Command{AddVolume: &state.AddVolume{Name: req.Name, Dir: dir, Entry: name, Voters: sv.cfg.Replicas.Root().Status().Voters}}) // as sure as the root volume from the start
+	res, err := sv.cfg.Callers.Do(ctx, state.Command{AddVolume: &state.AddVolume{Name: req.Name, Dir: dir, Entry: name, Voters: sv.cfg.Replicas.PlaceNew()}})
 	if err != nil {
 		if errs.Has(err, errs.Exists) && known {
 			err = errs.E(errs.Exists, "", "", "%w", err).WithRemedy("unum volume list")
@@ -307,7 +332,7 @@ func (sv *Service) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (*a
 		if stays {
 			err = errs.E(errs.NotEmpty, "", "", "%w", err).WithRemedy("unum volume delete --force %s, which also deletes its contents", req.Name)
 		}
-		if g := sv.cfg.Replicas.Host().Group(v.ID.Group()); err != nil && req.Force && (g == nil || g.Status().Leader == 0) {
+		if err != nil && req.Force && sv.Describe(context.WithoutCancel(ctx), v).Leader == 0 {
 			err = nil // nobody can say it to the volume itself, or use it
 		}
 	}

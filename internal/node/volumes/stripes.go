@@ -31,11 +31,13 @@ func (n NarrowVolume) String() string { return "volume " + n.Volume + " with lay
 
 // Narrow lists the volumes that would be narrow without a node, or, for 0, that are.
 func (ly *Layout) Narrow(but ids.Node) (out []NarrowVolume) {
-	for _, v := range ly.cfg.Catalog.AllVolumes() {
-		if l := ly.cfg.Catalog.Settings(v.ID).EC; l.Valid() {
-			if why := placement.Shortfall(l, ly.storageNodes(but)); why != "" {
-				out = append(out, NarrowVolume{v.Name, why})
-			}
+	for _, s := range ly.cfg.Catalog.AllSettings() {
+		if !s.EC.Valid() {
+			continue
+		}
+		if why := placement.Shortfall(s.EC, ly.storageNodes(but)); why != "" {
+			v, _ := ly.cfg.Catalog.Volume(s.ID)
+			out = append(out, NarrowVolume{cmp.Or(v.Name, state.RootVolume), why})
 		}
 	}
 	return out
@@ -74,7 +76,7 @@ func (sv *Service) checkLayout(ctx context.Context, v state.Volume, req *api.Set
 		f, s, _ := disk(n.ID)
 		free, stored = free+f, stored+s
 	}
-	room := sv.roomOf(ctx, v)
+	room := sv.describe(ctx, []state.Volume{v}, true)[0]
 	content := min(float64(room.Volume.Bytes+room.SnapshotBytes), float64(stored)/before) // it may be compressed
 	if more := uint64(content * (after - before)); more > free {
 		return l, errs.E(errs.NoSpace, "", "", "the volume would take about %s more, but the disks have %s free", units.Bytes(more), units.Bytes(free)).

@@ -11,13 +11,12 @@ import (
 	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/tx"
 	"github.com/unum-os/unum/internal/node/catalog"
-	"github.com/unum-os/unum/internal/node/replicas"
 )
 
 // Transactions returns the node's transaction coordinator.
 func (sp *Space) Transactions(cluster string, patience func() time.Duration, needs func(id string) bool, log *slog.Logger) *tx.Manager {
 	cat := sp.cfg.Catalog
-	return tx.New(tx.Config{Cluster: cluster, Self: sp.cfg.Self, Peers: sp.cfg.RPC, Host: sp.cfg.Replicas.Host(), Replicas: localReplicas{sp.cfg.Replicas},
+	return tx.New(tx.Config{Cluster: cluster, Self: sp.cfg.Self, Peers: sp.cfg.RPC, Host: sp.cfg.Replicas.Host(), Replicas: sp.cfg.Replicas,
 		Blocks: sp.cfg.Blocks, RequireSpace: sp.require, Log: log,
 		Patience: patience,
 		Needs:    needs,
@@ -47,17 +46,3 @@ func (sp *Space) require(ctx context.Context, v ids.Volume, need uint64) error {
 	}
 	return errs.E(errs.NoSpace, "write", "", "the storage nodes' disks are full").WithRemedy("unum df")
 }
-
-// localReplicas locates volumes on a node that has a replica of each.
-type localReplicas struct{ *replicas.Set }
-
-func (r localReplicas) Holds(v ids.Volume) bool { return r.Host().Group(v.Group()) != nil }
-
-func (r localReplicas) Leader(_ context.Context, v ids.Volume) (leader ids.Node) {
-	if g := r.Host().Group(v.Group()); g != nil {
-		leader, _ = g.Leader()
-	}
-	return leader
-}
-
-func (localReplicas) ForgetLeader(ids.Volume, ids.Node) {}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"path"
 	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -14,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/units"
-	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/du"
@@ -23,7 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/gateway/procfs"
 )
 
-// Room reports used and free space. It asks no other node, so it answers even if they are dead.
+// Room reports used and free space. It leaves out the volumes whose replicas do not answer in time.
 func (sv *Service) Room(ctx context.Context, _ *api.RoomRequest) (*api.RoomResponse, error) {
 	s := sv.cfg.Space.of(0)
 	out := &api.RoomResponse{Free: s.free - min(s.free, client.Reserve), Copies: uint32(sv.cfg.Layout.Copies(0))}
@@ -43,13 +41,7 @@ func (sv *Service) Room(ctx context.Context, _ *api.RoomRequest) (*api.RoomRespo
 	if c, err := sv.cfg.Catalog.Copies(); err == nil && sv.cfg.Catalog.Settings(0).Copies == 0 { // a node that has just joined may not know the placement yet
 		out.Copies = uint32(min(c, len(out.Disks)))
 	}
-	all := sv.cfg.Catalog.AllVolumes()
-	out.Volumes = make([]*api.VolumeRoom, len(all))
-	var wg sync.WaitGroup
-	for i, v := range all {
-		wg.Go(func() { out.Volumes[i] = sv.roomOf(ctx, v) })
-	}
-	wg.Wait()
+	out.Volumes = sv.describe(ctx, sv.cfg.Catalog.AllVolumes(), true)
 	out.Used = sv.cfg.Space.taken(out.Volumes)
 	out.Holds, _ = sv.cfg.Space.capacity(0)
 	out.HoldsWithout, _ = sv.cfg.Space.capacity(sv.cfg.Self)
@@ -62,33 +54,11 @@ func (sv *Service) Shortage(ctx context.Context, but ids.Node) string {
 	if but != 0 && !sv.cfg.Catalog.KeepsFiles(but) {
 		return ""
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*shownLimit) // what takes longer counts as nothing
-	defer cancel()
-	var all []*api.VolumeRoom
-	for _, v := range sv.cfg.Catalog.AllVolumes() {
-		all = append(all, sv.roomOf(ctx, v))
-	}
+	all := sv.describe(ctx, sv.cfg.Catalog.AllVolumes(), true)
 	if holds, known := sv.cfg.Space.capacity(but); known && sv.cfg.Space.taken(all) > holds {
 		return fmt.Sprintf("files and snapshots take %s, and the remaining nodes can hold %s", units.Bytes(sv.cfg.Space.taken(all)), units.Bytes(holds))
 	}
 	return ""
-}
-
-// roomOf says what can be found out in time about what a volume takes.
-func (sv *Service) roomOf(ctx context.Context, v state.Volume) *api.VolumeRoom {
-	out := &api.VolumeRoom{Volume: sv.Describe(ctx, v)}
-	out.DiskBytes = uint64(float64(out.Volume.Bytes) * sv.cfg.Space.overhead(v.ID))
-	ctx, cancel := context.WithTimeout(ctx, shownLimit)
-	defer cancel()
-	err := sv.cfg.Replicas.View(v.ID, func(now meta.View) error {
-		past, whole, err := now.PastBytes(ctx)
-		out.SnapshotBytes, out.More = past, !whole
-		return err
-	})
-	if err != nil { // of a young volume there is no replica yet
-		sv.cfg.Log.Debug("cannot determine the space used by snapshots", "volume", v.Name, "err", err)
-	}
-	return out
 }
 
 const (

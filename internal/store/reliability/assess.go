@@ -34,7 +34,7 @@ func (o Outcome) Probability() float64 { return -math.Expm1(-o.Frequency) }
 
 // Result is the assessment of a volume.
 type Result struct {
-	// Loss is the loss of a block. Every holder has all metadata, so that is never lost first.
+	// Loss is the loss of a block, or of every replica of the metadata.
 	Loss Outcome
 	// Outage means that a block is unreadable or a group has no quorum, for however long.
 	Outage Outcome
@@ -45,7 +45,7 @@ type Result struct {
 // Assess assesses the volume with that index, as if the nodes that are down or behind stayed so for a year.
 func (m *Model) Assess(volume int) Result {
 	v := m.cluster.Volumes[volume]
-	key := fmt.Sprint(v.Voters)
+	key := fmt.Sprint(v.Voters, v.Metadata)
 	for _, p := range v.Parts {
 		key += p.Layout.String() + ";"
 	}
@@ -57,6 +57,7 @@ func (m *Model) Assess(volume int) Result {
 		loss.addHolders(p.Layout)
 		outage.addHolders(p.Layout)
 	}
+	loss.addMetadata(v)
 	outage.addVoters(v.Voters)
 	recovery.addVoters(v.Voters)
 	m.results[key] = Result{loss.outcome(), outage.outcome(), recovery.outcome()}
@@ -140,6 +141,25 @@ func (t *top) addHolders(l Layout) {
 		}
 	}
 	t.branches = append(t.branches, branches...)
+}
+
+// addMetadata adds the loss of all replicas of a volume's metadata, unless that would lose a block anyway.
+func (t *top) addMetadata(v Volume) {
+	if len(v.Metadata) == 0 {
+		return
+	}
+	for _, p := range v.Parts {
+		for _, set := range t.spread(p.Layout).sets {
+			others := slices.DeleteFunc(slices.Clone(set.nodes), func(n ids.Node) bool { return slices.Contains(v.Metadata, n) })
+			if len(others) < p.Layout.Data {
+				return
+			}
+		}
+	}
+	b := t.newBranch(false, false, false) // a replica is not replaced once the majority is lost
+	b.subject = "replicas of the metadata"
+	t.addGate(b, holderSet{nodes: v.Metadata}, 1, false)
+	t.branches = append(t.branches, b)
 }
 
 func (t *top) addVoters(groups [][]ids.Node) {

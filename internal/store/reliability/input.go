@@ -49,6 +49,8 @@ type Volume struct {
 	Name   string
 	Parts  []Part
 	Voters [][]ids.Node // of each Raft group that it depends on
+	// Metadata lists the nodes that have its metadata, unless all do.
+	Metadata []ids.Node
 }
 
 // Cluster is the input of the model. A holder or voter that is not among Nodes counts as down.

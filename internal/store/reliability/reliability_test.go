@@ -270,3 +270,15 @@ func BenchmarkAssess(b *testing.B) {
 		})
 	}
 }
+
+// Four copies outlast metadata that three of the four nodes keep. Three copies never do.
+func TestMetadataCanBeLostFirst(t *testing.T) {
+	for copies, adds := range map[int]bool{3: false, 4: true} {
+		c := cluster(4, 0, Layout{1, copies})
+		everywhere := assess(c).Loss
+		c.Volumes[0].Metadata = []ids.Node{1, 2, 3}
+		if placed := assess(c).Loss; placed.Nodes != 2 || (placed.Frequency > everywhere.Frequency) != adds {
+			t.Errorf("%d copies: %+v, but with metadata on all nodes %+v", copies, placed, everywhere)
+		}
+	}
+}

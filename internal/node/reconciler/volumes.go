@@ -1,0 +1,92 @@
+package reconciler
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/leader"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/voters"
+	"github.com/unum-os/unum/internal/node/replicas"
+)
+
+// planRest is how many times longer the planner of volumes rests than it computes, so that many changes share a plan.
+const planRest = 20
+
+// volumePlanner begins the volumes' moves, during one term of the cluster state's leader.
+type volumePlanner struct {
+	rc    *Reconciler
+	marks map[ids.Node]mark
+
+	// The inputs of the last plan that was carried out.
+	version    uint64
+	candidates []candidate
+}
+
+// mark is an entry of the cluster state's log that a member is expected to get.
+type mark struct {
+	index uint64
+	since time.Time
+}
+
+// missStalled counts as missed the members that answer, but have not stored an entry for the grace period. With a hung
+// disk, for example, a node would hold up every move to it.
+func (vp *volumePlanner) missStalled(candidates []candidate) {
+	st, now := vp.rc.cfg.State.Group().Status(), time.Now()
+	marks := make(map[ids.Node]mark, len(candidates))
+	for i := range candidates {
+		c := &candidates[i]
+		m, match := vp.marks[c.ID], st.Progress[c.ID].Match
+		if _, replicates := st.Progress[c.ID]; !replicates || !c.Alive || match >= m.index {
+			m = mark{st.Commit, now}
+		}
+		if marks[c.ID] = m; now.Sub(m.since) > vp.rc.cfg.Tracker.Grace {
+			c.Alive, c.Missed = false, true
+		}
+	}
+	vp.marks = marks
+}
+
+func (vp *volumePlanner) round(ctx context.Context) (leader.Pace, error) {
+	cfg, began := &vp.rc.cfg, time.Now()
+	pace := leader.Pace{Rest: busyPause, Wait: tickEvery}
+	candidates := vp.rc.candidates(cfg.Catalog.Members())
+	vp.missStalled(candidates)
+	_, version, _ := cfg.Catalog.VolumesChanged(vp.version)
+	if version == vp.version && slices.Equal(candidates, vp.candidates) {
+		return pace, nil
+	}
+	if info, err := cfg.State.View().Info(); err != nil || info.Rules < state.PlacementRules {
+		if errs.Has(err, errs.NotFound) { // the cluster is being created
+			err = nil
+		}
+		return pace, err
+	}
+	volumes := cfg.Catalog.Volumes().List
+	members, placed := make([]voters.Member, len(candidates)), replicas.Placed(volumes)
+	for i, c := range candidates {
+		members[i] = c.Member
+		members[i].Alive = c.Alive && !c.resting
+	}
+	if slices.ContainsFunc(members, func(m voters.Member) bool { return !m.Witness && !m.Alive && !m.Missed }) {
+		// After an upgrade, the first nodes to start would get all volumes, and the others would copy them back.
+		placed = slices.DeleteFunc(placed, func(v voters.Volume) bool { return len(v.Voters)+len(v.Target) == 0 })
+	}
+	var changes []state.Placing
+	for _, m := range voters.Plan(members, placed, cfg.State.Group().Status().Voters) {
+		i, _ := slices.BinarySearchFunc(volumes, m, func(v state.Volume, m voters.Move) int { return int(v.ID) - int(m.Volume) })
+		changes = append(changes, state.Placing{Volume: m.Volume, Epoch: volumes[i].Placement.Epoch, Target: m.Target})
+	}
+	pace.Rest += min(planRest*time.Since(began), tickEvery)
+	if len(changes) > 0 {
+		if _, err := cfg.State.Do(ctx, state.PlacingCommand(changes...)); err != nil {
+			return pace, errs.Wrap(err, "place volumes", "")
+		}
+		cfg.Log.Info("moving volumes", "count", len(changes))
+	}
+	vp.version, vp.candidates = version, candidates
+	return pace, nil
+}
