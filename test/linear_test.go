@@ -55,7 +55,10 @@ func (r *recRecorder) fileHistory(lost map[string][][2]int64) *linHistory {
 	return &linHistory{ops: append(slices.Clone(r.linOps), slices.Collect(maps.Values(r.linBegan))...), nodes: r.nodes, lost: lost}
 }
 
-var linSession = regexp.MustCompile(`(?m)^time=(\S+) .*msg="session (opened|lost|lost in part)"`)
+var linSession = regexp.MustCompile(`(?m)^time=(\S+) .*msg="session (opened|lost|lost in part)".*`)
+
+// linVolume is in the log lines of every volume but the root volume.
+var linVolume = regexp.MustCompile(` volume=(\d+)`)
 
 // losses returns, by node, from when to when it lost its sessions, as its daemons'
 // logs have it. A loss is noticed late by who stood still: it may have come as soon
@@ -71,6 +74,9 @@ func (s *recStorm) losses() map[string][][2]int64 {
 		}
 		opened, from := int64(0), int64(0)
 		for _, m := range linSession.FindAllSubmatch(b, -1) {
+			if v := linVolume.FindSubmatch(m[0]); v == nil && s.volume != 0 || v != nil && string(v[1]) != fmt.Sprint(s.volume) {
+				continue
+			}
 			at, err := time.Parse(time.RFC3339, string(m[1]))
 			if err != nil {
 				s.t.Fatal(err)

@@ -32,6 +32,7 @@ type recFault struct {
 	client bool          // it strikes client nodes, which no other fault does
 	pause  bool          // it lasts for long at times
 	lasts  time.Duration // at least
+	victim func() string // if set, it chooses
 	begin  func(s *recStorm, victims []string)
 	end    func(s *recStorm, victims []string)
 }
@@ -62,6 +63,7 @@ type recStorm struct {
 	load    map[string]*recProcess        // by node
 	worker  func(node string) *recProcess // starts one
 	longest time.Duration                 // of a pause
+	volume  uint32                        // that the workers use
 	how     string                        // what was chosen of what a fault may be
 
 	tried, effective map[string]int
@@ -189,6 +191,9 @@ func (s *recStorm) calm() (leader string, term uint64) {
 
 // choose picks the victims of a fault.
 func (s *recStorm) choose(f *recFault, leader string) []string {
+	if f.victim != nil {
+		return []string{f.victim()}
+	}
 	rest := slices.DeleteFunc(slices.Clone(s.nodes), func(n string) bool {
 		return f.leader != 0 && n == leader || slices.Contains(s.clients, n) != f.client
 	})
