@@ -23,6 +23,7 @@ type test struct {
 	apply       func(req *api.FindRequest, value string, now time.Time) error
 }
 
+// day is the unit of -mtime, -atime and -ctime.
 const day = 24 * time.Hour
 
 var tests = []test{

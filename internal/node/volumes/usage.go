@@ -3,8 +3,6 @@ package volumes
 import (
 	"context"
 	"fmt"
-	"path"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -17,8 +15,6 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/du"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/snapshot"
-	"github.com/unum-os/unum/internal/gateway/procfs"
 )
 
 // Room reports used and free space. It leaves out the volumes whose replicas do not answer in time.
@@ -145,7 +141,7 @@ func (sv *Service) Usage(req *api.UsageRequest, out grpc.ServerStreamingServer[a
 		}}
 	for i, p := range req.Paths {
 		asked = i
-		at, err := sv.counted(string(p))
+		at, err := BelowMount(sv.cfg.Mount, string(p), "du")
 		if err == nil {
 			err = w.Run(ctx, at)
 		}
@@ -166,18 +162,4 @@ func uncounted(err error) string {
 		return c.Errno().Error()
 	}
 	return api.Text(err.Error())
-}
-
-// counted returns where a path is below the root of all, if there are files that are counted.
-func (sv *Service) counted(p string) (string, error) {
-	rest, in := strings.CutPrefix(path.Clean(p)+"/", path.Clean(sv.cfg.Mount)+"/")
-	switch {
-	case !in:
-		return "", errs.E(errs.Invalid, "", "", "the path is not in the shared file system, which is mounted at %s: use plain du", sv.cfg.Mount)
-	case strings.HasPrefix(rest, procfs.Name+"/"):
-		return "", errs.E(errs.Invalid, "", "", "the path holds the cluster's status files, which use no space")
-	case strings.Contains("/"+rest, "/"+snapshot.Name+"/"):
-		return "", errs.E(errs.Invalid, "", "", "the path is in a snapshot: use plain du, or unum df for the space that snapshots use")
-	}
-	return rest, nil
 }
