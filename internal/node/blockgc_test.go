@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -23,6 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/node/apiserver"
+	"github.com/unum-os/unum/internal/node/datadir"
 )
 
 // A node drops an unreferenced block only after two collections, although another node leads the volume after each.
@@ -161,5 +163,44 @@ func TestLostChangesOverWhatIsGone(t *testing.T) {
 	}
 	if want := []string{"0+100 ", "10+3 new", "0+4 more"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
+	}
+}
+
+// A node that has lost its claims keeps a block that one volume deletes and another shares, and frees the rest.
+func TestClaimsAreRebuilt(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	defer cancel()
+	n1, _ := founded(t)
+	n2, cfg, stop := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2)
+	v := addVolume(t, ctx, n1, "v")
+	both, one := strings.Repeat("both", ids.MaxBlock/4), strings.Repeat("once", ids.MaxBlock/4)
+	put(t, ctx, n1, v, "shared", both)
+	put(t, ctx, n1, 0, "shared", both)
+	put(t, ctx, n1, 0, "own", one)
+	shared, own := blockOf(t, n1, 0, "shared"), blockOf(t, n1, 0, "own")
+	testenv.Await(t, "n2 has both blocks", func() bool { return n2.fs.segments.Has(shared) && n2.fs.segments.Has(own) })
+	stop()
+	if err := os.RemoveAll(cfg.dir().Join(datadir.DirClaims)); err != nil {
+		t.Fatal(err)
+	}
+	n2, _ = start(t, cfg)
+	settled(t, n2, 2)
+	for _, name := range []string{"shared", "own"} {
+		if err := errors.Join(n1.fs.tree.Unlink(ctx, vfs.Request{}, ids.RootInode, name), n1.fs.tree.Settle(ctx)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	judged := func() bool {
+		r, err := n2.fs.claims.Get(shared)
+		return err == nil && len(r.Claims) == 1 && !n2.fs.segments.Has(own)
+	}
+	for !judged() && clock.Sleep(ctx, 100*time.Millisecond) {
+		n2.fs.blocks.Reclaim(ctx, judged)
+	}
+	if r, err := n2.fs.claims.Get(shared); err != nil || !judged() || r.Claims[0].Volume != v || !n2.fs.segments.Has(shared) {
+		t.Errorf("the shared block has the claims %+v, and is stored: %v; the other is stored: %v; %v", r.Claims, n2.fs.segments.Has(shared), n2.fs.segments.Has(own), err)
 	}
 }

@@ -304,6 +304,32 @@ func TestCatchUp(t *testing.T) {
 	})
 }
 
+// headless hears of no volume from its peers.
+type headless struct{ Volumes }
+
+func (headless) Heads(context.Context, ids.Node) (map[ids.Volume]uint64, error) { return nil, nil }
+
+// A node that begins to hold blocks reads the volumes of which it has had no hint.
+func TestNewHolderReadsAllVolumes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 2)
+		all := c.replicas
+		c.replicas = all[:1]
+		c.nodes[2].cfg.Volumes = headless{c.nodes[2].cfg.Volumes}
+		defer c.run()()
+		time.Sleep(time.Minute)
+		name, err := c.nodes[1].Put(t.Context(), 1, data(1, 1000))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.locked(func() {
+			c.volume(1).sizes[name], c.volume(1).journal, c.replicas = 1, []ids.BlockName{name}, all
+		})
+		time.Sleep(time.Minute)
+		c.wantAt("the block", name, 1, 2)
+	})
+}
+
 // A write that lacks space does not wait for the schedule, or for the hint of the deletion.
 func TestReclaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -56,7 +56,7 @@ type journals struct {
 	held     map[placement.Class]claims.Buckets
 	volumes  map[ids.Volume]*followed
 	todo     map[ids.Volume]*followed // those with a request that no read has served
-	listed   bool                     // every volume that existed at the start is in volumes
+	listed   bool                     // volumes has all that existed when the node started, or began to hold blocks
 	returned []ids.Node               // peers to ask for their heads
 	busy     int                      // reads under way
 	retrying int                      // those of them that follow a failure
@@ -262,6 +262,10 @@ func (c *Client) adoptPlacement() (*placement.Map, error) {
 			j.request(v, true)
 		}
 	}
+	if was != nil && !same && !slices.Contains(was.Keepers(), c.cfg.Self) { // a compute-only node has had no hints
+		j.listed = false
+		poke(j.poll)
+	}
 	j.place.Store(is)
 	j.epoch, j.held = j.epoch+1, map[placement.Class]claims.Buckets{}
 	j.mu.Unlock()
@@ -343,9 +347,11 @@ func (c *Client) polls(ctx context.Context) {
 			rarely.Reset(c.times.poll)
 		case <-j.poll:
 			j.mu.Lock()
-			peers := j.returned
+			peers, listed := j.returned, j.listed
 			j.returned = nil
-			j.mu.Unlock()
+			if j.mu.Unlock(); !listed {
+				rarely.Reset(0)
+			}
 			j.heard(c.heads(ctx, peers), true)
 		}
 	}
