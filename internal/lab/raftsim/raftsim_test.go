@@ -165,11 +165,14 @@ func TestSameSeedSameBytes(t *testing.T) {
 // finders are seeds that find a planted bug, to try first: a short run shows
 // that each is found, a long one how soon it is by seeds taken as they come.
 var finders = map[Plant][]uint64{
-	"forget vote":        {7},
-	"no snapshot marker": {12},
+	"forget pair beats":  {16},
+	"forget vote":        {20},
+	"no snapshot marker": {10},
+	"partial answer":     {166},
 	"reset early":        {138},
-	"reuse read context": {27},
-	"unproven change":    {252},
+	"reuse read context": {7},
+	"stale answer":       {20},
+	"unproven change":    {64},
 }
 
 // TestPlantedBugsAreFound plants one bug after the other: each must be found
