@@ -212,7 +212,7 @@ func (l logger) Errorf(f string, a ...any) {
 }
 
 func (l logger) Fatalf(f string, a ...any) {
-	err := errors.New(fmt.Sprintf(f, a...))
+	err := fmt.Errorf(f, a...)
 	for _, x := range a {
 		if cause, is := x.(error); is {
 			err = cause // it has the errno

@@ -103,8 +103,8 @@ func TestIndexesFollowRecords(t *testing.T) {
 func TestPowerLoss(t *testing.T) {
 	for at, fired := int64(1), true; fired; at++ {
 		mem := disk.NewMem()
-		var left *disk.Mem
-		fs := disk.NewFailing(mem, disk.Fault{At: at, Err: syscall.EIO, Do: func() { left = mem.Crash(uint64(at % 3)) }})
+		left := make(chan *disk.Mem, 1)
+		fs := disk.NewFailing(mem, disk.Fault{At: at, Err: syscall.EIO, Do: func() { left <- mem.Crash(uint64(at % 3)) }})
 		var last claims.Stamp
 		acknowledged := false
 		d, err := Open(Config{FS: fs, Dir: "/claims"})
@@ -116,9 +116,9 @@ func TestPowerLoss(t *testing.T) {
 			d.Close()
 		}
 		if fired = fs.Fired() != ""; !fired {
-			left = mem.Crash(0)
+			left <- mem.Crash(0)
 		}
-		d = open(t, left, "")
+		d = open(t, <-left, "")
 		if n := claimants(t, d); acknowledged && n != 2 || d.Now() <= last || !fired && !acknowledged {
 			t.Fatalf("after %s: %d claims; acknowledged: %v", fs.Fired(), n, acknowledged)
 		}
