@@ -40,13 +40,19 @@ func silence(j *view.NodeJSON) string {
 	return ">" + ago.String()
 }
 
+// shownGroups is how many of the groups that a node leads fit into the table. The JSON lists them all.
+const shownGroups = 8
+
 func printNodes(out io.Writer, st *api.StatusResponse) error {
 	w := table.New(out)
 	fmt.Fprintln(w, "NODE\tHOST\tADDRESS\tROLE\tSTATE\tALIVE\tSILENT\tTREE\tLEADS\tJOBS\tLOAD/CPU\tDISK FREE\tVERSION")
 	for i, j := range toJSON(st) {
 		leads := "-"
 		if len(j.Leads) > 0 {
-			leads = strings.Trim(fmt.Sprint(j.Leads), "[]")
+			leads = strings.Trim(fmt.Sprint(j.Leads[:min(len(j.Leads), shownGroups)]), "[]")
+		}
+		if more := len(j.Leads) - shownGroups; more > 0 {
+			leads += fmt.Sprintf(" and %d more", more)
 		}
 		yes := map[bool]string{true: "yes", false: "no"}
 		tree, jobs, load, free := "-", "-", "-", "-"

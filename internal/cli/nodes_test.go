@@ -37,3 +37,15 @@ func TestNodesTable(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeThatLeadsManyGroups(t *testing.T) {
+	var out strings.Builder
+	self := &api.Self{}
+	st := &api.StatusResponse{Members: []*api.Member{{Id: 1, Self: self}}}
+	for g := range uint64(1000) {
+		self.Groups = append(self.Groups, &api.Group{Id: g + 1, Role: "leader"})
+	}
+	if err := printNodes(&out, st); err != nil || !strings.Contains(out.String(), " 1 2 3 4 5 6 7 8 and 992 more ") {
+		t.Errorf("%s%v", out.String(), err)
+	}
+}
