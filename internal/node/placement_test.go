@@ -170,7 +170,8 @@ func TestPowerFailsDuringMoves(t *testing.T) {
 	rng := rand.New(rand.NewPCG(testenv.Seed(t), 1))
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
-	boxes := []*box{newBox(t)}
+	roomy := func() *box { b := newBox(t); b.disk.SetSize(256 << 20); return b } // beyond the reserve
+	boxes := []*box{roomy()}
 	if err := Found(boxes[0].cfg); err != nil {
 		t.Fatal(err)
 	}
@@ -178,7 +179,7 @@ func TestPowerFailsDuringMoves(t *testing.T) {
 	boot(boxes[0])
 	settled(t, boxes[0].node(), 1)
 	for range 3 {
-		b := newBox(t)
+		b := roomy()
 		token, err := boxes[0].node().callers.NewToken(asRoot(ctx, nil), 1, 0, 0)
 		if err == nil {
 			err = Join(ctx, b.cfg, boxes[0].cfg.Addr, token)

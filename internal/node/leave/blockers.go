@@ -56,6 +56,14 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	if lv.cfg.Role == state.RoleClient {
 		return "", nil
 	}
+	if err := lv.cfg.Tracker.Fetch(ctx); err != nil && !errs.Has(err, errs.Stale) { // its own replica may hear nothing more
+		return "", err
+	}
+	for _, v := range lv.cfg.Catalog.Volumes().List {
+		if v.Placement.Lists(lv.cfg.Self) {
+			return "for the replica of volume " + v.Name + " to move to another node", nil
+		}
+	}
 	leaders, selves, err := lv.cfg.Tracker.Survey(ctx)
 	if err != nil {
 		return "", err
@@ -65,14 +73,6 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 			*unseated = false
 			lv.cfg.Layout.SetUnseated(nil)
 			return fmt.Sprintf("for another node to replace this one in group %d", g.Group), nil
-		}
-	}
-	if err := lv.cfg.Tracker.Fetch(ctx); err != nil && !errs.Has(err, errs.Stale) { // its own replica hears nothing more
-		return "", err
-	}
-	for _, v := range lv.cfg.Catalog.Volumes().List { // a volume without a leader has not reported its replicas
-		if v.Placement.Lists(lv.cfg.Self) {
-			return "for the replica of volume " + v.Name + " to move to another node", nil
 		}
 	}
 	if lv.cfg.Role != state.RoleStore {

@@ -159,7 +159,12 @@ func (rc *Reconciler) pass(ctx context.Context) bool {
 		if !g.IsLeader() {
 			continue
 		}
-		done, err := rc.takeStep(ctx, g, rc.nextStep(g.Status(), &state.Placement{}, rc.candidates(current)))
+		candidates := rc.candidates(current)
+		for i := range candidates { // a node needs the cluster state to hand its volumes over
+			c := &candidates[i]
+			c.Leaving = c.Leaving && (g.ID() != ids.RecordGroup || !rc.hasVolumes(c.ID))
+		}
+		done, err := rc.takeStep(ctx, g, rc.nextStep(g.Status(), &state.Placement{}, candidates))
 		if err != nil && ctx.Err() == nil {
 			rc.cfg.Log.Debug("voters not changed yet", "group", uint64(g.ID()), "err", err)
 		}

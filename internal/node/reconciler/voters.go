@@ -36,6 +36,13 @@ func (rc *Reconciler) candidates(current []state.Member) []candidate {
 	return out
 }
 
+// hasVolumes reports whether a node has a replica that only a planned move takes away.
+func (rc *Reconciler) hasVolumes(n ids.Node) bool {
+	return slices.ContainsFunc(rc.cfg.Catalog.Volumes().List, func(v state.Volume) bool {
+		return len(v.Placement.Planned()) > 0 && v.Placement.Keeps(n)
+	})
+}
+
 // nextStep returns what this node, as a group's leader, should do to reach a placement.
 func (rc *Reconciler) nextStep(st multiraft.Status, p *state.Placement, candidates []candidate) voters.Step {
 	target := p.Planned()

@@ -86,13 +86,17 @@ type Plan struct {
 // Recover plans a recovery and, if the request confirms it, runs it.
 func (rc *Recoverer) Recover(ctx context.Context, req *api.RecoverRequest) (*api.RecoverResponse, error) {
 	r, err := rc.Plan(ctx, req.Lost)
+	var warnings []string
+	if err == nil {
+		warnings = r.warnings() // the block placement forgets the lost nodes once they are removed
+	}
 	if err == nil && req.Confirmed {
 		err = r.Run(ctx)
 	}
 	if err != nil {
 		return nil, errs.Wrap(err, "recover", "")
 	}
-	out := &api.RecoverResponse{Lost: r.names(r.lost), Survivors: r.names(r.survivors), Warnings: r.warnings()}
+	out := &api.RecoverResponse{Lost: r.names(r.lost), Survivors: r.names(r.survivors), Warnings: warnings}
 	if !req.Confirmed {
 		return out, nil
 	}

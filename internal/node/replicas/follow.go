@@ -16,6 +16,8 @@ import (
 const (
 	// confirmLimit bounds a linearizable read of placements.
 	confirmLimit = 2 * time.Second
+	// confirmAsked is how many other nodes are asked for it in turn.
+	confirmAsked = 3
 	// followRetry is the pause before replicas that could not be created or erased are tried again.
 	followRetry = 500 * time.Millisecond
 	// followBatch is how many volumes share one read of their placements. Prepare waits for a batch.
@@ -212,18 +214,27 @@ func (rs *Set) Placement(ctx context.Context, v ids.Volume) (state.Volume, error
 	return records[0], nil
 }
 
+// placements reads volumes' records linearizably. A witness asks other nodes. So does a leaving node first, because it may
+// have lost its place in the cluster state's group without hearing of it.
 func (rs *Set) placements(ctx context.Context, volumes []ids.Volume) (records []state.Volume, err error) {
-	if rs.cfg.Role != state.RoleStore {
+	if rs.cfg.Role != state.RoleStore || rs.cfg.Catalog.Known()[rs.cfg.Self].State == state.Leaving {
 		err = errs.E(errs.Unavailable, "", "", "no storage node is known")
-		for _, n := range rs.aliveFirst(rs.cfg.Catalog.StorageNodes()) {
+		others := slices.DeleteFunc(rs.cfg.Catalog.StorageNodes(), func(n ids.Node) bool { return n == rs.cfg.Self })
+		for _, n := range rs.aliveFirst(others)[:min(len(others), confirmAsked)] {
 			call, cancel := context.WithTimeout(ctx, confirmLimit)
 			_, err = rs.cfg.RPC.Call(call, n, MethodPlacements, volumes, nil, &records)
-			if cancel(); err == nil || !rs.cfg.Alive(n) {
+			if cancel(); err == nil {
 				break
 			}
 		}
-		return records, err
+		if err == nil || rs.cfg.Role != state.RoleStore {
+			return records, err
+		}
 	}
+	return rs.localPlacements(ctx, volumes)
+}
+
+func (rs *Set) localPlacements(ctx context.Context, volumes []ids.Volume) (records []state.Volume, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, confirmLimit)
 	defer cancel()
 	if err := rs.cfg.State.Sync(ctx); err != nil {
@@ -247,7 +258,7 @@ func (rs *Set) servePlacements(ctx context.Context, _ ids.Node, req, _ []byte) (
 	if len(volumes) > followBatch {
 		return nil, nil, errs.E(errs.TooLarge, "read placements", "", "%d volumes, limit %d", len(volumes), followBatch)
 	}
-	records, err := rs.placements(ctx, volumes)
+	records, err := rs.localPlacements(ctx, volumes)
 	return records, nil, err
 }
 
