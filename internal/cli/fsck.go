@@ -51,7 +51,7 @@ func fsckCommand() *cobra.Command {
 		Long: `Check the shared file system, or the named volumes, while it is in use. The command needs
 an administrator. It checks that each storage node's metadata is consistent, and that every block
 of content, including that of snapshots, is on all nodes that should store it. Small files may be
-stored with the metadata, on every storage node, and then have no blocks. Each problem is reported
+stored with the metadata, in every replica, and then have no blocks. Each problem is reported
 with its file and a remedy. Data that is being written or copied is not reported.
 
 By default the command only asks whether each copy exists. --read reads every copy and the
