@@ -38,7 +38,7 @@ func newDisk() *disk.Mem {
 // engineDir spares the engine's directories, whose failing sync ends the process:
 // what then is on the disk is tried by crashes.
 func engineDir(k disk.Kind, path string) bool {
-	return k == disk.OpSyncDir && (strings.Contains(path, "raftlog") || strings.Contains(path, "state"))
+	return k == disk.OpSyncDir && (strings.Contains(path, "raftlog") || strings.Contains(path, "state") || strings.Contains(path, "claims"))
 }
 
 // faulty spares the engine's files until the node is open: an engine that cannot
@@ -53,7 +53,7 @@ func newFaulty(m *disk.Mem, f disk.Fault, fresh bool) *faulty {
 	w := &faulty{}
 	w.open.Store(fresh) // new databases have no tables yet
 	f.Spare = func(k disk.Kind, path string) bool {
-		return engineDir(k, path) || !w.open.Load() && strings.Contains(path, "/groups/")
+		return engineDir(k, path) || !w.open.Load() && (strings.Contains(path, "/groups/") || strings.Contains(path, "/claims/"))
 	}
 	w.Failing = disk.NewFailing(m, f)
 	return w

@@ -13,8 +13,8 @@
 // # Failure
 //
 // Open replaces a database that is missing, damaged or another node's with an empty one, which is always safe (see
-// package claims). A flush or compaction that lacks space is repeated. After any other failed read or write every
-// call fails, and the node must stop. If the cause was damage,
+// package claims). A flush or compaction that lacks space is repeated until writes would stall. After any other failed read or
+// write every call fails, and the node must stop. If the cause was damage,
 // the next Open starts empty.
 package claimdb
 
@@ -86,8 +86,9 @@ type DB struct {
 	// Batches are numbered: the last one, the last critical one, and the last one that is known to be durable.
 	written, critical, durable atomic.Uint64
 
-	reads atomic.Uint64
-	short atomic.Bool // a shortage has been logged
+	reads           atomic.Uint64
+	opened, stalled atomic.Bool // Pebble has opened; its writes wait for a flush
+	short           atomic.Bool // a shortage has been logged
 }
 
 // Open opens or creates the database.
@@ -173,6 +174,8 @@ func start(cfg Config, fresh bool) (*DB, error) {
 		MemTableStopWritesThreshold: 4, L0CompactionThreshold: 4, L0StopWritesThreshold: 1000, LBaseMaxBytes: baseBytes,
 		EventListener: &pebble.EventListener{
 			BackgroundError: d.backgroundError,
+			WriteStallBegin: func(pebble.WriteStallBeginInfo) { d.stalled.Store(true) },
+			WriteStallEnd:   func() { d.stalled.Store(false) },
 			DataCorruption:  func(i pebble.DataCorruptionInfo) { d.fail(errs.E(errs.Corrupt, "read", i.Path, "%v", i.Details)) },
 		},
 	}
@@ -188,6 +191,7 @@ func start(cfg Config, fresh bool) (*DB, error) {
 			}
 			return err
 		}
+		d.opened.Store(true)
 		var starts uint64
 		if err := d.load([]byte{tagStarts}, &starts); err != nil {
 			return err
@@ -222,16 +226,17 @@ func (l logger) Fatalf(f string, a ...any) {
 	runtime.Goexit()
 }
 
-// backgroundError tolerates a shortage, because only releases that this database records can end it.
+// backgroundError tolerates a shortage, because only releases that this database records can end it. It does not
+// while callers wait for the flush, as Open and stalled writes do.
 func (d *DB) backgroundError(err error) {
-	if !errs.Has(err, errs.NoSpace) && !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE) {
+	shortage := errs.Has(err, errs.NoSpace) || errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
+	if !shortage || !d.opened.Load() || d.stalled.Load() {
 		d.fail(err)
 	} else if !d.short.Swap(true) {
 		d.cfg.Log.Warn("cannot compact the database of block claims yet", "err", err)
 	}
-	select {
-	case <-d.failed:
-	case <-time.After(shortagePause):
+	if d.Err() == nil || !d.opened.Load() { // otherwise Close ends the attempts
+		time.Sleep(shortagePause)
 	}
 }
 

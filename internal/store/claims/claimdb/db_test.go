@@ -9,7 +9,9 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/store/claims"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
@@ -192,5 +194,23 @@ func TestFullDiskIsNotFatal(t *testing.T) {
 	fs.Set(disk.Fault{})
 	if err := errors.Join(d.db.Flush(), d.Close()); err != nil {
 		t.Error(err)
+	}
+}
+
+// A lasting lack of space ends in an error, not in a wait: when the memtables are full, and at the next start.
+func TestFullDiskDoesNotHang(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
+	mem := disk.NewMem()
+	full := disk.Fault{At: 1, Err: syscall.ENOSPC, Spare: func(_ disk.Kind, path string) bool { return !strings.HasSuffix(path, ".sst") }}
+	d := open(t, disk.NewFailing(mem, full), "")
+	var err error
+	for err == nil {
+		err = d.SaveTable(placement.Table{Nodes: []placement.Node{{Domain: strings.Repeat("x", 100_000)}}})
+	}
+	if !errs.Has(err, errs.NoSpace) {
+		t.Errorf("a write fails with %v", err)
+	}
+	if _, err := Open(Config{FS: disk.NewFailing(mem.Clone(), full), Dir: "/claims"}); !errs.Has(err, errs.NoSpace) {
+		t.Errorf("the next start fails with %v", err)
 	}
 }
