@@ -131,8 +131,13 @@ func (d *DB) reopen() error {
 
 func (d *DB) open(create, readOnly bool) (err error) {
 	defer d.finish(&err, "open index")
+	if !create && !readOnly {
+		if err := d.removeLogs(); err != nil {
+			return err
+		}
+	}
 	o := &pebble.Options{
-		FS:                          spaceFS{d.cfg.FS, d.cfg.Bulk},
+		FS:                          engineFS{d.cfg.FS, d},
 		CacheSize:                   d.cfg.Cache,
 		MaxOpenFiles:                int(d.cfg.Cache / cachePerFile),
 		FormatMajorVersion:          pebble.FormatNewest,
@@ -170,13 +175,22 @@ func (d *DB) open(create, readOnly bool) (err error) {
 	return err
 }
 
-// finish classifies an operation's error. Pebble panics when the sync of its directory fails.
+// removeLogs removes the empty write-ahead log that each opening creates. Pebble would replay it and wait for a flush,
+// which never ends on a disk that refuses writes.
+func (d *DB) removeLogs() error {
+	names, err := d.cfg.FS.List(d.cfg.Dir)
+	for _, name := range names {
+		if filepath.Ext(name) == ".log" {
+			err = errors.Join(err, d.cfg.FS.Remove(filepath.Join(d.cfg.Dir, name)))
+		}
+	}
+	return err
+}
+
+// finish classifies an operation's error. Pebble may panic on files that make no sense to it.
 func (d *DB) finish(err *error, op string) {
 	if p := recover(); p != nil {
-		cause, ok := p.(error)
-		if !ok || !errors.As(cause, new(syscall.Errno)) {
-			cause = fmt.Errorf("%v", p)
-		}
+		cause := fmt.Errorf("%v", p)
 		*err = cause
 		d.failure.Store(&cause)
 	}
@@ -281,7 +295,7 @@ func (d *DB) Commit(parts ...Part) error {
 }
 
 func (d *DB) writeTable(path string, format sstable.TableFormat, part Part) (keys int, err error) {
-	f, err := disk.Create(spaceFS{d.cfg.FS, d.cfg.Bulk}, path)
+	f, err := disk.Create(engineFS{d.cfg.FS, d}, path)
 	if err != nil {
 		return 0, err
 	}
@@ -353,16 +367,17 @@ func CheckSpace(d disk.FS, dir string, n int64) error {
 	return errs.Wrap(err, "write index in", dir)
 }
 
-// spaceFS refuses new tables on a disk that is nearly full.
-type spaceFS struct {
+// engineFS is the disk as Pebble sees it.
+type engineFS struct {
 	disk.FS
-	bulk bool
+	db *DB
 }
 
-func (d spaceFS) Create(path string, c vfs.DiskWriteCategory) (disk.File, error) {
+// Create refuses new tables on a disk that is nearly full.
+func (d engineFS) Create(path string, c vfs.DiskWriteCategory) (disk.File, error) {
 	if filepath.Ext(path) == ".sst" {
 		var n int64
-		if d.bulk {
+		if d.db.cfg.Bulk {
 			n = minFreeBulk - minFree
 		}
 		if err := CheckSpace(d.FS, filepath.Dir(path), n); err != nil {
@@ -370,6 +385,27 @@ func (d spaceFS) Create(path string, c vfs.DiskWriteCategory) (disk.File, error)
 		}
 	}
 	return d.FS.Create(path, c)
+}
+
+func (d engineFS) OpenDir(path string) (disk.File, error) {
+	f, err := d.FS.OpenDir(path)
+	if err != nil {
+		return nil, err
+	}
+	return engineDir{f, d.db}, nil
+}
+
+// engineDir hides a failed sync from Pebble, which would panic, and fails the commit instead.
+type engineDir struct {
+	disk.File
+	db *DB
+}
+
+func (f engineDir) Sync() error {
+	if err := f.File.Sync(); err != nil {
+		f.db.failure.CompareAndSwap(nil, &err)
+	}
+	return nil
 }
 
 // logger receives Pebble's messages.

@@ -171,7 +171,7 @@ func (s *Store) checkpoint() error {
 // save commits a checkpoint to the database, and then stamps the disk. The caller holds s.saving.
 func (s *Store) save(db *indexdb.DB, c checkpoint, pages []savedPage, names ...indexdb.Part) error {
 	if err := s.stamp(); err != nil { // in case the last attempt failed
-		return err
+		return indexFailure(err)
 	}
 	// A removed segment that came back after a crash would never be found again.
 	if err := disk.SyncDir(s.fs, s.dir); err != nil {
@@ -189,7 +189,7 @@ func (s *Store) save(db *indexdb.DB, c checkpoint, pages []savedPage, names ...i
 		return indexFailure(err)
 	}
 	s.committed = c.id
-	return s.stamp()
+	return indexFailure(s.stamp())
 }
 
 func (s *Store) stampPath() string { return filepath.Join(s.dir, stampFile) }

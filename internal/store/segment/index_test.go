@@ -238,7 +238,8 @@ func TestIndexSurvivesFailedWrites(t *testing.T) {
 		for _, fault := range []disk.Fault{{Err: syscall.EIO, Once: true}, {Err: syscall.ENOSPC}} {
 			m := base.Clone()
 			fault.At, fault.Spare = k, func(kind disk.Kind, path string) bool {
-				return !strings.HasPrefix(path, "/s/index") && path != "/s/"+stampFile || kind == disk.OpRemove && fault.Err == syscall.ENOSPC
+				needsNoSpace := kind == disk.OpRemove || filepath.Base(path) == "LOCK"
+				return !strings.HasPrefix(path, "/s/index") && path != "/s/"+stampFile || needsNoSpace && fault.Err == syscall.ENOSPC
 			}
 			d := disk.NewFailing(m, fault)
 			cfg := large(t, d)
