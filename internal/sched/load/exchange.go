@@ -262,9 +262,11 @@ func (x *Exchange) serve(_ context.Context, from ids.Node, req, _ []byte) (any, 
 		return nil, nil, errs.E(errs.NotSupported, "", "", "this node relays no loads")
 	}
 	x.merge(from, q.Samples)
-	x.mu.Lock()
-	x.called = x.now()
-	x.mu.Unlock()
+	if x.cfg.Trusted(from) { // a witness brings no samples, so its calls confirm none
+		x.mu.Lock()
+		x.called = x.now()
+		x.mu.Unlock()
+	}
 	r := reply{Epoch: x.epoch}
 	if q.Epoch != x.epoch {
 		q.After = 0

@@ -191,10 +191,14 @@ func TestExchangeCostsANodeLittle(t *testing.T) {
 
 func FuzzExchange(f *testing.F) {
 	f.Add(wire.MustMarshal(request{Pull: true, Samples: []sample{{Node: 2, Seq: 1, Load: wire.MustMarshal(policy.Load{Node: 2})}}}), true)
+	f.Add(wire.MustMarshal(request{Pull: true}), false)
 	f.Fuzz(func(t *testing.T, req []byte, trusted bool) {
 		x := NewExchange(ExchangeConfig{Self: 1, RPC: &meshNode{}, Table: NewTable(), Log: slog.New(slog.DiscardHandler),
 			Trusted: func(n ids.Node) bool { return n == 1 || trusted }, Gone: func(ids.Node) bool { return false }})
 		x.serve(context.Background(), 2, req, nil)
+		if !trusted && x.called != 0 {
+			t.Error("the call of a witness confirms the loads")
+		}
 		for n, h := range x.samples {
 			if !trusted || h.load.Node != n {
 				t.Errorf("the load of %v was taken as that of %v; trusted: %v", h.load.Node, n, trusted)
