@@ -40,6 +40,7 @@ type pidPool struct {
 
 	mu     sync.Mutex // guards what follows
 	pages  []uint32
+	spare  []uint32 // pages whose return is unconfirmed; it may yet happen, so they must not be used
 	turn   uint32
 	asked  time.Time     // when the record was asked for more last
 	heard  chan struct{} // closed when it has answered; nil: it was not asked, or has
@@ -149,8 +150,10 @@ func (n *pidPool) trim(ctx context.Context, jobs func() int) {
 	if n.grant != nil {
 		surplus = len(n.pages) - n.grant.PIDShare()
 	}
+	surplus = max(surplus, 0)
+	due := surplus > 0 || len(n.spare) > 0
 	n.mu.Unlock()
-	if surplus <= 0 || jobs() > 0 {
+	if !due || jobs() > 0 {
 		return
 	}
 	n.mu.Lock()
@@ -159,14 +162,18 @@ func (n *pidPool) trim(ctx context.Context, jobs func() int) {
 		n.mu.Unlock()
 		return
 	}
-	spare, heard := n.pages[:surplus], make(chan struct{}) // a node with a low pid_max needs the low ones
+	n.spare = slices.Concat(n.spare, n.pages[:surplus]) // a node with a low pid_max needs the low ones
+	spare, heard := n.spare, make(chan struct{})
 	n.pages, n.heard, n.asked = n.pages[surplus:], heard, time.Now()
 	n.mu.Unlock()
-	if err := n.grant.ReturnPIDs(ctx, spare); err != nil && ctx.Err() == nil { // the next grant lists them again
-		n.log.Debug("cannot return unused PIDs", "err", err)
-	}
+	err := n.grant.ReturnPIDs(ctx, spare)
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if err == nil {
+		n.spare = nil
+	} else if ctx.Err() == nil {
+		n.log.Debug("cannot return unused PIDs yet", "err", err)
+	}
 	n.heard = nil
 	close(heard)
 }
@@ -215,7 +222,7 @@ func (n *pidPool) moreLocked(ctx context.Context, pages int) {
 		return
 	}
 	share := n.grant.PIDShare()
-	pages = (pages + share - 1) / share * share
+	pages = (pages+share-1)/share*share + len(n.spare)
 	heard := make(chan struct{})
 	n.heard, n.asked = heard, time.Now()
 	n.wg.Go(func() {
@@ -223,7 +230,7 @@ func (n *pidPool) moreLocked(ctx context.Context, pages int) {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		if err == nil {
-			n.pages = own
+			n.pages = slices.DeleteFunc(slices.Clone(own), func(page uint32) bool { return slices.Contains(n.spare, page) })
 		} else if ctx.Err() == nil {
 			n.log.Warn("cannot reserve PIDs in the cluster state; jobs on this node may reuse the PIDs of other jobs", "err", err)
 		}
