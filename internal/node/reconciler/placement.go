@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/sched/policy"
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
@@ -29,6 +30,7 @@ type planInputs struct {
 	disks   []placement.Disk
 	copies  int
 	volumes []placement.Volume
+	loading bool
 }
 
 // sizeDrift is the part by which a disk's size may change without a new plan. Other files on the disk change it all the time.
@@ -36,7 +38,7 @@ const sizeDrift = 0.02
 
 // like reports whether planning again would be a waste.
 func (a planInputs) like(b planInputs) bool {
-	return a.table == b.table && a.copies == b.copies && slices.Equal(a.volumes, b.volumes) &&
+	return a.table == b.table && a.loading == b.loading && a.copies == b.copies && slices.Equal(a.volumes, b.volumes) &&
 		slices.EqualFunc(a.disks, b.disks, func(x, y placement.Disk) bool {
 			drift := math.Abs(float64(x.Size) - float64(y.Size))
 			y.Size = x.Size
@@ -63,6 +65,7 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 	}
 	away := absent(place, silent, rc.cfg.Tracker.InMaintenance, rc.cfg.Tracker.Grace, rc.cfg.Catalog.RepairDelay())
 	var disks []placement.Disk
+	loading := false
 	for _, m := range current {
 		if !m.Keeps() || m.State != state.Active {
 			continue
@@ -72,7 +75,7 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 		if d.Size, known = rc.diskSize(m.ID); !known && !d.Away {
 			return nil // soon it is
 		}
-		disks = append(disks, d)
+		disks, loading = append(disks, d), loading || rc.loading(m.ID)
 	}
 	copies, err := rc.cfg.Catalog.Copies()
 	if err != nil {
@@ -88,11 +91,14 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 	if len(old.Nodes) == 0 && len(disks) <= least { // all keep everything
 		return nil
 	}
-	in := planInputs{sum, disks, copies, own}
+	in := planInputs{sum, disks, copies, own, loading}
 	if rc.plan.kept.like(in) {
 		return nil
 	}
 	next := placement.Plan(old, disks, copies)
+	if loading && onlyWeightsDiffer(next, old) {
+		next.Nodes = old.Nodes
+	}
 	next.Volumes = own
 	if reflect.DeepEqual(next, old) {
 		rc.plan.kept = in
@@ -124,9 +130,23 @@ func absent(place *placement.Map, silent map[ids.Node]time.Duration, maintained 
 	return away
 }
 
+// loading reports whether a node is reading a disk's index. It then counts other files on that disk as content, and
+// seems larger than it is.
+func (rc *Reconciler) loading(p ids.Node) bool {
+	l, _ := rc.cfg.Tracker.Load(p)
+	return slices.ContainsFunc(l.Disks.Problems, func(d policy.DiskProblem) bool { return d.Loading })
+}
+
+func onlyWeightsDiffer(a, b placement.Table) bool {
+	return a.Copies == b.Copies && slices.EqualFunc(a.Nodes, b.Nodes, func(x, y placement.Node) bool {
+		y.Weight = x.Weight
+		return x == y
+	})
+}
+
 // diskSize returns how many bytes of content a node's disk can hold, as last known.
 func (rc *Reconciler) diskSize(p ids.Node) (uint64, bool) {
-	if l, ok := rc.cfg.Tracker.Load(p); ok && l.DiskTotal > 0 {
+	if l, ok := rc.cfg.Tracker.Load(p); ok && l.DiskTotal > 0 && (rc.plan.sizes[p] == 0 || !rc.loading(p)) {
 		if rc.plan.sizes == nil {
 			rc.plan.sizes = map[ids.Node]uint64{}
 		}

@@ -48,17 +48,18 @@ func TestRepairWaitsForAReboot(t *testing.T) {
 
 func TestPlanOnlyOnChange(t *testing.T) {
 	inputs := func() planInputs {
-		return planInputs{7, []placement.Disk{{ID: 1, Size: 1000}, {ID: 2, Size: 1000}}, 3, []placement.Volume{{ID: 1, Copies: 2}}}
+		return planInputs{7, []placement.Disk{{ID: 1, Size: 1000}, {ID: 2, Size: 1000}}, 3, []placement.Volume{{ID: 1, Copies: 2}}, false}
 	}
 	for name, change := range map[string]func(*planInputs){
-		"":       func(in *planInputs) { in.disks[0].Size += 10 },
-		"size":   func(in *planInputs) { in.disks[0].Size -= 100 },
-		"away":   func(in *planInputs) { in.disks[1].Away = true },
-		"domain": func(in *planInputs) { in.disks[1].Domain = "rack" },
-		"member": func(in *planInputs) { in.disks = in.disks[:1] },
-		"table":  func(in *planInputs) { in.table++ },
-		"copies": func(in *planInputs) { in.copies++ },
-		"volume": func(in *planInputs) { in.volumes[0].Copies++ },
+		"":        func(in *planInputs) { in.disks[0].Size += 10 },
+		"size":    func(in *planInputs) { in.disks[0].Size -= 100 },
+		"away":    func(in *planInputs) { in.disks[1].Away = true },
+		"domain":  func(in *planInputs) { in.disks[1].Domain = "rack" },
+		"member":  func(in *planInputs) { in.disks = in.disks[:1] },
+		"loading": func(in *planInputs) { in.loading = true },
+		"table":   func(in *planInputs) { in.table++ },
+		"copies":  func(in *planInputs) { in.copies++ },
+		"volume":  func(in *planInputs) { in.volumes[0].Copies++ },
 	} {
 		in := inputs()
 		if change(&in); inputs().like(in) != (name == "") {
