@@ -248,3 +248,53 @@ func TestPowerFailsDuringMoves(t *testing.T) {
 		}
 	}
 }
+
+// A volume from before the cluster has reached the current rules is on every node, and then only on its voters.
+func TestOlderVolumeShedsItsLearners(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	cfg := config(t)
+	if err := Found(cfg); err != nil {
+		t.Fatal(err)
+	}
+	n1, err := Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	running, stop := context.WithCancelCause(t.Context())
+	n1.end = stop
+	omitted := []string{"mount", "manager", "idmap", "observer", "discovery"} // the last would declare the rules
+	ended := make(chan error, 1)
+	go func() {
+		ended <- n1.run(running, stop, slices.DeleteFunc(n1.parts(), func(p part) bool { return slices.Contains(omitted, p.name) }))
+	}()
+	t.Cleanup(func() {
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	})
+	if err := n1.finishFounding(ctx); err != nil {
+		t.Fatal(err)
+	}
+	settled(t, n1, 1)
+	v := addVolume(t, ctx, n1, "v")
+	put(t, ctx, n1, v, "old", "content")
+	nodes := []*Node{n1}
+	for range 3 {
+		n, _, _ := join(t, ctx, n1, state.RoleStore)
+		nodes = append(nodes, n)
+	}
+	for _, n := range nodes {
+		holds(t, n, v, 1)
+	}
+	if x, _ := n1.catalog.Volume(v); x.Placement.Epoch != 0 || !x.Placement.Everywhere() {
+		t.Fatalf("the volume is placed under the older rules: %+v", x.Placement)
+	}
+	n1.declareRules(ctx)
+	awaitPlaced(t, nodes, func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
+	for _, n := range nodes {
+		hasFiles(t, ctx, n, v, "old")
+	}
+}
