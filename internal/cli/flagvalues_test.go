@@ -20,11 +20,12 @@ func TestFlagsAgreeOnUnits(t *testing.T) {
 	}
 	suspect := regexp.MustCompile(`(?i)\b(size|memory|how long|timeout|[KMG]iB)\b`)
 	others := map[string]bool{"method": true, "resources": true} // they mention such words, but take none or a list
+	const likeFind = "unum find --size"                          // a comparison, with the units and the rounding of find(1)
 	seen := map[string]int{}
 	walk(rootCommand(), func(c *cobra.Command) {
 		c.LocalFlags().VisitAll(func(f *pflag.Flag) {
 			name, kind := c.CommandPath()+" --"+f.Name, f.Value.Type()
-			if seen[kind]++; spellings[kind] == nil && kind != "bool" && !others[f.Name] && (kind == "duration" || suspect.MatchString(f.Name+" "+f.Usage)) {
+			if seen[kind]++; spellings[kind] == nil && kind != "bool" && !others[f.Name] && name != likeFind && (kind == "duration" || suspect.MatchString(f.Name+" "+f.Usage)) {
 				t.Errorf("%s has the type %s; a size or duration must use package units", name, kind)
 			}
 			if jobflags.Owns(f) { // see TestUnitsAgree and TestParse in package jobopt

@@ -25,7 +25,19 @@ type quotaValue struct {
 	value *uint64 // nil: the flag was not given; 0: default
 }
 
-func (q *quotaValue) String() string { return "" }
+func (q *quotaValue) String() string {
+	switch {
+	case q.value == nil:
+		return ""
+	case *q.value == 0:
+		return "default"
+	case *q.value == quota.Unlimited:
+		return "none"
+	case q.files:
+		return strconv.FormatUint(*q.value, 10)
+	}
+	return units.Size(*q.value).String()
+}
 
 func (q *quotaValue) Type() string {
 	if q.files {
