@@ -254,13 +254,13 @@ func TestClientQuota(t *testing.T) {
 	r.ok(cmp.Or(files.WriteAt(ctx, ino, []byte("x"), 0), tree.Settle(ctx)))
 }
 
-// The leader holds a client node to the quota of a file's owner, and tells it no more of that user than what still fits.
+// The leader holds a client node to the quota of a file's owner, who need not be the client's user.
 func TestClientUserQuota(t *testing.T) {
 	r := newTrustRig(t, 1)
 	ctx, n := r.ctx, r.stores[0]
 	v := r.volume("v")
-	ino := r.file(v.Root(), "f", 0o666, nil) // root's
-	_, err := n.fs.volumes.Set(asRoot(ctx, n), &api.SetVolumeRequest{Name: "v", Uid: new(uint32(0)), UserQuota: new(uint64(1 << 20))})
+	ino := r.file(v.Root(), "f", 0o666, nil) // ben's
+	_, err := n.fs.volumes.Set(asRoot(ctx, n), &api.SetVolumeRequest{Name: "v", UserQuota: new(uint64(1 << 20))})
 	r.ok(cmp.Or(err, n.flush(ctx), n.catalog.Sync(ctx)))
 	c := r.liar()
 	c.open(v)
