@@ -30,4 +30,5 @@ func TestUserQuotas(t *testing.T) {
 	c.gets("n1", "unum volume quota v"+list, want)
 	c.does("n2", "unum volume snapshot v s; unum volume send v --snapshot s | unum volume receive w; unum fsck")
 	c.gets("n2", "unum volume quota w"+list, want)
+	c.gets("n1", "stat -f -c %d /unum/w", "4") // n1 has not used that volume
 }

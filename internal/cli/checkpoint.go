@@ -219,7 +219,7 @@ func realPath(path string) []byte {
 func failOrRefuse(errOut io.Writer, verb string, err error) int {
 	fail(errOut, verb, err)
 	switch errs.ClassOf(err) {
-	case errs.NotSupported, errs.Busy, errs.NotFound, errs.Permission, errs.Corrupt, errs.Exists, errs.NotEmpty, errs.NotDir, errs.TooLarge, errs.NoSpace:
+	case errs.NotSupported, errs.Busy, errs.NotFound, errs.Permission, errs.Corrupt, errs.Exists, errs.NotEmpty, errs.NotDir, errs.TooLarge, errs.NoSpace, errs.Quota:
 		return 1
 	}
 	return jobapi.CodeFailed

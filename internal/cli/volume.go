@@ -213,7 +213,7 @@ unum df shows the progress, and --ec none goes back to copies.
 
 The quota limits the total size of the files, excluding replicas and snapshots. At the limit,
 existing content can still be overwritten. Concurrent writers on several machines can exceed it by
-what they write in two seconds. The file quota limits the number of files, directories and links.
+what they write in three seconds. The file quota limits the number of files, directories and links.
 
 The user quotas limit what each user except root owns in the volume. With --user they apply to that
 user instead of the default. unum volume quota shows the usage.

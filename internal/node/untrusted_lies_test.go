@@ -31,7 +31,7 @@ import (
 // refused checks that a request fails and is audited. Each client has access.RefusalBurst of these.
 func (c *testClient) refused(what string, err error) {
 	c.Helper()
-	if class := errs.ClassOf(err); !meta.IsDenial(class) && class != errs.Stale && class != errs.NoSpace {
+	if class := errs.ClassOf(err); !meta.IsDenial(class) && class != errs.Stale && class != errs.NoSpace && class != errs.Quota {
 		c.Errorf("%s was not refused: %v", what, err)
 		return
 	}

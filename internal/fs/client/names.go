@@ -84,6 +84,11 @@ func (ns *namespace) create(ctx context.Context, req vfs.Request, op meta.Op, op
 		return ns.createdBefore(ctx, req, &op, open, err)
 	}
 	if err = ns.writer.admitFile(ctx, req, op.Uid); err != nil {
+		if parent != nil && (errs.Has(err, errs.Quota) || errs.Has(err, errs.NoSpace)) {
+			if _, serr := ns.names.stat(ctx, req, op.Parent, op.Name); serr == nil { // the caller may open it
+				err = errs.Exists.Err()
+			}
+		}
 		return nil, unpin, a, err
 	}
 	if in, unpin, a, done, err := ns.createLocal(ctx, req, parent, op, open); done || err != nil {

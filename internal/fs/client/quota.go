@@ -100,7 +100,9 @@ func (fw *fileWriter) withinQuota(ctx context.Context, req vfs.Request, in *inod
 		case miss == nil:
 			return err
 		case miss.refusal == nil:
-			fw.usage.refresh(ctx, fw.usage.mark(miss.uid), false)
+			if err := fw.usage.refresh(ctx, fw.usage.mark(miss.uid), false); err != nil {
+				return err
+			}
 			continue
 		case refused.IsZero():
 			refused = time.Now()

@@ -41,7 +41,7 @@ type accountUsage struct {
 	accepted quota.Amount  // ever, on this node
 	counted  quota.Amount  // the part of accepted that known includes
 	ask      uint64        // the request that has set known
-	at       clock.Instant // when the last request ended; 0: none has
+	at       clock.Instant // when the last request ended; 0: none was answered
 	asking   bool          // in the background
 }
 
@@ -143,19 +143,26 @@ func (q *quotaUsage) markLocked(uid uint32) usageMark {
 	return usageMark{uid, [...]*accountUsage{volume, owner}, [...]quota.Amount{volume.accepted, owner.accepted}}
 }
 
-// refresh asks the leader for the usage. flushed says that a flush has completed since the mark.
-func (q *quotaUsage) refresh(ctx context.Context, m usageMark, flushed bool) {
+// refresh asks the leader for the usage. flushed says that a flush has completed since the mark. Without an
+// answer the last one stays in use. If there has been none, the caller has to ask again, unless refresh fails.
+func (q *quotaUsage) refresh(ctx context.Context, m usageMark, flushed bool) (failed error) {
 	flushed = flushed || q.backlog.clean()
 	q.mu.Lock()
 	q.asks++
 	ask := q.asks
 	q.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, usageLimit)
+	brief, cancel := context.WithTimeout(ctx, usageLimit)
 	defer cancel()
-	r, _, err := session.Ask[server.StatReply](ctx, q.sess, server.MethodStat, func(k server.Caller) any { return server.StatRequest{Caller: k, Owner: &m.uid} })
+	r, _, err := session.Ask[server.StatReply](brief, q.sess, server.MethodStat, func(k server.Caller) any { return server.StatRequest{Caller: k, Owner: &m.uid} })
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for i, u := range m.accounts {
+		if err != nil && u.ask == 0 {
+			if brief.Err() == nil || ctx.Err() != nil {
+				failed = err
+			}
+			continue
+		}
 		if u.at = clock.Now(); err != nil || u.ask > ask {
 			continue
 		}
@@ -166,12 +173,17 @@ func (q *quotaUsage) refresh(ctx context.Context, m usageMark, flushed bool) {
 			u.counted = u.counted.Plus(m.accepted[i].Minus(u.counted))
 		}
 	}
+	return failed
 }
 
 // volume asks the leader for the volume's usage. During an outage it returns the last answer.
 func (q *quotaUsage) volume(ctx context.Context) quota.Amount {
+	q.sess.Enter()
+	defer q.sess.Leave()
 	m := q.mark(0)
-	q.refresh(ctx, m, false)
+	if q.sess.Parted() == 0 || q.sess.Missed() == 0 {
+		q.refresh(ctx, m, false)
+	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return m.accounts[0].known

@@ -47,6 +47,8 @@ func TestUserQuotas(t *testing.T) {
 	}
 	_, err = create(c, ana)
 	want("beyond the file quota", err, syscall.EDQUOT)
+	_, err = c.Mknod(w.ctx, vfs.Request{Uid: ana}, ids.RootInode, "1", syscall.S_IFREG|0o666, 0)
+	want("an existing name", err, syscall.EEXIST)
 	_, err = create(other, ana)
 	want("on another node", err, syscall.EDQUOT)
 

@@ -134,7 +134,7 @@ func (m *Service) Fits(l *proto.Launch) (e *proto.Ending, decided bool) {
 // transient reports whether a failure may not recur at another time or on another node.
 func transient(err error) bool {
 	switch errs.ClassOf(err) {
-	case errs.Unavailable, errs.Timeout, errs.NoQuorum, errs.NotLeader, errs.Stale, errs.Interrupted, errs.IO, errs.NoSpace, errs.NotSupported:
+	case errs.Unavailable, errs.Timeout, errs.NoQuorum, errs.NotLeader, errs.Stale, errs.Interrupted, errs.IO, errs.NoSpace, errs.Quota, errs.NotSupported:
 		return true
 	}
 	return false

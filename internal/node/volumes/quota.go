@@ -122,8 +122,11 @@ func (sv *Service) quota(ctx context.Context, req *api.QuotaRequest) (*api.Quota
 	}
 	out := &api.QuotaResponse{Volume: sv.Describe(ctx, v)}
 	for _, uid := range slices.Sorted(maps.Keys(used)) {
-		limit := limits.Of(uid)
-		out.Users = append(out.Users, &api.UserUsage{Uid: people.ToLocal.Of(idmap.User, uid), User: api.Text(people.Name(idmap.User, uid)),
+		limit, name := limits.Of(uid), people.Name(idmap.User, uid)
+		if uid == 0 {
+			name = "root"
+		}
+		out.Users = append(out.Users, &api.UserUsage{Uid: people.ToLocal.Of(idmap.User, uid), User: api.Text(name),
 			Bytes: used[uid].Bytes, Files: used[uid].Inodes, Quota: limit.Bytes, FileQuota: limit.Files})
 	}
 	return out, nil
