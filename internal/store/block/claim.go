@@ -59,7 +59,8 @@ func (c *Client) protect(piece segment.Name) (bool, error) {
 	if c.cfg.Local.Claim(piece) {
 		return true, nil
 	}
-	return c.cfg.Local.Lookup(piece)
+	has, err := c.cfg.Local.Lookup(piece)
+	return has && c.cfg.Local.Claim(piece), err
 }
 
 // claim claims a piece for a volume before this node writes it.

@@ -119,7 +119,7 @@ func (c *Client) watchCollections(ctx context.Context, v ids.Volume, done func(c
 			break
 		}
 		if (err != nil || repeated && a.Collections == last) && !clock.Sleep(ctx, c.times.tick) {
-			return errors.Join(errs.E(errs.Timeout, "collect blocks", "", "the volume has no reachable leader"), err)
+			return errors.Join(errs.E(errs.Timeout, "collect blocks", "", "the volume has no reachable leader, or is still building its index"), err)
 		}
 		last, repeated = a.Collections, true
 	}

@@ -140,7 +140,7 @@ func TestVolumesAreCollectedSeparately(t *testing.T) {
 		defer c.run()()
 		own, shared, other, bystander := c.write(1, 1), c.write(1, 2), c.write(2, 3), c.write(3, 4)
 		c.write(2, 2)
-		time.Sleep(2 * defaultTimes.later)
+		time.Sleep(2*defaultTimes.later + defaultTimes.tick/2) // no collection starts between two ticks
 		c.unreference(1, own)
 		synctest.Wait()
 		c.locked(func() { c.volume(1).down, c.volume(3).questions = true, 0 })

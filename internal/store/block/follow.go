@@ -374,7 +374,10 @@ func (c *Client) pollAll(ctx context.Context) error {
 	}
 	for v, f := range j.volumes {
 		if head, known := heads[v]; !known || head != f.at.Cursor {
-			j.request(v, !j.listed)
+			if j.request(v, !j.listed); !known && f.delays == nil { // it must not delay the volumes that have leaders
+				f.delays = new(backoff.New(c.times.backoff, c.times.longest))
+				f.retryAt = time.Now().Add(f.delays.Next())
+			}
 		} else if c.comparisonDue(f.at) {
 			j.request(v, false)
 		}

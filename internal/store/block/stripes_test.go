@@ -481,9 +481,11 @@ func TestConversionYieldsToPrograms(t *testing.T) {
 // Nodes learn of new layouts and placements arbitrarily late, and act between the questions of each other's
 // collections. No block ever tolerates fewer than the two losses that all these layouts promise.
 func TestStripesKeepRedundancy(t *testing.T) {
-	seeds := uint64(4)
+	seeds := uint64(1)
 	if testenv.Runs(testenv.Torture) {
 		seeds = 200
+	} else if testenv.Runs(testenv.Full) {
+		seeds = 4
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
