@@ -283,7 +283,7 @@ func (fl *flusher) run(ctx context.Context) {
 			continue
 		}
 		sctx, cancel := opctx.Bounded(ctx)
-		if err := fl.flush(sctx, vfs.Request{}); err != nil && ctx.Err() == nil {
+		if err := fl.flush(sctx, vfs.Request{}); err != nil && ctx.Err() == nil && !fl.sess.Resting() { // a client rests only without changes
 			fl.cfg.Log.Warn("cannot flush", "err", err, "pending_bytes", fl.backlog.bytes.Load())
 		}
 		cancel()

@@ -210,7 +210,8 @@ func (t *Tree) use(ctx context.Context, v ids.Volume) (*Client, error) {
 	return c, nil
 }
 
-// at returns the client that knows an inode, nil if none does.
+// at returns the client that knows an inode, nil if none does. It may rest: whatever needs a session must call
+// Session.Enter first.
 func (t *Tree) at(ino ids.Inode) *Client {
 	if v := ino.Volume(); v == 0 && t.root != nil {
 		return t.root
