@@ -19,6 +19,9 @@ const (
 	smallStore = 1 << 18
 	// inventoryRest is how many times longer a routine inventory rests than it works.
 	inventoryRest = 9
+	// inventoryDelay is how long a large store waits between the two steps of an inventory. Most follow a start or a
+	// disk's failure, when catching up and repair matter more.
+	inventoryDelay = time.Minute
 	// inventoryReport is the interval at which a long inventory logs its progress.
 	inventoryReport = 10 * time.Second
 )
@@ -110,6 +113,16 @@ func (c *Client) takeInventory(ctx context.Context, routine bool) error {
 		}
 		return rest("missing pieces", page[len(page)-1].Name)
 	})
+	if err == nil && c.cfg.Local.Stats().Blocks > smallStore { // pieces without claims only take space
+		inv.done.Store(asked)
+		routine = true
+		for end := time.Now().Add(inventoryDelay); time.Now().Before(end) && !inv.pending() && !c.urgent(); {
+			if !clock.Sleep(ctx, c.times.tick) {
+				return context.Cause(ctx)
+			}
+		}
+		worked = time.Now()
+	}
 	for from, more := (segment.Name{}), true; more && err == nil; {
 		var pieces []segment.Name
 		if pieces, err = c.cfg.Local.Names(from, claims.PageSize+1); err != nil {
