@@ -88,7 +88,9 @@ func owner(req *api.FindRequest, v string, _ time.Time) error {
 	})
 }
 
-func group(req *api.FindRequest, v string, _ time.Time) error { return setID(&req.Gid, v, passwd.GroupID) }
+func group(req *api.FindRequest, v string, _ time.Time) error {
+	return setID(&req.Gid, v, passwd.GroupID)
+}
 
 // setID sets an ID from a number or a name.
 func setID(id **uint32, v string, lookup func(string) (string, error)) error {
