@@ -130,6 +130,9 @@ func (n *Node) open(undo *cleanup) error {
 	if err != nil {
 		return err
 	}
+	if err := dir.CheckUpgrade(d.Version, n.cfg.Disks.Add); err != nil {
+		return err
+	}
 	was := d
 	if err := members.Configure(&d, n.cfg.Addr, n.cfg.Peer); err != nil {
 		return err

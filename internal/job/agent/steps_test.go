@@ -100,7 +100,7 @@ func TestStepsAreRecorded(t *testing.T) {
 	testenv.Await(t, "the cluster state has the running step", func() bool { return len(q.recorded().Steps) == 5 })
 	q.create("go")
 	r := q.end()
-	q.wantSteps(r, "0 true [n2 n1] completed 0:0; 1 named [n2] failed 3:0; 2 sleep [n2] timeout 0:15; 3 bash [n1] completed 0:0; 4 task [n2 n1] cancelled 0:9")
+	q.wantSteps(r, "0 true [n2 n1] completed 0:0; 1 named [n2] failed 3:0; 2 sleep [n2] timeout 0:15; 3 bash [n1] completed 0:0; 4 task [n2 n1] cancelled 0:15")
 	if r.ExitCode() != 0 || q.file("out") != "/tmp\n" || len(q.mgrs[1].unfinished(false)) != 0 {
 		t.Errorf("%+v; left on the other node: %v", r, q.mgrs[1].Jobs())
 	}

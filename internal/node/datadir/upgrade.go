@@ -1,0 +1,42 @@
+package datadir
+
+import (
+	"path/filepath"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/units"
+)
+
+const (
+	// indexedVersion is the first format with indexes of blocks in the data directory.
+	indexedVersion = 7
+	// indexBytes is the least space that those indexes take for each segment of 64 blocks.
+	indexBytes = 20 << 10
+)
+
+// CheckUpgrade refuses to convert a directory whose disk would fill up with the indexes of its blocks. An older
+// release can still open it then, and delete files. extra has the mount points of the extra disks.
+func (dir Dir) CheckUpgrade(from int, extra []string) error {
+	if from >= indexedVersion {
+		return nil
+	}
+	stores := []string{dir.Join(DirBlocks)}
+	for _, mount := range extra {
+		stores = append(stores, filepath.Join(mount, "unum", DirBlocks))
+	}
+	var need uint64
+	for _, store := range stores {
+		names, _ := dir.FS.List(store) // a store that cannot be listed is not indexed either
+		for _, name := range names {
+			if strings.HasSuffix(name, ".seg") {
+				need += indexBytes
+			}
+		}
+	}
+	if u, err := dir.FS.GetDiskUsage(dir.Path); err == nil && u.AvailBytes < need {
+		return errs.E(errs.NoSpace, "upgrade", dir.Path, "the indexes of this release need at least %s, and %s are free; nothing was converted",
+			units.Bytes(need), units.Bytes(u.AvailBytes)).WithRemedy("free space on that disk, for example by deleting %s, or start the previous release", dir.Join(DirCache))
+	}
+	return nil
+}
