@@ -34,7 +34,10 @@ func (p PIDs) GrantPIDs(ctx context.Context, pages, below uint32) (own []uint32,
 		}
 	}
 	res, err := p.State.Do(ctx, state.Command{Rules: state.SmallPageRules, GrantNumbers: &state.GrantNumbers{Pages: pages, Below: below, Small: true}})
-	return res.Pages, err
+	if err != nil {
+		return nil, err
+	}
+	return res.Pages, nil
 }
 
 // ReturnPIDs gives pages up. Under older rules, they stay this node's.
