@@ -126,7 +126,10 @@ func (r *upkeepRig) lead(f func(l *leadership)) (idle bool) {
 	l.wakeUpkeep(meta.AllChores)
 	f(l)
 	for range 1000 {
-		if synctest.Wait(); l.upkeepIdle() || r.fails == 0 {
+		synctest.Wait()
+		unlock := r.lock()
+		ended := r.fails == 0
+		if unlock(); ended || l.upkeepIdle() {
 			break
 		}
 		time.Sleep(time.Second)
