@@ -223,7 +223,7 @@ func TestCrashAtEveryWrite(t *testing.T) {
 // host stops with the class, and the disk holds what was acknowledged.
 func TestDiskFullAtEveryWrite(t *testing.T) {
 	stopped := 0
-	for k := int64(1); ; k += stride(t, 7) {
+	for k := int64(1); ; k += stride(t, 5) { // batching varies the number of writes, down to about 180
 		mem := vfs.NewCrashableMem()
 		var n atomic.Int64
 		fs := errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
