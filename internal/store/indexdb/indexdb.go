@@ -25,6 +25,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -73,6 +74,7 @@ type DB struct {
 	end     context.CancelFunc
 	writing sync.Mutex
 	failure atomic.Pointer[error] // why the engine must be reopened before it is written to
+	running atomic.Bool           // the engine has opened, and may compact in the background
 
 	mu     sync.RWMutex
 	engine *pebble.DB // nil once closed
@@ -171,7 +173,9 @@ func (d *DB) open(create, readOnly bool) (err error) {
 	}
 	o.EnsureDefaults()
 	d.opts = o
+	d.running.Store(false)
 	d.engine, err = pebble.Open(d.cfg.Dir, o)
+	d.running.Store(true)
 	return err
 }
 
@@ -373,8 +377,11 @@ type engineFS struct {
 	db *DB
 }
 
-// Create refuses new tables on a disk that is nearly full.
+// Create refuses new tables on a disk that is nearly full, and all files after a failure.
 func (d engineFS) Create(path string, c vfs.DiskWriteCategory) (disk.File, error) {
+	if failure := d.db.failure.Load(); failure != nil && d.db.running.Load() {
+		return nil, *failure
+	}
 	if filepath.Ext(path) == ".sst" {
 		var n int64
 		if d.db.cfg.Bulk {
@@ -384,8 +391,49 @@ func (d engineFS) Create(path string, c vfs.DiskWriteCategory) (disk.File, error
 			return nil, err
 		}
 	}
-	return d.FS.Create(path, c)
+	f, err := d.FS.Create(path, c)
+	if err == nil && strings.HasPrefix(filepath.Base(path), "MANIFEST-") {
+		f = manifest{f, d.db}
+	}
+	return f, err
 }
+
+// Remove keeps all files after a failure, because the manifest on disk may still name them.
+func (d engineFS) Remove(path string) error {
+	if d.db.failure.Load() != nil && d.db.running.Load() {
+		return nil
+	}
+	return d.FS.Remove(path)
+}
+
+// manifest hides a failed write from a running engine, and fails the commit instead. Pebble cannot undo the
+// change that it was recording, and may panic in the background.
+type manifest struct {
+	disk.File
+	db *DB
+}
+
+func (f manifest) do(op func() error) error {
+	if !f.db.running.Load() {
+		return op()
+	}
+	if f.db.failure.Load() == nil {
+		if err := op(); err != nil {
+			f.db.failure.CompareAndSwap(nil, &err)
+		}
+	}
+	return nil
+}
+
+func (f manifest) Write(p []byte) (int, error) {
+	if err := f.do(func() error { _, err := f.File.Write(p); return err }); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+func (f manifest) Sync() error     { return f.do(f.File.Sync) }
+func (f manifest) SyncData() error { return f.do(f.File.SyncData) }
 
 func (d engineFS) OpenDir(path string) (disk.File, error) {
 	f, err := d.FS.OpenDir(path)
@@ -417,7 +465,7 @@ func (l logger) Errorf(f string, a ...any) {
 	l.d.cfg.Log.Warn("index database", "dir", l.d.cfg.Dir, "message", fmt.Sprintf(f, a...))
 }
 
-// Fatalf follows a failed write of the manifest. Pebble then returns the error and keeps its last version, which is
+// Fatalf follows a failure to begin a manifest. Pebble then returns the error and keeps its last version, which is
 // still right for reads.
 func (l logger) Fatalf(f string, a ...any) {
 	err := fmt.Errorf(f, a...)

@@ -203,6 +203,9 @@ func TestIndexSurvivesCrashes(t *testing.T) {
 	}
 	var crashes []crash
 	k, stride := uint64(0), uint64(testenv.Pick(7, 1, 1))
+	if testing.Short() { // under the race detector
+		stride *= 3
+	}
 	first := uint64(testenv.Seed(t)) % stride
 	d := disk.NewFailing(m, disk.Fault{Spare: func(kind disk.Kind, path string) bool {
 		if k++; k%stride == first {
@@ -234,6 +237,9 @@ func TestIndexSurvivesCrashes(t *testing.T) {
 func TestIndexSurvivesFailedWrites(t *testing.T) {
 	base, all := released(t, 40)
 	stride := int64(testenv.Pick(41, 5, 1))
+	if testing.Short() { // under the race detector
+		stride *= 3
+	}
 	for k, fired := 1+int64(testenv.Seed(t)%1000)%stride, true; fired; k += stride {
 		for _, fault := range []disk.Fault{{Err: syscall.EIO, Once: true}, {Err: syscall.ENOSPC}} {
 			m := base.Clone()
