@@ -54,9 +54,12 @@ test-guests: build
 	done && exit $$failed
 
 # The quick tests of the concurrent packages under the race detector, which needs cgo.
-RACE = $(addprefix ./internal/,cluster/rpc cluster/gossip cluster/multiraft store/segment store/block fs/server service/proxy)
+# The stores' slower tests take many minutes under it, because it turns on Pebble's assertions.
+RACE = $(addprefix ./internal/,cluster/rpc cluster/gossip cluster/multiraft fs/server service/proxy)
+RACE_STORES = $(addprefix ./internal/store/,segment block)
 test-race:
 	CGO_ENABLED=1 $(GO) test -race -short -count=1 -timeout 30m -p 3 $(RACE)
+	CGO_ENABLED=1 UNUM_TIER=quick $(GO) test -race -short -count=1 -timeout 30m $(RACE_STORES)
 
 # Every shell script, except the job scripts that the tests take as input.
 HASH := \#

@@ -37,11 +37,12 @@ type collector struct {
 	dropping chan struct{} // a token for the store's only sweep
 	cleaning chan struct{} // a token for the cleaning
 
-	waiters atomic.Int64 // calls of Reclaim
-	dropped atomic.Int64 // bytes since the last cleaning
-	cleaned atomic.Bool  // the last cleaning in this process succeeded
-	spared  spared
-	audit   audit // only the collection of claims.Unknown uses it
+	waiters  atomic.Int64 // calls of Reclaim
+	dropped  atomic.Int64 // bytes since the last cleaning
+	cleaned  atomic.Bool  // the last cleaning in this process succeeded
+	spared   spared
+	audit    audit // only the collection of claims.Unknown uses it
+	auditors int   // replaces the constant in tests
 
 	mu      sync.Mutex
 	started time.Time

@@ -194,6 +194,7 @@ func neverFewerCopies(t *testing.T, nodes int, copies []int) {
 		n.cfg.Holders = func() []ids.Node { return c.replicas }
 		n.cfg.Votes = func() int { return min(nodes, 5) } // who needs more than there are to be gets all of those
 		n.cfg.RPC = asking{n.cfg.RPC, func() { others() }}
+		n.collector.auditors = 1 // the model runs in one goroutine at a time
 	}
 	c.answered = func(claims.Answer) { others() }
 	// enough is how many copies a block is to have.

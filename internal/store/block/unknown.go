@@ -1,6 +1,7 @@
 package block
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -47,7 +48,7 @@ func (c *Client) collectUnknown(ctx context.Context, out *outcome) error {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var left []ids.Volume
-	tokens := make(chan struct{}, auditors)
+	tokens := make(chan struct{}, cmp.Or(c.collector.auditors, auditors))
 	for _, v := range a.pending {
 		tokens <- struct{}{}
 		wg.Go(func() {
