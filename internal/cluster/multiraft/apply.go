@@ -120,7 +120,8 @@ func (h *Host) runApplier(ctx context.Context) error {
 			return nil // the log has it all
 		case <-h.apply.wake:
 		}
-		if err := a.step(ctx); err != nil {
+		// An interrupted step leaves a batch, which must not meet another group's entries.
+		if err := a.step(ctx); err != nil || ctx.Err() != nil {
 			return err
 		}
 	}
