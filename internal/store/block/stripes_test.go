@@ -227,6 +227,7 @@ func TestStripesShareBlocksAndAreCollected(t *testing.T) {
 			last := s.refs[len(s.refs)-1]
 			s.refs = s.refs[:len(s.refs)-1]
 			s.unreference(last.of, last.name)
+			synctest.Wait() // a collection before the journal is read would leave so few bytes for times.later
 			for _, id := range s.replicas {
 				s.nodes[id].collector.hurry(last.of)
 			}
