@@ -192,7 +192,7 @@ func TestMostEndangeredOfMany(t *testing.T) {
 // can be read at once, and comes to have three copies again.
 func TestTwoLostWhileOneRepairs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const blocks = 120
+		const blocks = 480 // their repair outlasts the rest between two collections
 		c := newCluster(t, 6)
 		all := c.replicas
 		c.copies, c.replicas = 3, all[:5]
