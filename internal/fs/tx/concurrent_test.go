@@ -68,10 +68,16 @@ func TestWriteSkewWhileBothArePrepared(t *testing.T) {
 	a, b := n.begin(), n.begin()
 	a.set(1, a.get(2)+1)
 	b.set(2, b.get(1)+1)
-	var prepared sync.WaitGroup
+	var rehearsed, prepared sync.WaitGroup
+	rehearsed.Add(2)
 	prepared.Add(2)
 	c.hook(func(v ids.Volume, x *meta.TxCommand, applied bool) {
-		if v != 0 && x.Step == meta.TxPrepare && x.Attempt == 1 && applied {
+		switch {
+		case x.Step != meta.TxPrepare || x.Attempt != 1 || !applied:
+		case v == 0: // else one's rehearsal could wait for the other's hold
+			rehearsed.Done()
+			rehearsed.Wait()
+		default:
 			prepared.Done()
 			prepared.Wait()
 		}
