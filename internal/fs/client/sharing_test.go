@@ -62,11 +62,11 @@ func TestDirectoryOfManyWriters(t *testing.T) {
 		wg.Wait()
 	}
 	made := 0
-	w.until(func() bool { // by which they know of each other
-		before := w.hub.calls(server.MethodRecall).Load()
+	w.until(func() bool { // turns have begun; the first recalls only end the cached listings
+		before, sent := w.hub.calls(server.MethodRecall).Load(), w.hub.calls(server.MethodApply).Load()
 		create(made, made+some)
 		made += some
-		return w.hub.calls(server.MethodRecall).Load() > before
+		return made > some && w.hub.calls(server.MethodRecall).Load() > before && w.hub.calls(server.MethodApply).Load()-sent < some
 	})
 	before, asked := w.hub.calls(server.MethodRecall).Load(), w.hub.calls(server.MethodApply).Load()
 	create(made, made+each)
