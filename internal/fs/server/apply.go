@@ -14,6 +14,24 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
+// openState orders the opening of files against their creation and removal. leadership.mu guards it.
+type openState struct {
+	creates  map[ids.Inode][]chan struct{} // by directory, of files that will be open; closed once they are in born
+	born     map[ids.Inode]*birth          // files whose creators open them
+	removals map[ids.Inode][]chan struct{} // proposed ones, by inode; closed when applied or refused
+}
+
+func newOpenState() openState {
+	return openState{creates: map[ids.Inode][]chan struct{}{}, born: map[ids.Inode]*birth{}, removals: map[ids.Inode][]chan struct{}{}}
+}
+
+// birth says who created a file and may have it open without a lease or a note.
+type birth struct {
+	by   ids.Session
+	seq  uint64 // of the request; over when the client has acknowledged its answer
+	kept bool   // if it has no name the log keeps it for by, who may have closed it
+}
+
 // apply does operations: claims what they change, proposes them, and gives the
 // leases that nobody is in the way of.
 func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (ApplyReply, error) {
@@ -81,7 +99,7 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 		}
 		l.mu.Lock()
 		for _, h := range held {
-			wake(l.freed, h.Ino)
+			wake(l.waiters.freed, h.Ino)
 		}
 		l.mu.Unlock()
 		held = nil
@@ -131,14 +149,14 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 	for i := range res.Ops {
 		op, rs := &all[i], &res.Ops[i]
 		if q.Open && op.Kind == meta.OpCreate && rs.Err == 0 {
-			l.born[rs.Ino] = &birth{by: q.Session, seq: q.Seq}
+			l.opens.born[rs.Ino] = &birth{by: q.Session, seq: q.Seq}
 		}
 		if op.Kind == meta.OpCreate && rs.Err == 0 && op.Mode&syscall.S_IFMT == syscall.S_IFREG && rs.Ino != 0 {
 			given = append(given, l.offer(q.Session, rs.Ino, Write))
 		}
 	}
 	for _, ino := range q.Want {
-		if l.changes.Shared(now, q.Session, ino) {
+		if l.dirs.changes.Shared(now, q.Session, ino) {
 			continue
 		}
 		given = append(given, l.offer(q.Session, ino, Read))
@@ -207,8 +225,8 @@ func (l *leadership) claimFree(inos []ids.Inode, by ids.Session, held []lease.He
 	if l.barrier(Write, inos) != nil || l.held(inos...) {
 		return 0
 	}
-	l.ticket++
-	ticket, now := l.ticket, clock.Now()
+	l.waiters.ticket++
+	ticket, now := l.waiters.ticket, clock.Now()
 	effs := l.table.Claim(now, ticket, inos, by, held)
 	if !slices.ContainsFunc(effs, func(e lease.Effect) bool { return e.Kind == lease.Claimed && e.Ticket == ticket }) {
 		effs = append(effs, l.table.Cancel(now, ticket)...)
@@ -288,7 +306,7 @@ func (s *Server) resolve(l *leadership, q *ApplyRequest) ([]ids.Inode, error) {
 		case meta.OpRetire: // who makes names by himself must not go on
 			inos = append(inos, op.Ino)
 			l.mu.Lock()
-			inos = slices.AppendSeq(inos, maps.Keys(l.names))
+			inos = slices.AppendSeq(inos, maps.Keys(l.dirs.written))
 			l.mu.Unlock()
 		case meta.OpRemoveXattr:
 			if op.Mask&meta.KillPriv == 0 || !own(op.Ino) { // else it is a part of a change of content
@@ -328,7 +346,7 @@ func (s *Server) keep(l *leadership, q *ApplyRequest) (removed func()) {
 		if op.Keep = append(l.table.Openers(ino), l.openersApart(ino)...); own && !slices.Contains(op.Keep, q.Session) {
 			op.Keep = append(op.Keep, q.Session)
 		}
-		if b := l.born[ino]; b != nil && !slices.Contains(op.Keep, b.by) && l.sessions[b.by] != nil {
+		if b := l.opens.born[ino]; b != nil && !slices.Contains(op.Keep, b.by) && l.sessions[b.by] != nil {
 			op.Keep = append(op.Keep, b.by)
 			b.kept = true
 		}
@@ -341,15 +359,15 @@ func (s *Server) keep(l *leadership, q *ApplyRequest) (removed func()) {
 func (l *leadership) removing(inos []ids.Inode) (removed func()) {
 	done := make(chan struct{})
 	for _, ino := range inos {
-		l.removals[ino] = append(l.removals[ino], done)
+		l.opens.removals[ino] = append(l.opens.removals[ino], done)
 	}
 	return sync.OnceFunc(func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		for _, ino := range inos {
-			rest := slices.DeleteFunc(slices.Clone(l.removals[ino]), func(c chan struct{}) bool { return c == done })
-			if l.removals[ino] = rest; len(rest) == 0 {
-				delete(l.removals, ino)
+			rest := slices.DeleteFunc(slices.Clone(l.opens.removals[ino]), func(c chan struct{}) bool { return c == done })
+			if l.opens.removals[ino] = rest; len(rest) == 0 {
+				delete(l.opens.removals, ino)
 			}
 		}
 		close(done)
@@ -371,15 +389,15 @@ func (l *leadership) creating(q *ApplyRequest) (noted func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, p := range dirs {
-		l.creates[p] = append(l.creates[p], done)
+		l.opens.creates[p] = append(l.opens.creates[p], done)
 	}
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		for _, p := range dirs {
-			rest := slices.DeleteFunc(slices.Clone(l.creates[p]), func(c chan struct{}) bool { return c == done })
-			if l.creates[p] = rest; len(rest) == 0 {
-				delete(l.creates, p)
+			rest := slices.DeleteFunc(slices.Clone(l.opens.creates[p]), func(c chan struct{}) bool { return c == done })
+			if l.opens.creates[p] = rest; len(rest) == 0 {
+				delete(l.opens.creates, p)
 			}
 		}
 		close(done)
@@ -390,9 +408,9 @@ func (l *leadership) creating(q *ApplyRequest) (noted func()) {
 // those of sessions that are over. The caller holds l.mu.
 func (l *leadership) grown(by ids.Session, acked uint64) {
 	var kept []ids.Inode
-	for ino, b := range l.born {
+	for ino, b := range l.opens.born {
 		if b.by == by && b.seq < acked || l.sessions[b.by] == nil {
-			delete(l.born, ino)
+			delete(l.opens.born, ino)
 			if b.kept && b.by == by {
 				kept = append(kept, ino)
 			}
@@ -444,7 +462,7 @@ func (l *leadership) nameless(ctx context.Context, inos []ids.Inode) (left []ids
 	var removals []chan struct{}
 	l.mu.Lock()
 	for _, ino := range inos {
-		removals = append(removals, l.removals[ino]...)
+		removals = append(removals, l.opens.removals[ino]...)
 	}
 	l.mu.Unlock()
 	if err := l.all(ctx, removals, "close"); err != nil {
@@ -501,7 +519,7 @@ func (l *leadership) created(ctx context.Context, q *ApplyRequest) error {
 	var wait []chan struct{}
 	l.mu.Lock()
 	for _, dir := range distinct(dirs) {
-		wait = append(wait, l.creates[dir]...)
+		wait = append(wait, l.opens.creates[dir]...)
 	}
 	l.mu.Unlock()
 	return l.all(ctx, wait, "remove")

@@ -73,13 +73,13 @@ func (l *leadership) leaseMany(ctx context.Context, s ids.Session, inos []ids.In
 	l.mu.Lock()
 	ss, now := l.sessions[s], clock.Now()
 	for _, ino := range inos {
-		if ss == nil || ss.away || l.held(ino) || l.namedBy(s, ino) || l.changes.Shared(now, s, ino) || l.barrier(m, []ids.Inode{ino}) != nil {
+		if ss == nil || ss.away || l.held(ino) || l.namedBy(s, ino) || l.dirs.changes.Shared(now, s, ino) || l.barrier(m, []ids.Inode{ino}) != nil {
 			continue
 		}
-		l.ticket++
-		tickets[l.ticket] = true
-		l.waits[l.ticket] = answers
-		effs = append(effs, l.table.Acquire(now, s, ino, m, l.ticket)...)
+		l.waiters.ticket++
+		tickets[l.waiters.ticket] = true
+		l.waiters.answers[l.waiters.ticket] = answers
+		effs = append(effs, l.table.Acquire(now, s, ino, m, l.waiters.ticket)...)
 	}
 	l.answerMany(effs)
 	l.mu.Unlock()
@@ -105,8 +105,8 @@ func (l *leadership) leaseMany(ctx context.Context, s ids.Session, inos []ids.In
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for ticket := range tickets {
-		if l.waits[ticket] != nil {
-			delete(l.waits, ticket)
+		if l.waiters.answers[ticket] != nil {
+			delete(l.waiters.answers, ticket)
 			l.answer(l.table.Cancel(clock.Now(), ticket))
 		}
 	}
@@ -118,7 +118,7 @@ func (l *leadership) leaseMany(ctx context.Context, s ids.Session, inos []ids.In
 
 // namedBy reports whether another session changes names in a directory by itself. The caller holds l.mu.
 func (l *leadership) namedBy(s ids.Session, ino ids.Inode) bool {
-	return l.names[ino] && slices.ContainsFunc(l.table.Holders(ino), func(h lease.Holder) bool { return h.Mode == Write && h.Session != s })
+	return l.dirs.written[ino] && slices.ContainsFunc(l.table.Holders(ino), func(h lease.Holder) bool { return h.Mode == Write && h.Session != s })
 }
 
 // answerMany is answer with one question to each session for all its leases. The caller holds l.mu.

@@ -33,16 +33,16 @@ func (l *leadership) meet(want, has *meta.Lock) (met func(), ok bool) {
 		}
 		if !seen[next[0]] {
 			seen[next[0]] = true
-			next = append(next, l.lockers[next[0]]...)
+			next = append(next, l.locks.waiting[next[0]]...)
 		}
 	}
-	l.lockers[who] = append(l.lockers[who], whom)
+	l.locks.waiting[who] = append(l.locks.waiting[who], whom)
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		i := slices.Index(l.lockers[who], whom)
-		if l.lockers[who] = slices.Delete(l.lockers[who], i, i+1); len(l.lockers[who]) == 0 {
-			delete(l.lockers, who)
+		i := slices.Index(l.locks.waiting[who], whom)
+		if l.locks.waiting[who] = slices.Delete(l.locks.waiting[who], i, i+1); len(l.locks.waiting[who]) == 0 {
+			delete(l.locks.waiting, who)
 		}
 	}, true
 }

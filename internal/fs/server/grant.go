@@ -11,6 +11,17 @@ import (
 	"github.com/unum-os/unum/internal/fs/lease"
 )
 
+// leaseWaiters are the requests that wait for the lease table. leadership.mu guards them.
+type leaseWaiters struct {
+	ticket  uint64                       // the last one issued
+	answers map[uint64]chan lease.Effect // by ticket
+	freed   map[ids.Inode]chan struct{}  // closed when a lease on the inode ends
+}
+
+func newLeaseWaiters() leaseWaiters {
+	return leaseWaiters{answers: map[uint64]chan lease.Effect{}, freed: map[ids.Inode]chan struct{}{}}
+}
+
 // shipped waits until the session that now holds ino for writing has given it up:
 // what it has done is not in the applied state before. It is for readers that
 // were told NotNow, because somebody already waits for that holder's answer to a
@@ -31,7 +42,7 @@ func (l *leadership) shipped(ctx context.Context, by ids.Session, ino ids.Inode)
 			l.mu.Unlock()
 			return nil
 		}
-		freed := waitOn(l.freed, ino)
+		freed := waitOn(l.waiters.freed, ino)
 		l.mu.Unlock()
 		select {
 		case <-freed:
@@ -56,7 +67,7 @@ func (l *leadership) recall(e lease.Effect) {
 			l.answer(l.table.SessionEnded(clock.Now(), e.Session))
 		}
 		if over {
-			wake(l.freed, e.Ino)
+			wake(l.waiters.freed, e.Ino)
 		}
 		l.mu.Unlock()
 		if over {
@@ -102,9 +113,9 @@ func (l *leadership) ask(ctx context.Context, s ids.Session, m Mode, inos []ids.
 		l.mu.Unlock()
 		return lease.Effect{}, err
 	}
-	l.ticket++
-	ticket := l.ticket
-	l.waits[ticket] = ch
+	l.waiters.ticket++
+	ticket := l.waiters.ticket
+	l.waiters.answers[ticket] = ch
 	l.answer(request(clock.Now(), ticket))
 	l.mu.Unlock()
 	select {
@@ -121,7 +132,7 @@ func (l *leadership) ask(ctx context.Context, s ids.Session, m Mode, inos []ids.
 		return e, nil
 	default:
 	}
-	delete(l.waits, ticket)
+	delete(l.waiters.answers, ticket)
 	l.answer(l.table.Cancel(clock.Now(), ticket))
 	return lease.Effect{}, errs.E(errs.Timeout, "wait for a lease", "", "another node did not release it in time")
 }
@@ -134,8 +145,8 @@ func (l *leadership) grantIfFree(s ids.Session, ino ids.Inode, m Mode) Grant {
 			return Grant{Ino: ino}
 		}
 	}
-	l.ticket++
-	ticket := l.ticket
+	l.waiters.ticket++
+	ticket := l.waiters.ticket
 	for _, e := range l.table.Acquire(clock.Now(), s, ino, m, ticket) {
 		if e.Kind == lease.Granted && e.Ticket == ticket {
 			return Grant{Ino: ino, Mode: e.Mode, Seq: e.Seq}
@@ -189,17 +200,17 @@ func (l *leadership) leaseOrNone(ctx context.Context, s ids.Session, ino ids.Ino
 		defer l.mu.Unlock()
 		now := clock.Now()
 		switch {
-		case !l.changes.Shared(now, s, ino):
+		case !l.dirs.changes.Shared(now, s, ino):
 			return false
 		case m == Write:
-			return !l.changes.Busy(now, ino)
+			return !l.dirs.changes.Busy(now, ino)
 		}
-		return !l.changes.Asks(s, ino)
+		return !l.dirs.changes.Asks(s, ino)
 	}
 	l.mu.Lock()
 	own := slices.ContainsFunc(l.table.Holders(ino), func(h lease.Holder) bool { return h.Mode == Write && h.Session != s })
-	if own && m == Write && l.names[ino] { // two change it, though the log does not know yet
-		l.changes.Note(clock.Now(), s, ino)
+	if own && m == Write && l.dirs.written[ino] { // two change it, though the log does not know yet
+		l.dirs.changes.Note(clock.Now(), s, ino)
 	}
 	l.mu.Unlock()
 	if !own && (asItIs || shared()) {

@@ -25,45 +25,22 @@ type leadership struct {
 	end   context.CancelCauseFunc
 	ready chan struct{}
 	wg    sync.WaitGroup
-	tx    txState
 
-	upkeep upkeep
-
+	tx      txState
+	upkeep  upkeep
 	domains domainWatch
 
-	mu       sync.Mutex
-	over     bool // requests start nothing more
-	table    *lease.Table
-	changes  lease.Changes
-	trail    lease.Trail
-	ticket   uint64
-	waits    map[uint64]chan lease.Effect
-	sessions map[ids.Session]*session
-	locks    map[ids.Inode]chan struct{} // closed when a lock of the inode changed
-	lockers  map[locker][]locker         // who waits for whose locks
-	locking  map[ids.Inode]*locking      // files whose locks are asked for, or that a client takes by itself
-	locked   lease.Changes               // which sessions have asked for locks lately
-
-	manyLocking int                           // with so many, those of which nobody knows the locks are forgotten
-	freed       map[ids.Inode]chan struct{}   // closed when a lease on the inode ended
-	creates     map[ids.Inode][]chan struct{} // in the directory, of files that will be open; closed when in born
-	born        map[ids.Inode]*birth          // files whose creators open them
-	removals    map[ids.Inode][]chan struct{} // of the inode, proposed; closed when applied or refused
-	reach       meta.Reach                    // of this node's session: the log has it, or a larger one
-	untold      []Grant                       // to be in it
-	names       map[ids.Inode]bool            // directories on which leases for writing were given: who has one changes names there by himself
-
+	mu        sync.Mutex
+	over      bool          // requests start nothing more
 	collected clock.Instant // when a collection began last, or the role
-
-	telling chan struct{} // semaphore of one, to change reach
-	apart   []*apart
-}
-
-// birth says who created a file and may have it open without a lease or a note.
-type birth struct {
-	by   ids.Session
-	seq  uint64 // of the request; over when the client has acknowledged its answer
-	kept bool   // if it has no name the log keeps it for by, who may have closed it
+	sessions  map[ids.Session]*session
+	apart     []*apart
+	table     *lease.Table
+	waiters   leaseWaiters
+	reach     ownReach
+	dirs      dirState
+	opens     openState
+	locks     lockState
 }
 
 // session is one open session as the leader knows it.
@@ -89,11 +66,8 @@ type session struct {
 func newLeadership(s *Server, term uint64) *leadership {
 	l := &leadership{
 		s: s, term: term, ready: make(chan struct{}),
-		table: lease.New(), waits: map[uint64]chan lease.Effect{},
-		sessions: map[ids.Session]*session{}, lockers: map[locker][]locker{}, locks: map[ids.Inode]chan struct{}{},
-		freed: map[ids.Inode]chan struct{}{}, removals: map[ids.Inode][]chan struct{}{},
-		creates: map[ids.Inode][]chan struct{}{}, born: map[ids.Inode]*birth{},
-		changes: lease.Changes{Quiet: sharedFor}, locked: lease.Changes{Quiet: sharedFor}, locking: map[ids.Inode]*locking{}, telling: make(chan struct{}, 1), names: map[ids.Inode]bool{},
+		sessions: map[ids.Session]*session{}, table: lease.New(), waiters: newLeaseWaiters(), reach: newOwnReach(),
+		dirs: newDirState(), opens: newOpenState(), locks: newLockState(),
 		began: clock.Awake(), collected: s.collected,
 	}
 	l.ctx, l.end = context.WithCancelCause(context.Background()) // the Server ends it, and says why
@@ -221,8 +195,8 @@ func (l *leadership) forget(id ids.Session) {
 	delete(l.sessions, id)
 	l.rejoin(id)
 	l.answer(l.table.SessionEnded(clock.Now(), id))
-	wakeAll(l.locks) // its locks are gone, and its leases
-	wakeAll(l.freed)
+	wakeAll(l.locks.changed) // its locks are gone, and its leases
+	wakeAll(l.waiters.freed)
 	l.mu.Unlock()
 }
 
@@ -234,8 +208,8 @@ func (l *leadership) answer(effs []lease.Effect) {
 			l.begin(func() { l.recall(e) })
 			continue
 		}
-		if ch := l.waits[e.Ticket]; ch != nil {
-			delete(l.waits, e.Ticket)
+		if ch := l.waiters.answers[e.Ticket]; ch != nil {
+			delete(l.waiters.answers, e.Ticket)
 			ch <- e
 		}
 	}
@@ -251,7 +225,7 @@ func (l *leadership) begin(f func()) {
 // released takes a lease back. The caller holds l.mu.
 func (l *leadership) released(s ids.Session, ino ids.Inode, seq uint64) {
 	l.answer(l.table.Released(clock.Now(), s, ino, seq))
-	wake(l.freed, ino)
+	wake(l.waiters.freed, ino)
 }
 
 // wake wakes those who wait for something about ino.

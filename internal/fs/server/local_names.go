@@ -42,7 +42,7 @@ func (s *Server) applyOwn(ctx context.Context, l *leadership, q *ApplyRequest) (
 	defer l.mu.Unlock()
 	for i := range q.Ops {
 		if q.Ops[i].Kind == meta.OpSetLock {
-			wake(l.locks, q.Ops[i].Ino)
+			wake(l.locks.changed, q.Ops[i].Ino)
 		}
 	}
 	l.changed(q.Session, q.Ops, res.Ops)
@@ -65,7 +65,7 @@ func (l *leadership) bear(q *ApplyRequest) (born []Grant, err error) {
 				g.Seq, g.Mode = h.Seq, h.Mode
 			}
 			if op.Mode&syscall.S_IFMT == syscall.S_IFDIR {
-				l.names[op.Ino] = true
+				l.dirs.written[op.Ino] = true
 			}
 			born = append(born, g)
 		case meta.OpRename:

@@ -31,6 +31,20 @@ type locking struct {
 	told  ids.Session // the client that knows them all, and may have changed them since; 0: none
 }
 
+// lockState is what the leader knows of file locks beyond the log. leadership.mu guards it.
+type lockState struct {
+	changed map[ids.Inode]chan struct{} // closed when a lock of the inode changes
+	waiting map[locker][]locker         // who waits for whose locks
+	askers  lease.Changes               // which sessions have asked for locks lately
+	files   map[ids.Inode]*locking      // whose locks are asked for, or that a client locks by itself
+	many    int                         // at this size, files drops those whose locks no client knows
+}
+
+func newLockState() lockState {
+	return lockState{changed: map[ids.Inode]chan struct{}{}, waiting: map[locker][]locker{}, askers: lease.Changes{Quiet: sharedFor},
+		files: map[ids.Inode]*locking{}}
+}
+
 // lock takes, changes, releases or tests a lock.
 func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockReply, error) {
 	l, err := s.enter(ctx, from, &q.Caller)
@@ -68,7 +82,7 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 	}
 	for circles := 0; ; {
 		l.mu.Lock()
-		changed := waitOn(l.locks, q.Ino)
+		changed := waitOn(l.locks.changed, q.Ino)
 		l.mu.Unlock()
 		claim, err := l.untellLocks(ctx, q.Session, q.Ino)
 		if err != nil {
@@ -190,14 +204,14 @@ func (l *leadership) writes(s ids.Session, ino ids.Inode) bool {
 
 // locksOf returns what is known of an inode's locks. The caller holds l.mu.
 func (l *leadership) locksOf(ino ids.Inode) *locking {
-	k := l.locking[ino]
+	k := l.locks.files[ino]
 	if k == nil {
-		if len(l.locking) >= l.manyLocking {
-			maps.DeleteFunc(l.locking, func(ino ids.Inode, k *locking) bool { return k.asked == 0 && !l.writes(k.told, ino) })
-			l.manyLocking = max(fewLocking, 2*len(l.locking))
+		if len(l.locks.files) >= l.locks.many {
+			maps.DeleteFunc(l.locks.files, func(ino ids.Inode, k *locking) bool { return k.asked == 0 && !l.writes(k.told, ino) })
+			l.locks.many = max(fewLocking, 2*len(l.locks.files))
 		}
 		k = &locking{}
-		l.locking[ino] = k
+		l.locks.files[ino] = k
 	}
 	return k
 }
@@ -209,13 +223,13 @@ func (l *leadership) lockAsked(q *LockRequest) (served func()) {
 	k := l.locksOf(q.Ino)
 	k.asked++
 	if !q.Test {
-		l.locked.Note(clock.Now(), q.Session, q.Ino)
+		l.locks.askers.Note(clock.Now(), q.Session, q.Ino)
 	}
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if k.asked--; k.asked == 0 && k.told == 0 {
-			delete(l.locking, q.Ino)
+			delete(l.locks.files, q.Ino)
 		}
 	}
 }
@@ -225,8 +239,8 @@ func (l *leadership) lockAsked(q *LockRequest) (served func()) {
 func (l *leadership) tellLocks(q *LockRequest) (r LockReply, err error) {
 	l.mu.Lock()
 	h, held := l.table.Find(q.Session, q.Ino)
-	k := l.locking[q.Ino]
-	if held && q.Lock.Domain == 0 && h.Mode == Write && !h.Recalled && k.asked == 1 && !l.locked.Shared(clock.Now(), q.Session, q.Ino) {
+	k := l.locks.files[q.Ino]
+	if held && q.Lock.Domain == 0 && h.Mode == Write && !h.Recalled && k.asked == 1 && !l.locks.askers.Shared(clock.Now(), q.Session, q.Ino) {
 		k.told, r.Known = q.Session, true
 	}
 	l.mu.Unlock()
@@ -244,7 +258,7 @@ func (l *leadership) tellLocks(q *LockRequest) (r LockReply, err error) {
 func (l *leadership) untellLocks(ctx context.Context, s ids.Session, ino ids.Inode) (claim uint64, err error) {
 	inos := []ids.Inode{ino}
 	l.mu.Lock()
-	k := l.locking[ino]
+	k := l.locks.files[ino]
 	if k.told == s {
 		k.told = 0 // who asks has forgotten them
 	}
@@ -285,7 +299,7 @@ func (l *leadership) changeLocks(s ids.Session, op meta.Op) (conflict *meta.Lock
 	switch r := &res.Ops[0]; errs.Class(r.Err) {
 	case 0:
 		l.mu.Lock()
-		wake(l.locks, op.Ino) // somebody may wait for what it gave up
+		wake(l.locks.changed, op.Ino) // somebody may wait for what it gave up
 		l.mu.Unlock()
 		return nil, nil
 	case errs.LockHeld:

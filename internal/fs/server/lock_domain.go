@@ -114,7 +114,7 @@ func (l *leadership) changeDomain(c meta.DomainChange) (*meta.Results, error) {
 	res, err := l.propose(l.ctx, &meta.Command{Domain: &c})
 	if err == nil && (c.Step == meta.DomainEndGrace || c.Step == meta.DomainExpire) {
 		l.mu.Lock()
-		wakeAll(l.locks)
+		wakeAll(l.locks.changed)
 		l.mu.Unlock()
 	}
 	return res, err

@@ -57,7 +57,7 @@ func (s *Server) keepOpen(ctx context.Context, from ids.Node, q *InodeRequest) (
 	// A removal either sees the opener or is in the log before.
 	l.mu.Lock()
 	l.table.NoteOpen(q.Session, q.Ino)
-	removals := l.removals[q.Ino]
+	removals := l.opens.removals[q.Ino]
 	l.mu.Unlock()
 	if err := l.all(ctx, removals, "open"); err != nil {
 		return Empty{}, err

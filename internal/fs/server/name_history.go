@@ -8,11 +8,23 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // A change of one name costs the others their leases on the directory, but not what they know of it:
 // they are told which names have changed since.
+
+// dirState is what the leader knows of changes to directories. leadership.mu guards it.
+type dirState struct {
+	changes lease.Changes      // which sessions have changed a directory lately
+	trail   lease.Trail        // which names they have changed
+	written map[ids.Inode]bool // directories that have had a write lease, whose holder changes names by itself
+}
+
+func newDirState() dirState {
+	return dirState{changes: lease.Changes{Quiet: sharedFor}, written: map[ids.Inode]bool{}}
+}
 
 // changed notes what a session's operations have done to directories. The caller holds l.mu.
 func (l *leadership) changed(by ids.Session, ops []meta.Op, done []meta.Result) {
@@ -27,13 +39,13 @@ func (l *leadership) changed(by ids.Session, ops []meta.Op, done []meta.Result) 
 			continue
 		}
 		for _, dir := range op.Dirs() {
-			l.changes.Note(now, by, dir)
+			l.dirs.changes.Note(now, by, dir)
 			if a := done[i].AttrOf(dir); a != nil {
 				versions[dir] = a.Version
 			}
 			if v := versions[dir]; v != 0 {
 				name, other := namesIn(op, dir)
-				l.trail.Note(dir, v, name, other)
+				l.dirs.trail.Note(dir, v, name, other)
 				versions[dir] = v - 1
 			}
 		}
@@ -64,7 +76,7 @@ func (s *Server) since(ctx context.Context, from ids.Node, q *SinceRequest) (Sin
 			return SinceReply{}, err
 		}
 		l.mu.Lock()
-		names, known := l.trail.Between(q.Dir, q.Version, dir.Version)
+		names, known := l.dirs.trail.Between(q.Dir, q.Version, dir.Version)
 		l.mu.Unlock()
 		if !known {
 			return SinceReply{}, nil

@@ -21,6 +21,15 @@ import (
 // client may have named the lease to the next leader, and use it. And what its own
 // client is told without a lease is confirmed too.
 
+// ownReach is the reach of this node's session. leadership.mu guards it, except for turn.
+type ownReach struct {
+	logged meta.Reach    // the log has this one, or a larger one
+	untold []Grant       // are to be added
+	turn   chan struct{} // a semaphore of one, held to change logged
+}
+
+func newOwnReach() ownReach { return ownReach{turn: make(chan struct{}, 1)} }
+
 // offer gives a lease with an answer, if nobody is in the way, nor may be. The caller
 // holds l.mu.
 func (l *leadership) offer(s ids.Session, ino ids.Inode, m Mode) Grant {
@@ -96,16 +105,16 @@ func (l *leadership) tell(ctx context.Context, s ids.Session, gs ...Grant) error
 		l.mu.Unlock()
 		return nil
 	}
-	l.untold = append(l.untold, gs...)
+	l.reach.untold = append(l.reach.untold, gs...)
 	l.mu.Unlock()
 	select {
-	case l.telling <- struct{}{}:
+	case l.reach.turn <- struct{}{}:
 	case <-ctx.Done():
 		return errs.E(errs.Timeout, "lease", "", "the lease could not be replicated in time")
 	case <-l.ctx.Done():
 		return context.Cause(l.ctx)
 	}
-	defer func() { <-l.telling }()
+	defer func() { <-l.reach.turn }()
 	_, next, err := l.s.cfg.State.reach()
 	if err != nil {
 		return err
@@ -115,29 +124,29 @@ func (l *leadership) tell(ctx context.Context, s ids.Session, gs ...Grant) error
 		l.mu.Unlock()
 		return nil
 	}
-	r := l.reach
+	r := l.reach.logged
 	if r.Session != s {
 		r = l.reachOf(s)
 	}
-	for _, g := range append(l.untold, gs...) { // another may have taken these along, and failed
+	for _, g := range append(l.reach.untold, gs...) { // another may have taken these along, and failed
 		upTo := next
 		if g.Mode == Write { // beyond it may be numbers that are reserved for others
 			upTo = 0
 		}
 		r.Leases = r.Leases.With(g.Ino, g.Mode, upTo)
-		if l.names[g.Ino] && g.Mode == Write {
+		if l.dirs.written[g.Ino] && g.Mode == Write {
 			r.Leases = r.Leases.WithDirs(g.Ino)
 		}
 	}
-	l.untold = nil
+	l.reach.untold = nil
 	l.mu.Unlock()
 	return l.announce(r)
 }
 
 // told reports whether the log knows that s may have gs. The caller holds l.mu.
 func (l *leadership) told(s ids.Session, gs []Grant) bool {
-	return l.reach.Session == s && !slices.ContainsFunc(gs, func(g Grant) bool {
-		return !l.reach.Leases.Covers(g.Ino, g.Mode) || g.Mode == Write && l.names[g.Ino] && !l.reach.Leases.Names(g.Ino)
+	return l.reach.logged.Session == s && !slices.ContainsFunc(gs, func(g Grant) bool {
+		return !l.reach.logged.Leases.Covers(g.Ino, g.Mode) || g.Mode == Write && l.dirs.written[g.Ino] && !l.reach.logged.Leases.Names(g.Ino)
 	})
 }
 
@@ -148,25 +157,25 @@ func (l *leadership) reachOf(s ids.Session) meta.Reach {
 
 // dirsOf returns the directories in which a session may change names, in order. The caller holds l.mu.
 func (l *leadership) dirsOf(s ids.Session) (dirs []ids.Inode) {
-	for ino := range l.names {
+	for ino := range l.dirs.written {
 		if h, held := l.table.Find(s, ino); held && h.Mode == Write {
 			dirs = append(dirs, ino)
 		} else if len(l.table.Holders(ino)) == 0 {
-			delete(l.names, ino)
+			delete(l.dirs.written, ino)
 		}
 	}
 	slices.Sort(dirs)
 	return dirs
 }
 
-// announce puts a reach into the log. The caller has l.telling.
+// announce puts a reach into the log. The caller has l.reach.turn.
 func (l *leadership) announce(r meta.Reach) error {
 	// Not given up with the caller: what is in force must be known.
 	if _, err := l.propose(l.ctx, &meta.Command{Reach: &r}); err != nil {
 		return err
 	}
 	l.mu.Lock()
-	l.reach = r
+	l.reach.logged = r
 	l.mu.Unlock()
 	return nil
 }
@@ -176,8 +185,8 @@ func (l *leadership) announce(r meta.Reach) error {
 func (l *leadership) wide() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.reach.Leases.Many && len(l.dirsOf(l.reach.Session)) <= lease.MaxRanges || slices.ContainsFunc(l.reach.Leases.Dirs, func(dir ids.Inode) bool {
-		h, held := l.table.Find(l.reach.Session, dir)
+	return l.reach.logged.Leases.Many && len(l.dirsOf(l.reach.logged.Session)) <= lease.MaxRanges || slices.ContainsFunc(l.reach.logged.Leases.Dirs, func(dir ids.Inode) bool {
+		h, held := l.table.Find(l.reach.logged.Session, dir)
 		return !held || h.Mode != Write
 	})
 }
@@ -185,14 +194,14 @@ func (l *leadership) wide() bool {
 // narrow makes the reach of this node's session smaller, if it holds much less than
 // it did.
 func (l *leadership) narrow() {
-	l.telling <- struct{}{}
-	defer func() { <-l.telling }()
+	l.reach.turn <- struct{}{}
+	defer func() { <-l.reach.turn }()
 	l.mu.Lock()
-	r := l.reachOf(l.reach.Session)
-	much := 2*r.Leases.Size() <= l.reach.Leases.Size() && l.reach.Leases.Size() > 0 ||
-		len(r.Leases.Dirs) < len(l.reach.Leases.Dirs) || l.reach.Leases.Many && !r.Leases.Many
+	r := l.reachOf(l.reach.logged.Session)
+	much := 2*r.Leases.Size() <= l.reach.logged.Leases.Size() && l.reach.logged.Leases.Size() > 0 ||
+		len(r.Leases.Dirs) < len(l.reach.logged.Leases.Dirs) || l.reach.logged.Leases.Many && !r.Leases.Many
 	if much {
-		l.reach = r // before the log says so: what is outside is told again from now on
+		l.reach.logged = r // before the log says so: what is outside is told again from now on
 	}
 	l.mu.Unlock()
 	if much {

@@ -271,7 +271,7 @@ func (l *leadership) renew(from ids.Node, q *RenewRequest, arrived, awake clock.
 	ss.renewed = max(ss.renewed, awake)
 	if ss.wanted || ss.contested { // it was silent for a moment, and nobody is to wait for its end
 		ss.wanted, ss.contested = false, false
-		wakeAll(l.locks)
+		wakeAll(l.locks.changed)
 	}
 	l.grown(q.Session, q.Acked)
 	return RenewReply{Term: l.term, Collections: u.Collections, Relocations: u.Relocations, TxProgress: l.tx.hold.Load().progress()}, nil

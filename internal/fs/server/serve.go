@@ -99,7 +99,7 @@ func (s *Server) acquire(ctx context.Context, from ids.Node, q *AcquireRequest) 
 		// read, which then finds nothing. If this fails the client says that it is closed.
 		l.mu.Lock()
 		l.table.NoteOpen(q.Session, q.Ino)
-		removals := l.removals[q.Ino]
+		removals := l.opens.removals[q.Ino]
 		l.mu.Unlock()
 		if err := l.all(ctx, removals, "open"); err != nil {
 			return AcquireReply{}, err
@@ -132,7 +132,7 @@ func (s *Server) acquire(ctx context.Context, from ids.Node, q *AcquireRequest) 
 		}
 		if names {
 			l.mu.Lock()
-			l.names[q.Ino] = true
+			l.dirs.written[q.Ino] = true
 			l.mu.Unlock()
 		}
 		r.Content, err = s.content(ctx, r.Grant, &r.Attr)
@@ -322,7 +322,7 @@ func (s *Server) closed(ctx context.Context, from ids.Node, q *ClosedRequest) (E
 	l.grown(q.Session, q.Acked)
 	for _, ino := range q.Inos {
 		l.table.Closed(q.Session, ino, q.At)
-		if b := l.born[ino]; b != nil && b.by == q.Session {
+		if b := l.opens.born[ino]; b != nil && b.by == q.Session {
 			b.kept = true // its creator may open it yet
 		} else {
 			closed = append(closed, ino)

@@ -217,7 +217,7 @@ func (l *leadership) say(a *apart) error {
 	defer l.mu.Unlock()
 	l.answer(l.table.SessionEnded(clock.Now(), a.ss.id)) // a part of its leases may have been named
 	a.isAway(losses{})
-	wakeAll(l.locks)
+	wakeAll(l.locks.changed)
 	return nil
 }
 
@@ -249,7 +249,7 @@ func (l *leadership) record(ss *session, all losses, inos []ids.Inode, loss meta
 	defer l.mu.Unlock()
 	for _, ino := range inos {
 		all[ino] = max(all[ino], loss)
-		wake(l.locks, ino)
+		wake(l.locks.changed, ino)
 	}
 	return nil
 }
@@ -350,12 +350,12 @@ func (l *leadership) back(a *apart, heard uint64) error {
 		l.s.cfg.Log.Info("session resumed", "session", uint64(ss.id), "node", ss.node.String(), "taken", len(a.losses))
 	}
 	if ss.node == l.s.cfg.Self { // what it holds now is to be known as its other leases are
-		l.telling <- struct{}{}
+		l.reach.turn <- struct{}{}
 		l.mu.Lock()
 		r := l.reachOf(ss.id)
 		l.mu.Unlock()
 		err := l.announce(r)
-		<-l.telling
+		<-l.reach.turn
 		if err != nil {
 			return err
 		}
@@ -370,7 +370,7 @@ func (l *leadership) back(a *apart, heard uint64) error {
 	ss.away, ss.wanted, ss.greeted, ss.taken = false, false, true, true
 	ss.renewed = max(ss.renewed, clock.Awake())
 	l.rejoin(ss.id)
-	wakeAll(l.locks) // who wants one of its may have waited for its end
+	wakeAll(l.locks.changed) // who wants one of its may have waited for its end
 	return nil
 }
 
@@ -444,8 +444,8 @@ func (l *leadership) setAway(ss *session, reach lease.Reach, next ids.Inode, all
 	}
 	l.part(ss, reach, next).isAway(all)
 	l.answer(l.table.SessionEnded(clock.Now(), ss.id))
-	wakeAll(l.freed)
-	wakeAll(l.locks)
+	wakeAll(l.waiters.freed)
+	wakeAll(l.locks.changed)
 	l.s.cfg.Log.Info("session not renewed: other nodes may take over its leases", "session", uint64(ss.id), "node", ss.node.String())
 }
 

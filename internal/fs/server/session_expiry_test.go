@@ -91,7 +91,7 @@ func TestHalfNamedLeasesAreDropped(t *testing.T) {
 func TestRenewedSessionIsNotWanted(t *testing.T) {
 	l, ss, _ := leads(t, &client{}, 2*Term)
 	l.mu.Lock()
-	wanted, changed := l.want(ss.id), waitOn(l.locks, 5)
+	wanted, changed := l.want(ss.id), waitOn(l.locks.changed, 5)
 	l.mu.Unlock()
 	if _, err := l.s.renew(t.Context(), ss.node, &RenewRequest{Caller: Caller{Session: ss.id}}); !wanted || err != nil {
 		t.Fatal(wanted, err)

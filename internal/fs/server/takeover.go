@@ -66,8 +66,8 @@ func (l *leadership) takeover() error {
 		}
 	}
 	// What the log has said until now is over when the first new lease is given.
-	l.telling <- struct{}{} // this node's session may be away, and named its leases just now
-	defer func() { <-l.telling }()
+	l.reach.turn <- struct{}{} // this node's session may be away, and named its leases just now
+	defer func() { <-l.reach.turn }()
 	l.mu.Lock()
 	r := l.reachOf(own)
 	l.mu.Unlock()
@@ -192,7 +192,7 @@ func (l *leadership) reclaim(ss *session, r *TakeoverReply) bool {
 			return false
 		}
 		if h.Dir {
-			l.names[h.Ino] = true
+			l.dirs.written[h.Ino] = true
 		}
 		if h.Locks {
 			l.locksOf(h.Ino).told = ss.id

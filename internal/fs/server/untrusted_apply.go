@@ -124,7 +124,7 @@ func (r *request) cachedOps(q *ApplyRequest) int {
 	case q.Prompt:
 		return len(q.Ops) - 1
 	case q.Own || slices.ContainsFunc(q.Ops, func(op meta.Op) bool {
-		return op.Kind == meta.OpWrite || op.Kind == meta.OpSetAttr && r.l.writes(q.Session, op.Ino) && !r.l.names[op.Ino]
+		return op.Kind == meta.OpWrite || op.Kind == meta.OpSetAttr && r.l.writes(q.Session, op.Ino) && !r.l.dirs.written[op.Ino]
 	}):
 		return len(q.Ops)
 	}

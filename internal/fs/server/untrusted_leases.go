@@ -142,7 +142,7 @@ func (l *leadership) unpin(q *ApplyRequest) {
 	defer l.mu.Unlock()
 	for ino, unpin := range q.pins {
 		l.answer(unpin(clock.Now()))
-		wake(l.freed, ino)
+		wake(l.waiters.freed, ino)
 	}
 	q.pins = nil
 }

@@ -52,7 +52,7 @@ func (r *request) acquire(ctx context.Context, q *AcquireRequest) (reply Acquire
 			r.l.mu.Lock()
 			defer r.l.mu.Unlock()
 			r.l.answer(r.l.table.Downgrade(clock.Now(), q.Session, q.Ino, g.Seq))
-			wake(r.l.freed, q.Ino)
+			wake(r.l.waiters.freed, q.Ino)
 			g.Mode = Read // a client that needs more asks again
 		}
 		return nil
