@@ -5,16 +5,19 @@ import (
 	"compress/gzip"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -41,7 +44,7 @@ func TestStoredByReleases(t *testing.T) {
 				t.Fatal(err)
 			}
 			cfg := config(t)
-			if err := unpack(release+".tar.gz", cfg.Dir); err != nil {
+			if err := unpack(disk.Real, release+".tar.gz", cfg.Dir); err != nil {
 				t.Fatal(err)
 			}
 			// An export reads the directory as the release left it, before a start raises its format.
@@ -49,28 +52,7 @@ func TestStoredByReleases(t *testing.T) {
 			if large := fmt.Sprintf(" %x ", sha256.Sum256([]byte(files["home/d/large"]))); !strings.Contains(string(want), large) || len(omitted) > 0 {
 				t.Errorf("the export has %d bytes of home/d/large, and leaves out %q", len(files["home/d/large"]), omitted)
 			}
-			n, stop := start(t, cfg)
-			testenv.Await(t, "there is a session", n.fs.tree.Ready)
-			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-			defer cancel()
-			got, err := listing(ctx, n.fs.tree, ids.RootInode, "")
-			if err != nil {
-				t.Fatal(err)
-			}
-			slices.Sort(got)
-			if got := strings.Join(got, ""); got != string(want) {
-				t.Errorf("the tree is now\n%swant\n%s", got, want)
-			}
-			for _, v := range n.catalog.AllVolumes() {
-				testenv.Await(t, "volume "+v.Name+" is indexed", func() bool {
-					return n.replicas.View(v.ID, func(now meta.View) error { _, err := now.BlockSequence(); return err }) == nil
-				})
-				if err := n.replicas.View(v.ID, func(now meta.View) error { // Check compares the index with a scan
-					return now.Check(func(f meta.Flaw) { t.Errorf("volume %s: %+v", v.Name, f) }, func(int) bool { return true })
-				}); err != nil {
-					t.Error(err)
-				}
-			}
+			n, stop := opensWhole(t, cfg, want)
 			if k, err := n.state.View().Get("settings/note"); err != nil || string(k.Value) != "hello" {
 				t.Errorf("a key of the record: %+v, %v", k, err)
 			}
@@ -91,8 +73,77 @@ func TestStoredByReleases(t *testing.T) {
 	}
 }
 
+// opensWhole starts a node, compares its tree with a list, and waits until its volumes have correct indexes.
+func opensWhole(t *testing.T, cfg Config, want []byte) (*Node, func()) {
+	t.Helper()
+	n, stop := start(t, cfg)
+	testenv.Await(t, "there is a session", n.fs.tree.Ready)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	got, err := listing(ctx, n.fs.tree, ids.RootInode, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	slices.Sort(got)
+	if got := strings.Join(got, ""); got != string(want) {
+		t.Errorf("the tree is now\n%swant\n%s", got, want)
+	}
+	for _, v := range n.catalog.AllVolumes() {
+		testenv.Await(t, "volume "+v.Name+" is indexed", func() bool {
+			return n.replicas.View(v.ID, func(now meta.View) error { _, err := now.BlockSequence(); return err }) == nil
+		})
+		if err := n.replicas.View(v.ID, func(now meta.View) error { // Check compares the index with a scan
+			return now.Check(func(f meta.Flaw) { t.Errorf("volume %s: %+v", v.Name, f) }, func(int) bool { return true })
+		}); err != nil {
+			t.Error(err)
+		}
+	}
+	return n, stop
+}
+
+// The power fails while a release's data directory is converted. The next start completes the conversion.
+func TestConversionSurvivesPowerLoss(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
+	t.Parallel()
+	lists, _ := filepath.Glob("testdata/*.txt")
+	for _, list := range lists {
+		release := strings.TrimSuffix(list, ".txt")
+		t.Run(filepath.Base(release), func(t *testing.T) {
+			m := disk.NewMem()
+			m.SetSize(256 << 20)
+			cfg := onDisk(t, m)
+			want, err := os.ReadFile(list)
+			if err = errors.Join(err, os.MkdirAll(cfg.Dir, 0o700), unpack(m, release+".tar.gz", cfg.Dir)); err != nil { // the socket is not in memory
+				t.Fatal(err)
+			}
+			var mu sync.Mutex
+			var crashes []*disk.Mem
+			k, stride := uint64(0), uint64(testenv.Pick(29, 29, 1))
+			first := uint64(testenv.Seed(t)) % stride
+			cfg.FS = disk.NewFailing(m, disk.Fault{Spare: func(disk.Kind, string) bool {
+				mu.Lock()
+				defer mu.Unlock()
+				if k++; k%stride == first {
+					crashes = append(crashes, m.Crash(k%2*k))
+				}
+				return true
+			}})
+			_, stop := opensWhole(t, cfg, want)
+			if stop(); len(crashes) < 2 {
+				t.Fatalf("the conversion made only %d changes", k)
+			}
+			for i, left := range crashes {
+				t.Logf("crash %d of %d", i+1, len(crashes))
+				cfg.FS = left
+				_, stop := opensWhole(t, cfg, want)
+				stop()
+			}
+		})
+	}
+}
+
 // unpack makes a directory from an archive.
-func unpack(archive, dir string) error {
+func unpack(d disk.FS, archive, dir string) error {
 	f, err := os.Open(archive)
 	if err != nil {
 		return err
@@ -112,11 +163,17 @@ func unpack(archive, dir string) error {
 		}
 		path := filepath.Join(dir, h.Name)
 		if h.FileInfo().IsDir() {
-			err = os.MkdirAll(path, h.FileInfo().Mode())
+			err = d.MkdirAll(path, h.FileInfo().Mode().Perm())
 		} else {
-			var b []byte
-			if b, err = io.ReadAll(r); err == nil {
-				err = os.WriteFile(path, b, h.FileInfo().Mode())
+			var out disk.File
+			if out, err = disk.Create(d, path); err == nil {
+				_, err = io.Copy(out, r)
+				err = errors.Join(err, out.Sync(), out.Close())
+			}
+		}
+		for p := path; err == nil && p != "/"; p = filepath.Dir(p) {
+			if _, inMemory := d.(*disk.Mem); inMemory {
+				err = disk.SyncDir(d, filepath.Dir(p))
 			}
 		}
 		if err != nil {

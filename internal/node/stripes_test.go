@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -172,7 +173,7 @@ func TestReleasesConvertToStripes(t *testing.T) {
 			defer cancel()
 			cfg := config(t)
 			want, err := os.ReadFile(list)
-			if err = cmp.Or(err, unpack(strings.TrimSuffix(list, ".txt")+".tar.gz", cfg.Dir)); err != nil {
+			if err = cmp.Or(err, unpack(disk.Real, strings.TrimSuffix(list, ".txt")+".tar.gz", cfg.Dir)); err != nil {
 				t.Fatal(err)
 			}
 			n1, _ := start(t, cfg, skipSettling)

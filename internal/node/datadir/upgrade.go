@@ -1,11 +1,11 @@
 package datadir
 
 import (
-	"path/filepath"
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/store/disks"
 )
 
 const (
@@ -16,17 +16,18 @@ const (
 )
 
 // CheckUpgrade refuses to convert a directory whose disk would fill up with the indexes of its blocks. An older
-// release can still open it then, and delete files. extra has the mount points of the extra disks.
+// release can still open it then, and delete files. extra has the disks in the settings; the node also keeps
+// those that it has used before.
 func (dir Dir) CheckUpgrade(from int, extra []string) error {
 	if from >= indexedVersion {
 		return nil
 	}
-	stores := []string{dir.Join(DirBlocks)}
-	for _, mount := range extra {
-		stores = append(stores, filepath.Join(mount, "unum", DirBlocks))
+	stores, err := disks.Stores(dir.FS, dir.Path, extra)
+	if err != nil {
+		return err
 	}
 	var need uint64
-	for _, store := range stores {
+	for _, store := range append(stores, dir.Join(DirBlocks)) {
 		names, _ := dir.FS.List(store) // a store that cannot be listed is not indexed either
 		for _, name := range names {
 			if strings.HasSuffix(name, ".seg") {

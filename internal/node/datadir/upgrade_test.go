@@ -30,6 +30,12 @@ func TestUpgradeNeedsSpaceForIndexes(t *testing.T) {
 	if err := dir.CheckUpgrade(6, []string{"/hdd"}); !errs.Has(err, errs.NoSpace) {
 		t.Error("two disks:", err)
 	}
+	manifest, _ := fs.Create("/data/disks.json", "")
+	manifest.Write([]byte(`{"/hdd": {"cluster": "c"}}`))
+	manifest.Close()
+	if err := dir.CheckUpgrade(6, nil); !errs.Has(err, errs.NoSpace) {
+		t.Error("a disk that the settings no longer name:", err)
+	}
 	if err := dir.CheckUpgrade(Version, []string{"/hdd"}); err != nil {
 		t.Error("after the conversion:", err)
 	}

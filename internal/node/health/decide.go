@@ -254,7 +254,7 @@ func (d *decision) log(g Group) {
 		d.say(ReplicasDiffer, g.subject(), "", "%s and %v have committed different entries in %s (%s): one of them lacks acknowledged changes", d.member(g.Contradicts).name(), d.here(), g.subject(), g.Name)
 	}
 	if g.Unindexed > 0 {
-		d.say(Indexing, g.subject(), "", "the index of %s is %d%% built", g.Name, 100-g.Unindexed)
+		d.say(Indexing, g.subject(), "", "the index of %s is %d%% built%s", g.Name, 100-g.Unindexed, d.indexWaits(g))
 	}
 	if g.LogAim > 0 && g.LogBytes > LogTimes*g.LogAim {
 		d.say(LogLong, g.subject(), "", "the log of %s (%s) is %d MiB on this node; the target is %d MiB", g.subject(), g.Name, g.LogBytes>>20, g.LogAim>>20)
@@ -510,6 +510,10 @@ func words(err error) string {
 // machine is about what this node stands on.
 func (d *decision) machine() {
 	in := d.in
+	if in.ClaimsPaused {
+		d.say(Indexing, d.self(), "free space on that disk; the node then continues by itself",
+			"%v has paused indexing its blocks, because the disk of its data directory is nearly full", d.here())
+	}
 	if in.ReserveWhole > 0 && in.Reserve < in.ReserveWhole {
 		d.say(ReserveUsed, d.self(), "", "of %d MiB reserved for the Raft logs on the disk of %v, %d MiB are left", in.ReserveWhole>>20, d.here(), in.Reserve>>20)
 	}

@@ -1,5 +1,13 @@
 package health
 
+import (
+	"fmt"
+	"slices"
+)
+
+// indexSpace is the free space in a replica's data directory below which a volume's leader pauses building its index.
+const indexSpace = 48 << 20
+
 // DiskProblem describes a data disk that has failed, is loading, or else is retiring.
 type DiskProblem struct {
 	Path    string
@@ -34,4 +42,19 @@ func (d *decision) disks(m Member) {
 			d.say(DiskRetiring, subject, "", "%s is set to retire disk %s: %s", m.name(), p.Path, p.Detail)
 		}
 	}
+}
+
+// indexWaits names a replica whose full disk holds up the build of a volume's index, if there is one.
+func (d *decision) indexWaits(g Group) string {
+	for _, m := range d.in.Members {
+		free := m.Free
+		if m.PrimaryDisk > 0 {
+			free = m.PrimaryFree
+		}
+		_, replica := g.Replicas[m.ID]
+		if (replica || m.ID == d.in.Self || slices.Contains(g.Voters, m.ID)) && d.alive(m.ID) && !m.Witness && m.Disk > 0 && free < indexSpace {
+			return fmt.Sprintf(", and waits for %d MiB of free space in the data directory of %s", indexSpace>>20, m.name())
+		}
+	}
+	return ""
 }

@@ -245,6 +245,10 @@ func TestDecide(t *testing.T) {
 		{"a long log", func(in *Input) { in.Groups[0].LogBytes = 81 << 20 }, []string{"log-long group 1;is 81 MiB on this node; the target is 16 MiB;"}},
 		{"this replica is behind", func(in *Input) { in.Groups[1].Applied -= Behind + 1 }, []string{"replica-behind group 2 on n1;n1 (a) has yet to apply 50001 entries;"}},
 		{"an index is being built", func(in *Input) { in.Groups[1].Unindexed = 60 }, []string{"indexing group 2;the index of the tree is 40% built;"}},
+		{"an index waits for space", func(in *Input) {
+			in.Groups[1].Unindexed, in.Members[1].Disk, in.Members[1].Free = 60, 1<<30, 40<<20
+		}, []string{"disk-low n2;40 MiB free;", "indexing group 2;waits for 48 MiB of free space in the data directory of n2;"}},
+		{"claims wait for space", func(in *Input) { in.ClaimsPaused = true }, []string{"indexing n1;has paused indexing its blocks;"}},
 		{"another is behind", func(in *Input) { in.Groups[1].Replicas[3] = Replica{} }, []string{"replica-behind group 2 on n3;n3 (c) lacks 1000000 entries;"}},
 		{"another lags briefly", func(in *Input) { in.Groups[1].Replicas[3] = Replica{Match: 1e6 - 9, Lag: BehindFor} }, nil},
 		{"another lags for long", func(in *Input) { in.Groups[1].Replicas[3] = Replica{1e6 - 9, 45 * time.Second, true} }, []string{"replica-behind group 2 on n3;is 45 s behind;"}},

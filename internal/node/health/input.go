@@ -177,6 +177,8 @@ type Input struct {
 	LostHeld   int           // of these: in memory only, for want of space
 	LostGone   int64         // bytes of such changes that could not even be kept
 
+	ClaimsPaused bool // the data directory lacks space to record which volumes need the stored blocks
+
 	Unpublished Files // of session volumes, for which the lost changes had no room
 
 	People           map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each

@@ -179,6 +179,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 	if mo.cfg.Role == state.RoleStore {
 		in.Stores, in.Session, in.Mounted = true, mo.cfg.Files.Ready(), mo.cfg.Mounted()
 		in.Missing, in.MissingFor = mo.cfg.Blocks.MissingFor()
+		in.ClaimsPaused = mo.cfg.Blocks.ClaimsPaused()
 		in.NoCopy, in.NoCopyFor = mo.cfg.Blocks.LostFor()
 		if r := mo.cfg.Blocks.Restoring(); int(r.Blocks) > in.Missing { // not all of them have been looked for yet
 			in.Missing, in.MissesSize, in.MissingFor = int(r.Blocks), r.Bytes, max(in.MissingFor, r.For)

@@ -88,9 +88,10 @@ type Client struct {
 	restore    atomic.Pointer[Restore] // as it was last worked out
 	putLatency latency
 
-	journals  journals
-	collector collector
-	inventory inventory
+	journals    journals
+	collector   collector
+	inventory   inventory
+	claimBudget claimBudget
 
 	base  context.Context // ends with Run: of work that outlives its caller
 	stop  context.CancelFunc
@@ -161,7 +162,7 @@ func New(cfg Config) *Client {
 	c.convert.init()
 	c.journals.init()
 	c.collector.init()
-	c.inventory.wake = make(chan struct{}, 1)
+	c.inventory.wake, c.inventory.small = make(chan struct{}, 1), smallStore
 	c.base, c.stop = context.WithCancel(context.Background())
 	if cfg.Local != nil {
 		c.serve()

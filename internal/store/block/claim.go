@@ -23,9 +23,11 @@ func (c *Client) update(names []ids.BlockName, change func(i int, r *claims.Reco
 	place, surplus := c.cfg.Placement(), map[ids.Volume]bool{}
 	err := c.cfg.Claims.Update(names, func(i int, r *claims.Record, now claims.Stamp) error {
 		wants := slices.DeleteFunc(slices.Clone(r.Claims), func(cl claims.Claim) bool { return !cl.Wanted })
+		had := len(r.Claims)
 		if err := change(i, r, now); err != nil {
 			return err
 		}
+		c.claimBudget.added.Add(int64(len(r.Claims) - had))
 		for _, cl := range r.Claims {
 			if cl.Queued && cl.Changed == now {
 				surplus[cl.Volume] = surplus[cl.Volume] || cl.Volume < claims.Local && !c.dutiesOf(place, r.Name)(cl.Volume).Keeps(cl.Kind)

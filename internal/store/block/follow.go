@@ -211,9 +211,7 @@ func (c *Client) resume() error {
 	if err != nil {
 		return err
 	}
-	if c.inventory.last = saved.Inventoried; saved.Inventoried == 0 || c.cfg.Local.Stats().Blocks <= smallStore {
-		c.inventory.asked.Add(1)
-	}
+	c.inventory.resume(saved.Inventory, c.cfg.Local.Stats().Blocks)
 	for _, v := range append(queued, claims.Local) { // any collection cleans the segments
 		c.collector.hurry(v)
 	}

@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/claims"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -17,38 +19,64 @@ const (
 	// smallStore is the number of pieces up to which every start takes an inventory: about a second of work. A larger
 	// store has one when its disks report a change, when a write lacks space, and once in times.compare.
 	smallStore = 1 << 18
+	// inventoryStep is how many pieces an inventory handles between two rests: a few milliseconds of work.
+	inventoryStep = 256
 	// inventoryRest is how many times longer a routine inventory rests than it works.
 	inventoryRest = 9
-	// inventoryDelay is how long a large store waits between the two steps of an inventory. Most follow a start or a
-	// disk's failure, when catching up and repair matter more.
-	inventoryDelay = time.Minute
+	// inventoryYield is the same while programs use the file system. The first inventory of 20 TB then takes hours.
+	inventoryYield = 99
+	// inventoryBusy is how long programs count as working after they were seen to.
+	inventoryBusy = 10 * time.Second
 	// inventoryReport is the interval at which a long inventory logs its progress.
-	inventoryReport = 10 * time.Second
+	inventoryReport = time.Minute
 )
 
 // inventory compares the store with the claims, without asking any volume. It finds the pieces whose claims were never
-// recorded or were lost in a crash, dropped pieces that have reappeared, and claimed pieces that are gone.
+// recorded or were lost in a crash, dropped pieces that have reappeared, and claimed pieces that are gone. Its position
+// is saved with the claims, so a restart repeats at most one page.
 type inventory struct {
 	wake        chan struct{}
+	small       int           // smallStore, except in tests
 	asked, done atomic.Uint64 // calls of Recheck, and those that an inventory has served
-	saving      sync.Mutex    // so that the end of an inventory does not erase a later request
 	running     atomic.Bool
 	forSpace    atomic.Bool // a write has lacked space in this process
-	last        int64       // when one last ended, in Unix seconds; only Run uses it
+
+	mu sync.Mutex // orders the changes of at and asked, so that progress does not erase a later request
+	at claimdb.Inventory
 }
 
 // Recheck says that pieces may have vanished from the store or appeared in it. The request survives a crash. If it
 // cannot be recorded, Run fails too.
 func (c *Client) Recheck() error {
 	inv := &c.inventory
-	inv.saving.Lock()
+	inv.mu.Lock()
 	inv.asked.Add(1)
-	err := c.cfg.Claims.SaveInventoried(0)
-	inv.saving.Unlock()
+	inv.at = claimdb.Inventory{}
+	err := c.cfg.Claims.SaveInventory(inv.at)
+	inv.mu.Unlock()
 	if poke(inv.wake); err != nil {
 		return err
 	}
 	return c.cfg.Claims.Sync()
+}
+
+// resume continues where an earlier process has stopped.
+func (inv *inventory) resume(saved claimdb.Inventory, pieces int) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	if inv.asked.Load() == 0 && pieces > inv.small {
+		inv.at = saved
+	}
+	if inv.at.Ended == 0 && !inv.at.Unclaimed {
+		inv.asked.Add(1)
+	}
+}
+
+// position returns where the inventory stands, and the requests that it serves from there.
+func (inv *inventory) position() (at claimdb.Inventory, asked uint64) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	return inv.at, inv.asked.Load()
 }
 
 // once asks for an inventory unless this process has taken one.
@@ -67,10 +95,10 @@ func (c *Client) inventories(ctx context.Context) {
 	tick := time.NewTicker(c.times.poll)
 	defer tick.Stop()
 	for {
-		pending := inv.pending()
-		if pending || inv.forSpace.Load() && !taken || time.Since(time.Unix(inv.last, 0)).Abs() >= c.times.compare {
-			if err := c.takeInventory(ctx, !pending); err != nil {
-				if ctx.Err() == nil {
+		at, _ := inv.position()
+		if at.Unfinished() || inv.forSpace.Load() && !taken || time.Since(time.Unix(at.Ended, 0)).Abs() >= c.times.compare {
+			if err := c.takeInventory(ctx, true); err != nil {
+				if ctx.Err() == nil && !errs.Has(err, errs.NoSpace) { // claimSpace logs that
 					c.log.Warn("cannot compare the block store with its claims yet", "err", err)
 				}
 				if !clock.Sleep(ctx, c.times.rewalk) {
@@ -89,62 +117,127 @@ func (c *Client) inventories(ctx context.Context) {
 	}
 }
 
-// takeInventory first finds the claimed pieces that are gone, and then the pieces without claims.
-func (c *Client) takeInventory(ctx context.Context, routine bool) error {
+// takeInventory first finds the claimed pieces that are gone, and then the pieces without claims. It begins at the
+// saved position. With paced, it rests unless somebody waits for its result.
+func (c *Client) takeInventory(ctx context.Context, paced bool) error {
 	inv := &c.inventory
 	inv.running.Store(true)
 	defer inv.running.Store(false)
-	asked := inv.asked.Load()
-	worked, reported := time.Now(), time.Now()
-	rest := func(step string, at ids.BlockName) error {
-		if time.Since(reported) >= inventoryReport {
-			c.log.Info("comparing the block store with its claims", "step", step, "percent", int(at[0])*100/256)
-			reported = time.Now()
-		}
-		if routine && !inv.pending() && !c.urgent() {
-			clock.Sleep(ctx, min(inventoryRest*time.Since(worked), longestRest))
-		}
-		worked = time.Now()
-		return context.Cause(ctx)
-	}
-	err := c.cfg.Claims.EachRecord(func(page []claims.Record) error {
-		if err := c.findLost(page); err != nil {
+	r := inventoryRun{c: c, paced: paced, worked: time.Now(), reported: time.Now()}
+	r.at, r.asked = inv.position()
+	if !r.at.Unclaimed {
+		if err := r.missing(ctx); err != nil {
 			return err
 		}
-		return rest("missing pieces", page[len(page)-1].Name)
-	})
-	if err == nil && c.cfg.Local.Stats().Blocks > smallStore { // pieces without claims only take space
-		inv.done.Store(asked)
-		routine = true
-		for end := time.Now().Add(inventoryDelay); time.Now().Before(end) && !inv.pending() && !c.urgent(); {
-			if !clock.Sleep(ctx, c.times.tick) {
-				return context.Cause(ctx)
+	}
+	large := c.cfg.Local.Stats().Blocks > inv.small
+	if large { // pieces without claims only take space
+		inv.done.Store(r.asked)
+	}
+	err := r.unclaimed(ctx)
+	if inv.done.Store(r.asked); err == nil && large && !inv.pending() {
+		c.log.Info("block store compared with its claims")
+	}
+	return err
+}
+
+// inventoryRun is one process's share of an inventory.
+type inventoryRun struct {
+	c     *Client
+	paced bool
+	at    claimdb.Inventory
+	asked uint64
+
+	worked, reported, busy time.Time // when it last rested and logged, and until when programs count as working
+	work                   uint64    // as Client.work last returned it
+}
+
+// missing is the first step. It continues despite a new request, or a failing disk could keep it from ever ending.
+func (r *inventoryRun) missing(ctx context.Context) error {
+	err := r.c.cfg.Claims.EachRecord(r.at.From, func(page []claims.Record) error {
+		for step := range slices.Chunk(page, inventoryStep) {
+			if err := r.c.findLost(step); err != nil {
+				return err
+			}
+			if err := r.rest(ctx, "missing pieces"); err != nil {
+				return err
 			}
 		}
-		worked = time.Now()
-	}
-	for from, more := (segment.Name{}), true; more && err == nil; {
-		var pieces []segment.Name
-		if pieces, err = c.cfg.Local.Names(from, claims.PageSize+1); err != nil {
-			break
-		}
-		if more = len(pieces) > claims.PageSize; more {
-			from, pieces = pieces[claims.PageSize], pieces[:claims.PageSize]
-		}
-		if err = c.findUnclaimed(pieces); err == nil {
-			err = rest("unclaimed pieces", from)
-		}
-	}
+		r.at.From = page[len(page)-1].Name
+		return r.save()
+	})
 	if err != nil {
 		return err
 	}
-	inv.saving.Lock()
-	defer inv.saving.Unlock()
-	if inv.done.Store(asked); inv.pending() {
+	r.at.Unclaimed, r.at.From = true, ids.BlockName{}
+	return r.save()
+}
+
+// unclaimed is the second step. It gives way to a new request, because missing pieces matter more.
+func (r *inventoryRun) unclaimed(ctx context.Context) error {
+	for more := true; more; {
+		pieces, err := r.c.cfg.Local.Names(r.at.From, claims.PageSize+1)
+		if err == nil {
+			err = r.c.claimSpace()
+		}
+		if err != nil {
+			return err
+		}
+		more = len(pieces) > claims.PageSize
+		for step := range slices.Chunk(pieces[:min(len(pieces), claims.PageSize)], inventoryStep) {
+			if r.c.inventory.asked.Load() != r.asked {
+				return nil
+			}
+			if err := r.c.findUnclaimed(step); err != nil {
+				return err
+			}
+			if err := r.rest(ctx, "unclaimed pieces"); err != nil {
+				return err
+			}
+		}
+		if more {
+			r.at.From = pieces[claims.PageSize]
+		} else {
+			r.at = claimdb.Inventory{Ended: time.Now().Unix()}
+		}
+		if err := r.save(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// save records the position, unless a new request has reset it.
+func (r *inventoryRun) save() error {
+	inv := &r.c.inventory
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	if inv.asked.Load() != r.asked {
 		return nil
 	}
-	inv.last = time.Now().Unix()
-	return c.cfg.Claims.SaveInventoried(inv.last)
+	inv.at = r.at
+	return r.c.cfg.Claims.SaveInventory(r.at)
+}
+
+// rest logs the progress, and leaves time to others.
+func (r *inventoryRun) rest(ctx context.Context, step string) error {
+	c, now := r.c, time.Now()
+	if now.Sub(r.reported) >= inventoryReport {
+		c.log.Info("comparing the block store with its claims", "step", step, "percent", int(r.at.From[0])*100/256)
+		r.reported = now
+	}
+	if work := c.work(); work != r.work {
+		r.work, r.busy = work, now.Add(inventoryBusy)
+	}
+	times := time.Duration(inventoryRest)
+	if now.Before(r.busy) {
+		times = inventoryYield
+	}
+	if r.paced && !c.inventory.pending() && !c.urgent() {
+		clock.Sleep(ctx, min(times*now.Sub(r.worked), longestRest))
+	}
+	r.worked = time.Now()
+	return context.Cause(ctx)
 }
 
 // findLost makes the volumes want those of their claimed pieces that are not stored.

@@ -48,7 +48,12 @@ func (c *Client) follow(ctx context.Context, v ids.Volume) error {
 			at.Owe(claims.AllBuckets())
 			at.Routine, at.Compared = routine, time.Now().Unix()
 		}
-		q := at.Query(held)
+		q, noSpace := at.Query(held), error(nil)
+		if len(q.List) > 0 {
+			if noSpace = c.claimSpace(); noSpace != nil { // the journal is still read, because its releases free space
+				q.List = nil
+			}
+		}
 		page, err := claims.Page{Cursor: at.Cursor}, error(nil)
 		if len(held) > 0 { // otherwise the node only has to queue its claims
 			page, err = c.read(ctx, v, q)
@@ -66,7 +71,10 @@ func (c *Client) follow(ctx context.Context, v ids.Volume) error {
 		if err := c.applyChanges(place, v, &page); err != nil {
 			return err
 		}
-		if page.Lists() && len(at.Owed) > 0 {
+		paused := noSpace != nil && page.Lists()
+		if paused {
+			page.More = true // only the cursor advances
+		} else if page.Lists() && len(at.Owed) > 0 {
 			if err := c.compare(ctx, place, v, at.Owed, q.From, &page); err != nil {
 				return err
 			}
@@ -93,6 +101,9 @@ func (c *Client) follow(ctx context.Context, v ids.Volume) error {
 			err = c.cfg.Claims.SavePosition(v, &at)
 		}
 		j.saving.Unlock()
+		if err == nil && paused {
+			err = noSpace
+		}
 		if err != nil || current && !more {
 			return err
 		}

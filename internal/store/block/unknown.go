@@ -87,6 +87,9 @@ func (c *Client) attributeAll(ctx context.Context, v ids.Volume, began claims.St
 		if err == nil && collections < fence.Until {
 			err = errs.E(errs.Stale, "", "", "a recovery has undone the fence")
 		}
+		if err == nil && len(names) > 0 {
+			err = c.claimSpace()
+		}
 		if err != nil {
 			return err
 		}

@@ -7,7 +7,9 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 
@@ -109,6 +111,25 @@ func readManifest(d disk.FS, dir string) (manifest, error) {
 	return m, nil
 }
 
+// Stores returns the directories of the extra disks' block stores: those that the node in dir has used, and those of add.
+func Stores(d disk.FS, dir string, add []string) ([]string, error) {
+	known, err := readManifest(d, dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, path := range add {
+		known[path] = Owner{}
+	}
+	var stores []string
+	for _, path := range slices.Sorted(maps.Keys(known)) {
+		stores = append(stores, storeDir(path))
+	}
+	return stores, nil
+}
+
+// storeDir returns the directory of the block store on the extra disk at path.
+func storeDir(path string) string { return filepath.Join(path, dirOwn, dirBlocks) }
+
 // CheckPaths refuses a list of extra disks that is wrong whatever is mounted there.
 func CheckPaths(paths []string) error {
 	if len(paths) > MaxExtra {
@@ -171,7 +192,7 @@ func erase(d disk.FS, path string, owner Owner) error {
 	} else if found != owner {
 		return errors.New("it is not mounted, or does not have this node's marker")
 	}
-	for _, dir := range []string{filepath.Join(path, dirOwn, dirBlocks), filepath.Join(path, dirOwn)} {
+	for _, dir := range []string{storeDir(path), filepath.Join(path, dirOwn)} {
 		if err := d.RemoveAll(dir); err != nil {
 			return err
 		}

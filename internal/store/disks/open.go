@@ -307,7 +307,7 @@ func (s *Set) openStore(ctx context.Context, m *member) (err error) {
 		_ = disk.SyncDir(s.cfg.FS, s.primary.Dir())
 	}
 	m.store, err = call(m, s.cfg.hangAfter, func() (*segment.Store, error) {
-		return segment.Start(segment.Config{Dir: filepath.Join(m.path, dirOwn, dirBlocks), FS: s.cfg.FS, Log: s.cfg.Log,
+		return segment.Start(segment.Config{Dir: storeDir(m.path), FS: s.cfg.FS, Log: s.cfg.Log,
 			IndexDir: s.indexDir(m), IndexCache: max(extraCache/int64(len(s.members)-1), minCache)})
 	})
 	if err != nil {

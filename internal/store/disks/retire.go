@@ -21,6 +21,8 @@ const (
 	namesPage = 4096
 	// listAfter is how long after the start each disk's segments are listed, so that the start does not pay for it.
 	listAfter = time.Minute
+	// maxListed is the most segments for which that is done, 2 TB. On a larger disk, the scrub finds those that are gone.
+	maxListed = 1 << 15
 )
 
 // Repairer fetches the blocks that the node lacks.
@@ -40,7 +42,11 @@ func (s *Set) Run(ctx context.Context, r Repairer) error {
 	altered := make(chan struct{}, 1)
 	wg.Go(func() { s.dropDuplicates(ctx, altered) })
 	for _, m := range s.members {
-		wg.Go(func() { s.findMissing(ctx, m) })
+		wg.Go(func() {
+			if clock.Sleep(ctx, listAfter) && s.Await(ctx) == nil && m.working() && m.store.Stats().Files <= maxListed {
+				s.findMissing(m)
+			}
+		})
 	}
 	for _, m := range s.members[1:] {
 		wg.Go(func() { s.watch(ctx, m) })
@@ -86,12 +92,10 @@ func (s *Set) follow(ctx context.Context, m *member, r Repairer, altered chan<- 
 	return nil
 }
 
-// findMissing looks once for segments that have vanished while the node was stopped.
-func (s *Set) findMissing(ctx context.Context, m *member) {
-	if clock.Sleep(ctx, listAfter) && s.Await(ctx) == nil {
-		if err := m.do(0, func() error { return m.store.FindMissing() }); err != nil && m.working() {
-			s.cfg.Log.Warn("cannot look for missing segments", "disk", m.path, "err", err)
-		}
+// findMissing looks for segments that have vanished.
+func (s *Set) findMissing(m *member) {
+	if err := m.do(0, m.store.FindMissing); err != nil && m.working() {
+		s.cfg.Log.Warn("cannot look for missing segments", "disk", m.path, "err", err)
 	}
 }
 

@@ -63,6 +63,9 @@ func (s *Set) Free() (int64, error) {
 	return free, nil
 }
 
+// PrimaryFree returns the bytes that the data directory's disk has beyond its store's reserve.
+func (s *Set) PrimaryFree() (int64, error) { return s.primary.Free() }
+
 // Extra sums up the working extra disks.
 type Extra struct {
 	Count         int

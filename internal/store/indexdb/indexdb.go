@@ -45,8 +45,8 @@ import (
 const (
 	// minFree is the free space in bytes below which no table is begun. Cleaning segments leaves twice as much.
 	minFree = 4 << 20
-	// minFreeBulk is the same while loading in bulk, which must not take the space that the node's logs need.
-	minFreeBulk = 64 << 20
+	// BulkReserve is the further bytes that loading in bulk leaves free, because the node's logs need them.
+	BulkReserve = 60 << 20
 	// tableBytes is the size of a table. Small tables keep compactions short and their filters cheap to read.
 	tableBytes = 4 << 20
 	// cachePerFile is the bytes of Config.Cache for which one table may stay open.
@@ -385,7 +385,7 @@ func (d engineFS) Create(path string, c vfs.DiskWriteCategory) (disk.File, error
 	if filepath.Ext(path) == ".sst" {
 		var n int64
 		if d.db.cfg.Bulk {
-			n = minFreeBulk - minFree
+			n = BulkReserve
 		}
 		if err := CheckSpace(d.FS, filepath.Dir(path), n); err != nil {
 			return nil, err

@@ -133,7 +133,11 @@ func (s *Store) checkpoint() error {
 	db, changes := s.index.db, len(s.index.recent)
 	s.unsaved, s.postponed = 0, changes // a failed attempt is repeated only after as many changes again
 	s.mu.Unlock()
-	err := indexdb.CheckSpace(s.fs, filepath.Dir(s.cfg.IndexDir), int64(changes)*savedEntry)
+	need := int64(changes) * savedEntry
+	if db == nil && changes > 2*checkpointEntries { // a build that lacked space has left the whole index in memory
+		need += indexdb.BulkReserve
+	}
+	err := indexdb.CheckSpace(s.fs, filepath.Dir(s.cfg.IndexDir), need)
 	if err == nil && db == nil {
 		db, err = indexdb.Create(s.dbConfig(false))
 	}

@@ -555,6 +555,12 @@ func TestAltered(t *testing.T) {
 		"a missing segment": func(m *disk.Mem, s *Store) error {
 			return errors.Join(m.Remove(s.segmentPath(at.segment)), s.FindMissing())
 		},
+		"the scrub meets another missing segment": func(m *disk.Mem, s *Store) error {
+			err := errors.Join(m.Remove(s.segmentPath(at.segment)), m.Remove(s.segmentPath(at.segment+2)))
+			v, _ := verifier(all)
+			_, failed := s.Verify(t.Context(), at.segment+2, v)
+			return errors.Join(err, failed)
+		},
 	} {
 		m := base.Clone()
 		cfg := large(t, m)

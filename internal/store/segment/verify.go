@@ -52,7 +52,13 @@ func (s *Store) Verify(ctx context.Context, num uint32, v Verifier) (r Verified,
 		return r, err
 	}
 	torn, err := s.verifyHeader(num, &r, v)
-	if err != nil {
+	if errors.Is(err, fs.ErrNotExist) { // its blocks are found damaged below, and it is seldom the only one
+		defer func() {
+			if err == nil {
+				err = s.FindMissing()
+			}
+		}()
+	} else if err != nil {
 		return r, err
 	}
 	bp := writeBuffers.Get().(*[]byte)
@@ -91,9 +97,7 @@ func (s *Store) Verify(ctx context.Context, num uint32, v Verifier) (r Verified,
 // verifyHeader reads both copies of a segment's header and returns how many are damaged.
 func (s *Store) verifyHeader(num uint32, r *Verified, v Verifier) (torn int, err error) {
 	h, err := s.files.get(num)
-	if errors.Is(err, fs.ErrNotExist) { // if there are blocks in it they are found to be damaged
-		return 0, nil
-	} else if err != nil {
+	if err != nil {
 		return 0, errs.Wrap(err, "verify", s.segmentPath(num))
 	}
 	defer s.files.put(h)

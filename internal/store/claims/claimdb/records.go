@@ -21,7 +21,7 @@ import (
 // The first bytes of the keys; see docs/internals/formats.md.
 const (
 	tagRecord    = 'b' // stem: claims.Record
-	tagInventory = 'i' // Unix seconds
+	tagInventory = 'i' // Inventory
 	tagPosition  = 'p' // volume: claims.Position
 	tagStarts    = 's' // how often the database was opened
 	tagTable     = 't' // placement.Table
@@ -187,9 +187,9 @@ func (d *DB) Each(x Index, v ids.Volume, within placement.Range, f func([]claims
 // Everything is the range of all names.
 var Everything = placement.Range{Last: [32]byte(bytes.Repeat([]byte{0xff}, 32))}
 
-// EachRecord is Each for all records.
-func (d *DB) EachRecord(f func([]claims.Record) error) error {
-	return d.pages(recordKey(Everything.First), recordKey(Everything.Last), f)
+// EachRecord is Each for all records from a name on.
+func (d *DB) EachRecord(from ids.BlockName, f func([]claims.Record) error) error {
+	return d.pages(recordKey(from), recordKey(Everything.Last), f)
 }
 
 // pages reads the records whose stems end the keys from first to last. No iterator stays open while f runs.
@@ -294,10 +294,20 @@ func (d *DB) save(key []byte, value any, o *pebble.WriteOptions) error {
 
 // Progress is what the node has recorded besides the claims.
 type Progress struct {
-	Table       *placement.Table // the positions owe all buckets that moved up to this table
-	Positions   map[ids.Volume]claims.Position
-	Inventoried int64 // when the claims were last compared with the store, in Unix seconds; 0 if that is due
+	Table     *placement.Table // the positions owe all buckets that moved up to this table
+	Positions map[ids.Volume]claims.Position
+	Inventory Inventory
 }
+
+// Inventory says how far the claims have been compared with the store. The zero value asks for a comparison.
+type Inventory struct {
+	Ended     int64         `cbor:"1,keyasint,omitempty"` // when the last one ended, in Unix seconds; 0 if another was asked for
+	Unclaimed bool          `cbor:"2,keyasint,omitempty"` // the one under way has found all missing pieces, and looks for unclaimed ones
+	From      ids.BlockName `cbor:"3,keyasint,omitzero"`  // where its present step continues
+}
+
+// Unfinished reports whether a comparison was asked for or is under way.
+func (i Inventory) Unfinished() bool { return i.Ended == 0 || i != Inventory{Ended: i.Ended} }
 
 // Progress returns what the three Save methods have stored.
 func (d *DB) Progress() (Progress, error) {
@@ -314,7 +324,7 @@ func (d *DB) Progress() (Progress, error) {
 			}
 			p.Positions[v] = at
 		}
-		return errors.Join(d.load([]byte{tagTable}, &p.Table), d.load([]byte{tagInventory}, &p.Inventoried))
+		return errors.Join(d.load([]byte{tagTable}, &p.Table), d.load([]byte{tagInventory}, &p.Inventory))
 	})
 	if err != nil {
 		return Progress{}, err
@@ -335,7 +345,7 @@ func (d *DB) SaveTable(t placement.Table) error {
 	return d.guard(func() error { return d.save([]byte{tagTable}, t, pebble.NoSync) })
 }
 
-// SaveInventoried stores Progress.Inventoried.
-func (d *DB) SaveInventoried(at int64) error {
+// SaveInventory stores Progress.Inventory.
+func (d *DB) SaveInventory(at Inventory) error {
 	return d.guard(func() error { return d.save([]byte{tagInventory}, at, pebble.NoSync) })
 }
