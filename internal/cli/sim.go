@@ -275,7 +275,7 @@ Presets:
 	cmd.Flags().StringVar(&history, "history", "", "replay this cluster's jobs of the last `PERIOD`, such as 7d or 12h")
 	cmd.Flags().StringVar(&plot, "plot", "", "plot the result to `FILE`, .svg or .png")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
-	cmd.AddCommand(simExplainCommand())
+	cmd.AddCommand(simExplainCommand(), simStorageCommand())
 	return cmd
 }
 

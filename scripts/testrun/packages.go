@@ -34,7 +34,7 @@ var featureTrees = map[testenv.Feature][]string{
 
 // computing are the packages that keep a processor busy. They would starve the timers of other tests.
 var computing = []string{
-	"lab/raftsim", "lab/schedsim", "fs/meta", "cluster/state", "store/segment", "fs/backup", "fs/backup/repo", "job/rootfs/image", "sched/policy",
+	"lab/raftsim", "lab/schedsim", "lab/placesim", "fs/meta", "cluster/state", "store/segment", "fs/backup", "fs/backup/repo", "job/rootfs/image", "sched/policy",
 	"fs/lease", "fs/client/inodestate", "fs/journal", "auth/idmap", "store/placement", "cluster/voters", "lab/chart",
 	"job/checkpoint/pagestore", "internal",
 }

@@ -23,6 +23,8 @@ const (
 	// may take, detours included. Two nodes idle cost each other four small casts
 	// a second.
 	probeInterval = 500 * time.Millisecond
+	// IdleRate is how many messages a node sends in a second without news, in a cluster of any size: pings and answers.
+	IdleRate = float64(2 * time.Second / probeInterval)
 	// probeTimeout is when the detours are tried.
 	probeTimeout = 250 * time.Millisecond
 	// suspicion is how long a suspect may contradict, in probe intervals: 1.5 s,

@@ -58,6 +58,8 @@ type ExchangeConfig struct {
 	Trusted, Gone func(ids.Node) bool
 	// Leads reports whether this node schedules the queue.
 	Leads func() bool
+	// Now replaces clock.Now in a simulation.
+	Now func() clock.Instant
 }
 
 // Exchange keeps a Table current. The nodes form a tree, and each trades with its parent the samples that have changed.
@@ -65,7 +67,6 @@ type Exchange struct {
 	cfg   ExchangeConfig
 	epoch uint64 // identifies this process, whose versions start at 0
 	wake  notify.Signal
-	now   func() clock.Instant // clock.Now, except in tests
 
 	// Only Run uses these.
 	parents map[ids.Node]*parent
@@ -120,7 +121,10 @@ type reply struct {
 
 // NewExchange creates the Exchange and registers its handler.
 func NewExchange(cfg ExchangeConfig) *Exchange {
-	x := &Exchange{cfg: cfg, now: clock.Now, epoch: rand.Uint64() | 1, wake: notify.NewSignal(), parents: map[ids.Node]*parent{}, samples: map[ids.Node]*held{},
+	if cfg.Now == nil {
+		cfg.Now = clock.Now
+	}
+	x := &Exchange{cfg: cfg, epoch: rand.Uint64() | 1, wake: notify.NewSignal(), parents: map[ids.Node]*parent{}, samples: map[ids.Node]*held{},
 		seq: uint64(time.Now().UnixNano())} // usually beats the previous process; if not, merge raises it
 	cfg.RPC.Handle(MethodExchange, x.serve)
 	return x
@@ -129,7 +133,7 @@ func NewExchange(cfg ExchangeConfig) *Exchange {
 // Publish records this node's load. The others learn of a large change at once, and of a small one later.
 func (x *Exchange) Publish(l policy.Load) {
 	defer x.wake.Notify()
-	now, encoded := x.now(), wire.MustMarshal(l)
+	now, encoded := x.cfg.Now(), wire.MustMarshal(l)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.cfg.Table.Put(now, l)
@@ -153,7 +157,7 @@ func (x *Exchange) tell(h held) {
 func (x *Exchange) Need() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.needed = x.now()
+	x.needed = x.cfg.Now()
 }
 
 // Run exchanges samples until ctx ends.
@@ -169,14 +173,15 @@ func (x *Exchange) Run(ctx context.Context) error {
 		case <-t.C:
 		}
 		t.Reset(fallback)
-		x.round(ctx)
+		x.Round(ctx)
 	}
 }
 
 func within(now, at clock.Instant, d time.Duration) bool { return at != 0 && now.Sub(at) < d }
 
-func (x *Exchange) round(ctx context.Context) {
-	relays, leads, now := x.cfg.Relays(), x.cfg.Leads(), x.now()
+// Round trades samples once. Run calls it after each Publish; a simulation does so instead of Run.
+func (x *Exchange) Round(ctx context.Context) {
+	relays, leads, now := x.cfg.Relays(), x.cfg.Leads(), x.cfg.Now()
 	x.mu.Lock()
 	x.size = len(relays)
 	if own := x.samples[x.cfg.Self]; own != nil && !own.Stalled && !within(now, x.sampled, lateAfter) {
@@ -198,7 +203,7 @@ func (x *Exchange) round(ctx context.Context) {
 	}
 	if err := x.trade(ctx, to, pull); err != nil {
 		x.cfg.Log.Debug("cannot exchange loads", "relay", to, "err", err)
-		x.parents[to].shunned = x.now().Add(shunFor)
+		x.parents[to].shunned = x.cfg.Now().Add(shunFor)
 		x.wake.Notify()
 	} else if pull {
 		x.pulled = now
@@ -264,7 +269,7 @@ func (x *Exchange) serve(_ context.Context, from ids.Node, req, _ []byte) (any, 
 	x.merge(from, q.Samples)
 	if x.cfg.Trusted(from) { // a witness brings no samples, so its calls confirm none
 		x.mu.Lock()
-		x.called = x.now()
+		x.called = x.cfg.Now()
 		x.mu.Unlock()
 	}
 	r := reply{Epoch: x.epoch}
@@ -327,7 +332,7 @@ func (x *Exchange) merge(from ids.Node, samples []sample) {
 
 // confirm puts the live nodes' samples into the table as current: had they changed, this node would know.
 func (x *Exchange) confirm(relays []ids.Node) {
-	at := x.now().Add(-Every / 2) // the average age of a node's last sample
+	at := x.cfg.Now().Add(-Every / 2) // the average age of a node's last sample
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if len(x.samples) > len(relays) {

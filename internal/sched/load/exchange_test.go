@@ -82,10 +82,9 @@ func (m *mesh) change(f func()) {
 
 func (m *mesh) start(id ids.Node, setup func(*meshNode)) {
 	n := &meshNode{mesh: m, id: id}
-	n.Exchange = NewExchange(ExchangeConfig{Self: id, RPC: n, Table: NewTable(), Log: slog.New(slog.DiscardHandler),
+	n.Exchange = NewExchange(ExchangeConfig{Self: id, RPC: n, Table: NewTable(), Now: bubbleNow, Log: slog.New(slog.DiscardHandler),
 		Relays:  func() (alive []ids.Node) { m.change(func() { alive = slices.Clone(m.alive) }); return alive },
 		Trusted: func(ids.Node) bool { return true }, Gone: func(ids.Node) bool { return false }, Leads: func() bool { return false }})
-	n.now = bubbleNow
 	if setup != nil {
 		setup(n)
 	}
