@@ -2,12 +2,22 @@
 package main
 
 import (
+	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"strconv"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/node/datadir"
 )
 
-const usage = `usage: scale store DIR GB   appends GB gigabytes of sparse segments to the block store in DIR`
+const usage = `usage: scale KIND DIR N, where DIR is the data directory of a stopped cluster of one node
+  released DIR GB   adds GB gigabytes of sparse segments, as release 0.3 stored them
+  indexed DIR GB    adds GB gigabytes to the index of the store, without their segments
+  files DIR N       adds N files below "tree" in the root volume`
+
+var kinds = map[string]func(dir datadir.Dir, n int) error{"released": fillReleased, "indexed": fillIndexed, "files": fillVolume}
 
 func main() {
 	if err := run(os.Args[1:]); err != nil {
@@ -17,12 +27,25 @@ func main() {
 }
 
 func run(args []string) error {
-	if len(args) == 3 && args[0] == "store" {
-		gb, err := strconv.ParseUint(args[2], 10, 24)
-		if err != nil {
-			return err
-		}
-		return fillStore(args[1], int(gb*1e9/segmentSize))
+	if len(args) != 3 || kinds[args[0]] == nil {
+		return errors.New(usage)
 	}
-	return fmt.Errorf("%s", usage)
+	n, err := strconv.ParseUint(args[2], 10, 31)
+	if err != nil {
+		return err
+	}
+	dir := datadir.Dir{Path: args[1], FS: disk.Real, Log: slog.New(slog.DiscardHandler)}
+	lock, err := dir.Lock()
+	if err != nil {
+		return err
+	}
+	return errors.Join(kinds[args[0]](dir, int(n)), lock.Close())
+}
+
+// identity returns the node's description, and the key with which it names blocks.
+func identity(dir datadir.Dir) (info datadir.Info, key [32]byte, err error) {
+	if info, err = dir.LoadInfo(); err == nil {
+		_, key, err = dir.LoadIdentity(info)
+	}
+	return info, key, err
 }

@@ -8,6 +8,8 @@ import (
 	"hash/crc32"
 	"os"
 	"path/filepath"
+
+	"github.com/unum-os/unum/internal/node/datadir"
 )
 
 // The layout is that of release 0.3; see "Segments" in docs/internals/formats.md.
@@ -26,9 +28,10 @@ func withChecksum(b []byte) []byte {
 	return le.AppendUint32(b, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// fillStore appends n segments and an empty one to a store. They have valid headers and index files, but their records
+// fillReleased appends segments and an empty one to a store. They have valid headers and index files, but their records
 // are holes, so each takes 8 KiB. No file refers to their blocks.
-func fillStore(dir string, n int) error {
+func fillReleased(data datadir.Dir, gb int) error {
+	dir, n := data.Join(datadir.DirBlocks), gb*1e9/segmentSize
 	existing, _ := filepath.Glob(filepath.Join(dir, "*.seg"))
 	if len(existing) == 0 || len(existing) >= firstSegment {
 		return fmt.Errorf("%s has %d segments; want a small store that is not empty", dir, len(existing))
@@ -40,12 +43,16 @@ func fillStore(dir string, n int) error {
 	id := first[16:32]
 	for i := 0; i <= n && err == nil; i++ {
 		number := uint64(firstSegment + i)
-		path := filepath.Join(dir, fmt.Sprintf("%016x", number))
+		path := segmentPath(dir, number)
 		if err = os.WriteFile(path+".seg", header(id, number), 0o600); i < n {
 			err = errors.Join(err, os.Truncate(path+".seg", segmentSize), os.WriteFile(path+".idx", index(id, number), 0o600))
 		}
 	}
 	return err
+}
+
+func segmentPath(dir string, number uint64) string {
+	return filepath.Join(dir, fmt.Sprintf("%016x", number))
 }
 
 func header(id []byte, number uint64) []byte {

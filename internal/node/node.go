@@ -492,7 +492,7 @@ func (n *Node) newMetrics() (*metric.Server, error) {
 	if n.file.Role == state.RoleStore {
 		cs = slices.Concat(cs, n.fs.segments.Collectors(), n.fs.blocks.Collectors(), n.fs.servers.Collectors(), n.fs.tree.Collectors(), n.fs.mount.Collectors(), n.job.manager.Collectors(),
 			n.fs.tx.Collectors(), n.shares.Collectors(), n.svc.proxy.Collectors(), n.svc.controller.Collectors(), n.svc.power.Collectors(), n.svc.backups.Collectors(),
-			n.svc.router.Collectors(), n.svc.certs.Collectors())
+			n.svc.router.Collectors(), n.svc.certs.Collectors(), n.keysRead())
 	}
 	if n.file.Role != state.RoleWitness {
 		cs = append(cs, n.fs.cache.Collectors()...)

@@ -149,6 +149,7 @@ func (s *Store) Get(key []byte) ([]byte, bool) {
 	if s.Overlay != nil {
 		return s.Overlay.Get(key)
 	}
+	keysRead.Add(1)
 	v, c, err := s.Reader.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil, false
@@ -165,6 +166,7 @@ func (s *Store) Get(key []byte) ([]byte, bool) {
 
 // Has reports whether key is stored. It ignores the overlay.
 func (s *Store) Has(key []byte) bool {
+	keysRead.Add(1)
 	_, c, err := s.Reader.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return false
@@ -221,7 +223,7 @@ func (s *Store) Present(lo, hi []byte) Cursor {
 	if err != nil {
 		s.Name.FailRead(lo, err)
 	}
-	return it
+	return &countingCursor{Cursor: it}
 }
 
 // Scan calls fn with the keys in [lo, hi), without prefix and tag, and their values, in order, until fn
