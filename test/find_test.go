@@ -21,7 +21,7 @@ func TestFind(t *testing.T) {
 	for _, query := range []string{
 		"/unum/t", "", ". -name '*.c'", "open/ v -iname '*.c'", "-type l,p", "-type f -size +1M -mtime +7", "-user 1234", "-group 4321 -type d", "-empty",
 		"-mindepth 2 -maxdepth 2", "v -maxdepth 0 -name v", "v/deep/er/x.c", "v/deep/../many -name '49?9'", "-newer v/big -name 'b*'",
-		"missing open", "private/sub", "open/a.c/x",
+		"missing open", "private/sub", "open/a.c/x", "open/*", "open/link/ -maxdepth 1",
 	} {
 		for _, who := range []string{"", user} {
 			run := func(find string) string {

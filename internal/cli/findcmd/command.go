@@ -31,6 +31,7 @@ import (
 func Command() *cobra.Command {
 	req, now := &api.FindRequest{}, time.Now()
 	p := &printer{out: bufio.NewWriter(os.Stdout), users: map[uint32]string{}}
+	pathsBefore := -1 // the first test with a value
 	cmd := &cobra.Command{
 		Use: "find [PATH...]", Short: "Search for files by name, owner, size and time",
 		Example: "  unum find /unum -name '*.ipynb' -user ana\n  unum find -type f -size +1G -atime +180 -ls\n  unum find /unum/scratch -type f -mtime +30 -print0 | xargs -0r rm --",
@@ -40,13 +41,18 @@ search reads the metadata of several volumes at a time, and sees only what you m
 The tests are those of find(1), and take one dash or two. For a number N, +N means more and
 -N means less. There are no operators and no actions; pass the results to xargs.
 
-Results come in no fixed order. Symbolic links are followed only in PATH and FILE. Writes made
-on other nodes in the last two seconds may be missing.
+Paths come before the tests. A PATH that is a symbolic link is followed only if it ends with a
+slash. Results come in no fixed order. Writes made on other nodes in the last two seconds may be
+missing, and so may the access times of the last minute.
 
 The exit code is 1 if something could not be searched. The command names it and shows the rest.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if i := slices.IndexFunc(args, func(a string) bool { return a == "!" || a == "(" || a == ")" }); i >= 0 {
 				return errs.E(errs.Invalid, "find", "", "operators such as %s are not supported", args[i]).WithRemedy("unum find --help")
+			}
+			if pathsBefore >= 0 && pathsBefore < len(args) {
+				return errs.E(errs.Invalid, "find", "", "paths must come before the tests: %s", volumeio.Quote(args[pathsBefore])).
+					WithRemedy("put patterns in quotes, so that the shell does not expand them")
 			}
 			if len(args) == 0 {
 				args = []string{"."}
@@ -68,7 +74,12 @@ The exit code is 1 if something could not be searched. The command names it and 
 	}
 	f := cmd.Flags()
 	for _, t := range tests {
-		f.Func(t.name, t.usage, func(v string) error { return t.apply(req, v, now) })
+		f.Func(t.name, t.usage, func(v string) error {
+			if pathsBefore < 0 {
+				pathsBefore = f.NArg()
+			}
+			return t.apply(req, v, now)
+		})
 	}
 	f.BoolVar(&req.Empty, "empty", false, "the file or directory is empty")
 	f.BoolVar(&req.OneVolume, "xdev", false, "do not enter volumes mounted below the path")
@@ -129,7 +140,8 @@ func (p *printer) search(ctx context.Context, c *api.Client, req *api.FindReques
 	return err
 }
 
-// resolve returns the absolute path of a file, without symbolic links. It follows them before it applies "..".
+// resolve returns the absolute path of a file as lstat(2) finds it: it follows symbolic links before it applies "..",
+// but not one that is the last name.
 func resolve(typed string) (at string, err error) {
 	if typed == "" {
 		return "", syscall.ENOENT
@@ -139,7 +151,14 @@ func resolve(typed string) (at string, err error) {
 			return "", err
 		}
 	}
-	at, err = filepath.EvalSymlinks(at + "/" + typed)
+	at += "/" + typed
+	if info, failed := os.Lstat(typed); failed == nil && info.Mode()&os.ModeSymlink != 0 {
+		dir, name := filepath.Split(at)
+		at, err = filepath.EvalSymlinks(dir)
+		at = filepath.Join(at, name)
+	} else {
+		at, err = filepath.EvalSymlinks(at)
+	}
 	if pe := (*os.PathError)(nil); errors.As(err, &pe) {
 		err = pe.Err
 	}

@@ -183,7 +183,7 @@ func age(field func(*api.FindRequest) **api.FindRange, unit time.Duration) func(
 }
 
 func newer(req *api.FindRequest, v string, _ time.Time) error {
-	info, err := os.Stat(v)
+	info, err := os.Lstat(v)
 	if err == nil {
 		narrow(&req.Modified, info.ModTime().UnixNano()+1, math.MaxInt64)
 	}

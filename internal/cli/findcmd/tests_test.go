@@ -1,6 +1,7 @@
 package findcmd
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -90,6 +91,36 @@ func TestArguments(t *testing.T) {
 	} {
 		if got := strings.Join(Arguments(strings.Fields(typed)), " "); got != want {
 			t.Errorf("%s becomes %s", typed, got)
+		}
+	}
+}
+
+// A link that the shell's wildcard has put among the paths does not lead the search, and rm after it, elsewhere.
+func TestLinksAsPaths(t *testing.T) {
+	dir, err := filepath.EvalSymlinks(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(dir)
+	if err := errors.Join(os.MkdirAll("home/ana", 0o700), os.Symlink("home/ana", "link"), os.Symlink("gone", "home/dangling")); err != nil {
+		t.Fatal(err)
+	}
+	for typed, want := range map[string]string{"link": "link", dir + "/link": "link", "link/": "home/ana", "link/.": "home/ana", "link/..": "home",
+		"link/../dangling": "home/dangling"} {
+		if got, err := resolve(typed); err != nil || got != dir+"/"+want {
+			t.Errorf("%s resolves to %s (%v), want %s", typed, got, err, want)
+		}
+	}
+}
+
+// An unquoted pattern that the shell has expanded would silently search for its first match only.
+func TestPathAfterTest(t *testing.T) {
+	for _, typed := range []string{"find . -name a.tmp b.tmp", "find -name a.tmp b.tmp -type f"} {
+		cmd := Command()
+		cmd.SilenceErrors, cmd.SilenceUsage = true, true
+		cmd.SetArgs(Arguments(strings.Fields(typed))[1:])
+		if err := cmd.Execute(); err == nil || !strings.Contains(err.Error(), "before the tests: b.tmp") {
+			t.Errorf("%s: %v", typed, err)
 		}
 	}
 }

@@ -96,6 +96,9 @@ var classes = map[string]string{"[:alpha:]": `\pL`, "[:alnum:]": `\pL\p{Nd}`, "[
 
 var className = regexp.MustCompile(`^\[:[a-z]+:\]`)
 
+// symbol matches an equivalence class or a collating symbol. In the C locale, each stands for its character.
+var symbol = regexp.MustCompile(`^\[(?:=(.)=|\.(.)\.)\]`)
+
 // brackets is wildcard for a bracket expression. A bracket that is never closed is an ordinary character.
 func brackets(s string) (expr string, n int) {
 	expr, n = "[", 1
@@ -114,6 +117,9 @@ func brackets(s string) (expr string, n int) {
 			continue
 		}
 		low, size := escaped(s[n:])
+		if m := symbol.FindStringSubmatch(s[n:]); m != nil {
+			low, size = m[1]+m[2], len(m[0])
+		}
 		if size == 0 {
 			break
 		}

@@ -23,7 +23,8 @@ func TestPatternsLikeFind(t *testing.T) {
 		}
 	}
 	patterns := []string{"*", "?", "a*b", "*.c", ".*", "[ab]", "[!a]", "[^a]", "[]]", "[!]]", "[a-c]", "[a-]", "[-a]", "[", "[a", `\[a]`, `\*`, `a\\b`,
-		`[\]]`, "[[:digit:]]", "[[:alpha:]]", "[![:alnum:]]", "a[[:space:]]b", "[[]", "[:]", "a?b", "é", "a+b", "(a)", "$", "*ab*ab", "", "[a^]"}
+		`[\]]`, "[[:digit:]]", "[[:alpha:]]", "[![:alnum:]]", "a[[:space:]]b", "[[]", "[:]", "a?b", "é", "a+b", "(a)", "$", "*ab*ab", "", "[a^]",
+		"[[=7=]]", "[[.-.]b]"}
 	r := rand.New(rand.NewPCG(1, 1))
 	for range 60 {
 		p := ""
