@@ -1,19 +1,24 @@
 package client
 
 import (
+	"context"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 const (
-	atimeAge  = 24 * time.Hour // an older access time is updated by the next access, as on local disks
-	atimeWait = time.Minute    // how long access times wait for a flush to carry them
-	maxAtimes = 4096           // pending access times; further ones are dropped
+	atimeAge   = 24 * time.Hour // an older access time is updated by the next access, as on local disks
+	atimeWait  = time.Minute    // how long access times wait for a flush to carry them
+	atimeBatch = 4096           // access times in one log entry
+	manyAtimes = 1 << 16        // pending access times that wait no longer
+	maxAtimes  = 1 << 18        // pending access times, which only an outage reaches; further ones are dropped
 )
 
 // atimes holds the access times that have not been sent to the leader.
@@ -68,17 +73,48 @@ func (in *inode) update(a *meta.Attr) {
 	}
 }
 
-// take returns the access times to send now: with other changes, or because they have waited long enough.
-func (a *atimes) take(with bool) []meta.Op {
+// due reports whether access times should be sent without waiting for other changes.
+func (a *atimes) due() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if len(a.times) == 0 || !with && clock.Now().Sub(a.since) < atimeWait {
-		return nil
-	}
-	ops := make([]meta.Op, 0, len(a.times))
+	return len(a.times) >= manyAtimes || len(a.times) > 0 && clock.Now().Sub(a.since) >= atimeWait
+}
+
+// take removes a batch of access times, and returns them as operations.
+func (a *atimes) take() []meta.Op {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	ops := make([]meta.Op, 0, min(len(a.times), atimeBatch))
 	for ino, t := range a.times {
+		if len(ops) == atimeBatch {
+			return ops
+		}
 		ops = append(ops, meta.Op{Kind: meta.OpAccess, Ino: ino, Atime: t})
+		delete(a.times, ino)
 	}
 	a.times = nil
 	return ops
+}
+
+// flushAtimes sends the access times that are due. Flushes with names never carry them, and administrators remove
+// the files that seem unused.
+func (fl *flusher) flushAtimes(ctx context.Context) error {
+	for fl.atimes.due() {
+		if err := fl.sess.Acquire(ctx, fl.backlog.turn, "earlier changes of this node are still being written"); err != nil {
+			return err
+		}
+		s, _ := fl.sess.Current()
+		if fl.unanswered != nil || s.ID == 0 { // nothing overtakes the former
+			<-fl.backlog.turn
+			return nil
+		}
+		var err error
+		if ops := fl.atimes.take(); len(ops) > 0 {
+			_, _, _, err = fl.sess.Apply(ctx, vfs.Request{}, s, ops, session.Options{Flush: true})
+		}
+		if <-fl.backlog.turn; err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -1,9 +1,12 @@
 package client
 
 import (
+	"fmt"
 	"syscall"
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -69,4 +72,40 @@ func TestAccessTimesAreHints(t *testing.T) {
 		}
 		in.mu.Unlock()
 	}
+}
+
+// The volume learns of every file that a program has read, also of more than fit into a log entry, and while names
+// keep changing.
+func TestManyAccessTimes(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	c := w.client(2)
+	c.flusher.manual.Store(true)
+	var files []ids.Inode
+	for i := range 20 {
+		e, err := c.Mknod(w.ctx, who, ids.RootInode, fmt.Sprint(i), syscall.S_IFREG|0o644, 0)
+		w.ok(err)
+		files = append(files, e.Attr.Ino)
+	}
+	w.ok(c.flusher.settle(w.ctx, who))
+	times := &c.flusher.atimes
+	for i := range 2 * atimeBatch { // files that have been removed since
+		times.touch(&inode{ino: ids.Inode(1<<30 + i)}, 0)
+	}
+	read := now()
+	for _, ino := range files {
+		times.touch(&inode{ino: ino}, 0)
+	}
+	_, err := c.Mkdir(w.ctx, who, ids.RootInode, "pending", 0o755)
+	w.ok(err)
+	times.mu.Lock()
+	times.since -= clock.Instant(atimeWait)
+	times.mu.Unlock()
+	w.ok(c.flusher.flushAtimes(w.ctx))
+	for _, ino := range files {
+		if a, err := w.st.GetAttr(ino); err != nil || a.Atime < read {
+			t.Fatalf("inode %d was read at %d, but has the access time %d (%v)", ino, read, a.Atime, err)
+		}
+	}
+	w.ok(c.flusher.settle(w.ctx, who))
 }

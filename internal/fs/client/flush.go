@@ -94,11 +94,8 @@ func (fl *flusher) flushWith(ctx context.Context, req vfs.Request, first session
 	if len(b.Names) > 0 { // last has to wait, because these need the leases that it releases
 		return false, fl.flushNames(ctx, req, s, b)
 	}
-	atimes := fl.atimes.take(len(b.Files) > 0)
 	if len(b.Files) == 0 {
 		fl.backlog.commit(s, &b, nil)
-	}
-	if len(b.Files)+len(atimes) == 0 {
 		return false, nil
 	}
 	began := time.Now()
@@ -109,7 +106,7 @@ func (fl *flusher) flushWith(ctx context.Context, req vfs.Request, first session
 	defer cancel()
 	defer fl.progress.Extend(ctx)()
 	ops, err := fl.pack(ctx, s, &b, b.Files)
-	ops = append(ops, atimes...)
+	ops = append(ops, fl.atimes.take()...)
 	own := len(ops)
 	if last != nil {
 		ops = append(ops, *last)
@@ -283,7 +280,11 @@ func (fl *flusher) run(ctx context.Context) {
 			continue
 		}
 		sctx, cancel := opctx.Bounded(ctx)
-		if err := fl.flush(sctx, vfs.Request{}); err != nil && ctx.Err() == nil && !fl.sess.Resting() { // a client rests only without changes
+		err := fl.flush(sctx, vfs.Request{})
+		if err == nil {
+			err = fl.flushAtimes(sctx)
+		}
+		if err != nil && ctx.Err() == nil && !fl.sess.Resting() { // a client rests only without changes
 			fl.cfg.Log.Warn("cannot flush", "err", err, "pending_bytes", fl.backlog.bytes.Load())
 		}
 		cancel()
