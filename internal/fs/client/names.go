@@ -382,6 +382,7 @@ func (c *Client) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, 
 	a, b := c.names.target(ctx, req, d, name), c.names.target(ctx, req, nd, newName)
 	if b != a && b != nil {
 		c.leases.linger(b)
+		c.writer.removed.Store(int64(clock.Now()))
 	}
 	if err := c.namespace.checkIntact(ctx, req, &op); err != nil {
 		return err

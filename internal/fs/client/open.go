@@ -221,6 +221,7 @@ func (c *Client) Release(ino ids.Inode, fh, owner uint64, flocked bool) {
 		return
 	}
 	c.locks.Release(lockable{h.in}, fh, owner, flocked, h.close) // after close, the next process ignores a repeated release
+	c.writer.noteClose(h.in)
 	c.leases.closeInode(h.in, h.writes(), h.slot)
 }
 

@@ -84,10 +84,21 @@ func (in *inode) committed(p *journal.Pending, off, end uint64) (n uint64) {
 // The removals must be flushed, and the kernel must forget the files.
 const removedWithin = time.Second
 
+// noteClose counts the closing of a removed file as a removal, because its space returns only then.
+func (fw *fileWriter) noteClose(in *inode) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.attr.Nlink == 0 {
+		fw.removed.Store(int64(clock.Now()))
+	}
+}
+
 // withinQuota attempts a change that asks quotaUsage, and fetches what that lacks. If a quota refuses the change, it
-// flushes and retries for a short time. in is the file, if the attempt calls checkQuota.
+// flushes and retries for a short time. A series of refusals, as tar causes, waits only once unless files are removed
+// meanwhile. in is the file, if the attempt calls checkQuota.
 func (fw *fileWriter) withinQuota(ctx context.Context, req vfs.Request, in *inode, attempt func() error) error {
 	var refused time.Time // first
+	var series bool
 	for {
 		err := attempt()
 		miss, _ := err.(*quotaMiss)
@@ -105,8 +116,10 @@ func (fw *fileWriter) withinQuota(ctx context.Context, req vfs.Request, in *inod
 			}
 			continue
 		case refused.IsZero():
-			refused = time.Now()
-		case time.Since(refused) >= removedWithin || !clock.Sleep(ctx, removedWithin/20):
+			refused, series = time.Now(), fw.usage.justRefused(miss.uid)
+		case series && clock.Now().Sub(clock.Instant(fw.removed.Load())) >= removedWithin,
+			time.Since(refused) >= removedWithin, !clock.Sleep(ctx, removedWithin/20):
+			fw.usage.noteRefusal(miss.uid)
 			return miss.refusal
 		}
 		mark := fw.usage.mark(miss.uid)

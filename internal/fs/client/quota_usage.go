@@ -43,6 +43,7 @@ type accountUsage struct {
 	ask      uint64        // the request that has set known
 	at       clock.Instant // when the last request ended; 0: none was answered
 	asking   bool          // in the background
+	refused  clock.Instant // when any quota last refused a change for this owner
 }
 
 // quotaMiss is why quotaUsage has not admitted a change: a refusal, or without one the lack of a recent answer.
@@ -123,6 +124,20 @@ func (q *quotaUsage) admit(limits quota.Limits, uid uint32, volume, owner quota.
 		}
 	}
 	return nil
+}
+
+func (q *quotaUsage) noteRefusal(uid uint32) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.account(quota.Owner(uid)).refused = clock.Now()
+}
+
+// justRefused reports whether a change for an owner has been refused within removedWithin.
+func (q *quotaUsage) justRefused(uid uint32) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	at := q.account(quota.Owner(uid)).refused
+	return at != 0 && clock.Now().Sub(at) < removedWithin
 }
 
 // usageMark records what the volume's and an owner's accounts had accepted at one moment.

@@ -102,3 +102,31 @@ func TestUserQuotasInCommits(t *testing.T) {
 	w.commit(b, errs.Quota, nil, meta.Op{Kind: meta.OpSetAttr, Ino: f, Mask: meta.SetUid, Uid: 2})
 	w.commit(b, 0, nil, create(f+3, "new", 1), writeOp(f+3, "abcd"), renameOp(f+3, "new", f, "f"))
 }
+
+// Only the first of many refusals waits for removed files, and the closing of one makes the next change wait again.
+func TestSeriesOfRefusals(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	c := w.client(2)
+	c.cfg.Quota = func() quota.Limits { return quota.Limits{Volume: quota.Amount{Files: 1}} }
+	ino, fh := w.file(c, "open")
+	w.ok(c.Unlink(w.ctx, who, ids.RootInode, "open"))
+	create := func() error {
+		_, err := c.Mknod(w.ctx, who, ids.RootInode, "new", syscall.S_IFREG|0o644, 0)
+		return err
+	}
+	const refusals = 30
+	for range refusals {
+		if err := create(); !errs.Has(err, errs.NoSpace) {
+			t.Fatalf("beyond the quota: %v", err)
+		}
+	}
+	if n := w.hub.calls(server.MethodStat).Load(); n > 5*refusals {
+		t.Errorf("%d refusals have asked the leader %d times", refusals, n)
+	}
+	before := c.writer.removed.Load()
+	if c.Release(ino, fh, 0, false); c.writer.removed.Load() == before {
+		t.Error("the closing of a removed file does not count as a removal")
+	}
+	w.until(func() bool { return create() == nil })
+}
