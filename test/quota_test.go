@@ -31,4 +31,5 @@ func TestUserQuotas(t *testing.T) {
 	c.does("n2", "unum volume snapshot v s; unum volume send v --snapshot s | unum volume receive w; unum fsck")
 	c.gets("n2", "unum volume quota w"+list, want)
 	c.gets("n1", "stat -f -c %d /unum/w", "4") // n1 has not used that volume
+	c.fails("n2", "unum volume set v --file-quota 4; rm /unum/v/c; unum volume restore v s", "has 5 files, and the file quota is 4")
 }

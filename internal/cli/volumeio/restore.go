@@ -31,6 +31,8 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 		return errs.E(errs.NotFound, "", "", "it has no snapshot %s", to).WithRemedy("unum volume snapshots %s", r.Volume)
 	case r.quota > 0 && snapshots[i].Bytes > r.quota:
 		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d bytes, and the quota is %s", to, snapshots[i].Bytes, units.Size(r.quota)).WithRemedy("%s", r.moreRoom(nil))
+	case r.fileQuota > 0 && snapshots[i].Files > r.fileQuota:
+		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d files, and the file quota is %d", to, snapshots[i].Files, r.fileQuota).WithRemedy("%s", r.moreRoom(nil))
 	}
 	if err := r.checkNoWriters(volumes); err != nil {
 		return err
