@@ -49,6 +49,8 @@ func (n *Node) volumeMachine(v ids.Volume) multiraft.Machine {
 	f := &n.fs
 	m := &meta.Machine{OnFolded: func(files []meta.Folded) { f.tidier.Moved(files) }}
 	blockrefs.Attach(m, v, func() *blockrefs.Service { return f.refs })
+	announce := m.OnApplied
+	m.OnApplied = func(index uint64) { announce(index); f.tx.Applied(v) }
 	return m
 }
 

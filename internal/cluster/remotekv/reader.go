@@ -3,6 +3,7 @@ package remotekv
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"net"
 	"slices"
@@ -25,13 +26,18 @@ const (
 	cachePages = 128
 )
 
+// ErrBroken is in the error of a read whose stream has failed. Another replica may have the answer.
+var ErrBroken = errors.New("the connection has failed")
+
 // Reader is a pebble.Reader and a kv.Ranger for the snapshot that Serve has. It is safe for concurrent use.
 type Reader struct {
-	conn     net.Conn
-	fetching sync.Mutex // one request at a time
+	noIterators
+	dial     func() (net.Conn, error) // nil: the first failure is final
+	fetching sync.Mutex               // one request at a time
 
 	mu    sync.Mutex
-	pages []*page // the most recently used first
+	conn  net.Conn // nil until the next request
+	pages []*page  // the most recently used first
 	size  int
 	err   error
 }
@@ -44,9 +50,13 @@ var (
 // NewReader returns a reader that owns conn.
 func NewReader(conn net.Conn) *Reader { return &Reader{conn: conn} }
 
-// Close ends the stream, which releases the snapshot.
+// NewDialer returns a reader of a snapshot that outlasts its streams. It calls dial for the first request, and again
+// for the first one after each failure.
+func NewDialer(dial func() (net.Conn, error)) *Reader { return &Reader{dial: dial} }
+
+// Close ends the stream.
 func (r *Reader) Close() error {
-	r.fail(net.ErrClosed)
+	r.fail(net.ErrClosed, true)
 	return nil
 }
 
@@ -57,20 +67,49 @@ func (r *Reader) Err() error {
 	return r.err
 }
 
-// fail ends the stream, whose requests and answers may be out of step, and returns the first failure.
-func (r *Reader) fail(err error) error {
-	class := errs.Unavailable
-	if errs.Has(err, errs.Corrupt) {
-		class = errs.Corrupt
+// Forget empties the cache, so that the next read shows whether the snapshot is still served.
+func (r *Reader) Forget() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.pages, r.size = nil, 0
+}
+
+// fail ends the stream, whose requests and answers may be out of step, and returns the error for the read.
+func (r *Reader) fail(err error, final bool) error {
+	const op = "read another node's replica"
+	if errs.Has(err, errs.Corrupt) { // %v, because no caller may find io.EOF or class NotFound in it
+		err = errs.E(errs.Corrupt, op, "", "%v", err)
+	} else {
+		err = errs.E(errs.Unavailable, op, "", "%w: %v", ErrBroken, err)
 	}
 	r.mu.Lock()
-	if r.err == nil { // %v, because no caller may find io.EOF or class NotFound in it
-		r.err = errs.E(class, "read another node's replica", "", "%v", err)
+	if final && r.err == nil {
+		r.err = err
 	}
-	err = r.err
+	conn := r.conn
+	r.conn = nil
 	r.mu.Unlock()
-	r.conn.Close()
+	if conn != nil {
+		conn.Close()
+	}
 	return err
+}
+
+// stream returns the connection for the next request. The caller holds r.fetching.
+func (r *Reader) stream() (net.Conn, error) {
+	r.mu.Lock()
+	conn, err := r.conn, r.err
+	r.mu.Unlock()
+	if conn != nil || err != nil {
+		return conn, err
+	}
+	if conn, err = r.dial(); err != nil {
+		return nil, err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.conn = conn // if Close has come between, the failure of this request closes it
+	return conn, r.err
 }
 
 // cached returns a page that answers q. Without one, it returns how many bytes to ask for.
@@ -112,20 +151,24 @@ func (r *Reader) page(q request) (p *page, err error) {
 		return nil, err
 	}
 	if p, err = r.fetch(q); err != nil {
-		return nil, r.fail(err)
+		return nil, r.fail(err, r.dial == nil)
 	}
 	r.keep(p)
 	return p, nil
 }
 
 func (r *Reader) fetch(q request) (*page, error) {
-	if err := r.conn.SetDeadline(time.Now().Add(fetchLimit)); err != nil {
+	conn, err := r.stream()
+	if err != nil {
 		return nil, err
 	}
-	if err := send(r.conn, q); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(fetchLimit)); err != nil {
 		return nil, err
 	}
-	f, err := wire.ReadFrame(r.conn, wire.MaxFrame)
+	if err := send(conn, q); err != nil {
+		return nil, err
+	}
+	f, err := wire.ReadFrame(conn, wire.MaxFrame)
 	if err != nil {
 		return nil, err
 	}
@@ -145,14 +188,17 @@ func (r *Reader) Get(key []byte) ([]byte, io.Closer, error) {
 	return p.Values[at], io.NopCloser(nil), nil
 }
 
+// noIterators completes a pebble.Reader that is a kv.Ranger.
+type noIterators struct{}
+
 // NewIter fails, because only Pebble can make its iterators. Use kv.Range.
-func (r *Reader) NewIter(*pebble.IterOptions) (*pebble.Iterator, error) {
+func (noIterators) NewIter(*pebble.IterOptions) (*pebble.Iterator, error) {
 	return nil, errs.E(errs.NotSupported, "read another node's replica", "", "it has no Pebble iterators")
 }
 
 // NewIterWithContext is NewIter.
-func (r *Reader) NewIterWithContext(_ context.Context, o *pebble.IterOptions) (*pebble.Iterator, error) {
-	return r.NewIter(o)
+func (n noIterators) NewIterWithContext(_ context.Context, o *pebble.IterOptions) (*pebble.Iterator, error) {
+	return n.NewIter(o)
 }
 
 // Range implements kv.Ranger.

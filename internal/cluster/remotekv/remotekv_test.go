@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"testing"
 
@@ -60,15 +61,25 @@ func serve(t *testing.T, keys int, value func() []byte) (*pebble.DB, *Reader, *l
 }
 
 func TestReadsLikePebble(t *testing.T) {
+	t.Run("reader", func(t *testing.T) { readsLikePebble(t, func(r *Reader) pebble.Reader { return r }) })
+	t.Run("recorder", func(t *testing.T) { readsLikePebble(t, func(r *Reader) pebble.Reader { return record(r) }) })
+}
+
+func record(r pebble.Reader) *Recorder {
+	return NewRecorder(func(read func(pebble.Reader) error) error { return read(r) })
+}
+
+func readsLikePebble(t *testing.T, wrap func(*Reader) pebble.Reader) {
 	const keys = 1500
 	rng := rand.New(rand.NewPCG(1, 2))
 	db, r, _ := serve(t, keys, func() []byte { return bytes.Repeat([]byte{byte(rng.Int())}, rng.IntN(3)*rng.IntN(6000)) })
+	tested := wrap(r)
 	for range 1000 {
 		from := rng.IntN(3*keys + 10)
 		lo, hi := key(from), key(from+rng.IntN(60))
 		near := func() []byte { return key(max(0, from-5+rng.IntN(70))) }
 		want, _ := kv.Range(db, lo, hi)
-		got, _ := kv.Range(r, lo, hi)
+		got, _ := kv.Range(tested, lo, hi)
 		for step := range 20 {
 			k, op := near(), rng.IntN(8)
 			do := kv.Cursor.Next
@@ -93,7 +104,7 @@ func TestReadsLikePebble(t *testing.T) {
 			}
 		}
 		want.Close()
-		if _, _, err := r.Get(lo); (err == nil) != (from%3 == 0 && from < 3*keys) || err != nil && !errors.Is(err, pebble.ErrNotFound) {
+		if _, _, err := tested.Get(lo); (err == nil) != (from%3 == 0 && from < 3*keys) || err != nil && !errors.Is(err, pebble.ErrNotFound) {
 			t.Fatalf("get %d: %v", from, err)
 		}
 		if r.size > cacheBytes || len(r.pages) > cachePages {
@@ -126,6 +137,63 @@ func TestBrokenStreamIsNotTheEnd(t *testing.T) {
 		if _, _, err := r.Get(key(2997)); !errs.Has(err, errs.Unavailable) || errors.Is(err, pebble.ErrNotFound) {
 			t.Fatalf("get after the failure: %v", err)
 		}
+	}
+}
+
+func TestDialerContinuesAfterAFailure(t *testing.T) {
+	db, _, _ := serve(t, 1000, func() []byte { return make([]byte, 50) })
+	var servers sync.WaitGroup
+	defer servers.Wait()
+	r := NewDialer(func() (net.Conn, error) {
+		near, far := net.Pipe()
+		servers.Go(func() { _ = Serve(t.Context(), far, db) })
+		return &link{Conn: near, limit: 2}, nil
+	})
+	defer r.Close()
+	failures := 0
+	for n, err := count(r); n != 1000 || err != nil; n, err = count(r) {
+		if failures++; !errors.Is(err, ErrBroken) || failures > 16 {
+			t.Fatalf("failure %d: %d keys, %v", failures, n, err)
+		}
+	}
+	if failures == 0 {
+		t.Error("no stream has failed")
+	}
+}
+
+// A snapshot matches unless a key has changed that was read, or whose absence was.
+func TestRecorderMatches(t *testing.T) {
+	db, r, _ := serve(t, 30, func() []byte { return []byte("old") })
+	snapshot := db.NewSnapshot()
+	defer snapshot.Close()
+	rec, step := record(snapshot), func() error { return nil }
+	s := kv.Store{Reader: rec}
+	s.Get(key(3))
+	s.Get(key(4))
+	s.Scan(key(11), key(17), func(_, _ []byte) bool { return true })
+	s.Scan(key(29), key(60), func(_, _ []byte) bool { return false })
+	s.Present(key(60), key(90)).SeekLT(key(71))
+	read := []int{3, 4, 11, 12, 13, 14, 15, 16, 29, 30, 69, 70}
+	for n := range 90 {
+		for _, remove := range []bool{false, true} {
+			b := db.NewIndexedBatch()
+			if err := b.Set(key(n), []byte("new"), nil); err != nil || remove && b.Delete(key(n), nil) != nil {
+				t.Fatal(err)
+			}
+			want := !slices.Contains(read, n) || remove && n%3 != 0
+			if got, err := rec.Matches(b, step); got != want || err != nil {
+				t.Errorf("key %d, removed %v: matches %v, %v", n, remove, got, err)
+			}
+			b.Close()
+		}
+	}
+	if same, err := rec.Matches(r, step); !same || err != nil {
+		t.Errorf("another node's snapshot: %v, %v", same, err)
+	}
+	rec.limit = rec.bytes
+	s.Get(key(5))
+	if same, err := rec.Matches(snapshot, step); same || err != nil {
+		t.Errorf("beyond the limit: %v, %v", same, err)
 	}
 }
 

@@ -25,7 +25,7 @@ const (
 	patiencePerInode = 20 * time.Microsecond
 	// optimisticValidations is how often commits may overtake a validation before it stops them.
 	optimisticValidations = 3
-	// maxAttempts bounds the preparations of one transaction that run out of patience.
+	// maxAttempts bounds the preparations of one transaction that run out of patience, or lose the node that they read.
 	maxAttempts = 10
 	// abortLimit is how long a coordinator tries to abort before it leaves that to the leaders.
 	abortLimit = 2 * time.Second
@@ -37,7 +37,7 @@ var errYield = errs.E(errs.Busy, "", "", "an older transaction needs the same fi
 var errImpatient = errs.E(errs.Timeout, "", "", "other nodes have not released the transaction's files in time").WithRemedy("unum status")
 
 // Commit applies all operations durably if all guards hold. It changes nothing if it fails, unless the error is
-// ErrUnknown. Afterwards only the base is usable.
+// ErrUnknown. It ends the transaction.
 func (t *Tx) Commit(ctx context.Context, parts []Part) error {
 	began := clock.Now()
 	err := t.do(ctx, func(ctx context.Context) error { return (&commit{Tx: t}).run(ctx, parts) })
@@ -106,7 +106,7 @@ func (c *commit) run(ctx context.Context, parts []Part) error {
 func (c *commit) stage(ctx context.Context, parts []Part) error {
 	c.writers = []*participant{{t: c.Tx}}
 	for _, part := range parts {
-		if c.base.reader(part.Volume) == nil || slices.Contains(volumesOf(c.all), part.Volume) {
+		if c.baseReader(part.Volume) == nil || slices.Contains(volumesOf(c.all), part.Volume) {
 			return errs.E(errs.Invalid, "commit", "", "volume %d is not in the base, or is given twice", part.Volume)
 		}
 		p := &participant{Part: part, t: c.Tx}
@@ -128,11 +128,12 @@ func (c *commit) stage(ctx context.Context, parts []Part) error {
 // vote returns nil if the transaction is prepared and valid.
 func (c *commit) vote(ctx context.Context) error {
 	if len(c.writers) == 0 {
-		return c.m.outrun(ctx, optimisticValidations, func() error { return c.validate(func() context.Context { return ctx }) })
+		validate := func() error { return c.validate(func() context.Context { return ctx }) }
+		return c.m.outrun(ctx, optimisticValidations, func() error { return repeatBroken(validate) })
 	}
 	impatient, overtaken := 0, 0
 	for delay := backoff.New(retryFirst, retryMost); ; delay.Wait(ctx) {
-		if err := c.rehearse(ctx); err != nil {
+		if err := repeatBroken(func() error { return c.rehearse(ctx) }); err != nil {
 			return err
 		}
 		c.attempt++
@@ -140,7 +141,7 @@ func (c *commit) vote(ctx context.Context) error {
 		case errors.Is(err, errYield):
 		case errors.Is(err, errOvertaken):
 			overtaken++
-		case errors.Is(err, errImpatient) && impatient+1 < maxAttempts:
+		case (errors.Is(err, errImpatient) || broken(err)) && impatient+1 < maxAttempts:
 			impatient++
 		default:
 			return err

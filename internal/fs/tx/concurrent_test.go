@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -159,22 +158,5 @@ func TestConcurrentCommitsShareAQuota(t *testing.T) {
 	}
 	if committed != 1 {
 		t.Errorf("%d transactions have committed", committed)
-	}
-}
-
-func TestUnavailableVolumeStopsNoOther(t *testing.T) {
-	t.Parallel()
-	c := start(t, 1, func(m *Manager) { m.timing.pin = 50 * time.Millisecond })
-	c.fill()
-	n := c.nodes[0]
-	c.hidden.Store(2)
-	w, late := n.begin(), n.begin()
-	w.set(1, 5)
-	c.must(w.commit())
-	c.hidden.Store(0)
-	late.set(2, late.get(2)+1)
-	c.must(late.commit())
-	if got := n.numbers(); got != [3]uint64{1000, 5, 1001} {
-		t.Error(got)
 	}
 }

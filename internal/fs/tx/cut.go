@@ -17,10 +17,12 @@ const optimisticCuts = 8
 
 var errOvertaken = errs.E(errs.Busy, "", "", "other transactions have overtaken this one")
 
-// cut returns a cut of some volumes that has everything that was acknowledged. The caller closes it.
-func (m *Manager) cut(ctx context.Context, volumes []ids.Volume) (mo *moment, err error) {
-	err = m.outrun(ctx, optimisticCuts, func() (err error) { mo, err = m.tryCut(ctx, volumes); return err })
-	return mo, err
+// cut returns a pinned cut that has everything that was acknowledged, and the number of commits before it. The caller
+// closes it.
+func (m *Manager) cut(ctx context.Context, q query) (mo *moment, commits uint64, err error) {
+	q.pin = true
+	err = m.outrun(ctx, optimisticCuts, func() (err error) { mo, commits, err = m.tryCut(ctx, q); return err })
+	return mo, commits, err
 }
 
 // outrun repeats a read that commits have overtaken. After some attempts, an empty transaction delays further commits.
@@ -60,31 +62,24 @@ func (t *Tx) prepareAlone(ctx context.Context) (release func(), _ error) {
 
 // tryCut uses the root volume's count of commits like a sequence lock. After their barriers, the other replicas have
 // prepared every counted transaction. If the count stays the same, they have applied no other.
-func (m *Manager) tryCut(ctx context.Context, volumes []ids.Volume) (*moment, error) {
-	commits := func() (uint64, error) {
-		if err := m.rootBarrier(ctx); err != nil {
-			return 0, err
-		}
-		c, err := m.local(0).TxCounts()
-		return c.Commits, err
-	}
-	before, err := commits()
+func (m *Manager) tryCut(ctx context.Context, q query) (_ *moment, commits uint64, _ error) {
+	before, err := m.summary(ctx, 0)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
-	mo, err := m.pin(ctx, volumes...)
+	mo, err := m.moment(ctx, q)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
-	applying, err := m.applying(mo)
+	applying, err := m.applying(ctx, mo)
 	if err == nil && len(applying) == 0 {
-		var after uint64
-		if after, err = commits(); err == nil && after == before {
-			return mo, nil
+		var after *summary
+		if after, err = m.summary(ctx, 0); err == nil && after.Commits == before.Commits {
+			return mo, after.Commits, nil
 		}
 	}
 	mo.Close()
-	return nil, cmp.Or[error](err, each(applying, func(x meta.TxShare) error { return m.awaitApplied(ctx, x) }), errOvertaken)
+	return nil, 0, cmp.Or[error](err, each(applying, func(x meta.TxShare) error { return m.awaitApplied(ctx, x) }), errOvertaken)
 }
 
 func withoutRoot(volumes []ids.Volume) []ids.Volume {
@@ -92,29 +87,43 @@ func withoutRoot(volumes []ids.Volume) []ids.Volume {
 }
 
 // applying lists the transactions that are committed, and not completely applied in a moment.
-func (m *Manager) applying(mo *moment) (shares []meta.TxShare, _ error) {
-	for _, p := range mo.report.Prepared {
-		o, err := m.local(0).TxOutcome(p.Share.ID)
-		if err != nil {
-			return nil, err
-		}
-		if o == meta.TxCommitted || p.Applied > 0 {
-			shares = append(shares, p.Share)
+func (m *Manager) applying(ctx context.Context, mo *moment) (shares []meta.TxShare, _ error) {
+	var unapplied []meta.TxShare
+	for v, s := range mo.states {
+		for _, p := range s.Prepared {
+			if x := (meta.TxShare{Volume: v, ID: p.ID}); p.Applied > 0 {
+				shares = append(shares, x)
+			} else {
+				unapplied = append(unapplied, x)
+			}
 		}
 	}
-	return shares, nil
+	if len(shares) > 0 || len(unapplied) == 0 {
+		return shares, nil
+	}
+	err := m.read(ctx, 0, func(root meta.View) error {
+		shares = nil
+		for _, x := range unapplied {
+			if o, err := root.TxOutcome(x.ID); err != nil {
+				return err
+			} else if o == meta.TxCommitted {
+				shares = append(shares, x)
+			}
+		}
+		return nil
+	})
+	return shares, err
 }
 
 // awaitApplied waits for as long as a volume advances in applying a committed transaction.
 func (m *Manager) awaitApplied(ctx context.Context, x meta.TxShare) error {
 	var seen uint64
 	return m.retry(ctx, func(ctx context.Context) error {
-		mo, err := m.pin(ctx, x.Volume)
+		s, err := m.summary(ctx, x.Volume)
 		if err != nil {
-			return err
+			return unlessDeleted(err)
 		}
-		defer mo.Close()
-		switch applied, is := mo.holding(x); {
+		switch applied, is := s.holding(x.ID); {
 		case !is:
 			return nil
 		case applied == seen:

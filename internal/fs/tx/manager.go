@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/metric"
+	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/quota"
@@ -45,7 +46,7 @@ type Peers interface {
 	Dial(ctx context.Context, to ids.Node, service string) (net.Conn, error)
 }
 
-// Replicas knows where the volumes are. This node has a replica of the root volume.
+// Replicas knows where the volumes are. This node may have no replica, not even of the root volume.
 type Replicas interface {
 	// Holds reports whether this node has a usable replica.
 	Holds(ids.Volume) bool
@@ -83,7 +84,13 @@ type Config struct {
 type Manager struct {
 	cfg    Config
 	open   sync.Map // meta.TxID to *Tx
+	tokens sync.Map // of the pins that it has on other nodes
+	holder holder
 	timing timing
+
+	wake    notify.Signal
+	mu      sync.Mutex
+	changed map[ids.Volume]bool // since Run has last looked at them
 
 	commits  *prometheus.CounterVec
 	duration prometheus.Histogram
@@ -96,6 +103,7 @@ func New(cfg Config) *Manager {
 		cfg.Patience = func() time.Duration { return 0 }
 	}
 	m := &Manager{cfg: cfg, timing: timing{resolveEvery, preparedSilence, preparedStall, openSilence, pinWait},
+		wake: notify.NewSignal(), changed: map[ids.Volume]bool{},
 		duration: metric.Durations("unum_tx_commit_seconds", "Duration of the commits that this node coordinated."),
 		commits:  prometheus.NewCounterVec(prometheus.CounterOpts{Name: "unum_tx_commits_total", Help: "Commits that this node coordinated, by outcome."}, []string{"outcome"})}
 	for _, outcome := range []string{"committed", "conflict", "failed", "unknown"} {
@@ -103,7 +111,11 @@ func New(cfg Config) *Manager {
 	}
 	cfg.Peers.Handle(MethodRunning, m.serveRunning)
 	cfg.Peers.Handle(methodApplied, m.serveApplied)
-	cfg.Peers.HandleStream(streamPin, m.servePin)
+	cfg.Peers.Handle(methodUnused, m.serveUnused)
+	m.holder.m, m.holder.loans = m, map[loanKey]*loan{}
+	cfg.Peers.Handle(methodPin, m.holder.servePin)
+	cfg.Peers.Handle(methodUnpin, m.holder.serveUnpin)
+	cfg.Peers.HandleStream(streamRead, m.holder.serveRead)
 	return m
 }
 
@@ -130,7 +142,7 @@ func view(r pebble.Reader, v ids.Volume) meta.View {
 	return meta.NewView(r, multiraft.NewSpace(v.Group()))
 }
 
-// local returns the changing state of the root volume, or of a volume that this node leads.
+// local returns the changing state of a local replica. A volume without one looks empty.
 func (m *Manager) local(v ids.Volume) meta.View { return view(m.cfg.Host.State(), v) }
 
 func transient(err error) bool {
@@ -141,10 +153,13 @@ func transient(err error) bool {
 	return false
 }
 
+// errNoAnswer ends one attempt. It is transient, so that nested retries wait for the patience too.
+var errNoAnswer = errs.E(errs.Timeout, "", "", "a volume has not answered for %v", callLimit).WithRemedy("unum status")
+
 // retry repeats f after transient errors, for callLimit or the patience since the last answer of class Busy.
 func (m *Manager) retry(ctx context.Context, f func(context.Context) error) error {
 	for delay, answered := backoff.New(retryFirst, retryMost), clock.Awake(); ctx.Err() == nil; delay.Wait(ctx) {
-		attempt, cancel := context.WithTimeout(ctx, callLimit)
+		attempt, cancel := context.WithTimeoutCause(ctx, callLimit, errNoAnswer)
 		err := f(attempt)
 		if cancel(); errs.Has(err, errs.Busy) {
 			answered = clock.Awake()
@@ -156,25 +171,10 @@ func (m *Manager) retry(ctx context.Context, f func(context.Context) error) erro
 	return context.Cause(ctx)
 }
 
-// rootBarrier waits until the local replica of the root volume has everything that was acknowledged.
-func (m *Manager) rootBarrier(ctx context.Context) error {
-	return m.retry(ctx, func(ctx context.Context) error {
-		_, err := m.cfg.Host.Group(ids.RootGroup).ReadIndex(ctx)
-		return err
-	})
-}
-
-// read calls f with a view of a volume that has everything that was acknowledged.
-func (m *Manager) read(ctx context.Context, v ids.Volume, f func(meta.View) error) error {
-	mo, err := m.pin(ctx, v)
-	if err != nil {
-		return err
-	}
-	defer mo.Close()
-	if mo.reader(v) == nil {
-		return deletedIsConflict(v, errs.NotFound.Err())
-	}
-	return f(mo.view(v))
+// outcome returns what the root volume has decided by now.
+func (m *Manager) outcome(ctx context.Context, id meta.TxID) (o meta.TxOutcome, _ error) {
+	err := m.read(ctx, 0, func(root meta.View) (err error) { o, err = root.TxOutcome(id); return err })
+	return o, err
 }
 
 func unlessDeleted(err error) error {
@@ -188,7 +188,7 @@ func unlessDeleted(err error) error {
 func (m *Manager) call(ctx context.Context, v ids.Volume, method string, req, resp any) error {
 	return m.retry(ctx, func(ctx context.Context) error {
 		if m.cfg.Deleted(v) {
-			return errs.E(errs.NotFound, "", "", "volume %d no longer exists", v)
+			return errDeleted(v)
 		}
 		leader := m.cfg.Replicas.Leader(ctx, v)
 		if leader == 0 {

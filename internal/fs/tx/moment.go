@@ -3,10 +3,9 @@ package tx
 import (
 	"context"
 	"errors"
-	"io"
+	"math/rand/v2"
 	"net"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -14,264 +13,301 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/remotekv"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// streamPin is the RPC service that pins a node's replicas: a pinRequest, a pinReply, and then package remotekv.
-const streamPin = "tx.pin"
+// methodUnused asks a coordinator which of some tokens it no longer needs: []uint64 -> []uint64.
+const methodUnused = "tx.unused"
 
-const (
-	// pinWait is how long one replica may take to pass its read barrier. It outlasts an election.
-	pinWait = 5 * time.Second
-	// preferredHolders is how many of a volume's best replicas count as equally good.
-	preferredHolders = 3
-)
+// pinWait is how long one replica may take to pass its read barrier. It outlasts an election.
+const pinWait = 5 * time.Second
 
-type pinRequest struct {
-	Volumes  []ids.Volume  `cbor:"1,keyasint"`
-	Wait     time.Duration `cbor:"2,keyasint"`           // for the read barriers
-	Sessions bool          `cbor:"3,keyasint,omitempty"` // report InUse
+// pin is a snapshot of all replicas of one node.
+type pin struct {
+	pebble.Reader
+	node  ids.Node
+	token uint64 // 0 on this node
 }
 
-// pinReply also answers what would otherwise take a remote read in each volume.
-type pinReply struct {
-	Pinned   []ids.Volume `cbor:"1,keyasint,omitempty"`
-	Prepared []prepared   `cbor:"2,keyasint,omitempty"`
-	InUse    []ids.Volume `cbor:"3,keyasint,omitempty"` // those with sessions
-}
-
-// prepared is a transaction that holds inodes in a volume.
-type prepared struct {
-	Share   meta.TxShare `cbor:"1,keyasint"`
-	Applied uint64       `cbor:"2,keyasint,omitempty"` // chunks
-}
-
-// moment has a fixed state of each of some volumes, with everything that was acknowledged before it was requested.
-type moment struct {
-	mu      sync.Mutex
-	readers map[ids.Volume]pebble.Reader
-	sources []io.Closer
-	report  pinReply // all replies together, without Pinned
-}
-
-func (mo *moment) add(r pebble.Reader, reply *pinReply) {
-	mo.mu.Lock()
-	defer mo.mu.Unlock()
-	if mo.readers == nil {
-		mo.readers = map[ids.Volume]pebble.Reader{}
-	}
-	for _, v := range reply.Pinned {
-		mo.readers[v] = r
-	}
-	mo.sources = append(mo.sources, r)
-	mo.report = pinReply{Prepared: append(mo.report.Prepared, reply.Prepared...), InUse: append(mo.report.InUse, reply.InUse...)}
-}
-
-// reader returns a volume's state, or nil if the moment lacks it.
-func (mo *moment) reader(v ids.Volume) pebble.Reader {
-	mo.mu.Lock()
-	defer mo.mu.Unlock()
-	return mo.readers[v]
-}
-
-// view returns the view of a volume that the moment has.
-func (mo *moment) view(v ids.Volume) meta.View { return view(mo.reader(v), v) }
-
-// holding reports whether a transaction is prepared in a volume.
-func (mo *moment) holding(x meta.TxShare) (applied uint64, is bool) {
-	for _, p := range mo.report.Prepared {
-		if p.Share == x {
-			return p.Applied, true
+// newPin names a snapshot before the request for it is sent, so that its node can ask about it at any time.
+func (m *Manager) newPin(node ids.Node) *pin {
+	p := &pin{node: node, token: rand.Uint64() | 1}
+	m.tokens.Store(p.token, nil)
+	p.Reader = remotekv.NewDialer(func() (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(context.Background(), askLimit)
+		defer cancel()
+		conn, err := m.cfg.Peers.Dial(ctx, node, streamRead)
+		if err != nil {
+			return nil, err
 		}
-	}
-	return 0, false
-}
-
-// Close releases the states, whose views must no longer be in use.
-func (mo *moment) Close() {
-	for _, s := range mo.sources {
-		s.Close() // reads have returned the errors that matter
-	}
-}
-
-// pin returns a moment of all the volumes that are not deleted. The caller closes it.
-func (m *Manager) pin(ctx context.Context, volumes ...ids.Volume) (*moment, error) {
-	mo, attempt := &moment{}, 0
-	err := m.retry(ctx, func(ctx context.Context) error {
-		attempt++
-		if volumes = m.extend(ctx, mo, pinRequest{Volumes: volumes, Wait: pinWait}, attempt-1); len(volumes) > 0 {
-			return errs.E(errs.Unavailable, "", "", "no replica of volume %d is up to date and reachable", volumes[0]).WithRemedy("unum status")
+		if err := wire.WriteFrame(conn, 0, wire.MustMarshal(p.token), nil); err != nil {
+			conn.Close()
+			return nil, err
 		}
-		return nil
+		return conn, nil
 	})
-	if err != nil {
-		mo.Close()
-		return nil, err
-	}
-	return mo, nil
+	return p
 }
 
-// pinAvailable returns a moment of those volumes that answer in about q.Wait. It tries at least two replicas of each.
-// The caller closes it.
-func (m *Manager) pinAvailable(ctx context.Context, q pinRequest) *moment {
-	mo, attempt, end := &moment{}, 0, time.Now().Add(q.Wait)
-	q.Wait /= 2
-	_ = m.retry(ctx, func(ctx context.Context) error { // the moment shows which have failed
-		attempt++
-		if q.Volumes = m.extend(ctx, mo, q, attempt-1); len(q.Volumes) > 0 && (attempt == 1 || time.Now().Before(end)) {
-			return errs.Unavailable.Err()
-		}
-		return nil
-	})
-	return mo
-}
-
-// extend tries once to add volumes to a moment, and returns those that it still lacks and that are not deleted.
-func (m *Manager) extend(ctx context.Context, mo *moment, q pinRequest, attempt int) []ids.Volume {
-	ctx, cancel := context.WithTimeout(ctx, q.Wait+askLimit)
-	defer cancel()
-	var wg sync.WaitGroup
-	for node, volumes := range m.assign(q.Volumes, attempt) {
-		part := q
-		part.Volumes = volumes
-		wg.Go(func() {
-			r, reply, err := m.pinAt(ctx, node, &part)
-			if err != nil {
-				m.cfg.Log.Debug("cannot read volumes for a transaction", "node", node.String(), "err", err)
-				return
-			}
-			mo.add(r, reply)
-		})
-	}
-	wg.Wait()
-	return slices.DeleteFunc(slices.Clone(q.Volumes), func(v ids.Volume) bool { return mo.reader(v) != nil || m.cfg.Deleted(v) })
-}
-
-// assign chooses a replica of each volume: this node's, or else one on a node that is asked anyway. Later attempts take
-// all in turn.
-func (m *Manager) assign(volumes []ids.Volume, attempt int) map[ids.Node][]ids.Volume {
-	at := map[ids.Node][]ids.Volume{}
-	for _, v := range volumes {
-		if m.cfg.Deleted(v) {
-			continue
-		}
-		node := m.cfg.Self
-		if attempt > 0 || !m.cfg.Replicas.Holds(v) {
-			holders := m.cfg.Replicas.Holders(v)
-			if len(holders) == 0 {
-				continue
-			}
-			node = holders[attempt%len(holders)]
-			if i := slices.IndexFunc(holders, func(n ids.Node) bool { return at[n] != nil }); attempt == 0 && i >= 0 && i < preferredHolders {
-				node = holders[i]
-			}
-		}
-		at[node] = append(at[node], v)
-	}
-	return at
-}
-
-func (m *Manager) pinAt(ctx context.Context, node ids.Node, q *pinRequest) (_ pebble.Reader, _ *pinReply, err error) {
-	if node == m.cfg.Self {
-		return m.pinHere(ctx, q)
-	}
-	conn, err := m.cfg.Peers.Dial(ctx, node, streamPin)
-	if err != nil {
-		return nil, nil, err
-	}
-	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	var reply pinReply
-	if err = wire.WriteFrame(conn, 0, wire.MustMarshal(q), nil); err == nil {
-		err = readFrame(conn, &reply)
-	}
-	if !stop() || err != nil {
-		conn.Close()
-		return nil, nil, errors.Join(err, context.Cause(ctx))
-	}
-	return remotekv.NewReader(conn), &reply, nil
-}
-
-func readFrame(conn net.Conn, into any) error {
-	f, err := wire.ReadFrame(conn, wire.MaxFrame)
-	if err != nil {
-		return err
-	}
-	return wire.Unmarshal(f.Header, into)
-}
-
-// servePin keeps a snapshot for another node's transaction, until that closes the stream.
-func (m *Manager) servePin(ctx context.Context, from ids.Node, conn net.Conn) {
-	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	var q pinRequest
-	if readFrame(conn, &q) != nil {
+func (m *Manager) unpin(p *pin) {
+	if p.Close(); p.token == 0 { // reads have returned the errors that matter
 		return
 	}
-	snap, reply, err := m.pinHere(ctx, &q)
-	if err == nil {
-		defer snap.Close()
-		err = wire.WriteFrame(conn, 0, wire.MustMarshal(reply), nil)
+	m.tokens.Delete(p.token)
+	go func() {
+		ctx, cancel := context.WithTimeout(context.Background(), askLimit)
+		defer cancel()
+		_, _ = m.cfg.Peers.Call(ctx, p.node, methodUnpin, p.token, nil, nil) // otherwise the node will ask
+	}()
+}
+
+func (m *Manager) serveUnused(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+	var tokens []uint64
+	if err := wire.Unmarshal(req, &tokens); err != nil {
+		return nil, nil, err
 	}
-	if err == nil {
-		err = remotekv.Serve(ctx, conn, snap)
+	return slices.DeleteFunc(tokens, func(token uint64) bool { _, used := m.tokens.Load(token); return used }), nil, nil
+}
+
+// state is a volume in a moment.
+type state struct {
+	*summary
+	pin *pin // at least as new as the summary; nil in a moment without pins
+}
+
+// moment has a state of each of some volumes, with everything that was acknowledged before it was requested.
+type moment struct {
+	m      *Manager
+	states map[ids.Volume]state
+	pins   []*pin
+}
+
+func (mo *moment) has(v ids.Volume) bool { _, has := mo.states[v]; return has }
+
+// reader returns the pinned state of a volume that the moment has.
+func (mo *moment) reader(v ids.Volume) pebble.Reader { return mo.states[v].pin.Reader }
+
+// Close releases the pins, whose views must no longer be in use.
+func (mo *moment) Close() {
+	for _, p := range mo.pins {
+		mo.m.unpin(p)
 	}
+	mo.pins = nil
+}
+
+// query says what a moment is to have.
+type query struct {
+	volumes []ids.Volume
+	pin     bool
+	// nodes are first asked for all volumes that they lead, which wakes none. All their pins are kept.
+	nodes []ids.Node
+	// inUse are the volumes in which every holder among nodes passes a barrier. An idle volume's replicas are equal anyway.
+	inUse []ids.Volume
+	// within, if set, is about how long volumes may take. Those that then have not answered are left out, after at least
+	// two of their replicas were asked.
+	within time.Duration
+}
+
+// moment returns a moment of the volumes that are not deleted. The caller closes it.
+func (m *Manager) moment(ctx context.Context, q query) (*moment, error) {
+	g := &gathering{moment: &moment{m: m, states: make(map[ids.Volume]state, len(q.volumes))}, query: q, missing: make(map[ids.Volume]bool, len(q.volumes))}
+	for _, v := range q.volumes {
+		g.missing[v] = true
+	}
+	attempt, end := 0, time.Now().Add(q.within)
+	err := m.retry(ctx, func(ctx context.Context) error {
+		if attempt == 0 && len(g.missing) > 0 {
+			g.ask(ctx, g.broadcast())
+		}
+		g.ask(ctx, g.assign(attempt))
+		if attempt++; q.within > 0 && attempt > 1 && time.Now().After(end) {
+			return nil
+		}
+		for v := range g.missing {
+			return errs.E(errs.Unavailable, "", "", "no replica of volume %d is up to date and reachable", v).WithRemedy("unum status")
+		}
+		return nil
+	})
 	if err != nil {
-		m.cfg.Log.Debug("cannot serve volumes to a transaction", "node", from.String(), "err", err)
+		g.Close()
+		return nil, err
+	}
+	return g.moment, nil
+}
+
+// pin returns a moment that can be read.
+func (m *Manager) pin(ctx context.Context, volumes ...ids.Volume) (*moment, error) {
+	return m.moment(ctx, query{volumes: volumes, pin: true})
+}
+
+// summary describes a volume with everything that was acknowledged. Class NotFound means that it was deleted.
+func (m *Manager) summary(ctx context.Context, v ids.Volume) (*summary, error) {
+	mo, err := m.moment(ctx, query{volumes: []ids.Volume{v}})
+	if err != nil {
+		return nil, err
+	}
+	if !mo.has(v) {
+		return nil, errDeleted(v)
+	}
+	return mo.states[v].summary, nil
+}
+
+// read calls f with a view of a volume that has everything that was acknowledged, and again if the view's node fails.
+func (m *Manager) read(ctx context.Context, v ids.Volume, f func(meta.View) error) error {
+	return repeatBroken(func() error {
+		mo, err := m.pin(ctx, v)
+		if err != nil {
+			return err
+		}
+		defer mo.Close()
+		if !mo.has(v) {
+			return deletedIsConflict(v, errDeleted(v))
+		}
+		return f(view(mo.reader(v), v))
+	})
+}
+
+// repeatBroken calls f again if the node of one of its moments fails.
+func repeatBroken(f func() error) error {
+	for attempt := 1; ; attempt++ {
+		if err := f(); !broken(err) || attempt == maxAttempts {
+			return err
+		}
 	}
 }
 
-// pinHere takes a snapshot of the local replicas that pass a read barrier in time.
-func (m *Manager) pinHere(ctx context.Context, q *pinRequest) (pebble.Reader, *pinReply, error) {
-	var groups []*multiraft.Group
-	for _, v := range q.Volumes {
-		if g := m.cfg.Host.Group(v.Group()); g != nil && m.cfg.Replicas.Holds(v) {
-			groups = append(groups, g)
+// broken reports whether a read of a moment has failed. A read of the base has class IO instead.
+func broken(err error) bool {
+	return errs.Has(err, errs.Unavailable) && errors.Is(err, remotekv.ErrBroken)
+}
+
+// holders lists the nodes that have a replica of any of the volumes.
+func (m *Manager) holders(volumes []ids.Volume) (nodes []ids.Node) {
+	listed := map[ids.Node]bool{}
+	for _, v := range volumes {
+		for _, n := range m.cfg.Replicas.Holders(v) {
+			if !listed[n] {
+				listed[n], nodes = true, append(nodes, n)
+			}
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, q.Wait)
-	defer cancel()
-	failures := m.cfg.Host.ReadIndexes(ctx, groups)
-	snap, reply := m.cfg.Host.State().NewSnapshot(), &pinReply{}
-	for i, g := range groups {
-		// A replica that was dropped meanwhile would read as an empty volume.
-		v, _ := g.ID().Volume()
-		if failures[i] != nil || m.cfg.Host.Group(g.ID()) != g || !m.cfg.Replicas.Holds(v) {
+	return nodes
+}
+
+// gathering is a moment that still lacks volumes.
+type gathering struct {
+	*moment
+	query   query
+	missing map[ids.Volume]bool
+}
+
+// broadcast returns the requests for query.nodes.
+func (g *gathering) broadcast() map[ids.Node]*pinRequest {
+	requests := map[ids.Node]*pinRequest{}
+	for _, n := range g.query.nodes {
+		requests[n] = &pinRequest{Led: true, Wait: g.m.timing.pin / 2}
+	}
+	for _, v := range g.query.inUse {
+		for _, n := range g.m.cfg.Replicas.Holders(v) {
+			if q := requests[n]; q != nil {
+				q.Volumes = append(q.Volumes, v)
+			}
+		}
+	}
+	return requests
+}
+
+// assign returns requests to the best holder of each missing volume. Later attempts take the others in turn.
+func (g *gathering) assign(attempt int) map[ids.Node]*pinRequest {
+	wait := pinWait
+	if g.query.within > 0 {
+		wait = g.query.within / 2
+	}
+	requests := map[ids.Node]*pinRequest{}
+	for v := range g.missing {
+		if g.m.cfg.Deleted(v) {
+			delete(g.missing, v)
+		} else if holders := g.m.cfg.Replicas.Holders(v); len(holders) > 0 {
+			n := holders[attempt%len(holders)]
+			if requests[n] == nil {
+				requests[n] = &pinRequest{Wait: wait}
+			}
+			requests[n].Volumes = append(requests[n].Volumes, v)
+		}
+	}
+	return requests
+}
+
+// answer is a node's reply to a pinRequest.
+type answer struct {
+	node      ids.Node
+	request   *pinRequest
+	pin       *pin
+	summaries []*summary
+	err       error
+}
+
+// ask sends requests, and waits until no volume is missing or all nodes have answered. It prefers this node's replicas.
+func (g *gathering) ask(ctx context.Context, requests map[ids.Node]*pinRequest) {
+	m, answers, pending := g.m, make(chan answer, len(requests)), 0
+	for n, q := range requests {
+		if n == m.cfg.Self {
 			continue
 		}
-		if err := reply.describe(view(snap, v), v, q); err != nil {
-			return nil, nil, errors.Join(err, snap.Close())
+		a := answer{node: n, request: q}
+		if pending++; g.query.pin {
+			a.pin = m.newPin(n)
+			q.Token, g.pins = a.pin.token, append(g.pins, a.pin)
+		}
+		go func() { // a node that answers too late still pins its replicas, in case another fails
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), q.Wait+askLimit)
+			defer cancel()
+			_, a.err = m.cfg.Peers.Call(ctx, n, methodPin, q, nil, &a.summaries)
+			answers <- a
+		}()
+	}
+	if q := requests[m.cfg.Self]; q != nil {
+		g.take(g.askSelf(ctx, q))
+	}
+	for ; pending > 0 && len(g.missing) > 0; pending-- {
+		select {
+		case a := <-answers:
+			g.take(a)
+		case <-ctx.Done():
+			return
 		}
 	}
-	if len(reply.Pinned) == 0 {
-		return nil, nil, errors.Join(errs.E(errs.Unavailable, "", "", "no replica has passed its read barrier"), snap.Close())
-	}
-	return snap, reply, nil
 }
 
-// describe adds a volume to the reply.
-func (r *pinReply) describe(now meta.View, v ids.Volume, q *pinRequest) error {
-	r.Pinned = append(r.Pinned, v)
-	c, err := now.TxCounts()
-	if err != nil {
-		return err
+func (g *gathering) askSelf(ctx context.Context, q *pinRequest) answer {
+	a := answer{node: g.m.cfg.Self, request: q}
+	if g.query.pin {
+		q.Token = 1
 	}
-	for _, id := range c.Prepared {
-		rec, err := now.TxRecord(id)
-		if err != nil {
-			return err
-		}
-		r.Prepared = append(r.Prepared, prepared{meta.TxShare{Volume: v, ID: id}, rec.Applied})
+	var snapshot *pebble.Snapshot
+	if a.summaries, snapshot, a.err = g.m.holder.pin(ctx, q); snapshot != nil {
+		a.pin = &pin{Reader: snapshot, node: a.node}
+		g.pins = append(g.pins, a.pin)
 	}
-	if q.Sessions {
-		open, err := now.Sessions()
-		if err != nil {
-			return err
-		}
-		if len(open) > 0 {
-			r.InUse = append(r.InUse, v)
+	return a
+}
+
+// take adds the missing volumes of an answer.
+func (g *gathering) take(a answer) {
+	if a.err != nil {
+		g.m.cfg.Log.Debug("cannot read volumes for a transaction", "node", a.node.String(), "err", a.err)
+		a.summaries = nil
+	}
+	useful := a.request.Led
+	for _, s := range a.summaries {
+		if s != nil && g.missing[s.Volume] {
+			delete(g.missing, s.Volume)
+			g.states[s.Volume], useful = state{s, a.pin}, true
 		}
 	}
-	return nil
+	if !useful && a.pin != nil { // they would pile up during an outage
+		g.pins = slices.DeleteFunc(g.pins, func(p *pin) bool { return p == a.pin })
+		g.m.unpin(a.pin)
+	}
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/cockroachdb/pebble/v2"
+
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/kv"
@@ -57,8 +59,8 @@ func distinct(inos []ids.Inode) []ids.Inode {
 }
 
 // bulkView returns a view for many reads by one goroutine.
-func (p *participant) bulkView(mo *moment) (_ meta.View, release func() error) {
-	r := kv.NewBatchReader(mo.reader(p.Volume), multiraft.NewSpace(p.Volume.Group()).Key())
+func (p *participant) bulkView(state pebble.Reader) (_ meta.View, release func() error) {
+	r := kv.NewBatchReader(state, multiraft.NewSpace(p.Volume.Group()).Key())
 	return view(r, p.Volume), r.Close
 }
 
@@ -135,7 +137,7 @@ func (p *participant) send(ctx context.Context, c meta.TxCommand) error {
 // holdAncestors adds an empty operation on each ancestor of a changed directory, if any moved inode is a directory.
 // Otherwise another program could move an ancestor after the dry run, so that the transaction would close a loop.
 func (p *participant) holdAncestors(ctx context.Context, moved []ids.Inode, newDirs map[ids.Inode]bool) (failed error) {
-	base, release := p.bulkView(p.t.base)
+	base, release := p.bulkView(p.t.baseReader(p.Volume))
 	defer release()
 	parent := func(ino ids.Inode) ids.Inode { // 0 unless it is a directory
 		a, err := base.GetAttr(ino)
@@ -189,12 +191,12 @@ func (p *participant) recall(ctx context.Context, inos []ids.Inode, q server.TxR
 
 // checkGuards compares a moment with the base. Locks count only if the moment is current.
 func (p *participant) checkGuards(mo *moment, current bool) error {
-	if p.t.m.cfg.Deleted(p.Volume) { // else the moment has it
+	if p.t.m.cfg.Deleted(p.Volume) || !mo.has(p.Volume) {
 		return deletedIsConflict(p.Volume, errs.NotFound.Err())
 	}
-	base, release := p.bulkView(p.t.base)
+	base, release := p.bulkView(p.t.baseReader(p.Volume))
 	defer release()
-	now, release := p.bulkView(mo)
+	now, release := p.bulkView(mo.reader(p.Volume))
 	defer release()
 	for g := range p.Guards {
 		p.t.steps.Add(1)
@@ -215,15 +217,17 @@ func (p *participant) checkGuards(mo *moment, current bool) error {
 // checkUntouched returns errOvertaken if another transaction may have changed the read set between two moments. If none
 // has in any volume, the first moment shows each transaction on those inodes completely or not at all.
 func (p *participant) checkUntouched(first, second *moment) error {
-	before, release := p.bulkView(first)
+	before, release := p.bulkView(first.reader(p.Volume))
 	defer release()
-	after, release := p.bulkView(second)
+	after, release := p.bulkView(second.reader(p.Volume))
 	defer release()
-	was, err1 := before.TxCounts()
+	was, err1 := summarize(before) // a moment's own summary may be older than its pin
 	is, err2 := after.TxCounts()
-	applying := slices.ContainsFunc(first.report.Prepared, func(x prepared) bool { return x.Share.Volume == p.Volume && x.Applied > 0 })
-	if err := cmp.Or(err1, err2); err != nil || was.Commits == is.Commits && !applying {
+	if err := cmp.Or(err1, err2); err != nil {
 		return err
+	}
+	if was.Commits == is.Commits && !slices.ContainsFunc(was.Prepared, func(x prepared) bool { return x.Applied > 0 }) {
+		return nil
 	}
 	for _, ino := range p.read {
 		p.t.steps.Add(1)
@@ -244,7 +248,7 @@ func (p *participant) checkUntouched(first, second *moment) error {
 
 // checkOps returns the reason why the prepared operations cannot be applied, if there is one.
 func (p *participant) checkOps(mo *moment) error {
-	now, release := p.bulkView(mo)
+	now, release := p.bulkView(mo.reader(p.Volume))
 	defer release()
 	if err := now.TxDryRun(p.t.id, func(bytes int) error {
 		p.t.steps.Add(1)

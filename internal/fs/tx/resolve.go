@@ -2,7 +2,6 @@ package tx
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -22,7 +21,7 @@ const MethodRunning = "tx.running"
 const methodApplied = "tx.applied"
 
 const (
-	// resolveEvery is how often leaders look for abandoned transactions.
+	// resolveEvery is how often leaders look for abandoned transactions in the volumes that have changed or have some.
 	resolveEvery = time.Second
 	// askLimit bounds a question to a coordinator or to another volume.
 	askLimit = 2 * time.Second
@@ -69,33 +68,54 @@ func (m *Manager) ask(ctx context.Context, id meta.TxID) (a activity, err error)
 	return a, err
 }
 
+// Applied must be called whenever a local replica has applied entries. A new leader applies one too. It never blocks.
+func (m *Manager) Applied(v ids.Volume) {
+	m.mu.Lock()
+	m.changed[v] = true
+	m.mu.Unlock()
+	m.wake.Notify()
+}
+
+// awaitChanges returns the volumes that have changed, at most once in each period, or nil when ctx has ended.
+func (m *Manager) awaitChanges(ctx context.Context) map[ids.Volume]bool {
+	select {
+	case <-m.wake:
+	case <-ctx.Done():
+	}
+	if !clock.Sleep(ctx, m.timing.every) {
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	changed := m.changed
+	m.changed = map[ids.Volume]bool{}
+	return changed
+}
+
 // Run finishes the abandoned transactions of the volumes that this node leads, until ctx ends.
 func (m *Manager) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	var watched sync.Map
 	wg.Go(func() { m.settleCommits(ctx) })
-	clean := map[ids.Volume]uint64{} // the applied index at which a volume had no transactions
-	for clock.Sleep(ctx, m.timing.every) {
-		for _, id := range m.cfg.Host.Groups() {
-			v, is := id.Volume()
-			g := m.cfg.Host.Group(id)
-			if !is || g == nil || !g.IsLeader() {
-				continue
-			}
-			applied := g.Status().Applied
-			if clean[v] == applied {
+	wg.Go(func() { m.holder.run(ctx) })
+	for ctx.Err() == nil {
+		for v := range m.awaitChanges(ctx) {
+			if !m.leads(v) {
 				continue
 			}
 			open, err := m.local(v).Transactions()
 			if err != nil {
 				m.cfg.Log.Warn("cannot list transactions", "volume", uint64(v), "err", err)
-			} else if len(open) == 0 {
-				clean[v] = applied
+				m.Applied(v)
 			}
 			for _, id := range open {
-				key := [2]any{v, id}
+				key := meta.TxShare{Volume: v, ID: id}
 				if _, is := watched.LoadOrStore(key, nil); !is {
-					wg.Go(func() { m.watch(ctx, v, id); watched.Delete(key) })
+					wg.Go(func() {
+						m.watch(ctx, v, id)
+						watched.Delete(key)
+						m.Applied(v) // this node may lead again by now
+					})
 				}
 			}
 		}
@@ -169,12 +189,9 @@ func (m *Manager) watch(ctx context.Context, v ids.Volume, id meta.TxID) {
 			return
 		}
 		abandoned := m.abandoned(ctx, v, id, &w)
-		outcome, err := m.local(0).TxOutcome(id)
-		if outcome == meta.TxUndecided {
-			if !abandoned {
-				continue
-			}
-			outcome, err = m.force(ctx, id)
+		outcome, err := m.decision(ctx, id, abandoned, w.prepared)
+		if err == nil && outcome == meta.TxUndecided {
+			continue
 		}
 		if err == nil {
 			_, err = m.finish(ctx, v, id, outcome == meta.TxCommitted)
@@ -185,6 +202,20 @@ func (m *Manager) watch(ctx context.Context, v ids.Volume, id meta.TxID) {
 			m.resolved.Add(1)
 		}
 	}
+}
+
+// decision returns the outcome that a leader has to apply, if any. A coordinator that is still running finishes the
+// volumes that it has not prepared itself.
+func (m *Manager) decision(ctx context.Context, id meta.TxID, abandoned, prepared bool) (meta.TxOutcome, error) {
+	switch {
+	case abandoned:
+		return m.force(ctx, id)
+	case !prepared:
+		return meta.TxUndecided, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	defer cancel()
+	return m.outcome(ctx, id)
 }
 
 func (m *Manager) finish(ctx context.Context, v ids.Volume, id meta.TxID, commit bool) (meta.TxOutcome, error) {
@@ -202,23 +233,17 @@ func (m *Manager) finish(ctx context.Context, v ids.Volume, id meta.TxID, commit
 // force returns a transaction's decision, and aborts it if there is none. If a disaster recovery has cost the root
 // volume a decision that another volume remembers, it restores that.
 func (m *Manager) force(ctx context.Context, id meta.TxID) (meta.TxOutcome, error) {
-	if err := m.rootBarrier(ctx); err != nil {
-		return 0, err
+	if outcome, err := m.outcome(ctx, id); err != nil || outcome != meta.TxUndecided {
+		return outcome, err
 	}
 	volumes, err := m.cfg.Volumes(ctx)
 	if err != nil {
 		return 0, err
 	}
-	nodes := map[ids.Node]bool{m.cfg.Self: true}
-	for _, v := range volumes {
-		for _, n := range m.cfg.Replicas.Holders(v) {
-			nodes[n] = true
-		}
-	}
 	brief, cancel := context.WithTimeout(ctx, askLimit)
 	defer cancel()
 	var committed atomic.Bool
-	_ = each(slices.Collect(maps.Keys(nodes)), func(n ids.Node) error { // one node must not block all transactions
+	_ = each(m.holders(volumes), func(n ids.Node) error { // one node must not block all transactions
 		var is bool
 		_, err := m.cfg.Peers.Call(brief, n, methodApplied, id, nil, &is)
 		committed.CompareAndSwap(false, is)
@@ -227,20 +252,11 @@ func (m *Manager) force(ctx context.Context, id meta.TxID) (meta.TxOutcome, erro
 	return m.finish(ctx, 0, id, committed.Load())
 }
 
-// serveApplied needs no read barrier, because a commit is final.
 func (m *Manager) serveApplied(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
 	var id meta.TxID
 	if err := wire.Unmarshal(req, &id); err != nil {
 		return nil, nil, err
 	}
-	for _, g := range m.cfg.Host.Groups() {
-		v, is := g.Volume()
-		if !is {
-			continue
-		}
-		if o, err := m.local(v).TxOutcome(id); err != nil || o == meta.TxCommitted {
-			return true, nil, err
-		}
-	}
-	return false, nil, nil
+	is, err := m.holder.remembersCommit(id)
+	return is, nil, err
 }

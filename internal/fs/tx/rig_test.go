@@ -38,6 +38,7 @@ type cluster struct {
 	blocks *blocks
 	quota  atomic.Uint64
 	hidden atomic.Uint64                                                       // a volume that no node can read
+	local  atomic.Bool                                                         // every node reads its own replicas
 	onStep atomic.Pointer[func(v ids.Volume, c *meta.TxCommand, applied bool)] // around each proposal
 	stop   func()
 	run    func(func(context.Context) error)
@@ -52,6 +53,7 @@ type node struct {
 	disk     *disk.Mem
 	handlers sync.Map
 	off      atomic.Bool
+	breaks   atomic.Int32 // how many more writes to its streams fail
 }
 
 type blocks struct{ sync.Map }
@@ -103,17 +105,30 @@ func (n *node) Dial(_ context.Context, to ids.Node, service string) (net.Conn, e
 	}
 	here, there := net.Pipe()
 	n.c.run(func(ctx context.Context) error { h.(streamHandler)(ctx, n.id, there); return nil })
-	return here, nil
+	return stream{here, n, to}, nil
+}
+
+type stream struct {
+	net.Conn
+	from *node
+	to   ids.Node
+}
+
+func (s stream) Write(b []byte) (int, error) {
+	if !s.from.reaches(s.to) || s.from.breaks.Load() > 0 && s.from.breaks.Add(-1) >= 0 {
+		return 0, net.ErrClosed
+	}
+	return s.Conn.Write(b)
 }
 
 // Holds has each of three nodes read one volume from the others, although all have its replica.
 func (n *node) Holds(v ids.Volume) bool {
-	return v == 0 || uint64(v) != n.c.hidden.Load() && (len(n.c.nodes) < 3 || uint64(v) != uint64(n.id))
+	return (v == 0 || uint64(v) != n.c.hidden.Load()) && (len(n.c.nodes) < 3 || n.c.local.Load() || uint64(v) != uint64(n.id)%3)
 }
 
 func (n *node) Holders(v ids.Volume) (all []ids.Node) {
-	for _, other := range n.c.nodes {
-		if other.Holds(v) {
+	for i := range n.c.nodes {
+		if other := n.c.nodes[(int(n.id)-1+i)%len(n.c.nodes)]; other.Holds(v) {
 			all = append(all, other.id)
 		}
 	}
@@ -188,7 +203,7 @@ func boot(t *testing.T, disks []*disk.Mem, b *blocks, options ...func(*Manager))
 			if d == nil {
 				c.must(host.Bootstrap(v.Group(), []ids.Node{1, 2, 3}[:len(disks)]))
 			}
-			g, err := host.Open(v.Group(), &meta.Machine{})
+			g, err := host.Open(v.Group(), &meta.Machine{OnApplied: func(uint64) { n.Applied(v) }})
 			c.must(err)
 			servers.Add(g.ID(), replica{g, c}, server.NewState(host.State(), g.Space()), nil)
 			g.Watch(func(multiraft.Status) { servers.Nudge(g.ID()) })
@@ -262,8 +277,26 @@ func isOwner(uid uint32) bool { return uid == owner }
 func (n *node) begin() *work {
 	t, err := n.Begin(n.c.Context(), owner)
 	n.c.must(err)
+	if len(n.c.nodes) == 3 {
+		n.hideOwnPins(t)
+	}
 	n.c.Cleanup(t.Close)
 	return &work{Tx: t, c: n.c, memory: func(int) error { return nil }}
+}
+
+// hideOwnPins leaves a node's pins only to the volumes that it holds. They have the others too.
+func (n *node) hideOwnPins(t *Tx) {
+	for _, v := range volumes {
+		if n.Holds(v) {
+			t.baseReader(v)
+		}
+	}
+	t.base.cut.pins = slices.DeleteFunc(t.base.cut.pins, func(p *pin) bool {
+		if p.node == n.id {
+			n.c.Cleanup(func() { p.Close() })
+		}
+		return p.node == n.id
+	})
 }
 
 func (w *work) lookup(dir ids.Inode, name string) meta.Attr {
@@ -312,8 +345,8 @@ func (w *work) write(ino ids.Inode, data string) meta.Extent {
 func (w *work) commit() error {
 	defer w.Close()
 	var parts []Part
-	for _, v := range w.volumes {
-		if w.base.reader(v) != nil {
+	for _, v := range w.base.volumes {
+		if w.baseReader(v) != nil {
 			parts = append(parts, Part{v, slices.Values(w.guards[v]), slices.Values(w.ops[v]), w.memory})
 		}
 	}

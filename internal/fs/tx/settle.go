@@ -13,8 +13,11 @@ import (
 func (m *Manager) settleCommits(ctx context.Context) {
 	var settled uint64 // the count of commits at which none was left
 	for clock.Sleep(ctx, m.timing.every) {
+		if !m.leads(0) {
+			continue
+		}
 		c, err := m.local(0).TxCounts()
-		if err != nil || c.Commits == settled || !m.leads(0) { // Run reports an unreadable replica
+		if err != nil || c.Commits == settled { // Run reports an unreadable replica
 			continue
 		}
 		if left, err := m.settle(ctx); err != nil {
@@ -36,13 +39,18 @@ func (m *Manager) settle(ctx context.Context) (left int, _ error) {
 	for _, x := range shares {
 		volumes = append(volumes, x.Volume)
 	}
-	mo := m.pinAvailable(ctx, pinRequest{Volumes: slices.Compact(volumes), Wait: askLimit})
+	mo, err := m.moment(ctx, query{volumes: volumes, within: askLimit})
+	if err != nil {
+		return 0, err
+	}
 	all := len(shares)
 	shares = slices.DeleteFunc(shares, func(x meta.TxShare) bool {
-		_, holding := mo.holding(x)
-		return (holding || mo.reader(x.Volume) == nil) && !m.cfg.Deleted(x.Volume)
+		if !mo.has(x.Volume) {
+			return !m.cfg.Deleted(x.Volume)
+		}
+		_, holding := mo.states[x.Volume].holding(x.ID)
+		return holding
 	})
-	mo.Close()
 	for page := range slices.Chunk(shares, meta.MaxChunkOps) {
 		if _, err := m.step(ctx, 0, meta.TxCommand{Step: meta.TxSettle, ID: meta.TxID{Node: m.cfg.Self}, Settled: page}); err != nil {
 			return 0, err

@@ -51,12 +51,12 @@ func (t *Tx) excludeCommits(ctx context.Context, f func(context.Context) error) 
 	if err := f(ctx); err != nil {
 		return err
 	}
-	if err := t.m.rootBarrier(ctx); err != nil {
+	root, err := t.m.summary(ctx, 0)
+	if err != nil {
 		return err
 	}
-	c, err := t.m.local(0).TxCounts()
-	if err == nil && !slices.Contains(c.Prepared, t.id) {
+	if _, held := root.holding(t.id); !held {
 		return errs.E(errs.Stale, "", "", "this node was unresponsive while the snapshots were taken, so a transaction may have come between them").WithRemedy("repeat the command")
 	}
-	return err
+	return nil
 }

@@ -36,10 +36,7 @@ func (m *Manager) Committed(ctx context.Context, text string, allowed func(owner
 	if !allowed(id.Owner) {
 		return false, errs.E(errs.Permission, "", "", "the transaction belongs to another user").WithRemedy("sudo unum tx --status %s", text)
 	}
-	if err := m.rootBarrier(ctx); err != nil {
-		return false, err
-	}
-	outcome, err := m.local(0).TxOutcome(id)
+	outcome, err := m.outcome(ctx, id)
 	if err == nil && outcome == meta.TxUndecided {
 		if a, _ := m.ask(ctx, id); a.Running {
 			return false, errs.E(errs.Busy, "", "", "the transaction is still running")
@@ -57,10 +54,7 @@ func (m *Manager) Committed(ctx context.Context, text string, allowed func(owner
 // remembers fails if a transaction's first outcome may have expired. A recorded abort then proves nothing: a leader that
 // cleans up after a forgotten commit records one too.
 func (m *Manager) remembers(ctx context.Context, id meta.TxID) error {
-	if err := m.rootBarrier(ctx); err != nil {
-		return err
-	}
-	c, err := m.local(0).TxCounts()
+	c, err := m.summary(ctx, 0)
 	if err == nil && c.Outcomes >= id.Epoch+meta.KeptOutcomes {
 		return errs.E(errs.NotFound, "", "", "the cluster remembers only the last %d transactions", meta.KeptOutcomes)
 	}

@@ -1,9 +1,9 @@
 package tx
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -48,13 +48,10 @@ type Tx struct {
 	id      meta.TxID
 	ctx     context.Context
 	end     context.CancelCauseFunc
-	base    *moment
-	volumes []ids.Volume
+	base    *base
 	calls   sync.WaitGroup
 	closing sync.Once
 	steps   atomic.Uint64 // grows while the commit advances
-
-	late sync.Mutex // held while a volume is added to the base
 
 	mu          sync.Mutex
 	collections map[ids.Volume]uint64 // the newest collection number seen
@@ -64,19 +61,19 @@ type Tx struct {
 }
 
 func (m *Manager) newTx(ctx context.Context, owner uint32) (*Tx, error) {
-	c, err := m.local(0).TxCounts()
+	c, err := m.summary(ctx, 0)
 	if err != nil {
 		return nil, err
 	}
 	t := &Tx{m: m, id: meta.TxID{Node: m.cfg.Self, Epoch: c.Outcomes, Nonce: rand.Uint64(), Owner: owner},
 		stored: map[ids.Volume]uint64{}, collections: map[ids.Volume]uint64{}}
-	t.ctx, t.end = context.WithCancelCause(context.WithoutCancel(ctx))
+	t.ctx, t.end = context.WithCancelCause(ctx)
 	m.open.Store(t.id, t)
 	return t, nil
 }
 
-// Begin pins a base that has every write that has returned on a responsive node. The caller closes the transaction.
-// owner is a cluster UID.
+// Begin pins a base that has every write that has returned on a responsive node. The transaction fails when ctx ends,
+// and the caller closes it. owner is a cluster UID.
 func (m *Manager) Begin(ctx context.Context, owner uint32) (*Tx, error) {
 	t, err := m.newTx(ctx, owner)
 	if err != nil {
@@ -87,31 +84,6 @@ func (m *Manager) Begin(ctx context.Context, owner uint32) (*Tx, error) {
 		return nil, err
 	}
 	return t, nil
-}
-
-func (t *Tx) begin(ctx context.Context) error {
-	if err := t.m.retry(ctx, func(ctx context.Context) (err error) { t.volumes, err = t.m.cfg.Volumes(ctx); return err }); err != nil {
-		return err
-	}
-	// A volume that is down must not stop the transactions in others. Base waits for it.
-	found := t.m.pinAvailable(ctx, pinRequest{Volumes: withoutRoot(t.volumes), Wait: t.m.timing.pin, Sessions: true})
-	found.Close()
-	base, err := t.flushAndCut(ctx, append(found.report.InUse, 0), slices.AppendSeq([]ids.Volume{0}, maps.Keys(found.readers)))
-	if err == nil {
-		t.base, t.volumes = base, slices.DeleteFunc(t.volumes, t.m.cfg.Deleted)
-		slices.Sort(t.volumes)
-	}
-	return err
-}
-
-// flushAndCut returns a cut of volumes after the sessions of those in use have flushed.
-func (t *Tx) flushAndCut(ctx context.Context, inUse, volumes []ids.Volume) (*moment, error) {
-	if err := each(inUse, func(v ids.Volume) error {
-		return unlessDeleted(t.m.call(ctx, v, server.MethodTxFlush, caller(v), nil))
-	}); err != nil {
-		return nil, err
-	}
-	return t.m.cut(ctx, volumes)
 }
 
 // do runs a call that ends with the transaction.
@@ -141,43 +113,14 @@ func (t *Tx) Close() {
 		t.end(errEnded)
 		t.mu.Unlock()
 		if t.calls.Wait(); t.base != nil {
-			t.base.Close()
+			t.base.cut.Close()
 		}
 		t.m.open.Delete(t.id)
 	})
 }
 
-// Base returns a volume as it was when the transaction began, or class NotFound if it was deleted by then. It waits for
-// a volume that was unavailable then, and returns that as it is now.
-func (t *Tx) Base(ctx context.Context, v ids.Volume) (meta.View, error) {
-	_, known := slices.BinarySearch(t.volumes, v)
-	if known && t.base.reader(v) == nil {
-		if err := t.do(ctx, func(ctx context.Context) error { return t.extendBase(ctx, v) }); err != nil {
-			return meta.View{}, err
-		}
-	}
-	switch {
-	case known && t.base.reader(v) != nil:
-		return t.base.view(v), nil
-	case t.m.cfg.Deleted(v):
-		return meta.View{}, errs.E(errs.NotFound, "", "", "volume %d no longer exists", v)
-	}
-	return meta.View{}, &Conflict{Ino: v.Root(), Reason: "a volume was created meanwhile"}
-}
-
-func (t *Tx) extendBase(ctx context.Context, v ids.Volume) error {
-	mo, err := t.flushAndCut(ctx, []ids.Volume{v}, []ids.Volume{v})
-	if err != nil {
-		return err
-	}
-	t.late.Lock()
-	defer t.late.Unlock()
-	if r := mo.reader(v); r != nil && t.base.reader(v) == nil {
-		t.base.add(r, &pinReply{Pinned: []ids.Volume{v}}) // it is the only source of mo
-	} else {
-		mo.Close()
-	}
-	return nil
+func errDeleted(v ids.Volume) error {
+	return errs.E(errs.NotFound, "", "", "volume %d no longer exists", v)
 }
 
 // deletedIsConflict translates the error of a call to a volume's leader.
@@ -277,10 +220,12 @@ func (t *Tx) Read(ctx context.Context, ino ids.Inode, e meta.Extent) (data []byt
 			if data, err = t.m.content(ctx, e); err == nil {
 				return nil
 			}
-			if old, ok := extentAt(t.base.view(ino.Volume()), ino, e); ok && *old.Block == *e.Block && old.From == e.From {
-				data, err = t.readRelocated(ctx, ino, e)
+			base := view(t.baseReader(ino.Volume()), ino.Volume())
+			old, unread := extentAt(base, ino, e)
+			if old.Block != nil && *old.Block == *e.Block && old.From == e.From {
+				data, err = t.readRelocated(ctx, base, ino, e)
 			}
-			return err
+			return cmp.Or(unread, err)
 		})
 	})
 	return data, err
@@ -300,24 +245,26 @@ func (m *Manager) content(ctx context.Context, e meta.Extent) ([]byte, error) {
 	return b[e.From:][:e.Len], nil
 }
 
-// extentAt returns the part of a block that holds the range of e in a view.
-func extentAt(v meta.View, ino ids.Inode, e meta.Extent) (meta.Extent, bool) {
+// extentAt returns the part of a block that holds the range of e in a view. Its Block is nil if there is none.
+func extentAt(v meta.View, ino ids.Inode, e meta.Extent) (meta.Extent, error) {
 	es, _, err := v.Extents(ino, e.Off, 1, ids.MaxBlock)
 	if err != nil || len(es) == 0 || es[0].Block == nil || es[0].Off > e.Off || es[0].End() < e.End() {
-		return e, false
+		return meta.Extent{}, err
 	}
-	return es[0].Part(e.Off, e.End()), true
+	return es[0].Part(e.Off, e.End()), nil
 }
 
 // readRelocated reads a range of the base from the present file, because the base's block may have been collected.
-func (t *Tx) readRelocated(ctx context.Context, ino ids.Inode, e meta.Extent) ([]byte, error) {
-	v := ino.Volume()
-	if err := t.m.read(ctx, v, func(now meta.View) error {
-		if err := (Guard{Ino: ino, Unchanged: true}).check(t.base.view(v), now); err != nil {
+func (t *Tx) readRelocated(ctx context.Context, base meta.View, ino ids.Inode, e meta.Extent) ([]byte, error) {
+	if err := t.m.read(ctx, ino.Volume(), func(now meta.View) error {
+		if err := (Guard{Ino: ino, Unchanged: true}).check(base, now); err != nil {
 			return err
 		}
-		e, _ = extentAt(now, ino, e) // a relocation never splits an extent
-		return nil
+		moved, err := extentAt(now, ino, e) // a relocation never splits an extent
+		if moved.Block != nil {
+			e = moved
+		}
+		return err
 	}); err != nil {
 		return nil, err
 	}

@@ -193,6 +193,7 @@ func (s *Server) explain(resp *api.TransactionResponse, view *txfs.View, err err
 		resp.Outcome = api.TransactionResponse_UNKNOWN
 	} else if c, is := errors.AsType[*tx.Conflict](err); is {
 		resp.Outcome, resp.Path = api.TransactionResponse_CONFLICT, []byte(s.shown(view.Path(c.Ino, c.Name)))
+		resp.Reason = api.Text(c.Reason) // without the key whose read has found it
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/fs/tx"
-	"github.com/unum-os/unum/internal/node/catalog"
 )
 
 // Transactions returns the node's transaction coordinator.
@@ -21,7 +20,7 @@ func (sp *Space) Transactions(cluster string, patience func() time.Duration, nee
 		Patience: patience,
 		Needs:    needs,
 		Quota:    func(v ids.Volume) quota.Limits { return cat.Settings(v).Limits() },
-		Deleted:  func(v ids.Volume) bool { return catalog.Deleted(cat.Volumes(), v) },
+		Deleted:  cat.Deleted,
 		Volumes: func(ctx context.Context) (all []ids.Volume, err error) {
 			err = cat.Sync(ctx)
 			for _, v := range cat.AllVolumes() {
