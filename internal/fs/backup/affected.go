@@ -1,6 +1,8 @@
 package backup
 
 import (
+	"slices"
+
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -62,13 +64,16 @@ func (f *affectedSearch) add(then, now meta.View, ino ids.Inode) error {
 // climb marks a directory and its ancestors in both snapshots.
 func (f *affectedSearch) climb(then, now meta.View, dir ids.Inode) error {
 	for i, v := range []meta.View{then, now} {
-		for d := dir; d != 0 && !f.climbed[i][d]; {
+		var chain []ids.Inode // marked only when it is complete, because a marked directory ends the next climb
+		for d := dir; d != 0 && !f.climbed[i][d] && !slices.Contains(chain, d); {
 			a, _, err := attr(v, d)
 			if err != nil {
 				return err
 			}
+			chain, d = append(chain, d), a.Parent
+		}
+		for _, d := range chain {
 			f.climbed[i][d], f.s.affected[d] = true, true
-			d = a.Parent
 		}
 	}
 	return nil

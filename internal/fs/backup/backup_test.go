@@ -19,6 +19,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -45,6 +46,7 @@ type world struct {
 	blocks  map[ids.BlockName][]byte
 	fetched int // blocks that were read
 	fail    error
+	reads   func() int // if set, each look first gets a view that fails after so many
 }
 
 func newWorld(t testing.TB) *world {
@@ -135,6 +137,11 @@ func (w *world) source() Source {
 	return Source{Volume: vol, Name: "src", Blocks: w, Look: func(f func(meta.View) error) error {
 		s := w.db.NewSnapshot()
 		defer s.Close()
+		if w.reads != nil {
+			if err := f(failing(s, w.reads())); !errs.Has(err, errs.Unavailable) {
+				return err
+			}
+		}
 		return f(meta.NewView(s, space{}))
 	}}
 }

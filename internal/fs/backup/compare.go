@@ -136,9 +136,10 @@ func (c *comparer) below(then, now ids.Inode, path string) error {
 	whole := then == now && !c.touched(now) // the names are the same
 	for after, more := "", true; more; {
 		var pairs []both
+		from := after
 		if err := c.look(func(was, is meta.View) error {
 			pairs = pairs[:0]
-			ents, err := is.ReadDir(now, after, pageNames)
+			ents, err := is.ReadDir(now, from, pageNames)
 			if err != nil {
 				return err
 			}
@@ -177,8 +178,9 @@ func (c *comparer) below(then, now ids.Inode, path string) error {
 		}
 	}
 	for after, more := "", !whole; more; {
+		from := after
 		if err := c.look(func(was, is meta.View) error {
-			ents, err := was.ReadDir(then, after, pageNames)
+			ents, err := was.ReadDir(then, from, pageNames)
 			if err != nil {
 				return err
 			}
@@ -193,8 +195,10 @@ func (c *comparer) below(then, now ids.Inode, path string) error {
 				if there && b.Volume == 0 {
 					continue
 				}
-				if a, err := was.GetAttr(e.Ino); err != nil || a.Volume == 0 {
-					return errors.Join(err, c.differs(join(path, e.Name)))
+				if a, err := was.GetAttr(e.Ino); err != nil {
+					return err
+				} else if a.Volume == 0 {
+					return c.differs(join(path, e.Name))
 				}
 			}
 			return nil

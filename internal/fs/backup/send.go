@@ -36,7 +36,7 @@ type Blocks interface {
 type Source struct {
 	Volume ids.Volume
 	Name   string
-	// Look calls f with the volume's metadata as it is at one moment.
+	// Look calls f with the volume's metadata as it is at one moment. If that view fails, it may call f again with another.
 	Look   func(f func(meta.View) error) error
 	Blocks Blocks
 	// Settings, if known, go into the backup's head.
@@ -93,7 +93,8 @@ type sender struct {
 	affected map[ids.Inode]bool // see findAffected; nil: every directory is visited
 }
 
-// look calls f with the volume as it was then and as it is now.
+// look calls f with the volume as it was then and as it is now. A call that a read has failed in may be repeated, so it
+// must not have changed what the next depends on.
 func (s *sender) look(f func(then, now meta.View) error) error {
 	if s.ctx.Err() != nil {
 		return context.Cause(s.ctx)
@@ -235,9 +236,10 @@ func (s *sender) leave(dir ids.Inode, path walkPath) error {
 	}
 	for after, more := "", !s.skips(dir); more; {
 		var names []name
+		from := after
 		err := s.look(func(then, now meta.View) error {
 			names = names[:0]
-			ents, err := then.ReadDir(dir, after, pageNames)
+			ents, err := then.ReadDir(dir, from, pageNames)
 			if err != nil {
 				return err
 			}
@@ -367,9 +369,10 @@ func (s *sender) arrive(e *entry, path walkPath) error {
 	}
 	for after, more := "", true; more; {
 		var names []entry
+		from := after
 		err := s.look(func(then, now meta.View) error {
 			names = names[:0]
-			ents, err := now.ReadDir(e.Ino, after, pageNames)
+			ents, err := now.ReadDir(e.Ino, from, pageNames)
 			if err != nil {
 				return err
 			}

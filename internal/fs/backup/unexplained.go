@@ -144,13 +144,16 @@ func (c *checker) confirmFile(then, now meta.View, d dentry, a *meta.Attr, s *st
 		return c.differs(s.Path)
 	}
 	_, old, err := c.before(then, a.Ino)
+	if err != nil {
+		return err
+	}
 	if c.described[a.Ino] = true; !old {
 		c.placed[c.key(d)] = true
 	}
 	if c.since != nil && f.kind() == unix.S_IFREG {
 		c.file = c.checkContent(a.Ino, f, old && s.Act == actChange)
 	}
-	return err
+	return nil
 }
 
 func sameAttributes(a, b *File) bool {
@@ -240,11 +243,12 @@ func (c *checker) confirmSame(then, now meta.View, was *meta.Attr, path string) 
 func (c *checker) list(dir ids.Inode, earlier bool, judge func(other meta.View, e meta.Dirent) error, visit func(meta.Dirent) error) error {
 	for after, more := "", true; more; {
 		var names []meta.Dirent
+		from := after
 		if err := c.look(func(other, v meta.View) error {
 			if names = nil; earlier {
 				other, v = v, other
 			}
-			page, err := v.ReadDir(dir, after, pageNames)
+			page, err := v.ReadDir(dir, from, pageNames)
 			more = len(page) == pageNames
 			for _, e := range page {
 				var a meta.Attr

@@ -64,8 +64,9 @@ func (c *check) blocks(ctx context.Context, v state.Volume, done *api.CheckedVol
 	var from []byte
 	for {
 		var page []meta.Use
-		err := c.cfg.Replicas.View(v.ID, func(now meta.View) (err error) {
-			page, from, err = now.Uses(from, block.CheckAtOnce)
+		start := from
+		err := c.cfg.Replicas.Read(ctx, v.ID, func(now meta.View) (err error) {
+			page, from, err = now.Uses(start, block.CheckAtOnce)
 			return err
 		})
 		if err != nil {
@@ -207,14 +208,14 @@ func (c *check) recheck(ctx context.Context, v state.Volume, open []*suspect, fi
 	return nil
 }
 
-// freshView calls f with a view that has everything that was committed before the call.
+// freshView calls f with a view that has everything that was committed before the call, and again if that view fails.
 func (c *check) freshView(ctx context.Context, v ids.Volume, f func(meta.View) error) error {
-	ctx, cancel := context.WithTimeout(ctx, syncLimit)
+	barrier, cancel := context.WithTimeout(ctx, syncLimit)
 	defer cancel()
-	if err := c.cfg.Replicas.Sync(ctx, v); err != nil {
+	if err := c.cfg.Replicas.Sync(barrier, v); err != nil {
 		return err
 	}
-	return c.cfg.Replicas.View(v, f)
+	return c.cfg.Replicas.Read(ctx, v, f)
 }
 
 // judge takes the nodes' latest answers, and reports whether to ask again. late means that no copy has arrived for long.

@@ -264,7 +264,7 @@ func (c *check) volume(ctx context.Context, v state.Volume) error {
 	if err := c.blocks(ctx, v, done); err != nil {
 		return err
 	}
-	if err := c.cfg.Replicas.View(v.ID, func(now meta.View) error {
+	if err := c.cfg.Replicas.Read(ctx, v.ID, func(now meta.View) error {
 		u, err := now.Stat()
 		done.Files = u.Inodes - min(u.Inodes, 1) // without the root, as in unum df
 		return err
@@ -366,7 +366,7 @@ func (c *check) rebuildIndex(ctx context.Context, v state.Volume) error {
 	}
 	for last, moved := -1, time.Now(); err == nil; clock.Sleep(ctx, checkPause) {
 		percent := 0
-		err = c.cfg.Replicas.View(v.ID, func(now meta.View) (err error) { percent, err = now.IndexProgress(); return err })
+		err = c.cfg.Replicas.Read(ctx, v.ID, func(now meta.View) (err error) { percent, err = now.IndexProgress(); return err })
 		switch {
 		case err != nil || percent == 100:
 			return err

@@ -40,7 +40,7 @@ func (sv *Service) source(ctx context.Context, what, name string, snapshots ...s
 	if err := sv.cfg.Replicas.Sync(ctx, v.ID); err != nil {
 		return src, nil, err
 	}
-	src = backup.Source{Volume: v.ID, Name: v.Name, Blocks: sv.cfg.Blocks, Look: func(f func(meta.View) error) error { return sv.cfg.Replicas.View(v.ID, f) }}
+	src = backup.Source{Volume: v.ID, Name: v.Name, Blocks: sv.cfg.Blocks, Look: func(f func(meta.View) error) error { return sv.cfg.Replicas.Read(ctx, v.ID, f) }}
 	var all []meta.Snapshot
 	if err := src.Look(func(now meta.View) (err error) { all, err = now.Snapshots(); return err }); err != nil {
 		return src, nil, err
