@@ -1,13 +1,11 @@
 // Package du reports the space used by the files below a path.
 //
-// It reads only this node's metadata replicas, and counts a million files in seconds. Each volume
-// is counted as of one moment.
+// It builds on package walk, which checks permissions, and counts a million files in seconds. Each volume is counted
+// as of one moment, unless its view fails: the count then continues on the next.
 //
 // # Invariants
 //
-//   - Callers learn no names or sizes that they could not list themselves: directory permissions
-//     are checked as the kernel checks them.
-//   - A file with several links counts once per Walk, where it is first found.
+// A file with several links counts once per Walk, where it is first found.
 //
 // # Failure
 //

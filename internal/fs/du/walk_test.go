@@ -17,7 +17,9 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/remotekv"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/walk"
 )
 
 const (
@@ -95,6 +97,23 @@ func (w *world) look(v ids.Volume, f func(meta.View) error) error {
 	return f(meta.NewView(s, multiraft.NewSpace(v.Group())))
 }
 
+// failOnce is look, but tries a view first that fails after a number of reads.
+func (w *world) failOnce(limit int) func(ids.Volume, func(meta.View) error) error {
+	return func(v ids.Volume, f func(meta.View) error) error {
+		reads := 0
+		failing := remotekv.NewRecorder(func(read func(pebble.Reader) error) error {
+			if reads++; reads > limit || w.session[v] == 0 {
+				return errs.E(errs.Unavailable, "", "", "the node has failed")
+			}
+			return read(w.db)
+		})
+		if err := f(meta.NewView(failing, multiraft.NewSpace(v.Group()))); !errs.Has(err, errs.Unavailable) {
+			return err
+		}
+		return w.look(v, f)
+	}
+}
+
 // walk says in one line each what is told of a path.
 func (w *world) walk(change func(*Walk), paths ...string) (string, error) {
 	var out []string
@@ -134,7 +153,7 @@ func TestWalk(t *testing.T) {
 	root := func(*Walk) {}
 	as := func(uid uint32, more ...func(*Walk)) func(*Walk) {
 		return func(k *Walk) {
-			k.UID, k.Groups = uid, []uint32{uid}
+			k.User = meta.User{UID: uid, GID: uid}
 			for _, f := range more {
 				f(k)
 			}
@@ -173,6 +192,14 @@ func TestWalk(t *testing.T) {
 		}
 	}
 
+	// Each view fails after some reads, and the count continues on the next.
+	want, _ := w.walk(all, "/")
+	for reads := range 40 {
+		if got, err := w.walk(func(k *Walk) { all(k); k.Look = w.failOnce(reads) }, "/"); got != want || err != nil {
+			t.Errorf("after %d reads: %q, %v; want %q", reads, got, err, want)
+		}
+	}
+
 	// An access list opens a directory.
 	list := []byte{2, 0, 0, 0}
 	for _, e := range [][3]byte{{1, 7, 0}, {2, 5, 11}, {4, 0, 0}, {16, 5, 0}, {32, 0, 0}} {
@@ -196,12 +223,12 @@ func TestManyAndDeep(t *testing.T) {
 		w.do(0, ops...)
 	}
 	deep := ids.RootInode
-	for range deepest + 5 {
+	for range walk.MaxNesting + 5 {
 		deep = w.create(deep, "d", dir, 0)
 	}
 	got, err := w.walk(func(k *Walk) { k.Depth = 0 }, "/")
 	lines := strings.Split(got, "; ")
-	if want := fmt.Sprintf(" %d 0 0", 1+many+deepest+1); err != nil || len(lines) != 2 || lines[1] != want || !strings.HasSuffix(lines[0], errs.Loop.String()) {
+	if want := fmt.Sprintf(" %d 0 0", 1+many+walk.MaxNesting+1); err != nil || len(lines) != 2 || lines[1] != want || !strings.HasSuffix(lines[0], errs.Loop.String()) {
 		t.Errorf("%.80q, %v; want %q", lines, err, want)
 	}
 	over, cancel := context.WithCancel(t.Context())

@@ -3,6 +3,6 @@
 //
 // # Failure
 //
-// If a replica fails before it has sent anything, the next one is asked. A volume that no replica can search to its
-// end is reported as a problem, and the others continue.
+// If a replica fails, the next one continues after the last result that has arrived. A volume that no replica can search
+// to its end is reported as a problem, and the others continue.
 package search

@@ -12,9 +12,10 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/find"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/walk"
 )
 
-// stream is the RPC service that searches one volume: a frame with a request, then frames with batches.
+// stream is the RPC service that searches one volume: a frame with a find.Search, then frames with batches.
 const stream = "volume.find"
 
 const (
@@ -28,18 +29,13 @@ const (
 	volumeLimit = time.Hour
 )
 
-type request struct {
-	User  meta.User  `cbor:"1,keyasint"`
-	Query find.Query `cbor:"2,keyasint"`
-	From  find.Start `cbor:"3,keyasint"`
-}
-
 type batch struct {
-	Matches  []find.Match `cbor:"1,keyasint,omitempty"`
-	Volumes  []find.Start `cbor:"2,keyasint,omitempty"`
-	Problems []problem    `cbor:"3,keyasint,omitempty"`
-	Last     bool         `cbor:"4,keyasint,omitempty"`
-	Failure  *problem     `cbor:"5,keyasint,omitempty"` // why the last batch came early
+	Matches  []find.Match   `cbor:"1,keyasint,omitempty"`
+	Volumes  []walk.Start   `cbor:"2,keyasint,omitempty"`
+	Problems []problem      `cbor:"3,keyasint,omitempty"`
+	Last     bool           `cbor:"4,keyasint,omitempty"`
+	Failure  *problem       `cbor:"5,keyasint,omitempty"` // why the last batch came early
+	At       *walk.Position `cbor:"6,keyasint,omitempty"` // up to which the results are sent, if the search has begun
 }
 
 func (b *batch) results() int { return len(b.Matches) + len(b.Volumes) + len(b.Problems) }
@@ -71,7 +67,7 @@ func (sv *Service) serve(ctx context.Context, _ ids.Node, conn net.Conn) {
 	defer cancel()
 	// The caller gets a moment to read why the search has ended.
 	context.AfterFunc(ctx, func() { conn.SetDeadline(time.Now().Add(syncLimit)) })
-	var req request
+	var req find.Search
 	if f, err := wire.ReadFrame(conn, wire.MaxFrame); err != nil || wire.Unmarshal(f.Header, &req) != nil {
 		return
 	}
@@ -85,7 +81,7 @@ func (sv *Service) serve(ctx context.Context, _ ids.Node, conn net.Conn) {
 		err = sv.cfg.Replicas.View(req.From.Volume, func(v meta.View) error {
 			sv.turns <- struct{}{}
 			defer func() { <-sv.turns }()
-			return find.Run(ctx, v, req.User, req.Query, req.From, out)
+			return req.Run(ctx, v, out)
 		})
 	}
 	if out.Last = true; err != nil {
@@ -102,23 +98,20 @@ type sender struct {
 	bytes int
 }
 
-func (s *sender) Match(m find.Match) error {
-	s.Matches = append(s.Matches, m)
-	return s.added(len(m.Path))
+func (s *sender) Match(m find.Match) {
+	s.Matches, s.bytes = append(s.Matches, m), s.bytes+len(m.Path)
 }
 
-func (s *sender) Volume(next find.Start) error {
-	s.Volumes = append(s.Volumes, next)
-	return s.added(batchBytes) // at once, so that its search runs beside this one
+func (s *sender) Volume(next walk.Start) {
+	s.Volumes, s.bytes = append(s.Volumes, next), batchBytes // at once, so that its search runs beside this one
 }
 
-func (s *sender) Unreadable(path string, why error) error {
-	s.Problems = append(s.Problems, *newProblem(path, why))
-	return s.added(len(path))
+func (s *sender) Unreadable(path string, why error) {
+	s.Problems, s.bytes = append(s.Problems, *newProblem(path, why)), s.bytes+len(path)
 }
 
-func (s *sender) added(bytes int) error {
-	if s.bytes += bytes; s.bytes < batchBytes && s.results() < batchResults {
+func (s *sender) Reached(at *walk.Position) error {
+	if s.At = at; s.bytes < batchBytes && s.results() < batchResults {
 		return nil
 	}
 	<-s.turns // a slow reader delays nobody else, and long searches alternate

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -18,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/find"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/walk"
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/node/volumes"
 )
@@ -27,6 +29,10 @@ const (
 	parallelVolumes = 8
 	// maxPatterns bounds the name patterns of a request.
 	maxPatterns = 64
+	// resumeLimit is the least time for which an interrupted search waits for a replica. It outlasts a restart.
+	resumeLimit = 30 * time.Second
+	// resumePause is the pause before it asks all replicas again.
+	resumePause = 500 * time.Millisecond
 )
 
 // Config holds the dependencies of a Service.
@@ -35,7 +41,7 @@ type Config struct {
 	Mount    string
 	RPC      *rpc.Endpoint
 	Replicas *replicas.Set
-	Alive    func(ids.Node) bool
+	Patience func() time.Duration
 	Accounts func() idmap.Map
 	Flush    func(context.Context) error // commits this node's pending writes
 }
@@ -87,7 +93,7 @@ func (sv *Service) Find(req *api.FindRequest, out grpc.ServerStreamingServer[api
 			cancel(err)
 		}
 	}
-	first := find.Start{Way: strings.FieldsFunc(below, func(r rune) bool { return r == '/' }), Name: string(req.Name)}
+	first := walk.Start{Way: strings.FieldsFunc(below, func(r rune) bool { return r == '/' }), Name: string(req.Name)}
 	if first.Name == "" {
 		first.Name = path.Base(string(req.Path))
 	}
@@ -107,7 +113,7 @@ type run struct {
 }
 
 // start searches a volume when a slot is free.
-func (r *run) start(ctx context.Context, from find.Start) {
+func (r *run) start(ctx context.Context, from walk.Start) {
 	r.volumes.Go(func() {
 		r.slots <- struct{}{}
 		defer func() { <-r.slots }()
@@ -120,48 +126,50 @@ func (r *run) start(ctx context.Context, from find.Start) {
 	})
 }
 
-// searchVolume asks a volume's replicas in turn, and returns why its results are incomplete, if they are.
-func (r *run) searchVolume(ctx context.Context, from find.Start) *problem {
-	failure := newProblem(from.Path, errs.E(errs.Unavailable, "", "", "no node with a replica of this volume is known").WithRemedy("unum status"))
-	for _, node := range r.sv.replicasOf(from.Volume) {
-		var begun bool
-		// A second replica would repeat the results of one that has begun.
-		if begun, failure = r.ask(ctx, node, from); failure == nil || begun || failure.aboutPath() {
-			break
+// searchVolume asks a volume's replicas in turn, each to continue where the last has failed. It returns why the results
+// are incomplete, if they are. Only a search that was interrupted waits for an outage to pass.
+func (r *run) searchVolume(ctx context.Context, from walk.Start) *problem {
+	search := &find.Search{User: r.user, Query: r.query, From: from}
+	var interrupted clock.Instant // since when the search has not advanced
+	for {
+		failure := newProblem(from.Path, errs.E(errs.Unavailable, "", "", "no node with a replica of this volume is known").WithRemedy("unum status"))
+		for _, node := range r.sv.cfg.Replicas.Holders(from.Volume) {
+			a := r.ask(ctx, node, search)
+			if failure = a.failure; failure == nil || failure.aboutPath() {
+				return failure
+			}
+			if a.advanced || a.broken && interrupted == 0 {
+				interrupted = clock.Awake()
+			}
+		}
+		if interrupted == 0 || failure.Class == errs.Corrupt || failure.Class == errs.IO ||
+			clock.Awake().Sub(interrupted) >= max(resumeLimit, r.sv.cfg.Patience()) || !clock.Sleep(ctx, resumePause) {
+			return failure
 		}
 	}
-	return failure
 }
 
-// replicasOf lists the nodes with a replica of a volume: this one first, and those that seem dead last.
-func (sv *Service) replicasOf(v ids.Volume) []ids.Node {
-	var own, alive, dead []ids.Node
-	for _, n := range sv.cfg.Replicas.Holders(v) {
-		switch {
-		case n == sv.cfg.Self:
-			own = append(own, n)
-		case sv.cfg.Alive(n):
-			alive = append(alive, n)
-		default:
-			dead = append(dead, n)
-		}
-	}
-	return append(append(own, alive...), dead...)
+// attempt is how one node's search has ended.
+type attempt struct {
+	failure  *problem
+	advanced bool // it has sent results
+	broken   bool // its stream has failed
 }
 
-// ask has one node search a volume. begun reports whether any of its results were passed on.
-func (r *run) ask(ctx context.Context, node ids.Node, from find.Start) (begun bool, failure *problem) {
-	lost := func(err error) *problem {
-		return newProblem(from.Path, errs.E(errs.Unavailable, "", "", "node %s did not finish searching this volume: %v", node, err))
+// ask has one node continue a search, and keeps search.After up to date.
+func (r *run) ask(ctx context.Context, node ids.Node, search *find.Search) (a attempt) {
+	lost := func(err error) attempt {
+		a.failure = newProblem(search.From.Path, errs.E(errs.Unavailable, "", "", "node %s did not finish searching this volume: %v", node, err))
+		return a
 	}
 	conn, err := r.sv.cfg.RPC.Dial(ctx, node, stream)
 	if err != nil {
-		return false, lost(err)
+		return lost(err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })()
-	if err := wire.WriteFrame(conn, 0, wire.MustMarshal(request{r.user, r.query, from}), nil); err != nil {
-		return false, lost(err)
+	if err := wire.WriteFrame(conn, 0, wire.MustMarshal(search), nil); err != nil {
+		return lost(err)
 	}
 	for {
 		var b batch
@@ -170,9 +178,12 @@ func (r *run) ask(ctx context.Context, node ids.Node, from find.Start) (begun bo
 			err = wire.Unmarshal(f.Header, &b)
 		}
 		if err != nil {
-			return begun, lost(err)
+			a.broken = true
+			return lost(err)
 		}
-		begun = begun || b.results() > 0
+		if a.advanced = a.advanced || b.results() > 0; b.At != nil {
+			search.After = *b.At
+		}
 		for _, next := range b.Volumes {
 			r.start(ctx, next)
 		}
@@ -180,7 +191,8 @@ func (r *run) ask(ctx context.Context, node ids.Node, from find.Start) (begun bo
 			r.send(&b)
 		}
 		if b.Last {
-			return begun, b.Failure
+			a.failure = b.Failure
+			return a
 		}
 	}
 }

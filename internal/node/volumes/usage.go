@@ -121,13 +121,14 @@ func (sv *Service) Usage(req *api.UsageRequest, out grpc.ServerStreamingServer[a
 		return failed
 	}
 	asked := 0
-	w := &du.Walk{UID: who.UID, Also: who.Also, Groups: append([]uint32{who.GID}, who.Groups...), Depth: int(req.Depth), All: req.All, One: req.One, Overhead: sv.cfg.Space.overhead,
+	w := &du.Walk{User: meta.User{UID: who.UID, GID: who.GID, Groups: who.Groups, Also: who.Also},
+		Depth: int(req.Depth), All: req.All, One: req.One, Overhead: sv.cfg.Space.overhead,
 		Compressed: func(v ids.Volume) bool { return sv.cfg.Catalog.Settings(v).Compressed },
 		Look: func(v ids.Volume, f func(meta.View) error) error {
 			if err := within(func(ctx context.Context) error { return sv.cfg.Replicas.Sync(ctx, v) }); err != nil {
 				return err
 			}
-			return sv.cfg.Replicas.View(v, f)
+			return sv.cfg.Replicas.Read(ctx, v, f)
 		},
 		Tell: func(e du.Entry) error {
 			x := &api.UsageEntry{Asked: uint32(asked), Path: []byte(e.Path), Files: e.Files, Bytes: e.Bytes, DiskBytes: e.Disk, Compressed: e.Compressed}
