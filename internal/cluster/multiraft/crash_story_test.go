@@ -159,6 +159,18 @@ func witnessed(st *stage) bool {
 	return st.until("hand-over", func() bool { l := st.leader(); return l != nil && l.id == 2 }) && st.put(3)
 }
 
+// waking has commands wake the group, which sleeps on all three. 2 hears of none.
+func waking(st *stage) bool {
+	st.isolate(2, false)
+	if !st.until("sleep", func() bool {
+		return !slices.ContainsFunc(st.cast(), func(a *actor) bool { return a.l == nil || !a.l.s.Asleep(a.group()) })
+	}) {
+		return false
+	}
+	st.settled = true
+	return st.apart(2, 3)
+}
+
 func stories() []*story {
 	again := func(st *stage) bool {
 		st.settled = true
@@ -182,6 +194,8 @@ func stories() []*story {
 		{name: "compaction, the leader", start: one23, victim: 1, lose: []ids.Node{3}, do: compaction(1), before: func(st *stage) bool { return st.put(10) }},
 		{name: "voter change, the leader", start: one23, others: four, victim: 1, lose: []ids.Node{4, 3}, do: exchange, before: fourth},
 		{name: "voter change, who comes", start: one23, others: four, victim: 4, lose: []ids.Node{1, 3}, do: exchange, before: fourth},
+		{name: "waking, the leader", start: one23, victim: 1, lose: []ids.Node{3}, do: waking, before: func(st *stage) bool { return st.put(3) }},
+		{name: "waking, a follower", start: one23, victim: 3, lose: []ids.Node{1}, do: waking, before: func(st *stage) bool { return st.put(3) }},
 		{name: "hand-over, who leads", start: one23, victim: 1, lose: []ids.Node{2}, do: handOver, before: func(st *stage) bool { return st.put(3) }},
 		{name: "hand-over, who takes over", start: one23, victim: 2, lose: []ids.Node{1}, do: handOver, before: func(st *stage) bool { return st.put(3) }},
 		{name: "hand-over, the witness", start: one23, witness: 3, victim: 3, lose: []ids.Node{1}, do: witnessed,

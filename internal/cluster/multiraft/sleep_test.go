@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // dorm is three stepped hosts with many groups. Messages take no time, and the hosts tick together.
@@ -20,7 +21,7 @@ type dorm struct {
 	t      testing.TB
 	groups []ids.Group
 	hosts  map[ids.Node]*Stepper // those that run
-	disks  map[ids.Node]vfs.FS
+	disks  map[ids.Node]*vfs.MemFS
 	cut    map[[2]ids.Node]bool
 	hung   ids.Node // its disk ends no write
 	ticks  int
@@ -57,7 +58,7 @@ var dormNodes = []ids.Node{1, 2, 3}
 
 // newDorm returns hosts whose groups all sleep, led by node 1.
 func newDorm(t testing.TB, groups int) *dorm {
-	d := &dorm{t: t, hosts: map[ids.Node]*Stepper{}, disks: map[ids.Node]vfs.FS{}, cut: map[[2]ids.Node]bool{}}
+	d := &dorm{t: t, hosts: map[ids.Node]*Stepper{}, disks: map[ids.Node]*vfs.MemFS{}, cut: map[[2]ids.Node]bool{}}
 	for i := range groups {
 		d.groups = append(d.groups, ids.Group(10+i))
 	}
@@ -67,7 +68,7 @@ func newDorm(t testing.TB, groups int) *dorm {
 		}
 	})
 	for _, n := range dormNodes {
-		d.disks[n] = vfs.NewMem()
+		d.disks[n] = vfs.NewCrashableMem()
 		d.boot(n, func(h *Host) {
 			for _, g := range d.groups {
 				if err := h.Bootstrap(g, dormNodes); err != nil {
@@ -292,8 +293,9 @@ func TestProposalWakesOneGroup(t *testing.T) {
 }
 
 func TestGroupsInUseElectFirst(t *testing.T) {
-	d := newDorm(t, 700)
-	read, written, marked := d.groups[699], d.groups[698], d.groups[697]
+	d := newDorm(t, testenv.Pick(700, 3000, 10_000))
+	used := d.groups[len(d.groups)-3:] // the last in the queue
+	read, written, marked := used[0], used[1], used[2]
 	d.write(written)
 	d.until(10, func() bool { return d.awake(1) == 0 })
 	d.hops(d.hosts[1].Confirm(d.group(1, read)))
@@ -302,7 +304,7 @@ func TestGroupsInUseElectFirst(t *testing.T) {
 	died := d.now()
 	d.stop(1)
 	d.pass(electionTicks)
-	for _, g := range []ids.Group{read, written, marked} {
+	for _, g := range used {
 		if d.group(3, g).asleep {
 			t.Errorf("group %d is in use and sleeps on", g)
 		}
@@ -310,11 +312,11 @@ func TestGroupsInUseElectFirst(t *testing.T) {
 	if awake := d.awake(3); awake > 2*usualLimits.wakes+3 {
 		t.Errorf("%d groups woke at once", awake)
 	}
-	d.until(electionTicks-1, func() bool { return d.led(d.groups[697:]) == 3 })
+	d.until(electionTicks-1, func() bool { return d.led(used) == 3 })
 	if d.led(d.groups) == len(d.groups) {
 		t.Error("the unused groups did not wait")
 	}
-	d.until(60, d.asleep)
+	d.until(50+len(d.groups)/50, d.asleep)
 	for _, id := range d.groups {
 		lead, _ := d.group(2, id).Leader()
 		if sole := d.group(lead, id).Sole(); sole < died || sole.Sub(died) > 2*DefaultTick+d.now().Sub(died)/10 {
