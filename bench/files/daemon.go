@@ -65,7 +65,6 @@ func (b *bench) grow(total int) {
 		b.rest()
 		return b.metric("process_cpu_seconds_total")
 	}
-	b.untimed(func(d string) error { return os.MkdirAll(d, 0o755) })
 	began := cpu()
 	var tenth float64
 	for n := files; n <= total; n += files {

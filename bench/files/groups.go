@@ -16,7 +16,10 @@ var groups = map[string]func(*bench){
 	"idle":     (*bench).idle,
 	"look":     func(b *bench) { b.untimed(in("listed", b.sh("ls", "-l"))) }, // on another node
 	"remove":   (*bench).remove,
-	"disk":     (*bench).disk,
+	"synced":   func(b *bench) { b.time("synced", writeSynced) },
+	"sqlite":   func(b *bench) { b.time("sqlite", b.transactions) },
+	"pgbench":  (*bench).pgbench,
+	"large":    (*bench).large,
 	"cold":     func(b *bench) { b.next("read-cold", readLarge) },
 
 	"grow":    func(b *bench) { b.grow(200_000) },
@@ -74,10 +77,8 @@ func (b *bench) remove() {
 	b.rest()
 }
 
-// disk runs the workloads that wait for a disk.
-func (b *bench) disk() {
-	b.time("synced", writeSynced)
-	b.time("sqlite", b.transactions)
+// large writes and reads a large file.
+func (b *bench) large() {
 	b.time("write", b.writeLarge)
 	b.next("read-fresh", readLarge)
 	b.again("read-large", readLarge)

@@ -32,6 +32,7 @@ func run(args []string) error {
 		return makeInput(args[1])
 	case len(args) == 4 && groups[args[0]] != nil:
 		b := bench{input: args[1], side: args[2], dir: args[3], seed: int(time.Now().UnixNano())}
+		b.untimed(func(dir string) error { return os.MkdirAll(dir, 0o755) })
 		groups[args[0]](&b)
 		return b.err
 	case len(args) == 1 && args[0] == "compare":

@@ -7,8 +7,10 @@ import (
 	"strings"
 )
 
+type column struct{ side, title string }
+
 // columns are the sides of the table. Unum has three nodes, except for "single".
-var columns = []struct{ side, title string }{
+var columns = []column{
 	{"ext4", "ext4"}, {"floor", "Floor"}, {"moosefs", "MooseFS"}, {"gluster", "GlusterFS"},
 	{"release", "Release 0.2"}, {"unum", "`/unum`"}, {"single", "One node"},
 }
@@ -61,6 +63,7 @@ var rows = []row{
 	{"read", "Open and read 4 KiB, warm", per(files), []goal{ofExt4(0.2)}},
 	{"synced", "Write 4 KiB and sync", per(syncedWrites), []goal{ofRivals(1)}},
 	{"sqlite", "SQLite transaction of one row", per(transactions), []goal{ofRivals(1.2)}},
+	{"pgbench", "`pgbench` transaction, one client", per(1), []goal{ofRivals(1)}},
 	{"write", "Write 256 MiB and sync", per(1), []goal{ofExt4(0.12)}},
 	{"read-fresh", "Read 256 MiB just written", per(1), []goal{ofRivals(1)}},
 	{"read-large", "Read 256 MiB again", per(1), []goal{ofExt4(0.5)}},
@@ -141,7 +144,16 @@ func (s samples) judge(r row, g goal) string {
 	return text
 }
 
-// table prints the medians as a Markdown table.
+// spread describes the least and the greatest of several measurements.
+func (s samples) spread(r row, side string) string {
+	values := s[[2]string{r.key, side}]
+	if len(values) < 2 {
+		return ""
+	}
+	return r.show(slices.Min(values)) + " to " + r.show(slices.Max(values))
+}
+
+// table prints the medians as a Markdown table, without the rows that were not measured.
 func table(from io.Reader, to io.Writer) error {
 	all, err := readSamples(from)
 	if err != nil {
@@ -151,8 +163,11 @@ func table(from io.Reader, to io.Writer) error {
 	for _, c := range columns {
 		out += c.title + "|"
 	}
-	out += "Speed (goal); bold if missed|\n" + strings.Repeat("|---", len(columns)+2) + "|\n"
+	out += "Speed (goal); bold if missed|Spread of `/unum`|\n" + strings.Repeat("|---", len(columns)+3) + "|\n"
 	for _, r := range rows {
+		if !slices.ContainsFunc(columns, func(c column) bool { return all.has(r.key, c.side) }) {
+			continue
+		}
 		out += "|" + r.title + "|"
 		for _, c := range columns {
 			if all.has(r.key, c.side) {
@@ -164,7 +179,7 @@ func table(from io.Reader, to io.Writer) error {
 		for _, g := range r.goals {
 			results = append(results, all.judge(r, g))
 		}
-		out += strings.Join(results, "; ") + "|\n"
+		out += strings.Join(results, "; ") + "|" + all.spread(r, "unum") + "|\n"
 	}
 	_, err = io.WriteString(to, out)
 	return err

@@ -20,8 +20,11 @@ memory unum 301
 	if err != nil {
 		t.Fatal(err)
 	}
+	if rows := strings.Count(out.String(), "\n") - 2; rows != 4 {
+		t.Errorf("%d rows for 4 workloads", rows)
+	}
 	for _, want := range []string{
-		"|Write 4 KiB and sync|||4 ms|1 ms||2 ms||**0.50 of the faster rival (1)**|",
+		"|Write 4 KiB and sync|||4 ms|1 ms||2 ms||**0.50 of the faster rival (1)**|1 ms to 45 ms|",
 		"|SQLite transaction of one row|||20 ms|||10 ms||not measured|",
 		"|0.00||(at most 0.01)|",
 		"|301 MiB||**(at most 300 MiB)**|",

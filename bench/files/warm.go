@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 )
 
 // clientGoal is the speed that a client should reach, a storage node being 1.
@@ -11,8 +12,8 @@ const clientGoal = 0.9
 
 // warm is one turn of the workloads that a node serves from its caches. The first turn creates the files.
 func (b *bench) warm() {
-	if os.Mkdir(b.dir, 0o755) == nil {
-		b.untimed(b.sh("mkdir", "many", "read"))
+	if os.Mkdir(filepath.Join(b.dir, "many"), 0o755) == nil {
+		b.untimed(b.sh("mkdir", "read"))
 		b.untimed(in("read", b.create(4096)))
 		b.untimed(b.clone)
 		b.untimed(b.writeLarge)
