@@ -237,10 +237,8 @@ func (w *worker) poll(g *Group, id proposalID, b readBatch) {
 
 // pollFor begins another replica's read barrier at a sleeping leader. It reports false if the group has woken instead.
 func (w *worker) pollFor(g *Group, m *pb.Message) bool {
-	if o := g.offerTo(ids.Node(m.GetFrom())); o != nil && o.lagging { // the reader will wait for entries
+	if o := g.offerTo(ids.Node(m.GetFrom())); g.needsWaking() || o != nil && o.lagging { // a lagging reader will wait for entries
 		w.wake(g)
-	}
-	if w.use(g); !g.asleep {
 		return false
 	}
 	w.poll(g, w.h.newID(), readBatch{request: m})

@@ -107,7 +107,7 @@ func (h *Host) createReplica(g ids.Group) error {
 // installation of a snapshot, so that a crash between the databases is repaired
 // in the same way.
 func (h *Host) bootstrap(g ids.Group, voters []ids.Node) error {
-	p := point{index: 1, term: 1, conf: &pb.ConfState{}}
+	p := point{index: 1, term: bootstrapTerm, conf: &pb.ConfState{}}
 	for _, v := range voters {
 		p.conf.Voters = append(p.conf.Voters, uint64(v))
 	}

@@ -57,9 +57,9 @@ type sleeper struct {
 	polling    bool   // it is in worker.polling
 }
 
-// Use marks the group as in use for a minute, as proposals and read barriers do. When a leader fails, groups in use
-// elect at once, and the others at a bounded rate. A sleeping leader passes the mark on to its followers. Use does not
-// wake a group that has a leader, and never blocks.
+// Use marks the group as in use for a minute, as proposals and Confirm do. ReadIndex does not, because listings read
+// every volume. When a leader fails, groups in use elect at once, and the others at a bounded rate. A sleeping leader
+// passes the mark on to its followers. Use does not wake a group that has a leader, and never blocks.
 func (g *Group) Use() {
 	if !g.wanted.Swap(true) {
 		g.h.in.push(event{kind: evUse, g: g})

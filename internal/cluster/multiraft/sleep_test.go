@@ -262,23 +262,45 @@ func TestOneMessageEachWay(t *testing.T) {
 func TestBarriersWakeNothing(t *testing.T) {
 	d := newDorm(t, 300)
 	for n, trips := range map[ids.Node]int{1: 2, 2: 4} {
-		for round := range 2 { // the first also tells the followers that the groups are in use
-			d.pump()
-			d.resetCounts()
-			var ps []*Pending
-			for _, g := range d.groups {
-				ps = append(ps, d.hosts[n].ReadIndex(d.group(n, g)))
-			}
-			if hops := d.hops(ps...); hops != trips {
-				t.Errorf("on %v: %d trips, want %d", n, hops, trips)
-			}
-			if n == 1 && round == 1 && (d.messages != 4 || d.bytes > 4*40) {
-				t.Errorf("%d messages with %d bytes", d.messages, d.bytes)
-			}
+		d.pump()
+		d.resetCounts()
+		var ps []*Pending
+		for _, g := range d.groups {
+			ps = append(ps, d.hosts[n].ReadIndex(d.group(n, g)))
+		}
+		if hops := d.hops(ps...); hops != trips {
+			t.Errorf("on %v: %d trips, want %d", n, hops, trips)
+		}
+		if n == 1 && (d.messages != 4 || d.bytes > 4*40) {
+			t.Errorf("%d messages with %d bytes", d.messages, d.bytes)
 		}
 	}
 	if d.pass(1); !d.asleep() {
 		t.Error("groups have woken")
+	}
+	for n, s := range d.hosts {
+		if s.w.inUse(d.group(n, 10)) {
+			t.Errorf("a read has marked the group as in use on %v", n)
+		}
+	}
+}
+
+func TestNewGroupsElectAtOnce(t *testing.T) {
+	d := newDorm(t, 0)
+	for _, n := range dormNodes {
+		for g := range ids.Group(6) {
+			d.must(d.hosts[n].h.Bootstrap(20+g, dormNodes))
+		}
+		open(t, d.hosts[n].h)
+	}
+	d.pass(1)
+	led := map[ids.Node]int{}
+	for g := range ids.Group(6) {
+		leader, _ := d.group(1, 20+g).Leader()
+		led[leader]++
+	}
+	if led[1] != 2 || led[2] != 2 || led[3] != 2 {
+		t.Errorf("after one tick the nodes lead %v groups", led)
 	}
 }
 

@@ -195,11 +195,27 @@ func (w *worker) tick() {
 	w.admit()
 }
 
+// bootstrapTerm is a group's term before its first election.
+const bootstrapTerm = 1
+
+// opensElection reports whether this replica asks to be a new volume's first leader, without waiting for an election
+// timeout. The group's number chooses the voter, which spreads the leaders.
+func (w *worker) opensElection(g *Group) bool {
+	if g.term > bootstrapTerm || g.id <= ids.RootGroup || w.ticks-g.woke > electionTicks {
+		return false
+	}
+	full := slices.DeleteFunc(conf{g.conf}.voters(), w.h.witness)
+	return len(full) > 0 && full[int(g.id%ids.Group(len(full)))] == w.h.cfg.Self && g.rn.BasicStatus().GetTerm() == bootstrapTerm
+}
+
 // tickGroup lets a tick pass for a group that is awake.
 func (w *worker) tickGroup(g *Group) {
 	g.rate.tick()
 	if g.leading || w.ticks > w.listen {
 		g.rn.Tick()
+	}
+	if w.opensElection(g) {
+		_ = g.rn.Campaign() // a pre-vote, which the next tick repeats
 	}
 	w.weigh(g)
 	w.prove(g)
@@ -259,7 +275,11 @@ func (w *worker) handle(e *event) (err error) {
 		readers := g.reads
 		g.reads, g.asked = nil, false
 		g.mu.Unlock()
-		w.use(g)
+		if slices.ContainsFunc(readers, func(r *reader) bool { return r.only }) {
+			w.use(g)
+		} else if g.needsWaking() {
+			w.wake(g)
+		}
 		w.ask(g, readers)
 	case evUse:
 		g.wanted.Store(false)
