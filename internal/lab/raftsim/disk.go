@@ -123,7 +123,12 @@ func read(fs *vfs.MemFS, name string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errGone, err)
 	}
-	b, err := io.ReadAll(f)
+	info, err := f.Stat()
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	b := make([]byte, info.Size())
+	_, err = io.ReadFull(f, b)
 	return b, errors.Join(err, f.Close())
 }
 
