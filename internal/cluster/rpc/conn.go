@@ -24,6 +24,10 @@ type rawConn struct {
 	mu   sync.Mutex // over w and held; held over writes to Conn, which close ends
 	w    *bufio.Writer
 	held bool
+
+	socket     syscall.RawConn // nil if Conn has none
+	collecting bool            // see beginDirect
+	collected  []byte
 }
 
 // base is the zero of heard: a monotonic clock, which stands still while the
@@ -35,6 +39,9 @@ func mono() int64 { return int64(time.Since(base)) }
 func newRawConn(c net.Conn, buffer int, n *counts) *rawConn {
 	r := &rawConn{Conn: c, count: n, r: bufio.NewReaderSize(c, buffer), w: bufio.NewWriterSize(c, buffer)}
 	r.heard.Store(mono())
+	if sc, ok := c.(syscall.Conn); ok {
+		r.socket, _ = sc.SyscallConn()
+	}
 	return r
 }
 
@@ -51,6 +58,11 @@ func (c *rawConn) Read(p []byte) (int, error) {
 func (c *rawConn) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.collecting {
+		c.collected = append(c.collected, p...)
+		c.count.sent.Add(uint64(len(p)))
+		return len(p), nil
+	}
 	n, err := c.w.Write(p)
 	c.count.sent.Add(uint64(n))
 	if err == nil && !c.held {
@@ -92,9 +104,7 @@ func (c *rawConn) progressing() bool {
 
 // control calls f with the socket, unless it is closed.
 func (c *rawConn) control(f func(fd int)) {
-	if sc, ok := c.Conn.(syscall.Conn); ok {
-		if rc, err := sc.SyscallConn(); err == nil {
-			rc.Control(func(fd uintptr) { f(int(fd)) })
-		}
+	if c.socket != nil {
+		c.socket.Control(func(fd uintptr) { f(int(fd)) })
 	}
 }

@@ -22,15 +22,15 @@
 //
 //   - Nothing is read from a peer without a cluster certificate for an allowed node, except one
 //     bounded frame on a join connection.
-//   - A link's reader never waits for a handler, so pings are answered while the process runs.
+//   - A link's reader never waits for a call's handler, and those of casts do not block, so pings are answered while the process runs.
 //   - Every queue is bounded. A call waits for space until its deadline, a cast is refused if there
 //     is none, and a peer with more outstanding calls than the protocol allows gets class Busy.
 //   - Every call has a deadline, which is sent as a duration and cancels the handler's context.
 //
 // # Locks
 //
-// lane.mu precedes link.mu, queue.mu and Endpoint.smu; all others are leaves. No lock is held during a
-// callback or I/O, except rawConn.mu during the writes that it orders (closing the connection
+// lane.mu precedes link.mu, queue.mu, rawConn.mu and Endpoint.smu; all others are leaves. No lock is held during a
+// callback or blocking I/O, except rawConn.mu during the writes that it orders (closing the connection
 // interrupts them).
 //
 // # Failure

@@ -72,8 +72,8 @@ type Config struct {
 // run concurrently.
 type Handler func(ctx context.Context, from ids.Node, req, data []byte) (resp any, respData []byte, err error)
 
-// CastHandler takes casts, those of one peer one at a time: it should be quick.
-// It owns req and data.
+// CastHandler takes casts, those of one peer one at a time. It runs on the link's reader, so it must
+// not block. It owns req and data.
 type CastHandler func(from ids.Node, req, data []byte)
 
 // StreamHandler serves a stream, which is closed when it returns. ctx ends with
@@ -395,35 +395,39 @@ func castError(method string, to ids.Node, ok, closed bool) error {
 	}
 }
 
-// handleCasts runs the handlers of the casts in q that permit lets pass, until ctx
-// ends or q is closed.
-func (e *Endpoint) handleCasts(ctx context.Context, from ids.Node, permit func(string) error, q *queue) {
+// handleOwnCasts handles the casts that this node sends to itself, until it stops.
+func (e *Endpoint) handleOwnCasts() {
 	var buf []frame
 	for {
-		if buf = q.take(ctx.Done(), buf); buf == nil {
+		if buf = e.self.take(e.ctx.Done(), buf); buf == nil {
 			return
 		}
 		for _, f := range buf {
-			var h callHeader
-			if err := wire.Unmarshal(f.header, &h); err != nil {
-				e.cfg.Log.Warn("malformed cast dropped", "from", from, "err", err)
-				continue
-			}
-			if err := permit(h.Method); err != nil {
-				level := slog.LevelWarn
-				if errs.Has(err, errs.Unavailable) { // of one who is not known yet: there may be many
-					level = slog.LevelDebug
-				}
-				e.cfg.Log.Log(context.Background(), level, "cast refused", "from", from, "err", err)
-				continue
-			}
-			e.hmu.RLock()
-			fn := e.casts[h.Method]
-			e.hmu.RUnlock()
-			if fn != nil && ctx.Err() == nil {
-				fn(from, h.Req, f.body)
-			}
+			e.handleCast(e.ctx, e.cfg.Self, func(string) error { return nil }, f.header, f.body)
 		}
+	}
+}
+
+// handleCast runs a cast's handler if permit allows it and ctx has not ended.
+func (e *Endpoint) handleCast(ctx context.Context, from ids.Node, permit func(string) error, header, data []byte) {
+	var h callHeader
+	if err := wire.Unmarshal(header, &h); err != nil {
+		e.cfg.Log.Warn("malformed cast dropped", "from", from, "err", err)
+		return
+	}
+	if err := permit(h.Method); err != nil {
+		level := slog.LevelWarn
+		if errs.Has(err, errs.Unavailable) { // of one who is not known yet: there may be many
+			level = slog.LevelDebug
+		}
+		e.cfg.Log.Log(context.Background(), level, "cast refused", "from", from, "err", err)
+		return
+	}
+	e.hmu.RLock()
+	fn := e.casts[h.Method]
+	e.hmu.RUnlock()
+	if fn != nil && ctx.Err() == nil {
+		fn(from, h.Req, data)
 	}
 }
 
@@ -445,7 +449,7 @@ func (e *Endpoint) Run(ctx context.Context) error {
 		e.cancel(errs.E(errs.Unavailable, "", e.cfg.Self.String(), "this node is stopping"))
 	})
 	defer stop()
-	e.spawn(func() { e.handleCasts(e.ctx, e.cfg.Self, func(string) error { return nil }, e.self) })
+	e.spawn(e.handleOwnCasts)
 	e.spawn(e.watch)
 	e.spawn(e.tellPeers)
 	var err error

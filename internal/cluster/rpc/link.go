@@ -18,7 +18,7 @@ const (
 	// sendLimit bounds what waits to be written on a link: enough to keep the
 	// network busy, little enough that a small call behind it is not late.
 	sendLimit = 4 << 20
-	// castLimit bounds the casts received and not handled yet.
+	// castLimit bounds the casts that a node has sent to itself and not handled yet.
 	castLimit = 16 << 20
 	// callsInHand bounds the calls of each method that a node has in hand at a peer
 	// on the lane of small ones, bulkInHand all those on that of big ones (each may
@@ -124,16 +124,7 @@ func (l *link) run() {
 	defer stop()
 	var wg sync.WaitGroup
 	wg.Go(l.write)
-	var casts *queue
-	if !l.dialled && l.lane == laneCast {
-		casts = newQueue(castLimit)
-		wg.Go(func() { l.e.handleCasts(l.ctx, l.peer, l.permit, casts) })
-	}
-	err := l.read(casts)
-	l.close(err)
-	if casts != nil {
-		casts.close()
-	}
+	l.close(l.read())
 	wg.Wait()
 }
 
@@ -150,6 +141,9 @@ func (l *link) write() {
 		}
 		var err error
 		for _, f := range buf {
+			if f.typ == frameNone {
+				continue
+			}
 			if err = wire.WriteFrame(w, f.typ, f.header, f.body); err != nil {
 				break
 			}
@@ -169,7 +163,7 @@ func (l *link) write() {
 
 // read handles frames as they come until the connection ends. It waits for
 // nothing but the connection.
-func (l *link) read(casts *queue) error {
+func (l *link) read() error {
 	for {
 		f, err := wire.ReadFrame(l.conn, wire.MaxFrame)
 		if err != nil {
@@ -186,10 +180,10 @@ func (l *link) read(casts *queue) error {
 		case frameCancel:
 			err = l.gotCancel(f)
 		case frameCast:
-			if casts == nil {
+			if l.dialled || l.lane != laneCast {
 				return errs.E(errs.Corrupt, "receive", l.peer.String(), "a cast on the wrong lane")
 			}
-			casts.put(frame{header: f.Header, body: f.Body}, false) // no room: lost, as casts may be
+			l.e.handleCast(l.ctx, l.peer, l.permit, f.Header, f.Body)
 		default:
 			return errs.E(errs.Corrupt, "receive", l.peer.String(), "frame of type %d", f.Type)
 		}
@@ -335,7 +329,12 @@ func (l *link) answer(id uint64, f frame, err error, now bool) {
 		l.out.put(out, false) // a peer that sends more calls than it may, and reads no answers, gets none
 		return
 	}
-	l.out.putWait(l.ctx, out) // false: the link is gone, and the caller knows
+	l.mu.Lock()
+	alone := len(l.hands) == 0 // otherwise the writer batches the answers
+	l.mu.Unlock()
+	if !alone || !l.sendDirect(out) {
+		l.out.putWait(l.ctx, out) // false: the link is gone, and the caller knows
+	}
 }
 
 // call sends a request and waits for its answer. sent reports whether the
@@ -350,13 +349,14 @@ func (l *link) call(ctx context.Context, method string, req, data []byte) (r rep
 	l.nextID++
 	id := l.nextID
 	l.calls[id] = ch
+	alone := len(l.calls) == 1 // otherwise the writer batches the requests
 	l.mu.Unlock()
 	l.waiting.Add(1)
 	defer l.waiting.Add(-1)
 	l.expect()
 
 	f := frame{typ: frameCall, header: wire.MustMarshal(callHeader{ID: id, Method: method, TTL: ttl(ctx), Req: req}), body: data}
-	if !l.out.putWait(ctx, f) {
+	if !(alone && l.sendDirect(f)) && !l.out.putWait(ctx, f) {
 		l.forget(id)
 		if l.alive() {
 			return reply{err: ctxError(ctx, method, l.peer.String())}, false

@@ -345,6 +345,9 @@ func (n *lane) cast(method string, f frame) error {
 	defer n.mu.Unlock()
 	if n.link != nil && n.link.alive() {
 		n.link.touch()
+		if n.link.sendDirect(f) {
+			return nil
+		}
 		ok, closed := n.link.out.put(f, false)
 		if !closed {
 			return castError(method, n.node, ok, closed)

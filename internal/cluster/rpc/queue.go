@@ -27,6 +27,8 @@ type queue struct {
 	frames []frame
 	bytes  int
 	closed bool
+	taken  bool          // the taker has not come back for more
+	lent   bool          // see claim
 	room   chan struct{} // closed when room is made; nil while nobody waits
 }
 
@@ -52,11 +54,34 @@ func (q *queue) putLocked(f frame, force bool) (ok, closed bool) {
 	}
 	q.frames = append(q.frames, f)
 	q.bytes += f.size()
+	q.poke()
+	return true, false
+}
+
+func (q *queue) poke() {
 	select {
 	case q.wake <- struct{}{}:
 	default:
 	}
-	return true, false
+}
+
+// claim gives the caller the taker's place until release, if all earlier frames are dealt with.
+func (q *queue) claim() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.closed || q.taken || q.lent || len(q.frames) > 0 {
+		return false
+	}
+	q.lent = true
+	return true
+}
+
+func (q *queue) release() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.lent = false; len(q.frames) > 0 {
+		q.poke()
+	}
 }
 
 // putWait is put that waits for room until ctx ends. It reports false if ctx
@@ -91,7 +116,7 @@ func (q *queue) take(done <-chan struct{}, buf []frame) []frame {
 			q.mu.Unlock()
 			return nil
 		}
-		if len(q.frames) > 0 {
+		if q.taken = len(q.frames) > 0 && !q.lent; q.taken {
 			got := q.frames
 			clear(buf[:cap(buf)])
 			q.frames, q.bytes = buf[:0], 0
@@ -121,8 +146,5 @@ func (q *queue) close() {
 		close(q.room)
 		q.room = nil
 	}
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
+	q.poke()
 }

@@ -11,6 +11,7 @@ import (
 
 // Frame types on call, bulk and cast lanes; frameHello and frameOpen on others.
 const (
+	frameNone   byte = 0 // never sent: it makes a link's writer flush
 	frameCall   byte = 1 // callHeader, data
 	frameReply  byte = 2 // replyHeader, data
 	frameCancel byte = 3 // callHeader with the id alone
