@@ -17,8 +17,10 @@ import (
 const (
 	// burstCommits is how many commits within one tick make a burst.
 	burstCommits = 16
-	// postponeFor is how long work is postponed. It is also what a commit loses when the fastest follower fails.
+	// postponeFor is how long work is postponed at a time. A commit loses up to twice that when the fastest follower fails.
 	postponeFor = 10 * time.Millisecond
+	// postponeTimes is how often in a row work is postponed while the burst continues.
+	postponeTimes = 6
 	// postponeBytes is how many bytes of entries are worth sending or applying at once.
 	postponeBytes = 128 << 10
 )
@@ -69,17 +71,50 @@ func (g *Group) mayPostponeApply(item applyItem) bool {
 	return len(g.confirmed) == 0
 }
 
-// postpone has catchUp called within postponeFor. Under a Stepper, the next tick calls it.
-func (w *worker) postpone() {
-	if !w.postponed {
-		w.postponed = true
-		w.overdue.Reset(postponeFor)
+// postponement is the worker's record of postponed work.
+type postponement struct {
+	times  int // 0: there is none
+	timer  *time.Timer
+	groups []postponedGroup
+}
+
+type postponedGroup struct {
+	g       *Group
+	commits int // g.rate.current when the timer started
+}
+
+// postpone has reconsider called within postponeFor. Under a Stepper, the next tick calls catchUp instead.
+func (w *worker) postpone(g *Group) {
+	p := &w.postponed
+	if !slices.ContainsFunc(p.groups, func(x postponedGroup) bool { return x.g == g }) {
+		p.groups = append(p.groups, postponedGroup{g, g.rate.current})
 	}
+	if p.times == 0 {
+		p.times = 1
+		p.timer.Reset(postponeFor)
+	}
+}
+
+// reconsider postpones the work again if all its groups have committed meanwhile, and so have not needed it.
+func (w *worker) reconsider() {
+	p := &w.postponed
+	again := p.times > 0 && p.times < postponeTimes
+	for i, x := range p.groups {
+		again = again && x.g.rate.current > x.commits
+		p.groups[i].commits = x.g.rate.current
+	}
+	if !again {
+		w.catchUp()
+		return
+	}
+	p.times++
+	p.timer.Reset(postponeFor)
 }
 
 // catchUp makes all postponed work due.
 func (w *worker) catchUp() {
-	w.postponed = false
+	w.postponed.timer.Stop()
+	w.postponed.times, w.postponed.groups = 0, nil
 	for _, o := range w.out {
 		o.due = len(o.buf) > 0
 	}

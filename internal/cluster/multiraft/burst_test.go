@@ -85,6 +85,32 @@ func TestBurstUsesTheFastestFollower(t *testing.T) {
 		t.Fatal("node 3 has not replaced the stalled follower")
 	}
 
+	expire := func(f func()) { // as the worker does for its timer
+		f()
+		if err := s.Work(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, commits := range []int{postponeTimes, 2} { // the postponement ends at its limit, or when commits stall
+		for range 3 { // until both followers have everything
+			expire(s.w.catchUp)
+			settle()
+		}
+		for i := range postponeTimes {
+			if i < commits {
+				l.propose()
+				l.acknowledge(2)
+			}
+			expire(s.w.reconsider)
+			last := i == min(commits, postponeTimes-1)
+			if sent := len(out.sent[3]) > 0; sent != last {
+				t.Fatalf("after %d periods with %d commits, node 3 has its appends: %v", i+1, commits, sent)
+			} else if last {
+				break
+			}
+		}
+	}
+
 	ticks(t, s, 2) // the burst ends
 	settle()
 	l.propose()

@@ -72,7 +72,9 @@ func (w *worker) post(g *Group, m *pb.Message) {
 		o.notice, o.noticeAt = g, len(o.buf)
 	}
 	o.buf = b
-	o.due = o.due || len(b) >= postponeBytes || !g.mayPostponeMessage(m)
+	if o.due = o.due || len(b) >= postponeBytes || !g.mayPostponeMessage(m); !o.due {
+		w.postpone(g)
+	}
 	switch m.GetType() {
 	case pb.MsgPreVote, pb.MsgPreVoteResp, pb.MsgVote, pb.MsgVoteResp:
 		w.tellKnown(g, o)
@@ -84,8 +86,6 @@ func (w *worker) flush() {
 	for to, o := range w.out {
 		if o.due {
 			peers = append(peers, to)
-		} else if len(o.buf) > 0 {
-			w.postpone()
 		}
 	}
 	slices.Sort(peers)

@@ -152,7 +152,7 @@ func (w *worker) commit(g *Group, t turn) error {
 	g.addBacklog(item.bytes)
 	g.rate.current++
 	if w.h.apply.add(item); g.mayPostponeApply(item) {
-		w.postpone()
+		w.postpone(g)
 	} else {
 		w.h.apply.start()
 	}

@@ -88,8 +88,7 @@ type worker struct {
 	ending  bool                 // a log must not go on, and neither may the host
 	launch  func(s *shipment)    // begins to send a snapshot
 
-	postponed bool        // overdue is running
-	overdue   *time.Timer // see postpone
+	postponed postponement
 
 	limits   limits
 	queue    []*Group // unused groups that wait to be woken
@@ -126,7 +125,7 @@ func newWorker(h *Host, ctx context.Context) *worker {
 	}
 	w.budget = w.limits.wakes
 	w.watch <- struct{}{}
-	w.overdue = time.NewTimer(postponeFor)
+	w.postponed.timer = time.NewTimer(postponeFor)
 	return w
 }
 

@@ -58,9 +58,9 @@ func (w *worker) run(ctx context.Context, ticks <-chan time.Time) error {
 				return nil
 			case <-ticks:
 				ticked = true
-			case <-w.overdue.C:
+			case <-w.postponed.timer.C:
 				w.mu.Lock()
-				w.catchUp()
+				w.reconsider()
 				w.mu.Unlock()
 			case <-w.h.in.wake:
 			}
