@@ -25,9 +25,9 @@ type disk struct {
 	image  *vfs.MemFS   // what that failure left
 	atSync bool
 	dead   atomic.Bool // it has happened
-}
 
-func newDisk(mem *vfs.MemFS, rng *rand.Rand) *disk { return &disk{FS: mem, mem: mem, rng: rng} }
+	prefill bool // see logFile.WriteAt
+}
 
 // Create is part of vfs.FS.
 func (d *disk) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
@@ -52,6 +52,15 @@ func (d *disk) ReuseForWrite(oldname, newname string, c vfs.DiskWriteCategory) (
 type logFile struct {
 	vfs.File
 	d *disk
+}
+
+// WriteAt serves only the zeros with which the host fills the log ahead. Most disks refuse them, because tear needs a
+// log that grows, and because each sync would copy them.
+func (f *logFile) WriteAt(p []byte, off int64) (int, error) {
+	if !f.d.prefill {
+		return 0, errors.ErrUnsupported
+	}
+	return f.File.WriteAt(p, off)
 }
 
 func (f *logFile) Sync() error     { return f.d.sync(f.File.Sync) }

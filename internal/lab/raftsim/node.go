@@ -50,7 +50,7 @@ func (n *node) group(g ids.Group) *multiraft.Group { return n.h.Group(g) }
 func (n *node) boot(prepare func(h *multiraft.Host) error) {
 	w := n.w
 	n.life++
-	n.disk = newDisk(n.rest, rand.New(rand.NewPCG(w.rng.Uint64(), 0)))
+	n.disk = &disk{FS: n.rest, mem: n.rest, rng: rand.New(rand.NewPCG(w.rng.Uint64(), 0)), prefill: w.cfg.Seed%7 == 0}
 	n.slow, n.pausedUntil, n.hungUntil, n.armedSend, n.due = 1, time.Time{}, time.Time{}, 0, multiraft.Due{}
 	h, err := multiraft.New(multiraft.Config{
 		Self: n.id, Dir: dir, Transport: port{n, n.life}, LogBytes: w.logBytes, FS: n.disk,
