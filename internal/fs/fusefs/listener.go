@@ -15,8 +15,9 @@ import (
 // request, carries it out and reads the next, and no thread waits beside it for the kernel to
 // wake. While requests come close together it does not sleep between them either.
 //
-// A listener that has to wait for something is relieved: another takes its place, and it ends
-// with its request. Mostly that is known beforehand (Waits); a watch finds the other cases.
+// A listener that has to wait for something is relieved: another takes its place. Mostly that is
+// known beforehand (Waits); a watch finds the other cases. After its request it stands by as the next
+// relief, because a new goroutine would have to grow its stack again for every fsync.
 
 const (
 	// heldFor is how long a request may keep the listener without a word, and up to twice that.
@@ -44,6 +45,9 @@ type post struct {
 	watched atomic.Bool   // look is due
 	seen    atomic.Uint64 // turns, when it looked last
 	vigil   vigil         // the listener's, who hands it on with the place
+
+	standing atomic.Bool   // a former listener stands by
+	call     chan struct{} // it receives from this to become the listener again
 }
 
 // spawn starts the listener.
@@ -51,11 +55,32 @@ func (m *Mount) spawn() { m.workers.Go(func() { m.listen(false) }) }
 
 // relieve starts another listener if the present one is still in that turn.
 func (m *Mount) relieve(turn uint64) {
-	if turn != 0 && m.post.held.CompareAndSwap(turn, 0) {
+	if turn == 0 || !m.post.held.CompareAndSwap(turn, 0) {
+		return
+	}
+	select {
+	case m.post.call <- struct{}{}:
+	default:
 		go func() { // the one that is relieved has counted it
 			defer m.workers.Done()
-			m.listen(true)
+			for m.listen(true); m.standBy(); m.listen(true) {
+				m.workers.Done() // it was counted again
+			}
 		}()
+	}
+}
+
+// standBy waits until relieve calls. It returns false if another worker stands by already, or the connection ends.
+func (m *Mount) standBy() bool {
+	if !m.post.standing.CompareAndSwap(false, true) {
+		return false
+	}
+	defer m.post.standing.Store(false)
+	select {
+	case <-m.post.call:
+		return true
+	case <-m.dead:
+		return false
 	}
 }
 

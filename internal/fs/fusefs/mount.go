@@ -73,6 +73,7 @@ func New(cfg Config) *Mount {
 		ready:    make(chan struct{}),
 		leaving:  make(chan chan error),
 		dead:     make(chan struct{}),
+		post:     post{call: make(chan struct{})},
 		slots:    make(chan struct{}, cfg.MaxRequests),
 		parked:   make(chan struct{}, cfg.MaxParked),
 		buffers:  bufferPool{rest: make(chan *buffer, 16)},
