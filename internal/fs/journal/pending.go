@@ -11,14 +11,14 @@ import (
 // span is a range of bytes [lo, hi).
 type span struct{ lo, hi uint64 }
 
-// chunkSize is small against a block, for a chunk takes memory for all that lies before
-// its last byte: programs write a page here and a page there in large files.
+// chunkSize is small against a block, for a chunk takes memory for the gaps between its
+// spans: programs write a page here and a page there in large files.
 const chunkSize = 64 << 10
 
 // chunk is up to chunkSize bytes of changed content of one file: the bytes from
 // index*chunkSize on, of which the spans are set.
 type chunk struct {
-	base  uint64
+	base  uint64 // the offset of buf: that of the first write, until one lies before it
 	buf   []byte
 	spans []span // file offsets, sorted, not touching
 }
@@ -63,14 +63,16 @@ func (p *Pending) Write(off uint64, data []byte, stays bool) {
 	p.Grown = true
 	for len(data) > 0 {
 		i := off / chunkSize
-		c := p.chunks[i]
+		start, c := i*chunkSize, p.chunks[i]
 		if c == nil {
-			c = &chunk{base: i * chunkSize}
+			c = &chunk{base: off}
 			p.chunks[i] = c
+		} else if off < c.base {
+			c.base, c.buf = start, append(make([]byte, c.base-start, chunkSize), c.buf...)
 		}
 		rel := off - c.base
-		n := min(uint64(len(data)), chunkSize-rel)
-		if stays && rel == 0 && int(n) >= len(c.buf) {
+		n := min(uint64(len(data)), start+chunkSize-off)
+		if stays && off == start && int(n) >= len(c.buf) {
 			c.buf = data[:n:n]
 		} else if need := int(rel + n); need > len(c.buf) {
 			if need > cap(c.buf) {

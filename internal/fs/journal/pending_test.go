@@ -78,7 +78,7 @@ func TestPendingMemory(t *testing.T) {
 	for _, c := range p.chunks {
 		taken += cap(c.buf)
 	}
-	if taken > 192<<20 {
+	if taken > 2*p.bytes {
 		t.Errorf("%d bytes take %d", p.bytes, taken)
 	}
 }
