@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 
@@ -128,9 +129,15 @@ func (s *store) locks(ino ids.Inode) []Lock {
 }
 
 // saveLocks replaces the locks of ino, and updates the indexes by session and by domain.
-func (t *txn) saveLocks(ino ids.Inode, locks []Lock) {
-	old := t.locks(ino)
-	for _, key := range t.indexKeys(ino, old) {
+func (t *txn) saveLocks(ino ids.Inode, locks []Lock) { t.replaceLocks(ino, t.locks(ino), locks) }
+
+// replaceLocks is saveLocks for a caller that has read the old locks.
+func (t *txn) replaceLocks(ino ids.Inode, old, locks []Lock) {
+	was, is := t.indexKeys(ino, old), t.indexKeys(ino, locks)
+	if slices.EqualFunc(was, is, bytes.Equal) { // the holders stay the same
+		was, is = nil, nil
+	}
+	for _, key := range was {
 		t.delete(key)
 	}
 	if key := t.Key(tagLocks, uint64(ino)); len(locks) > 0 {
@@ -138,7 +145,7 @@ func (t *txn) saveLocks(ino ids.Inode, locks []Lock) {
 	} else if len(old) > 0 {
 		t.delete(key)
 	}
-	for _, key := range t.indexKeys(ino, locks) {
+	for _, key := range is {
 		t.set(key, nil)
 	}
 }
@@ -198,7 +205,7 @@ func (t *txn) setLock(op *Op) refusal {
 		return no(errs.TooLarge, "inode %d has %d locks already", op.Ino, len(locks))
 	}
 	if !slices.Equal(locks, now) {
-		t.saveLocks(op.Ino, now)
+		t.replaceLocks(op.Ino, locks, now)
 	}
 	if want.Domain != 0 {
 		t.renewDomain(t.domain(want.Domain), want.Server)
