@@ -277,6 +277,14 @@ func (t *Tree) Settle(ctx context.Context) error {
 	return settle(ctx, vfs.Request{}, t.unsettled(nil))
 }
 
+// SettleVolume flushes what is pending in one volume, so it succeeds while others are down.
+func (t *Tree) SettleVolume(ctx context.Context, v ids.Volume) error {
+	if c := t.at(v.Root()); c != nil {
+		return c.flusher.settle(ctx, vfs.Request{})
+	}
+	return nil
+}
+
 // Secure makes all changes since an instant durable, in all volumes. It fails if any of them were lost with a
 // session.
 func (t *Tree) Secure(ctx context.Context, since clock.Instant) error {
@@ -319,9 +327,15 @@ func settle(ctx context.Context, req vfs.Request, cs []*Client) error {
 	return errors.Join(failed...)
 }
 
+// syncedWith lists the clients that an fsync in another one flushes. It omits those whose volume is down, because they
+// would delay every fsync on this node by othersWait.
+func (t *Tree) syncedWith(c *Client) []*Client {
+	return slices.DeleteFunc(t.unsettled(c), func(o *Client) bool { return o.sess.Parted() != 0 && o.sess.Missed() >= othersWait })
+}
+
 // fsync makes what this node did so far durable: f does so for the file's volume.
 func (t *Tree) fsync(ctx context.Context, req vfs.Request, c *Client, f func() error) error {
-	others := t.unsettled(c)
+	others := t.syncedWith(c)
 	if len(others) == 0 {
 		return f()
 	}

@@ -338,3 +338,35 @@ func TestFsyncDoesNotWaitForOtherVolumes(t *testing.T) {
 	free()
 	w.ok(tr.Fsync(w.ctx, who, slow.Attr.Ino, slowly.Handle, false))
 }
+
+// The pending changes of a volume that is down delay neither an fsync nor a flush in another one.
+func TestChangesOfAVolumeThatIsDown(t *testing.T) {
+	t.Parallel()
+	const v = ids.Volume(3)
+	w := newWoods(t, v)
+	tr := w.tree(2)
+	other, err := tr.clientOf(w.ctx, v)
+	w.ok(err)
+	tr.root.flusher.manual.Store(true)
+	e, o, err := tr.Create(w.ctx, who, ids.RootInode, "pending", 0o644, syscall.O_RDWR)
+	w.ok(err)
+	_, err = tr.Write(w.ctx, who, e.Attr.Ino, o.Handle, 0, []byte("x"), vfs.WriteInfo{})
+	w.ok(err)
+	tr.Replied(vfs.OpWrite, e.Attr.Ino)
+	if len(tr.syncedWith(other)) != 1 {
+		t.Error("an fsync omits a volume that is up")
+	}
+	w.hub.cut.Store(1)
+	w.until(func() bool { return tr.root.sess.Parted() != 0 })
+	tr.root.sess.Tick(othersWait)
+	if len(tr.syncedWith(other)) != 0 {
+		t.Error("an fsync waits for a volume that is down")
+	}
+	if w.ok(tr.SettleVolume(w.ctx, v)); tr.root.backlog.clean() {
+		t.Error("the volume was not down")
+	}
+	w.hub.cut.Store(0)
+	if w.ok(tr.SettleVolume(w.ctx, 0)); !tr.root.backlog.clean() {
+		t.Error("the changes are still pending")
+	}
+}

@@ -43,7 +43,7 @@ type Config struct {
 	Replicas *replicas.Set
 	Patience func() time.Duration
 	Accounts func() idmap.Map
-	Flush    func(context.Context) error // commits this node's pending writes
+	Flush    func(context.Context, ids.Volume) error // commits this node's pending writes
 }
 
 // Service implements Volumes.Find of the control API.
@@ -78,9 +78,6 @@ func (sv *Service) Find(req *api.FindRequest, out grpc.ServerStreamingServer[api
 	}
 	ctx, cancel := context.WithCancelCause(out.Context())
 	defer cancel(nil)
-	if err := sv.within(ctx, sv.cfg.Flush); err != nil {
-		return errs.Wrap(err, "find files", "")
-	}
 	who := api.Peer(ctx)
 	r := &run{sv: sv, user: meta.User{UID: who.UID, GID: who.GID, Groups: who.Groups, Also: who.Also}, query: query,
 		slots: make(chan struct{}, parallelVolumes)}
@@ -129,6 +126,9 @@ func (r *run) start(ctx context.Context, from walk.Start) {
 // searchVolume asks a volume's replicas in turn, each to continue where the last has failed. It returns why the results
 // are incomplete, if they are. Only a search that was interrupted waits for an outage to pass.
 func (r *run) searchVolume(ctx context.Context, from walk.Start) *problem {
+	if err := r.sv.within(ctx, func(ctx context.Context) error { return r.sv.cfg.Flush(ctx, from.Volume) }); err != nil {
+		return newProblem(from.Path, err)
+	}
 	search := &find.Search{User: r.user, Query: r.query, From: from}
 	var interrupted clock.Instant // since when the search has not advanced
 	for {

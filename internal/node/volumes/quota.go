@@ -91,7 +91,7 @@ func (sv *Service) quota(ctx context.Context, req *api.QuotaRequest) (*api.Quota
 	}
 	wait, cancel := context.WithTimeout(ctx, usageSettle)
 	defer cancel()
-	if err := sv.cfg.Files.Settle(wait); err != nil {
+	if err := sv.cfg.Files.SettleVolume(wait, v.ID); err != nil {
 		return nil, err
 	}
 	if err := sv.cfg.Replicas.Sync(wait, v.ID); err != nil {

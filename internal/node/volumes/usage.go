@@ -93,9 +93,6 @@ func (sv *Service) Usage(req *api.UsageRequest, out grpc.ServerStreamingServer[a
 		defer cancel()
 		return wait(ctx)
 	}
-	if err := within(sv.cfg.Files.Settle); err != nil {
-		return errs.Wrap(err, "count files", "")
-	}
 	if err := sv.walks.take(ctx); err != nil {
 		return errs.Wrap(err, "count files", "")
 	}
@@ -125,6 +122,9 @@ func (sv *Service) Usage(req *api.UsageRequest, out grpc.ServerStreamingServer[a
 		Depth: int(req.Depth), All: req.All, One: req.One, Overhead: sv.cfg.Space.overhead,
 		Compressed: func(v ids.Volume) bool { return sv.cfg.Catalog.Settings(v).Compressed },
 		Look: func(v ids.Volume, f func(meta.View) error) error {
+			if err := within(func(ctx context.Context) error { return sv.cfg.Files.SettleVolume(ctx, v) }); err != nil {
+				return err
+			}
 			if err := within(func(ctx context.Context) error { return sv.cfg.Replicas.Sync(ctx, v) }); err != nil {
 				return err
 			}
