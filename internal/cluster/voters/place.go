@@ -51,6 +51,8 @@ func Plan(members []Member, volumes []Volume, like []ids.Node) []Move {
 	for i := range volumes {
 		v := &volumes[i]
 		switch {
+		case len(p.moves) == MaxMoves:
+			return p.moves
 		case len(v.Voters) > 0 && !p.viable(v):
 		case p.complete(v.planned()):
 			if len(v.Target) == 0 && p.alive(v.Voters) == len(v.Voters) {
@@ -216,7 +218,10 @@ func (p *planner) choose(planned, holders, voting []ids.Node) []ids.Node {
 	fill := func(candidates []*node) {
 		for len(out) < p.seats {
 			var best *node
-			least := 0
+			least, floor := 0, 2 // no candidate costs less than floor
+			if slices.ContainsFunc(holders, func(id ids.Node) bool { return p.by[id] != nil && p.by[id].Alive && !slices.Contains(out, id) }) {
+				floor = 0
+			}
 			for _, n := range candidates {
 				if slices.Contains(out, n.ID) {
 					continue
@@ -224,6 +229,9 @@ func (p *planner) choose(planned, holders, voting []ids.Node) []ids.Node {
 				cost := 4*p.crowd(n, out) + 2*rank(!slices.Contains(holders, n.ID)) + rank(n.incoming >= RepairsPerNode)
 				if best == nil || cost < least {
 					best, least = n, cost
+				}
+				if least == floor {
+					break
 				}
 			}
 			if best == nil {
