@@ -70,6 +70,33 @@ func TestListingOpensNoSessions(t *testing.T) {
 	}
 }
 
+// A leased answer is used again, and has expired before another node's change returns.
+func TestPeekIsLeased(t *testing.T) {
+	t.Parallel()
+	const v = ids.Volume(1)
+	w := newWoods(t, v)
+	a, b := w.tree(2), w.tree(3)
+	w.until(func() bool { // a slow machine may need longer than the lease
+		before := w.hub.calls(server.MethodPeek).Load()
+		_, err := b.GetAttr(w.ctx, who, v.Root())
+		w.ok(err)
+		_, err = b.ListXattr(w.ctx, who, v.Root())
+		w.ok(err)
+		if calls := w.hub.calls(server.MethodPeek).Load() - before; !b.at(v.Root()).sess.Resting() {
+			t.Fatalf("a session was opened after %d requests", calls)
+		} else if calls > 1 {
+			clock.Sleep(w.ctx, peekWindow/8) // stays below maxPeeks
+			return false
+		}
+		return true
+	})
+	_, err := a.SetAttr(w.ctx, who, v.Root(), 0, vfs.SetAttr{Mask: meta.SetMode, Mode: 0o700})
+	w.ok(err)
+	if e, err := b.GetAttr(w.ctx, who, v.Root()); err != nil || e.Attr.Mode != syscall.S_IFDIR|0o700 {
+		t.Errorf("after another node's change: %+v, %v", e.Attr, err)
+	}
+}
+
 // A stopped client starts again for each use, and does not forget a loss.
 func TestIdleClientStops(t *testing.T) {
 	t.Parallel()

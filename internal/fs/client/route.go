@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"slices"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -261,7 +262,7 @@ func (t *Tree) StatFS(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.
 
 // GetXattr returns one extended attribute.
 func (t *Tree) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, name string) ([]byte, error) {
-	if c, r := t.peek(ctx, ino, true); c != nil {
+	if c, r := t.peek(ctx, ino); c != nil {
 		return peekedXattr(&r, name)
 	}
 	present := true
@@ -290,8 +291,8 @@ func (t *Tree) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, nam
 
 // ListXattr returns the names of all extended attributes.
 func (t *Tree) ListXattr(ctx context.Context, req vfs.Request, ino ids.Inode) ([]string, error) {
-	if c, r := t.peek(ctx, ino, true); c != nil {
-		return r.Xattrs.Names, nil
+	if c, r := t.peek(ctx, ino); c != nil {
+		return slices.Clone(r.Xattrs.Names), nil
 	}
 	last := func() ([]string, bool) { names, _, known := t.lastXattrs(); return names, known }
 	names, err := orLast(t, ctx, req, ino, last, func(ctx context.Context, c *Client) ([]string, error) { return c.ListXattr(ctx, req, ino) })

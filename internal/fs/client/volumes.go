@@ -31,6 +31,7 @@ type Tree struct {
 	count *counts
 	root  *Client
 	known known // outage.go
+	peeks peekCache
 
 	errands  errands // reopen.go
 	arrivals locks.Arrivals

@@ -113,7 +113,9 @@ func (s *Server) activate() *leadership {
 		return nil
 	}
 	l := newLeadership(s, s.term)
-	if l.since = s.cfg.Replica.Sole(); s.term == s.served { // it has renewed sessions itself
+	l.since = s.cfg.Replica.Sole()
+	l.peeked = max(l.since, s.peeked)
+	if s.term == s.served { // it has renewed sessions itself
 		l.since = clock.Now()
 	}
 	if !s.runner.start(func(ctx context.Context) { s.runLeadership(ctx, l) }) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -67,15 +68,21 @@ func TestIdleLeader(t *testing.T) {
 
 	s := start(&client{})
 	testenv.Await(t, "the leader has looked for work", func() bool { return r.barriers.Load() > 0 })
-	if peeked, err := s.peek(t.Context(), 2, &PeekRequest{}); err != nil || peeked.InUse || s.current() != nil || r.proposals.Load() != 0 {
+	if peeked, err := s.peek(t.Context(), 2, &Caller{}); err != nil || peeked.InUse || !peeked.Leased || s.current() != nil || r.proposals.Load() != 0 {
 		t.Fatalf("an unused volume: %+v, %v, %d proposals", peeked, err, r.proposals.Load())
 	}
 	_, err = s.serving(t.Context())
 	ok(err)
+	if since := clock.Now().Sub(s.peeked); since < peekTerm {
+		t.Errorf("a leadership serves %v after a peek", since)
+	}
 	testenv.Await(t, "the leadership ends", func() bool { return s.current() == nil })
 
 	opened, err := s.open(t.Context(), 2, &OpenRequest{Nonce: 1})
 	ok(err)
+	if peeked, err := s.peek(t.Context(), 2, &Caller{}); err != nil || !peeked.InUse || peeked.Leased {
+		t.Errorf("a volume with a session: %+v, %v", peeked, err)
+	}
 	l := s.current()
 	s.mu.Lock()
 	s.used = 0

@@ -20,6 +20,7 @@
 //     except the write lease under which it was made. No lease is granted until it is applied.
 //   - A quorum confirms each renewal after it arrives (Confirm). A session renewed by a deposed
 //     leader therefore ends at most Term after an instant that the successor knows (Replica.Sole).
+//   - A leadership serves only after the short leases of all earlier peeks have expired (peek.go).
 //   - Reads never queue behind a mutation that waits for recalls. They are answered from the
 //     applied state, without a lease. The exception is a prepared transaction (tx_hold.go), whose
 //     coordinator therefore waits only briefly for recalls.

@@ -17,14 +17,15 @@ import (
 
 // leadership is a time during which this node leads and serves, within one term.
 type leadership struct {
-	s     *Server
-	term  uint64
-	since clock.Instant   // no session of an earlier leadership was renewed later
-	began clock.Instant   // of clock.Awake
-	ctx   context.Context // ends with the role
-	end   context.CancelCauseFunc
-	ready chan struct{}
-	wg    sync.WaitGroup
+	s      *Server
+	term   uint64
+	since  clock.Instant   // no session of an earlier leadership was renewed later
+	peeked clock.Instant   // no peek that arrived later has got a lease
+	began  clock.Instant   // of clock.Awake
+	ctx    context.Context // ends with the role
+	end    context.CancelCauseFunc
+	ready  chan struct{}
+	wg     sync.WaitGroup
 
 	tx      txState
 	upkeep  upkeep
@@ -90,6 +91,9 @@ func (l *leadership) run() {
 			log.Warn("takeover failed", "err", err)
 			l.end(err)
 		}
+		return
+	}
+	if l.outlastPeeks(); l.ctx.Err() != nil {
 		return
 	}
 	close(l.ready)

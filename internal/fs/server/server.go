@@ -110,6 +110,7 @@ type Server struct {
 	checked   uint64        // the term in which follow has looked for work
 	served    uint64        // the term of the last leadership
 	used      clock.Instant // when a request last needed the leadership
+	peeked    clock.Instant // when the last peek arrived that may have got a lease
 	collected clock.Instant // for the next leadership of this term
 	dropped   bool
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
@@ -88,10 +89,25 @@ func (s *Session) StopIfResting(stop context.CancelCauseFunc) {
 	}
 }
 
-// Peek makes one attempt to read the volume's root without a session.
-func (s *Session) Peek(ctx context.Context, xattrs bool) (r server.PeekReply, err error) {
+// Peek makes one attempt to read the volume's root without a session. It does not use findLeader, whose question marks
+// the volume as in use.
+func (s *Session) Peek(ctx context.Context) (server.PeekReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, renewLimit)
 	defer cancel()
-	err = s.call(ctx, server.MethodPeek, server.PeekRequest{Caller: server.Caller{Group: s.cfg.Group}, Xattrs: xattrs}, &r)
-	return r, err
+	if s.leader.Load() == 0 {
+		if members := s.cfg.Members(); len(members) > 0 {
+			s.leader.CompareAndSwap(0, uint64(members[0]))
+		}
+	}
+	for range maxReferrals + 1 {
+		var r server.PeekReply
+		if err := s.call(ctx, server.MethodPeek, server.Caller{Group: s.cfg.Group}, &r); err != nil || r.Leader == 0 {
+			return r, err
+		}
+		s.leader.Store(uint64(r.Leader))
+	}
+	return server.PeekReply{}, errs.E(errs.NotLeader, server.MethodPeek, "", "the volume's leader keeps changing")
 }
+
+// maxReferrals is how often Peek follows a node's hint at the leader.
+const maxReferrals = 2
