@@ -223,8 +223,10 @@ func TestSetVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := map[ids.Volume]catalog.VolumeSettings{}
-	for _, s := range n.catalog.AllSettings() {
-		got[s.ID] = s
+	for _, x := range n.catalog.AllVolumes() {
+		if x.Settings != nil {
+			got[x.ID] = n.catalog.Settings(x.ID)
+		}
 	}
 	want := map[ids.Volume]catalog.VolumeSettings{}
 	for i := range ids.Volume(5) {

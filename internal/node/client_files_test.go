@@ -43,7 +43,7 @@ func TestClientCatalog(t *testing.T) {
 	for _, intact := range []bool{true, false} {
 		_, stop = start(t, cfg, func(c *Node) {
 			if _, known := c.catalog.Volume(v); known != intact || c.catalog.Settings(v).Offline != intact {
-				t.Errorf("intact %v: it starts with %+v", intact, c.catalog.AllSettings())
+				t.Errorf("intact %v: it starts with %+v", intact, c.catalog.Settings(v))
 			}
 		})
 		stop()

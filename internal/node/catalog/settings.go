@@ -37,6 +37,9 @@ func (s VolumeSettings) Limits() quota.Limits {
 	return quota.Limits{Volume: quota.Amount{Bytes: s.Quota, Files: s.FileQuota}, User: quota.Amount{Bytes: s.UserQuota, Files: s.UserFileQuota}, Users: s.Users}
 }
 
+// HasLayout reports whether the volume has its own number of copies, or erasure coding.
+func (s VolumeSettings) HasLayout() bool { return s.Copies != 0 || s.EC.Valid() }
+
 // SettingsOf decodes a record's settings. It ignores invalid values, which unum record put may have stored.
 func SettingsOf(v state.Volume) (s VolumeSettings) {
 	if v.Settings == nil || json.Unmarshal(v.Settings, &s) != nil {
@@ -75,5 +78,11 @@ func (cat *Catalog) Settings(v ids.Volume) VolumeSettings {
 	return VolumeSettings{ID: v}
 }
 
-// AllSettings lists the settings of the volumes that have any, by number.
-func (cat *Catalog) AllSettings() []VolumeSettings { return cat.now.Load().volumes.lists().settings }
+// Layouts lists the settings for which HasLayout is true, by the volume's number.
+func (cat *Catalog) Layouts() (all []VolumeSettings) {
+	cat.now.Load().volumes.layouts.Ascend(func(r keyed[ids.Volume]) bool {
+		all = append(all, r.settings)
+		return true
+	})
+	return all
+}

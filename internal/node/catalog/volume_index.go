@@ -31,8 +31,10 @@ type keyed[K any] struct {
 type volumeIndex struct {
 	byID   *btree.BTreeG[keyed[ids.Volume]]
 	byName *btree.BTreeG[keyed[string]]
-	sum    uint64 // see state.VolumeChanges
-	next   ids.Volume
+	// layouts has the volumes with settings that concern the placement of blocks.
+	layouts *btree.BTreeG[keyed[ids.Volume]]
+	sum     uint64 // see state.VolumeChanges
+	next    ids.Volume
 
 	version uint64       // counts the changes
 	changed []ids.Volume // the latest of them, in order
@@ -41,15 +43,16 @@ type volumeIndex struct {
 }
 
 type volumeLists struct {
-	all      []state.Volume // beginning with the root volume
-	volumes  state.Volumes
-	settings []VolumeSettings
+	all     []state.Volume // beginning with the root volume
+	volumes state.Volumes
 }
 
 func newVolumeIndex(version uint64) *volumeIndex {
+	byID := func(a, b keyed[ids.Volume]) bool { return a.key < b.key }
 	return &volumeIndex{
 		version: version,
-		byID:    btree.NewG(indexDegree, func(a, b keyed[ids.Volume]) bool { return a.key < b.key }),
+		byID:    btree.NewG(indexDegree, byID),
+		layouts: btree.NewG(indexDegree, byID),
 		byName:  btree.NewG(indexDegree, func(a, b keyed[string]) bool { return a.key < b.key }),
 	}
 }
@@ -72,6 +75,7 @@ func (x *volumeIndex) put(id ids.Volume, v *state.Volume) {
 	if was := x.get(id); was != nil {
 		x.sum ^= was.Sum()
 		x.byID.Delete(keyed[ids.Volume]{key: id})
+		x.layouts.Delete(keyed[ids.Volume]{key: id})
 		if named, _ := x.byName.Get(keyed[string]{key: was.Name}); named.volumeRecord == was { // else a later volume has the name
 			x.byName.Delete(named)
 		}
@@ -83,6 +87,9 @@ func (x *volumeIndex) put(id ids.Volume, v *state.Volume) {
 		x.sum ^= r.Sum()
 		x.byID.ReplaceOrInsert(keyed[ids.Volume]{id, r})
 		x.byName.ReplaceOrInsert(keyed[string]{r.Name, r})
+		if r.settings.HasLayout() {
+			x.layouts.ReplaceOrInsert(keyed[ids.Volume]{id, r})
+		}
 	}
 	if len(x.changed) == 2*changesKept {
 		x.changed = x.changed[changesKept:]
@@ -94,15 +101,12 @@ func (x *volumeIndex) put(id ids.Volume, v *state.Volume) {
 // publish returns an immutable copy in constant time.
 func (x *volumeIndex) publish() *volumeIndex {
 	c := *x
-	c.byID, c.byName = x.byID.Clone(), x.byName.Clone()
+	c.byID, c.byName, c.layouts = x.byID.Clone(), x.byName.Clone(), x.layouts.Clone()
 	c.lists = sync.OnceValue(func() *volumeLists {
 		l := &volumeLists{all: append(make([]state.Volume, 0, c.byID.Len()+1), c.root())}
 		c.byID.Ascend(func(r keyed[ids.Volume]) bool {
 			if r.ID != 0 {
 				l.all = append(l.all, r.Volume)
-			}
-			if r.Settings != nil {
-				l.settings = append(l.settings, r.settings)
 			}
 			return true
 		})

@@ -10,7 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 )
 
-// Volumes returns all volumes. Like AllVolumes and AllSettings, it visits them all at its first call after a change, so
+// Volumes returns all volumes. Like AllVolumes, it visits them all at its first call after a change, so
 // code that runs on every change uses VolumesChanged.
 func (cat *Catalog) Volumes() *state.Volumes { return &cat.now.Load().volumes.lists().volumes }
 

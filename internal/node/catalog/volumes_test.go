@@ -73,7 +73,7 @@ func (s *source) change(rnd *rand.Rand) {
 		s.do(state.Command{UpdateVolume: &state.UpdateVolume{ID: v.ID, Delete: true}})
 		s.do(state.Command{DropVolume: v.ID})
 	default:
-		c, _ := s.view().SettingsCommand(v, VolumeSettings{ID: v.ID, Quota: rnd.Uint64N(4)}.Encode())
+		c, _ := s.view().SettingsCommand(v, VolumeSettings{ID: v.ID, Quota: rnd.Uint64N(4), Copies: rnd.IntN(2)}.Encode())
 		s.do(c)
 	}
 }
@@ -93,10 +93,17 @@ func (s *source) check(cat *Catalog) {
 	if got := cat.Volumes(); got.Next != want.Next || !reflect.DeepEqual(cat.AllVolumes(), WithRoot(want)) {
 		s.t.Fatalf("the catalog has\n%+v, want\n%+v", got, want)
 	}
+	var layouts []VolumeSettings
 	for _, v := range WithRoot(want) {
+		if set := SettingsOf(v); set.Copies != 0 {
+			layouts = append(layouts, set)
+		}
 		if x, _ := cat.VolumeNamed(v.Name); x.ID != v.ID || x.Name != v.Name || cat.Settings(v.ID).Quota != SettingsOf(v).Quota {
 			s.t.Fatalf("%+v is found as %+v, with %+v", v, x, cat.Settings(v.ID))
 		}
+	}
+	if !reflect.DeepEqual(cat.Layouts(), layouts) {
+		s.t.Fatalf("the layouts are %+v, want %+v", cat.Layouts(), layouts)
 	}
 }
 
@@ -201,7 +208,7 @@ func TestCatalogNoticesAnotherHistory(t *testing.T) {
 func TestSavedSettingsOfEarlierReleases(t *testing.T) {
 	s := savedCatalog{Volumes: state.Volumes{List: []state.Volume{{ID: 1, Name: "v"}}, Next: 2}, Sets: []VolumeSettings{{ID: 1, Offline: true}, {Copies: 2}}}
 	cat := newCatalog()
-	if cat.Set(Snapshot{Volumes: s.changes()}); !cat.Settings(1).Offline || cat.Settings(0).Copies != 2 {
-		t.Errorf("the settings are %+v", cat.AllSettings())
+	if cat.Set(Snapshot{Volumes: s.changes()}); !cat.Settings(1).Offline || len(cat.Layouts()) != 1 || cat.Layouts()[0].Copies != 2 {
+		t.Errorf("the settings are %+v", cat.Layouts())
 	}
 }

@@ -81,7 +81,7 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 	if err != nil {
 		return err
 	}
-	own := ownCopies(rc.cfg.Catalog.AllSettings(), copies)
+	own := ownCopies(rc.cfg.Catalog.Layouts(), copies)
 	least := copies
 	for _, v := range own {
 		if least = min(least, v.Copies); v.EC.Valid() {

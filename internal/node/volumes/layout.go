@@ -71,10 +71,8 @@ func (ly *Layout) Map() *placement.Map { return ly.Current().Map }
 func (ly *Layout) Outdated() bool {
 	place, known := ly.Map(), ly.cfg.Catalog.Known()
 	volumes := []ids.Volume{ids.MaxVolume} // it stands for all that have the defaults
-	for _, s := range ly.cfg.Catalog.AllSettings() {
-		if s.Copies != 0 || s.EC.Valid() {
-			volumes = append(volumes, s.ID)
-		}
+	for _, s := range ly.cfg.Catalog.Layouts() {
+		volumes = append(volumes, s.ID)
 	}
 	for _, v := range place.Table().Volumes {
 		volumes = append(volumes, v.ID)

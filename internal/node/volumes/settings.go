@@ -20,18 +20,6 @@ const leastQuota = 1 << 20
 // maxLayouts bounds the volumes that do not use the default copies. The placement table lists them all in one value.
 const maxLayouts = 10_000
 
-func hasLayout(s catalog.VolumeSettings) bool { return s.Copies != 0 || s.EC.Valid() }
-
-// layouts counts the volumes that maxLayouts bounds.
-func (sv *Service) layouts() (n int) {
-	for _, s := range sv.cfg.Catalog.AllSettings() {
-		if hasLayout(s) {
-			n++
-		}
-	}
-	return n
-}
-
 // Update changes a volume's settings, and retries if another caller changes its record at the same time.
 func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catalog.VolumeSettings)) error {
 	for {
@@ -45,7 +33,7 @@ func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catal
 				return err
 			}
 			s := catalog.SettingsOf(v)
-			was, hadLayout := s.Encode(), hasLayout(s)
+			was, hadLayout := s.Encode(), s.HasLayout()
 			if change(&s); bytes.Equal(s.Encode(), was) {
 				return nil
 			}
@@ -56,7 +44,7 @@ func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catal
 				return errs.E(errs.Invalid, "", "", "a volume with session semantics cannot allow offline work").
 					WithRemedy("add --semantics unix or --offline no")
 			}
-			if !hadLayout && hasLayout(s) && sv.layouts() >= maxLayouts {
+			if !hadLayout && s.HasLayout() && len(sv.cfg.Catalog.Layouts()) >= maxLayouts {
 				return errs.E(errs.NoSpace, "", "", "%d volumes have their own number of copies or erasure coding, which is the limit", maxLayouts).
 					WithRemedy("change the default with unum record put settings/copies N, and reset those volumes with --copies 0")
 			}

@@ -31,7 +31,7 @@ func (n NarrowVolume) String() string { return "volume " + n.Volume + " with lay
 
 // Narrow lists the volumes that would be narrow without a node, or, for 0, that are.
 func (ly *Layout) Narrow(but ids.Node) (out []NarrowVolume) {
-	for _, s := range ly.cfg.Catalog.AllSettings() {
+	for _, s := range ly.cfg.Catalog.Layouts() {
 		if !s.EC.Valid() {
 			continue
 		}
