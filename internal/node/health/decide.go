@@ -41,7 +41,7 @@ const (
 
 // Decide returns the conditions that hold, the most severe first.
 func Decide(in Input) []Condition {
-	d := &decision{in: in, cs: []Condition{}}
+	d := &decision{in: in, cs: []Condition{}, ofVolumes: map[Code]int{}}
 	if in.Removed != nil { // all else follows from it, or does not matter any more
 		d.say(Removed, d.self(), "", "%v is no longer a member: %s", d.here(), words(in.Removed))
 		d.lost()
@@ -64,6 +64,7 @@ func Decide(in Input) []Condition {
 	d.futureCertificates()
 	d.machine()
 	d.people()
+	d.unlisted()
 	Sort(d.cs)
 	return d.cs
 }
@@ -72,15 +73,39 @@ func Decide(in Input) []Condition {
 type decision struct {
 	in Input
 	cs []Condition
+
+	ofVolumes map[Code]int // counts the conditions about groups and volumes, listed or not
 }
 
 // say adds a condition; remedy "" takes the table's.
 func (d *decision) say(c Code, subject, remedy, format string, args ...any) {
+	if strings.HasPrefix(subject, "group ") || strings.HasPrefix(subject, "volume ") {
+		if d.ofVolumes[c]++; d.ofVolumes[c] > maxListed {
+			return
+		}
+	}
 	k := table[place(c)]
 	if remedy == "" {
 		remedy = k.Remedy
 	}
 	d.cs = append(d.cs, Condition{Code: c, Severity: k.Severity, Subject: subject, Text: fmt.Sprintf(format, args...), Remedy: remedy})
+}
+
+const (
+	// maxListed is how many conditions of one code are listed for groups and volumes. One dead node can cause one in each
+	// of thousands of volumes. The cluster state and the root volume come first.
+	maxListed = 16
+	// otherVolumes is the subject of the condition that stands for the rest.
+	otherVolumes = "other volumes"
+)
+
+// unlisted adds a condition for each code of which say has left some out.
+func (d *decision) unlisted() {
+	for c, n := range d.ofVolumes {
+		if n > maxListed {
+			d.say(c, otherVolumes, "", "other volumes have %s of this kind", many(uint64(n-maxListed), "more condition", "more conditions"))
+		}
+	}
 }
 
 func (d *decision) self() string { return d.in.Self.String() }
@@ -234,11 +259,15 @@ func (d *decision) voters(g Group) {
 func Brief(cs []Condition) []Condition {
 	var out []Condition
 	first, groups := map[string]int{}, map[string]int{}
+	atLeast := ""
+	if slices.ContainsFunc(cs, func(c Condition) bool { return c.Code == NoReplacement && c.Subject == otherVolumes }) {
+		atLeast = "at least "
+	}
 	for _, c := range cs {
 		who, rest, _ := strings.Cut(c.Text, " votes in ")
 		if _, how, ok := strings.Cut(rest, " and is "); ok && c.Code == NoReplacement {
 			if groups[who]++; groups[who] > 1 {
-				out[first[who]].Text = fmt.Sprintf("%s votes in %d groups and is %s", who, groups[who], how)
+				out[first[who]].Text = fmt.Sprintf("%s votes in %s%d groups and is %s", who, atLeast, groups[who], how)
 				continue
 			}
 			first[who] = len(out)
@@ -298,8 +327,8 @@ func (d *decision) files() {
 		}
 		d.say(NotMounted, in.Mount, remedy, "%s is not mounted on %v", in.Mount, d.here())
 	}
-	for volume, why := range in.Narrow {
-		d.say(StripesNarrow, "volume "+volume, "", "%s", why)
+	for _, volume := range slices.Sorted(maps.Keys(in.Narrow)) {
+		d.say(StripesNarrow, "volume "+volume, "", "%s", in.Narrow[volume])
 	}
 	if in.NoCopy > 0 && in.NoCopyFor >= LostFor {
 		d.say(BlocksLost, d.self(), "", "%s that %v should store: no node has a good copy", many(in.NoCopy, "block", "blocks"), d.here())

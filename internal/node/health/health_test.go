@@ -384,3 +384,22 @@ func TestBrief(t *testing.T) {
 		t.Errorf("of %v is left %v", all, brief)
 	}
 }
+
+// TestManyVolumes: a dead node yields a short list, whatever the number of volumes.
+func TestManyVolumes(t *testing.T) {
+	in := three()
+	for g := in.Groups[1]; len(in.Groups) < 1000; {
+		g.ID++
+		in.Groups = append(in.Groups, g)
+	}
+	in.die(2, time.Minute)
+	in.bury()
+	all := slices.DeleteFunc(Decide(in), func(c Condition) bool { return c.Code != NoReplacement })
+	if len(all) != maxListed+1 || all[0].Subject != "group 1" {
+		t.Fatalf("%d conditions, beginning with %v", len(all), all[0])
+	}
+	brief := Brief(all)
+	if len(brief) != 2 || !strings.Contains(brief[0].Text, "at least 16 groups") || brief[1].Text != "other volumes have 984 more conditions of this kind" {
+		t.Errorf("%v", brief)
+	}
+}
