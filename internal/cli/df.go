@@ -44,7 +44,7 @@ The last line shows how much more data fits, before replication, as df /unum doe
 with a different number of copies, run df inside that volume.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
-				r, err := c.Volumes.Room(ctx, &api.RoomRequest{})
+				r, err := api.AllRoom(ctx, c.Volumes)
 				if err != nil {
 					return err
 				}
@@ -169,7 +169,7 @@ func sayRoom(ctx context.Context, out io.Writer, sock string) {
 	for ctx.Err() == nil {
 		var r *api.RoomResponse
 		if err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) (err error) {
-			r, err = c.Volumes.Room(ctx, &api.RoomRequest{})
+			r, err = api.AllRoom(ctx, c.Volumes)
 			return err
 		}); err == nil && r.Holds > 0 && r.HoldsWithout > 0 {
 			fmt.Fprintln(out, roomJoined(r))

@@ -84,7 +84,7 @@ func sharedPath(ctx context.Context, c *api.Client, typed string) (string, error
 	if typed == "" {
 		return "", errs.E(errs.Invalid, "", "", "the path is empty")
 	}
-	volumes, err := c.Volumes.List(ctx, &api.ListVolumesRequest{}) // first: without a quorum, the lookups below would hang
+	volumes, err := c.Volumes.List(ctx, &api.ListVolumesRequest{First: new(uint32(0)), Brief: true}) // first: without a quorum, the lookups below would hang
 	if err != nil {
 		return "", err
 	}

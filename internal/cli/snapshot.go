@@ -124,14 +124,14 @@ the time of the snapshot. A snapshot uses space only for content changed or remo
 		Example: "  unum volume snapshots\n  unum volume snapshots root --json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
-				r, err := c.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: strings.Join(args, "")})
+				all, err := api.AllSnapshots(ctx, c.Volumes, &api.ListSnapshotsRequest{Volume: strings.Join(args, "")})
 				if err != nil {
 					return err
 				}
 				list := []view.SnapshotJSON{}
 				w := table.New(os.Stdout)
 				fmt.Fprintln(w, "VOLUME\tSNAPSHOT\tTAKEN\tFILES\tSIZE")
-				for _, s := range r.Snapshots {
+				for _, s := range all {
 					j := view.ToSnapshotJSON(s)
 					list = append(list, j)
 					fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\n", j.Volume, seen(j.Name), j.Taken.Local().Format(time.DateTime), j.Files, units.Bytes(j.Bytes))

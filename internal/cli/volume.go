@@ -56,7 +56,7 @@ For an erasure-coded volume, COPIES shows K+M and the progress of its conversion
 most M.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
-				r, err := c.Volumes.List(ctx, &api.ListVolumesRequest{})
+				all, err := api.AllVolumes(ctx, c.Volumes, false)
 				if err != nil {
 					return err
 				}
@@ -70,7 +70,7 @@ most M.`,
 				yes := map[bool]string{true: "yes", false: "no"}
 				w := table.New(os.Stdout)
 				fmt.Fprintln(w, "VOLUME\tNAME\tSTATE\tMOUNT\tGROUP\tLEADER\tFILES\tSIZE\tQUOTA\tCOPIES\tCOMPRESSED\tSEMANTICS\tOFFLINE\tBEARS")
-				for _, v := range r.Volumes {
+				for _, v := range all {
 					j := view.ToVolumeJSON(v)
 					list = append(list, j)
 					mount, leader := seen(j.Mount), j.Leader

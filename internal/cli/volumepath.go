@@ -44,12 +44,12 @@ func volumeAt(cmd *cobra.Command, path string) (string, error) {
 	}
 	var names []string
 	if err := cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
-		r, err := c.Volumes.List(ctx, &api.ListVolumesRequest{})
+		all, err := api.AllVolumes(ctx, c.Volumes, true)
 		if err != nil {
 			return err
 		}
 		real, _ := filepath.EvalSymlinks(at) // only now: without a quorum the tree would keep it waiting
-		for _, v := range r.Volumes {
+		for _, v := range all {
 			if m := string(v.Mount); m != "" && (m == at || m == real) {
 				names = append(names, v.Name)
 			}

@@ -64,9 +64,9 @@ func (c *cluster) Capture(ctx context.Context, snapshot string, secrets bool) (*
 func (c *cluster) volumes(ctx context.Context) (map[string]*api.Volume, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryLimit)
 	defer cancel()
-	list, err := c.client.Volumes.List(ctx, &api.ListVolumesRequest{})
+	list, err := api.AllVolumes(ctx, c.client.Volumes, true)
 	all := map[string]*api.Volume{}
-	for _, v := range list.GetVolumes() {
+	for _, v := range list {
 		all[v.Name] = v
 	}
 	return all, err
@@ -79,8 +79,8 @@ func (c *cluster) Snapshots(ctx context.Context) (all []repo.Snapshot, err error
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryLimit)
 	defer cancel()
-	list, err := c.client.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{})
-	for _, s := range list.GetSnapshots() {
+	list, err := api.AllSnapshots(ctx, c.client.Volumes, &api.ListSnapshotsRequest{})
+	for _, s := range list {
 		if v := volumes[s.Volume]; v != nil {
 			all = append(all, toSnapshot(s, v.Id))
 		}

@@ -104,23 +104,23 @@ func (r *Receiver) all() error {
 
 // look finds the volume, if it is there, and returns all volumes and this one's snapshots.
 func (r *Receiver) look() (all []*api.Volume, snapshots []*api.Snapshot, there bool, err error) {
-	vs, err := r.Client.Volumes.List(r.ctx, &api.ListVolumesRequest{})
+	vs, err := api.AllVolumes(r.ctx, r.Client.Volumes, true)
 	if err != nil {
 		return nil, nil, false, err
 	}
-	i := slices.IndexFunc(vs.Volumes, func(v *api.Volume) bool { return v.Name == r.Volume })
+	i := slices.IndexFunc(vs, func(v *api.Volume) bool { return v.Name == r.Volume })
 	if i < 0 {
-		return vs.Volumes, nil, false, nil
+		return vs, nil, false, nil
 	}
 	l, err := r.Client.Volumes.ListSnapshots(r.ctx, &api.ListSnapshotsRequest{Volume: r.Volume})
 	if err != nil {
 		return nil, nil, false, err
 	}
-	r.id, r.quota, r.fileQuota = ids.Volume(vs.Volumes[i].Id), vs.Volumes[i].Quota, vs.Volumes[i].FileQuota
-	if r.path = string(vs.Volumes[i].Mount); r.path == "" {
+	r.id, r.quota, r.fileQuota = ids.Volume(vs[i].Id), vs[i].Quota, vs[i].FileQuota
+	if r.path = string(vs[i].Mount); r.path == "" {
 		return nil, nil, false, errs.E(errs.Unavailable, "", "", "the volume's mount point cannot be determined now").WithRemedy("unum volume list")
 	}
-	return vs.Volumes, l.Snapshots, true, nil
+	return vs, l.Snapshots, true, nil
 }
 
 func (r *Receiver) one(h *backup.Head) error {

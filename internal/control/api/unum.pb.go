@@ -7699,6 +7699,7 @@ func (x *CheckedVolume) GetShards() uint64 {
 
 type RoomRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	First         *uint32                `protobuf:"varint,1,opt,name=first,proto3,oneof" json:"first,omitempty"` // as in ListVolumesRequest; used then counts only the page's volumes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7733,6 +7734,13 @@ func (*RoomRequest) Descriptor() ([]byte, []int) {
 	return file_unum_proto_rawDescGZIP(), []int{115}
 }
 
+func (x *RoomRequest) GetFirst() uint32 {
+	if x != nil && x.First != nil {
+		return *x.First
+	}
+	return 0
+}
+
 type RoomResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Disks   []*Disk                `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"` // of the nodes that store
@@ -7743,6 +7751,8 @@ type RoomResponse struct {
 	Used          uint64 `protobuf:"varint,5,opt,name=used,proto3" json:"used,omitempty"`                                     // what files and snapshots take
 	Holds         uint64 `protobuf:"varint,6,opt,name=holds,proto3" json:"holds,omitempty"`                                   // what the disks can hold, when it lies where it is to; 0: not known
 	HoldsWithout  uint64 `protobuf:"varint,7,opt,name=holds_without,json=holdsWithout,proto3" json:"holds_without,omitempty"` // the same without the node that answers
+	Stored        uint64 `protobuf:"varint,8,opt,name=stored,proto3" json:"stored,omitempty"`                                 // what the disks have now, which limits the sum of used over all pages; 0: not known
+	Next          uint32 `protobuf:"varint,9,opt,name=next,proto3" json:"next,omitempty"`                                     // as in ListVolumesResponse
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7822,6 +7832,20 @@ func (x *RoomResponse) GetHolds() uint64 {
 func (x *RoomResponse) GetHoldsWithout() uint64 {
 	if x != nil {
 		return x.HoldsWithout
+	}
+	return 0
+}
+
+func (x *RoomResponse) GetStored() uint64 {
+	if x != nil {
+		return x.Stored
+	}
+	return 0
+}
+
+func (x *RoomResponse) GetNext() uint32 {
+	if x != nil {
+		return x.Next
 	}
 	return 0
 }
@@ -8644,8 +8668,9 @@ type Snapshot struct {
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Path          []byte                 `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"` // where its files are; empty if it is not known
 	Taken         *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=taken,proto3" json:"taken,omitempty"`
-	Files         uint64                 `protobuf:"varint,5,opt,name=files,proto3" json:"files,omitempty"` // and directories, then
-	Bytes         uint64                 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"` // that they took then
+	Files         uint64                 `protobuf:"varint,5,opt,name=files,proto3" json:"files,omitempty"`         // and directories, then
+	Bytes         uint64                 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`         // that they took then
+	Unchanged     bool                   `protobuf:"varint,7,opt,name=unchanged,proto3" json:"unchanged,omitempty"` // only in lists: the volume has not changed since, and no node is using it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8720,6 +8745,13 @@ func (x *Snapshot) GetBytes() uint64 {
 		return x.Bytes
 	}
 	return 0
+}
+
+func (x *Snapshot) GetUnchanged() bool {
+	if x != nil {
+		return x.Unchanged
+	}
+	return false
 }
 
 type SnapshotRequest struct {
@@ -8845,8 +8877,11 @@ func (x *SnapshotResponse) GetWithout() []uint64 {
 }
 
 type ListSnapshotsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"` // empty: of all volumes
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"` // empty: of all volumes
+	// These two apply only without a volume.
+	First         *uint32 `protobuf:"varint,2,opt,name=first,proto3,oneof" json:"first,omitempty"` // as in ListVolumesRequest
+	Above         []byte  `protobuf:"bytes,3,opt,name=above,proto3" json:"above,omitempty"`        // a path: only the volumes whose roots are at or above it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8888,9 +8923,24 @@ func (x *ListSnapshotsRequest) GetVolume() string {
 	return ""
 }
 
+func (x *ListSnapshotsRequest) GetFirst() uint32 {
+	if x != nil && x.First != nil {
+		return *x.First
+	}
+	return 0
+}
+
+func (x *ListSnapshotsRequest) GetAbove() []byte {
+	if x != nil {
+		return x.Above
+	}
+	return nil
+}
+
 type ListSnapshotsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Snapshots     []*Snapshot            `protobuf:"bytes,1,rep,name=snapshots,proto3" json:"snapshots,omitempty"` // by volume, the oldest first
+	Next          uint32                 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`          // as in ListVolumesResponse
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8930,6 +8980,13 @@ func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
 		return x.Snapshots
 	}
 	return nil
+}
+
+func (x *ListSnapshotsResponse) GetNext() uint32 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
 }
 
 type DeleteSnapshotRequest struct {
@@ -9526,7 +9583,10 @@ func (x *Stripes) GetUnconverted() float64 {
 }
 
 type ListVolumesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// With first, the reply is a page that begins at that volume number. Without it, all volumes must fit one reply.
+	First         *uint32 `protobuf:"varint,1,opt,name=first,proto3,oneof" json:"first,omitempty"`
+	Brief         bool    `protobuf:"varint,2,opt,name=brief,proto3" json:"brief,omitempty"` // leave out the leader, voters, files and bytes, which only a volume's replicas know
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9561,9 +9621,24 @@ func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
 	return file_unum_proto_rawDescGZIP(), []int{141}
 }
 
+func (x *ListVolumesRequest) GetFirst() uint32 {
+	if x != nil && x.First != nil {
+		return *x.First
+	}
+	return 0
+}
+
+func (x *ListVolumesRequest) GetBrief() bool {
+	if x != nil {
+		return x.Brief
+	}
+	return false
+}
+
 type ListVolumesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volumes       []*Volume              `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Next          uint32                 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"` // first for the next page; 0: this is the last
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9603,6 +9678,13 @@ func (x *ListVolumesResponse) GetVolumes() []*Volume {
 		return x.Volumes
 	}
 	return nil
+}
+
+func (x *ListVolumesResponse) GetNext() uint32 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
 }
 
 type CreateVolumeRequest struct {
@@ -15955,8 +16037,10 @@ const file_unum_proto_rawDesc = "" +
 	"\x06copies\x18\x03 \x01(\x04R\x06copies\x12\x16\n" +
 	"\x06coming\x18\x04 \x01(\x04R\x06coming\x12\x12\n" +
 	"\x04more\x18\x05 \x01(\x04R\x04more\x12\x16\n" +
-	"\x06shards\x18\x06 \x01(\x04R\x06shards\"\r\n" +
-	"\vRoomRequest\"\xdd\x01\n" +
+	"\x06shards\x18\x06 \x01(\x04R\x06shards\"2\n" +
+	"\vRoomRequest\x12\x19\n" +
+	"\x05first\x18\x01 \x01(\rH\x00R\x05first\x88\x01\x01B\b\n" +
+	"\x06_first\"\x89\x02\n" +
 	"\fRoomResponse\x12#\n" +
 	"\x05disks\x18\x01 \x03(\v2\r.unum.v1.DiskR\x05disks\x12-\n" +
 	"\avolumes\x18\x02 \x03(\v2\x13.unum.v1.VolumeRoomR\avolumes\x12\x12\n" +
@@ -15964,7 +16048,9 @@ const file_unum_proto_rawDesc = "" +
 	"\x06copies\x18\x04 \x01(\rR\x06copies\x12\x12\n" +
 	"\x04used\x18\x05 \x01(\x04R\x04used\x12\x14\n" +
 	"\x05holds\x18\x06 \x01(\x04R\x05holds\x12#\n" +
-	"\rholds_without\x18\a \x01(\x04R\fholdsWithout\"\x8e\x01\n" +
+	"\rholds_without\x18\a \x01(\x04R\fholdsWithout\x12\x16\n" +
+	"\x06stored\x18\b \x01(\x04R\x06stored\x12\x12\n" +
+	"\x04next\x18\t \x01(\rR\x04next\"\x8e\x01\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1a\n" +
 	"\bhostname\x18\x02 \x01(\tR\bhostname\x12\x14\n" +
@@ -16039,14 +16125,15 @@ const file_unum_proto_rawDesc = "" +
 	"\bmodified\x18\x05 \x01(\x03R\bmodified\";\n" +
 	"\vFindProblem\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x18\n" +
-	"\aproblem\x18\x02 \x01(\tR\aproblem\"\xa8\x01\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\"\xc6\x01\n" +
 	"\bSnapshot\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\fR\x04path\x120\n" +
 	"\x05taken\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05taken\x12\x14\n" +
 	"\x05files\x18\x05 \x01(\x04R\x05files\x12\x14\n" +
-	"\x05bytes\x18\x06 \x01(\x04R\x05bytes\"\x87\x01\n" +
+	"\x05bytes\x18\x06 \x01(\x04R\x05bytes\x12\x1c\n" +
+	"\tunchanged\x18\a \x01(\bR\tunchanged\"\x87\x01\n" +
 	"\x0fSnapshotRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -16054,11 +16141,15 @@ const file_unum_proto_rawDesc = "" +
 	"\x05taken\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05taken\"[\n" +
 	"\x10SnapshotResponse\x12-\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x11.unum.v1.SnapshotR\bsnapshot\x12\x18\n" +
-	"\awithout\x18\x02 \x03(\x04R\awithout\".\n" +
+	"\awithout\x18\x02 \x03(\x04R\awithout\"i\n" +
 	"\x14ListSnapshotsRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\"H\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x19\n" +
+	"\x05first\x18\x02 \x01(\rH\x00R\x05first\x88\x01\x01\x12\x14\n" +
+	"\x05above\x18\x03 \x01(\fR\x05aboveB\b\n" +
+	"\x06_first\"\\\n" +
 	"\x15ListSnapshotsResponse\x12/\n" +
-	"\tsnapshots\x18\x01 \x03(\v2\x11.unum.v1.SnapshotR\tsnapshots\"C\n" +
+	"\tsnapshots\x18\x01 \x03(\v2\x11.unum.v1.SnapshotR\tsnapshots\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\rR\x04next\"C\n" +
 	"\x15DeleteSnapshotRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x18\n" +
@@ -16109,10 +16200,14 @@ const file_unum_proto_rawDesc = "" +
 	"\aStripes\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\rR\x04data\x12\x16\n" +
 	"\x06parity\x18\x02 \x01(\rR\x06parity\x12 \n" +
-	"\vunconverted\x18\x03 \x01(\x01R\vunconverted\"\x14\n" +
-	"\x12ListVolumesRequest\"@\n" +
+	"\vunconverted\x18\x03 \x01(\x01R\vunconverted\"O\n" +
+	"\x12ListVolumesRequest\x12\x19\n" +
+	"\x05first\x18\x01 \x01(\rH\x00R\x05first\x88\x01\x01\x12\x14\n" +
+	"\x05brief\x18\x02 \x01(\bR\x05briefB\b\n" +
+	"\x06_first\"T\n" +
 	"\x13ListVolumesResponse\x12)\n" +
-	"\avolumes\x18\x01 \x03(\v2\x0f.unum.v1.VolumeR\avolumes\"9\n" +
+	"\avolumes\x18\x01 \x03(\v2\x0f.unum.v1.VolumeR\avolumes\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\rR\x04next\"9\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\fR\x02at\"\x84\x04\n" +
@@ -17427,7 +17522,10 @@ func file_unum_proto_init() {
 	file_unum_proto_msgTypes[73].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[97].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[99].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[115].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[122].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[131].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[141].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[144].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[146].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[155].OneofWrappers = []any{}

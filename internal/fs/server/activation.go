@@ -208,7 +208,7 @@ func (s *Server) leading() (*leadership, error) {
 
 // due reports whether a volume needs a leadership even without a request.
 func (s *Server) due() (bool, error) {
-	if busy, err := read(s.cfg.State, inUse); busy || err != nil {
+	if busy, err := read(s.cfg.State, InUse); busy || err != nil {
 		return err == nil, err
 	}
 	return s.upkeepDue()

@@ -47,7 +47,7 @@ func (s *Server) peek(ctx context.Context, _ ids.Node, _ *Caller) (PeekReply, er
 	}
 	volume, _ := s.cfg.Group.Volume()
 	r, err := read(s.cfg.State, func(v meta.View) (r PeekReply, err error) {
-		if r.InUse, err = inUse(v); r.InUse || err != nil {
+		if r.InUse, err = InUse(v); r.InUse || err != nil {
 			return r, err
 		}
 		if r.Attr, err = v.GetAttr(volume.Root()); err == nil {
@@ -72,8 +72,8 @@ func (l *leadership) outlastPeeks() {
 	}
 }
 
-// inUse reports whether a volume has sessions, a prepared transaction, or locks of NFS clients.
-func inUse(v meta.View) (bool, error) {
+// InUse reports whether a volume has sessions, a prepared transaction, or locks of NFS clients.
+func InUse(v meta.View) (bool, error) {
 	sessions, err := v.Sessions()
 	if err != nil || len(sessions) > 0 {
 		return true, err

@@ -54,7 +54,7 @@ func (s *Server) encodePath(mounted []byte) string {
 }
 
 func getCapacity(r *request) (any, error) {
-	room, err := r.client.Volumes.Room(r.ctx, &api.RoomRequest{})
+	room, err := api.AllRoom(r.ctx, r.client.Volumes)
 	if err != nil {
 		return nil, err
 	}
@@ -65,18 +65,18 @@ func getCapacity(r *request) (any, error) {
 	return c, nil
 }
 
-// snapshotsOf returns the snapshots of all volumes, the newest first.
-func snapshotsOf(r *request) ([]*api.Snapshot, error) {
-	resp, err := r.client.Volumes.ListSnapshots(r.ctx, &api.ListSnapshotsRequest{})
+// snapshotsOf returns the snapshots of the volumes at or above a path, or else of all, the newest first.
+func snapshotsOf(r *request, above string) ([]*api.Snapshot, error) {
+	all, err := api.AllSnapshots(r.ctx, r.client.Volumes, &api.ListSnapshotsRequest{Above: []byte(above)})
 	if err != nil {
 		return nil, err
 	}
-	slices.SortStableFunc(resp.Snapshots, func(a, b *api.Snapshot) int { return b.Taken.AsTime().Compare(a.Taken.AsTime()) })
-	return resp.Snapshots, nil
+	slices.SortStableFunc(all, func(a, b *api.Snapshot) int { return b.Taken.AsTime().Compare(a.Taken.AsTime()) })
+	return all, nil
 }
 
 func listSnapshots(r *request) (any, error) {
-	all, err := snapshotsOf(r)
+	all, err := snapshotsOf(r, "")
 	rows := []snapshot{}
 	for _, s := range all {
 		rows = append(rows, snapshot{view.ToSnapshotJSON(s), r.server.encodePath(s.Path)})

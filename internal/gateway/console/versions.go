@@ -25,7 +25,7 @@ func listVersions(r *fileRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	snapshots, err := snapshotsOf(r.request)
+	snapshots, err := snapshotsOf(r.request, r.server.cfg.Mount+r.path.String())
 	if err != nil {
 		return nil, err
 	}

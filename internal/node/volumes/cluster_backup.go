@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/tx"
@@ -24,17 +24,23 @@ func (sv *Service) SnapshotAll(ctx context.Context, m *tx.Manager, names []strin
 	if err := validSnapshot(name); err != nil {
 		return err
 	}
-	var all []state.Volume
-	var numbers []ids.Volume
-	for _, volume := range names {
-		v, err := sv.snapshotVolume(ctx, volume)
-		if err == nil {
-			err = sv.checkNewSnapshot(ctx, v, name)
-		}
-		if err != nil {
+	if err := sv.cfg.State.Sync(ctx); err != nil {
+		return stateclient.NoResponse(err)
+	}
+	all, numbers := make([]state.Volume, len(names)), make([]ids.Volume, len(names))
+	for i, volume := range names {
+		if all[i], err = sv.knownVolume(volume); err != nil {
 			return errs.Wrap(err, "create a snapshot of volume", volume)
 		}
-		all, numbers = append(all, v), append(numbers, v.ID)
+		numbers[i] = all[i].ID
+	}
+	if err := sv.cfg.Replicas.SyncEach(ctx, numbers); err != nil {
+		return errs.Wrap(err, "create snapshots", name)
+	}
+	if err := eachVolume(all, func(_ int, v state.Volume) error {
+		return errs.Wrap(sv.checkNewSnapshot(ctx, v, name), "create a snapshot of volume", v.Name)
+	}); err != nil {
+		return err
 	}
 	now := time.Now().UnixNano()
 	timeOf := func(v ids.Volume) int64 { return now + int64(v) } // a receiver tells snapshots apart by name and time
@@ -49,8 +55,9 @@ func (sv *Service) SnapshotAll(ctx context.Context, m *tx.Manager, names []strin
 	}
 	var taken []*api.Snapshot
 	var without []uint64
+	paths := sv.paths(ctx, all)
 	for i, r := range replies {
-		taken, without = append(taken, showSnapshot(all[i], sv.Path(ctx, all[i]), r.Snapshot)), append(without, sv.missed(r)...)
+		taken, without = append(taken, showSnapshot(all[i], paths[i], r.Snapshot)), append(without, sv.missed(r)...)
 	}
 	slices.Sort(without)
 	return use(taken, slices.Compact(without))
@@ -61,12 +68,13 @@ func (sv *Service) snapshots(ctx context.Context, v ids.Volume) (all []meta.Snap
 	if err := sv.cfg.Replicas.Sync(ctx, v); err != nil {
 		return nil, err
 	}
-	err = sv.cfg.Replicas.View(v, func(now meta.View) (err error) { all, err = now.Snapshots(); return err })
+	err = sv.cfg.Replicas.Read(ctx, v, func(now meta.View) (err error) { all, err = now.Snapshots(); return err })
 	return all, err
 }
 
 func (sv *Service) checkNewSnapshot(ctx context.Context, v state.Volume, name string) error {
-	all, err := sv.snapshots(ctx, v.ID)
+	var all []meta.Snapshot
+	err := sv.cfg.Replicas.Read(ctx, v.ID, func(now meta.View) (err error) { all, err = now.Snapshots(); return err })
 	switch {
 	case slices.ContainsFunc(all, func(s meta.Snapshot) bool { return s.Name == name }):
 		return errs.E(errs.Exists, "", "", "the volume already has a snapshot %s", name)
@@ -76,23 +84,25 @@ func (sv *Service) checkNewSnapshot(ctx context.Context, v state.Volume, name st
 	return err
 }
 
+// dropLimit is the time that dropAll gets for each volume, in addition to keepLimit.
+const dropLimit = 20 * time.Millisecond
+
 // dropAll deletes the snapshots with this name and time, even if ctx has ended.
 func (sv *Service) dropAll(ctx context.Context, volumes []state.Volume, name string, timeOf func(ids.Volume) int64) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keepLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keepLimit+time.Duration(len(volumes))*dropLimit)
 	defer cancel()
-	var wg sync.WaitGroup
-	for _, v := range volumes {
-		wg.Go(func() {
-			all, err := sv.snapshots(ctx, v.ID)
-			if slices.ContainsFunc(all, func(s meta.Snapshot) bool { return s.Name == name && s.Time == timeOf(v.ID) }) {
-				_, err = sv.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: v.Name, Name: name})
-			}
-			if err != nil {
-				sv.cfg.Log.Warn("a failed backup may have left a snapshot", "volume", v.Name, "snapshot", name, "err", err)
-			}
-		})
-	}
-	wg.Wait()
+	_ = eachVolume(volumes, func(_ int, v state.Volume) error { // each logs its own failure
+		ctx, cancel := context.WithTimeout(ctx, keepLimit)
+		defer cancel()
+		all, err := sv.snapshots(ctx, v.ID)
+		if slices.ContainsFunc(all, func(s meta.Snapshot) bool { return s.Name == name && s.Time == timeOf(v.ID) }) {
+			_, err = sv.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: v.Name, Name: name})
+		}
+		if err != nil {
+			sv.cfg.Log.Warn("a failed backup may have left a snapshot", "volume", v.Name, "snapshot", name, "err", err)
+		}
+		return nil
+	})
 }
 
 // RestoreSettings gives a volume the settings that it had in another cluster, and says what does not fit this one.

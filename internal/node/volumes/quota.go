@@ -106,7 +106,7 @@ func (sv *Service) quota(ctx context.Context, req *api.QuotaRequest) (*api.Quota
 			used[e.UID] = meta.OwnerUsage{}
 		}
 	}
-	err = sv.cfg.Replicas.View(v.ID, func(now meta.View) error {
+	err = sv.cfg.Replicas.Read(ctx, v.ID, func(now meta.View) error {
 		return now.Owners(func(u meta.OwnerUsage) bool {
 			if only == nil || *only == u.UID {
 				used[u.UID] = u

@@ -110,12 +110,19 @@ func (sv *Service) Named(ctx context.Context, name string) (state.Volume, bool, 
 }
 
 // List lists the volumes.
-func (sv *Service) List(ctx context.Context, _ *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
-	all, err := sv.All(ctx)
+func (sv *Service) List(ctx context.Context, req *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
+	all, next, err := sv.currentPage(ctx, req.First)
 	if err != nil {
 		return nil, err
 	}
-	out := &api.ListVolumesResponse{}
+	out := &api.ListVolumesResponse{Next: next}
+	if req.Brief {
+		for i, at := range sv.shownPaths(ctx, all) {
+			out.Volumes = append(out.Volumes, sv.describeRecord(all[i]))
+			out.Volumes[i].Mount = []byte(at)
+		}
+		return out, nil
+	}
 	for _, v := range sv.describe(ctx, all, false) {
 		out.Volumes = append(out.Volumes, v.Volume)
 	}
@@ -153,6 +160,13 @@ func (sv *Service) paths(ctx context.Context, all []state.Volume) []string {
 	return paths
 }
 
+// shownPaths is paths within shownLimit.
+func (sv *Service) shownPaths(ctx context.Context, all []state.Volume) []string {
+	ctx, cancel := context.WithTimeout(ctx, shownLimit)
+	defer cancel()
+	return sv.paths(ctx, all)
+}
+
 // Describe describes a volume, leaving out what cannot be determined in time.
 func (sv *Service) Describe(ctx context.Context, v state.Volume) *api.Volume {
 	return sv.describe(ctx, []state.Volume{v}, false)[0].Volume
@@ -166,9 +180,7 @@ func (sv *Service) describe(ctx context.Context, all []state.Volume, snapshots b
 	}
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, shownLimit)
-		defer cancel()
-		for i, at := range sv.paths(ctx, all) {
+		for i, at := range sv.shownPaths(ctx, all) {
 			if at != "" {
 				out[i].Volume.Mount = []byte(at)
 			}

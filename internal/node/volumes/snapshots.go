@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"path"
@@ -10,10 +11,13 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -22,15 +26,19 @@ import (
 
 // snapshotVolume returns the volume of that name, whose snapshots are asked for.
 func (sv *Service) snapshotVolume(ctx context.Context, name string) (state.Volume, error) {
-	all, err := sv.All(ctx)
-	if err != nil {
-		return state.Volume{}, err
+	if err := sv.cfg.State.Sync(ctx); err != nil {
+		return state.Volume{}, stateclient.NoResponse(err)
 	}
-	i := slices.IndexFunc(all, func(v state.Volume) bool { return v.Name == name })
-	if i < 0 {
-		return state.Volume{}, errs.E(errs.NotFound, "", "", "there is no such volume").WithRemedy("unum volume list")
+	return sv.knownVolume(name)
+}
+
+// knownVolume is snapshotVolume without the read barrier.
+func (sv *Service) knownVolume(name string) (state.Volume, error) {
+	v, err := sv.cfg.State.View().VolumeNamed(name)
+	if errs.Has(err, errs.NotFound) {
+		err = errs.E(errs.NotFound, "", "", "there is no such volume").WithRemedy("unum volume list")
 	}
-	return all[i], nil
+	return v, err
 }
 
 // validSnapshot refuses what people could not type, or would not see, as the name of a directory.
@@ -104,40 +112,85 @@ func (sv *Service) missed(r server.SnapshotReply) (nodes []uint64) {
 	return nodes
 }
 
+// snapshotPage is the size in bytes beyond which a page takes no further volume's snapshots.
+const snapshotPage = 2 << 20
+
 // ListSnapshots lists the snapshots of one volume, or of all.
 func (sv *Service) ListSnapshots(ctx context.Context, req *api.ListSnapshotsRequest) (*api.ListSnapshotsResponse, error) {
-	fail := func(err error) (*api.ListSnapshotsResponse, error) {
-		return nil, errs.Wrap(err, "list snapshots", req.Volume)
-	}
-	vs, err := sv.All(ctx)
-	if req.Volume != "" {
-		vs = make([]state.Volume, 1)
-		vs[0], err = sv.snapshotVolume(ctx, req.Volume)
-	}
-	if err != nil {
-		return fail(err)
-	}
+	out, err := sv.listSnapshots(ctx, req)
+	return out, errs.Wrap(err, "list snapshots", req.Volume)
+}
+
+func (sv *Service) listSnapshots(ctx context.Context, req *api.ListSnapshotsRequest) (*api.ListSnapshotsResponse, error) {
 	out := &api.ListSnapshotsResponse{}
-	for _, v := range vs {
-		if req.Volume == "" && v.State != state.VolumeMounted { // it may have no replicas
-			continue
+	if req.Volume != "" {
+		v, err := sv.snapshotVolume(ctx, req.Volume)
+		if err != nil {
+			return nil, err
 		}
 		at := sv.Path(ctx, v)
-		err := sv.cfg.Replicas.Sync(ctx, v.ID)
-		if err == nil {
-			err = sv.cfg.Replicas.View(v.ID, func(now meta.View) error {
-				ss, err := now.Snapshots()
-				for _, s := range ss {
-					out.Snapshots = append(out.Snapshots, showSnapshot(v, at, s))
-				}
-				return err
-			})
+		if err = sv.cfg.Replicas.Sync(ctx, v.ID); err == nil {
+			out.Snapshots, err = sv.showSnapshots(ctx, v, at)
 		}
-		if err != nil {
-			return fail(errs.Wrap(err, "volume", v.Name))
+		return out, errs.Wrap(err, "volume", v.Name)
+	}
+	all, next, err := sv.currentPage(ctx, req.First)
+	if err != nil {
+		return nil, err
+	}
+	var volumes []state.Volume
+	var numbers []ids.Volume
+	paths, above := map[ids.Volume]string{}, path.Clean(string(req.Above))+"/"
+	for i, at := range sv.paths(ctx, all) {
+		// A volume in another state may have no replicas.
+		if v := all[i]; v.State == state.VolumeMounted && (len(req.Above) == 0 || at != "" && strings.HasPrefix(above, at+"/")) {
+			volumes, numbers, paths[v.ID] = append(volumes, v), append(numbers, v.ID), at
 		}
 	}
+	if err := sv.cfg.Replicas.SyncEach(ctx, numbers); err != nil {
+		return nil, err
+	}
+	size := 0
+	for some := range slices.Chunk(volumes, volumesAtOnce) {
+		lists := make([][]*api.Snapshot, len(some))
+		if err := eachVolume(some, func(i int, v state.Volume) (err error) {
+			if lists[i], err = sv.showSnapshots(ctx, v, paths[v.ID]); sv.cfg.Catalog.Deleted(v.ID) {
+				return nil
+			}
+			return errs.Wrap(err, "volume", v.Name)
+		}); err != nil {
+			return nil, err
+		}
+		for i, list := range lists {
+			size += proto.Size(&api.ListSnapshotsResponse{Snapshots: list})
+			if req.First != nil && size > snapshotPage && len(out.Snapshots) > 0 {
+				out.Next = uint32(some[i].ID)
+				return out, nil
+			}
+			out.Snapshots = append(out.Snapshots, list...)
+		}
+	}
+	out.Next = next
 	return out, nil
+}
+
+// showSnapshots lists the snapshots of a volume that is mounted at a path, without a read barrier.
+func (sv *Service) showSnapshots(ctx context.Context, v state.Volume, at string) (list []*api.Snapshot, err error) {
+	err = sv.cfg.Replicas.Read(ctx, v.ID, func(now meta.View) error {
+		all, err := now.Snapshots()
+		if list = nil; err != nil || len(all) == 0 {
+			return err
+		}
+		changed, err1 := now.LastChanged()
+		used, err2 := server.InUse(now)
+		list = make([]*api.Snapshot, len(all))
+		for i, s := range all {
+			list[i] = showSnapshot(v, at, s)
+			list[i].Unchanged = !used && s.ID > changed
+		}
+		return cmp.Or(err1, err2)
+	})
+	return list, err
 }
 
 // DeleteSnapshot deletes a snapshot.
@@ -172,7 +225,7 @@ func (sv *Service) noSnapshots(ctx context.Context, v state.Volume) error {
 	if err := sv.cfg.Replicas.Sync(ctx, v.ID); err != nil {
 		return err
 	}
-	return sv.cfg.Replicas.View(v.ID, func(now meta.View) error {
+	return sv.cfg.Replicas.Read(ctx, v.ID, func(now meta.View) error {
 		ss, err := now.Snapshots()
 		if err == nil && len(ss) > 0 {
 			err = errs.E(errs.NotEmpty, "", "", "the volume has snapshots; the newest is %s", ss[len(ss)-1].Name).WithRemedy("unum volume delete --force %s, which also deletes the snapshots", v.Name)

@@ -82,20 +82,25 @@ func (sp *Space) taken(volumes []*api.VolumeRoom) (files uint64) {
 	if err != nil {
 		copies = catalog.DefaultCopies
 	}
-	place, disks := sp.cfg.Layout.Map(), uint64(0)
-	copies = max(min(copies, len(place.Table().Nodes)), 1)
+	copies = max(min(copies, len(sp.cfg.Layout.Map().Table().Nodes)), 1)
 	for _, v := range volumes {
 		files += uint64(float64(v.Volume.Bytes+v.SnapshotBytes)*sp.overhead(ids.Volume(v.Volume.Id))) / uint64(copies)
 	}
+	if disks := sp.onDisks(); disks > 0 {
+		return min(files, disks)
+	}
+	return files
+}
+
+// onDisks estimates the content on the storage nodes, each byte counted once. It is 0 if no disk is known.
+func (sp *Space) onDisks() (bytes uint64) {
+	place := sp.cfg.Layout.Map()
 	for _, l := range sp.cfg.Tracker.Loads().Snapshot(clock.Now()) {
 		if part := place.Share(l.Node); part > 0 {
-			disks = max(disks, uint64(float64(l.Stored)/part))
+			bytes = max(bytes, uint64(float64(l.Stored)/part))
 		}
 	}
-	if disks == 0 { // none is known
-		return files
-	}
-	return min(files, disks)
+	return bytes
 }
 
 // capacity estimates how many bytes of content the storage nodes other than but can hold, each counted once. It

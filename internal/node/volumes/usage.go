@@ -18,7 +18,7 @@ import (
 )
 
 // Room reports used and free space. It leaves out the volumes whose replicas do not answer in time.
-func (sv *Service) Room(ctx context.Context, _ *api.RoomRequest) (*api.RoomResponse, error) {
+func (sv *Service) Room(ctx context.Context, req *api.RoomRequest) (*api.RoomResponse, error) {
 	s := sv.cfg.Space.of(0)
 	out := &api.RoomResponse{Free: s.free - min(s.free, client.Reserve), Copies: uint32(sv.cfg.Layout.Copies(0))}
 	loads := sv.cfg.Tracker.Loads().Snapshot(clock.Now())
@@ -37,8 +37,9 @@ func (sv *Service) Room(ctx context.Context, _ *api.RoomRequest) (*api.RoomRespo
 	if c, err := sv.cfg.Catalog.Copies(); err == nil && sv.cfg.Catalog.Settings(0).Copies == 0 { // a node that has just joined may not know the placement yet
 		out.Copies = uint32(min(c, len(out.Disks)))
 	}
-	out.Volumes = sv.describe(ctx, sv.cfg.Catalog.AllVolumes(), true)
-	out.Used = sv.cfg.Space.taken(out.Volumes)
+	volumes, next := page(sv.cfg.Catalog.AllVolumes(), req.First)
+	out.Volumes, out.Next = sv.describe(ctx, volumes, true), next
+	out.Used, out.Stored = sv.cfg.Space.taken(out.Volumes), sv.cfg.Space.onDisks()
 	out.Holds, _ = sv.cfg.Space.capacity(0)
 	out.HoldsWithout, _ = sv.cfg.Space.capacity(sv.cfg.Self)
 	return out, nil
