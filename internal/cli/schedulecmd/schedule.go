@@ -61,16 +61,18 @@ A time that the start of summer time skips runs at the change, and one that its 
 After an outage, one run makes up for all missed ones. A run is skipped while the previous job waits or runs.
 
 With --snapshot, an administrator schedules snapshots instead. After each successful one, the schedule
-deletes its own older snapshots beyond --keep.`,
+deletes its own older snapshots beyond --keep. With a quoted pattern instead of a name, it does so
+in every matching volume that has changed since the schedule's last snapshot there.`,
 		Example: `  unum schedule add '0 3 * * *' -- ./report.sh
   unum schedule add '*/15 8-18 * * mon-fri' --name poll --tz Europe/Berlin --time 10m -- ./poll
-  sudo unum schedule add @daily --snapshot home --keep 14`,
+  sudo unum schedule add @daily --snapshot home --keep 14
+  sudo unum schedule add @hourly --name hourly --snapshot 'home-*' --keep 24`,
 	}
 	var spec Spec
 	fs := cmd.Flags()
 	fs.SortFlags = false
 	fs.StringVar(&spec.TZ, "tz", "", "time `ZONE`, such as Europe/Berlin (default: this machine's)")
-	fs.StringVar(&spec.Snapshot, "snapshot", "", "take snapshots of this `VOLUME`")
+	fs.StringVar(&spec.Snapshot, "snapshot", "", "take snapshots of this `VOLUME`, or of all that match a pattern")
 	fs.Uint32Var(&spec.Keep, "keep", 0, "keep the schedule's newest `N` snapshots")
 	replace := fs.Bool("replace", false, "replace your schedule of that name, if there is one")
 	dryRun := fs.Bool("dry-run", false, "check the schedule and show its next run, without adding it")

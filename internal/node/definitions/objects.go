@@ -91,7 +91,7 @@ func (r *Restore) adaptSchedule(o *state.Object) error {
 		return err
 	}
 	s.Progress.Created, s.Progress.Cursor = r.Now.Unix(), r.Now.Unix()
-	s.Requested, s.Last, s.Skipped, s.Problem, s.Made = false, schedulestate.Run{}, 0, "", nil
+	s.Requested, s.Last, s.Skipped, s.Problem, s.Made, s.Tag = false, schedulestate.Run{}, 0, "", nil, 0
 	if r.checkUser(o.Owner); s.Job != nil {
 		var l proto.Launch
 		if err := cmp.Or(wire.Unmarshal(s.Job.Launch, &l), r.adaptJob(describe(*o), s.Job)); err != nil {

@@ -111,6 +111,9 @@ func (s *Server) checkSnapshots(ctx context.Context, req *api.AddScheduleRequest
 		return errs.E(errs.Permission, "", "", "only an administrator may schedule snapshots")
 	case req.Keep < 1 || req.Keep >= meta.MaxSnapshots: // the new one is taken before the oldest is deleted
 		return errs.E(errs.Invalid, "", "", "--snapshot needs --keep with a number from 1 to %d", meta.MaxSnapshots-1)
+	case schedulestate.IsPattern(req.Volume):
+		_, err := matching(ctx, s.cfg.Volumes, req.Volume)
+		return err
 	}
 	_, err := s.cfg.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: req.Volume})
 	return err
@@ -118,6 +121,7 @@ func (s *Server) checkSnapshots(ctx context.Context, req *api.AddScheduleRequest
 
 // inherit takes over the history of the schedule that e replaces.
 func (e *entry) inherit(old entry) {
+	e.Tag = old.Tag                     // another pattern may match the same volumes
 	e.Progress.Used = old.Progress.Used // both expressions may have a time that has just run
 	if e.When == old.When && e.Zone == old.Zone && e.Backup == old.Backup {
 		e.Progress = old.Progress

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	mathrand "math/rand/v2"
 	"sync"
 	"time"
 
@@ -121,6 +122,9 @@ func (s *Server) begin(ctx context.Context, e entry, planned int64, now time.Tim
 	case err != nil:
 	case e.Job == nil:
 		name := owned.Name(e.object) + time.Unix(planned, 0).UTC().Format("-20060102T150405Z")
+		for e.Tag == 0 && schedulestate.IsPattern(e.Volume) {
+			e.Tag = mathrand.Uint32()
+		}
 		e.BeginSnapshot(schedulestate.Snapshot{Name: name, Taken: now.UnixNano()})
 		return s.save(ctx, &e, nil)
 	default:

@@ -14,6 +14,7 @@ import (
 
 // Volumes is the part of the control API that manages snapshots. It checks the rights of the context's caller.
 type Volumes interface {
+	List(context.Context, *api.ListVolumesRequest) (*api.ListVolumesResponse, error)
 	Snapshot(context.Context, *api.SnapshotRequest) (*api.SnapshotResponse, error)
 	ListSnapshots(context.Context, *api.ListSnapshotsRequest) (*api.ListSnapshotsResponse, error)
 	DeleteSnapshot(context.Context, *api.DeleteSnapshotRequest) (*api.DeleteSnapshotResponse, error)
@@ -42,7 +43,11 @@ func (s *Server) startSnapshot(ctx context.Context, e entry) {
 
 // rotate takes the run's snapshot and then deletes the expired ones, with the owner's current rights.
 func (s *Server) rotate(ctx context.Context, e *entry) error {
-	ctx, cancel := context.WithTimeout(api.WithPeer(ctx, socket.Cred{UID: e.object.Owner}), snapshotLimit)
+	ctx = api.WithPeer(ctx, socket.Cred{UID: e.object.Owner})
+	if schedulestate.IsPattern(e.Volume) {
+		return rotation{&e.Schedule, s.cfg.Volumes, func(ctx context.Context) error { return s.unchanged(ctx, e.object) }}.run(ctx)
+	}
+	ctx, cancel := context.WithTimeout(ctx, snapshotLimit)
 	defer cancel()
 	snap := e.Last.Snapshot
 	if _, err := s.cfg.Volumes.Snapshot(ctx, &api.SnapshotRequest{Volume: e.Volume, Name: snap.Name, Taken: timestamppb.New(time.Unix(0, snap.Taken))}); err != nil {

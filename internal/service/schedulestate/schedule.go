@@ -17,7 +17,7 @@ type Schedule struct {
 
 	Job     *queuestate.Submit `cbor:"4,keyasint,omitempty"`
 	Digests map[string][]byte  `cbor:"5,keyasint,omitempty"` // of each setting of Job, to recognize a change
-	Volume  string             `cbor:"6,keyasint,omitempty"`
+	Volume  string             `cbor:"6,keyasint,omitempty"` // a name, or a pattern of names
 	Keep    uint32             `cbor:"7,keyasint,omitempty"`
 	Backup  string             `cbor:"14,keyasint,omitempty"` // the destination, if Job is a backup of the cluster
 
@@ -27,6 +27,7 @@ type Schedule struct {
 	Skipped   uint64     `cbor:"11,keyasint,omitempty"` // runs that would have overlapped
 	Problem   string     `cbor:"12,keyasint,omitempty"` // the latest failure or skip, until a run succeeds
 	Made      []Snapshot `cbor:"13,keyasint,omitempty"` // oldest first; each is listed before it is taken
+	Tag       uint32     `cbor:"15,keyasint,omitempty"` // random; with a pattern it replaces Made, see SnapshotOf
 }
 
 // Run is one run of a schedule.
@@ -62,7 +63,9 @@ const namedMade = 128
 
 // BeginSnapshot notes that the current run is about to take a snapshot.
 func (s *Schedule) BeginSnapshot(snap Snapshot) {
-	s.Last.Snapshot = snap
+	if s.Last.Snapshot = snap; IsPattern(s.Volume) {
+		return
+	}
 	s.Made = slices.Concat(s.Made[:min(len(s.Made), maxMade-1)], []Snapshot{snap})
 	for i := range max(len(s.Made)-namedMade, 0) {
 		s.Made[i].Name = ""
@@ -76,7 +79,7 @@ func (s *Schedule) Expire(existing []Snapshot) []Snapshot {
 		return nil
 	}
 	// An entry without a name matches by its time, and by the schedule's name with which all its snapshots begin.
-	prefix := s.Last.Snapshot.Name[:strings.LastIndex(s.Last.Snapshot.Name, "-")+1]
+	prefix := prefixOf(s.Last.Snapshot.Name)
 	found := map[Snapshot]Snapshot{}
 	for _, x := range existing {
 		if found[x] = x; strings.HasPrefix(x.Name, prefix) {
@@ -89,4 +92,27 @@ func (s *Schedule) Expire(existing []Snapshot) []Snapshot {
 		expired = append(expired, found[m])
 	}
 	return expired
+}
+
+// prefixOf returns a snapshot's name without the planned time.
+func prefixOf(name string) string { return name[:strings.LastIndex(name, "-")+1] }
+
+// IsPattern reports whether a value of Schedule.Volume is a pattern. No volume's name has these characters.
+func IsPattern(volume string) bool { return strings.ContainsAny(volume, "*?[") }
+
+// tagRange is the number of values that the nanoseconds below a millisecond have.
+const tagRange = 1_000_000
+
+// SnapshotOf returns the current run's snapshot of one volume of a pattern. No record could list the snapshots of
+// thousands of volumes, so the last six digits of their times identify the schedule and the volume.
+func (s *Schedule) SnapshotOf(volume uint32) Snapshot {
+	snap := s.Last.Snapshot
+	snap.Taken += (int64(s.Tag)+int64(volume))%tagRange - snap.Taken%tagRange
+	return snap
+}
+
+// Owns reports whether a volume's snapshot stems from SnapshotOf, in this run or an earlier one.
+func (s *Schedule) Owns(volume uint32, x Snapshot) bool {
+	own := s.SnapshotOf(volume)
+	return prefixOf(x.Name) == prefixOf(own.Name) && x.Taken%tagRange == own.Taken%tagRange
 }
