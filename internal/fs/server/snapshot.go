@@ -57,15 +57,11 @@ func (s *Server) snapshot(ctx context.Context, _ ids.Node, q *SnapshotRequest) (
 
 // taken returns the snapshot that was asked for, if it is there: the time is of this request.
 func (s *Server) taken(q *SnapshotRequest) (meta.Snapshot, error) {
-	ss, err := s.cfg.State.snapshots()
-	if err != nil {
-		return meta.Snapshot{}, err
-	}
-	i := slices.IndexFunc(ss, func(x meta.Snapshot) bool { return x.Name == q.Name && x.Time == q.Time })
-	if i < 0 {
+	x, err := s.cfg.State.snapshotNamed(q.Name)
+	if err == nil && x.Time != q.Time {
 		return meta.Snapshot{}, errs.NotFound.Err()
 	}
-	return ss[i], nil
+	return x, err
 }
 
 // serving returns the leadership once it is ready, for who needs no session.
@@ -137,12 +133,8 @@ func (s *Server) dropSnapshot(ctx context.Context, _ ids.Node, q *DropSnapshotRe
 	if err != nil {
 		return Empty{}, err
 	}
-	ss, err := s.cfg.State.snapshots()
-	if err != nil {
+	if _, err := s.cfg.State.snapshotNamed(q.Name); err != nil {
 		return Empty{}, err
-	}
-	if !slices.ContainsFunc(ss, func(x meta.Snapshot) bool { return x.Name == q.Name }) { // or it is being dropped
-		return Empty{}, errs.E(errs.NotFound, "", "", "there is no snapshot %s", q.Name)
 	}
 	if _, err := l.propose(ctx, &meta.Command{DropSnapshot: q.Name}); err != nil {
 		return Empty{}, err

@@ -202,8 +202,15 @@ func (s State) reach() (r meta.Reach, next ids.Inode, err error) {
 	return meta.NewView(s.db, s.space).Reach()
 }
 
-func (s State) snapshots() ([]meta.Snapshot, error) {
-	return read(s, func(v meta.View) ([]meta.Snapshot, error) { return v.Snapshots() })
+// snapshotNamed returns class NotFound also for a snapshot that is being dropped.
+func (s State) snapshotNamed(name string) (meta.Snapshot, error) {
+	return read(s, func(v meta.View) (meta.Snapshot, error) {
+		x, ok, err := v.SnapshotNamed(name)
+		if err == nil && !ok {
+			err = errs.E(errs.NotFound, "", "", "there is no snapshot %s", name)
+		}
+		return x, err
+	})
 }
 
 // dropping returns the snapshots that are being dropped.

@@ -82,8 +82,7 @@ func (v *View) scan(ctx context.Context, dir ID, after string, yield func(entry)
 // page returns a directory's next entries after a name, and whether more may follow.
 func (v *View) page(ctx context.Context, dir ID, after string) (page []entry, more bool, err error) {
 	if dir.Snapshot == snapshotList {
-		page, err = v.snapshotsAfter(ctx, dir, after)
-		return page, false, err
+		return v.snapshotsAfter(ctx, dir, after)
 	}
 	_, ino, err := v.tree(dir)
 	if err != nil {

@@ -31,52 +31,52 @@ func (v *View) statSnapshotList(ctx context.Context, id ID) (File, error) {
 	if _, err := v.get(ctx, ID{Inode: id.Inode}); err != nil {
 		return File{}, err
 	}
-	ss, err := v.fs.service.snapshots.Snapshots(ctx, id.Inode.Volume())
+	newest, count, err := v.fs.service.snapshots.Newest(ctx, id.Inode.Volume())
 	if err != nil {
 		return File{}, stale(err)
 	}
-	a := meta.Attr{Ino: id.Inode, Mode: syscall.S_IFDIR | 0o555, Nlink: 2 + uint32(len(ss)), Size: uint64(len(ss)), Parent: id.Inode}
-	for _, s := range ss {
-		a.Mtime = max(a.Mtime, s.Time)
-	}
+	a := meta.Attr{Ino: id.Inode, Mode: syscall.S_IFDIR | 0o555, Nlink: 2 + uint32(count), Size: uint64(count), Parent: id.Inode, Mtime: newest.Time}
 	a.Atime, a.Btime = a.Mtime, a.Mtime
-	a.Ctime = a.Mtime + int64(meta.MaxSnapshots-len(ss)) // clients must also notice that an older one was deleted
+	a.Ctime = a.Mtime + int64(meta.MaxSnapshots-count) // clients must also notice that an older one was deleted
 	return File{ID: id, Attr: a}, nil
 }
 
 // lookupSnapshot returns the directory that contains a .snapshot directory, as it was in a snapshot.
 func (v *View) lookupSnapshot(ctx context.Context, list ID, name string) (File, error) {
-	ss, err := v.fs.service.snapshots.Snapshots(ctx, list.Inode.Volume())
+	s, ok, err := v.fs.service.snapshots.Named(ctx, list.Inode.Volume(), name)
 	if err != nil {
 		return File{}, stale(err)
 	}
-	if i := slices.IndexFunc(ss, func(s meta.Snapshot) bool { return s.Name == name }); i >= 0 {
-		if f, err := v.get(ctx, ID{list.Inode, ss[i].ID}); !errs.Has(err, errs.Stale) {
+	if ok {
+		if f, err := v.get(ctx, ID{list.Inode, s.ID}); !errs.Has(err, errs.Stale) {
 			return f, err
 		}
 	}
 	return File{}, errs.E(errs.NotFound, "", "", "no snapshot %q contains this directory", name)
 }
 
-// snapshotsAfter returns the entries of a .snapshot directory after a name, in byte order. It omits snapshots that
-// are older than the directory.
-func (v *View) snapshotsAfter(ctx context.Context, list ID, after string) ([]entry, error) {
+// snapshotPage is how many entries snapshotsAfter returns at a time. Each costs a read in its snapshot.
+const snapshotPage = 512
+
+// snapshotsAfter returns the next entries of a .snapshot directory after a name, in byte order, and whether more may
+// follow. It omits snapshots that are older than the directory.
+func (v *View) snapshotsAfter(ctx context.Context, list ID, after string) (entries []entry, more bool, _ error) {
 	ss, err := v.fs.service.snapshots.Snapshots(ctx, list.Inode.Volume())
 	if err != nil {
-		return nil, stale(err)
+		return nil, false, stale(err)
 	}
-	var entries []entry
+	ss = slices.DeleteFunc(ss, func(s meta.Snapshot) bool { return s.Name <= after })
+	slices.SortFunc(ss, func(a, b meta.Snapshot) int { return strings.Compare(a.Name, b.Name) })
 	for _, s := range ss {
-		if s.Name <= after {
-			continue
+		if len(entries) == snapshotPage {
+			return entries, true, nil
 		}
 		switch f, err := v.get(ctx, ID{list.Inode, s.ID}); {
 		case err == nil:
 			entries = append(entries, entry{name: s.Name, id: f.ID, mode: syscall.S_IFDIR})
 		case !errs.Has(err, errs.Stale):
-			return nil, err
+			return nil, false, err
 		}
 	}
-	slices.SortFunc(entries, func(a, b entry) int { return strings.Compare(a.name, b.name) })
-	return entries, nil
+	return entries, false, nil
 }
