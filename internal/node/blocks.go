@@ -17,7 +17,7 @@ import (
 func (n *Node) openBlocks(undo *cleanup) (err error) {
 	f := &n.fs
 	f.claims, err = claimdb.Open(claimdb.Config{FS: vfs.OnDiskFull(n.cfg.FS, n.ballast.Release), Dir: n.cfg.dir().Join(datadir.DirClaims),
-		Owner: n.file.Cluster + " " + n.id.String(), Log: n.part("claims")})
+		Owner: n.file.Cluster + " " + n.id.String(), Generation: f.segments.Mirror(n.cfg.FS, claimdb.GenerationFile), Log: n.part("claims")})
 	if err != nil {
 		return err
 	}

@@ -62,8 +62,8 @@ type testNode struct {
 	store *segment.Store
 	dir   string
 
-	claims     *claimdb.DB
-	claimsDisk *disk.Mem
+	claims                     *claimdb.DB
+	claimsDisk, generationDisk *disk.Mem
 }
 
 // endpoint is the RPC of one node.
@@ -779,7 +779,7 @@ func FuzzServe(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Cleanup(func() { store.Close() })
-	c, n := &cluster{handlers: map[ids.Node]map[string]handler{}}, &testNode{}
+	c, n := &cluster{handlers: map[ids.Node]map[string]handler{}}, &testNode{store: store}
 	n.openClaims(f, disk.NewMem())
 	New(Config{Self: 1, Claims: n.claims, Volumes: volumesOf{c, 1}, RPC: endpoint{c, 1}, Local: disks.Single(store), Placement: c.placement, Alive: func(ids.Node) bool { return false }})
 	f.Fuzz(func(t *testing.T, req, data []byte) {

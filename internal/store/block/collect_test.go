@@ -185,6 +185,33 @@ func TestSharedClaimIsDurable(t *testing.T) {
 	c.wantAt("the block", name, 1)
 }
 
+// A copy of the claims from before a second volume's put does not make the first volume free the block.
+func TestRestoredClaims(t *testing.T) {
+	c := newCluster(t, 1)
+	shared, own := c.write(1, 1), c.write(1, 2)
+	c.collect(1)
+	if err := c.nodes[1].claims.Sync(); err != nil {
+		t.Fatal(err)
+	}
+	old := c.nodes[1].claimsDisk.Clone()
+	c.write(2, 1)
+	n := c.restart(1, old)
+	c.unreference(1, shared, own)
+	if err := n.follow(t.Context(), 1); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := n.collect(t.Context(), 1); err != nil {
+		t.Fatal(err)
+	}
+	c.wantAt("the shared block", shared, 1)
+	if err := n.takeInventory(t.Context(), false); err != nil {
+		t.Fatal(err)
+	}
+	c.collect(1, 1)
+	c.wantAt("after all volumes have answered, the shared block", shared, 1)
+	c.wantAt("the other block", own)
+}
+
 // Without claims, as after an upgrade or with a lost database, a node keeps everything until all volumes have answered.
 func TestUnknownClaims(t *testing.T) {
 	for _, garbage := range []int{1, claims.PageSize + 1} { // the node asks about its pieces, or lists the volumes

@@ -185,7 +185,7 @@ func (m *model) boot(d *disk.Mem) {
 		err = d.RemoveAll("/claims/owner")
 	}
 	if err == nil {
-		m.claims, err = claimdb.Open(claimdb.Config{FS: d, Dir: "/claims"})
+		m.claims, err = claimdb.Open(claimdb.Config{FS: d, Dir: "/claims", Generation: disks.Single(m.store).Mirror(d, claimdb.GenerationFile)})
 	}
 	if err != nil {
 		m.fatalf("%v", err)

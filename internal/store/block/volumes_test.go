@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/claims"
 	"github.com/unum-os/unum/internal/store/claims/claimdb"
+	"github.com/unum-os/unum/internal/store/disks"
 )
 
 // testVolume is a volume's block index. Its cursors are positions in the journal. model_test.go uses the real one.
@@ -171,7 +172,13 @@ func (n *testNode) openClaims(t testing.TB, mem *disk.Mem) {
 	if n.claims != nil {
 		n.claims.Close()
 	}
-	db, err := claimdb.Open(claimdb.Config{FS: mem, Dir: "/claims"})
+	if n.generationDisk == nil {
+		n.generationDisk = disk.NewMem()
+	}
+	if err := n.generationDisk.MkdirAll(n.store.Dir(), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	db, err := claimdb.Open(claimdb.Config{FS: mem, Dir: "/claims", Generation: disks.Single(n.store).Mirror(n.generationDisk, claimdb.GenerationFile)})
 	if err != nil {
 		t.Fatal(err)
 	}

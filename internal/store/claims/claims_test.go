@@ -45,6 +45,19 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
+func FuzzDecodeGeneration(f *testing.F) {
+	g, stored := Generation{Run: 0x0102030405060708, Changes: 9}, "UNUMGEN1\x01\x02\x03\x04\x05\x06\x07\x08\x00\x00\x00\x00\x00\x00\x00\x09\xde\xde\x77\xb9"
+	if got, err := DecodeGeneration([]byte(stored)); got != g || err != nil {
+		f.Errorf("decoded %+v, %v; encoded %q", got, err, g.Encode())
+	}
+	f.Add([]byte(stored))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if g, err := DecodeGeneration(b); err == nil && !bytes.Equal(g.Encode(), b) {
+			t.Errorf("%x is encoded as %x", b, g.Encode())
+		}
+	})
+}
+
 // Only the first claim on a new piece may be lost in a crash.
 func TestWhichClaimsNeedASync(t *testing.T) {
 	for _, tt := range []struct {

@@ -17,6 +17,7 @@
 //     records, therefore costs only work.
 //   - A change that Record.Critical reports must be durable before the node acknowledges a put, confirms a piece or
 //     drops one. Changes become durable in their order.
+//   - Records that lack such a change, because they were restored from a copy, are discarded: see Generation.
 //   - A claim is released only if its volume is deleted, does not reference the block behind a fence that began after
 //     the claim's last use, or has all its designated pieces confirmed; and only if the claim has not changed since
 //     before the node asked. Two nodes thus never rely on each other, however stale their placement tables are.

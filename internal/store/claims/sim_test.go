@@ -13,7 +13,7 @@ import (
 )
 
 // The simulation runs the rules on a few nodes, blocks and volumes. Each activity is a list of atomic steps, in the
-// order in which package block takes them, and a seed interleaves the activities with crashes, lost databases, stale
+// order in which package block takes them, and a seed interleaves the activities with crashes, lost or restored databases, stale
 // placement tables, trimmed journals, forced recoveries, and volumes that are down or deleted.
 //
 // After every step, each referenced block must have enough pieces that its volume protects. In the end, each node must have exactly the pieces
@@ -44,6 +44,8 @@ const (
 	cursorUnchecked    bug = "a cursor survives a forced recovery"
 	movedNotCompared   bug = "a new placement owes nothing"
 	tentativeForgotten bug = "a put that no reference follows is not queued"
+	restoreUnnoticed   bug = "a restored copy of the database is trusted"
+	startUncounted     bug = "a start does not begin a generation"
 )
 
 var shard = erasure.Kind{Form: 2}
@@ -100,6 +102,7 @@ type simDB struct {
 	records   map[ids.BlockName][]byte
 	positions [simVolumes]Position
 	table     int
+	changes   map[uint64]uint64 // critical ones, by run
 }
 
 type simNode struct {
@@ -110,7 +113,10 @@ type simNode struct {
 
 	db       simDB
 	unsynced []simDB // the states that a crash can leave, the last durable one first
-	critical bool    // one of the later ones is critical
+	critical bool    // a critical change is not hardened yet
+	copies   []simDB // that an administrator may restore
+	run      uint64
+	recorded Generation // beside the pieces
 	stamp    Stamp
 	knows    int // the latest table that the node has heard of
 	life     int // counts crashes
@@ -149,7 +155,9 @@ func newSim(seed uint64, b bug, seen map[string]int) *sim {
 		s.volumes[v] = &simVolume{refs: map[ids.BlockName]bool{}}
 	}
 	for id := range simNodes {
-		n := &simNode{id: id, pieces: map[simPiece]bool{}, kept: map[simPiece]bool{}, db: simDB{records: map[ids.BlockName][]byte{}}}
+		n := &simNode{id: id, pieces: map[simPiece]bool{}, kept: map[simPiece]bool{}}
+		n.createDB()
+		n.countCritical()
 		n.sync()
 		s.nodes = append(s.nodes, n)
 	}
@@ -190,11 +198,12 @@ func (s *sim) advance() bool {
 	return false
 }
 
-func (n *simNode) sync() { n.unsynced, n.critical = []simDB{n.db}, false }
+func (n *simNode) sync() { n.unsynced = []simDB{n.db} }
 
 func (n *simNode) harden() {
 	if n.critical {
 		n.sync()
+		n.critical, n.recorded = false, Generation{n.run, n.db.changes[n.run]}
 	}
 }
 
@@ -216,7 +225,23 @@ func (n *simNode) update(name ids.BlockName, change func(r *Record, now Stamp)) 
 	change(&r, n.now())
 	n.db.records = maps.Clone(n.db.records)
 	n.db.records[name] = r.Encode()
-	n.unsynced, n.critical = append(n.unsynced, n.db), n.critical || r.Critical()
+	if r.Critical() {
+		n.countCritical()
+	}
+	n.unsynced = append(n.unsynced, n.db)
+}
+
+func (n *simNode) countCritical() {
+	changes := map[uint64]uint64{}
+	maps.Copy(changes, n.db.changes)
+	changes[n.run]++
+	n.db.changes, n.critical = changes, true
+}
+
+// createDB gives a node an empty database.
+func (n *simNode) createDB() {
+	n.db = simDB{records: map[ids.BlockName][]byte{}, table: n.knows}
+	n.db.changes = map[uint64]uint64{n.recorded.Run: n.recorded.Changes}
 }
 
 func (n *simNode) protect(p simPiece) bool {
@@ -230,9 +255,22 @@ func (s *sim) duties(n *simNode, name ids.BlockName) func(ids.Volume) Duty {
 
 func (s *sim) crash(n *simNode) {
 	n.db = n.unsynced[s.r.IntN(len(n.unsynced))*s.r.IntN(2)]
-	if s.r.IntN(3) == 0 {
+	n.critical, n.run = false, n.run+1
+	switch event := s.r.IntN(4); {
+	case event == 0:
 		s.seen["lost database"]++
-		n.db = simDB{records: map[ids.BlockName][]byte{}, table: n.knows}
+		n.createDB()
+	case event == 1 && len(n.copies) > 0:
+		n.db = n.copies[s.r.IntN(len(n.copies))]
+		if n.recorded.Within(n.db.changes[n.recorded.Run]) || s.bug == restoreUnnoticed {
+			s.seen["restored database"]++
+		} else {
+			s.seen["outdated database"]++
+			n.createDB()
+		}
+	}
+	if s.bug != startUncounted {
+		n.countCritical()
 	}
 	for _, p := range n.dropped {
 		if s.r.IntN(3) == 0 {
@@ -600,6 +638,7 @@ var simEvents = []struct {
 	{20, func(s *sim, n *simNode, _ ids.Volume, name ids.BlockName) { s.inventory(n, name) }},
 	{20, func(s *sim, n *simNode, _ ids.Volume, _ ids.BlockName) { s.crash(n) }},
 	{10, func(_ *sim, n *simNode, _ ids.Volume, _ ids.BlockName) { n.sync() }},
+	{20, func(_ *sim, n *simNode, _ ids.Volume, _ ids.BlockName) { n.copies = append(n.copies, n.db) }},
 	{20, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) { s.newTable() }},
 	{60, func(s *sim, n *simNode, _ ids.Volume, _ ids.BlockName) { n.knows += s.r.IntN(len(s.tables) - n.knows) }},
 	{20, func(s *sim, _ *simNode, v ids.Volume, _ ids.BlockName) { s.volumes[v].down = s.r.IntN(4) == 0 }},
@@ -773,7 +812,7 @@ func TestSimulation(t *testing.T) {
 	}
 	t.Log(seen)
 	verdict := func(v Verdict, referenced bool) string { return fmt.Sprint("verdict ", v, " ", referenced) }
-	for _, what := range []string{"lost database", "reference refused", "stale cursor", "recovery", "deleted volume", verdict(Settled, true),
+	for _, what := range []string{"lost database", "restored database", "outdated database", "reference refused", "stale cursor", "recovery", "deleted volume", verdict(Settled, true),
 		verdict(Released, true), verdict(Released, false), verdict(AwaitFence, false), verdict(AwaitHolders, true), verdict(Outdated, false)} {
 		if seen[what] == 0 {
 			t.Errorf("never seen: %s", what)
@@ -784,7 +823,7 @@ func TestSimulation(t *testing.T) {
 func TestSimulationFindsPlantedBugs(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Storage)
 	for _, b := range []bug{ackBeforeSync, ignoreStored, shortFence, fenceIgnoresUse, confirmUnclaimed, judgeReread, dropUnprotected, dropShared,
-		releaseUnsynced, auditSkipsDown, auditUnfenced, cursorUnchecked, movedNotCompared, tentativeForgotten} {
+		releaseUnsynced, auditSkipsDown, auditUnfenced, cursorUnchecked, movedNotCompared, tentativeForgotten, restoreUnnoticed, startUncounted} {
 		t.Run(string(b), func(t *testing.T) {
 			for seed := range uint64(10_000) {
 				if failure := simulate(seed, b, map[string]int{}); failure != "" && simulate(seed, noBug, map[string]int{}) == "" {

@@ -4,16 +4,17 @@
 //
 //   - Changes become durable in their order. Only Harden, Sync and Close wait for the disk.
 //   - Stamps rise, also across restarts.
+//   - Harden returns only when the disks with the pieces record a generation that includes the critical changes.
 //   - A directory holds a database only if it has the owner file, which is written last and removed first.
 //
 // # Lock order
 //
-// DB.open, then DB.mu. The function that Update calls runs under both.
+// DB.hardening, then DB.open, then DB.mu. The function that Update calls runs under the last two.
 //
 // # Failure
 //
-// Open replaces a database that is missing, damaged or another node's with an empty one, which is always safe (see
-// package claims). A flush or compaction that lacks space is repeated until writes would stall. After any other failed read or
+// Open replaces a database that is missing, damaged, outdated or another node's with an empty one, which is always
+// safe (see package claims). A flush or compaction that lacks space is repeated until writes would stall. After any other failed read or
 // write every call fails, and the node must stop. If the cause was damage,
 // the next Open starts empty.
 package claimdb
@@ -24,6 +25,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"math/rand/v2"
 	"path/filepath"
 	"runtime"
 	"sync"
@@ -66,6 +68,8 @@ type Config struct {
 	Dir   string
 	Owner string // identifies the cluster and the node
 	Log   *slog.Logger
+
+	Generation Mirror // of GenerationFile
 }
 
 // DB is an open database. Its methods may be called concurrently.
@@ -83,8 +87,11 @@ type DB struct {
 	mu    sync.Mutex // orders the changes
 	stamp claims.Stamp
 
-	// Batches are numbered: the last one, the last critical one, and the last one that is known to be durable.
-	written, critical, durable atomic.Uint64
+	written, durable atomic.Uint64 // batches, and those known to be durable
+
+	run                uint64        // see claims.Generation
+	critical, hardened atomic.Uint64 // critical batches, and those that Harden has covered
+	hardening          sync.Mutex
 
 	reads           atomic.Uint64
 	opened, stalled atomic.Bool // Pebble has opened; its writes wait for a flush
@@ -96,21 +103,27 @@ func Open(cfg Config) (*DB, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
+	generations, unreadable := cfg.generations()
 	owned, err := cfg.owned()
-	if err == nil && owned {
+	if err == nil && owned && unreadable != nil {
+		cfg.Log.Warn("rebuilding the database of block claims, which may be outdated", "err", unreadable)
+	} else if err == nil && owned {
 		var d *DB
 		if d, err = start(cfg, false); err == nil {
-			return d, nil
+			if err = d.checkGenerations(generations); err == nil {
+				return d, nil
+			}
+			_ = d.Close() // it is discarded, or has failed with err
 		}
-		if errs.Has(err, errs.Corrupt) {
-			cfg.Log.Warn("rebuilding the damaged database of block claims", "err", err)
+		if errs.Has(err, errs.Corrupt) || errs.Has(err, errs.Stale) {
+			cfg.Log.Warn("rebuilding the database of block claims", "err", err)
 			err = nil
 		}
 	}
 	if err != nil {
 		return nil, errs.Wrap(err, "open block claims", cfg.Dir)
 	}
-	d, err := create(cfg)
+	d, err := create(cfg, generations)
 	return d, errs.Wrap(err, "create block claims", cfg.Dir)
 }
 
@@ -136,7 +149,7 @@ func (cfg Config) disown() error {
 	return disk.SyncDir(cfg.FS, cfg.Dir)
 }
 
-func create(cfg Config) (*DB, error) {
+func create(cfg Config, earlier []claims.Generation) (*DB, error) {
 	err := cfg.disown()
 	if err == nil {
 		err = cfg.FS.RemoveAll(cfg.Dir)
@@ -154,6 +167,9 @@ func create(cfg Config) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := d.succeed(earlier); err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
 	f, err := disk.Create(cfg.FS, filepath.Join(cfg.Dir, fileOwner))
 	if err == nil {
 		_, err = f.Write([]byte(cfg.ownerText()))
@@ -167,7 +183,7 @@ func create(cfg Config) (*DB, error) {
 
 // start opens Pebble and counts the start. Class Corrupt means that the files make no sense.
 func start(cfg Config, fresh bool) (*DB, error) {
-	d := &DB{cfg: cfg, failed: make(chan struct{})}
+	d := &DB{cfg: cfg, run: rand.Uint64(), failed: make(chan struct{})}
 	o := &pebble.Options{
 		FS: cfg.FS, ErrorIfNotExists: !fresh, FormatMajorVersion: pebble.FormatNewest, Logger: logger{d},
 		CacheSize: cacheBytes, MaxOpenFiles: maxOpenFiles, MemTableSize: memtableBytes,
@@ -197,6 +213,10 @@ func start(cfg Config, fresh bool) (*DB, error) {
 			return err
 		}
 		d.stamp = claims.Stamp(starts+1) << stampBits
+		// The start is critical, because the last run may have left changes that are durable but not hardened.
+		if err := d.commit(d.db.NewBatch(), true); err != nil {
+			return err
+		}
 		return d.save([]byte{tagStarts}, starts+1, pebble.Sync)
 	})
 	if err != nil {
@@ -334,14 +354,9 @@ func (d *DB) Close() error {
 	return d.Err()
 }
 
-// Harden waits until all critical changes so far are durable.
-func (d *DB) Harden() error { return d.syncTo(d.critical.Load()) }
-
 // Sync waits until all changes so far are durable. It writes nothing if they are.
-func (d *DB) Sync() error { return d.syncTo(d.written.Load()) }
-
-func (d *DB) syncTo(batch uint64) error {
-	if d.durable.Load() >= batch {
+func (d *DB) Sync() error {
+	if d.durable.Load() >= d.written.Load() {
 		return d.Err()
 	}
 	return d.guard(func() error {

@@ -3,10 +3,13 @@ package claimdb
 import (
 	"encoding/binary"
 	"errors"
+	"io"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -17,9 +20,36 @@ import (
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
+// file is a Mirror with one copy.
+type file struct{ fs disk.FS }
+
+func (f file) Read() ([][]byte, error) {
+	r, err := f.fs.Open("/" + GenerationFile)
+	if err != nil {
+		return nil, nil
+	}
+	defer r.Close()
+	b, err := io.ReadAll(r)
+	return [][]byte{b}, err
+}
+
+func (f file) Write(b []byte) error {
+	w, err := f.fs.OpenReadWrite("/"+GenerationFile, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	_, err = w.WriteAt(b, 0)
+	return errors.Join(err, w.Sync(), w.Close(), disk.SyncDir(f.fs, "/"))
+}
+
 func open(t *testing.T, fs disk.FS, owner string) *DB {
 	t.Helper()
-	d, err := Open(Config{FS: fs, Dir: "/claims", Owner: owner})
+	return openWith(t, Config{FS: fs, Dir: "/claims", Owner: owner, Generation: file{fs}})
+}
+
+func openWith(t *testing.T, cfg Config) *DB {
+	t.Helper()
+	d, err := Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,7 +139,7 @@ func TestPowerLoss(t *testing.T) {
 		fs := disk.NewFailing(mem, disk.Fault{At: at, Err: syscall.EIO, Do: func() { left <- mem.Crash(uint64(at % 3)) }})
 		var last claims.Stamp
 		acknowledged := false
-		d, err := Open(Config{FS: fs, Dir: "/claims"})
+		d, err := Open(Config{FS: fs, Dir: "/claims", Generation: file{fs}})
 		if err == nil {
 			acknowledged = use(d, 1, name(1)) == nil && use(d, 2, name(1)) == nil && fs.Fired() == ""
 			if acknowledged {
@@ -132,7 +162,7 @@ func TestPowerLoss(t *testing.T) {
 func TestSyncsOnlyWhenNeeded(t *testing.T) {
 	mem := disk.NewMem()
 	d := open(t, mem, "")
-	if err := use(d, 1, name(1)); err != nil || claimants(t, open(t, mem.Crash(0), "")) != 0 {
+	if err := errors.Join(d.Harden(), use(d, 1, name(1))); err != nil || claimants(t, open(t, mem.Crash(0), "")) != 0 {
 		t.Fatalf("the first claim was synced: %v", err)
 	}
 	if err := d.Sync(); err != nil || claimants(t, open(t, mem.Crash(0), "")) != 1 || d.durable.Load() != d.written.Load() {
@@ -178,6 +208,66 @@ func TestOpenReplacesWhatItCannotTrust(t *testing.T) {
 	}
 }
 
+// A copy of the database, even of a running one, is used only if no critical change has followed it.
+func TestOutdatedCopyIsReplaced(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	type node struct {
+		*DB
+		mem, blocks *disk.Mem
+	}
+	start := func(mem, blocks *disk.Mem) node {
+		return node{openWith(t, Config{FS: mem, Dir: "/claims", Generation: file{blocks}}), mem, blocks}
+	}
+	share := func(n node) { must(use(n.DB, 2, name(1))) }
+	for _, tt := range []struct {
+		after string
+		kept  bool
+		do    func(node)
+	}{
+		{"a first claim", true, func(n node) { must(use(n.DB, 2, name(2))) }},
+		{"a restart", true, func(n node) { start(n.mem.Clone(), n.blocks) }},
+		{"a second claim", false, share},
+		{"a second claim that a crash interrupted and a put repeated", false, func(n node) {
+			must(n.Update([]ids.BlockName{name(1)}, func(_ int, r *claims.Record, now claims.Stamp) error {
+				r.Use(2, erasure.Kind{}, true, now)
+				return nil
+			}))
+			must(n.Sync())
+			share(start(n.mem.Crash(0), n.blocks))
+		}},
+		{"a release", false, func(n node) {
+			must(n.Update([]ids.BlockName{name(1)}, func(_ int, r *claims.Record, now claims.Stamp) error {
+				r.Judge(r.Claims[0], claims.Duty{}, claims.Evidence{Final: true}, now)
+				return nil
+			}))
+			must(n.Harden())
+		}},
+		{"a new database", false, func(n node) { share(start(disk.NewMem(), n.blocks)) }},
+		{"damage to the generation", false, func(n node) { must(file{n.blocks}.Write([]byte("damage"))) }},
+	} {
+		n := start(disk.NewMem(), disk.NewMem())
+		must(errors.Join(use(n.DB, 1, name(1)), n.Sync()))
+		old := n.mem.Clone()
+		tt.do(n)
+		blocks := n.blocks.Crash(0)
+		lagging := blocks.Clone()
+		n = start(old, blocks)
+		if kept := claimants(t, n.DB) == 1; kept != tt.kept {
+			t.Errorf("after %s, the copy was kept: %v", tt.after, kept)
+		}
+		// A disk that missed the new generation is no reason to start again.
+		must(errors.Join(use(n.DB, 1, name(1)), n.Close()))
+		if claimants(t, start(old, lagging).DB) != 1 && !strings.HasPrefix(tt.after, "damage") {
+			t.Errorf("after %s, the database was replaced twice", tt.after)
+		}
+	}
+}
+
 // Tables that find no space do not stop the database, and are written when there is space again.
 func TestFullDiskIsNotFatal(t *testing.T) {
 	fs := disk.NewFailing(disk.NewMem(), disk.Fault{})
@@ -210,7 +300,7 @@ func TestFullDiskDoesNotHang(t *testing.T) {
 	if !errs.Has(err, errs.NoSpace) {
 		t.Errorf("a write fails with %v", err)
 	}
-	if _, err := Open(Config{FS: disk.NewFailing(mem.Clone(), full), Dir: "/claims"}); !errs.Has(err, errs.NoSpace) {
+	if _, err := Open(Config{FS: disk.NewFailing(mem.Clone(), full), Dir: "/claims", Generation: file{mem}}); !errs.Has(err, errs.NoSpace) {
 		t.Errorf("the next start fails with %v", err)
 	}
 }

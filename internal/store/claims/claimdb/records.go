@@ -23,6 +23,7 @@ const (
 	tagRecord    = 'b' // stem: claims.Record
 	tagInventory = 'i' // Inventory
 	tagPosition  = 'p' // volume: claims.Position
+	tagRun       = 'r' // claims.Generation.Run: the number of its critical changes
 	tagStarts    = 's' // how often the database was opened
 	tagTable     = 't' // placement.Table
 )
@@ -163,19 +164,6 @@ func write(b *pebble.Batch, r *claims.Record, was map[listing]bool) (err error) 
 		return errors.Join(err, b.Delete(recordKey(r.Name), nil))
 	}
 	return errors.Join(err, b.Set(recordKey(r.Name), r.Encode(), nil))
-}
-
-// commit applies and closes a batch. The caller holds mu.
-func (d *DB) commit(b *pebble.Batch, critical bool) error {
-	if !b.Empty() {
-		if err := b.Commit(pebble.NoSync); err != nil {
-			return err
-		}
-		if n := d.written.Add(1); critical {
-			d.critical.Store(n)
-		}
-	}
-	return b.Close()
 }
 
 // Each calls f with pages of the records that an index lists for a volume within a range, in the order of their
