@@ -22,8 +22,11 @@ func (n *Node) openBlocks(undo *cleanup) (err error) {
 		return err
 	}
 	undo.add(f.claims.Close)
-	f.refs = blockrefs.New(blockrefs.Config{Log: n.part("blockrefs"), RPC: n.ep, Catalog: n.catalog, Replicas: n.replicas,
-		Alive: n.gossip.IsAlive, Hint: func(heads map[ids.Volume]uint64) { f.blocks.Hint(heads) }})
+	f.refs, err = blockrefs.New(blockrefs.Config{Log: n.part("blockrefs"), RPC: n.ep, Catalog: n.catalog, Replicas: n.replicas,
+		Claims: f.claims, Alive: n.gossip.IsAlive, Hint: func(heads map[ids.Volume]uint64) { f.blocks.Hint(heads) }})
+	if err != nil {
+		return err
+	}
 	f.blocks = block.New(block.Config{Self: n.id, RPC: n.ep, Local: f.segments, DiskCache: f.cache, Key: f.key, Log: n.part("block"),
 		Placement: f.layout.Map, Holders: n.catalog.Holders, Alive: n.gossip.IsAlive, Witnessed: f.layout.Witnessed,
 		Claims: f.claims, Volumes: f.refs, Changes: f.refs.Applied,

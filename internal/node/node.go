@@ -197,7 +197,7 @@ func (n *Node) open(undo *cleanup) error {
 		Self: n.id, Role: n.file.Role, Build: n.cfg.Build, Mount: n.cfg.Mount, Clock: n.cfg.Clock, File: n.file,
 		Ballast: n.ballast, Holder: n.holder, RPC: n.ep, Control: n.ctl, Gossip: n.gossip, Catalog: n.catalog,
 		Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs, Gate: n.gate, Authority: n.authority, Layout: n.fs.layout,
-		Leaver: n.leaver, Reconciler: n.reconciler, Segments: n.fs.segments, Blocks: n.fs.blocks, Files: n.fs.tree,
+		Leaver: n.leaver, Reconciler: n.reconciler, Segments: n.fs.segments, Blocks: n.fs.blocks, Refs: n.fs.refs, Files: n.fs.tree,
 		FUSE: n.fs.mount, Lost: n.fs.lost, Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.fs.mounted.Load,
 		Shares: n.shares, UserMount: n.fs.user, Proxy: n.svc.proxy, Names: n.svc.names, Services: n.svc.controller,
 		MetricsError: func() error { return n.metrics.Err() }, FailingSchedules: n.svc.schedules.Failing, Loops: n.state.Loops(),

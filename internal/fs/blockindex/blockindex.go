@@ -1,7 +1,7 @@
 // Package blockindex answers a storage node's questions (package claims) from one view of a volume's block index.
 //
 // The caller provides a view of one moment, behind a read barrier. The cost of an answer follows its size. While the
-// index is being built, both functions fail with class Busy.
+// index is being built, questions fail with class Busy. A Verifier says whether a replica's index may answer.
 package blockindex
 
 import (

@@ -17,9 +17,23 @@ import (
 	"github.com/unum-os/unum/internal/store/claims"
 )
 
-// volume returns a view of a volume that references more blocks than fit into a page, and their names in order. It has
-// released one further block.
-func volume(t *testing.T) (view meta.View, names []ids.BlockName, released ids.BlockName) {
+// replica is a volume that references more blocks than fit into a page, and has released one further block.
+type replica struct {
+	db       *pebble.DB
+	space    multiraft.Space
+	view     meta.View
+	apply    func(meta.Command) *meta.Results
+	write    func([]ids.BlockName) ids.Inode
+	names    []ids.BlockName // in order
+	released ids.BlockName
+}
+
+func volume(t *testing.T) (meta.View, []ids.BlockName, ids.BlockName) {
+	r := newReplica(t)
+	return r.view, r.names, r.released
+}
+
+func newReplica(t *testing.T) *replica {
 	db, err := pebble.Open("", &pebble.Options{FS: vfs.NewMem(), FormatMajorVersion: pebble.FormatNewest, DisableWAL: true})
 	if err != nil {
 		t.Fatal(err)
@@ -50,7 +64,7 @@ func volume(t *testing.T) (view meta.View, names []ids.BlockName, released ids.B
 		do(op)
 		return op.Ino
 	}
-	released = ids.BlockName{0: 0xff, 31: 1}
+	released, names := ids.BlockName{0: 0xff, 31: 1}, []ids.BlockName(nil)
 	do(meta.Op{Kind: meta.OpSetAttr, Ino: write([]ids.BlockName{released}), Mask: meta.SetSize})
 	for i := range claims.PageSize + 500 {
 		name := ids.BlockName{31: 1}
@@ -60,7 +74,7 @@ func volume(t *testing.T) (view meta.View, names []ids.BlockName, released ids.B
 	for some := range slices.Chunk(names, 500) {
 		write(some)
 	}
-	return meta.NewView(db, space), names, released
+	return &replica{db, space, meta.NewView(db, space), apply, write, names, released}
 }
 
 func TestRead(t *testing.T) {

@@ -104,8 +104,24 @@ func (r *replica) checkIndex() {
 	if !maps.EqualFunc(f.blocks, listed, func(bool, uint32) bool { return true }) {
 		r.t.Fatalf("the journal leads to %d blocks, the index has %d", len(f.blocks), len(listed))
 	}
+	if lacking := verified(r.t, v); lacking != "" {
+		r.t.Fatalf("the index lacks %s", lacking)
+	}
 	if got := flaws(r.t, v, checkAtOnce); slices.ContainsFunc(got, func(f string) bool { return strings.Contains(f, "wrong index") }) {
 		r.t.Fatalf("%q", got)
+	}
+}
+
+// verified returns what VerifyReferences finds, in small steps.
+func verified(t fataler, v View) string {
+	for from := []byte(nil); ; {
+		lacking, next, err := v.VerifyReferences(from, 7)
+		if err != nil {
+			t.Fatalf("%v", err)
+		}
+		if from = next; lacking != "" || next == nil {
+			return lacking
+		}
 	}
 }
 
@@ -364,6 +380,9 @@ func TestWrongIndex(t *testing.T) {
 			}
 			if has := must1(v.References([]ids.BlockName{*blockName(1), *blockName(2), *blockName(9)})); !slices.Equal(has, []bool{true, false, true}) {
 				t.Errorf("without %c %x: %v", tag, k, has)
+			}
+			if lacking := verified(t, v); (lacking != "") != (tag == tagReference) {
+				t.Errorf("without %c %x, the verification finds %q", tag, k, lacking)
 			}
 			r.m.ApplyTo(b, space, r.index+1, wire.MustMarshal(Command{Rules: Rules, Index: &IndexCommand{Rebuild: true}}))
 			flawless(t, v)

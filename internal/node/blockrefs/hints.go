@@ -86,10 +86,11 @@ func (s *Service) serveHint(_ context.Context, _ ids.Node, req, _ []byte) (any, 
 	return nil, nil, nil
 }
 
-// Run sends hints until ctx ends. It returns nil.
+// Run sends hints and verifies indexes until ctx ends. It returns nil.
 func (s *Service) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	wg.Go(func() { s.verifier.Run(ctx) })
 	for {
 		select {
 		case <-ctx.Done():

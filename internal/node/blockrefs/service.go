@@ -1,7 +1,8 @@
 // Package blockrefs connects the nodes that hold blocks with the leaders of the volumes that reference them.
 //
 // A holder asks a volume's leader by RPC, and needs no replica. The leader answers behind a read barrier. It also
-// sends the holders a hint when a journal grows or when it is elected, so nobody polls.
+// sends the holders a hint when a journal grows or when it is elected, so nobody polls. Each node verifies the
+// indexes of its replicas, and does not answer from a wrong one.
 //
 // On failure: a hint is repeated until its receiver has it or leaves the cluster. A holder makes up for the hints
 // that a crash loses by asking for the heads.
@@ -24,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/store/claims"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 )
 
 // The methods, which only storage nodes may call.
@@ -49,15 +51,17 @@ type Config struct {
 	RPC      *rpc.Endpoint
 	Catalog  *catalog.Catalog
 	Replicas *replicas.Set
+	Claims   *claimdb.DB
 	Alive    func(ids.Node) bool
 	Hint     func(map[ids.Volume]uint64) // receives this node's hints; must not block
 }
 
 // Service implements block.Volumes, and answers it for the volumes that this node leads.
 type Service struct {
-	cfg     Config
-	wake    chan struct{}
-	applied atomic.Uint64
+	cfg      Config
+	wake     chan struct{}
+	applied  atomic.Uint64
+	verifier *blockindex.Verifier
 
 	mu      sync.Mutex
 	changed map[ids.Volume]bool
@@ -65,13 +69,17 @@ type Service struct {
 }
 
 // New creates the Service and registers its handlers.
-func New(cfg Config) *Service {
+func New(cfg Config) (_ *Service, err error) {
 	s := &Service{cfg: cfg, wake: make(chan struct{}, 1), changed: map[ids.Volume]bool{}, unsent: map[ids.Node]heads{}}
+	s.verifier, err = blockindex.NewVerifier(blockindex.VerifierConfig{Log: cfg.Log, DB: cfg.Claims, Replicas: s.localVolumes, View: s.viewLocal, Rebuild: s.rebuildIndex})
+	if err != nil {
+		return nil, err
+	}
 	s.handle(methodRead, func(view meta.View, q *request) (any, error) { return blockindex.Read(view, q.Query) })
 	s.handle(methodReferences, func(view meta.View, q *request) (any, error) { return blockindex.References(view, q.Names) })
 	cfg.RPC.Handle(methodHeads, s.serveHeads)
 	cfg.RPC.Handle(methodHint, s.serveHint)
-	return s
+	return s, nil
 }
 
 // handle registers a linearizable query of a local replica.
@@ -95,6 +103,9 @@ func (s *Service) handle(method string, answer func(meta.View, *request) (any, e
 		// An erased replica would look like a volume that references nothing.
 		if host.Group(g.ID()) != g || !g.IsLeader() {
 			return nil, nil, absent
+		}
+		if err := s.verifier.Trust(q.Volume); err != nil {
+			return nil, nil, err
 		}
 		resp, err = answer(meta.NewView(snap, g.Space()), &q)
 		return resp, nil, err

@@ -282,6 +282,9 @@ func (d *decision) log(g Group) {
 	if g.Contradicts != 0 {
 		d.say(ReplicasDiffer, g.subject(), "", "%s and %v have committed different entries in %s (%s): one of them lacks acknowledged changes", d.member(g.Contradicts).name(), d.here(), g.subject(), g.Name)
 	}
+	if g.WrongIndex {
+		d.say(IndexWrong, g.subject(), "", "the index of %s on %v disagrees with its files", g.Name, d.here())
+	}
 	if g.Unindexed > 0 {
 		d.say(Indexing, g.subject(), "", "the index of %s is %d%% built%s", g.Name, 100-g.Unindexed, d.indexWaits(g))
 	}

@@ -70,6 +70,7 @@ const (
 	ServicePort     Code = "service-port"
 	NamesDown       Code = "names-down"
 	Indexing        Code = "indexing"
+	IndexWrong      Code = "index-wrong"
 	PeopleDiffer    Code = "people-differ"
 	TwoNodes        Code = "two-nodes"
 )
@@ -130,6 +131,7 @@ var table = []Kind{
 	{ServiceDegraded, Warning, "a service or a virtual machine lacks replicas: they fail, find no node, or exceed their user's limit", "unum service list NAME shows the cause"},
 	{ServicePort, Warning, "a service cannot be reached through this node or at its address: its port is in use, or no node holds its floating address", "free the port (ss -ltnp shows the program), or give the service another; the daemon keeps retrying"},
 	{NamesDown, Warning, "this node cannot publish the names of services: it cannot write its hosts file, or open its DNS port", "check the settings hosts-file and dns-addr; the daemon keeps retrying"},
+	{IndexWrong, Warning, "this node's index of a volume lacks a block that a file uses, which is a bug: the index is rebuilt, and until then the volume frees no space", "wait, and then run sudo unum fsck, which names any files that have lost content; if this persists, sudo unum fsck --repair; please report it"},
 	{Indexing, Warning, "a volume's or a node's index is being built, as after an upgrade: until then its blocks are neither collected nor repaired, and user quotas count too little", "wait; if it makes no progress, check that the volume has a leader and that the data directories of its replicas have 48 MiB free"},
 	{PeopleDiffer, Info, "a member's user or group IDs differ from those of an older member; they are translated by name", "unum user map shows the mapping"},
 	{TwoNodes, Info, "two nodes and no third voter: both must be up for anything to be changed", "run unum token --witness here, then run the command that it prints on any third machine; or add a third storage node (unum token)"},

@@ -244,6 +244,7 @@ func TestDecide(t *testing.T) {
 			[]string{"clock-differs n1, n2;too few other nodes;", "clock-differs n1, n3;"}},
 		{"a long log", func(in *Input) { in.Groups[0].LogBytes = 81 << 20 }, []string{"log-long group 1;is 81 MiB on this node; the target is 16 MiB;"}},
 		{"this replica is behind", func(in *Input) { in.Groups[1].Applied -= Behind + 1 }, []string{"replica-behind group 2 on n1;n1 (a) has yet to apply 50001 entries;"}},
+		{"an index is wrong", func(in *Input) { in.Groups[1].WrongIndex = true }, []string{"index-wrong group 2;disagrees with its files;fsck"}},
 		{"an index is being built", func(in *Input) { in.Groups[1].Unindexed = 60 }, []string{"indexing group 2;the index of the tree is 40% built;"}},
 		{"an index waits for space", func(in *Input) {
 			in.Groups[1].Unindexed, in.Members[1].Disk, in.Members[1].Free = 60, 1<<30, 40<<20

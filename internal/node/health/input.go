@@ -144,6 +144,7 @@ type Group struct {
 	Contradicts ids.Node             // who has other entries committed than this node; 0: nobody
 	Unreplaced  []ids.Node           // voters silent for long whose seat nobody can take
 	Unindexed   int                  // percent of a volume's index that remain to be built
+	WrongIndex  bool                 // this replica's index has failed its verification
 }
 
 func (g Group) subject() string { return fmt.Sprintf("group %d", g.ID) }

@@ -28,6 +28,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/node/access"
+	"github.com/unum-os/unum/internal/node/blockrefs"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/health"
@@ -77,6 +78,7 @@ type Config struct {
 	// These are nil unless this is a storage node.
 	Segments *disks.Set
 	Blocks   *block.Client
+	Refs     *blockrefs.Service
 	Files    *client.Tree
 	FUSE     *fusefs.Mount
 	Accounts *access.Accounts
@@ -254,7 +256,8 @@ func (mo *Monitor) groupHealth(g *multiraft.Group) health.Group {
 	}
 	h := health.Group{ID: g.ID(), Name: name, Leader: st.Leader, Voters: st.Voters, Commit: st.Commit, Applied: st.Applied, LogAim: mo.cfg.Replicas.Host().LogAim(), Contradicts: st.Contradicts, Leaderless: mo.cfg.Replicas.LeaderlessFor(g.ID())}
 	h.LogBytes, _ = g.LogSize()
-	if _, is := g.ID().Volume(); is {
+	if v, is := g.ID().Volume(); is && mo.cfg.Refs != nil {
+		h.WrongIndex = mo.cfg.Refs.IndexWrong(v)
 		if percent, err := meta.NewView(mo.cfg.Replicas.Host().State(), g.Space()).IndexProgress(); err == nil {
 			h.Unindexed = 100 - percent
 		}
