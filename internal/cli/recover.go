@@ -60,6 +60,7 @@ and 8 if not all files could be checked.`,
 			lost := strings.Join(r.Lost, ", ")
 			fmt.Fprintf(os.Stderr, "unum: lost: %s\nunum: surviving: %s\n", lost, strings.Join(r.Survivors, ", "))
 			fmt.Fprintln(os.Stderr, "unum: warning: the last writes that the lost nodes acknowledged may be missing, and files that programs have open in /unum will give errors")
+			fmt.Fprintln(os.Stderr, "unum: warning: deleted or overwritten files may return, without their content if that was already freed; the recovery lists each such file")
 			fmt.Fprintln(os.Stderr, "unum: warning: the lost nodes must stay off; the cluster will refuse them, and this cannot be undone")
 			fmt.Fprintln(os.Stderr, "unum: warning: recently revoked tokens and removed users may be valid again")
 			for _, w := range r.Warnings {
@@ -188,7 +189,7 @@ func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
 		fmt.Fprintf(os.Stderr, "unum: %v\n", err)
 	}
 	if len(lost) > 0 {
-		fmt.Fprintf(os.Stderr, "unum: no survivor has all the content of %s, listed above; restore each from a backup or remove it\n", many(uint64(len(lost)), "file", "files"))
+		fmt.Fprintf(os.Stderr, "unum: no survivor has all the content of %s, listed above, and reading the missing parts fails; restore each from a backup or remove it\n  try: sudo unum fsck, which lists those that remain\n", many(uint64(len(lost)), "file", "files"))
 	}
 	if damaged {
 		fmt.Fprintln(os.Stderr, "unum: some metadata is damaged, as reported above\n  try: sudo unum fsck")

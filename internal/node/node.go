@@ -338,6 +338,7 @@ func (n *Node) dropCaches(g ids.Group) {
 	if n.file.Role != state.RoleStore {
 		return
 	}
+	n.fs.blocks.Recovering()
 	if v, is := g.Volume(); is {
 		const why = "the cluster was recovered after the loss of its majority"
 		n.fs.tree.Abandon(v, why)

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -329,6 +330,63 @@ func TestRecoverTwoOfFive(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+// The only surviving replica has missed a deletion, after which another survivor has freed the block. The file returns,
+// is listed, and fails to read. The collection numbers of the discarded history are void.
+func TestRecoverBringsBackDeletedFile(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	f := newFleet(t, state.RoleStore, state.RoleStore)
+	awaitVoters(t, f.node[3], 1, 2, 3)
+	n1 := f.node[1]
+	put(t, f.ctx, n1, 0, "kept", bulk("kept"))
+	put(t, f.ctx, n1, 0, "deleted", bulk("deleted"))
+	kept, deleted := blockOf(t, f.node[3], 0, "kept"), blockOf(t, f.node[3], 0, "deleted")
+	testenv.Await(t, "n3 has the blocks", func() bool { return f.node[3].fs.segments.Has(kept) && f.node[3].fs.segments.Has(deleted) })
+	f.stop(3)
+	if err := errors.Join(n1.fs.tree.Unlink(f.ctx, vfs.Request{}, ids.RootInode, "deleted"), n1.fs.tree.Settle(f.ctx)); err != nil {
+		t.Fatal(err)
+	}
+	f.stop(1, 2)
+
+	// n3 stands for a holder that has followed the deletion, beside a replica that has not.
+	cfg := f.cfg[3]
+	if err := os.RemoveAll(cfg.dir().Join(datadir.DirBlocks)); err != nil {
+		t.Fatal(err)
+	}
+	f.start(3)
+	n3 := f.node[3]
+	if err := n3.fs.segments.Put(kept, []byte(bulk("kept"))); err != nil {
+		t.Fatal(err)
+	}
+	r, err := f.recover(3, true, "n1", "n2")
+	lost := &lostFiles{f: f}
+	if err == nil {
+		err = n3.fs.checker.Check(&api.CheckRequest{Volumes: r.Volumes, All: true}, lost)
+	}
+	if want := []string{filepath.Join(f.cfg[3].Mount, "deleted")}; err != nil || !slices.Equal(lost.paths, want) {
+		t.Fatalf("lost are %q, want %q: %v", lost.paths, want, err)
+	}
+	readsBulk(t, f.ctx, n3, 0, "kept")
+	e, err := n3.fs.tree.Lookup(f.ctx, vfs.Request{}, ids.RootInode, "deleted")
+	if err != nil {
+		t.Fatal(err)
+	}
+	o, err := n3.fs.tree.Open(f.ctx, vfs.Request{}, e.Attr.Ino, syscall.O_RDONLY, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	got, err := n3.fs.tree.Read(f.ctx, vfs.Request{}, e.Attr.Ino, o.Handle, 0, make([]byte, 4096))
+	n3.fs.tree.Replied(vfs.OpRead, e.Attr.Ino)
+	if n3.fs.tree.Release(e.Attr.Ino, o.Handle, 0, false); !errs.Has(err, errs.IO) {
+		t.Errorf("the read returns %d bytes: %v", got, err)
+	}
+	testenv.Await(t, "the node misses the block", func() bool { blocks, _ := n3.fs.blocks.LostFor(); return blocks == 1 })
+	put(t, f.ctx, n3, 0, "after", bulk("after"))
+	if a, err := n3.fs.refs.References(f.ctx, 0, nil); err != nil || a.Collections < 1<<32 {
+		t.Errorf("the collection number is %d: %v", a.Collections, err)
 	}
 }
 

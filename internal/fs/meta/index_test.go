@@ -358,6 +358,33 @@ func TestJournalRefusesWhatItCannotContinue(t *testing.T) {
 	}
 }
 
+// After a recovery, no collection number of the discarded history vouches for a block, now or later.
+func TestDiscardedCollectionNumbers(t *testing.T) {
+	r := newReplica(t)
+	defer r.close()
+	write := Op{Kind: OpWrite, Ino: r.create(1, "f", sIFREG), Extents: []Extent{{Len: 1, Block: numbered(1)}}}
+	expect := func(c Command, want errs.Class) {
+		t.Helper()
+		c.Session, c.Ops = r.session, []Op{write}
+		if res := r.apply(c); errs.Class(res.Err) != want {
+			t.Errorf("with rules %d, era %d and number %d: %+v", c.Rules, c.Era, c.Stored, res)
+		}
+	}
+	expect(Command{Rules: eraRules - 1, Stored: 1}, 0)
+	expect(Command{Rules: Rules, Stored: 1}, errs.BlockTooOld)
+	expect(Command{Rules: Rules}, 0)
+	for range 3 { // the discarded history may have collected what was stored at any of its numbers
+		for stored := range uint64(5) {
+			expect(Command{Rules: Rules, Era: 1, Stored: stored}, errs.BlockTooOld)
+		}
+		n := must1(r.view().Stat()).Collections
+		expect(Command{Rules: Rules, Era: 1, Stored: n}, 0)
+		if r.apply(Command{Rules: Rules, Era: 1, Collect: n + 1}); must1(r.view().Stat()).Collections != n+1 {
+			t.Fatal("the collections do not continue")
+		}
+	}
+}
+
 // Check finds each missing key of the index, no single one makes a block look unused, and a rebuild repairs it.
 func TestWrongIndex(t *testing.T) {
 	r := newReplica(t)

@@ -20,6 +20,13 @@ const Window = 1 << 16
 // maxTime bounds an operation's time, so that adding one to it cannot overflow.
 const maxTime = 1 << 62
 
+const (
+	// eraRules are the first Rules with Command.Era.
+	eraRules = 3
+	// eraShift is how many low bits of a collection number count within its era.
+	eraShift = 32
+)
+
 // Space names the keys of a group, which says which volume it is.
 type Space interface {
 	Key(parts ...[]byte) []byte
@@ -168,6 +175,9 @@ func (t *txn) command(cmd []byte) *Results {
 	if err == nil && c.Rules >= indexRules && t.indexer == nil {
 		t.startIndex()
 	}
+	if err == nil && c.Rules >= eraRules && c.Era != 0 && t.known().Collections < uint64(c.Era)<<eraShift {
+		t.counts().Collections = uint64(c.Era) << eraShift
+	}
 	var res *Results
 	switch {
 	case err != nil:
@@ -311,12 +321,17 @@ func (t *txn) judgeBlocks(c *Command) *Results {
 	if !names {
 		return nil
 	}
-	if n := t.known().Collections; n >= c.Stored+StoredFor {
-		r := refused(errs.BlockTooOld, "blocks stored before collection %d, and this is %d", c.Stored+1, n)
-		r.Index = t.index
-		return r
+	var r *Results
+	switch n := t.known().Collections; {
+	case c.Stored > n && c.Rules >= eraRules:
+		r = refused(errs.BlockTooOld, "blocks stored after collection %d, which a recovery has discarded; this is %d", c.Stored, n)
+	case n >= c.Stored+StoredFor:
+		r = refused(errs.BlockTooOld, "blocks stored before collection %d, and this is %d", c.Stored+1, n)
+	default:
+		return nil
 	}
-	return nil
+	r.Index = t.index
+	return r
 }
 
 // run does the operations of c and puts their results into res.

@@ -114,7 +114,7 @@ func (g *gen) command(index uint64) Command {
 		return Command{Barrier: true}
 	}
 	g.seq++
-	c := Command{Session: g.session, Seq: g.seq, Acked: g.seq - min(g.seq, uint64(g.Intn(3))), Rules: Rules, Stored: 1 << 40}
+	c := Command{Session: g.session, Seq: g.seq, Acked: g.seq - min(g.seq, uint64(g.Intn(3))), Rules: Rules}
 	for range 1 + g.Intn(12) {
 		c.Ops = append(c.Ops, g.op())
 	}

@@ -301,7 +301,7 @@ type Command struct {
 	Collect uint64 `cbor:"12,keyasint,omitempty"`
 	// Stored is the last collection that the author of Ops or Fold had heard of before it stored the
 	// first of the blocks that they name. After StoredFor more it is refused with class
-	// BlockTooOld, for they may be gone.
+	// BlockTooOld, for they may be gone. So is a number that the volume has not reached.
 	Stored uint64 `cbor:"13,keyasint,omitempty"`
 	// Snapshot keeps the volume as it is now, under a name.
 	Snapshot *TakeSnapshot `cbor:"14,keyasint,omitempty"`
@@ -340,6 +340,9 @@ type Command struct {
 	User *User `cbor:"30,keyasint,omitempty"`
 	// Index maintains the keys that are derived from the others.
 	Index *IndexCommand `cbor:"40,keyasint,omitempty"`
+	// Era is voters.Era of the leader's term. The first command of an era raises the collection number beyond all
+	// that the history which a recovery has discarded may have reached, so that writers store their blocks again.
+	Era uint32 `cbor:"41,keyasint,omitempty"`
 }
 
 // Fold says that the block of Extent has the bytes that the file has there, in its Version. There are
@@ -384,7 +387,7 @@ const MaxReserved = 1 << 16
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
 // the first release; 2 add lock domains, atomic commands, transactions, the users of client nodes and the boundary of ImagesName.
-// 3 add Attr.TxCtime, Take, FenceJob, KillSetgid, TxKeep and the index.
+// 3 add Attr.TxCtime, Take, FenceJob, KillSetgid, TxKeep, Era and the index.
 const Rules = 3
 
 // Reach says where the leases of one session can be, that of the leader's own

@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/voters"
 	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
@@ -135,7 +136,7 @@ func (l *leadership) servingLevel() slog.Level {
 // meanwhile the error is the reason for that, at which clients ask the next leader.
 func (l *leadership) propose(ctx context.Context, c *meta.Command) (*meta.Results, error) {
 	var client *clientNode
-	if c.Rules = meta.Rules; c.Session != 0 {
+	if c.Rules, c.Era = meta.Rules, uint32(voters.Era(l.term)); c.Session != 0 {
 		c.User, client = l.userOf(c.Session)
 	}
 	if client != nil {

@@ -29,6 +29,7 @@ const (
 
 // outcome sums up a collection.
 type outcome struct {
+	recoveries uint64 // collector.recoveries before the first question
 	pages      int
 	released   int
 	unfenced   int             // claims that await a fence
@@ -42,6 +43,7 @@ type outcome struct {
 
 // collect is one collection of a volume, of claims.Unknown or of claims.Local. Calls for one of them must not overlap.
 func (c *Client) collect(ctx context.Context, v ids.Volume) (out outcome, err error) {
+	out.recoveries = c.collector.recoveries.Load()
 	queued, err := c.cfg.Claims.Count(claimdb.Queued, v, 1)
 	switch {
 	case err != nil || queued == 0:
@@ -276,6 +278,9 @@ func (c *Client) release(ctx context.Context, v ids.Volume, place *placement.Map
 	var orphaned uint64 // bytes that only claims.Unknown keeps now
 	current := c.cfg.Placement() == place
 	err := c.update(names, func(i int, r *claims.Record, now claims.Stamp) error {
+		if err := c.checkRecoveries(out); err != nil {
+			return err
+		}
 		if !current || c.journals.place.Load() != place {
 			verdicts[claims.AwaitHolders]++
 			return nil
@@ -309,6 +314,9 @@ func (c *Client) release(ctx context.Context, v ids.Volume, place *placement.Map
 	if err == nil {
 		err = c.cfg.Claims.Harden()
 	}
+	if err == nil { // pieces that have lost their claims then count as unknown
+		err = c.checkRecoveries(out)
+	}
 	if err != nil {
 		return err
 	}
@@ -319,6 +327,14 @@ func (c *Client) release(ctx context.Context, v ids.Volume, place *placement.Map
 	out.blocks, out.bytes, out.released = out.blocks+blocks, out.bytes+bytes, out.released+verdicts[claims.Released]
 	out.unfenced, out.waiting = out.unfenced+verdicts[claims.AwaitFence], out.waiting+verdicts[claims.AwaitHolders]
 	return err
+}
+
+// checkRecoveries fails if a recovery may have discarded the history from which a collection has its answers.
+func (c *Client) checkRecoveries(out *outcome) error {
+	if c.collector.recoveries.Load() != out.recoveries {
+		return errs.E(errs.Stale, "collect blocks", "", "a recovery has begun meanwhile")
+	}
+	return nil
 }
 
 // withoutLookalikes removes the claimed copies whose names look like a shard's, as one in 2^48 does. The inventory

@@ -37,12 +37,13 @@ type collector struct {
 	dropping chan struct{} // a token for the store's only sweep
 	cleaning chan struct{} // a token for the cleaning
 
-	waiters  atomic.Int64 // calls of Reclaim
-	dropped  atomic.Int64 // bytes since the last cleaning
-	cleaned  atomic.Bool  // the last cleaning in this process succeeded
-	spared   spared
-	audit    audit // only the collection of claims.Unknown uses it
-	auditors int   // replaces the constant in tests
+	waiters    atomic.Int64  // calls of Reclaim
+	dropped    atomic.Int64  // bytes since the last cleaning
+	cleaned    atomic.Bool   // the last cleaning in this process succeeded
+	recoveries atomic.Uint64 // calls of Recovering
+	spared     spared
+	audit      audit // only the collection of claims.Unknown uses it
+	auditors   int   // replaces the constant in tests
 
 	mu      sync.Mutex
 	started time.Time
@@ -184,6 +185,10 @@ func (c *Client) Reclaim(ctx context.Context, enough func() bool) {
 		}
 	}
 }
+
+// Recovering says that a recovery is about to take a volume or the cluster state back, so that deleted files may
+// return. No answer from before the call releases a claim after it.
+func (c *Client) Recovering() { c.collector.recoveries.Add(1) }
 
 // urgent reports whether a write waits for a collection.
 func (c *Client) urgent() bool { return c.collector.waiters.Load() > 0 }

@@ -249,6 +249,44 @@ func TestUnknownClaims(t *testing.T) {
 	}
 }
 
+// A recovery brings a deleted file back after its volume has answered. The block stays, so that it does not vanish after
+// unum recover has found the file complete.
+func TestRecoveryVoidsAnswers(t *testing.T) {
+	for _, claimant := range []ids.Volume{1, claims.Unknown} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, 1)
+			n, name := c.nodes[1], c.write(1, 1)
+			c.unreference(1, name)
+			undo := func() {
+				n.Recovering()
+				c.reference(1, name)
+				c.answered, c.volume(0).down = nil, false
+			}
+			if claimant == claims.Unknown { // its collection waits for another volume, which the recovery revives
+				n = c.restart(1, disk.NewMem())
+				if err := n.takeInventory(t.Context(), false); err != nil {
+					t.Fatal(err)
+				}
+				c.volume(0).down = true
+			} else {
+				c.answered = func(a claims.Answer) {
+					if a.Collections == claims.StoredFor {
+						undo()
+					}
+				}
+			}
+			if _, err := n.collect(t.Context(), claimant); err == nil {
+				t.Error("the first collection succeeded")
+			}
+			undo()
+			if _, err := n.collect(t.Context(), claimant); err != nil {
+				t.Error(err)
+			}
+			c.wantAt("the block", name, 1)
+		})
+	}
+}
+
 // A node that was away catches up from the journal, or by a comparison if that has moved on or gone back.
 func TestBackAfterAWeek(t *testing.T) {
 	for _, journal := range []string{"kept", "trimmed", "rolled back"} {

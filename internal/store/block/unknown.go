@@ -19,8 +19,9 @@ const auditors = 256
 // audit is an attempt to release the claims of claims.Unknown that are older than a stamp. It outlasts a collection,
 // so that the next one asks only the volumes that have not answered.
 type audit struct {
-	began   claims.Stamp // 0: none is under way
-	pending []ids.Volume
+	began      claims.Stamp // 0: none is under way
+	pending    []ids.Volume
+	recoveries uint64 // as in outcome
 }
 
 // collectUnknown has every volume claim what it references of the pieces whose claimants are unknown, and then
@@ -31,7 +32,7 @@ func (c *Client) collectUnknown(ctx context.Context, out *outcome) error {
 		out.waiting++
 		return nil
 	}
-	if a.began == 0 {
+	if a.began == 0 || a.recoveries != out.recoveries {
 		began := c.cfg.Claims.Now()
 		limited, cancel := context.WithTimeout(ctx, fenceLimit)
 		defer cancel()
@@ -39,7 +40,7 @@ func (c *Client) collectUnknown(ctx context.Context, out *outcome) error {
 		if err != nil {
 			return err
 		}
-		*a = audit{began, all}
+		*a = audit{began, all, out.recoveries}
 	}
 	unknown, err := c.cfg.Claims.Count(claimdb.Queued, claims.Unknown, math.MaxInt)
 	if err != nil {

@@ -46,6 +46,8 @@ const (
 	tentativeForgotten bug = "a put that no reference follows is not queued"
 	restoreUnnoticed   bug = "a restored copy of the database is trusted"
 	startUncounted     bug = "a start does not begin a generation"
+	numbersRepeat      bug = "a recovered volume repeats collection numbers"
+	answersSurvive     bug = "answers from before a recovery release claims"
 )
 
 var shard = erasure.Kind{Form: 2}
@@ -82,12 +84,12 @@ type simChange struct {
 }
 
 type simVolume struct {
-	refs          map[ids.BlockName]bool
-	journal       []simChange
-	trimmed       int
-	collections   uint64
-	down, deleted bool
-	recovered     bool
+	refs             map[ids.BlockName]bool
+	journal          []simChange
+	trimmed          int
+	collections, era uint64
+	down, deleted    bool
+	recovered        bool
 }
 
 func (v *simVolume) head() uint64 {
@@ -111,15 +113,16 @@ type simNode struct {
 	dropped []simPiece        // they may reappear after a crash
 	kept    map[simPiece]bool // since the sweep began
 
-	db       simDB
-	unsynced []simDB // the states that a crash can leave, the last durable one first
-	critical bool    // a critical change is not hardened yet
-	copies   []simDB // that an administrator may restore
-	run      uint64
-	recorded Generation // beside the pieces
-	stamp    Stamp
-	knows    int // the latest table that the node has heard of
-	life     int // counts crashes
+	db         simDB
+	unsynced   []simDB // the states that a crash can leave, the last durable one first
+	critical   bool    // a critical change is not hardened yet
+	copies     []simDB // that an administrator may restore
+	run        uint64
+	recorded   Generation // beside the pieces
+	stamp      Stamp
+	knows      int // the latest table that the node has heard of
+	life       int // counts crashes
+	recoveries int
 
 	following  [simVolumes]bool
 	collecting bool
@@ -319,7 +322,7 @@ func (s *sim) write(v ids.Volume, name ids.BlockName) {
 				return
 			}
 			s.start(nil).then(func() {}, func() {
-				if vol.collections >= stored+StoredFor {
+				if vol.collections >= stored+StoredFor || vol.collections < stored {
 					s.seen["reference refused"]++
 				} else if !vol.down && !vol.deleted {
 					s.log(vol, name, true)
@@ -496,7 +499,7 @@ func (s *sim) fence(a *activity, vol *simVolume, began *Stamp, f *Fence) {
 
 // release adds the steps that judge the claims that were seen, and drop pieces.
 func (s *sim) release(a *activity, name ids.BlockName, seen *[]Claim, table *int, evidence func(Claim) Evidence) {
-	n, unneeded := a.node, []simPiece(nil)
+	n, unneeded, recoveries := a.node, []simPiece(nil), a.node.recoveries
 	a.then(func() {
 		clear(n.kept)
 		s.changed = true
@@ -505,7 +508,7 @@ func (s *sim) release(a *activity, name ids.BlockName, seen *[]Claim, table *int
 				if i, found := r.search(c.Volume, c.Kind); found && s.bug == judgeReread && c.Queued {
 					c = r.Claims[i]
 				}
-				if !c.Queued || n.db.table != *table {
+				if !c.Queued || n.db.table != *table || n.recoveries != recoveries {
 					continue
 				}
 				e := evidence(c)
@@ -518,7 +521,7 @@ func (s *sim) release(a *activity, name ids.BlockName, seen *[]Claim, table *int
 		})
 	}, n.harden, func() {
 		for _, p := range unneeded {
-			if n.pieces[p] && (!n.kept[p] || s.bug == dropUnprotected) {
+			if n.pieces[p] && n.recoveries == recoveries && (!n.kept[p] || s.bug == dropUnprotected) {
 				delete(n.pieces, p)
 				n.dropped, s.changed = append(n.dropped, p), true
 			}
@@ -610,13 +613,30 @@ func (s *sim) inventory(n *simNode, name ids.BlockName) {
 	}
 }
 
-// recover discards a volume's latest references. Discarded deletions may have cost their blocks already.
+// recover takes a volume back by some changes and collections. Deleted blocks return, and those that are no longer
+// safe count as reported to the administrator. No other may be lost afterwards.
 func (s *sim) recover(vol *simVolume) {
-	for len(vol.journal) > vol.trimmed && vol.journal[len(vol.journal)-1].added {
-		s.seen["recovery"]++
+	s.seen["recovery"]++
+	returned := map[ids.BlockName]bool{}
+	for undo := s.r.IntN(4); undo > 0 && len(vol.journal) > vol.trimmed; undo-- {
+		last := vol.journal[len(vol.journal)-1]
+		vol.refs[last.name], returned[last.name], vol.journal = !last.added, !last.added, vol.journal[:len(vol.journal)-1]
 		vol.recovered = true
-		vol.refs[vol.journal[len(vol.journal)-1].name] = false
-		vol.journal = vol.journal[:len(vol.journal)-1]
+	}
+	if vol.collections -= min(vol.collections, s.r.Uint64N(4)); s.bug != numbersRepeat {
+		vol.era++
+		vol.collections = vol.era << 32
+	}
+	for _, n := range s.nodes {
+		if s.bug != answersSurvive {
+			n.recoveries++
+		}
+	}
+	for b := range simBlocks {
+		if name := simName(b); returned[name] && s.protecting(0, name) < simLeast {
+			s.seen["reported as lost"]++
+			s.log(vol, name, false)
+		}
 	}
 }
 
@@ -812,7 +832,7 @@ func TestSimulation(t *testing.T) {
 	}
 	t.Log(seen)
 	verdict := func(v Verdict, referenced bool) string { return fmt.Sprint("verdict ", v, " ", referenced) }
-	for _, what := range []string{"lost database", "restored database", "outdated database", "reference refused", "stale cursor", "recovery", "deleted volume", verdict(Settled, true),
+	for _, what := range []string{"lost database", "restored database", "outdated database", "reference refused", "stale cursor", "recovery", "reported as lost", "deleted volume", verdict(Settled, true),
 		verdict(Released, true), verdict(Released, false), verdict(AwaitFence, false), verdict(AwaitHolders, true), verdict(Outdated, false)} {
 		if seen[what] == 0 {
 			t.Errorf("never seen: %s", what)
@@ -823,7 +843,8 @@ func TestSimulation(t *testing.T) {
 func TestSimulationFindsPlantedBugs(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Storage)
 	for _, b := range []bug{ackBeforeSync, ignoreStored, shortFence, fenceIgnoresUse, confirmUnclaimed, judgeReread, dropUnprotected, dropShared,
-		releaseUnsynced, auditSkipsDown, auditUnfenced, cursorUnchecked, movedNotCompared, tentativeForgotten, restoreUnnoticed, startUncounted} {
+		releaseUnsynced, auditSkipsDown, auditUnfenced, cursorUnchecked, movedNotCompared, tentativeForgotten, restoreUnnoticed, startUncounted,
+		numbersRepeat, answersSurvive} {
 		t.Run(string(b), func(t *testing.T) {
 			for seed := range uint64(10_000) {
 				if failure := simulate(seed, b, map[string]int{}); failure != "" && simulate(seed, noBug, map[string]int{}) == "" {
