@@ -166,6 +166,30 @@ func TestVolumesAreCollectedSeparately(t *testing.T) {
 	})
 }
 
+// A volume that a recovery of the cluster state has discarded gives up its blocks, but only on the cluster state's word.
+func TestDiscardedVolumeIsCollected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		n := c.nodes[1]
+		n.times.poll = defaultTimes.later
+		defer c.run()()
+		settled, shared := c.write(1, 1), c.write(1, 2)
+		c.write(2, 2)
+		time.Sleep(time.Minute)
+		c.locked(func() { c.volume(1).unfound = true })
+		queued := c.write(1, 3)
+		time.Sleep(2 * defaultTimes.later)
+		c.wantAt("a block of a volume that is still listed", queued, 1)
+		c.locked(func() { c.volume(1).discarded = true })
+		time.Sleep(3 * defaultTimes.later)
+		c.wantAt("a block that the node had seen referenced", settled)
+		c.wantAt("a block that it had not", queued)
+		if c.wantAt("a block of another volume too", shared, 1); !n.Whole() {
+			t.Error("the node is not whole")
+		}
+	})
+}
+
 // A second volume's claim on a block survives a power loss right after its put.
 func TestSharedClaimIsDurable(t *testing.T) {
 	c := newCluster(t, 1)

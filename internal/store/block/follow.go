@@ -36,7 +36,7 @@ type Volumes interface {
 	Deleted(v ids.Volume) bool
 	// Heads returns the cursors at the ends of the journals of the volumes that a node leads.
 	Heads(ctx context.Context, node ids.Node) (map[ids.Volume]uint64, error)
-	// Read fails with class NotFound if the cluster does not know the volume.
+	// Read and References fail with class NotFound if the cluster does not know the volume.
 	Read(ctx context.Context, v ids.Volume, q claims.Query) (claims.Page, error)
 	// References takes up to claims.PageSize names, which may be stems.
 	References(ctx context.Context, v ids.Volume, names []ids.BlockName) (claims.Answer, error)

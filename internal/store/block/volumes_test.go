@@ -22,6 +22,8 @@ type testVolume struct {
 	trimmed       int
 	collections   uint64
 	down, deleted bool
+	discarded     bool // by a recovery of the cluster state
+	unfound       bool // it answers as if it were
 
 	questions, keys int // asked of it, and read for them
 }
@@ -75,12 +77,17 @@ func (x volumesOf) with(v ids.Volume, f func(*testVolume)) error {
 	if vol.questions++; vol.down || vol.deleted || x.c.dead[x.self] {
 		return errs.E(errs.NoQuorum, "", "", "no leader")
 	}
+	if vol.discarded || vol.unfound {
+		return errs.NotFound.Err()
+	}
 	f(vol)
 	return nil
 }
 
 func (x volumesOf) List(context.Context) (all []ids.Volume, _ error) {
-	x.c.locked(func() { all = slices.Sorted(maps.Keys(x.c.indexes)) })
+	x.c.locked(func() {
+		all = slices.DeleteFunc(slices.Sorted(maps.Keys(x.c.indexes)), func(v ids.Volume) bool { return x.c.indexes[v].discarded })
+	})
 	return slices.DeleteFunc(all, x.Deleted), nil
 }
 
@@ -93,7 +100,7 @@ func (x volumesOf) Heads(context.Context, ids.Node) (map[ids.Volume]uint64, erro
 	heads := map[ids.Volume]uint64{}
 	x.c.locked(func() {
 		for v, vol := range x.c.indexes {
-			if !vol.down && !vol.deleted && !x.c.dead[x.self] {
+			if !vol.down && !vol.deleted && !vol.discarded && !x.c.dead[x.self] {
 				heads[v] = uint64(len(vol.journal))
 			}
 		}

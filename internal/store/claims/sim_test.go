@@ -14,7 +14,7 @@ import (
 
 // The simulation runs the rules on a few nodes, blocks and volumes. Each activity is a list of atomic steps, in the
 // order in which package block takes them, and a seed interleaves the activities with crashes, lost or restored databases, stale
-// placement tables, trimmed journals, forced recoveries, and volumes that are down or deleted.
+// placement tables, trimmed journals, forced recoveries, and volumes that are down, deleted or discarded.
 //
 // After every step, each referenced block must have enough pieces that its volume protects. In the end, each node must have exactly the pieces
 // that the placement assigns to it.
@@ -48,6 +48,7 @@ const (
 	startUncounted     bug = "a start does not begin a generation"
 	numbersRepeat      bug = "a recovered volume repeats collection numbers"
 	answersSurvive     bug = "answers from before a recovery release claims"
+	discardIsFinal     bug = "the number of a discarded volume counts as never used again"
 )
 
 var shard = erasure.Kind{Form: 2}
@@ -90,6 +91,7 @@ type simVolume struct {
 	collections, era uint64
 	down, deleted    bool
 	recovered        bool
+	discarded        bool // and its number is not assigned again yet
 }
 
 func (v *simVolume) head() uint64 {
@@ -315,6 +317,9 @@ func (s *sim) log(vol *simVolume, name ids.BlockName, added bool) {
 // write puts a block on any nodes, designated or not, and references it later or never.
 func (s *sim) write(v ids.Volume, name ids.BlockName) {
 	vol, acks := s.volumes[v], 0
+	if vol.discarded { // a new volume gets the number
+		vol.discarded = false
+	}
 	stored := vol.collections
 	for _, id := range s.r.Perm(simNodes)[:simLeast] {
 		s.store(s.nodes[id], v, simPiece{name: name}, func() {
@@ -324,7 +329,7 @@ func (s *sim) write(v ids.Volume, name ids.BlockName) {
 			s.start(nil).then(func() {}, func() {
 				if vol.collections >= stored+StoredFor || vol.collections < stored {
 					s.seen["reference refused"]++
-				} else if !vol.down && !vol.deleted {
+				} else if !vol.down && !vol.deleted && vol == s.volumes[v] {
 					s.log(vol, name, true)
 				}
 			})
@@ -402,7 +407,10 @@ func (s *sim) follow(n *simNode, v ids.Volume) {
 	}
 	q := at.Query(simBuckets[held])
 	page := s.read(vol, q)
-	if vol.deleted {
+	if vol.discarded {
+		at = Position{}
+	}
+	if vol.deleted || vol.discarded {
 		at.Owed, q.From, page = AllBuckets(), ids.BlockName{}, Page{}
 	}
 	a := s.start(n)
@@ -541,6 +549,7 @@ func (s *sim) collect(n *simNode, v ids.Volume, name ids.BlockName) {
 	var seen []Claim
 	var table int
 	var answer simVolume
+	discarded := vol.discarded
 	s.fence(a, vol, &began, &fence)
 	a.then(func() {
 		s.adoptTable(n)
@@ -562,6 +571,10 @@ func (s *sim) collect(n *simNode, v ids.Volume, name ids.BlockName) {
 		})
 	}
 	s.release(a, name, &seen, &table, func(c Claim) Evidence {
+		if discarded {
+			s.seen["discarded volume"]++
+			return Evidence{Final: c.Used < began || s.bug == discardIsFinal}
+		}
 		return Evidence{Referenced: answer.refs[name], Final: answer.deleted || fence.Covers(c, answer.collections), Confirmed: confirmed}
 	})
 }
@@ -627,15 +640,19 @@ func (s *sim) recover(vol *simVolume) {
 		vol.era++
 		vol.collections = vol.era << 32
 	}
-	for _, n := range s.nodes {
-		if s.bug != answersSurvive {
-			n.recoveries++
-		}
-	}
+	s.voidAnswers()
 	for b := range simBlocks {
 		if name := simName(b); returned[name] && s.protecting(0, name) < simLeast {
 			s.seen["reported as lost"]++
 			s.log(vol, name, false)
+		}
+	}
+}
+
+func (s *sim) voidAnswers() {
+	for _, n := range s.nodes {
+		if s.bug != answersSurvive {
+			n.recoveries++
 		}
 	}
 }
@@ -666,6 +683,12 @@ var simEvents = []struct {
 		s.volumes[v].trimmed = len(s.volumes[v].journal)
 	}},
 	{10, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) { s.recover(s.volumes[0]) }},
+	{2, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) {
+		if !s.volumes[1].deleted {
+			s.volumes[1] = &simVolume{refs: map[ids.BlockName]bool{}, discarded: true, recovered: true}
+			s.voidAnswers()
+		}
+	}},
 	{1, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) {
 		s.seen["deleted volume"]++
 		s.volumes[1].deleted, s.volumes[1].refs = true, map[ids.BlockName]bool{}
@@ -832,7 +855,8 @@ func TestSimulation(t *testing.T) {
 	}
 	t.Log(seen)
 	verdict := func(v Verdict, referenced bool) string { return fmt.Sprint("verdict ", v, " ", referenced) }
-	for _, what := range []string{"lost database", "restored database", "outdated database", "reference refused", "stale cursor", "recovery", "reported as lost", "deleted volume", verdict(Settled, true),
+	for _, what := range []string{"lost database", "restored database", "outdated database", "reference refused", "stale cursor", "recovery", "reported as lost", "deleted volume", "discarded volume",
+		verdict(Settled, true),
 		verdict(Released, true), verdict(Released, false), verdict(AwaitFence, false), verdict(AwaitHolders, true), verdict(Outdated, false)} {
 		if seen[what] == 0 {
 			t.Errorf("never seen: %s", what)
@@ -844,7 +868,7 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Storage)
 	for _, b := range []bug{ackBeforeSync, ignoreStored, shortFence, fenceIgnoresUse, confirmUnclaimed, judgeReread, dropUnprotected, dropShared,
 		releaseUnsynced, auditSkipsDown, auditUnfenced, cursorUnchecked, movedNotCompared, tentativeForgotten, restoreUnnoticed, startUncounted,
-		numbersRepeat, answersSurvive} {
+		numbersRepeat, answersSurvive, discardIsFinal} {
 		t.Run(string(b), func(t *testing.T) {
 			for seed := range uint64(10_000) {
 				if failure := simulate(seed, b, map[string]int{}); failure != "" && simulate(seed, noBug, map[string]int{}) == "" {
