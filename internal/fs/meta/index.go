@@ -19,7 +19,7 @@ const (
 	// removal reads and writes a random key.
 	promptSteps = 2
 	// maxDeferredSteps bounds the removals that one command defers: four million, or 200 MB of its batch. A command
-	// that removes more starts the index again.
+	// that removes more starts a sweep, which compares all references of the index with their sources.
 	maxDeferredSteps = 2048
 	// MaxIndexItems bounds each list of an IndexCommand.
 	MaxIndexItems = 4096
@@ -44,7 +44,7 @@ const (
 	AllChores = ChoreIndex | ChoreSnapshots | ChorePack | ChoreCompact
 )
 
-// IndexCommand does one step of a build or of deferred removals, and records what the leader has found out.
+// IndexCommand does one step of a build, of deferred removals or of a sweep, and records what the leader has found out.
 type IndexCommand struct {
 	Rebuild bool `cbor:"1,keyasint,omitempty"` // discard the index first
 
@@ -89,11 +89,16 @@ type indexState struct {
 	snapshotCounts
 
 	Inline uint64 `cbor:"11,keyasint,omitempty"` // see View.InlineBytes
+
+	Sweep string `cbor:"14,keyasint,omitempty"` // the next key that a sweep reads; empty if none is under way
 }
 
 func (s *indexState) complete() bool { return s.Cursor == "" }
 
-func (s *indexState) behind() bool { return !s.complete() || s.Drained < s.Deferred }
+// surplus reports whether the index may have references that their sources no longer hold.
+func (s *indexState) surplus() bool { return s.Drained < s.Deferred || s.Sweep != "" }
+
+func (s *indexState) behind() bool { return !s.complete() || s.surplus() }
 
 // reference is one use of a block: by an extent of a file or of a snapshot, or by a transaction's pin.
 type reference struct {
@@ -231,10 +236,13 @@ func (t *txn) indexStep(c *IndexCommand) *Results {
 	}
 	x.Freed -= min(x.Freed, c.Handled)
 	x.Inline -= min(x.Inline, c.Examined)
-	if x.complete() {
-		x.drain()
-	} else {
+	switch {
+	case !x.complete():
 		x.build()
+	case x.Drained < x.Deferred:
+		x.drain()
+	case x.Sweep != "":
+		x.sweep()
 	}
 	t.known() // makes ApplyTo continue with the remains of removed files
 	return &Results{}
@@ -244,7 +252,7 @@ func (t *txn) indexStep(c *IndexCommand) *Results {
 func (t *txn) closeIndex() (due Chores) {
 	x := t.indexer
 	if x.overflowed() {
-		x.restart()
+		x.Sweep = string(rune(tagReference))
 	}
 	x.flushDeferred()
 	x.flushBlocks()
@@ -301,7 +309,7 @@ func (x *indexer) DeleteRange(lo, hi []byte, o *pebble.WriteOptions) error {
 					x.remove(&old.name, source)
 				}
 			}
-			return !x.overflowed()
+			return !x.overflowed() || source[0] != tagExtent // the sweep does not cover the lists of snapshots
 		})
 	}
 	return x.Writer.DeleteRange(lo, hi, o)
@@ -376,9 +384,6 @@ func (x *indexer) flushDeferred() {
 
 // drain carries out the oldest record of deferred removals, except for references that have come back.
 func (x *indexer) drain() {
-	if x.Drained == x.Deferred {
-		return
-	}
 	key := x.s.Key(tagDeferred, x.Drained)
 	v, _ := x.s.Get(key)
 	for len(v) > nameLen && v[nameLen] > 0 && len(v) > nameLen+int(v[nameLen]) {
@@ -390,6 +395,24 @@ func (x *indexer) drain() {
 	}
 	x.s.Erase(key)
 	x.Drained++
+}
+
+// sweep removes those of the next references that their sources no longer hold.
+func (x *indexer) sweep() {
+	from, keys := x.s.whole([]byte(x.Sweep)), 0
+	x.Sweep = ""
+	x.s.Scan(from, kv.After(x.s.Key(tagReference)), func(k, _ []byte) bool {
+		if keys++; keys > x.step {
+			x.Sweep = string(append([]byte{tagReference}, k...))
+			return false
+		}
+		if len(k) > nameLen {
+			if name := ids.BlockName(k); !x.s.holds(k[nameLen:], &name) {
+				x.erase(&name, k[nameLen:])
+			}
+		}
+		return true
+	})
 }
 
 // restart discards the index. The journal's head stays, so that sequence numbers keep rising.

@@ -94,7 +94,7 @@ func (c *checker) references(state *indexState) {
 			from, size := decodeSpan(value)
 			wrong = wrong || ids.BlockName(k) != name || from+size > record.Need
 			record.References--
-			if state.Drained == state.Deferred || s.holds(k[nameLen:], (*ids.BlockName)(k)) {
+			if !state.surplus() || s.holds(k[nameLen:], (*ids.BlockName)(k)) {
 				refs.found(key, value)
 			}
 		default:

@@ -306,17 +306,29 @@ func TestLargeRemovalsAreDeferred(t *testing.T) {
 		}
 		r.close()
 	}
+}
 
+// A removal that is too large to defer leaves the index in service, and a sweep finds what it has released.
+func TestSweep(t *testing.T) {
+	const blocks = maxDeferredSteps + promptSteps + 20
 	r := newReplica(t)
 	defer r.close()
 	r.m.few = 1
-	r.fill("other", -1, 1)
-	r.must(Op{Kind: OpSetAttr, Ino: r.fill("f", 0, maxDeferredSteps+promptSteps+1), Mask: SetSize})
-	if _, err := r.view().BlockTotals(); !errs.Has(err, errs.Busy) {
-		t.Fatalf("too much to defer: %v", err)
+	r.fill("other", blocks-2, 4) // it shares two blocks
+	ino := r.fill("f", 0, blocks)
+	changes := r.watch()
+	r.must(Op{Kind: OpSetAttr, Ino: ino, Mask: SetSize})
+	r.must(Op{Kind: OpWrite, Ino: ino, Extents: []Extent{{Off: (blocks - 5) * ids.MaxBlock, Len: 7, Block: numbered(blocks - 5)}}})
+	if _, err := r.view().BlockTotals(); err != nil {
+		t.Fatal(err)
 	}
+	r.check()
+	r.m.few = 3
 	r.catchUp()
 	r.check()
+	if added, released := changes(); len(added) > 0 || len(released) != blocks-3 || must1(r.view().BlockTotals()).Blocks != 5 {
+		t.Errorf("%d blocks are added and %d released: %+v", len(added), len(released), must1(r.view().BlockTotals()))
+	}
 }
 
 func TestJournalRefusesWhatItCannotContinue(t *testing.T) {
