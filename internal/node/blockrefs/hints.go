@@ -13,7 +13,9 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/fs/blockindex"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/store/placement"
 )
 
 const (
@@ -28,10 +30,10 @@ const (
 func Attach(m *meta.Machine, v ids.Volume, service func() *Service) {
 	var grown atomic.Bool
 	m.OnJournal = func() { grown.Store(true) } // readers do not see it yet
-	m.OnInstalled = func() { service().announce(v) }
+	m.OnInstalled = func() { service().announce(v, true) }
 	m.OnApplied = func(uint64) {
 		if service().applied.Add(1); grown.Swap(false) {
-			service().announce(v)
+			service().announce(v, false)
 		}
 	}
 }
@@ -41,7 +43,7 @@ func (s *Service) Watch(g *multiraft.Group) {
 	if v, is := g.ID().Volume(); is {
 		g.Watch(func(st multiraft.Status) {
 			if st.Role == multiraft.Leader {
-				s.announce(v)
+				s.announce(v, true)
 			}
 		})
 	}
@@ -50,9 +52,10 @@ func (s *Service) Watch(g *multiraft.Group) {
 // Applied returns a number that grows while this node's replicas of the volumes apply entries.
 func (s *Service) Applied() uint64 { return s.applied.Load() }
 
-func (s *Service) announce(v ids.Volume) {
+// announce has a volume's head sent to the holders that its latest changes concern, or to all.
+func (s *Service) announce(v ids.Volume, toAll bool) {
 	s.mu.Lock()
-	s.changed[v] = true
+	s.changed[v] = s.changed[v] || toAll
 	s.mu.Unlock()
 	select {
 	case s.wake <- struct{}{}:
@@ -91,37 +94,68 @@ func (s *Service) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { s.verifier.Run(ctx) })
+	var audience blockindex.Audience
 	for {
+		cataloged := s.cfg.Catalog.Changed()
+		if news := s.news(&audience); len(news) > 0 {
+			s.mu.Lock()
+			for n, some := range news {
+				if s.unsent[n] == nil {
+					s.unsent[n] = heads{}
+					wg.Go(func() { s.send(ctx, n) })
+				}
+				maps.Copy(s.unsent[n], some)
+			}
+			s.mu.Unlock()
+			clock.Sleep(ctx, hintGap)
+		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-s.wake:
+		case <-cataloged:
 		}
-		s.mu.Lock()
-		changed := s.changed
-		s.changed = map[ids.Volume]bool{}
-		s.mu.Unlock()
-		news := heads{}
-		for v := range changed {
-			if g := s.cfg.Replicas.Host().Group(v.Group()); g != nil {
-				s.addHead(news, g)
-			}
+	}
+}
+
+// news takes the announced volumes, and returns the hints for each holder.
+func (s *Service) news(audience *blockindex.Audience) map[ids.Node]heads {
+	s.mu.Lock()
+	changed := s.changed
+	s.changed = map[ids.Volume]bool{}
+	s.mu.Unlock()
+	var place *placement.Map
+	if p := s.cfg.Catalog.Placement(); p != nil {
+		place = p.Map
+	}
+	for _, v := range audience.Adopt(place) {
+		changed[v] = true
+	}
+	news, holders := map[ids.Node]heads{}, sync.OnceValue(s.cfg.Catalog.Holders)
+	for v, toAll := range changed {
+		g := s.cfg.Replicas.Host().Group(v.Group())
+		leads := g != nil && g.IsLeader()
+		if toAll || !leads {
+			audience.Forget(v)
 		}
-		if len(news) == 0 {
+		if !leads {
 			continue
 		}
-		holders := s.cfg.Catalog.Holders()
-		s.mu.Lock()
-		for _, n := range holders {
-			if s.unsent[n] == nil {
-				s.unsent[n] = heads{}
-				wg.Go(func() { s.send(ctx, n) })
+		_ = s.viewLocal(v, func(view meta.View) error { // an index that is being built is announced when it is complete
+			head, nodes, err := audience.Next(view, v, holders())
+			if self := s.cfg.RPC.Self(); err == nil && !slices.Contains(nodes, self) { // compaction waits for its collections
+				nodes = append(slices.Clip(nodes), self)
 			}
-			maps.Copy(s.unsent[n], news)
-		}
-		s.mu.Unlock()
-		clock.Sleep(ctx, hintGap)
+			for _, n := range nodes {
+				if news[n] == nil {
+					news[n] = heads{}
+				}
+				news[n][v] = head
+			}
+			return err
+		})
 	}
+	return news
 }
 
 // send delivers a node's hints until there are none left.

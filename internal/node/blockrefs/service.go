@@ -1,8 +1,8 @@
 // Package blockrefs connects the nodes that hold blocks with the leaders of the volumes that reference them.
 //
 // A holder asks a volume's leader by RPC, and needs no replica. The leader answers behind a read barrier. It also
-// sends the holders a hint when a journal grows or when it is elected, so nobody polls. Each node verifies the
-// indexes of its replicas, and does not answer from a wrong one.
+// sends a hint to the holders concerned when a journal grows, and to all when it is elected, so nobody polls. Each
+// node verifies the indexes of its replicas, and does not answer from a wrong one.
 //
 // On failure: a hint is repeated until its receiver has it or leaves the cluster. A holder makes up for the hints
 // that a crash loses by asking for the heads.
@@ -64,8 +64,8 @@ type Service struct {
 	verifier *blockindex.Verifier
 
 	mu      sync.Mutex
-	changed map[ids.Volume]bool
-	unsent  map[ids.Node]heads // has a key for each node with a running sender
+	changed map[ids.Volume]bool // as in announce
+	unsent  map[ids.Node]heads  // has a key for each node with a running sender
 }
 
 // New creates the Service and registers its handlers.
