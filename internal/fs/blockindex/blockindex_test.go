@@ -20,6 +20,7 @@ import (
 // replica is a volume that references more blocks than fit into a page, and has released one further block.
 type replica struct {
 	db       *pebble.DB
+	machine  *meta.Machine
 	space    multiraft.Space
 	view     meta.View
 	apply    func(meta.Command) *meta.Results
@@ -74,7 +75,7 @@ func newReplica(t *testing.T) *replica {
 	for some := range slices.Chunk(names, 500) {
 		write(some)
 	}
-	return &replica{db, space, meta.NewView(db, space), apply, write, names, released}
+	return &replica{db, &machine, space, meta.NewView(db, space), apply, write, names, released}
 }
 
 func TestRead(t *testing.T) {

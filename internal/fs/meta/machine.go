@@ -42,6 +42,8 @@ type Machine struct {
 	OnFolded func(files []Folded)
 	// OnJournal is called when a command has advanced View.BlockSequence, likewise. Nil: nobody is told.
 	OnJournal func()
+	// OnBuilding is called when a command leaves the index incomplete, likewise. Nil: nobody is told.
+	OnBuilding func()
 	// OnInstalled is called when the state was replaced by another replica's, whose
 	// blocks nobody was told of. It must not block. Nil: nobody is told.
 	OnInstalled func()
@@ -93,6 +95,9 @@ func (m *Machine) apply(r pebble.Reader, w pebble.Writer, space Space, index uin
 		res.Due = t.closeIndex()
 		if m.OnJournal != nil && x.Head != x.stored.Head {
 			m.OnJournal()
+		}
+		if m.OnBuilding != nil && !x.complete() {
+			m.OnBuilding()
 		}
 	}
 	if m.OnFolded != nil && len(t.folded) > 0 {

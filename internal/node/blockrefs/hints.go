@@ -28,19 +28,28 @@ const (
 // Attach sets the hooks of a volume's state machine. service is called only while the machine runs, so the Service
 // may be created after the machine.
 func Attach(m *meta.Machine, v ids.Volume, service func() *Service) {
-	var grown atomic.Bool
+	var grown, building atomic.Bool
 	m.OnJournal = func() { grown.Store(true) } // readers do not see it yet
-	m.OnInstalled = func() { service().announce(v, true) }
+	m.OnBuilding = func() { building.Store(true) }
+	m.OnInstalled = func() {
+		service().builds.Note(v)
+		service().announce(v, true)
+	}
 	m.OnApplied = func(uint64) {
+		if building.Swap(false) {
+			service().builds.Note(v)
+		}
 		if service().applied.Add(1); grown.Swap(false) {
 			service().announce(v, false)
 		}
 	}
 }
 
-// Watch has a replica send a hint whenever it becomes the leader, because its predecessor may not have sent the last.
+// Watch registers a new replica. It sends a hint whenever it becomes the leader, because its predecessor may not have
+// sent the last.
 func (s *Service) Watch(g *multiraft.Group) {
 	if v, is := g.ID().Volume(); is {
+		s.builds.Note(v)
 		g.Watch(func(st multiraft.Status) {
 			if st.Role == multiraft.Leader {
 				s.announce(v, true)

@@ -62,6 +62,7 @@ type Service struct {
 	wake     chan struct{}
 	applied  atomic.Uint64
 	verifier *blockindex.Verifier
+	builds   blockindex.Builds
 
 	mu      sync.Mutex
 	changed map[ids.Volume]bool // as in announce

@@ -25,7 +25,6 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/lostfound"
-	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/blockrefs"
@@ -258,7 +257,7 @@ func (mo *Monitor) groupHealth(g *multiraft.Group) health.Group {
 	h.LogBytes, _ = g.LogSize()
 	if v, is := g.ID().Volume(); is && mo.cfg.Refs != nil {
 		h.WrongIndex = mo.cfg.Refs.IndexWrong(v)
-		if percent, err := meta.NewView(mo.cfg.Replicas.Host().State(), g.Space()).IndexProgress(); err == nil {
+		if percent, err := mo.cfg.Refs.IndexProgress(g); err == nil {
 			h.Unindexed = 100 - percent
 		}
 	}

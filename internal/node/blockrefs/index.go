@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 )
@@ -16,6 +17,12 @@ const reindexLimit = 30 * time.Second
 
 // IndexWrong reports whether the local replica of a volume has an index that disagrees with its extents.
 func (s *Service) IndexWrong(v ids.Volume) bool { return s.verifier.Trust(v) != nil }
+
+// IndexProgress is meta.View.IndexProgress of a local replica. It reads nothing once the index is complete.
+func (s *Service) IndexProgress(g *multiraft.Group) (percent int, err error) {
+	v, _ := g.ID().Volume()
+	return s.builds.Progress(v, func() (int, error) { return meta.NewView(s.cfg.Replicas.Host().State(), g.Space()).IndexProgress() })
+}
 
 func (s *Service) localVolumes() (all []ids.Volume) {
 	for _, g := range s.cfg.Replicas.Host().Groups() {
