@@ -278,6 +278,55 @@ func TestIndexIsBuiltWhileTheVolumeChanges(t *testing.T) {
 	}
 }
 
+// The power fails after each step of a build, with or without that step on the disk. No state in between calls a block
+// unused, and the build ends with the index of a replica that never stopped.
+func TestPowerFailsAtEachStepOfABuild(t *testing.T) {
+	r := newReplica(t)
+	defer r.close()
+	story(r)
+	sequel(r)
+	r.tx(TxCommand{Step: TxPin, Count: 3, Block: blockName(1)}, 0)
+	var used []ids.BlockName
+	if err := r.view().WalkBlocks(func(name ids.BlockName, _ uint32) bool { used = append(used, name); return true }); err != nil {
+		t.Fatal(err)
+	}
+	fs := vfs.NewCrashableMem()
+	open := func() *pebble.DB {
+		return must1(pebble.Open("", &pebble.Options{FS: fs, Logger: quiet{}, FormatMajorVersion: pebble.FormatNewest}))
+	}
+	db := open()
+	defer func() { db.Close() }()
+	it := must1(r.db.NewIter(nil))
+	for it.First(); it.Valid(); it.Next() {
+		db.Set(it.Key(), it.Value(), pebble.Sync)
+	}
+	it.Close()
+
+	r.m.few = 1
+	r.indexCommand(IndexCommand{Rebuild: true})
+	first := len(r.log) - 1
+	steps := r.catchUp()
+	for i := first; i < len(r.log); i++ {
+		for _, sync := range []bool{false, true} {
+			before, batch := dump(t, db), db.NewIndexedBatch()
+			r.m.ApplyTo(batch, space, uint64(i+1), r.log[i])
+			if err := batch.Commit(&pebble.WriteOptions{Sync: sync}); err != nil {
+				t.Fatal(err)
+			}
+			fs = fs.CrashClone(vfs.CrashCloneCfg{})
+			db.Close()
+			db = open()
+			has, err := NewView(db, space).References(used)
+			if slices.Contains(has, false) || err != nil && !errs.Has(err, errs.Busy) || (dump(t, db) == before) == sync {
+				t.Fatalf("after step %d, synced %v: %v, %v", i-first, sync, has, err)
+			}
+		}
+	}
+	if r.check(); dump(t, db) != r.dumpBut() || steps < 10 || len(used) < 2 {
+		t.Errorf("the replicas differ after %d steps for %d blocks", steps, len(used))
+	}
+}
+
 // The work of one command is bounded, however many extents it removes.
 func TestLargeRemovalsAreDeferred(t *testing.T) {
 	const few, blocks = 4, 100
