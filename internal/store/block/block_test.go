@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"reflect"
 	"runtime"
 	"slices"
 	"strings"
@@ -167,12 +166,16 @@ func (c *cluster) placement() *placement.Map {
 	if t.Copies == 0 {
 		t.Copies = len(c.replicas)
 	}
+	if c.place != nil { // most calls; reflect.DeepEqual would take a tenth of the tests' time
+		was := c.place.Table()
+		if was.Copies == t.Copies && slices.Equal(was.Volumes, t.Volumes) && slices.EqualFunc(was.Nodes, c.replicas, func(a placement.Node, b ids.Node) bool { return a.ID == b }) {
+			return c.place
+		}
+	}
 	for _, n := range c.replicas {
 		t.Nodes = append(t.Nodes, placement.Node{ID: n, Weight: 50})
 	}
-	if c.place == nil || !reflect.DeepEqual(c.place.Table(), t) {
-		c.place = placement.NewMap(t)
-	}
+	c.place = placement.NewMap(t)
 	return c.place
 }
 

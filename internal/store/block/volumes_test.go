@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
+
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -185,7 +187,10 @@ func (n *testNode) openClaims(t testing.TB, mem *disk.Mem) {
 	if err := n.generationDisk.MkdirAll(n.store.Dir(), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	db, err := claimdb.Open(claimdb.Config{FS: mem, Dir: "/claims", Generation: disks.Single(n.store).Mirror(n.generationDisk, claimdb.GenerationFile)})
+	db, err := claimdb.Open(claimdb.Config{FS: mem, Dir: "/claims", Generation: disks.Single(n.store).Mirror(n.generationDisk, claimdb.GenerationFile),
+		Scheduler: func() pebble.CompactionScheduler {
+			return pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
+		}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -70,6 +70,9 @@ type Config struct {
 	Log   *slog.Logger
 
 	Generation Mirror // of GenerationFile
+
+	// Scheduler replaces Pebble's own, whose timer fires ten times for each second that a test simulates. It may be nil.
+	Scheduler func() pebble.CompactionScheduler
 }
 
 // DB is an open database. Its methods may be called concurrently.
@@ -194,6 +197,9 @@ func start(cfg Config, fresh bool) (*DB, error) {
 			WriteStallEnd:   func() { d.stalled.Store(false) },
 			DataCorruption:  func(i pebble.DataCorruptionInfo) { d.fail(errs.E(errs.Corrupt, "read", i.Path, "%v", i.Details)) },
 		},
+	}
+	if cfg.Scheduler != nil {
+		o.Experimental.CompactionScheduler = cfg.Scheduler()
 	}
 	o.Experimental.ReadSamplingMultiplier = -1 // reads must not cause writes
 	for level := range o.TargetFileSizes {
