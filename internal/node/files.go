@@ -114,7 +114,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	}, n.part("fileserver"))
 	f.servers.FoldAfter = cfg.fold
 	f.servers.ConfirmWith(n.confirm)
-	f.servers.Patience = n.catalog.Patience
+	f.servers.Patience, f.servers.Missed = n.catalog.Patience, n.replicas.Missed()
 	f.servers.ServeClients(server.Clients{Gate: n.gate, Storage: f.space.ForClients(), Secret: f.key})
 	n.replicaAdded(n.replicas.Root())
 	if f.lost, err = lostfound.Open(cfg.FS, dir.Join(datadir.DirLost), n.part("lostfound")); err != nil {

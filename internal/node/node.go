@@ -375,7 +375,7 @@ func (n *Node) parts() []part {
 	f, j := &n.fs, &n.job
 	return append(ps, []part{
 		{"events", n.events.recorder.Run},
-		{"disks", n.runDisks}, {"blocks", f.blocks.Run}, {"block hints", f.refs.Run}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
+		{"disks", n.runDisks}, {"blocks", f.blocks.Run}, {"block hints", f.refs.Run}, {"fences", n.replicas.RunFences}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.tidier.Run}, {"fsck", f.checker.Run}, {"repair speed", f.reliability.Run},
 		{"transactions", f.tx.Run}, {"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},

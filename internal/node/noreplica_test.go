@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
@@ -42,13 +43,15 @@ func TestComputeNodeHasNoReplicas(t *testing.T) {
 	if !n2.replicas.FenceJob(ctx, 9, 77, 1) {
 		t.Error("an absent node's job is not fenced")
 	}
-	if err := n1.replicas.View(v, func(now meta.View) error {
-		if fences, err := now.Fences(9); err != nil || !fences.Has(77, 1) {
-			return fmt.Errorf("the volume has the fences %+v: %w", fences, err)
+	for v, want := range map[ids.Volume]bool{0: true, v: false} { // n9 has no session with the second
+		if err := n1.replicas.View(v, func(now meta.View) error {
+			if fences, err := now.Fences(9); err != nil || fences.Has(77, 1) != want {
+				return fmt.Errorf("volume %d has the fences %+v: %w", v, fences, err)
+			}
+			return nil
+		}); err != nil {
+			t.Error(err)
 		}
-		return nil
-	}); err != nil {
-		t.Error(err)
 	}
 	if groups := n2.replicas.Host().Groups(); len(groups) != 2 {
 		t.Errorf("n2 has the groups %v", groups)

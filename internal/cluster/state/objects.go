@@ -36,6 +36,7 @@ const (
 	AlertObject    ObjectKind = 10
 	BackupObject   ObjectKind = 11 // the results of backups, or the progress of a restore
 	SiteObject     ObjectKind = 12 // the queue's partitions, licences and reservations; its name is SiteName
+	FenceObject    ObjectKind = 13 // the volumes that have missed a job's fence; only daemons change it
 
 	HostGrantObject   ObjectKind = 20 // who may use the host names that match its name
 	CertificateObject ObjectKind = 21 // for HTTPS, or the ACME account; its private key is encrypted
@@ -84,7 +85,7 @@ func ObjectCommand(c ObjectChange) Command { return Command{Rules: ObjectRules, 
 func (r Rights) MayManage(owner uint32) bool { return r.admits() || r.is(owner) }
 
 func (t *txn) mayChangeObject(c *ObjectChange) bool {
-	if c.Object.Kind == AddressObject && !t.rights.who.System {
+	if (c.Object.Kind == AddressObject || c.Object.Kind == FenceObject) && !t.rights.who.System {
 		return false
 	}
 	if t.rights.who.System {

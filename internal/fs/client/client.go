@@ -116,6 +116,7 @@ type Config struct {
 	renewer *session.Renewer  // likewise
 	totals  *cacheTotals      // likewise
 	woke    func()            // see session.Config
+	rooted  func() bool       // reports whether the root volume's session is valid; nil for that volume
 	// Lost is when changes of an earlier process were lost, if they were; see Secure.
 	Lost clock.Instant
 
@@ -192,7 +193,7 @@ func New(config Config) *Client {
 	sess.SetHooks(session.Hooks{
 		Opened: c.leases.reportOpen, Expired: c.recovery.dropAllPages, Lost: c.recovery.recover,
 		Changed: c.backlog.dropNumbers, Resumed: c.flusher.resumed, StoreAgain: c.flusher.storeAgain,
-		Fenced: c.recovery.enforce, Returned: c.recovery.reconcile, Vet: c.backlog.vet, VetCommit: c.recovery.vetCommit,
+		Fenced: c.recovery.enforce, MayOpen: c.recovery.mayOpen, Returned: c.recovery.reconcile, Vet: c.backlog.vet, VetCommit: c.recovery.vetCommit,
 	})
 	return c
 }

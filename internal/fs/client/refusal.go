@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/session"
@@ -36,6 +37,29 @@ func (lr *lossRecovery) enforce(f meta.Fences) error {
 	fenced := (&authors.Facts{Uses: lr.uses(), Fences: f, Running: running}).Fenced()
 	lr.refuseAuthors(fenced)
 	killAll(fenced)
+	return nil
+}
+
+// mayOpen keeps a fenced job out of a new session. A volume without a session gets no fence, but the root volume gets
+// all, and its session is valid only after the node has refused their jobs.
+func (lr *lossRecovery) mayOpen() error {
+	if lr.cfg.rooted == nil {
+		return nil
+	}
+	if !lr.cfg.rooted() {
+		running, err := lr.cfg.authors.Running()
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(running, func(a *authors.Author) bool { return a.Job().Restartable || a.Job().Root != 0 }) {
+			return errs.E(errs.Unavailable, "open session", "", "jobs may have been replaced, and the root volume does not answer")
+		}
+	}
+	for _, h := range lr.handles.all() { // see refuseAuthors
+		if h.writes() && h.author != nil && h.author.Check() != nil {
+			h.lose()
+		}
+	}
 	return nil
 }
 

@@ -78,6 +78,7 @@ func (t *Tree) newClient(v ids.Volume, slot *fusefs.Slot) *Client {
 	cfg.Group, cfg.Rests, cfg.slot, cfg.count = v.Group(), v != 0, slot, t.count
 	if v != 0 {
 		cfg.Log = cfg.Log.With("volume", uint64(v))
+		cfg.rooted = func() bool { return t.root.sess.Ready() }
 	}
 	if cfg.Own != nil {
 		cfg.Own(v, &cfg)

@@ -9,29 +9,98 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
+// MissedFences knows the fences that did not reach a volume, whose jobs were replaced all the same.
+type MissedFences interface {
+	// Of lists those of a volume, if they have been read recently. It does not block.
+	Of(ids.Group) []meta.FenceJob
+	// Confirm lists all those of a volume whose successors may have started, or fails with class Busy.
+	Confirm(context.Context, ids.Group) ([]meta.FenceJob, error)
+}
+
 // fence fences a job of an unresponsive node, or starts to end that node's session.
 func (s *Server) fence(ctx context.Context, _ ids.Node, q *FenceRequest) (Empty, error) {
 	l, err := s.leading()
 	if err != nil {
 		return Empty{}, err
 	}
-	ready := true
-	l.mu.Lock()
-	for id, ss := range l.sessions {
-		if ss.node == q.Node && q.Job == 0 {
-			ready = l.want(id)
-		} else if ss.node == q.Node {
-			ready = l.contest(id) && ss.away
-		}
+	if q.Job == 0 {
+		return Empty{}, l.ifSilent(q.Node, func(ss *session) bool { return l.want(ss.id) })
 	}
-	l.mu.Unlock()
-	if !ready {
-		return Empty{}, errs.E(errs.Busy, "fence", "", "%v is still responsive", q.Node)
-	}
-	if q.Job != 0 {
-		_, err = l.propose(ctx, &meta.Command{FenceJob: &meta.FenceJob{Node: q.Node, Job: q.Job, UpTo: q.UpTo}})
+	f := meta.FenceJob{Node: q.Node, Job: q.Job, UpTo: q.UpTo}
+	err = l.fenceJob(ctx, f, slices.Contains(l.missed(), f))
+	if errs.Has(err, errs.Busy) && s.cfg.Missed != nil { // if the volume has missed this fence, the session must expire
+		_, _ = s.cfg.Missed.Confirm(ctx, s.cfg.Group) // the caller asks again
 	}
 	return Empty{}, err
+}
+
+// ifSilent fails with class Busy if a node has a session that silent rejects. It calls silent under l.mu.
+func (l *leadership) ifSilent(n ids.Node, silent func(*session) bool) (err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, ss := range l.sessions {
+		if ss.node == n && !silent(ss) {
+			err = errs.E(errs.Busy, "fence", "", "%v is still responsive", n)
+		}
+	}
+	return err
+}
+
+// fenceJob commits a fence. It fails with class Busy while the node has a session that is not away.
+func (l *leadership) fenceJob(ctx context.Context, f meta.FenceJob, missed bool) error {
+	if _, done := l.adopted.Load(f); done {
+		return nil
+	}
+	err := l.ifSilent(f.Node, func(ss *session) bool { return l.contest(ss.id) && ss.away })
+	if err == nil {
+		_, err = l.propose(ctx, &meta.Command{FenceJob: &f})
+	}
+	if err == nil && missed { // the log forgets it when the node has heard of it
+		l.adopted.Store(f, nil)
+	}
+	return err
+}
+
+func (l *leadership) missed() []meta.FenceJob {
+	if l.s.cfg.Missed == nil {
+		return nil
+	}
+	return l.s.cfg.Missed.Of(l.s.cfg.Group)
+}
+
+// owesFence reports whether a session must expire, so that the log can take a fence that the volume has missed. The
+// caller holds l.mu.
+func (l *leadership) owesFence(ss *session) bool {
+	owes := slices.ContainsFunc(l.missed(), func(f meta.FenceJob) bool {
+		_, done := l.adopted.Load(f)
+		return f.Node == ss.node && !done
+	})
+	ss.contested = ss.contested || owes // this node's own session would not expire otherwise
+	return owes
+}
+
+// adoptFences tries to commit the missed fences of a node that is about to get a session, which would expire otherwise.
+func (l *leadership) adoptFences(ctx context.Context, n ids.Node) {
+	for _, f := range l.missed() {
+		if f.Node == n && l.fenceJob(ctx, f, true) != nil {
+			return
+		}
+	}
+}
+
+// honourFences precedes every change and lock request. It fails with class Busy while the log may lack the fence of a
+// job that was replaced.
+func (l *leadership) honourFences(ctx context.Context) error {
+	if l.s.cfg.Missed == nil {
+		return nil
+	}
+	missed, failed := l.s.cfg.Missed.Confirm(ctx, l.s.cfg.Group)
+	for _, f := range missed {
+		if err := l.fenceJob(ctx, f, true); err != nil { // whatever its class, the caller has proposed nothing
+			failed = errs.E(errs.Busy, "serve", "", "the volume has yet to fence job %d: %s", f.Job, errs.Line(err))
+		}
+	}
+	return failed
 }
 
 // contest reports whether a session that is in somebody's way is unresponsive. It will then soon be away, unless it

@@ -31,6 +31,7 @@ type leadership struct {
 	tx      txState
 	upkeep  upkeep
 	domains domainWatch
+	adopted sync.Map // the missed fences, as meta.FenceJob, that this leadership has committed
 
 	mu        sync.Mutex
 	over      bool          // requests start nothing more
@@ -135,6 +136,11 @@ func (l *leadership) servingLevel() slog.Level {
 // propose puts one command into the log and returns its results. If the role ends
 // meanwhile the error is the reason for that, at which clients ask the next leader.
 func (l *leadership) propose(ctx context.Context, c *meta.Command) (*meta.Results, error) {
+	if c.Seq != 0 { // a client's changes
+		if err := l.honourFences(ctx); err != nil {
+			return nil, err
+		}
+	}
 	var client *clientNode
 	if c.Rules, c.Era = meta.Rules, uint32(voters.Era(l.term)); c.Session != 0 {
 		c.User, client = l.userOf(c.Session)

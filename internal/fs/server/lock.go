@@ -48,6 +48,9 @@ func newLockState() lockState {
 // lock takes, changes, releases or tests a lock.
 func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockReply, error) {
 	l, err := s.enter(ctx, from, &q.Caller)
+	if err == nil {
+		err = l.honourFences(ctx)
+	}
 	if err != nil {
 		return LockReply{}, err
 	}

@@ -261,6 +261,9 @@ func (l *leadership) renew(from ids.Node, q *RenewRequest, arrived, awake clock.
 		}
 		return RenewReply{}, errs.E(errs.Unavailable, "renew", "", "the new leader is taking over")
 	}
+	if l.owesFence(ss) {
+		return RenewReply{}, errs.E(errs.Busy, "renew", "", "a job of the node has been replaced")
+	}
 	patience := recallPatience
 	if q.Steps != ss.steps { // it may have much to ship first, to slow disks
 		ss.steps, patience = q.Steps, recallLimit

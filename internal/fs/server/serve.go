@@ -30,6 +30,7 @@ func (s *Server) openAs(ctx context.Context, from ids.Node, uid uint32, q *OpenR
 	if err != nil {
 		return OpenReply{}, err
 	}
+	l.adoptFences(ctx, from)
 	r, err := l.propose(ctx, &meta.Command{Open: &meta.OpenSession{Node: from, Nonce: q.Nonce, UID: uid}, Heard: q.Heard})
 	if err != nil {
 		return OpenReply{}, err

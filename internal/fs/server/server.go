@@ -82,6 +82,7 @@ type Config struct {
 	Left    func(ids.Node) bool // whether a node has left the cluster for good; nil: none does
 	Blocks  Blocks              // nil: content that is in the metadata stays there
 	Clients *Clients            // nil: client nodes are not served
+	Missed  MissedFences        // nil: the volume misses no fence
 	// FoldAfter is how long content lies in the metadata, at least, before it is moved to blocks, and
 	// FoldBlock from how many bytes on it is a block. Zero: a minute, and 128 KiB.
 	FoldAfter time.Duration

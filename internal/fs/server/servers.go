@@ -18,6 +18,7 @@ type Servers struct {
 	FoldAfter time.Duration // as in Config, of groups that are added from then on
 
 	Patience func() time.Duration // as in Config; set before the first Add
+	Missed   MissedFences         // likewise
 
 	self  ids.Node
 	peers Peers
@@ -57,6 +58,9 @@ func (s *Servers) of(g ids.Group) *Server {
 // Add serves a group whenever its replica here leads. The blocks are its volume's.
 func (s *Servers) Add(g ids.Group, r Replica, state State, b Blocks) {
 	x := newServer(Config{Self: s.self, Group: g, Replica: r, State: state, Peers: s.peers, Left: s.left, Blocks: b, Clients: s.clients, FoldAfter: s.FoldAfter, Patience: s.Patience, Log: s.log}, &s.runner, s.count)
+	if g != ids.RootGroup { // every fence begins there
+		x.cfg.Missed = s.Missed
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.by[g] = x

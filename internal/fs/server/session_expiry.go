@@ -291,6 +291,7 @@ func (l *leadership) await(a *apart) error {
 // welcome has a session apart name its leases, all of them or none. If it does not answer,
 // that is no error.
 func (l *leadership) welcome(a *apart) error {
+	l.adoptFences(l.ctx, a.ss.node)
 	fences, err := l.s.cfg.State.fences(a.ss.node)
 	if err != nil {
 		return err

@@ -16,8 +16,9 @@ import (
 // fenced with that job.
 
 // stepsLimit is how long a restart waits for a node that neither answers nor can be fenced. Such a node has kept its
-// session for two terms, so it has frozen its steps and flushed their changes.
-const stepsLimit = 10 * time.Second
+// session for two terms, so it has frozen its steps and flushed their changes. The limit also outlasts the expiry of a session
+// and the wait for a volume that misses the fence.
+const stepsLimit = 16 * time.Second
 
 // fenceSteps fences the steps of a job's incarnations on all nodes except those where Fenced has done so.
 func (m *Manager) fenceSteps(ctx context.Context, job ids.Job, upTo ids.Incarnation, except []ids.Node) {

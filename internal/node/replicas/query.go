@@ -27,6 +27,8 @@ type query[Q, A any] struct {
 	method string
 	// barrier says that only a replica that has passed a read barrier answers. Otherwise one that knows a leader tries.
 	barrier bool
+	// patient leaves out a replica that has lost its leader. A barrier would make it elect before the volumes in use.
+	patient bool
 	answer  func(context.Context, *Set, *multiraft.Group, Q) (A, error)
 }
 
@@ -77,10 +79,12 @@ func (q query[Q, A]) serve(ctx context.Context, rs *Set, req queryRequest[Q]) ma
 		if r == nil {
 			continue
 		}
-		if leader, _ := r.Leader(); leader == 0 && !q.barrier {
+		switch leader, _ := r.Leader(); {
+		case q.patient && (leader == 0 || !rs.cfg.Alive(leader)):
+		case leader == 0 && !q.barrier:
 			r.Use()
 			ready = append(ready, r)
-		} else {
+		default:
 			waiting, groups = append(waiting, r), append(groups, r.Group)
 		}
 	}

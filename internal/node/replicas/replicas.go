@@ -12,6 +12,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -44,6 +45,7 @@ type Set struct {
 	host   *multiraft.Host
 	root   *multiraft.Group
 	memory memory
+	missed MissedFences
 
 	changing sync.Mutex          // serializes the creation and erasure of replicas
 	unopened map[ids.Volume]bool // replicas on the disk
@@ -66,7 +68,7 @@ type replica struct {
 
 // New creates the Set.
 func New(cfg Config) *Set {
-	return &Set{cfg: cfg, unopened: map[ids.Volume]bool{}, open: map[ids.Group]*replica{}}
+	return &Set{cfg: cfg, missed: MissedFences{wanted: notify.NewSignal()}, unopened: map[ids.Volume]bool{}, open: map[ids.Group]*replica{}}
 }
 
 // Open opens the Raft host with the replicas of the cluster state and the root volume. It calls before when the
@@ -95,6 +97,8 @@ func (rs *Set) Open(hc multiraft.Config, clusterState multiraft.Machine, before 
 		statsQuery.register(rs)
 		sessionQuery.register(rs)
 		fenceQuery.register(rs)
+		upQuery.register(rs)
+		rs.cfg.RPC.Handle(methodMissed, rs.serveMissed)
 	}
 	for _, g := range rs.host.Groups() {
 		if v, _ := g.Volume(); v != 0 {
@@ -111,6 +115,8 @@ func (rs *Set) Host() *multiraft.Host { return rs.host }
 
 // Root returns the replica of the root volume, which every node has except a client node.
 func (rs *Set) Root() *multiraft.Group { return rs.root }
+
+func (rs *Set) stateVoters() []ids.Node { return rs.cfg.State.Group().Status().Voters }
 
 // LeaderlessFor returns how long a local replica has known no leader.
 func (rs *Set) LeaderlessFor(g ids.Group) time.Duration {

@@ -71,6 +71,8 @@ type Hooks struct {
 	StoreAgain func(context.Context, State, []meta.Op) (uint64, error)
 	// Fenced stops the changes of fenced jobs. No session opens until it has succeeded.
 	Fenced func(meta.Fences) error
+	// MayOpen is called before a session is requested, and again before it is used. After an error it is not.
+	MayOpen func() error
 	// Returned drops the leases and changes that a session has lost while it was away, or calls Lose.
 	Returned func(State, *server.TakeoverRequest) error
 	// Vet precedes each attempt of Apply. It blanks refused operations among those that come from the journal, and
@@ -209,6 +211,9 @@ func (s *Session) open(ctx context.Context) error {
 	var r server.OpenReply
 	var sent clock.Instant
 	for heard := uint64(0); ; { // the session counts from the attempt that succeeds
+		if err := s.hooks.MayOpen(); err != nil {
+			return err
+		}
 		sent, r = clock.Now(), server.OpenReply{}
 		err := s.call(ctx, server.MethodOpen, server.OpenRequest{Caller: server.Caller{Group: s.cfg.Group}, Nonce: nonce, Heard: heard}, &r)
 		if err == nil && r.Fences != nil {
@@ -224,6 +229,9 @@ func (s *Session) open(ctx context.Context) error {
 			return err
 		}
 		clock.Sleep(ctx, openAgain)
+	}
+	if err := s.hooks.MayOpen(); err != nil {
+		return err
 	}
 	if clock.Now().Sub(sent) > server.ClientTerm {
 		return errs.E(errs.Timeout, "open session", "", "the reply took longer than the session timeout")
