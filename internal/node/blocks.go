@@ -37,7 +37,7 @@ func (n *Node) openBlocks(undo *cleanup) (err error) {
 	// A leaving node may have been dropped from its groups while it was off. It accepts no blocks until the
 	// leaders have answered, about a second later (Leaver.CheckSeat). Writers retry for longer than that.
 	if m, err := n.state.View().Member(n.id); err == nil && m.State == state.Leaving {
-		voters := n.replicas.Root().Status().Voters
+		voters := n.replicas.StateVoters()
 		f.layout.SetUnseated(&voters)
 	}
 	n.ep.Bulk(block.MethodGet) // small requests, large replies

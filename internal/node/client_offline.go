@@ -71,6 +71,9 @@ func (n *Node) probeStorage(ctx context.Context) error {
 			asked++
 			go func() {
 				_, err := n.ep.Call(ctx, peer, server.MethodWhere, server.Caller{Group: ids.RootGroup}, nil, &server.WhereReply{})
+				if errs.Has(err, errs.NotLeader) { // it has answered that it has no replica
+					err = nil
+				}
 				answers <- err
 			}()
 		}

@@ -116,7 +116,9 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	f.servers.ConfirmWith(n.confirm)
 	f.servers.Patience, f.servers.Missed = n.catalog.Patience, n.replicas.Missed()
 	f.servers.ServeClients(server.Clients{Gate: n.gate, Storage: f.space.ForClients(), Secret: f.key})
-	n.replicaAdded(n.replicas.Root())
+	if root := n.replicas.Root(); root != nil {
+		n.replicaAdded(root)
+	}
 	if f.lost, err = lostfound.Open(cfg.FS, dir.Join(datadir.DirLost), n.part("lostfound")); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/node/health"
 	"github.com/unum-os/unum/internal/node/offline"
 )
 
@@ -102,4 +104,65 @@ func TestExportFindsTheReplica(t *testing.T) {
 	if err := dir.Export(f.ctx, &out, "v", "", omitted); err != nil || !strings.Contains(out.String(), "the-file") {
 		t.Fatalf("with n1's directory: %d bytes, %v", out.Len(), err)
 	}
+}
+
+// The leader of the cluster state loses its replica of the root volume, and misses nothing.
+func TestNodeWithoutRootReplica(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	f := newFleet(t, state.RoleStore, state.RoleStore, state.RoleStore)
+	awaitPlaced(t, f.nodes(1, 2, 3, 4), func(ids.Volume, []ids.Node) bool { return true })
+	put(t, f.ctx, f.node[1], 0, "before", bulk("before"))
+	place(t, f.ctx, f.node[1], 0, 2, 3, 4)
+	awaitPlaced(t, f.nodes(1, 2, 3, 4), func(_ ids.Volume, voters []ids.Node) bool { return voters[0] == 2 })
+	f.stop(1)
+	f.start(1)
+	n1, ctx := f.node[1], f.ctx
+	put(t, ctx, n1, 0, "after", "content")
+	readsBulk(t, ctx, n1, 0, "before")
+	hasFiles(t, ctx, n1, 0, "before", "after")
+	if _, err := n1.fs.volumes.Snapshot(ctx, &api.SnapshotRequest{Volume: state.RootVolume, Name: "s"}); err != nil {
+		t.Fatal(err)
+	}
+	tx, err := n1.fs.tx.Begin(ctx, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	tx.Close()
+	testenv.Await(t, "n1 sees all sessions", func() bool { return len(n1.replicas.Present()) == 4 })
+	testenv.Await(t, "n1 fences a job", func() bool { return n1.replicas.FenceJob(ctx, 9, 77, 1) })
+	facts, err := n1.fs.reliability.Facts(ctx, &api.ReliabilityRequest{})
+	if err != nil || !slices.Equal(facts.Volumes[0].Groups[2].Voters, []uint64{2, 3, 4}) {
+		t.Errorf("unum reliability takes the volumes for %v: %v", facts.GetVolumes(), err)
+	}
+	if n1.replicas.Root() != nil {
+		t.Error("n1 has a replica again")
+	}
+
+	f.stop(3, 4)
+	testenv.Await(t, "n1 reports the root volume", func() bool {
+		return slices.ContainsFunc(n1.monitor.Conditions(), func(c health.Condition) bool {
+			return c.Code == health.NoQuorum && strings.Contains(c.Text, "the root volume")
+		})
+	})
+	f.stop(1, 2)
+	dir, err := offline.Open(f.cfg[1].Dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out strings.Builder
+	omitted := func(path string) { t.Errorf("%s is left out", path) }
+	if err := dir.Export(ctx, &out, state.RootVolume, "", omitted); !errs.Has(err, errs.NotFound) || !strings.Contains(err.Error(), "one of n2 n3 n4") {
+		t.Errorf("an export without a replica: %v", err)
+	}
+	if err := errors.Join(dir.AddBlocks(f.cfg[2].Dir), dir.Export(ctx, &out, state.RootVolume, "", omitted), dir.Close()); err != nil || !strings.Contains(out.String(), "after") {
+		t.Errorf("with n2's directory: %d bytes, %v", out.Len(), err)
+	}
+
+	f.start(1, 2)
+	if r, err := f.recover(1, true, "n3", "n4"); err != nil || len(r.LostVolumes) > 0 {
+		t.Fatalf("%v, %v", r, err)
+	}
+	awaitPlaced(t, f.nodes(1, 2), func(_ ids.Volume, voters []ids.Node) bool { return slices.Equal(voters, []ids.Node{1, 2}) })
+	hasFiles(t, ctx, f.node[1], 0, "before", "after")
 }

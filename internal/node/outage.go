@@ -7,7 +7,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
-	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/job/outage"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sched/queue"
@@ -33,12 +32,10 @@ func (c watchedCluster) Patience() time.Duration { return c.n.catalog.Patience()
 
 // Nodes looks at sessions only on the leader, to keep idle nodes cheap.
 func (c watchedCluster) Nodes() map[ids.Node]bool {
-	well, present, leads := map[ids.Node]bool{}, map[ids.Node]bool{}, c.n.state.Group().IsLeader()
+	well, leads := map[ids.Node]bool{}, c.n.state.Group().IsLeader()
+	var present map[ids.Node]bool
 	if leads {
-		open, _ := meta.NewView(c.n.replicas.Host().State(), c.n.replicas.Root().Space()).Sessions() // otherwise all are probed
-		for _, s := range open {
-			present[s.Node] = present[s.Node] || s.Away == nil
-		}
+		present = c.n.replicas.Present() // without an answer, all are probed
 	}
 	for _, m := range c.n.catalog.Members() {
 		if m.Role == state.RoleStore {

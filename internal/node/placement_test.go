@@ -18,6 +18,16 @@ import (
 	"github.com/unum-os/unum/internal/node/health"
 )
 
+// placedVolumes lists the volumes, without a root volume that is to stay on every node.
+func placedVolumes(n *Node) []state.Volume {
+	all := n.catalog.AllVolumes()
+	servers := slices.DeleteFunc(slices.Clone(n.catalog.Members()), func(m state.Member) bool { return m.Role == state.RoleClient })
+	if len(servers) <= 3 && len(all[0].Placement.Planned()) == 0 {
+		return all[1:]
+	}
+	return all
+}
+
 // awaitPlaced waits until no move is left, ok accepts every volume's voters, and these nodes have exactly their replicas.
 func awaitPlaced(t *testing.T, nodes []*Node, ok func(v ids.Volume, voters []ids.Node) bool) {
 	t.Helper()
@@ -29,8 +39,8 @@ func awaitPlaced(t *testing.T, nodes []*Node, ok func(v ids.Volume, voters []ids
 	}()
 	testenv.Await(t, "the volumes are placed", func() bool {
 		for _, n := range nodes {
-			for _, v := range nodes[0].catalog.Volumes().List {
-				x, _ := n.catalog.Volume(v.ID)
+			for _, v := range placedVolumes(nodes[0]) {
+				x, _ := n.replicas.Record(v.ID)
 				p, g := &v.Placement, n.replicas.Host().Group(v.ID.Group())
 				why = fmt.Sprintf("%v has %+v, and a replica: %v", n.id, x, g != nil)
 				if x.Placement.Epoch != p.Epoch || p.Everywhere() || p.Target != nil || !ok(v.ID, p.Voters) ||
@@ -84,14 +94,13 @@ func TestVolumesMoveAndReturn(t *testing.T) {
 	f := newFleet(t, state.RoleStore, state.RoleStore, state.RoleStore)
 	awaitVoters(t, f.node[1], 1, 2, 3)
 	placesVolumes(t, f.node[1])
-	var volumes []ids.Volume
-	for i := range 4 {
-		volumes = append(volumes, f.volume(1, fmt.Sprint("v", i)))
-		put(t, f.ctx, f.node[4], volumes[i], "before", "content")
+	volumes := []ids.Volume{0, f.volume(1, "a"), f.volume(1, "b"), f.volume(1, "c")}
+	for _, v := range volumes {
+		put(t, f.ctx, f.node[4], v, "before", "content")
 	}
 	even := func(ids.Volume, []ids.Node) bool {
 		loads := map[ids.Node]int{}
-		for _, v := range f.node[1].catalog.Volumes().List {
+		for _, v := range f.node[1].catalog.AllVolumes() {
 			for _, n := range v.Placement.Voters {
 				loads[n]++
 			}
@@ -130,7 +139,7 @@ func TestVolumeWithoutMajorityHarmsNoOther(t *testing.T) {
 	placesVolumes(t, n1)
 	sound, down := f.volume(1, "sound"), f.volume(1, "down")
 	place(t, f.ctx, n1, down, 2, 3, 4, 5, 6)
-	awaitPlaced(t, f.nodes(1, 2, 3, 4, 5, 6), func(v ids.Volume, voters []ids.Node) bool { return (voters[0] == 1) == (v == sound) })
+	awaitPlaced(t, f.nodes(1, 2, 3, 4, 5, 6), func(v ids.Volume, voters []ids.Node) bool { return (voters[0] == 1) == (v != down) })
 	put(t, f.ctx, n1, down, "before", "content")
 	hasFiles(t, f.ctx, f.node[2], down, "before")
 	f.stop(4, 5, 6)
@@ -167,6 +176,11 @@ func place(t *testing.T, ctx context.Context, n *Node, v ids.Volume, target ...i
 func TestPowerFailsDuringMoves(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
+	t.Run("root", func(t *testing.T) { powerFailsDuringMoves(t, true) })
+	t.Run("other", func(t *testing.T) { powerFailsDuringMoves(t, false) })
+}
+
+func powerFailsDuringMoves(t *testing.T, root bool) {
 	rng := rand.New(rand.NewPCG(testenv.Seed(t), 1))
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
@@ -193,8 +207,12 @@ func TestPowerFailsDuringMoves(t *testing.T) {
 	converged(t, "joining", boxes)
 	node := func(p ids.Node) *Node { return boxes[p-1].node() }
 	placesVolumes(t, node(1))
-	v := addVolume(t, ctx, node(1), "v")
-	placement := func(p ids.Node) state.Placement { x, _ := node(p).catalog.Volume(v); return x.Placement }
+	v := ids.Volume(0)
+	if !root {
+		v = addVolume(t, ctx, node(1), "v")
+		awaitPlaced(t, []*Node{node(1), node(2), node(3), node(4)}, func(x ids.Volume, voters []ids.Node) bool { return slices.Contains(voters, 4) == (x == v) })
+	}
+	placement := func(p ids.Node) state.Placement { x, _ := node(p).replicas.Record(v); return x.Placement }
 	status := func(p ids.Node) (voters, learners []ids.Node) {
 		if g := node(p).replicas.Host().Group(v.Group()); g != nil {
 			return g.Status().Voters, g.Status().Learners
@@ -218,6 +236,9 @@ func TestPowerFailsDuringMoves(t *testing.T) {
 		voters := placement(1).Voters
 		target := slices.DeleteFunc([]ids.Node{1, 2, 3, 4}, func(p ids.Node) bool { return slices.Contains(voters, p) })
 		i := rng.IntN(3)
+		if !root { // the planner would not leave n4 without a replica
+			i = rng.IntN(2)
+		}
 		from, to, stays = voters[i], target[0], voters[(i+1)%3]
 		target = slices.Sorted(slices.Values(append(slices.Delete(slices.Clone(voters), i, i+1), to)))
 		files = append(files, fmt.Sprint("round", round))
@@ -242,14 +263,14 @@ func TestPowerFailsDuringMoves(t *testing.T) {
 		if err := node(1).catalog.Sync(ctx); err != nil {
 			t.Fatal(err)
 		}
-		awaitPlaced(t, []*Node{node(1), node(2), node(3), node(4)}, func(_ ids.Volume, voters []ids.Node) bool { return slices.Equal(voters, target) })
+		awaitPlaced(t, []*Node{node(1), node(2), node(3), node(4)}, func(x ids.Volume, voters []ids.Node) bool { return x != v || slices.Equal(voters, target) })
 		for p := range ids.Node(4) {
 			hasFiles(t, ctx, node(p+1), v, files...)
 		}
 	}
 }
 
-// A volume from before the cluster has reached the current rules is on every node, and then only on its voters.
+// The volumes from before the cluster has reached the current rules are on every node, and then only on their voters.
 func TestOlderVolumeShedsItsLearners(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	t.Parallel()
@@ -280,6 +301,7 @@ func TestOlderVolumeShedsItsLearners(t *testing.T) {
 	}
 	settled(t, n1, 1)
 	v := addVolume(t, ctx, n1, "v")
+	put(t, ctx, n1, 0, "old", "content")
 	put(t, ctx, n1, v, "old", "content")
 	nodes := []*Node{n1}
 	for range 3 {
@@ -287,6 +309,7 @@ func TestOlderVolumeShedsItsLearners(t *testing.T) {
 		nodes = append(nodes, n)
 	}
 	for _, n := range nodes {
+		holds(t, n, 0, 1)
 		holds(t, n, v, 1)
 	}
 	if x, _ := n1.catalog.Volume(v); x.Placement.Epoch != 0 || !x.Placement.Everywhere() {
@@ -295,6 +318,7 @@ func TestOlderVolumeShedsItsLearners(t *testing.T) {
 	n1.declareRules(ctx)
 	awaitPlaced(t, nodes, func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
 	for _, n := range nodes {
+		hasFiles(t, ctx, n, 0, "old")
 		hasFiles(t, ctx, n, v, "old")
 	}
 }

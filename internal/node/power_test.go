@@ -340,7 +340,8 @@ func converged(t *testing.T, what string, boxes []*box) {
 				why = fmt.Sprintf("%v knows the members %v, want %v", n.id, have, want)
 				return false
 			}
-			for _, v := range n.catalog.Volumes().List {
+			volumes := placedVolumes(n)
+			for _, v := range volumes {
 				p, g := &v.Placement, n.replicas.Host().Group(v.ID.Group())
 				if p.Target != nil || len(p.Voters) != voters.Seats(len(want), false) || slices.ContainsFunc(p.Voters, func(x ids.Node) bool { return !slices.Contains(want, x) }) ||
 					p.Keeps(n.id) != (g != nil) || g != nil && (g.Status().Leader == 0 || !slices.Equal(g.Status().Voters, p.Voters)) {
@@ -348,8 +349,17 @@ func converged(t *testing.T, what string, boxes []*box) {
 					return false
 				}
 			}
-			for i, g := range n.replicas.All()[:2] {
-				st, first := g.Status(), boxes[0].node().replicas.All()[i].Status()
+			everywhere := []ids.Group{ids.RecordGroup, ids.RootGroup}
+			if len(volumes) > 0 && volumes[0].ID == 0 {
+				everywhere = everywhere[:1]
+			}
+			for _, id := range everywhere {
+				g, theirs := n.replicas.Host().Group(id), boxes[0].node().replicas.Host().Group(id)
+				if g == nil || theirs == nil {
+					why = fmt.Sprintf("%v or the first node has no replica of group %d", n.id, id)
+					return false
+				}
+				st, first := g.Status(), theirs.Status()
 				if st.Joint || st.Leader == 0 || len(st.Voters) != voters.Seats(len(want), false) || !slices.Equal(st.Voters, first.Voters) {
 					why = fmt.Sprintf("%v, group %d: voters %v (joint: %v), leader %v, of %d members", n.id, g.ID(), st.Voters, st.Joint, st.Leader, len(want))
 					return false
@@ -702,8 +712,10 @@ func TestOneToSeven(t *testing.T) {
 		all = append(all, b)
 		mu.Unlock()
 		converged(t, fmt.Sprintf("%d nodes", size), all)
-		if want := []int{1, 2, 3, 3, 5, 5, 5}[size-1]; len(b.node().state.Group().Status().Voters) != want || len(b.node().replicas.Root().Status().Voters) != want {
-			t.Fatalf("%d nodes: %v and %v vote, want %d", size, b.node().state.Group().Status().Voters, b.node().replicas.Root().Status().Voters, want)
+		for g, voters := range b.node().replicas.Voters() {
+			if want := []int{1, 2, 3, 3, 5, 5, 5}[size-1]; len(voters) != want {
+				t.Fatalf("%d nodes: %v vote in group %d, want %d", size, voters, g, want)
+			}
 		}
 		if w == nil {
 			w = newWriter(seed, boxes)

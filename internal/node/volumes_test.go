@@ -20,7 +20,7 @@ import (
 // addVolume makes a volume as far as its group.
 func addVolume(t *testing.T, ctx context.Context, n *Node, name string) ids.Volume {
 	t.Helper()
-	res, err := n.callers.Do(asRoot(ctx, n), state.Command{AddVolume: &state.AddVolume{Name: name, Dir: ids.RootInode, Entry: name, Voters: n.replicas.Root().Status().Voters}})
+	res, err := n.callers.Do(asRoot(ctx, n), state.Command{AddVolume: &state.AddVolume{Name: name, Dir: ids.RootInode, Entry: name, Voters: n.replicas.StateVoters()}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/reliability"
@@ -143,7 +142,7 @@ func toCluster(facts *api.ReliabilityFacts) (reliability.Cluster, int, error) {
 				vol.Voters[i] = append(vol.Voters[i], ids.Node(n))
 			}
 		}
-		if n := len(vol.Voters); n > 0 && v.Name != state.RootVolume { // its own group is the last
+		if n := len(vol.Voters); n > 0 { // its own group is the last
 			vol.Metadata = slices.DeleteFunc(slices.Clone(vol.Voters[n-1]), func(p ids.Node) bool {
 				return slices.ContainsFunc(c.Nodes, func(n reliability.Node) bool { return n.ID == p && !n.Stores })
 			})

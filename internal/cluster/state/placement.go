@@ -17,7 +17,7 @@ const (
 )
 
 // Placement says which nodes keep a replica of a volume's metadata. Its zero value means all server nodes, as for the
-// root volume and the volumes of older releases.
+// root volume of a small cluster and the volumes of older releases.
 type Placement struct {
 	Epoch    uint64     `cbor:"1,keyasint,omitempty"` // counts the changes
 	Voters   []ids.Node `cbor:"2,keyasint,omitempty"` // after the last finished move
@@ -75,7 +75,7 @@ func (t *txn) place(changes []Placing) Refusal {
 	}
 	result := no(errs.Stale, "the volume's placement or the members have changed")
 	for _, c := range changes {
-		v, ok := t.volume(c.Volume)
+		v, ok := t.volumeRecord(c.Volume)
 		p := &v.Placement
 		switch {
 		case !ok || p.Epoch != c.Epoch:

@@ -39,7 +39,6 @@ func TestPlacing(t *testing.T) {
 	for _, c := range []Placing{
 		{Volume: v.ID, Epoch: 1, Target: []ids.Node{1}},
 		{Volume: 9, Target: []ids.Node{1}},
-		{Volume: 0, Target: []ids.Node{1}},
 		{Volume: v.ID, Target: []ids.Node{3, 1}},
 		{Volume: v.ID, Target: []ids.Node{1, 2}},
 		{Volume: v.ID, Target: []ids.Node{1, 4}},
@@ -58,6 +57,9 @@ func TestPlacing(t *testing.T) {
 	is(v.ID, "{3 [n1] [] [] [n3] 2 9} false")
 	r.must(placing(Placing{Volume: v.ID, Epoch: 3, Target: []ids.Node{1, 3}}))
 	is(v.ID, "{4 [n1] [n1 n3] [n3] [n3] 2 9} false")
+	r.must(placing(Placing{Target: []ids.Node{1, 3}}))
+	r.must(placing(Placing{Epoch: 1, Term: 2, Index: 9}))
+	is(0, "{2 [n1 n3] [] [] [] 2 9} false")
 
 	r.must(placing(Placing{Volume: old.ID, Target: []ids.Node{3}}))
 	is(old.ID, "{1 [] [n3] [n3] [] 0 0} true")

@@ -58,11 +58,16 @@ func Plan(members []Member, volumes []Volume, like []ids.Node) []Move {
 			if len(v.Target) == 0 && p.alive(v.Voters) == len(v.Voters) {
 				sound = append(sound, v)
 			}
+		case len(v.Voters) == 0 && v.ID == 0: // every node would notice a needless election
+			p.begin(v, p.choose(v.Target, like, like), RepairsPerNode)
 		case len(v.Voters) == 0:
 			p.begin(v, p.choose(v.Target, nil, like), RepairsPerNode)
 		default:
 			p.begin(v, p.choose(v.planned(), v.Voters, v.Voters), RepairsPerNode)
 		}
+	}
+	if len(sound) > 0 && sound[0].ID == 0 { // likewise, and it is often the largest
+		sound = append(sound[1:], sound[0])
 	}
 	total := 0
 	for _, n := range p.spares {

@@ -34,6 +34,16 @@ func TestPlace(t *testing.T) {
 	}
 }
 
+func TestRootVolumeMovesLast(t *testing.T) {
+	members := parse("1 2 3 4")
+	if got := Plan(members, []Volume{{}}, list(2, 3, 4)); !reflect.DeepEqual(got, []Move{{0, list(2, 3, 4)}}) {
+		t.Errorf("its first placement is %v, not with its voters", got)
+	}
+	if got := Plan(members, []Volume{{Voters: list(1, 2, 3)}, {ID: 1, Voters: list(1, 2, 3)}}, list(1, 2, 3)); len(got) != 1 || got[0].Volume != 1 {
+		t.Errorf("the moves are %v", got)
+	}
+}
+
 func TestPlan(t *testing.T) {
 	for _, c := range []struct {
 		name, members        string

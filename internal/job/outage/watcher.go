@@ -24,7 +24,7 @@ const (
 	probeRarely = 5 * time.Second
 )
 
-// Cluster is what a Watcher observes. Only Probe blocks.
+// Cluster is what a Watcher observes. Only Probe blocks for longer than half a second.
 type Cluster interface {
 	// Nodes returns the members that run jobs, and whether each looks well without being asked.
 	Nodes() map[ids.Node]bool

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -26,7 +27,7 @@ func (noTransport) Dial(context.Context, ids.Node, string) (net.Conn, error) {
 	return nil, errs.Unavailable.Err()
 }
 
-// OpenHost opens the Raft host, calls before, and opens the replicas of the cluster state and the root volume.
+// OpenHost opens the Raft host, calls before, and opens the replicas of the cluster state and the root volume, which may be nil.
 // The databases must exist: an empty replacement would have forgotten the node's votes and promises.
 func (dir Dir) OpenHost(hc multiraft.Config, rec, root multiraft.Machine, before func(*multiraft.Host) error) (h *multiraft.Host, a, b *multiraft.Group, err error) {
 	for _, db := range []string{"raftlog", "state"} {
@@ -43,17 +44,12 @@ func (dir Dir) OpenHost(hc multiraft.Config, rec, root multiraft.Machine, before
 	if err := before(h); err != nil {
 		return nil, nil, nil, errors.Join(err, h.Close())
 	}
-	open := func(id ids.Group, m multiraft.Machine) *multiraft.Group {
-		if err != nil {
-			return nil
-		}
-		var g *multiraft.Group
-		if g, err = h.Open(id, m); errs.Has(err, errs.NotFound) {
-			err = errs.E(errs.Corrupt, "open", fmt.Sprintf("group %d", id), "its replica is missing")
-		}
-		return g
+	if a, err = h.Open(ids.RecordGroup, rec); errs.Has(err, errs.NotFound) {
+		err = errs.E(errs.Corrupt, "open", fmt.Sprintf("group %d", ids.RecordGroup), "its replica is missing")
 	}
-	a, b = open(ids.RecordGroup, rec), open(ids.RootGroup, root)
+	if err == nil && slices.Contains(h.Groups(), ids.RootGroup) {
+		b, err = h.Open(ids.RootGroup, root)
+	}
 	if err != nil {
 		return nil, nil, nil, dir.Damaged(DirGroups, errors.Join(err, h.Close()))
 	}

@@ -314,7 +314,7 @@ func (d *decision) files() {
 		return // it has no tree
 	}
 	if !in.Session {
-		who := "the root volume has no leader"
+		who := "no leader of the root volume is known"
 		if in.Leader != 0 {
 			who = "the root volume's leader is " + d.member(in.Leader).name()
 		}

@@ -134,7 +134,7 @@ func TestDecide(t *testing.T) {
 			in.Groups[1].Leader, in.Leader, in.Session = 0, 0, false
 			in.bury()
 		}, []string{"no-quorum group 2;1 of its 3 voters are alive; n2 (b) unresponsive for 7s; n3 (c) unresponsive for 14s;unum up -d on n2 (b), or unum up -d on n3 (c), or unum up --peer ADDR here if addresses have changed (use the same machine's ADDR on all other nodes), or check the network connection to them; 2 of 3 voters must be up; if they are lost permanently: sudo unum recover n2 n3",
-			"no-session n1;no leader;", "member-dead n2;", "member-dead n3;", "no-replacement group 1;", "no-replacement group 1;", "no-replacement group 2;", "no-replacement group 2;"}},
+			"no-session n1;no leader of the root volume;", "member-dead n2;", "member-dead n3;", "no-replacement group 1;", "no-replacement group 1;", "no-replacement group 2;", "no-replacement group 2;"}},
 		{"two of four have found each other", func(in *Input) {
 			in.grow()
 			in.Groups[0].Voters, in.Groups[0].Leader = []ids.Node{1, 2, 3, 4}, 0

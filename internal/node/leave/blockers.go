@@ -59,7 +59,7 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	if err := lv.cfg.Tracker.Fetch(ctx); err != nil && !errs.Has(err, errs.Stale) { // its own replica may hear nothing more
 		return "", err
 	}
-	for _, v := range lv.cfg.Catalog.Volumes().List {
+	for _, v := range lv.cfg.Catalog.AllVolumes() {
 		if v.Placement.Lists(lv.cfg.Self) {
 			return "for the replica of volume " + v.Name + " to move to another node", nil
 		}
@@ -80,7 +80,7 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	}
 	// From here on this node takes no blocks, and who is refused asks the voters that
 	// are now. Its own replica may never hear of them.
-	voters := leaders[ids.RootGroup].Voters
+	voters := leaders[ids.RecordGroup].Voters
 	lv.cfg.Layout.SetUnseated(&voters)
 	lv.cfg.Manager.Yield("it is leaving the cluster")
 	if jobs := lv.cfg.Manager.Jobs(); len(jobs) > 0 {
@@ -132,7 +132,7 @@ func (lv *Leaver) CheckSeat(ctx context.Context) {
 		lv.cfg.Log.Debug("cannot tell whether this node is still in its groups", "err", err)
 		return
 	}
-	voters := leaders[ids.RootGroup].Voters
+	voters := leaders[ids.RecordGroup].Voters
 	now := &voters
 	for _, g := range leaders {
 		if g.Includes(lv.cfg.Self) {

@@ -161,21 +161,21 @@ func (mo *Monitor) Conditions() []health.Condition {
 		}
 	}
 	for _, g := range mo.cfg.Replicas.All() {
-		if v, _ := g.ID().Volume(); v != 0 && !mo.cfg.Replicas.Current(v) {
+		v, is := g.ID().Volume()
+		x, _ := mo.cfg.Replicas.Record(v)
+		if awaited := v == 0 && x.Placement.Everywhere(); is && !awaited && !mo.cfg.Replicas.Current(v) {
 			continue
 		}
 		h := mo.groupHealth(g)
-		if v, _ := g.ID().Volume(); v != 0 && h.Leader == 0 && h.Leaderless < health.SilentFor {
-			if x, _ := mo.cfg.Catalog.Volume(v); x.State != state.VolumeMounted {
-				continue // it has just begun, or ends
-			}
+		if h.Leader == 0 && h.Leaderless < health.SilentFor && x.State != state.VolumeMounted {
+			continue // it has just begun, or ends
 		}
 		h.Unreplaced = voters.Unreplaced(voters.Group{Leader: h.Leader, Voters: h.Voters}, seats)
 		in.Groups = append(in.Groups, h)
 	}
 	if mo.cfg.Replicas.Host() != nil {
 		in.Groups = append(in.Groups, mo.stoppedVolumes()...)
-		in.Wanted, in.Leader = mo.wantedVoters(), mo.cfg.Replicas.Root().Status().Leader
+		in.Wanted, in.Leader = mo.wantedVoters(), mo.cfg.Replicas.KnownLeader(0)
 	}
 	if mo.cfg.Role == state.RoleStore {
 		in.Stores, in.Session, in.Mounted = true, mo.cfg.Files.Ready(), mo.cfg.Mounted()
@@ -231,7 +231,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 
 // stoppedVolumes describes the volumes without a local replica of whose voters no majority is alive.
 func (mo *Monitor) stoppedVolumes() (out []health.Group) {
-	for _, v := range mo.cfg.Catalog.Volumes().List {
+	for _, v := range mo.cfg.Catalog.AllVolumes() {
 		voters, alive := v.Placement.Voters, 0
 		for _, n := range voters {
 			if mo.cfg.Tracker.Alive(n) {
@@ -239,19 +239,24 @@ func (mo *Monitor) stoppedVolumes() (out []health.Group) {
 			}
 		}
 		if len(voters) > 0 && 2*alive <= len(voters) && !mo.cfg.Replicas.Current(v.ID) {
-			out = append(out, health.Group{ID: v.ID.Group(), Name: "volume " + v.Name, Voters: voters})
+			out = append(out, health.Group{ID: v.ID.Group(), Name: volumeName(&v), Voters: voters})
 		}
 	}
 	return out
 }
 
+func volumeName(v *state.Volume) string {
+	if v.Name == state.RootVolume {
+		return "the root volume"
+	}
+	return "volume " + v.Name
+}
+
 func (mo *Monitor) groupHealth(g *multiraft.Group) health.Group {
 	st, name := g.Status(), "the cluster state"
-	if v, is := g.ID().Volume(); is && v == 0 {
-		name = "the root volume"
-	} else if is {
-		x, _ := mo.cfg.Catalog.Volume(v)
-		name = "volume " + x.Name
+	if v, is := g.ID().Volume(); is {
+		x, _ := mo.cfg.Replicas.Record(v)
+		name = volumeName(&x)
 	}
 	h := health.Group{ID: g.ID(), Name: name, Leader: st.Leader, Voters: st.Voters, Commit: st.Commit, Applied: st.Applied, LogAim: mo.cfg.Replicas.Host().LogAim(), Contradicts: st.Contradicts, Leaderless: mo.cfg.Replicas.LeaderlessFor(g.ID())}
 	h.LogBytes, _ = g.LogSize()
@@ -304,10 +309,7 @@ func openFiles() (n, most uint64) {
 // wantedVoters returns how many votes the groups should have.
 func (mo *Monitor) wantedVoters() int {
 	storing, able, witness := 0, 0, false
-	var voting []ids.Node
-	if mo.cfg.Replicas.Root() != nil {
-		voting = mo.cfg.Replicas.Root().Status().Voters
-	}
+	voting := mo.cfg.Replicas.StateVoters()
 	for _, m := range mo.cfg.Catalog.Members() {
 		if m.Keeps() && m.State != state.Leaving {
 			storing++

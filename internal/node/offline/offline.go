@@ -31,6 +31,7 @@ import (
 // Dir is the data directory of a stopped storage node, opened for reading. Nothing in the
 // directory changes, so it can be a copy or on a read-only mount.
 type Dir struct {
+	node    ids.Node
 	host    *multiraft.Host
 	store   block.Config // this directory's blocks and their key
 	blocks  block.Offline
@@ -81,6 +82,7 @@ func Open(dir string) (_ *Dir, err error) {
 			return nil, read(db, err)
 		}
 	}
+	o.node = d.Node
 	if o.host, err = c.OfflineHost(d.Node, false); err != nil {
 		return nil, read(datadir.DirGroups, err)
 	}
@@ -134,21 +136,17 @@ func (o *Dir) Export(ctx context.Context, w io.Writer, name, snapshot string, om
 		return errs.E(errs.NotFound, "", "", "there is no such volume; the directory has %q", o.Volumes())
 	}
 	id := o.volumes[i].ID
-	host, st, err := o.replay(&o.volumes[i])
+	st, err := o.replay(&o.volumes[i])
 	if err != nil {
 		return err
 	}
 	defer st.Close()
-	root := st
-	if id != 0 {
-		if root, err = host.Replay(ids.RootGroup, &meta.Machine{}); err != nil {
-			root = st // it reads the root volume's applied state; damage there must not prevent this export
-		} else {
-			defer root.Close()
-		}
-	}
-	if err := meta.RollForward(st, multiraft.NewSpace(id.Group()), meta.NewView(root, multiraft.NewSpace(ids.RootGroup))); err != nil {
+	decided, err := o.rollForward(st, id)
+	if err != nil {
 		return err
+	}
+	if !decided && snapshot == "" {
+		omitted(Undecided)
 	}
 	view := meta.NewView(st, multiraft.NewSpace(id.Group()))
 	now := time.Now()
@@ -175,18 +173,44 @@ func (o *Dir) Export(ctx context.Context, w io.Writer, name, snapshot string, om
 	}, at, nil)
 }
 
-// replay returns a volume's state from the first directory that has a replica of it.
-func (o *Dir) replay(v *state.Volume) (*multiraft.Host, *pebble.Batch, error) {
-	for _, d := range append([]*Dir{o}, o.others...) {
-		if st, err := d.host.Replay(v.ID.Group(), &meta.Machine{}); !errs.Has(err, errs.NotFound) {
-			return d.host, st, err
+// Undecided stands for the paths of a transaction that Export has left out, because no directory has its outcome.
+const Undecided = "(a transaction that was being committed; a node with the root volume has its outcome)"
+
+// rollForward applies a volume's prepared transactions that are committed, and reports whether it could tell of all.
+func (o *Dir) rollForward(st *pebble.Batch, v ids.Volume) (decided bool, _ error) {
+	root, space := st, multiraft.NewSpace(v.Group())
+	if decided = v == 0; !decided {
+		// Otherwise it reads the applied state, if there is one. The root volume must not prevent this export.
+		if replayed, err := o.replay(&o.volumes[0]); err == nil {
+			defer replayed.Close()
+			root, decided = replayed, true
+		}
+	}
+	if err := meta.RollForward(st, space, meta.NewView(root, multiraft.NewSpace(ids.RootGroup))); err != nil {
+		return false, err
+	}
+	c, err := meta.NewView(st, space).TxCounts()
+	return decided || len(c.Prepared) == 0, err
+}
+
+// replay returns a volume's state from the first directory that has a replica of it. One that has moved away, and is
+// not erased yet, comes last.
+func (o *Dir) replay(v *state.Volume) (*pebble.Batch, error) {
+	for _, placed := range []bool{true, false} {
+		for _, d := range append([]*Dir{o}, o.others...) {
+			if v.Placement.Keeps(d.node) != placed {
+				continue
+			}
+			if st, err := d.host.Replay(v.ID.Group(), &meta.Machine{}); !errs.Has(err, errs.NotFound) {
+				return st, err
+			}
 		}
 	}
 	where := "another storage node"
 	if p := v.Placement; !p.Everywhere() {
 		where = "one of " + strings.Trim(fmt.Sprint(slices.Concat(p.Voters, p.Incoming)), "[]")
 	}
-	return nil, nil, errs.E(errs.NotFound, "", "", "the directory has no replica of the volume's metadata").
+	return nil, errs.E(errs.NotFound, "", "", "the directory has no replica of the volume's metadata").
 		WithRemedy("add --with and the data directory of %s", where)
 }
 

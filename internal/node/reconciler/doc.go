@@ -1,5 +1,5 @@
 // Package reconciler runs a node's control loop. Each pass updates the node's certificate and recorded address, and takes
-// one step towards the desired voters of the cluster state and the root volume, if the node leads them. Other volumes are
+// one step towards the desired voters of the cluster state, if the node leads it. Volumes are
 // looked at only when their group, their placement or the members change. On the leader of the cluster state the
 // reconciler also admits members, and plans where volumes and blocks go.
 //

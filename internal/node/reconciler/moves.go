@@ -85,7 +85,7 @@ func (mv *mover) collect() {
 		if g == nil || !g.IsLeader() {
 			return
 		}
-		if v, _ := g.ID().Volume(); v != 0 {
+		if v, is := g.ID().Volume(); is {
 			mv.due[v] = attempt{}
 		}
 	}
@@ -115,7 +115,7 @@ func (mv *mover) ready(v ids.Volume, a attempt) *multiraft.Group {
 	}
 	delete(mv.due, v)
 	g := mv.rc.cfg.Replicas.Host().Group(v.Group())
-	x, listed := mv.rc.cfg.Catalog.Volume(v)
+	x, listed := mv.rc.cfg.Replicas.Record(v)
 	if g == nil || !listed || !g.IsLeader() {
 		return nil
 	}

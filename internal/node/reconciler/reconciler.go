@@ -13,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/cluster/leader"
-	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -151,26 +150,20 @@ func (rc *Reconciler) pass(ctx context.Context) bool {
 	rc.moves.Notify()
 	defer rc.passed.Notify()
 	rc.checkMembership(ctx, current)
-	if rc.cfg.Role == state.RoleClient {
+	if rc.cfg.Role == state.RoleClient || !rc.cfg.State.Group().IsLeader() {
 		return false
 	}
-	busy := false
-	for _, g := range []*multiraft.Group{rc.cfg.State.Group(), rc.cfg.Replicas.Root()} {
-		if !g.IsLeader() {
-			continue
-		}
-		candidates := rc.candidates(current)
-		for i := range candidates { // a node needs the cluster state to hand its volumes over
-			c := &candidates[i]
-			c.Leaving = c.Leaving && (g.ID() != ids.RecordGroup || !rc.hasVolumes(c.ID))
-		}
-		done, err := rc.takeStep(ctx, g, rc.nextStep(g.Status(), &state.Placement{}, candidates))
-		if err != nil && ctx.Err() == nil {
-			rc.cfg.Log.Debug("voters not changed yet", "group", uint64(g.ID()), "err", err)
-		}
-		busy = busy || !done
+	g := rc.cfg.State.Group()
+	candidates := rc.candidates(current)
+	for i := range candidates { // a node needs the cluster state to hand its volumes over
+		c := &candidates[i]
+		c.Leaving = c.Leaving && !rc.hasVolumes(c.ID)
 	}
-	return busy
+	done, err := rc.takeStep(ctx, g, rc.nextStep(g.Status(), &state.Placement{}, candidates))
+	if err != nil && ctx.Err() == nil {
+		rc.cfg.Log.Debug("voters not changed yet", "group", uint64(g.ID()), "err", err)
+	}
+	return !done
 }
 
 // checkMembership asks the join endpoints whether this node was removed, because peers close its connections

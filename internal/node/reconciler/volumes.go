@@ -16,6 +16,10 @@ import (
 // planRest is how many times longer the planner of volumes rests than it computes, so that many changes share a plan.
 const planRest = 20
 
+// smallCluster is the number of server nodes and witnesses beyond which the root volume gets a placement. Up to there,
+// moving it would save next to nothing.
+const smallCluster = 3
+
 // volumePlanner begins the volumes' moves, during one term of the cluster state's leader.
 type volumePlanner struct {
 	rc    *Reconciler
@@ -65,7 +69,10 @@ func (vp *volumePlanner) round(ctx context.Context) (leader.Pace, error) {
 		}
 		return pace, err
 	}
-	volumes := cfg.Catalog.Volumes().List
+	volumes := cfg.Catalog.AllVolumes()
+	if len(candidates) <= smallCluster && len(volumes[0].Placement.Planned()) == 0 {
+		volumes = volumes[1:]
+	}
 	members, placed := make([]voters.Member, len(candidates)), replicas.Placed(volumes)
 	for i, c := range candidates {
 		members[i] = c.Member

@@ -38,7 +38,7 @@ func (rc *Reconciler) candidates(current []state.Member) []candidate {
 
 // hasVolumes reports whether a node has a replica that only a planned move takes away.
 func (rc *Reconciler) hasVolumes(n ids.Node) bool {
-	return slices.ContainsFunc(rc.cfg.Catalog.Volumes().List, func(v state.Volume) bool {
+	return slices.ContainsFunc(rc.cfg.Catalog.AllVolumes(), func(v state.Volume) bool {
 		return len(v.Placement.Planned()) > 0 && v.Placement.Keeps(n)
 	})
 }
@@ -84,7 +84,7 @@ func (rc *Reconciler) takeStep(ctx context.Context, g *multiraft.Group, step vot
 	defer cancel()
 	switch step.Kind {
 	case voters.AddLearner:
-		if v, _ := g.ID().Volume(); v != 0 {
+		if v, is := g.ID().Volume(); is {
 			if err := rc.cfg.Replicas.Prepare(ctx, step.Add[0], v); err != nil {
 				return false, err
 			}

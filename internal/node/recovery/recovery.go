@@ -373,8 +373,11 @@ func (r *Plan) volumeGroups() (groups []ids.Group) {
 
 // placement returns where a group's replicas should be.
 func (r *Plan) placement(g ids.Group) *state.Placement {
-	v, _ := g.Volume()
-	x, _ := r.cfg.Catalog.Volume(v)
+	v, is := g.Volume()
+	if !is {
+		return &state.Placement{}
+	}
+	x, _ := r.cfg.Replicas.Record(v)
 	return &x.Placement
 }
 
@@ -399,14 +402,11 @@ func essential(g ids.Group) bool { return g == ids.RecordGroup || g == ids.RootG
 // groupName names a group for people.
 func (r *Plan) groupName(g ids.Group) string {
 	v, is := g.Volume()
-	if x, listed := r.cfg.Catalog.Volume(v); listed {
-		return "volume " + x.Name
-	}
 	if !is {
 		return "the cluster state"
 	}
-	if v == 0 {
-		return "volume " + state.RootVolume
+	if x, listed := r.cfg.Replicas.Record(v); listed {
+		return "volume " + x.Name
 	}
 	return fmt.Sprint("group ", g)
 }
@@ -424,7 +424,8 @@ func (r *Plan) election(g ids.Group) string {
 // hopeless is the error for a group that these survivors cannot bring back.
 func (r *Plan) hopeless(g ids.Group, v voters.Verdict) error {
 	if v == voters.Gone {
-		return errs.E(errs.NotFound, "", "", "no survivor has a copy of %s", r.groupName(g)).WithRemedy("create a new cluster and restore a backup")
+		return errs.E(errs.NotFound, "", "", "no survivor has a copy of %s", r.groupName(g)).
+			WithRemedy("create a new cluster and restore a backup; unum volume export still reads the volumes that the survivors have")
 	}
 	lost := slices.Clone(r.lost)
 	for _, x := range r.replicas(g) {

@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/node/catalog"
 )
 
 // CheckWithout implements the checks of unum up --without. That recovery needs no confirmation, because each of
@@ -45,7 +46,7 @@ func (rc *Recoverer) CheckWithout(h *multiraft.Host) error {
 		return errs.Wrap(err, "continue alone as", rc.cfg.Self.String())
 	}
 	votes, groups := false, h.Groups()
-	for _, v := range volumes.List {
+	for _, v := range catalog.WithRoot(volumes) {
 		if _, has := slices.BinarySearch(groups, v.ID.Group()); !has && v.Mount != 0 {
 			return refuse("this node has no replica of volume %s", v.Name).
 				WithRemedy("start %v if you can. To accept the loss: sudo unum up -d, then %s", lost, Command([]ids.Node{lost}))

@@ -36,14 +36,13 @@ func (rs *Set) Follow(ctx context.Context) error {
 		changed, next, all := rs.cfg.Catalog.VolumesChanged(version)
 		if version = next; all {
 			maps.Copy(pending, known)
-			for _, v := range rs.cfg.Catalog.Volumes().List {
+			for _, v := range rs.cfg.Catalog.AllVolumes() {
 				pending[v.ID] = true
 			}
 		}
 		for _, v := range changed {
 			pending[v] = true
 		}
-		delete(pending, 0)
 		for v := range pending {
 			if !rs.cfg.Catalog.Deleted(v) {
 				known[v] = true
@@ -113,7 +112,7 @@ func (rs *Set) followLocally(ctx context.Context, id ids.Volume) (differs bool, 
 	if rs.cfg.Catalog.Deleted(id) {
 		return false, rs.erase(id, rs.host.Drop)
 	}
-	v, listed := rs.cfg.Catalog.Volume(id)
+	v, listed := rs.Record(id)
 	if !listed { // the catalog is behind the disk, and will report the volume
 		return false, nil
 	}
@@ -127,7 +126,7 @@ func (rs *Set) followLocally(ctx context.Context, id ids.Volume) (differs bool, 
 
 // spare reports whether a replica that has moved away may be the last copy, because no majority of the new voters is alive.
 func (rs *Set) spare(id ids.Volume) bool {
-	v, _ := rs.cfg.Catalog.Volume(id)
+	v, _ := rs.Record(id)
 	alive := 0
 	for _, n := range v.Placement.Voters {
 		if rs.cfg.Catalog.Known()[n].State.Belongs() && rs.cfg.Alive(n) {

@@ -16,6 +16,14 @@ func errDeleted(v ids.Volume) error {
 	return errs.E(errs.NotFound, "read volume", "", "volume %d no longer exists", v)
 }
 
+// Record returns a volume's record in the catalog. It always has that of the root volume.
+func (rs *Set) Record(v ids.Volume) (_ state.Volume, listed bool) {
+	if v == 0 {
+		return rs.cfg.Catalog.RootVolume(), true
+	}
+	return rs.cfg.Catalog.Volume(v)
+}
+
 // usable returns the local replica of a volume if it can be read, and otherwise nil.
 func (rs *Set) usable(v ids.Volume) *replica {
 	if rs.cfg.Role != state.RoleStore {
@@ -27,10 +35,10 @@ func (rs *Set) usable(v ids.Volume) *replica {
 // current returns the local replica of a volume unless it is missing, still empty or about to be erased.
 func (rs *Set) current(v ids.Volume) *replica {
 	r := rs.replica(v.Group())
-	if r == nil || v == 0 {
-		return r
+	if r == nil {
+		return nil
 	}
-	if x, listed := rs.cfg.Catalog.Volume(v); listed && r.member.Load() && x.Placement.Keeps(rs.cfg.Self) {
+	if x, listed := rs.Record(v); listed && r.member.Load() && x.Placement.Keeps(rs.cfg.Self) {
 		return r
 	}
 	return nil
@@ -42,8 +50,8 @@ func (rs *Set) Holds(v ids.Volume) bool { return rs.usable(v) != nil }
 // Holders lists the nodes that should have a full replica of a volume, best first: this node if it holds one, then the
 // live ones. It does no I/O, and is empty for a volume that the catalog lacks.
 func (rs *Set) Holders(v ids.Volume) []ids.Node {
-	x, listed := rs.cfg.Catalog.Volume(v)
-	if !listed && v != 0 {
+	x, listed := rs.Record(v)
+	if !listed {
 		return nil
 	}
 	nodes := slices.Concat(x.Placement.Voters, x.Placement.Incoming)
@@ -98,6 +106,15 @@ func (rs *Set) Leader(ctx context.Context, v ids.Volume) ids.Node {
 		}
 	}
 	return 0
+}
+
+// KnownLeader is Leader without asking another node.
+func (rs *Set) KnownLeader(v ids.Volume) ids.Node {
+	if r := rs.current(v); r != nil {
+		leader, _ := r.Leader()
+		return leader
+	}
+	return rs.memory.leader(v)
 }
 
 // ForgetLeader notes that a node has not answered as a volume's leader.

@@ -172,7 +172,7 @@ const methodMissed = "replica.missed"
 
 // renewMissed asks other nodes too, because a volume's leader may be cut off from the cluster state's leader alone.
 func (rs *Set) renewMissed(ctx context.Context) (err error) {
-	others := slices.DeleteFunc(slices.Clone(rs.stateVoters()), func(n ids.Node) bool { return n == rs.cfg.Self || !rs.cfg.Catalog.KeepsFiles(n) })
+	others := slices.DeleteFunc(slices.Clone(rs.StateVoters()), func(n ids.Node) bool { return n == rs.cfg.Self || !rs.cfg.Catalog.KeepsFiles(n) })
 	for _, n := range slices.Insert(rs.aliveFirst(others), 0, rs.cfg.Self) {
 		var all []missedFence
 		c := &missedCopy{at: clock.Now(), by: map[ids.Group][]meta.FenceJob{}}

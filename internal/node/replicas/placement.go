@@ -11,7 +11,7 @@ import (
 // Voters yields the voters of every group, as the local replica knows them or else as the catalog does.
 func (rs *Set) Voters() iter.Seq2[ids.Group, []ids.Node] {
 	return func(yield func(ids.Group, []ids.Node) bool) {
-		if rs.host == nil || !yield(ids.RecordGroup, rs.replica(ids.RecordGroup).Status().Voters) {
+		if rs.host == nil || !yield(ids.RecordGroup, rs.StateVoters()) {
 			return
 		}
 		for _, v := range rs.cfg.Catalog.AllVolumes() {
@@ -44,7 +44,7 @@ func Placed(volumes []state.Volume) []voters.Volume {
 	return out
 }
 
-// PlaceNew returns the voters for a new volume. They have a majority if the root volume's have.
+// PlaceNew returns the voters for a new volume. They have a majority if the cluster state's have.
 func (rs *Set) PlaceNew() []ids.Node {
 	var members []voters.Member
 	for _, m := range rs.cfg.Catalog.Members() {
@@ -54,5 +54,5 @@ func (rs *Set) PlaceNew() []ids.Node {
 			members = append(members, c)
 		}
 	}
-	return voters.Place(members, Placed(rs.cfg.Catalog.Volumes().List), rs.root.Status().Voters)
+	return voters.Place(members, Placed(rs.cfg.Catalog.AllVolumes()), rs.StateVoters())
 }

@@ -42,10 +42,10 @@ type Config struct {
 type Set struct {
 	cfg Config
 
-	host   *multiraft.Host
-	root   *multiraft.Group
-	memory memory
-	missed MissedFences
+	host     *multiraft.Host
+	memory   memory
+	missed   MissedFences
+	presence presence
 
 	changing sync.Mutex          // serializes the creation and erasure of replicas
 	unopened map[ids.Volume]bool // replicas on the disk
@@ -71,12 +71,12 @@ func New(cfg Config) *Set {
 	return &Set{cfg: cfg, missed: MissedFences{wanted: notify.NewSignal()}, unopened: map[ids.Volume]bool{}, open: map[ids.Group]*replica{}}
 }
 
-// Open opens the Raft host with the replicas of the cluster state and the root volume. It calls before when the
-// databases are open but the replicas are not. Client nodes do not call Open.
+// Open opens the Raft host with the replica of the cluster state, and that of the root volume if there is one. It calls
+// before when the databases are open but the replicas are not. Client nodes do not call Open.
 func (rs *Set) Open(hc multiraft.Config, clusterState multiraft.Machine, before func(*multiraft.Host) error) (err error) {
 	hc.Self, hc.Dir, hc.Transport = rs.cfg.Self, rs.cfg.Dir.Join(datadir.DirGroups), transport{rs.cfg.RPC}
-	var first *multiraft.Group
-	if rs.host, first, rs.root, err = rs.cfg.Dir.OpenHost(hc, clusterState, rs.cfg.Machine(0), before); err != nil {
+	var first, root *multiraft.Group
+	if rs.host, first, root, err = rs.cfg.Dir.OpenHost(hc, clusterState, rs.cfg.Machine(0), before); err != nil {
 		return err
 	}
 	rs.cfg.RPC.HandleCast(CastRaft, func(from ids.Node, _, data []byte) {
@@ -98,6 +98,7 @@ func (rs *Set) Open(hc multiraft.Config, clusterState multiraft.Machine, before 
 		sessionQuery.register(rs)
 		fenceQuery.register(rs)
 		upQuery.register(rs)
+		rs.cfg.RPC.Handle(methodPresent, rs.servePresent)
 		rs.cfg.RPC.Handle(methodMissed, rs.serveMissed)
 	}
 	for _, g := range rs.host.Groups() {
@@ -106,17 +107,25 @@ func (rs *Set) Open(hc multiraft.Config, clusterState multiraft.Machine, before 
 		}
 	}
 	rs.add(first)
-	rs.add(rs.root)
+	if root != nil {
+		rs.add(root)
+	}
 	return nil
 }
 
 // Host returns the Raft host, or nil on a client node.
 func (rs *Set) Host() *multiraft.Host { return rs.host }
 
-// Root returns the replica of the root volume, which every node has except a client node.
-func (rs *Set) Root() *multiraft.Group { return rs.root }
+// Root returns the replica of the root volume, or nil if this node has none.
+func (rs *Set) Root() *multiraft.Group {
+	if r := rs.replica(ids.RootGroup); r != nil {
+		return r.Group
+	}
+	return nil
+}
 
-func (rs *Set) stateVoters() []ids.Node { return rs.cfg.State.Group().Status().Voters }
+// StateVoters returns the voters of the cluster state, as the local replica knows them. Client nodes do not call it.
+func (rs *Set) StateVoters() []ids.Node { return rs.replica(ids.RecordGroup).Status().Voters }
 
 // LeaderlessFor returns how long a local replica has known no leader.
 func (rs *Set) LeaderlessFor(g ids.Group) time.Duration {
@@ -142,9 +151,10 @@ func (t transport) Dial(ctx context.Context, to ids.Node, service string) (net.C
 	return t.ep.Dial(ctx, to, service)
 }
 
-// HaveMember reports whether a node is a voter or learner of the cluster state and of the root volume.
+// HaveMember reports whether a node is a voter or learner of the cluster state and, until that is placed, of the root volume.
 func (rs *Set) HaveMember(p ids.Node) bool {
-	return includes(rs.replica(ids.RecordGroup).Status(), p) && includes(rs.root.Status(), p)
+	root, record := rs.Root(), rs.cfg.Catalog.RootVolume()
+	return includes(rs.replica(ids.RecordGroup).Status(), p) && (len(record.Placement.Planned()) > 0 || root != nil && includes(root.Status(), p))
 }
 
 func includes(st multiraft.Status, n ids.Node) bool {

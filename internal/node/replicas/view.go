@@ -13,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/remotekv"
-	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -33,7 +32,7 @@ func (rs *Set) View(v ids.Volume, f func(meta.View) error) error {
 		rs.memory.replaceFloor(v, floor, snap.Index)
 		return errors.Join(f(meta.NewView(snap, snap.Space)), snap.Close())
 	}
-	if v == 0 || errs.Has(err, errs.Corrupt) {
+	if errs.Has(err, errs.Corrupt) {
 		return err
 	}
 	p := rs.memory.usePin(v)
@@ -66,7 +65,7 @@ func (rs *Set) snapshot(ctx context.Context, v ids.Volume, floor uint64) (*multi
 			snap, err = r.View()
 		}
 	}
-	if err == nil && (r.dropped.Load() || v != 0 && snap.Index == 0) { // it would look like an empty volume
+	if err == nil && (r.dropped.Load() || snap.Index == 0) { // it would look like an empty volume
 		return nil, errors.Join(absent, snap.Close())
 	}
 	return snap, err
@@ -156,10 +155,8 @@ func (rs *Set) unanswered(v ids.Volume, cause error) error {
 	if rs.cfg.Catalog.Deleted(v) {
 		return errDeleted(v)
 	}
-	x, listed := rs.cfg.Catalog.Volume(v)
-	if v == 0 {
-		x.Name = state.RootVolume
-	} else if !listed {
+	x, listed := rs.Record(v)
+	if !listed {
 		return errs.E(errs.Unavailable, "read volume", "", "this node does not know volume %d yet", v)
 	}
 	why := "no replica with a majority answers"
@@ -177,10 +174,6 @@ var syncQuery = query[struct{}, uint64]{method: "replica.sync", barrier: true,
 
 // Sync waits until views of a volume have everything that was acknowledged before the call.
 func (rs *Set) Sync(ctx context.Context, v ids.Volume) error {
-	if v == 0 {
-		_, err := rs.root.ReadIndex(ctx)
-		return err
-	}
 	err := rs.SyncEach(ctx, []ids.Volume{v})
 	if rs.cfg.Catalog.Deleted(v) {
 		return errDeleted(v)

@@ -34,7 +34,7 @@ type Layout struct {
 // NewLayout creates the Layout.
 func NewLayout(cfg LayoutConfig) *Layout { return &Layout{cfg: cfg} }
 
-// Unseated returns the root volume's voters if this node is leaving and is in no group any more, and otherwise nil.
+// Unseated returns the cluster state's voters if this node is leaving and is in no group any more, and otherwise nil.
 // Such a node accepts no blocks, and its own replica may never learn of these voters.
 func (ly *Layout) Unseated() *[]ids.Node { return ly.unseated.Load() }
 
@@ -94,9 +94,9 @@ func (ly *Layout) Keepers(voters []ids.Node) []ids.Node {
 	return p.Map.Keepers()
 }
 
-// Voters lists the root volume's voters that store file contents.
+// Voters lists the cluster state's voters that store file contents.
 func (ly *Layout) Voters() []ids.Node {
-	voters := ly.cfg.Replicas.Root().Status().Voters
+	voters := ly.cfg.Replicas.StateVoters()
 	if v := ly.unseated.Load(); v != nil {
 		voters = *v
 	}
@@ -106,10 +106,10 @@ func (ly *Layout) Voters() []ids.Node {
 // heardWithin is how long after the start a node that has not been heard from is not considered dead.
 const heardWithin = 3 * time.Second
 
-// Witnessed reports whether a live voter of the root volume stores no files. Without such a voter, it is this
+// Witnessed reports whether a live voter of the cluster state stores no files. Without such a voter, it is this
 // node that may be cut off. It is false just after the start.
 func (ly *Layout) Witnessed() bool {
-	return ly.cfg.Tracker.Uptime() > heardWithin && slices.ContainsFunc(ly.cfg.Replicas.Root().Status().Voters, func(p ids.Node) bool {
+	return ly.cfg.Tracker.Uptime() > heardWithin && slices.ContainsFunc(ly.cfg.Replicas.StateVoters(), func(p ids.Node) bool {
 		return !ly.cfg.Catalog.KeepsFiles(p) && (p == ly.cfg.Self || ly.cfg.Gossip.IsAlive(p))
 	})
 }
