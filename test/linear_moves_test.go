@@ -19,11 +19,11 @@ func (c *cluster) volumes(node string) (all []view.VolumeJSON) {
 	return all
 }
 
-// volumeNamed returns a volume as n1 lists it, once it has a leader.
-func (c *cluster) volumeNamed(name string) (v view.VolumeJSON) {
+// volumeNamed returns a volume as a node lists it, once it has a leader.
+func (c *cluster) volumeNamed(node, name string) (v view.VolumeJSON) {
 	c.t.Helper()
 	until(c.t, "volume "+name+" has a leader", time.Minute, func() bool {
-		all := c.volumes("n1")
+		all := c.volumes(node)
 		v = all[slices.IndexFunc(all, func(v view.VolumeJSON) bool { return v.Name == name })]
 		return v.Leader != ""
 	})
@@ -38,10 +38,10 @@ func TestLinearizableWhileVolumesMove(t *testing.T) {
 	nodes := []string{"n1", "n2", "n3", "n4", "n5", "n6", "n7"}
 	c := up(t, len(nodes))
 	c.must("n1", "unum volume create linear && chmod 777 /unum/linear && sync /unum/linear && for i in 1 2 3; do unum volume create v$i; done")
-	volume := c.volumeNamed("linear")
+	volume := c.volumeNamed("n1", "linear")
 	s := newStorm(t, c, nodes, testenv.Seed(t), 7*time.Second, c.linear)
 	s.volume = volume.ID
-	leader := func() string { return c.volumeNamed("linear").Leader }
+	leader := func() string { return c.volumeNamed("n1", "linear").Leader }
 	signalAll := func(sig syscall.Signal) {
 		for _, n := range nodes {
 			signalMarked(t, s.mark(n), sig)
@@ -70,7 +70,7 @@ func TestLinearizableWhileVolumesMove(t *testing.T) {
 	if all, overlapping := h.judge(t); all < 1000 || overlapping*5 < all {
 		t.Errorf("%d operations, of which %d overlapped with those of other mounts", all, overlapping)
 	}
-	if now := c.volumeNamed("linear"); len(volume.Voters) != 5 || len(now.Voters) != 5 {
+	if now := c.volumeNamed("n1", "linear"); len(volume.Voters) != 5 || len(now.Voters) != 5 {
 		t.Errorf("the volume was on %v, and is on %v", volume.Voters, now.Voters)
 	}
 }

@@ -163,13 +163,40 @@ func TestVolumeWithoutMajorityHarmsNoOther(t *testing.T) {
 // place begins a volume's move.
 func place(t *testing.T, ctx context.Context, n *Node, v ids.Volume, target ...ids.Node) {
 	t.Helper()
-	x, err := n.replicas.Placement(ctx, v)
-	if err == nil {
-		_, err = n.state.Do(ctx, state.PlacingCommand(state.Placing{Volume: v, Epoch: x.Placement.Epoch, Target: target}))
+	placeAll(t, ctx, n, map[ids.Volume][]ids.Node{v: target})
+}
+
+// placeAll begins moves with one command, so that the planner sees no imbalance in between.
+func placeAll(t *testing.T, ctx context.Context, n *Node, targets map[ids.Volume][]ids.Node) {
+	t.Helper()
+	var changes []state.Placing
+	for v, target := range targets {
+		x, err := n.replicas.Placement(ctx, v)
+		if err != nil {
+			t.Fatal(err)
+		}
+		changes = append(changes, state.Placing{Volume: v, Epoch: x.Placement.Epoch, Target: target})
 	}
-	if err != nil {
+	if _, err := n.state.Do(ctx, state.PlacingCommand(changes...)); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// Volumes that one node creates at the same time all get the same voters. The planner evens them out.
+func TestNewVolumesAreBalanced(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	f := newFleet(t, state.RoleStore, state.RoleStore, state.RoleStore)
+	n1, all := f.node[1], f.nodes(1, 2, 3, 4)
+	awaitPlaced(t, all, func(ids.Volume, []ids.Node) bool { return true })
+	const volumes = 24 // enough that some plans are only for the new ones
+	for i := 1; i < volumes; i++ {
+		addVolume(t, f.ctx, n1, fmt.Sprint("v", i))
+	}
+	each := volumes * 3 / 4
+	awaitPlaced(t, all, func(ids.Volume, []ids.Node) bool {
+		return maps.Equal(n1.replicas.Census().Planned, map[ids.Node]int{1: each, 2: each, 3: each, 4: each})
+	})
 }
 
 // A volume moves from node to node. After each step of a move, the power fails on one of the nodes involved, or on all.

@@ -108,7 +108,7 @@ func newPlanner(members []Member, volumes []Volume) *planner {
 	domains := map[string]int{}
 	storing, witness := 0, false
 	for i, m := range members {
-		n := &node{Member: m, domain: cmp.Or(domains[m.Domain], i+1)}
+		n := &node{Member: m, domain: cmp.Or(domains[m.Domain], i+1), load: m.Load}
 		if m.Domain != "" {
 			domains[m.Domain] = n.domain
 		}

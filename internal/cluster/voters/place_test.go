@@ -34,6 +34,17 @@ func TestPlace(t *testing.T) {
 	}
 }
 
+func TestLoadStandsForOtherVolumes(t *testing.T) {
+	members := parse("1 2 3 4")
+	members[0].Load = 2
+	if got := Place(members, nil, list(1, 2, 3)); !slices.Equal(got, list(2, 3, 4)) {
+		t.Errorf("a new volume gets %v", got)
+	}
+	if got := Plan(members, []Volume{{ID: 1, Voters: list(1, 2, 3)}}, list(1, 2, 3)); !reflect.DeepEqual(got, []Move{{1, list(2, 3, 4)}}) {
+		t.Errorf("the moves are %v", got)
+	}
+}
+
 func TestRootVolumeMovesLast(t *testing.T) {
 	members := parse("1 2 3 4")
 	if got := Plan(members, []Volume{{}}, list(2, 3, 4)); !reflect.DeepEqual(got, []Move{{0, list(2, 3, 4)}}) {

@@ -17,6 +17,7 @@ type Member struct {
 	// CaughtUp says of a member with a replica that it lacks little of the log.
 	CaughtUp bool
 	Domain   string // its failure domain; empty: one of its own
+	Load     int    // its planned replicas of the volumes that Place or Plan is not given
 }
 
 // Group is the configuration of a group, as its leader knows it.

@@ -41,7 +41,7 @@ const (
 
 // Decide returns the conditions that hold, the most severe first.
 func Decide(in Input) []Condition {
-	d := &decision{in: in, cs: []Condition{}, ofVolumes: map[Code]int{}}
+	d := newDecision(in)
 	if in.Removed != nil { // all else follows from it, or does not matter any more
 		d.say(Removed, d.self(), "", "%v is no longer a member: %s", d.here(), words(in.Removed))
 		d.lost()
@@ -75,6 +75,10 @@ type decision struct {
 	cs []Condition
 
 	ofVolumes map[Code]int // counts the conditions about groups and volumes, listed or not
+}
+
+func newDecision(in Input) *decision {
+	return &decision{in: in, cs: []Condition{}, ofVolumes: map[Code]int{}}
 }
 
 // say adds a condition; remedy "" takes the table's.

@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/gossip"
 	"github.com/unum-os/unum/internal/cluster/leader"
-	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/voters"
@@ -101,6 +100,7 @@ type Monitor struct {
 	ClockEvery time.Duration
 
 	clocks clocks
+	sound  soundGroups
 }
 
 // MethodConditions returns a node's []health.Condition.
@@ -160,22 +160,9 @@ func (mo *Monitor) Conditions() []health.Condition {
 			seats = append(seats, voters.Member{ID: m.ID, Witness: x.Witness || x.Guest, Leaving: x.Leaving, Alive: up, Missed: !up && x.Silent > mo.cfg.Tracker.Grace && !mo.cfg.Tracker.InMaintenance(m.ID)})
 		}
 	}
-	for _, g := range mo.cfg.Replicas.All() {
-		v, is := g.ID().Volume()
-		x, _ := mo.cfg.Replicas.Record(v)
-		if awaited := v == 0 && x.Placement.Everywhere(); is && !awaited && !mo.cfg.Replicas.Current(v) {
-			continue
-		}
-		h := mo.groupHealth(g)
-		if h.Leader == 0 && h.Leaderless < health.SilentFor && x.State != state.VolumeMounted {
-			continue // it has just begun, or ends
-		}
-		h.Unreplaced = voters.Unreplaced(voters.Group{Leader: h.Leader, Voters: h.Voters}, seats)
-		in.Groups = append(in.Groups, h)
-	}
 	if mo.cfg.Replicas.Host() != nil {
-		in.Groups = append(in.Groups, mo.stoppedVolumes()...)
 		in.Wanted, in.Leader = mo.wantedVoters(), mo.cfg.Replicas.KnownLeader(0)
+		in.Groups = mo.groups(&in, seats)
 	}
 	if mo.cfg.Role == state.RoleStore {
 		in.Stores, in.Session, in.Mounted = true, mo.cfg.Files.Ready(), mo.cfg.Mounted()
@@ -227,52 +214,6 @@ func (mo *Monitor) Conditions() []health.Condition {
 	in.Reserve, in.ReserveWhole = mo.cfg.Ballast.Size()
 	in.Files, in.MaxFiles = openFiles()
 	return health.Decide(in)
-}
-
-// stoppedVolumes describes the volumes without a local replica of whose voters no majority is alive.
-func (mo *Monitor) stoppedVolumes() (out []health.Group) {
-	for _, v := range mo.cfg.Catalog.AllVolumes() {
-		voters, alive := v.Placement.Voters, 0
-		for _, n := range voters {
-			if mo.cfg.Tracker.Alive(n) {
-				alive++
-			}
-		}
-		if len(voters) > 0 && 2*alive <= len(voters) && !mo.cfg.Replicas.Current(v.ID) {
-			out = append(out, health.Group{ID: v.ID.Group(), Name: volumeName(&v), Voters: voters})
-		}
-	}
-	return out
-}
-
-func volumeName(v *state.Volume) string {
-	if v.Name == state.RootVolume {
-		return "the root volume"
-	}
-	return "volume " + v.Name
-}
-
-func (mo *Monitor) groupHealth(g *multiraft.Group) health.Group {
-	st, name := g.Status(), "the cluster state"
-	if v, is := g.ID().Volume(); is {
-		x, _ := mo.cfg.Replicas.Record(v)
-		name = volumeName(&x)
-	}
-	h := health.Group{ID: g.ID(), Name: name, Leader: st.Leader, Voters: st.Voters, Commit: st.Commit, Applied: st.Applied, LogAim: mo.cfg.Replicas.Host().LogAim(), Contradicts: st.Contradicts, Leaderless: mo.cfg.Replicas.LeaderlessFor(g.ID())}
-	h.LogBytes, _ = g.LogSize()
-	if v, is := g.ID().Volume(); is && mo.cfg.Refs != nil {
-		h.WrongIndex = mo.cfg.Refs.IndexWrong(v)
-		if percent, err := mo.cfg.Refs.IndexProgress(g); err == nil {
-			h.Unindexed = 100 - percent
-		}
-	}
-	if len(st.Progress) > 0 {
-		h.Replicas = make(map[ids.Node]health.Replica, len(st.Progress))
-		for p, x := range st.Progress {
-			h.Replicas[p] = health.Replica{Match: x.Match, Lag: x.Lag, Snapshot: x.State == "snapshot"}
-		}
-	}
-	return h
 }
 
 // Healthy returns nil unless a condition has severity error.

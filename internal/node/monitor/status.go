@@ -91,8 +91,9 @@ func (mo *Monitor) Status(ctx context.Context) *api.StatusResponse {
 	for _, p := range st.Members { // asking may have shown that another answers in its place
 		mo.addSilence(p)
 	}
-	st.Conditions = ToAPI(mo.Conditions())
-	if err := mo.Healthy(); err != nil {
+	conditions := mo.Conditions()
+	st.Conditions = ToAPI(conditions)
+	if err := problem(mo.cfg.Self, conditions); err != nil {
 		st.Problem = api.Text(err.Error())
 	}
 	return st

@@ -57,7 +57,12 @@ func (rc *Reconciler) spreadLeaders(ctx context.Context) (transferred, unsure bo
 	if led < 2 {
 		return false, false
 	}
-	counts, left := map[ids.Node]int{self: led}, 1+led/spreadShare
+	counts, left, stores := map[ids.Node]int{self: led}, 1+led/spreadShare, 0
+	for _, n := range rc.cfg.Catalog.StorageNodes() {
+		if n == self || rc.cfg.Catalog.KeepsFiles(n) && rc.silentSince(n).IsZero() {
+			stores++
+		}
+	}
 	count := func(n ids.Node) (int, bool) {
 		if _, asked := counts[n]; !asked {
 			ctx, cancel := context.WithTimeout(ctx, members.CallLimit)
@@ -71,7 +76,10 @@ func (rc *Reconciler) spreadLeaders(ctx context.Context) (transferred, unsure bo
 		return counts[n], counts[n] >= 0
 	}
 	for _, g := range slices.Backward(rc.cfg.Replicas.All()) {
-		if v, _ := g.ID().Volume(); v == 0 || !g.IsLeader() || left == 0 || ctx.Err() != nil {
+		if left == 0 || ctx.Err() != nil || len(counts) >= stores && even(counts, self) {
+			break
+		}
+		if v, _ := g.ID().Volume(); v == 0 || !g.IsLeader() {
 			continue
 		}
 		st := g.Status()
@@ -95,6 +103,16 @@ func (rc *Reconciler) spreadLeaders(ctx context.Context) (transferred, unsure bo
 		counts[self], counts[to], left, transferred = counts[self]-1, counts[to]+1, left-1, true
 	}
 	return transferred, unsure
+}
+
+// even reports whether no node that has answered leads at least two groups fewer than self.
+func even(counts map[ids.Node]int, self ids.Node) bool {
+	for _, led := range counts {
+		if led >= 0 && led+2 <= counts[self] {
+			return false
+		}
+	}
+	return true
 }
 
 // sendsSnapshot reports whether a transfer of the leadership would cancel a snapshot.

@@ -16,6 +16,10 @@ import (
 // planRest is how many times longer the planner of volumes rests than it computes, so that many changes share a plan.
 const planRest = 20
 
+// reviewShare is for how many volumes one may be created, changed or deleted before all are planned again. Until then only
+// those are, so that each change has a constant cost on average.
+const reviewShare = 8
+
 // smallCluster is the number of server nodes and witnesses beyond which the root volume gets a placement. Up to there,
 // moving it would save next to nothing.
 const smallCluster = 3
@@ -28,6 +32,7 @@ type volumePlanner struct {
 	// The inputs of the last plan that was carried out.
 	version    uint64
 	candidates []candidate
+	unreviewed int // changes since the last plan for all volumes
 }
 
 // mark is an entry of the cluster state's log that a member is expected to get.
@@ -59,8 +64,8 @@ func (vp *volumePlanner) round(ctx context.Context) (leader.Pace, error) {
 	pace := leader.Pace{Rest: busyPause, Wait: tickEvery}
 	candidates := vp.rc.candidates(cfg.Catalog.Members())
 	vp.missStalled(candidates)
-	_, version, _ := cfg.Catalog.VolumesChanged(vp.version)
-	if version == vp.version && slices.Equal(candidates, vp.candidates) {
+	changed, version, all := cfg.Catalog.VolumesChanged(vp.version)
+	if all = all || !slices.Equal(candidates, vp.candidates); !all && len(changed) == 0 {
 		return pace, nil
 	}
 	if info, err := cfg.State.View().Info(); err != nil || info.Rules < state.PlacementRules {
@@ -69,14 +74,23 @@ func (vp *volumePlanner) round(ctx context.Context) (leader.Pace, error) {
 		}
 		return pace, err
 	}
-	volumes := cfg.Catalog.AllVolumes()
-	if len(candidates) <= smallCluster && len(volumes[0].Placement.Planned()) == 0 {
+	census, unreviewed := cfg.Replicas.Census(), vp.unreviewed+len(changed)
+	volumes, only := newVolumes(changed, cfg.Replicas.Record)
+	if all || !only || unreviewed*reviewShare >= census.Volumes {
+		volumes, census.Planned, unreviewed = cfg.Catalog.AllVolumes(), nil, 0
+	}
+	if len(candidates) <= smallCluster && len(volumes) > 0 && volumes[0].ID == 0 && len(volumes[0].Placement.Planned()) == 0 {
 		volumes = volumes[1:]
 	}
 	members, placed := make([]voters.Member, len(candidates)), replicas.Placed(volumes)
+	for i := 0; census.Planned != nil && i < len(volumes); i++ { // Plan counts these itself
+		for _, n := range volumes[i].Placement.Planned() {
+			census.Planned[n]--
+		}
+	}
 	for i, c := range candidates {
 		members[i] = c.Member
-		members[i].Alive = c.Alive && !c.resting
+		members[i].Alive, members[i].Load = c.Alive && !c.resting, census.Planned[c.ID]
 	}
 	if slices.ContainsFunc(members, func(m voters.Member) bool { return !m.Witness && !m.Alive && !m.Missed }) {
 		// After an upgrade, the first nodes to start would get all volumes, and the others would copy them back.
@@ -94,6 +108,19 @@ func (vp *volumePlanner) round(ctx context.Context) (leader.Pace, error) {
 		}
 		cfg.Log.Info("moving volumes", "count", len(changes))
 	}
-	vp.version, vp.candidates = version, candidates
+	vp.version, vp.candidates, vp.unreviewed = version, candidates, unreviewed
 	return pace, nil
+}
+
+// newVolumes returns the changed volumes that exist, by number, unless one has ever begun a move. Only a move holds up
+// other volumes, and it alone changes the balance by more than the creation or deletion of a volume does.
+func newVolumes(changed []ids.Volume, record func(ids.Volume) (state.Volume, bool)) (volumes []state.Volume, only bool) {
+	for _, id := range slices.Compact(slices.Sorted(slices.Values(changed))) {
+		if v, listed := record(id); v.Placement.Epoch > 0 {
+			return nil, false
+		} else if listed {
+			volumes = append(volumes, v)
+		}
+	}
+	return volumes, true
 }

@@ -38,9 +38,8 @@ func (rc *Reconciler) candidates(current []state.Member) []candidate {
 
 // hasVolumes reports whether a node has a replica that only a planned move takes away.
 func (rc *Reconciler) hasVolumes(n ids.Node) bool {
-	return slices.ContainsFunc(rc.cfg.Catalog.AllVolumes(), func(v state.Volume) bool {
-		return len(v.Placement.Planned()) > 0 && v.Placement.Keeps(n)
-	})
+	c := rc.cfg.Replicas.Census()
+	return c.Listed[n] > 0 || c.Shedding > 0
 }
 
 // nextStep returns what this node, as a group's leader, should do to reach a placement.

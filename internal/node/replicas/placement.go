@@ -47,12 +47,14 @@ func Placed(volumes []state.Volume) []voters.Volume {
 // PlaceNew returns the voters for a new volume. They have a majority if the cluster state's have.
 func (rs *Set) PlaceNew() []ids.Node {
 	var members []voters.Member
+	loads := rs.Census().Planned
 	for _, m := range rs.cfg.Catalog.Members() {
 		if m.Role != state.RoleClient {
 			c := Candidate(m)
 			c.Alive = m.State != state.Joining && rs.cfg.Alive(m.ID) && !rs.cfg.Catalog.Resting(m.ID)
+			c.Load = loads[m.ID]
 			members = append(members, c)
 		}
 	}
-	return voters.Place(members, Placed(rs.cfg.Catalog.AllVolumes()), rs.StateVoters())
+	return voters.Place(members, nil, rs.StateVoters())
 }

@@ -46,6 +46,7 @@ type Set struct {
 	memory   memory
 	missed   MissedFences
 	presence presence
+	census   census
 
 	changing sync.Mutex          // serializes the creation and erasure of replicas
 	unopened map[ids.Volume]bool // replicas on the disk
