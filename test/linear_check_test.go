@@ -487,8 +487,10 @@ func (h *linHistory) check() (illegal, unknown []string) {
 		wg.Go(func() {
 			room <- struct{}{}
 			defer func() { <-room }()
-			r := porcupine.CheckOperationsTimeout(modelOf(key), part, linPatience)
-			if r == porcupine.Illegal && h.lostNamesExplain(key, part) {
+			var r porcupine.CheckResult
+			if filepath.Base(key) != "d" {
+				r = porcupine.CheckOperationsTimeout(modelOf(key), part, linPatience)
+			} else if r = judgeEntries(part); r == porcupine.Illegal && h.lostNamesExplain(part) {
 				r = porcupine.Ok
 			}
 			mu.Lock()

@@ -1,7 +1,6 @@
 package test
 
 import (
-	"path/filepath"
 	"slices"
 	"syscall"
 	"testing"
@@ -17,10 +16,7 @@ import (
 // in the node's next session was either lost too, or took effect in that session.
 
 // lostNamesExplain reports whether a history of directories is legal without what one such loss takes.
-func (h *linHistory) lostNamesExplain(key string, part []porcupine.Operation) bool {
-	if filepath.Base(key) != "d" {
-		return false
-	}
+func (h *linHistory) lostNamesExplain(part []porcupine.Operation) bool {
 	for _, first := range part {
 		op := first.Input.(linInput).linOp
 		if op.reads() || op.Errno != 0 || !h.volatile(&op) {
@@ -52,7 +48,7 @@ func (h *linHistory) lostNamesExplain(key string, part []porcupine.Operation) bo
 // legalWithSome reports whether a history of directories is legal with some subset of the optional operations.
 func legalWithSome(part, optional []porcupine.Operation) bool {
 	if len(optional) == 0 {
-		return porcupine.CheckOperationsTimeout(entriesModel, part, linPatience) == porcupine.Ok
+		return judgeEntries(part) == porcupine.Ok
 	}
 	return legalWithSome(part, optional[1:]) || legalWithSome(slices.Concat(part, optional[:1]), optional[1:])
 }

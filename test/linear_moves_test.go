@@ -2,6 +2,7 @@ package test
 
 import (
 	"encoding/json"
+	"fmt"
 	"slices"
 	"syscall"
 	"testing"
@@ -30,47 +31,83 @@ func (c *cluster) volumeNamed(node, name string) (v view.VolumeJSON) {
 	return v
 }
 
-// TestLinearizableWhileVolumesMove is TestLinearizable in a volume that five of seven nodes keep. Its leader stays off
-// until its replicas have moved, and the other faults strike while they move back, and after the volume has slept.
+// awakeGroups returns how many of a node's replicas do not sleep.
+func (c *cluster) awakeGroups(node string) (n int) {
+	c.t.Helper()
+	out := c.must(node, "curl -fsS --noproxy '*' -m 60 http://127.0.0.1:7401/metrics | grep '^unum_group_awake '")
+	if _, err := fmt.Sscanf(out, "unum_group_awake %d", &n); err != nil {
+		c.t.Fatalf("%q: %v", out, err)
+	}
+	return n
+}
+
+// TestLinearizableWhileVolumesMove is TestLinearizable in a volume that five of seven nodes keep. Each fault strikes a leader,
+// and lasts until the victim's replicas have moved. It returns with outdated ones, and gets its share again during the next
+// fault. Half of the faults find the volume asleep.
 func TestLinearizableWhileVolumesMove(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
-	const idle = 8 * time.Second // longer than a group takes to fall asleep
+	t.Setenv("UNUM_LAB_GRACE", "3s")
 	nodes := []string{"n1", "n2", "n3", "n4", "n5", "n6", "n7"}
 	c := up(t, len(nodes))
-	c.must("n1", "unum volume create linear && chmod 777 /unum/linear && sync /unum/linear && for i in 1 2 3; do unum volume create v$i; done")
-	volume := c.volumeNamed("n1", "linear")
-	s := newStorm(t, c, nodes, testenv.Seed(t), 7*time.Second, c.linear)
-	s.volume = volume.ID
-	leader := func() string { return c.volumeNamed("n1", "linear").Leader }
-	signalAll := func(sig syscall.Signal) {
+	c.must("n1", "unum volume create linear && chmod 777 /unum/linear && sync /unum/linear && for i in 1 2; do unum volume create v$i; done")
+	volume := c.volumeNamed("n1", "linear").ID
+	s := newStorm(t, c, nodes, testenv.Seed(t), 7*time.Second, func(r *recRecorder, node string) *recProcess { return c.linearIn(volume, r, node) })
+	s.volume = volume
+	signal := func(nodes []string, sig syscall.Signal) {
 		for _, n := range nodes {
 			signalMarked(t, s.mark(n), sig)
 		}
 	}
-	away := recFault{name: "the leader is replaced", victim: leader, begin: (*recStorm).kill, end: func(s *recStorm, victims []string) {
-		until(t, "the volumes have left "+victims[0], 3*time.Minute, func() bool {
-			return !slices.ContainsFunc(c.volumes(s.others(victims)[0]), func(v view.VolumeJSON) bool { return slices.Contains(v.Voters, victims[0]) })
-		})
-		s.start(victims)
-	}}
-	for range testenv.Pick(1, 1, 8) {
-		s.strike(&away)
-		for i, f := range testenv.Sample(t, 3, linFaults) {
-			if i == 1 {
-				signalAll(syscall.SIGSTOP)
-				time.Sleep(idle) // the length of the pause
-				signalAll(syscall.SIGCONT)
+
+	var had []view.VolumeJSON // before the current fault
+	moves, sleeps, wakeUps, slept := map[string]int{}, 0, 0, false
+	faults := slices.Clone(linFaults)
+	for i := range faults {
+		f, begin := &faults[i], faults[i].begin
+		asleep := f.name == "power loss of the leader" || f.name == "daemon killed" || f.name == "cut"
+		if f.leader = 1; f.name == "one-way cut" {
+			f.leader, f.victim = 0, func() string { return c.volumeNamed("n1", "root").Leader }
+		}
+		f.begin = func(s *recStorm, victims []string) {
+			if slept = asleep; asleep {
+				signal(nodes, syscall.SIGSTOP)
+				until(t, "all groups sleep on "+victims[0], time.Minute, func() bool { return c.awakeGroups(victims[0]) == 0 })
+				sleeps++
 			}
-			f.victim = leader
-			s.strike(&f)
+			had = c.volumes(victims[0])
+			begin(s, victims)
+			if asleep {
+				signal(s.others(victims), syscall.SIGCONT)
+			}
+			if asleep && f.name != "power loss of the leader" {
+				signal(victims, syscall.SIGCONT)
+			}
+		}
+		f.await = func(victims []string) {
+			asked, has := s.others(victims)[0], func(v view.VolumeJSON) bool { return slices.Contains(v.Voters, victims[0]) }
+			until(t, "the volumes have left "+victims[0], 2*time.Minute, func() bool { return !slices.ContainsFunc(c.volumes(asked), has) })
+			for _, v := range had {
+				if has(v) {
+					moves[v.Name]++
+				}
+			}
+			if slept && c.awakeGroups(c.volumeNamed(asked, "linear").Leader) > 0 {
+				wakeUps++
+			}
 		}
 	}
+	s.blow(faults, recRun{each: testenv.Pick(1, 1, 8), limit: testenv.Pick(4*time.Minute, 4*time.Minute, time.Hour)})
+
 	h := s.files()
 	s.complainOfFiles(h)
 	if all, overlapping := h.judge(t); all < 1000 || overlapping*5 < all {
 		t.Errorf("%d operations, of which %d overlapped with those of other mounts", all, overlapping)
 	}
-	if now := c.volumeNamed("n1", "linear"); len(volume.Voters) != 5 || len(now.Voters) != 5 {
-		t.Errorf("the volume was on %v, and is on %v", volume.Voters, now.Voters)
+	t.Logf("replicas that moved away from victims: %v; the volume slept %d times, and woke %d times", moves, sleeps, wakeUps)
+	if moves["linear"] < len(faults)/2 || moves["root"] == 0 || sleeps < 3 || wakeUps != sleeps {
+		t.Error("those are too few")
 	}
+	until(t, "every volume has five voters", time.Minute, func() bool {
+		return !slices.ContainsFunc(c.volumes("n1"), func(v view.VolumeJSON) bool { return len(v.Voters) != 5 })
+	})
 }

@@ -104,8 +104,11 @@ func (s *recStorm) losses() map[string][][2]int64 {
 }
 
 // linear starts a worker of the judge of files.
-func (c *cluster) linear(r *recRecorder, node string) *recProcess {
-	return r.start(c, node, "linear", "-at", "/unum", "-root", "linear", "-from", fmt.Sprint(r.from), "-mark", "mark-"+c.name+"-"+node)
+func (c *cluster) linear(r *recRecorder, node string) *recProcess { return c.linearIn(0, r, node) }
+
+// linearIn is linear for a directory that is in another volume than the root volume.
+func (c *cluster) linearIn(volume uint32, r *recRecorder, node string) *recProcess {
+	return r.start(c, node, "linear", "-at", "/unum", "-root", "linear", "-volume", fmt.Sprint(volume), "-from", fmt.Sprint(r.from), "-mark", "mark-"+c.name+"-"+node)
 }
 
 // files ends the load on files, reads what is left on all nodes, and returns what

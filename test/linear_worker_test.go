@@ -184,6 +184,7 @@ func linWorker(args []string) int {
 	unix.Umask(0) // root on a client is an ordinary user
 	f := w.flags("linear")
 	cached := f.String("cached", "", "directory to mount")
+	volume := f.Uint("volume", 0, "the volume of that directory")
 	if err := f.Parse(args); err != nil {
 		return 2
 	}
@@ -207,7 +208,7 @@ func linWorker(args []string) int {
 	for i := range linClients {
 		wg.Go(func() { w.client(w.first + i) })
 	}
-	wg.Go(func() { recLook(w.stop, ids.RootGroup) })
+	wg.Go(func() { recLook(w.stop, ids.Volume(*volume).Group()) })
 	wg.Wait()
 	for _, fd := range w.kept {
 		unix.Close(fd)

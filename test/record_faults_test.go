@@ -34,6 +34,7 @@ type recFault struct {
 	lasts  time.Duration // at least
 	victim func() string // if set, it chooses
 	begin  func(s *recStorm, victims []string)
+	await  func(victims []string) // if set, the fault lasts until it returns
 	end    func(s *recStorm, victims []string)
 }
 
@@ -261,6 +262,9 @@ func (s *recStorm) strike(f *recFault) {
 		if s.rec.answers(v, at) {
 			ok, lacks = false, v+" answers"
 		}
+	}
+	if f.await != nil {
+		f.await(victims)
 	}
 	lasted := time.Duration(linNow() - at)
 	f.end(s, victims)

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"cmp"
 	"context"
 	endian "encoding/binary"
 	"encoding/hex"
@@ -255,7 +256,7 @@ func (op *recOp) do(d *recDaemon, limit time.Duration, stale bool) {
 }
 
 // recLook tells again and again what the daemon says of itself as a replica of a
-// group, until stop is closed.
+// group, or else what the group's leader tells it, until stop is closed.
 func recLook(stop <-chan struct{}, group ids.Group) {
 	var d recDaemon
 	for {
@@ -270,12 +271,20 @@ func recLook(stop <-chan struct{}, group ids.Group) {
 			if err != nil {
 				return err
 			}
+			var own, leaders *api.Group
 			for _, m := range st.Members {
 				for _, g := range m.Self.GetGroups() {
-					if m.Id == st.Node && ids.Group(g.Id) == group {
-						recLine{Sight: &recSight{Node: st.Node, Leader: g.Leader, Term: g.Term, Began: began}}.print()
+					switch {
+					case ids.Group(g.Id) != group:
+					case m.Id == st.Node:
+						own = g
+					case m.Id == g.Leader && g.Term > leaders.GetTerm():
+						leaders = g
 					}
 				}
+			}
+			if g := cmp.Or(own, leaders); g != nil {
+				recLine{Sight: &recSight{Node: st.Node, Leader: g.Leader, Term: g.Term, Began: began}}.print()
 			}
 			return nil
 		})

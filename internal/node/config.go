@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"net/netip"
+	"os"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -79,6 +80,15 @@ type Config struct {
 	shift *clock.Shifted // the Clock that follows ClockFile
 	tick  time.Duration  // of the groups; tests are faster
 	fold  time.Duration  // server.Config.FoldAfter; likewise
+}
+
+// grace returns the members.Tracker.Grace that a lab's environment asks for, or 0.
+func (c *Config) grace() time.Duration {
+	d, err := time.ParseDuration(os.Getenv("UNUM_LAB_GRACE"))
+	if c.ClockFile == "" || err != nil {
+		return 0
+	}
+	return d
 }
 
 // ready fills in what is not set.

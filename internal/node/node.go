@@ -266,6 +266,9 @@ func (n *Node) openCluster() (err error) {
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, File: n.file, RPC: n.ep, Gossip: n.gossip, Catalog: n.catalog,
 		Replicas: n.replicas, Clock: n.cfg.Clock, Changed: n.wake.Notify,
 	})
+	if grace := n.cfg.grace(); grace > 0 {
+		n.tracker.Grace = grace
+	}
 	n.addrs = members.NewAddresses(members.AddressesConfig{
 		Self: n.id, Hostname: n.cfg.Hostname, Log: n.cfg.Log, File: n.file, RPC: n.ep, Gossip: n.gossip, State: n.state,
 		Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker, Changed: n.wake.Notify,
