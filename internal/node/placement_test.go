@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/health"
 )
 
@@ -180,6 +181,19 @@ func placeAll(t *testing.T, ctx context.Context, n *Node, targets map[ids.Volume
 	if _, err := n.state.Do(ctx, state.PlacingCommand(changes...)); err != nil {
 		t.Fatal(err)
 	}
+}
+
+func TestNewVolumeAvoidsMaintenance(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	f := newFleet(t, state.RoleStore, state.RoleStore, state.RoleStore)
+	n1 := f.node[1]
+	awaitPlaced(t, f.nodes(1, 2, 3, 4), func(_ ids.Volume, voters []ids.Node) bool { return !slices.Contains(voters, 4) })
+	mark := &state.Put{Key: catalog.MaintenanceKey(4), Value: []byte(time.Now().Add(time.Hour).Format(time.RFC3339))}
+	if _, err := n1.callers.Do(f.ctx, state.Command{Put: mark}); err != nil {
+		t.Fatal(err)
+	}
+	testenv.Await(t, "a new volume avoids n4, which has no other", func() bool { return slices.Equal(n1.replicas.PlaceNew(), []ids.Node{1, 2, 3}) })
 }
 
 // Volumes that one node creates at the same time all get the same voters. The planner evens them out.

@@ -61,7 +61,7 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	}
 	for _, v := range lv.cfg.Catalog.AllVolumes() {
 		if v.Placement.Lists(lv.cfg.Self) {
-			return "for the replica of volume " + v.Name + " to move to another node", nil
+			return "for the replica of volume " + v.Name + " to move to another node" + lv.absentees(), nil
 		}
 	}
 	leaders, selves, err := lv.cfg.Tracker.Survey(ctx)
@@ -117,6 +117,20 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, lv.FlushLimit)
 	defer cancel()
 	return "", lv.cfg.Files.Settle(ctx)
+}
+
+// absentees names the unresponsive storage nodes, on which a move may depend, as the end of a sentence.
+func (lv *Leaver) absentees() string {
+	var names []string
+	for _, m := range lv.cfg.Catalog.Members() {
+		if m.Keeps() && !lv.cfg.Tracker.Alive(m.ID) {
+			names = append(names, m.ID.String())
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return "; that may need the return of " + strings.Join(names[:min(len(names), 10)], ", ")
 }
 
 // CheckSeat asks the leaders whether this node is still in any group, if it is marked as leaving or accepts no

@@ -2,6 +2,7 @@ package replicas
 
 import (
 	"iter"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -52,6 +53,7 @@ func (rs *Set) PlaceNew() []ids.Node {
 		if m.Role != state.RoleClient {
 			c := Candidate(m)
 			c.Alive = m.State != state.Joining && rs.cfg.Alive(m.ID) && !rs.cfg.Catalog.Resting(m.ID)
+			c.Alive = c.Alive && rs.cfg.Catalog.Maintenance(m.ID, time.Now()).IsZero() // it is about to go down
 			c.Load = loads[m.ID]
 			members = append(members, c)
 		}
