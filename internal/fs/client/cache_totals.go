@@ -6,6 +6,7 @@ import "sync/atomic"
 type cacheTotals struct {
 	inodes, names, contents atomic.Int64 // as of each client's last sweep
 	dirty                   atomic.Int64
+	storing                 atomic.Int64 // blocks, by flushes
 }
 
 // share is one client's part of a total.

@@ -25,9 +25,11 @@ const (
 	flushEvery = 2 * time.Second
 	// lastFlush bounds the flush when the daemon stops.
 	lastFlush = 3 * time.Second
-	// blocksAtOnce is how many blocks a flush stores concurrently. That keeps the disks busy without holding
-	// every copy in memory.
+	// blocksAtOnce is how many blocks every flush may store concurrently.
 	blocksAtOnce = 4
+	// nodeBlocksAtOnce is the node's total below which a flush stores more, because the blocks that reach a disk during
+	// one sync share the next. A link and the local disk accept 16.
+	nodeBlocksAtOnce = 12
 )
 
 // flusher writes the backlog back to the volume.
@@ -207,7 +209,8 @@ func (fl *flusher) packFiles(ctx context.Context, s session.State, from *batch, 
 	}
 	var wg sync.WaitGroup
 	var mu sync.Mutex // of fl.packed
-	sem := make(chan struct{}, blocksAtOnce)
+	storing := share{total: &fl.cfg.totals.storing}
+	ended := make(chan struct{}, len(blocks))
 	errc := make(chan error, len(blocks))
 	for _, f := range files {
 		if f.Bytes() >= storeFrom && fl.holes.Load() == 0 { // a hole is punched without the journal
@@ -215,9 +218,15 @@ func (fl *flusher) packFiles(ctx context.Context, s session.State, from *batch, 
 		}
 	}
 	for _, b := range blocks {
-		sem <- struct{}{}
+		for storing.Load() >= blocksAtOnce && storing.total.Load() >= nodeBlocksAtOnce {
+			<-ended
+		}
+		storing.Add(1)
 		wg.Go(func() {
-			defer func() { <-sem }()
+			defer func() {
+				storing.Add(-1)
+				ended <- struct{}{}
+			}()
 			name, err := fl.store(ctx, s, fl.cfg.Blocks.Put, b.Data)
 			if err != nil {
 				errc <- err
