@@ -75,6 +75,11 @@ func (s *Session) Acquire(ctx context.Context, semaphore chan<- struct{}, why st
 			recheck = time.After(recheckEvery)
 		}
 		select {
+		case semaphore <- struct{}{}: // without ctx.Done, which makes the FUSE listener hand over
+			return nil
+		default:
+		}
+		select {
 		case semaphore <- struct{}{}:
 			return nil
 		case <-ctx.Done():

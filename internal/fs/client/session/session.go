@@ -339,7 +339,6 @@ func (s *Session) Relocations() uint64 { return s.relocations.Load() }
 // Await waits for a valid session. Nothing has been done yet, so even an uninterruptible operation gives
 // up when its caller does: a killed program has to exit before a lost session is replaced.
 func (s *Session) Await(ctx context.Context) (State, error) {
-	interrupted := opctx.Interrupted(ctx)
 	for {
 		st, changed := s.watch()
 		if st.ID != 0 && s.Alive() && !s.replaying.Load() {
@@ -348,7 +347,7 @@ func (s *Session) Await(ctx context.Context) (State, error) {
 		if s.gone.Load() {
 			return State{}, errs.E(errs.NotFound, "", "", "the volume no longer exists")
 		}
-		if err := s.wait(ctx, changed, interrupted); err != nil {
+		if err := s.wait(ctx, changed, opctx.Interrupted(ctx)); err != nil {
 			return State{}, err
 		}
 	}
