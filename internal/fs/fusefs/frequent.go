@@ -45,6 +45,14 @@ func (w *worker) handleFrequent(in, out []byte) (n int, handled bool) {
 			replyBody[fuse.WriteOut](out, &n).Size, st = w.Write(nil, q, data)
 			handled = true
 		}
+	case opFsync:
+		if q, _ := overlay[fuse.FsyncIn](in); q != nil {
+			st, handled = w.Fsync(nil, q), true
+		}
+	case opSetlk:
+		if q, _ := overlay[fuse.LkIn](in); q != nil {
+			st, handled = w.SetLk(nil, q), true
+		}
 	case opFlush:
 		if q, _ := overlay[fuse.FlushIn](in); q != nil {
 			st, handled = w.Flush(nil, q), true

@@ -130,6 +130,7 @@ func (w *worker) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOu
 		return fuse.OK
 	}
 	e, err := w.m.cfg.Tree.GetAttr(w.req, w.req.forTree(), ino)
+	w.reading = in.Flags()&fuse.FUSE_GETATTR_FH != 0 && e.Until == 0
 	return w.attr(ino, out, &e, err)
 }
 

@@ -26,6 +26,9 @@ const (
 	longCopy = 256 << 10
 	// awakeFor is how long the listener looks for the next request before it sleeps.
 	awakeFor = 200 * time.Microsecond
+	// awakeForRead replaces it while a program reads cached pages but must ask for the attributes before each read.
+	// It exceeds the time for copying a megabyte.
+	awakeForRead = 800 * time.Microsecond
 	// maxMisses is how often in a row it does so in vain. Then it sleeps at once, until a
 	// request comes within that time.
 	maxMisses = 4
@@ -111,13 +114,14 @@ func (m *Mount) listen(relief bool) {
 			m.workers.Done()
 			return
 		}
-		w.turn = m.post.turns.Add(1)
+		w.turn, w.reading = m.post.turns.Add(1), false
 		m.post.held.Store(w.turn)
 		m.watch()
 		w.handle(in, n, nil)
 		if !m.post.held.CompareAndSwap(w.turn, 0) {
 			return
 		}
+		v.reading = w.reading
 	}
 }
 
@@ -144,6 +148,14 @@ func (m *Mount) look() {
 type vigil struct {
 	misses  int
 	crowded time.Time // until then
+	reading bool      // see awakeForRead
+}
+
+func (v *vigil) limit() time.Duration {
+	if v.reading {
+		return awakeForRead
+	}
+	return awakeFor
 }
 
 // read reads the next request.
@@ -153,7 +165,7 @@ func (v *vigil) read(fd int, b []byte) (int, error) {
 		v.await(fd, began)
 	}
 	n, err := unix.Read(fd, b)
-	if v.misses++; time.Since(began) < awakeFor {
+	if v.misses++; time.Since(began) < v.limit() {
 		v.misses = 0
 	}
 	return n, err
@@ -164,7 +176,7 @@ func (v *vigil) read(fd int, b []byte) (int, error) {
 func (v *vigil) await(fd int, began time.Time) {
 	p := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}
 	var none unix.Timespec
-	for last := began; last.Sub(began) < awakeFor; {
+	for last := began; last.Sub(began) < v.limit(); {
 		// Neither call is worth telling Go's scheduler.
 		if n, _, _ := syscall.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&p)), 1, uintptr(unsafe.Pointer(&none)), 0, 0, 0); n != 0 {
 			return

@@ -23,6 +23,7 @@ const (
 	opRead        = 15
 	opWrite       = 16
 	opRelease     = 18
+	opFsync       = 20
 	opGetxattr    = 22
 	opListxattr   = 23
 	opFlush       = 25
@@ -126,6 +127,8 @@ type worker struct {
 	turn  uint64 // in which it has read the request; 0: it is not the listener
 	req   *request
 	reply reply
+
+	reading bool // the request precedes a read, and the next read will repeat it
 }
 
 func newWorker(m *Mount) *worker {
