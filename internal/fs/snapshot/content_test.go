@@ -52,15 +52,17 @@ func TestCallsWaitForTheReplica(t *testing.T) {
 	w := newWorld(t)
 	w.op(meta.Op{Kind: meta.OpCreate, Parent: vol.Root(), Name: "f", Mode: syscall.S_IFREG | 0o644})
 	w.do(meta.Command{Snapshot: &meta.TakeSnapshot{Name: "s"}})
-	closed := false
-	w.cfg.Waits.Patience = func() time.Duration { return time.Minute }
-	w.cfg.Look = func(v ids.Volume, f func(meta.View) error) error {
-		if closed = !closed; closed {
-			return errs.Unavailable.Err()
+	for patience, failures := range map[time.Duration]int{0: 1, time.Minute: 3} {
+		looks := 0
+		w.cfg.Waits.Patience = func() time.Duration { return patience }
+		w.cfg.Look = func(v ids.Volume, f func(meta.View) error) error {
+			if looks++; looks%(failures+1) != 0 {
+				return errs.Unavailable.Err()
+			}
+			return w.look(v, f)
 		}
-		return w.look(v, f)
-	}
-	if _, err := w.at(New(w.cfg), Name+"/s/f"); err != nil {
-		t.Error(err)
+		if _, err := w.at(New(w.cfg), Name+"/s/f"); err != nil {
+			t.Errorf("patience %v: %v", patience, err)
+		}
 	}
 }

@@ -1,5 +1,5 @@
 // Package snapshot presents each volume's snapshots as directories under .snapshot in the volume's
-// root. Tree implements vfs.Tree on the local metadata replica and the block store. It does not use
+// root. Tree implements vfs.Tree on any node's metadata replica and the block store. It does not use
 // package client, because immutable files need neither leases nor a session.
 //
 // # Terms

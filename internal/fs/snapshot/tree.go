@@ -36,7 +36,7 @@ const (
 
 // Config is what New needs.
 type Config struct {
-	// Look calls f with this node's replica of a volume's metadata, as it is at one moment.
+	// Look calls f with a volume's metadata, as it is at one moment.
 	// Class NotFound: there is no such volume here.
 	Look func(v ids.Volume, f func(meta.View) error) error
 	// Barrier waits until that replica has all that was acknowledged anywhere before the call.
@@ -90,6 +90,9 @@ func (t *Tree) find(ctx context.Context, v ids.Volume, get func(meta.View) (meta
 
 // look waits for the volume's replica, which a restarted daemon opens after it has taken over the mount.
 func (t *Tree) look(ctx context.Context, v ids.Volume, f func(meta.View) error) error {
+	if err := t.cfg.Look(v, f); !errs.Has(err, errs.Unavailable) { // even without patience, another holder is tried
+		return err
+	}
 	return t.cfg.Waits.Retry(ctx, func() error { return t.cfg.Look(v, f) })
 }
 
