@@ -24,6 +24,7 @@ type base struct {
 
 	mu      sync.Mutex
 	cut     *moment
+	rounds  int                          // of adopted pins
 	readers map[ids.Volume]pebble.Reader // of the volumes that have been used
 }
 
@@ -113,6 +114,10 @@ func (b *base) adopt(mo *moment) {
 			b.cut.states[v] = s
 		}
 	}
+	b.rounds++
+	for _, p := range mo.pins {
+		p.round = b.rounds
+	}
 	b.cut.pins, mo.pins = append(b.cut.pins, mo.pins...), nil
 }
 
@@ -126,7 +131,7 @@ func (t *Tx) baseReader(v ids.Volume) pebble.Reader {
 	}
 	want := b.cut.states[v]
 	for _, p := range b.cut.pins {
-		if p.node != t.m.cfg.Self {
+		if p.node != t.m.cfg.Self || p.round != want.pin.round { // a later pin has the writes since the start
 			continue
 		}
 		if index, _ := want.in(p); index != 0 { // otherwise another node is read
@@ -211,7 +216,7 @@ func (r *remoteBase) choose(ctx context.Context) error {
 	return nil
 }
 
-// candidates lists the base's pins, best first. Nodes that are no longer holders still have their snapshots.
+// candidates lists the base's pins, oldest and then best first. Nodes that are no longer holders still have their snapshots.
 func (r *remoteBase) candidates() []*pin {
 	b := r.t.base
 	b.mu.Lock()
@@ -229,7 +234,7 @@ func (r *remoteBase) candidates() []*pin {
 		}
 		return len(holders) + 1
 	}
-	slices.SortStableFunc(pins, func(a, b *pin) int { return cmp.Compare(rank(a), rank(b)) })
+	slices.SortStableFunc(pins, func(a, b *pin) int { return cmp.Or(cmp.Compare(a.round, b.round), cmp.Compare(rank(a), rank(b))) })
 	return pins
 }
 

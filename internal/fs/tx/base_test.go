@@ -142,6 +142,21 @@ func TestBaseAfterAllHoldersRestart(t *testing.T) {
 	}
 }
 
+// A pin that was added for one volume has the node's other replicas too, as they were then.
+func TestLaterPinsComeLast(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3)
+	f, n := c.fill()[1], c.nodes[0]
+	w, p := n.begin(), c.program()
+	c.must(p.Append(t.Context(), f, []byte("x")))
+	c.must(p.Sync(t.Context(), f))
+	c.must(n.barrier(t.Context(), 1))
+	later, err := n.pin(t.Context(), 2)
+	c.must(err)
+	w.base.adopt(later)
+	w.wantSize(f, 1000)
+}
+
 func TestValidationOutlastsItsNode(t *testing.T) {
 	t.Parallel()
 	c, w, _, _ := remoteReader(t)

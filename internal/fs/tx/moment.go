@@ -28,6 +28,8 @@ type pin struct {
 	pebble.Reader
 	node  ids.Node
 	token uint64 // 0 on this node
+	// round orders the moments whose pins a base has. Those of its start have 0.
+	round int
 }
 
 // newPin names a snapshot before the request for it is sent, so that its node can ask about it at any time.
