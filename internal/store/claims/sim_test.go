@@ -317,9 +317,7 @@ func (s *sim) log(vol *simVolume, name ids.BlockName, added bool) {
 // write puts a block on any nodes, designated or not, and references it later or never.
 func (s *sim) write(v ids.Volume, name ids.BlockName) {
 	vol, acks := s.volumes[v], 0
-	if vol.discarded { // a new volume gets the number
-		vol.discarded = false
-	}
+	vol.discarded = false // a new volume gets the number
 	stored := vol.collections
 	for _, id := range s.r.Perm(simNodes)[:simLeast] {
 		s.store(s.nodes[id], v, simPiece{name: name}, func() {
@@ -649,6 +647,14 @@ func (s *sim) recover(vol *simVolume) {
 	}
 }
 
+// discard undoes the creation of volume 1.
+func (s *sim) discard() {
+	if !s.volumes[1].deleted {
+		s.volumes[1] = &simVolume{refs: map[ids.BlockName]bool{}, discarded: true, recovered: true}
+		s.voidAnswers()
+	}
+}
+
 func (s *sim) voidAnswers() {
 	for _, n := range s.nodes {
 		if s.bug != answersSurvive {
@@ -683,12 +689,7 @@ var simEvents = []struct {
 		s.volumes[v].trimmed = len(s.volumes[v].journal)
 	}},
 	{10, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) { s.recover(s.volumes[0]) }},
-	{2, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) {
-		if !s.volumes[1].deleted {
-			s.volumes[1] = &simVolume{refs: map[ids.BlockName]bool{}, discarded: true, recovered: true}
-			s.voidAnswers()
-		}
-	}},
+	{2, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) { s.discard() }},
 	{1, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) {
 		s.seen["deleted volume"]++
 		s.volumes[1].deleted, s.volumes[1].refs = true, map[ids.BlockName]bool{}
@@ -737,15 +738,17 @@ func (s *sim) checkSafety() {
 	s.changed = false
 }
 
+// drain runs all activities to their ends.
+func (s *sim) drain() {
+	for s.advance() {
+		s.checkSafety()
+	}
+}
+
 // finish lets everything run to its end without faults, and without a routine comparison.
 func (s *sim) finish() {
 	s.restless = false
-	drain := func() {
-		for s.advance() {
-			s.checkSafety()
-		}
-	}
-	drain()
+	s.drain()
 	for _, vol := range s.volumes {
 		vol.down = false
 	}
@@ -757,7 +760,7 @@ func (s *sim) finish() {
 		for _, n := range s.nodes {
 			for v, vol := range s.volumes {
 				for s.follow(n, ids.Volume(v)); ; s.follow(n, ids.Volume(v)) {
-					if drain(); vol.deleted || n.db.positions[v].Cursor == vol.head() && len(n.db.positions[v].Owed) == 0 {
+					if s.drain(); vol.deleted || n.db.positions[v].Cursor == vol.head() && len(n.db.positions[v].Owed) == 0 {
 						break
 					}
 				}
@@ -766,13 +769,13 @@ func (s *sim) finish() {
 				name := simName(b)
 				s.inventory(n, name)
 				s.repair(n, name)
-				drain()
+				s.drain()
 				s.audit(n, name)
 				for v := range ids.Volume(simVolumes) {
-					drain()
+					s.drain()
 					s.collect(n, v, name)
 				}
-				drain()
+				s.drain()
 			}
 		}
 	}
@@ -823,6 +826,59 @@ func (s *sim) open() {
 				s.audit(n, name)
 			}
 		}
+	case 2:
+		s.openRare(name)
+	}
+}
+
+func (s *sim) openRare(name ids.BlockName) {
+	collectAll := func(v ids.Volume) {
+		for _, n := range s.nodes {
+			s.collect(n, v, name)
+		}
+	}
+	switch s.r.IntN(4) {
+	case 0: // a second claim is durable but not hardened, a put relies on it after a crash, and an earlier copy returns
+		s.write(0, name)
+		s.drain()
+		for _, n := range s.nodes {
+			n.harden()
+			n.copies = append(n.copies, n.db)
+			n.update(name, func(r *Record, now Stamp) { r.Use(1, erasure.Kind{}, n.protect(simPiece{name: name}), now) })
+			n.sync()
+			s.crash(n)
+		}
+		s.write(1, name)
+		s.drain()
+		for _, n := range s.nodes {
+			s.crash(n)
+		}
+	case 1: // a reference is on its way while its block is collected and its volume recovered
+		s.write(0, name)
+		for s.holding(name) < simLeast {
+			s.advance()
+		}
+		late := s.activities
+		s.activities = nil
+		collectAll(0)
+		s.drain()
+		s.recover(s.volumes[0])
+		s.activities = late
+	case 2: // a recovery undoes a deletion during its collection
+		s.write(0, name)
+		s.drain()
+		s.log(s.volumes[0], name, false)
+		collectAll(0)
+		for range s.r.IntN(24) {
+			s.advance()
+		}
+		s.recover(s.volumes[0])
+	case 3: // a new volume gets the number of a discarded one during its collection
+		s.write(1, name)
+		s.drain()
+		s.discard()
+		collectAll(1)
+		s.write(1, name)
 	}
 }
 
@@ -844,10 +900,7 @@ func simulate(seed uint64, b bug, seen map[string]int) string {
 }
 
 func TestSimulation(t *testing.T) {
-	seeds, seen := uint64(200), map[string]int{}
-	if testenv.Runs(testenv.Torture) {
-		seeds = 10_000
-	}
+	seeds, seen := uint64(testenv.Pick(200, 10_000, 100_000)), map[string]int{}
 	for seed := range seeds {
 		if failure := simulate(seed, noBug, seen); failure != "" {
 			t.Fatalf("seed %d: %s", seed, failure)
