@@ -48,6 +48,14 @@ func (j jobFiles) Secure(ctx context.Context, since clock.Instant) error {
 	return j.Tree.Secure(ctx, since)
 }
 
+// SecureJob implements agent.Attribution, and waits like Secure.
+func (j jobFiles) SecureJob(ctx context.Context, began clock.Instant) error {
+	if err := j.parts.sessions.AwaitReleased(ctx); err != nil {
+		return err
+	}
+	return j.Tree.SecureJob(ctx, began)
+}
+
 // Published is sessionfs.Tree.Published.
 func (j jobFiles) Published(ctx context.Context, sandbox int, since clock.Instant, ended bool) error {
 	return j.parts.sessions.Published(ctx, sandbox, since, ended)

@@ -290,12 +290,25 @@ func (t *Tree) SettleVolume(ctx context.Context, v ids.Volume) error {
 // Secure makes all changes since an instant durable, in all volumes. It fails if any of them were lost with a
 // session.
 func (t *Tree) Secure(ctx context.Context, since clock.Instant) error {
+	return t.secure(ctx, since, func(*Client) bool { return false })
+}
+
+// SecureJob is Secure for the changes of a job. It omits the volumes that have had no session since before the job
+// began: the job cannot have used them, and other programs' changes there must not keep it from ending.
+func (t *Tree) SecureJob(ctx context.Context, began clock.Instant) error {
+	return t.secure(ctx, began, func(c *Client) bool {
+		at := c.sess.Parted()
+		return at != 0 && at < began && !c.sess.Alive()
+	})
+}
+
+func (t *Tree) secure(ctx context.Context, since clock.Instant, omit func(*Client) bool) error {
 	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
-	if err := t.Settle(ctx); err != nil {
+	if err := settle(ctx, vfs.Request{}, slices.DeleteFunc(t.unsettled(nil), omit)); err != nil {
 		return err
 	}
-	for _, c := range t.clients() {
+	for _, c := range slices.DeleteFunc(t.clients(), omit) {
 		if err := c.Secure(ctx, since); err != nil {
 			return err
 		}

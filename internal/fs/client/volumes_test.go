@@ -339,7 +339,7 @@ func TestFsyncDoesNotWaitForOtherVolumes(t *testing.T) {
 	w.ok(tr.Fsync(w.ctx, who, slow.Attr.Ino, slowly.Handle, false))
 }
 
-// The pending changes of a volume that is down delay neither an fsync nor a flush in another one.
+// The pending changes of a volume that is down delay neither an fsync or a flush in another one, nor a later job.
 func TestChangesOfAVolumeThatIsDown(t *testing.T) {
 	t.Parallel()
 	const v = ids.Volume(3)
@@ -356,8 +356,15 @@ func TestChangesOfAVolumeThatIsDown(t *testing.T) {
 	if len(tr.syncedWith(other)) != 1 {
 		t.Error("an fsync omits a volume that is up")
 	}
+	before := clock.Now()
 	w.hub.cut.Store(1)
 	w.until(func() bool { return tr.root.sess.Parted() != 0 })
+	w.ok(tr.SecureJob(w.ctx, clock.Now()+1))
+	brief, cancel := context.WithTimeout(w.ctx, 100*time.Millisecond)
+	defer cancel()
+	if tr.SecureJob(brief, before) == nil {
+		t.Error("a job that may have written to the volume ends without its changes")
+	}
 	tr.root.sess.Tick(othersWait)
 	if len(tr.syncedWith(other)) != 0 {
 		t.Error("an fsync waits for a volume that is down")

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/client/authors"
@@ -18,6 +19,8 @@ import (
 type Attribution interface {
 	Authors() *authors.Registry
 	JobEnded(j authors.Job, unlist func()) *authors.Author
+	// SecureJob is Config.Secure for a job that began at an instant. It omits volumes that the job cannot have used.
+	SecureJob(ctx context.Context, began clock.Instant) error
 	// HasUndoLog reports whether the daemon logs the job's changes for a checkpoint.
 	HasUndoLog(ids.Job) bool
 	// WritingUndoLog reports whether it is logging a change of any job right now.
@@ -82,7 +85,11 @@ func (j *job) standing() (spared bool, refused error) {
 
 // flush makes the job's writes durable. It fails if any may be lost.
 func (j *job) flush(ctx context.Context) error {
-	err := j.m.flush(ctx, j.from)
+	secure := j.m.cfg.Secure
+	if j.m.cfg.Files != nil {
+		secure = j.m.cfg.Files.SecureJob
+	}
+	err := j.m.flush(ctx, secure, j.from)
 	spared, refused := j.standing()
 	if spared && errors.Is(err, authors.ErrLost) {
 		return nil

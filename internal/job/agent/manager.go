@@ -210,7 +210,7 @@ func (m *Manager) Register(s *socket.Server) {
 		if err := m.publishedByCaller(ctx, c.Peer.PID, since); err != nil || q.CheckOnly {
 			return err
 		}
-		return m.flush(ctx, since)
+		return m.flush(ctx, m.cfg.Secure, since)
 	})
 }
 
@@ -266,13 +266,13 @@ func (m *Manager) Run(until context.Context) error {
 }
 
 // flush makes durable what programs on this node have written since the given time.
-func (m *Manager) flush(ctx context.Context, since clock.Instant) error {
-	if m.cfg.Secure == nil {
+func (m *Manager) flush(ctx context.Context, secure func(context.Context, clock.Instant) error, since clock.Instant) error {
+	if secure == nil {
 		return nil
 	}
 	ctx, cancel := m.patiently(ctx, proto.FlushTimeout)
 	defer cancel()
-	return m.cfg.Secure(ctx, since)
+	return secure(ctx, since)
 }
 
 func (m *Manager) jobCount() int {

@@ -132,7 +132,7 @@ func (j *job) concludeRecovered(mt jobdir.Meta, exit driver.Exit, seenAlive, str
 	}
 	var unflushed error
 	if exit.OverLimit && e.State != jobstate.Exited {
-		m.flush(context.Background(), j.from) // it has failed in any case
+		m.flush(context.Background(), m.cfg.Secure, j.from) // it has failed in any case
 	} else if e.State == jobstate.Exited {
 		if unflushed = j.flush(context.Background()); unflushed == nil && stranded {
 			unflushed = errors.New(m.mountLost())
