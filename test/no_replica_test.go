@@ -32,7 +32,7 @@ func TestWorkOutlastsItsHolder(t *testing.T) {
 		for i in $(seq 14); do d=$(printf %0250d $i); mkdir $d; cd $d; done; seq 8000 | xargs touch
 		cd /unum/v; echo old | tee last >later; unum volume snapshot v s`, "")
 	var holders []string
-	until(t, "the volume is on the storage nodes", time.Minute, func() bool { holders = c.volumeNamed("v").Voters; return len(holders) == 3 })
+	until(t, "the volume is on the storage nodes", time.Minute, func() bool { holders = c.volumeNamed("n1", "v").Voters; return len(holders) == 3 })
 	if slices.Contains(holders, reader) {
 		t.Fatalf("the volume is on %v", holders)
 	}
