@@ -224,7 +224,8 @@ func Serve(p Peers, of func(ids.Group) *Client) {
 
 // SetKernel sets the kernel cache that the client invalidates.
 func (c *Client) SetKernel(k Kernel) {
-	if root := c.inodes.get(ids.RootInode); c.cfg.Group == ids.RootGroup { // the kernel has it without looking it up
+	if c.cfg.Group == ids.RootGroup { // the kernel has it without looking it up
+		root := c.inodes.get(ids.RootInode)
 		root.mu.Lock()
 		if root.kernel.lookups == 0 {
 			c.kernel.countLookup(vfs.Request{}, root)
