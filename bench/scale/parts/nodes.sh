@@ -41,7 +41,7 @@ for nodes in ${NODES:-3 12}; do
   log=$(($(total 'unum_group_log_bytes') - before))
 
   mapfile -t daemon_pids < <(for node in $(everywhere 'readlink /proc/self/ns/pid'); do
-    for pid in $(pgrep -f "^unum up "); do [ "$(readlink "/proc/$pid/ns/pid")" != "$node" ] || echo "$pid"; done
+    for pid in $(pgrep -f "^unum (up|join) "); do [ "$(readlink "/proc/$pid/ns/pid")" != "$node" ] || echo "$pid"; done
   done)
   [ "${#daemon_pids[@]}" -ge "$nodes" ] || { echo "found only ${#daemon_pids[@]} daemons" >&2; exit 1; }
   spent=$(daemons) && sleep 10 && idle=$((($(daemons) - spent) / 10))
@@ -58,7 +58,7 @@ for nodes in ${NODES:-3 12}; do
   fi
 
   volumes=$((2 * nodes))
-  on n1 "for i in \$(seq 3 $volumes); do unum volume create v\$i >/dev/null; done"
+  on n1 "seq -f v%g 3 $volumes | xargs -n 1 -P 4 unum volume create >/dev/null"
   sleep "${SETTLE:-80}"
   read -r raft raft_most load load_most gossip gossip_most <<<"$(rates "$(sum 'unum_rpc_casts_total.*"raft"'); $(sum 'unum_rpc_(calls|served)_total.*"load.exchange"'); $(sum 'unum_rpc_casts_total.*"gossip"')")"
   predicted=$("$U" sim storage --fresh --nodes "$nodes" --domains "$nodes" --volumes "$volumes" --files 0)
