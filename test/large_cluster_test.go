@@ -19,10 +19,12 @@ func largeCluster(t *testing.T, nodes int) {
 	last, count := "n"+strconv.Itoa(nodes), strconv.Itoa(nodes)
 	sum := c.must("n1", `mkdir /unum/d && cd /unum/d && head -c 3000000 /dev/urandom > shared && sha256sum shared`)
 
-	// Each task holds its node's only CPU until all have started, so every node runs one.
-	c.must(last, `cd /unum/d && mkdir seen && UNUM wait $(UNUM submit --array 1-`+count+` --out /dev/null sh -c '
+	// Each task holds its node's only CPU until all have started, so every node runs one. Only the submitter
+	// counts them, because the nodes share this machine's processors.
+	c.must(last, `cd /unum/d && mkdir seen && j=$(UNUM submit --array 1-`+count+` --out /dev/null sh -c '
 		echo "$$ $(sha256sum shared)" > seen/$UNUM_NODE
-		until test -e all; do test $(ls seen | wc -l) -lt `+count+` || touch all; sleep 2; done')`)
+		until test -e all; do sleep 5; done') &&
+		until test $(ls seen | wc -l) = `+count+`; do sleep 2; done && touch all && UNUM wait $j`)
 	pids := map[string]bool{}
 	for line := range strings.Lines(c.must("n2", `cat /unum/d/seen/*`)) {
 		pid, got, _ := strings.Cut(line, " ")

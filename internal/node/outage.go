@@ -30,6 +30,14 @@ type watchedCluster struct{ n *Node }
 
 func (c watchedCluster) Patience() time.Duration { return c.n.catalog.Patience() }
 
+const (
+	// manyNodes is the size of a cluster beyond which only its leader suspects a node at once. Each probe may need a new
+	// connection, and a handshake with every other node would keep a slow node from recovering.
+	manyNodes = 16
+	// overlookedFor is how long the others then overlook that gossip has declared a node dead.
+	overlookedFor = 10 * time.Second
+)
+
 // Nodes looks at sessions only on the leader, to keep idle nodes cheap.
 func (c watchedCluster) Nodes() map[ids.Node]bool {
 	well, leads := map[ids.Node]bool{}, c.n.state.Group().IsLeader()
@@ -37,10 +45,17 @@ func (c watchedCluster) Nodes() map[ids.Node]bool {
 	if leads {
 		present = c.n.replicas.Present() // without an answer, all are probed
 	}
+	large := len(c.n.catalog.StorageNodes()) > manyNodes
 	for _, m := range c.n.catalog.Members() {
-		if m.Role == state.RoleStore {
-			well[m.ID] = c.n.tracker.Alive(m.ID) && (present[m.ID] || !leads)
+		if m.Role != state.RoleStore {
+			continue
 		}
+		alive := c.n.tracker.Alive(m.ID)
+		if !alive && !leads && large {
+			ago, never := c.n.tracker.Silence(m.ID)
+			alive = !never && ago < overlookedFor
+		}
+		well[m.ID] = alive && (present[m.ID] || !leads)
 	}
 	return well
 }

@@ -290,9 +290,9 @@ func (n *lane) dial(d *dialing) {
 		addrs = slices.Concat(addrs[first:], addrs[:first])
 	}
 	began, certEnd := time.Now(), n.e.cfg.Cert.NotAfter()
-	d.link, session, d.err = n.e.connect(n.node, addrs, n.kind)
+	d.link, session, d.err = n.e.connect(n.node, addrs, n.kind, fails > 0)
 	if errs.Has(d.err, errs.Unauthorized) && !certEnd.Equal(n.e.cfg.Cert.NotAfter()) { // renewed meanwhile
-		d.link, session, d.err = n.e.connect(n.node, addrs, n.kind)
+		d.link, session, d.err = n.e.connect(n.node, addrs, n.kind, fails > 0)
 	}
 	n.peer.note(d.err)
 	if n.e.dialsOnly() && n.kind == laneCall {
@@ -380,7 +380,7 @@ const anybody ids.Node = 0
 // Meet finds out which node of the cluster listens at addr, by its certificate. It takes
 // dialLimit at most.
 func (e *Endpoint) Meet(addr string) (ids.Node, error) {
-	l, _, err := e.connect(anybody, []string{addr}, laneCast) // a second call link would replace a client node's first
+	l, _, err := e.connect(anybody, []string{addr}, laneCast, false) // a second call link would replace a client node's first
 	if err != nil {
 		return 0, err
 	}
@@ -389,8 +389,9 @@ func (e *Endpoint) Meet(addr string) (ids.Node, error) {
 }
 
 // connect makes one connection to a node, as far as the node's hello. Names are looked up
-// now. Only a client node tries more than the first address.
-func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind) (*link, *yamux.Session, error) {
+// now. Only a client node tries more than the first address. With again, an earlier attempt has failed, so no caller
+// waits long for this one.
+func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind, again bool) (*link, *yamux.Session, error) {
 	ctx, cancel := context.WithTimeout(e.ctx, e.dialTimeout())
 	defer cancel()
 	addr := ""
@@ -420,6 +421,9 @@ func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind) (*link, *
 	raw := newRawConn(c, kind.buffer(), &e.count)
 	if e.dialsOnly() { // the network may have returned just before the deadline
 		ctx, cancel = context.WithTimeout(e.ctx, e.dialTimeout())
+		defer cancel()
+	} else if again { // an overloaded peer would otherwise spend its time on handshakes that are then abandoned
+		ctx, cancel = context.WithTimeout(e.ctx, max(handshakeLimit, e.dialTimeout()))
 		defer cancel()
 	}
 	conn := tls.Client(raw, e.clientTLS(to, addr, kind))

@@ -43,7 +43,7 @@ func (e *Endpoint) Tunnel(ctx context.Context, to ids.Node) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	l, _, err := e.connect(to, []string{calls.addr}, laneTunnel)
+	l, _, err := e.connect(to, []string{calls.addr}, laneTunnel, false)
 	if err != nil {
 		return nil, err
 	}
