@@ -25,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/node/apiserver"
 	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/store/block"
 )
 
 // A node drops an unreferenced block only after two collections, although another node leads the volume after each.
@@ -202,5 +203,40 @@ func TestClaimsAreRebuilt(t *testing.T) {
 	}
 	if r, err := n2.fs.claims.Get(shared); err != nil || !judged() || r.Claims[0].Volume != v || !n2.fs.segments.Has(shared) {
 		t.Errorf("the shared block has the claims %+v, and is stored: %v; the other is stored: %v; %v", r.Claims, n2.fs.segments.Has(shared), n2.fs.segments.Has(own), err)
+	}
+}
+
+// shareBlocks gives n blocks of two volumes. Once down has no leader, the result deletes the files of sound, and checks
+// that n frees only what down has never claimed.
+func shareBlocks(t *testing.T, ctx context.Context, n *Node, sound, down ids.Volume) (collect func()) {
+	t.Helper()
+	content, names := map[string]string{}, map[string]ids.BlockName{}
+	for _, what := range []string{"own", "shared", "unreferenced"} {
+		for i := 0; content[what] == "" || !n.fs.layout.Map().Keeps(n.id, down, names[what]); i++ {
+			content[what] = strings.Repeat(fmt.Sprintf("%-12s%4d", what, i), ids.MaxBlock/16)
+			names[what] = block.NameOf(n.fs.key, []byte(content[what]))
+		}
+	}
+	put(t, ctx, n, sound, "own", content["own"])
+	put(t, ctx, n, sound, "shared", content["shared"])
+	put(t, ctx, n, down, "shared", content["shared"])
+	if _, err := n.fs.blocks.Put(ctx, down, []byte(content["unreferenced"])); err != nil {
+		t.Fatal(err)
+	}
+	has := func(what string) bool { return n.fs.segments.Has(names[what]) }
+	testenv.Await(t, "the node has the blocks", func() bool { return has("own") && has("shared") && has("unreferenced") })
+	return func() {
+		t.Helper()
+		for _, name := range []string{"shared", "own"} {
+			if err := n.fs.tree.Unlink(ctx, vfs.Request{}, sound.Root(), name); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for has("own") && clock.Sleep(ctx, 100*time.Millisecond) {
+			n.fs.blocks.Reclaim(ctx, func() bool { return !has("own") })
+		}
+		if has("own") || !has("shared") || !has("unreferenced") {
+			t.Errorf("the sound volume's block is stored: %v; the shared one: %v; the other volume's unreferenced one: %v", has("own"), has("shared"), has("unreferenced"))
+		}
 	}
 }

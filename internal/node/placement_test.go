@@ -143,7 +143,9 @@ func TestVolumeWithoutMajorityHarmsNoOther(t *testing.T) {
 	awaitPlaced(t, f.nodes(1, 2, 3, 4, 5, 6), func(v ids.Volume, voters []ids.Node) bool { return (voters[0] == 1) == (v != down) })
 	put(t, f.ctx, n1, down, "before", "content")
 	hasFiles(t, f.ctx, f.node[2], down, "before")
+	collectSound := shareBlocks(t, f.ctx, n1, sound, down)
 	f.stop(4, 5, 6)
+	collectSound()
 
 	testenv.Await(t, "n1 reports the one volume", func() bool {
 		cs := slices.DeleteFunc(n1.monitor.Conditions(), func(c health.Condition) bool { return c.Code != health.NoQuorum })
