@@ -166,13 +166,13 @@ func TestSameSeedSameBytes(t *testing.T) {
 // that each is found, a long one how soon it is by seeds taken as they come.
 var finders = map[Plant][]uint64{
 	"forget pair beats":  {16},
-	"forget vote":        {20},
-	"no snapshot marker": {10},
-	"partial answer":     {166},
-	"reset early":        {138},
+	"forget vote":        {28},
+	"no snapshot marker": {13},
+	"partial answer":     {175},
+	"reset early":        {41},
 	"reuse read context": {7},
 	"stale answer":       {20},
-	"unproven change":    {64},
+	"unproven change":    {138},
 }
 
 // TestPlantedBugsAreFound plants one bug after the other: each must be found
