@@ -70,7 +70,23 @@ func (mo *Monitor) groups(in *health.Input, seats []voters.Member) (out []health
 			out = append(out, h)
 		}
 	}
-	return append(out, mo.stoppedVolumes()...)
+	stopped := mo.stoppedVolumes()
+	if len(stopped) == 0 || stopped[0].ID != ids.RootGroup {
+		out = append(out, mo.growingRoot(in.Wanted)...)
+	}
+	return append(out, stopped...)
+}
+
+// growingRoot describes the root volume if it has too few voters and no replica here. A joining node is thus healthy only
+// when the files tolerate as many losses as the cluster's size promises.
+func (mo *Monitor) growingRoot(wanted int) []health.Group {
+	root := mo.cfg.Catalog.RootVolume()
+	voters := root.Placement.Voters
+	if len(voters) == 0 || len(voters) >= wanted || mo.cfg.Replicas.Current(0) {
+		return nil
+	}
+	// Most voters are alive, and only they can tell that none leads.
+	return []health.Group{{ID: ids.RootGroup, Name: volumeName(&root), Leader: voters[0], Voters: voters}}
 }
 
 // stoppedVolumes describes the volumes without a local replica of whose voters no majority is alive.
