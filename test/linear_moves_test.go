@@ -77,10 +77,7 @@ func TestLinearizableWhileVolumesMove(t *testing.T) {
 			had = c.volumes(victims[0])
 			begin(s, victims)
 			if asleep {
-				signal(s.others(victims), syscall.SIGCONT)
-			}
-			if asleep && f.name != "power loss of the leader" {
-				signal(victims, syscall.SIGCONT)
+				signal(nodes, syscall.SIGCONT) // also what waits for a dead worker on this side
 			}
 		}
 		f.await = func(victims []string) {

@@ -390,7 +390,17 @@ func TestRecoverBringsBackDeletedFile(t *testing.T) {
 	}
 }
 
-// All voters are lost. A learner and a witness survive; the learner lacks one volume and the key
+// No survivor has the root volume, so there is nothing to continue.
+func TestRecoverWithoutRootVolume(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	f := newFleet(t, state.RoleStore, state.RoleStore, state.RoleStore)
+	awaitPlaced(t, f.nodes(1, 2, 3, 4), func(_ ids.Volume, voters []ids.Node) bool { return slices.Equal(voters, []ids.Node{1, 2, 3}) })
+	f.stop(1, 2, 3)
+	f.refuses(4, errs.NotFound, "no survivor has a copy of volume root", "n1", "n2", "n3")
+}
+
+// All voters of the cluster state are lost. A learner and a witness survive; the learner lacks one volume and the key
 // of the certificate authority, and the recovery says so.
 func TestRecoverWithoutVoters(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
@@ -402,7 +412,12 @@ func TestRecoverWithoutVoters(t *testing.T) {
 		f.node[n.id], f.cfg[n.id], f.halt[n.id] = n, cfg, stop
 	}
 	placesVolumes(t, f.node[1])
-	v := f.volume(1, "v") // on n1, n2 and n3
+	all := f.nodes(1, 2, 3, 4, 5)
+	awaitPlaced(t, all, func(ids.Volume, []ids.Node) bool { return true })
+	v := f.volume(1, "v")
+	want := map[ids.Volume][]ids.Node{0: {1, 2, 4}, v: {1, 2, 3}}
+	placeAll(t, f.ctx, f.node[1], want)
+	awaitPlaced(t, all, func(v ids.Volume, voters []ids.Node) bool { return slices.Equal(voters, want[v]) })
 	put(t, f.ctx, f.node[1], 0, "small", "content")
 	for _, p := range []ids.Node{4, 5} {
 		settled(t, f.node[p], 5)
