@@ -25,7 +25,7 @@ func simStorageCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "storage", Short: "Simulate the placement of volumes, idle traffic and failover in a large cluster", Args: cobra.NoArgs,
 		Long: `Run the daemon's own rules for placement, balancing and liveness on a simulated cluster. No cluster
-is needed or affected. The default size takes a few minutes and 3 GiB of memory.
+is needed or affected. The default size takes a minute or two and 4 GiB of memory.
 
 The cluster grows to its size, and then a node and a failure domain fail and return. Each row of
 the first table shows the state once nothing moves any more. STOPPED counts the volumes without a

@@ -19,7 +19,7 @@ freeing() {
   on n1 'head -c 20M /dev/urandom > /unum/large && sync /unum/large && sleep 2'
   before=$(keys) bytes=$(metric n1 unum_block_collected_bytes_total)
   on n1 'rm /unum/large && sync /unum'
-  await 300 collected $((bytes + (20 << 20)))
+  await 300 collected $((bytes + (19 << 20))) # a little may be inline
   echo $(($(keys) - before))
 }
 # best COMMAND... prints milliseconds. The last argument, a script, is timed where the others run it.
@@ -35,10 +35,11 @@ for files in $((large / 10)) "$large"; do
   up --nodes 1 --disk-size 8G
   fill files "$files"
   await $((120 + files / 1000)) compacted
-  figure[compaction CPU $files]=$(cpu) figure[compaction keys $files]=$(metric n1 unum_group_keys_read_total)
   [ "$(metric n1 unum_vice_compacted_bytes_total)" -gt $((files * 10)) ] || { echo "the compaction has copied too little" >&2; exit 1; }
   freeing >/dev/null # also collects what the compaction has left
   await 600 quiet
+  # The node also claims the new blocks and drops the old ones, partly during the pass, so all of that counts.
+  figure[compaction CPU $files]=$(cpu) figure[compaction keys $files]=$(keys)
   figure[freeing keys $files]=$(freeing)
   began=$(cpu) read=$(keys)
   on n1 'unum fsck >/dev/null'
@@ -49,6 +50,7 @@ compare() {
   local a=${figure[$1 $large]} b=${figure[$1 $((large / 10))]}
   echo "$(ratio "$a" "$b") ($a against $b)"
 }
+row "metadata and logs of $large files" "$(on n1 'du -sm /var/lib/unum/groups | cut -f1') MiB"
 row "keys read to free 20 MiB, $large files against a tenth" "$(compare 'freeing keys')" "1.5 times"
 for work_done in fsck compaction; do
   row "$work_done at ten times the files: keys read" "$(compare "$work_done keys")" "11 times"
