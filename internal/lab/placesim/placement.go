@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// fileBytes is the metadata of one small file with its index, as docs/operations/sizing.md gives it.
+	// fileBytes is the metadata of one small file, as docs/operations/sizing.md gives it.
 	fileBytes = 190
 	// copySpeed is the bytes a second at which a node receives replicas: a gigabit link.
 	copySpeed = 100e6
