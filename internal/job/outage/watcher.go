@@ -22,6 +22,9 @@ const (
 	probeLimit = time.Second
 	// probeRarely is the longest pause between two of them. It grows with the absence.
 	probeRarely = 5 * time.Second
+	// fewSuspects is how many nodes may be probed at every look. Each further suspect adds a look to the pause, because
+	// all nodes probe all others after a loss of the majority, and that must not keep the cluster from recovering.
+	fewSuspects = 8
 )
 
 // Cluster is what a Watcher observes. Only Probe blocks for longer than half a second.
@@ -47,6 +50,7 @@ type watched struct {
 	absence
 	probing bool
 	probed  time.Time
+	well    bool // at the last look
 }
 
 // NewWatcher creates the Watcher.
@@ -71,6 +75,12 @@ func (w *Watcher) look(gap time.Duration) (ask []ids.Node) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	maps.DeleteFunc(w.nodes, func(id ids.Node, _ *watched) bool { _, member := well[id]; return !member })
+	suspects := 0
+	for _, n := range w.nodes {
+		if n.suspect {
+			suspects++
+		}
+	}
 	for _, id := range slices.Sorted(maps.Keys(well)) {
 		if w.nodes[id] == nil {
 			w.nodes[id] = &watched{}
@@ -81,7 +91,13 @@ func (w *Watcher) look(gap time.Duration) (ask []ids.Node) {
 			continue
 		}
 		n.pass(gap, well[id])
-		if n.suspect && !n.probing && (well[id] || time.Since(n.probed) >= min(n.lasted/20, probeRarely)) {
+		pause := time.Duration(suspects-fewSuspects) * watchEvery
+		if !well[id] {
+			pause = max(pause, n.lasted/20)
+		} else if !n.well { // it may just have returned
+			n.probed = time.Time{}
+		}
+		if n.well = well[id]; n.suspect && !n.probing && time.Since(n.probed) >= min(pause, probeRarely) {
 			n.probing, ask = true, append(ask, id)
 		}
 	}
