@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 
+	pb "go.etcd.io/raft/v3/raftpb"
+
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
 )
@@ -127,5 +129,30 @@ func TestContradictionIsTold(t *testing.T) {
 		if !have[c] {
 			t.Errorf("the first lacks %q", c)
 		}
+	}
+}
+
+// One step handles two appends. The first replaces an entry and commits it, and the second follows that entry, which
+// only Raft has so far.
+func TestReplacedEntryIsNoContradiction(t *testing.T) {
+	s, g, _ := steppedHost(t, 1, 2, 3)
+	quiesce(t, s)
+	app := func(from ids.Node, term, after, afterTerm, commit uint64) {
+		b, err := appendMessage(nil, tg, &pb.Message{Type: pb.MsgApp.Enum(), From: new(uint64(from)), To: new(uint64(1)), Term: &term,
+			Index: &after, LogTerm: &afterTerm, Commit: &commit, Entries: []*pb.Entry{{Index: new(after + 1), Term: &term}}})
+		if err == nil {
+			err = s.h.Receive(from, b)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	app(2, 2, 1, 1, 1)
+	quiesce(t, s)
+	app(3, 3, 1, 1, 2)
+	app(3, 3, 2, 3, 3)
+	quiesce(t, s)
+	if st := g.Status(); st.Contradicts != 0 || st.Applied != 3 {
+		t.Errorf("%+v", st)
 	}
 }

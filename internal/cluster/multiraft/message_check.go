@@ -71,8 +71,8 @@ func (w *worker) acceptable(g *Group, m *pb.Message) bool {
 // because disks have lost what they had confirmed. Nothing of such a leader is
 // taken. Raft would refuse the message too, and answer it, again and again.
 func (w *worker) contradicts(g *Group, m *pb.Message) bool {
-	b := g.rn.BasicStatus()
-	if g.parked != nil || m.GetTerm() < b.GetTerm() || m.GetIndex() > b.GetCommit() {
+	// Raft's own commit index may cover entries that it has replaced in this step, and that the log lacks yet.
+	if g.parked != nil || m.GetTerm() < g.rn.BasicStatus().GetTerm() || m.GetIndex() > g.log.hard.GetCommit() {
 		return false
 	}
 	t, err := g.log.Term(m.GetIndex())
