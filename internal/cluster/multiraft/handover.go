@@ -122,7 +122,7 @@ func decodeOwn(b []byte) (groupMessage, error) {
 // change might ask for the votes of nodes that have no vote any more, whose logs
 // may be longer, and never be elected.
 func (w *worker) tellKnown(g *Group, o *outgoing) {
-	commit := g.rn.BasicStatus().GetCommit()
+	commit := g.log.hard.GetCommit() // Raft's own may cover entries that the log has yet to replace
 	if t, err := g.log.Term(commit); err == nil && t > 0 {
 		o.buf = appendOwn(o.buf, g.id, commit, t)
 	}
@@ -135,7 +135,7 @@ func (w *worker) tellKnown(g *Group, o *outgoing) {
 // of the replicas: in most elections the others know of some later commit.
 func (w *worker) learn(g *Group, from ids.Node, index, term uint64) {
 	b := g.rn.BasicStatus()
-	if g.parked != nil || b.RaftState == raft.StateLeader || b.Lead != 0 || index <= b.GetCommit() || g.log.changed <= b.GetCommit() {
+	if g.parked != nil || g.unlogged || b.RaftState == raft.StateLeader || b.Lead != 0 || index <= b.GetCommit() || g.log.changed <= b.GetCommit() {
 		return
 	}
 	if t, err := g.log.Term(index); err != nil || t != term {

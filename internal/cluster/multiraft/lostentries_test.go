@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	pb "go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -154,5 +155,34 @@ func TestReplacedEntryIsNoContradiction(t *testing.T) {
 	quiesce(t, s)
 	if st := g.Status(); st.Contradicts != 0 || st.Applied != 3 {
 		t.Errorf("%+v", st)
+	}
+}
+
+// In one step, Raft replaces an entry and forgets its leader. The log still has the old entry, so news that the
+// old entry is committed must not commit the new one.
+func TestReplacedEntryIsNotTakenForCommitted(t *testing.T) {
+	gone, err := proto.Marshal(change(pb.ConfChangeRemoveNode, 3))
+	if err != nil {
+		t.Fatal(err)
+	}
+	msg := func(from uint64, m *pb.Message) []byte {
+		m.From, m.To = &from, new(uint64(1))
+		return framed(t, m)
+	}
+	app := func(from, term, commit uint64, e *pb.Entry) []byte {
+		e.Index, e.Term = new(uint64(2)), &term
+		return msg(from, &pb.Message{Type: pb.MsgApp.Enum(), Term: &term, Index: new(uint64(1)), LogTerm: new(uint64(1)), Commit: &commit, Entries: []*pb.Entry{e}})
+	}
+	s, g, _ := steppedHost(t, 1, 2, 3)
+	quiesce(t, s)
+	hearsBytes(t, s, 2, app(2, 2, 1, &pb.Entry{Type: pb.EntryConfChangeV2.Enum(), Data: gone}))
+
+	// Node 2 has committed the old entry in a later term, while node 3's append was in transit.
+	if err := s.h.Receive(3, app(3, 3, 1, &pb.Entry{})); err != nil {
+		t.Fatal(err)
+	}
+	hearsBytes(t, s, 2, appendOwn(msg(2, &pb.Message{Type: pb.MsgVoteResp.Enum(), Term: new(uint64(5)), Reject: new(true)}), tg, 2, 2))
+	if st := g.Status(); st.Term != 5 || st.Commit != 1 {
+		t.Errorf("it committed the replacement: %+v", st)
 	}
 }

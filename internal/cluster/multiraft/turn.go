@@ -29,6 +29,7 @@ type turn struct {
 // not.
 func (w *worker) turn(g *Group) error {
 	w.handOver(g)
+	g.unlogged = false
 	if !g.rn.HasReady() {
 		g.dropFill("the snapshot is not needed")
 		return nil

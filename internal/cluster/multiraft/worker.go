@@ -32,6 +32,7 @@ type stepped struct {
 	change   *proposal                // of the configuration, handed to raft in this round
 	fill     *filling                 // a snapshot that raft was told of in this round
 	parked   *parked                  // waits for its snapshot to be installed
+	unlogged bool                     // Raft may have replaced entries that the log still has
 	synced   *logWrite                // the last one with something that must be durable
 	changing *logWrite                // the last one with the commit of a change of replicas
 	dropped  bool                     // nothing is done for it any more
@@ -260,6 +261,7 @@ func (w *worker) handle(e *event) (err error) {
 			if w.h.cfg.Witness {
 				g.heard[ids.Node(e.msg.GetFrom())] = w.ticks
 			}
+			g.unlogged = g.unlogged || len(e.msg.Entries) > 0
 			// Errors mean that raft does not want the message (now).
 			_ = g.rn.Step(e.msg)
 		}
