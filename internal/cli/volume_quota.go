@@ -63,10 +63,24 @@ func (q *quotaValue) Set(text string) (err error) {
 	return err
 }
 
+// oneUser is a flag that takes one user. It refuses a second, which would silently replace the first.
+type oneUser string
+
+func (u *oneUser) String() string { return string(*u) }
+func (u *oneUser) Type() string   { return "USER" }
+
+func (u *oneUser) Set(name string) error {
+	if *u != "" && string(*u) != name {
+		return errs.E(errs.Invalid, "", "", "it takes one user; run the command once for each")
+	}
+	*u = oneUser(name)
+	return nil
+}
+
 // quotaFlags are the flags of unum volume set for files and users.
 type quotaFlags struct {
 	files, userBytes, userFiles quotaValue
-	user                        string
+	user                        oneUser
 }
 
 func (q *quotaFlags) add(cmd *cobra.Command) {
@@ -74,7 +88,7 @@ func (q *quotaFlags) add(cmd *cobra.Command) {
 	cmd.Flags().Var(&q.files, "file-quota", "the maximum number of files and directories, or none")
 	cmd.Flags().Var(&q.userBytes, "user-quota", "the maximum total size of each user's files, or none")
 	cmd.Flags().Var(&q.userFiles, "user-file-quota", "the maximum number of each user's files and directories, or none")
-	cmd.Flags().StringVar(&q.user, "user", "", "set the user quotas for this `USER` only; the value default removes the exception")
+	cmd.Flags().Var(&q.user, "user", "set the user quotas for this `USER` only; the value default removes the exception")
 }
 
 // fill completes a request, and reports whether any of the flags was given.
@@ -85,7 +99,7 @@ func (q *quotaFlags) fill(cmd *cobra.Command, req *api.SetVolumeRequest) (given 
 		if !perUser || req.Quota != nil || req.FileQuota != nil {
 			return false, errs.E(errs.Invalid, "set volume", req.Name, "--user needs --user-quota or --user-file-quota; --quota and --file-quota limit the whole volume")
 		}
-		req.Uid, err = quotaUser(q.user)
+		req.Uid, err = quotaUser(string(q.user))
 	}
 	return perUser || req.FileQuota != nil, err
 }
@@ -123,7 +137,7 @@ type quotasJSON struct {
 
 func volumeQuota() *cobra.Command {
 	var asJSON bool
-	var user string
+	var user oneUser
 	cmd := &cobra.Command{
 		Use: "quota VOLUME", Short: "Show the usage and quotas of a volume and its users", Args: cobra.ExactArgs(1),
 		Long: `Show how much a volume holds, how much of it each user owns, and the quotas. An administrator
@@ -133,7 +147,7 @@ none of their own. Change the quotas with unum volume set.`,
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			req := &api.QuotaRequest{Volume: args[0]}
 			if cmd.Flags().Changed("user") {
-				if req.Uid, err = quotaUser(user); err != nil {
+				if req.Uid, err = quotaUser(string(user)); err != nil {
 					return err
 				}
 			}
@@ -154,7 +168,7 @@ none of their own. Change the quotas with unum volume set.`,
 			})
 		},
 	}
-	cmd.Flags().StringVar(&user, "user", "", "show only this `USER`")
+	cmd.Flags().Var(&user, "user", "show only this `USER`")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
 }

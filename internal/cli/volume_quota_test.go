@@ -35,6 +35,7 @@ func TestQuotaFlags(t *testing.T) {
 		"--user 4711 --quota 1GiB":            nil,
 		"--user nobody-here --user-quota 1GB": nil,
 		"--file-quota 1GiB":                   nil,
+		"--user 1 --user 2 --user-quota 1GB":  nil,
 		"--user-file-quota 0":                 nil,
 	} {
 		var got *api.SetVolumeRequest
