@@ -19,14 +19,12 @@ func largeCluster(t *testing.T, nodes int) {
 	last, count := "n"+strconv.Itoa(nodes), strconv.Itoa(nodes)
 	sum := c.must("n1", `mkdir /unum/d && cd /unum/d && head -c 3000000 /dev/urandom > shared && sha256sum shared`)
 
-	// Each task holds its node's only CPU until all have started, so every node runs one. The nodes share this machine's
-	// processors, so the tasks come ten at a time, and only the submitter counts them.
-	c.must(last, `cd /unum/d && mkdir seen && for n in $(seq 10 10 `+count+`); do
-		jobs="$jobs $(UNUM submit --array 1-10 --out /dev/null sh -c '
-			echo "$$ $(sha256sum shared)" > seen/$UNUM_NODE
-			until test -e all; do sleep 5; done')" || exit
-		until test $(ls seen | wc -l) = $n; do sleep 2; done
-	done && touch all && UNUM wait $jobs`)
+	// Each task holds its node's only CPU until all have started, so every node runs one. Only the submitter
+	// counts them, because the nodes share this machine's processors.
+	c.must(last, `cd /unum/d && mkdir seen && j=$(UNUM submit --array 1-`+count+` --out /dev/null sh -c '
+		echo "$$ $(sha256sum shared)" > seen/$UNUM_NODE
+		until test -e all; do sleep 5; done') &&
+		until test $(ls seen | wc -l) = `+count+`; do sleep 2; done && touch all && UNUM wait $j`)
 	pids := map[string]bool{}
 	for line := range strings.Lines(c.must("n2", `cat /unum/d/seen/*`)) {
 		pid, got, _ := strings.Cut(line, " ")
@@ -44,8 +42,4 @@ func largeCluster(t *testing.T, nodes int) {
 			return out == count+"\n"+strconv.Itoa(nodes+1)+"\n"
 		})
 	}
-
-	// Starting a task on every node at once overloads this machine, and sessions lapse. The cluster must recover.
-	t.Log("starting one array on all nodes")
-	c.must(last, `cd /unum/d && UNUM wait $(UNUM submit --array 1-`+count+` --out /dev/null sleep 5)`)
 }
