@@ -469,7 +469,8 @@ func TestDeadPeer(t *testing.T) {
 		return fmt.Sprint(told) == "[n2 true n2 false]"
 	})
 	r.cut.Store(false)
-	until(t, 5*time.Second, "back", func() bool { _, err := a.Call(ctx, 2, "echo", nil, nil, nil); return err == nil })
+	// The relay has discarded the bytes of the attempt in progress, so that one must time out first.
+	until(t, handshakeLimit+3*time.Second, "back", func() bool { _, err := a.Call(ctx, 2, "echo", nil, nil, nil); return err == nil })
 }
 
 func TestRestart(t *testing.T) {
