@@ -3,8 +3,10 @@ package du
 import (
 	"cmp"
 	"context"
+	"maps"
 	"math"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -53,14 +55,14 @@ type Walk struct {
 
 	Tell func(Entry) error // its error ends the walk
 
-	seen map[ids.Inode]bool // those with several names
+	seen map[ids.Inode]int // those with several names, and how many such came before
 }
 
 // Run counts what is at a path below the root of all, and tells it after all that is below.
 // Errors: NotFound, NotDir, Permission for the way there.
 func (w *Walk) Run(ctx context.Context, where string) error {
 	if w.seen == nil {
-		w.seen = map[ids.Inode]bool{}
+		w.seen = map[ids.Inode]int{}
 	}
 	names := strings.FieldsFunc(path.Clean("/"+where), func(r rune) bool { return r == '/' })
 	c := &count{Walk: w}
@@ -74,6 +76,25 @@ func (w *Walk) Run(ctx context.Context, where string) error {
 type count struct {
 	*Walk
 	open []Entry // the directories that are being counted, by depth
+	told int
+}
+
+func (c *count) tell(e Entry) error {
+	c.told++
+	return c.Tell(e)
+}
+
+// checkpoint returns a function that undoes all counting since this call. It reports false if an entry was told.
+func (c *count) checkpoint() (undo func() bool) {
+	open, seen, told := slices.Clone(c.open), len(c.seen), c.told
+	return func() bool {
+		if c.told != told {
+			return false
+		}
+		c.open = slices.Clone(open)
+		maps.DeleteFunc(c.seen, func(_ ids.Inode, before int) bool { return before >= seen })
+		return true
+	}
 }
 
 // volume counts the files of one volume, and the volumes that are mounted in it.
@@ -95,14 +116,27 @@ func (c *count) volume(ctx context.Context, from walk.Start) error {
 		}
 		return stopped
 	}
+	undo, exact := c.checkpoint(), true
 	err := c.Look(from.Volume, func(view meta.View) error {
+		switch unchanged, err := w.Unchanged(ctx, view); {
+		case err != nil:
+			return err
+		case unchanged:
+		case undo():
+			w.At = walk.Position{}
+		default:
+			exact = false
+		}
 		if err := w.Run(ctx, view); stopped == nil {
 			return err
 		}
 		return nil
 	})
 	if err != nil && from.Depth > 0 && len(w.At.Dirs) == 0 && ctx.Err() == nil { // it was just deleted, or is down
-		return c.Tell(Entry{Path: from.Path, Problem: err})
+		return c.tell(Entry{Path: from.Path, Problem: err})
+	}
+	if err == nil && stopped == nil && !exact {
+		return c.tell(Entry{Path: from.Path, Problem: walk.ErrChanged})
 	}
 	return cmp.Or(stopped, err)
 }
@@ -112,8 +146,10 @@ func (c *count) isNew(f *walk.File) bool {
 	if f.Attr.Nlink < 2 || f.IsDir() {
 		return true
 	}
-	seen := c.seen[f.Attr.Ino]
-	c.seen[f.Attr.Ino] = true
+	_, seen := c.seen[f.Attr.Ino]
+	if !seen {
+		c.seen[f.Attr.Ino] = len(c.seen)
+	}
 	return !seen
 }
 
@@ -126,10 +162,10 @@ func (c *count) visit(f *walk.File, own Sum) error {
 		c.open = append(c.open, Entry{f.Path(), own, f.Problem})
 		return nil
 	case f.Depth == 0:
-		return c.Tell(Entry{Sum: own})
+		return c.tell(Entry{Sum: own})
 	}
 	if c.open[f.Depth-1].add(own); c.All && int(f.Depth) <= c.Depth && own.Files > 0 {
-		return c.Tell(Entry{Path: f.Path(), Sum: own})
+		return c.tell(Entry{Path: f.Path(), Sum: own})
 	}
 	return nil
 }
@@ -144,7 +180,7 @@ func (c *count) leave(depth uint32) error {
 		if e.Problem == nil && d > c.Depth {
 			continue
 		}
-		if err := c.Tell(e); err != nil {
+		if err := c.tell(e); err != nil {
 			return err
 		}
 	}

@@ -211,6 +211,41 @@ func TestWalk(t *testing.T) {
 	}
 }
 
+// A file moves while the view fails. A sum is still exact, and a listing is exact or says that it is not.
+func TestMoveDuringAFailure(t *testing.T) {
+	warned := 0
+	for reads := range 40 {
+		for _, depth := range []int{0, Whole} {
+			w := newWorld(t, 0)
+			a, _, z := w.create(1, "a", dir, 0), w.create(1, "m", dir, 0), w.create(1, "z", dir, 0)
+			linked := w.create(a, "linked", file, 0)
+			w.write(linked, 5)
+			w.do(0, meta.Op{Kind: meta.OpLink, Ino: linked, Parent: a, Name: "same"})
+			w.write(w.create(a, "f", file, 0), 70)
+			got, err := w.walk(func(k *Walk) {
+				k.Depth, k.Look = depth, func(v ids.Volume, f func(meta.View) error) error {
+					return w.failOnce(reads)(v, func(view meta.View) error {
+						err := f(view)
+						if err != nil {
+							w.do(0, meta.Op{Kind: meta.OpRename, Parent: a, Name: "f", ToParent: z, ToName: "f"})
+						}
+						return err
+					})
+				}
+			}, "/")
+			want, _ := w.walk(func(k *Walk) { k.Depth = depth }, "/")
+			if depth == Whole && strings.Contains(got, errs.Stale.String()) {
+				warned++
+			} else if got != want || err != nil {
+				t.Errorf("after %d reads: %q, %v; want %q", reads, got, err, want)
+			}
+		}
+	}
+	if warned == 0 {
+		t.Error("no listing has had the warning")
+	}
+}
+
 // A directory of several pages, and one that is too deep for any stack.
 func TestManyAndDeep(t *testing.T) {
 	w := newWorld(t, 0)

@@ -22,7 +22,7 @@ type Sink interface {
 	Match(Match)
 	// Volume reports another volume in which the search continues.
 	Volume(walk.Start)
-	// Unreadable reports a directory whose entries were not searched.
+	// Unreadable reports a directory whose entries were not searched, or not reliably.
 	Unreadable(path string, why error)
 	// Reached says that everything up to a position is reported. The search keeps updating that position. An error ends it.
 	Reached(*walk.Position) error
@@ -33,10 +33,11 @@ type Search struct {
 	User  meta.User     `cbor:"1,keyasint"`
 	Query Query         `cbor:"2,keyasint"`
 	From  walk.Start    `cbor:"3,keyasint"`
-	After walk.Position `cbor:"4,keyasint"` // what an earlier attempt has reached
+	After walk.Position `cbor:"4,keyasint"` // up to which an earlier attempt has reported results
 }
 
-// Run searches a view of s.From.Volume. It fails as walk.Walk.Run does.
+// Run searches a view of s.From.Volume. It fails as walk.Walk.Run does. If files have moved across s.After, it ends by
+// reporting walk.ErrChanged.
 func (s *Search) Run(ctx context.Context, view meta.View, sink Sink) error {
 	q := &s.Query
 	var names []*matcher
@@ -80,5 +81,12 @@ func (s *Search) Run(ctx context.Context, view meta.View, sink Sink) error {
 		sink.Volume(next)
 		return sink.Reached(&w.At)
 	}
-	return w.Run(ctx, view)
+	unchanged, err := w.Unchanged(ctx, view)
+	if err != nil {
+		return err
+	}
+	if err = w.Run(ctx, view); err == nil && !unchanged {
+		sink.Unreadable(s.From.Path, walk.ErrChanged)
+	}
+	return err
 }

@@ -8,7 +8,7 @@
 //   - Callers learn nothing that they could not list themselves: directory permissions are checked as the kernel
 //     checks them.
 //   - Walk.At names the last visit. A walk that continues from there, on any later state of the volume, visits each
-//     file once whose path has not changed.
+//     file once whose path has not changed. If Walk.Unchanged holds for that state, it visits exactly that state's files.
 //
 // # Failure
 //

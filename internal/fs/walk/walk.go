@@ -32,6 +32,9 @@ type Position struct {
 	Dirs  []Entry `cbor:"1,keyasint,omitempty"` // from the first file down to the directory that was visited last
 	After string  `cbor:"2,keyasint,omitempty"` // the last file that was visited in that directory
 	Leaf  bool    `cbor:"3,keyasint,omitempty"` // the walk does not enter the last of Dirs
+
+	Visits uint64 `cbor:"4,keyasint,omitempty"` // calls of Visit and Mount so far
+	Digest uint64 `cbor:"5,keyasint,omitempty"` // of their files, in order
 }
 
 // Entry is a name in a directory.
@@ -116,7 +119,8 @@ func (w *Walk) Run(ctx context.Context, view meta.View) (err error) {
 func (w *Walk) isLeaf(level int) bool { return w.At.Leaf && level == len(w.At.Dirs)-1 }
 
 func (w *Walk) reach(level int, e Entry, leaf bool) {
-	w.At = Position{Dirs: append(w.At.Dirs[:level], e), Leaf: leaf}
+	w.At.Dirs, w.At.After, w.At.Leaf = append(w.At.Dirs[:level], e), "", leaf
+	w.At.count(w.From.Depth+uint32(level), e)
 }
 
 func (w *Walk) order(a, b Entry) int {
@@ -263,6 +267,7 @@ func (r *reader) visitFiles(files []Entry, f File) (err error) {
 		}
 	}
 	for i, e := range files {
+		r.At.count(f.Depth, e)
 		if f.Name, f.last, r.At.After = e.Name, e.Name, e.Name; r.Attrs {
 			f.Attr = &attrs[i]
 		}

@@ -158,3 +158,33 @@ func TestContinuesOnALaterState(t *testing.T) {
 		t.Errorf("only %d directories were moved", moved)
 	}
 }
+
+// A walk that continues after a move gives the result of the later state, or else Unchanged says that it may not.
+func TestUnchangedNoticesMoves(t *testing.T) {
+	outcomes := map[bool]int{}
+	for seed := range uint64(80) {
+		rng := rand.New(rand.NewPCG(seed, 2))
+		v, byName := randomVolume(t, rng), seed%2 == 0
+		var want, got []string
+		next, _ := v.interrupt(byName, rng.IntN(150), &got)
+		if same, err := next.Unchanged(t.Context(), v.view(math.MaxInt)); !same || err != nil {
+			t.Fatalf("seed %d, without a change: %v, %v", seed, same, err)
+		}
+		dir := v.dirs[rng.IntN(len(v.dirs))]
+		if names, _ := v.view(math.MaxInt).ReadDir(dir, "", 100); len(names) > 0 {
+			v.try(meta.Op{Kind: meta.OpRename, Parent: dir, Name: names[rng.IntN(len(names))].Name, ToParent: v.dirs[rng.IntN(len(v.dirs))], ToName: "moved"})
+		}
+		v.finish(newWalk(byName, &want))
+		same, err := next.Unchanged(t.Context(), v.view(math.MaxInt))
+		if prefix := slices.Equal(got, want[:len(got)]); err != nil || same != prefix {
+			t.Fatalf("seed %d: %v, %v after\n%q of\n%q", seed, same, err, got, want)
+		}
+		if v.finish(next); same && !slices.Equal(got, want) {
+			t.Fatalf("seed %d:\n%q, want\n%q", seed, got, want)
+		}
+		outcomes[same]++
+	}
+	if min(outcomes[true], outcomes[false]) < 10 {
+		t.Errorf("too few of one outcome: %v", outcomes)
+	}
+}

@@ -3,6 +3,6 @@
 //
 // # Failure
 //
-// If a replica fails, the next one continues after the last result that has arrived. A volume that no replica can search
-// to its end is reported as a problem, and the others continue.
+// If a replica fails, the next one continues after the last result that has arrived. A volume is reported as a problem
+// if the files before that result have changed, or if no replica can search it to its end. The others continue.
 package search

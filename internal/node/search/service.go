@@ -181,7 +181,8 @@ func (r *run) ask(ctx context.Context, node ids.Node, search *find.Search) (a at
 			a.broken = true
 			return lost(err)
 		}
-		if a.advanced = a.advanced || b.results() > 0; b.At != nil {
+		// Without results the position stays, so that a search that has found nothing yet begins again.
+		if a.advanced = a.advanced || b.results() > 0; b.At != nil && b.results() > 0 {
 			search.After = *b.At
 		}
 		for _, next := range b.Volumes {
