@@ -2,7 +2,7 @@ package tx
 
 import (
 	"context"
-	"slices"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -10,8 +10,15 @@ import (
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
-// snapshotLimit bounds how long Snapshot delays commits. It outlasts a leader's wait for slow sessions and an election.
-const snapshotLimit = time.Minute
+const (
+	// snapshotStall bounds how long Snapshot delays commits while no volume finishes. It outlasts a leader's wait for slow
+	// sessions and an election.
+	snapshotStall = time.Minute
+	// snapshotsAtOnce is how many volumes Snapshot works on at a time, so that no call spends its callLimit in a queue.
+	snapshotsAtOnce = 256
+)
+
+var errSnapshotsStalled = errs.E(errs.Timeout, "", "", "no volume has taken its snapshot for %v", snapshotStall).WithRemedy("unum status")
 
 // Snapshot takes snapshots of several volumes, which have each transaction completely or not at all. It returns them in
 // the order of the volumes. After a failure, some may exist.
@@ -27,15 +34,54 @@ func (m *Manager) Snapshot(ctx context.Context, volumes []ids.Volume, name strin
 	replies := make([]server.SnapshotReply, len(volumes))
 	return replies, empty.do(ctx, func(ctx context.Context) error {
 		// Most of the flushing happens before commits have to wait.
-		if err := each(volumes, func(v ids.Volume) error { return m.call(ctx, v, server.MethodTxFlush, caller(v), nil) }); err != nil {
+		if err := inTurn(ctx, volumes, func(ctx context.Context, _ int, v ids.Volume) error {
+			return m.call(ctx, v, server.MethodTxFlush, caller(v), nil)
+		}); err != nil {
 			return err
 		}
 		return empty.excludeCommits(ctx, func(ctx context.Context) error {
-			return each(volumes, func(v ids.Volume) error {
+			return inTurnUnlessStalled(ctx, volumes, func(ctx context.Context, i int, v ids.Volume) error {
 				q := server.SnapshotRequest{Caller: caller(v), Name: name, Time: taken(v), Within: &empty.id}
-				return m.call(ctx, v, server.MethodSnapshot, q, &replies[slices.Index(volumes, v)])
+				return m.call(ctx, v, server.MethodSnapshot, q, &replies[i])
 			})
 		})
+	})
+}
+
+// volumeWork is the part of a Snapshot for the volume at index i.
+type volumeWork func(ctx context.Context, i int, v ids.Volume) error
+
+// inTurn calls f for the volumes, snapshotsAtOnce at a time. After a failure it starts no more, but waits for the others,
+// so that their snapshots do not appear after the caller has cleaned up.
+func inTurn(ctx context.Context, volumes []ids.Volume, f volumeWork) error {
+	starting, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	slots := make(chan struct{}, snapshotsAtOnce)
+	var wg sync.WaitGroup
+	for i, v := range volumes {
+		if slots <- struct{}{}; starting.Err() != nil {
+			break
+		}
+		wg.Go(func() {
+			if err := f(ctx, i, v); err != nil {
+				fail(err)
+			}
+			<-slots
+		})
+	}
+	wg.Wait()
+	return context.Cause(starting)
+}
+
+// inTurnUnlessStalled is inTurn, but fails when no volume has finished for snapshotStall.
+func inTurnUnlessStalled(ctx context.Context, volumes []ids.Volume, f volumeWork) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stall := time.AfterFunc(snapshotStall, func() { cancel(errSnapshotsStalled) })
+	defer stall.Stop()
+	return inTurn(ctx, volumes, func(ctx context.Context, i int, v ids.Volume) error {
+		defer stall.Reset(snapshotStall)
+		return f(ctx, i, v)
 	})
 }
 
@@ -46,8 +92,6 @@ func (t *Tx) excludeCommits(ctx context.Context, f func(context.Context) error) 
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, snapshotLimit, errs.E(errs.Timeout, "", "", "not all volumes have taken their snapshots within %v", snapshotLimit).WithRemedy("unum status"))
-	defer cancel()
 	if err := f(ctx); err != nil {
 		return err
 	}

@@ -3,11 +3,14 @@ package tx
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -78,5 +81,33 @@ func TestSnapshotsNoticeALostHold(t *testing.T) {
 	defer empty.Close()
 	if err := empty.excludeCommits(t.Context(), func(ctx context.Context) error { _, err := m.force(ctx, empty.id); return err }); !errs.Has(err, errs.Stale) {
 		t.Fatalf("got %v", err)
+	}
+}
+
+// The limit follows progress: 10,000 slow volumes succeed, one that hangs does not, and a failure ends the work early.
+func TestSnapshotsOfManyVolumes(t *testing.T) {
+	volumes := make([]ids.Volume, 10_000)
+	for _, c := range []struct {
+		first func(context.Context) error
+		want  error
+		calls int
+	}{
+		{func(context.Context) error { return nil }, nil, len(volumes)},
+		{func(ctx context.Context) error { <-ctx.Done(); return context.Cause(ctx) }, errSnapshotsStalled, len(volumes)},
+		{func(ctx context.Context) error { clock.Sleep(ctx, snapshotStall/4); return errEnded }, errEnded, snapshotsAtOnce},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var calls atomic.Int64
+			err := inTurnUnlessStalled(t.Context(), volumes, func(ctx context.Context, i int, _ ids.Volume) error {
+				if calls.Add(1); i == 0 {
+					return c.first(ctx)
+				}
+				clock.Sleep(ctx, snapshotStall/2)
+				return ctx.Err()
+			})
+			if !errors.Is(err, c.want) || int(calls.Load()) != c.calls {
+				t.Errorf("%v after %d calls, want %v after %d", err, calls.Load(), c.want, c.calls)
+			}
+		})
 	}
 }
