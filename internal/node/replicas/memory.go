@@ -1,6 +1,8 @@
 package replicas
 
 import (
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,17 +14,23 @@ import (
 // replica.
 const pinFor = 250 * time.Millisecond
 
+// avoidFor is how long other holders are preferred to one whose snapshot has failed. A node with a hung disk stays alive
+// and grants new pins, so nothing else would turn views away from it.
+const avoidFor = 10 * time.Minute
+
 // memory is what this node remembers of the volumes that it has read.
 type memory struct {
 	mu      sync.Mutex
 	leaders map[ids.Volume]ids.Node
 	floors  map[ids.Volume]uint64 // the least index that a view may have
 	pins    map[ids.Volume]*pin
+	failed  map[ids.Node]time.Time // when a view of the node has last failed
 }
 
 // pin is another node's snapshot of a volume.
 type pin struct {
 	*remotekv.Reader
+	node  ids.Node
 	index uint64
 	users int // its timer is one
 }
@@ -106,7 +114,29 @@ func (m *memory) sharePin(v ids.Volume, p *pin) {
 	})
 }
 
+// avoid notes that a view of a node has failed.
+func (m *memory) avoid(n ids.Node) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.failed == nil {
+		m.failed = map[ids.Node]time.Time{}
+	}
+	m.failed[n] = time.Now()
+}
+
+// failedLast moves the nodes whose views have failed to the end, in the order of their failures.
+func (m *memory) failedLast(nodes []ids.Node) []ids.Node {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	maps.DeleteFunc(m.failed, func(_ ids.Node, at time.Time) bool { return time.Since(at) >= avoidFor })
+	slices.SortStableFunc(nodes, func(a, b ids.Node) int { return m.failed[a].Compare(m.failed[b]) })
+	return nodes
+}
+
 func (m *memory) release(p *pin) {
+	if p.Err() != nil {
+		m.avoid(p.node)
+	}
 	m.mu.Lock()
 	p.users--
 	unused := p.users == 0

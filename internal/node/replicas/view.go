@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"os"
 	"slices"
 	"time"
 
@@ -115,7 +116,7 @@ func (rs *Set) serveRead(ctx context.Context, from ids.Node, c net.Conn) {
 // pinAny pins a snapshot on the first other holder that answers.
 func (rs *Set) pinAny(v ids.Volume, floor uint64) (*pin, error) {
 	var last error
-	for _, n := range rs.Holders(v) {
+	for _, n := range rs.memory.failedLast(rs.Holders(v)) {
 		if n == rs.cfg.Self {
 			continue
 		}
@@ -123,7 +124,9 @@ func (rs *Set) pinAny(v ids.Volume, floor uint64) (*pin, error) {
 		if err == nil {
 			return p, nil
 		}
-		last = err
+		if last = err; errors.Is(err, os.ErrDeadlineExceeded) {
+			rs.memory.avoid(n)
+		}
 	}
 	return nil, rs.unanswered(v, last)
 }
@@ -147,7 +150,7 @@ func (rs *Set) pin(n ids.Node, q pinRequest) (*pin, error) {
 		c.Close()
 		return nil, err
 	}
-	return &pin{Reader: remotekv.NewReader(c), index: r.Index}, nil
+	return &pin{Reader: remotekv.NewReader(c), node: n, index: r.Index}, nil
 }
 
 // unanswered is the error for a volume that no replica has answered for. cause may be nil.
