@@ -349,15 +349,18 @@ func (r *Receiver) discard(to string) error {
 // back makes the volume what it was in a snapshot, also when the command is told to end.
 func (r *Receiver) back(to string) error {
 	ctx := context.WithoutCancel(r.ctx)
-	return r.now(ctx, func(name string) error { return r.backFrom(ctx, name, to, nil, func(bool) {}) })
+	return r.now(ctx, func(name string) error {
+		return r.backFrom(ctx, &api.SendRequest{Snapshot: to, Since: name}, nil, func(bool) {})
+	})
 }
 
-// backFrom makes the volume, which is as it was in one snapshot, what it was in an earlier one. begin is
+// backFrom makes the volume, which is as it was in req.Since, what it was in the earlier req.Snapshot. begin is
 // called before anything is changed, and told whether an earlier attempt was cut off.
-func (r *Receiver) backFrom(ctx context.Context, from, to string, spare func(string) bool, begin func(cut bool)) error {
+func (r *Receiver) backFrom(ctx context.Context, req *api.SendRequest, spare func(string) bool, begin func(cut bool)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the stream, wherever it is
-	in := backup.NewReader(Open(ctx, r.Client, &api.SendRequest{Volume: r.Volume, Snapshot: to, Since: from, Back: true}))
+	req.Volume, req.Back = r.Volume, true
+	in := backup.NewReader(Open(ctx, r.Client, req))
 	h, err := in.Next()
 	if err != nil {
 		return err

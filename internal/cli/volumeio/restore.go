@@ -47,7 +47,7 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 		spare = newImages(string(snapshots[i].Path))
 	}
 	begun := false
-	err = r.backFrom(r.ctx, before.Name, to, spare, func(cut bool) {
+	err = r.backFrom(r.ctx, &api.SendRequest{Snapshot: to, Since: before.Name, CheckUserQuotas: true}, spare, func(cut bool) {
 		begun = true
 		how := "as it was before this restore, and is kept"
 		if cut {

@@ -9078,15 +9078,16 @@ func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
 }
 
 type SendRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Snapshot      string                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	Since         string                 `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`      // empty: all
-	Back          bool                   `protobuf:"varint,4,opt,name=back,proto3" json:"back,omitempty"`       // since is the later one: the backup leads back
-	Shallow       bool                   `protobuf:"varint,5,opt,name=shallow,proto3" json:"shallow,omitempty"` // refuse trees so deep that receiving them takes much time and memory
-	Omit          bool                   `protobuf:"varint,6,opt,name=omit,proto3" json:"omit,omitempty"`       // leave out unreadable files and refused trees, and continue; not with since
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Volume          string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Snapshot        string                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Since           string                 `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`                                               // empty: all
+	Back            bool                   `protobuf:"varint,4,opt,name=back,proto3" json:"back,omitempty"`                                                // since is the later one: the backup leads back
+	Shallow         bool                   `protobuf:"varint,5,opt,name=shallow,proto3" json:"shallow,omitempty"`                                          // refuse trees so deep that receiving them takes much time and memory
+	Omit            bool                   `protobuf:"varint,6,opt,name=omit,proto3" json:"omit,omitempty"`                                                // leave out unreadable files and refused trees, and continue; not with since
+	CheckUserQuotas bool                   `protobuf:"varint,7,opt,name=check_user_quotas,json=checkUserQuotas,proto3" json:"check_user_quotas,omitempty"` // with back: refuse if applying the backup to this volume could exceed a user's quota
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SendRequest) Reset() {
@@ -9157,6 +9158,13 @@ func (x *SendRequest) GetShallow() bool {
 func (x *SendRequest) GetOmit() bool {
 	if x != nil {
 		return x.Omit
+	}
+	return false
+}
+
+func (x *SendRequest) GetCheckUserQuotas() bool {
+	if x != nil {
+		return x.CheckUserQuotas
 	}
 	return false
 }
@@ -16153,14 +16161,15 @@ const file_unum_proto_rawDesc = "" +
 	"\x15DeleteSnapshotRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x18\n" +
-	"\x16DeleteSnapshotResponse\"\x99\x01\n" +
+	"\x16DeleteSnapshotResponse\"\xc5\x01\n" +
 	"\vSendRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05since\x18\x03 \x01(\tR\x05since\x12\x12\n" +
 	"\x04back\x18\x04 \x01(\bR\x04back\x12\x18\n" +
 	"\ashallow\x18\x05 \x01(\bR\ashallow\x12\x12\n" +
-	"\x04omit\x18\x06 \x01(\bR\x04omit\"<\n" +
+	"\x04omit\x18\x06 \x01(\bR\x04omit\x12*\n" +
+	"\x11check_user_quotas\x18\a \x01(\bR\x0fcheckUserQuotas\"<\n" +
 	"\fSendResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x18\n" +
 	"\aomitted\x18\x02 \x01(\fR\aomitted\"Z\n" +

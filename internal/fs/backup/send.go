@@ -91,6 +91,7 @@ type sender struct {
 	links   map[ids.Inode]*link
 
 	affected map[ids.Inode]bool // see findAffected; nil: every directory is visited
+	removed  func(*meta.Attr)   // if set, leave calls it for each name of a file that is gone
 }
 
 // look calls f with the volume as it was then and as it is now. A call that a read has failed in may be repeated, so it
@@ -236,9 +237,10 @@ func (s *sender) leave(dir ids.Inode, path walkPath) error {
 	}
 	for after, more := "", !s.skips(dir); more; {
 		var names []name
+		var gone []meta.Attr
 		from := after
 		err := s.look(func(then, now meta.View) error {
-			names = names[:0]
+			names, gone = names[:0], gone[:0]
 			ents, err := then.ReadDir(dir, from, pageNames)
 			if err != nil {
 				return err
@@ -271,6 +273,9 @@ func (s *sender) leave(dir ids.Inode, path walkPath) error {
 				if err != nil {
 					return err
 				}
+				if !lives && s.removed != nil {
+					gone = append(gone, was)
+				}
 				stays := whole
 				if !whole && there && lives {
 					if stays, err = leads(now, dir, e.Name, e.Ino); err != nil {
@@ -294,6 +299,9 @@ func (s *sender) leave(dir ids.Inode, path walkPath) error {
 		})
 		if err != nil {
 			return err
+		}
+		for i := range gone {
+			s.removed(&gone[i])
 		}
 		for _, n := range names {
 			p := path.child(n.Name)

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"slices"
 
@@ -74,6 +75,14 @@ func (sv *Service) Send(req *api.SendRequest, out grpc.ServerStreamingServer[api
 		}
 	}
 	set := sv.cfg.Catalog.Settings(src.Volume)
+	if req.CheckUserQuotas && since != nil && since.ID > ss[0].ID {
+		name := func(uid uint32) string {
+			return cmp.Or(sv.cfg.People().Name(idmap.User, uid), fmt.Sprint(sv.cfg.People().ToLocal.Of(idmap.User, uid)))
+		}
+		if err := backup.CheckUserQuotas(out.Context(), src, ss[0], *since, set.Limits(), name); err != nil {
+			return err
+		}
+	}
 	src.Settings = &backup.Settings{Copies: uint32(set.Copies), Quota: set.Quota, Compressed: set.Compressed, Offline: set.Offline, Session: set.Session,
 		FileQuota: set.FileQuota, UserQuota: set.UserQuota, UserFileQuota: set.UserFileQuota, Users: set.Users}
 	if set.EC.Valid() {
