@@ -100,6 +100,9 @@ in every matching volume that has changed since the schedule's last snapshot the
 			if err != nil {
 				return err
 			}
+			if r.Warning != "" {
+				fmt.Fprintln(cmd.ErrOrStderr(), "unum:", r.Warning)
+			}
 			s, verb := view.ToScheduleJSON(r.Schedule), "runs"
 			if *asJSON {
 				return cmdenv.JSON(cmd.OutOrStdout(), s)

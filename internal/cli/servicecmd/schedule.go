@@ -72,6 +72,9 @@ func (s *scheduleItem) plan(in *invocation, dryRun bool) (err error) {
 	if err == nil {
 		in.printPlan("schedule "+s.key(), resp.Created, resp.Changed)
 	}
+	if warning := resp.GetWarning(); warning != "" {
+		printf(in.errOut, "unum: schedule %s: %s\n", s.key(), warning)
+	}
 	return err
 }
 

@@ -335,6 +335,7 @@ type AddScheduleResponse struct {
 	Schedule      *Schedule              `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	Created       bool                   `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
 	Changed       []string               `protobuf:"bytes,3,rep,name=changed,proto3" json:"changed,omitempty"` // what differs from the replaced schedule, as lines for people
+	Warning       string                 `protobuf:"bytes,4,opt,name=warning,proto3" json:"warning,omitempty"` // for people: the replacement leaves snapshots that no schedule deletes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -388,6 +389,13 @@ func (x *AddScheduleResponse) GetChanged() []string {
 		return x.Changed
 	}
 	return nil
+}
+
+func (x *AddScheduleResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 type ListSchedulesRequest struct {
@@ -592,11 +600,12 @@ const file_schedules_proto_rawDesc = "" +
 	"\x04keep\x18\x06 \x01(\rR\x04keep\x12\x18\n" +
 	"\areplace\x18\a \x01(\bR\areplace\x12\x17\n" +
 	"\adry_run\x18\b \x01(\bR\x06dryRun\x12\x16\n" +
-	"\x06backup\x18\t \x01(\tR\x06backup\"x\n" +
+	"\x06backup\x18\t \x01(\tR\x06backup\"\x92\x01\n" +
 	"\x13AddScheduleResponse\x12-\n" +
 	"\bschedule\x18\x01 \x01(\v2\x11.unum.v1.ScheduleR\bschedule\x12\x18\n" +
 	"\acreated\x18\x02 \x01(\bR\acreated\x12\x18\n" +
-	"\achanged\x18\x03 \x03(\tR\achanged\"\x16\n" +
+	"\achanged\x18\x03 \x03(\tR\achanged\x12\x18\n" +
+	"\awarning\x18\x04 \x01(\tR\awarning\"\x16\n" +
 	"\x14ListSchedulesRequest\"H\n" +
 	"\x15ListSchedulesResponse\x12/\n" +
 	"\tschedules\x18\x01 \x03(\v2\x11.unum.v1.ScheduleR\tschedules\"9\n" +

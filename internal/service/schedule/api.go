@@ -34,7 +34,7 @@ func (s *Server) Add(ctx context.Context, req *api.AddScheduleRequest) (resp *ap
 			}
 			old := decode(c.Object)
 			e.inherit(old)
-			resp.Changed = differences(&old, &e)
+			resp.Changed, resp.Warning = differences(&old, &e), e.abandons(old)
 		}
 		if c.Object, resp.Schedule = e.encode(), s.show(e); len(c.Object.Value) > maxRecord {
 			return errs.E(errs.TooLarge, "", "", "the command and its environment exceed %d KiB", maxRecord>>10)
@@ -129,6 +129,19 @@ func (e *entry) inherit(old entry) {
 	if e.Volume == old.Volume {
 		e.Requested, e.Last, e.Skipped, e.Problem, e.Made = old.Requested, old.Last, old.Skipped, old.Problem, old.Made
 	}
+}
+
+// abandons returns a warning if e does not rotate all snapshots of the schedule that it replaces. They stay, because the
+// new rule says nothing about them.
+func (e *entry) abandons(old entry) string {
+	const remedy = "; list them with unum volume snapshots, and delete them with unum volume snapshot --delete"
+	switch pattern := schedulestate.IsPattern(old.Volume); {
+	case e.Volume == old.Volume, len(old.Made) == 0 && (!pattern || old.Tag == 0):
+		return ""
+	case pattern && schedulestate.IsPattern(e.Volume):
+		return fmt.Sprintf("the schedule no longer deletes its earlier snapshots of volumes that do not match %q", e.Volume) + remedy
+	}
+	return fmt.Sprintf("the schedule no longer deletes its earlier snapshots of %q", old.Volume) + remedy
 }
 
 func (s *Server) show(e entry) *api.Schedule {
