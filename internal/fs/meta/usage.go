@@ -3,6 +3,7 @@ package meta
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/kv"
@@ -14,19 +15,23 @@ import (
 type Attrs struct {
 	s  store
 	it kv.Cursor
+
+	// Get reuses these, so that it does not allocate.
+	key []byte
+	n   inode
 }
 
 // Attrs returns a reader, which must be closed.
 func (v View) Attrs() (a *Attrs, err error) {
 	defer kv.Catch(&err)
 	lo := v.s.Key(tagInode)
-	return &Attrs{s: v.s, it: v.s.Present(lo, kv.After(lo))}, nil
+	return &Attrs{s: v.s, it: v.s.Present(lo, kv.After(lo)), key: v.s.Key(tagInode, 0)}, nil
 }
 
 // Get returns the attributes of ino; bare: it has no extended ones.
 func (a *Attrs) Get(ino ids.Inode) (at Attr, bare bool, err error) {
 	defer kv.Catch(&err)
-	key := a.s.Key(tagInode, uint64(ino))
+	key := binary.BigEndian.AppendUint64(a.key[:len(a.key)-8], uint64(ino))
 	// The next one is mostly the one wanted.
 	if !(a.it.Valid() && a.it.Next() && bytes.Equal(a.it.Key(), key)) && !(a.it.SeekGE(key) && bytes.Equal(a.it.Key(), key)) {
 		if err := a.it.Error(); err != nil {
@@ -42,9 +47,9 @@ func (a *Attrs) Get(ino ids.Inode) (at Attr, bare bool, err error) {
 	if err != nil {
 		stateName.FailRead(key, err)
 	}
-	var n inode
-	a.s.Decode(key, val, &n)
-	return n.Attr, n.Xattrs == 0, nil
+	a.n = inode{}
+	a.s.Decode(key, val, &a.n)
+	return a.n.Attr, a.n.Xattrs == 0, nil
 }
 
 // Close frees it.

@@ -136,6 +136,11 @@ type reader struct {
 	view    meta.View
 	attrs   *meta.Attrs
 	entries *meta.Entries
+
+	// The files of all directories share these buffers.
+	batch      []Entry
+	batchAttrs []meta.Attr
+	batchOrder []int
 }
 
 // first follows From.Way to its end, or to a mount point.
@@ -227,7 +232,7 @@ func (r *reader) subdir(ctx context.Context, d Entry, f File, resumes bool) erro
 // list returns the subdirectories of a directory in order. With files, it visits the others that come after At.After.
 // child has their depth and the directory's path.
 func (r *reader) list(ctx context.Context, dir ids.Inode, child File, files bool) (dirs []Entry, _ error) {
-	var batch []Entry
+	batch := r.batch[:0]
 	seen, after := 0, r.At.After
 	err := r.entries.Each(dir, func(name []byte, ino ids.Inode, mode uint32) (err error) {
 		if seen++; seen%attrBatch == 1 && ctx.Err() != nil {
@@ -248,14 +253,17 @@ func (r *reader) list(ctx context.Context, dir ids.Inode, child File, files bool
 		return nil, err
 	}
 	slices.SortFunc(dirs, r.order)
+	r.batch = batch
 	return dirs, r.visitFiles(batch, child)
 }
 
 func (r *reader) visitFiles(files []Entry, f File) (err error) {
-	var attrs []meta.Attr
+	if r.Attrs && len(r.batchAttrs) < len(files) {
+		r.batchAttrs, r.batchOrder = make([]meta.Attr, cap(files)), make([]int, cap(files))
+	}
+	attrs := r.batchAttrs
 	if r.Attrs {
-		attrs = make([]meta.Attr, len(files))
-		order := make([]int, len(files))
+		order := r.batchOrder[:len(files)]
 		for i := range order {
 			order[i] = i
 		}
