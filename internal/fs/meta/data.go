@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
 
@@ -187,9 +188,31 @@ func (t *txn) punch(op *Op) refusal {
 	return done
 }
 
+// putExtent stores an extent in a hole of n.
 func (t *txn) putExtent(n *node, e *Extent) {
-	t.save(t.Key(tagExtent, uint64(n.Attr.Ino), e.Off), e)
+	key := t.Key(tagExtent, uint64(n.Attr.Ino), e.Off)
+	t.preserve(key)
+	t.insertExtent(key, e)
 	t.alloc(n, int64(e.Len))
+}
+
+// insertExtent sets a key that references no block. It preserves nothing for snapshots.
+func (t *txn) insertExtent(key []byte, e *Extent) {
+	if x, indexed := t.Writer.(*indexer); indexed { // not in a dry run
+		x.insertExtent(key, e)
+	} else {
+		t.Put(key, wire.MustMarshal(e))
+	}
+}
+
+// deleteExtent deletes a key whose value is e.
+func (t *txn) deleteExtent(key []byte, e *Extent) {
+	if x, indexed := t.Writer.(*indexer); indexed {
+		t.preserve(key)
+		x.deleteExtent(key, e)
+	} else {
+		t.delete(key)
+	}
 }
 
 // cut makes [off, end) of n a hole. No extent reaches beyond n's size, so what
@@ -214,7 +237,7 @@ func (t *txn) cut(n *node, off, end uint64) {
 			}
 			last = e.Off
 			if whole <= clearOneByOne {
-				t.delete(t.Key(tagExtent, ino, e.Off))
+				t.deleteExtent(t.Key(tagExtent, ino, e.Off), &e)
 			}
 		}
 		if e.End() > end { // its tail gets a key beyond all that go

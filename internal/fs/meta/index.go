@@ -154,7 +154,15 @@ func referenceOf(source, value []byte) (r reference, holds, inline bool) {
 		}
 	}
 	var e Extent
-	if wire.Unmarshal(value, &e) != nil || e.Block == nil {
+	if wire.Unmarshal(value, &e) != nil {
+		e.Block = nil
+	}
+	return e.reference()
+}
+
+// reference is referenceOf for a decoded extent.
+func (e *Extent) reference() (r reference, holds, inline bool) {
+	if e.Block == nil {
 		return reference{size: e.Len}, false, e.Data != nil
 	}
 	return reference{*e.Block, e.From, e.Len}, true, false
@@ -327,18 +335,48 @@ func (x *indexer) stale(key []byte) (r reference, had bool) {
 func (x *indexer) add(source, value []byte) (r reference, holds bool) {
 	r, holds, inline := referenceOf(source, value)
 	if inline && source[0] == tagExtent {
-		if x.Inline += uint64(r.size); inoOf(source[1:]) != x.lastInline {
-			x.lastInline = inoOf(source[1:])
-			x.s.Put(x.s.Key(tagInline, uint64(x.lastInline)), nil)
-		}
+		x.addInline(source, r.size)
 	}
 	if holds {
-		b, key := x.block(&r.name), x.s.blockKey(&r.name, source)
-		x.uncount(b, key)
-		x.s.Put(key, r.value())
-		b.gain(r)
+		x.addReference(source, r, true)
 	}
 	return r, holds
+}
+
+func (x *indexer) addInline(source []byte, size uint32) {
+	if x.Inline += uint64(size); inoOf(source[1:]) != x.lastInline {
+		x.lastInline = inoOf(source[1:])
+		x.s.Put(x.s.Key(tagInline, uint64(x.lastInline)), nil)
+	}
+}
+
+func (x *indexer) addReference(source []byte, r reference, mayExist bool) {
+	b, key := x.block(&r.name), x.s.blockKey(&r.name, source)
+	if mayExist {
+		x.uncount(b, key)
+	}
+	x.s.Put(key, r.value())
+	b.gain(r)
+}
+
+// insertExtent is Set for an extent whose key is free or has inline data, so it reads no old value. If that is wrong,
+// the index has too many references, never too few.
+func (x *indexer) insertExtent(key []byte, e *Extent) {
+	source := key[len(x.s.Prefix):]
+	if r, holds, inline := e.reference(); holds {
+		x.addReference(source, r, x.behind() || x.defers())
+	} else if inline {
+		x.addInline(source, r.size)
+	}
+	x.s.Put(key, wire.MustMarshal(e))
+}
+
+// deleteExtent is Delete for an extent that the caller has just read.
+func (x *indexer) deleteExtent(key []byte, e *Extent) {
+	if e.Block != nil {
+		x.remove(e.Block, key[len(x.s.Prefix):])
+	}
+	x.s.Erase(key)
 }
 
 // uncount takes a reference out of its block's record, and reports whether the index has it.
@@ -357,7 +395,7 @@ func (x *indexer) uncount(b *changedBlock, key []byte) bool {
 // remove takes a reference out of the index, now or in a later step.
 func (x *indexer) remove(name *ids.BlockName, source []byte) {
 	switch x.removed++; {
-	case x.removed <= promptSteps*x.step:
+	case !x.defers():
 		x.erase(name, source)
 	case !x.overflowed():
 		x.deferred = append(append(append(x.deferred, name[:]...), byte(len(source))), source...)
@@ -366,6 +404,9 @@ func (x *indexer) remove(name *ids.BlockName, source []byte) {
 		}
 	}
 }
+
+// defers reports whether the command has removed more references than it erases itself.
+func (x *indexer) defers() bool { return x.removed > promptSteps*x.step }
 
 func (x *indexer) overflowed() bool { return x.removed > (promptSteps+maxDeferredSteps)*x.step }
 

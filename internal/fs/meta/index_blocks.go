@@ -20,8 +20,8 @@ const (
 	compactLeast = 64 << 10
 	// surveyLeast is the fewest queued blocks that make a compaction due.
 	surveyLeast = 1024
-	// skipReferences is after how many references of one block a listing seeks to the next block.
-	skipReferences = 32
+	// skipReferences is the most references of one block that a listing steps over. Beyond that a seek is cheaper.
+	skipReferences = 8
 )
 
 // BlockTotals sums up the blocks that a volume references.
@@ -279,27 +279,36 @@ func (v View) Blocks(from ids.BlockName, yield func(name ids.BlockName, size uin
 	defer kv.Catch(&err)
 	s := &v.s
 	s.index()
-	for lo := s.blockKey(&from, nil); lo != nil; {
-		var last ids.BlockName
-		keys, start := 0, lo // keys of last
-		lo = nil
-		s.Scan(start, kv.After(s.Key(tagReference)), func(k, val []byte) bool {
-			if name := nameOf(k); keys == 0 || name != last {
-				var r blockRecord
-				if len(k) > nameLen { // the record is missing
-					from, size := decodeSpan(val)
-					r.Need = from + size
-				} else {
-					s.Decode(k, val, &r)
-				}
-				last, keys = name, 1
-				return yield(name, r.Need)
-			}
-			if keys++; keys > skipReferences {
-				lo = kv.After(s.blockKey(&last, nil))
-			}
-			return lo == nil
-		})
+	lo := s.blockKey(&from, nil)
+	it := s.Present(lo, kv.After(s.Key(tagReference)))
+	defer it.Close() // it.Error reports the same error below
+	for ok := it.First(); ok; {
+		k := it.Key()[len(s.Prefix)+1:]
+		val, err := it.ValueAndErr()
+		if err != nil {
+			stateName.FailRead(it.Key(), err)
+		}
+		name := nameOf(k)
+		var r blockRecord
+		if len(k) > nameLen { // the record is missing
+			from, size := decodeSpan(val)
+			r.Need = from + size
+		} else {
+			s.Decode(k, val, &r)
+		}
+		if !yield(name, r.Need) {
+			return nil
+		}
+		if r.References > skipReferences {
+			ok = it.SeekGE(kv.After(s.blockKey(&name, nil)))
+			continue
+		}
+		for ok = it.Next(); ok && nameOf(it.Key()[len(s.Prefix)+1:]) == name; {
+			ok = it.Next()
+		}
+	}
+	if err := it.Error(); err != nil {
+		stateName.FailRead(lo, err)
 	}
 	return nil
 }

@@ -32,8 +32,11 @@ func (s *store) versionOf(source []byte) []byte {
 
 // nameOfSnapshot returns the entry in the list of names for a snapshot's record, or a nil key for any other source.
 func (s *store) nameOfSnapshot(source, value []byte) (key, entry []byte) {
-	var n snapshot
-	if source[0] != tagSnapshot || len(source) != 1+8 || wire.Unmarshal(value, &n) != nil {
+	if source[0] != tagSnapshot || len(source) != 1+8 {
+		return nil, nil
+	}
+	var n snapshot // declared late, because it is allocated and every write comes here
+	if wire.Unmarshal(value, &n) != nil {
 		return nil, nil
 	}
 	entry = slices.Clone(source[1:])

@@ -2,7 +2,6 @@ package meta
 
 import (
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
 
@@ -38,7 +37,7 @@ func (t *txn) foldOne(ino ids.Inode, to *Extent) (moved uint64) {
 			t.wipe(t.Key(tagExtent, uint64(ino), one.Off+1), t.Key(tagExtent, uint64(ino), one.End()))
 		}
 		if pieces > 0 {
-			t.Put(t.Key(tagExtent, uint64(ino), one.Off), wire.MustMarshal(one))
+			t.insertExtent(t.Key(tagExtent, uint64(ino), one.Off), &one)
 		}
 		pieces = 0
 	}

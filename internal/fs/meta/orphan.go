@@ -17,11 +17,9 @@ func (t *txn) remove(n *node) {
 		t.bury(n)
 	}
 	if n.Attr.Alloc > 0 {
-		if key := t.Key(tagInline, ino); t.indexer != nil && t.Has(key) {
+		inline := !buried && t.clearExtents(n)
+		if key := t.Key(tagInline, ino); t.indexer != nil && (inline || t.Has(key)) {
 			t.Erase(key)
-		}
-		if !buried {
-			t.clearExtents(n)
 		}
 		t.alloc(n, -int64(n.Attr.Alloc))
 	}
@@ -37,16 +35,18 @@ func (t *txn) remove(n *node) {
 }
 
 // clearExtents deletes a file's extents. Most small files have only one, which is found without a scan.
-func (t *txn) clearExtents(n *node) {
+// It reports whether it has found such an extent with inline data.
+func (t *txn) clearExtents(n *node) (inline bool) {
 	if !t.dry() && n.Attr.Alloc <= ids.MaxBlock {
 		var e Extent
 		if key := t.Key(tagExtent, uint64(n.Attr.Ino), 0); t.Load(key, &e) && uint64(e.Len) == n.Attr.Alloc {
-			t.delete(key)
-			return
+			t.deleteExtent(key, &e)
+			return e.Data != nil
 		}
 	}
 	lo := t.Key(tagExtent, uint64(n.Attr.Ino))
 	t.clear(lo, kv.After(lo))
+	return false
 }
 
 // orphan deals with n, whose last name went: the sessions of keep that are open
