@@ -145,7 +145,8 @@ func confirmOff(ctx context.Context, lost string) error {
 func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
 	for _, v := range r.LostVolumes {
 		code |= fsckCodes["left"]
-		fmt.Fprintf(os.Stderr, "unum: volume %s is lost: no survivor has a replica of it\n  try: sudo unum volume delete --force %[1]s, then restore it from a backup\n", v)
+		fmt.Fprintf(os.Stderr, "unum: volume %s is lost: no survivor has a replica of it\n"+
+			"  try: unum volume export, on the lost nodes' disks; or sudo unum volume delete --force %[1]s, then restore it from a backup\n", v)
 	}
 	type file struct {
 		volume, snapshot string

@@ -41,6 +41,7 @@ import (
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/node/shares"
 	"github.com/unum-os/unum/internal/node/volumes"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/diskcache"
 )
 
@@ -299,6 +300,7 @@ func (n *Node) openCluster() (err error) {
 		Self: n.id, Role: n.file.Role, Without: n.cfg.Without, Log: n.cfg.Log, Dir: n.cfg.dir(), File: n.file, Holder: n.holder,
 		RPC: n.ep, State: n.state, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs,
 		Gate: n.gate, Authority: n.authority, Certificate: n.cert, Forget: n.dropCaches,
+		Claimants: func() ([]ids.Volume, error) { return n.fs.claims.Volumes(claimdb.All) },
 	})
 	return nil
 }
@@ -342,12 +344,18 @@ func (n *Node) dropCaches(g ids.Group) {
 		return
 	}
 	n.fs.blocks.Recovering()
+	const why = "the cluster was recovered after the loss of its majority"
 	if v, is := g.Volume(); is {
-		const why = "the cluster was recovered after the loss of its majority"
 		n.fs.tree.Abandon(v, why)
 		n.fs.tx.Interrupt(why)
-	} else {
-		n.job.registry.SetRange(0, 0) // the recovered state may lack the grant
+		return
+	}
+	n.job.registry.SetRange(0, 0) // the recovered state may lack the grant
+	// It may also lack the record of a missed fence, of which a node knows only if its session with the root volume is valid.
+	if n.fs.tree.Until() == 0 {
+		for _, v := range n.catalog.Volumes().List {
+			n.fs.tree.Abandon(v.ID, why)
+		}
 	}
 }
 

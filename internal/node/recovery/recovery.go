@@ -45,7 +45,8 @@ type Config struct {
 	Gate        *access.Gate
 	Authority   *access.Authority
 	Certificate *access.Certificate
-	Forget      func(ids.Group) // drops what the node's other parts have cached of a group
+	Forget      func(ids.Group)              // drops what the node's other parts have cached of a group
+	Claimants   func() ([]ids.Volume, error) // lists the volumes for which a storage node keeps blocks
 }
 
 // Recoverer coordinates recoveries, and takes part in those that another survivor coordinates.
@@ -454,10 +455,17 @@ func (r *Plan) await(ctx context.Context, step func() (waiting string, err error
 
 // Run recovers. The cluster state comes first, because it says which volumes exist.
 func (r *Plan) Run(ctx context.Context) error {
-	if err := r.survey(ctx, survivorRequest{Lost: r.lost}); err != nil {
+	if err := r.survey(ctx, survivorRequest{Lost: r.lost, Claims: !r.lossless}); err != nil {
 		return err
 	}
+	var claimant ids.Volume
+	for _, s := range r.reports {
+		claimant = max(claimant, s.Claimant)
+	}
 	if err := r.RescueState(ctx); err != nil {
+		return err
+	}
+	if err := r.await(ctx, func() (string, error) { return r.listUnknown(ctx, claimant), nil }); err != nil {
 		return err
 	}
 	if err := r.await(ctx, func() (string, error) { return r.remove(ctx) }); err != nil {

@@ -25,6 +25,7 @@ type survivorRequest struct {
 
 	From   ids.Group `cbor:"6,keyasint,omitempty"` // describe the replicas from this one on
 	Cursor uint64    `cbor:"7,keyasint,omitempty"` // the coordinator's catalog has the volumes up to this revision
+	Claims bool      `cbor:"8,keyasint,omitempty"` // report survey.Claimant
 }
 
 // surveyPage is how many replicas one survey describes, so that it fits into a message.
@@ -38,6 +39,7 @@ type survey struct {
 	Signs       bool                         `cbor:"4,keyasint,omitempty"` // it has the key of the certificate authority
 	Certificate int64                        `cbor:"5,keyasint"`           // when its own expires, Unix seconds
 	Next        ids.Group                    `cbor:"6,keyasint,omitempty"` // the first replica that did not fit
+	Claimant    ids.Volume                   `cbor:"7,keyasint,omitempty"` // the highest volume for which it keeps blocks
 }
 
 func (rc *Recoverer) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
@@ -81,6 +83,12 @@ func (rc *Recoverer) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte
 			return nil, nil, err
 		}
 		s.Members, s.Signs = &l, rc.cfg.Authority.Signs()
+	}
+	if rc.cfg.Role == state.RoleStore && q.Claims {
+		var err error
+		if s.Claimant, err = rc.lastClaimant(); err != nil {
+			return nil, nil, err
+		}
 	}
 	return s, nil, nil
 }

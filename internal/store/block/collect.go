@@ -62,33 +62,9 @@ func (c *Client) collect(ctx context.Context, v ids.Volume) (out outcome, err er
 // gone reports whether no reference can rely on a claimant's claims any more.
 func (c *Client) gone(v ids.Volume) bool { return v == claims.Local || c.cfg.Volumes.Deleted(v) }
 
-// discarded reports whether err, the answer of a volume, has the cause that the volume does not exist. A put follows
-// its volume's creation, so a recovery of the cluster state has undone that. A later volume may get the same number.
-func (c *Client) discarded(ctx context.Context, v ids.Volume, err error) bool {
-	if !errs.Has(err, errs.NotFound) {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, c.times.call)
-	defer cancel()
-	all, err := c.cfg.Volumes.List(ctx)
-	return err == nil && !slices.Contains(all, v)
-}
-
-// releaseEarlier releases those of a claimant's queued claims that were last used before a stamp.
-func (c *Client) releaseEarlier(ctx context.Context, v ids.Volume, before claims.Stamp, out *outcome) error {
-	err := c.judgeAll(ctx, v, func(names []ids.BlockName) ([]bool, func(claims.Claim) bool, error) {
-		return make([]bool, len(names)), func(cl claims.Claim) bool { return cl.Used < before }, nil
-	}, false, out)
-	out.waiting += out.unfenced
-	return err
-}
-
 func (c *Client) collectVolume(ctx context.Context, v ids.Volume, out *outcome) error {
-	began := c.cfg.Claims.Now()
-	fence, err := c.beginFence(ctx, v, began)
-	if c.discarded(ctx, v, err) {
-		return c.releaseEarlier(ctx, v, began, out)
-	} else if err != nil {
+	fence, err := c.beginFence(ctx, v, c.cfg.Claims.Now())
+	if err != nil {
 		return err
 	}
 	ask := func(names []ids.BlockName) ([]bool, func(claims.Claim) bool, error) {
@@ -143,7 +119,7 @@ func (c *Client) watchCollections(ctx context.Context, v ids.Volume, done func(c
 		a, err := c.references(ctx, v, nil)
 		if err == nil && done(ctx, a.Collections) {
 			break
-		} else if errs.Has(err, errs.NotFound) && !c.gone(v) {
+		} else if errs.Has(err, errs.NotFound) && !c.gone(v) { // a recovery has undone its creation
 			return err
 		}
 		if (err != nil || repeated && a.Collections == last) && !clock.Sleep(ctx, c.times.tick) {

@@ -166,8 +166,8 @@ func TestVolumesAreCollectedSeparately(t *testing.T) {
 	})
 }
 
-// A volume that a recovery of the cluster state has discarded gives up its blocks, but only on the cluster state's word.
-func TestDiscardedVolumeIsCollected(t *testing.T) {
+// A volume keeps its blocks while the cluster state does not know it, and while it is listed as lost.
+func TestDiscardedVolumeKeepsItsBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		n := c.nodes[1]
@@ -176,14 +176,22 @@ func TestDiscardedVolumeIsCollected(t *testing.T) {
 		settled, shared := c.write(1, 1), c.write(1, 2)
 		c.write(2, 2)
 		time.Sleep(time.Minute)
-		c.locked(func() { c.volume(1).unfound = true })
-		queued := c.write(1, 3)
-		time.Sleep(2 * defaultTimes.later)
-		c.wantAt("a block of a volume that is still listed", queued, 1)
 		c.locked(func() { c.volume(1).discarded = true })
+		queued := c.write(1, 3)
 		time.Sleep(3 * defaultTimes.later)
-		c.wantAt("a block that the node had seen referenced", settled)
-		c.wantAt("a block that it had not", queued)
+		c.wantAt("a settled block of an unknown volume", settled, 1)
+		c.wantAt("a queued block of an unknown volume", queued, 1)
+
+		c.locked(func() { c.volume(1).discarded, c.volume(1).down = false, true })
+		time.Sleep(3 * defaultTimes.later)
+		c.wantAt("a settled block of a lost volume", settled, 1)
+		c.wantAt("a queued block of a lost volume", queued, 1)
+
+		c.locked(func() { c.volume(1).deleted = true })
+		n.VolumeDeleted(1)
+		time.Sleep(3 * defaultTimes.later)
+		c.wantAt("a settled block after the deletion", settled)
+		c.wantAt("a queued block after the deletion", queued)
 		if c.wantAt("a block of another volume too", shared, 1); !n.Whole() {
 			t.Error("the node is not whole")
 		}

@@ -29,6 +29,9 @@ func (c *Client) follow(ctx context.Context, v ids.Volume) error {
 		if _, err := c.adoptPlacement(); err != nil {
 			return err
 		}
+		if c.cfg.Volumes.Deleted(v) {
+			return c.abandon(ctx, v)
+		}
 		j.mu.Lock()
 		f, place, epoch := j.volume(v), j.place.Load(), j.epoch
 		at, asked := f.at, f.asked
@@ -38,9 +41,6 @@ func (c *Client) follow(ctx context.Context, v ids.Volume) error {
 			j.held[place.Class(v)] = held
 		}
 		j.mu.Unlock()
-		if c.cfg.Volumes.Deleted(v) {
-			return c.abandon(ctx, v, asked)
-		}
 
 		before := at
 		if c.comparisonDue(at) {
@@ -58,8 +58,13 @@ func (c *Client) follow(ctx context.Context, v ids.Volume) error {
 		if len(held) > 0 { // otherwise the node only has to queue its claims
 			page, err = c.read(ctx, v, q)
 		}
-		if c.discarded(ctx, v, err) {
-			return c.abandon(ctx, v, asked)
+		if errs.Has(err, errs.NotFound) && !c.cfg.Volumes.Deleted(v) { // it references nothing, but keeps its claims
+			j.mu.Lock()
+			defer j.mu.Unlock()
+			if f.served = asked; f.asked == asked {
+				delete(j.todo, v)
+			}
+			return nil
 		} else if err != nil {
 			return err
 		}
@@ -209,9 +214,8 @@ func (c *Client) compare(ctx context.Context, place *placement.Map, v ids.Volume
 	return nil
 }
 
-// abandon queues all claims of a volume that does not exist, and stops following it. A request later than asked may
-// concern a new volume with the number of a discarded one.
-func (c *Client) abandon(ctx context.Context, v ids.Volume, asked int) error {
+// abandon queues all claims of a deleted volume, and stops following it.
+func (c *Client) abandon(ctx context.Context, v ids.Volume) error {
 	if err := c.compare(ctx, c.cfg.Placement(), v, claims.AllBuckets(), ids.BlockName{}, &claims.Page{}); err != nil {
 		return err
 	}
@@ -219,12 +223,8 @@ func (c *Client) abandon(ctx context.Context, v ids.Volume, asked int) error {
 	j.saving.Lock()
 	defer j.saving.Unlock()
 	j.mu.Lock()
-	if f := j.volume(v); f.asked == asked {
-		delete(j.volumes, v)
-		delete(j.todo, v)
-	} else {
-		f.at = claims.Position{}
-	}
+	delete(j.volumes, v)
+	delete(j.todo, v)
 	j.mu.Unlock()
 	return c.cfg.Claims.SavePosition(v, nil)
 }

@@ -65,7 +65,10 @@ func (c *Client) collectUnknown(ctx context.Context, out *outcome) error {
 	if a.pending = left; err != nil {
 		return err
 	}
-	if err = c.releaseEarlier(ctx, claims.Unknown, a.began, out); err == nil {
+	err = c.judgeAll(ctx, claims.Unknown, func(names []ids.BlockName) ([]bool, func(claims.Claim) bool, error) {
+		return make([]bool, len(names)), func(cl claims.Claim) bool { return cl.Used < a.began }, nil
+	}, false, out)
+	if out.waiting += out.unfenced; err == nil {
 		*a = audit{}
 	}
 	return err

@@ -25,7 +25,6 @@ type testVolume struct {
 	collections   uint64
 	down, deleted bool
 	discarded     bool // by a recovery of the cluster state
-	unfound       bool // it answers as if it were
 
 	questions, keys int // asked of it, and read for them
 }
@@ -79,7 +78,7 @@ func (x volumesOf) with(v ids.Volume, f func(*testVolume)) error {
 	if vol.questions++; vol.down || vol.deleted || x.c.dead[x.self] {
 		return errs.E(errs.NoQuorum, "", "", "no leader")
 	}
-	if vol.discarded || vol.unfound {
+	if vol.discarded {
 		return errs.NotFound.Err()
 	}
 	f(vol)

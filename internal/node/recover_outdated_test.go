@@ -1,0 +1,87 @@
+package node
+
+import (
+	"slices"
+	"syscall"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+// The survivor keeps a block for a volume of whose creation it has not heard. The recovery lists that volume as lost,
+// so that no later volume gets its number and frees the block.
+func TestRecoverListsUnknownVolumes(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	f := newFleet(t, state.RoleStore, state.RoleStore)
+	n1 := f.node[1]
+	awaitVoters(t, n1, 1, 2, 3)
+	awaitPlaced(t, f.nodes(1, 2, 3), func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
+	b, err := n1.fs.blocks.Put(f.ctx, 2, []byte(bulk("unknown")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.Await(t, "n1 has the block", func() bool { return n1.fs.segments.Size(b) > 0 })
+	f.stop(2, 3)
+	for range 2 { // a repetition adds none
+		r, err := f.recover(1, true, "n2", "n3")
+		if err != nil || !slices.Equal(r.Volumes, []string{"root"}) || !slices.Equal(r.LostVolumes, []string{"unknown-1", "unknown-2"}) {
+			t.Fatalf("%v, %v", r, err)
+		}
+	}
+	later := f.volume(1, "later")
+	put(t, f.ctx, n1, later, "file", bulk("file"))
+	if kept := n1.fs.segments.Size(b) > 0; later != 3 || !kept {
+		t.Fatalf("the next volume has number %d; the block is kept: %v", later, kept)
+	}
+	if !testenv.Runs(testenv.Torture) { // the deletion first waits for the volume's leader
+		return
+	}
+	if _, err := n1.fs.volumes.Delete(f.ctx, &api.DeleteVolumeRequest{Name: "unknown-2", Force: true}); err != nil {
+		t.Fatal(err)
+	}
+	testenv.Await(t, "the block is freed", func() bool {
+		n1.fs.blocks.Reclaim(f.ctx, func() bool { return false })
+		return n1.fs.segments.Size(b) == 0
+	})
+}
+
+// A recovered cluster state may lack the record of a missed fence. A node that may not have heard of the fence gives up
+// its sessions, also with the volumes that need no recovery.
+func TestRecoveredStateStopsUninformedWriters(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	f := newFleet(t, state.RoleStore, state.RoleStore)
+	n1 := f.node[1]
+	awaitVoters(t, n1, 1, 2, 3)
+	v := f.volume(1, "v")
+	awaitPlaced(t, f.nodes(1, 2, 3), func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
+	e, o, err := n1.fs.tree.Create(f.ctx, vfs.Request{}, v.Root(), "file", 0o644, syscall.O_RDWR)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n1.fs.tree.Release(e.Attr.Ino, o.Handle, 0, false)
+	write := func() error {
+		_, err := n1.fs.tree.Write(f.ctx, vfs.Request{}, e.Attr.Ino, o.Handle, 0, []byte("x"), vfs.WriteInfo{})
+		if n1.fs.tree.Replied(vfs.OpWrite, e.Attr.Ino); err != nil {
+			return err
+		}
+		return n1.fs.tree.Fsync(f.ctx, vfs.Request{}, e.Attr.Ino, o.Handle, false)
+	}
+	if err := write(); err != nil {
+		t.Fatal(err)
+	}
+	f.stop(2, 3)
+	testenv.Await(t, "the session with the root volume lapses", func() bool { return n1.fs.tree.Until() == 0 })
+	n1.dropCaches(ids.RecordGroup)
+	f.start(2, 3)
+	put(t, f.ctx, f.node[2], v, "other", "content")
+	if err := write(); !errs.Has(err, errs.IO) {
+		t.Errorf("a write through the old handle: %v", err)
+	}
+}
