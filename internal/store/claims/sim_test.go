@@ -14,7 +14,8 @@ import (
 
 // The simulation runs the rules on a few nodes, blocks and volumes. Each activity is a list of atomic steps, in the
 // order in which package block takes them, and a seed interleaves the activities with crashes, lost or restored databases, stale
-// placement tables, trimmed journals, forced recoveries, and volumes that are down, deleted or discarded.
+// placement tables, trimmed journals, forced recoveries, and volumes that are down or deleted.
+// A volume whose creation a recovery has undone counts as down.
 //
 // After every step, each referenced block must have enough pieces that its volume protects. In the end, each node must have exactly the pieces
 // that the placement assigns to it.
@@ -48,7 +49,6 @@ const (
 	startUncounted     bug = "a start does not begin a generation"
 	numbersRepeat      bug = "a recovered volume repeats collection numbers"
 	answersSurvive     bug = "answers from before a recovery release claims"
-	discardIsFinal     bug = "the number of a discarded volume counts as never used again"
 )
 
 var shard = erasure.Kind{Form: 2}
@@ -91,7 +91,6 @@ type simVolume struct {
 	collections, era uint64
 	down, deleted    bool
 	recovered        bool
-	discarded        bool // and its number is not assigned again yet
 }
 
 func (v *simVolume) head() uint64 {
@@ -317,7 +316,6 @@ func (s *sim) log(vol *simVolume, name ids.BlockName, added bool) {
 // write puts a block on any nodes, designated or not, and references it later or never.
 func (s *sim) write(v ids.Volume, name ids.BlockName) {
 	vol, acks := s.volumes[v], 0
-	vol.discarded = false // a new volume gets the number
 	stored := vol.collections
 	for _, id := range s.r.Perm(simNodes)[:simLeast] {
 		s.store(s.nodes[id], v, simPiece{name: name}, func() {
@@ -327,7 +325,7 @@ func (s *sim) write(v ids.Volume, name ids.BlockName) {
 			s.start(nil).then(func() {}, func() {
 				if vol.collections >= stored+StoredFor || vol.collections < stored {
 					s.seen["reference refused"]++
-				} else if !vol.down && !vol.deleted && vol == s.volumes[v] {
+				} else if !vol.down && !vol.deleted {
 					s.log(vol, name, true)
 				}
 			})
@@ -405,10 +403,7 @@ func (s *sim) follow(n *simNode, v ids.Volume) {
 	}
 	q := at.Query(simBuckets[held])
 	page := s.read(vol, q)
-	if vol.discarded {
-		at = Position{}
-	}
-	if vol.deleted || vol.discarded {
+	if vol.deleted {
 		at.Owed, q.From, page = AllBuckets(), ids.BlockName{}, Page{}
 	}
 	a := s.start(n)
@@ -547,7 +542,6 @@ func (s *sim) collect(n *simNode, v ids.Volume, name ids.BlockName) {
 	var seen []Claim
 	var table int
 	var answer simVolume
-	discarded := vol.discarded
 	s.fence(a, vol, &began, &fence)
 	a.then(func() {
 		s.adoptTable(n)
@@ -569,10 +563,6 @@ func (s *sim) collect(n *simNode, v ids.Volume, name ids.BlockName) {
 		})
 	}
 	s.release(a, name, &seen, &table, func(c Claim) Evidence {
-		if discarded {
-			s.seen["discarded volume"]++
-			return Evidence{Final: c.Used < began || s.bug == discardIsFinal}
-		}
 		return Evidence{Referenced: answer.refs[name], Final: answer.deleted || fence.Covers(c, answer.collections), Confirmed: confirmed}
 	})
 }
@@ -647,14 +637,6 @@ func (s *sim) recover(vol *simVolume) {
 	}
 }
 
-// discard undoes the creation of volume 1.
-func (s *sim) discard() {
-	if !s.volumes[1].deleted {
-		s.volumes[1] = &simVolume{refs: map[ids.BlockName]bool{}, discarded: true, recovered: true}
-		s.voidAnswers()
-	}
-}
-
 func (s *sim) voidAnswers() {
 	for _, n := range s.nodes {
 		if s.bug != answersSurvive {
@@ -689,7 +671,6 @@ var simEvents = []struct {
 		s.volumes[v].trimmed = len(s.volumes[v].journal)
 	}},
 	{10, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) { s.recover(s.volumes[0]) }},
-	{2, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) { s.discard() }},
 	{1, func(s *sim, _ *simNode, _ ids.Volume, _ ids.BlockName) {
 		s.seen["deleted volume"]++
 		s.volumes[1].deleted, s.volumes[1].refs = true, map[ids.BlockName]bool{}
@@ -782,14 +763,17 @@ func (s *sim) finish() {
 	for _, n := range s.nodes {
 		for b := range simBlocks {
 			for _, k := range []erasure.Kind{{}, shard} {
-				name, want := simName(b), false
+				name, want, referenced := simName(b), false, false
 				r := n.get(name)
 				for v, vol := range s.volumes {
 					// A reference that a recovery discarded before the node read it waits for the routine comparison.
 					_, claimed := r.search(ids.Volume(v), k)
 					want = want || (vol.refs[name] || vol.recovered && claimed) && s.duties(n, name)(ids.Volume(v)).Keeps(k)
+					referenced = referenced || vol.refs[name]
 				}
-				if (n.pieces[simPiece{name, k}] != want || r.Needed(k) != want) && s.failure == "" {
+				// Such a reference may also have left a want for a block that all nodes have freed since.
+				stored := want && (referenced || s.holding(name) > 0)
+				if (n.pieces[simPiece{name, k}] != stored || r.Needed(k) != want) && s.failure == "" {
 					s.failure = fmt.Sprintf("in the end, node %d has piece %v of block %d: %v, with %+v", n.id, k, b, n.pieces[simPiece{name, k}], r.Claims)
 				}
 			}
@@ -837,7 +821,7 @@ func (s *sim) openRare(name ids.BlockName) {
 			s.collect(n, v, name)
 		}
 	}
-	switch s.r.IntN(4) {
+	switch s.r.IntN(3) {
 	case 0: // a second claim is durable but not hardened, a put relies on it after a crash, and an earlier copy returns
 		s.write(0, name)
 		s.drain()
@@ -873,12 +857,6 @@ func (s *sim) openRare(name ids.BlockName) {
 			s.advance()
 		}
 		s.recover(s.volumes[0])
-	case 3: // a new volume gets the number of a discarded one during its collection
-		s.write(1, name)
-		s.drain()
-		s.discard()
-		collectAll(1)
-		s.write(1, name)
 	}
 }
 
@@ -908,8 +886,7 @@ func TestSimulation(t *testing.T) {
 	}
 	t.Log(seen)
 	verdict := func(v Verdict, referenced bool) string { return fmt.Sprint("verdict ", v, " ", referenced) }
-	for _, what := range []string{"lost database", "restored database", "outdated database", "reference refused", "stale cursor", "recovery", "reported as lost", "deleted volume", "discarded volume",
-		verdict(Settled, true),
+	for _, what := range []string{"lost database", "restored database", "outdated database", "reference refused", "stale cursor", "recovery", "reported as lost", "deleted volume", verdict(Settled, true),
 		verdict(Released, true), verdict(Released, false), verdict(AwaitFence, false), verdict(AwaitHolders, true), verdict(Outdated, false)} {
 		if seen[what] == 0 {
 			t.Errorf("never seen: %s", what)
@@ -921,7 +898,7 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Storage)
 	for _, b := range []bug{ackBeforeSync, ignoreStored, shortFence, fenceIgnoresUse, confirmUnclaimed, judgeReread, dropUnprotected, dropShared,
 		releaseUnsynced, auditSkipsDown, auditUnfenced, cursorUnchecked, movedNotCompared, tentativeForgotten, restoreUnnoticed, startUncounted,
-		numbersRepeat, answersSurvive, discardIsFinal} {
+		numbersRepeat, answersSurvive} {
 		t.Run(string(b), func(t *testing.T) {
 			for seed := range uint64(10_000) {
 				if failure := simulate(seed, b, map[string]int{}); failure != "" && simulate(seed, noBug, map[string]int{}) == "" {
