@@ -203,6 +203,7 @@ func (s *state) boot(ctx context.Context, nodes []*nodeState, before func() erro
 		if err != nil {
 			return err
 		}
+		s.favourVoter(n, cg)
 		if err := s.writeHosts(n); err != nil {
 			return err
 		}

@@ -67,6 +67,8 @@ type Node struct {
 	Resources string // as in Config
 	Disks     string // its setting "disks"
 	Lend      string // its setting "lend"; empty: always
+
+	crowded bool // the lab has far more nodes than the host has processors
 }
 
 // Hooks are how a lab runs what it is a lab of. Healthy, Token and Login may be nil.
@@ -263,6 +265,7 @@ func (s *state) info(n *nodeState) Node {
 		Name: n.Name, Kind: n.Kind, Index: n.Index, Addr: n.Addr, DataDir: s.DataDir, Disks: strings.Join(s.extraDirs(n), ","), Mount: s.Mount,
 		MAC:   macString(s.mac(n.Index)),
 		First: n.Kind == Store && s.founder() == n, Fresh: n.Fresh, Resources: s.Resources, Lend: map[string]string{workstation: s.Lend}[n.Name],
+		crowded: s.crowded(),
 	}
 }
 

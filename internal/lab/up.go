@@ -167,6 +167,9 @@ func (l *Lab) startDaemon(ctx context.Context, n Node) error {
 	out := int(log.Fd())
 	env := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, ClockEnv+"=") })
 	env = append(env, ClockEnv+"="+clockPath(l.dir, n.Name))
+	if n.crowded { // otherwise each wake-up of a daemon starts a second thread, which looks for work in vain
+		env = append(env, "GOMAXPROCS=1")
+	}
 	argv := l.hooks.Daemon(n)
 	if n.Resources != "" {
 		argv = append(argv, "--resources", n.Resources)
