@@ -27,12 +27,12 @@ const (
 	IdleRate = float64(2 * time.Second / probeInterval)
 	// probeTimeout is when the detours are tried.
 	probeTimeout = 250 * time.Millisecond
-	// suspicion is how long a suspect may contradict, in probe intervals: 1.5 s,
-	// enough for a machine whose processors are all taken. With the wait for its
-	// turn (half a second on average among three) and the failed ping, a dead node
-	// is known after about 2.3 s. memberlist multiplies the suspicion by the
-	// logarithm of the size, as news takes longer to spread: 4.5 s at 1,000 nodes.
-	suspicion = 3
+	// slowest is how many probe intervals a node waits for an answer once many of its own probes have failed. An
+	// overloaded node thus suspects fewer peers, and sends less.
+	slowest = 8
+	// retransmits times the logarithm of the size is how often a node passes on memberlist's news. A node that misses
+	// a refutation declares a live peer dead.
+	retransmits = 4
 	// gossipInterval is how often news is passed on: three nodes know it after
 	// one, a hundred after four or so. A tick without news does nothing but wake
 	// this process, which is most of what an idle node costs.
@@ -109,14 +109,14 @@ func (m *Members) Run(ctx context.Context) error {
 	c.Name = m.cfg.Self.String()
 	c.Transport = m.trans
 	c.ProbeInterval, c.ProbeTimeout = probeInterval, probeTimeout
-	c.SuspicionMult, c.SuspicionMaxTimeoutMult = suspicion, 1
-	c.AwarenessMaxMultiplier = 2 // probes at most half as often when this node is slow itself
-	c.DisableTcpPings = true     // packets are no less reliable than streams here
-	c.GossipInterval, c.RetransmitMult = gossipInterval, 3
+	suspicionFor(1).apply(c)
+	c.AwarenessMaxMultiplier = slowest
+	c.DisableTcpPings = true // packets are no less reliable than streams here
+	c.GossipInterval, c.RetransmitMult = gossipInterval, retransmits
 	c.PushPullInterval, c.TCPTimeout = pushPull, streamTimeout
 	c.UDPBufferSize = packetSize
 	c.EnableCompression = false
-	c.Delegate, c.Events, c.Alive = delegate{m}, events{m}, events{m}
+	c.Delegate, c.Events, c.Alive = delegate{m}, events{m, c}, events{m, c}
 	c.Logger = log.New(logWriter{m}, "", 0)
 	list, err := memberlist.Create(c)
 	if err != nil {
@@ -321,7 +321,10 @@ func (m *Members) tell(ctx context.Context) {
 }
 
 // events is what memberlist tells about nodes, its locks held.
-type events struct{ m *Members }
+type events struct {
+	m    *Members
+	conf *memberlist.Config
+}
 
 // NotifyAlive refuses members whose name and address are not a node's.
 func (e events) NotifyAlive(n *memberlist.Node) error {
@@ -359,6 +362,7 @@ func (e events) set(n *memberlist.Node, alive bool) {
 		e.m.returns.Add(1)
 	}
 	e.m.changed[id] = struct{}{}
+	suspicionFor(len(e.m.alive)).apply(e.conf) // memberlist reads these fields only under the lock that it holds now
 	e.m.mu.Unlock()
 	e.m.stir()
 }
