@@ -23,11 +23,11 @@ type clockReply struct {
 
 const (
 	// defaultClockEvery is how often some of the others are asked for their time: all of
-	// them in clockRounds times.
+	// them in clockRounds times, which is before their connections close as idle.
 	defaultClockEvery = 10 * time.Second
-	clockRounds       = 6
+	clockRounds       = 5
 	// clockPeers is with how many nodes, the next by ID, a node compares its clock. So many notice one that is wrong.
-	clockPeers = 12
+	clockPeers = 10
 	// clockTrip is the longest that question and answer may take to count: the
 	// answer is then right to half of it.
 	clockTrip = 500 * time.Millisecond

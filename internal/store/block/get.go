@@ -158,8 +158,18 @@ func (c *Client) ask(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock
 	return got, err
 }
 
+const (
+	// likelyHolders is how many nodes at the head of a block's order are likely to have it: this one, and three replicas.
+	likelyHolders = 4
+	// slowestHedge is how many times longer than the first a later hedge waits at most.
+	slowestHedge = 16
+)
+
 // askOnce asks the nodes that may have a block in turn, including this one. It asks the next when one fails or is
 // slow. Once a node has answered with a shard, it asks as many at a time as shards are lacking.
+//
+// Each hedge waits twice as long as the one before, and while an answer is due, only hedges go beyond the likely holders.
+// The readers of a popular block would otherwise connect to every node of the cluster as soon as its holders are busy.
 func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte, shards gathering) (got found, err error) {
 	nodes := c.order(name)
 	ctx, cancel := context.WithCancel(ctx)
@@ -175,13 +185,17 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 	defer hedge.Stop()
 	var failures []error
 	var into []byte // buf, once this node has turned out to hold a shard
-	silent := false
+	silent, delay := false, c.times.hedge
 	for asked, left := 0, len(nodes); left > 0; {
 		more := 1
 		select {
 		case <-hedge.C:
+			if asked > 0 {
+				delay = min(2*delay, slowestHedge*c.times.hedge)
+			}
 		case r := <-results:
 			left--
+			due := asked - (len(nodes) - left)
 			if r.err == nil && r.shards == nil {
 				got.data = r.data
 				return got, nil
@@ -191,6 +205,9 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 			if r.err != nil {
 				failures = append(failures, r.err)
 				silent = silent || (!own || c.mayHave(name)) && !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt)
+				if due > 0 && asked >= likelyHolders && len(shards) == 0 {
+					more = 0
+				}
 				break
 			}
 			if own && buf != nil {
@@ -207,7 +224,7 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 				}
 				return got, nil
 			}
-			more = shards.lacking() - (asked - (len(nodes) - left))
+			more = shards.lacking() - due
 		case <-ctx.Done():
 			return got, gaveUp(ctx, "get block", name)
 		}
@@ -220,7 +237,7 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 			}) {
 				results <- result{node: n, err: errs.E(errs.Unavailable, "get block", short(name), "this node is stopping")}
 			}
-			hedge.Reset(c.times.hedge)
+			hedge.Reset(delay)
 		}
 	}
 	if len(shards) > 0 {

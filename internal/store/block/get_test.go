@@ -1,0 +1,42 @@
+package block
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+func TestBusyHoldersDoNotSpreadAGet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 12)
+		c.copies, c.place = 3, nil
+		b := data(1, 1000)
+		order := c.nodes[100].order(NameOf(c.nodes[100].cfg.Key, b))
+		name := c.put(order[0], b)
+		synctest.Wait()
+		for _, n := range order[:3] {
+			set(c, c.delay, n, 2*time.Second)
+		}
+		c.calls = map[ids.Node]int{}
+		c.wantGet(100, name, b)
+		if len(c.calls) != 4 { // at 0, 0.2, 0.6 and 1.4 s
+			t.Errorf("asked %d nodes while the holders took 2 s: %v", len(c.calls), c.calls)
+		}
+
+		// Hedges still reach a copy far down the order while a holder is unresponsive.
+		far := data(2, 1000)
+		name = NameOf(c.nodes[100].cfg.Key, far)
+		order = c.nodes[100].order(name)
+		if err := c.nodes[order[5]].write(0, name, far, false); err != nil {
+			t.Fatal(err)
+		}
+		clear(c.delay)
+		set(c, c.silent, order[0], true)
+		start := time.Now()
+		if c.wantGet(100, name, far); time.Since(start) > 2*time.Second {
+			t.Errorf("the sixth node's copy took %v", time.Since(start))
+		}
+	})
+}
