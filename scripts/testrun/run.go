@@ -155,6 +155,9 @@ func (r *runner) report(s *stage, u *suite) error {
 func (r *runner) execute(s *stage, u *suite, out io.Writer) error {
 	argv := []string{u.binary, "-test.v=test2json", "-test.paniconexit0", "-test.timeout=90m", fmt.Sprint("-test.short=", s.race),
 		fmt.Sprint("-test.parallel=", s.parallel), "-test.run=^(" + strings.Join(u.names, "|") + ")$"}
+	if s.race {
+		argv = append(argv, "-test.cpu=1") // see test-race in the Makefile
+	}
 	if r.namespaces && !slices.Contains(labMakers, short(u.dir)) {
 		tmp, err := os.MkdirTemp("", "unum-test-")
 		if err != nil {
