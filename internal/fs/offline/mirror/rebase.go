@@ -253,7 +253,7 @@ func (r *rebase) rescue(n *node) {
 	}
 	if !n.isDir() || l.Name == "" || m.at(l) != nil {
 		name := r.copyName(l)
-		m.report(l, RemovedThere, name, nil)
+		r.describeCopy(m.report(l, RemovedThere, name, nil), n)
 		l.Name = name
 	}
 	m.changeEntry(l, n)

@@ -69,11 +69,15 @@ func (r *rebase) entry(l Link) {
 		}
 		now.restrict(revokedRights(was, theirs))
 		name := r.copyName(l)
-		c := m.report(l, kind, name, was)
-		if layout := m.repos.layout(now); layout != nil {
-			c.Kind, c.Detail = Repository, "the copy is this machine's "+layout.Name+omission(r.omitted[now])
-		}
+		r.describeCopy(m.report(l, kind, name, was), now)
 		r.yield(l, name)
+	}
+}
+
+// describeCopy says so if the conflict's copy, n, is a whole repository.
+func (r *rebase) describeCopy(c *conflict, n *node) {
+	if layout := r.m.repos.layout(n); layout != nil {
+		c.Kind, c.Detail = Repository, "the copy is this machine's "+layout.Name+omission(r.omitted[n])
 	}
 }
 
