@@ -261,6 +261,10 @@ func TestRecoverTwoOfFive(t *testing.T) {
 	f := newFleet(t, slices.Repeat([]state.Role{state.RoleStore}, 4)...)
 	for _, n := range f.node {
 		awaitVoters(t, n, 1, 2, 3, 4, 5)
+		testenv.Await(t, "blocks are placed on five nodes", func() bool {
+			p := n.catalog.Placement()
+			return p != nil && len(p.Table.Nodes) == 5
+		})
 	}
 	type file struct {
 		v    ids.Volume
@@ -302,7 +306,8 @@ func TestRecoverTwoOfFive(t *testing.T) {
 		}
 	}
 	r, err := f.recover(4, true, "n1", "n2", "n3")
-	if err != nil || !slices.Equal(r.Volumes, []string{"root", "v"}) || len(r.LostVolumes)+len(r.Warnings) > 0 {
+	if err != nil || !slices.Equal(r.Volumes, []string{"root", "v"}) || len(r.LostVolumes) > 0 ||
+		len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "may lack file content of volume root (copies: 3), volume v") {
 		t.Fatalf("%v, %v", r, err)
 	}
 	lost := &lostFiles{f: f}

@@ -94,7 +94,7 @@ func TestStepsAreRecorded(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Queue)
 	q := newGang(t, `echo $TMPDIR; srun -N2 true; srun -n1 -J named sh -c 'exit 3' 2>&-; srun -n1 -t 0:01 sleep 100 2>&-
 		srun -n1 -w host-n1 bash -c 'for ((i = 0; i < 100000; i++)); do :; done'
-		srun -N2 ./task & `+untilGo)
+		srun -N2 ./task 2>&- & `+untilGo) // that srun may live long enough to report the end of its tasks
 	q.follow(queuestate.Run)
 	q.await("up.0", "up.1")
 	testenv.Await(t, "the cluster state has the running step", func() bool { return len(q.recorded().Steps) == 5 })

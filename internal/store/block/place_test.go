@@ -21,7 +21,9 @@ import (
 
 // A block goes to the nodes that are to keep it and to no other, but that others stand in for those
 // that are dead, silent or full.
-func TestPutWherePlaced(t *testing.T) {
+func TestPutWherePlaced(t *testing.T) { synctest.Test(t, putWherePlaced) }
+
+func putWherePlaced(t *testing.T) {
 	c := newCluster(t, 6)
 	c.copies = 2
 	at := func(i int) (name ids.BlockName, order []ids.Node) {
