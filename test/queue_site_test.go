@@ -144,5 +144,6 @@ func (c *cluster) siteMail() {
 	victim := c.stateLeader("n1")
 	other := map[bool]string{true: "n2", false: "n1"}[victim == "n1"]
 	c.lab("kill", victim)
-	c.qUntil(other, "touch go; cat mail/* 2>/dev/null | sed -n 's/^Subject: Unum job [0-9]* //p' | sort", "($(touch ran)) began\n($(touch ran)) ended: completed")
+	c.qUntil(other, "touch go; cat mail/* 2>/dev/null | sed -n 's/^Subject: Unum job [0-9]* //p' | sort -u", "($(touch ran)) began\n($(touch ran)) ended: completed")
+	c.q(other, "ls mail; test $(ls mail | wc -l) -le 3") // the mail that the old leader was sending may be repeated
 }
