@@ -24,6 +24,7 @@ import (
 func TestPutWherePlaced(t *testing.T) { synctest.Test(t, putWherePlaced) }
 
 func putWherePlaced(t *testing.T) {
+	defer time.Sleep(time.Hour) // for the call to the silent node
 	c := newCluster(t, 6)
 	c.copies = 2
 	at := func(i int) (name ids.BlockName, order []ids.Node) {
