@@ -289,11 +289,22 @@ func (e *Endpoint) Call(ctx context.Context, to ids.Node, method string, req any
 	return r.data, nil
 }
 
+// callSelf runs a handler on the caller's goroutine. Run cancels and awaits it like any other, because the node then
+// closes the databases that handlers read.
 func (e *Endpoint) callSelf(ctx context.Context, method string, req, data []byte) ([]byte, []byte, error) {
-	resp, data, err := e.handle(ctx, e.cfg.Self, method, req, slices.Clone(data))
+	if !e.enter() {
+		return nil, nil, errs.Wrap(context.Cause(e.ctx), method, "")
+	}
+	defer e.wg.Done()
+	serving, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(e.ctx, cancel)()
+	resp, data, err := e.handle(serving, e.cfg.Self, method, req, slices.Clone(data))
 	if err != nil {
 		if ctx.Err() != nil {
 			err = ctxError(ctx, method, e.cfg.Self.String())
+		} else if serving.Err() != nil {
+			err = errs.Wrap(context.Cause(e.ctx), method, "")
 		}
 		return nil, nil, packError(err).unpack() // as from afar: class and texts, no more
 	}
@@ -431,14 +442,25 @@ func (e *Endpoint) handleCast(ctx context.Context, from ids.Node, permit func(st
 	}
 }
 
-// spawn runs f in a goroutine that Run waits for; false if Run has ended.
-func (e *Endpoint) spawn(f func()) bool {
+// enter makes Run wait for a call of e.wg.Done, or returns false if Run has ended.
+func (e *Endpoint) enter() bool {
 	e.smu.RLock()
 	defer e.smu.RUnlock()
-	if e.closed {
+	if !e.closed {
+		e.wg.Add(1)
+	}
+	return !e.closed
+}
+
+// spawn runs f in a goroutine that Run waits for; false if Run has ended.
+func (e *Endpoint) spawn(f func()) bool {
+	if !e.enter() {
 		return false
 	}
-	e.wg.Go(f)
+	go func() {
+		defer e.wg.Done()
+		f()
+	}()
 	return true
 }
 

@@ -42,6 +42,9 @@ type cluster struct {
 	onStep atomic.Pointer[func(v ids.Volume, c *meta.TxCommand, applied bool)] // around each proposal
 	stop   func()
 	run    func(func(context.Context) error)
+
+	// A client reports closed files in the background, also after it has stopped. No handler may outlive the databases.
+	serving sync.RWMutex
 }
 
 var volumes = []ids.Volume{0, 1, 2}
@@ -76,6 +79,10 @@ func (n *node) reaches(to ids.Node) bool { return !n.off.Load() && !n.c.nodes[to
 func (n *node) Handle(method string, h handler) { n.handlers.Store(method, h) }
 
 func (n *node) Call(ctx context.Context, to ids.Node, method string, req any, _ []byte, resp any) ([]byte, error) {
+	if !n.c.serving.TryRLock() {
+		return nil, errs.Unavailable.Err()
+	}
+	defer n.c.serving.RUnlock()
 	if h, ok := n.c.nodes[to-1].handlers.Load(method); ok && n.reaches(to) {
 		if r, _, err := h.(handler)(ctx, n.id, wire.MustMarshal(req), nil); n.reaches(to) {
 			if err == nil && resp != nil {
@@ -226,7 +233,7 @@ func boot(t *testing.T, disks []*disk.Mem, b *blocks, options ...func(*Manager))
 	for _, part := range parts {
 		c.run(part)
 	}
-	t.Cleanup(c.stop)
+	t.Cleanup(func() { c.stop(); c.serving.Lock() })
 	return c
 }
 
