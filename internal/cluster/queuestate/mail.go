@@ -14,6 +14,7 @@ type Mail struct {
 	To       string `cbor:"1,keyasint,omitempty"` // addresses, separated by commas
 	On       Events `cbor:"2,keyasint,omitempty"`
 	EachTask bool   `cbor:"3,keyasint,omitempty"` // of an array, instead of the whole
+	Notify   bool   `cbor:"4,keyasint,omitempty"` // the owner gets a notice; To may then be empty
 }
 
 // Events is a set of things that happen to a job.
@@ -43,6 +44,8 @@ type Notice struct {
 	Code    int32   `cbor:"9,keyasint,omitempty"`
 	Ran     int64   `cbor:"10,keyasint,omitempty"`
 	Text    string  `cbor:"11,keyasint,omitempty"`
+
+	User *uint32 `cbor:"14,keyasint,omitempty"` // if set, it goes to this user's notices instead of To
 
 	// These are set at the end of a whole array.
 	Tasks     uint32 `cbor:"12,keyasint,omitempty"`

@@ -47,11 +47,22 @@ func (t *txn) mailSummary(s *submission) {
 }
 
 func (t *txn) notify(s *submission, n queuestate.Notice) {
-	switch q := &t.count.Queue; {
-	case n.Event&s.Mail.On == 0:
-	case q.Notices >= queuestate.MaxNotices:
+	if n.Event&s.Mail.On == 0 {
+		return
+	}
+	if n.To != "" || !s.Mail.Notify {
+		t.addNotice(n)
+	}
+	if s.Mail.Notify { // a separate entry, so that a failing mail does not repeat it
+		n.To, n.User = "", new(s.UID)
+		t.addNotice(n)
+	}
+}
+
+func (t *txn) addNotice(n queuestate.Notice) {
+	if q := &t.count.Queue; q.Notices >= queuestate.MaxNotices {
 		q.LostNotices++
-	default:
+	} else {
 		q.Notices++
 		q.LastNotice++
 		n.Number, n.Time, n.Text = q.LastNotice, t.count.Time, Cut(n.Text, MaxText)

@@ -90,6 +90,13 @@ var access = map[string]rule{
 	Jobs_ShowCheckpoint_FullMethodName: everyone,
 	Jobs_Restore_FullMethodName:        everyone,
 
+	Processes_List_FullMethodName: everyone, // of the caller's own jobs
+	Processes_Kill_FullMethodName: everyone,
+
+	Notices_Send_FullMethodName:     everyone,
+	Notices_List_FullMethodName:     everyone, // the caller's own
+	Notices_MarkRead_FullMethodName: everyone,
+
 	Queue_Submit_FullMethodName:   everyone,
 	Queue_List_FullMethodName:     everyone,
 	Queue_Change_FullMethodName:   everyone, // the cluster state checks the owner

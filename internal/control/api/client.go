@@ -40,6 +40,8 @@ type Client struct {
 	Console     ConsoleClient
 	Offline     OfflineClient
 
+	Processes ProcessesClient
+	Notices   NoticesClient
 	Secrets   SecretsClient
 	Schedules SchedulesClient
 	Events    EventsClient
@@ -89,6 +91,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	c.Node, c.Jobs, c.Record, c.Users, c.Lost = NewNodeClient(c.cc), NewJobsClient(c.cc), NewRecordClient(c.cc), NewUsersClient(c.cc), NewLostClient(c.cc)
 	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
 	c.Events, c.Alerts = NewEventsClient(c.cc), NewAlertsClient(c.cc)
+	c.Processes, c.Notices = NewProcessesClient(c.cc), NewNoticesClient(c.cc)
 	c.Reliability = NewReliabilityClient(c.cc)
 	c.Backups = NewBackupsClient(c.cc)
 	c.HTTPS = NewHTTPSClient(c.cc)

@@ -277,10 +277,11 @@ func (x *ListEventsResponse) GetStale() bool {
 type Alert struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Host          string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`        // of a webhook; empty for a command
-	Sent          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=sent,proto3" json:"sent,omitempty"`        // the last delivery
-	Waiting       uint64                 `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"` // events
-	Problem       string                 `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`  // why the last attempt failed
+	Host          string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`           // of a webhook; empty for other targets
+	Sent          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=sent,proto3" json:"sent,omitempty"`           // the last delivery
+	Waiting       uint64                 `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`    // events
+	Recipient     string                 `protobuf:"bytes,6,opt,name=recipient,proto3" json:"recipient,omitempty"` // of notices
+	Problem       string                 `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`     // why the last attempt failed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -343,6 +344,13 @@ func (x *Alert) GetWaiting() uint64 {
 	return 0
 }
 
+func (x *Alert) GetRecipient() string {
+	if x != nil {
+		return x.Recipient
+	}
+	return ""
+}
+
 func (x *Alert) GetProblem() string {
 	if x != nil {
 		return x.Problem
@@ -353,8 +361,9 @@ func (x *Alert) GetProblem() string {
 type AddAlertRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Url           []byte                 `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`         // either this
-	Command       []byte                 `protobuf:"bytes,3,opt,name=command,proto3" json:"command,omitempty"` // or this, which needs root
+	Url           []byte                 `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`             // either this
+	Command       []byte                 `protobuf:"bytes,3,opt,name=command,proto3" json:"command,omitempty"`     // or this, which needs root
+	Recipient     string                 `protobuf:"bytes,4,opt,name=recipient,proto3" json:"recipient,omitempty"` // or the name of a user, who gets notices
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -408,6 +417,13 @@ func (x *AddAlertRequest) GetCommand() []byte {
 		return x.Command
 	}
 	return nil
+}
+
+func (x *AddAlertRequest) GetRecipient() string {
+	if x != nil {
+		return x.Recipient
+	}
+	return ""
 }
 
 type AlertRequest struct {
@@ -603,17 +619,19 @@ const file_events_proto_rawDesc = "" +
 	"\x05stale\x18\x03 \x01(\bR\x05stale\x1a9\n" +
 	"\vCursorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x93\x01\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xb1\x01\n" +
 	"\x05Alert\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12.\n" +
 	"\x04sent\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04sent\x12\x18\n" +
-	"\awaiting\x18\x04 \x01(\x04R\awaiting\x12\x18\n" +
-	"\aproblem\x18\x05 \x01(\tR\aproblem\"Q\n" +
+	"\awaiting\x18\x04 \x01(\x04R\awaiting\x12\x1c\n" +
+	"\trecipient\x18\x06 \x01(\tR\trecipient\x12\x18\n" +
+	"\aproblem\x18\x05 \x01(\tR\aproblem\"o\n" +
 	"\x0fAddAlertRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\fR\x03url\x12\x18\n" +
-	"\acommand\x18\x03 \x01(\fR\acommand\"\"\n" +
+	"\acommand\x18\x03 \x01(\fR\acommand\x12\x1c\n" +
+	"\trecipient\x18\x04 \x01(\tR\trecipient\"\"\n" +
 	"\fAlertRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x0f\n" +
 	"\rAlertResponse\"\x13\n" +

@@ -18,6 +18,8 @@ var relayed = []string{
 	Node_Loads_FullMethodName, Images_Uses_FullMethodName, Events_List_FullMethodName,
 	Jobs_List_FullMethodName, Jobs_Kill_FullMethodName, Jobs_Forget_FullMethodName, Jobs_Wait_FullMethodName,
 	Jobs_Logs_FullMethodName, Jobs_Why_FullMethodName,
+	Processes_List_FullMethodName, Processes_Kill_FullMethodName,
+	Notices_Send_FullMethodName, Notices_List_FullMethodName, Notices_MarkRead_FullMethodName,
 	Queue_Submit_FullMethodName, Queue_List_FullMethodName, Queue_Change_FullMethodName, Queue_Nodes_FullMethodName,
 	Queue_Accounts_FullMethodName, Queue_UserLimits_FullMethodName, Queue_Update_FullMethodName, Queue_Site_FullMethodName,
 	Volumes_List_FullMethodName, Volumes_ListSnapshots_FullMethodName, Volumes_Room_FullMethodName, Volumes_Usage_FullMethodName,

@@ -10550,6 +10550,7 @@ type Mail struct {
 	Requeue       bool                   `protobuf:"varint,5,opt,name=requeue,proto3" json:"requeue,omitempty"`
 	TimeLimit     bool                   `protobuf:"varint,6,opt,name=time_limit,json=timeLimit,proto3" json:"time_limit,omitempty"` // it ended at its time limit
 	EachTask      bool                   `protobuf:"varint,7,opt,name=each_task,json=eachTask,proto3" json:"each_task,omitempty"`    // about each task of an array, instead of the whole
+	Notify        bool                   `protobuf:"varint,8,opt,name=notify,proto3" json:"notify,omitempty"`                        // the job's owner gets a notice, and mail is sent only if "to" is set
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10629,6 +10630,13 @@ func (x *Mail) GetTimeLimit() bool {
 func (x *Mail) GetEachTask() bool {
 	if x != nil {
 		return x.EachTask
+	}
+	return false
+}
+
+func (x *Mail) GetNotify() bool {
+	if x != nil {
+		return x.Notify
 	}
 	return false
 }
@@ -16307,7 +16315,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x06Layout\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\rR\x05nodes\x12#\n" +
 	"\x04each\x18\x02 \x01(\v2\x0f.unum.v1.AmountR\x04each\x12\x10\n" +
-	"\x03env\x18\x03 \x03(\tR\x03env\"\xa8\x01\n" +
+	"\x03env\x18\x03 \x03(\tR\x03env\"\xc0\x01\n" +
 	"\x04Mail\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\x12\x14\n" +
 	"\x05begin\x18\x02 \x01(\bR\x05begin\x12\x10\n" +
@@ -16316,7 +16324,8 @@ const file_unum_proto_rawDesc = "" +
 	"\arequeue\x18\x05 \x01(\bR\arequeue\x12\x1d\n" +
 	"\n" +
 	"time_limit\x18\x06 \x01(\bR\ttimeLimit\x12\x1b\n" +
-	"\teach_task\x18\a \x01(\bR\beachTask\"S\n" +
+	"\teach_task\x18\a \x01(\bR\beachTask\x12\x16\n" +
+	"\x06notify\x18\b \x01(\bR\x06notify\"S\n" +
 	"\rResourceLimit\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\x05R\bresource\x12\x12\n" +
 	"\x04soft\x18\x02 \x01(\x04R\x04soft\x12\x12\n" +
