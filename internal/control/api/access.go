@@ -187,6 +187,8 @@ var access = map[string]rule{
 	Backups_Report_FullMethodName:        everyone,
 	Backups_Status_FullMethodName:        everyone,
 
+	Messages_Do_FullMethodName: everyone, // with the permissions of the file, or a right
+
 	Console_Login_FullMethodName: everyone,
 
 	grpc_reflection_v1.ServerReflection_ServerReflectionInfo_FullMethodName:      everyone,

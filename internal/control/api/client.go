@@ -50,6 +50,7 @@ type Client struct {
 	HTTPS     HTTPSClient
 
 	Transactions TransactionsClient
+	Messages     MessagesClient
 
 	cc   *grpc.ClientConn
 	dial func(context.Context) (net.Conn, error)
@@ -102,6 +103,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	c.Volumes, c.Offline = NewVolumesClient(c.cc), NewOfflineClient(c.cc)
 	c.Shares, c.Console = NewSharesClient(c.cc), NewConsoleClient(c.cc)
 	c.Transactions = NewTransactionsClient(c.cc)
+	c.Messages = NewMessagesClient(c.cc)
 	return c, nil
 }
 

@@ -24,6 +24,7 @@ var relayed = []string{
 	Queue_Accounts_FullMethodName, Queue_UserLimits_FullMethodName, Queue_Update_FullMethodName, Queue_Site_FullMethodName,
 	Volumes_List_FullMethodName, Volumes_ListSnapshots_FullMethodName, Volumes_Room_FullMethodName, Volumes_Usage_FullMethodName,
 	Volumes_Find_FullMethodName, Volumes_Quota_FullMethodName,
+	Messages_Do_FullMethodName,
 }
 
 // Method is a method with one request and any number of responses.

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math/rand/v2"
 	"net"
 	"os"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -52,12 +54,25 @@ func HasLeft() bool {
 // Connect connects to the daemon behind path. Nobody listening is an error of
 // class Unavailable.
 func Connect(ctx context.Context, path string) (*net.UnixConn, error) {
+	return connect(ctx, net.Dialer{}, path)
+}
+
+// ResettablePrefix begins the abstract address of a socket from ConnectResettable.
+const ResettablePrefix = "@unum-resettable-"
+
+// ConnectResettable is Connect for a client that reconnects and repeats its requests. A job with such a connection
+// can migrate, and then finds it reset.
+func ConnectResettable(ctx context.Context, path string) (*net.UnixConn, error) {
+	name := ResettablePrefix + strconv.FormatUint(rand.Uint64(), 16)
+	return connect(ctx, net.Dialer{LocalAddr: &net.UnixAddr{Net: "unix", Name: name}}, path)
+}
+
+func connect(ctx context.Context, d net.Dialer, path string) (*net.UnixConn, error) {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, dialTimeout)
 		defer cancel()
 	}
-	var d net.Dialer
 	c, err := d.DialContext(ctx, "unix", path)
 	if err != nil {
 		why := err
