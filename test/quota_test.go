@@ -33,3 +33,23 @@ func TestUserQuotas(t *testing.T) {
 	c.gets("n1", "stat -f -c %d /unum/w", "4") // n1 has not used that volume
 	c.fails("n2", "unum volume set v --file-quota 4; rm /unum/v/c; unum volume restore v s", "has 5 files, and the file quota is 4")
 }
+
+// A rollback that another program disturbs says so, and its repetition completes.
+func TestDisturbedVolumeRestore(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
+	t.Parallel()
+	c := folk{up(t, 1)}
+	const restored = "unum volume restore v s; diff -r v/.snapshot/s v; test $(ls v/.snapshot | grep -c ^unum) = 0"
+	c.does("n1", `unum volume create v; unum volume set v --quota 8MiB; head -c 6M /dev/urandom > v/old; echo > v/log; unum volume snapshot v s
+		rm v/old; sync; until head -c 6M /dev/urandom > v/new; do sleep 0.1; done; sync`)
+	c.does("n1", "exec 3<v/new; unum volume restore v s 2>/run/said && exit 1; test $? = 125")
+	c.reads("n1", "cat /run/said", "it is half done")
+	c.reads("n1", "cat /run/said", "keep removed files open")
+	c.does("n1", restored)
+
+	// This program writes throughout the rollback.
+	const writing = `rm v/old; (while :; do echo >> v/log; done) >/dev/null 2>&1 & trap "kill $!; wait" EXIT; until [ $(wc -c < v/log) -gt 1 ]; do :; done; `
+	c.fails("n1", writing+"unum volume restore v s", "another program changed /unum/v/log")
+	c.does("n1", restored)
+	c.does("n1", writing+"unum volume restore --force v s")
+}

@@ -2,6 +2,7 @@ package volumeio
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -73,14 +74,11 @@ func (r *Receiver) snapshotAt(h *backup.Head, name string) (*api.Snapshot, error
 
 // apply writes a backup, and takes its snapshot unless the volume has other changes since the pending snapshot.
 func (r *Receiver) apply(h *backup.Head, before string) error {
-	outline, err := os.CreateTemp("", "unum-outline")
+	outline, err := newOutline()
 	if err != nil {
 		return err
 	}
 	defer outline.Close()
-	if err := os.Remove(outline.Name()); err != nil {
-		return err
-	}
 	if err := r.write(h, outline); err != nil {
 		return err
 	}
@@ -99,6 +97,26 @@ func (r *Receiver) apply(h *backup.Head, before string) error {
 		return err
 	}
 	fmt.Fprintln(r.Out, Quote(string(s.Path)))
+	return nil
+}
+
+// newOutline returns a temporary file without a name.
+func newOutline() (*os.File, error) {
+	f, err := os.CreateTemp("", "unum-outline")
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Remove(f.Name()); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+// flushOutline writes the rest of an outline. Its failure is not the volume's lack of space.
+func flushOutline(w *bufio.Writer) error {
+	if err := w.Flush(); err != nil {
+		return errs.E(errs.IO, "", "", "cannot keep the list of received files: %v", err).WithRemedy("set TMPDIR to a directory with free space")
+	}
 	return nil
 }
 
@@ -125,22 +143,24 @@ func (r *Receiver) write(h *backup.Head, outline io.Writer) error {
 	if err = t.Apply(r.ctx, r.in, h); err != nil && h.Since == nil {
 		err = errors.Join(err, t.Clear())
 	}
-	if failed := w.Flush(); failed != nil { // not the volume's lack of space
-		err = errs.E(errs.IO, "", "", "cannot keep the list of received files: %v", failed).WithRemedy("set TMPDIR to a directory with free space")
-	}
-	return errors.Join(err, t.Close())
+	return errors.Join(cmp.Or(flushOutline(w), err), t.Close())
 }
 
-func (r *Receiver) check(req *api.CompareRequest, outline io.Reader) error {
+// unexplained looks for a change that the outline does not have.
+func (r *Receiver) unexplained(req *api.CompareRequest, outline io.Reader) (*api.CompareResponse, error) {
 	stream, err := r.Client.Backups.CheckReceived(r.ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	w := api.ChunkWriter(func(b []byte) error { return stream.Send(&api.CheckReceivedRequest{Snapshots: req, Data: b}) })
 	if _, err := io.Copy(w, outline); err != nil && err != io.EOF { // after EOF, the response has the cause
-		return err
+		return nil, err
 	}
-	d, err := stream.CloseAndRecv()
+	return stream.CloseAndRecv()
+}
+
+func (r *Receiver) check(req *api.CompareRequest, outline io.Reader) error {
+	d, err := r.unexplained(req, outline)
 	if err != nil || !d.Differs {
 		return err
 	}

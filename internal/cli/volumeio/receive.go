@@ -350,13 +350,13 @@ func (r *Receiver) discard(to string) error {
 func (r *Receiver) back(to string) error {
 	ctx := context.WithoutCancel(r.ctx)
 	return r.now(ctx, func(name string) error {
-		return r.backFrom(ctx, &api.SendRequest{Snapshot: to, Since: name}, nil, func(bool) {})
+		return r.backFrom(ctx, &api.SendRequest{Snapshot: to, Since: name}, func(*backup.Target) {})
 	})
 }
 
 // backFrom makes the volume, which is as it was in req.Since, what it was in the earlier req.Snapshot. begin is
-// called before anything is changed, and told whether an earlier attempt was cut off.
-func (r *Receiver) backFrom(ctx context.Context, req *api.SendRequest, spare func(string) bool, begin func(cut bool)) error {
+// called before anything is changed.
+func (r *Receiver) backFrom(ctx context.Context, req *api.SendRequest, begin func(*backup.Target)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the stream, wherever it is
 	req.Volume, req.Back = r.Volume, true
@@ -369,8 +369,7 @@ func (r *Receiver) backFrom(ctx context.Context, req *api.SendRequest, spare fun
 	if err != nil {
 		return err
 	}
-	t.Spare = spare
-	begin(t.Cut())
+	begin(t)
 	return errors.Join(t.Apply(ctx, in, h), t.Close())
 }
 

@@ -1,9 +1,12 @@
 package volumeio
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/backup"
 )
 
 // Restore receives the way back from the volume as it is to one of its snapshots.
@@ -38,30 +42,44 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 		return err
 	}
 	to = snapshots[i].Name
+	outline, err := newOutline()
+	if err != nil {
+		return err
+	}
+	defer outline.Close()
 	before, err := TakeSnapshot(r.ctx, r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: time.Now().Format(SnapshotTime), Unique: true})
 	if err != nil {
 		return err
 	}
-	var spare func(string) bool
-	if r.id == ids.RootInode.Volume() {
-		spare = newImages(string(snapshots[i].Path))
-	}
-	begun := false
-	err = r.backFrom(r.ctx, &api.SendRequest{Snapshot: to, Since: before.Name, CheckUserQuotas: true}, spare, func(cut bool) {
-		begun = true
+	begun, exact, w := false, !r.Force, bufio.NewWriter(outline)
+	err = r.backFrom(r.ctx, &api.SendRequest{Snapshot: to, Since: before.Name, CheckUserQuotas: true}, func(t *backup.Target) {
+		if begun = true; exact {
+			t.Outline = w
+		}
+		if r.id == ids.RootInode.Volume() {
+			isNew := newImages(string(snapshots[i].Path))
+			t.Spare = func(path string) bool {
+				spared := isNew(path)
+				exact = exact && !spared // the check would take it for another program's change
+				return spared
+			}
+		}
 		how := "as it was before this restore, and is kept"
-		if cut {
+		if t.Cut() {
 			how = "as it was left half done: files can be copied from it, but it cannot be restored"
 		}
 		fmt.Fprintf(r.Err, "unum: snapshot %s has volume %s %s\n", before.Name, r.Volume, how)
 	})
-	switch {
+	switch failed := flushOutline(w); {
+	case failed != nil:
+		return errs.Wrap(failed, "it may be half done", "")
 	case err != nil && !begun:
 		return errors.Join(err, DropSnapshot(r.ctx, r.Client, r.Volume, before.Name))
 	case errs.Has(err, errs.NoSpace), errs.Has(err, errs.Quota):
-		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("%s", r.moreRoom(err))
+		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).
+			WithRemedy("stop the programs that write there or keep removed files open, and repeat this command; otherwise %s", r.moreRoom(err))
 	case err != nil:
-		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("repeat this command")
+		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("stop any programs that write there, and repeat this command")
 	}
 	root, err := os.Open(r.path)
 	if err != nil {
@@ -70,6 +88,27 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 	if err := errors.Join(root.Sync(), root.Close()); err != nil { // which makes all of it durable
 		return err
 	}
+	if exact {
+		if err := r.checkRestored(before.Name, io.NewSectionReader(outline, 0, math.MaxInt64)); err != nil {
+			return err
+		}
+	}
 	fmt.Fprintf(r.Out, "volume %s is restored as it was in snapshot %s\n", r.Volume, Quote(to))
 	return nil
+}
+
+// checkRestored fails if another program has changed the volume since the snapshot before.
+func (r *Receiver) checkRestored(before string, outline io.Reader) error {
+	var d *api.CompareResponse
+	if err := r.now(r.ctx, func(name string) (err error) {
+		d, err = r.unexplained(&api.CompareRequest{Volume: r.Volume, Snapshot: name, Since: before}, outline)
+		return err
+	}); err != nil {
+		return errs.Wrap(err, "it is rolled back, but the result could not be checked", "")
+	}
+	if !d.Differs {
+		return nil
+	}
+	return errs.E(errs.Busy, "", "", "it differs from the snapshot, because another program changed %s meanwhile", Quote(filepath.Join(r.path, string(d.Path)))).
+		WithRemedy("stop that program, then repeat this command; --force accepts such changes")
 }
