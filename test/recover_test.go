@@ -1,6 +1,8 @@
 package test
 
 import (
+	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -118,4 +120,62 @@ func TestThreeOfFiveLost(t *testing.T) {
 	}
 	c.healthyOn(t, "after the recovery", "n4", "n5")
 	t.Logf("%d of 60 files are lost", len(listed))
+}
+
+// Backups continue while a lost volume is kept, do not expire its last backup, and restore everything else.
+func TestBackupWithLostVolume(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
+	t.Parallel()
+	c, dest := folk{up(t, 4)}, t.TempDir()+"/b"
+	// outsider returns the only node that is no voter of a volume.
+	outsider := func(name string) (node string) {
+		until(t, "volume "+name+" has three voters", time.Minute, func() bool {
+			var all []struct {
+				Name   string
+				Voters []string
+			}
+			if err := json.Unmarshal([]byte(c.must("n1", "unum volume list --json")), &all); err != nil {
+				t.Fatal(err)
+			}
+			for _, v := range all {
+				if v.Name == name && len(v.Voters) == 3 {
+					node = slices.DeleteFunc([]string{"n1", "n2", "n3", "n4"}, func(n string) bool { return slices.Contains(v.Voters, n) })[0]
+				}
+			}
+			return node != ""
+		})
+		return node
+	}
+	// create makes volumes in a directory until one has another outsider than node.
+	create := func(prefix, dir, node string) (name string) {
+		for i := range 8 {
+			name = fmt.Sprint(prefix, i)
+			if c.does("n1", "unum volume create "+name+" --at /unum/"+dir+name+"; echo "+prefix+" > "+dir+name+"/f; sync"); outsider(name) != node {
+				return name
+			}
+		}
+		t.Fatalf("%s is a voter of no volume", node)
+		return ""
+	}
+	lost := create("lost", "", outsider("root"))
+	survivor := outsider(lost)
+	inner := create("inner", lost+"/", survivor)
+	first := strings.Fields(c.does(survivor, "unum backup create "+dest+" 2>/dev/null"))[1]
+	others := slices.DeleteFunc([]string{"n1", "n2", "n3", "n4"}, func(n string) bool { return n == survivor })
+	c.lab("kill", others...)
+	if out, code := c.sh(survivor, "cd /; UNUM recover --yes "+strings.Join(others, " ")); code != 4 || !strings.Contains(out, "volume "+lost+" is lost") {
+		t.Fatalf("exit code %d: %s", code, out)
+	}
+	for range 2 {
+		c.reads(survivor, "echo later > later; unum backup create --keep-last 1 "+dest+" 2>&1", "not in the backup: volume "+lost+": it is lost")
+	}
+	c.gets(survivor, "unum backup verify "+dest+" | wc -l", "2")
+	c.reads(survivor, "unum backup list "+dest, "without lost")
+	c.gets(survivor, "unum backup restore "+dest+" --backup "+first+" --volume "+lost+" --as back >/dev/null 2>&1; cat back/f", "lost")
+
+	t.Run("onto a new cluster", func(t *testing.T) {
+		c := folk{up(t, 1)}
+		c.reads("n1", "unum backup restore "+dest+" 2>&1", "not in the backup: volume "+lost)
+		c.gets("n1", "cat later "+inner+".*/f", "later inner")
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -72,8 +73,14 @@ and 8 if not all files could be checked.`,
 				}
 			}
 			req.Confirmed = true
+			warned := r.Warnings
 			if err := cmdenv.Connect(ctx, call); err != nil {
 				return err
+			}
+			for _, w := range r.Warnings {
+				if !slices.Contains(warned, w) {
+					fmt.Fprintf(os.Stderr, "unum: warning: %s\n", w)
+				}
 			}
 			fmt.Fprintf(os.Stderr, "unum: the cluster continues without %s; checking the files\n", lost)
 			return cmdenv.Exit(listLost(ctx, r))

@@ -143,7 +143,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	f.volumes = volumes.NewService(volumes.ServiceConfig{
 		Self: n.id, Mount: n.cfg.Mount, Log: n.cfg.Log, RPC: n.ep, State: n.state, Catalog: n.catalog, Replicas: n.replicas,
 		Tracker: n.tracker, Callers: n.callers, Layout: n.fs.layout, Blocks: n.fs.blocks, Files: n.fs.tree, Space: n.fs.space,
-		People: f.people.Map,
+		People: f.people.Map, WithoutRecovery: n.recovery.Exclude,
 	})
 	f.search = search.New(search.Config{Self: n.id, Mount: n.cfg.Mount, RPC: n.ep, Replicas: n.replicas, Patience: n.filePatience, Accounts: f.people.Map, Flush: f.tree.SettleVolume})
 	f.checker = fsck.New(fsck.Config{

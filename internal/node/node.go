@@ -300,7 +300,7 @@ func (n *Node) openCluster() (err error) {
 		Self: n.id, Role: n.file.Role, Without: n.cfg.Without, Log: n.cfg.Log, Dir: n.cfg.dir(), File: n.file, Holder: n.holder,
 		RPC: n.ep, State: n.state, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs,
 		Gate: n.gate, Authority: n.authority, Certificate: n.cert, Forget: n.dropCaches,
-		Claimants: func() ([]ids.Volume, error) { return n.fs.claims.Volumes(claimdb.All) },
+		Claims: func() *claimdb.DB { return n.fs.claims },
 	})
 	return nil
 }

@@ -1,7 +1,10 @@
 package node
 
 import (
+	"context"
+	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -11,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/node/datadir"
 )
 
 // The survivor keeps a block for a volume of whose creation it has not heard. The recovery lists that volume as lost,
@@ -28,9 +32,28 @@ func TestRecoverListsUnknownVolumes(t *testing.T) {
 	}
 	testenv.Await(t, "n1 has the block", func() bool { return n1.fs.segments.Size(b) > 0 })
 	f.stop(2, 3)
+	waits, interrupted := make(chan struct{}), make(chan error)
+	go func() { // like a creation that waits for a quorum
+		interrupted <- n1.recovery.Exclude(f.ctx, func(ctx context.Context) error { close(waits); <-ctx.Done(); return ctx.Err() })
+	}()
+	<-waits
+	plan, err := n1.recovery.Plan(f.ctx, []string{"n2", "n3"})
+	if err == nil {
+		err = plan.RescueState(f.ctx)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = n1.fs.volumes.Create(f.ctx, &api.CreateVolumeRequest{Name: "early"})
+	for _, err := range []error{err, <-interrupted} {
+		if !errs.Has(err, errs.Busy) || !strings.Contains(err.Error(), "a recovery has not finished") {
+			t.Errorf("a creation during the recovery: %v", err)
+		}
+	}
 	for range 2 { // a repetition adds none
 		r, err := f.recover(1, true, "n2", "n3")
-		if err != nil || !slices.Equal(r.Volumes, []string{"root"}) || !slices.Equal(r.LostVolumes, []string{"unknown-1", "unknown-2"}) {
+		if err != nil || !slices.Equal(r.Volumes, []string{"root"}) || !slices.Equal(r.LostVolumes, []string{"unknown-1", "unknown-2"}) ||
+			strings.Contains(strings.Join(r.Warnings, " "), "unclaimed-blocks") {
 			t.Fatalf("%v, %v", r, err)
 		}
 	}
@@ -49,6 +72,35 @@ func TestRecoverListsUnknownVolumes(t *testing.T) {
 		n1.fs.blocks.Reclaim(f.ctx, func() bool { return false })
 		return n1.fs.segments.Size(b) == 0
 	})
+}
+
+// A survivor without its claims cannot name the unknown volumes. A lost volume then stands for them all.
+func TestRecoverKeepsUnclaimedBlocks(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	f := newFleet(t, state.RoleStore, state.RoleStore)
+	awaitVoters(t, f.node[1], 1, 2, 3)
+	awaitPlaced(t, f.nodes(1, 2, 3), func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
+	b, err := f.node[1].fs.blocks.Put(f.ctx, 2, []byte(bulk("unknown")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.Await(t, "n1 has the block", func() bool { return f.node[1].fs.segments.Size(b) > 0 })
+	f.stop(1, 2, 3)
+	if err := f.node[1].cfg.FS.RemoveAll(filepath.Join(f.cfg[1].Dir, datadir.DirClaims)); err != nil {
+		t.Fatal(err)
+	}
+	f.start(1)
+	n1 := f.node[1]
+	for range 2 {
+		r, err := f.recover(1, true, "n2", "n3")
+		if err != nil || len(r.LostVolumes) > 0 || !strings.Contains(strings.Join(r.Warnings, " "), "delete --force unclaimed-blocks") {
+			t.Fatalf("%v, %v", r, err)
+		}
+	}
+	if all, err := n1.fs.refs.List(f.ctx); err != nil || len(all) != 2 || n1.fs.segments.Size(b) == 0 {
+		t.Fatalf("a collection asks the volumes %v; the block has %d bytes: %v", all, n1.fs.segments.Size(b), err)
+	}
 }
 
 // A recovered cluster state may lack the record of a missed fence. A node that may not have heard of the fence gives up

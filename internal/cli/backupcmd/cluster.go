@@ -3,6 +3,7 @@ package backupcmd
 import (
 	"context"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -42,6 +43,10 @@ func toSnapshot(s *api.Snapshot, number uint32) repo.Snapshot {
 }
 
 func (c *cluster) Capture(ctx context.Context, snapshot string, secrets bool) (*repo.Capture, error) {
+	volumes, err := c.volumes(ctx)
+	if err != nil {
+		return nil, err
+	}
 	exported, err := clusterdefs.Export(ctx, c.client, snapshot, secrets)
 	if err != nil {
 		return nil, err
@@ -56,7 +61,12 @@ func (c *cluster) Capture(ctx context.Context, snapshot string, secrets bool) (*
 	for _, v := range exported.Volumes {
 		out.Snapshots = append(out.Snapshots, toSnapshot(v.Snapshot, v.Id))
 		out.Paths[v.Id] = strings.TrimPrefix(string(v.Path), "/")
+		delete(volumes, v.Name)
 	}
+	for _, v := range volumes {
+		out.Skipped = append(out.Skipped, v.Id)
+	}
+	slices.Sort(out.Skipped)
 	return out, nil
 }
 

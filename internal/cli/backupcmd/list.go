@@ -24,6 +24,7 @@ type backupJSON struct {
 	Full      bool      `json:"full"`
 	Encrypted bool      `json:"encrypted"`
 	Volumes   int       `json:"volumes"`
+	Skipped   int       `json:"skipped_volumes,omitempty"`
 	Files     uint64    `json:"files"`
 	Bytes     uint64    `json:"bytes"`
 	Added     uint64    `json:"added_bytes"`
@@ -35,6 +36,7 @@ func toJSON(s repo.Status) backupJSON {
 	if m := s.Manifest; m != nil {
 		b.Time, b.Cluster, b.Full, b.Encrypted, b.Volumes = m.Time, m.Cluster, m.Full(), m.Encrypted(), len(m.Chains)
 		b.Files, b.Bytes, b.Added = m.Totals()
+		b.Skipped = len(m.Skipped)
 	}
 	if s.Problem != nil {
 		b.Problem = printable.String(errs.Line(s.Problem))
@@ -89,7 +91,11 @@ needs neither a cluster nor the private key.`,
 			if !b.Time.IsZero() {
 				details = fmt.Sprintf("%s\t%s\t%d\t%d\t%s\t%s", b.Time.Local().Format(time.DateTime), b.kind(), b.Volumes, b.Files, units.Bytes(b.Bytes), units.Bytes(b.Added))
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\n", b.ID, details, cmp.Or(b.Problem, "complete"))
+			state := "complete"
+			if b.Skipped > 0 {
+				state = fmt.Sprintf("without lost or unfinished volumes (%d)", b.Skipped)
+			}
+			fmt.Fprintf(w, "%s\t%s\t%s\n", b.ID, details, cmp.Or(b.Problem, state))
 		}
 		return w.Flush()
 	})

@@ -96,6 +96,9 @@ func (r *restore) run(ctx context.Context) (what string, err error) {
 	if r.backup, err = r.repo.Open(ctx, r.id, r.keys); err != nil {
 		return "", err
 	}
+	if n := len(r.backup.Skipped); n > 0 {
+		r.Notef("backup %s lacks the volumes that were lost or unfinished then (%d); restore those from an earlier backup with --backup ID --volume NAME", r.backup.ID, n)
+	}
 	if r.path != "" {
 		return r.onePath(ctx)
 	}

@@ -87,3 +87,23 @@ func (cat *Catalog) FindVolume(ctx context.Context, v ids.Volume) error {
 		}
 	}
 }
+
+// Lost reports whether all storage nodes among a volume's voters have been removed, as after a recovery.
+func Lost(v *state.Volume, members map[ids.Node]state.Member) bool {
+	return !v.Placement.Everywhere() && !slices.ContainsFunc(v.Placement.Voters, func(n ids.Node) bool {
+		m, known := members[n]
+		return !known || m.Role == state.RoleStore && m.State.Belongs()
+	})
+}
+
+// BelowLost reports whether the path to a file leads through a lost volume.
+func BelowLost(ino ids.Inode, volume func(ids.Volume) (state.Volume, bool), members map[ids.Node]state.Member) bool {
+	for ino.Volume() != 0 {
+		v, listed := volume(ino.Volume())
+		if !listed || Lost(&v, members) {
+			return listed
+		}
+		ino = v.Dir // a mount entry moves only within its volume
+	}
+	return false
+}

@@ -3,6 +3,7 @@ package definitions
 import (
 	"cmp"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -48,11 +49,13 @@ type exporter struct {
 	Source
 	doc       Document
 	scheduled map[[16]byte]bool // tokens of the schedules' current jobs
+	members   map[ids.Node]state.Member
+	listed    map[ids.Volume]state.Volume
 }
 
 // Export returns a cluster's definitions.
 func Export(src Source) (*Document, error) {
-	e := &exporter{Source: src, scheduled: map[[16]byte]bool{}}
+	e := &exporter{Source: src, scheduled: map[[16]byte]bool{}, members: map[ids.Node]state.Member{}, listed: map[ids.Volume]state.Volume{}}
 	for _, step := range []func() error{e.cluster, e.users, e.keys, e.volumes, e.shares, e.accessKeys, e.objects, e.jobs} {
 		if err := step(); err != nil {
 			return nil, err
@@ -81,7 +84,7 @@ func (e *exporter) cluster() error {
 	e.doc = Document{Rules: info.Rules, Mount: e.Mount, NextJob: info.NextJob, Nodes: map[ids.Node]string{}}
 	members, err := e.View.Members()
 	for _, m := range members {
-		if m.Role == state.RoleStore {
+		if e.members[m.ID] = m; m.Role == state.RoleStore {
 			e.doc.Nodes[m.ID] = m.Hostname
 		}
 	}
@@ -116,8 +119,13 @@ func (e *exporter) keys() error {
 // maxPath bounds the bytes of a mount point or a shared directory. It leaves room for any cluster's mount.
 const maxPath = state.MaxPath - 512
 
+var errBelowLost = errors.New("its path leads through a lost volume")
+
 // locate is Source.Path for a directory that a restore must find. Class TooLong: its owner has moved it out of reach.
 func (e *exporter) locate(dir ids.Inode) (string, error) {
+	if catalog.BelowLost(dir, func(id ids.Volume) (state.Volume, bool) { v, ok := e.listed[id]; return v, ok }, e.members) {
+		return "", errBelowLost
+	}
 	at, err := e.Path(dir)
 	if len(at) > maxPath || errs.Has(err, errs.Loop) {
 		return "", errs.TooLong.Err()
@@ -132,7 +140,14 @@ func (e *exporter) volumes() error {
 	if err != nil {
 		return err
 	}
+	for _, v := range all.List {
+		e.listed[v.ID] = v
+	}
 	for _, v := range catalog.WithRoot(all) {
+		if v.ID != 0 && catalog.Lost(&v, e.members) {
+			e.omit("volume %s: it is lost, because its nodes were removed; only earlier backups can have it", v.Name)
+			continue
+		}
 		if v.Mount == 0 {
 			e.omit("volume %s: its creation has not finished", v.Name)
 			continue
@@ -146,6 +161,9 @@ func (e *exporter) volumes() error {
 		case errs.Has(err, errs.TooLong):
 			at = "/" + v.Name + "." + rand.Text()
 			e.omit("the mount point of volume %s, whose path is too long; a restore uses %s", v.Name, path.Join(e.Mount, at))
+		case errors.Is(err, errBelowLost):
+			at = "/" + v.Name + "." + rand.Text()
+			e.omit("the mount point of volume %s, which is in a lost volume; a restore uses %s", v.Name, path.Join(e.Mount, at))
 		case err != nil:
 			return errs.Wrap(err, "locate volume", v.Name)
 		}
@@ -164,6 +182,8 @@ func (e *exporter) shares() error {
 		switch s.Path, err = e.locate(s.Root); {
 		case errs.Has(err, errs.TooLong):
 			e.omit("share %s: the path of its directory is too long", s.Name)
+		case errors.Is(err, errBelowLost):
+			e.omit("share %s: %v", s.Name, err)
 		case gone(err):
 			e.omit("share %s: its directory has been removed", s.Name)
 		case err != nil:

@@ -25,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/node/replicas"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 )
 
 // Config holds the dependencies of a Recoverer.
@@ -45,14 +46,15 @@ type Config struct {
 	Gate        *access.Gate
 	Authority   *access.Authority
 	Certificate *access.Certificate
-	Forget      func(ids.Group)              // drops what the node's other parts have cached of a group
-	Claimants   func() ([]ids.Volume, error) // lists the volumes for which a storage node keeps blocks
+	Forget      func(ids.Group)    // drops what the node's other parts have cached of a group
+	Claims      func() *claimdb.DB // of a storage node
 }
 
 // Recoverer coordinates recoveries, and takes part in those that another survivor coordinates.
 type Recoverer struct {
 	cfg     Config
-	checked bool // CheckWithout has accepted a node that is not fenced yet
+	checked bool     // CheckWithout has accepted a node that is not fenced yet
+	steps   sync.Map // of *context.CancelFunc, for the calls of Exclude
 }
 
 // New creates the Recoverer and registers its handlers.
@@ -102,7 +104,9 @@ func (rc *Recoverer) Recover(ctx context.Context, req *api.RecoverRequest) (*api
 		return out, nil
 	}
 	for _, v := range rc.cfg.Catalog.AllVolumes() {
-		if slices.Contains(r.gone, v.ID.Group()) {
+		if gone := slices.Contains(r.gone, v.ID.Group()); gone && v.Name == unclaimedVolume {
+			out.Warnings = append(out.Warnings, unclaimedWarning)
+		} else if gone {
 			out.LostVolumes = append(out.LostVolumes, api.Text(v.Name))
 		} else {
 			out.Volumes = append(out.Volumes, api.Text(v.Name))
@@ -459,13 +463,14 @@ func (r *Plan) Run(ctx context.Context) error {
 		return err
 	}
 	var claimant ids.Volume
+	unclaimed := false
 	for _, s := range r.reports {
-		claimant = max(claimant, s.Claimant)
+		claimant, unclaimed = max(claimant, s.Claimant), unclaimed || s.Unclaimed
 	}
 	if err := r.RescueState(ctx); err != nil {
 		return err
 	}
-	if err := r.await(ctx, func() (string, error) { return r.listUnknown(ctx, claimant), nil }); err != nil {
+	if err := r.await(ctx, func() (string, error) { return r.listUnknown(ctx, claimant, unclaimed), nil }); err != nil {
 		return err
 	}
 	if err := r.await(ctx, func() (string, error) { return r.remove(ctx) }); err != nil {

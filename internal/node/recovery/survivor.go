@@ -25,7 +25,7 @@ type survivorRequest struct {
 
 	From   ids.Group `cbor:"6,keyasint,omitempty"` // describe the replicas from this one on
 	Cursor uint64    `cbor:"7,keyasint,omitempty"` // the coordinator's catalog has the volumes up to this revision
-	Claims bool      `cbor:"8,keyasint,omitempty"` // report survey.Claimant
+	Claims bool      `cbor:"8,keyasint,omitempty"` // report survey.Claimant and survey.Unclaimed
 }
 
 // surveyPage is how many replicas one survey describes, so that it fits into a message.
@@ -40,6 +40,7 @@ type survey struct {
 	Certificate int64                        `cbor:"5,keyasint"`           // when its own expires, Unix seconds
 	Next        ids.Group                    `cbor:"6,keyasint,omitempty"` // the first replica that did not fit
 	Claimant    ids.Volume                   `cbor:"7,keyasint,omitempty"` // the highest volume for which it keeps blocks
+	Unclaimed   bool                         `cbor:"8,keyasint,omitempty"` // it has lost its claims, so Claimant may be too low
 }
 
 func (rc *Recoverer) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
@@ -85,8 +86,11 @@ func (rc *Recoverer) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte
 		s.Members, s.Signs = &l, rc.cfg.Authority.Signs()
 	}
 	if rc.cfg.Role == state.RoleStore && q.Claims {
-		var err error
-		if s.Claimant, err = rc.lastClaimant(); err != nil {
+		complete, err := rc.cfg.Claims().Complete() // first: it vouches for the claims that are read next
+		if err == nil {
+			s.Claimant, err = rc.lastClaimant()
+		}
+		if s.Unclaimed = !complete; err != nil {
 			return nil, nil, err
 		}
 	}
@@ -103,6 +107,7 @@ func (rc *Recoverer) fence(lost []ids.Node) error {
 		return nil
 	}
 	rc.cfg.Log.Warn("lost nodes are refused from now on", "nodes", lost)
+	defer rc.steps.Range(func(cancel, _ any) bool { (*cancel.(*context.CancelFunc))(); return true })
 	return rc.cfg.File.Update(func(d *datadir.Info) {
 		d.Lost = slices.Compact(slices.Sorted(slices.Values(slices.Concat(d.Lost, lost))))
 	})

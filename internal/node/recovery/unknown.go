@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 )
 
 // Survivors may keep blocks for a volume whose creation only the lost nodes have recorded. A later volume would get its
@@ -18,9 +19,40 @@ import (
 // maxUnknown bounds the volumes that a recovery lists, because a put can name any number.
 const maxUnknown = 1024
 
+// unclaimedVolume stands for the volumes that a survivor cannot name because it has lost its claims. Nodes free pieces
+// without claims only after every volume has answered, which this one never does.
+const unclaimedVolume = "unclaimed-blocks"
+
+const unclaimedWarning = "a survivor has lost the record of which volumes use its blocks, and some may belong to a volume that only the lost nodes knew. " +
+	"The empty volume " + unclaimedVolume + " keeps those blocks. Once you need no export from the lost nodes' disks: sudo unum volume delete --force " + unclaimedVolume
+
+// Unfinished reports whether a recovery has begun and not yet removed the lost nodes. The cluster state may lack
+// volumes until then.
+func (rc *Recoverer) Unfinished() bool {
+	member := func(p ids.Node) bool { m, known := rc.cfg.Catalog.Known()[p]; return known && m.State.Belongs() }
+	lost := rc.cfg.File.Info().Lost
+	return slices.ContainsFunc(lost, member) && (rc.cfg.Catalog.Refresh() != nil || slices.ContainsFunc(lost, member))
+}
+
+// Exclude runs a step of a volume's creation unless a recovery is unfinished. It interrupts the step when one begins,
+// or a command that waits for a quorum would get the first free number.
+func (rc *Recoverer) Exclude(ctx context.Context, step func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	rc.steps.Store(&cancel, nil)
+	defer rc.steps.Delete(&cancel)
+	if !rc.Unfinished() {
+		if err := step(ctx); err == nil || !rc.Unfinished() {
+			return err
+		}
+	}
+	return errs.E(errs.Busy, "", "", "a recovery has not finished, and a new volume could free the blocks of one that only the lost nodes knew").
+		WithRemedy("wait for the recovery, or repeat it if it was interrupted: %s", Command(rc.cfg.File.Info().Lost))
+}
+
 // lastClaimant returns the highest volume for which this node keeps blocks.
 func (rc *Recoverer) lastClaimant() (last ids.Volume, err error) {
-	all, err := rc.cfg.Claimants()
+	all, err := rc.cfg.Claims().Volumes(claimdb.All)
 	limit := min(rc.cfg.Catalog.Volumes().Next+maxUnknown, ids.MaxVolume+1)
 	for _, v := range all {
 		if v < limit {
@@ -30,10 +62,10 @@ func (rc *Recoverer) lastClaimant() (last ids.Volume, err error) {
 	return last, err
 }
 
-// listUnknown adds a volume for each unassigned number up to last, and returns what it waits for. Their voters are lost
-// nodes, so they never get a replica, and it must run while those are members.
-func (r *Plan) listUnknown(ctx context.Context, last ids.Volume) (waiting string) {
-	if last == 0 {
+// listUnknown adds a volume for each unassigned number up to last, and then unclaimedVolume if asked to. It returns
+// what it waits for. Their voters are lost nodes, so they never get a replica, and it must run while those are members.
+func (r *Plan) listUnknown(ctx context.Context, last ids.Volume, unclaimed bool) (waiting string) {
+	if last == 0 && !unclaimed {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, surveyLimit)
@@ -50,11 +82,14 @@ func (r *Plan) listUnknown(ctx context.Context, last ids.Volume) (waiting string
 		i := slices.IndexFunc(r.lost, func(p ids.Node) bool {
 			return known[p].Role == state.RoleStore && known[p].State.Belongs() && known[p].State != state.Leaving
 		})
+		name := fmt.Sprint("unknown-", uint64(next))
 		if next > last {
-			return ""
+			if !unclaimed {
+				return ""
+			}
+			name, unclaimed = unclaimedVolume, false // adding it again changes nothing
 		}
 		if err = errs.E(errs.Invalid, "", "", "no lost storage node is a member"); i >= 0 {
-			name := fmt.Sprint("unknown-", uint64(next))
 			_, err = r.cfg.State.Do(ctx, state.Command{Who: principal.Principal{Node: r.cfg.Self},
 				AddVolume: &state.AddVolume{Name: name, Dir: ids.RootInode, Entry: name, Voters: r.lost[i : i+1]}})
 		}

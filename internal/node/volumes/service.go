@@ -47,6 +47,8 @@ type ServiceConfig struct {
 	Files    *client.Tree
 	Space    *Space
 	People   func() idmap.Map
+	// WithoutRecovery runs f unless a recovery is unfinished, and interrupts it when one begins.
+	WithoutRecovery func(ctx context.Context, f func(context.Context) error) error
 }
 
 // Service implements the Volumes service of the control API, except for Check.
@@ -145,16 +147,21 @@ func (sv *Service) Path(ctx context.Context, v state.Volume) string {
 
 // paths is Path for many volumes.
 func (sv *Service) paths(ctx context.Context, all []state.Volume) []string {
-	entries := make([]client.MountEntry, len(all))
+	var entries []client.MountEntry
+	var positions []int
 	for i, v := range all {
-		if entries[i] = (client.MountEntry{Ino: v.Mount, Dir: v.Dir, Name: v.Entry}); v.ID == 0 {
-			entries[i] = client.MountEntry{Dir: ids.RootInode}
+		entry := client.MountEntry{Ino: v.Mount, Dir: v.Dir, Name: v.Entry}
+		if v.ID == 0 {
+			entry = client.MountEntry{Dir: ids.RootInode}
+		}
+		if !catalog.BelowLost(entry.Dir, sv.cfg.Catalog.Volume, sv.cfg.Catalog.Known()) { // that would never answer
+			entries, positions = append(entries, entry), append(positions, i)
 		}
 	}
-	paths := sv.cfg.Files.MountPaths(ctx, entries, sv.cfg.Catalog.MountEntry)
-	for i, p := range paths {
+	paths := make([]string, len(all))
+	for i, p := range sv.cfg.Files.MountPaths(ctx, entries, sv.cfg.Catalog.MountEntry) {
 		if p != "" {
-			paths[i] = path.Join(sv.cfg.Mount, p)
+			paths[positions[i]] = path.Join(sv.cfg.Mount, p)
 		}
 	}
 	return paths
@@ -262,8 +269,11 @@ func (sv *Service) Create(ctx context.Context, req *api.CreateVolumeRequest) (*a
 	if err := sv.cfg.Callers.RequireAdmin(ctx, "make volume"); err != nil { // else it would tell anybody what exists in others' directories
 		return fail(err)
 	}
-	dir, err := sv.cfg.Files.Dir(ctx, where)
-	if err != nil {
+	var dir ids.Inode
+	if err := sv.cfg.WithoutRecovery(ctx, func(ctx context.Context) (err error) { // the root volume may not answer during one
+		dir, err = sv.cfg.Files.Dir(ctx, where)
+		return err
+	}); err != nil {
 		return fail(err)
 	}
 	switch there, err := sv.cfg.Files.Lookup(ctx, vfs.Request{}, dir, name); {
@@ -275,8 +285,11 @@ func (sv *Service) Create(ctx context.Context, req *api.CreateVolumeRequest) (*a
 	case !errs.Has(err, errs.NotFound):
 		return fail(err)
 	}
-	res, err := sv.cfg.Callers.Do(ctx, state.Command{AddVolume: &state.AddVolume{Name: req.Name, Dir: dir, Entry: name, Voters: sv.cfg.Replicas.PlaceNew()}})
-	if err != nil {
+	var res *state.Result
+	if err := sv.cfg.WithoutRecovery(ctx, func(ctx context.Context) (err error) {
+		res, err = sv.cfg.Callers.Do(ctx, state.Command{AddVolume: &state.AddVolume{Name: req.Name, Dir: dir, Entry: name, Voters: sv.cfg.Replicas.PlaceNew()}})
+		return err
+	}); err != nil {
 		if errs.Has(err, errs.Exists) && known {
 			err = errs.E(errs.Exists, "", "", "%w", err).WithRemedy("unum volume list")
 		}

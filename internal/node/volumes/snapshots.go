@@ -22,6 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/snapshot"
+	"github.com/unum-os/unum/internal/node/catalog"
 )
 
 // snapshotVolume returns the volume of that name, whose snapshots are asked for.
@@ -143,7 +144,8 @@ func (sv *Service) listSnapshots(ctx context.Context, req *api.ListSnapshotsRequ
 	paths, above := map[ids.Volume]string{}, path.Clean(string(req.Above))+"/"
 	for i, at := range sv.paths(ctx, all) {
 		// A volume in another state may have no replicas.
-		if v := all[i]; v.State == state.VolumeMounted && (len(req.Above) == 0 || at != "" && strings.HasPrefix(above, at+"/")) {
+		if v := all[i]; v.State == state.VolumeMounted && !catalog.Lost(&v, sv.cfg.Catalog.Known()) &&
+			(len(req.Above) == 0 || at != "" && strings.HasPrefix(above, at+"/")) {
 			volumes, numbers, paths[v.ID] = append(volumes, v), append(numbers, v.ID), at
 		}
 	}

@@ -65,6 +65,9 @@ type Config struct {
 	// Kept calls yield for the blocks that this node needs for itself, until it returns false. Nil: there are none.
 	Kept func(yield func(ids.BlockName) bool) error
 
+	// Recovering reports whether a recovery has begun and may not have listed all volumes yet. It may be nil.
+	Recovering func() bool
+
 	// DiskCache keeps blocks read from peers. It may be nil, and is used only with Local.
 	DiskCache *diskcache.Cache
 

@@ -198,6 +198,32 @@ func TestDiscardedVolumeKeepsItsBlocks(t *testing.T) {
 	})
 }
 
+// Pieces whose claims are lost stay during a recovery, and afterwards until the lost volume is deleted.
+func TestRecoveryHoldsUnclaimedPieces(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		name := c.write(1, 1)
+		c.volume(1).discarded = true
+		n := c.restart(1, disk.NewMem())
+		recovering := true
+		n.cfg.Recovering = func() (is bool) { c.locked(func() { is = recovering }); return is }
+		n.times.poll = defaultTimes.later
+		defer c.run()()
+		after := func(what string, change func(), holders ...ids.Node) {
+			t.Helper()
+			c.locked(change)
+			time.Sleep(3 * defaultTimes.later)
+			c.wantAt("the block "+what, name, holders...)
+			if complete, err := n.claims.Complete(); err != nil || complete != (len(holders) == 0) {
+				t.Errorf("%s, the claims are complete: %v, %v", what, complete, err)
+			}
+		}
+		after("during the recovery", func() {}, 1)
+		after("after the recovery", func() { c.volume(2).down, recovering = true, false }, 1)
+		after("after the deletion", func() { c.volume(2).deleted = true })
+	})
+}
+
 // A second volume's claim on a block survives a power loss right after its put.
 func TestSharedClaimIsDurable(t *testing.T) {
 	c := newCluster(t, 1)

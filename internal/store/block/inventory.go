@@ -138,7 +138,10 @@ func (c *Client) takeInventory(ctx context.Context, paced bool) error {
 	if inv.done.Store(r.asked); err == nil && large && !inv.pending() {
 		c.log.Info("block store compared with its claims")
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return c.noteComplete()
 }
 
 // inventoryRun is one process's share of an inventory.

@@ -32,6 +32,9 @@ func (c *Client) collectUnknown(ctx context.Context, out *outcome) error {
 		out.waiting++
 		return nil
 	}
+	if c.cfg.Recovering != nil && c.cfg.Recovering() { // before List, which may else lack what the recovery adds
+		return errs.E(errs.Busy, "", "", "a recovery has not finished")
+	}
 	if a.began == 0 || a.recoveries != out.recoveries {
 		began := c.cfg.Claims.Now()
 		limited, cancel := context.WithTimeout(ctx, fenceLimit)
@@ -70,8 +73,23 @@ func (c *Client) collectUnknown(ctx context.Context, out *outcome) error {
 	}, false, out)
 	if out.waiting += out.unfenced; err == nil {
 		*a = audit{}
+		err = c.noteComplete()
 	}
 	return err
+}
+
+// noteComplete records that a new database has caught up with the store, once no piece has unknown claimants.
+func (c *Client) noteComplete() error {
+	if at, _ := c.inventory.position(); at.Unfinished() {
+		return nil
+	}
+	if is, err := c.cfg.Claims.Complete(); is || err != nil {
+		return err
+	}
+	if unknown, err := c.cfg.Claims.Count(claimdb.Queued, claims.Unknown, 1); unknown > 0 || err != nil {
+		return err
+	}
+	return c.cfg.Claims.SaveComplete()
 }
 
 // attributeAll fences a volume, and gives it claims on the blocks that it references among those of claims.Unknown.

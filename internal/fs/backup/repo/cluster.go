@@ -28,6 +28,7 @@ type Capture struct {
 	Snapshots   []Snapshot
 	Paths       map[uint32]string // of the volumes' mount points, relative to Mount
 	Definitions []byte
+	Skipped     []uint32 // volumes without a snapshot, because they are lost or not created yet
 }
 
 // Snapshot is a snapshot of a volume.

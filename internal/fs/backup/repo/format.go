@@ -112,7 +112,8 @@ type Manifest struct {
 	Contents    Archive   `json:"contents"`
 	Definitions Archive   `json:"definitions"`
 	Chains      []Chain   `json:"volumes"`
-	Failed      []uint32  `json:"failed,omitempty"` // volumes that could not be read, and have no chain
+	Failed      []uint32  `json:"failed,omitempty"`  // volumes that could not be read, and have no chain
+	Skipped     []uint32  `json:"skipped,omitempty"` // as in Capture; the contents do not list them
 }
 
 // partial is an error if the backup lacks a volume or files.

@@ -28,7 +28,7 @@ func (c *creator) plan(ctx context.Context) error {
 		return err
 	}
 	slices.SortFunc(state.Snapshots, func(a, b Snapshot) int { return cmp.Compare(state.Paths[a.Number], state.Paths[b.Number]) })
-	c.snapshots = append(c.snapshots, state.Snapshots...)
+	c.snapshots, m.Skipped = append(c.snapshots, state.Snapshots...), state.Skipped
 	table := &contents{ID: id, Mount: state.Mount, Definitions: checksum(state.Definitions)}
 	for _, s := range state.Snapshots {
 		base, err := c.base(ctx, s)

@@ -126,6 +126,7 @@ func (o PruneOptions) choose(all []Status) (kept []*Manifest, removed []string, 
 			keep[intact[i-1].ID] = true
 		}
 	}
+	keepSkipped(keep, candidates)
 	for _, b := range all {
 		if keep[b.ID] {
 			kept = append(kept, b.Manifest)
@@ -134,6 +135,28 @@ func (o PruneOptions) choose(all []Status) (kept []*Manifest, removed []string, 
 		}
 	}
 	return kept, removed, nil
+}
+
+// keepSkipped adds the last backups of each volume that a kept backup has skipped, back to an intact one.
+func keepSkipped(keep map[string]bool, backups []Status) {
+	type volume struct {
+		cluster string
+		number  uint32
+	}
+	wanted := map[volume]bool{}
+	for _, b := range slices.Backward(backups) {
+		m := b.Manifest
+		for _, c := range m.Chains {
+			if v := (volume{m.Cluster, c.Number}); wanted[v] {
+				keep[b.ID], wanted[v] = true, b.Problem != nil
+			}
+		}
+		if keep[b.ID] {
+			for _, number := range m.Skipped {
+				wanted[volume{m.Cluster, number}] = true
+			}
+		}
+	}
 }
 
 // unneeded returns the directories to which none of the backups refers.

@@ -56,3 +56,22 @@ func TestPruneRefusals(t *testing.T) {
 		t.Errorf("%v remain, want only the user's file", left)
 	}
 }
+
+func TestPruneKeepsTheLastBackupOfALostVolume(t *testing.T) {
+	r := newRig(t)
+	prunes := func(want ...string) {
+		t.Helper()
+		if removed := must(r.Prune(t.Context(), PruneOptions{Keep: Retention{Last: 1}})); !slices.Equal(removed, want) {
+			t.Fatalf("pruned %v, want %v", removed, want)
+		}
+		r.restorable()
+	}
+	first, last := r.backUp(), r.backUp()
+	delete(r.volumes, "private")
+	r.files, r.skipped = slices.DeleteFunc(r.files, func(f string) bool { return strings.HasPrefix(f, "private/") }), []uint32{3}
+	without, latest := r.backUp(), r.backUp()
+	prunes(first.ID, without.ID)
+	r.skipped = nil // the administrator has deleted it
+	r.backUp()
+	prunes(last.ID, latest.ID)
+}

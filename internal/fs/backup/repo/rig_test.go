@@ -76,6 +76,7 @@ type rig struct {
 	volumes  map[string]*volume
 	files    []string            // VOLUME/NAME
 	captured map[string][]string // files by snapshot
+	skipped  []uint32
 	clock    int64
 	sent     int
 	blockErr error // of every read of a block
@@ -139,7 +140,7 @@ func (r *rig) Capture(ctx context.Context, name string, secrets bool) (*Capture,
 		}
 	}
 	r.captured[name] = slices.Clone(r.files)
-	return &Capture{Mount: "/unum", Paths: map[uint32]string{3: "private"}, Definitions: fmt.Append(nil, "private ", name, secrets),
+	return &Capture{Mount: "/unum", Skipped: r.skipped, Paths: map[uint32]string{3: "private"}, Definitions: fmt.Append(nil, "private ", name, secrets),
 		Snapshots: slices.DeleteFunc(must(r.Snapshots(ctx)), func(s Snapshot) bool { return s.Name != name })}, nil
 }
 

@@ -21,6 +21,7 @@ import (
 // The first bytes of the keys; see docs/internals/formats.md.
 const (
 	tagRecord    = 'b' // stem: claims.Record
+	tagComplete  = 'c' // true: see DB.Complete
 	tagInventory = 'i' // Inventory
 	tagPosition  = 'p' // volume: claims.Position
 	tagRun       = 'r' // claims.Generation.Run: the number of its critical changes
@@ -336,4 +337,15 @@ func (d *DB) SaveTable(t placement.Table) error {
 // SaveInventory stores Progress.Inventory.
 func (d *DB) SaveInventory(at Inventory) error {
 	return d.guard(func() error { return d.save([]byte{tagInventory}, at, pebble.NoSync) })
+}
+
+// Complete reports whether every piece that was stored before the database was created has its volumes' claims by now.
+func (d *DB) Complete() (is bool, err error) {
+	err = d.guard(func() error { return d.load([]byte{tagComplete}, &is) })
+	return is, err
+}
+
+// SaveComplete makes Complete report true.
+func (d *DB) SaveComplete() error {
+	return d.guard(func() error { return d.save([]byte{tagComplete}, true, pebble.NoSync) })
 }
