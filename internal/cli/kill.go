@@ -19,15 +19,31 @@ import (
 
 func killCommand() *cobra.Command {
 	var sig string
-	cmd := &cobra.Command{Use: "kill ID...", Short: "Send a signal to jobs, or cancel submitted ones", Args: cobra.MinimumNArgs(1),
+	var pids []string // not one string, of which a repeated flag would silently keep the last
+	cmd := &cobra.Command{Use: "kill ID...", Short: "Send a signal to jobs, or cancel submitted ones",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(pids) == 0 {
+				return cobra.MinimumNArgs(1)(cmd, args)
+			}
+			return nil
+		},
 		Long: `Send a signal to the process group of each job. TERM and KILL cancel a job of unum submit,
 whether it waits or runs; INT, HUP and QUIT cancel it if it does not run. An ID can also be a whole
-array, one task of an array as in 12_3, or with TERM several tasks as in 12_[4-9].`,
-		Example: "  unum kill 41\n  unum kill -INT 41 42\n  unum kill -9 41\n  unum kill 12_3 '12_[50-100]'",
+array, one task of an array as in 12_3, or with TERM several tasks as in 12_[4-9].
+
+With --pid, signal one process of one of your jobs, on any node. The PID is the one that the job
+sees, as in its PID file. The job's ID is needed only if several jobs have that PID.`,
+		Example: "  unum kill 41\n  unum kill -INT 41 42\n  unum kill -9 41\n  unum kill 12_3 '12_[50-100]'\n  unum kill -HUP --pid $(cat server.pid)",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(pids) > 1 || len(pids) == 1 && len(args) > 1 {
+				return refuse(cmd, "--pid takes one PID, and at most one job")
+			} else if len(pids) == 1 {
+				return cmdenv.Exit(runKillProcess(cmd.Context(), socket.Path(), os.Stderr, sig, pids[0], args))
+			}
 			return cmdenv.Exit(runKill(cmd.Context(), socket.Path(), os.Stderr, sig, args))
 		}}
 	cmd.Flags().StringVarP(&sig, "signal", "s", "TERM", "the signal, by name or number; -INT and -2 also work")
+	cmd.Flags().StringArrayVar(&pids, "pid", nil, "signal only the process with this `PID`")
 	return cmd
 }
 

@@ -27,13 +27,14 @@ import (
 )
 
 func psCommand() *cobra.Command {
-	var asJSON, all, watch, forget bool
-	cmd := &cobra.Command{Use: "ps [--forget ID...]", Short: "List the jobs of all nodes", Example: "  unum ps\n  unum ps --watch\n  unum ps --all --json\n  unum ps --forget 41 42",
+	var asJSON, all, watch, forget, processes bool
+	cmd := &cobra.Command{Use: "ps [ID...]", Short: "List the jobs of all nodes, or their processes",
+		Example: "  unum ps\n  unum ps 41\n  unum ps --watch\n  unum ps --all --json\n  unum ps --forget 41 42",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if forget {
 				return cobra.MinimumNArgs(1)(cmd, args)
 			}
-			return cobra.NoArgs(cmd, args)
+			return nil
 		},
 		Long: `List the jobs of all nodes, newest last. Jobs started by a running job are listed below it.
 A number after the state, as in running(2), counts the runs of a restarted job (unum run
@@ -46,6 +47,10 @@ exit_code and past. Each restart or migration begins a new incarnation, and past
 previous one ended. The keys parent, name, ended, exit_code, past and stopped appear only where
 they apply.
 
+With IDs, list the processes of those jobs, and with --processes those of all your jobs. Root
+sees every user's. PIDs are the ones that the job sees. --json then has the keys job, node, pid,
+ppid, state, cpu_seconds, rss_bytes and command.
+
 --forget deletes ended jobs and their output (unum logs). Otherwise they are deleted after
 30 days, or sooner if their node is low on space or 1,000 later detached jobs have ended there.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -53,6 +58,14 @@ they apply.
 				return cmdenv.Exit(runForget(cmd.Context(), socket.Path(), os.Stderr, args))
 			}
 			show := func(out, errOut io.Writer) int { return runPS(cmd.Context(), socket.Path(), out, errOut, asJSON, all) }
+			if processes || len(args) > 0 {
+				if all {
+					return refuse(cmd, "--all lists ended jobs, which have no processes")
+				}
+				show = func(out, errOut io.Writer) int {
+					return runProcesses(cmd.Context(), socket.Path(), out, errOut, asJSON, args)
+				}
+			}
 			if watch {
 				return cmdenv.Exit(watchPage(cmd.Context(), os.Stdout, os.Stderr, term.IsTerminal(1), show))
 			}
@@ -62,6 +75,7 @@ they apply.
 	cmd.Flags().BoolVar(&all, "all", false, "include ended jobs")
 	cmd.Flags().BoolVar(&watch, "watch", false, "refresh every second")
 	cmd.Flags().BoolVar(&forget, "forget", false, "delete these ended jobs and their output")
+	cmd.Flags().BoolVar(&processes, "processes", false, "list the processes of your jobs")
 	return cmd
 }
 

@@ -25,6 +25,7 @@ func (n *Node) openQueue(shelf *checkpoint.Store) {
 		DoAsCaller: n.callers.Do, MailCommand: strings.Fields(cfg.MailCommand),
 	})
 	j.queue.Register(n.calls)
+	api.RegisterProcessesServer(n.calls, j.home.ProcessesAPI())
 	api.RegisterImagesServer(n.calls, &imageserver.Server{State: n.state, Home: j.home})
 }
 

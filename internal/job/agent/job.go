@@ -41,7 +41,8 @@ type job struct {
 	files      batch.Files // what its launcher opens
 	allocation *job        // the interactive job whose session it is to be
 
-	steps stepTable
+	steps   stepTable
+	listing chan struct{} // full while the command lines of its processes are read
 
 	doomed chan struct{} // closed, under mu, when it is killed
 	over   chan struct{} // closed, under mu, when the record is final
@@ -97,6 +98,7 @@ func (m *Manager) newJob(l proto.Launch, home ids.Node) *job {
 func (m *Manager) jobOf(l proto.Launch, r jobstate.Job) *job {
 	l.Patience = r.Spec.Patience
 	j := &job{m: m, l: l, home: r.Home, rec: r, queued: r.Local.Queued, from: clock.Now(), doomed: make(chan struct{}), over: make(chan struct{}), left: make(chan struct{})}
+	j.listing = make(chan struct{}, 1)
 	if r.Spec.Detached {
 		j.dir = m.jobDir(r.ID)
 	}

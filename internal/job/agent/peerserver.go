@@ -42,6 +42,7 @@ func (s peerServer) register(rpc proto.RPC) {
 	rpc.Handle(proto.MethodList, s.handleList)
 	rpc.Handle(proto.MethodKill, s.handleKill)
 	rpc.Handle(proto.MethodSignal, s.handleSignal)
+	rpc.Handle(proto.MethodProcesses, s.handleProcesses)
 	rpc.Handle(proto.MethodGather, s.handleGather)
 	rpc.Handle(proto.MethodWait, s.handleWait)
 	rpc.Handle(proto.MethodPresent, s.handlePresent)

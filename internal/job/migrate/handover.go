@@ -72,6 +72,17 @@ func (h *Handover) Busy() bool {
 	return h.status != "" || h.frozen != nil
 }
 
+// UnlessBusy calls f, which must not block, and reports whether it did. No move or checkpoint begins meanwhile.
+func (h *Handover) UnlessBusy(f func()) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	idle := h.status == "" && h.frozen == nil
+	if idle {
+		f()
+	}
+	return idle
+}
+
 // Idle reports whether no migration, restore or checkpoint is in progress.
 func (h *Handover) Idle() bool { return len(h.turn) == 0 && !h.Busy() }
 

@@ -39,6 +39,7 @@ type abilities interface {
 	driver.Suspendable
 	driver.Freezable
 	LimitProcesses(most int) error
+	Processes() []int
 }
 
 // task implements driver.Task and driver.Container.
@@ -143,6 +144,9 @@ func (t *task) hasStarted() bool {
 		return false
 	}
 }
+
+// Nested reports whether the program runs in a container's PID namespace, below that of the monitor and runc.
+func (t *task) Nested() bool { return t.hasStarted() && t.layer != "" }
 
 // Signal stops and continues all of a container's processes, because the monitor cannot forward SIGSTOP.
 func (t *task) Signal(tell jobapi.Tell) error {
