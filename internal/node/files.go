@@ -27,6 +27,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
 	"github.com/unum-os/unum/internal/fs/snapshot"
+	"github.com/unum-os/unum/internal/fs/sockets"
 	"github.com/unum-os/unum/internal/fs/tx"
 	"github.com/unum-os/unum/internal/fs/waits"
 	"github.com/unum-os/unum/internal/gateway/procfs"
@@ -77,6 +78,7 @@ type fileParts struct {
 	disks    *hostfs.Tree
 	views    *hostfs.Views
 	kept     *fusefs.Keep // the mount's state that outlives this process
+	sockets  *sockets.Service
 	mount    *fusefs.Mount
 	mounted  atomic.Bool
 
@@ -206,11 +208,12 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 	if err != nil {
 		return err
 	}
-	f.mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: f.people.Local(f.sessions), Log: n.part("fusefs"), Guard: true, Keep: f.kept,
+	f.mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: f.sockets.Layer(f.people.Local(f.sessions)), Log: n.part("fusefs"), Guard: true, Keep: f.kept,
 		Device: fusefs.TreeDevice, Passthrough: true, Patience: n.catalog.Patience})
 	kernel := f.sessions.Attach(f.mount)
 	f.tree.SetKernel(treeKernel{kernel, f.people.Map})
 	f.direct.SetKernel(kernel)
+	f.sockets.SetKernel(f.mount)
 	f.shared = sharefs.New(sharefs.Config{Files: f.direct.Over(f.rollback), Client: f.tree, MountEntry: n.catalog.MountEntry,
 		Snapshots: snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks, Waits: waits}})
 	return nil

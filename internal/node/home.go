@@ -17,7 +17,7 @@ import (
 func (n *Node) openHome(shelf *checkpoint.Store) {
 	cfg, f, j := n.cfg, &n.fs, &n.job
 	j.home = agent.NewHome(agent.HomeConfig{Self: n.id, RPC: n.ep, Registry: j.registry, Log: n.part("home"), Place: j.scheduler.Place,
-		Resolve: n.catalog.ByName, Members: n.tracker.Running, Host: n.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf,
+		Resolve: n.catalog.ByName, Members: n.tracker.Running, Host: n.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf, Sockets: f.sockets,
 		Here: j.manager, Outages: j.judge, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: n.catalog.Patience, Degraded: n.lacksLoads,
 		Crowding: func(service string, job ids.Job) map[ids.Node]int { return n.svc.controller.Crowding(service, job) },
 		KeepRoom: func(ctx context.Context, job ids.Job, to ids.Node) (func(error), error) {

@@ -102,7 +102,7 @@ type Endpoint struct {
 	casts   map[string]CastHandler
 	streams map[string]StreamHandler
 	join    JoinHandler
-	tunnel  StreamHandler
+	tunnel  [numTunnelKinds]StreamHandler
 	onPeer  []func(ids.Node, bool)
 	keep    []func() []ids.Node
 

@@ -4,7 +4,9 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"io"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -29,16 +31,26 @@ const (
 // tunnelPermit is the name under which Config.Permit decides on tunnels.
 const tunnelPermit = "tunnel"
 
-// HandleTunnel makes h serve the tunnels that peers open. A tunnel is closed when h returns.
-func (e *Endpoint) HandleTunnel(h StreamHandler) {
+// TunnelKind selects a tunnel's handler. It is the first byte that the dialling node sends.
+type TunnelKind uint8
+
+// The kinds of tunnel.
+const (
+	ServiceTunnel TunnelKind = iota
+	SocketTunnel
+	numTunnelKinds
+)
+
+// HandleTunnel makes h serve the tunnels of one kind that peers open. A tunnel is closed when h returns.
+func (e *Endpoint) HandleTunnel(kind TunnelKind, h StreamHandler) {
 	e.hmu.Lock()
-	e.tunnel = h
+	e.tunnel[kind] = h
 	e.hmu.Unlock()
 }
 
 // Tunnel opens a connection to another storage node's tunnel handler. It has no half close, and io.EOF may mean
 // that it broke. A handshake that has begun outlasts ctx, by at most two seconds.
-func (e *Endpoint) Tunnel(ctx context.Context, to ids.Node) (net.Conn, error) {
+func (e *Endpoint) Tunnel(ctx context.Context, to ids.Node, kind TunnelKind) (net.Conn, error) {
 	calls, err := e.peer(to).lanes[laneCall].get(ctx) // fails quickly for a dead peer, and finds the address
 	if err != nil {
 		return nil, err
@@ -48,25 +60,33 @@ func (e *Endpoint) Tunnel(ctx context.Context, to ids.Node) (net.Conn, error) {
 		return nil, err
 	}
 	l.cancel(nil) // only its connection is used
+	if _, err := l.conn.Write([]byte{byte(kind)}); err != nil {
+		l.raw.Conn.Close()
+		return nil, lost(to, err)
+	}
 	return e.newTunnel(to, l.raw, l.conn), nil
 }
 
 func (e *Endpoint) serveTunnel(p pki.Peer, raw *rawConn, conn net.Conn, known func()) {
 	e.hmu.RLock()
-	h := e.tunnel
+	handlers := e.tunnel
 	e.hmu.RUnlock()
-	if e.cfg.Permit(p, tunnelPermit) != nil || h == nil {
+	if e.cfg.Permit(p, tunnelPermit) != nil || !slices.ContainsFunc(handlers[:], func(h StreamHandler) bool { return h != nil }) {
 		e.count.refused.Add(1)
 		return
 	}
 	if wire.WriteFrame(conn, frameHello, wire.MustMarshal(hello{Node: e.cfg.Self, Version: version}), nil) != nil {
 		return
 	}
+	var kind [1]byte
+	if _, err := io.ReadFull(conn, kind[:]); err != nil || int(kind[0]) >= len(handlers) || handlers[kind[0]] == nil {
+		return
+	}
 	known()
 	raw.SetDeadline(time.Time{})
 	t := e.newTunnel(p.Node, raw, conn)
 	defer t.Close()
-	h(e.ctx, p.Node, t)
+	handlers[kind[0]](e.ctx, p.Node, t)
 }
 
 // tunnels are the open tunnels to and from one peer.

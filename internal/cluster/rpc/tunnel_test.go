@@ -22,12 +22,13 @@ func TestTunnelNeedsPermissionAndMembership(t *testing.T) {
 		return nil
 	}
 	server := n.start(1, nil, func(e *Endpoint) {
-		e.HandleTunnel(func(_ context.Context, _ ids.Node, c net.Conn) { io.Copy(c, c) })
+		e.HandleTunnel(ServiceTunnel, func(context.Context, ids.Node, net.Conn) {})
+		e.HandleTunnel(SocketTunnel, func(_ context.Context, _ ids.Node, c net.Conn) { io.Copy(c, c) })
 	})
-	if _, err := n.start(3, nil, nil).Tunnel(t.Context(), 1); err == nil {
+	if _, err := n.start(3, nil, nil).Tunnel(t.Context(), 1, SocketTunnel); err == nil {
 		t.Error("a node without permission got a tunnel")
 	}
-	c, err := n.start(2, nil, nil).Tunnel(t.Context(), 1)
+	c, err := n.start(2, nil, nil).Tunnel(t.Context(), 1, SocketTunnel)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,10 +12,10 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/auth/peercred"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -345,37 +345,8 @@ func (s *Server) leave(uid uint32) {
 
 // peerCred asks the kernel who connected.
 func peerCred(c *net.UnixConn) (Cred, error) {
-	rc, err := c.SyscallConn()
-	if err != nil {
-		return Cred{}, err
-	}
-	var cred Cred
-	cerr := rc.Control(func(fd uintptr) {
-		var u *unix.Ucred
-		if u, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err != nil {
-			return
-		}
-		cred = Cred{PID: int(u.Pid), UID: u.Uid, GID: u.Gid}
-		cred.Groups, err = peerGroups(fd)
-	})
-	return cred, errors.Join(cerr, err)
-}
-
-func peerGroups(fd uintptr) ([]uint32, error) {
-	g := make([]uint32, 64)
-	for {
-		n := uint32(len(g) * 4)
-		_, _, en := unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_PEERGROUPS,
-			uintptr(unsafe.Pointer(&g[0])), uintptr(unsafe.Pointer(&n)), 0)
-		switch en {
-		case 0:
-			return g[:n/4], nil
-		case unix.ERANGE:
-			g = make([]uint32, n/4+1)
-		default:
-			return nil, en
-		}
-	}
+	pid, user, err := peercred.Of(c)
+	return Cred{PID: pid, UID: user.UID, GID: user.GID, Groups: user.Groups}, err
 }
 
 // Connections returns how many there are; each command that runs is one.

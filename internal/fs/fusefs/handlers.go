@@ -91,6 +91,9 @@ func (w *worker) OnUnmount() {}
 // Names and attributes.
 
 func (w *worker) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
+	if w.binding(h.NodeId, name) {
+		return fuse.ENOENT
+	}
 	if w.req.own && name == absentName {
 		if h.NodeId == trialNode {
 			w.m.absence.lookups.Add(1)
@@ -202,6 +205,9 @@ func setAttr(in *fuse.SetAttrIn, now int64) vfs.SetAttr {
 }
 
 func (w *worker) Mknod(_ <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
+	if w.binding(in.NodeId, name) {
+		return w.bound(name, out)
+	}
 	e, err := w.m.cfg.Tree.Mknod(w.req, w.creator(in.Umask), inode(in.NodeId), name, in.Mode, in.Rdev)
 	return w.named(out, inode(in.NodeId), name, &e, err)
 }

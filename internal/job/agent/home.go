@@ -52,6 +52,8 @@ type HomeConfig struct {
 	Explain func(receipt []byte, json bool) (string, error)
 	// Shelf is where checkpoints are kept. Nil: there are none.
 	Shelf *checkpoint.Store
+	// Sockets forwards SSH agents. Nil: jobs cannot have one.
+	Sockets Forwarder
 	// Here has the jobs in which commands may be typed. Nil: there are none.
 	Here *Manager
 	// Clock gives the times of jobs; nil: the machine's.
@@ -200,6 +202,8 @@ func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok
 	} else if err := r.chooseRoot(); err != nil {
 		return failed(err), false
 	} else if err := r.chooseMounts(ctx); err != nil {
+		return r.hindered(err, aMajority), false
+	} else if err := r.forwardSSHAgent(ctx); err != nil {
 		return r.hindered(err, aMajority), false
 	} else if err := r.chooseNetwork(ctx, peer); err != nil {
 		return r.hindered(err, aMajority), false

@@ -194,7 +194,7 @@ func (j *job) environment() [][]byte {
 		for _, d := range drop {
 			skip = skip || k == d
 		}
-		if !skip {
+		if !skip || k == sshAgentVariable && strings.HasPrefix(v, jobapi.Tree) { // such a socket works on every node
 			out = append(out, e)
 		}
 	}

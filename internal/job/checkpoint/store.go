@@ -247,6 +247,12 @@ func (s *Store) Follow(id ids.Job, pid int, logs []ids.Inode, holds *inspect.Sur
 
 // UserDir creates a user's private directory below a directory in the root of the shared file system, and returns its path.
 func (s *Store) UserDir(ctx context.Context, top string, uid, gid uint32) (string, error) {
-	_, _, err := s.descend(ctx, true, []level{{name: top, mode: 0o755}, {fmt.Sprint(uid), 0o700, uid, gid}})
-	return filepath.Join(s.Mount, top, fmt.Sprint(uid)), err
+	path, _, err := s.UserDirInode(ctx, top, uid, gid)
+	return path, err
+}
+
+// UserDirInode is UserDir, and also returns the directory's inode.
+func (s *Store) UserDirInode(ctx context.Context, top string, uid, gid uint32) (string, ids.Inode, error) {
+	_, dir, err := s.descend(ctx, true, []level{{name: top, mode: 0o755}, {fmt.Sprint(uid), 0o700, uid, gid}})
+	return filepath.Join(s.Mount, top, fmt.Sprint(uid)), dir, err
 }

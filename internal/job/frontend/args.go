@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -169,6 +170,11 @@ func (o *options) set(v jobopt.Value) error {
 		return AddMount(&a.Mounts, v.Text)
 	case "env":
 		a.SetEnv = append(a.SetEnv, v.Text)
+	case "ssh-agent":
+		a.SSHAgent = nil
+		if v.On {
+			return o.useSSHAgent()
+		}
 	case "net":
 		a.Net, a.Address = true, v.Text
 	case "detach":
@@ -181,6 +187,16 @@ func (o *options) set(v jobopt.Value) error {
 		return jobopt.ErrUnhandled
 	}
 	return nil
+}
+
+func (o *options) useSSHAgent() error {
+	path := os.Getenv("SSH_AUTH_SOCK")
+	if path == "" {
+		return fmt.Errorf("--ssh-agent needs a running agent, but SSH_AUTH_SOCK is not set")
+	}
+	path, err := filepath.Abs(path)
+	o.ask.SSHAgent = []byte(path)
+	return err
 }
 
 // environment returns the process's, with sets on top.

@@ -222,6 +222,8 @@ type Ask struct {
 	Limit bool `cbor:"41,keyasint,omitempty"`
 	// Transaction is the ID of the caller's open transaction, in whose view the command runs.
 	Transaction string `cbor:"42,keyasint,omitempty"`
+	// SSHAgent is the path of the caller's SSH agent, if the command is to reach it from any node.
+	SSHAgent []byte `cbor:"44,keyasint,omitempty"`
 
 	// Patient says that the caller understands Status. Otherwise an attached command has no patience.
 	Patient bool `cbor:"131,keyasint,omitempty"`

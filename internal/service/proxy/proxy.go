@@ -74,7 +74,7 @@ func New(cfg Config) *Proxy {
 		ports: map[servicestate.Binding]*port{}, private: map[privateKey]*privatePort{}}
 	p.udp = newDatagrams(p)
 	p.local.open = map[ids.Job]int{}
-	cfg.RPC.HandleTunnel(p.serveTunnel)
+	cfg.RPC.HandleTunnel(rpc.ServiceTunnel, p.serveTunnel)
 	cfg.RPC.Handle(methodDrain, p.serveDrain)
 	cfg.RPC.Handle(methodCheck, p.serveCheck)
 	cfg.RPC.Handle(methodBlocked, p.serveBlocked)

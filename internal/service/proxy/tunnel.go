@@ -127,7 +127,7 @@ func (pl *pool) get(ctx context.Context, ep *rpc.Endpoint, n ids.Node) (c net.Co
 		return t.Conn, true, nil
 	case pl.dialing <- struct{}{}:
 		defer func() { <-pl.dialing }()
-		c, err = ep.Tunnel(ctx, n)
+		c, err = ep.Tunnel(ctx, n, rpc.ServiceTunnel)
 		return c, false, err
 	case <-ctx.Done():
 		return nil, false, ctx.Err()
@@ -139,7 +139,7 @@ func (pl *pool) dial(ctx context.Context, ep *rpc.Endpoint, n ids.Node) (net.Con
 	select {
 	case pl.dialing <- struct{}{}:
 		defer func() { <-pl.dialing }()
-		return ep.Tunnel(ctx, n)
+		return ep.Tunnel(ctx, n, rpc.ServiceTunnel)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

@@ -1,0 +1,184 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
+)
+
+// sock runs testdata/sockets.py.
+const sock = "/usr/bin/python3 /unum/sockets.py "
+
+// socketsLab has the users ana and bob, whose IDs on n1 are each other's on n2. Only ana is in the group crew.
+func socketsLab(t *testing.T, nodes int, flags ...string) folk {
+	t.Helper()
+	testenv.Program(t, "/usr/bin/python3")
+	script, err := os.ReadFile("testdata/sockets.py")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := folk{up(t, nodes, flags...)}
+	for i, n := range []string{"n1", "n2"} {
+		c.does(n, fmt.Sprintf(`cp /etc/passwd /etc/group /run
+			printf 'ana:x:%d:%[1]d::/:/bin/sh\nbob:x:%d:%[2]d::/:/bin/sh\n' >>/run/passwd
+			printf 'ana:x:%[1]d:\nbob:x:%[2]d:\ncrew:x:%d:ana\n' >>/run/group
+			mount --bind /run/passwd /etc/passwd; mount --bind /run/group /etc/group`, 5001+i, 5002-i, 5100+i))
+		c.does("ana@"+n, "UNUM run --on "+n+" true") // waits until the cluster knows the accounts
+	}
+	c.does("n1", "chmod 1777 .; cat >sockets.py <<'END'\n"+string(script)+"END\nchmod 644 sockets.py")
+	return c
+}
+
+func TestSockets(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	t.Parallel()
+	c := socketsLab(t, 3)
+	c.socketUsers()
+	c.socketRefusals()
+	c.socketOutages()
+}
+
+const anaCallsBob = "server 5001:5001 caller 5001:5001 groups [5001, 5100] sender 5001" // bob on n2, and ana on n1
+
+func (c folk) socketUsers() {
+	c.does("bob@n1", "mkdir d; "+sock+"serve d/s")
+	c.gets("ana@n1", sock+"who d/s", "server 5002:5002 caller 5001:5001 groups [5001, 5100] sender 5001")
+	c.gets("ana@n2", "ls -l d >/dev/null; "+sock+"who d/s", anaCallsBob)
+	c.gets("bob@n2", sock+"who d/s", "server 5001:5001 caller 5002:5002 groups [5002] sender 5002")
+	c.gets("ana@n2", sock+"sum d/s", "True")
+	c.gets("n2", "/usr/bin/python3 -c 'import os; print(os.listxattr(\"d/s\"))'; stat -c %t:%T d/s", "[] 0:0")
+
+	c.does("n1", "chown bob:crew d/s; chmod 060 d/s")
+	c.reads("ana@n2", sock+"who d/s", "caller 5001:5001")
+	c.gets("bob@n2", sock+"who d/s", "EACCES")
+	c.does("n1", "chmod 600 d/s")
+	c.gets("ana@n2", sock+"who d/s", "EACCES")
+
+	c.reads("bob@n2", "mv d/s d/moved; ln d/moved d/linked; "+sock+"who d/linked", "caller 5002:5002")
+	c.gets("n2", "rm -r d; "+sock+"connect d/linked", "ENOENT")
+}
+
+func (c folk) socketRefusals() {
+	pid := c.does("n1", sock+"serve s")
+	c.gets("n1", sock+"pass s", "delivered")
+	if got := c.does("n2", sock+"pass s"); got != "EPERM" && got != "closed" { // the latter before Linux 6.16
+		c.t.Errorf("passing a descriptor: %s", got)
+	}
+	for _, kind := range []string{"dgram", "seqpacket"} {
+		c.does("n1", sock+"serve "+kind+" "+kind)
+		c.gets("n1", sock+"connect "+kind+" "+kind, "connected")
+		c.gets("n2", sock+"connect "+kind+" "+kind, "EPROTOTYPE")
+	}
+
+	c.does("n1", "kill "+pid)
+	c.comes("n1", sock+"connect s", "ECONNREFUSED")
+	c.gets("n2", sock+"connect s", "ECONNREFUSED") // it has a bridge
+	c.gets("n3", sock+"connect s", "ECONNREFUSED") // it has none
+	c.does("n2", "rm s; "+sock+"serve s")
+	c.gets("n1", sock+"sum s", "True")
+}
+
+func (c folk) socketOutages() {
+	hold := func() {
+		c.does("n1", "rm -f /run/held; "+sock+"hold far >/run/held 2>&1 &")
+		c.comes("n1", "cat /run/held", "ready")
+	}
+	c.does("n3", sock+"serve far")
+	for _, n := range []string{"n3", "n1"} {
+		hold()
+		c.lab("restart", n)
+		c.comes("n1", "cat /run/held", "ready closed")
+		c.gets("n1", sock+"sum far", "True")
+	}
+
+	// A slow node keeps its socket, and the connection waits for it.
+	c.does("n2", "stat far; UNUM patience 10m")
+	c.lab("pause", "n3")
+	c.does("n2", sock+"who far >/run/waited 2>&1 &")
+	c.comes("n2", "cat /run/waited", "server 0:0")
+	c.lab("resume", "n3")
+	c.comes("n2", "cat /run/waited", "caller 0:0")
+
+	c.does("n1", "UNUM patience 0")
+	hold()
+	c.lab("kill", "n3")
+	c.comes("n1", "cat /run/held", "ready closed")
+	c.comes("n1", sock+"connect far", "ECONNREFUSED")
+	c.does("n1", "rm far; "+sock+"serve far")
+	c.gets("n2", sock+"sum far", "True")
+}
+
+func TestSocketPrograms(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	for _, p := range []string{"ssh-agent", "gpg", "gpg-agent"} {
+		testenv.Program(t, p)
+	}
+	testenv.CRIU(t, criu.Find)
+	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin") // the pattern is good
+	if len(found) == 0 {
+		testenv.Missing(t, "needs postgresql")
+	}
+	t.Parallel()
+	c := socketsLab(t, 2, "--clients", "1")
+
+	pg := "PATH=$PATH:" + found[len(found)-1] + "; "
+	c.does("ana@n1", pg+`mkdir pg; initdb -D /tmp/db -A peer --no-sync --locale=C --wal-segsize=1
+		pg_ctl -D /tmp/db -w -l /tmp/db.log -o "-k /unum/pg -h ''" start`)
+	psql := pg + "psql -XAt 'host=/unum/pg dbname=postgres user=ana requirepeer=ana' -c 'SELECT current_user'"
+	c.gets("ana@n2", psql, "ana")
+	c.fails("bob@n2", psql, "Peer authentication failed")
+
+	// The key is only in the agent's memory, unlocked by a passphrase that n2 is never given.
+	gpg := "export GNUPGHOME=/unum/gnupg; "
+	agent := c.does("ana@n1", gpg+`mkdir -m 700 gnupg; echo s2k-count 65536 >gnupg/gpg-agent.conf
+		gpg -q --batch --pinentry-mode loopback --passphrase word --quick-gen-key ana@example.org ed25519 2>/dev/null
+		echo a | gpg --batch --pinentry-mode loopback --passphrase word --sign >/dev/null
+		gpg-connect-agent 'getinfo pid' /bye`)
+	c.reads("ana@n2", gpg+"echo b | gpg --batch --pinentry-mode error --sign | gpg --verify 2>&1", "Good signature")
+	c.gets("ana@n2", gpg+"gpg-connect-agent 'getinfo pid' /bye", agent)
+	c.does("ana@n1", "kill -9 "+strings.Fields(agent)[1])
+	c.comes("ana@n1", sock+"connect gnupg/S.gpg-agent", "ECONNREFUSED")
+	c.reads("ana@n2", gpg+"gpg --list-secret-keys", "ana@example.org") // it replaces the stale socket
+
+	c.does("ana@n1", "ssh-agent -a /unum/agent")
+	c.does("ana@n2", "ssh-keygen -qt ed25519 -N '' -C shared-key -f key; SSH_AUTH_SOCK=/unum/agent ssh-add -q key")
+	c.reads("ana@n1", "SSH_AUTH_SOCK=/unum/agent ssh-add -l", "shared-key")
+	c.reads("ana@n1", "SSH_AUTH_SOCK=/unum/agent UNUM run --on n2 ssh-add -l", "shared-key")
+	c.sshAgentFlag()
+}
+
+func (c folk) sshAgentFlag() {
+	const agent = "export SSH_AUTH_SOCK=/tmp/agent; "
+	c.does("ana@n1", agent+"ssh-agent -a /tmp/agent; ssh-add -q key")
+	c.fails("ana@n1", agent+"UNUM run --on n2 ssh-add -l", "Could not open a connection")
+	for _, n := range []string{"n1", "n2"} {
+		c.reads("ana@n1", agent+"UNUM run --ssh-agent --on "+n+" ssh-add -l", "shared-key")
+	}
+	path := c.does("ana@n1", agent+"UNUM run --ssh-agent --on n2 printenv SSH_AUTH_SOCK")
+	c.gets("bob@n2", sock+"connect "+path, "EACCES")
+	c.fails("bob@n1", agent+"UNUM run --ssh-agent true", "may not connect")
+	c.fails("ana@n1", "SSH_AUTH_SOCK= UNUM run --ssh-agent true", "SSH_AUTH_SOCK is not set")
+	c.fails("ana@n1", "SSH_AUTH_SOCK=/tmp/none UNUM run --ssh-agent true", "no server listens")
+
+	pid := c.does("ana@n1", sock+"serve /tmp/mine")
+	c.reads("ana@n1", "SSH_AUTH_SOCK=/tmp/mine UNUM run --ssh-agent --on n2 sh -c '"+sock+"who $SSH_AUTH_SOCK'", "caller 5001:5001 groups [5001, 5100] sender 5001")
+	c.does("ana@n1", "kill "+pid+"; rm /tmp/mine; ssh-agent -a /tmp/next; SSH_AUTH_SOCK=/tmp/next UNUM run --ssh-agent true")
+	c.gets("ana@n1", "ls "+filepath.Dir(path)+" | wc -l", "2") // the file for /tmp/mine is gone
+
+	// Root has the same IDs on both nodes, which a migration needs.
+	id := c.does("n1", `export SSH_AUTH_SOCK=/tmp/roots; ssh-agent -a /tmp/roots >/dev/null; ssh-add -q - <key
+		UNUM run -d --ssh-agent --on n1 sh -c 'touch began; `+untilThere("moved")+`; ssh-add -l'`)
+	c.does("n1", untilThere("began"))
+	c.does("n1", "UNUM migrate "+id+" n2")
+	c.lab("restart", "n1")
+	c.reads("n2", "touch moved; UNUM wait "+id+"; UNUM logs "+id, "shared-key")
+
+	c.does("n1", "UNUM user add eva --uid 4001")
+	c.must("n3", "echo "+c.does("n1", "UNUM user invite eva")+" | UNUM login")
+	c.fails("n3", agent+"UNUM run --ssh-agent true", "not available on a client node")
+}
