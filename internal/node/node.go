@@ -27,6 +27,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/gateway/messages"
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/apiserver"
 	"github.com/unum-os/unum/internal/node/catalog"
@@ -81,8 +82,9 @@ type Node struct {
 	console consoleParts
 	events  eventParts
 
-	tls    *pki.ServerCerts // nil unless this is a storage node
-	shares *shares.Service  // likewise
+	tls      *pki.ServerCerts  // nil unless this is a storage node
+	shares   *shares.Service   // likewise
+	messages *messages.Service // likewise
 
 	recovery   *recovery.Recoverer
 	leaver     *leave.Leaver
@@ -172,7 +174,7 @@ func (n *Node) open(undo *cleanup) error {
 		fence := func(*cleanup) error {
 			return n.recovery.FenceWithout(func(b ids.BlockName) bool { return n.fs.segments.Has(b) })
 		}
-		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openSockets, n.openJobs, n.openPower, n.openMount, n.openShares, n.openSchedules, n.openHTTPS, n.openServiceNetwork, n.openServices, n.openBackups, n.openConsole} {
+		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openSockets, n.openJobs, n.openPower, n.openMount, n.openMessages, n.openShares, n.openSchedules, n.openHTTPS, n.openServiceNetwork, n.openServices, n.openBackups, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}
@@ -390,7 +392,7 @@ func (n *Node) parts() []part {
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.tidier.Run}, {"fsck", f.checker.Run}, {"repair speed", f.reliability.Run},
 		{"transactions", f.tx.Run}, {"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
-		{"control", n.runControl}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"sockets", f.sockets.Run}, {"views", f.views.Run},
+		{"control", n.runControl}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"sockets", f.sockets.Run}, {"views", f.views.Run}, {"messages", n.messages.Run},
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"outages", j.judge.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run}, {"power", n.svc.power.Run},
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"sleep", n.inhibitSleep}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"schedules", n.svc.schedules.Serve}, {"history", n.console.history.Run}, {"console", n.console.server.Run},

@@ -51,12 +51,13 @@ const (
 	VM        Feature = "vm"        // virtual machines
 	Laptop    Feature = "laptop"    // client nodes and offline volumes
 	Gateways  Feature = "gateways"  // NFS, S3, WebDAV, floating addresses
+	Messages  Feature = "messages"  // groups and ports
 	Console   Feature = "console"   // the web console
 	Upgrade   Feature = "upgrade"   // earlier releases and their data
 )
 
 // Features lists all features.
-var Features = []Feature{Cluster, Files, Storage, Backup, Tx, Jobs, Images, Migration, Queue, Services, VM, Laptop, Gateways, Console, Upgrade}
+var Features = []Feature{Cluster, Files, Storage, Backup, Tx, Jobs, Images, Migration, Queue, Services, VM, Laptop, Gateways, Messages, Console, Upgrade}
 
 // current returns the tier being run.
 func current() Tier {

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
 )
 
@@ -68,6 +69,9 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 		}
 		if unixName(peer, nil) == sssdSocket {
 			return ss.sssd(sock, who)
+		}
+		if peer != nil && strings.HasPrefix(name.Name, socket.ResettablePrefix) { // package message connects again
+			return ss.noteReset(sock)
 		}
 		if cred, err := unix.GetsockoptUcred(sock, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil && peer != nil {
 			if its, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", cred.Pid)); err == nil && its != pids {

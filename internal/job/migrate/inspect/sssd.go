@@ -29,6 +29,11 @@ func (ss *sockets) sssd(sock int, who string) error {
 	if unread, _ := unix.IoctlGetInt(sock, unix.SIOCINQ); unread > 0 && ss.still {
 		return errs.E(errs.Busy, "", "", "it is looking up a user or group %s; try again", who)
 	}
+	return ss.noteReset(sock)
+}
+
+// noteReset notes a connection that is restored as reset by its peer.
+func (ss *sockets) noteReset(sock int) error {
 	var st unix.Stat_t
 	if err := unix.Fstat(sock, &st); err != nil {
 		return err

@@ -1,0 +1,201 @@
+package messages
+
+import (
+	"bytes"
+	"context"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/gateway/messages/msglog"
+)
+
+const (
+	// cacheBytes is how much of a log's end stays in memory for its readers, and how far other reads look ahead.
+	cacheBytes = 256 << 10
+	// reserve is how many bytes a batch with messages leaves allocated after the end. A full quota allows
+	// overwriting them, so readers can still join and acknowledge, which lets retention free space.
+	reserve = 8 << 10
+	// lockOwners marks the owners of orderers' locks.
+	lockOwners = 0x6d7367 << 40
+)
+
+// span is a part of a file.
+type span struct {
+	offset uint64
+	bytes  []byte
+}
+
+func (s span) get(offset, n uint64) ([]byte, bool) {
+	if offset < s.offset || offset-s.offset+n > uint64(len(s.bytes)) {
+		return nil, false
+	}
+	return s.bytes[offset-s.offset:][:n], true
+}
+
+// logFile is an orderer's copy of a channel's file.
+type logFile struct {
+	ino    ids.Inode
+	files  *inproc.Tree
+	client *client.Tree
+
+	attr   meta.Attr
+	header msglog.Header // durable
+	stale  bool          // state must be loaded again
+	state  *msglog.State // ahead of header while a batch is decided
+	tail   span          // ends where header does
+	window span
+}
+
+// unavailable converts an error of the file system, after which the client should try again.
+func unavailable(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errs.Has(err, errs.NotFound):
+		return errRemoved
+	}
+	return errs.E(errs.Unavailable, "", "", "access the file: %s", errs.Line(err))
+}
+
+var errRemoved = errs.E(errs.Stale, "", "", "the file was removed or replaced")
+
+func outOfSpace(err error) bool { return errs.Has(err, errs.Quota) || errs.Has(err, errs.NoSpace) }
+
+// readHeader reads the file's attributes and header.
+func (f *logFile) readHeader(ctx context.Context) (h msglog.Header, err error) {
+	b := make([]byte, msglog.HeaderSize)
+	n, err := f.files.ReadAt(ctx, f.ino, b, 0)
+	if err == nil {
+		f.attr, err = f.files.Stat(ctx, f.ino) // afterwards, because another orderer may append in between
+	}
+	switch {
+	case err != nil:
+		return h, unavailable(err)
+	case f.attr.Nlink == 0:
+		return h, errRemoved
+	case f.attr.Mode&(syscall.S_ISUID|syscall.S_ISGID) != 0: // the daemon's writes would not clear the bits
+		return h, errNotALog
+	}
+	return msglog.ParseHeader(b[:n], f.attr.Size)
+}
+
+// refresh loads the state again if somebody else has changed the header.
+func (f *logFile) refresh(ctx context.Context) error {
+	h, err := f.readHeader(ctx)
+	if err == nil && h == f.header && !f.stale {
+		return nil
+	}
+	if f.stale = true; err != nil {
+		return err
+	}
+	// The header may be pending, from a batch that failed or an earlier daemon.
+	if err := f.files.Sync(ctx, f.ino); err != nil && !outOfSpace(err) {
+		return unavailable(err)
+	}
+	f.header, f.tail, f.window = h, span{offset: h.End.Offset}, span{}
+	f.state, err = msglog.Load(f.source(ctx), h)
+	f.stale = err != nil
+	return err
+}
+
+// source reads the durable part of the log.
+func (f *logFile) source(ctx context.Context) msglog.Source {
+	return func(offset, n uint64) ([]byte, error) {
+		if b, ok := f.tail.get(offset, n); ok {
+			return b, nil
+		} else if b, ok := f.window.get(offset, n); ok {
+			return b, nil
+		}
+		ahead, end := n, f.header.End.Offset
+		if n > 4 { // a record, which the next ones follow; not a checksum or a probe
+			ahead = max(n, cacheBytes)
+		}
+		b := make([]byte, min(ahead, end-min(offset, end)))
+		got, err := f.files.ReadAt(ctx, f.ino, b, int64(offset))
+		if err != nil {
+			return nil, unavailable(err)
+		}
+		f.window = span{offset, b[:got]}
+		return b[:min(uint64(got), n)], nil
+	}
+}
+
+// change runs edit while the file is locked and has the header that this orderer knows, and makes the result durable.
+// A node that works alone on a file keeps the lock in its cache, so all this costs one flush.
+func (f *logFile) change(ctx context.Context, edit func(*inproc.File) error) error {
+	file, err := f.files.Open(ctx, f.ino, true)
+	if err != nil {
+		return unavailable(err)
+	}
+	defer file.Close() // which releases the lock after an error
+	setLock := func(kind uint32) error {
+		lock := meta.Lock{Kind: meta.LockPosix, Owner: lockOwners | file.Handle(), End: meta.LockEnd, Type: kind}
+		return f.client.SetLock(ctx, vfs.Request{InProcess: true}, f.ino, file.Handle(), lock, false)
+	}
+	if err := setLock(syscall.F_WRLCK); errs.Has(err, errs.LockHeld) {
+		return errs.E(errs.LockHeld, "", "", "another program has locked the file")
+	} else if err != nil {
+		return unavailable(err)
+	}
+	h, err := f.readHeader(ctx)
+	if err == nil && h != f.header {
+		err = errNotLeader
+	}
+	if err == nil {
+		if err = edit(file); !outOfSpace(err) {
+			err = unavailable(err)
+		}
+	}
+	if unlock := setLock(syscall.F_UNLCK); err != nil {
+		return err
+	} else if unlock != nil {
+		return unavailable(unlock)
+	}
+	return unavailable(file.Sync(ctx))
+}
+
+// commit appends the records that state has beyond header. Unless the error is class Unavailable, none of them counts.
+func (f *logFile) commit(ctx context.Context, records []byte, hasMessages bool) error {
+	if len(records) == 0 {
+		return nil
+	}
+	h := f.state.Header()
+	err := f.change(ctx, func(file *inproc.File) error {
+		b := records
+		if hasMessages && h.End.Offset+reserve > f.attr.Size {
+			b = append(b, bytes.Repeat([]byte{0xff}, 2*reserve)...)
+		}
+		if err := file.WriteAt(ctx, b, int64(f.header.End.Offset)); err != nil {
+			return err
+		}
+		return file.WriteAt(ctx, h.Bytes(), 0)
+	})
+	if err != nil {
+		f.stale = true
+		return err
+	}
+	f.header, f.tail.bytes = h, append(f.tail.bytes, records...)
+	if extra := len(f.tail.bytes) - cacheBytes; extra > cacheBytes {
+		f.tail = span{f.tail.offset + uint64(extra), bytes.Clone(f.tail.bytes[extra:])}
+	}
+	return nil
+}
+
+// trim frees the n oldest segments. It writes nothing, so it works on a full disk.
+func (f *logFile) trim(ctx context.Context, n int) error {
+	length := int64(f.state.Segments[n].Start.Offset - msglog.HeaderSize)
+	err := f.change(ctx, func(file *inproc.File) error {
+		return file.Fallocate(ctx, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, msglog.HeaderSize, length)
+	})
+	if err == nil {
+		f.state.Segments = f.state.Segments[n:]
+	}
+	return err
+}

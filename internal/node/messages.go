@@ -1,0 +1,19 @@
+package node
+
+import (
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/gateway/messages"
+)
+
+// openMessages builds the service of groups and ports, after openMount.
+func (n *Node) openMessages(*cleanup) error {
+	f := &n.fs
+	n.messages = messages.New(messages.Config{
+		Self: n.id, Mount: n.cfg.Mount, Secret: f.key, Shared: f.shared, Files: f.direct.Over(f.rollback), Client: f.tree,
+		Leaders: n.replicas, Dial: n.ep.Dial, LocalUID: func(uid uint32) uint32 { return f.accounts.LocalID(idmap.User, uid) },
+	})
+	n.ep.HandleStream(messages.Stream, n.messages.Serve)
+	api.RegisterMessagesServer(n.calls, n.messages)
+	return nil
+}
