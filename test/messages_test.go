@@ -70,16 +70,16 @@ func TestMessageCommands(t *testing.T) {
 		c.says("n2", asNobody+"UNUM port send once mine && "+asNobody+"UNUM port send once again", 125, "used up")
 		c.says("n2", "UNUM port receive p --count 1 --json", 0, `"uid":65534,"text":"mine"`)
 		c.says("n2", "UNUM port send $(cat once) a", 125, "cannot be an argument")
-		c.says("n1", `UNUM run --detach --on n2 UNUM port serve q -- sh -c 'printenv UNU""M_MESSAGE_RIGHTS >got.$UNUM_MESSAGE_NUMBER; exit 3'`, 0, "")
+		c.says("n1", `UNUM run --detach --on n2 UNUM port serve q -- sh -c 'printenv UNUM_MESSAGE_RIGHTS >got.$UNUM_MESSAGE_NUMBER; exit 3'`, 0, "")
 		c.says("n1", "UNUM port call q a", 1, "exit status 3")
 		c.says("n1", "cmp once got.1 && UNUM port receive q", 125, "another receiver")
 	})
 	c.step("client", func(c *cluster) {
-		c.must("n1", "mkdir -m 1777 /unum/q && UNUM user add ana --uid 4001")
+		c.must("n1", "mkdir -m 1777 /unum/ana && UNUM user add ana --uid 4001")
 		c.must("n3", "echo "+strings.TrimSpace(c.must("n1", "UNUM user invite ana"))+" | UNUM login")
-		awaitOutput(c, "n3", "ls -d /unum/q", "/unum/q")
-		c.says("n3", "UNUM port create q/p && (UNUM port serve q/p -- rev >/dev/null 2>&1 &)", 0, "")
-		c.says("n1", "stat -c %u q/p; UNUM port call q/p abc", 0, "4001\ncba\n")
+		awaitOutput(c, "n3", "ls /unum", "ana")
+		c.says("n3", "UNUM port create ana/p && (UNUM port serve ana/p -- rev >/dev/null 2>&1 &)", 0, "")
+		c.says("n1", "stat -c %u ana/p; UNUM port call ana/p abc", 0, "4001\ncba\n")
 		c.says("n3", "UNUM group receive g --count 1; UNUM group send g a", 125, "1\nunum: g: permission denied")
 	})
 }
@@ -90,11 +90,12 @@ func TestPortReceiverMoves(t *testing.T) {
 	testenv.CRIU(t, criu.Find)
 	t.Parallel()
 	c := moves{up(t, 3)}
-	job := strings.TrimSpace(c.must("n1", "cd /unum; UNUM port create p && UNUM run --detach --restart --on n2 UNUM port serve p -- sh -c 'tee -a handled; echo $UNUM_MESSAGE_NUMBER'"))
+	job := strings.TrimSpace(c.must("n1", "cd /unum; UNUM port create p && UNUM run --detach --restart UNUM port serve p -- sh -c 'tee -a handled; echo $UNUM_MESSAGE_NUMBER'"))
 	c.says("n3", "echo 0 | UNUM port call p", 0, "0\n1\n")
 	c.must("n3", `cd /unum; (i=0; until [ -e stop ]; do i=$((i+1)); echo $i | UNUM port call p || break; done >replies 2>&1; touch done) >/dev/null 2>&1 &`)
-	for _, to := range []string{"n3", "n1", "n2"} {
-		c.move(job, to)
+	var node string
+	for range 3 {
+		node = c.move(job, "").To
 		c.says("n1", "echo moved | UNUM port call p", 0, "moved\n")
 	}
 	c.must("n1", "touch /unum/stop")
@@ -109,14 +110,20 @@ func TestPortReceiverMoves(t *testing.T) {
 			t.Fatalf("handled %v, with the replies %v", handled, replies)
 		}
 	}
-	c.lab("kill", "n2")
-	c.says("n1", "echo restarted | UNUM port call p", 0, "restarted\n")
+	c.lab("kill", node)
+	c.says(slices.DeleteFunc(slices.Clone(three), func(n string) bool { return n == node })[0], "echo restarted | UNUM port call p", 0, "restarted\n")
 }
 
-// The ordering node loses power under a stream of batches, and then a daemon restarts under its sender and reader.
 func TestGroupSurvivesItsOrderer(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Messages)
 	t.Parallel()
+	for _, fault := range []string{"kill", "pause"} {
+		t.Run(fault, func(t *testing.T) { groupSurvives(t, fault) })
+	}
+}
+
+// groupSurvives hits the ordering node under a stream of batches, and then restarts the daemon of a sender and reader.
+func groupSurvives(t *testing.T, fault string) {
 	c := up(t, 3)
 	c.must("n1", "UNUM group create /unum/g")
 	orderer := c.rootLeader("n1")
@@ -130,9 +137,13 @@ func TestGroupSurvivesItsOrderer(t *testing.T) {
 		c.must(others[0], "cd /tmp; n=$(wc -l <got); until [ $(wc -l <got) -gt $((n+1000)) ]; do [ -e ended ] && cat log && exit 1; sleep 0.1; done")
 	}
 	progress()
-	c.lab("kill", orderer)
+	c.lab(fault, orderer)
 	progress()
 	progress()
+	if fault == "pause" {
+		c.lab("resume", orderer)
+		c.says(orderer, "UNUM group receive g --new --count 100", 0, "")
+	}
 	c.lab("restart", others[0])
 	progress()
 	for _, n := range others {
