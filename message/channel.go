@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
+	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -52,9 +54,17 @@ func create(ctx context.Context, path string, o Options, port bool) error {
 
 // resolve returns the absolute path without symbolic links, which may lead through this machine's own directories.
 func resolve(ctx context.Context, path string, exists bool) (_ []byte, err error) {
-	if path, err = filepath.Abs(path); err != nil || api.ChannelFuncOf(ctx) != nil { // the daemon must not use its own mount
-		return []byte(path), err
+	if api.ChannelFuncOf(ctx) != nil { // the daemon must not use its own mount
+		return []byte(path), nil
 	}
+	if !filepath.IsAbs(path) { // filepath.Abs would cancel a symbolic link against a following ".."
+		dir, err := os.Getwd()
+		if err != nil {
+			return nil, err
+		}
+		path = dir + "/" + path
+	}
+	path = "/" + strings.Trim(path, "/")
 	name := ""
 	if !exists {
 		path, name = filepath.Split(path)

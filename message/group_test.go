@@ -209,8 +209,12 @@ func TestRetriedSendIsDeliveredOnce(t *testing.T) {
 	_, err = givesUp.Call(ctx, keyed)
 	r.refused(err, context.Canceled)
 	c := r.open(0)
-	if got, err := c.Send(t.Context(), keyed, text("e")); err != nil || !slices.Equal(got, []uint64{4, 5}) {
-		t.Fatal(got, err)
+	_, err = c.Ask(t.Context(), keyed)
+	r.ok(err)
+	for range 2 {
+		if got, err := c.Send(t.Context(), message.Message{Data: []byte("e"), Key: "k"}); err != nil || !slices.Equal(got, []uint64{5}) {
+			t.Fatal(got, err)
+		}
 	}
 	r.expect(r.reader(c, message.ReaderOptions{}), "1 a", "2 b", "3 c", "4 d", "5 e")
 }
@@ -252,6 +256,23 @@ func TestOrdererCutOffMidBatch(t *testing.T) {
 	}
 	r.send(c, "z")
 	r.expect(r.reader(c, message.ReaderOptions{From: last + 1}), fmt.Sprint(last+1, " b"), fmt.Sprint(last+2, " x"), fmt.Sprint(last+3, " y"), fmt.Sprint(last+4, " z"))
+}
+
+// The bytes of a failed flush stay readable on the node, and must not pass for the earlier attempt's success.
+func TestDiskFillsAtTheFlush(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Messages)
+	r := newRig(t, message.CreateGroup, message.Options{})
+	attempts := 0
+	c := r.on(api.ChannelRequest_SEND, func() {
+		attempts++
+		r.FS.SetFull(attempts <= 3)
+	})
+	large := strings.Repeat("x", 100<<10)
+	if got := r.send(c, large); attempts <= 3 || got[0] != 1 {
+		t.Errorf("attempt %d was acknowledged as %v", attempts, got)
+	}
+	r.send(c, "b")
+	r.expect(r.reader(c, message.ReaderOptions{}), "1 "+large, "2 b")
 }
 
 func TestTruncatedLog(t *testing.T) {

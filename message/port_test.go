@@ -3,6 +3,7 @@ package message_test
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"slices"
@@ -160,8 +161,14 @@ func TestRights(t *testing.T) {
 	r.is(err, message.ErrRight)
 	_, err = b.Grant(ctx, message.SendRight)
 	r.is(err, message.ErrRight)
-	if s := fmt.Sprintf("%v %+v %#v", right, struct{ r message.Right }{right}, right); strings.Contains(s, right.Secret()[len(message.RightPrefix):]) {
-		t.Errorf("printing shows the right: %s", s)
+	encoded := right.Secret()[len(message.RightPrefix):]
+	token, err := base64.RawURLEncoding.DecodeString(encoded)
+	r.ok(err)
+	printed := fmt.Sprintf("%v %+v %#v", right, struct{ r message.Right }{right}, right)
+	for _, form := range []string{encoded, string(token), fmt.Sprintf("%q", token), fmt.Sprintf("%x", token)} {
+		if strings.Contains(printed, form) {
+			t.Errorf("printing shows the right: %s", printed)
+		}
 	}
 
 	p, err := b.Call(ctx, text("give me one"))
@@ -209,7 +216,7 @@ func TestHandOver(t *testing.T) {
 	r.expect(old, "1 a")
 	r.ok(old.Ack(ctx, 1))
 
-	second, _ := r.bobWith(first, message.ReceiveRight)
+	second, right := r.bobWith(first, message.ReceiveRight)
 	rd := r.reader(second, message.ReaderOptions{})
 	r.expect(rd, "2 b")
 	r.is(old.Ack(ctx, 2), message.ErrRight)
@@ -217,6 +224,13 @@ func TestHandOver(t *testing.T) {
 	r.is(err, message.ErrRight)
 	r.ok(rd.Close())
 	r.expect(r.reader(second, message.ReaderOptions{}), "2 b") // the right outlives a restart
+
+	spare, _ := r.bobWith(second, message.ReceiveRight)
+	_, err = spare.Read(ctx, 1)
+	r.is(err, message.ErrRight)
+	r.ok(c.Revoke(ctx, right.ID()))
+	_, err = spare.NewReader(ctx, message.ReaderOptions{})
+	r.is(err, message.ErrRight)
 }
 
 func TestOneReceiver(t *testing.T) {
@@ -230,13 +244,37 @@ func TestOneReceiver(t *testing.T) {
 		}
 		return next(ctx, req)
 	})), message.ReaderOptions{})
-	r.send(c, "a")
+	r.send(c, "a", "b")
 	r.expect(first, "1 a")
 	_, err := c.NewReader(t.Context(), message.ReaderOptions{})
 	r.is(err, message.ErrBusy)
 
 	dead.Store(true)
-	r.expect(r.reader(c, message.ReaderOptions{}), "1 a")
-	dead.Store(false)
-	r.is(first.Ack(t.Context(), 1), message.ErrBusy)
+	second := r.reader(c, message.ReaderOptions{})
+	r.expect(second, "1 a", "2 b")
+	r.ok(second.Ack(t.Context(), 2))
+	r.ok(second.Close())
+
+	dead.Store(false) // it was only slow, and must not repeat what it has buffered
+	r.ok(first.Ack(t.Context(), 1))
+	r.send(c, "c")
+	r.expect(first, "3 c")
+}
+
+func TestRefusedRequestsKeepNoMembership(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Messages)
+	r := newRig(t, message.CreatePort, message.Options{})
+	c := r.open(1)
+	_, right := r.bobWith(c, message.ReceiveRight)
+	stubborn, err := message.OpenRight(through(r.as(2, bob), func(ctx context.Context, req *api.ChannelRequest, next api.ChannelFunc) (*api.ChannelResponse, error) {
+		resp, err := next(ctx, req)
+		if req.Op == api.ChannelRequest_JOIN && err != nil {
+			return &api.ChannelResponse{}, nil
+		}
+		return resp, err
+	}), right)
+	r.ok(err)
+	r.reader(stubborn, message.ReaderOptions{})
+	r.ok(c.Revoke(t.Context(), right.ID()))
+	r.reader(c, message.ReaderOptions{})
 }

@@ -17,7 +17,7 @@ import (
 
 const (
 	// leaveLimit bounds how long Close tries to record a departure, which the channel otherwise notices itself.
-	leaveLimit = 5 * time.Second
+	leaveLimit = 10 * time.Second
 	// maxFailure is where the text of a handler's error is cut, in bytes.
 	maxFailure = 512
 )
@@ -98,6 +98,7 @@ type Reader struct {
 	wg    sync.WaitGroup
 
 	cursor atomic.Pointer[[]byte]
+	floor  atomic.Uint64 // earlier messages are acknowledged, maybe by a receiver that was there in between
 	from   uint64
 	buffer []Entry
 }
@@ -143,6 +144,9 @@ func (r *Reader) do(ctx context.Context, req *api.ChannelRequest) (*api.ChannelR
 	if err != nil && r.alive.Err() != nil {
 		err = context.Cause(r.alive)
 	}
+	if err == nil && req.Op != api.ChannelRequest_READ && (r.channel.port || r.member.GetDurable()) && resp.Number > r.floor.Load() {
+		r.floor.Store(resp.Number)
+	}
 	return resp, err
 }
 
@@ -150,7 +154,7 @@ func (r *Reader) do(ctx context.Context, req *api.ChannelRequest) (*api.ChannelR
 func (r *Reader) heartbeat() {
 	for clock.Sleep(r.alive, api.Heartbeat) {
 		_, err := r.do(r.alive, &api.ChannelRequest{Op: api.ChannelRequest_JOIN})
-		if errs.Has(err, errs.Busy) || errs.Has(err, errs.Unauthorized) { // the buffered messages are another's now
+		if errs.Has(err, errs.Busy) || errs.Has(err, errs.Unauthorized) || errs.Has(err, errs.Permission) { // the buffered messages are another's now
 			r.end(err)
 		}
 	}
@@ -164,7 +168,7 @@ func (r *Reader) advance(resp *api.ChannelResponse) {
 // Receive returns the next entry, and waits for one if necessary. It never skips a message: it fails with ErrMissed
 // if retention has overtaken the reader, and with ErrReplaced if the file's history has changed.
 func (r *Reader) Receive(ctx context.Context) (Entry, error) {
-	for len(r.buffer) == 0 {
+	for r.Buffered() == 0 {
 		resp, err := r.do(ctx, &api.ChannelRequest{Op: api.ChannelRequest_READ, Number: r.from, Wait: true})
 		if err != nil {
 			return Entry{}, err
@@ -180,7 +184,12 @@ func (r *Reader) Receive(ctx context.Context) (Entry, error) {
 }
 
 // Buffered returns how many entries Receive can return without a request. Acknowledging only when it is 0 saves time.
-func (r *Reader) Buffered() int { return len(r.buffer) }
+func (r *Reader) Buffered() int {
+	for len(r.buffer) > 0 && r.buffer[0].Kind == Sent && r.buffer[0].Number < r.floor.Load() {
+		r.buffer = r.buffer[1:]
+	}
+	return len(r.buffer)
+}
 
 // Ack durably marks all messages up to a number as handled. A port's next receiver, or the next reader of this
 // name, begins after them. For a reader without a name it does nothing.

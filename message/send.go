@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -30,7 +31,7 @@ type Message struct {
 	Rights []Right
 	// Key, if set, lets another call or process repeat the message safely: the channel takes only the first that a
 	// user sends with this key, and returns its number and replies for the others. It remembers the latest 4,096
-	// keys and senders, for up to a day. Receivers do not see the key.
+	// keys and senders, for up to a day. Send has other keys than Call and Ask. Receivers do not see the key.
 	Key string
 }
 
@@ -120,7 +121,7 @@ func check(msgs ...Message) (bodies []*api.ChannelBody, err error) {
 // send sends at least one of a request's messages.
 func (c *Channel) send(ctx context.Context, req *api.ChannelRequest, key string) (*api.ChannelResponse, error) {
 	if req.Op = api.ChannelRequest_SEND; key != "" {
-		req.Sender = []byte("key " + key)
+		req.Sender = fmt.Appendf(nil, "key %t %s", req.Ask, key)
 	} else {
 		s := c.takeSender()
 		defer c.putSender(s)
@@ -202,7 +203,9 @@ func (c *Channel) ask(ctx context.Context, m Message, first bool) (replies []Rep
 				replies = append(replies, Reply{messageOf(e.Body), e.Member, e.Uid, e.Body.GetFailure()})
 			}
 		}
-		if first && len(replies) > 0 || !c.port && expected != nil && len(expected) == 0 {
+		if first && len(replies) > 0 { // a receiver that was replaced may have replied too
+			return replies[:1], nil
+		} else if !c.port && expected != nil && len(expected) == 0 {
 			return replies, nil
 		}
 	}

@@ -40,7 +40,7 @@ func TestMessageCommands(t *testing.T) {
 		c.says("n1", "UNUM group create g && ln -s /unum/g /tmp/link && seq 4 | UNUM group send /tmp/link", 0, "")
 		c.says("n2", "UNUM group receive g --name x --count 2; UNUM group receive g/ --name x --count 1", 0, "1\n2\n3\n")
 		c.says("n2", "UNUM group send g 5; UNUM group receive g --from 4 --count 2 --members", 0, "4\n* x joined\n* x left\n* x joined\n* x left\n5\n")
-		c.says("n2", "UNUM group show g", 0, "x, after 3")
+		c.says("n2", "mkdir d && ln -s /unum/d /tmp/d && cd /tmp/d && UNUM group show ../g", 0, "x, after 3")
 		c.says("n1", "UNUM group create g", 125, "exists")
 		c.says("n1", "UNUM group create /tmp/g", 125, "must be in the shared file system")
 		c.says("n1", "UNUM group send none a", 125, "none: no such file")
@@ -69,6 +69,7 @@ func TestMessageCommands(t *testing.T) {
 		c.says("n2", asNobody+"UNUM port send p a", 125, "permission denied")
 		c.says("n2", asNobody+"UNUM port send once mine && "+asNobody+"UNUM port send once again", 125, "used up")
 		c.says("n2", "UNUM port receive p --count 1 --json", 0, `"uid":65534,"text":"mine"`)
+		c.says("n2", "install -m 622 once box && UNUM port send box a", 125, "other users may change it")
 		c.says("n2", "UNUM port send $(cat once) a", 125, "cannot be an argument")
 		c.says("n1", `UNUM run --detach --on n2 UNUM port serve q -- sh -c 'printenv UNUM_MESSAGE_RIGHTS >got.$UNUM_MESSAGE_NUMBER; exit 3'`, 0, "")
 		c.says("n1", "UNUM port call q a", 1, "exit status 3")
@@ -95,7 +96,7 @@ func TestPortReceiverMoves(t *testing.T) {
 	c.must("n3", `cd /unum; (i=0; until [ -e stop ]; do i=$((i+1)); echo $i | UNUM port call p || break; done >replies 2>&1; touch done) >/dev/null 2>&1 &`)
 	var node string
 	for range 3 {
-		node = c.move(job, "").To
+		node = c.move(job, "", "--to", "cheapest").To
 		c.says("n1", "echo moved | UNUM port call p", 0, "moved\n")
 	}
 	c.must("n1", "touch /unum/stop")

@@ -131,6 +131,10 @@ func report(cmd *cobra.Command, path string, err error) error {
 func (k kind) open(ctx context.Context, path string) (c *message.Channel, err error) {
 	// A file that cannot be read may still be a channel to which the user can send.
 	if text, _ := readStart(path); strings.Contains(text[:min(len(text), 2*len(message.RightPrefix))], message.RightPrefix) {
+		// Whoever may write a channel could otherwise put a right there, and get the messages of others.
+		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() && info.Mode()&0o022 != 0 {
+			return nil, errs.E(errs.Invalid, "", "", "the file holds a right, but other users may change it").WithRemedy("chmod 600 on that file, if the right is yours")
+		}
 		var right message.Right
 		if right, err = message.ParseRight(text); err == nil {
 			c, err = message.OpenRight(ctx, right)

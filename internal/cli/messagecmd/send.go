@@ -105,7 +105,11 @@ than the error says.` + k.choose("", " The command waits while the port is full.
 				}
 				ctx, cancel := s.limit(cmd.Context())
 				defer cancel()
-				return sendLines(ctx, c, cmd.InOrStdin())
+				err := sendLines(ctx, c, cmd.InOrStdin())
+				if err != nil && cmd.Context().Err() != nil && !errors.Is(err, message.ErrUnknown) { // a signal's error is not printed
+					fmt.Fprintf(cmd.ErrOrStderr(), "unum: %v\n", err)
+				}
+				return err
 			}
 			m, err := s.message(cmd, args)
 			if err != nil {

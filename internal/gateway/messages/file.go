@@ -19,7 +19,7 @@ import (
 const (
 	// cacheBytes is how much of a log's end stays in memory for its readers, and how far other reads look ahead.
 	cacheBytes = 256 << 10
-	// reserve is how many bytes a batch with messages leaves allocated after the end. A full quota allows
+	// reserve is how many bytes a batch leaves allocated after the end, if it can. A full quota allows
 	// overwriting them, so readers can still join and acknowledge, which lets retention free space.
 	reserve = 8 << 10
 	// lockOwners marks the owners of orderers' locks.
@@ -51,6 +51,9 @@ type logFile struct {
 	state  *msglog.State // ahead of header while a batch is decided
 	tail   span          // ends where header does
 	window span
+
+	damage    error // of the last load, which is not repeated while the file stays the same
+	damagedAt int64 // the file's modification time then
 }
 
 // unavailable converts an error of the file system, after which the client should try again.
@@ -95,13 +98,18 @@ func (f *logFile) refresh(ctx context.Context) error {
 	if f.stale = true; err != nil {
 		return err
 	}
+	if f.damage != nil && h == f.header && f.attr.Mtime == f.damagedAt {
+		return f.damage
+	}
 	// The header may be pending, from a batch that failed or an earlier daemon.
-	if err := f.files.Sync(ctx, f.ino); err != nil && !outOfSpace(err) {
+	if err := f.files.Sync(ctx, f.ino); err != nil {
 		return unavailable(err)
 	}
 	f.header, f.tail, f.window = h, span{offset: h.End.Offset}, span{}
 	f.state, err = msglog.Load(f.source(ctx), h)
-	f.stale = err != nil
+	if f.stale, f.damage = err != nil, nil; errs.Has(err, errs.Corrupt) {
+		f.damage, f.damagedAt = err, f.attr.Mtime
+	}
 	return err
 }
 
@@ -162,14 +170,14 @@ func (f *logFile) change(ctx context.Context, edit func(*inproc.File) error) err
 }
 
 // commit appends the records that state has beyond header. Unless the error is class Unavailable, none of them counts.
-func (f *logFile) commit(ctx context.Context, records []byte, hasMessages bool) error {
+func (f *logFile) commit(ctx context.Context, records []byte, pad bool) error {
 	if len(records) == 0 {
 		return nil
 	}
 	h := f.state.Header()
 	err := f.change(ctx, func(file *inproc.File) error {
 		b := records
-		if hasMessages && h.End.Offset+reserve > f.attr.Size {
+		if pad && h.End.Offset+reserve > f.attr.Size {
 			b = append(b, bytes.Repeat([]byte{0xff}, 2*reserve)...)
 		}
 		if err := file.WriteAt(ctx, b, int64(f.header.End.Offset)); err != nil {

@@ -59,20 +59,21 @@ type orderer struct {
 	s       *Service
 	starter uint32 // the user who is charged for it
 	stop    context.CancelFunc
-	callers int // under Service.mu
+	callers map[uint32]int // the requests of each user who has some; under Service.mu
 	calls   chan *call
 	ended   chan struct{}
 
 	log        logFile
 	now        moment
 	waiting    []*call
-	seen       map[uint64]moment // each member's latest request
+	seen       map[uint64]moment // each member's latest request that was not refused
+	left       map[uint64]uint64 // the ticks at which members have left; a late request must not join them again
 	quietUntil uint64
 }
 
 func newOrderer(s *Service, env envelope, stop context.CancelFunc) *orderer {
-	return &orderer{s: s, starter: env.User.UID, stop: stop, calls: make(chan *call), ended: make(chan struct{}),
-		log: logFile{ino: env.Ino, files: s.cfg.Files, client: s.cfg.Client}, seen: map[uint64]moment{}}
+	return &orderer{s: s, starter: env.User.UID, stop: stop, callers: map[uint32]int{}, calls: make(chan *call), ended: make(chan struct{}),
+		log: logFile{ino: env.Ino, files: s.cfg.Files, client: s.cfg.Client}, seen: map[uint64]moment{}, left: map[uint64]uint64{}}
 }
 
 func (o *orderer) submit(ctx context.Context, env envelope, req *api.ChannelRequest) (*api.ChannelResponse, error) {
@@ -80,7 +81,7 @@ func (o *orderer) submit(ctx context.Context, env envelope, req *api.ChannelRequ
 	req = proto.CloneOf(req)
 	c := &call{envelope: env, ctx: ctx, req: req, done: make(chan result, 1), query: msglog.Query{From: req.Number}}
 	if len(req.Cursor) > 0 {
-		ino, payload, ok := o.s.tokens.verify(cursorToken, req.Cursor)
+		ino, payload, ok := o.s.tokens.verify(cursorToken, o.s.tokens.mask(req.Cursor))
 		if !ok || ino != env.Ino {
 			return nil, errs.E(errs.Invalid, "", "", "the cursor does not belong to this file")
 		}
@@ -137,9 +138,7 @@ func (o *orderer) run(ctx context.Context) {
 func (o *orderer) gather(c *call) {
 	for size := 0; ; {
 		o.now.calls++
-		if c.arrived = o.now; c.member != 0 {
-			o.seen[c.member] = o.now
-		}
+		c.arrived = o.now
 		o.waiting = append(o.waiting, c)
 		if size += proto.Size(c.req); size >= batchBytes {
 			return
@@ -163,7 +162,7 @@ func (o *orderer) fail(err error) {
 const (
 	writeAll = iota
 	writeAllAgain
-	writeNoMessages
+	writeNoMessages // and no padding
 	writeNothing
 )
 
@@ -182,13 +181,13 @@ func (o *orderer) step(ctx context.Context, upkeep bool) {
 		if level == writeAllAgain && !o.trim(ctx, now, true, 0) {
 			continue
 		}
-		records, hasMessages := o.decide(ctx, now, upkeep, level, refusal)
-		if refusal = o.log.commit(ctx, records, hasMessages); refusal == nil {
+		records := o.decide(ctx, now, upkeep, level, refusal)
+		if refusal = o.log.commit(ctx, records, level < writeNoMessages); refusal == nil {
 			break
 		} else if errs.Has(refusal, errs.Unavailable) {
 			o.fail(refusal)
 			return
-		} else if !outOfSpace(refusal) || level == writeNoMessages || level == writeAllAgain && !hasMessages {
+		} else if !outOfSpace(refusal) || level == writeNoMessages {
 			level, o.quietUntil = writeNothing-1, o.now.tick+quietTicks
 		}
 	}
@@ -215,7 +214,7 @@ func reads(req *api.ChannelRequest) bool {
 }
 
 // decide applies the waiting calls to the state, and returns their records.
-func (o *orderer) decide(ctx context.Context, now int64, upkeep bool, level int, refusal error) (records []byte, hasMessages bool) {
+func (o *orderer) decide(ctx context.Context, now int64, upkeep bool, level int, refusal error) (records []byte) {
 	s := o.log.state
 	own := level < writeNothing && o.now.tick >= o.quietUntil
 	if upkeep && own {
@@ -234,15 +233,16 @@ func (o *orderer) decide(ctx context.Context, now int64, upkeep bool, level int,
 			c.err = refusal
 		default:
 			if len(r.Messages) > 0 {
-				c.query.Cursor, hasMessages = s.End, true // where the sender looks for replies
+				c.query.Cursor = s.End // where the sender looks for replies
 			}
 			records = s.Append(records, r)
 		}
 	}
-	if own && (upkeep || len(records) > 0) && s.CheckpointDue(now) {
+	// When space is short, a checkpoint must not crowd out an acknowledgement.
+	if (len(records) > 0 && level < writeNoMessages || len(records) == 0 && upkeep && own) && s.CheckpointDue(now) {
 		records = s.Checkpoint(records, now)
 	}
-	return records, hasMessages
+	return records
 }
 
 // judge checks a call against the file's current permissions and history, and asks the rules.
@@ -263,7 +263,19 @@ func (o *orderer) judge(ctx context.Context, c *call, now int64) (out msglog.Out
 	if err := o.log.state.Verify(o.log.source(ctx), c.query.Cursor); err != nil {
 		return out, err
 	}
-	return o.log.state.Decide(c.req, who, now)
+	leaves := c.req.Op == api.ChannelRequest_LEAVE
+	if _, left := o.left[c.member]; left && !leaves {
+		return out, errs.E(errs.Invalid, "", "", "the member has left")
+	}
+	out, err = o.log.state.Decide(c.req, who, now)
+	switch {
+	case err != nil || c.member == 0:
+	case leaves:
+		o.left[c.member] = o.now.tick
+	case o.seen[c.member].calls < c.arrived.calls:
+		o.seen[c.member] = c.arrived
+	}
+	return out, err
 }
 
 // absent returns the members whose requests have stopped.
@@ -273,6 +285,7 @@ func (o *orderer) absent() (members []msglog.Member) {
 		_, member := s.Members[id]
 		return !member && o.now.tick-at.tick > memberTicks
 	})
+	maps.DeleteFunc(o.left, func(_, tick uint64) bool { return o.now.tick-tick > memberTicks })
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
 		if at, ok := o.seen[id]; !ok { // it joined at an earlier orderer
 			o.seen[id] = moment{tick: o.now.tick}
@@ -295,6 +308,9 @@ func (o *orderer) finish(ctx context.Context, c *call) (answered bool) {
 	case resp == nil:
 		c.done <- result{err: errs.E(errs.LockHeld, "", "", "the departure of the previous reader cannot be recorded")}
 	default:
+		if c.query.Cursor != (msglog.Cursor{}) {
+			resp.Cursor = o.s.tokens.mask(o.s.tokens.sign(cursorToken, c.Ino, c.query.Cursor.Append(nil)))
+		}
 		c.done <- result{resp: resp}
 	}
 	return true
@@ -325,9 +341,6 @@ func (o *orderer) respond(ctx context.Context, c *call) (resp *api.ChannelRespon
 		if wait, err = o.read(ctx, c, resp); err != nil {
 			return nil, false, err
 		}
-	}
-	if c.query.Cursor != (msglog.Cursor{}) {
-		resp.Cursor = o.s.tokens.sign(cursorToken, c.Ino, c.query.Cursor.Append(nil))
 	}
 	return resp, wait, nil
 }

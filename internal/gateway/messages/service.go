@@ -21,7 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
 
-// maxOrderers bounds the orderers that one user other than root has started on a node.
+// maxOrderers bounds the orderers on a node that are kept for one user, and in which a user other than root has requests.
 const maxOrderers = 256
 
 // Leaders finds the leaders of volumes.
@@ -208,7 +208,9 @@ func (s *Service) order(ctx context.Context, env envelope, req *api.ChannelReque
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		o.callers--
+		if o.callers[env.User.UID]--; o.callers[env.User.UID] == 0 {
+			delete(o.callers, env.User.UID)
+		}
 	}()
 	return o.submit(ctx, env, req)
 }
@@ -232,28 +234,30 @@ func (s *Service) acquire(env envelope) (*orderer, error) {
 		s.orderers[env.Ino] = o
 		s.wg.Go(func() { o.run(ctx) })
 	}
-	o.callers++
+	o.callers[env.User.UID]++
 	return o, nil
 }
 
 // admit allows a user another orderer, if necessary in place of an unused one. The caller holds s.mu.
 func (s *Service) admit(uid uint32) error {
 	var unused *orderer
-	started := 0
+	started, inUse := 0, 0
 	for _, o := range s.orderers {
+		if o.callers[uid] > 0 {
+			inUse++
+		}
 		if o.starter == uid {
-			if started++; o.callers == 0 {
+			if started++; len(o.callers) == 0 {
 				unused = o
 			}
 		}
 	}
-	switch {
-	case started < maxOrderers:
-	case unused != nil:
+	if inUse >= maxOrderers && uid != 0 {
+		return errs.E(errs.Busy, "", "", "you are using %d groups and ports of the volumes that %v leads, which is the limit", inUse, s.cfg.Self)
+	}
+	if started >= maxOrderers && unused != nil {
 		unused.stop()
 		delete(s.orderers, unused.log.ino)
-	case uid != 0:
-		return errs.E(errs.Busy, "", "", "you are using %d groups and ports of the volumes that %v leads, which is the limit", started, s.cfg.Self)
 	}
 	return nil
 }
@@ -262,7 +266,7 @@ func (s *Service) admit(uid uint32) error {
 func (s *Service) retire(o *orderer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if o.callers == 0 && s.orderers[o.log.ino] == o {
+	if len(o.callers) == 0 && s.orderers[o.log.ino] == o {
 		o.stop()
 		delete(s.orderers, o.log.ino)
 	}

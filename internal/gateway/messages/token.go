@@ -3,6 +3,7 @@ package messages
 import (
 	"crypto/hmac"
 	"crypto/sha256"
+	"crypto/subtle"
 	"encoding/binary"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -35,6 +36,16 @@ func (k signer) sign(kind byte, ino ids.Inode, payload []byte) []byte {
 	mac := hmac.New(sha256.New, k)
 	mac.Write(b)
 	return mac.Sum(b)[:len(b)+tokenMAC]
+}
+
+// mask hides or reveals a token's payload in place. A cursor would tell a sender about the messages of others.
+func (k signer) mask(token []byte) []byte {
+	if end := len(token) - tokenMAC; end > tokenHead {
+		mac := hmac.New(sha256.New, k)
+		mac.Write(append([]byte{0}, token[end:]...)) // no token begins with 0
+		subtle.XORBytes(token[tokenHead:end], token[tokenHead:end], mac.Sum(nil))
+	}
+	return token
 }
 
 func (k signer) verify(kind byte, token []byte) (ino ids.Inode, payload []byte, ok bool) {

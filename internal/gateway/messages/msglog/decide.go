@@ -94,10 +94,14 @@ func (s *State) Decide(req *api.ChannelRequest, c Caller, now int64) (out Outcom
 		out.Right = c.ID(order.AppendUint64(slices.Clone(req.Sender), req.Sequence))
 		// This precedes the permissions, so that a send-once right can repeat the request that used it up.
 		switch last, known := s.Senders[r.Sender]; {
-		case known && last.Sequence == req.Sequence && req.Op != api.ChannelRequest_GRANT:
+		case known && last.Sequence == req.Sequence && req.Op == api.ChannelRequest_REPLY:
+			return Outcome{}, nil
+		case known && last.Sequence == req.Sequence && req.Op == api.ChannelRequest_SEND:
 			return Outcome{Number: last.Number, Count: last.Count}, nil
 		case known && last.Sequence > req.Sequence:
 			return out, invalid("the sender has made a later request")
+		case !known && len(s.Senders) >= mostSenders:
+			return out, errs.E(errs.LockHeld, "", "", "too many senders are waiting for a checkpoint")
 		case !known && req.RetryNanos > 0 && now-req.RetryNanos-int64(clockSkew) <= s.Forgotten:
 			return out, errs.E(errs.IO, "", "", "the log no longer remembers whether an earlier attempt has arrived")
 		}
@@ -132,8 +136,12 @@ func (s *State) Decide(req *api.ChannelRequest, c Caller, now int64) (out Outcom
 			err = s.grant(r, req.RightKind, out.Right)
 		}
 	case api.ChannelRequest_REVOKE:
-		if _, ok := s.Rights[req.RightId]; ok {
-			r.Revoke = []uint64{req.RightId}
+		if held, ok := s.Rights[req.RightId]; ok {
+			for _, id := range slices.Sorted(maps.Keys(s.Rights)) { // a receiver must not keep a spare
+				if id == req.RightId || held.Kind == api.ChannelRight_RECEIVE && !held.Offered && s.Rights[id].Offered {
+					r.Revoke = append(r.Revoke, id)
+				}
+			}
 		} else if req.RetryNanos == 0 {
 			err = errs.E(errs.NotFound, "", "", "no valid right has the ID %016x", req.RightId)
 		}
@@ -157,10 +165,12 @@ func (s *State) authorize(req *api.ChannelRequest, c Caller) (reads bool, err er
 	if c.Right != nil {
 		held, valid := s.Rights[c.Right.ID]
 		switch {
+		case valid && held.Offered && req.Op != api.ChannelRequest_STAT && req.Op != api.ChannelRequest_JOIN:
+			return false, errs.E(errs.Unauthorized, "", "", "a receive right must first be used to receive")
 		case valid && held.Kind == c.Right.Kind:
 			receives := held.Kind == api.ChannelRight_RECEIVE
 			c.Read, c.Write, c.Owner, asks = receives, true, receives, true
-		case req.Op == api.ChannelRequest_READ_REPLIES && req.Member == nil, req.Op == api.ChannelRequest_STAT && req.Member == nil && c.Right.Kind == api.ChannelRight_SEND_ONCE:
+		case c.Right.Kind == api.ChannelRight_SEND_ONCE && req.Member == nil && (req.Op == api.ChannelRequest_READ_REPLIES || req.Op == api.ChannelRequest_STAT):
 			return false, nil // its holder may still collect a reply, or repeat the request that used it up
 		default:
 			return false, errs.E(errs.Unauthorized, "", "", "the right was revoked, used up or handed over")

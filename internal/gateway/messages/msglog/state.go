@@ -13,6 +13,8 @@ import (
 const (
 	// maxSenders is how many senders a checkpoint remembers, to recognize their retries.
 	maxSenders = 4096
+	// mostSenders bounds the senders between checkpoints.
+	mostSenders = 4 * maxSenders
 	// senderMemory is how long it remembers each.
 	senderMemory = 24 * time.Hour
 	// minSegment is the least size in bytes at which a segment ends.
@@ -67,7 +69,7 @@ type Sender struct {
 type Segment struct {
 	_      struct{} `cbor:",toarray"`
 	Start  Cursor
-	Newest int64 // the time of its last message or reply, or 0
+	Newest int64 // the time of its last entry, or 0
 }
 
 // State is the result of a log's records.
@@ -82,7 +84,7 @@ type State struct {
 
 	End            Cursor `cbor:"-"`
 	checkpointSize uint64
-	oldest         int64 // the time of the last segment's first message or reply, or 0
+	oldest         int64 // the time of the last segment's first entry, or 0
 }
 
 func empty() *State {
@@ -111,9 +113,11 @@ func Load(read Source, h Header) (*State, error) {
 		if r, next, err = Decode(read, s.End, h.End.Offset); err != nil {
 			return nil, err
 		}
-		s.apply(r, next)
+		if s.apply(r, next); !s.bounded() {
+			return nil, damaged("the record before offset %d exceeds a limit", next.Offset)
+		}
 	}
-	if s.End != h.End || !s.consistent(h.Checkpoint) {
+	if s.End != h.End {
 		return nil, damaged("the header does not match the records")
 	}
 	for len(s.Segments) > 1 { // trimming writes no record; a record never begins with four zeros
@@ -129,9 +133,12 @@ func Load(read Source, h Header) (*State, error) {
 
 func (s *State) consistent(checkpoint Cursor) bool {
 	return s.Senders != nil && s.Members != nil && s.Positions != nil && s.Rights != nil && s.Settings.check() == nil &&
-		len(s.Members) <= maxMembers && len(s.Positions) <= maxMembers && len(s.Rights) <= maxRights &&
-		len(s.Segments) > 0 && s.Segments[0].Start.Offset >= HeaderSize && s.last().Start == checkpoint &&
+		s.bounded() && len(s.Segments) > 0 && s.Segments[0].Start.Offset >= HeaderSize && s.last().Start == checkpoint &&
 		slices.IsSortedFunc(s.Segments, func(a, b Segment) int { return cmp.Compare(a.Start.Offset, b.Start.Offset) })
+}
+
+func (s *State) bounded() bool {
+	return len(s.Senders) <= mostSenders && len(s.Members) <= maxMembers && len(s.Positions) <= maxMembers && len(s.Rights) <= maxRights
 }
 
 func (s *State) last() *Segment { return &s.Segments[len(s.Segments)-1] }
@@ -159,7 +166,7 @@ func (s *State) apply(r *Record, next Cursor) {
 	if r.Join != nil {
 		s.Members[r.Join.ID] = *r.Join
 	}
-	if len(r.Messages) > 0 || r.Reply != nil {
+	if len(r.Messages) > 0 || r.Reply != nil || r.Join != nil || len(r.Leave) > 0 {
 		s.last().Newest, s.oldest = max(s.last().Newest, r.Time), cmp.Or(s.oldest, r.Time)
 	}
 	if r.Position != nil {
@@ -177,7 +184,7 @@ func (s *State) apply(r *Record, next Cursor) {
 
 // CheckpointDue reports whether the last segment is large or old enough to end.
 func (s *State) CheckpointDue(now int64) bool {
-	if s.End.Offset-s.last().Start.Offset >= max(minSegment, checkpointShare*s.checkpointSize) {
+	if s.End.Offset-s.last().Start.Offset >= max(minSegment, checkpointShare*s.checkpointSize) || len(s.Senders) >= 2*maxSenders {
 		return true
 	}
 	age := int64(s.Settings.MaxAge)

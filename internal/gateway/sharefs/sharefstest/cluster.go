@@ -174,6 +174,9 @@ func (c *Cluster) SetQuota(in sharefs.ID, bytes uint64) {
 	c.SetLimits(in, quota.Limits{Volume: quota.Amount{Bytes: bytes}})
 }
 
+// SetFull makes the block store refuse new blocks, or accept them again. Writes notice only when they are flushed.
+func (c *Cluster) SetFull(full bool) { c.blocks.full.Store(full) }
+
 // SetLimits replaces all quotas of the volume that contains a file.
 func (c *Cluster) SetLimits(in sharefs.ID, limits quota.Limits) {
 	c.mu.Lock()

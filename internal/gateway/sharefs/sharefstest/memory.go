@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -95,9 +96,15 @@ func (noTransport) Dial(context.Context, ids.Node, string) (net.Conn, error) {
 }
 
 // blocks is a block store that never frees anything.
-type blocks struct{ byName sync.Map }
+type blocks struct {
+	byName sync.Map
+	full   atomic.Bool
+}
 
 func (b *blocks) Put(_ context.Context, data []byte) (ids.BlockName, error) {
+	if b.full.Load() {
+		return ids.BlockName{}, errs.NoSpace.Err()
+	}
 	name := ids.BlockName(sha256.Sum256(data))
 	b.byName.Store(name, slices.Clone(data))
 	return name, nil
