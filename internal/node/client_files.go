@@ -72,6 +72,7 @@ func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
 	s.Mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: local, Log: n.part("fusefs"), Guard: true, Unprivileged: true, Passthrough: true,
 		Patience: n.catalog.Patience})
 	mirrored.SetKernel(treeKernel{sessions.Attach(s.Mount), func() idmap.Map { return u.Map }})
+	s.Parts = append(s.Parts, n.newUserWatchService(s).Run)
 	s.Collectors = slices.Concat(s.Collectors, files.Collectors(), s.Mount.Collectors())
 	return s, nil
 }

@@ -30,6 +30,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/sockets"
 	"github.com/unum-os/unum/internal/fs/tx"
 	"github.com/unum-os/unum/internal/fs/waits"
+	"github.com/unum-os/unum/internal/fs/watch"
 	"github.com/unum-os/unum/internal/gateway/procfs"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 	"github.com/unum-os/unum/internal/job/checkpoint/rollback"
@@ -81,6 +82,7 @@ type fileParts struct {
 	sockets  *sockets.Service
 	mount    *fusefs.Mount
 	mounted  atomic.Bool
+	watch    *watch.Service
 
 	shared *sharefs.Service // the gateways' view
 
@@ -214,6 +216,7 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 	f.tree.SetKernel(treeKernel{kernel, f.people.Map})
 	f.direct.SetKernel(kernel)
 	f.sockets.SetKernel(f.mount)
+	f.watch = n.newWatchService()
 	f.shared = sharefs.New(sharefs.Config{Files: f.direct.Over(f.rollback), Client: f.tree, MountEntry: n.catalog.MountEntry,
 		Snapshots: snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks, Waits: waits}})
 	return nil
@@ -298,6 +301,7 @@ func (n *Node) handOver(unflushed bool) error {
 	if !n.fs.mounted.Load() || !n.fs.mount.Lasts() || n.leaver.Committed() {
 		return errs.E(errs.NotSupported, "hand over", n.cfg.Mount, "there is nothing that the next daemon could take over")
 	}
+	n.fs.watch.Pause(2 * handOverLimit)
 	ctx, cancel := context.WithTimeout(context.Background(), handOverLimit)
 	defer cancel()
 	done, synced := make(chan error, 1), make(chan struct{})

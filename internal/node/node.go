@@ -392,7 +392,7 @@ func (n *Node) parts() []part {
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.tidier.Run}, {"fsck", f.checker.Run}, {"repair speed", f.reliability.Run},
 		{"transactions", f.tx.Run}, {"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
-		{"control", n.runControl}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"sockets", f.sockets.Run}, {"views", f.views.Run}, {"messages", n.messages.Run},
+		{"control", n.runControl}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"sockets", f.sockets.Run}, {"watch", f.watch.Run}, {"views", f.views.Run}, {"messages", n.messages.Run},
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"outages", j.judge.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run}, {"power", n.svc.power.Run},
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"sleep", n.inhibitSleep}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"schedules", n.svc.schedules.Serve}, {"history", n.console.history.Run}, {"console", n.console.server.Run},

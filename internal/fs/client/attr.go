@@ -6,6 +6,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -163,6 +164,7 @@ func (c *Client) setAttrIf(ctx context.Context, req vfs.Request, ino ids.Inode, 
 		}
 		p.Set |= a.Mask & (meta.SetMode | meta.SetUid | meta.SetGid | meta.SetAtime | meta.SetMtime | meta.SetCtime)
 		in.touch(t)
+		c.backlog.events.note(change.OfSetAttr(a.Mask), in, fromKernel(req))
 		in.kernel.rights, in.kernel.keeps = rightsOf(&in.attr), 0
 		e = c.kernel.entry(req, in)
 		e.Until = 0 // the kernel applies this reply however late it arrives

@@ -47,6 +47,7 @@ type backlog struct {
 	cut    sync.RWMutex  // held shared for each change, and exclusively to take or return a batch
 	log    *fusefs.Log   // the journal's entries, for the next process
 	ledger *authors.Ledger
+	events *recorder
 
 	bytes share        // of uncommitted content
 	limit atomic.Int64 // of bytes, above which writers flush
@@ -72,6 +73,7 @@ func newBacklog(cfg *Config, sess *session.Session, inodes *inodeTable) *backlog
 	bl.ledger = cfg.authors.NewLedger(volume)
 	bl.namesDue = time.AfterFunc(math.MaxInt64, bl.hurry)
 	bl.namesDue.Stop()
+	bl.events = newRecorder(bl.hurry)
 	bl.limit.Store(cfg.minBacklog())
 	return bl
 }

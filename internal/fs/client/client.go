@@ -184,6 +184,8 @@ func New(config Config) *Client {
 	c.names = &nameCache{count: c.count, sess: sess, inodes: c.inodes, kernel: c.kernel, leases: c.leases}
 	c.recovery = &lossRecovery{cfg: cfg, count: c.count, sess: sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel,
 		last: lossTime{at: cfg.Lost, saved: &cfg.slot[session.SlotLostAt]}}
+	c.flusher.lostSince = c.recovery.last.since
+	c.backlog.events.log.Lost = config.slot != nil // the previous process's events
 	c.writer = &fileWriter{cfg: cfg, sess: sess, backlog: c.backlog, kernel: c.kernel, content: c.content, flusher: c.flusher, leases: c.leases, recovery: c.recovery}
 	c.writer.usage = &quotaUsage{cfg: cfg, sess: sess, backlog: c.backlog}
 	c.namespace = &namespace{sess: sess, inodes: c.inodes, backlog: c.backlog, kernel: c.kernel, flusher: c.flusher, leases: c.leases,
@@ -219,6 +221,7 @@ func Serve(p Peers, of func(ids.Group) *Client) {
 	callback(server.MethodRecallMany, func(c *Client) handler { return c.leases.onRecallMany }, server.RecallManyReply{})
 	callback(server.MethodTakeover, func(c *Client) handler { return c.leases.onTakeover }, server.TakeoverReply{Unknown: true})
 	callback(server.MethodMoved, func(c *Client) handler { return c.kernel.onMoved }, server.Empty{})
+	callback(server.MethodWatched, func(c *Client) handler { return c.backlog.events.onWatched }, server.Empty{})
 	callback(server.MethodSettle, func(c *Client) handler { return c.flusher.onSettle }, server.Empty{})
 }
 

@@ -130,6 +130,9 @@ func (b *Batch) Commit(ctx context.Context, number uint64, guards []meta.Guard, 
 	}
 	commit := &server.Commit{Guards: guards, Number: number, Quota: b.c.cfg.limits()}
 	r, err := b.c.sess.Commit(ctx, b.under, server.ApplyRequest{Ops: ops, Stored: b.stored, Commit: commit})
+	if err == nil {
+		b.c.backlog.noteCommit(ops, r.Results)
+	}
 	return r.Results, err
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -357,6 +358,7 @@ func (c *Client) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, 
 				if req.Uid != 0 {
 					in.killPriv(p, req)
 				}
+				c.backlog.events.note(change.Modify, in, fromKernel(req))
 				grows := mode&keepSize == 0 && end > in.attr.Size
 				if grows {
 					in.attr.Size = end

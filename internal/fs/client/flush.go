@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/unum-os/unum/internal/base/backoff"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
@@ -41,6 +42,8 @@ type flusher struct {
 	backlog *backlog
 	kernel  *kernelCache
 	content *contentCache
+
+	lostSince func(clock.Instant) bool // reports whether pending changes were lost since then
 
 	atimes   atimes
 	progress opctx.Progress // counts stored blocks: slow disks must not fail the operations that wait for them
@@ -289,7 +292,7 @@ func (fl *flusher) run(ctx context.Context) {
 			continue
 		}
 		sctx, cancel := opctx.Bounded(ctx)
-		err := fl.flush(sctx, vfs.Request{})
+		err := fl.flushAndReport(sctx)
 		if err == nil {
 			err = fl.flushAtimes(sctx)
 		}

@@ -42,6 +42,7 @@ func (ns *namespace) atLeader(ctx context.Context, req vfs.Request, op meta.Op, 
 			continue // another node has just changed one of the names
 		}
 		if err == nil {
+			ns.backlog.noteAtLeader(req, &op, r, &m)
 			ns.kernel.awaitPromises(ctx, req, &op)
 		}
 		return r, err

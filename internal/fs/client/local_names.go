@@ -142,6 +142,7 @@ func (ns *namespace) applyLocal(req vfs.Request, began uint64, op *meta.Op, at [
 		return false, false, nil // no inode number is left, or the backlog is full
 	}
 	do()
+	ns.backlog.events.noteLocal(req, op, ins)
 	return true, false, nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/journal"
@@ -64,6 +65,7 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 				in.killPriv(p, req)
 			}
 			in.cutTo(p, done, 0, now())
+			c.backlog.events.note(change.Modify, in, fromKernel(req))
 			return nil
 		})
 		if err == nil {
@@ -221,6 +223,11 @@ func (c *Client) Release(ino ids.Inode, fh, owner uint64, flocked bool) {
 		return
 	}
 	c.locks.Release(lockable{h.in}, fh, owner, flocked, h.close) // after close, the next process ignores a repeated release
+	if h.writes() && h.check() == nil {                          // otherwise some of its writes are lost
+		h.in.mu.Lock()
+		c.backlog.events.note(change.Close, h.in, h.slot[handleFlags].Load()&handleInProcess == 0)
+		h.in.mu.Unlock()
+	}
 	c.writer.noteClose(h.in)
 	c.leases.closeInode(h.in, h.writes(), h.slot)
 }

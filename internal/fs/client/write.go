@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -105,6 +106,7 @@ func (fw *fileWriter) put(req vfs.Request, in *inode, p *journal.Pending, done *
 	if w.KillPriv {
 		in.killPriv(p, req)
 	}
+	fw.backlog.events.note(change.Modify, in, fromKernel(req))
 }
 
 // writeBack accepts dirty pages of a mapping.

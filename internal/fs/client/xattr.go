@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -191,6 +192,7 @@ func (ns *namespace) plainACLLocal(ctx context.Context, req vfs.Request, op meta
 		in.attr.Mode, _ = op.PlainList(in.attr.Mode)
 		p.Set |= meta.SetMode
 		in.touch(now())
+		ns.backlog.events.note(change.Attrib, in, fromKernel(req))
 		in.kernel.keeps = 0 // the kernel must adopt the new mode from its next request
 		return nil
 	})

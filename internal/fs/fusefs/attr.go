@@ -85,6 +85,9 @@ func (w *worker) entry(out *fuse.EntryOut, e *vfs.Entry, err error) fuse.Status 
 
 // named is entry for a name in a directory.
 func (w *worker) named(out *fuse.EntryOut, dir ids.Inode, name string, e *vfs.Entry, err error) fuse.Status {
+	if err == nil {
+		w.bind(dir, name, e.Node())
+	}
 	st := w.entry(out, e, err)
 	if err == nil {
 		var ok bool

@@ -66,12 +66,17 @@ func (w *worker) handleFrequent(in, out []byte) (n int, handled bool) {
 	if !handled {
 		return 0, false
 	}
+	return finishReply(out, h, n, st), true
+}
+
+// finishReply writes the header of a reply whose body has n bytes, and returns the whole length.
+func finishReply(out []byte, h *fuse.InHeader, n int, st fuse.Status) int {
 	if !st.Ok() {
 		n = 0
 	}
 	head, _ := overlay[fuse.OutHeader](out)
 	*head = fuse.OutHeader{Length: uint32(outHeaderSize + n), Status: -int32(st), Unique: h.Unique}
-	return outHeaderSize + n, true
+	return outHeaderSize + n
 }
 
 // overlay returns the start of b as a T, which has no pointers, and the rest. Both are nil if b is too short.

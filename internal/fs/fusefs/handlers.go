@@ -116,7 +116,7 @@ func (w *worker) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, out *f
 }
 
 func (w *worker) Forget(node, n uint64) {
-	if node != trialNode {
+	if n = w.m.replays.repay(inode(node), n); node != trialNode && n > 0 {
 		w.m.cfg.Tree.Forget(inode(node), n)
 	}
 }
@@ -242,6 +242,8 @@ func (w *worker) Rename(_ <-chan struct{}, in *fuse.RenameIn, oldName, newName s
 	if in.Flags&^(meta.RenameNoReplace|meta.RenameExchange|meta.RenameWhiteout) != 0 {
 		return fuse.EINVAL
 	}
+	w.bind(inode(in.NodeId), oldName, 0) // by an exchange
+	w.bind(inode(in.Newdir), newName, 0)
 	return w.status(w.m.cfg.Tree.Rename(w.req, w.req.forTree(), inode(in.NodeId), oldName, inode(in.Newdir), newName, in.Flags))
 }
 
@@ -460,6 +462,7 @@ func (w *worker) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool) fus
 		}
 		if e != nil { // else node id 0: no attributes, no lookup
 			n := note{op: vfs.OpOther, ino: e.Node(), lookup: true}
+			w.bind(dir, d.Name, e.Node())
 			eo.NodeId = uint64(e.Node())
 			eo.AttrValid, eo.AttrValidNsec = w.reply.promise(&n, e)
 			fillAttr(&eo.Attr, &e.Attr)

@@ -7,6 +7,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 )
 
@@ -22,6 +23,9 @@ import (
 const (
 	// heldFor is how long a request may keep the listener without a word, and up to twice that.
 	heldFor = 2 * time.Millisecond
+	// closeLooks is how many times as long the close of a writer may keep it. Its program does not wait, and its next
+	// call must not overtake the close, or watchers on other nodes would see them in the wrong order.
+	closeLooks = 25
 	// longCopy is from how many bytes on a read or write is worth another listener.
 	longCopy = 256 << 10
 	// awakeFor is how long the listener looks for the next request before it sleeps.
@@ -47,6 +51,8 @@ type post struct {
 	held    atomic.Uint64 // the turn that the listener is carrying out; 0: none
 	watched atomic.Bool   // look is due
 	seen    atomic.Uint64 // turns, when it looked last
+	closing atomic.Uint64 // the last turn that closed a writer
+	spared  atomic.Int32  // how often look has found the listener in that turn
 	vigil   vigil         // the listener's, who hands it on with the place
 
 	standing atomic.Bool   // a former listener stands by
@@ -115,6 +121,9 @@ func (m *Mount) listen(relief bool) {
 			return
 		}
 		w.turn, w.reading = m.post.turns.Add(1), false
+		if closesWriter(in[:n]) {
+			m.post.closing.Store(w.turn)
+		}
 		m.post.held.Store(w.turn)
 		m.watch()
 		w.handle(in, n, nil)
@@ -123,6 +132,12 @@ func (m *Mount) listen(relief bool) {
 		}
 		v.reading = w.reading
 	}
+}
+
+// closesWriter reports whether a request releases a handle that was open for writing, and no lock.
+func closesWriter(b []byte) bool {
+	q, _ := overlay[fuse.ReleaseIn](b)
+	return q != nil && q.Opcode == opRelease && q.Flags&syscall.O_ACCMODE != syscall.O_RDONLY && q.ReleaseFlags&fuse.FUSE_RELEASE_FLOCK_UNLOCK == 0
 }
 
 // watch sees to it that look is called.
@@ -137,7 +152,11 @@ func (m *Mount) watch() {
 // requests come.
 func (m *Mount) look() {
 	seen := m.post.seen.Load()
-	m.relieve(seen)
+	if m.post.closing.Load() != seen || m.post.held.Load() != seen || m.post.spared.Add(1) > closeLooks {
+		m.post.spared.Store(0)
+		m.relieve(seen)
+	}
+	m.used.Notify()
 	m.post.watched.Store(false)
 	if m.post.turns.Load() != seen || m.post.held.Load() != 0 {
 		m.watch()

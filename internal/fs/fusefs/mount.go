@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/notify"
 )
 
 // Mount is a mounted Tree. Make one with New.
@@ -43,6 +44,8 @@ type Mount struct {
 	leaving chan chan error
 	probing atomic.Bool // silencePoll is at work
 	own     own
+	replays replays
+	used    notify.Signal
 
 	absence   absenceTrial
 	explained atomic.Int64 // clock.Instant at which an EIO was logged last
@@ -71,6 +74,7 @@ func New(cfg Config) *Mount {
 		cfg:      cfg,
 		log:      cfg.Log,
 		ready:    make(chan struct{}),
+		used:     notify.NewSignal(),
 		leaving:  make(chan chan error),
 		dead:     make(chan struct{}),
 		post:     post{call: make(chan struct{})},
@@ -80,6 +84,7 @@ func New(cfg Config) *Mount {
 		requests: requestTable{running: map[uint64]*request{}, lookups: map[uint32]lookups{}},
 		absence:  absenceTrial{done: make(chan struct{})},
 	}
+	m.replays.init()
 	m.opts = fuse.MountOptions{
 		MaxWrite:            maxWrite,
 		MaxBackground:       maxBackground,
@@ -112,6 +117,9 @@ func New(cfg Config) *Mount {
 
 // Ready is closed when the mount is up.
 func (m *Mount) Ready() <-chan struct{} { return m.ready }
+
+// Used receives a value soon after programs have made requests. It is for one receiver.
+func (m *Mount) Used() <-chan struct{} { return m.used }
 
 // Run mounts, serves until ctx ends, and unmounts. It returns nil only after
 // ctx ended; class Unavailable if someone else ended the connection.

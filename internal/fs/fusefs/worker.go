@@ -224,6 +224,9 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 }
 
 func (w *worker) decode(in, out []byte) (int, fuse.Status) {
+	if n, handled := w.handleReplay(in, out); handled {
+		return n, fuse.OK
+	}
 	if n, handled := w.handleFrequent(in, out); handled {
 		return n, fuse.OK
 	}

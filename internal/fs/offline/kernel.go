@@ -27,6 +27,20 @@ func (k kernel) id(ino ids.Inode) (id ids.Inode, connected bool) {
 	return ino, true
 }
 
+// Node returns the number by which the kernel knows an inode of a volume.
+func (t *Tree) Node(ino ids.Inode) ids.Inode {
+	id, _ := kernel{t: t}.id(ino)
+	return id
+}
+
+// Inode is the inverse of Node. It returns 0 for a file that the cluster does not have yet.
+func (t *Tree) Inode(node ids.Inode) ids.Inode {
+	if v := t.of(node); v != nil {
+		return v.mirror.RemoteOf(node)
+	}
+	return node
+}
+
 // InvalidateInode implements client.Kernel.
 func (k kernel) InvalidateInode(ino ids.Inode, off, length int64) (bool, error) {
 	if id, ok := k.id(ino); ok {

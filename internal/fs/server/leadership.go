@@ -28,6 +28,7 @@ type leadership struct {
 	ready  chan struct{}
 	wg     sync.WaitGroup
 
+	watches watchState
 	tx      txState
 	upkeep  upkeep
 	domains domainWatch
@@ -73,6 +74,7 @@ func newLeadership(s *Server, term uint64) *leadership {
 		dirs: newDirState(), opens: newOpenState(), locks: newLockState(),
 		began: clock.Awake(), collected: s.collected,
 	}
+	l.watches.watchers, l.watches.writers, l.watches.history.Complete = map[ids.Session]*watcher{}, map[ids.Session]*writer{}, clock.Now()
 	l.ctx, l.end = context.WithCancelCause(context.Background()) // the Server ends it, and says why
 	return l
 }
@@ -112,6 +114,7 @@ func (l *leadership) run() {
 		case <-tick.C:
 			l.chargeStalls()
 			l.expire()
+			l.tendWatches()
 			l.s.endIfIdle(l)
 			if l.wide() {
 				l.wg.Go(l.narrow)

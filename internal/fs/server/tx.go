@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
@@ -186,11 +187,13 @@ func (l *leadership) applyTx(h *hold) {
 		clock.Sleep(l.ctx, txRetry)
 	}
 	var announce []func()
+	var events change.Commit
 	for l.ctx.Err() == nil && l.tx.hold.Load().of(h.id) == h {
 		ops, results, err := l.applyChunk(h.id)
 		if err != nil && clock.Sleep(l.ctx, txRetry) {
 			l.s.cfg.Log.Warn("cannot apply a transaction yet", "id", h.id.String(), "err", err)
 		}
+		events.Add(ops, results)
 		var moves []meta.Op
 		var moved []meta.Result
 		for i, r := range results {
@@ -207,6 +210,9 @@ func (l *leadership) applyTx(h *hold) {
 	}
 	for _, f := range announce {
 		f()
+	}
+	if l.ctx.Err() == nil { // otherwise it may be incomplete, and watchers compare listings at the next leader
+		l.watches.publish(&events)
 	}
 }
 

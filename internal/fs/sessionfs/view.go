@@ -80,6 +80,9 @@ func (t *Tree) inode(id ids.Inode) ids.Inode {
 	return ino
 }
 
+// Inode returns the inode behind a node ID of the kernel.
+func (t *Tree) Inode(node ids.Inode) ids.Inode { return t.inode(node) }
+
 // binding returns a view's copy and draft; both are nil for a nil view.
 func (t *Tree) binding(v *view) (*copies.Copy, *draft) {
 	if v == nil {

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
@@ -68,6 +69,8 @@ type Tree interface {
 	Pass(ctx context.Context, inos []ids.Inode) error
 	// Inherit lets threads take locks beside those of another node, until drop ends those, or forget.
 	Inherit(locks []handoff.Lock, is func(thread uint32) bool) (drop func(context.Context) error, forget func())
+	// Arrived gives the inotify watches of restored processes the events since an instant.
+	Arrived(left clock.Instant)
 	// Reopen opens a file that was passed.
 	Reopen(ctx context.Context, mount string, ino ids.Inode, write bool) (*os.File, error)
 }

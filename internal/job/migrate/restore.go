@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
@@ -30,11 +31,12 @@ import (
 
 // Restore turns images, from another node or from a checkpoint, into the processes of a job.
 type Restore struct {
-	m    *Service
-	j    Target
-	id   ids.Job
-	task driver.Migratable
-	pack *Packed
+	m     *Service
+	j     Target
+	id    ids.Job
+	task  driver.Migratable
+	pack  *Packed
+	began clock.Instant // before the job was frozen
 	fit
 
 	workspace
@@ -349,6 +351,9 @@ func (s *Restore) resume(ctx context.Context) error {
 	if err := s.restoreWaits(); err != nil { // CRIU has rewound the calls: at worst they take longer
 		m.cfg.Log.Warn("the timeouts of a restored job restart from the beginning", "job", s.id, "err", err)
 	}
+	if m.cfg.Tree != nil {
+		m.cfg.Tree.Arrived(s.began)
+	}
 	m.Reach(StepComplete)
 	s.spent = true
 	if s.drop != nil {
@@ -411,7 +416,7 @@ func (s *Restore) open() (err error) {
 // NewRestore prepares the restore of a checkpoint, if that fits this node. The caller fills the images through
 // Writer, calls Run, and closes the Restore.
 func (m *Service) NewRestore(ctx context.Context, j Target, p *Proposal) (*Restore, error) {
-	s := &Restore{m: m, j: j, id: j.Handover().id, task: j.Task()}
+	s := &Restore{m: m, j: j, id: j.Handover().id, task: j.Task(), began: clock.Now()}
 	if s.task == nil {
 		return nil, ErrDriver
 	}

@@ -243,7 +243,7 @@ func (a *arrival) fail(ctx context.Context, why error) {
 // serveMove takes a job from another node.
 func (m *Service) serveMove(ctx context.Context, from ids.Node, conn net.Conn) {
 	defer conn.Close()
-	a := &arrival{Restore: Restore{m: m}, from: from, t: &proto.Conn{Conn: conn}}
+	a := &arrival{Restore: Restore{m: m, began: clock.Now()}, from: from, t: &proto.Conn{Conn: conn}}
 	first, _, err := a.hear()
 	if a.p = first.Proposal; err != nil || a.p == nil {
 		return

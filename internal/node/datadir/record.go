@@ -21,6 +21,7 @@ const (
 	FileCatalog = "catalog"            // the members, volumes and settings, as last fetched
 	FileOwner   = DirLogins + "/owner" // whom the mount belongs to
 
+	FileWatched     = "watched"      // the state of the files that programs watch, for the next daemon
 	FileRepairSpeed = "repair-speed" // as a storage node has measured it
 )
 

@@ -1,0 +1,217 @@
+package server
+
+import (
+	"context"
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/change"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// maxExactFilter is up to how many watches the leader checks which of them a client node's user may know of.
+const maxExactFilter = 1024
+
+// permits returns a function that reports whether the user has a path to an inode, and the permissions on it. The
+// function remembers its answers, and searches no volume for a file's name.
+func (v *userView) permits(want uint32) func(ids.Inode) bool {
+	v.strict, v.quick = true, true
+	known := map[ids.Inode]bool{0: false}
+	return func(ino ids.Inode) bool {
+		if _, ok := known[ino]; !ok {
+			v.r.chargeItems(1)
+			_, err := v.access(ino, want)
+			known[ino] = err == nil
+		}
+		return known[ino]
+	}
+}
+
+// gone reports whether an inode has lost its last name.
+func (v *userView) gone(ino ids.Inode) bool {
+	a, err := v.GetAttr(ino)
+	return errs.Has(err, errs.NotFound) || err == nil && a.Nlink == 0
+}
+
+// confirms reports whether an event's inode still has the name that the event leaves it with, and remembers that name.
+func (v *userView) confirms(e *change.Event) bool {
+	dir, name := e.Dir, e.Name
+	if e.Kind == change.Move {
+		dir, name = e.ToDir, e.ToName
+	}
+	if dir == 0 {
+		return false
+	}
+	a, err := v.Lookup(dir, name)
+	if err != nil || a.Ino != e.Ino {
+		return false
+	}
+	v.r.s.hints.put(e.Ino, dir, name)
+	return true
+}
+
+// report drops the events of changes that the user could not have made.
+func (r *request) report(ctx context.Context, q *ReportRequest) (Empty, error) {
+	if len(q.Events) > change.MaxReport {
+		return r.s.report(ctx, r.who.Node, q) // refuses it
+	}
+	events, err := change.Decode(q.Events)
+	if err != nil {
+		return Empty{}, err
+	}
+	if r.chargeItems(len(events)); q.Lost {
+		r.Gate.ChargeWork(r.who.Node, costSession) // every watching node compares listings
+	}
+	err = r.view(ctx, func(v *userView) error {
+		writes, names := v.permits(meta.MayWrite), v.permits(meta.MayWrite|meta.MayExec)
+		// A directory that is gone has no permissions, and the event of its removal may come in a later report.
+		changes := func(dir ids.Inode) bool { return names(dir) || dir != 0 && v.gone(dir) }
+		for i, e := range slices.Backward(events) { // so that a file's last name becomes its hint first
+			ok, named := changes(e.Dir), v.confirms(&e)
+			switch {
+			case e.Kind.ChangesNames():
+				ok = ok && (e.Kind != change.Move || changes(e.ToDir))
+				if !named && !v.gone(e.Ino) && !writes(e.Ino) { // its own watchers must not hear of it
+					events[i].Ino = meta.NoInode
+				}
+				if e.Replaced != 0 && !v.gone(e.Replaced) && !writes(e.Replaced) {
+					events[i].Replaced = 0
+				}
+			case !v.gone(e.Ino):
+				if !ok && !named {
+					events[i].Dir, events[i].Name = 0, "" // the watchers know its true name
+				}
+				ok = writes(e.Ino)
+			}
+			if !ok {
+				events[i].Kind = 0
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return Empty{}, err
+	}
+	q.Events = change.Encode(slices.DeleteFunc(events, func(e change.Event) bool { return e.Kind == 0 }))
+	return r.s.report(ctx, r.who.Node, q)
+}
+
+// watch subscribes only to what the user may read, and checks that again for each event.
+func (r *request) watch(ctx context.Context, q *WatchRequest) (WatchReply, error) {
+	r.chargeItems(len(q.Add) + len(q.Remove))
+	if len(q.Add) > 0 {
+		r.Gate.ChargeWork(r.who.Node, costSession) // the history is decoded, and all writers get a new filter
+	}
+	err := r.view(ctx, func(v *userView) error {
+		v.strict = true
+		for i := range q.Add[:min(len(q.Add), MaxWatchChanges)] {
+			if _, err := v.access(q.Add[i].Ino, meta.MayRead); err != nil {
+				q.Add[i].Ino = 0
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return WatchReply{}, err
+	}
+	reply, err := r.l.watch(ctx, q, func(events []change.Event) ([]change.Event, error) { return r.visible(ctx, events) })
+	x := &r.l.watches
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if w := x.watchers[q.Session]; w == nil || len(w.set) == 0 { // a gap would reveal activity
+		reply.Gap = false
+	}
+	return reply, err
+}
+
+// visible keeps the names in directories that the user may list, and the events of inodes that it may read.
+func (r *request) visible(ctx context.Context, events []change.Event) (kept []change.Event, err error) {
+	if len(events) == 0 {
+		return nil, nil
+	}
+	user, err := r.Gate.User(r.who.Node, r.who.UID) // the request may have waited
+	if err != nil {
+		return nil, err
+	}
+	r.user = &user
+	r.chargeItems(len(events))
+	err = r.view(context.WithoutCancel(ctx), func(v *userView) error {
+		reads := v.permits(meta.MayRead)
+		sees := func(ino ids.Inode) bool { return r.recheck(ino, reads(ino), ino != 0 && v.gone(ino)) }
+		for _, e := range events {
+			v.confirms(&e)
+			if e.IsDir && e.Kind == change.Create {
+				sees(e.Ino) // it is watched from now on
+			}
+			if !sees(e.Dir) {
+				e.Dir, e.Name = 0, ""
+			}
+			if !sees(e.ToDir) {
+				if e.ToDir, e.ToName = 0, ""; !sees(e.Replaced) {
+					e.Replaced = 0
+				}
+			}
+			if !reads(e.Ino) {
+				e.Mtime, e.Ctime = 0, 0
+			}
+			if e.Dir != 0 || e.ToDir != 0 || e.Replaced != 0 || sees(e.Ino) {
+				kept = append(kept, e)
+			}
+		}
+		return nil
+	})
+	return kept, err
+}
+
+// recheck records whether the user may read a watched inode. An inode that is gone has no permissions, so the last
+// result stands for it.
+func (r *request) recheck(ino ids.Inode, readable, gone bool) bool {
+	x := &r.l.watches
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	w := x.watchers[r.ss.id]
+	if w == nil {
+		return readable
+	}
+	if _, watched := w.set[ino]; watched && !gone {
+		w.readable[ino] = readable
+	}
+	return readable || gone && w.readable[ino]
+}
+
+func (r *request) survey(ctx context.Context, q *SurveyRequest) (reply SurveyReply, err error) {
+	err = r.view(ctx, func(v *userView) error {
+		v.strict = true
+		reply, err = r.l.survey(v.View, q, func(ino ids.Inode) (meta.Attr, error) { return v.access(ino, meta.MayRead) })
+		searches := v.permits(meta.MayExec)
+		for _, f := range reply.Found {
+			r.chargeItems(1 + len(f.Entries))
+			for i, e := range f.Entries {
+				if r.s.hints.put(e.Ino, f.Self.Ino, e.Name); !searches(f.Self.Ino) {
+					f.Entries[i] = FileState{Name: e.Name, Ino: e.Ino, Type: e.Type}
+				}
+			}
+		}
+		return err
+	})
+	return reply, err
+}
+
+// filterFor returns a session's filter. A client node does not learn which of other users' files are watched.
+func (l *leadership) filterFor(ctx context.Context, ss *session, inos []ids.Inode) (f change.Filter) {
+	if ss.client != nil && len(inos) > 0 {
+		r, err := l.asClient(ss)
+		if err != nil || len(inos) > maxExactFilter || r.view(ctx, func(v *userView) error {
+			reaches := v.permits(0)
+			inos = slices.DeleteFunc(inos, func(ino ids.Inode) bool { return !reaches(ino) })
+			return nil
+		}) != nil {
+			return change.Everything
+		}
+	}
+	for _, ino := range inos {
+		f = f.With(ino)
+	}
+	return f
+}

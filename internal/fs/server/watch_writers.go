@@ -1,0 +1,165 @@
+package server
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/notify"
+	"github.com/unum-os/unum/internal/fs/change"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+const (
+	// reportWithin is how long after a commit its events count as lost. A client reports every two seconds.
+	reportWithin = 6 * time.Second
+	// announceEvery is the least time between two filters for one session.
+	announceEvery = 50 * time.Millisecond
+)
+
+// watchState is what the leader knows of file events. Its mutex comes after leadership.mu.
+type watchState struct {
+	news notify.Broadcast // of history and watchers
+
+	mu       sync.Mutex
+	history  change.History
+	watchers map[ids.Session]*watcher
+	version  uint64 // counts the changes of subscriptions
+	writers  map[ids.Session]*writer
+}
+
+// writer is a session as a source of events.
+type writer struct {
+	owes       clock.Instant // since when it has committed changes without reporting; 0 if it has none
+	filter     uint32        // the Sum of the one that it has
+	version    uint64        // of the subscriptions, for which that filter is right
+	announcing bool
+}
+
+func (x *watchState) writer(id ids.Session) *writer {
+	if x.writers[id] == nil {
+		x.writers[id] = &writer{}
+	}
+	return x.writers[id]
+}
+
+// committed notes that a session owes the events of its operations.
+func (x *watchState) committed(by ids.Session, ops []meta.Op) {
+	for i := range ops {
+		// The daemon's own extended attributes have no events.
+		if op := &ops[i]; by != 0 && change.OfOp(op).Kind != 0 && op.Kind != meta.OpSetXattr && op.Kind != meta.OpRemoveXattr {
+			x.mu.Lock()
+			defer x.mu.Unlock()
+			if w := x.writer(by); w.owes == 0 {
+				w.owes = clock.Awake()
+			}
+			return
+		}
+	}
+}
+
+// report takes the events of a session.
+func (s *Server) report(ctx context.Context, from ids.Node, q *ReportRequest) (Empty, error) {
+	l, err := s.enter(ctx, from, &q.Caller)
+	if err != nil {
+		return Empty{}, err
+	}
+	if len(q.Events) > change.MaxReport {
+		return Empty{}, errs.E(errs.TooLarge, "report", "", "%d bytes of events, limit %d", len(q.Events), change.MaxReport)
+	}
+	x := &l.watches
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	w := x.writer(q.Session)
+	if w.owes = 0; q.More {
+		w.owes = clock.Awake()
+	}
+	if w.filter != q.Filter { // the client has restarted, or has it from another leader
+		w.filter, w.version = q.Filter, x.version-1
+	}
+	x.add(change.Report{Session: q.Session, Skew: clock.Now().Sub(q.Now), Data: q.Events, Lost: q.Lost})
+	return Empty{}, nil
+}
+
+// add appends to the history. The caller holds x.mu.
+func (x *watchState) add(r change.Report) {
+	if r.Arrived = clock.Now(); len(r.Data) > 0 || r.Lost {
+		x.history.Add(r)
+		x.news.Notify()
+	}
+}
+
+// publish adds the events of a transaction that has been applied whole.
+func (x *watchState) publish(c *change.Commit) {
+	log, now := change.Log{Lost: c.Lost}, clock.Now()
+	for _, e := range c.Events() {
+		e.At = now
+		log.Add(&e)
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.add(change.Report{Data: log.Data, Lost: log.Lost})
+}
+
+// tendWatches forgets what has expired, declares overdue events lost, and updates the writers' filters.
+func (l *leadership) tendWatches() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	x, now := &l.watches, clock.Awake()
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.history.Trim(clock.Now())
+	for id, w := range x.watchers {
+		if l.sessions[id] == nil || now.Sub(w.asked) > watcherLasts {
+			delete(x.watchers, id)
+			x.version++
+		}
+	}
+	for id, w := range x.writers {
+		if w.owes != 0 && (l.sessions[id] == nil || now.Sub(w.owes) > reportWithin) {
+			w.owes = 0
+			x.add(change.Report{Lost: true})
+		}
+		if l.sessions[id] == nil {
+			delete(x.writers, id)
+		}
+	}
+	for id, ss := range l.sessions {
+		if w := x.writer(id); w.version != x.version && !w.announcing && !ss.away {
+			w.announcing = true
+			l.begin(func() { l.sendFilter(ss, w) })
+		}
+	}
+}
+
+// sendFilter sends a session filters until it has the current one. After a failure, tendWatches starts it again.
+func (l *leadership) sendFilter(ss *session, w *writer) {
+	x := &l.watches
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for ok := true; ok && w.version != x.version; {
+		var inos []ids.Inode
+		for _, other := range x.watchers {
+			inos = slices.AppendSeq(inos, maps.Keys(other.set))
+		}
+		version, has := x.version, w.filter
+		x.mu.Unlock()
+		ctx, cancel := context.WithTimeout(l.ctx, Term)
+		q := WatchedRequest{Caller: Caller{Group: l.s.cfg.Group, Session: ss.id, Term: l.term}, Filter: l.filterFor(ctx, ss, inos)}
+		if q.Filter.Sum() != has {
+			_, err := l.s.cfg.Peers.Call(ctx, ss.node, MethodWatched, q, nil, &Empty{})
+			ok = err == nil
+		}
+		cancel()
+		ok = ok && clock.Sleep(l.ctx, announceEvery)
+		if x.mu.Lock(); ok {
+			w.version, w.filter = version, q.Filter.Sum()
+		}
+	}
+	w.announcing = false
+}

@@ -1,0 +1,253 @@
+package watch
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/notify"
+	"github.com/unum-os/unum/internal/fs/change"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+const (
+	// scanRest is how many times its CPU time a scan rests afterwards, within minScanRest and maxScanRest. The latter is
+	// also the time between scans while there are watches but no requests.
+	scanRest                 = 150
+	minScanRest, maxScanRest = 200 * time.Millisecond, 30 * time.Second
+	// cachedFor is how long after the last request a program can add a watch without another.
+	cachedFor = server.Term
+	// saveRest is how many times as long as it took a save rests afterwards, and minSaveRest at least.
+	saveRest, minSaveRest = 30, time.Second
+	// inTransit is how old an event may be that a job's previous node has not raised yet.
+	inTransit = 3 * time.Second
+)
+
+// Store keeps a value for the next process.
+type Store interface {
+	SaveRecord(name string, v any) error
+	LoadRecord(name string, v any) error
+}
+
+// Config is what a Service needs.
+type Config struct {
+	Files *client.Tree
+	Mount *fusefs.Mount
+	// Inode translates the kernel's node ID to the volume's inode number, or to 0. Node does the opposite.
+	Inode, Node func(ids.Inode) ids.Inode
+	// Store keeps the models under the name Record. It is nil if the mount ends with the process.
+	Store     Store
+	Record    string
+	Inherited bool // the mount and its watches are from the previous process
+	Log       *slog.Logger
+}
+
+// saved is the record in the Store.
+type saved struct {
+	Inos   []ids.Inode       `cbor:"1,keyasint"`
+	States []server.Surveyed `cbor:"2,keyasint"` // of each
+}
+
+// Service raises the events for one mount.
+type Service struct {
+	cfg         Config
+	unsaved     notify.Signal
+	pausedUntil atomic.Int64 // a clock.Instant
+	running     sync.WaitGroup
+
+	mu        sync.Mutex
+	followers map[ids.Volume]*follower
+	arrived   clock.Instant // the earliest argument of Arrived since the last scan
+}
+
+// New returns a Service. It starts nothing.
+func New(cfg Config) *Service {
+	return &Service{cfg: cfg, unsaved: notify.NewSignal(), followers: map[ids.Volume]*follower{}}
+}
+
+// Arrived says that processes have been restored here, which were running on another node until an instant or later.
+// Their watches get the events since then.
+func (s *Service) Arrived(left clock.Instant) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.arrived == 0 || left < s.arrived {
+		s.arrived = left
+	}
+}
+
+// Pause raises no events for some time, so that the process can exit without a call on its own mount.
+func (s *Service) Pause(d time.Duration) { s.pausedUntil.Store(int64(clock.Now().Add(d))) }
+
+// Run finds watches and serves them until ctx ends.
+func (s *Service) Run(ctx context.Context) error {
+	select {
+	case <-s.cfg.Mount.Ready():
+	case <-ctx.Done():
+		return nil
+	}
+	defer s.running.Wait()
+	if s.cfg.Store != nil {
+		s.running.Go(func() { s.keepSaved(ctx) })
+	}
+	var processes map[int]process
+	var previous clock.Instant // no watch that the next scan finds first is older
+	for used, models := clock.Now(), s.load(); ctx.Err() == nil; models = nil {
+		s.mu.Lock()
+		arrived := s.arrived
+		s.arrived = 0
+		s.mu.Unlock()
+		began := clock.Now()
+		cost := cpuTime(func() {
+			processes = scan(s.cfg.Mount.Device(), processes)
+			s.distribute(ctx, s.collect(processes, previous, arrived), began, models)
+		})
+		previous = began
+		clock.Sleep(ctx, min(max(scanRest*cost, minScanRest), maxScanRest))
+		select {
+		case <-s.cfg.Mount.Used():
+			used = clock.Now()
+		default:
+		}
+		if began.Sub(used) > cachedFor && s.awaitUse(ctx) {
+			used = clock.Now()
+			previous = max(previous, used.Add(-minScanRest))
+		}
+	}
+	return nil
+}
+
+// awaitUse waits until programs use the mount, and reports that. While there are watches, it returns earlier.
+func (s *Service) awaitUse(ctx context.Context) bool {
+	var later <-chan time.Time
+	s.mu.Lock()
+	if len(s.followers) > 0 {
+		later = time.After(maxScanRest)
+	}
+	s.mu.Unlock()
+	select {
+	case <-s.cfg.Mount.Used():
+		return true
+	case <-later:
+	case <-ctx.Done():
+	}
+	return false
+}
+
+func cpuTime(f func()) time.Duration {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	before := readClock(unix.CLOCK_THREAD_CPUTIME_ID)
+	f()
+	return readClock(unix.CLOCK_THREAD_CPUTIME_ID) - before
+}
+
+// collect returns the watches of processes by volume. A new one is younger than its process and than the previous scan,
+// unless it has arrived from another node.
+func (s *Service) collect(processes map[int]process, previous, arrived clock.Instant) map[ids.Volume]map[ids.Inode]*watch {
+	found := map[ids.Volume]map[ids.Inode]*watch{}
+	for _, p := range processes {
+		since, again := max(p.born, previous), arrived != 0 && p.born >= arrived.Add(-tick)
+		if again {
+			since = arrived.Add(-inTransit)
+		}
+		for _, node := range p.nodes {
+			ino := s.cfg.Inode(node)
+			if ino == 0 || ino >= ids.Synthetic {
+				continue
+			}
+			if found[ino.Volume()] == nil {
+				found[ino.Volume()] = map[ids.Inode]*watch{}
+			}
+			if all := found[ino.Volume()]; all[ino] != nil {
+				w := all[ino]
+				w.node, w.since, w.again = max(w.node, node), min(w.since, since), w.again || again
+			} else if len(all) < change.MaxWatches {
+				all[ino] = &watch{node: node, since: since, again: again}
+			}
+		}
+	}
+	return found
+}
+
+// distribute hands the result of a scan to the followers. A volume with a model starts with a gap.
+func (s *Service) distribute(ctx context.Context, found map[ids.Volume]map[ids.Inode]*watch, began clock.Instant, models map[ids.Volume]*model) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for v, f := range s.followers {
+		f.update(found[v], began)
+	}
+	for v, watches := range found {
+		if s.followers[v] != nil {
+			continue
+		}
+		f := &follower{s: s, volume: v, changed: notify.NewSignal(), watches: map[ids.Inode]*watch{}, model: cmp.Or(models[v], newModel()), gap: models[v] != nil}
+		f.update(watches, began)
+		s.followers[v] = f
+		s.running.Go(func() { f.run(ctx) })
+	}
+}
+
+// retire removes a follower without watches, once the leader knows that or cannot be told, and reports whether it did.
+func (s *Service) retire(f *follower, failing bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.watches) > 0 || len(f.removed) > 0 && !failing {
+		return false
+	}
+	delete(s.followers, f.volume)
+	s.unsaved.Notify()
+	return true
+}
+
+func (s *Service) load() map[ids.Volume]*model {
+	var record saved
+	if !s.cfg.Inherited || s.cfg.Store.LoadRecord(s.cfg.Record, &record) != nil || len(record.Inos) != len(record.States) { // without it, only removals are missed
+		return nil
+	}
+	models := map[ids.Volume]*model{}
+	for i, ino := range record.Inos {
+		if models[ino.Volume()] == nil {
+			models[ino.Volume()] = newModel()
+		}
+		models[ino.Volume()].add(ino, record.States[i])
+	}
+	return models
+}
+
+// keepSaved saves the models when they have changed.
+func (s *Service) keepSaved(ctx context.Context) {
+	for {
+		select {
+		case <-s.unsaved:
+		case <-ctx.Done():
+			return
+		}
+		began, record := clock.Now(), saved{}
+		s.mu.Lock()
+		for _, f := range s.followers {
+			f.mu.Lock()
+			for ino, state := range f.model.export() {
+				record.Inos, record.States = append(record.Inos, ino), append(record.States, state)
+			}
+			f.mu.Unlock()
+		}
+		s.mu.Unlock()
+		if err := s.cfg.Store.SaveRecord(s.cfg.Record, record); err != nil {
+			s.cfg.Log.Warn("watchers may miss removals during a restart of the daemon", "err", err)
+			clock.Sleep(ctx, maxScanRest)
+		}
+		clock.Sleep(ctx, min(max(saveRest*clock.Now().Sub(began), minSaveRest), maxScanRest))
+	}
+}

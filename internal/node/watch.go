@@ -1,0 +1,25 @@
+package node
+
+import (
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/watch"
+	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/node/usermount"
+)
+
+// newWatchService returns what raises inotify events on a storage node's mount.
+func (n *Node) newWatchService() *watch.Service {
+	f := &n.fs
+	return watch.New(watch.Config{Files: f.tree, Mount: f.mount, Inode: f.sessions.Inode, Node: func(ino ids.Inode) ids.Inode { return ino },
+		Store: n.cfg.dir(), Record: datadir.FileWatched, Inherited: f.kept.Inherited(), Log: n.part("watch")})
+}
+
+// newUserWatchService is the same for a client node.
+func (n *Node) newUserWatchService(s *usermount.Stack) *watch.Service {
+	return watch.New(watch.Config{Files: s.Files, Mount: s.Mount, Node: s.Offline.Node, Log: n.part("watch"),
+		Inode: func(node ids.Inode) ids.Inode { return s.Offline.Inode(s.Sessions.Inode(node)) }})
+}
+
+// Arrived implements migrate.Tree.
+func (j jobFiles) Arrived(left clock.Instant) { j.parts.watch.Arrived(left) }

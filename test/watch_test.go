@@ -1,0 +1,359 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// watchedEvents leaves out the events of reading, which stay on their node.
+const watchedEvents = "create,delete,modify,attrib,close_write,move,delete_self,move_self"
+
+// watcher is an inotifywait on a node.
+type watcher struct {
+	c          *cluster
+	node, file string
+	read       int // lines that next has returned
+}
+
+// spawn starts a script that lasts until the lab or the test ends, and returns the file with its output.
+func (c *cluster) spawn(node, script string) string {
+	c.t.Helper()
+	out := filepath.Join(c.t.TempDir(), "out")
+	pid := strings.TrimSpace(c.must(node, fmt.Sprintf("%s >%s 2>%[2]s.err </dev/null & echo $!", script, out)))
+	c.t.Cleanup(func() { c.sh(node, "kill "+pid) })
+	return out
+}
+
+func (c *cluster) awaitText(file, text string) {
+	c.t.Helper()
+	var got []byte
+	if !holds(2*time.Minute, func() bool { got, _ = os.ReadFile(file); return strings.Contains(string(got), text) }) {
+		errOut, _ := os.ReadFile(file + ".err")
+		c.t.Fatalf("no %q in:\n%s\n%s", text, got[max(0, len(got)-4000):], errOut)
+	}
+}
+
+// watch returns as soon as the kernel has the watches, which is before the daemon knows of them.
+func (c *cluster) watch(node, args string) *watcher {
+	c.t.Helper()
+	w := &watcher{c: c, node: node, file: c.spawn(node, "inotifywait -m -e "+watchedEvents+" --format %e:%f "+args)}
+	c.awaitText(w.file+".err", "established")
+	return w
+}
+
+// next returns the events up to and including last, without immediate repeats.
+func (w *watcher) next(last string) []string {
+	w.c.t.Helper()
+	var lines []string
+	at := -1
+	if !holds(2*time.Minute, func() bool {
+		b, _ := os.ReadFile(w.file)
+		lines = strings.Split(string(b), "\n")
+		lines = lines[w.read : len(lines)-1]
+		at = slices.Index(lines, last)
+		return at >= 0
+	}) {
+		w.c.t.Fatalf("%s has not seen %s, but %v", w.node, last, lines[max(0, len(lines)-100):])
+	}
+	w.read += at + 1
+	return slices.Compact(lines[:at+1])
+}
+
+func (w *watcher) sees(events string) {
+	w.c.t.Helper()
+	want := strings.Fields(events)
+	if got := w.next(want[len(want)-1]); !slices.Equal(got, want) {
+		w.c.t.Errorf("%s sees %v, want %v", w.node, got, want)
+	}
+}
+
+// seesAmong is sees for events that a gap or a migration may reorder or repeat. It returns all.
+func (w *watcher) seesAmong(events string) (got []string) {
+	w.c.t.Helper()
+	for _, e := range strings.Fields(events) {
+		if !slices.Contains(got, e) {
+			got = append(got, w.next(e)...)
+		}
+	}
+	return got
+}
+
+// follows returns when the watcher gets the events of a node in a directory, and has got all earlier ones.
+func (w *watcher) follows(node, dir string) []string {
+	w.c.t.Helper()
+	name := fmt.Sprint("mark", w.read)
+	w.c.must(node, fmt.Sprintf("mkfifo %s/%s", dir, name))
+	return w.next("CREATE:" + name)
+}
+
+func written(name string) string {
+	return fmt.Sprintf("CREATE:%s MODIFY:%[1]s CLOSE_WRITE,CLOSE:%[1]s", name)
+}
+
+func TestWatch(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	t.Parallel()
+	testenv.Program(t, "inotifywait")
+	c, laptop := upWithClient(t, 3)
+	t.Run("like ext4", func(t *testing.T) { c.in(t).watchLikeLocal("n1", "n2", "/unum/random") })
+	t.Run("like ext4 on a client", func(t *testing.T) { c.in(t).watchLikeLocal("n2", laptop, "/unum/ana/in") })
+	t.Run("like ext4 from a client", func(t *testing.T) { c.in(t).watchLikeLocal(laptop, "n3", "/unum/ana/out") })
+	t.Run("files", func(t *testing.T) { c.in(t).watchFiles() })
+	t.Run("harm", func(t *testing.T) { c.in(t).watchHarmsNothing() })
+	t.Run("gateway and transaction", func(t *testing.T) { c.in(t).watchDaemonsChanges() })
+	t.Run("views", func(t *testing.T) { c.in(t).watchViews(laptop) })
+	t.Run("programs", func(t *testing.T) { c.in(t).watchPrograms() })
+	t.Run("migration", func(t *testing.T) { c.in(t).watchMigrates() })
+}
+
+func (c *cluster) watchLikeLocal(writer, node, dir string) {
+	script, err := filepath.Abs("testdata/watch/compare.py")
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	seed := testenv.Seed(c.t)
+	events := func(writer, node, dir string) []string {
+		c.must(writer, fmt.Sprintf("mkdir -p %s/top %[1]s/acks; chown 1000 %[1]s/acks", dir))
+		out := c.spawn(node, fmt.Sprintf("python3 %s watch %s/top %[2]s/acks", script, dir))
+		got, code := c.sh(writer, fmt.Sprintf("python3 %s change %s/top %[2]s/acks %d %d", script, dir, seed, testenv.Pick(50, 300, 2000)))
+		b, _ := os.ReadFile(out)
+		if code != 0 {
+			c.t.Fatalf("%s\n%s", got, b[max(0, len(b)-2000):])
+		}
+		return strings.Split(string(b), "\n")
+	}
+	want, got := events("n1", "n1", "/var/lib/unum/local-"+filepath.Base(dir)), events(writer, node, dir)
+	for i := range max(len(got), len(want)) {
+		if i >= min(len(got), len(want)) || got[i] != want[i] {
+			c.t.Fatalf("event %d differs:\n got %q\nwant %q", i, got[max(0, i-6):min(len(got), i+6)], want[max(0, i-6):min(len(want), i+6)])
+		}
+	}
+}
+
+func (c *cluster) watchFiles() {
+	c.must("n1", "mkdir /unum/files; cd /unum/files; echo 1 > conf; echo 1 > linked; ln linked other")
+	w := c.watch("n2", "/unum/files/conf /unum/files/linked")
+	c.must("n1", "cd /unum/files; echo 2 >> conf; chmod 600 conf")
+	w.sees("MODIFY: CLOSE_WRITE,CLOSE: ATTRIB:")
+	c.must("n1", "cd /unum/files; mv conf moved; rm moved")
+	w.sees("MOVE_SELF: ATTRIB: DELETE_SELF:")
+	c.must("n1", "cd /unum/files; rm other; echo 2 >> linked") // the watch must outlast the other name
+	w.sees("ATTRIB: MODIFY: CLOSE_WRITE,CLOSE:")
+
+	// A file that is synced is not complete, and the node's own changes are not repeated.
+	w = c.watch("n2", "/unum/files")
+	c.spawn("n1", "sh -c 'exec 3>/unum/files/slow; echo 1 >&3; sync /unum/files/slow; "+untilThere("/unum/finish")+"'")
+	w.sees("CREATE:slow MODIFY:slow")
+	c.must("n2", "echo 1 > /unum/files/own; cat /unum/files/slow")
+	w.sees(written("own"))
+	c.must("n3", "mkdir /unum/files/third")
+	w.sees("CREATE,ISDIR:third")
+	c.must("n1", "touch /unum/finish")
+	w.sees("CLOSE_WRITE,CLOSE:slow")
+}
+
+// watchHarmsNothing uses new names on the watcher's node while their events wait behind those of a busy directory.
+func (c *cluster) watchHarmsNothing() {
+	c.must("n1", "mkdir -p /unum/harm/p /unum/harm/q /unum/harm/p/moved/m /unum/harm/again /unum/busy")
+	w := c.watch("n2", "-r /unum/harm")
+	w.follows("n1", "/unum/harm")
+	c.must("n2", "mount -t tmpfs none /unum/harm/p/moved/m && touch /unum/harm/p/moved/m/here")
+	hold := c.holdEvents("n2")
+	c.must("n1", `set -e; cd /unum/harm; mkdir bound deep deep/m cwd; echo 1 > open; echo 1 > covered; cp /bin/sleep prog
+		mv p/moved q/; rmdir again; mkdir again again/m`)
+	c.must("n2", `set -e; cd /unum/harm; echo mine > /run/cover; touch -d 2001-01-01 /run/cover
+		for d in deep/m again/m; do mount -t tmpfs none $d; touch $d/here; done; mount --bind /run/cover covered`)
+	elsewhere := c.spawn("n2", "unshare -m sh -c 'mount -t tmpfs none /unum/harm/bound && touch /unum/harm/bound/here && echo $$ && exec sleep 600'")
+	user := c.spawn("n2", "sh -c 'cd /unum/harm/cwd && exec 7</unum/harm/open && echo $$ && exec /unum/harm/prog 600'")
+	pidIn := func(file string) string {
+		c.awaitText(file, "\n")
+		b, _ := os.ReadFile(file)
+		return strings.TrimSpace(string(b))
+	}
+	mounter, pid := pidIn(elsewhere), pidIn(user)
+	until(c.t, "the program runs", time.Minute, func() bool { return c.run("n2", "readlink /proc/"+pid+"/exe | grep prog").code == 0 })
+	hold()
+	got := w.follows("n1", "/unum/harm")
+	for _, e := range strings.Fields("CREATE,ISDIR:bound CREATE,ISDIR:deep ATTRIB,ISDIR:cwd ATTRIB:open CLOSE_WRITE,CLOSE:open ATTRIB:covered MODIFY:prog MOVED_TO,ISDIR:moved") {
+		if !slices.Contains(got, e) {
+			c.t.Errorf("no %s in %v", e, got)
+		}
+	}
+	c.prints("n2", fmt.Sprintf(`cd /unum/harm; readlink /proc/%s/cwd /proc/%[1]s/fd/7 /proc/%[1]s/exe; cat covered; date -r covered +%%Y
+		ls deep/m/here again/m/here q/moved/m/here; nsenter -m -t %s ls /unum/harm/bound; ./prog 0; umount covered deep/m again/m q/moved/m`, pid, mounter),
+		"/unum/harm/cwd\n/unum/harm/open\n/unum/harm/prog\nmine\n2001\nagain/m/here\ndeep/m/here\nq/moved/m/here\nhere")
+	c.prints("n3", "cd /unum/harm; cat open; ls -A | grep -v mark | xargs", "1\nagain bound covered cwd deep open p prog q")
+}
+
+// holdEvents delays all events of the root volume on a node, until release is called. A replay needs the kernel's lock
+// on its directory, and a program holds that while its getdents waits for a page of userfaultfd.
+func (c *cluster) holdEvents(node string) (release func()) {
+	w := c.watch(node, "/unum/busy")
+	w.follows("n1", "/unum/busy")
+	script, _ := filepath.Abs("testdata/watch/lock.py")
+	out := c.spawn(node, "python3 "+script+" /unum/busy /run/unlock")
+	c.awaitText(out, "locked")
+	c.must("n1", "echo 1 > /unum/busy/held")
+	return func() { c.must(node, "touch /run/unlock") }
+}
+
+func (c *cluster) watchDaemonsChanges() {
+	c.must("n1", "mkdir -m 777 /unum/shared; echo 1 > /unum/shared/old; UNUM share add shared /unum/shared --webdav --allow 0.0.0.0/0")
+	c.saveGatewayCA("n1")
+	key := c.createKey("n1", "ana")
+	until(c.t, "the share is served", time.Minute, func() bool { return c.run("n1", key.curl("https://n1:7403/shared/old")).out == "200\n" })
+	watchers := []*watcher{c.watch("n1", "/unum/shared"), c.watch("n2", "/unum/shared")} // n1's kernel sees neither
+	for _, step := range [][2]string{
+		{key.curl("-T /etc/passwd https://n1:7403/shared/put"), "CREATE:put CLOSE_WRITE,CLOSE:put"},
+		{key.curl("-T /etc/group https://n1:7403/shared/put"), "MOVED_TO:put CLOSE_WRITE,CLOSE:put"},
+		{key.curl("-X DELETE https://n1:7403/shared/put"), "DELETE:put"},
+		{"cd /unum/shared; ! UNUM tx sh -c 'echo 1 > aborted; false'; UNUM tx mkdir made", "CREATE,ISDIR:made"},
+	} {
+		c.must("n1", step[0])
+		for _, w := range watchers {
+			w.sees(step[1])
+		}
+	}
+	c.must("n1", "cd /unum/shared; UNUM tx sh -c 'echo 1 > new; echo 2 >> old; rmdir made'")
+	for _, w := range watchers {
+		w.seesAmong(written("new") + " MODIFY:old CLOSE_WRITE,CLOSE:old DELETE,ISDIR:made")
+	}
+}
+
+// watchViews watches inodes that the kernel knows by other numbers.
+func (c *cluster) watchViews(laptop string) {
+	c.must("n1", "UNUM volume create soft && UNUM volume set soft --semantics session")
+	until(c.t, "n2 knows the setting", time.Minute, func() bool { return c.run("n2", "UNUM volume list --json | grep -w session").code == 0 })
+	c.must("n1", "echo 1 > /unum/soft/old")
+	file := c.watch("n2", "/unum/soft/old")
+	c.must("n1", "echo 2 > /unum/soft/old")
+	file.sees("MODIFY: CLOSE_WRITE,CLOSE:")
+	dir := c.watch("n3", "/unum/soft")
+	c.must("n1", "echo 1 > /unum/soft/new")
+	dir.sees(written("new"))
+
+	c.offlineVolume("work", "true", laptop)
+	c.leaveWith(laptop, "work")
+	c.must(laptop, "mkdir /unum/work/made")
+	c.lab("heal")
+	c.awaitOffline(laptop, "work", "connected")
+	w := c.watch(laptop, "-r /unum/work/made")
+	c.ana("n1", "work", "echo 1 > made/f")
+	w.sees(written("f"))
+}
+
+func (c *cluster) watchPrograms() {
+	const vite = "/opt/unum-vite/node_modules/vite/bin/vite.js"
+	if _, err := os.Stat(vite); err != nil || c.run("n2", "/usr/bin/python3 -c 'import watchdog'").code != 0 {
+		testenv.Missing(c.t, "Vite or python3-watchdog is missing: scripts/deps full")
+	}
+	c.must("n1", `mkdir -p /unum/site/src; cd /unum/site; echo '<script type="module" src="/src/main.js"></script>' > index.html; echo 'console.log("first")' > src/main.js`)
+	server := c.spawn("n2", "env NO_COLOR=1 node "+vite+" /unum/site --host 127.0.0.1 --port 5173")
+	dog := c.spawn("n3", `/usr/bin/python3 -u -c 'import watchdog.events as e, watchdog.observers.inotify as o
+h = e.FileSystemEventHandler(); h.on_any_event = lambda x: print(x.event_type, getattr(x, "dest_path", "") or x.src_path)
+w = o.InotifyObserver(); w.schedule(h, "/unum/site", recursive=True); w.start(); print("ready"); w.join()'`)
+	c.awaitText(server, "ready in")
+	c.awaitText(dog, "ready")
+	serves := func(text string) { // Vite caches a module until its watcher reports a change
+		until(c.t, "Vite serves "+text, time.Minute, func() bool {
+			return strings.Contains(c.run("n2", "curl -s --noproxy '*' http://127.0.0.1:5173/src/main.js").out, text)
+		})
+	}
+	serves("first")
+	until(c.t, "Vite watches the module", time.Minute, func() bool {
+		return c.run("n2", `grep -qs "^inotify.* ino:$(printf %x $(stat -c %i /unum/site/src/main.js)) " /proc/[0-9]*/fdinfo/*`).code == 0
+	})
+	c.must("n1", `echo 'console.log("second")' > /unum/site/src/main.js`)
+	serves("second")
+	c.awaitText(dog, "modified /unum/site/src/main.js")
+	c.must("n1", `cd /unum/site/src; echo 'console.log("third")' > .tmp; mv .tmp main.js`)
+	serves("third")
+	c.awaitText(dog, "moved /unum/site/src/main.js")
+}
+
+// watchMigrates moves a watcher while files are being created. It must hear of each.
+func (c *cluster) watchMigrates() {
+	c.must("n1", "mkdir /unum/moving")
+	w := &watcher{c: c, node: "the job", file: filepath.Join(c.t.TempDir(), "out")}
+	job := strings.TrimSpace(c.must("n1", "cd /unum; UNUM run -d --on n2 sh -c 'exec inotifywait -m -e create --format %e:%f moving >moving.out 2>moving.err'"))
+	defer c.sh("n1", "UNUM kill "+job)
+	until(c.t, "the job watches", time.Minute, func() bool { return c.run("n1", "grep established /unum/moving.err").code == 0 })
+	// A job with unread events cannot move, so the files come only when it has stopped on n2.
+	c.spawn("n2", `sh -c 'while pgrep -x inotifywait -r S,R,D >/dev/null; do sleep 0.01; done; mkdir /unum/stopped'`)
+	c.spawn("n1", "sh -c '"+untilThere("/unum/stopped")+"; for i in $(seq 20); do mkfifo /unum/moving/$i; sleep 0.05; done'")
+	until(c.t, "the job has moved", 2*time.Minute, func() bool { return c.run("n1", "UNUM migrate "+job+" n3").code == 0 })
+	c.spawn("n1", "sh -c 'while :; do cp /unum/moving.out "+w.file+".new; mv "+w.file+".new "+w.file+"; sleep 0.2; done'")
+	for i := range 20 {
+		w.next(fmt.Sprint("CREATE:", i+1))
+	}
+}
+
+func TestWatchGaps(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	t.Parallel()
+	testenv.Program(t, "inotifywait")
+	c := up(t, 3)
+	others := func(node string) []string {
+		return slices.DeleteFunc([]string{"n1", "n2", "n3"}, func(n string) bool { return n == node })
+	}
+	// The watcher's node leads, so that the next leader has no history for it.
+	gap := func(t *testing.T, dir string, begin, end func(node string)) {
+		c, node := c.in(t), c.rootLeader("n1")
+		writer := others(node)[0]
+		c.must(writer, "set -e; mkdir "+dir+"; cd "+dir+"; mkdir alive alive/m dead; for f in same changed removed dead/f mode; do echo 1 > $f; done; sync .")
+		w := c.watch(node, "-r "+dir)
+		c.must(node, "mount -t tmpfs none "+dir+"/alive/m && touch "+dir+"/alive/m/here")
+		w.follows(writer, dir)
+		until(t, "the state is saved", time.Minute, func() bool { return c.run(node, "grep -a mark /var/lib/unum/watched").code == 0 })
+		begin(node)
+		c.must(writer, "set -e; cd "+dir+"; echo 2 >> changed; rm -r removed dead; echo 1 > new; chmod 600 mode; mv alive renamed; sync .")
+		c.awaitText(c.spawn(writer, "sh -c 'exec 3>"+dir+"/half; echo 1 >&3; sync "+dir+"; echo open; exec sleep 600'"), "open")
+		end(node)
+		got := w.seesAmong(written("new") + " MODIFY:changed CLOSE_WRITE,CLOSE:changed DELETE:removed DELETE:f DELETE,ISDIR:dead DELETE_SELF:" +
+			" ATTRIB:mode MOVED_FROM,ISDIR:alive MOVED_TO,ISDIR:renamed CREATE:half")
+		for _, e := range append(got, w.follows(writer, dir+"/renamed")...) {
+			if strings.HasSuffix(e, ":same") || e == "CLOSE_WRITE,CLOSE:half" {
+				t.Errorf("%s in %v", e, got)
+			}
+		}
+		c.must(node, "test -e "+dir+"/renamed/m/here && umount "+dir+"/renamed/m")
+		c.must(writer, "rm "+dir+"/mark* "+dir+"/renamed/mark*; mkdir "+dir+"/end")
+		w.next("CREATE,ISDIR:end")
+	}
+	t.Run("partition", func(t *testing.T) {
+		gap(t, "/unum/cut", func(node string) { c.lab("cut", node) }, func(string) { c.lab("heal") })
+	})
+	t.Run("restart", func(t *testing.T) {
+		gap(t, "/unum/restart", func(node string) { c.lab("pause", "--daemon", node) }, func(node string) { c.lab("restart", node) })
+	})
+	t.Run("flood", func(t *testing.T) { c.in(t).watchFlood() })
+}
+
+// watchFlood checks that a watcher hears of every file, or of an overflow.
+func (c *cluster) watchFlood() {
+	files := testenv.Pick(1000, 5000, 100_000)
+	c.must("n1", "mkdir /unum/flood")
+	const rss = "awk '/^RssAnon/ {print $2}' /proc/$(cat /run/unum/unum.pid)/status"
+	out := c.spawn("n2", "inotifywait -m -e create --format %e:%f /unum/flood")
+	c.awaitText(out+".err", "established")
+	c.must("n1", fmt.Sprintf("cd /unum/flood; seq %d | xargs touch; mkdir end", files))
+	seen := map[string]bool{}
+	until(c.t, "all files are reported", 10*time.Minute, func() bool {
+		b, _ := os.ReadFile(out)
+		for line := range strings.Lines(string(b)) {
+			seen[strings.TrimSpace(line)] = true
+		}
+		return len(seen) > files || seen["Q_OVERFLOW:"]
+	})
+	var kib int
+	if _, err := fmt.Sscan(c.must("n2", rss), &kib); err != nil || kib > 600<<10 {
+		c.t.Errorf("the watcher's daemon has %d KiB: %v", kib, err)
+	}
+}
