@@ -350,8 +350,8 @@ func nameless(holds *inspect.Survey) (keys []string, err error) {
 	switch {
 	case len(keys) > shim.MaxGiven:
 		return nil, errs.E(errs.NotSupported, "", "", "it has %d deleted files open; the limit is %d", len(keys), shim.MaxGiven)
-	case len(keys)+holds.TwoWayPipes+min(len(holds.Reset), 1) > shim.MaxGiven:
-		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d deleted files and pipes that are open for both reading and writing", shim.MaxGiven-1)
+	case len(keys)+holds.TwoWayPipes+len(holds.Reset) > shim.MaxGiven:
+		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d deleted files, connections to SSSD or to groups and ports, and pipes that are open for both reading and writing", shim.MaxGiven)
 	case size > tmpfiles.Most:
 		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d MiB in deleted files outside the shared file system", tmpfiles.Most>>20)
 	}

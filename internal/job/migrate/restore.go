@@ -254,7 +254,7 @@ func (s *Restore) unpack(ctx context.Context) (map[string]int, error) {
 		}
 		keys[criu.FileKey(f.Mount, f.Ino)] = same[id]
 	}
-	if err := errors.Join(s.relink(), s.givePipes(keys), s.giveResetSocket(keys)); err != nil {
+	if err := errors.Join(s.relink(), s.givePipes(keys), s.giveResetSockets(keys)); err != nil {
 		return nil, err
 	}
 	groups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", s.job.Shim))
@@ -293,21 +293,21 @@ func (s *Restore) givePipes(keys map[string]int) error {
 	return err
 }
 
-// giveResetSocket replaces the connections that stay behind with one that its peer has reset.
-func (s *Restore) giveResetSocket(keys map[string]int) error {
-	if len(s.pack.Holds.Reset) == 0 {
-		return nil
-	}
-	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
-	if err != nil {
-		return os.NewSyscallError("socketpair", err)
-	}
-	fd := s.give(os.NewFile(uintptr(ends[0]), "socket"))
+// giveResetSockets replaces each connection that stays behind with one that its peer has reset. They cannot share a
+// descriptor, because CRIU closes it after its first key.
+func (s *Restore) giveResetSockets(keys map[string]int) error {
 	for _, ino := range s.pack.Holds.Reset {
-		keys[criu.SocketKey(ino)] = fd
+		ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+		if err != nil {
+			return os.NewSyscallError("socketpair", err)
+		}
+		keys[criu.SocketKey(ino)] = s.give(os.NewFile(uintptr(ends[0]), "socket"))
+		_, err = unix.Write(ends[0], []byte{0}) // a peer that closes with unread data resets the connection
+		if err := errors.Join(err, unix.Close(ends[1])); err != nil {
+			return err
+		}
 	}
-	_, err = unix.Write(ends[0], []byte{0}) // a peer that closes with unread data resets the connection
-	return errors.Join(err, unix.Close(ends[1]))
+	return nil
 }
 
 // relink has CRIU open each file whose name was removed by the name that it still has.
