@@ -54,7 +54,7 @@ func (c folk) socketUsers() {
 	c.gets("n2", "/usr/bin/python3 -c 'import os; print(os.listxattr(\"d/s\"))'; stat -c %t:%T d/s", "[] 0:0")
 
 	c.does("n1", "chown bob:crew d/s; chmod 060 d/s")
-	c.reads("ana@n2", sock+"who d/s", "caller 5001:5001")
+	c.reads("ana@n2", sock+"who d/s", "server 5001:5101 caller 5001:5001")
 	c.gets("bob@n2", sock+"who d/s", "EACCES")
 	c.does("n1", "chmod 600 d/s")
 	c.gets("ana@n2", sock+"who d/s", "EACCES")
@@ -159,6 +159,7 @@ func (c folk) sshAgentFlag() {
 	for _, n := range []string{"n1", "n2"} {
 		c.reads("ana@n1", agent+"UNUM run --ssh-agent --on "+n+" ssh-add -l", "shared-key")
 	}
+	c.reads("ana@n1", "ln -s /tmp/agent link; SSH_AUTH_SOCK=/unum/link UNUM run --ssh-agent --on n2 ssh-add -l", "shared-key")
 	path := c.does("ana@n1", agent+"UNUM run --ssh-agent --on n2 printenv SSH_AUTH_SOCK")
 	c.gets("bob@n2", sock+"connect "+path, "EACCES")
 	c.fails("bob@n1", agent+"UNUM run --ssh-agent true", "may not connect")

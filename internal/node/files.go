@@ -297,20 +297,29 @@ func (n *Node) HandOver() error { return n.handOver(false) }
 // that cannot be flushed now to that daemon.
 func (n *Node) HandOverForRestart() error { return n.handOver(n.catalog.Patience() > 0) }
 
-func (n *Node) handOver(unflushed bool) error {
+func (n *Node) handOver(unflushed bool) (err error) {
 	if !n.fs.mounted.Load() || !n.fs.mount.Lasts() || n.leaver.Committed() {
 		return errs.E(errs.NotSupported, "hand over", n.cfg.Mount, "there is nothing that the next daemon could take over")
 	}
 	n.fs.watch.Pause(2 * handOverLimit)
 	ctx, cancel := context.WithTimeout(context.Background(), handOverLimit)
 	defer cancel()
+	defer func() {
+		if err != nil {
+			n.fs.sockets.Resume()
+		} else { // in case whoever asked never ends this process
+			time.AfterFunc(fusefs.KeepFor, n.fs.sockets.Resume)
+		}
+	}()
+	if err := n.fs.sockets.Pause(ctx); err != nil {
+		return errs.Wrap(err, "hand over", n.cfg.Mount)
+	}
 	done, synced := make(chan error, 1), make(chan struct{})
 	go func() {
 		n.fs.mount.Sync()
 		close(synced)
 		done <- n.fs.tree.Settle(ctx)
 	}()
-	var err error
 	select {
 	case err = <-done:
 	case <-ctx.Done():

@@ -59,12 +59,14 @@ func (s *Service) prepare(ctx context.Context, a *meta.Attr, uid uint32) error {
 	b = s.open(b)
 	select {
 	case <-b.ready:
-		return unlessAbsent(b.err)
+		if s.ctx.Err() == nil {
+			return unlessAbsent(b.err)
+		}
 	case <-time.After(bindLimit):
-		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	return unix.EAGAIN // without a listener, connect would report a live server as dead
 }
 
 // unlessAbsent drops an error that says that the file is gone or has no origin.
@@ -79,6 +81,9 @@ func unlessAbsent(err error) error {
 func (s *Service) open(b *bridge) *bridge {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if old := s.bridges[b.ino]; old != nil && (old.owner.UID != b.owner.UID || old.owner.GID != b.owner.GID || old.origin.Node != b.origin.Node) {
+		s.closeLocked(old)
+	}
 	if s.bridges[b.ino] == nil {
 		if old := evictee(s.bridges, b.opener); old != nil {
 			s.closeLocked(old)
@@ -136,7 +141,7 @@ func (s *Service) closeUnused(ino ids.Inode, since clock.Instant) {
 
 // accept runs a bridge until it is closed.
 func (s *Service) accept(ctx context.Context, b *bridge) {
-	l, err := s.listen(b)
+	l, err := s.listen(ctx, b)
 	s.mu.Lock()
 	if b.listener, b.err = l, err; err != nil {
 		s.closeLocked(b)
@@ -160,7 +165,13 @@ func (s *Service) accept(ctx context.Context, b *bridge) {
 	}
 }
 
-func (s *Service) listen(b *bridge) (*net.UnixListener, error) {
+func (s *Service) listen(ctx context.Context, b *bridge) (*net.UnixListener, error) {
+	for !s.enterMount() {
+		if !clock.Sleep(ctx, pausePoll) {
+			return nil, unix.EAGAIN
+		}
+	}
+	defer s.leaveMount()
 	f, err := newSocket()
 	if err != nil {
 		return nil, err

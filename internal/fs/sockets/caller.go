@@ -50,7 +50,7 @@ func (s *Service) carry(b *bridge, c *net.UnixConn) {
 	if err == nil {
 		defer leave()
 		var tunnel net.Conn
-		if tunnel, err = s.reach(b, user); err == nil {
+		if tunnel, err = s.reach(b, c, user); err == nil {
 			err = relay(s.ctx, c, tunnel, b.owner)
 		}
 	}
@@ -58,25 +58,38 @@ func (s *Service) carry(b *bridge, c *net.UnixConn) {
 }
 
 // reach returns a tunnel to the bridge's server. It waits while that may be alive but cannot accept.
-func (s *Service) reach(b *bridge, user idmap.IDs) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(s.ctx, s.staleAfter()+minSilence)
+func (s *Service) reach(b *bridge, caller *net.UnixConn, user idmap.IDs) (net.Conn, error) {
+	heard := time.Now()
+	for pause := backoff.New(firstRetry, lastRetry); ; {
+		deadline := heard.Add(s.staleAfter() + minSilence)
+		tunnel, err := s.attempt(deadline, b, user)
+		if a, answered := err.(answer); err == nil || answered && a != tryAgain {
+			return tunnel, err
+		} else if answered { // a full backlog has no time limit, as on one node
+			heard = time.Now()
+		}
+		if time.Now().After(deadline) || abandoned(caller) || s.cfg.Gone(b.origin.Node, s.staleAfter()) || !pause.Wait(s.ctx) {
+			return nil, err
+		}
+	}
+}
+
+func (s *Service) attempt(deadline time.Time, b *bridge, user idmap.IDs) (net.Conn, error) {
+	ctx, cancel := context.WithDeadline(s.ctx, deadline)
 	defer cancel()
 	m, err := s.cfg.Accounts.Sure(ctx, func(idmap.Map) idmap.IDs { return user })
 	if err != nil {
 		return nil, err
 	}
-	for pause := backoff.New(firstRetry, lastRetry); ; {
-		tunnel, err := s.dial(ctx, b.origin.Node)
-		if err == nil {
-			if err = ask(ctx, tunnel, b.request(user, m)); err == nil {
-				return tunnel, nil
-			}
-			tunnel.Close()
-		}
-		if a, answered := err.(answer); answered && a != tryAgain || s.cfg.Gone(b.origin.Node, s.staleAfter()) || !pause.Wait(ctx) {
-			return nil, err
-		}
+	tunnel, err := s.dial(ctx, b.origin.Node)
+	if err != nil {
+		return nil, err
 	}
+	if err := ask(ctx, tunnel, b.request(user, m)); err != nil {
+		tunnel.Close()
+		return nil, err
+	}
+	return tunnel, nil
 }
 
 // dial opens a tunnel to a node, which may be this one.

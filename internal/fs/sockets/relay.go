@@ -45,7 +45,9 @@ func relay(ctx context.Context, program *net.UnixConn, tunnel net.Conn, peer idm
 	err := receive(tunnel, program, peer)
 	select {
 	case <-closing:
-		err = nil // the other node has closed the tunnel, as asked
+		if errors.Is(err, io.EOF) || errors.Is(err, unix.ECONNRESET) { // the other node has closed the tunnel, as asked
+			err = nil
+		}
 	default:
 	}
 	closeBoth()
@@ -77,14 +79,29 @@ func send(tunnel io.Writer, program *net.UnixConn) error {
 // awaitHangup waits until both directions of c are shut down, or c is closed.
 func awaitHangup(c *net.UnixConn) {
 	if raw, err := c.SyscallConn(); err == nil {
-		raw.Read(func(fd uintptr) bool {
-			for fds := []unix.PollFd{{Fd: int32(fd)}}; ; {
-				if _, err := unix.Poll(fds, 0); err != unix.EINTR {
-					return err != nil || fds[0].Revents != 0
-				}
+		raw.Read(hungUp)
+	}
+}
+
+func hungUp(fd uintptr) bool {
+	for fds := []unix.PollFd{{Fd: int32(fd)}}; ; {
+		if _, err := unix.Poll(fds, 0); err != unix.EINTR {
+			return err != nil || fds[0].Revents != 0
+		}
+	}
+}
+
+// abandoned reports whether the program has closed c and left nothing to deliver.
+func abandoned(c *net.UnixConn) (yes bool) {
+	if raw, err := c.SyscallConn(); err == nil {
+		raw.Control(func(fd uintptr) {
+			if hungUp(fd) { // first, because no data can follow it
+				unread, err := unix.IoctlGetInt(int(fd), unix.SIOCINQ)
+				yes = err == nil && unread == 0
 			}
 		})
 	}
+	return yes
 }
 
 // receive copies the tunnel's data to the program, until markClosed.

@@ -92,12 +92,13 @@ func (s *Service) localUser(ctx context.Context, r *request) (idmap.IDs, error) 
 
 // connect connects fd to the request's server as a user, whose permissions the kernel checks.
 func (s *Service) connect(fd int, r *request, user idmap.IDs) error {
+	if !s.enterMount() {
+		return tryAgain
+	}
+	defer s.leaveMount()
 	file, err := -1, error(tryAgain)
 	if len(r.Path) > 0 {
-		err = fsuser.As(user, func() (err error) {
-			file, err = unix.Open(string(r.Path), unix.O_PATH|unix.O_CLOEXEC, 0)
-			return err
-		})
+		file, err = openForwarded(string(r.Path), user)
 	} else if k := s.kernel.Load(); k != nil {
 		select {
 		case <-(*k).Ready():
@@ -112,6 +113,24 @@ func (s *Service) connect(fd int, r *request, user idmap.IDs) error {
 	return fsuser.Effectively(user, func() error {
 		return unix.Connect(fd, &unix.SockaddrUnix{Name: fmt.Sprintf("/proc/self/fd/%d", file)})
 	})
+}
+
+// openForwarded opens a path as a user, who must own the file unless they are root. It follows no link in /proc,
+// which would lead to the daemon's own files.
+func openForwarded(path string, user idmap.IDs) (file int, err error) {
+	err = fsuser.As(user, func() (err error) {
+		file, err = unix.Openat2(unix.AT_FDCWD, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_MAGICLINKS})
+		if err != nil {
+			return err
+		}
+		var st unix.Stat_t
+		if unix.Fstat(file, &st) != nil || user.UID != 0 && st.Uid != user.UID {
+			unix.Close(file)
+			return denied
+		}
+		return nil
+	})
+	return file, err
 }
 
 // probe finds out whether a server listens, without its noticing: it connects a socket that is connected already,
@@ -131,18 +150,18 @@ func (s *Service) handleProbe(ctx context.Context, _ ids.Node, body, _ []byte) (
 	if err := wire.Unmarshal(body, &r); err != nil {
 		return nil, nil, err
 	}
-	if len(r.Path) == 0 {
-		return answerFor(s.probe(&r, idmap.IDs{})), nil, nil
-	}
-	user, err := s.localUser(ctx, &r)
-	if err != nil {
-		return nil, nil, err
-	}
-	leave, err := s.admit(user.UID) // the path may lead to a file system that hangs
+	// A probe holds a thread while its file system hangs.
+	leave, err := s.admit(s.cfg.Accounts.Map().ToLocal.Of(idmap.User, r.User.UID))
 	if err != nil {
 		return nil, nil, err
 	}
 	defer leave()
+	var user idmap.IDs // root, because the file's mode may exclude its owner
+	if len(r.Path) > 0 {
+		if user, err = s.localUser(ctx, &r); err != nil {
+			return nil, nil, err
+		}
+	}
 	return answerFor(s.probe(&r, user)), nil, nil
 }
 

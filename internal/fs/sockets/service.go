@@ -23,6 +23,8 @@ const (
 	// minSilence is the least time for which a node must be unresponsive before its sockets are stale. It covers a
 	// restart of the daemon.
 	minSilence = 15 * time.Second
+	// pausePoll is how often Pause, and a bridge that it holds up, check whether they can continue.
+	pausePoll = 5 * time.Millisecond
 	// warnEvery is how often the log explains a failed connection, at most.
 	warnEvery = time.Second
 )
@@ -59,6 +61,9 @@ type Service struct {
 	stop   context.CancelFunc
 	warned atomic.Int64 // a clock.Instant
 
+	paused  atomic.Bool
+	inMount atomic.Int32 // threads between enterMount and leaveMount
+
 	forwarding sync.Mutex // held while Forward changes files
 
 	mu          sync.Mutex
@@ -89,6 +94,31 @@ func (s *Service) Run(ctx context.Context) error {
 	s.stop()
 	return nil
 }
+
+// Pause keeps the service's threads out of the mount until Resume, and waits for those that are in it. The guard
+// aborts the mount if the process exits while one of them waits there.
+func (s *Service) Pause(ctx context.Context) error {
+	for s.paused.Store(true); s.inMount.Load() > 0; {
+		if !clock.Sleep(ctx, pausePoll) {
+			return errs.E(errs.Timeout, "", "", "a socket connection from or to another node is waiting for the file system")
+		}
+	}
+	return nil
+}
+
+// Resume ends a Pause, even one that has failed.
+func (s *Service) Resume() { s.paused.Store(false) }
+
+// enterMount reports whether the caller may use the mount. If so, it must call leaveMount.
+func (s *Service) enterMount() bool {
+	if s.inMount.Add(1); s.paused.Load() {
+		s.leaveMount()
+		return false
+	}
+	return true
+}
+
+func (s *Service) leaveMount() { s.inMount.Add(-1) }
 
 // staleAfter is for how long a node may be unresponsive and keep its sockets.
 func (s *Service) staleAfter() time.Duration { return max(minSilence, s.cfg.Patience()) }

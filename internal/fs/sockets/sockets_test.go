@@ -2,7 +2,9 @@ package sockets
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -94,6 +96,21 @@ func TestWriterLearnsThatNobodyReads(t *testing.T) {
 	}
 }
 
+func TestAbandoned(t *testing.T) {
+	ends := socketPair()
+	defer ends[1].Close()
+	if abandoned(ends[1]) {
+		t.Error("an open connection is abandoned")
+	}
+	must(ends[0].Write([]byte("x")))
+	ends[0].Close()
+	if abandoned(ends[1]) {
+		t.Error("a connection with undelivered data is abandoned")
+	}
+	must(io.ReadAll(ends[1]))
+	testenv.Await(t, "a closed and empty connection is abandoned", func() bool { return abandoned(ends[1]) })
+}
+
 func TestBrokenTunnel(t *testing.T) {
 	a, b, tunnel, ended := relayed(t)
 	tunnel.Close()
@@ -155,9 +172,31 @@ func TestConnectAsUser(t *testing.T) {
 	if _, got, err := peercred.Of(c); err != nil || got.UID != ana.UID || got.GID != ana.GID || len(got.Groups) != 1 || got.Groups[0] != 4003 {
 		t.Errorf("the server sees %v, %v", got, err)
 	}
+	held := must(os.Open(dir))
+	defer held.Close()
+	expect("a link in /proc", s.probe(&request{Path: fmt.Appendf(nil, "/proc/self/fd/%d/s", held.Fd())}, ana), noServer)
 	must(0, os.Chmod(path, 0o666))
 	_, err := s.dialServer(r, bob)
 	expect("forwarding to another user's server", err, denied)
+}
+
+func TestPause(t *testing.T) {
+	s := new(Service)
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	s.enterMount()
+	if s.Pause(ended) == nil {
+		t.Error("Pause succeeds while a thread is in the mount")
+	}
+	s.leaveMount()
+	must(0, s.Pause(t.Context()))
+	r := &request{Path: []byte(filepath.Join(t.TempDir(), "absent"))}
+	if got := answerFor(s.probe(r, idmap.IDs{})); got != tryAgain {
+		t.Errorf("a probe during the pause: %v", got)
+	}
+	if s.Resume(); !s.enterMount() {
+		t.Error("the pause outlasts Resume")
+	}
 }
 
 func TestConnectionLimits(t *testing.T) {

@@ -49,10 +49,12 @@ func (t *tree) Mknod(ctx context.Context, req vfs.Request, dir ids.Inode, name s
 	}
 	t.release(&e)
 	ctx = context.WithoutCancel(ctx) // the file exists, so a signal must not fail the call
-	if err := t.s.setOrigin(ctx, &e.Attr, origin{Node: t.s.cfg.RPC.Self()}); err != nil {
-		t.s.cfg.Log.Warn("a new socket works only on this node", "inode", uint64(e.Attr.Ino.Shown()), "err", err)
+	if err = t.s.setOrigin(ctx, &e.Attr, origin{Node: t.s.cfg.RPC.Self()}); err == nil {
+		e, err = t.Tree.Lookup(ctx, vfs.Request{}, e.Attr.Ino, ".")
 	}
-	e, err = t.Tree.Lookup(ctx, vfs.Request{}, e.Attr.Ino, ".")
+	if unlessAbsent(err) != nil { // other nodes would take the socket for stale
+		_ = t.Tree.Unlink(ctx, vfs.Request{}, dir, name) // the first error says why this may fail too
+	}
 	e.Named = 0
 	return e, err
 }

@@ -195,8 +195,17 @@ func (o *options) useSSHAgent() error {
 		return fmt.Errorf("--ssh-agent needs a running agent, but SSH_AUTH_SOCK is not set")
 	}
 	path, err := filepath.Abs(path)
+	if err != nil {
+		return err
+	}
+	// Whether the agent needs forwarding depends on where a link leads. The daemon checks paths outside /unum.
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		path = target
+	} else if strings.HasPrefix(path, jobapi.Tree) {
+		return fmt.Errorf("--ssh-agent needs a running agent: %w", err)
+	}
 	o.ask.SSHAgent = []byte(path)
-	return err
+	return nil
 }
 
 // environment returns the process's, with sets on top.
