@@ -28,7 +28,7 @@ var featureTrees = map[testenv.Feature][]string{
 	testenv.VM:        {"job/driver/vm", "cli/vmcmd"},
 	testenv.Laptop:    {"fs/offline", "node/offlineapi", "cli/offlinecmd", "sys/logind"},
 	testenv.Gateways:  {"gateway", "cluster/vip", "node/shares"},
-	testenv.Messages:  {"message", "examples/timewarp", "gateway/messages", "cli/messagecmd"},
+	testenv.Messages:  {"message", "examples/timewarp", "gateway/messages"},
 	testenv.Console:   {"gateway/console"},
 	testenv.Upgrade:   {"node/datadir"},
 }
