@@ -74,6 +74,7 @@ func TestProcesses(t *testing.T) {
 	check("n3", "n2")
 	c.lab("restart", "n2")
 	c.qUntil("n1", "unum kill -0 --pid "+child+" && echo found", "found")
+	c.qUntil("n3", "unum ps --processes >/dev/null && echo whole", "whole")
 	check("n1", "n2")
 
 	// Neither the shim, nor a process of the machine, nor another user's job can be reached.
@@ -99,6 +100,7 @@ func TestProcesses(t *testing.T) {
 	c.qUntil("n1", "unum ps "+far+" | grep -c 'sleep 600'", "1")
 	c.lab("cut", "n4")
 	c.qUntil("n1", "unum ps --processes 2>&1 | grep -c 'incomplete: .*n4'", "1")
+	c.qFails("n1", "unum ps --processes", 125, child)
 	c.qFails("n1", "unum kill -0 --pid 299", 125, "n4")
 	c.qFails("n1", "unum ps "+far, 125, "n4")
 	c.qUntil("n1", "unum kill -0 --pid "+child+" "+id+" && echo found", "found")

@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/httpscmd"
 	"github.com/unum-os/unum/internal/cli/imagecmd"
 	"github.com/unum-os/unum/internal/cli/messagecmd"
+	"github.com/unum-os/unum/internal/cli/noticecmd"
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
 	"github.com/unum-os/unum/internal/cli/powercmd"
 	"github.com/unum-os/unum/internal/cli/reliabilitycmd"
@@ -96,7 +97,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		balanceCommand(), powercmd.Command(), policyCommand(), simCommand())...)
 	group("files", "Manage files and volumes", volumeCommand(), backupcmd.Command(), txcmd.Command(), dfCommand(), duCommand(), findcmd.Command(),
 		fsckCommand(), reliabilitycmd.Command(), lostCommand())
-	group("messages", "Pass messages between programs", messagecmd.Commands()...)
+	group("messages", "Send messages to programs and users", append(messagecmd.Commands(), noticecmd.Commands()...)...)
 	group("offline", "Work without a network", offlinecmd.Commands()...)
 	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand())
 	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())

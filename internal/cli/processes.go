@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/view"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
@@ -53,14 +54,15 @@ func forJobsOrAll(ctx context.Context, sock string, errOut io.Writer, verb strin
 	return 1
 }
 
-// runProcesses is `unum ps ID...` and `unum ps --processes`.
-func runProcesses(ctx context.Context, sock string, out, errOut io.Writer, asJSON bool, jobs []string) int {
-	rows := []processJSON{}
+// runProcesses is `unum ps ID...` and `unum ps --processes`. An incomplete list is a failure, unless it is watched.
+func runProcesses(ctx context.Context, sock string, out, errOut io.Writer, asJSON, watched bool, jobs []string) int {
+	rows, incomplete := []processJSON{}, false
 	code := forJobsOrAll(ctx, sock, errOut, "ps", jobs, func(ctx context.Context, c *api.Client, job uint64) error {
 		parts, err := c.Processes.List(ctx, &api.ListProcessesRequest{Job: job})
 		for err == nil {
 			var j *api.JobProcesses
 			if j, err = parts.Recv(); j.GetProblem() != "" {
+				incomplete = true
 				fmt.Fprintf(errOut, "unum: ps: the list is incomplete: %s\n", printable.String(j.Problem))
 			}
 			for _, p := range j.GetProcesses() {
@@ -77,6 +79,8 @@ func runProcesses(ctx context.Context, sock string, out, errOut io.Writer, asJSO
 	}
 	if err := printProcesses(out, rows, asJSON); err != nil {
 		return fail(errOut, "ps", err)
+	} else if incomplete && !watched {
+		return jobapi.CodeFailed
 	}
 	return code
 }

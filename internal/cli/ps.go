@@ -63,7 +63,7 @@ ppid, state, cpu_seconds, rss_bytes and command.
 					return refuse(cmd, "--all lists ended jobs, which have no processes")
 				}
 				show = func(out, errOut io.Writer) int {
-					return runProcesses(cmd.Context(), socket.Path(), out, errOut, asJSON, args)
+					return runProcesses(cmd.Context(), socket.Path(), out, errOut, asJSON, watch, args)
 				}
 			}
 			if watch {

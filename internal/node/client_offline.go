@@ -24,6 +24,9 @@ func (n *Node) openOffline(u *usermount.User, files *client.Tree) (*offline.Tree
 		FS: n.cfg.FS, Dir: n.cfg.dir().Join(datadir.DirOffline, fmt.Sprint(u.UID)),
 		Limit: n.fs.cache.Limit, Reserve: func(bytes int64) { n.fs.cache.Reserve("offline", bytes) },
 		Deleted: n.catalog.Deleted,
+		Conflicted: func(volume string, added int) {
+			n.terminals.Tell(u.Account.UID, fmt.Sprintf("New conflicts between your offline changes and the cluster's, in volume %s: %d\nRun unum conflicts on %s.", volume, added, n.cfg.Hostname))
+		},
 		Rights: func() meta.User {
 			id := u.IDs()
 			return meta.User{UID: id.UID, GID: id.GID, Groups: id.Groups}

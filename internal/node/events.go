@@ -30,6 +30,7 @@ func (n *Node) openEvents(*cleanup) error {
 	e.alerts = alert.New(alert.Config{
 		Self: n.id, Cluster: n.file.Cluster, Log: n.part("alerts"), Clock: n.cfg.Clock, Key: n.fs.key, State: n.state, Callers: n.callers,
 		History: history, Recorder: e.recorder, NodeName: n.catalog.Name, HasQuorum: e.observer.HasQuorum, LiveStores: n.tracker.LiveStores,
+		FindUser: n.findRecipient, Notify: n.notifyOfAlert,
 	})
 	api.RegisterAlertsServer(n.calls, e.alerts)
 	api.RegisterEventsServer(n.calls, &eventapi.Server{State: n.state, Callers: n.callers, Recorder: e.recorder, HasQuorum: e.observer.HasQuorum})

@@ -36,6 +36,7 @@ import (
 	"github.com/unum-os/unum/internal/node/leave"
 	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/node/monitor"
+	"github.com/unum-os/unum/internal/node/notice"
 	"github.com/unum-os/unum/internal/node/offlineapi"
 	"github.com/unum-os/unum/internal/node/reconciler"
 	"github.com/unum-os/unum/internal/node/recovery"
@@ -81,6 +82,9 @@ type Node struct {
 	svc     serviceParts
 	console consoleParts
 	events  eventParts
+
+	notices   *notice.Service // nil unless this is a storage node
+	terminals *notice.Terminals
 
 	tls      *pki.ServerCerts  // nil unless this is a storage node
 	shares   *shares.Service   // likewise
@@ -174,7 +178,7 @@ func (n *Node) open(undo *cleanup) error {
 		fence := func(*cleanup) error {
 			return n.recovery.FenceWithout(func(b ids.BlockName) bool { return n.fs.segments.Has(b) })
 		}
-		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openSockets, n.openJobs, n.openPower, n.openMount, n.openMessages, n.openShares, n.openSchedules, n.openHTTPS, n.openServiceNetwork, n.openServices, n.openBackups, n.openConsole} {
+		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openSockets, n.openJobs, n.openPower, n.openMount, n.openMessages, n.openShares, n.openNotices, n.openSchedules, n.openHTTPS, n.openServiceNetwork, n.openServices, n.openBackups, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}
@@ -206,6 +210,7 @@ func (n *Node) open(undo *cleanup) error {
 		MetricsError: func() error { return n.metrics.Err() }, FailingSchedules: n.svc.schedules.Failing, Loops: n.state.Loops(),
 		BackupProblems: n.svc.backups.Problems, HostCertificates: n.svc.certs.Problems,
 	})
+	n.terminals = n.newTerminals()
 	apiserver.Register(n.calls, n.apiConfig())
 	api.RegisterOfflineServer(n.calls, n.offlineAPI())
 	if d.Role == state.RoleClient {
@@ -383,7 +388,11 @@ func (n *Node) parts() []part {
 		ps = append(ps, part{"diskcache", n.fs.cache.Run})
 	}
 	if n.file.Role != state.RoleStore {
-		return append(ps, part{"discovery", n.seek}, part{"follow", n.tracker.Follow}, part{"reconciler", n.reconciler.Run}, part{"control", n.runControl})
+		ps = append(ps, part{"discovery", n.seek}, part{"follow", n.tracker.Follow}, part{"reconciler", n.reconciler.Run}, part{"control", n.runControl})
+		if n.file.Role == state.RoleClient {
+			ps = append(ps, part{"notices", n.terminals.Run})
+		}
+		return ps
 	}
 	f, j := &n.fs, &n.job
 	return append(ps, []part{
@@ -398,7 +407,7 @@ func (n *Node) parts() []part {
 		{"schedules", n.svc.schedules.Serve}, {"history", n.console.history.Run}, {"console", n.console.server.Run},
 		{"certificates", n.svc.certs.Run}, {"https", n.svc.router.Run},
 		{"endpoints", n.svc.endpoints.Run}, {"probe", n.svc.probe.Run}, {"names", n.svc.names.Run}, {"proxy", n.svc.proxy.Run},
-		{"services", n.svc.controller.Run}, {"observer", n.events.observer.Run}, {"alerts", n.events.alerts.Run},
+		{"services", n.svc.controller.Run}, {"observer", n.events.observer.Run}, {"alerts", n.events.alerts.Run}, {"notices", n.terminals.Run},
 		{"shares", n.shares.Run}, // stops early, so that a floating address moves while this node still votes
 	}...)
 }

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -23,7 +24,7 @@ import (
 // Command returns the subcommand.
 func Command() *cobra.Command {
 	root := &cobra.Command{
-		Use: "alert", Short: "Send changes of health to a webhook or a command",
+		Use: "alert", Short: "Send changes of health to a webhook, a command or a user",
 		Long: `Send a message when a warning or error of unum status has lasted 15 seconds on any node, and when
 it has ended. One node sends for the whole cluster, and retries until the message is accepted.
 After 30 seconds without a majority, one storage node of each separated group reports that.
@@ -65,13 +66,14 @@ var names = cmdenv.Complete(func(ctx context.Context, c *api.Client) (out []cobr
 })
 
 func addCommand() *cobra.Command {
-	var file, command string
+	var file, command, user string
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Add a webhook or a command", Args: cobra.MinimumNArgs(1), SuggestFor: []string{"create"},
+		Use: "add NAME", Short: "Add a webhook, a command or a user", Args: cobra.MinimumNArgs(1), SuggestFor: []string{"create"},
 		Long: `Add a webhook, which receives a POST request with JSON that has the message in the field "text".
 Its URL is usually a secret, so it is read from a prompt, standard input or --file.
 With --command, run a shell command as root instead. It gets the message on standard input and
-the JSON in $UNUM_ALERT, and must exit with code 0 within 15 seconds.`,
+the JSON in $UNUM_ALERT, and must exit with code 0 within 15 seconds.
+With --notify, send a notice to a user (unum notify). That needs a majority of the cluster.`,
 		Example: "  sudo unum alert add chat\n  sudo unum alert add mail --command 'mail -s Unum ops@example.org'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 { // the usual message would repeat it
@@ -80,8 +82,8 @@ the JSON in $UNUM_ALERT, and must exit with code 0 within 15 seconds.`,
 			if err := owned.CheckName(args[0]); err != nil {
 				return err
 			}
-			req := &api.AddAlertRequest{Name: args[0], Command: []byte(command)}
-			if !cmd.Flag("command").Changed || cmd.Flag("file").Changed {
+			req := &api.AddAlertRequest{Name: args[0], Command: []byte(command), Recipient: api.Text(user)}
+			if !cmd.Flag("command").Changed && !cmd.Flag("notify").Changed || cmd.Flag("file").Changed {
 				url, err := secretcmd.ReadValue(cmd.Context(), "URL", file, cmd.ErrOrStderr())
 				if err != nil {
 					return err
@@ -96,6 +98,7 @@ the JSON in $UNUM_ALERT, and must exit with code 0 within 15 seconds.`,
 	}
 	cmd.Flags().StringVar(&file, "file", "-", "read the webhook's URL from this `FILE`")
 	cmd.Flags().StringVar(&command, "command", "", "run this shell `COMMAND` instead of calling a webhook (root only)")
+	cmd.Flags().StringVar(&user, "notify", "", "send notices to this `USER` instead of calling a webhook")
 	return cmd
 }
 
@@ -104,6 +107,7 @@ type alertJSON struct {
 	Name    string    `json:"name"`
 	Type    string    `json:"type"`
 	Host    string    `json:"host,omitempty"`
+	User    string    `json:"user,omitempty"`
 	Sent    time.Time `json:"sent,omitzero"`
 	Waiting uint64    `json:"waiting"`
 	Problem string    `json:"problem,omitempty"`
@@ -134,6 +138,8 @@ func printAlerts(out io.Writer, alerts []*api.Alert, asJSON bool) error {
 		j := alertJSON{Name: a.Name, Type: "command", Host: a.Host, Waiting: a.Waiting, Problem: a.Problem}
 		if a.Host != "" {
 			j.Type = "webhook"
+		} else if a.Recipient != "" {
+			j.Type, j.User = "user", a.Recipient
 		}
 		if a.Sent != nil {
 			j.Sent = a.Sent.AsTime().Local()
@@ -150,7 +156,7 @@ func printAlerts(out io.Writer, alerts []*api.Alert, asJSON bool) error {
 		if !a.Sent.IsZero() {
 			sent = a.Sent.Format(time.DateTime)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\n", a.Name, printable.String(cmp.Or(a.Host, a.Type)), sent, a.Waiting, printable.String(cmp.Or(a.Problem, "-")))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\n", a.Name, printable.String(cmp.Or(a.Host, strings.TrimSpace(a.Type+" "+a.User))), sent, a.Waiting, printable.String(cmp.Or(a.Problem, "-")))
 	}
 	return w.Flush()
 }

@@ -1,6 +1,7 @@
 package submit
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -159,6 +160,10 @@ func (j *job) setFlag(value jobopt.Value) (err error) {
 		return j.addLicenses(v)
 	case "mail":
 		j.mail().To, j.defaultMail = api.Text(v), "END"
+	case "notify":
+		if value.On {
+			j.mail().Notify, j.defaultMail = true, cmp.Or(j.defaultMail, "END")
+		}
 	case "mail-on":
 		return j.addMailEvents(v)
 	case "nodes":

@@ -96,7 +96,8 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 	}
 	row(r.Signal != 0, "signal", fmt.Sprintf("%s to %s, %v before the limit",
 		cmp.Or(unix.SignalName(syscall.Signal(r.Signal)), fmt.Sprint(r.Signal)), target, r.SignalBefore.AsDuration()))
-	row(MailEvents(r.Mail) != "", "mail", MailEvents(r.Mail)+" to "+cmp.Or(r.Mail.GetTo(), "you"))
+	row(MailEvents(r.Mail) != "" && r.Mail.GetNotify(), "notice", MailEvents(r.Mail))
+	row(MailEvents(r.Mail) != "" && (r.Mail.GetTo() != "" || !r.Mail.GetNotify()), "mail", MailEvents(r.Mail)+" to "+cmp.Or(r.Mail.GetTo(), "you"))
 	tags := maps.Clone(r.Tags)
 	delete(tags, ScriptTag)
 	delete(tags, LineTag)

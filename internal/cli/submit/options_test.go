@@ -144,8 +144,10 @@ func TestFlags(t *testing.T) {
 		"--begin 2030-07-01 --deadline 13:00 --time 1s":            {"begin: 2030-07-01 00:00:00", "deadline: 2030-06-16 13:00:00"},
 		"--partition p --license a=2 --license b --mail x@y":       {"partition=p", "a=2", "b=1", "mail: END to x@y", "!unum: "},
 		"--mail x@y --mail-on fail --after-start 1 --after-task 2": {"mail: FAIL to x@y", "1 has started", "2's task"},
-		"--begin 2030-07-01T10:00:00Z":                             {"begin: 2030-07-01 12:00:00"},
-		"--begin '2030-07-01 9:30'":                                {"begin: 2030-07-01 09:30:00"},
+		"--notify":                           {"notice: END", "!mail:"},
+		"--notify --mail x@y --mail-on fail": {"notice: FAIL", "mail: FAIL to x@y"},
+		"--begin 2030-07-01T10:00:00Z":       {"begin: 2030-07-01 12:00:00"},
+		"--begin '2030-07-01 9:30'":          {"begin: 2030-07-01 09:30:00"},
 	} {
 		f.expect("submit "+flags+" true", 0, want...)
 	}

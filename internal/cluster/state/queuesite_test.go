@@ -204,6 +204,25 @@ func TestLayoutPartitionAndStepsAreRecorded(t *testing.T) {
 	}
 }
 
+// A job's mail and its notice to the owner are separate entries.
+func TestNoticeToOwner(t *testing.T) {
+	for to, want := range map[string]string{"": `"":true`, "ana": `"ana":false "":true`} {
+		q := newSited(t)
+		var owner uint32
+		id := q.submit(0, func(c *qs.Submit) {
+			owner, c.Submission.Mail = c.Submission.UID, qs.Mail{To: to, On: qs.OnEnd, Notify: true}
+		})
+		q.endWith(id, jobstate.Exited, 0)
+		var got []string
+		for _, n := range sure(q.view().Notices(0, 99)) {
+			got = append(got, fmt.Sprintf("%q:%v", n.To, n.User != nil && *n.User == owner))
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
 func TestNotices(t *testing.T) {
 	q := newSited(t)
 	const all = qs.OnBegin | qs.OnEnd | qs.OnRequeue

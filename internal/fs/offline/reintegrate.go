@@ -203,6 +203,9 @@ func (v *volume) pass(ctx context.Context, force bool) (sent bool, err error) {
 	}
 	if added := len(v.mirror.Conflicts()) - conflicts; added > 0 {
 		v.log.Warn("changes conflict with the cluster's; see unum conflicts", "new", added)
+		if tell := v.t.cfg.Conflicted; tell != nil {
+			tell(v.name(), added)
+		}
 		v.t.hoardDue.Notify()
 	}
 	if ctx.Err() == nil {

@@ -45,6 +45,8 @@ type Config struct {
 	Volumes func() map[ids.Volume]Volume
 	// Deleted reports whether a volume is known to be deleted.
 	Deleted func(ids.Volume) bool
+	// Conflicted, which may be nil, is told how many conflicts a reintegration has added. It must not block.
+	Conflicted func(volume string, added int)
 	// Probe makes one round trip to the nearest storage node.
 	Probe func(context.Context) error
 	// WeakDelay is the round trip from which the link is weak. With 0, it never is.

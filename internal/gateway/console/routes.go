@@ -48,6 +48,8 @@ func (s *Server) newRoutes() *http.ServeMux {
 		{"GET /api/health", queryLimit, getHealth},
 		{"GET /api/history", queryLimit, getHistory},
 		{"GET /api/events", queryLimit, listEvents},
+		{"GET /api/notices", queryLimit, listNotices},
+		{"POST /api/notices/read", changeLimit, markNotices},
 		{"GET /api/nodes", queryLimit, getNodes},
 		{"POST /api/nodes/{node}/drain", untilDone, drainNode},
 		{"POST /api/nodes/{node}/undrain", changeLimit, undrainNode},

@@ -67,3 +67,5 @@ interface Schedule {
 }
 interface ClusterEvent { id: string; time: string; kind: string; summary: string; jobs?: number[]; severity?: string }
 interface EventList { events: ClusterEvent[]; total: number; stale: boolean }
+interface Notice { number: number; time: string; sender: string; node: string; text: string }
+interface NoticeList { notices: Notice[]; read: number }

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/job/shim"
 )
 
 const (
@@ -57,7 +58,9 @@ func (h *Home) processesOf(ctx context.Context, req proto.ProcessesReq, known *j
 		defer cancel()
 		_, err := h.cfg.RPC.Call(ctx, rec.Node, proto.MethodProcesses, req, nil, &a.list)
 		if errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout) {
-			return h.errUnresponsive(rec.Node)
+			if err = h.errUnresponsive(rec.Node); req.Signal != nil && *req.Signal != 0 {
+				return errs.E(errs.Unavailable, "", "", "%s; the signal may or may not have arrived", errs.Line(err))
+			}
 		}
 		return errs.Wrap(err, "", "")
 	}
@@ -160,7 +163,7 @@ func jobWithPID(pid uint32, answers []jobProcesses) (job ids.Job, _ error) {
 			job, found = a.job, append(found, fmt.Sprintf("job %d on %v", a.job, a.node))
 		}
 	}
-	if doubt == nil && len(found) == 0 {
+	if doubt == nil && (len(found) == 0 || pid < shim.OwnNumbers) { // no second job has a PID from the cluster's pages
 		doubt = lost
 	}
 	switch {

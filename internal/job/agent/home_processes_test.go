@@ -13,8 +13,8 @@ func TestJobWithPID(t *testing.T) {
 	a, b := jobProcesses{job: 41, node: 1, list: has}, jobProcesses{job: 42, node: 2, list: has}
 	silent := jobProcesses{node: 3, err: errs.E(errs.Unavailable, "", "", "n3 is silent")}
 	lost := jobProcesses{job: 43, lost: true, err: errs.E(errs.Unavailable, "", "", "43 is lost")}
-	for _, answers := range [][]jobProcesses{{a}, {lost, a}} {
-		if job, err := jobWithPID(7, answers); job != 41 || err != nil {
+	for pid, answers := range map[uint32][]jobProcesses{7: {a}, 40_000: {lost, a}} {
+		if job, err := jobWithPID(pid, answers); job != 41 || err != nil {
 			t.Errorf("%v: job %d, %v", answers, job, err)
 		}
 	}
@@ -27,6 +27,7 @@ func TestJobWithPID(t *testing.T) {
 		{[]jobProcesses{a, b, silent}, errs.Invalid, "job 41 on n1, job 42 on n2"},
 		{[]jobProcesses{a, silent}, errs.Unavailable, "--pid 7 41"},
 		{[]jobProcesses{silent}, errs.Unavailable, "n3 is silent"},
+		{[]jobProcesses{lost, a}, errs.Unavailable, "--pid 7 41"},
 		{[]jobProcesses{lost}, errs.Unavailable, "43 is lost"},
 	} {
 		if job, err := jobWithPID(7, c.answers); job != 0 || !errs.Has(err, c.class) || !strings.Contains(err.Error(), c.says) {

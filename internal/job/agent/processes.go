@@ -125,7 +125,7 @@ func (j *job) processes(ctx context.Context, v pidView) ([]proto.Process, error)
 		if i < len(argvs) && len(argvs[i]) > 0 {
 			p.Argv = bytes.Split(argvs[i], []byte{0})
 		} else {
-			p.Argv = [][]byte{bytes.TrimSuffix(readProc(pid, "comm", proto.KeptArgv), []byte("\n"))}
+			p.Argv = [][]byte{fmt.Appendf(nil, "[%s]", bytes.TrimSuffix(readProc(pid, "comm", proto.KeptArgv), []byte("\n")))} // as in ps(1)
 		}
 		list = append(list, p)
 	}

@@ -119,6 +119,7 @@ var Options = []Option{
 	{Name: "hold", refusals: onlyOnce, help: []text{{Submit, "do not start until unum release"}}},
 	{Name: "priority", Value: "N", refusals: onlyQueued, help: []text{{queued, "higher goes first; only administrators may exceed 0"}}},
 	{Name: "mail", Value: "ADDRESS", aliases: []string{"mail-user"}, refusals: onlyQueued, help: []text{{queued, "send mail to this address when the job ends"}}},
+	{Name: "notify", refusals: onlyQueued, help: []text{{queued, "show a notice on your terminals and console when the job ends, or at the events of --mail-on"}}},
 	{Name: "mail-on", Value: "EVENTS", aliases: []string{"mail-type"}, refusals: onlyQueued,
 		help: []text{{queued, "send mail at these events instead: begin, end, fail, requeue, time_limit or all"}}},
 

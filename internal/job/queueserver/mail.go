@@ -61,23 +61,11 @@ func (s *Server) mailOf(m *api.Mail, sub *queuestate.Submission, nodes []queuest
 			out.On |= event
 		}
 	}
-	if out.To = m.GetTo(); out.On == 0 && out.To == "" {
-		return out
-	}
 	remark := func(format string, args ...any) { *remarks = append(*remarks, api.Text(fmt.Sprintf(format, args...))) }
-	if !slices.ContainsFunc(nodes, func(c queuestate.Capacity) bool { return c.Mail }) {
-		remark("no mail is sent, because no node has the setting mail-command")
-		return queuestate.Mail{}
+	if out.Notify = m.GetNotify(); m.GetTo() != "" || out.On != 0 && !out.Notify {
+		out.To = s.addresses(m.GetTo(), sub.UID, nodes, remark)
 	}
-	if out.To == "" {
-		people := s.cfg.People()
-		if out.To = people.Name(idmap.User, sub.UID); out.To == "" {
-			a, _ := passwd.ByUID(people.ToLocal.Of(idmap.User, sub.UID)) // the remark below covers a user without a name
-			out.To = a.Username
-		}
-	}
-	if recipients(out.To) == nil {
-		remark("no mail is sent, because %.80q is not a list of up to %d addresses", out.To, maxRecipients)
+	if out.To == "" && !out.Notify {
 		return queuestate.Mail{}
 	}
 	if out.EachTask = m.GetEachTask(); out.EachTask && sub.Tasks() > maxMailedTasks {
@@ -87,12 +75,32 @@ func (s *Server) mailOf(m *api.Mail, sub *queuestate.Submission, nodes []queuest
 	return out
 }
 
+// addresses returns to whom a user's mail goes, or "" with a remark.
+func (s *Server) addresses(to string, uid uint32, nodes []queuestate.Capacity, remark func(string, ...any)) string {
+	if !slices.ContainsFunc(nodes, func(c queuestate.Capacity) bool { return c.Mail }) {
+		remark("no mail is sent, because no node has the setting mail-command")
+		return ""
+	}
+	if to == "" {
+		people := s.cfg.People()
+		if to = people.Name(idmap.User, uid); to == "" {
+			a, _ := passwd.ByUID(people.ToLocal.Of(idmap.User, uid)) // the remark below covers a user without a name
+			to = a.Username
+		}
+	}
+	if recipients(to) == nil {
+		remark("no mail is sent, because %.80q is not a list of up to %d addresses", to, maxRecipients)
+		return ""
+	}
+	return to
+}
+
 func mailToAPI(m queuestate.Mail) *api.Mail {
 	if m == (queuestate.Mail{}) {
 		return nil
 	}
 	return &api.Mail{To: api.Text(m.To), Begin: m.On&queuestate.OnBegin != 0, End: m.On&queuestate.OnEnd != 0, Fail: m.On&queuestate.OnFailure != 0,
-		Requeue: m.On&queuestate.OnRequeue != 0, TimeLimit: m.On&queuestate.OnTimeout != 0, EachTask: m.EachTask}
+		Requeue: m.On&queuestate.OnRequeue != 0, TimeLimit: m.On&queuestate.OnTimeout != 0, EachTask: m.EachTask, Notify: m.Notify}
 }
 
 // message returns the mail for a notice. What users have written appears only as printable text within a line.
@@ -101,6 +109,17 @@ func message(n *queuestate.Notice) ([]byte, error) {
 	if to == nil {
 		return nil, errs.E(errs.Invalid, "", "", "%.80q is not a list of addresses", n.To)
 	}
+	title, body := summarize(n)
+	subject := mime.QEncoding.Encode("utf-8", title)
+	var b bytes.Buffer
+	fmt.Fprintf(&b, "To: %s\nSubject: %s\nDate: %s\n", strings.Join(to, ", "), strings.ReplaceAll(subject, "?= =?", "?=\n =?"), time.Unix(0, n.Time).Format(time.RFC1123Z))
+	b.WriteString("Auto-Submitted: auto-generated\nMIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\n")
+	b.WriteString(body)
+	return b.Bytes(), nil
+}
+
+// summarize says what has happened to a job, in one line and in several.
+func summarize(n *queuestate.Notice) (title, body string) {
 	job, name := fmt.Sprint(uint64(n.Job)), printable.String(n.Name)
 	if n.Index != nil {
 		job += fmt.Sprintf("_%d", *n.Index)
@@ -111,10 +130,7 @@ func message(n *queuestate.Notice) ([]byte, error) {
 	} else if n.Event&queuestate.OnEnd != 0 {
 		what = "ended: " + strings.ReplaceAll(strings.ToLower(finalStates[n.Outcome].String()), "_", " ")
 	}
-	subject := mime.QEncoding.Encode("utf-8", fmt.Sprintf("Unum job %s (%.60s) %s", job, name, what))
-	var b bytes.Buffer
-	fmt.Fprintf(&b, "To: %s\nSubject: %s\nDate: %s\n", strings.Join(to, ", "), strings.ReplaceAll(subject, "?= =?", "?=\n =?"), time.Unix(0, n.Time).Format(time.RFC1123Z))
-	b.WriteString("Auto-Submitted: auto-generated\nMIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\n")
+	var b strings.Builder
 	fmt.Fprintf(&b, "Job %s %s.\n\nName: %.200s\n", job, what, name)
 	if n.Tasks > 0 {
 		fmt.Fprintf(&b, "Completed tasks: %d of %d\n", n.Completed, n.Tasks)
@@ -125,7 +141,7 @@ func message(n *queuestate.Notice) ([]byte, error) {
 	if n.Text != "" {
 		fmt.Fprintf(&b, "Reason: %.240s\n", printable.String(n.Text))
 	}
-	return b.Bytes(), nil
+	return fmt.Sprintf("Unum job %s (%.60s) %s", job, name, what), b.String()
 }
 
 // permanentCodes are the exit codes with which sendmail refuses a message itself: bad data, user or host.

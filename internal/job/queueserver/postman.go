@@ -3,6 +3,7 @@ package queueserver
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
 	"slices"
 	"time"
@@ -62,8 +63,12 @@ func (s *Server) newPostman() *postman {
 		}}
 }
 
-// deliver has a node send a notice. Each attempt tries the next one that has a command.
+// deliver has a node send a notice. For a mail, each attempt tries the next one that has a command.
 func (s *Server) deliver(ctx context.Context, n *queuestate.Notice, attempt int) error {
+	if n.User != nil {
+		_, text := summarize(n)
+		return s.cfg.Notify(ctx, *n.User, fmt.Sprintf("queue-%d-%d", n.Number, n.Time), text)
+	}
 	nodes, err := s.cfg.State.View().Capacities()
 	if nodes = slices.DeleteFunc(nodes, func(c queuestate.Capacity) bool { return !c.Mail || s.cfg.Down(c.Node) }); len(nodes) == 0 {
 		return cmp.Or[error](err, errs.E(errs.Unavailable, "", "", "no node with the setting mail-command is up"))
@@ -90,9 +95,11 @@ func (p *postman) round(ctx context.Context) (_ leader.Pace, failure error) {
 		p.letters, p.next = append(p.letters, &letter{Notice: n}), n.Number+1
 	}
 	defer func() { p.letters = slices.DeleteFunc(p.letters, func(l *letter) bool { return l == nil }) }()
+	stuck := false // a user's notice has failed, and each further one could keep the mail waiting as long
 	for i, l := range p.letters {
-		if !l.done && p.now() >= l.due {
+		if !l.done && p.now() >= l.due && !(stuck && l.User != nil) {
 			p.attempt(ctx, l)
+			stuck = stuck || l.User != nil && !l.done
 		}
 		if !l.done {
 			failure = cmp.Or(failure, l.failure, ctx.Err())

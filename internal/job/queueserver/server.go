@@ -55,6 +55,8 @@ type Config struct {
 	DoAsCaller func(context.Context, state.Command) (*state.Result, error)
 	// MailCommand is a program and its arguments, which sends the message on its standard input. It may be empty.
 	MailCommand []string
+	// Notify sends a user a notice, once for each key. Class Invalid: another attempt would fail too.
+	Notify func(ctx context.Context, uid uint32, key, text string) error
 	// CheckSecrets refuses names of secrets that a user does not have.
 	CheckSecrets func(v state.View, owner uint32, names []string) error
 	// Secure makes this node's writes to the shared file system durable.

@@ -1,4 +1,4 @@
-// Package alert sends the events about health to webhooks and commands, and serves the Alerts service of the control API.
+// Package alert sends the events about health to webhooks, commands and users, and serves the Alerts service of the control API.
 //
 // An alert is an object of the cluster state with its position in the history. The leader sends what follows that
 // position, and then advances it. A target is stored encrypted, and never appears in an answer, an error or the log.
@@ -9,6 +9,8 @@ package alert
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"log/slog"
 	"strings"
 
@@ -47,6 +49,10 @@ type Config struct {
 	NodeName   func(ids.Node) string
 	HasQuorum  func() bool
 	LiveStores func() []ids.Node
+
+	// FindUser returns the cluster UID to which Notify sends a notice, once for each key.
+	FindUser func(ctx context.Context, name string) (uint32, error)
+	Notify   func(ctx context.Context, uid uint32, key, text string) error
 }
 
 // Service implements api.AlertsServer, and delivers.
@@ -116,10 +122,15 @@ func (s *Service) find(ctx context.Context, name string) (*record, error) {
 
 // Add implements api.AlertsServer.
 func (s *Service) Add(ctx context.Context, req *api.AddAlertRequest) (*api.AlertResponse, error) {
-	t := target{URL: string(req.Url), Command: string(req.Command)}
+	t := target{URL: string(req.Url), Command: string(req.Command), User: req.Recipient}
 	uid, all, err := s.admit(ctx)
 	if err := cmp.Or(err, owned.CheckName(req.Name), t.check()); err != nil {
 		return nil, err
+	}
+	if t.User != "" {
+		if t.UID, err = s.cfg.FindUser(ctx, t.User); err != nil {
+			return nil, err
+		}
 	}
 	ring, err := s.cfg.History.Read(events.Health)
 	switch {
@@ -150,7 +161,7 @@ func (s *Service) List(ctx context.Context, _ *api.ListAlertsRequest) (*api.List
 		if err != nil {
 			r.Problem = errs.Line(err)
 		}
-		a := &api.Alert{Name: r.name, Host: api.Text(t.host()), Waiting: uint64(len(ring.After(r.Seq))), Problem: api.Text(r.Problem)}
+		a := &api.Alert{Name: r.name, Host: api.Text(t.host()), Recipient: api.Text(t.User), Waiting: uint64(len(ring.After(r.Seq))), Problem: api.Text(r.Problem)}
 		if r.Sent != 0 {
 			a.Sent = &timestamppb.Timestamp{Seconds: r.Sent}
 		}
@@ -188,5 +199,9 @@ func (s *Service) send(ctx context.Context, r *record, list []events.Event) erro
 	if err != nil {
 		return err
 	}
-	return t.send(ctx, compose(s.cfg.Cluster, s.cfg.NodeName(s.cfg.Self), list))
+	m := compose(s.cfg.Cluster, s.cfg.NodeName(s.cfg.Self), list)
+	if t.User != "" {
+		return s.cfg.Notify(ctx, t.UID, fmt.Sprintf("alert-%s-%x", r.name, sha256.Sum256(wire.MustMarshal(list))), m.plain)
+	}
+	return t.send(ctx, m)
 }

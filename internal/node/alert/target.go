@@ -27,16 +27,18 @@ const (
 	maxTarget = 4096
 )
 
-// target is either a webhook or a shell command. Both may contain secrets.
+// target is a webhook, a shell command or a user who gets notices. The first two may contain secrets.
 type target struct {
 	URL     string `cbor:"1,keyasint,omitempty"`
 	Command string `cbor:"2,keyasint,omitempty"`
+	User    string `cbor:"3,keyasint,omitempty"`
+	UID     uint32 `cbor:"4,keyasint,omitempty"` // of User, in the cluster
 }
 
 func (t target) check() error {
 	switch {
-	case (t.URL == "") == (strings.TrimSpace(t.Command) == ""):
-		return errs.E(errs.Invalid, "", "", "an alert needs either a URL or a command")
+	case t.User != "" && t.URL+t.Command != "", t.User == "" && (t.URL == "") == (strings.TrimSpace(t.Command) == ""):
+		return errs.E(errs.Invalid, "", "", "an alert needs either a URL or a command or a user")
 	case len(t.URL)+len(t.Command) > maxTarget:
 		return errs.E(errs.TooLarge, "", "", "the URL or command exceeds %d bytes", maxTarget)
 	case t.URL != "" && t.host() == "":

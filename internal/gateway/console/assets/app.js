@@ -5,6 +5,7 @@ import { attempt, toast } from "./dialogs.js";
 import { h, render } from "./dom.js";
 import { clock, sentence } from "./format.js";
 import { poll } from "./live.js";
+import { noticeBoard } from "./notices.js";
 import { appPage, appsPage } from "./pages/apps.js";
 import { eventsPage } from "./pages/events.js";
 import { filesPage } from "./pages/files.js";
@@ -100,7 +101,7 @@ function showConsole(session) {
       h("a", { class: "brand", href: "#/" }, logo(), h("div", {}, h("strong", {}, "Unum"), h("small", { title: `Cluster ${session.cluster}, ${session.build}` }, `via ${session.node}`))),
       nav,
       h("div", { class: "account" }, h("span", {}, session.user), iconButton("theme", "Switch theme", toggleTheme), iconButton("logout", "Log out", () => attempt(logout)))),
-    h("div", { class: "stage" }, banner(session), main),
+    h("div", { class: "stage" }, banner(session), noticeBoard(loggedIn.signal), main),
     toast);
 
   let page = new AbortController();
