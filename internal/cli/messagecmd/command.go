@@ -30,6 +30,8 @@ const (
 	exitFailed cmdenv.Code = 1
 	// exitUnknown says that the message may have been sent, as in unum tx.
 	exitUnknown cmdenv.Code = 122
+	// exitBrokenPipe says that the reader of the output has gone.
+	exitBrokenPipe cmdenv.Code = 128 + cmdenv.Code(syscall.SIGPIPE)
 	// maxRightFile is how many bytes of a file are read to find a right.
 	maxRightFile = 512
 )
@@ -85,6 +87,11 @@ func (k kind) run(f func(*cobra.Command, *message.Channel, []string) error) func
 	return func(cmd *cobra.Command, args []string) error {
 		if err := refuseRights(args...); err != nil {
 			return err
+		}
+		// After a migration the shell stands in for this program's executable, which is in memory. A restored job may
+		// hold only files that it held before.
+		if shell, err := os.Open("/bin/sh"); err == nil {
+			defer shell.Close()
 		}
 		c, err := k.open(cmd.Context(), args[0])
 		if err == nil {
@@ -218,7 +225,7 @@ func (k kind) show() *cobra.Command {
 			if fmt.Fprintf(w, "retention\t%s", units.Bytes(uint64(info.MaxBytes))); info.MaxAge > 0 {
 				fmt.Fprintf(w, ", %v", info.MaxAge)
 			}
-			switch fmt.Fprintln(w); {
+			switch fmt.Fprintln(w, k.choose("", " of replies and acknowledged messages")); {
 			case info.First == 0: // the caller may only send
 				return w.Flush()
 			case info.First > info.Last:

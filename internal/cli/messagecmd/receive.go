@@ -57,6 +57,18 @@ func (o output) line(prefix string, b []byte) {
 	o.WriteByte('\n')
 }
 
+// onBrokenPipe calls f when standard output is a pipe that has lost its reader. The next write would be too late to
+// end an idle pipeline.
+func onBrokenPipe(f func()) {
+	fds := []unix.PollFd{{Fd: int32(syscall.Stdout)}}
+	for err := error(unix.EINTR); err == unix.EINTR; {
+		_, err = unix.Poll(fds, -1)
+	}
+	if fds[0].Revents&unix.POLLERR != 0 {
+		f()
+	}
+}
+
 // record is an entry or a reply in JSON.
 type record struct {
 	Kind    string    `json:"kind,omitempty"`
@@ -100,7 +112,10 @@ and resumes after the last message that was printed under that name.`,
 			"Become the port's receiver, and print its messages. Each leaves the queue once it has been printed.\nTo answer requests, use unum port serve."),
 		Example: k.example("% receive @\n% receive @ " + k.choose("--from 5 --count 10\n% receive @ --name indexer", "--count 1 --json")),
 		RunE: k.run(func(cmd *cobra.Command, c *message.Channel, _ []string) error {
-			ctx, out, endless := cmd.Context(), newOutput(cmd), !cmd.Flags().Changed("count")
+			ctx, stop := context.WithCancelCause(cmd.Context())
+			defer stop(nil)
+			go onBrokenPipe(func() { stop(exitBrokenPipe) })
+			out, endless := newOutput(cmd), !cmd.Flags().Changed("count")
 			if cmd.Flags().Changed("from") && o.From == 0 {
 				return errors.New("messages are numbered from 1")
 			}
@@ -122,7 +137,9 @@ and resumes after the last message that was printed under that name.`,
 			}
 			for endless || count > 0 {
 				e, err := r.Receive(ctx)
-				if err != nil {
+				if context.Cause(ctx) == exitBrokenPipe {
+					return exitBrokenPipe
+				} else if err != nil {
 					return errors.Join(out.Flush(), err)
 				}
 				switch rights := len(e.Rights) > 0; {
@@ -231,6 +248,9 @@ func handle(ctx context.Context, stop context.CancelCauseFunc, cmd *cobra.Comman
 		return message.Message{}, err
 	}
 	err := child.Wait()
+	if errors.Is(err, exec.ErrWaitDelay) { // it has succeeded, and left a process in the background
+		err = nil
+	}
 	if err != nil && !child.ProcessState.Exited() {
 		clock.Sleep(ctx, stopGrace)
 	}

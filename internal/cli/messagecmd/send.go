@@ -143,7 +143,7 @@ func sendLines(ctx context.Context, c *message.Channel, input io.Reader) error {
 		case err == nil:
 			err = ended
 		}
-		return fmt.Errorf("sent %d lines; line %d: %w", sent, sent+1, err)
+		return fmt.Errorf("lines sent: %d; line %d: %w", sent, sent+1, err)
 	}
 }
 
