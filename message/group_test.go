@@ -216,7 +216,33 @@ func TestRetriedSendIsDeliveredOnce(t *testing.T) {
 			t.Fatal(got, err)
 		}
 	}
+	r.Believe(2, 2) // another orderer knows the key from the log
+	_, err = r.open(2).Send(t.Context(), message.Message{Data: []byte("other"), Key: "k"})
+	r.refused(err, fs.ErrExist)
 	r.expect(r.reader(c, message.ReaderOptions{}), "1 a", "2 b", "3 c", "4 d", "5 e")
+}
+
+func (r rig) readLock() {
+	file, err := r.files().Open(r.t.Context(), r.attr().Ino, false)
+	r.ok(err)
+	r.t.Cleanup(file.Close)
+	lock := meta.Lock{Kind: meta.LockPosix, Owner: 1, End: meta.LockEnd, Type: syscall.F_RDLCK}
+	r.ok(r.FS.Nodes[2].Client.SetLock(r.t.Context(), vfs.Request{InProcess: true}, file.Ino(), file.Handle(), lock, false))
+}
+
+func TestReadLockStopsNoSender(t *testing.T) {
+	r := newRig(t, message.CreateGroup, message.Options{})
+	r.readLock()
+	r.checkOneOrder(5)
+}
+
+func TestThreeOrderersUnderAReadLock(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Messages)
+	r := newRig(t, message.CreateGroup, message.Options{})
+	r.readLock()
+	r.Believe(1, 1)
+	r.Believe(2, 2)
+	r.checkOneOrder(60)
 }
 
 // The orderer is cut off with a batch that it cannot flush, and returns after another has used the same numbers.

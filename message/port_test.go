@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/base64"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -141,6 +142,40 @@ func TestFullQuota(t *testing.T) {
 	r.FS.SetQuota(sharefstest.Root, 200<<10)
 	if got := r.send(other, large); got[0] != sent+1 || r.stat(other).First < sent-1 {
 		t.Errorf("number %d after %d; %+v", got[0], sent, r.stat(other))
+	}
+}
+
+func TestReplyRefillsTheReserve(t *testing.T) {
+	r := newRig(t, message.CreatePort, message.Options{})
+	c := r.open(1)
+	r.serve(r.reader(c, message.ReaderOptions{}), func(message.Entry) (message.Message, error) { return text(strings.Repeat("x", 20<<10)), nil })
+	_, err := c.Call(t.Context(), text("q"))
+	r.ok(err)
+	file := r.content()
+	if end := binary.BigEndian.Uint64(file[28:]); uint64(len(file)) < end+8<<10 {
+		t.Errorf("the log ends at %d of %d bytes", end, len(file))
+	}
+}
+
+func TestSenderLearnsNothingOfOthers(t *testing.T) {
+	r := newRig(t, message.CreatePort, message.Options{})
+	ctx, c := t.Context(), r.open(1)
+	right, err := c.Grant(ctx, message.SendRight)
+	r.ok(err)
+	var sent *api.ChannelRequest
+	b, err := message.OpenRight(through(r.as(2, bob), func(ctx context.Context, req *api.ChannelRequest, next api.ChannelFunc) (*api.ChannelResponse, error) {
+		resp, err := next(ctx, req)
+		if sent = req; len(resp.GetCursor()) > 0 && binary.BigEndian.Uint64(resp.Cursor[9:]) <= r.attr().Size {
+			t.Errorf("the cursor %x shows its offset", resp.Cursor)
+		}
+		return resp, err
+	}), right)
+	r.ok(err)
+	r.send(b, "a")
+	r.ok(c.Revoke(ctx, right.ID()))
+	poll := &api.ChannelRequest{Op: api.ChannelRequest_READ_REPLIES, Handle: sent.Handle, Sender: sent.Sender}
+	if _, err := api.ChannelFuncOf(r.as(2, bob))(ctx, poll); !errs.Has(err, errs.Unauthorized) {
+		t.Errorf("a revoked right reads replies: %v", err)
 	}
 }
 

@@ -30,8 +30,9 @@ type Message struct {
 	// Rights pass to everybody who can read the message.
 	Rights []Right
 	// Key, if set, lets another call or process repeat the message safely: the channel takes only the first that a
-	// user sends with this key, and returns its number and replies for the others. It remembers the latest 4,096
-	// keys and senders, for up to a day. Send has other keys than Call and Ask. Receivers do not see the key.
+	// user sends with this key, and returns its number and replies for the others. Other Data or Rights are
+	// refused with [io/fs.ErrExist]. It remembers the latest 4,096 keys and senders, for up to a day. Send has other
+	// keys than Call and Ask. Receivers do not see the key.
 	Key string
 }
 

@@ -76,6 +76,16 @@ func TestMessageCommands(t *testing.T) {
 		c.says("n1", "UNUM port call q a", 1, "exit status 3")
 		c.says("n1", "cmp once got.1 && UNUM port receive q", 125, "another receiver")
 	})
+	c.step("pipes", func(c *cluster) {
+		for kind, name := range map[string]string{"port": "", "group": " --name x"} {
+			receive := "UNUM " + kind + " receive " + kind + name
+			c.says("n1", "UNUM "+kind+" create "+kind+" && seq 1000 | UNUM "+kind+" send "+kind, 0, "")
+			c.says("n2", "("+receive+"; echo code $? >/tmp/code) | head -1; cat /tmp/code; "+receive+" | true; "+receive+" --count 999 | sed -n '1p;$p'", 0, "1\ncode 141\n2\n1000\n")
+		}
+		c.says("n1", `printf '#!/usr/bin/env sh\r\ncat\r\n' >crlf; chmod +x crlf; UNUM port serve port -- ./crlf`, 125, "CRLF")
+		c.says("n1", "UNUM port send port a --key k && UNUM port send port b --key k", 125, "a different message")
+		c.says("n2", "UNUM kill 12345", 1, "unum kill --pid 12345")
+	})
 	c.step("client", func(c *cluster) {
 		c.must("n1", "mkdir -m 1777 /unum/ana && UNUM user add ana --uid 4001")
 		c.must("n3", "echo "+strings.TrimSpace(c.must("n1", "UNUM user invite ana"))+" | UNUM login")

@@ -241,8 +241,8 @@ func TestVerbs(t *testing.T) {
 	if killed := <-j.kills; killed.Job != 5 || killed.Signal != 10 {
 		t.Errorf("%+v", killed)
 	}
-	check("kill none", runKill(ctx, path, &errOut, "9", []string{"9"}), 1, "", "unum: kill: no job 9\ntry: unum ps\n")
-	check("kill the rest", runKill(ctx, path, &errOut, "9", []string{"8", "9", "7"}), 125, "", "unum: kill: node n2 is silent\nunum: kill: no job 9\ntry: unum ps\n")
+	check("kill none", runKill(ctx, path, &errOut, "9", []string{"9"}), 1, "", "unum: kill: no job 9\ntry: unum ps; for a process, unum kill --pid 9\n")
+	check("kill the rest", runKill(ctx, path, &errOut, "9", []string{"8", "9", "7"}), 125, "", "unum: kill: node n2 is silent\nunum: kill: no job 9\ntry: unum ps; for a process, unum kill --pid 9\n")
 	if n := len(j.kills); n != 4 {
 		t.Errorf("%d jobs of 4 were to be killed", n)
 	}

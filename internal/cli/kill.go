@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"io"
 	"os"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/control/api"
@@ -75,6 +77,9 @@ func runKill(ctx context.Context, sock string, errOut io.Writer, signal string, 
 		id, err := ref.Resolve(queueLister(ctx, c))
 		if err == nil {
 			_, err = c.Jobs.Kill(ctx, &api.KillRequest{Job: id, Signal: int32(sig)})
+		}
+		if e, ok := errors.AsType[*errs.Error](err); ok && e.Class == errs.NotFound && e.Remedy != "" && ref.Indexes == nil {
+			e.Remedy += "; for a process, unum kill --pid " + ref.String()
 		}
 		return err
 	})

@@ -3,12 +3,14 @@ package messagecmd
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"os/signal"
 	"strings"
 	"syscall"
 	"time"
@@ -19,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/message"
 )
@@ -69,6 +72,22 @@ func onBrokenPipe(f func()) {
 	}
 }
 
+// drain waits until the reader of standard output, a pipe, has taken all that was printed. No event reports that.
+func (o output) drain(ctx context.Context) error {
+	if err := o.Flush(); err != nil {
+		return err
+	}
+	for pause := 10 * time.Microsecond; ; pause = min(2*pause, 50*time.Millisecond) {
+		ended := context.Cause(ctx) // first, because the reader may take the rest and then exit
+		if unread, err := unix.IoctlGetUint32(syscall.Stdout, unix.TIOCINQ); err != nil || unread == 0 {
+			return err
+		} else if ended != nil {
+			return ended
+		}
+		unix.Nanosleep(new(unix.NsecToTimespec(int64(pause))), nil) // Go's timers take a millisecond
+	}
+}
+
 // record is an entry or a reply in JSON.
 type record struct {
 	Kind    string    `json:"kind,omitempty"`
@@ -114,7 +133,6 @@ and resumes after the last message that was printed under that name.`,
 		RunE: k.run(func(cmd *cobra.Command, c *message.Channel, _ []string) error {
 			ctx, stop := context.WithCancelCause(cmd.Context())
 			defer stop(nil)
-			go onBrokenPipe(func() { stop(exitBrokenPipe) })
 			out, endless := newOutput(cmd), !cmd.Flags().Changed("count")
 			if cmd.Flags().Changed("from") && o.From == 0 {
 				return errors.New("messages are numbered from 1")
@@ -124,9 +142,16 @@ and resumes after the last message that was printed under that name.`,
 				return err
 			}
 			defer r.Close()
+			go onBrokenPipe(func() { stop(exitBrokenPipe) }) // only now, or a cancelled join could keep the name
+			// A pipe gets one message at a time, so that its reader cannot exit with acknowledged ones in a buffer.
+			info, err := os.Stdout.Stat()
+			paced := err == nil && info.Mode()&os.ModeNamedPipe != 0 && (k == port || o.Name != "")
+			if paced {
+				signal.Ignore(syscall.SIGPIPE) // what was read must still be acknowledged
+			}
 			var printed, acked uint64
 			settle := func() error { // a signal must not come between printing and acknowledging
-				if err := out.Flush(); err != nil || printed == acked {
+				if err := out.Flush(); err != nil && !paced || printed == acked {
 					return err
 				}
 				grace, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -135,12 +160,16 @@ and resumes after the last message that was printed under that name.`,
 				acked = printed
 				return r.Ack(grace, printed)
 			}
+			fail := func(err error) error {
+				if errors.Is(err, syscall.EPIPE) || context.Cause(ctx) == exitBrokenPipe {
+					err = exitBrokenPipe
+				}
+				return cmp.Or(err, settle())
+			}
 			for endless || count > 0 {
 				e, err := r.Receive(ctx)
-				if context.Cause(ctx) == exitBrokenPipe {
-					return exitBrokenPipe
-				} else if err != nil {
-					return errors.Join(out.Flush(), err)
+				if err != nil {
+					return fail(err)
 				}
 				switch rights := len(e.Rights) > 0; {
 				case asJSON:
@@ -159,19 +188,22 @@ and resumes after the last message that was printed under that name.`,
 					}
 					out.line(prefix, e.Data)
 				}
-				if e.Kind == message.Sent {
-					printed, count = e.Number, count-1
+				if paced {
+					err = out.drain(ctx)
 				}
-				if e.WantsReply && k == port { // its sender would wait in vain
+				if err == nil && e.WantsReply && k == port { // its sender would wait in vain
 					if err = out.Flush(); err == nil {
 						err = r.Reply(ctx, e, message.Message{}, errors.New("it prints messages and does not answer them"))
 					}
+				}
+				if err == nil && e.Kind == message.Sent {
+					printed, count = e.Number, count-1
 				}
 				if err == nil && r.Buffered() == 0 {
 					err = settle()
 				}
 				if err != nil {
-					return err
+					return fail(err)
 				}
 			}
 			return settle()
@@ -208,8 +240,13 @@ Its standard output is the reply, if the sender wants one. If it fails, such a s
 the next message follows.`,
 		Example: k.example(k.choose("% serve @ -- uptime", "% serve @ -- tr a-z A-Z")),
 		RunE: k.run(func(cmd *cobra.Command, c *message.Channel, args []string) error {
-			if _, err := exec.LookPath(args[0]); err != nil {
+			program, err := exec.LookPath(args[0])
+			if err != nil {
 				return err
+			}
+			text, _ := readStart(program)
+			if line, _, _ := strings.Cut(text, "\n"); strings.HasPrefix(line, "#!") && strings.HasSuffix(line, "\r") {
+				return errs.E(errs.Invalid, "", "", "%s has Windows line endings (CRLF), so it cannot run", program).WithRemedy(`sed -i 's/\r$//' %s`, program)
 			}
 			r, err := c.NewReader(cmd.Context(), o)
 			if err != nil {

@@ -143,11 +143,22 @@ func (f *logFile) change(ctx context.Context, edit func(*inproc.File) error) err
 		return unavailable(err)
 	}
 	defer file.Close() // which releases the lock after an error
-	setLock := func(kind uint32) error {
-		lock := meta.Lock{Kind: meta.LockPosix, Owner: lockOwners | file.Handle(), End: meta.LockEnd, Type: kind}
-		return f.client.SetLock(ctx, vfs.Request{InProcess: true}, f.ino, file.Handle(), lock, false)
+	setLock := func(on *inproc.File, kind uint32, start, end uint64) error {
+		lock := meta.Lock{Kind: meta.LockPosix, Owner: lockOwners | on.Handle(), Start: start, End: end, Type: kind}
+		return f.client.SetLock(ctx, vfs.Request{InProcess: true}, on.Ino(), on.Handle(), lock, false)
 	}
-	if err := setLock(syscall.F_WRLCK); errs.Has(err, errs.LockHeld) {
+	err = setLock(file, syscall.F_WRLCK, 0, meta.LockEnd)
+	if errs.Has(err, errs.LockHeld) && setLock(file, syscall.F_RDLCK, 0, meta.LockEnd) == nil {
+		// A reader's lock must not stop the senders. Orderers that share it exclude each other with a lock on a
+		// directory, which programs can lock only in their own kernel.
+		var root *inproc.File
+		if root, err = f.files.Open(ctx, f.ino.Volume().Root(), false); err == nil {
+			defer root.Close()
+			at := uint64(f.ino) & meta.LockEnd
+			err = setLock(root, syscall.F_WRLCK, at, at)
+		}
+	}
+	if errs.Has(err, errs.LockHeld) {
 		return errs.E(errs.LockHeld, "", "", "another program has locked the file")
 	} else if err != nil {
 		return unavailable(err)
@@ -161,7 +172,7 @@ func (f *logFile) change(ctx context.Context, edit func(*inproc.File) error) err
 			err = unavailable(err)
 		}
 	}
-	if unlock := setLock(syscall.F_UNLCK); err != nil {
+	if unlock := setLock(file, syscall.F_UNLCK, 0, meta.LockEnd); err != nil {
 		return err
 	} else if unlock != nil {
 		return unavailable(unlock)
@@ -177,7 +188,7 @@ func (f *logFile) commit(ctx context.Context, records []byte, pad bool) error {
 	h := f.state.Header()
 	err := f.change(ctx, func(file *inproc.File) error {
 		b := records
-		if pad && h.End.Offset+reserve > f.attr.Size {
+		if pad && f.state.NeedsReserve() && h.End.Offset+reserve > f.attr.Size {
 			b = append(b, bytes.Repeat([]byte{0xff}, 2*reserve)...)
 		}
 		if err := file.WriteAt(ctx, b, int64(f.header.End.Offset)); err != nil {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"io"
 	"net"
 	"sync"
 	"time"
@@ -17,12 +16,17 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 )
 
-// Stream names the RPC service that carries one request to its orderer: a frame with an envelope and the request,
-// and one back with a failure and the response. Waiting readers would use up the slots of calls.
+// Stream names the RPC service that carries requests to their orderers, one at a time: a frame with an envelope and
+// the request, and one back with a failure and the response. Waiting readers would use up the slots of calls.
 const Stream = "messages.order"
 
-// forwardLimit bounds a forwarded request. It exceeds api.ChannelWait.
-const forwardLimit = time.Minute
+const (
+	// forwardLimit bounds a forwarded request. It exceeds api.ChannelWait.
+	forwardLimit = time.Minute
+	// idleLimit is how long a stream is kept for another request. It is short, because a failure of a kept stream
+	// leaves the request's outcome unknown.
+	idleLimit = 100 * time.Millisecond
+)
 
 // failure is an error, unless its text is empty.
 type failure struct {
@@ -52,27 +56,52 @@ func readFrame(conn net.Conn, header any, body proto.Message) error {
 	return errors.Join(wire.Unmarshal(f.Header, header), proto.Unmarshal(f.Body, body))
 }
 
-// bound interrupts a stream's reads and writes when ctx ends or forwardLimit has passed.
-func bound(ctx context.Context, conn net.Conn) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(ctx, forwardLimit)
-	context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
-	return ctx, cancel
+// interrupt ends a stream's reads and writes when ctx ends.
+func interrupt(ctx context.Context, conn net.Conn) (stop func() bool) {
+	return context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
+}
+
+// idleStream waits for another request until its timer closes it.
+type idleStream struct {
+	conn  net.Conn
+	timer *time.Timer
+}
+
+// stream returns an idle stream if there is one, because opening another costs a round trip.
+func (s *Service) stream(ctx context.Context, to ids.Node) (net.Conn, error) {
+	s.mu.Lock()
+	if n := len(s.idle[to]) - 1; n >= 0 && s.idle[to][n].timer.Stop() {
+		defer s.mu.Unlock()
+		conn := s.idle[to][n].conn
+		s.idle[to] = s.idle[to][:n]
+		return conn, nil
+	}
+	delete(s.idle, to) // the older ones have expired too
+	s.mu.Unlock()
+	return s.cfg.Dial(ctx, to, Stream)
 }
 
 func (s *Service) forward(ctx context.Context, to ids.Node, env envelope, req *api.ChannelRequest) (*api.ChannelResponse, error) {
-	conn, err := s.cfg.Dial(ctx, to, Stream)
+	conn, err := s.stream(ctx, to)
 	if errs.Has(err, errs.NotSupported) {
 		return nil, errs.E(errs.NotSupported, "", "", "%v leads the file's volume, and does not serve groups and ports", to).WithRemedy("upgrade that node")
 	} else if err != nil {
 		return nil, errs.E(errs.NotLeader, "", "", "reach %v, which orders the messages: %v", to, err)
 	}
-	_, cancel := bound(ctx, conn)
+	ctx, cancel := context.WithTimeout(ctx, forwardLimit)
 	defer cancel()
-	defer conn.Close()
+	stop := interrupt(ctx, conn)
 	var f failure
 	resp := &api.ChannelResponse{}
 	if err = writeFrame(conn, env, req); err == nil {
 		err = readFrame(conn, &f, resp)
+	}
+	if stop() && err == nil {
+		s.mu.Lock()
+		s.idle[to] = append(s.idle[to], idleStream{conn, time.AfterFunc(idleLimit, func() { conn.Close() })})
+		s.mu.Unlock()
+	} else {
+		conn.Close()
 	}
 	switch {
 	case err != nil:
@@ -83,21 +112,29 @@ func (s *Service) forward(ctx context.Context, to ids.Node, env envelope, req *a
 	return resp, nil
 }
 
-// Serve answers a stream of another storage node.
+// Serve answers a stream of another storage node. It keeps reading, so that a request ends when its caller hangs up.
 func (s *Service) Serve(ctx context.Context, _ ids.Node, conn net.Conn) {
-	ctx, cancel := bound(ctx, conn)
+	ctx, cancel := context.WithCancel(ctx)
+	interrupt(ctx, conn)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	var env envelope
-	req := &api.ChannelRequest{}
-	if readFrame(conn, &env, req) != nil {
-		return
+	for {
+		var env envelope
+		req := &api.ChannelRequest{}
+		if readFrame(conn, &env, req) != nil {
+			return
+		}
+		wg.Wait()
+		wg.Go(func() {
+			if s.answer(ctx, conn, env, req) != nil {
+				cancel()
+			}
+		})
 	}
-	wg.Go(func() {
-		io.Copy(io.Discard, conn) // until the caller hangs up
-		cancel()
-	})
+}
+
+func (s *Service) answer(ctx context.Context, conn net.Conn, env envelope, req *api.ChannelRequest) error {
 	var resp *api.ChannelResponse
 	var f failure
 	err := error(errNotLeader)
@@ -110,9 +147,7 @@ func (s *Service) Serve(ctx context.Context, _ ids.Node, conn net.Conn) {
 			f.Remedy = e.Remedy
 		}
 	}
-	if writeFrame(conn, f, resp) == nil {
-		<-ctx.Done() // the caller hangs up when it has read all
-	}
+	return writeFrame(conn, f, resp)
 }
 
 var errNotLeader = errs.E(errs.NotLeader, "", "", "the leader of the file's volume has changed")

@@ -57,12 +57,13 @@ type Service struct {
 	wg     sync.WaitGroup // of the orderers
 
 	mu       sync.Mutex
-	orderers map[ids.Inode]*orderer // nil after Run
+	orderers map[ids.Inode]*orderer    // nil after Run
+	idle     map[ids.Node][]idleStream // the oldest first
 }
 
 // New returns a Service. Its requests start orderers, which Run ends.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, tokens: newSigner(cfg.Secret), orderers: map[ids.Inode]*orderer{},
+	return &Service{cfg: cfg, tokens: newSigner(cfg.Secret), orderers: map[ids.Inode]*orderer{}, idle: map[ids.Node][]idleStream{},
 		root: cfg.Shared.Open(sharefs.Options{Root: sharefs.ID{Inode: ids.RootInode}, Snapshots: true})}
 }
 

@@ -146,7 +146,7 @@ func (s *Service) send(ctx context.Context, to uint32, r record, key string) err
 		return errs.E(errs.Busy, "notify", s.name(to), "%w; the limits are %d from one sender and %d in all", ErrFull, maxPerSender, maxUnread)
 	}
 	r.Final = own == maxPerSender
-	if _, err := in.Send(ctx, message.Message{Data: wire.MustMarshal(r), Key: key}); err != nil {
+	if _, err := in.Send(ctx, message.Message{Data: wire.MustMarshal(r), Key: key}); err != nil && !errs.Has(err, errs.Exists) { // a repeat may name another node
 		return err
 	}
 	_, err = s.cfg.State.Do(ctx, state.Command{Who: recipient, Put: &state.Put{Key: wakeKey(to)}})

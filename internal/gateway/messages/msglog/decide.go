@@ -97,6 +97,9 @@ func (s *State) Decide(req *api.ChannelRequest, c Caller, now int64) (out Outcom
 		case known && last.Sequence == req.Sequence && req.Op == api.ChannelRequest_REPLY:
 			return Outcome{}, nil
 		case known && last.Sequence == req.Sequence && req.Op == api.ChannelRequest_SEND:
+			if again, err := bodies(req.Bodies); err != nil || keyedSum(req.Sequence, again) != last.Sum {
+				return out, errs.E(errs.Exists, "", "", "the key was used for a different message, number %d", last.Number)
+			}
 			return Outcome{Number: last.Number, Count: last.Count}, nil
 		case known && last.Sequence > req.Sequence:
 			return out, invalid("the sender has made a later request")

@@ -155,6 +155,17 @@ func TestForgottenSenderIsNotDoubled(t *testing.T) {
 	}
 }
 
+func TestForgedSendersAreBounded(t *testing.T) {
+	m := newMemory(t, nil)
+	for i := range uint64(mostSenders + 1) {
+		m.file = m.Append(m.file, &Record{Sender: i + 1})
+	}
+	copy(m.file, m.Header().Bytes())
+	if _, err := load(m.file); !errs.Has(err, errs.Corrupt) {
+		t.Error(err)
+	}
+}
+
 func TestPortKeepsUnacknowledgedMessages(t *testing.T) {
 	m := newMemory(t, &api.ChannelSettings{Port: true, MaxBytes: 1, MaxAgeNanos: 1})
 	for i := range uint64(3) {

@@ -2,6 +2,7 @@ package msglog
 
 import (
 	"cmp"
+	"hash/crc32"
 	"maps"
 	"slices"
 	"time"
@@ -63,6 +64,7 @@ type Sender struct {
 	Number   uint64 // of its first message
 	Count    uint32
 	Time     int64
+	Sum      uint32 // see keyedSum
 }
 
 // Segment is a checkpoint and the records up to the next.
@@ -156,9 +158,17 @@ func (s *State) Append(b []byte, r *Record) []byte {
 	return b
 }
 
+// keyedSum tells a repeated message from another with the same key. A key is a sender whose sequence number stays 0.
+func keyedSum(sequence uint64, messages []Body) uint32 {
+	if sequence != 0 || len(messages) == 0 {
+		return 0
+	}
+	return crc32.Checksum(wire.MustMarshal(messages[0]), castagnoli)
+}
+
 func (s *State) apply(r *Record, next Cursor) {
 	if r.Sender != 0 {
-		s.Senders[r.Sender] = Sender{Sequence: r.Sequence, Number: s.End.Number + 1, Count: uint32(len(r.Messages)), Time: r.Time}
+		s.Senders[r.Sender] = Sender{Sequence: r.Sequence, Number: s.End.Number + 1, Count: uint32(len(r.Messages)), Time: r.Time, Sum: keyedSum(r.Sequence, r.Messages)}
 	}
 	for _, m := range r.Leave {
 		delete(s.Members, m.ID)
@@ -220,6 +230,11 @@ func (s *State) Expired(now int64, full bool) (n int) {
 		}
 	}
 	return n
+}
+
+// NeedsReserve reports whether a receiver, a reader or a revocation may have to write when no space is left.
+func (s *State) NeedsReserve() bool {
+	return s.Settings.Port || len(s.Members)+len(s.Positions)+len(s.Rights) > 0
 }
 
 // Space returns how many more messages the log accepts now.
