@@ -203,6 +203,9 @@ func TestNotices(t *testing.T) {
 			t.Errorf("%s: exit code %d and %q", script, code, out)
 		}
 	}
+	if keys := c.must("n1", "unum record list user/"); strings.Contains(keys, "notices") {
+		t.Errorf("notices use the users' keys: %s", keys)
+	}
 	c.q("n1", "chmod 777 /unum/.notices")
 	c.qFails("n2", bo+"notify ana x", 125, "only root")
 

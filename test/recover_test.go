@@ -166,16 +166,22 @@ func TestBackupWithLostVolume(t *testing.T) {
 	if out, code := c.sh(survivor, "cd /; UNUM recover --yes "+strings.Join(others, " ")); code != 4 || !strings.Contains(out, "volume "+lost+" is lost") {
 		t.Fatalf("exit code %d: %s", code, out)
 	}
+	c.does(survivor, "unum notify root saved")
 	for range 2 {
 		c.reads(survivor, "echo later > later; unum backup create --keep-last 1 "+dest+" 2>&1", "not in the backup: volume "+lost+": it is lost")
 	}
 	c.gets(survivor, "unum backup verify "+dest+" | wc -l", "2")
-	c.reads(survivor, "unum backup list "+dest, "without lost")
+	c.reads(survivor, "unum backup list "+dest, "without lost volumes (1)")
+	c.reads(survivor, "unum backup restore "+dest+" --path /unum --to /run/all 2>&1 || echo code $?; cat /run/all/later", "code 125 later")
+	c.gets(survivor, "unum backup restore "+dest+" --path /unum/later --to /run >/dev/null 2>&1; cat /run/later", "later")
 	c.gets(survivor, "unum backup restore "+dest+" --backup "+first+" --volume "+lost+" --as back >/dev/null 2>&1; cat back/f", "lost")
 
 	t.Run("onto a new cluster", func(t *testing.T) {
 		c := folk{up(t, 1)}
-		c.reads("n1", "unum backup restore "+dest+" 2>&1", "not in the backup: volume "+lost)
+		c.does("n1", "unum notify root replaced; mkdir -p .agents/0")
+		c.does("n1", "unum backup restore "+dest+" 2>/run/said && exit 1; test $? = 125")
+		c.reads("n1", "cat /run/said", "lacks volumes that were lost then: "+lost)
+		c.gets("n1", "unum notify root fresh; unum notices --all | grep -ow -e saved -e replaced -e fresh", "saved fresh")
 		c.gets("n1", "cat later "+inner+".*/f", "later inner")
 	})
 }

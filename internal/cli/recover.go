@@ -153,7 +153,8 @@ func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
 	for _, v := range r.LostVolumes {
 		code |= fsckCodes["left"]
 		fmt.Fprintf(os.Stderr, "unum: volume %s is lost: no survivor has a replica of it\n"+
-			"  try: unum volume export, on the lost nodes' disks; or sudo unum volume delete --force %[1]s, then restore it from a backup\n", v)
+			"  try: unum volume export, on the lost nodes' disks; or sudo unum backup restore DEST --backup ID --volume %[1]s --as NAME\n"+
+			"  only afterwards, because pruning can then remove its last backup: sudo unum volume delete --force %[1]s\n", v)
 	}
 	type file struct {
 		volume, snapshot string

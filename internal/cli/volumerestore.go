@@ -18,7 +18,9 @@ func volumeRestore() *cobra.Command {
 		Long: `Roll a volume back to a snapshot. The command first takes a snapshot of the current state and
 keeps it, so you can undo the rollback by restoring that one. It rewrites the files that differ,
 one by one, so nobody should use the volume meanwhile. Volumes mounted inside it are not changed,
-and container images that were pulled since the snapshot are kept.
+and container images and forwarded SSH agents that were added since the snapshot are kept.
+If another program writes meanwhile, the command names a changed file and exits with 125; with
+--force it only warns.
 If the command is interrupted, repeat it. It needs root on a storage node.`,
 		Example: "  sudo unum volume restore src 2026-12-21T18:50:00",
 		RunE: func(cmd *cobra.Command, args []string) error {

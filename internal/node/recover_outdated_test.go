@@ -74,12 +74,16 @@ func TestRecoverListsUnknownVolumes(t *testing.T) {
 	})
 }
 
-// A survivor without its claims cannot name the unknown volumes. A lost volume then stands for them all.
+// A survivor without its claims cannot name the unknown volumes. A lost volume then stands for them all, under a
+// name that is free.
 func TestRecoverKeepsUnclaimedBlocks(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	f := newFleet(t, state.RoleStore, state.RoleStore)
 	awaitVoters(t, f.node[1], 1, 2, 3)
+	if _, err := f.node[1].fs.volumes.Create(f.ctx, &api.CreateVolumeRequest{Name: "unclaimed-blocks"}); err != nil {
+		t.Fatal(err)
+	}
 	awaitPlaced(t, f.nodes(1, 2, 3), func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
 	b, err := f.node[1].fs.blocks.Put(f.ctx, 2, []byte(bulk("unknown")))
 	if err != nil {
@@ -94,11 +98,11 @@ func TestRecoverKeepsUnclaimedBlocks(t *testing.T) {
 	n1 := f.node[1]
 	for range 2 {
 		r, err := f.recover(1, true, "n2", "n3")
-		if err != nil || len(r.LostVolumes) > 0 || !strings.Contains(strings.Join(r.Warnings, " "), "delete --force unclaimed-blocks") {
+		if err != nil || len(r.LostVolumes) > 0 || !strings.Contains(strings.Join(r.Warnings, " "), "delete --force unclaimed-blocks-2") {
 			t.Fatalf("%v, %v", r, err)
 		}
 	}
-	if all, err := n1.fs.refs.List(f.ctx); err != nil || len(all) != 2 || n1.fs.segments.Size(b) == 0 {
+	if all, err := n1.fs.refs.List(f.ctx); err != nil || len(all) != 3 || n1.fs.segments.Size(b) == 0 {
 		t.Fatalf("a collection asks the volumes %v; the block has %d bytes: %v", all, n1.fs.segments.Size(b), err)
 	}
 }

@@ -3,6 +3,7 @@ package backupcmd
 import (
 	"context"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -66,8 +67,24 @@ func (c *cluster) Capture(ctx context.Context, snapshot string, secrets bool) (*
 	for _, v := range volumes {
 		out.Skipped = append(out.Skipped, v.Id)
 	}
-	slices.Sort(out.Skipped)
-	return out, nil
+	if slices.Sort(out.Skipped); len(out.Skipped) == 0 {
+		return out, nil
+	}
+	later, err := c.volumes(ctx)
+	out.Lost = lostVolumes(volumes, later, c.mount)
+	return out, err
+}
+
+// lostVolumes returns the skipped volumes that were mounted before and after the export. The others were being created
+// or deleted, or are a recovery's placeholders.
+func lostVolumes(skipped, later map[string]*api.Volume, mount string) (lost []repo.Volume) {
+	for _, name := range slices.Sorted(maps.Keys(skipped)) {
+		if v, l := skipped[name], later[name]; v.State == "mounted" && l.GetState() == "mounted" && l.Id == v.Id {
+			at, _ := below(mount, string(v.Mount))
+			lost = append(lost, repo.Volume{Number: v.Id, Name: name, Path: []byte(at)})
+		}
+	}
+	return lost
 }
 
 // volumes returns the cluster's volumes by name.

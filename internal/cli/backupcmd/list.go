@@ -36,7 +36,7 @@ func toJSON(s repo.Status) backupJSON {
 	if m := s.Manifest; m != nil {
 		b.Time, b.Cluster, b.Full, b.Encrypted, b.Volumes = m.Time, m.Cluster, m.Full(), m.Encrypted(), len(m.Chains)
 		b.Files, b.Bytes, b.Added = m.Totals()
-		b.Skipped = len(m.Skipped)
+		b.Skipped = m.Lost
 	}
 	if s.Problem != nil {
 		b.Problem = printable.String(errs.Line(s.Problem))
@@ -93,7 +93,7 @@ needs neither a cluster nor the private key.`,
 			}
 			state := "complete"
 			if b.Skipped > 0 {
-				state = fmt.Sprintf("without lost or unfinished volumes (%d)", b.Skipped)
+				state = fmt.Sprintf("without lost volumes (%d)", b.Skipped)
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\n", b.ID, details, cmp.Or(b.Problem, state))
 		}

@@ -96,9 +96,6 @@ func (r *restore) run(ctx context.Context) (what string, err error) {
 	if r.backup, err = r.repo.Open(ctx, r.id, r.keys); err != nil {
 		return "", err
 	}
-	if n := len(r.backup.Skipped); n > 0 {
-		r.Notef("backup %s lacks the volumes that were lost or unfinished then (%d); restore those from an earlier backup with --backup ID --volume NAME", r.backup.ID, n)
-	}
 	if r.path != "" {
 		return r.onePath(ctx)
 	}
@@ -119,6 +116,12 @@ func (r *restore) reportOmitted(ctx context.Context) (lacking error) {
 	wanted, err := filepath.Abs(cmp.Or(r.path, r.backup.Mount))
 	if err != nil {
 		return err
+	}
+	if names := lostAt(r.backup, wanted); r.volume == "" && len(names) > 0 {
+		lost := volumeio.Quote(strings.Join(names, ", "))
+		r.Notef("not in the backup: the files of the lost volumes %s", lost)
+		lacking = errs.E(errs.Corrupt, "", "", "backup %s lacks volumes that were lost then: %s", r.backup.ID, lost).
+			WithRemedy("restore each from an earlier backup with --backup ID --volume NAME")
 	}
 	for _, v := range r.backup.Volumes {
 		if r.volume != "" && r.volume != v.Name {
@@ -144,6 +147,18 @@ func (r *restore) reportOmitted(ctx context.Context) (lacking error) {
 	return lacking
 }
 
+// lostAt names the lost volumes that were mounted at, above or below a path.
+func lostAt(b *repo.Backup, wanted string) (names []string) {
+	for _, v := range b.LostVolumes {
+		path := filepath.Join(b.Mount, string(v.Path))
+		_, inside := below(wanted, path)
+		if _, above := below(path, wanted); inside || above && len(v.Path) > 0 {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
+
 func (r *restore) wholeCluster(ctx context.Context) error {
 	client := r.cluster.client
 	definitions, err := r.backup.ReadDefinitions(ctx)
@@ -165,7 +180,7 @@ func (r *restore) wholeCluster(ctx context.Context) error {
 		if begun.FilesDone {
 			break
 		}
-		to := &volumeio.Receiver{Volume: v.Name, At: filepath.Join(r.cluster.mount, string(v.Path)), Force: true, KeepDiscarded: true}
+		to := &volumeio.Receiver{Volume: v.Name, At: filepath.Join(r.cluster.mount, string(v.Path)), Force: true, KeepDiscarded: true, NewCluster: true}
 		if err := r.receive(ctx, v, to); err != nil {
 			return errs.Wrap(err, "volume", v.Name)
 		}

@@ -28,6 +28,9 @@ const unmakePause = 200 * time.Millisecond
 
 // Receiver applies backups to a volume. It needs root.
 type Receiver struct {
+	// NewCluster lets a full backup of the root volume replace backup.DaemonDirs.
+	NewCluster bool
+
 	Client        *api.Client
 	Volume        string
 	At            string    // where a new volume is mounted; "": the default
@@ -174,6 +177,9 @@ func (r *Receiver) whole(h *backup.Head, all []*api.Volume, snapshots []*api.Sna
 		}
 		r.path, r.id, r.Settings = string(v.Volume.Mount), ids.Volume(v.Volume.Id), true
 	}
+	if err := r.dropDaemonDirs(); err != nil {
+		return err
+	}
 	if err := r.ensureEmpty(all, slices.ContainsFunc(snapshots, pendingFor(h.Snapshot.Time))); err != nil {
 		return err
 	}
@@ -196,6 +202,17 @@ func (r *Receiver) whole(h *backup.Head, all []*api.Volume, snapshots []*api.Sna
 		return errors.Join(err, r.withdraw(h, before.GetName()))
 	}
 	return errors.Join(err, r.withdraw(h)) // the pending snapshot stays, and lets --force empty the volume
+}
+
+func (r *Receiver) dropDaemonDirs() error {
+	if !r.NewCluster || r.id != ids.RootInode.Volume() {
+		return nil
+	}
+	t, err := r.open()
+	if err != nil {
+		return err
+	}
+	return errors.Join(t.Wipe(func(name string) bool { return !slices.Contains(backup.DaemonDirs, name) }), t.Close())
 }
 
 // ensureEmpty refuses a volume with files. If it was empty before an earlier attempt, Force removes them.
@@ -292,9 +309,9 @@ func (r *Receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
 	return err
 }
 
-// now makes a snapshot for f, and deletes it.
+// now makes a snapshot for f, and deletes it. An interruption waits for the snapshot, whose name it needs.
 func (r *Receiver) now(ctx context.Context, f func(name string) error) error {
-	s, err := TakeSnapshot(ctx, r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: between, Unique: true})
+	s, err := TakeSnapshot(context.WithoutCancel(ctx), r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: between, Unique: true})
 	if err != nil {
 		return err
 	}

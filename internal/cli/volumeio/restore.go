@@ -51,18 +51,11 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 	if err != nil {
 		return err
 	}
-	begun, exact, w := false, !r.Force, bufio.NewWriter(outline)
+	begun, w := false, bufio.NewWriter(outline)
 	err = r.backFrom(r.ctx, &api.SendRequest{Snapshot: to, Since: before.Name, CheckUserQuotas: true}, func(t *backup.Target) {
-		if begun = true; exact {
-			t.Outline = w
-		}
+		begun, t.Outline = true, w
 		if r.id == ids.RootInode.Volume() {
-			isNew := newImages(string(snapshots[i].Path))
-			t.Spare = func(path string) bool {
-				spared := isNew(path)
-				exact = exact && !spared // the check would take it for another program's change
-				return spared
-			}
+			t.Spare, t.Unchecked = stillNeeded(string(snapshots[i].Path)), backup.DaemonDirs
 		}
 		how := "as it was before this restore, and is kept"
 		if t.Cut() {
@@ -88,10 +81,13 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 	if err := errors.Join(root.Sync(), root.Close()); err != nil { // which makes all of it durable
 		return err
 	}
-	if exact {
-		if err := r.checkRestored(before.Name, io.NewSectionReader(outline, 0, math.MaxInt64)); err != nil {
+	if err := r.checkRestored(before.Name, io.NewSectionReader(outline, 0, math.MaxInt64)); err != nil {
+		if !r.Force || r.ctx.Err() != nil {
 			return err
 		}
+		fmt.Fprintf(r.Err, "unum: warning: volume %s: %v\n", r.Volume, err)
+		fmt.Fprintf(r.Out, "volume %s is rolled back to snapshot %s, but may differ from it\n", r.Volume, Quote(to))
+		return nil
 	}
 	fmt.Fprintf(r.Out, "volume %s is restored as it was in snapshot %s\n", r.Volume, Quote(to))
 	return nil

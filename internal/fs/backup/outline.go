@@ -12,6 +12,8 @@ import (
 type outlineEntry struct {
 	Step step   `cbor:"1,keyasint"`
 	Link string `cbor:"2,keyasint,omitempty"` // as in File
+	// Ignore, if set, is a path that the check leaves out, with everything below it.
+	Ignore string `cbor:"3,keyasint,omitempty"`
 }
 
 // outline records a backup for Unexplained. A nil outline records nothing.
@@ -27,7 +29,7 @@ func (o *outline) add(e outlineEntry) {
 	}
 }
 
-func (o *outline) file(f *File) { o.add(outlineEntry{step{Act: actMake, File: f}, f.link}) }
+func (o *outline) file(f *File) { o.add(outlineEntry{Step: step{Act: actMake, File: f}, Link: f.link}) }
 
 func (o *outline) step(s step) {
 	if s.Act == actData {

@@ -29,14 +29,19 @@ const (
 	maxAttrs = 64 << 10
 )
 
+// DaemonDirs are the directories in the root of the shared file system that daemons create and write unasked.
+var DaemonDirs = []string{".agents", ".notices"}
+
 // Target is a volume that is being changed by backups.
 type Target struct {
 	// Owners translates the tree's numbers of users and groups, which a backup has, to this machine's.
 	Owners idmap.Way
 	// Outline, if set, gets a record of what Apply does, for Unexplained.
 	Outline io.Writer
-	// Spare, if set, selects paths that are not removed.
+	// Spare, if set, selects paths that are not removed. Unexplained ignores them.
 	Spare func(path string) bool
+	// Unchecked lists names in the volume's root that Unexplained ignores too.
+	Unchecked []string
 
 	root   *os.File
 	mark   *os.File // see marker.go; nil while there is none
@@ -124,6 +129,9 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 	a := &applier{spare: t.Spare, ctx: ctx, owners: t.Owners, r: r, mark: int(t.mark.Fd()), base: t.fd()}
 	if t.Outline != nil {
 		a.outline = &outline{w: t.Outline, content: h.Since != nil}
+		for _, name := range t.Unchecked {
+			a.outline.add(outlineEntry{Ignore: name})
+		}
 	}
 	if h.Since == nil {
 		if err := mkdirAt(a.mark, nameFiles, 0o700); err != nil {
@@ -545,7 +553,12 @@ func setXattrs(p string, want []Xattr) error {
 
 // step does one step.
 func (a *applier) step(s *step) error {
-	a.outline.step(*s)
+	spared := s.Act == actRemove && a.spare != nil && a.spare(s.Path)
+	if spared {
+		a.outline.add(outlineEntry{Ignore: s.Path})
+	} else {
+		a.outline.step(*s)
+	}
 	if s.Act == actData || s.Act == actHole {
 		if a.file == nil || s.Off > a.its.Size || max(s.Len, uint64(len(s.Data))) > a.its.Size-s.Off {
 			return errBad
@@ -573,7 +586,7 @@ func (a *applier) step(s *step) error {
 	number := strconv.FormatUint(s.Number, 10)
 	switch s.Act {
 	case actRemove:
-		if a.spare != nil && a.spare(p) {
+		if spared {
 			return nil
 		}
 		return removeAll(dir, name)

@@ -8,6 +8,7 @@ import (
 	"hash/maphash"
 	"io"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -25,7 +26,7 @@ import (
 // times, which any write changes. As in Differ, the times of directories do not count.
 func Unexplained(ctx context.Context, src Source, since *meta.Snapshot, now meta.Snapshot, owners idmap.Way, outline io.Reader) (path string, found bool, err error) {
 	c := &checker{comparer: comparer{sender: sender{ctx: ctx, src: src, now: now, since: since}}, owners: owners, seed: maphash.MakeSeed(),
-		removed: map[uint64]bool{}, placed: map[uint64]bool{}, taken: map[uint64]ids.Inode{}, described: map[ids.Inode]bool{}}
+		removed: map[uint64]bool{}, placed: map[uint64]bool{}, taken: map[uint64]ids.Inode{}, described: map[ids.Inode]bool{}, ignored: map[string]bool{}}
 	if err = c.check(bufio.NewReader(outline)); errors.Is(err, errFound) {
 		return c.found, true, nil
 	}
@@ -41,7 +42,9 @@ type checker struct {
 	removed, placed map[uint64]bool      // by key: names of then and of now
 	taken           map[uint64]ids.Inode // by the backup's number
 	described       map[ids.Inode]bool
-	arriving        bool // paths are those of now
+	arriving        bool            // paths are those of now
+	ignored         map[string]bool // by path
+	skipping        bool            // the last file is ignored
 
 	file *contentCheck // the last regular file
 }
@@ -98,7 +101,14 @@ func (c *checker) resolve(v meta.View, path string) (d dentry, a meta.Attr, err 
 
 func (c *checker) confirm(e *outlineEntry) error {
 	s := &e.Step
+	if e.Ignore != "" {
+		c.ignored[e.Ignore] = true
+		return nil
+	}
 	if s.Act == actData || s.Act == actHole {
+		if c.skipping {
+			return nil
+		}
 		return c.file.piece(s)
 	}
 	if err := c.endFile(); err != nil {
@@ -108,6 +118,10 @@ func (c *checker) confirm(e *outlineEntry) error {
 		s.Path = s.File.Path
 	}
 	c.arriving = c.arriving || s.File != nil || s.Act == actPut
+	top, _, _ := strings.Cut(s.Path, "/")
+	if c.skipping = c.arriving && c.ignored[top]; c.skipping {
+		return nil
+	}
 	return c.look(func(then, now meta.View) error {
 		v := then
 		if c.arriving {
@@ -205,7 +219,7 @@ func (c *checker) explain(e meta.Dirent, path string) error {
 	}
 	judge := func(excused map[uint64]bool) func(meta.View, meta.Dirent) error {
 		return func(other meta.View, x meta.Dirent) error {
-			if !touched || excused[c.key(dentry{e.Ino, x.Name})] {
+			if !touched || excused[c.key(dentry{e.Ino, x.Name})] || c.ignored[join(path, x.Name)] {
 				return nil
 			}
 			ok, err := kept(other, x)
@@ -217,7 +231,12 @@ func (c *checker) explain(e meta.Dirent, path string) error {
 			return err
 		}
 	}
-	return c.list(e.Ino, false, judge(c.placed), func(x meta.Dirent) error { return c.explain(x, join(path, x.Name)) })
+	return c.list(e.Ino, false, judge(c.placed), func(x meta.Dirent) error {
+		if below := join(path, x.Name); !c.ignored[below] {
+			return c.explain(x, below)
+		}
+		return nil
+	})
 }
 
 // confirmSame checks a file that the outline does not describe, for example a renamed one.

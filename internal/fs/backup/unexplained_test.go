@@ -14,7 +14,7 @@ import (
 )
 
 // outlined applies a backup to a directory, and returns its outline.
-func outlined(t testing.TB, stream []byte, dir string) []byte {
+func outlined(t testing.TB, stream []byte, dir string, prepare ...func(*Target)) []byte {
 	t.Helper()
 	in := NewReader(bytes.NewReader(stream))
 	h, err := in.Next()
@@ -28,6 +28,9 @@ func outlined(t testing.TB, stream []byte, dir string) []byte {
 	defer target.Close()
 	var outline bytes.Buffer
 	target.Outline = &outline
+	for _, f := range prepare {
+		f(target)
+	}
 	if err := target.Apply(t.Context(), in, h); err != nil {
 		t.Fatal(err)
 	}
@@ -96,6 +99,35 @@ func TestUnexplainedWriteUnderTheSameTime(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// Spared and unchecked paths may differ from the backup, and do not hide a change elsewhere.
+func TestUnexplainedIgnoresSparedPaths(t *testing.T) {
+	w, dir := newWorld(t), plain(t)
+	create := func(name string) ids.Inode {
+		return w.op(meta.Op{Kind: meta.OpCreate, Parent: vol.Root(), Name: name, Mode: unix.S_IFREG | 0o644})
+	}
+	write := func(ino ids.Inode) {
+		w.op(meta.Op{Kind: meta.OpWrite, Ino: ino, Extents: []meta.Extent{w.block(0, 2000)}})
+	}
+	create("spared")
+	unchecked, other := create("unchecked"), create("other")
+	base := w.snapshot("base")
+	outlined(t, w.send(base, nil), dir)
+	w.op(meta.Op{Kind: meta.OpUnlink, Parent: vol.Root(), Name: "spared"})
+	write(unchecked)
+	outline := outlined(t, w.send(w.snapshot("sent"), &base), dir, func(t *Target) {
+		t.Spare, t.Unchecked = func(path string) bool { return path == "spared" }, []string{"unchecked"}
+	})
+	create("spared")
+	write(unchecked)
+	if path, found := w.unexplained(&base, w.snapshot("ignored"), outline); found {
+		t.Errorf("found %q", path)
+	}
+	write(other)
+	if path, _ := w.unexplained(&base, w.snapshot("disturbed"), outline); path != "other" {
+		t.Errorf("found %q, want other", path)
 	}
 }
 

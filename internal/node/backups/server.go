@@ -55,6 +55,8 @@ type Config struct {
 	Addresses *ipam.Allocator
 	Schedules *schedule.Server
 	Recorder  *events.Recorder
+	// Recovering reports whether a recovery is unfinished.
+	Recovering func() bool
 }
 
 // Server implements api.BackupsServer.
@@ -91,7 +93,7 @@ func (s *Server) Export(req *api.ExportDefinitionsRequest, out grpc.ServerStream
 		return err
 	}
 	paths := locator{s, map[ids.Inode]string{}}
-	src := definitions.Source{Mount: s.cfg.Mount, Path: func(dir ids.Inode) (string, error) { return paths.find(ctx, dir) }}
+	src := definitions.Source{Mount: s.cfg.Mount, Recovering: s.cfg.Recovering(), Path: func(dir ids.Inode) (string, error) { return paths.find(ctx, dir) }}
 	if req.Secrets {
 		if !api.Peer(ctx).Root() { // other administrators cannot read secrets in any other way
 			return errs.E(errs.Permission, "", "", "only root may back up secrets and access keys").WithRemedy("repeat the command with sudo")

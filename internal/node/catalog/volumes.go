@@ -88,9 +88,10 @@ func (cat *Catalog) FindVolume(ctx context.Context, v ids.Volume) error {
 	}
 }
 
-// Lost reports whether all storage nodes among a volume's voters have been removed, as after a recovery.
+// Lost reports whether all storage nodes that have or are getting a volume's replicas have been removed, as after a recovery.
 func Lost(v *state.Volume, members map[ids.Node]state.Member) bool {
-	return !v.Placement.Everywhere() && !slices.ContainsFunc(v.Placement.Voters, func(n ids.Node) bool {
+	p := &v.Placement
+	return !p.Everywhere() && !slices.ContainsFunc(slices.Concat(p.Voters, p.Target, p.Incoming), func(n ids.Node) bool {
 		m, known := members[n]
 		return !known || m.Role == state.RoleStore && m.State.Belongs()
 	})

@@ -212,3 +212,13 @@ func TestSavedSettingsOfEarlierReleases(t *testing.T) {
 		t.Errorf("the settings are %+v", cat.Layouts())
 	}
 }
+
+func TestVolumeOnItsWayToASurvivorIsNotLost(t *testing.T) {
+	members := map[ids.Node]state.Member{1: {Role: state.RoleStore, State: state.Removed}, 2: {Role: state.RoleStore, State: state.Active}}
+	removed, survivor := []ids.Node{1}, []ids.Node{2}
+	for i, p := range []state.Placement{{Voters: removed}, {Voters: removed, Target: survivor}, {Voters: removed, Incoming: survivor}, {Voters: survivor}, {}} {
+		if lost := Lost(&state.Volume{Placement: p}, members); lost != (i == 0) {
+			t.Errorf("%+v: lost is %v", p, lost)
+		}
+	}
+}

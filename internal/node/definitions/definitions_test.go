@@ -251,6 +251,26 @@ func TestClusterInUse(t *testing.T) {
 	mentions(t, fmt.Sprint(old.phase(doc).Finish(t.Context())), "no restore has begun")
 }
 
+func TestDaemonDirectoriesAreNoUse(t *testing.T) {
+	r := fresh(t)
+	r.names = []string{".agents", ".notices"}
+	must(0, r.phase(original(t).export(nil)).Check(t.Context()))
+}
+
+// An export names a lost volume but no placeholder, and skips none while a recovery may bring it back.
+func TestSkippedVolumes(t *testing.T) {
+	r := fresh(t)
+	r.addVolume("v")
+	r.admin(state.Command{AddVolume: &state.AddVolume{Name: "placeholder", Dir: ids.RootInode, Entry: "p", Voters: []ids.Node{1}}})
+	e := &exporter{Source: Source{View: r.view(), Path: func(ids.Inode) (string, error) { return "/", nil }}, listed: map[ids.Volume]state.Volume{},
+		members: map[ids.Node]state.Member{1: {Role: state.RoleStore, State: state.Removed}}}
+	must(0, e.volumes())
+	same(t, "omitted", len(e.doc.Omitted), 1)
+	mentions(t, e.doc.Omitted[0], "volume v: it is lost")
+	e.Recovering = true
+	mentions(t, fmt.Sprint(e.volumes()), "a recovery has not finished")
+}
+
 func TestBadDocuments(t *testing.T) {
 	old := original(t)
 	good := must(old.export(nil).Encode())

@@ -43,6 +43,8 @@ type Source struct {
 	Key   *pki.Secret // nil: omit what is secret
 	// Path returns where a directory is now, from the root of the shared file system.
 	Path func(ids.Inode) (string, error)
+	// Recovering says that a recovery is unfinished, so a volume that seems lost may return.
+	Recovering bool
 }
 
 type exporter struct {
@@ -144,12 +146,14 @@ func (e *exporter) volumes() error {
 		e.listed[v.ID] = v
 	}
 	for _, v := range catalog.WithRoot(all) {
-		if v.ID != 0 && catalog.Lost(&v, e.members) {
-			e.omit("volume %s: it is lost, because its nodes were removed; only earlier backups can have it", v.Name)
+		if v.Mount == 0 { // being created, or a recovery's placeholder: it has no files
 			continue
 		}
-		if v.Mount == 0 {
-			e.omit("volume %s: its creation has not finished", v.Name)
+		if v.ID != 0 && catalog.Lost(&v, e.members) {
+			if e.Recovering {
+				return errs.E(errs.Busy, "", "", "volume %s has no replica, and a recovery has not finished", v.Name).WithRemedy("finish unum recover, then repeat this command")
+			}
+			e.omit("volume %s: it is lost, because its nodes were removed; only earlier backups can have it", v.Name)
 			continue
 		}
 		at, err := e.locate(v.Mount)

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/backup"
 )
 
 // progressName is the name of the state.BackupObject that records a restore.
@@ -99,6 +100,7 @@ func (r *Restore) checkUnused(ctx context.Context, resumed bool) (failed error) 
 		count("queued jobs", int(info.Queue.Open.Count), nil)
 		count("users", int(info.Users), nil)
 		names, err := r.Site.RootNames(ctx)
+		names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(backup.DaemonDirs, name) }) // the restore replaces them
 		if failed = cmp.Or(failed, err); len(names) > 0 {
 			found = append(found, fmt.Sprintf("files, such as %q", path.Join(r.Mount, names[0])))
 		}

@@ -39,6 +39,8 @@ const (
 	sendLimit = 15 * time.Second
 	// wakePause is the least time between two looks of a waiting request at the cluster state.
 	wakePause = 100 * time.Millisecond
+	// signals is the number of objects that the users share for waking, well below state.MaxObjects.
+	signals = 256
 )
 
 // ErrFull is the cause of a refusal that lasts until the recipient has read some notices.
@@ -119,8 +121,7 @@ func (s *Service) send(ctx context.Context, to uint32, r record, key string) err
 	fromUser, way := key == "", route{account(r.Sender), to}
 	ctx, cancel := context.WithTimeout(ctx, sendLimit)
 	defer cancel()
-	recipient := principal.Principal{Node: s.cfg.Self, UID: to}
-	if _, err := s.cfg.State.View().Rights(recipient); err != nil {
+	if _, err := s.cfg.State.View().Rights(principal.Principal{Node: s.cfg.Self, UID: to}); err != nil {
 		return errs.E(errs.Invalid, "", "", "%s", errs.Line(err))
 	}
 	own, all := s.count(way, 1), 0
@@ -149,7 +150,7 @@ func (s *Service) send(ctx context.Context, to uint32, r record, key string) err
 	if _, err := in.Send(ctx, message.Message{Data: wire.MustMarshal(r), Key: key}); err != nil && !errs.Has(err, errs.Exists) { // a repeat may name another node
 		return err
 	}
-	_, err = s.cfg.State.Do(ctx, state.Command{Who: recipient, Put: &state.Put{Key: wakeKey(to)}})
+	err = s.wake(ctx, to)
 	if err != nil && (fromUser || errs.Has(err, errs.NoSpace)) { // another attempt would double the notice, or fail too
 		s.cfg.Log.Warn("a notice is stored, but appears only with the next notice or login", "uid", to, "err", err)
 		return nil
@@ -167,12 +168,30 @@ func (s *Service) count(r route, n int) int {
 	return s.sending[r]
 }
 
-func wakeKey(uid uint32) string { return fmt.Sprintf("user/%d/.notices", uid) }
+// signal returns the empty object whose changes wake a user's waiting requests. Its Mod is 0 until the first.
+// It is of the events' kind, which backups omit.
+func (s *Service) signal(uid uint32) state.Object {
+	name := fmt.Sprint("notices/", uid%signals)
+	o, _ := s.cfg.State.View().Object(state.EventObject, name)
+	return state.Object{Kind: state.EventObject, Name: name, Mod: o.Mod}
+}
+
+// wake changes a user's signal. Another change after the read barrier serves as well.
+func (s *Service) wake(ctx context.Context, uid uint32) error {
+	if err := s.cfg.State.Sync(ctx); err != nil {
+		return err
+	}
+	_, err := s.cfg.State.Do(ctx, state.ObjectCommand(state.ObjectChange{Object: s.signal(uid)}))
+	if errs.Has(err, errs.Stale) || errs.Has(err, errs.Exists) {
+		return nil
+	}
+	return err
+}
 
 // List implements api.NoticesServer.
 func (s *Service) List(ctx context.Context, req *api.ListNoticesRequest) (*api.ListNoticesResponse, error) {
 	uid := access.LocalUID(api.Peer(ctx))
-	revision := func() uint64 { k, _ := s.cfg.State.View().Get(wakeKey(uid)); return k.Mod } // 0 without the key
+	revision := func() uint64 { return s.signal(uid).Mod }
 	for after := req.After; ; {
 		seen := revision()
 		if _, err := s.caller(ctx); err != nil { // the wait may have been long

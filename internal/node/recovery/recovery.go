@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
@@ -53,8 +54,9 @@ type Config struct {
 // Recoverer coordinates recoveries, and takes part in those that another survivor coordinates.
 type Recoverer struct {
 	cfg     Config
-	checked bool     // CheckWithout has accepted a node that is not fenced yet
-	steps   sync.Map // of *context.CancelFunc, for the calls of Exclude
+	checked bool         // CheckWithout has accepted a node that is not fenced yet
+	steps   sync.Map     // of *context.CancelFunc, for the calls of Exclude
+	running atomic.Int32 // calls of Run
 }
 
 // New creates the Recoverer and registers its handlers.
@@ -104,8 +106,8 @@ func (rc *Recoverer) Recover(ctx context.Context, req *api.RecoverRequest) (*api
 		return out, nil
 	}
 	for _, v := range rc.cfg.Catalog.AllVolumes() {
-		if gone := slices.Contains(r.gone, v.ID.Group()); gone && v.Name == unclaimedVolume {
-			out.Warnings = append(out.Warnings, unclaimedWarning)
+		if gone := slices.Contains(r.gone, v.ID.Group()); gone && r.holdsUnclaimed(v) {
+			out.Warnings = append(out.Warnings, fmt.Sprintf(unclaimedWarning, v.Name))
 		} else if gone {
 			out.LostVolumes = append(out.LostVolumes, api.Text(v.Name))
 		} else {
@@ -459,6 +461,8 @@ func (r *Plan) await(ctx context.Context, step func() (waiting string, err error
 
 // Run recovers. The cluster state comes first, because it says which volumes exist.
 func (r *Plan) Run(ctx context.Context) error {
+	r.running.Add(1)
+	defer r.running.Add(-1)
 	if err := r.survey(ctx, survivorRequest{Lost: r.lost, Claims: !r.lossless}); err != nil {
 		return err
 	}
@@ -470,7 +474,7 @@ func (r *Plan) Run(ctx context.Context) error {
 	if err := r.RescueState(ctx); err != nil {
 		return err
 	}
-	if err := r.await(ctx, func() (string, error) { return r.listUnknown(ctx, claimant, unclaimed), nil }); err != nil {
+	if err := r.await(ctx, func() (string, error) { return r.listUnknown(ctx, claimant, unclaimed) }); err != nil {
 		return err
 	}
 	if err := r.await(ctx, func() (string, error) { return r.remove(ctx) }); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/unum-os/unum/internal/auth/principal"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -23,8 +24,8 @@ const maxUnknown = 1024
 // without claims only after every volume has answered, which this one never does.
 const unclaimedVolume = "unclaimed-blocks"
 
-const unclaimedWarning = "a survivor has lost the record of which volumes use its blocks, and some may belong to a volume that only the lost nodes knew. " +
-	"The empty volume " + unclaimedVolume + " keeps those blocks. Once you need no export from the lost nodes' disks: sudo unum volume delete --force " + unclaimedVolume
+const unclaimedWarning = "a survivor has lost or not yet built the record of which volumes use its blocks, and some may belong to a volume that only the lost nodes knew. " +
+	"The empty volume %[1]s keeps those blocks. Once you need no export from the lost nodes' disks: sudo unum volume delete --force %[1]s"
 
 // Unfinished reports whether a recovery has begun and not yet removed the lost nodes. The cluster state may lack
 // volumes until then.
@@ -33,6 +34,9 @@ func (rc *Recoverer) Unfinished() bool {
 	lost := rc.cfg.File.Info().Lost
 	return slices.ContainsFunc(lost, member) && (rc.cfg.Catalog.Refresh() != nil || slices.ContainsFunc(lost, member))
 }
+
+// Recovering is Unfinished, but on the coordinator it lasts until the volumes have returned to the survivors.
+func (rc *Recoverer) Recovering() bool { return rc.running.Load() > 0 || rc.Unfinished() }
 
 // Exclude runs a step of a volume's creation unless a recovery is unfinished. It interrupts the step when one begins,
 // or a command that waits for a quorum would get the first free number.
@@ -64,9 +68,9 @@ func (rc *Recoverer) lastClaimant() (last ids.Volume, err error) {
 
 // listUnknown adds a volume for each unassigned number up to last, and then unclaimedVolume if asked to. It returns
 // what it waits for. Their voters are lost nodes, so they never get a replica, and it must run while those are members.
-func (r *Plan) listUnknown(ctx context.Context, last ids.Volume, unclaimed bool) (waiting string) {
+func (r *Plan) listUnknown(ctx context.Context, last ids.Volume, unclaimed bool) (waiting string, _ error) {
 	if last == 0 && !unclaimed {
-		return ""
+		return "", nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, surveyLimit)
 	defer cancel()
@@ -76,30 +80,46 @@ func (r *Plan) listUnknown(ctx context.Context, last ids.Volume, unclaimed bool)
 			err = r.cfg.Catalog.Refresh()
 		}
 		if err != nil {
-			return "the cluster state does not answer: " + errs.Line(err)
+			return "the cluster state does not answer: " + errs.Line(err), nil
 		}
 		next, known := r.cfg.Catalog.Volumes().Next, r.cfg.Catalog.Known()
-		i := slices.IndexFunc(r.lost, func(p ids.Node) bool {
-			return known[p].Role == state.RoleStore && known[p].State.Belongs() && known[p].State != state.Leaving
-		})
 		name := fmt.Sprint("unknown-", uint64(next))
 		if next > last {
-			if !unclaimed {
-				return ""
+			if !unclaimed || slices.ContainsFunc(r.cfg.Catalog.AllVolumes(), r.holdsUnclaimed) {
+				return "", nil
 			}
-			name, unclaimed = unclaimedVolume, false // adding it again changes nothing
+			name = unclaimedVolume
 		}
-		if err = errs.E(errs.Invalid, "", "", "no lost storage node is a member"); i >= 0 {
-			_, err = r.cfg.State.Do(ctx, state.Command{Who: principal.Principal{Node: r.cfg.Self},
-				AddVolume: &state.AddVolume{Name: name, Dir: ids.RootInode, Entry: name, Voters: r.lost[i : i+1]}})
+		i := slices.IndexFunc(r.lost, func(p ids.Node) bool { return known[p].Role == state.RoleStore && known[p].State.Belongs() })
+		if i < 0 { // only witnesses are lost, or an earlier attempt has passed this step
+			return "", nil
 		}
-		switch errs.ClassOf(err) {
-		case errs.Invalid, errs.Exists, errs.NoSpace: // the recovery matters more
-			r.cfg.Log.Warn("cannot list a volume that only the lost nodes knew; creating a volume will free its blocks", "volume", uint64(next), "err", err)
-			return ""
+		c := state.Command{Who: principal.Principal{Node: r.cfg.Self}}
+		if name = r.freeName(name); known[r.lost[i]].State == state.Leaving { // it cannot become a voter
+			c.UpdateMember = &state.UpdateMember{Node: r.lost[i], State: state.Active}
+		} else {
+			c.AddVolume = &state.AddVolume{Name: name, Dir: ids.RootInode, Entry: name, Voters: r.lost[i : i+1]}
 		}
-		if err != nil {
-			return "a volume that only the lost nodes knew cannot be listed: " + errs.Line(err)
+		switch _, err := r.cfg.State.Do(ctx, c); {
+		case errs.Has(err, errs.Invalid), errs.Has(err, errs.NoSpace):
+			return "", errs.E(errs.ClassOf(err), "", "", "cannot add volume %s, without which the survivors would free blocks that only the lost nodes knew: %w", name, err).
+				WithRemedy("remove the cause, then repeat: %s; %s", Command(r.lost), ExportHint)
+		case err != nil:
+			return "a volume that only the lost nodes knew cannot be listed: " + errs.Line(err), nil
+		}
+	}
+}
+
+// holdsUnclaimed reports whether a volume is the placeholder unclaimedVolume, and not a user's volume of that name.
+func (r *Plan) holdsUnclaimed(v state.Volume) bool {
+	return strings.HasPrefix(v.Name, unclaimedVolume) && v.State == state.VolumeMaking && len(v.Voters) == 1 && slices.Contains(r.lost, v.Voters[0])
+}
+
+// freeName appends a number to a name if a volume has it.
+func (r *Plan) freeName(base string) string {
+	for name, n := base, 2; ; name, n = fmt.Sprint(base, "-", n), n+1 {
+		if _, taken := r.cfg.Catalog.VolumeNamed(name); !taken {
+			return name
 		}
 	}
 }

@@ -29,6 +29,7 @@ type Capture struct {
 	Paths       map[uint32]string // of the volumes' mount points, relative to Mount
 	Definitions []byte
 	Skipped     []uint32 // volumes without a snapshot, because they are lost or not created yet
+	Lost        []Volume // those of Skipped that were mounted; Path is empty if it is unknown
 }
 
 // Snapshot is a snapshot of a volume.

@@ -113,7 +113,8 @@ type Manifest struct {
 	Definitions Archive   `json:"definitions"`
 	Chains      []Chain   `json:"volumes"`
 	Failed      []uint32  `json:"failed,omitempty"`  // volumes that could not be read, and have no chain
-	Skipped     []uint32  `json:"skipped,omitempty"` // as in Capture; the contents do not list them
+	Skipped     []uint32  `json:"skipped,omitempty"` // as in Capture
+	Lost        int       `json:"lost,omitempty"`    // how many of those were mounted; the contents list them
 }
 
 // partial is an error if the backup lacks a volume or files.
@@ -217,8 +218,9 @@ func (m *Manifest) chain(number uint32) *Chain {
 type contents struct {
 	ID          string   `json:"id"`
 	Mount       string   `json:"mount"`
-	Definitions string   `json:"definitions"` // their checksum
-	Volumes     []Volume `json:"volumes"`     // parents first
+	Definitions string   `json:"definitions"`    // their checksum
+	Volumes     []Volume `json:"volumes"`        // parents first
+	Lost        []Volume `json:"lost,omitempty"` // as in Capture
 }
 
 // Volume is a volume in a backup.

@@ -14,8 +14,9 @@ import (
 // Backup is a backup that can be read.
 type Backup struct {
 	*Manifest
-	Mount   string   // where the cluster's file system was mounted
-	Volumes []Volume // parents first
+	Mount       string   // where the cluster's file system was mounted
+	Volumes     []Volume // parents first
+	LostVolumes []Volume // as Capture.Lost
 
 	repo           *Repository
 	keys           Identities
@@ -80,7 +81,7 @@ func (r *Repository) open(ctx context.Context, m *Manifest, keys Identities) (*B
 	if !matches {
 		return nil, errDamaged(manifestName(m.ID), "it does not match the backup's contents")
 	}
-	return &Backup{Manifest: m, Mount: c.Mount, Volumes: c.Volumes, repo: r, keys: keys, definitionsSum: c.Definitions}, nil
+	return &Backup{Manifest: m, Mount: c.Mount, Volumes: c.Volumes, LostVolumes: c.Lost, repo: r, keys: keys, definitionsSum: c.Definitions}, nil
 }
 
 // ReadDefinitions returns the cluster's definitions.

@@ -28,8 +28,8 @@ func (c *creator) plan(ctx context.Context) error {
 		return err
 	}
 	slices.SortFunc(state.Snapshots, func(a, b Snapshot) int { return cmp.Compare(state.Paths[a.Number], state.Paths[b.Number]) })
-	c.snapshots, m.Skipped = append(c.snapshots, state.Snapshots...), state.Skipped
-	table := &contents{ID: id, Mount: state.Mount, Definitions: checksum(state.Definitions)}
+	c.snapshots, m.Skipped, m.Lost = append(c.snapshots, state.Snapshots...), state.Skipped, len(state.Lost)
+	table := &contents{ID: id, Mount: state.Mount, Definitions: checksum(state.Definitions), Lost: state.Lost}
 	for _, s := range state.Snapshots {
 		base, err := c.base(ctx, s)
 		if err != nil {
