@@ -93,6 +93,15 @@ func (w *watcher) follows(node, dir string) []string {
 	return w.next("CREATE:" + name)
 }
 
+// settled returns when a watch on a file has got all events of its setup, which a new watch may get too.
+func (w *watcher) settled(node, file string) *watcher {
+	w.c.t.Helper()
+	w.c.must(node, fmt.Sprintf("mv %s %[1]s.new; mv %[1]s.new %[1]s; chmod u+w %[1]s", file))
+	w.next("MOVE_SELF:")
+	w.next("ATTRIB:")
+	return w
+}
+
 func written(name string) string {
 	return fmt.Sprintf("CREATE:%s MODIFY:%[1]s CLOSE_WRITE,CLOSE:%[1]s", name)
 }
@@ -139,7 +148,7 @@ func (c *cluster) watchLikeLocal(writer, node, dir string) {
 
 func (c *cluster) watchFiles() {
 	c.must("n1", "mkdir /unum/files; cd /unum/files; echo 1 > conf; echo 1 > linked; ln linked other")
-	w := c.watch("n2", "/unum/files/conf /unum/files/linked")
+	w := c.watch("n2", "/unum/files/conf /unum/files/linked").settled("n1", "/unum/files/conf")
 	c.must("n1", "cd /unum/files; echo 2 >> conf; chmod 600 conf")
 	w.sees("MODIFY: CLOSE_WRITE,CLOSE: ATTRIB:")
 	c.must("n1", "cd /unum/files; mv conf moved; rm moved")
@@ -147,8 +156,19 @@ func (c *cluster) watchFiles() {
 	c.must("n1", "cd /unum/files; rm other; echo 2 >> linked") // the watch must outlast the other name
 	w.sees("ATTRIB: MODIFY: CLOSE_WRITE,CLOSE:")
 
+	c.must("n1", "cd /unum/files; ln linked other; rm other; echo 3 >> linked; rm linked")
+	w.seesAmong("MODIFY: CLOSE_WRITE,CLOSE: DELETE_SELF:")
+
+	// entr keeps the scripts open that it watches.
+	c.must("n1", "echo 1 > /unum/files/x.sh; chmod +x /unum/files/x.sh")
+	w = c.watch("n2", "/unum/files/x.sh").settled("n1", "/unum/files/x.sh")
+	c.awaitText(c.spawn("n2", "sh -c 'exec 3</unum/files/x.sh; echo open; exec sleep 600'"), "open")
+	c.must("n1", "echo 2 >> /unum/files/x.sh")
+	w.sees("MODIFY: CLOSE_WRITE,CLOSE:")
+
 	// A file that is synced is not complete, and the node's own changes are not repeated.
 	w = c.watch("n2", "/unum/files")
+	w.follows("n1", "/unum/files")
 	c.spawn("n1", "sh -c 'exec 3>/unum/files/slow; echo 1 >&3; sync /unum/files/slow; "+untilThere("/unum/finish")+"'")
 	w.sees("CREATE:slow MODIFY:slow")
 	c.must("n2", "echo 1 > /unum/files/own; cat /unum/files/slow")
@@ -205,11 +225,15 @@ func (c *cluster) holdEvents(node string) (release func()) {
 }
 
 func (c *cluster) watchDaemonsChanges() {
-	c.must("n1", "mkdir -m 777 /unum/shared; echo 1 > /unum/shared/old; UNUM share add shared /unum/shared --webdav --allow 0.0.0.0/0")
+	c.must("n1", "mkdir -m 777 /unum/shared; echo 1 > /unum/shared/old; UNUM share add shared /unum/shared --webdav --nfs --allow 0.0.0.0/0")
 	c.saveGatewayCA("n1")
 	key := c.createKey("n1", "ana")
 	until(c.t, "the share is served", time.Minute, func() bool { return c.run("n1", key.curl("https://n1:7403/shared/old")).out == "200\n" })
 	watchers := []*watcher{c.watch("n1", "/unum/shared"), c.watch("n2", "/unum/shared")} // n1's kernel sees neither
+	c.must("n1", "mkfifo /unum/shared/start")
+	for _, w := range watchers {
+		w.next("CREATE:start")
+	}
 	for _, step := range [][2]string{
 		{key.curl("-T /etc/passwd https://n1:7403/shared/put"), "CREATE:put CLOSE_WRITE,CLOSE:put"},
 		{key.curl("-T /etc/group https://n1:7403/shared/put"), "MOVED_TO:put CLOSE_WRITE,CLOSE:put"},
@@ -220,6 +244,11 @@ func (c *cluster) watchDaemonsChanges() {
 		for _, w := range watchers {
 			w.sees(step[1])
 		}
+	}
+	testenv.Program(c.t, "nfs-cp")
+	c.must("n3", "nfs-cp /etc/passwd 'nfs://n1/shared/copy?version=4'")
+	for _, w := range watchers {
+		w.seesAmong(written("copy"))
 	}
 	c.must("n1", "cd /unum/shared; UNUM tx sh -c 'echo 1 > new; echo 2 >> old; rmdir made'")
 	for _, w := range watchers {
@@ -234,10 +263,10 @@ func (c *cluster) watchViews(laptop string) {
 	c.must("n1", "echo 1 > /unum/soft/old")
 	file := c.watch("n2", "/unum/soft/old")
 	c.must("n1", "echo 2 > /unum/soft/old")
-	file.sees("MODIFY: CLOSE_WRITE,CLOSE:")
+	file.seesAmong("MODIFY: CLOSE_WRITE,CLOSE:")
 	dir := c.watch("n3", "/unum/soft")
 	c.must("n1", "echo 1 > /unum/soft/new")
-	dir.sees(written("new"))
+	dir.seesAmong(written("new")) // a new volume may change its leader, which is a gap
 
 	c.offlineVolume("work", "true", laptop)
 	c.leaveWith(laptop, "work")
@@ -246,7 +275,7 @@ func (c *cluster) watchViews(laptop string) {
 	c.awaitOffline(laptop, "work", "connected")
 	w := c.watch(laptop, "-r /unum/work/made")
 	c.ana("n1", "work", "echo 1 > made/f")
-	w.sees(written("f"))
+	w.seesAmong(written("f"))
 }
 
 func (c *cluster) watchPrograms() {
@@ -333,7 +362,25 @@ func TestWatchGaps(t *testing.T) {
 	t.Run("restart", func(t *testing.T) {
 		gap(t, "/unum/restart", func(node string) { c.lab("pause", "--daemon", node) }, func(node string) { c.lab("restart", node) })
 	})
+	t.Run("dead writer", func(t *testing.T) { c.in(t).watchDeadWriter(others(c.rootLeader("n1"))) })
 	t.Run("flood", func(t *testing.T) { c.in(t).watchFlood() })
+}
+
+// watchDeadWriter kills a node while it writes a file. The comparison that follows must not report that as complete.
+func (c *cluster) watchDeadWriter(nodes []string) {
+	writer, node := nodes[0], nodes[1]
+	c.must(node, "mkdir /unum/died")
+	w := c.watch(node, "/unum/died")
+	c.spawn(writer, "sh -c 'exec 3>/unum/died/half; while echo 1 >&3; do sleep 0.01; done'")
+	w.next("MODIFY:half")
+	c.lab("kill", writer)
+	c.lab("start", writer)
+	c.must(writer, "mkdir /unum/died/back")
+	got := w.next("CREATE,ISDIR:back")
+	c.lab("restart", node) // compares for certain
+	if got = slices.Concat(got, w.follows(writer, "/unum/died"), w.follows(writer, "/unum/died")); slices.Contains(got, "CLOSE_WRITE,CLOSE:half") {
+		c.t.Errorf("the watcher sees %v", got)
+	}
 }
 
 // watchFlood checks that a watcher hears of every file, or of an overflow.

@@ -20,9 +20,12 @@ func TestClientEventsObeyPermissions(t *testing.T) {
 	r := newTrustRig(t, 1)
 	closed, public, revoked := r.dir(ids.RootInode, "closed", 0o700, benUID), r.dir(ids.RootInode, "public", 0o755, benUID), r.dir(ids.RootInode, "revoked", 0o755, benUID)
 	inner := r.dir(closed, "inner", 0o755, benUID)
+	sticky, dead := r.dir(ids.RootInode, "sticky", 0o1777, benUID), r.dir(ids.RootInode, "dead", 0o755, benUID)
+	victim := r.file(sticky, "forged", 0o644, nil)
+	opened := r.dir(ids.RootInode, "opened", 0o700, benUID)
 	c := r.liar()
 	q := server.WatchRequest{Caller: c.caller, Stream: 1}
-	for _, ino := range []ids.Inode{closed, inner, public, revoked, r.home} {
+	for _, ino := range []ids.Inode{closed, inner, public, revoked, sticky, dead, r.home} {
 		q.Add = append(q.Add, server.Watch{Ino: ino, Age: time.Nanosecond})
 	}
 	var events []change.Event
@@ -49,14 +52,21 @@ func TestClientEventsObeyPermissions(t *testing.T) {
 	r.file(closed, "secret source", 0o644, nil)
 	r.ok(r.root.Rename(r.ctx, closed, "secret source", public, "published"))
 	r.ok(cmp.Or(r.root.Remove(r.ctx, inner, "secret"), r.root.Remove(r.ctx, closed, "inner")))
+	r.file(opened, "secret", 0o644, nil)
+	r.ok(cmp.Or(r.root.Remove(r.ctx, opened, "secret"), r.chmod(r.root, opened, 0o755), r.root.Remove(r.ctx, ids.RootInode, "dead")))
 	foreign := r.file(public, "foreign", 0o644, nil)
 	await("foreign")
+	q.Add = []server.Watch{{Ino: opened, Age: time.Minute}}
+	ask()
 
 	r.ok(c.call(server.MethodReport, server.ReportRequest{Caller: c.caller, Now: clock.Now(), Events: change.Encode([]change.Event{
 		{Kind: change.Remove, Ino: foreign, Dir: public, Name: "forged", At: clock.Now()},
 		{Kind: change.Move, Ino: foreign, Dir: r.home, Name: "forged", ToDir: public, ToName: "forged", At: clock.Now()},
 		{Kind: change.Close, Ino: foreign, Dir: r.home, Name: "forged", At: clock.Now()},
 		{Kind: change.Move, Ino: foreign, Dir: r.home, Name: "a", ToDir: r.home, ToName: "b", At: clock.Now()},
+		{Kind: change.Move, Ino: victim, Dir: r.home, Name: "a", ToDir: sticky, ToName: "forged", At: clock.Now()},
+		{Kind: change.Close, Ino: 1 << 30, Dir: sticky, Name: "forged", At: clock.Now()},
+		{Kind: change.Create, Ino: 1 << 30, Dir: dead, Name: "forged", At: clock.Now()},
 		{Kind: change.Create, Ino: 1 << 30, Dir: r.home, Name: "own", At: clock.Now()},
 	})}, nil))
 	await("own")
@@ -64,7 +74,7 @@ func TestClientEventsObeyPermissions(t *testing.T) {
 		t.Errorf("the permitted half of a rename is missing from %+v", events)
 	}
 	for _, e := range events {
-		if strings.HasPrefix(e.Name, "secret") || e.Name == "forged" || slices.Contains(secret, e.Ino) || e.Dir == closed || e.Kind == change.Move && e.Ino == foreign {
+		if strings.HasPrefix(e.Name, "secret") || e.Name == "forged" && e.Ino != victim || e.ToName == "forged" || slices.Contains(secret, e.Ino) || e.Dir == closed || e.Kind == change.Move && e.Ino == foreign {
 			t.Errorf("the client gets %+v", e)
 		}
 	}

@@ -2,6 +2,7 @@ package guests
 
 import (
 	"fmt"
+	"path/filepath"
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -17,7 +18,13 @@ func TestWatchOnStockKernel(t *testing.T) {
 	g.boot(t)
 	g.put(t, "../../bin/unum", "/opt/unum")
 	g.put(t, "../testdata/watch/compare.py", "/opt/compare.py")
-	g.must(t, "chmod +x /opt/unum; cd /; /opt/unum lab up --nodes 2 --disk-size 1G --timeout 4m")
+	libraries, _ := filepath.Glob("/usr/lib/*/libinotifytools.so.0")
+	if len(libraries) == 0 {
+		testenv.Missing(t, "inotify-tools is missing: scripts/deps full")
+	}
+	g.put(t, "/usr/bin/inotifywait", "/usr/bin/inotifywait")
+	g.put(t, libraries[0], "/usr/lib/libinotifytools.so.0")
+	g.must(t, "chmod +x /opt/unum /usr/bin/inotifywait; inotifywait --help | grep close_write; cd /; /opt/unum lab up --nodes 2 --disk-size 1G --timeout 4m")
 	defer g.run("/opt/unum lab down")
 	seed := testenv.Seed(t)
 	// The changes run in the background, because emulation is too slow for one command.

@@ -128,8 +128,8 @@ func TestCommitClosesAfterTheLastWrite(t *testing.T) {
 		c.Add(ops, results)
 	}
 	add(meta.Op{Kind: meta.OpCreate, Ino: 2, Mode: syscall.S_IFREG}, meta.Op{Kind: meta.OpWrite, Ino: 2}, meta.Op{Kind: meta.OpCreate, Ino: 3, Mode: syscall.S_IFDIR})
-	add(meta.Op{Kind: meta.OpWrite, Ino: 2}, meta.Op{Kind: meta.OpSetLock, Ino: 2}, meta.Op{Kind: meta.OpRename, Ino: 2})
-	if got := brief(c.Events()); got != "+2 w2 +3 w2 c2 M2 " {
+	add(meta.Op{Kind: meta.OpWrite, Ino: 2}, meta.Op{Kind: meta.OpSetLock, Ino: 2}, meta.Op{Kind: meta.OpSetAttr, Ino: 2, Mask: meta.SetMtime}, meta.Op{Kind: meta.OpRename, Ino: 2})
+	if got := brief(c.Events()); got != "+2 w2 +3 w2 w2 c2 M2 " {
 		t.Error(got)
 	}
 	if add(slices.Repeat([]meta.Op{{Kind: meta.OpWrite, Ino: 2}}, maxCommit)...); !c.Lost || c.Events() != nil {

@@ -24,16 +24,21 @@ const (
 	Close // of a handle that was open for writing
 )
 
+// Transient is the lock owner with which a gateway releases a handle that it has opened for a single request. That is no
+// Close, because the writer has not finished.
+const Transient = 1
+
 // ChangesNames reports whether events of this kind add or remove a name.
 func (k Kind) ChangesNames() bool { return k <= Move }
 
 // Event is one change of the inode Ino, which has or had the name Name in Dir. A directory that is unknown, or hidden
 // from the receiver, is 0 and has no name.
 type Event struct {
-	Kind  Kind
-	IsDir bool
-	Local bool // the kernel of the node that holds the event has already raised it
-	At    clock.Instant
+	Kind   Kind
+	IsDir  bool
+	Local  bool // the kernel of the node that holds the event has already raised it
+	Linked bool // of a Remove: the file has another name
+	At     clock.Instant
 
 	Ino, Dir ids.Inode
 	Name     string
@@ -49,6 +54,7 @@ type Event struct {
 func (e *Event) Describe(a *meta.Attr) {
 	if a != nil {
 		e.IsDir, e.Mtime, e.Ctime = a.Mode&syscall.S_IFMT == syscall.S_IFDIR, a.Mtime, a.Ctime
+		e.Linked = e.Kind == Remove && !e.IsDir && a.Nlink > 0
 	}
 }
 
@@ -70,8 +76,9 @@ func (e *Event) nameless() bool { return e.Dir == 0 && !e.Kind.ChangesNames() }
 
 // The first byte of an encoded event holds these flags and its kind.
 const (
-	flagDir   = 1 << 6
-	flagLocal = 1 << 7
+	flagLinked = 1 << 5 // Event.Linked
+	flagDir    = 1 << 6 // Event.IsDir
+	flagLocal  = 1 << 7 // Event.Local
 )
 
 // Append encodes an event at the end of b. CBOR would cost a writer several times as much.
@@ -82,6 +89,9 @@ func Append(b []byte, e *Event) []byte {
 	}
 	if e.Local {
 		head |= flagLocal
+	}
+	if e.Linked {
+		head |= flagLinked
 	}
 	b = append(b, head)
 	for _, n := range [...]uint64{uint64(e.At), uint64(e.Ino), uint64(e.Dir), uint64(e.ToDir), uint64(e.Replaced),
@@ -104,7 +114,7 @@ var errMalformed = errs.E(errs.Corrupt, "decode", "file events", "an event is ma
 // Decode is the inverse of Encode. Every name that it returns is a valid component of a path.
 func Decode(b []byte) (events []Event, err error) {
 	for len(b) > 0 {
-		e := Event{Kind: Kind(b[0] &^ (flagDir | flagLocal)), IsDir: b[0]&flagDir != 0, Local: b[0]&flagLocal != 0}
+		e := Event{Kind: Kind(b[0] &^ (flagLinked | flagDir | flagLocal)), Linked: b[0]&flagLinked != 0, IsDir: b[0]&flagDir != 0, Local: b[0]&flagLocal != 0}
 		b = b[1:]
 		var w [9]uint64
 		for i := range w {

@@ -93,6 +93,9 @@ func (c *Commit) Add(ops []meta.Op, results []meta.Result) {
 		op, n := &ops[i], len(c.events)
 		c.events = AppendResult(c.events, op, &results[i])
 		content := op.Kind == meta.OpWrite || op.Kind == meta.OpPunch || op.Kind == meta.OpSetAttr && op.Mask&meta.SetSize != 0
+		if _, written := c.last[op.Ino]; written && op.Kind == meta.OpSetAttr && OfSetAttr(op.Mask) == Modify {
+			content = true // no Modify may follow the Close
+		}
 		if len(c.events) > n && (content || op.Kind == meta.OpCreate && op.Mode&syscall.S_IFMT == syscall.S_IFREG) {
 			c.last[c.events[n].Ino] = n
 		}

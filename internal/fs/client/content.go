@@ -358,7 +358,9 @@ func (c *Client) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, 
 				if req.Uid != 0 {
 					in.killPriv(p, req)
 				}
-				c.backlog.events.note(change.Modify, in, fromKernel(req))
+				if !punch {
+					c.backlog.events.note(change.Modify, in, fromKernel(req))
+				}
 				grows := mode&keepSize == 0 && end > in.attr.Size
 				if grows {
 					in.attr.Size = end
@@ -405,5 +407,6 @@ func (c *Client) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, 
 			in.attr.Mtime = in.attr.Ctime
 		}
 	}
+	c.backlog.events.note(change.Modify, in, fromKernel(req))
 	return nil
 }

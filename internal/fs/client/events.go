@@ -29,6 +29,7 @@ const (
 // recorder holds the events that the leader does not have yet. Its mutex is a leaf.
 type recorder struct {
 	timer *time.Timer // asks for a flush
+	acked uint64      // Session.Acked at the last report; only the flusher uses it
 
 	mu     sync.Mutex
 	log    change.Log
@@ -48,6 +49,8 @@ func (r *recorder) add(e change.Event) {
 	defer r.mu.Unlock()
 	e.At = clock.Now()
 	switch r.log.Add(&e); {
+	case len(r.log.Data) > change.MaxReport/2 && len(r.filter) == 0: // a flush would commit files that may yet be removed
+		r.log = change.Log{Data: r.log.Data[:0], Lost: true}
 	case len(r.log.Data) > change.MaxReport/2:
 		r.flushIn(e.At, 0)
 	case !r.filter.Matches(&e):
@@ -159,9 +162,12 @@ func (fl *flusher) flushAndReport(ctx context.Context) error {
 	r.timer.Stop()
 	r.mu.Unlock()
 	err := fl.flush(ctx, vfs.Request{})
-	if log.Empty() {
+	// A commit may have no events, if it has failed or concerns a nameless file. The leader still waits for a report.
+	acked, empty := fl.sess.Acked(), log.Empty()
+	if empty && acked <= max(r.acked, 1) {
 		return err
 	}
+	r.acked = acked
 	if len(log.Data) > 0 && fl.lostSince(log.First) {
 		log = change.Log{Lost: true}
 	}
@@ -173,7 +179,7 @@ func (fl *flusher) flushAndReport(ctx context.Context) error {
 		_, _, failed = session.Ask[server.Empty](ctx, fl.sess, server.MethodReport, func(k server.Caller) any {
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			if attempts++; attempts > 1 { // the first attempt may have arrived
+			if attempts++; attempts > 1 && !empty { // the first attempt may have arrived
 				log = change.Log{Lost: true}
 			}
 			return server.ReportRequest{Caller: k, Events: log.Data, Now: clock.Now(), Lost: log.Lost, More: !r.log.Empty(), Filter: r.filter.Sum()}
@@ -181,7 +187,7 @@ func (fl *flusher) flushAndReport(ctx context.Context) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.took, r.log.Lost = took, r.log.Lost || failed != nil
+	r.took, r.log.Lost = took, r.log.Lost || failed != nil && !empty
 	return err
 }
 
@@ -204,6 +210,19 @@ func (t *Tree) Watch(ctx context.Context, v ids.Volume, q server.WatchRequest) (
 		r, _, err := session.Ask[server.WatchReply](ctx, c.sess, server.MethodWatch, func(k server.Caller) any { q.Caller = k; return q })
 		return r, err
 	})
+}
+
+// Written returns the files that this node has open for writing.
+func (t *Tree) Written() map[ids.Inode]bool {
+	open := map[ids.Inode]bool{}
+	for _, c := range t.clients() {
+		for _, h := range c.handles.all() {
+			if h.writes() {
+				open[h.in.ino] = true
+			}
+		}
+	}
+	return open
 }
 
 // Survey returns the committed state of a volume's inodes, without leases.

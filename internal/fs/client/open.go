@@ -223,9 +223,10 @@ func (c *Client) Release(ino ids.Inode, fh, owner uint64, flocked bool) {
 		return
 	}
 	c.locks.Release(lockable{h.in}, fh, owner, flocked, h.close) // after close, the next process ignores a repeated release
-	if h.writes() && h.check() == nil {                          // otherwise some of its writes are lost
+	local := h.slot[handleFlags].Load()&handleInProcess == 0
+	if h.writes() && (local || owner != change.Transient) && h.check() == nil { // otherwise the file may be incomplete
 		h.in.mu.Lock()
-		c.backlog.events.note(change.Close, h.in, h.slot[handleFlags].Load()&handleInProcess == 0)
+		c.backlog.events.note(change.Close, h.in, local)
 		h.in.mu.Unlock()
 	}
 	c.writer.noteClose(h.in)

@@ -52,8 +52,8 @@ const (
 	// KeepFor is how long programs wait for the next process at least: longer than a
 	// supervisor and a start take.
 	KeepFor = 30 * time.Second
-	// dyingFor is how long a killed process may take to end until the connection
-	// is aborted, dyingQuiet how long until reads are failed for its sake.
+	// dyingFor is how long a killed process may take to end until programs' calls fail, and after
+	// as long again the connection is aborted; dyingQuiet how long until reads are failed for its sake.
 	dyingFor, dyingQuiet = 3 * time.Second, 500 * time.Millisecond
 	// guardBeat is how often it is looked whether it has ended.
 	guardBeat = 20 * time.Millisecond
@@ -150,21 +150,23 @@ func outlive(pid int, keep time.Duration) {
 	if err := unix.Fstat(guardFuse, &st); err != nil || st.Rdev != fuseDevice {
 		return // there is none: the number is another file's, or no file's
 	}
-	var patience [8]byte
-	if _, err := unix.Pread(guardMemory, patience[:], headPatience*8); err == nil {
-		keep = max(keep, time.Duration(binary.NativeEndian.Uint64(patience[:])))
+	word := func(i int64) uint64 {
+		var b [8]byte
+		_, _ = unix.Pread(guardMemory, b[:], i*8) // 0 is the default
+		return binary.NativeEndian.Uint64(b[:])
 	}
+	keep = max(keep, time.Duration(word(headPatience)))
 	t := time.NewTicker(guardBeat)
 	defer t.Stop()
 	let := map[uint32]bool{}
 	for start := clock.Now(); ; <-t.C {
 		gone, since := os.Getppid() != pid, clock.Now().Sub(start)
 		stuck := !gone && since > 2*guardBeat && inMount(pid)
-		if since > keep || stuck && since > dyingFor {
+		if since > keep || stuck && since > 2*dyingFor {
 			return
 		}
-		if stuck {
-			relieve(pid, since > dyingQuiet, let)
+		if stuck || !gone && since > 2*guardBeat && word(headReplays) > 0 { // a replay may wait for a lock outside FUSE's code
+			relieve(pid, since, let)
 		}
 	}
 }
@@ -186,7 +188,9 @@ func inMount(pid int) bool {
 // others have asked stays unanswered, for the next process. An invalidation may wait
 // for a page that a program is reading: with reads they fail, and the kernel asks again. Or it waits
 // for a directory in which a program looks up a name: that is sent to do so again too, if its thread is not in let.
-func relieve(pid int, reads bool, let map[uint32]bool) {
+// If the process still cannot end, a program holds a lock that it waits for. Failing the waiting calls saves the mount.
+func relieve(pid int, since time.Duration, let map[uint32]bool) {
+	reads := since > dyingQuiet
 	if resend(guardFuse) != nil {
 		return
 	}
@@ -203,8 +207,11 @@ func relieve(pid int, reads bool, let map[uint32]bool) {
 		if !ok || h.op == opForget || h.op == opBatchForget || h.op == opInterrupt {
 			continue
 		}
-		if _, err := os.Stat(fmt.Sprintf("/proc/%d/task/%d", pid, h.pid)); err == nil || reads && h.op == opRead {
+		if _, err := os.Stat(fmt.Sprintf("/proc/%d/task/%d", pid, h.pid)); err == nil || reads && h.op == opRead || since > dyingFor && !exempt(h.op, in[:n]) {
 			out := failure(h.unique, syscall.EIO)
+			if h.op == opLookup { // after any other error, the kernel drops the name and the mounts on it
+				out = failure(h.unique, syscall.ENOMEM)
+			}
 			_, _ = unix.Write(guardFuse, out[:]) // who asked is gone, or the connection
 		} else if reads && h.op == opLookup && !let[h.pid] { // a second time the program would hear of it
 			let[h.pid] = true

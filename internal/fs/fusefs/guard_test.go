@@ -43,7 +43,12 @@ func stuckServer(dir string) error {
 	}
 	m := New(cfg)
 	m.opts.MaxBackground, m.opts.CongestionThreshold = 64, 0 // as earlier versions
+	locked := make(chan struct{})
 	tree.hook = func(_ context.Context, op, name string, _ ids.Inode) error {
+		if op == "mkdir" && name == "locked" {
+			close(locked)
+			select {}
+		}
 		if op == "lookup" && (name == "blocked" || name == "wanted") {
 			fmt.Println(m.minor)
 			select {} // as a tree that waits for another machine
@@ -60,6 +65,9 @@ func stuckServer(dir string) error {
 	if leaves {
 		fmt.Println(m.minor)
 		return m.Leave()
+	}
+	if os.Getenv("FUSEFS_TEST_REPLAY") != "" {
+		return replayWhileLocked(m, locked)
 	}
 	_, err := unix.Open(filepath.Join(dir, "blocked"), unix.O_RDONLY, 0)
 	return err

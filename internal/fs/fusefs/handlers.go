@@ -306,6 +306,10 @@ func (w *worker) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fus
 		w.reply.note(note{op: vfs.OpOther, ino: ino})
 		return w.found(err)
 	}
+	if in.Flags&forExec != 0 { // see Replayer.closeWriter
+		w.m.replays.executing(ino, 1)
+		w.awaitReplay(ino)
+	}
 	w.opened(ino, out, o, note{op: vfs.OpOther})
 	return fuse.OK
 }

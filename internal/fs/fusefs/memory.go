@@ -70,6 +70,7 @@ const (
 	headOwner  = 6 // a hash of whose mount it is
 	headInit   = 7 // what was said at INIT: its length, then its bytes
 
+	headReplays  = pageSize/8 - 2 // how many threads are in Mount.Replay
 	headPatience = pageSize/8 - 1 // in nanoseconds; earlier releases leave it 0
 )
 
@@ -131,6 +132,7 @@ func inheritMemory(fd int) (*Memory, error) {
 	if err := m.check(); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
+	m.head[headReplays].Store(0)
 	for i := range int(m.head[headSlots].Load()) {
 		if s := m.slot(i); s[0].Load() == 0 {
 			m.free = append(m.free, s)
@@ -261,7 +263,7 @@ func (m *Memory) Slots() iter.Seq[*Slot] {
 
 // saveInit keeps the kernel's INIT request, and what it was answered.
 func (m *Memory) saveInit(request, answer []byte) {
-	b := m.b[(headInit+1)*8 : headPatience*8]
+	b := m.b[(headInit+1)*8 : headReplays*8]
 	binary.NativeEndian.PutUint64(b, uint64(len(request)))
 	n := copy(b[8:], request)
 	n += copy(b[8+n:], answer)
@@ -270,7 +272,7 @@ func (m *Memory) saveInit(request, answer []byte) {
 
 // init returns what saveInit has kept; nothing if that cannot be.
 func (m *Memory) init() (request, answer []byte) {
-	b := m.b[(headInit+1)*8 : headPatience*8]
+	b := m.b[(headInit+1)*8 : headReplays*8]
 	n := m.head[headInit].Load()
 	if n < 8 || n > uint64(len(b)) || binary.NativeEndian.Uint64(b) > n-8 {
 		return nil, nil

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -28,6 +30,8 @@ const (
 	replayTries = 4
 	// replayLimit bounds a question to the Tree.
 	replayLimit = 10 * time.Second
+	// lockedLimit bounds one while the kernel holds a lock for the replay.
+	lockedLimit = 200 * time.Millisecond
 	// maxReplayedLinks bounds the removals that bring the kernel's link count of a deleted file to zero.
 	maxReplayedLinks = 16
 )
@@ -35,10 +39,18 @@ const (
 // errOccupied says that programs may be using what the kernel has under a name.
 var errOccupied = errors.New("the name is in use")
 
+// Event is a change whose inodes are node IDs. Directories that are 0 get no event.
+type Event struct {
+	change.Event
+	Watched bool      // a watch on Ino is known
+	Target  ids.Inode // ToDir, even if nobody watches it
+}
+
 // Replayer raises events in the kernel. It belongs to the goroutine that has called Mount.Replay.
 type Replayer struct {
 	m      *Mount
 	ctx    context.Context
+	inode  func(node ids.Inode) ids.Inode
 	root   int
 	hidden held // a directory that nobody can watch
 	script script
@@ -56,11 +68,15 @@ type held struct {
 func (h held) path() string { return fmt.Sprint("/proc/self/fd/", h.fd) }
 func (h held) isDir() bool  { return h.mode&unix.S_IFMT == unix.S_IFDIR }
 
-// Replay calls f with a Replayer.
-func (m *Mount) Replay(ctx context.Context, f func(*Replayer) error) (err error) {
+// Replay calls f with a Replayer. inode returns the same number for all node IDs of a file.
+func (m *Mount) Replay(ctx context.Context, inode func(ids.Inode) ids.Inode, f func(*Replayer) error) (err error) {
 	defer m.asOwn()()
-	r := &Replayer{m: m, ctx: ctx, script: script{modes: map[ids.Inode]uint32{}}}
+	r := &Replayer{m: m, ctx: ctx, inode: inode, script: script{modes: map[ids.Inode]uint32{}}}
 	defer m.replays.enter(&r.script)()
+	if memory := m.memory(); memory != nil {
+		memory.head[headReplays].Add(1)
+		defer memory.head[headReplays].Add(^uint64(0))
+	}
 	if r.root, err = m.openRoot(); err != nil {
 		return errs.Wrap(err, "raise events", m.cfg.Dir)
 	}
@@ -77,25 +93,29 @@ func (m *Mount) Replay(ctx context.Context, f func(*Replayer) error) (err error)
 	return f(r)
 }
 
-// Raise raises an event whose inodes are node IDs. Those that are 0 get no event. It fails only if the Tree does.
-func (r *Replayer) Raise(e change.Event) error {
+// Raise raises an event. It fails only if the Tree does.
+func (r *Replayer) Raise(e Event) error {
 	r.failed = nil
 	switch e.Kind {
 	case change.Create, change.Link:
-		if e.Kind == change.Link {
+		if e.Kind == change.Link && e.Watched {
 			r.onItself(e.Ino, change.Attrib)
 		}
 		r.changeName(&e)
 	case change.Remove:
-		r.unlinked(e.Ino)
-		r.changeName(&e)
+		if !r.unlinked(e.Ino, e.Linked) || !r.leaveInUse(&e) {
+			r.changeName(&e)
+		}
 	case change.Move:
-		r.changeName(&e)
-		r.moved(e.Ino)
-		r.unlinked(e.Replaced)
+		if !r.leaveInUse(&e) {
+			if r.changeName(&e); e.Watched || !e.IsDir { // the watch on a file may not have been found yet
+				r.moved(e.Ino)
+			}
+		}
+		r.unlinked(e.Replaced, false)
 	default:
-		on := r.onName(e.Dir, e.Name, e.IsDir, e.Kind)
-		if on == e.Ino {
+		on := r.onName(e.Dir, e.Name, &e, e.Kind)
+		if on == e.Ino || !e.Watched {
 			break
 		}
 		if h, ok := r.hold(e.Ino); ok && h.isDir() && on == 0 { // nobody watches its parent
@@ -149,20 +169,32 @@ func (r *Replayer) walk(dir held, name string) (held, bool) {
 	return r.adopt(unix.Openat2(dir.fd, name, &unix.OpenHow{Flags: unix.O_PATH | unix.O_NOFOLLOW | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_XDEV}))
 }
 
+func (r *Replayer) guarded(dir held, name string, node ids.Inode) binding {
+	return binding{dir: dir.node, name: name, node: node, guarded: true, seen: r.m.replays.count(dir.node, name).Load()}
+}
+
+// lookup asks the Tree, not the kernel.
+func (r *Replayer) lookup(dir held, name string) (vfs.Entry, error) {
+	ctx, cancel := context.WithTimeout(r.ctx, replayLimit)
+	defer cancel()
+	e, err := r.m.cfg.Tree.Lookup(ctx, vfs.Request{Pid: uint32(unix.Gettid())}, dir.node, name) // our own thread opens no bridge to a socket
+	if r.m.cfg.Tree.Replied(vfs.OpOther, e.Node()); err == nil {
+		r.m.cfg.Tree.Forget(e.Node(), 1)
+	}
+	return e, err
+}
+
 // occupant returns a scripted name, and the live inode that the kernel may have under it. If there is none, the kernel
 // may drop its entry, as the next lookup would make it do. prune first has it forget a file that no program uses.
 func (r *Replayer) occupant(dir held, name string, prune bool) (b binding, live held, err error) {
-	b = binding{dir: dir.node, name: name, guarded: true, seen: r.m.replays.count(dir.node, name).Load()}
+	b = r.guarded(dir, name, 0)
 	if err := r.m.ExpireName(dir.node, name); err != nil { // also waits for the lookups in progress
 		return b, live, err
 	}
 	if b.seen == 0 && !r.m.cfg.Keep.Inherited() {
 		return b, live, nil
 	}
-	ctx, cancel := context.WithTimeout(r.ctx, replayLimit)
-	defer cancel()
-	e, err := r.m.cfg.Tree.Lookup(ctx, vfs.Request{Pid: uint32(unix.Gettid())}, dir.node, name) // our own thread opens no bridge to a socket
-	r.m.cfg.Tree.Replied(vfs.OpOther, e.Node())
+	e, err := r.lookup(dir, name)
 	if errs.Has(err, errs.NotFound) {
 		return b, live, nil
 	} else if err != nil {
@@ -171,7 +203,6 @@ func (r *Replayer) occupant(dir held, name string, prune bool) (b binding, live 
 		}
 		return b, live, err
 	}
-	r.m.cfg.Tree.Forget(e.Node(), 1)
 	if e.Attr.Mode&unix.S_IFMT != unix.S_IFDIR && prune {
 		_ = r.m.Prune([]ids.Inode{e.Node()}) // older kernels keep the file
 	}
@@ -203,11 +234,30 @@ func (r *Replayer) vacate(dir held, name string, aside *[]func()) (binding, erro
 	if !live.isDir() || isWorkedIn(live) {
 		return b, errOccupied
 	}
-	*aside = append(*aside, func() { r.walk(dir, name) })
+	*aside = append(*aside, func() { r.restore(dir, name, live) })
 	if _, ok := r.alias(dir, live); !ok {
 		return b, errOccupied
 	}
 	return b, nil
+}
+
+// restore takes a directory from its temporary name back to its own.
+func (r *Replayer) restore(dir held, name string, h held) {
+	for try := range visits {
+		b := r.guarded(dir, name, h.node)
+		_, _ = r.walk(dir, name)
+		if path, _ := os.Readlink(h.path()); !strings.Contains(path, r.m.replays.hiddenName) {
+			return
+		}
+		if _, err := r.lookup(dir, name); errs.Has(err, errs.NotFound) { // the event that says where it has gone will follow
+			end := r.script.play(b)
+			r.walk(dir, name)
+			end()
+			r.m.replays.count(dir.node, name).Add(1)
+		} else {
+			time.Sleep(time.Duration(try) * time.Millisecond) // the kernel moves nothing while a directory is locked
+		}
+	}
 }
 
 // alias gives an inode a new name in the kernel, which raises no event. A directory loses its old one.
@@ -241,8 +291,75 @@ func isWorkedIn(dir held) bool {
 	return false
 }
 
+// isOpen reports whether a program has a descriptor of a directory, from which it may go to "..".
+func isOpen(dir held) bool {
+	path, _ := os.Readlink(dir.path())
+	links, _ := filepath.Glob("/proc/[0-9]*/fd/*")
+	own := fmt.Sprint("/proc/", os.Getpid(), "/")
+	return slices.ContainsFunc(links, func(link string) bool {
+		target, _ := os.Readlink(link)
+		return target == path && !strings.HasPrefix(link, own)
+	})
+}
+
+// leaveInUse handles an event that takes a name from a live inode which programs may be using under that name, and
+// reports whether it has. A ghost would detach the name's mounts. So the kernel renames the real file, or if it cannot,
+// the name gets IN_ATTRIB.
+func (r *Replayer) leaveInUse(e *Event) bool {
+	if e.Dir == 0 || r.m.replays.count(e.Dir, e.Name).Load() == 0 && !r.m.cfg.Keep.Inherited() {
+		return false
+	}
+	if r.closeAll(); !e.IsDir {
+		_ = r.m.Prune([]ids.Inode{e.Ino}) // older kernels keep the file
+	}
+	from, known := r.hold(e.Dir)
+	h, ok := r.hold(e.Ino)
+	if !known || !ok {
+		return false
+	}
+	parent, _ := os.Readlink(from.path())
+	path, _ := os.Readlink(h.path()) // of a file, the name that was looked up last
+	if path != parent+"/"+e.Name && (h.isDir() || e.Kind != change.Move || path == "/") || r.isGone(e.Ino) {
+		r.closeAll()
+		return r.failed != nil
+	}
+	source, live, err := r.occupant(from, e.Name, false)
+	if err != nil || live.node != 0 && live.node != h.node { // the kernel knows the name's next file
+		return r.failed != nil
+	}
+	source.node = h.node
+	if to, ok := r.hold(e.Target); ok && !h.isDir() && live.node == 0 {
+		target, other, err := r.occupant(to, e.ToName, false)
+		if err == nil && (other.node == 0 || other.node == h.node && path == parent+"/"+e.Name) {
+			end := r.script.play(source, target)
+			err = unix.Renameat(from.fd, e.Name, to.fd, e.ToName) // fails for a mount point
+			if end(); err == nil {
+				r.m.replays.count(to.node, e.ToName).Add(1)
+				return true
+			}
+		}
+	}
+	if live.node == h.node { // it has that name again
+		return false
+	}
+	end := r.script.play(source)
+	if named, ok := r.walk(from, e.Name); ok { // otherwise something is mounted on it
+		h = named
+	}
+	end()
+	if r.touch(h, change.Attrib); e.ToDir != 0 {
+		rest := *e
+		rest.Dir = 0
+		r.changeName(&rest)
+	}
+	if e.Kind == change.Move && !h.isDir() {
+		r.moved(e.Ino)
+	}
+	return true
+}
+
 // changeName raises the events of a name change in its directories. A name that is in use gets IN_ATTRIB instead.
-func (r *Replayer) changeName(e *change.Event) {
+func (r *Replayer) changeName(e *Event) {
 	from, watched := r.hold(e.Dir)
 	to, toWatched := r.hold(e.ToDir)
 	name, toName := e.Name, e.ToName
@@ -273,15 +390,15 @@ func (r *Replayer) changeName(e *change.Event) {
 		// Without another clue, the last try gives up the target, and the one after it the source.
 		if toWatched && (toErr != nil || err == nil && try >= replayTries) {
 			toWatched, degraded = false, append(degraded, func() {
-				if r.onName(e.ToDir, e.ToName, e.IsDir, change.Attrib); !e.IsDir {
-					r.onName(e.ToDir, e.ToName, false, change.Modify)
+				if r.onName(e.ToDir, e.ToName, e, change.Attrib); !e.IsDir {
+					r.onName(e.ToDir, e.ToName, e, change.Modify)
 				}
 			})
 		} else if err != nil || try >= replayTries {
 			if !watched {
 				break
 			}
-			watched, degraded = false, append(degraded, func() { r.onName(e.Dir, e.Name, e.IsDir, change.Attrib) })
+			watched, degraded = false, append(degraded, func() { r.onName(e.Dir, e.Name, e, change.Attrib) })
 		}
 	}
 	for _, raise := range degraded {
@@ -290,7 +407,7 @@ func (r *Replayer) changeName(e *change.Event) {
 }
 
 // call makes the system call of a name change, on a ghost.
-func (r *Replayer) call(e *change.Event, from held, source binding, to held, target binding) error {
+func (r *Replayer) call(e *Event, from held, source binding, to held, target binding) error {
 	creates := e.Kind == change.Create || e.Kind == change.Link
 	if !creates {
 		source.node = r.m.replays.ghost(e.IsDir)
@@ -310,7 +427,7 @@ func (r *Replayer) call(e *change.Event, from held, source binding, to held, tar
 }
 
 // onName raises Modify, Attrib or Close under a name. It returns the inode that got the event too, or 0.
-func (r *Replayer) onName(dirNode ids.Inode, name string, isDir bool, kind change.Kind) ids.Inode {
+func (r *Replayer) onName(dirNode ids.Inode, name string, e *Event, kind change.Kind) ids.Inode {
 	dir, ok := r.hold(dirNode)
 	for try := 0; ok && try < replayTries; try++ {
 		b, live, err := r.occupant(dir, name, kind == change.Close)
@@ -321,10 +438,13 @@ func (r *Replayer) onName(dirNode ids.Inode, name string, isDir bool, kind chang
 			if h, ok := r.walk(dir, name); ok && h.node == live.node { // otherwise something is mounted on it
 				live.fd = h.fd
 			}
+			if kind == change.Close && r.inode(live.node) != r.inode(e.Ino) || live.isDir() != e.IsDir { // another file has the name now
+				kind = change.Attrib
+			}
 			r.touch(live, kind)
 			return live.node
 		}
-		b.node = r.m.replays.ghost(isDir)
+		b.node = r.m.replays.ghost(e.IsDir)
 		end := r.script.play(b)
 		h, found := r.walk(dir, name)
 		if end(); found && h.node == b.node {
@@ -338,17 +458,45 @@ func (r *Replayer) onName(dirNode ids.Inode, name string, isDir bool, kind chang
 // touch raises Modify, Attrib or Close on an open inode.
 func (r *Replayer) touch(h held, kind change.Kind) {
 	defer r.script.play()()
-	switch {
-	case kind == change.Modify:
-		_ = unix.UtimesNanoAt(unix.AT_FDCWD, h.path(), []unix.Timespec{{Nsec: unix.UTIME_OMIT}, {Nsec: unix.UTIME_NOW}}, 0)
+	if kind == change.Modify && r.modify(h) || kind == change.Close && r.closeWriter(h) {
 		return
-	case kind == change.Close && h.mode&(unix.S_IFMT|0o111) == unix.S_IFREG: // a writer would make execve fail
-		if fd, err := unix.Open(h.path(), unix.O_WRONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err == nil {
-			unix.Close(fd)
-			return
-		}
 	}
 	_ = unix.Removexattr(h.path(), trusted+"unum.event") // unlike other calls, it leaves the kernel's attributes alone
+}
+
+// modify raises IN_MODIFY. The kernel locks the inode and asks for its attributes, so their lease is acquired first.
+func (r *Replayer) modify(h held) bool {
+	for range replayTries {
+		if !isGhost(h.node) {
+			if r.isGone(h.node); r.failed != nil {
+				break
+			}
+		}
+		if unix.UtimesNanoAt(unix.AT_FDCWD, h.path(), []unix.Timespec{{Nsec: unix.UTIME_OMIT}, {Nsec: unix.UTIME_NOW}}, 0) == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// closeWriter raises IN_CLOSE_WRITE. A writer makes execve fail, so programs that start from the file wait meanwhile.
+func (r *Replayer) closeWriter(h held) bool {
+	if h.mode&unix.S_IFMT != unix.S_IFREG {
+		return false
+	}
+	if h.mode&0o111 != 0 {
+		syscall.ForkLock.RLock() // a child would keep the file open
+		defer syscall.ForkLock.RUnlock()
+		defer r.m.replays.detain(h.node)()
+		if r.m.replays.executing(h.node, 0) {
+			return false
+		}
+	}
+	fd, err := unix.Open(h.path(), unix.O_WRONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err == nil {
+		unix.Close(fd)
+	}
+	return err == nil
 }
 
 // onItself raises Modify, Attrib or Close only for the watchers of the inode.
@@ -378,7 +526,7 @@ func (r *Replayer) moved(node ids.Inode) {
 // hide calls f while an inode has a name in the hidden directory. f returns the name that it has afterwards.
 func (r *Replayer) hide(node ids.Inode, f func(binding) binding) {
 	h, ok := r.hold(node)
-	if !ok || h.isDir() && isWorkedIn(h) {
+	if !ok || h.isDir() && (isWorkedIn(h) || isOpen(h)) {
 		return
 	}
 	if h.isDir() {
@@ -388,8 +536,8 @@ func (r *Replayer) hide(node ids.Inode, f func(binding) binding) {
 		if end(); !ok {
 			return
 		}
-		if parent.node != hiddenNode {
-			defer r.walk(parent, filepath.Base(path))
+		if parent.node != hiddenNode && !strings.HasSuffix(path, " (deleted)") {
+			defer r.restore(parent, filepath.Base(path), h)
 		}
 		defer r.m.replays.detain(node)()
 	}
@@ -401,26 +549,36 @@ func (r *Replayer) hide(node ids.Inode, f func(binding) binding) {
 }
 
 // isGone reports whether the Tree says that an inode has no name left.
-func (m *Mount) isGone(ctx context.Context, node ids.Inode) bool {
+func (m *Mount) isGone(ctx context.Context, node ids.Inode) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, replayLimit)
+	defer cancel()
 	e, err := m.cfg.Tree.GetAttr(ctx, vfs.Request{InProcess: true}, node)
-	m.cfg.Tree.Replied(vfs.OpOther, node)
-	return errs.Has(err, errs.NotFound) || err == nil && e.Attr.Nlink == 0
+	if m.cfg.Tree.Replied(vfs.OpOther, node); errs.Has(err, errs.NotFound) {
+		return true, nil
+	}
+	return err == nil && e.Attr.Nlink == 0, err
+}
+
+func (r *Replayer) isGone(node ids.Inode) bool {
+	gone, err := r.m.isGone(r.ctx, node)
+	if err != nil && !meta.IsDenial(errs.ClassOf(err)) && !errs.Has(err, errs.Stale) {
+		r.failed = err
+	}
+	return gone
 }
 
 // unlinked tells the watchers of an inode that it has lost a name. Only the Tree's word that it has no other leads to
-// IN_DELETE_SELF, which ends their watches.
-func (r *Replayer) unlinked(node ids.Inode) {
+// IN_DELETE_SELF, which ends their watches. It reports whether the kernel has the inode and that is still linked.
+func (r *Replayer) unlinked(node ids.Inode, keepsName bool) bool {
 	h, ok := r.hold(node)
 	if !ok {
-		return
+		return false
 	}
-	ctx, cancel := context.WithTimeout(r.ctx, replayLimit)
-	defer cancel()
-	if !r.m.isGone(ctx, node) {
+	if keepsName || !r.isGone(node) {
 		if !h.isDir() {
 			r.onItself(node, change.Attrib)
 		}
-		return
+		return true
 	}
 	a, _ := judged(h.fd, unix.AT_STATX_DONT_SYNC)
 	links, flags := min(max(a.Nlink, 1), maxReplayedLinks), 0
@@ -437,4 +595,5 @@ func (r *Replayer) unlinked(node ids.Inode) {
 	// The event waits for these descriptors and, in recent kernels, for the file's stale names.
 	r.closeAll()
 	_ = r.m.Prune([]ids.Inode{node})
+	return false
 }

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"context"
 	"crypto/rand"
 	"fmt"
 	"hash/maphash"
@@ -27,8 +28,10 @@ const (
 	replayHandle = 1<<64 - 2
 	// nameBuckets is the number of counters in replays.bound.
 	nameBuckets = 1 << 18
-	// detainFor bounds how long a lookup waits for a directory that is in the hidden one.
+	// detainFor bounds how long a program waits for an inode that a replay is using.
 	detainFor = time.Second
+	// forExec is in the flags of a file that execve has opened (__FMODE_EXEC).
+	forExec = 0x20
 )
 
 // Request codes that only a replay needs.
@@ -65,6 +68,7 @@ type replays struct {
 	lending atomic.Bool // lent has been used
 	mu      sync.Mutex
 	lent    map[ids.Inode]uint64 // lookups that the kernel has counted, but the Tree has not
+	execs   map[ids.Inode]int    // files that execve has open
 }
 
 type detention struct {
@@ -74,6 +78,7 @@ type detention struct {
 
 func (x *replays) init() {
 	x.hiddenName, x.seed, x.lent, x.bound = ".unum-"+rand.Text(), maphash.MakeSeed(), map[ids.Inode]uint64{}, new([nameBuckets]atomic.Uint32)
+	x.execs = map[ids.Inode]int{}
 	x.last.Store(uint64(clock.Now())) // beyond the ghosts of earlier processes
 }
 
@@ -101,7 +106,17 @@ func (x *replays) enter(s *script) (leave func()) {
 	}
 }
 
-// detain delays the lookups that lead to a directory. The kernel would fail them while a rename is using it.
+// executing adds n to the number of handles that execve has of a file, and reports whether there are any.
+func (x *replays) executing(node ids.Inode, n int) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.execs[node] += n; x.execs[node] <= 0 { // an earlier process may have opened it
+		delete(x.execs, node)
+	}
+	return x.execs[node] > 0
+}
+
+// detain delays the lookups and executions of an inode, which the kernel would fail while a replay is using it.
 func (x *replays) detain(node ids.Inode) (release func()) {
 	x.detaining.Lock()
 	d := &detention{node, make(chan struct{})}
@@ -119,7 +134,11 @@ func (w *worker) bind(dir ids.Inode, name string, node ids.Inode) {
 	if n := x.count(dir, name); n.Add(1) == 0 {
 		n.Add(1) // 0 means never
 	}
-	if d := x.detained.Load(); d != nil && d.node == node {
+	w.awaitReplay(node)
+}
+
+func (w *worker) awaitReplay(node ids.Inode) {
+	if d := w.m.replays.detained.Load(); d != nil && d.node == node {
 		w.req.Waits()
 		select {
 		case <-d.over:
@@ -211,6 +230,9 @@ func (w *worker) handleReplay(in, out []byte) (n int, handled bool) {
 		}
 	case isGhost(ids.Inode(h.NodeId)):
 		st = fuse.Status(syscall.ESTALE)
+	case h.Opcode == opRelease && q != nil && q.Flags&forExec != 0:
+		x.executing(inode(h.NodeId), -1)
+		return 0, false
 	default:
 		return 0, false
 	}
@@ -225,7 +247,8 @@ func (w *worker) followScript(s *script, h *fuse.InHeader, body, out []byte, n *
 	// The kernel must not learn here that a directory has no links, or it would end the watches on it before their
 	// last events.
 	if h.Opcode == opLookup && name == ".." {
-		if s.modes[node] = syscall.S_IFDIR; w.m.isGone(w.req, node) {
+		s.modes[node] = syscall.S_IFDIR
+		if gone, _ := w.m.isGone(w.req, node); gone {
 			return fuse.ENOENT, true
 		}
 	}
@@ -270,8 +293,11 @@ func (w *worker) followScript(s *script, h *fuse.InHeader, body, out []byte, n *
 			w.pretend(s, node, &replyBody[fuse.AttrOut](out, n).Attr)
 			break
 		}
-		e, err := w.m.cfg.Tree.GetAttr(w.req, w.req.forTree(), node) // the kernel adopts this reply in any case
+		ctx, cancel := context.WithTimeout(w.req, lockedLimit)
+		defer cancel()
+		e, err := w.m.cfg.Tree.GetAttr(ctx, w.req.forTree(), node) // the kernel adopts this reply in any case
 		w.reply.note(note{op: vfs.OpOther, ino: node})
+		e.Attr.Nlink = max(e.Attr.Nlink, 1) // 0 would end the watches before their last events
 		fillAttr(&replyBody[fuse.AttrOut](out, n).Attr, &e.Attr)
 		return w.status(err), true
 	case opGetxattr:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -127,8 +128,13 @@ func (f *File) Sync(ctx context.Context) error {
 }
 
 // Close releases the handle. Further calls of Close do nothing.
-func (f *File) Close() {
+func (f *File) Close() { f.release(0) }
+
+// CloseTransient is Close without telling watchers that the file is complete.
+func (f *File) CloseTransient() { f.release(change.Transient) }
+
+func (f *File) release(owner uint64) {
 	if !f.closed.Swap(true) {
-		f.tree.backend.Release(f.ino, f.handle, 0, false)
+		f.tree.backend.Release(f.ino, f.handle, owner, false)
 	}
 }

@@ -199,6 +199,9 @@ func (l *leadership) endSession(ss *session, why string) error {
 	}
 	l.s.cfg.Log.Info("session ended", "session", uint64(ss.id), "node", ss.node.String(), "why", why)
 	l.s.count.ended.Add(1)
+	if why != whyIdle {
+		l.noteAbandoned(ss.id)
+	}
 	l.forget(ss.id)
 	return nil
 }

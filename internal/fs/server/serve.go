@@ -57,6 +57,7 @@ func (s *Server) openAs(ctx context.Context, from ids.Node, uid uint32, q *OpenR
 		return OpenReply{}, errs.E(errs.Unavailable, "open session", "", "session %d is being ended", r.Session)
 	}
 	for _, id := range old { // the log ended them with the same entry
+		l.noteAbandoned(id)
 		l.forget(id)
 	}
 	if err := l.tell(ctx, r.Session); err != nil {
@@ -65,6 +66,9 @@ func (s *Server) openAs(ctx context.Context, from ids.Node, uid uint32, q *OpenR
 	u, err := s.cfg.State.totals()
 	return OpenReply{Session: r.Session, Term: l.term, Collections: u.Collections}, err
 }
+
+// whyIdle is the reason for the only end of a session that loses nothing.
+const whyIdle = "the volume is idle on that node"
 
 // end ends the caller's session.
 func (s *Server) end(ctx context.Context, from ids.Node, q *Caller) (Empty, error) {
@@ -78,7 +82,7 @@ func (s *Server) end(ctx context.Context, from ids.Node, q *Caller) (Empty, erro
 	if ss == nil {
 		return Empty{}, nil
 	}
-	err = l.endSession(ss, "the volume is idle on that node")
+	err = l.endSession(ss, whyIdle)
 	if err != nil { // the session can neither be renewed nor expire now
 		l.end(err)
 	}

@@ -245,6 +245,9 @@ func (l *leadership) record(ss *session, all losses, inos []ids.Inode, loss meta
 	if _, err := l.propose(l.ctx, &meta.Command{Take: &meta.Take{Session: ss.id, Inos: inos, Loss: loss}}); err != nil {
 		return err
 	}
+	if loss != meta.Unlocked {
+		l.noteAbandoned(ss.id)
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, ino := range inos {

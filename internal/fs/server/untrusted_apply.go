@@ -238,6 +238,9 @@ func (v *userView) checkOp(op *meta.Op, repeated bool) error {
 		}
 		return v.checkEntry(op.Parent, op.Name, 0)
 	case meta.OpUnlink, meta.OpRmdir, meta.OpLink:
+		if op.Kind == meta.OpRmdir {
+			v.noteRemoval(op)
+		}
 		return v.checkEntry(op.Parent, op.Name, op.Ino)
 	case meta.OpRename:
 		return cmp.Or(v.checkEntry(op.Parent, op.Name, op.Ino), v.checkEntry(op.ToParent, op.ToName, op.ToIno))

@@ -1,9 +1,13 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"slices"
+	"syscall"
+	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/change"
@@ -51,6 +55,35 @@ func (v *userView) confirms(e *change.Event) bool {
 	return true
 }
 
+// maxRemoved bounds writer.removed.
+const maxRemoved = 4096
+
+// noteRemoval remembers that the user could change a directory, whose events may be reported when it has no permissions
+// any more.
+func (v *userView) noteRemoval(op *meta.Op) {
+	dir := op.Ino
+	if a, err := v.Lookup(op.Parent, op.Name); dir == 0 && err == nil {
+		dir = a.Ino
+	}
+	if _, err := v.access(dir, meta.MayWrite|meta.MayExec); err == nil {
+		x := &v.r.l.watches
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		w := x.writer(v.r.ss.id)
+		w.removed = append(w.removed[max(0, len(w.removed)-maxRemoved):], dir)
+	}
+}
+
+// protected reports whether the sticky bit keeps the user from changing a name.
+func (v *userView) protected(dir ids.Inode, name string) bool {
+	d, err := v.GetAttr(dir)
+	if err != nil || d.Mode&syscall.S_ISVTX == 0 || v.r.user.Owns(&d) {
+		return false
+	}
+	a, err := v.Lookup(dir, name)
+	return err == nil && !v.r.user.Owns(&a)
+}
+
 // report drops the events of changes that the user could not have made.
 func (r *request) report(ctx context.Context, q *ReportRequest) (Empty, error) {
 	if len(q.Events) > change.MaxReport {
@@ -60,18 +93,30 @@ func (r *request) report(ctx context.Context, q *ReportRequest) (Empty, error) {
 	if err != nil {
 		return Empty{}, err
 	}
-	if r.chargeItems(len(events)); q.Lost {
-		r.Gate.ChargeWork(r.who.Node, costSession) // every watching node compares listings
-	}
+	r.chargeItems(len(events))
 	err = r.view(ctx, func(v *userView) error {
 		writes, names := v.permits(meta.MayWrite), v.permits(meta.MayWrite|meta.MayExec)
-		// A directory that is gone has no permissions, and the event of its removal may come in a later report.
-		changes := func(dir ids.Inode) bool { return names(dir) || dir != 0 && v.gone(dir) }
+		x, removed := &r.l.watches, map[ids.Inode]bool{}
+		x.mu.Lock()
+		for _, dir := range x.writer(r.ss.id).removed {
+			removed[dir] = true
+		}
+		x.mu.Unlock()
+		changes := func(dir ids.Inode, name string) bool {
+			if names(dir) {
+				return !v.protected(dir, name)
+			}
+			if dir == 0 || !v.gone(dir) {
+				return false
+			}
+			by, _, err := v.reservedFor(dir) // it may never have been committed
+			return removed[dir] || err == nil && by == r.ss.id
+		}
 		for i, e := range slices.Backward(events) { // so that a file's last name becomes its hint first
-			ok, named := changes(e.Dir), v.confirms(&e)
+			ok, named := changes(e.Dir, e.Name), v.confirms(&e)
 			switch {
 			case e.Kind.ChangesNames():
-				ok = ok && (e.Kind != change.Move || changes(e.ToDir))
+				ok = ok && (e.Kind != change.Move || changes(e.ToDir, e.ToName))
 				if !named && !v.gone(e.Ino) && !writes(e.Ino) { // its own watchers must not hear of it
 					events[i].Ino = meta.NoInode
 				}
@@ -86,12 +131,16 @@ func (r *request) report(ctx context.Context, q *ReportRequest) (Empty, error) {
 			}
 			if !ok {
 				events[i].Kind = 0
+				q.Lost = q.Lost || e.Kind.ChangesNames() // it may have been permitted then
 			}
 		}
 		return nil
 	})
 	if err != nil {
 		return Empty{}, err
+	}
+	if q.Lost {
+		r.Gate.ChargeWork(r.who.Node, costSession) // every watching node compares listings
 	}
 	q.Events = change.Encode(slices.DeleteFunc(events, func(e change.Event) bool { return e.Kind == 0 }))
 	return r.s.report(ctx, r.who.Node, q)
@@ -115,14 +164,50 @@ func (r *request) watch(ctx context.Context, q *WatchRequest) (WatchReply, error
 	if err != nil {
 		return WatchReply{}, err
 	}
-	reply, err := r.l.watch(ctx, q, func(events []change.Event) ([]change.Event, error) { return r.visible(ctx, events) })
 	x := &r.l.watches
+	withheld := x.limitAges(q)
+	reply, err := r.l.watch(ctx, q, func(events []change.Event) ([]change.Event, error) { return r.visible(ctx, events) })
+	if withheld != 0 && (reply.Complete == 0 || withheld < reply.Complete) {
+		reply.Complete = withheld
+	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if w := x.watchers[q.Session]; w == nil || len(w.set) == 0 { // a gap would reveal activity
 		reply.Gap = false
 	}
 	return reply, err
+}
+
+// limitAges keeps a request from getting a directory's events from before its attributes last changed, when it may have
+// been private. It returns the least age that it has set, or 0.
+func (x *watchState) limitAges(q *WatchRequest) (least time.Duration) {
+	if len(q.Add) == 0 {
+		return 0
+	}
+	x.mu.Lock()
+	reports := x.history.Before(x.history.End())
+	ages := make([]time.Duration, len(q.Add))
+	for i, a := range q.Add {
+		if w := x.watchers[q.Session]; a.Age > 0 {
+			ages[i] = a.Age
+		} else if w != nil && !w.readable[a.Ino] { // it gets all that the watcher has not acknowledged
+			ages[i] = change.KeepFor
+		}
+	}
+	x.mu.Unlock()
+	changed := map[ids.Inode]clock.Instant{}
+	for _, e := range change.Merge(reports, 0) {
+		if e.Kind == change.Attrib && e.IsDir {
+			changed[e.Ino] = e.At
+		}
+	}
+	for i, a := range q.Add {
+		if at, ok := changed[a.Ino]; ok && ages[i] > clock.Now().Sub(at) {
+			q.Add[i].Age = max(1, clock.Now().Sub(at))
+			least = min(cmp.Or(least, q.Add[i].Age), q.Add[i].Age)
+		}
+	}
+	return least
 }
 
 // visible keeps the names in directories that the user may list, and the events of inodes that it may read.
@@ -204,7 +289,7 @@ func (l *leadership) filterFor(ctx context.Context, ss *session, inos []ids.Inod
 		r, err := l.asClient(ss)
 		if err != nil || len(inos) > maxExactFilter || r.view(ctx, func(v *userView) error {
 			reaches := v.permits(0)
-			inos = slices.DeleteFunc(inos, func(ino ids.Inode) bool { return !reaches(ino) })
+			inos = slices.DeleteFunc(slices.Clone(inos), func(ino ids.Inode) bool { return !reaches(ino) })
 			return nil
 		}) != nil {
 			return change.Everything

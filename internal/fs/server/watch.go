@@ -181,7 +181,14 @@ func (x *watchState) past(w *watcher, q *WatchRequest, added change.Subscription
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	earlier := maps.Clone(w.set)
+	earlier := change.Subscription{}
+	for _, e := range events {
+		for _, ino := range [...]ids.Inode{e.Ino, e.Dir, e.ToDir, e.Replaced} {
+			if since, has := w.set[ino]; has {
+				earlier[ino] = since
+			}
+		}
+	}
 	for ino, since := range added {
 		delete(earlier, ino)
 		if _, has := w.set[ino]; !has && len(w.set) < change.MaxWatches {
@@ -240,6 +247,7 @@ func (l *leadership) stateOf(a *meta.Attr, name string, asker ids.Session) FileS
 	defer l.mu.Unlock()
 	open := slices.ContainsFunc(l.table.Holders(a.Ino), func(h lease.Holder) bool { return h.Mode == Write }) ||
 		slices.ContainsFunc(l.table.Openers(a.Ino), func(s ids.Session) bool { return s != asker }) ||
-		l.barrier(Read, []ids.Inode{a.Ino}) != nil
+		l.barrier(Read, []ids.Inode{a.Ino}) != nil ||
+		slices.ContainsFunc(l.watches.abandoned, func(b abandonment) bool { return a.Mtime <= b.at && b.reach.Covers(a.Ino, Write) })
 	return FileState{Name: name, Ino: a.Ino, Type: a.Mode & syscall.S_IFMT, Mtime: a.Mtime, Ctime: a.Ctime, Btime: a.Btime, Open: open}
 }

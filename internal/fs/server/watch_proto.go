@@ -95,5 +95,5 @@ type FileState struct {
 	Mtime int64     `cbor:"4,keyasint,omitempty"`
 	Ctime int64     `cbor:"5,keyasint,omitempty"`
 	Btime int64     `cbor:"6,keyasint,omitempty"`
-	Open  bool      `cbor:"7,keyasint,omitempty"` // another node may still be writing it
+	Open  bool      `cbor:"7,keyasint,omitempty"` // it may be incomplete
 }

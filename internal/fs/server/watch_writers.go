@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/fs/change"
+	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -20,6 +21,8 @@ const (
 	reportWithin = 6 * time.Second
 	// announceEvery is the least time between two filters for one session.
 	announceEvery = 50 * time.Millisecond
+	// maxAbandoned bounds watchState.abandoned.
+	maxAbandoned = 32
 )
 
 // watchState is what the leader knows of file events. Its mutex comes after leadership.mu.
@@ -31,6 +34,32 @@ type watchState struct {
 	watchers map[ids.Session]*watcher
 	version  uint64 // counts the changes of subscriptions
 	writers  map[ids.Session]*writer
+
+	watched   []ids.Inode // by anybody, as of watchedAt; read-only
+	watchedAt uint64
+
+	abandoned []abandonment // leadership.mu guards it
+}
+
+// abandonment says that the files which a session could write may lack their last changes.
+type abandonment struct {
+	by    ids.Session
+	reach lease.Reach
+	at    int64 // a file with a later mtime has been written again
+}
+
+// noteAbandoned records that a session's pending changes may be lost, so that no comparison reports its files as complete.
+func (l *leadership) noteAbandoned(id ids.Session) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	x, reach := &l.watches, l.table.Reach(id)
+	if a := l.apartOf(id); a != nil {
+		reach = a.reach
+	}
+	if len(reach.Write.Parts) > 0 {
+		x.abandoned = slices.DeleteFunc(x.abandoned, func(a abandonment) bool { return a.by == id })
+		x.abandoned = append(x.abandoned[max(0, len(x.abandoned)-maxAbandoned):], abandonment{id, reach, clock.Wall().UnixNano()})
+	}
 }
 
 // writer is a session as a source of events.
@@ -39,6 +68,7 @@ type writer struct {
 	filter     uint32        // the Sum of the one that it has
 	version    uint64        // of the subscriptions, for which that filter is right
 	announcing bool
+	removed    []ids.Inode // of a client node: the latest directories that it has removed, and could change before
 }
 
 func (x *watchState) writer(id ids.Session) *writer {
@@ -143,11 +173,13 @@ func (l *leadership) sendFilter(ss *session, w *writer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for ok := true; ok && w.version != x.version; {
-		var inos []ids.Inode
-		for _, other := range x.watchers {
-			inos = slices.AppendSeq(inos, maps.Keys(other.set))
+		if x.watchedAt != x.version { // once for all sessions, because commits wait for x.mu
+			x.watched, x.watchedAt = nil, x.version
+			for _, other := range x.watchers {
+				x.watched = slices.AppendSeq(x.watched, maps.Keys(other.set))
+			}
 		}
-		version, has := x.version, w.filter
+		inos, version, has := x.watched, x.version, w.filter
 		x.mu.Unlock()
 		ctx, cancel := context.WithTimeout(l.ctx, Term)
 		q := WatchedRequest{Caller: Caller{Group: l.s.cfg.Group, Session: ss.id, Term: l.term}, Filter: l.filterFor(ctx, ss, inos)}

@@ -146,6 +146,13 @@ func (f *follower) step(ctx context.Context) error {
 	if err == nil {
 		err = f.raise(ctx, events, true)
 	}
+	f.mu.Lock()
+	for _, w := range added {
+		if w.sent = err == nil; w.sent { // otherwise it asks for its past events again
+			w.since, w.again = 0, false
+		}
+	}
+	f.mu.Unlock()
 	if f.gap = f.gap || r.Gap || err != nil; err == nil && f.gap && complete { // changes may never cease
 		return f.closeGap(ctx)
 	}
@@ -198,7 +205,7 @@ func (f *follower) answered(q *server.WatchRequest, r *server.WatchReply, added 
 		if w.since != 0 {
 			since[q.Add[i].Ino] = clock.Wall().Add(w.since.Sub(clock.Now())).UnixNano()
 		}
-		w.sent, w.since, w.again = true, 0, false
+		w.sent = true
 	}
 	return since
 }
@@ -269,10 +276,13 @@ func (f *follower) catchUp(ctx context.Context, inos []ids.Inode, differ func(*m
 		}
 		d := differ(now)
 		if probed || len(d.open) == 0 {
+			for _, ino := range d.open {
+				now.unclosed[ino] = true
+			}
 			return now, f.raise(ctx, d.events(), false)
 		}
 		for _, ino := range d.open[:min(len(d.open), maxProbes)] { // the recall tells the leader whether it is open
-			if _, err := f.s.cfg.Files.GetAttr(ctx, vfs.Request{InProcess: true}, ino); err != nil {
+			if _, err := f.s.cfg.Files.GetAttr(ctx, vfs.Request{InProcess: true}, ino); err != nil && !errs.Has(err, errs.NotFound) {
 				break
 			}
 		}
@@ -280,7 +290,7 @@ func (f *follower) catchUp(ctx context.Context, inos []ids.Inode, differ func(*m
 }
 
 func (f *follower) survey(ctx context.Context, inos []ids.Inode) (*model, error) {
-	m := newModel()
+	m, written := newModel(), f.s.cfg.Files.Written() // the leader does not count this node's open files
 	for after := ""; len(inos) > 0; {
 		r, err := f.s.cfg.Files.Survey(ctx, f.volume, server.SurveyRequest{Inos: inos[:min(len(inos), server.MaxWatchChanges)], After: after})
 		if err != nil {
@@ -291,6 +301,10 @@ func (f *follower) survey(ctx context.Context, inos []ids.Inode) (*model, error)
 			return nil, errs.E(errs.Corrupt, "list watched files", "", "%d results for %d inodes", n, len(inos))
 		}
 		for i, s := range r.Found {
+			s.Self.Open = s.Self.Open || written[s.Self.Ino]
+			for j, e := range s.Entries {
+				s.Entries[j].Open = e.Open || written[e.Ino]
+			}
 			m.add(inos[i], s)
 		}
 		if after = ""; r.More && !m.items[inos[n-1]].partial {
@@ -304,8 +318,24 @@ func (f *follower) survey(ctx context.Context, inos []ids.Inode) (*model, error)
 
 // raise has the kernel raise events. With apply, they also change the model.
 func (f *follower) raise(ctx context.Context, events []change.Event, apply bool) error {
+	record := func(e *change.Event) {
+		f.edit(func() {
+			if f.presume(e); apply {
+				f.model.apply(e)
+			}
+		})
+	}
+	for ; len(events) > 0 && events[0].Local; events = events[1:] { // these need no call on the mount
+		f.translate(&events[0])
+		record(&events[0])
+	}
 	if len(events) == 0 {
 		return nil
+	}
+	f.s.replaying.Add(1)
+	defer f.s.replaying.Add(-1)
+	if f.s.paused() {
+		return errPaused
 	}
 	cfg := &f.s.cfg
 	for _, e := range events {
@@ -316,29 +346,30 @@ func (f *follower) raise(ctx context.Context, events []change.Event, apply bool)
 			}
 		}
 	}
-	return cfg.Mount.Replay(ctx, func(r *fusefs.Replayer) error {
+	return cfg.Mount.Replay(ctx, cfg.Inode, func(r *fusefs.Replayer) error {
 		for _, e := range events {
 			shown, at := f.translate(&e)
-			if !e.Local && shown.Ino|shown.Dir|shown.ToDir|shown.Replaced != 0 {
-				if wait := max(at, clock.Instant(f.s.pausedUntil.Load())).Sub(clock.Now()); wait > 0 {
+			if !e.Local && (shown.Watched || e.Kind.ChangesNames() || shown.Dir != 0) {
+				if wait := at.Sub(clock.Now()); wait > 0 {
 					clock.Sleep(ctx, wait)
+				}
+				if f.s.paused() {
+					return errPaused
 				}
 				if err := cmp.Or(ctx.Err(), r.Raise(shown)); err != nil {
 					return err
 				}
 			}
-			f.edit(func() {
-				if f.presume(&e); apply {
-					f.model.apply(&e)
-				}
-			})
+			record(&e)
 		}
 		return nil
 	})
 }
 
+var errPaused = errs.E(errs.Unavailable, "raise events", "", "the daemon is about to restart")
+
 // translate completes an event, and returns it as the kernel must raise it, and not before when.
-func (f *follower) translate(e *change.Event) (shown change.Event, at clock.Instant) {
+func (f *follower) translate(e *change.Event) (shown fusefs.Event, at clock.Instant) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.model.locate(e)
@@ -355,10 +386,8 @@ func (f *follower) translate(e *change.Event) (shown change.Event, at clock.Inst
 		}
 		return 0
 	}
-	// A watch on a file may not have been found yet, and its removal must not wait for that.
-	unnames := e.Kind == change.Remove || e.Kind == change.Move
-	shown = *e
-	shown.Ino, shown.Replaced, shown.Dir, shown.ToDir = node(e.Ino, unnames), node(e.Replaced, unnames), node(e.Dir, false), node(e.ToDir, false)
+	shown = fusefs.Event{Event: *e, Watched: f.watches[e.Ino] != nil, Target: node(e.ToDir, true)}
+	shown.Ino, shown.Replaced, shown.Dir, shown.ToDir = node(e.Ino, true), node(e.Replaced, true), node(e.Dir, false), node(e.ToDir, false)
 	return shown, at
 }
 

@@ -33,9 +33,13 @@ type model struct {
 	items map[ids.Inode]*item
 	where map[ids.Inode]place
 	names int
+	// unclosed has the files whose watchers are waiting for a Close.
+	unclosed map[ids.Inode]bool
 }
 
-func newModel() *model { return &model{items: map[ids.Inode]*item{}, where: map[ids.Inode]place{}} }
+func newModel() *model {
+	return &model{items: map[ids.Inode]*item{}, where: map[ids.Inode]place{}, unclosed: map[ids.Inode]bool{}}
+}
 
 // add adds an inode, or further entries of it.
 func (m *model) add(ino ids.Inode, s server.Surveyed) {
@@ -49,6 +53,7 @@ func (m *model) add(ino ids.Inode, s server.Surveyed) {
 
 // adopt adds the inodes that only another model has.
 func (m *model) adopt(other *model) {
+	maps.Copy(m.unclosed, other.unclosed)
 	for ino, s := range other.export() {
 		if m.items[ino] == nil {
 			m.add(ino, s)
@@ -128,6 +133,12 @@ func (m *model) apply(e *change.Event) {
 	if it := m.items[e.Ino]; it != nil && e.Ctime != 0 {
 		it.self.Mtime, it.self.Ctime = e.Mtime, e.Ctime
 	}
+	switch delete(m.unclosed, e.Replaced); {
+	case e.Kind == change.Close || e.Kind == change.Remove:
+		delete(m.unclosed, e.Ino)
+	case (e.Kind == change.Modify || e.Kind == change.Create) && !e.IsDir && len(m.unclosed) < maxNames:
+		m.unclosed[e.Ino] = true
+	}
 	switch e.Kind {
 	case change.Create, change.Link:
 		if e.IsDir && m.items[e.Dir] != nil {
@@ -172,7 +183,7 @@ func (m *model) without(from func(ids.Inode) int64, to int64) *model {
 type difference struct {
 	moves, removals, rest []change.Event
 	open                  []ids.Inode // changed files that get no Close, because they may be incomplete
-	told                  map[ids.Inode]bool
+	told, unclosed        map[ids.Inode]bool
 }
 
 func (d *difference) events() []change.Event { return slices.Concat(d.moves, d.removals, d.rest) }
@@ -183,7 +194,7 @@ func eventOf(kind change.Kind, dir ids.Inode, f server.FileState) change.Event {
 
 // compare returns the difference in the inodes that both models have.
 func compare(old, now *model) *difference {
-	d := &difference{told: map[ids.Inode]bool{}}
+	d := &difference{told: map[ids.Inode]bool{}, unclosed: old.unclosed}
 	both := func(dir ids.Inode) bool {
 		return old.items[dir] != nil && now.items[dir] != nil && !old.items[dir].partial && !now.items[dir].partial
 	}
@@ -244,15 +255,19 @@ func (m *model) depth(dir ids.Inode, known map[ids.Inode]int) int {
 // content adds the events for a file's content and attributes. was is zero for a new one.
 func (d *difference) content(dir ids.Inode, was, f server.FileState, namesUnknown bool) {
 	add := func(kind change.Kind) { d.rest, d.told[f.Ino] = append(d.rest, eventOf(kind, dir, f)), true }
+	written := f.Type == syscall.S_IFREG && was.Mtime != f.Mtime
 	switch {
-	case f.Type == syscall.S_IFREG && was.Mtime != f.Mtime:
-		if add(change.Modify); f.Open {
-			d.open = append(d.open, f.Ino)
-		} else {
-			add(change.Close)
-		}
+	case written:
+		add(change.Modify)
 	case was.Ino == 0 || was.Ctime == f.Ctime:
 	case f.Type != syscall.S_IFDIR || f.Ctime != f.Mtime || was.Ctime == 0 || namesUnknown: // a change of entries sets both times
 		add(change.Attrib)
+	}
+	switch {
+	case !written && (f.Type != syscall.S_IFREG || !d.unclosed[f.Ino]):
+	case f.Open:
+		d.open = append(d.open, f.Ino)
+	default:
+		add(change.Close)
 	}
 }

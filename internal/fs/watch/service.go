@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"maps"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -31,6 +33,8 @@ const (
 	saveRest, minSaveRest = 30, time.Second
 	// inTransit is how old an event may be that a job's previous node has not raised yet.
 	inTransit = 3 * time.Second
+	// pauseWait is how long Pause waits.
+	pauseWait = time.Second
 )
 
 // Store keeps a value for the next process.
@@ -54,8 +58,9 @@ type Config struct {
 
 // saved is the record in the Store.
 type saved struct {
-	Inos   []ids.Inode       `cbor:"1,keyasint"`
-	States []server.Surveyed `cbor:"2,keyasint"` // of each
+	Inos     []ids.Inode       `cbor:"1,keyasint"`
+	States   []server.Surveyed `cbor:"2,keyasint"` // of each
+	Unclosed []ids.Inode       `cbor:"3,keyasint,omitempty"`
 }
 
 // Service raises the events for one mount.
@@ -63,6 +68,7 @@ type Service struct {
 	cfg         Config
 	unsaved     notify.Signal
 	pausedUntil atomic.Int64 // a clock.Instant
+	replaying   atomic.Int32
 	running     sync.WaitGroup
 
 	mu        sync.Mutex
@@ -86,7 +92,16 @@ func (s *Service) Arrived(left clock.Instant) {
 }
 
 // Pause raises no events for some time, so that the process can exit without a call on its own mount.
-func (s *Service) Pause(d time.Duration) { s.pausedUntil.Store(int64(clock.Now().Add(d))) }
+// It waits briefly for the events in progress.
+func (s *Service) Pause(d time.Duration) {
+	began := clock.Now()
+	s.pausedUntil.Store(int64(began.Add(d)))
+	for s.replaying.Load() > 0 && clock.Now().Sub(began) < pauseWait {
+		time.Sleep(time.Millisecond)
+	}
+}
+
+func (s *Service) paused() bool { return clock.Now() < clock.Instant(s.pausedUntil.Load()) }
 
 // Run finds watches and serves them until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
@@ -223,6 +238,11 @@ func (s *Service) load() map[ids.Volume]*model {
 		}
 		models[ino.Volume()].add(ino, record.States[i])
 	}
+	for _, ino := range record.Unclosed {
+		if m := models[ino.Volume()]; m != nil {
+			m.unclosed[ino] = true
+		}
+	}
 	return models
 }
 
@@ -241,6 +261,7 @@ func (s *Service) keepSaved(ctx context.Context) {
 			for ino, state := range f.model.export() {
 				record.Inos, record.States = append(record.Inos, ino), append(record.States, state)
 			}
+			record.Unclosed = slices.AppendSeq(record.Unclosed, maps.Keys(f.model.unclosed))
 			f.mu.Unlock()
 		}
 		s.mu.Unlock()

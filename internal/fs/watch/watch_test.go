@@ -74,6 +74,20 @@ func TestCompare(t *testing.T) {
 	}
 }
 
+func TestCloseInAGap(t *testing.T) {
+	old := modelOf(map[ids.Inode][]server.FileState{1: {file("f", 10, 1)}})
+	now := modelOf(map[ids.Inode][]server.FileState{1: {file("f", 10, 2)}})
+	for _, step := range []struct {
+		kind change.Kind
+		want string
+	}{{change.Modify, "cf "}, {change.Close, ""}} {
+		old.apply(&change.Event{Kind: step.kind, Ino: 10, Dir: 1, Name: "f", Mtime: 2, Ctime: 2})
+		if got := brief(compare(old, now)); got != step.want {
+			t.Errorf("%q, want %q", got, step.want)
+		}
+	}
+}
+
 func TestChangesBeforeTheHistory(t *testing.T) {
 	born := file("new", 12, 6)
 	born.Btime = 5

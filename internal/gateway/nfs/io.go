@@ -95,7 +95,7 @@ func (c *compound) withTemporary(want access, asOwner bool, use func(*sharefs.Op
 	if st != ok {
 		return st
 	}
-	defer f.Close()
+	defer f.CloseTransient()
 	return c.status(use(f))
 }
 

@@ -133,3 +133,9 @@ func (o *OpenFile) Close() {
 	o.releaseLocks()
 	o.file.Close()
 }
+
+// CloseTransient is Close for a file that was opened for one request. Watchers are not told that it is complete.
+func (o *OpenFile) CloseTransient() {
+	o.releaseLocks()
+	o.file.CloseTransient()
+}

@@ -139,6 +139,7 @@ def change(top: str, acks: str, seed: int, steps: int, fresh: bool) -> None:
     wait_for(f"{acks}/ready")
     os.chdir(top)
     changer = Changer(acks, seed, fresh)
+    changer.sync()  # a client gets no past events from before a directory's last chmod
     for _ in range(steps):
         changer.step()
     changer.sync("sync-end")

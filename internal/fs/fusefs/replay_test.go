@@ -1,0 +1,267 @@
+package fusefs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/change"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+func sameNode(node ids.Inode) ids.Inode { return node }
+
+// replayRig is a mount with a watch on its root. Changes to its tree stand for those of another node.
+type replayRig struct {
+	*testing.T
+	m       *Mount
+	tree    *memTree
+	dir     string
+	inotify int
+}
+
+func newReplayRig(t *testing.T, script string) *replayRig {
+	r := &replayRig{T: t, tree: newMemTree()}
+	r.m, r.dir = up(t, r.tree, nil)
+	r.sh(script)
+	var err error
+	r.inotify, err = unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
+	r.ok(err)
+	t.Cleanup(func() { unix.Close(r.inotify) })
+	_, err = unix.InotifyAddWatch(r.inotify, r.dir, unix.IN_CREATE|unix.IN_DELETE|unix.IN_MOVE|unix.IN_MODIFY|unix.IN_ATTRIB|unix.IN_CLOSE_WRITE)
+	r.ok(err)
+	return r
+}
+
+func (r *replayRig) ok(err error) {
+	r.Helper()
+	if err != nil {
+		r.Fatal(err)
+	}
+}
+
+func (r *replayRig) sh(script string) {
+	r.Helper()
+	if out, err := exec.Command("sh", "-ec", "cd "+r.dir+"; "+script).CombinedOutput(); err != nil {
+		r.Fatalf("%s: %v: %s", script, err, out)
+	}
+}
+
+func (r *replayRig) node(name string) ids.Inode { return NodeOf(unix.AT_FDCWD, r.dir+"/"+name) }
+
+func (r *replayRig) open(name string) (link string) {
+	fd, err := unix.Open(r.dir+"/"+name, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	r.ok(err)
+	r.Cleanup(func() { unix.Close(fd) })
+	return fmt.Sprint("/proc/self/fd/", fd)
+}
+
+func (r *replayRig) mount(source, name string) {
+	r.ok(unix.Mount(source, r.dir+"/"+name, "", unix.MS_BIND, ""))
+	fd, err := unix.Open(r.dir+"/"+name, unix.O_PATH|unix.O_CLOEXEC, 0)
+	r.ok(err)
+	r.Cleanup(func() {
+		if err := unix.Unmount(fmt.Sprint("/proc/self/fd/", fd), unix.MNT_DETACH); err != nil {
+			r.Errorf("the mount on %s is gone: %v", name, err)
+		}
+		unix.Close(fd)
+	})
+}
+
+// move renames in the tree only, and returns the event.
+func (r *replayRig) move(from, to string, node ids.Inode) Event {
+	r.ok(r.tree.Rename(r.Context(), vfs.Request{}, ids.RootInode, from, ids.RootInode, to, 0))
+	return Event{Event: change.Event{Kind: change.Move, Ino: node, Dir: ids.RootInode, Name: from, ToDir: ids.RootInode, ToName: to}, Target: ids.RootInode}
+}
+
+func inRoot(kind change.Kind, name string, node ids.Inode) Event {
+	return Event{Event: change.Event{Kind: kind, Ino: node, Dir: ids.RootInode, Name: name}}
+}
+
+// raise returns what the watch reports.
+func (r *replayRig) raise(e Event) string {
+	r.Helper()
+	r.ok(r.m.Replay(r.Context(), sameNode, func(p *Replayer) error { return p.Raise(e) }))
+	kinds := map[uint32]string{unix.IN_CREATE: "CREATE", unix.IN_DELETE: "DELETE", unix.IN_MOVED_FROM: "FROM", unix.IN_MOVED_TO: "TO",
+		unix.IN_MODIFY: "MODIFY", unix.IN_ATTRIB: "ATTRIB", unix.IN_CLOSE_WRITE: "CLOSE"}
+	var got []string
+	b := make([]byte, 4096)
+	n, _ := unix.Read(r.inotify, b)
+	for b = b[:max(n, 0)]; len(b) > 0; {
+		e := (*unix.InotifyEvent)(unsafe.Pointer(&b[0]))
+		got = append(got, kinds[e.Mask&^unix.IN_ISDIR]+":"+unix.ByteSliceToString(b[unix.SizeofInotifyEvent:][:e.Len]))
+		b = b[unix.SizeofInotifyEvent+e.Len:]
+	}
+	return strings.Join(got, " ")
+}
+
+func (r *replayRig) raises(e Event, want string) {
+	r.Helper()
+	if got := r.raise(e); got != want {
+		r.Errorf("the watch reports %q, want %q", got, want)
+	}
+}
+
+func TestReplayRenamesAnOpenFile(t *testing.T) {
+	r := newReplayRig(t, "touch log")
+	link := r.open("log")
+	r.raises(r.move("log", "log.1", r.node("log")), "FROM:log TO:log.1")
+	if path, err := os.Readlink(link); path != r.dir+"/log.1" {
+		t.Errorf("the open file is %q, %v", path, err)
+	}
+}
+
+func TestReplayKeepsMountsUnderOldNames(t *testing.T) {
+	r := newReplayRig(t, "touch file; mkdir dir dir/m")
+	file, gone := r.node("file"), inRoot(change.Remove, "dir", r.node("dir")) // as a comparison sees a move out of sight
+	gone.IsDir = true
+	r.mount("/etc/passwd", "file")
+	r.mount(t.TempDir(), "dir/m")
+	r.move("dir", "elsewhere", gone.Ino)
+	r.raises(gone, "ATTRIB:dir")
+	if got := r.raise(r.move("file", "new", file)); !strings.HasPrefix(got, "ATTRIB:file") {
+		t.Errorf("the watch reports %q", got)
+	}
+}
+
+func TestReplayClosesNoOtherFile(t *testing.T) {
+	r := newReplayRig(t, "touch old a")
+	r.open("a")
+	r.raises(inRoot(change.Close, "a", r.node("old")), "ATTRIB:a")
+	r.raises(inRoot(change.Close, "a", r.node("a")), "CLOSE:a")
+}
+
+func TestReplayLetsProgramsStart(t *testing.T) {
+	r := newReplayRig(t, "echo '#!/bin/sh' > prog; chmod +x prog")
+	r.open("prog")
+	e := inRoot(change.Close, "prog", r.node("prog"))
+	r.raises(e, "CLOSE:prog")
+	ended := make(chan error, 1)
+	go func() {
+		out, err := exec.Command("sh", "-ec", "for i in $(seq 80); do "+r.dir+"/prog; done").CombinedOutput()
+		if err != nil {
+			err = fmt.Errorf("%w: %s", err, out)
+		}
+		ended <- err
+	}()
+	for len(ended) == 0 {
+		r.raise(e)
+	}
+	r.ok(<-ended)
+}
+
+func TestReplayLeavesAnOpenDirectoryInPlace(t *testing.T) {
+	r := newReplayRig(t, "mkdir d")
+	node := r.node("d")
+	cmd := exec.Command("sh", "-ec", "exec 3<"+r.dir+"/d; echo; for i in $(seq 30); do stat /proc/self/fd/3/../d >/dev/null; done")
+	out, err := cmd.StdoutPipe()
+	r.ok(err)
+	r.ok(cmd.Start())
+	_, err = out.Read(make([]byte, 1))
+	r.ok(err)
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	for len(ended) == 0 {
+		r.raise(Event{Event: change.Event{Kind: change.Move, Ino: node, IsDir: true}, Watched: true})
+	}
+	r.ok(<-ended)
+}
+
+// A Tree that waits for a lease must not keep the inode locked, and its failure must not be taken for an answer.
+func TestReplayWithASlowTree(t *testing.T) {
+	r := newReplayRig(t, "touch f")
+	r.open("f")
+	node := r.node("f")
+	hook := func(h func(context.Context, string, string, ids.Inode) error) {
+		r.tree.mu.Lock()
+		defer r.tree.mu.Unlock()
+		r.tree.hook = h
+	}
+	defer hook(nil)
+	calls := 0
+	hook(func(ctx context.Context, op, _ string, ino ids.Inode) error {
+		if op != "getattr" || ino != node {
+			return nil
+		}
+		r.tree.mu.Lock()
+		calls++
+		locked := calls == 2 // the first is before the system call
+		r.tree.mu.Unlock()
+		if locked {
+			<-ctx.Done()
+			return errs.Timeout.Err()
+		}
+		return nil
+	})
+	r.raises(inRoot(change.Modify, "f", node), "MODIFY:f")
+	hook(func(_ context.Context, op, _ string, ino ids.Inode) error {
+		if op == "getattr" && ino == node {
+			return errs.Timeout.Err()
+		}
+		return nil
+	})
+	if r.m.Replay(t.Context(), sameNode, func(p *Replayer) error { return p.Raise(inRoot(change.Remove, "f", node)) }) == nil {
+		t.Error("a removal counts as raised although the Tree has failed")
+	}
+}
+
+// The killed server's replay waits for the root's lock, which a program holds while it waits for the server.
+func TestMountOutlivesAKilledReplay(t *testing.T) {
+	cmd, m, ended, said := newSpeaking(t, "FUSEFS_TEST_GUARD=keep", "FUSEFS_TEST_REPLAY=1")
+	mkdir := exec.Command("mkdir", m.cfg.Dir+"/locked")
+	if err := mkdir.Start(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := said.ReadString('\n'); err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	wait(t, "end of the killed server", ended)
+	k, err := Inherit(m.cfg.Dir, "us", slog.New(slog.NewTextHandler(t.Output(), nil)))
+	if err != nil || !k.Inherited() {
+		t.Fatalf("nothing to take over: %v", err)
+	}
+	tree := newMemTree()
+	tree.handles[1] = ids.RootInode // the replay's
+	ctx, stop := context.WithCancel(t.Context())
+	ran := make(chan error, 1)
+	go func() { ran <- New(Config{Dir: m.cfg.Dir, Tree: tree, Guard: true, Keep: k}).Run(ctx) }()
+	_ = mkdir.Wait() // it fails, unless the kernel lets a killed thread give up the lock
+	err = exec.Command("mkdir", m.cfg.Dir+"/next").Run()
+	stop()
+	if err := errors.Join(err, <-ran); err != nil {
+		t.Error(err)
+	}
+}
+
+// replayWhileLocked is the server of that test. It prints a line when it is ready, and another when its replay waits.
+func replayWhileLocked(m *Mount, locked <-chan struct{}) error {
+	<-m.absence.done
+	return m.Replay(context.Background(), sameNode, func(r *Replayer) error {
+		fmt.Println(m.minor)
+		<-locked
+		go func(task string) {
+			for {
+				stat, _ := os.ReadFile(task + "/stat")
+				where, _ := os.ReadFile(task + "/wchan")
+				if strings.Contains(string(stat), ") D ") && !strings.Contains(string(where), "request") {
+					break
+				}
+			}
+			fmt.Println()
+		}(fmt.Sprint("/proc/self/task/", unix.Gettid()))
+		return unix.Mknodat(r.root, "new", unix.S_IFREG, 0)
+	})
+}
