@@ -53,7 +53,7 @@ func TestOffers(t *testing.T) {
 	})
 	const nodes, jobs = "n1\talpha; alpha\tn1; n2\tn2", "12\tsleep; 7\tmake \"a b\""
 	for typed, want := range map[string]string{
-		"kill ": jobs, "kill 7 ": jobs, "logs ": jobs, "logs 7 ": "", "why ": jobs, "ps --forget ": jobs, "ps ": "",
+		"kill ": jobs, "kill 7 ": jobs, "logs ": jobs, "logs 7 ": "", "why ": jobs, "ps --forget ": jobs, "ps ": jobs,
 		"remove ": nodes, "remove n1 ": "", "each --on ": nodes, "run --not-on ": nodes, "run --on=": nodes, "run make ": "",
 	} {
 		if got := offered(typed); got != want {
