@@ -242,7 +242,8 @@ func TestLife(t *testing.T) {
 	if err := d.Broadcast(1, []byte("again")); err != nil {
 		t.Fatal(err)
 	}
-	soon(t, 2*time.Second, "words after a restart", func() bool { return a.heard(3) == "again" && b.heard(3) == "again" })
+	// The few transmissions of a node that is still joining may miss a peer. Exchanges of the whole state repair that.
+	soon(t, 3*pushPull, "words after a restart", func() bool { return a.heard(3) == "again" && b.heard(3) == "again" })
 	soon(t, 2*time.Second, "n3 alive", func() bool { return a.IsAlive(3) && b.IsAlive(3) && sees(d, 1, 2, 3)() })
 
 	// A cut cable tells nobody; when it is mended all find each other.
