@@ -1162,11 +1162,12 @@ func (x *RemoveRequest) GetKeepContent() bool {
 }
 
 type RecoverRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Lost          []string               `protobuf:"bytes,1,rep,name=lost,proto3" json:"lost,omitempty"`            // IDs or host names
-	Confirmed     bool                   `protobuf:"varint,2,opt,name=confirmed,proto3" json:"confirmed,omitempty"` // the lost nodes stay off; if not set, nothing changes
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Lost           []string               `protobuf:"bytes,1,rep,name=lost,proto3" json:"lost,omitempty"`                                            // IDs or host names
+	Confirmed      bool                   `protobuf:"varint,2,opt,name=confirmed,proto3" json:"confirmed,omitempty"`                                 // the lost nodes stay off; if not set, nothing changes
+	DiscardUnknown bool                   `protobuf:"varint,3,opt,name=discard_unknown,json=discardUnknown,proto3" json:"discard_unknown,omitempty"` // at the limit on volumes, let the survivors free the blocks of volumes that only the lost nodes knew
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RecoverRequest) Reset() {
@@ -1209,6 +1210,13 @@ func (x *RecoverRequest) GetLost() []string {
 func (x *RecoverRequest) GetConfirmed() bool {
 	if x != nil {
 		return x.Confirmed
+	}
+	return false
+}
+
+func (x *RecoverRequest) GetDiscardUnknown() bool {
+	if x != nil {
+		return x.DiscardUnknown
 	}
 	return false
 }
@@ -15538,10 +15546,11 @@ const file_unum_proto_rawDesc = "" +
 	"\rRemoveRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12!\n" +
-	"\fkeep_content\x18\x03 \x01(\bR\vkeepContent\"B\n" +
+	"\fkeep_content\x18\x03 \x01(\bR\vkeepContent\"k\n" +
 	"\x0eRecoverRequest\x12\x12\n" +
 	"\x04lost\x18\x01 \x03(\tR\x04lost\x12\x1c\n" +
-	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed\"\x9c\x01\n" +
+	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed\x12'\n" +
+	"\x0fdiscard_unknown\x18\x03 \x01(\bR\x0ediscardUnknown\"\x9c\x01\n" +
 	"\x0fRecoverResponse\x12\x12\n" +
 	"\x04lost\x18\x01 \x03(\tR\x04lost\x12\x1c\n" +
 	"\tsurvivors\x18\x02 \x03(\tR\tsurvivors\x12\x18\n" +
