@@ -18,7 +18,7 @@ func volumeRestore() *cobra.Command {
 		Long: `Roll a volume back to a snapshot. The command first takes a snapshot of the current state and
 keeps it, so you can undo the rollback by restoring that one. It rewrites the files that differ,
 one by one, so nobody should use the volume meanwhile. Volumes mounted inside it are not changed,
-and container images and forwarded SSH agents that were added since the snapshot are kept.
+nor are notices, forwarded SSH agents and container images that were added since the snapshot.
 If another program writes meanwhile, the command names a changed file and exits with 125; with
 --force it only warns.
 If the command is interrupted, repeat it. It needs root on a storage node.`,

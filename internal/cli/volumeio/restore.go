@@ -55,7 +55,7 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 	err = r.backFrom(r.ctx, &api.SendRequest{Snapshot: to, Since: before.Name, CheckUserQuotas: true}, func(t *backup.Target) {
 		begun, t.Outline = true, w
 		if r.id == ids.RootInode.Volume() {
-			t.Spare, t.Unchecked = stillNeeded(string(snapshots[i].Path)), backup.DaemonDirs
+			t.Spare, t.Live = newImages(string(snapshots[i].Path)), backup.DaemonDirs
 		}
 		how := "as it was before this restore, and is kept"
 		if t.Cut() {

@@ -40,8 +40,9 @@ type Target struct {
 	Outline io.Writer
 	// Spare, if set, selects paths that are not removed. Unexplained ignores them.
 	Spare func(path string) bool
-	// Unchecked lists names in the volume's root that Unexplained ignores too.
-	Unchecked []string
+	// Live lists directories in the volume's root that others keep writing. The files in them are neither removed nor
+	// overwritten, although missing ones are added. Unexplained ignores them too.
+	Live []string
 
 	root   *os.File
 	mark   *os.File // see marker.go; nil while there is none
@@ -126,10 +127,10 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 	if err := t.begin(); err != nil {
 		return err
 	}
-	a := &applier{spare: t.Spare, ctx: ctx, owners: t.Owners, r: r, mark: int(t.mark.Fd()), base: t.fd()}
+	a := &applier{spare: t.Spare, live: t.Live, ctx: ctx, owners: t.Owners, r: r, mark: int(t.mark.Fd()), base: t.fd()}
 	if t.Outline != nil {
 		a.outline = &outline{w: t.Outline, content: h.Since != nil}
-		for _, name := range t.Unchecked {
+		for _, name := range t.Live {
 			a.outline.add(outlineEntry{Ignore: name})
 		}
 	}
@@ -214,6 +215,7 @@ func (t *Target) moveUp(from int) error {
 // applier does what a backup says.
 type applier struct {
 	spare func(path string) bool
+	live  []string
 	ctx   context.Context
 	r     *Reader
 	mark  int // the directory where files are that have no name at the moment
@@ -234,6 +236,20 @@ type applier struct {
 
 	file *os.File // that was changed last
 	its  *File
+	kept bool // the last file is in a live directory, so its content is dropped
+}
+
+// isLive reports whether a path is in a directory of Target.Live, or is that directory.
+func (a *applier) isLive(p string) bool {
+	top, _, _ := strings.Cut(p, "/")
+	return slices.Contains(a.live, top)
+}
+
+// keeps sets and returns a.kept for a file that the backup describes.
+func (a *applier) keeps(f *File, dir int, name string) bool {
+	var st unix.Stat_t
+	a.kept = a.isLive(f.Path) && again(func() error { return unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW) }) == nil
+	return a.kept
 }
 
 func (a *applier) all() error {
@@ -369,6 +385,8 @@ func (a *applier) put(it *item) error {
 		return err
 	}
 	switch {
+	case a.keeps(f, dir, name):
+		return nil
 	case f.link != "":
 		return a.link(f.link, dir, name)
 	case f.kind() == unix.S_IFDIR:
@@ -553,13 +571,16 @@ func setXattrs(p string, want []Xattr) error {
 
 // step does one step.
 func (a *applier) step(s *step) error {
-	spared := s.Act == actRemove && a.spare != nil && a.spare(s.Path)
+	spared := s.Act == actRemove && (a.isLive(s.Path) || a.spare != nil && a.spare(s.Path))
 	if spared {
 		a.outline.add(outlineEntry{Ignore: s.Path})
 	} else {
 		a.outline.step(*s)
 	}
 	if s.Act == actData || s.Act == actHole {
+		if a.kept {
+			return nil
+		}
 		if a.file == nil || s.Off > a.its.Size || max(s.Len, uint64(len(s.Data))) > a.its.Size-s.Off {
 			return errBad
 		}
@@ -582,6 +603,9 @@ func (a *applier) step(s *step) error {
 	dir, name, err := a.parent(p)
 	if err != nil {
 		return err
+	}
+	if s.File != nil && a.keeps(s.File, dir, name) {
+		return nil
 	}
 	number := strconv.FormatUint(s.Number, 10)
 	switch s.Act {

@@ -118,7 +118,7 @@ func TestUnexplainedIgnoresSparedPaths(t *testing.T) {
 	w.op(meta.Op{Kind: meta.OpUnlink, Parent: vol.Root(), Name: "spared"})
 	write(unchecked)
 	outline := outlined(t, w.send(w.snapshot("sent"), &base), dir, func(t *Target) {
-		t.Spare, t.Unchecked = func(path string) bool { return path == "spared" }, []string{"unchecked"}
+		t.Spare, t.Live = func(path string) bool { return path == "spared" }, []string{"unchecked"}
 	})
 	create("spared")
 	write(unchecked)
@@ -129,6 +129,40 @@ func TestUnexplainedIgnoresSparedPaths(t *testing.T) {
 	if path, _ := w.unexplained(&base, w.snapshot("disturbed"), outline); path != "other" {
 		t.Errorf("found %q, want other", path)
 	}
+}
+
+func TestLiveDirectoryKeepsItsFiles(t *testing.T) {
+	w, dir := newWorld(t), plain(t)
+	live := w.op(meta.Op{Kind: meta.OpCreate, Parent: vol.Root(), Name: "live", Mode: unix.S_IFDIR | 0o755})
+	write := func(ino ids.Inode, size int) {
+		w.op(meta.Op{Kind: meta.OpWrite, Ino: ino, Extents: []meta.Extent{w.block(0, size)}})
+	}
+	create := func(parent ids.Inode, name string, size int) ids.Inode {
+		ino := w.op(meta.Op{Kind: meta.OpCreate, Parent: parent, Name: name, Mode: unix.S_IFREG | 0o644})
+		write(ino, size)
+		return ino
+	}
+	changed, other := create(live, "changed", 2000), create(vol.Root(), "other", 2000)
+	create(live, "removed", 2000)
+	create(live, "replaced", 2000)
+	base := w.snapshot("base")
+	outlined(t, w.send(base, nil), dir)
+	want := found(t, dir)
+	for _, name := range []string{"removed", "replaced"} {
+		w.op(meta.Op{Kind: meta.OpUnlink, Parent: live, Name: name})
+	}
+	create(live, "replaced", 3000)
+	create(live, "added", 3000)
+	write(changed, 3000)
+	write(other, 3000)
+	sent := w.snapshot("sent")
+	outlined(t, w.send(sent, &base), dir, func(t *Target) { t.Live = []string{"live"} })
+	got, whole := found(t, dir), w.wanted(sent)
+	for _, path := range []string{"", "live", "live/added", "other"} {
+		want[path] = whole[path]
+	}
+	got["live"] = want["live"] // an addition changes its time
+	w.same("the rollback", want, got)
 }
 
 func FuzzOutline(f *testing.F) {
