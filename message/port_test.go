@@ -240,6 +240,25 @@ func TestRights(t *testing.T) {
 	}
 }
 
+func TestRestoreRevivesNoRight(t *testing.T) {
+	r := newRig(t, message.CreatePort, message.Options{})
+	c := r.open(1)
+	kept, _ := r.bobWith(c, message.SendRight)
+	once, _ := r.bobWith(c, message.SendOnceRight)
+	revoked, right := r.bobWith(c, message.SendRight)
+	snapshot := r.content()
+	r.send(once, "once")
+	r.ok(c.Revoke(t.Context(), right.ID()))
+	for range 2 {
+		r.overwrite(snapshot)
+		r.refused(r.trySend(revoked, "revoked"), message.ErrRight)
+		r.refused(r.trySend(once, "twice"), message.ErrRight)
+		if r.send(kept, "kept"); len(r.stat(c).Rights) != 1 {
+			t.Error(r.stat(c))
+		}
+	}
+}
+
 func TestHandOver(t *testing.T) {
 	r := newRig(t, message.CreatePort, message.Options{})
 	ctx, c := t.Context(), r.open(1)

@@ -51,6 +51,7 @@ type logFile struct {
 	state  *msglog.State // ahead of header while a batch is decided
 	tail   span          // ends where header does
 	window span
+	listed map[uint64]bool // the IDs in rightsName
 
 	damage    error // of the last load, which is not repeated while the file stays the same
 	damagedAt int64 // the file's modification time then
@@ -106,7 +107,9 @@ func (f *logFile) refresh(ctx context.Context) error {
 		return unavailable(err)
 	}
 	f.header, f.tail, f.window = h, span{offset: h.End.Offset}, span{}
-	f.state, err = msglog.Load(f.source(ctx), h)
+	if f.state, err = msglog.Load(f.source(ctx), h); err == nil {
+		err = f.loadRights(ctx)
+	}
 	if f.stale, f.damage = err != nil, nil; errs.Has(err, errs.Corrupt) {
 		f.damage, f.damagedAt = err, f.attr.Mtime
 	}
@@ -182,11 +185,16 @@ func (f *logFile) change(ctx context.Context, edit func(*inproc.File) error) err
 
 // commit appends the records that state has beyond header. Unless the error is class Unavailable, none of them counts.
 func (f *logFile) commit(ctx context.Context, records []byte, pad bool) error {
-	if len(records) == 0 {
+	if len(records) == 0 && pad {
+		return f.repairRights(ctx)
+	} else if len(records) == 0 {
 		return nil
 	}
 	h := f.state.Header()
 	err := f.change(ctx, func(file *inproc.File) error {
+		if err := f.listGranted(ctx); err != nil {
+			return err
+		}
 		b := records
 		if pad && f.state.NeedsReserve() && h.End.Offset+reserve > f.attr.Size {
 			b = append(b, bytes.Repeat([]byte{0xff}, 2*reserve)...)
@@ -194,7 +202,10 @@ func (f *logFile) commit(ctx context.Context, records []byte, pad bool) error {
 		if err := file.WriteAt(ctx, b, int64(f.header.End.Offset)); err != nil {
 			return err
 		}
-		return file.WriteAt(ctx, h.Bytes(), 0)
+		if err := file.WriteAt(ctx, h.Bytes(), 0); err != nil {
+			return err
+		}
+		return unavailable(f.unlistRevoked(ctx)) // the records count, whatever the cause
 	})
 	if err != nil {
 		f.stale = true

@@ -126,6 +126,7 @@ func (o *orderer) run(ctx context.Context) {
 			} else { // the members report to another orderer
 				o.fail(errNotLeader)
 				clear(o.seen)
+				o.log.stale = true // a restore may undo what that one writes
 			}
 			if o.now.tick-used >= idleTicks {
 				o.s.retire(o)
