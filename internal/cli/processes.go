@@ -33,9 +33,9 @@ type processJSON struct {
 }
 
 // forJobsOrAll is forEachJob with each job's ID. Without jobs it calls do once, with 0.
-func forJobsOrAll(ctx context.Context, sock string, errOut io.Writer, verb string, jobs []string, do func(context.Context, *api.Client, uint64) error) int {
+func forJobsOrAll(ctx context.Context, sock string, errOut io.Writer, subcommand string, jobs []string, do func(context.Context, *api.Client, uint64) error) int {
 	if len(jobs) > 0 {
-		return forEachJob(ctx, sock, errOut, verb, jobs, func(ctx context.Context, c *api.Client, ref queueview.Ref) error {
+		return forEachJob(ctx, sock, errOut, subcommand, jobs, func(ctx context.Context, c *api.Client, ref queueview.Ref) error {
 			id, err := ref.Resolve(queueLister(ctx, c))
 			if err != nil {
 				return err
@@ -48,7 +48,7 @@ func forJobsOrAll(ctx context.Context, sock string, errOut io.Writer, verb strin
 	err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error { return do(ctx, c, 0) })
 	if err == nil {
 		return 0
-	} else if code := fail(errOut, verb, err); errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout) {
+	} else if code := fail(errOut, subcommand, err); errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout) {
 		return code
 	}
 	return 1

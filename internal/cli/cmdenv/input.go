@@ -34,22 +34,28 @@ func Input(ctx context.Context, what string, most int64, secret bool) ([]byte, e
 	} else if err == nil {
 		fmt.Fprintf(os.Stderr, "%s (Ctrl-D ends it):\n", what)
 	}
-	type result struct {
-		b   []byte
-		err error
+	b, err := Interruptibly(ctx, read)
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	} else if err == io.EOF {
+		err = nil
 	}
-	got := make(chan result, 1)
-	go func() { // a signal does not interrupt it
-		b, err := read()
-		got <- result{b, err}
+	return b, errs.Wrap(err, "read the "+what, "standard input")
+}
+
+// Interruptibly abandons a read when ctx ends, because a signal does not interrupt it.
+func Interruptibly[T any](ctx context.Context, read func() (T, error)) (none T, _ error) {
+	var value T
+	done := make(chan error, 1)
+	go func() {
+		v, err := read()
+		value = v
+		done <- err
 	}()
 	select {
-	case r := <-got:
-		if r.err == io.EOF {
-			r.err = nil
-		}
-		return r.b, errs.Wrap(r.err, "read the "+what, "standard input")
+	case err := <-done:
+		return value, err
 	case <-ctx.Done():
-		return nil, context.Cause(ctx)
+		return none, ctx.Err()
 	}
 }

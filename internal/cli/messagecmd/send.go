@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/message"
 )
 
@@ -66,27 +67,10 @@ func (s *sendFlags) message(cmd *cobra.Command, args []string) (m message.Messag
 		m.Data = []byte(args[0])
 		return m, nil
 	}
-	m.Data, err = interruptibly(cmd.Context(), func() ([]byte, error) {
+	m.Data, err = cmdenv.Interruptibly(cmd.Context(), func() ([]byte, error) {
 		return io.ReadAll(io.LimitReader(cmd.InOrStdin(), message.MaxSize+1)) // the package refuses the excess
 	})
 	return m, err
-}
-
-// interruptibly abandons a read of standard input when ctx ends.
-func interruptibly[T any](ctx context.Context, read func() (T, error)) (none T, _ error) {
-	var value T
-	done := make(chan error, 1)
-	go func() {
-		v, err := read()
-		value = v
-		done <- err
-	}()
-	select {
-	case err := <-done:
-		return value, err
-	case <-ctx.Done():
-		return none, ctx.Err()
-	}
 }
 
 func (k kind) send() *cobra.Command {
@@ -130,7 +114,7 @@ than the error says.` + k.choose("", " The command waits while the port is full.
 func sendLines(ctx context.Context, c *message.Channel, input io.Reader) error {
 	in, sent := bufio.NewReaderSize(input, readAhead), 0
 	for {
-		batch, ended := interruptibly(ctx, func() ([]message.Message, error) { return readLines(in) })
+		batch, ended := cmdenv.Interruptibly(ctx, func() ([]message.Message, error) { return readLines(in) })
 		if sent == 0 && len(batch) > 0 {
 			batch[0].Data = bytes.TrimPrefix(batch[0].Data, []byte("\uFEFF"))
 		}

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/service/secret"
 )
 
@@ -37,19 +38,7 @@ func ReadValue(ctx context.Context, label, file string, stderr io.Writer) (_ []b
 		defer unix.IoctlSetTermios(int(in.Fd()), unix.TCSETSF, mode)
 		read = func() ([]byte, error) { return prompt(bufio.NewReader(in), stderr, label) }
 	}
-	var value []byte
-	done := make(chan error, 1)
-	go func() {
-		v, err := read()
-		value = v
-		done <- err
-	}()
-	select {
-	case err := <-done:
-		return value, err
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
+	return cmdenv.Interruptibly(ctx, read)
 }
 
 func prompt(in *bufio.Reader, out io.Writer, label string) ([]byte, error) {
