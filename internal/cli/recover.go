@@ -27,7 +27,7 @@ import (
 )
 
 func recoverCommand() *cobra.Command {
-	var yes bool
+	var yes, discard bool
 	cmd := &cobra.Command{
 		Use:   "recover NODE...",
 		Short: "Recover a cluster that has permanently lost its majority",
@@ -49,7 +49,7 @@ and 8 if not all files could be checked.`,
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
-			req := &api.RecoverRequest{Lost: strings.FieldsFunc(strings.Join(args, ","), func(r rune) bool { return r == ',' })}
+			req := &api.RecoverRequest{Lost: strings.FieldsFunc(strings.Join(args, ","), func(r rune) bool { return r == ',' }), DiscardUnknown: discard}
 			if err := startSurvivor(ctx); err != nil {
 				return err
 			}
@@ -87,6 +87,7 @@ and 8 if not all files could be checked.`,
 		},
 	}
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "confirm that the lost nodes stay off, without being asked")
+	cmd.Flags().BoolVar(&discard, "discard-unknown", false, "at the limit on volumes, free the blocks of volumes that only the lost nodes knew")
 	return cmd
 }
 

@@ -11,7 +11,7 @@ func (n *Node) openBackups(*cleanup) error {
 	n.svc.backups = backups.New(backups.Config{
 		Self: n.id, Cluster: n.file.Cluster, Mount: n.cfg.Mount, Log: n.part("backups"), Clock: n.cfg.Clock, Key: f.key, State: n.state,
 		Catalog: n.catalog, Callers: n.callers, Users: n.shares, People: f.people, Volumes: f.volumes, Tx: f.tx, Tree: f.tree, Files: f.direct,
-		Proxy: n.svc.proxy, Addresses: n.job.addresses, Schedules: n.svc.schedules, Recorder: n.events.recorder, Recovering: n.recovery.Recovering,
+		Proxy: n.svc.proxy, Addresses: n.job.addresses, Schedules: n.svc.schedules, Recorder: n.events.recorder, Recovering: n.recovery.Unfinished,
 	})
 	api.RegisterBackupsServer(n.calls, n.svc.backups)
 	return nil

@@ -313,12 +313,8 @@ func powerFailsDuringMoves(t *testing.T, root bool) {
 	}
 }
 
-// The volumes from before the cluster has reached the current rules are on every node, and then only on their voters.
-func TestOlderVolumeShedsItsLearners(t *testing.T) {
-	testenv.Declare(t, testenv.Full, testenv.Upgrade)
-	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
+// foundWithOlderRules starts the first node of a cluster that keeps its first rules until declareRules.
+func foundWithOlderRules(t *testing.T, ctx context.Context) *Node {
 	cfg := config(t)
 	if err := Found(cfg); err != nil {
 		t.Fatal(err)
@@ -343,6 +339,16 @@ func TestOlderVolumeShedsItsLearners(t *testing.T) {
 		t.Fatal(err)
 	}
 	settled(t, n1, 1)
+	return n1
+}
+
+// The volumes from before the cluster has reached the current rules are on every node, and then only on their voters.
+func TestOlderVolumeShedsItsLearners(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	n1 := foundWithOlderRules(t, ctx)
 	v := addVolume(t, ctx, n1, "v")
 	put(t, ctx, n1, 0, "old", "content")
 	put(t, ctx, n1, v, "old", "content")

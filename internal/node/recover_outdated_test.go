@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 )
 
@@ -105,6 +107,80 @@ func TestRecoverKeepsUnclaimedBlocks(t *testing.T) {
 	if all, err := n1.fs.refs.List(f.ctx); err != nil || len(all) != 3 || n1.fs.segments.Size(b) == 0 {
 		t.Fatalf("a collection asks the volumes %v; the block has %d bytes: %v", all, n1.fs.segments.Size(b), err)
 	}
+}
+
+// The older rules have a limit on volumes that a test can reach.
+func TestRecoverAtTheVolumeLimit(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	ctx := asRoot(t.Context(), nil)
+	n1 := foundWithOlderRules(t, ctx)
+	_, _, stop2 := join(t, ctx, n1, state.RoleStore)
+	_, _, stop3 := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2, 3)
+	settled(t, n1, 3)
+	b, err := n1.fs.blocks.Put(ctx, 300, []byte(bulk("unknown")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.Await(t, "n1 has the block", func() bool { return n1.fs.segments.Size(b) > 0 })
+	stop2()
+	stop3()
+	req := &api.RecoverRequest{Lost: []string{"n2", "n3"}, Confirmed: true}
+	if _, err := n1.recovery.Recover(ctx, req); !errs.Has(err, errs.NoSpace) || !strings.Contains(err.Error(), "recover n2 n3 --discard-unknown") || !n1.recovery.Unfinished() {
+		t.Fatalf("without consent: %v", err)
+	}
+	req.DiscardUnknown = true
+	r, err := n1.recovery.Recover(ctx, req)
+	if err != nil || !strings.Contains(fmt.Sprint(r.Warnings), "will free the blocks") || n1.recovery.Unfinished() {
+		t.Fatalf("%v, %v", r.GetWarnings(), err)
+	}
+	put(t, ctx, n1, 0, "after", "content")
+}
+
+// A volume has moved to the lost nodes, and the survivor still has its replica. No version of the cluster state may
+// show it as lost, because a backup on any node would skip it.
+func TestRecoverableVolumeIsNeverLost(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	f := newFleet(t, state.RoleStore, state.RoleStore)
+	n1 := f.node[1]
+	awaitVoters(t, n1, 1, 2, 3)
+	placesVolumes(t, n1)
+	v := f.volume(1, "v")
+	awaitPlaced(t, f.nodes(1, 2, 3), func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
+	put(t, f.ctx, n1, v, "file", "content")
+	hasFiles(t, f.ctx, n1, v, "file")
+	f.stop(2, 3)
+	plan, err := n1.recovery.Plan(f.ctx, []string{"n2", "n3"})
+	if err == nil {
+		err = plan.RescueState(f.ctx)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.Await(t, "the move is recorded", func() bool {
+		x, _ := n1.catalog.Volume(v)
+		_, err := n1.state.Do(f.ctx, state.PlacingCommand(state.Placing{Volume: v, Epoch: x.Placement.Epoch, Target: []ids.Node{2, 3}},
+			state.Placing{Volume: v, Epoch: x.Placement.Epoch + 1, Term: 1, Index: 1}))
+		return err == nil
+	})
+	done, lost := make(chan error, 1), false
+	go func() { done <- plan.Run(f.ctx) }()
+	for running := true; running; {
+		changed, members := n1.catalog.Changed(), n1.catalog.Known() // before the volume, which may only be newer
+		x, _ := n1.catalog.Volume(v)
+		lost = lost || catalog.Lost(&x, members)
+		select {
+		case <-changed:
+		case err = <-done:
+			running = false
+		}
+	}
+	if err != nil || lost {
+		t.Fatalf("the volume seemed lost: %v; %v", lost, err)
+	}
+	hasFiles(t, f.ctx, n1, v, "file")
 }
 
 // A recovered cluster state may lack the record of a missed fence. A node that may not have heard of the fence gives up

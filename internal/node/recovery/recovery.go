@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
@@ -54,9 +53,8 @@ type Config struct {
 // Recoverer coordinates recoveries, and takes part in those that another survivor coordinates.
 type Recoverer struct {
 	cfg     Config
-	checked bool         // CheckWithout has accepted a node that is not fenced yet
-	steps   sync.Map     // of *context.CancelFunc, for the calls of Exclude
-	running atomic.Int32 // calls of Run
+	checked bool     // CheckWithout has accepted a node that is not fenced yet
+	steps   sync.Map // of *context.CancelFunc, for the calls of Exclude
 }
 
 // New creates the Recoverer and registers its handlers.
@@ -86,6 +84,9 @@ type Plan struct {
 	gone      []ids.Group         // of which no survivor has the state
 	// lossless is set where this node has every acknowledged entry, so that it needs nobody else.
 	lossless bool
+	// discardUnknown lets the recovery continue if the limit on volumes leaves no room for a placeholder, and
+	// discarded says that it has.
+	discardUnknown, discarded bool
 }
 
 // Recover plans a recovery and, if the request confirms it, runs it.
@@ -96,7 +97,10 @@ func (rc *Recoverer) Recover(ctx context.Context, req *api.RecoverRequest) (*api
 		warnings = r.warnings() // the block placement forgets the lost nodes once they are removed
 	}
 	if err == nil && req.Confirmed {
-		err = r.Run(ctx)
+		r.discardUnknown = req.DiscardUnknown
+		if err = r.Run(ctx); r.discarded {
+			warnings = append(warnings, discardedWarning)
+		}
 	}
 	if err != nil {
 		return nil, errs.Wrap(err, "recover", "")
@@ -461,8 +465,6 @@ func (r *Plan) await(ctx context.Context, step func() (waiting string, err error
 
 // Run recovers. The cluster state comes first, because it says which volumes exist.
 func (r *Plan) Run(ctx context.Context) error {
-	r.running.Add(1)
-	defer r.running.Add(-1)
 	if err := r.survey(ctx, survivorRequest{Lost: r.lost, Claims: !r.lossless}); err != nil {
 		return err
 	}
@@ -475,6 +477,9 @@ func (r *Plan) Run(ctx context.Context) error {
 		return err
 	}
 	if err := r.await(ctx, func() (string, error) { return r.listUnknown(ctx, claimant, unclaimed) }); err != nil {
+		return err
+	}
+	if err := r.await(ctx, func() (string, error) { return r.reclaim(ctx) }); err != nil {
 		return err
 	}
 	if err := r.await(ctx, func() (string, error) { return r.remove(ctx) }); err != nil {
@@ -526,11 +531,8 @@ func (r *Plan) rescue(ctx context.Context, groups []ids.Group) (waiting string, 
 		}
 	}
 	for g, f := range forces {
-		if v, _ := g.Volume(); !r.keeps(f.Node, g) { // the volume returns to it first, so that it keeps the replica
-			place := state.Placing{Volume: v, Epoch: r.placement(g).Epoch, Target: slices.Sorted(slices.Values(f.Voters))}
-			if _, err := r.cfg.State.Do(ctx, state.PlacingCommand(place)); err != nil {
-				waiting = fmt.Sprintf("%s cannot return to %v: %s", r.groupName(g), f.Node, errs.Line(err))
-			}
+		if !r.keeps(f.Node, g) { // the volume returns to it first, so that it keeps the replica
+			waiting = r.moveBack(ctx, g, f.Voters)
 			continue
 		}
 		if _, err := r.ask(ctx, f.Node, survivorRequest{Lost: r.lost, Group: g, Force: &f}); err != nil && !errs.Has(err, errs.Busy) {
@@ -540,13 +542,72 @@ func (r *Plan) rescue(ctx context.Context, groups []ids.Group) (waiting string, 
 	return waiting, nil
 }
 
+// moveBack begins a volume's move to survivors that still have its replicas, and returns what it waits for.
+func (r *Plan) moveBack(ctx context.Context, g ids.Group, to []ids.Node) (waiting string) {
+	ctx, cancel := context.WithTimeout(ctx, surveyLimit)
+	defer cancel()
+	v, _ := g.Volume()
+	c := state.PlacingCommand(state.Placing{Volume: v, Epoch: r.placement(g).Epoch, Target: slices.Sorted(slices.Values(to))})
+	for _, p := range to {
+		if r.cfg.Catalog.Known()[p].State == state.Leaving { // it cannot be a target
+			c = state.Command{Who: principal.Principal{Node: r.cfg.Self}, UpdateMember: &state.UpdateMember{Node: p, State: state.Active}}
+		}
+	}
+	if _, err := r.cfg.State.Do(ctx, c); err != nil {
+		return fmt.Sprintf("%s cannot return to %v: %s", r.groupName(g), to[0], errs.Line(err))
+	}
+	return fmt.Sprintf("%s has not returned to %v", r.groupName(g), to[0])
+}
+
+// reclaim moves back the volumes that had moved to the lost nodes, if a survivor has not erased its replica. It precedes
+// remove, so that catalog.Lost never holds for a volume that can be recovered. A backup would skip that volume.
+func (r *Plan) reclaim(ctx context.Context) (waiting string, err error) {
+	if err := r.refresh(ctx); err != nil {
+		return "the cluster state does not answer: " + errs.Line(err), nil
+	}
+	if err := r.survey(ctx, survivorRequest{}); err != nil {
+		return "", err
+	}
+	after := maps.Clone(r.cfg.Catalog.Known())
+	for _, p := range r.lost {
+		after[p] = state.Member{ID: p, State: state.Removed}
+	}
+	for _, v := range r.cfg.Catalog.AllVolumes() {
+		if !catalog.Lost(&v, after) {
+			continue
+		}
+		g := v.ID.Group()
+		all := r.replicas(g)
+		switch verdict, f := voters.Rescue(all); verdict {
+		case voters.Stranded:
+			return "", r.hopeless(g, verdict)
+		case voters.Settling:
+			waiting = r.election(g)
+		case voters.Stuck:
+			waiting = r.moveBack(ctx, g, f.Voters)
+		case voters.Serving:
+			i := slices.IndexFunc(all, func(x voters.Replica) bool { return x.Leads && !x.Witness })
+			waiting = r.moveBack(ctx, g, []ids.Node{all[i].Node})
+		}
+	}
+	return waiting, nil
+}
+
+// refresh brings the catalog up to date.
+func (r *Plan) refresh(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, surveyLimit)
+	defer cancel()
+	if err := r.cfg.State.Sync(ctx); err != nil {
+		return err
+	}
+	return r.cfg.Catalog.Refresh()
+}
+
 // remove removes the lost nodes from the cluster state.
 func (r *Plan) remove(ctx context.Context) (waiting string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, surveyLimit)
 	defer cancel()
-	if err = r.cfg.State.Sync(ctx); err == nil {
-		err = r.cfg.Catalog.Refresh()
-	}
+	err = r.refresh(ctx)
 	known := r.cfg.Catalog.Known()
 	// The lost nodes may have granted job IDs that no survivor knows of. Skipping them precedes
 	// the removal so that a repeated recovery neither omits it nor does it again.

@@ -27,6 +27,8 @@ const unclaimedVolume = "unclaimed-blocks"
 const unclaimedWarning = "a survivor has lost or not yet built the record of which volumes use its blocks, and some may belong to a volume that only the lost nodes knew. " +
 	"The empty volume %[1]s keeps those blocks. Once you need no export from the lost nodes' disks: sudo unum volume delete --force %[1]s"
 
+const discardedWarning = "the limit on volumes left no room to list all that only the lost nodes knew, so the survivors will free the blocks of the others"
+
 // Unfinished reports whether a recovery has begun and not yet removed the lost nodes. The cluster state may lack
 // volumes until then.
 func (rc *Recoverer) Unfinished() bool {
@@ -34,9 +36,6 @@ func (rc *Recoverer) Unfinished() bool {
 	lost := rc.cfg.File.Info().Lost
 	return slices.ContainsFunc(lost, member) && (rc.cfg.Catalog.Refresh() != nil || slices.ContainsFunc(lost, member))
 }
-
-// Recovering is Unfinished, but on the coordinator it lasts until the volumes have returned to the survivors.
-func (rc *Recoverer) Recovering() bool { return rc.running.Load() > 0 || rc.Unfinished() }
 
 // Exclude runs a step of a volume's creation unless a recovery is unfinished. It interrupts the step when one begins,
 // or a command that waits for a quorum would get the first free number.
@@ -75,11 +74,7 @@ func (r *Plan) listUnknown(ctx context.Context, last ids.Volume, unclaimed bool)
 	ctx, cancel := context.WithTimeout(ctx, surveyLimit)
 	defer cancel()
 	for {
-		err := r.cfg.State.Sync(ctx)
-		if err == nil {
-			err = r.cfg.Catalog.Refresh()
-		}
-		if err != nil {
+		if err := r.refresh(ctx); err != nil {
 			return "the cluster state does not answer: " + errs.Line(err), nil
 		}
 		next, known := r.cfg.Catalog.Volumes().Next, r.cfg.Catalog.Known()
@@ -101,9 +96,16 @@ func (r *Plan) listUnknown(ctx context.Context, last ids.Volume, unclaimed bool)
 			c.AddVolume = &state.AddVolume{Name: name, Dir: ids.RootInode, Entry: name, Voters: r.lost[i : i+1]}
 		}
 		switch _, err := r.cfg.State.Do(ctx, c); {
+		case errs.Has(err, errs.NoSpace) && r.discardUnknown:
+			r.discarded = true
+			return "", nil
 		case errs.Has(err, errs.Invalid), errs.Has(err, errs.NoSpace):
+			remedy := "remove the cause, then repeat: " + Command(r.lost) + "; " + ExportHint
+			if errs.Has(err, errs.NoSpace) {
+				remedy = "first export those volumes from the lost nodes' disks, with unum volume export --with DIR for each stopped survivor; then " + Command(r.lost) + " --discard-unknown"
+			}
 			return "", errs.E(errs.ClassOf(err), "", "", "cannot add volume %s, without which the survivors would free blocks that only the lost nodes knew: %w", name, err).
-				WithRemedy("remove the cause, then repeat: %s; %s", Command(r.lost), ExportHint)
+				WithRemedy("%s", remedy)
 		case err != nil:
 			return "a volume that only the lost nodes knew cannot be listed: " + errs.Line(err), nil
 		}
