@@ -149,7 +149,27 @@ func TestSocketPrograms(t *testing.T) {
 	c.does("ana@n2", "ssh-keygen -qt ed25519 -N '' -C shared-key -f key; SSH_AUTH_SOCK=/unum/agent ssh-add -q key")
 	c.reads("ana@n1", "SSH_AUTH_SOCK=/unum/agent ssh-add -l", "shared-key")
 	c.reads("ana@n1", "SSH_AUTH_SOCK=/unum/agent UNUM run --on n2 ssh-add -l", "shared-key")
+	c.liveSocketStays()
 	c.sshAgentFlag()
+}
+
+// liveSocketStays has a client and a transaction, which cannot reach an agent, try to replace its socket.
+func (c folk) liveSocketStays() {
+	c.does("n1", "UNUM user add eva --uid 4001")
+	c.must("n3", "echo "+c.does("n1", "UNUM user invite eva")+" | UNUM login")
+	const gpg, ask = "export GNUPGHOME=/unum/shared; ", "gpg-connect-agent 'getinfo pid' /bye"
+	agent := c.does("n1", gpg+"mkdir -m 700 shared; gpgconf --launch gpg-agent; "+ask)
+	c.does("n1", "chmod -R a+rwX shared; touch shared/file")
+	for node, in := range map[string]string{"n3": "", "n1": "UNUM tx ", "n2": "UNUM tx "} {
+		c.fails(node, in+"rm /unum/shared/S.gpg-agent", "busy")
+		c.fails(node, in+"mv /unum/shared/file /unum/shared/S.gpg-agent", "busy")
+		c.fails(node, gpg+in+"gpg-agent --daemon", "Address already in use")
+	}
+	c.gets("n2", gpg+ask, agent)
+	c.does("n1", "kill -9 "+strings.Fields(agent)[1])
+	c.comes("n1", sock+"connect shared/S.gpg-agent", "ECONNREFUSED")
+	c.does("n3", "rm /unum/shared/S.gpg-agent")
+	c.does("n2", "UNUM tx rm /unum/shared/S.gpg-agent.ssh")
 }
 
 func (c folk) sshAgentFlag() {
@@ -162,6 +182,9 @@ func (c folk) sshAgentFlag() {
 	c.reads("ana@n1", "ln -s /tmp/agent link; SSH_AUTH_SOCK=/unum/link UNUM run --ssh-agent --on n2 ssh-add -l", "shared-key")
 	path := c.does("ana@n1", agent+"UNUM run --ssh-agent --on n2 printenv SSH_AUTH_SOCK")
 	c.gets("bob@n2", sock+"connect "+path, "EACCES")
+	for _, n := range []string{"n1", "n2"} { // its job has ended
+		c.comes("ana@"+n, sock+"connect "+path, "ECONNREFUSED")
+	}
 	c.fails("bob@n1", agent+"UNUM run --ssh-agent true", "may not connect")
 	c.fails("ana@n1", "SSH_AUTH_SOCK= UNUM run --ssh-agent true", "SSH_AUTH_SOCK is not set")
 	c.fails("ana@n1", "SSH_AUTH_SOCK=/tmp/none UNUM run --ssh-agent true", "no server listens")
@@ -169,7 +192,7 @@ func (c folk) sshAgentFlag() {
 	pid := c.does("ana@n1", sock+"serve /tmp/mine")
 	c.reads("ana@n1", "SSH_AUTH_SOCK=/tmp/mine UNUM run --ssh-agent --on n2 sh -c '"+sock+"who $SSH_AUTH_SOCK'", "caller 5001:5001 groups [5001, 5100] sender 5001")
 	c.does("ana@n1", "kill "+pid+"; rm /tmp/mine; ssh-agent -a /tmp/next; SSH_AUTH_SOCK=/tmp/next UNUM run --ssh-agent true")
-	c.gets("ana@n1", "ls "+filepath.Dir(path)+" | wc -l", "2") // the file for /tmp/mine is gone
+	c.does("ana@n1", "test ! -e "+path)
 
 	// Root has the same IDs on both nodes, which a migration needs.
 	id := c.does("n1", `export SSH_AUTH_SOCK=/tmp/roots; ssh-agent -a /tmp/roots >/dev/null; ssh-add -q - <key
@@ -179,7 +202,5 @@ func (c folk) sshAgentFlag() {
 	c.lab("restart", "n1")
 	c.reads("n2", "touch moved; UNUM wait "+id+"; UNUM logs "+id, "shared-key")
 
-	c.does("n1", "UNUM user add eva --uid 4001")
-	c.must("n3", "echo "+c.does("n1", "UNUM user invite eva")+" | UNUM login")
 	c.fails("n3", agent+"UNUM run --ssh-agent true", "not available on a client node")
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/remote"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
+	"github.com/unum-os/unum/internal/fs/sockets"
 	"github.com/unum-os/unum/internal/fs/userfs"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/usermount"
@@ -68,7 +69,7 @@ func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
 	}
 	s.Sessions, s.Parts = sessions, append(s.Parts, sessions.Run)
 
-	local := userfs.New(sessions, userfs.Config{Account: u.Account, User: u.IDs, Map: u.Map})
+	local := userfs.New(sockets.Guard(sessions, n.askSocketLive(u, s)), userfs.Config{Account: u.Account, User: u.IDs, Map: u.Map})
 	s.Mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: local, Log: n.part("fusefs"), Guard: true, Unprivileged: true, Passthrough: true,
 		Patience: n.catalog.Patience})
 	mirrored.SetKernel(treeKernel{sessions.Attach(s.Mount), func() idmap.Map { return u.Map }})

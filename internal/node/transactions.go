@@ -6,6 +6,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/sockets"
 	"github.com/unum-os/unum/internal/fs/tx/txfs"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/job/txserver"
@@ -21,7 +22,7 @@ func (n *Node) openTransactions() *txserver.Server {
 			return node, err
 		},
 		View:  txfs.Config{Used: f.rollback.Used, StatFS: f.tree.StatFS, Patience: n.filePatience},
-		Local: func(view vfs.Tree) vfs.Tree { return f.people.Local(view) }})
+		Local: func(view vfs.Tree) vfs.Tree { return f.people.Local(sockets.Guard(view, f.sockets.Live)) }})
 	api.RegisterTransactionsServer(n.calls, s)
 	n.ctl.Admit = s.Admit
 	return s

@@ -25,7 +25,7 @@ const (
 
 // request returns what asks the bridge's origin on behalf of a user with local IDs.
 func (b *bridge) request(user idmap.IDs, m idmap.Map) request {
-	return request{Inode: b.ino, Path: b.origin.Path, User: m.ToTree.IDs(user), Seen: m.Version}
+	return request{Inode: b.ino, Path: b.origin.Path, Job: b.origin.Job, User: m.ToTree.IDs(user), Seen: m.Version}
 }
 
 // stale reports whether the bridge's server is known to be dead.

@@ -7,7 +7,7 @@
 //     probes the server, and opens or closes the bridge. Each connection to a bridge gets an RPC tunnel to the origin,
 //     whose daemon connects to the server.
 //   - A forwarding socket's origin also has a path outside the shared file system. Nothing is bound to such a file, so
-//     even its own node uses a bridge.
+//     even its own node uses a bridge. It works only until its job ends.
 //
 // # Invariants
 //
@@ -18,7 +18,7 @@
 //
 // # Lock order
 //
-// Service.forwarding precedes Service.mu, which is a leaf.
+// Service.mu is a leaf.
 //
 // # Failure
 //

@@ -2,24 +2,33 @@ package sockets
 
 import (
 	"context"
-	"crypto/sha256"
-	"errors"
-	"fmt"
-	"strings"
+	"strconv"
+	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// Forward returns the name of a socket file in dir that forwards to a user's server at a path on this node. The user
-// has cluster IDs, and owns dir. Forward also removes this node's files there whose paths no longer exist.
-func (s *Service) Forward(ctx context.Context, dir ids.Inode, path string, user idmap.IDs) (string, error) {
-	o := origin{Node: s.cfg.RPC.Self(), Path: []byte(path)}
-	r := &request{Path: o.Path, User: user}
+const (
+	// recordPoll is how often a connection looks for the record of a job that has just started.
+	recordPoll = 20 * time.Millisecond
+	// endPoll is how often an open connection checks that its job has not ended.
+	endPoll = time.Second
+	// keepUnsure is how long a forwarding socket stays if its job is lost or has no record, because it may yet run.
+	keepUnsure = 24 * time.Hour
+)
+
+// Forward returns the name of a new socket file in dir that forwards to a user's server at a path on this node, until
+// a job ends. The user has cluster IDs, and owns dir. Forward also removes the files of ended jobs there.
+func (s *Service) Forward(ctx context.Context, dir ids.Inode, path string, user idmap.IDs, job ids.Job) (string, error) {
+	r := &request{Path: []byte(path), User: user}
 	local, err := s.localUser(ctx, r)
 	if err != nil {
 		return "", err
@@ -29,50 +38,60 @@ func (s *Service) Forward(ctx context.Context, dir ids.Inode, path string, user 
 		return "", errs.E(errs.Invalid, "", "", "%s", answerFor(err).Error()).WithRemedy("ssh-add -l")
 	}
 	c.Close()
-	sum := sha256.Sum256(o.Path)
-	prefix := o.Node.String() + "-"
-	name := fmt.Sprintf("%s%x", prefix, sum[:8])
-	created, err := s.createForwarder(ctx, dir, name, o, user)
-	if created {
-		s.prune(ctx, dir, prefix, local)
+	s.prune(ctx, dir)
+	name := strconv.FormatUint(uint64(job), 10)
+	a, err := s.cfg.Files.Make(ctx, dir, name, meta.Attr{Mode: unix.S_IFSOCK | 0o600, Uid: user.UID, Gid: user.GID}, "")
+	if err != nil {
+		return "", err
 	}
-	return name, err
-}
-
-func (s *Service) createForwarder(ctx context.Context, dir ids.Inode, name string, o origin, user idmap.IDs) (created bool, err error) {
-	s.forwarding.Lock()
-	defer s.forwarding.Unlock()
-	files := s.cfg.Files
-	a, err := files.Lookup(ctx, dir, name)
-	if err == nil {
-		has, oerr := s.originOf(ctx, &a)
-		if unlessAbsent(oerr) != nil || has.Node == o.Node && string(has.Path) == string(o.Path) {
-			return false, oerr
-		}
-		err = files.Remove(ctx, dir, name) // a restored copy, for example
-	}
-	if unlessAbsent(err) != nil {
-		return false, err
-	}
-	if a, err = files.Make(ctx, dir, name, meta.Attr{Mode: unix.S_IFSOCK | 0o600, Uid: user.UID, Gid: user.GID}, ""); err != nil {
-		return false, err
-	}
-	return true, s.setOrigin(ctx, &a, o)
+	return name, s.setOrigin(ctx, &a, origin{Node: s.cfg.RPC.Self(), Path: r.Path, Job: job})
 }
 
 // prune ignores failures, because the next call tries again.
-func (s *Service) prune(ctx context.Context, dir ids.Inode, prefix string, user idmap.IDs) {
+func (s *Service) prune(ctx context.Context, dir ids.Inode) {
 	names, _ := s.cfg.Files.List(ctx, dir)
 	for _, name := range names {
-		if !strings.HasPrefix(name, prefix) {
-			continue
-		}
-		a, err := s.cfg.Files.Lookup(ctx, dir, name)
+		job, err := strconv.ParseUint(name, 10, 64)
 		if err != nil {
 			continue
 		}
-		if o, _ := s.originOf(ctx, &a); len(o.Path) > 0 && errors.Is(s.probe(&request{Path: o.Path}, user), unix.ENOENT) {
+		state, err := s.cfg.JobState(ids.Job(job))
+		ended := err == nil && state.Finished()
+		if errs.Has(err, errs.NotFound) || state == jobstate.Lost {
+			a, err := s.cfg.Files.Lookup(ctx, dir, name)
+			ended = err == nil && clock.Wall().Sub(time.Unix(0, a.Btime)) > keepUnsure
+		}
+		if ended {
 			_ = s.cfg.Files.Remove(ctx, dir, name)
 		}
 	}
+}
+
+// awaitJob returns nil if a job has not ended. A new job is recorded shortly after its start, and a record can be
+// deleted, so a missing one counts as an end when ctx is done.
+func (s *Service) awaitJob(ctx context.Context, job ids.Job) error {
+	for {
+		switch state, err := s.cfg.JobState(job); {
+		case err == nil && !state.Finished():
+			return nil
+		case err != nil && !errs.Has(err, errs.NotFound):
+			return err
+		case err == nil || !clock.Sleep(ctx, recordPoll):
+			return noServer
+		}
+	}
+}
+
+// untilEnd returns a context that ends with a recorded job.
+func (s *Service) untilEnd(job ids.Job) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(s.ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for clock.Sleep(ctx, endPoll) {
+			if state, err := s.cfg.JobState(job); errs.Has(err, errs.NotFound) || err == nil && state.Finished() {
+				cancel()
+			}
+		}
+	})
+	return ctx, func() { cancel(); wg.Wait() }
 }

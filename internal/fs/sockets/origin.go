@@ -18,6 +18,7 @@ const maxOrigins = 4096
 type origin struct {
 	Node ids.Node `cbor:"1,keyasint"`
 	Path []byte   `cbor:"2,keyasint,omitempty"` // of a forwarding socket's server, on that node
+	Job  ids.Job  `cbor:"3,keyasint,omitempty"` // with whose end the forwarding ends
 }
 
 // fileID tells a file from an earlier one with its number, as after a recovery.

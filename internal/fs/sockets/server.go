@@ -33,6 +33,7 @@ type request struct {
 	Path  []byte    `cbor:"2,keyasint,omitempty"` // as in origin
 	User  idmap.IDs `cbor:"3,keyasint"`           // cluster IDs of the caller; in a probe, of the file's owner
 	Seen  uint64    `cbor:"4,keyasint,omitempty"` // the version of the table that gave them
+	Job   ids.Job   `cbor:"5,keyasint,omitempty"` // as in origin
 }
 
 // An answer is the byte that a request gets. All but accepted are also errors.
@@ -158,6 +159,9 @@ func (s *Service) handleProbe(ctx context.Context, _ ids.Node, body, _ []byte) (
 	defer leave()
 	var user idmap.IDs // root, because the file's mode may exclude its owner
 	if len(r.Path) > 0 {
+		if state, err := s.cfg.JobState(r.Job); err == nil && state.Finished() {
+			return noServer, nil, nil
+		}
 		if user, err = s.localUser(ctx, &r); err != nil {
 			return nil, nil, err
 		}
@@ -188,9 +192,19 @@ func (s *Service) serve(ctx context.Context, from ids.Node, tunnel net.Conn) {
 		return
 	}
 	defer leave()
+	lasts := s.ctx
+	if len(r.Path) > 0 {
+		if err := s.awaitJob(ctx, r.Job); err != nil {
+			reply(answerFor(err))
+			return
+		}
+		var end func()
+		lasts, end = s.untilEnd(r.Job)
+		defer end()
+	}
 	server, err := s.dialServer(&r, user)
 	if reply(answerFor(err)); err == nil {
-		s.explain(relay(s.ctx, server, tunnel, user), r.Inode, from, user.UID)
+		s.explain(relay(lasts, server, tunnel, user), r.Inode, from, user.UID)
 	}
 }
 

@@ -11,8 +11,10 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 const (
@@ -50,7 +52,11 @@ type Config struct {
 	// Gone reports whether a node has left the cluster, or has been unresponsive for at least the given time.
 	Gone     func(n ids.Node, silence time.Duration) bool
 	Patience func() time.Duration
-	Log      *slog.Logger
+	// JobState reads this node's copy of the cluster state. It returns class NotFound for a job without a record.
+	JobState func(ids.Job) (jobstate.State, error)
+	// Committed returns an inode's attributes without acquiring a lease.
+	Committed func(context.Context, ids.Inode) (meta.Attr, error)
+	Log       *slog.Logger
 }
 
 // Service keeps a node's bridges, and connects other nodes to its servers.
@@ -63,8 +69,6 @@ type Service struct {
 
 	paused  atomic.Bool
 	inMount atomic.Int32 // threads between enterMount and leaveMount
-
-	forwarding sync.Mutex // held while Forward changes files
 
 	mu          sync.Mutex
 	origins     map[fileID]origin

@@ -11,7 +11,10 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -22,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 )
 
 func must[T any](v T, err error) T {
@@ -178,6 +182,37 @@ func TestConnectAsUser(t *testing.T) {
 	must(0, os.Chmod(path, 0o666))
 	_, err := s.dialServer(r, bob)
 	expect("forwarding to another user's server", err, denied)
+}
+
+func TestForwardingEndsWithItsJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var state atomic.Uint32
+		s := &Service{ctx: t.Context(), cfg: Config{JobState: func(ids.Job) (jobstate.State, error) {
+			if state.Load() == 0 {
+				return 0, errs.NotFound.Err()
+			}
+			return jobstate.State(state.Load()), nil
+		}}}
+		await := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), requestLimit)
+			defer cancel()
+			return s.awaitJob(ctx, 1)
+		}
+		if err := await(); err != noServer {
+			t.Errorf("a job without a record: %v", err)
+		}
+		time.AfterFunc(time.Second, func() { state.Store(uint32(jobstate.Running)) })
+		if err := await(); err != nil {
+			t.Errorf("a job that is recorded late: %v", err)
+		}
+		open, stop := s.untilEnd(1)
+		defer stop()
+		time.AfterFunc(time.Minute, func() { state.Store(uint32(jobstate.Exited)) })
+		<-open.Done()
+		if err := await(); err != noServer {
+			t.Errorf("after the connection has ended: %v", err)
+		}
+	})
 }
 
 func TestPause(t *testing.T) {

@@ -36,9 +36,9 @@ func (t *tree) mayBridge(a *meta.Attr) bool {
 }
 
 // release takes back an entry that the kernel will not get.
-func (t *tree) release(e *vfs.Entry) {
-	t.Tree.Forget(e.Node(), 1)
-	t.Tree.Replied(vfs.OpOther, e.Node())
+func release(t vfs.Tree, e *vfs.Entry) {
+	t.Forget(e.Node(), 1)
+	t.Replied(vfs.OpOther, e.Node())
 }
 
 // Mknod records the origin of a socket file before bind(2) returns.
@@ -47,7 +47,7 @@ func (t *tree) Mknod(ctx context.Context, req vfs.Request, dir ids.Inode, name s
 	if err != nil || !isSocket(&e.Attr) {
 		return e, err
 	}
-	t.release(&e)
+	release(t.Tree, &e)
 	ctx = context.WithoutCancel(ctx) // the file exists, so a signal must not fail the call
 	if err = t.s.setOrigin(ctx, &e.Attr, origin{Node: t.s.cfg.RPC.Self()}); err == nil {
 		e, err = t.Tree.Lookup(ctx, vfs.Request{}, e.Attr.Ino, ".")
@@ -67,7 +67,7 @@ func (t *tree) Lookup(ctx context.Context, req vfs.Request, dir ids.Inode, name 
 		if e.Named = 0; e.Attr.Ino == prepared || try == maxLookups || name == "." || ownThread(req.Pid) {
 			break
 		}
-		t.release(&e)
+		release(t.Tree, &e)
 		req.Waits()
 		if err := t.s.prepare(ctx, &e.Attr, req.Uid); err != nil {
 			return vfs.Entry{}, err

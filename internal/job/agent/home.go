@@ -203,12 +203,12 @@ func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok
 		return failed(err), false
 	} else if err := r.chooseMounts(ctx); err != nil {
 		return r.hindered(err, aMajority), false
-	} else if err := r.forwardSSHAgent(ctx); err != nil {
-		return r.hindered(err, aMajority), false
 	} else if err := r.chooseNetwork(ctx, peer); err != nil {
 		return r.hindered(err, aMajority), false
 	} else if r.l.Job, err = h.cfg.Registry.NewID(ctx); err != nil {
 		return r.hindered(errs.Wrap(err, "allocate a job ID", ""), aMajority), false
+	} else if err := r.forwardSSHAgent(ctx); err != nil {
+		return r.hindered(err, aMajority), false
 	}
 	return jobapi.Event{}, true
 }

@@ -21,7 +21,7 @@ const (
 
 // Forwarder is sockets.Service.
 type Forwarder interface {
-	Forward(ctx context.Context, dir ids.Inode, path string, user idmap.IDs) (name string, err error)
+	Forward(ctx context.Context, dir ids.Inode, path string, user idmap.IDs, job ids.Job) (name string, err error)
 }
 
 // forwardSSHAgent points the job's SSH_AUTH_SOCK at a socket in the shared file system that forwards to the caller's
@@ -43,7 +43,7 @@ func (r *run) forwardSSHAgent(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		name, err := cfg.Sockets.Forward(ctx, ino, path, r.l.As.Tree)
+		name, err := cfg.Sockets.Forward(ctx, ino, path, r.l.As.Tree, r.l.Job)
 		if err != nil {
 			return errs.Wrap(err, "forward the SSH agent", path)
 		}
