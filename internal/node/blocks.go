@@ -53,7 +53,9 @@ func (n *Node) volumeMachine(v ids.Volume) multiraft.Machine {
 	f := &n.fs
 	m := &meta.Machine{OnFolded: func(files []meta.Folded) { f.tidier.Moved(files) }}
 	blockrefs.Attach(m, v, func() *blockrefs.Service { return f.refs })
-	announce := m.OnApplied
+	m.OnAbandoned = func() { f.servers.Abandoned(v.Group()) }
+	announce, installed := m.OnApplied, m.OnInstalled
+	m.OnInstalled = func() { installed(); m.OnAbandoned() } // the skipped entries may have ended sessions
 	m.OnApplied = func(index uint64) { announce(index); f.tx.Applied(v) }
 	return m
 }

@@ -111,6 +111,7 @@ func (t *txn) take(k *Take) *Results {
 	if _, away := t.Get(t.Key(tagAway, uint64(k.Session))); !away {
 		return refused(errs.Busy, "session %d is not away", k.Session)
 	}
+	t.abandoned = k.Loss != Unlocked
 	for _, ino := range k.Inos {
 		var old Loss
 		key := t.Key(tagLoss, uint64(k.Session), uint64(ino))

@@ -44,6 +44,8 @@ type Machine struct {
 	OnJournal func()
 	// OnBuilding is called when a command leaves the index incomplete, likewise. Nil: nobody is told.
 	OnBuilding func()
+	// OnAbandoned is called when a command has ended a session or taken its leases, likewise. Nil: nobody is told.
+	OnAbandoned func()
 	// OnInstalled is called when the state was replaced by another replica's, whose
 	// blocks nobody was told of. It must not block. Nil: nobody is told.
 	OnInstalled func()
@@ -102,6 +104,9 @@ func (m *Machine) apply(r pebble.Reader, w pebble.Writer, space Space, index uin
 	}
 	if m.OnFolded != nil && len(t.folded) > 0 {
 		m.OnFolded(t.folded)
+	}
+	if m.OnAbandoned != nil && t.abandoned {
+		m.OnAbandoned()
 	}
 	return res
 }

@@ -37,6 +37,7 @@ func (t *txn) end(id ids.Session) *Results {
 		return res
 	}
 	t.begin(0)
+	t.abandoned = true
 	for _, ino := range t.inodesOf(tagKept, uint64(id)) {
 		t.dropKeeper(ino, id)
 	}

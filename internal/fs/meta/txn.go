@@ -34,7 +34,10 @@ type txn struct {
 	count    *counters
 	seen     *counters // as the state has them; count goes before
 	folded   []Folded
-	indexer  *indexer // nil: the volume has no index
+
+	abandoned bool // see Machine.OnAbandoned
+
+	indexer *indexer // nil: the volume has no index
 
 	authorizer *Authorizer // nil for a trusted node
 	denied     bool        // it has refused an operation

@@ -101,6 +101,7 @@ type Server struct {
 	count     *counts
 	idleAfter time.Duration // tests lower it
 	requests  atomic.Int32  // in progress
+	abandoned atomic.Int64  // the time of day of the last Servers.Abandoned
 
 	hints       hints
 	clientNodes sync.Map // ids.Node to *clientNode

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 )
@@ -61,6 +62,7 @@ func (s *Servers) Add(g ids.Group, r Replica, state State, b Blocks) {
 	if g != ids.RootGroup { // every fence begins there
 		x.cfg.Missed = s.Missed
 	}
+	x.abandoned.Store(clock.Wall().UnixNano()) // what an earlier process has applied is unknown
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.by[g] = x
@@ -90,6 +92,14 @@ func (s *Servers) Drop(g ids.Group) {
 func (s *Servers) Nudge(g ids.Group) {
 	if x := s.of(g); x != nil {
 		x.Nudge()
+	}
+}
+
+// Abandoned tells that a group's replica has applied the end of a session, or the loss of its leases. It never blocks
+// for long.
+func (s *Servers) Abandoned(g ids.Group) {
+	if x := s.of(g); x != nil {
+		x.abandoned.Store(clock.Wall().UnixNano())
 	}
 }
 

@@ -22,6 +22,7 @@ func (l *leadership) takeover() error {
 	if _, err := l.propose(l.ctx, &meta.Command{Barrier: true}); err != nil {
 		return err
 	}
+	l.beginWatches()
 	if err := l.restoreHold(); err != nil {
 		return err
 	}

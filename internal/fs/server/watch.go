@@ -34,21 +34,21 @@ type watcher struct {
 	stream, seq uint64 // of the latest request
 	asked       clock.Instant
 	set         change.Subscription
-	readable    map[ids.Inode]bool // of a client node: the last check of each watched inode
-	at          uint64             // the first report that the node may not have
-	replied     uint64             // the request that was answered last
-	sent        uint64             // what at becomes when that reply is acknowledged
+	readable    map[ids.Inode]clock.Instant // of a client node: when a watched inode passed its last check; 0 if it failed
+	at          uint64                      // the first report that the node may not have
+	replied     uint64                      // the request that was answered last
+	sent        uint64                      // what at becomes when that reply is acknowledged
 }
 
-// eventFilter removes what a receiver may not see.
-type eventFilter func([]change.Event) ([]change.Event, error)
+// eventFilter removes what a receiver may not see. With gap, that may include changes which it needs.
+type eventFilter func([]change.Event) (kept []change.Event, gap bool, err error)
 
 func (s *Server) watch(ctx context.Context, from ids.Node, q *WatchRequest) (WatchReply, error) {
 	l, err := s.enter(ctx, from, &q.Caller)
 	if err != nil {
 		return WatchReply{}, err
 	}
-	return l.watch(ctx, q, func(all []change.Event) ([]change.Event, error) { return all, nil })
+	return l.watch(ctx, q, func(all []change.Event) ([]change.Event, bool, error) { return all, false, nil })
 }
 
 // watch serves a WatchRequest. A request that is repeated with the same Ack gets the same events.
@@ -91,12 +91,13 @@ func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFi
 		if grown {
 			l.tendWatches()
 		}
-		if events, err = visible(events); err != nil {
+		var withheld bool
+		if events, withheld, err = visible(events); err != nil {
 			return r, err
 		}
 
 		x.mu.Lock()
-		done, superseded := len(events) > 0 || gap || changes || ctx.Err() != nil, w.seq != q.Seq
+		done, superseded := len(events) > 0 || gap || withheld || changes || ctx.Err() != nil, w.seq != q.Seq
 		switch {
 		case superseded:
 		case done:
@@ -110,7 +111,7 @@ func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFi
 			return r, errs.E(errs.Interrupted, "watch", "", "a later request has replaced this one")
 		}
 		if done {
-			r.Events, r.Gap = change.Encode(events), gap
+			r.Events, r.Gap = change.Encode(events), gap || withheld
 			return r, nil
 		}
 		if idle {
@@ -128,7 +129,7 @@ func (x *watchState) subscribe(q *WatchRequest) (w *watcher, added change.Subscr
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if w = x.watchers[q.Session]; q.Ack == 0 && (w == nil || w.stream != q.Stream) {
-		w = &watcher{stream: q.Stream, set: change.Subscription{}, readable: map[ids.Inode]bool{}, at: x.history.End(), sent: x.history.End()}
+		w = &watcher{stream: q.Stream, set: change.Subscription{}, readable: map[ids.Inode]clock.Instant{}, at: x.history.End(), sent: x.history.End()}
 		x.watchers[q.Session] = w
 	}
 	if w == nil || w.stream != q.Stream || q.Seq < w.seq {
@@ -148,7 +149,7 @@ func (x *watchState) subscribe(q *WatchRequest) (w *watcher, added change.Subscr
 		if a.Ino == 0 || !has && len(w.set) >= change.MaxWatches {
 			continue
 		}
-		switch w.readable[a.Ino] = true; {
+		switch w.readable[a.Ino] = now; {
 		case a.Age > 0:
 			since := now.Add(-min(a.Age, time.Hour))
 			w.set[a.Ino], added[a.Ino] = since, since
@@ -248,6 +249,6 @@ func (l *leadership) stateOf(a *meta.Attr, name string, asker ids.Session) FileS
 	open := slices.ContainsFunc(l.table.Holders(a.Ino), func(h lease.Holder) bool { return h.Mode == Write }) ||
 		slices.ContainsFunc(l.table.Openers(a.Ino), func(s ids.Session) bool { return s != asker }) ||
 		l.barrier(Read, []ids.Inode{a.Ino}) != nil ||
-		slices.ContainsFunc(l.watches.abandoned, func(b abandonment) bool { return a.Mtime <= b.at && b.reach.Covers(a.Ino, Write) })
+		l.watches.incomplete(a)
 	return FileState{Name: name, Ino: a.Ino, Type: a.Mode & syscall.S_IFMT, Mtime: a.Mtime, Ctime: a.Ctime, Btime: a.Btime, Open: open}
 }

@@ -38,7 +38,22 @@ type watchState struct {
 	watched   []ids.Inode // by anybody, as of watchedAt; read-only
 	watchedAt uint64
 
-	abandoned []abandonment // leadership.mu guards it
+	access accessLog
+
+	// leadership.mu guards these.
+	abandoned []abandonment
+	forgotten int64 // the time of the latest abandonment that is not listed, whose reach is unknown
+}
+
+// beginWatches notes what the leader cannot know of earlier terms, whose entries it has applied.
+func (l *leadership) beginWatches() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	x := &l.watches
+	x.forgotten = l.s.abandoned.Load()
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.access.since = clock.Now()
 }
 
 // abandonment says that the files which a session could write may lack their last changes.
@@ -55,11 +70,22 @@ func (l *leadership) noteAbandoned(id ids.Session) {
 	x, reach := &l.watches, l.table.Reach(id)
 	if a := l.apartOf(id); a != nil {
 		reach = a.reach
+	} else if ss := l.sessions[id]; ss != nil && !ss.taken { // it has not named its leases to this leader
+		reach = lease.Everywhere()
 	}
 	if len(reach.Write.Parts) > 0 {
 		x.abandoned = slices.DeleteFunc(x.abandoned, func(a abandonment) bool { return a.by == id })
-		x.abandoned = append(x.abandoned[max(0, len(x.abandoned)-maxAbandoned):], abandonment{id, reach, clock.Wall().UnixNano()})
+		if len(x.abandoned) == maxAbandoned {
+			x.forgotten, x.abandoned = max(x.forgotten, x.abandoned[0].at), x.abandoned[1:]
+		}
+		x.abandoned = append(x.abandoned, abandonment{id, reach, clock.Wall().UnixNano()})
 	}
+}
+
+// incomplete reports whether a file may lack the last changes of a failed writer. The caller holds leadership.mu.
+func (x *watchState) incomplete(a *meta.Attr) bool {
+	last := max(a.Mtime, a.Btime) // programs give new files old mtimes
+	return last <= x.forgotten || slices.ContainsFunc(x.abandoned, func(b abandonment) bool { return last <= b.at && b.reach.Covers(a.Ino, Write) })
 }
 
 // writer is a session as a source of events.
