@@ -41,7 +41,7 @@ type Target struct {
 	// Spare, if set, selects paths that are not removed. Unexplained ignores them.
 	Spare func(path string) bool
 	// Live lists directories in the volume's root that others keep writing. The files in them are neither removed nor
-	// overwritten, although missing ones are added. Unexplained ignores them too.
+	// overwritten, although missing ones are added. Unexplained ignores them too. Their writers must not rename files.
 	Live []string
 
 	root   *os.File

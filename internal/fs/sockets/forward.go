@@ -12,7 +12,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -21,7 +20,7 @@ const (
 	recordPoll = 20 * time.Millisecond
 	// endPoll is how often an open connection checks that its job has not ended.
 	endPoll = time.Second
-	// keepUnsure is how long a forwarding socket stays if its job is lost or has no record, because it may yet run.
+	// keepUnsure is how long a forwarding socket stays if its job has no record, because it may yet start.
 	keepUnsure = 24 * time.Hour
 )
 
@@ -57,7 +56,7 @@ func (s *Service) prune(ctx context.Context, dir ids.Inode) {
 		}
 		state, err := s.cfg.JobState(ids.Job(job))
 		ended := err == nil && state.Finished()
-		if errs.Has(err, errs.NotFound) || state == jobstate.Lost {
+		if errs.Has(err, errs.NotFound) {
 			a, err := s.cfg.Files.Lookup(ctx, dir, name)
 			ended = err == nil && clock.Wall().Sub(time.Unix(0, a.Btime)) > keepUnsure
 		}
@@ -67,8 +66,8 @@ func (s *Service) prune(ctx context.Context, dir ids.Inode) {
 	}
 }
 
-// awaitJob returns nil if a job has not ended. A new job is recorded shortly after its start, and a record can be
-// deleted, so a missing one counts as an end when ctx is done.
+// awaitJob returns nil if a job has neither ended nor been lost. A new job is recorded shortly after its start, and a record
+// can be deleted, so a missing one counts as an end when ctx is done.
 func (s *Service) awaitJob(ctx context.Context, job ids.Job) error {
 	for {
 		switch state, err := s.cfg.JobState(job); {
