@@ -3,6 +3,7 @@ package node
 import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/watch"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/usermount"
@@ -21,5 +22,12 @@ func (n *Node) newUserWatchService(s *usermount.Stack) *watch.Service {
 		Inode: func(node ids.Inode) ids.Inode { return s.Offline.Inode(s.Sessions.Inode(node)) }})
 }
 
-// Arrived implements migrate.Tree.
-func (j jobFiles) Arrived(left clock.Instant) { j.parts.watch.Arrived(left) }
+// Stays implements migrate.Tree.
+func (j jobFiles) Stays(job ids.Job, self ids.Node) []change.Stay {
+	return j.parts.watch.Stays(job, self)
+}
+
+// Arriving implements migrate.Tree.
+func (j jobFiles) Arriving(job ids.Job, left clock.Instant, stays []change.Stay, has func(pid int) bool) (restored func()) {
+	return j.parts.watch.Arriving(job, left, stays, has)
+}

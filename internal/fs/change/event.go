@@ -48,6 +48,8 @@ type Event struct {
 	ToName          string
 
 	Mtime, Ctime int64 // of Ino afterwards; 0 if unknown
+
+	raised raising // Merge sets it; it is not encoded
 }
 
 // Describe copies an inode's type and times. a may be nil.

@@ -21,6 +21,7 @@ const (
 // Report is a Log that has reached the leader.
 type Report struct {
 	Session ids.Session // 0 for the leader's own
+	Node    ids.Node    // of the session
 	Arrived clock.Instant
 	Skew    time.Duration // converts the events' times to the leader's clock
 	Data    []byte        // nobody decodes it unless the volume is watched
@@ -84,6 +85,9 @@ func Merge(rs []Report, to ids.Session) (all []Event) {
 	for _, r := range rs {
 		events, _ := Decode(r.Data) // a trusted node has encoded it
 		for _, e := range events {
+			if e.Local {
+				e.raised = raising{r.Node, e.At}
+			}
 			e.At = max(min(e.At.Add(r.Skew), r.Arrived), latest[r.Session])
 			e.Local, latest[r.Session] = e.Local && r.Session == to, e.At
 			all = append(all, e)

@@ -154,6 +154,7 @@ func (r *request) watch(ctx context.Context, q *WatchRequest) (WatchReply, error
 	err := r.view(ctx, func(v *userView) error {
 		v.strict = true
 		for i := range q.Add[:min(len(q.Add), MaxWatchChanges)] {
+			q.Add[i].Stays = nil // a client node runs no jobs
 			if _, err := v.access(q.Add[i].Ino, meta.MayRead); err != nil {
 				q.Add[i].Ino = 0
 			}

@@ -35,6 +35,7 @@ type watcher struct {
 	asked       clock.Instant
 	set         change.Subscription
 	readable    map[ids.Inode]clock.Instant // of a client node: when a watched inode passed its last check; 0 if it failed
+	stays       map[ids.Inode][]change.Stay // of each watch that the node has added itself; see Watch
 	at          uint64                      // the first report that the node may not have
 	replied     uint64                      // the request that was answered last
 	sent        uint64                      // what at becomes when that reply is acknowledged
@@ -82,7 +83,10 @@ func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFi
 
 		x.mu.Lock()
 		watched := len(w.set)
-		events = append(events, w.set.Select(merged)...)
+		for _, e := range w.set.Select(merged) { // a job's previous node may report after the job has arrived
+			e.Local = e.Local || e.ReadBy(func(ino ids.Inode) ([]change.Stay, bool) { stays, ok := w.stays[ino]; return stays, ok })
+			events = append(events, e)
+		}
 		grown := len(w.set) != watched
 		if grown {
 			x.version++
@@ -129,7 +133,8 @@ func (x *watchState) subscribe(q *WatchRequest) (w *watcher, added change.Subscr
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if w = x.watchers[q.Session]; q.Ack == 0 && (w == nil || w.stream != q.Stream) {
-		w = &watcher{stream: q.Stream, set: change.Subscription{}, readable: map[ids.Inode]clock.Instant{}, at: x.history.End(), sent: x.history.End()}
+		w = &watcher{stream: q.Stream, set: change.Subscription{}, readable: map[ids.Inode]clock.Instant{}, stays: map[ids.Inode][]change.Stay{},
+			at: x.history.End(), sent: x.history.End()}
 		x.watchers[q.Session] = w
 	}
 	if w == nil || w.stream != q.Stream || q.Seq < w.seq {
@@ -142,6 +147,7 @@ func (x *watchState) subscribe(q *WatchRequest) (w *watcher, added change.Subscr
 	for _, ino := range q.Remove {
 		delete(w.set, ino)
 		delete(w.readable, ino)
+		delete(w.stays, ino)
 	}
 	added, now := change.Subscription{}, clock.Now()
 	for _, a := range q.Add {
@@ -149,7 +155,7 @@ func (x *watchState) subscribe(q *WatchRequest) (w *watcher, added change.Subscr
 		if a.Ino == 0 || !has && len(w.set) >= change.MaxWatches {
 			continue
 		}
-		switch w.readable[a.Ino] = now; {
+		switch w.readable[a.Ino], w.stays[a.Ino] = now, a.Stays; {
 		case a.Age > 0:
 			since := now.Add(-min(a.Age, time.Hour))
 			w.set[a.Ino], added[a.Ino] = since, since
@@ -174,8 +180,11 @@ func (x *watchState) past(w *watcher, q *WatchRequest, added change.Subscription
 	}
 	reports = slices.DeleteFunc(reports, func(r change.Report) bool { return r.Arrived < oldest })
 	events = added.Select(change.Merge(reports, q.Session))
-	again := change.Subscription{}
+	again, stays := change.Subscription{}, map[ids.Inode][]change.Stay{}
 	for _, a := range q.Add {
+		if a.Ino != 0 && a.Age > 0 {
+			stays[a.Ino] = a.Stays
+		}
 		if a.Again {
 			again[a.Ino] = 0
 		}
@@ -198,7 +207,8 @@ func (x *watchState) past(w *watcher, q *WatchRequest, added change.Subscription
 		}
 	}
 	for i := range events {
-		events[i].Local = events[i].Local && !again.Covers(&events[i])
+		e := &events[i]
+		e.Local = e.Local && !again.Covers(e) || e.ReadBy(func(ino ids.Inode) ([]change.Stay, bool) { list, ok := stays[ino]; return list, ok })
 	}
 	return slices.DeleteFunc(events, func(e change.Event) bool { return earlier.Covers(&e) && !again.Covers(&e) }), complete
 }

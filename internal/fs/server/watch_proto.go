@@ -56,6 +56,8 @@ type Watch struct {
 	Age time.Duration `cbor:"2,keyasint,omitempty"`
 	// Again includes those past events that the node's kernel has raised itself.
 	Again bool `cbor:"3,keyasint,omitempty"`
+	// Stays are those of the job that alone watches the inode. The events that it has read count as Local.
+	Stays []change.Stay `cbor:"4,keyasint,omitempty"`
 }
 
 // WatchReply answers a WatchRequest.

@@ -138,7 +138,7 @@ func (s *Server) report(ctx context.Context, from ids.Node, q *ReportRequest) (E
 	if w.filter != q.Filter { // the client has restarted, or has it from another leader
 		w.filter, w.version = q.Filter, x.version-1
 	}
-	x.add(change.Report{Session: q.Session, Skew: clock.Now().Sub(q.Now), Data: q.Events, Lost: q.Lost})
+	x.add(change.Report{Session: q.Session, Node: from, Skew: clock.Now().Sub(q.Now), Data: q.Events, Lost: q.Lost})
 	return Empty{}, nil
 }
 

@@ -39,6 +39,7 @@ type watch struct {
 	node  ids.Inode
 	since clock.Instant // from when it needs past events; 0 if it needs none
 	again bool          // see server.Watch
+	stays []change.Stay // likewise
 	sent  bool          // the leader has it
 
 	presumed clock.Instant // since when; 0 if a scan has found it
@@ -149,7 +150,7 @@ func (f *follower) step(ctx context.Context) error {
 	f.mu.Lock()
 	for _, w := range added {
 		if w.sent = err == nil; w.sent { // otherwise it asks for its past events again
-			w.since, w.again = 0, false
+			w.since, w.again, w.stays = 0, false, nil
 		}
 	}
 	f.mu.Unlock()
@@ -179,7 +180,7 @@ func (f *follower) request() (q server.WatchRequest, added []*watch, complete bo
 		if len(added) == server.MaxWatchChanges {
 			return q, added, false
 		}
-		a := server.Watch{Ino: ino, Again: w.again}
+		a := server.Watch{Ino: ino, Again: w.again, Stays: w.stays}
 		if w.since != 0 {
 			a.Age = max(1, clock.Now().Sub(w.since))
 		}

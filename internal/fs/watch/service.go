@@ -31,8 +31,6 @@ const (
 	cachedFor = server.Term
 	// saveRest is how many times as long as it took a save rests afterwards, and minSaveRest at least.
 	saveRest, minSaveRest = 30, time.Second
-	// inTransit is how old an event may be that a job's previous node has not raised yet.
-	inTransit = 3 * time.Second
 	// pauseWait is how long Pause waits.
 	pauseWait = time.Second
 )
@@ -73,22 +71,12 @@ type Service struct {
 
 	mu        sync.Mutex
 	followers map[ids.Volume]*follower
-	arrived   clock.Instant // the earliest argument of Arrived since the last scan
+	arrivals  map[ids.Job]*arrival
 }
 
 // New returns a Service. It starts nothing.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, unsaved: notify.NewSignal(), followers: map[ids.Volume]*follower{}}
-}
-
-// Arrived says that processes have been restored here, which were running on another node until an instant or later.
-// Their watches get the events since then.
-func (s *Service) Arrived(left clock.Instant) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.arrived == 0 || left < s.arrived {
-		s.arrived = left
-	}
+	return &Service{cfg: cfg, unsaved: notify.NewSignal(), followers: map[ids.Volume]*follower{}, arrivals: map[ids.Job]*arrival{}}
 }
 
 // Pause raises no events for some time, so that the process can exit without a call on its own mount.
@@ -117,14 +105,10 @@ func (s *Service) Run(ctx context.Context) error {
 	var processes map[int]process
 	var previous clock.Instant // no watch that the next scan finds first is older
 	for used, models := clock.Now(), s.load(); ctx.Err() == nil; models = nil {
-		s.mu.Lock()
-		arrived := s.arrived
-		s.arrived = 0
-		s.mu.Unlock()
 		began := clock.Now()
 		cost := cpuTime(func() {
 			processes = scan(s.cfg.Mount.Device(), processes)
-			s.distribute(ctx, s.collect(processes, previous, arrived), began, models)
+			s.distribute(ctx, s.collect(processes, previous, s.unserved(began)), began, models)
 		})
 		previous = began
 		clock.Sleep(ctx, min(max(scanRest*cost, minScanRest), maxScanRest))
@@ -168,12 +152,20 @@ func cpuTime(f func()) time.Duration {
 
 // collect returns the watches of processes by volume. A new one is younger than its process and than the previous scan,
 // unless it has arrived from another node.
-func (s *Service) collect(processes map[int]process, previous, arrived clock.Instant) map[ids.Volume]map[ids.Inode]*watch {
+func (s *Service) collect(processes map[int]process, previous clock.Instant, arrivals []arrival) map[ids.Volume]map[ids.Inode]*watch {
 	found := map[ids.Volume]map[ids.Inode]*watch{}
-	for _, p := range processes {
-		since, again := max(p.born, previous), arrived != 0 && p.born >= arrived.Add(-tick)
+	for pid, p := range processes {
+		if len(p.nodes) == 0 {
+			continue
+		}
+		since, stays := max(p.born, previous), []change.Stay(nil)
+		i := slices.IndexFunc(arrivals, func(a arrival) bool { return a.has(pid) })
+		again := i >= 0
 		if again {
-			since = arrived.Add(-inTransit)
+			if arrivals[i].restored == 0 { // a later scan subscribes for it
+				continue
+			}
+			since, stays = arrivals[i].left.Add(-inTransit), arrivals[i].stays
 		}
 		for _, node := range p.nodes {
 			ino := s.cfg.Inode(node)
@@ -186,8 +178,11 @@ func (s *Service) collect(processes map[int]process, previous, arrived clock.Ins
 			if all := found[ino.Volume()]; all[ino] != nil {
 				w := all[ino]
 				w.node, w.since, w.again = max(w.node, node), min(w.since, since), w.again || again
+				if !slices.Equal(w.stays, stays) { // one of the two needs the events that the other has read
+					w.stays = nil
+				}
 			} else if len(all) < change.MaxWatches {
-				all[ino] = &watch{node: node, since: since, again: again}
+				all[ino] = &watch{node: node, since: since, again: again, stays: stays}
 			}
 		}
 	}

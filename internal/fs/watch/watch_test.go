@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"syscall"
 	"testing"
@@ -153,10 +154,35 @@ func TestNewWatchesGetNoOlderEvents(t *testing.T) {
 	const s = clock.Instant(1e9)
 	service := New(Config{Inode: func(node ids.Inode) ids.Inode { return node }})
 	found := service.collect(map[int]process{
-		1: {born: 1 * s, nodes: []ids.Inode{1, ids.Synthetic}}, 2: {born: 15 * s, nodes: []ids.Inode{2}}, 3: {born: 21 * s, nodes: []ids.Inode{3}},
-	}, 10*s, 20*s)
-	got := found[0]
-	if len(found) != 1 || *got[1] != (watch{node: 1, since: 10 * s}) || *got[2] != (watch{node: 2, since: 15 * s}) || *got[3] != (watch{node: 3, since: (20 * s).Add(-inTransit), again: true}) {
-		t.Errorf("%v: %+v, %+v, %+v", found, got[1], got[2], got[3])
+		1: {born: 1 * s, nodes: []ids.Inode{1, ids.Synthetic}}, 2: {born: 15 * s, nodes: []ids.Inode{2}},
+	}, 10*s, nil)
+	if want := (map[ids.Inode]*watch{1: {node: 1, since: 10 * s}, 2: {node: 2, since: 15 * s}}); len(found) != 1 || !reflect.DeepEqual(found[0], want) {
+		t.Errorf("%v: %+v, %+v", found, found[0][1], found[0][2])
+	}
+}
+
+func TestRestoredJobAsksForWhatItHasNotRead(t *testing.T) {
+	newService := func() *Service { return New(Config{Inode: func(node ids.Inode) ids.Inode { return node }}) }
+	const job, own, shared = 7, 1, 2
+	service, stays, left := newService(), newService().Stays(job, 2), clock.Now()
+	scan := func() map[ids.Inode]*watch {
+		processes := map[int]process{10: {born: left, nodes: []ids.Inode{own, shared}}, 11: {born: left, nodes: []ids.Inode{shared}}}
+		return service.collect(processes, 0, service.unserved(clock.Now()))[0]
+	}
+	old := change.Stay{Node: 3, To: left, Wall: clock.Wall().Add(-2 * change.KeepFor).UnixNano()}
+	restored := service.Arriving(job, left, append([]change.Stay{old}, stays...), func(pid int) bool { return pid == 10 })
+	if got := scan(); got[own] != nil || got[shared].again {
+		t.Errorf("during the restore: %+v, %+v", got[own], got[shared])
+	}
+	restored()
+	got := scan()
+	if w := got[own]; !w.again || w.since != left.Add(-inTransit) || !slices.Equal(w.stays, stays) || !got[shared].again || got[shared].stays != nil {
+		t.Errorf("after the restore: %+v, %+v", w, got[shared])
+	}
+	if scan()[own].again {
+		t.Error("the next scan asks again")
+	}
+	if next := service.Stays(job, 1); len(next) != 2 || next[0] != stays[0] || next[1].Node != 1 || next[1].From < left {
+		t.Errorf("at the next move: %+v", next)
 	}
 }

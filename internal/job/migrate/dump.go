@@ -242,6 +242,9 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 		return nil, err
 	}
 	m.Reach(StepFrozen)
+	if m.cfg.Tree != nil { // before the survey, which refuses unread events
+		p.Stays = m.cfg.Tree.Stays(d.id, m.cfg.Self)
+	}
 	if d.holds, err = d.survey(true); err != nil {
 		return nil, err
 	}

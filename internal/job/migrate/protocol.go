@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/handoff"
 	"github.com/unum-os/unum/internal/job/migrate/inspect"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -69,8 +70,9 @@ type Tree interface {
 	Pass(ctx context.Context, inos []ids.Inode) error
 	// Inherit lets threads take locks beside those of another node, until drop ends those, or forget.
 	Inherit(locks []handoff.Lock, is func(thread uint32) bool) (drop func(context.Context) error, forget func())
-	// Arrived gives the inotify watches of restored processes the events since an instant.
-	Arrived(left clock.Instant)
+	// Stays and Arriving give a restored job's inotify watches the events that it has missed; see watch.Service.
+	Stays(job ids.Job, self ids.Node) []change.Stay
+	Arriving(job ids.Job, left clock.Instant, stays []change.Stay, has func(pid int) bool) (restored func())
 	// Reopen opens a file that was passed.
 	Reopen(ctx context.Context, mount string, ino ids.Inode, write bool) (*os.File, error)
 }
@@ -155,6 +157,7 @@ type Packed struct {
 	Left    int64          `cbor:"7,keyasint,omitempty"` // of its time, in nanoseconds; 0: it has no limit
 	CPU     int64          `cbor:"8,keyasint,omitempty"` // that it has used, in nanoseconds
 	Logs    []ids.Inode    `cbor:"9,keyasint,omitempty"` // of its checkpoints
+	Stays   []change.Stay  `cbor:"10,keyasint,omitempty"`
 }
 
 // toSource is a message of the target. One field is set, except for Lazy, Needs and Spent.

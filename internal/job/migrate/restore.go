@@ -44,7 +44,8 @@ type Restore struct {
 	pages  *postcopy.Fetcher
 	drop   func(context.Context) error // the old node's locks
 	forget func()
-	spent  bool // it may have run here, or has taken its locks from the old node
+	watch  func() // says that its inotify watches exist
+	spent  bool   // it may have run here, or has taken its locks from the old node
 }
 
 // fit is how a job goes on at this node.
@@ -136,14 +137,16 @@ func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) e
 	if err != nil {
 		return err
 	}
+	pids := procinfo.Namespace(s.job.Shim, "pid")
+	inJob := func(pid int) bool { return pids != "" && procinfo.Namespace(pid, "pid") == pids }
+	if m.cfg.Tree != nil {
+		s.watch = m.cfg.Tree.Arriving(s.id, s.began, p.Stays, inJob)
+	}
 	if len(p.Locks) > 0 {
 		if m.cfg.Tree == nil {
 			return errs.E(errs.NotSupported, "", "", "the shared file system is not available")
 		}
-		pids := procinfo.Namespace(s.job.Shim, "pid")
-		s.drop, s.forget = m.cfg.Tree.Inherit(p.Locks, func(thread uint32) bool {
-			return pids != "" && procinfo.Namespace(int(thread), "pid") == pids
-		})
+		s.drop, s.forget = m.cfg.Tree.Inherit(p.Locks, func(thread uint32) bool { return inJob(int(thread)) })
 		if err := s.images.AddLocks(p.Locks); err != nil {
 			return err
 		}
@@ -351,8 +354,8 @@ func (s *Restore) resume(ctx context.Context) error {
 	if err := s.restoreWaits(); err != nil { // CRIU has rewound the calls: at worst they take longer
 		m.cfg.Log.Warn("the timeouts of a restored job restart from the beginning", "job", s.id, "err", err)
 	}
-	if m.cfg.Tree != nil {
-		m.cfg.Tree.Arrived(s.began)
+	if s.watch != nil {
+		s.watch()
 	}
 	m.Reach(StepComplete)
 	s.spent = true
@@ -393,6 +396,9 @@ func (s *Restore) Close() {
 	}
 	if s.forget != nil {
 		s.forget()
+	}
+	if s.watch != nil {
+		s.watch()
 	}
 	s.workspace.close()
 	ringbuf.Close(s.given)
