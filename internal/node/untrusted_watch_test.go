@@ -11,9 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/change"
-	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
-	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // TestClientEventsObeyPermissions has a client watch and report by inode number, which no kernel checks.
@@ -85,54 +83,5 @@ func TestClientEventsObeyPermissions(t *testing.T) {
 	r.ok(c.call(server.MethodSurvey, server.SurveyRequest{Caller: c.caller, Inos: []ids.Inode{closed, secret[0], public}}, &listed))
 	if f := listed.Found; len(f) != 3 || !f[0].Denied || f[0].Entries != nil || !f[1].Denied || f[1].Self.Ino != 0 || len(f[2].Entries) != 2 {
 		t.Errorf("the client lists %+v", f)
-	}
-}
-
-// A client gets no names from when a directory was out of its reach, whatever has opened it since.
-func TestClientHearsNothingFromAPrivatePast(t *testing.T) {
-	testenv.Declare(t, testenv.Full, testenv.Laptop)
-	r := newTrustRig(t, 1)
-	top := func(name string, mode uint32) ids.Inode { return r.dir(ids.RootInode, name, mode, benUID) }
-	public, above, closed, paused, removed := top("public", 0o755), top("above", 0o700), top("closed", 0o700), top("paused", 0o755), top("removed", 0o755)
-	below, moved, given := r.dir(above, "below", 0o755, benUID), r.dir(closed, "moved", 0o755, benUID), top("given", 0o700)
-	c := r.liar()
-	q := server.WatchRequest{Caller: c.caller, Stream: 1}
-	var names []string
-	gap := false
-	ask := func(age time.Duration, add ...ids.Inode) {
-		for _, ino := range add {
-			q.Add = append(q.Add, server.Watch{Ino: ino, Age: age})
-		}
-		var reply server.WatchReply
-		q.Seq++
-		r.ok(c.call(server.MethodWatch, q, &reply))
-		events, err := change.Decode(reply.Events)
-		r.ok(cmp.Or(err, r.ctx.Err()))
-		for _, e := range events {
-			names = append(names, e.Name)
-		}
-		q.Ack, q.Add, gap = q.Seq, nil, gap || reply.Gap
-	}
-	ask(time.Nanosecond, public, paused, removed, r.home)
-
-	sub, own := r.dir(public, "sub", 0o700, benUID), r.dir(r.home, "own", 0o700, anaUID)
-	r.ok(cmp.Or(r.chmod(r.root, paused, 0o700), r.chmod(r.root, removed, 0o700)))
-	for _, dir := range []ids.Inode{below, moved, given, sub, paused, removed} {
-		r.file(dir, "secret", 0o644, nil)
-		r.ok(r.root.Remove(r.ctx, dir, "secret"))
-	}
-	r.file(own, "hers", 0o644, nil)
-	for _, dir := range []ids.Inode{above, sub, paused, own} {
-		r.ok(r.chmod(r.root, dir, 0o755))
-	}
-	r.ok(cmp.Or(r.root.Rename(r.ctx, closed, "moved", public, "moved"), r.root.Remove(r.ctx, ids.RootInode, "removed"),
-		r.root.SetAttr(r.ctx, given, vfs.SetAttr{Mask: meta.SetUid, Uid: anaUID})))
-	r.file(public, "last", 0o644, nil)
-	for !slices.Contains(names, "last") {
-		ask(0)
-	}
-	ask(time.Minute, below, moved, given)
-	if slices.Contains(names, "secret") || !slices.Contains(names, "hers") || !gap {
-		t.Errorf("the client gets %q, and a gap: %v", names, gap)
 	}
 }

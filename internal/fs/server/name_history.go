@@ -29,7 +29,6 @@ func newDirState() dirState {
 // changed notes what a session's operations have done to directories. The caller holds l.mu.
 func (l *leadership) changed(by ids.Session, ops []meta.Op, done []meta.Result) {
 	l.watches.committed(by, ops)
-	l.watches.noteAccess(ops, done)
 	if len(done) != len(ops) { // the results are of what an earlier process of the client has sent
 		return
 	}

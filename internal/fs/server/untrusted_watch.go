@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"syscall"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -165,14 +166,10 @@ func (r *request) watch(ctx context.Context, q *WatchRequest) (WatchReply, error
 		return WatchReply{}, err
 	}
 	x := &r.l.watches
-	var withheld clock.Instant
-	reply, err := r.l.watch(ctx, q, func(events []change.Event) ([]change.Event, bool, error) {
-		kept, err := r.visible(ctx, events, &withheld)
-		return kept, withheld != 0, err
-	})
-	if withheld != 0 { // a comparison shows what the user may see now
-		age := max(1, clock.Now().Sub(withheld))
-		reply.Complete = min(cmp.Or(reply.Complete, age), age)
+	withheld := x.limitAges(q)
+	reply, err := r.l.watch(ctx, q, func(events []change.Event) ([]change.Event, error) { return r.visible(ctx, events) })
+	if withheld != 0 && (reply.Complete == 0 || withheld < reply.Complete) {
+		reply.Complete = withheld
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -182,9 +179,40 @@ func (r *request) watch(ctx context.Context, q *WatchRequest) (WatchReply, error
 	return reply, err
 }
 
-// visible keeps the names in directories that the user may list, and the events of inodes that it may read. It drops
-// the names from when a directory may have been hidden, and raises withheld to their times.
-func (r *request) visible(ctx context.Context, events []change.Event, withheld *clock.Instant) (kept []change.Event, err error) {
+// limitAges keeps a request from getting a directory's events from before its attributes last changed, when it may have
+// been private. It returns the least age that it has set, or 0.
+func (x *watchState) limitAges(q *WatchRequest) (least time.Duration) {
+	if len(q.Add) == 0 {
+		return 0
+	}
+	x.mu.Lock()
+	reports := x.history.Before(x.history.End())
+	ages := make([]time.Duration, len(q.Add))
+	for i, a := range q.Add {
+		if w := x.watchers[q.Session]; a.Age > 0 {
+			ages[i] = a.Age
+		} else if w != nil && !w.readable[a.Ino] { // it gets all that the watcher has not acknowledged
+			ages[i] = change.KeepFor
+		}
+	}
+	x.mu.Unlock()
+	changed := map[ids.Inode]clock.Instant{}
+	for _, e := range change.Merge(reports, 0) {
+		if e.Kind == change.Attrib && e.IsDir {
+			changed[e.Ino] = e.At
+		}
+	}
+	for i, a := range q.Add {
+		if at, ok := changed[a.Ino]; ok && ages[i] > clock.Now().Sub(at) {
+			q.Add[i].Age = max(1, clock.Now().Sub(at))
+			least = min(cmp.Or(least, q.Add[i].Age), q.Add[i].Age)
+		}
+	}
+	return least
+}
+
+// visible keeps the names in directories that the user may list, and the events of inodes that it may read.
+func (r *request) visible(ctx context.Context, events []change.Event) (kept []change.Event, err error) {
 	if len(events) == 0 {
 		return nil, nil
 	}
@@ -197,23 +225,15 @@ func (r *request) visible(ctx context.Context, events []change.Event, withheld *
 	err = r.view(context.WithoutCancel(ctx), func(v *userView) error {
 		reads := v.permits(meta.MayRead)
 		sees := func(ino ids.Inode) bool { return r.recheck(ino, reads(ino), ino != 0 && v.gone(ino)) }
-		past := pastAccess{v, v.permits(meta.MayExec), map[ids.Inode]clock.Instant{}}
-		lists := func(dir ids.Inode, at clock.Instant) bool {
-			ok := sees(dir)
-			if ok && at <= past.hiddenUntil(dir) {
-				ok, *withheld = false, max(*withheld, at)
-			}
-			return ok
-		}
 		for _, e := range events {
 			v.confirms(&e)
-			if e.IsDir && (e.Kind == change.Create || e.Kind == change.Attrib) {
-				sees(e.Ino) // it may be gone at its next event
+			if e.IsDir && e.Kind == change.Create {
+				sees(e.Ino) // it is watched from now on
 			}
-			if !lists(e.Dir, e.At) {
+			if !sees(e.Dir) {
 				e.Dir, e.Name = 0, ""
 			}
-			if !lists(e.ToDir, e.At) {
+			if !sees(e.ToDir) {
 				if e.ToDir, e.ToName = 0, ""; !sees(e.Replaced) {
 					e.Replaced = 0
 				}
@@ -241,11 +261,9 @@ func (r *request) recheck(ino ids.Inode, readable, gone bool) bool {
 		return readable
 	}
 	if _, watched := w.set[ino]; watched && !gone {
-		if w.readable[ino] = 0; readable {
-			w.readable[ino] = clock.Now()
-		}
+		w.readable[ino] = readable
 	}
-	return readable || gone && w.readable[ino] != 0
+	return readable || gone && w.readable[ino]
 }
 
 func (r *request) survey(ctx context.Context, q *SurveyRequest) (reply SurveyReply, err error) {

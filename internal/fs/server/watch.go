@@ -34,22 +34,22 @@ type watcher struct {
 	stream, seq uint64 // of the latest request
 	asked       clock.Instant
 	set         change.Subscription
-	readable    map[ids.Inode]clock.Instant // of a client node: when a watched inode passed its last check; 0 if it failed
+	readable    map[ids.Inode]bool          // of a client node: the last check of each watched inode
 	stays       map[ids.Inode][]change.Stay // of each watch that the node has added itself; see Watch
 	at          uint64                      // the first report that the node may not have
 	replied     uint64                      // the request that was answered last
 	sent        uint64                      // what at becomes when that reply is acknowledged
 }
 
-// eventFilter removes what a receiver may not see. With gap, that may include changes which it needs.
-type eventFilter func([]change.Event) (kept []change.Event, gap bool, err error)
+// eventFilter removes what a receiver may not see.
+type eventFilter func([]change.Event) ([]change.Event, error)
 
 func (s *Server) watch(ctx context.Context, from ids.Node, q *WatchRequest) (WatchReply, error) {
 	l, err := s.enter(ctx, from, &q.Caller)
 	if err != nil {
 		return WatchReply{}, err
 	}
-	return l.watch(ctx, q, func(all []change.Event) ([]change.Event, bool, error) { return all, false, nil })
+	return l.watch(ctx, q, func(all []change.Event) ([]change.Event, error) { return all, nil })
 }
 
 // watch serves a WatchRequest. A request that is repeated with the same Ack gets the same events.
@@ -95,13 +95,12 @@ func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFi
 		if grown {
 			l.tendWatches()
 		}
-		var withheld bool
-		if events, withheld, err = visible(events); err != nil {
+		if events, err = visible(events); err != nil {
 			return r, err
 		}
 
 		x.mu.Lock()
-		done, superseded := len(events) > 0 || gap || withheld || changes || ctx.Err() != nil, w.seq != q.Seq
+		done, superseded := len(events) > 0 || gap || changes || ctx.Err() != nil, w.seq != q.Seq
 		switch {
 		case superseded:
 		case done:
@@ -115,7 +114,7 @@ func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFi
 			return r, errs.E(errs.Interrupted, "watch", "", "a later request has replaced this one")
 		}
 		if done {
-			r.Events, r.Gap = change.Encode(events), gap || withheld
+			r.Events, r.Gap = change.Encode(events), gap
 			return r, nil
 		}
 		if idle {
@@ -133,7 +132,7 @@ func (x *watchState) subscribe(q *WatchRequest) (w *watcher, added change.Subscr
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if w = x.watchers[q.Session]; q.Ack == 0 && (w == nil || w.stream != q.Stream) {
-		w = &watcher{stream: q.Stream, set: change.Subscription{}, readable: map[ids.Inode]clock.Instant{}, stays: map[ids.Inode][]change.Stay{},
+		w = &watcher{stream: q.Stream, set: change.Subscription{}, readable: map[ids.Inode]bool{}, stays: map[ids.Inode][]change.Stay{},
 			at: x.history.End(), sent: x.history.End()}
 		x.watchers[q.Session] = w
 	}
@@ -155,7 +154,7 @@ func (x *watchState) subscribe(q *WatchRequest) (w *watcher, added change.Subscr
 		if a.Ino == 0 || !has && len(w.set) >= change.MaxWatches {
 			continue
 		}
-		switch w.readable[a.Ino], w.stays[a.Ino] = now, a.Stays; {
+		switch w.readable[a.Ino], w.stays[a.Ino] = true, a.Stays; {
 		case a.Age > 0:
 			since := now.Add(-min(a.Age, time.Hour))
 			w.set[a.Ino], added[a.Ino] = since, since

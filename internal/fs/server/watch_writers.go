@@ -38,8 +38,6 @@ type watchState struct {
 	watched   []ids.Inode // by anybody, as of watchedAt; read-only
 	watchedAt uint64
 
-	access accessLog
-
 	// leadership.mu guards these.
 	abandoned []abandonment
 	forgotten int64 // the time of the latest abandonment that is not listed, whose reach is unknown
@@ -49,11 +47,7 @@ type watchState struct {
 func (l *leadership) beginWatches() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	x := &l.watches
-	x.forgotten = l.s.abandoned.Load()
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.access.since = clock.Now()
+	l.watches.forgotten = l.s.abandoned.Load()
 }
 
 // abandonment says that the files which a session could write may lack their last changes.
