@@ -190,7 +190,19 @@ func (s *groupStorm) migrate(role []*groupProcess) {
 	if other := role[(i+1)%3].node; other == role[(i+2)%3].node {
 		targets = allBut(p.node, other)
 	}
-	p.node = s.move(p.job, targets[s.rng.IntN(len(targets))]).To
+	from, to := p.node, targets[s.rng.IntN(len(targets))]
+	for range 5 {
+		if p.node = s.move(p.job, to).To; !strings.Contains(s.must(to, "UNUM why "+p.job), "are those of node") {
+			return
+		}
+		// It was recording, so a later fault of its old node would stop it.
+		s.t.Logf("%s has moved with its history open, and starts again", p.name)
+		s.must(to, "UNUM kill --signal KILL "+p.job+"; UNUM wait "+p.job+"; true")
+		p.node = from
+		s.start(p)
+		s.progress("a new start")
+	}
+	s.t.Fatalf("%s always uses the files of its old node", p.name)
 }
 
 // finish stops the senders, lets the receivers catch up, and returns the histories.

@@ -21,11 +21,10 @@ func init() { workers["group"] = groupWorker }
 func groupWorker(args []string) int {
 	role, path, history, name := args[0], args[1], args[2], args[3]
 	err := func() error {
-		out, err := os.OpenFile(history, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
-		if err != nil {
+		out := historyFile(history)
+		if _, err := out.Write(nil); err != nil {
 			return err
 		}
-		defer out.Close()
 		ctx := context.Background()
 		group, err := message.Open(ctx, path)
 		if err != nil {
@@ -52,13 +51,25 @@ func groupWorker(args []string) int {
 	return 0
 }
 
+// historyFile is open only during a write. A job that migrates with it open depends on its old node.
+type historyFile string
+
+func (h historyFile) Write(p []byte) (int, error) {
+	f, err := os.OpenFile(string(h), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	return f.Write(p)
+}
+
 // sendToGroup sends batches until the file "stop" appears beside out. It never pauses, so that faults meet a send.
-func sendToGroup(ctx context.Context, group *message.Channel, out *os.File, seed string) error {
+func sendToGroup(ctx context.Context, group *message.Channel, out historyFile, seed string) error {
 	n, err := strconv.ParseUint(seed, 10, 64)
 	if err != nil {
 		return err
 	}
-	dir, run := filepath.Split(out.Name())
+	dir, run := filepath.Split(string(out))
 	for rng, sequence := rand.New(rand.NewPCG(n, 0)), 0; ; {
 		if _, err := os.Stat(dir + "stop"); err == nil {
 			return nil
@@ -76,14 +87,14 @@ func sendToGroup(ctx context.Context, group *message.Channel, out *os.File, seed
 		for i, m := range batch {
 			fmt.Fprint(&lines, groupEvent{verb: "sent", number: int(numbers[i]), data: string(m.Data)})
 		}
-		if _, err := out.WriteString(lines.String()); err != nil {
+		if _, err := out.Write([]byte(lines.String())); err != nil {
 			return err
 		}
 	}
 }
 
 // receiveFromGroup reads up to the number last. It records each message before it acknowledges it.
-func receiveFromGroup(ctx context.Context, group *message.Channel, out *os.File, name string, last uint64) error {
+func receiveFromGroup(ctx context.Context, group *message.Channel, out historyFile, name string, last uint64) error {
 	reader, err := group.NewReader(ctx, message.ReaderOptions{Name: name, Members: true})
 	if err != nil {
 		return err
