@@ -136,7 +136,10 @@ func (s *Server) dropSnapshot(ctx context.Context, _ ids.Node, q *DropSnapshotRe
 	if _, err := s.cfg.State.snapshotNamed(q.Name); err != nil {
 		return Empty{}, err
 	}
-	if _, err := l.propose(ctx, &meta.Command{DropSnapshot: q.Name}); err != nil {
+	if _, err := l.propose(ctx, &meta.Command{DropSnapshot: q.Name}); errs.Has(err, errs.NotLeader) {
+		// The next leader may commit the entry, and callers take NotLeader to mean that nothing has happened.
+		return Empty{}, errs.E(errs.Unavailable, "", "", "the leader changed during the deletion")
+	} else if err != nil {
 		return Empty{}, err
 	}
 	l.wakeUpkeep(meta.ChoreSnapshots)
