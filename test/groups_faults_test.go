@@ -191,11 +191,17 @@ func (s *groupStorm) migrate(role []*groupProcess) {
 		targets = allBut(p.node, other)
 	}
 	from, to := p.node, targets[s.rng.IntN(len(targets))]
-	for range 5 {
-		if p.node = s.move(p.job, to).To; !strings.Contains(s.must(to, "UNUM why "+p.job), "are those of node") {
+	for range 20 { // a move can meet the process while it records, with a file of its node open
+		out, code := s.sh("n1", "UNUM migrate "+p.job+" "+to+" 2>&1")
+		if code != 0 && strings.Contains(out, "which is local to its machine") {
+			continue
+		} else if code != 0 {
+			s.t.Fatalf("migrate %s to %s: exit code %d: %s", p.name, to, code, out)
+		}
+		if p.node = to; !strings.Contains(s.must(to, "UNUM why "+p.job), "are those of node") {
 			return
 		}
-		// It was recording, so a later fault of its old node would stop it.
+		// A later fault of its old node would stop it.
 		s.t.Logf("%s has moved with its history open, and starts again", p.name)
 		s.must(to, "UNUM kill --signal KILL "+p.job+"; UNUM wait "+p.job+"; true")
 		p.node = from
