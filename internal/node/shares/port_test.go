@@ -157,6 +157,6 @@ func TestPortAndServerRecover(t *testing.T) {
 
 	r.crash.Store(true)
 	r.want("127.0.0.1", "127.0.0.1", "")
-	r.awaitServed(own)
-	r.want("127.0.0.1", "127.0.0.1", "1")
+	// The status may still show the failed server.
+	testenv.Await(t, "a new server answers", func() bool { _, got := r.dial("127.0.0.1", "127.0.0.1"); return got == "1" })
 }

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -298,9 +299,19 @@ func TestTimeBeforeTheFreezeCounts(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
+	// The waiter inherits one CPU, because a hypervisor makes the CPUs' clocks drift apart by minutes.
+	var all, one unix.CPUSet
+	runtime.LockOSThread()
+	must(0, unix.SchedGetaffinity(0, &all))
+	for cpu := 0; one.Count() == 0; cpu++ {
+		if all.IsSet(cpu) {
+			one.Set(cpu)
+		}
+	}
+	must(0, unix.SchedSetaffinity(0, &one))
 	s := start(t, "timed", time.Hour)
-	var all unix.CPUSet
-	s.must(unix.SchedGetaffinity(0, &all))
+	s.must(unix.SchedSetaffinity(0, &all))
+	runtime.UnlockOSThread()
 	ran := map[int]time.Duration{}
 	for _, tid := range s.threads {
 		ran[tid] = lastRun(thread{s.threads[0], tid}.read("sched"))
@@ -313,7 +324,7 @@ func TestTimeBeforeTheFreezeCounts(t *testing.T) {
 	}
 	var clock time.Duration
 	testenv.Await(t, "the scheduler's clock shows the sleep", func() bool {
-		clock = schedulerClock(all) // 0 if a CPU is too busy
+		clock = schedulerClock(one) // 0 if the CPU is too busy
 		return slices.ContainsFunc(s.threads, func(tid int) bool { return ran[tid] > 0 && clock-ran[tid] >= slept/2 })
 	})
 	s.freeze(criu.Dumped, func(_ *criu.Images, waits []Wait) {
