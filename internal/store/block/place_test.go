@@ -240,15 +240,31 @@ func neverFewerCopies(t *testing.T, nodes int, copies []int) {
 		write()
 	}
 
+	// held counts a volume's copies of a block. Of a shared block, a copy that only the other volume claims may go
+	// before repair has raised this volume's number.
+	held := func(v ids.Volume, b ids.BlockName) (n int) {
+		for _, id := range c.has(b) {
+			if len(of[b]) == 1 {
+				n++
+			} else if r, err := c.nodes[id].cfg.Claims.Get(b); err != nil {
+				t.Fatal(err)
+			} else if len(r.Of(v)) > 0 {
+				n++
+			}
+		}
+		return n
+	}
 	collecting := map[ids.Node]bool{}
 	step := func(id ids.Node) {
 		if id == dead || collecting[id] {
 			return
 		}
 		n := c.nodes[id]
-		before, oldest := map[ids.BlockName]int{}, len(tables)-1
+		before, oldest := map[ref]int{}, len(tables)-1
 		for _, b := range names {
-			before[b] = len(c.has(b))
+			for _, v := range of[b] {
+				before[ref{v, b}] = held(v, b)
+			}
 		}
 		for _, n := range c.replicas {
 			oldest = min(oldest, knows[n])
@@ -269,12 +285,14 @@ func neverFewerCopies(t *testing.T, nodes int, copies []int) {
 			}
 		}
 		for _, b := range names {
-			least := before[b]
-			for _, m := range tables[oldest:] { // by which anybody may have gone
-				least = min(least, enough(m, b))
-			}
-			if at := c.has(b); len(at) < least {
-				t.Fatalf("a block is at %v only, and was at %d nodes, after a step of %v", at, before[b], id)
+			for _, v := range of[b] {
+				least := before[ref{v, b}]
+				for _, m := range tables[oldest:] { // by which anybody may have gone
+					least = min(least, m.Copies(v))
+				}
+				if now := held(v, b); now < least {
+					t.Fatalf("volume %d has %d copies of a block, and had %d, after a step of %v", v, now, before[ref{v, b}], id)
+				}
 			}
 		}
 	}
