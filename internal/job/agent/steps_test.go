@@ -129,6 +129,7 @@ func TestSignalsReachTheirTargetsOnce(t *testing.T) {
 		}
 	}
 	j := q.mgrs[2].parent(q.Job)
+	until(t, "its node has set the time limit", movable{j}.Started)
 	j.mu.Lock()
 	j.timeout = clock.Now().Add(time.Minute)
 	j.setAlarms()
@@ -255,9 +256,7 @@ func TestSignalBeforeTheRanksIsNotLost(t *testing.T) {
 func TestWarningWithoutSteps(t *testing.T) {
 	q := newQueuedTask(t, `sh -c 'trap "echo warned >heard; exit" USR2; : >up; while :; do sleep 0.02; done'; true`)
 	q.sub.Request.Time, q.launch.Batch = int64(time.Hour), &proto.Batch{Signal: int(syscall.SIGUSR2), Before: int64(time.Minute)}
-	q.follow(queuestate.Run)
-	q.await("up")
-	j := q.only()
+	j := q.start()
 	j.mu.Lock()
 	j.timeout = clock.Now().Add(time.Minute)
 	j.setAlarms()
