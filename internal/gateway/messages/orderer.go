@@ -28,6 +28,8 @@ const (
 	quietTicks = 10
 	// batchBytes is the size of requests at which a batch takes no more.
 	batchBytes = 1 << 20
+	// maxLinger bounds how long after one batch the next waits for its senders.
+	maxLinger = 10 * time.Millisecond
 )
 
 // call is a request in an orderer.
@@ -69,11 +71,15 @@ type orderer struct {
 	seen       map[uint64]moment // each member's latest request that was not refused
 	left       map[uint64]uint64 // the ticks at which members have left; a late request must not join them again
 	quietUntil uint64
+
+	streaming   map[string]bool // the senders that the last batch has answered, and that have not sent again
+	lingerUntil time.Time
 }
 
 func newOrderer(s *Service, env envelope, stop context.CancelFunc) *orderer {
 	return &orderer{s: s, starter: env.User.UID, stop: stop, callers: map[uint32]int{}, calls: make(chan *call), ended: make(chan struct{}),
-		log: logFile{ino: env.Ino, files: s.cfg.Files, client: s.cfg.Client}, seen: map[uint64]moment{}, left: map[uint64]uint64{}}
+		log: logFile{ino: env.Ino, files: s.cfg.Files, client: s.cfg.Client}, seen: map[uint64]moment{}, left: map[uint64]uint64{},
+		streaming: map[string]bool{}}
 }
 
 func (o *orderer) submit(ctx context.Context, env envelope, req *api.ChannelRequest) (*api.ChannelResponse, error) {
@@ -118,7 +124,9 @@ func (o *orderer) run(ctx context.Context) {
 		case c := <-o.calls:
 			first := o.now.calls == 0
 			o.gather(c)
+			began := time.Now()
 			o.step(ctx, first)
+			o.lingerUntil = time.Now().Add(min(time.Since(began)/2, maxLinger))
 			used = o.now.tick
 		case <-ticker.C:
 			if o.now.tick++; o.s.cfg.Leaders.Leader(ctx, o.log.ino.Volume()) == o.s.cfg.Self {
@@ -135,8 +143,10 @@ func (o *orderer) run(ctx context.Context) {
 	}
 }
 
-// gather adds c and the calls that are ready behind it to the waiting ones.
+// gather adds c and the calls that are ready behind it to the waiting ones. It waits briefly for the last batch's
+// senders, because concurrent senders would otherwise form two groups that flush in turn.
 func (o *orderer) gather(c *call) {
+	defer clear(o.streaming)
 	for size := 0; ; {
 		o.now.calls++
 		c.arrived = o.now
@@ -144,11 +154,28 @@ func (o *orderer) gather(c *call) {
 		if size += proto.Size(c.req); size >= batchBytes {
 			return
 		}
-		select {
-		case c = <-o.calls:
-		default:
+		delete(o.streaming, string(c.req.Sender))
+		if c = o.next(); c == nil {
 			return
 		}
+	}
+}
+
+// next returns another call for the batch, or nil.
+func (o *orderer) next() *call {
+	select {
+	case c := <-o.calls:
+		return c
+	default:
+	}
+	if len(o.streaming) == 0 {
+		return nil
+	}
+	select {
+	case c := <-o.calls:
+		return c
+	case <-time.After(time.Until(o.lingerUntil)):
+		return nil
 	}
 }
 
@@ -311,6 +338,9 @@ func (o *orderer) finish(ctx context.Context, c *call) (answered bool) {
 	default:
 		if c.query.Cursor != (msglog.Cursor{}) {
 			resp.Cursor = o.s.tokens.mask(o.s.tokens.sign(cursorToken, c.Ino, c.query.Cursor.Append(nil)))
+		}
+		if c.req.Op == api.ChannelRequest_SEND && !c.req.Ask && resp.Count > 0 {
+			o.streaming[string(c.req.Sender)] = true
 		}
 		c.done <- result{resp: resp}
 	}

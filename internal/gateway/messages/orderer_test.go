@@ -2,6 +2,8 @@ package messages
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/gateway/messages/msglog"
@@ -24,5 +26,28 @@ func TestCheckpointMakesWayAtAFullQuota(t *testing.T) {
 		if o.decide(t.Context(), 2, false, level, nil); s.Positions["x"] != 1 || len(s.Segments) != segments {
 			t.Errorf("level %d: %v; %+v", level, ack.err, s)
 		}
+	}
+}
+
+func TestBatchWaitsForTheLastSenders(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		streaming map[string]bool
+		calls     int
+		waits     time.Duration
+	}{
+		{"one sender", map[string]bool{"a": true}, 1, 0},
+		{"both return", map[string]bool{"a": true, "b": true}, 2, time.Millisecond},
+		{"one has stopped", map[string]bool{"a": true, "b": true, "c": true}, 2, maxLinger},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			from := func(sender string) *call { return &call{req: &api.ChannelRequest{Sender: []byte(sender)}} }
+			began := time.Now()
+			o := &orderer{calls: make(chan *call, 1), streaming: c.streaming, lingerUntil: began.Add(maxLinger)}
+			defer time.AfterFunc(time.Millisecond, func() { o.calls <- from("b") }).Stop()
+			if o.gather(from("a")); len(o.waiting) != c.calls || time.Since(began) != c.waits || len(o.streaming) > 0 {
+				t.Errorf("%s: %d calls after %v, still expecting %v", c.name, len(o.waiting), time.Since(began), o.streaming)
+			}
+		})
 	}
 }
