@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -21,14 +22,14 @@ import (
 // elsewhere all go on. All of their input and output arrives, once, and their exit codes
 // are their own. The node that made the cluster is first: it leads, and knows the others
 // only by a log that it has yet to read.
-// A busy machine may take longer than their lease: that is told, and tried again.
-func TestCommandsOutliveTheDaemon(t *testing.T) { // alone: a lease is short
+// On a busy machine the restart outlasts their lease, and they wait for the node.
+func TestCommandsOutliveTheDaemon(t *testing.T) { // alone: /unum/@ waits only briefly for a node
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
-	c := up(t, 3, "--patience", "0")
+	c := up(t, 3)
 	for _, node := range []string{"n1", "n2"} {
 		for try := 1; ; try++ {
 			late, away := outlive(t, c, node)
-			t.Logf("%s was healthy %v after its daemon was killed; %d commands were given up", node, away, len(late))
+			t.Logf("%s was healthy %v after its daemon was killed", node, away)
 			if t.Failed() {
 				return
 			}
@@ -42,8 +43,7 @@ func TestCommandsOutliveTheDaemon(t *testing.T) { // alone: a lease is short
 	}
 }
 
-// outlive returns which commands were given up, as their callers were told, and how long
-// after its daemon's death the node was healthy.
+// outlive returns what a slow restart has kept it from checking, and how long after its daemon's death the node was healthy.
 func outlive(t *testing.T, c *cluster, node string) (late []string, away time.Duration) {
 	t.Helper()
 	other := map[string]string{"n1": "n2", "n2": "n1"}[node]
@@ -129,6 +129,7 @@ func outlive(t *testing.T, c *cluster, node string) (late []string, away time.Du
 	} else if err != nil || string(got) != "cat: -: Stale file handle\ncat: -: Stale file handle\nn1\nn2\nn3\nroot:" {
 		t.Errorf("who was in /unum/@ finds %q, %v", got, err)
 	}
+	waiting := regexp.MustCompile(`(?m)^unum: \w+: waiting for .*\n`)
 	for k, kind := range kinds {
 		want := append(numbers(1, 5000), kind.last...)
 		for i := k*each + 1; i <= (k+1)*each; i++ {
@@ -140,13 +141,8 @@ func outlive(t *testing.T, c *cluster, node string) (late []string, away time.Du
 				return b
 			}
 			out, said, code := read("out"), read("err"), strings.TrimSpace(string(read("code")))
-			how := fmt.Sprintf("%s, typed on %s: %d bytes of %d, the same: %v; code %s of %d; %s", kind.typed, kind.at, len(out), len(want), bytes.Equal(out, want), code, i, said)
-			switch {
-			case bytes.Equal(out, want) && len(said) == 0 && code == fmt.Sprint(i):
-			case code == "125" && bytes.HasPrefix(want, out) && (bytes.Contains(said, []byte("unresponsive")) || bytes.Contains(said, []byte("did not come back")) || bytes.Contains(said, []byte("output is unavailable"))):
-				late = append(late, how)
-			default:
-				t.Error(how)
+			if !bytes.Equal(out, want) || len(waiting.ReplaceAll(said, nil)) > 0 || code != fmt.Sprint(i) {
+				t.Errorf("%s, typed on %s: %d bytes of %d, the same: %v; code %s of %d; %s", kind.typed, kind.at, len(out), len(want), bytes.Equal(out, want), code, i, said)
 			}
 		}
 	}
