@@ -30,6 +30,7 @@ func TestMessages(t *testing.T) {
 	c.says("n3", "UNUM group receive g --from 5000 --count 4 --numbers", 0, "5000\t5000\n5001\ta\n5002\t\n5003\tb\n")
 	c.says("n1", "UNUM run --detach --on n2 UNUM port serve p -- sh -c 'tr a-z A-Z; hostname'", 0, "")
 	c.says("n3", "UNUM port call p 'hello from '", 0, "HELLO FROM n2\n")
+	c.says("n1", "umask 077; UNUM port grant p --once >once && UNUM port call once 'right on '", 0, "RIGHT ON n2\n")
 }
 
 func TestMessageCommands(t *testing.T) {

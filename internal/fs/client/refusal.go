@@ -112,7 +112,7 @@ func (lr *lossRecovery) refuse(s session.State, f *authors.Facts) {
 		lr.sess.Lose(s.Epoch, doubt.Error())
 	}
 	killAll(v.Authors)
-	if len(v.Harmed) > 0 && lr.cfg.Evict != nil { // no flush of an opaque job can succeed any more
+	if v.HarmsPrograms() && lr.cfg.Evict != nil { // no flush of an opaque job can succeed any more
 		go lr.cfg.Evict("the node has lost changes of its own programs after an outage")
 	}
 	lr.purgeRefused(s, left)

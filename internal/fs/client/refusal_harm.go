@@ -21,8 +21,10 @@ func (lr *lossRecovery) harm(v authors.Verdict, f *authors.Facts) {
 	for a := range v.Harmed {
 		lr.cfg.authors.Harm(a)
 	}
-	lr.count.lost.Add(1)
-	lr.last.mark()
+	if v.HarmsPrograms() {
+		lr.count.lost.Add(1)
+		lr.last.mark()
+	}
 	hurt := map[ids.Inode]bool{} // true for all handles, false for the writable ones
 	for _, u := range f.Uses {
 		if v.Harmed[u.Author] == "" || !v.Inodes[u.Ino] {

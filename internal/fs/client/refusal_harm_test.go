@@ -106,3 +106,29 @@ func TestLossOutsideJobsSparesJobs(t *testing.T) {
 		})
 	}
 }
+
+// A group's orderer is cut off within a batch. A migrated job and a shell on its node lose nothing.
+func TestLossOfOrdererSparesPrograms(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Files)
+	n := newJobNode(t)
+	n.long.opaque.Store(true)
+	log := n.shell("log")
+	n.node.Release(log.file, log.fh, 0, false)
+	shell := n.shell("shell") // its commit ends the creator's use of the log
+	log.req = vfs.Request{Pid: authors.OrdererThread}
+	o, err := n.node.Open(n.ctx, log.req, log.file, syscall.O_WRONLY, false)
+	n.ok(err)
+	log.fh = o.Handle
+	n.work(true)
+	n.ok(n.put(log, "new"))
+	n.ok(n.put(shell, "new"))
+	n.cutOff()
+	n.expect(n.other, log, "old", 1)
+	n.heal()
+
+	n.refused(n.node.Fsync(n.ctx, log.req, log.file, log.fh, false), errs.IO)
+	n.ok(n.node.Fsync(n.ctx, who, shell.file, shell.fh, false))
+	n.expect(n.other, log, "old", 1)
+	n.expect(n.other, shell, "new", 1)
+	n.expectLongJob(2)
+}

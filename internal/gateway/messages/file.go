@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -25,6 +26,9 @@ const (
 	// lockOwners marks the owners of orderers' locks.
 	lockOwners = 0x6d7367 << 40
 )
+
+// asOrderer keeps an orderer's changes apart from those of the node's programs, in case they are refused after an outage.
+var asOrderer = vfs.Request{InProcess: true, Pid: authors.OrdererThread}
 
 // span is a part of a file.
 type span struct {
@@ -43,6 +47,7 @@ func (s span) get(offset, n uint64) ([]byte, bool) {
 type logFile struct {
 	ino    ids.Inode
 	files  *inproc.Tree
+	direct *inproc.Tree // for private attributes
 	client *client.Tree
 
 	attr   meta.Attr
@@ -148,7 +153,7 @@ func (f *logFile) change(ctx context.Context, edit func(*inproc.File) error) err
 	defer file.Close() // which releases the lock after an error
 	setLock := func(on *inproc.File, kind uint32, start, end uint64) error {
 		lock := meta.Lock{Kind: meta.LockPosix, Owner: lockOwners | on.Handle(), Start: start, End: end, Type: kind}
-		return f.client.SetLock(ctx, vfs.Request{InProcess: true}, on.Ino(), on.Handle(), lock, false)
+		return f.client.SetLock(ctx, asOrderer, on.Ino(), on.Handle(), lock, false)
 	}
 	err = setLock(file, syscall.F_WRLCK, 0, meta.LockEnd)
 	if errs.Has(err, errs.LockHeld) && setLock(file, syscall.F_RDLCK, 0, meta.LockEnd) == nil {

@@ -78,8 +78,8 @@ type orderer struct {
 
 func newOrderer(s *Service, env envelope, stop context.CancelFunc) *orderer {
 	return &orderer{s: s, starter: env.User.UID, stop: stop, callers: map[uint32]int{}, calls: make(chan *call), ended: make(chan struct{}),
-		log: logFile{ino: env.Ino, files: s.cfg.Files, client: s.cfg.Client}, seen: map[uint64]moment{}, left: map[uint64]uint64{},
-		streaming: map[string]bool{}}
+		log:  logFile{ino: env.Ino, files: s.cfg.Files.As(asOrderer), direct: s.cfg.Direct.As(asOrderer), client: s.cfg.Client},
+		seen: map[uint64]moment{}, left: map[uint64]uint64{}, streaming: map[string]bool{}}
 }
 
 func (o *orderer) submit(ctx context.Context, env envelope, req *api.ChannelRequest) (*api.ChannelResponse, error) {

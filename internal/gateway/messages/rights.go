@@ -18,7 +18,7 @@ const rightsName = meta.PrivatePrefix + "rights"
 
 // loadRights reads the attribute, and drops the rights that it lacks from the state.
 func (f *logFile) loadRights(ctx context.Context) error {
-	b, err := f.files.GetXattr(ctx, f.ino, rightsName)
+	b, err := f.direct.GetXattr(ctx, f.ino, rightsName)
 	if err != nil && !errs.Has(err, errs.NoData) {
 		return unavailable(err)
 	}
@@ -56,7 +56,7 @@ func (f *logFile) writeRights(ctx context.Context) error {
 	for _, id := range slices.Sorted(maps.Keys(f.listed)) {
 		b = binary.BigEndian.AppendUint64(b, id)
 	}
-	return f.files.SetXattr(ctx, f.ino, rightsName, b, false)
+	return f.direct.SetXattr(ctx, f.ino, rightsName, b, false)
 }
 
 // repairRights finishes a batch that was interrupted before unlistRevoked. It also follows a restore.

@@ -37,9 +37,10 @@ type Config struct {
 	Self   ids.Node
 	Mount  string
 	Secret [32]byte // the same on all nodes
-	// Shared resolves paths with a user's permissions. Files and Client are the trees below it.
+	// Shared resolves paths with a user's permissions. The trees lie below it, and Files hides private attributes.
 	Shared  *sharefs.Service
 	Files   *inproc.Tree
+	Direct  *inproc.Tree
 	Client  *client.Tree
 	Leaders Leaders
 	// Dial opens a stream to the Serve of another node.

@@ -2,6 +2,7 @@ package authors
 
 import (
 	"fmt"
+	"math"
 	"sync/atomic"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -47,6 +48,16 @@ type Author struct {
 // The authors that are never jobs.
 var Outside, Unknown = &Author{serial: 1}, &Author{serial: 2}
 
+// Orderer writes the logs of groups and ports. It acknowledges only durable changes, so their refusal harms no job or
+// shell that has not opened such a log itself.
+var Orderer = &Author{serial: math.MaxUint64}
+
+// OrdererThread is the thread ID in Orderer's requests. No real thread has it.
+const OrdererThread = math.MaxInt32
+
+// permanent reports whether every daemon has the author, which then needs no slot.
+func (a *Author) permanent() bool { return a == Outside || a == Unknown || a == Orderer }
+
 func (a *Author) is(flags uint32) bool { return a.flags.Load()&flags != 0 }
 
 // mark sets a flag. The caller holds Registry.mu.
@@ -65,6 +76,8 @@ func (a *Author) Job() *Job { return a.job.Load() }
 func (a *Author) String() string {
 	if j := a.Job(); j != nil {
 		return fmt.Sprintf("job %d", j.ID)
+	} else if a == Orderer {
+		return "the orderer of a group or port"
 	}
 	return "a program outside jobs"
 }

@@ -45,6 +45,8 @@ func TestJudge(t *testing.T) {
 		"attached job's names":      {uses: []Use{{step, 1, Changer}}, loss: meta.Seen, jobs: []ids.Job{6}, inodes: []ids.Inode{1}},
 		"daemon's work in progress": {uses: []Use{{Outside, 1, Changer}, {opaque, 2, 0}}, loss: meta.Taken, doubt: true},
 		"program is read":           {uses: []Use{{Outside, 1, Changer}, {b, 2, Changer}}, loss: meta.Seen, inodes: []ids.Inode{1}, harmed: outside},
+		"orderer's log is taken":    {uses: []Use{{Orderer, 1, Changer}, {Outside, 2, Changer}, {opaque, 3, Changer}}, loss: meta.Taken, inodes: []ids.Inode{1}, harmed: []*Author{Orderer}},
+		"job has opened that log":   {uses: []Use{{Orderer, 1, Changer}, {b, 1, 0}}, loss: meta.Taken, jobs: []ids.Job{2}, inodes: []ids.Inode{1}, harmed: []*Author{Orderer}},
 		"job and program read":      {uses: []Use{{Outside, 1, Changer}, {b, 1, Changer}}, loss: meta.Seen, jobs: []ids.Job{2}, inodes: []ids.Inode{1}, harmed: outside},
 		"inherited from either":     {uses: []Use{{Unknown, 1, Changer}, {b, 1, Writer}, {Outside, 1, Writer}}, loss: meta.Seen, doubt: true},
 		"caller's lock":             {uses: []Use{{step, 1, Changer | Writer}}, loss: meta.Seen, locks: true, jobs: []ids.Job{6}, inodes: []ids.Inode{1}},

@@ -30,6 +30,11 @@ type Verdict struct {
 	Closed  []ids.Inode        // those of Late that the reader may have taken for complete
 }
 
+// HarmsPrograms reports whether the verdict harms an author besides Orderer.
+func (v Verdict) HarmsPrograms() bool {
+	return len(v.Harmed) > 1 || len(v.Harmed) == 1 && v.Harmed[Orderer] == ""
+}
+
 // Replaced is the reason for refusing a fenced job.
 const Replaced = "the job was replaced while its node was unresponsive"
 
@@ -61,7 +66,7 @@ func Judge(f *Facts) (Verdict, error) {
 	c.fenced = f.Fenced()
 	for _, u := range f.Uses {
 		c.lockLost = c.lockLost || u.Role&Locker != 0 && f.Losses[u.Ino] > meta.Seen && c.fenced[u.Author] == ""
-		c.unattributed = c.unattributed || u.Author.Job() == nil
+		c.unattributed = c.unattributed || u.Author.Job() == nil && u.Author != Orderer
 		c.of[u.Ino], c.by[u.Author] = append(c.of[u.Ino], u), append(c.by[u.Author], u)
 	}
 	for ino, loss := range f.Losses {
@@ -77,7 +82,7 @@ func Judge(f *Facts) (Verdict, error) {
 		c.Authors[a] = why
 	}
 	for _, u := range f.Uses {
-		if f.Fences.Index != 0 && u.Role&Inherited != 0 && u.Role&Changer != 0 && u.Author != Outside && u.Author.Job() == nil {
+		if f.Fences.Index != 0 && u.Role&Inherited != 0 && u.Role&Changer != 0 && u.Author != Outside && u.Author != Orderer && u.Author.Job() == nil {
 			c.refuseAuthor(u.Author, "a job was replaced, and one of its steps may have ended while the daemon restarted")
 		}
 	}
@@ -189,6 +194,7 @@ func (c *closure) refuseAuthor(a *Author, why string) {
 		}
 	}
 	switch {
+	case a == Orderer:
 	case a == Outside: // these cannot be told from it
 		for _, b := range c.facts.authors() {
 			if k := b.Job(); k == nil || k.Opaque {

@@ -90,7 +90,7 @@ func loadAuthor(s *fusefs.Slot) *Author {
 
 // hold adds a reason to keep an author's slot: it is current in its sandbox, or a use names it. The caller holds r.mu.
 func (r *Registry) hold(a *Author) {
-	if a == Outside || a == Unknown {
+	if a.permanent() {
 		return
 	}
 	if a.holds++; a.slot == nil {
@@ -101,7 +101,7 @@ func (r *Registry) hold(a *Author) {
 
 // release undoes hold. The caller holds r.mu.
 func (r *Registry) release(a *Author) {
-	if a == Outside || a == Unknown {
+	if a.permanent() {
 		return
 	}
 	if a.holds--; a.holds == 0 {
@@ -136,7 +136,7 @@ type Inheritance struct {
 func (r *Registry) Restore(lost clock.Instant, adopt func(Inheritance)) {
 	var own *fusefs.Slot
 	var uses []*fusefs.Slot
-	bySerial := map[uint64]*Author{Outside.serial: Outside, Unknown.serial: Unknown}
+	bySerial := map[uint64]*Author{Outside.serial: Outside, Unknown.serial: Unknown, Orderer.serial: Orderer}
 	for s := range r.memory.Slots() {
 		switch s[0].Load() {
 		case r.kind + slotRegistry:

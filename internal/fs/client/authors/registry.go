@@ -56,8 +56,11 @@ func NewRegistry(m *fusefs.Memory, kind uint64) *Registry {
 
 // Of returns the author of a request's thread.
 func (r *Registry) Of(thread uint32) *Author {
-	if thread == 0 {
+	switch thread {
+	case 0:
 		return Outside
+	case OrdererThread:
+		return Orderer
 	}
 	r.mu.Lock()
 	if now := clock.Now(); now.Sub(r.cleared) > threadsFor {
@@ -202,7 +205,7 @@ func (r *Registry) Running() (all []*Author, err error) {
 // LockJob returns meta.Lock.Job for a request's thread. It may call Jobs.
 func (r *Registry) LockJob(thread uint32) ids.Job {
 	a := r.Of(thread)
-	if a != Outside && a.Job() == nil {
+	if !a.permanent() && a.Job() == nil {
 		_, _ = r.Running() // after an error the job is unknown
 	}
 	switch j := a.Job(); {

@@ -43,7 +43,7 @@ func New(t testing.TB, nodes int) *Cluster {
 	}
 	for i, n := range c.FS.Nodes {
 		l := &leader{}
-		s := messages.New(messages.Config{Self: ids.Node(i + 1), Mount: "/unum", Shared: n.Service, Files: n.Files, Client: n.Client,
+		s := messages.New(messages.Config{Self: ids.Node(i + 1), Mount: "/unum", Shared: n.Service, Files: n.Files, Direct: n.Files, Client: n.Client,
 			Leaders: l, Dial: dial, LocalUID: func(uid uint32) uint32 { return uid }})
 		c.Services, c.leaders = append(c.Services, s), append(c.leaders, l)
 		wg.Go(func() { s.Run(ctx) })
