@@ -80,6 +80,9 @@ func (sv *Service) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*api
 	}
 	ctx, cancel := context.WithTimeout(ctx, finishLimit)
 	defer cancel()
+	// Around an outage, the leader may get the request and yet not reach this node, and would leave out the caller's
+	// own writes. After a failure here, the leader asks for another flush, and its reply names the node if that fails too.
+	_ = sv.cfg.Files.SettleVolume(ctx, v.ID)
 	q := server.SnapshotRequest{Caller: server.Caller{Group: v.ID.Group()}, Name: req.Name, Time: time.Now().UnixNano()}
 	if req.Taken != nil {
 		q.Time = req.Taken.AsTime().UnixNano()
