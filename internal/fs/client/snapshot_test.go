@@ -64,6 +64,9 @@ func TestSnapshotHasWhatReturned(t *testing.T) {
 	if took := time.Since(began); !slices.Equal(r.Without, []ids.Node{2}) || has(r.Snapshot, "c") || took > 2*server.Term {
 		t.Errorf("without a silent node, after %v: %+v", took, r)
 	}
+	if again, err := take("silent", 3); err != nil || !slices.Equal(again.Without, r.Without) {
+		t.Errorf("a repeated request lost the warning: %+v, %v", again, err)
+	}
 	w.hub.away.Store(0)
 	w.ok(c2.flusher.settle(w.ctx, who))
 	r, err = take("back", 4)

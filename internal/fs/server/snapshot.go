@@ -29,11 +29,11 @@ func (s *Server) snapshot(ctx context.Context, _ ids.Node, q *SnapshotRequest) (
 	if err != nil {
 		return SnapshotReply{}, err
 	}
-	var r SnapshotReply
-	if r.Snapshot, err = s.taken(q); err == nil { // asked again
+	// A repeated request also names the unresponsive nodes, because its caller has missed the first reply.
+	r := SnapshotReply{Without: l.settle(ctx, true)}
+	if r.Snapshot, err = s.taken(q); err == nil {
 		return r, nil
 	}
-	r.Without = l.settle(ctx, true)
 	if q.Within == nil || l.tx.hold.Load().of(*q.Within) == nil {
 		turn := &hold{record: meta.TxRecord{Excludes: meta.TxExcludesAll}, done: make(chan struct{})}
 		if _, err := l.admit(ctx, turn, false); err != nil {

@@ -38,7 +38,11 @@ func (sv *Service) SnapshotAll(ctx context.Context, m *tx.Manager, names []strin
 		return errs.Wrap(err, "create snapshots", name)
 	}
 	if err := eachVolume(all, func(_ int, v state.Volume) error {
-		return errs.Wrap(sv.checkNewSnapshot(ctx, v, name), "create a snapshot of volume", v.Name)
+		err := sv.checkNewSnapshot(ctx, v, name)
+		if err == nil {
+			err = sv.flushOwn(ctx, v.ID)
+		}
+		return errs.Wrap(err, "create a snapshot of volume", v.Name)
 	}); err != nil {
 		return err
 	}

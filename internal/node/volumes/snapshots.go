@@ -78,11 +78,11 @@ func (sv *Service) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*api
 	if err != nil {
 		return fail(err)
 	}
+	if err := sv.flushOwn(ctx, v.ID); err != nil {
+		return fail(err)
+	}
 	ctx, cancel := context.WithTimeout(ctx, finishLimit)
 	defer cancel()
-	// Around an outage, the leader may get the request and yet not reach this node, and would leave out the caller's
-	// own writes. After a failure here, the leader asks for another flush, and its reply names the node if that fails too.
-	_ = sv.cfg.Files.SettleVolume(ctx, v.ID)
 	q := server.SnapshotRequest{Caller: server.Caller{Group: v.ID.Group()}, Name: req.Name, Time: time.Now().UnixNano()}
 	if req.Taken != nil {
 		q.Time = req.Taken.AsTime().UnixNano()
@@ -104,6 +104,14 @@ func (sv *Service) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*api
 		return fail(err)
 	}
 	return &api.SnapshotResponse{Snapshot: showSnapshot(v, sv.Path(ctx, v), r.Snapshot), Without: sv.missed(r)}, nil
+}
+
+// flushOwn flushes this node's changes before a snapshot. Around an outage, the leader may get the request and yet not
+// reach this node, and would then leave out the caller's own writes.
+func (sv *Service) flushOwn(ctx context.Context, v ids.Volume) error {
+	ctx, cancel := context.WithTimeout(ctx, finishLimit)
+	defer cancel()
+	return errs.Wrap(sv.cfg.Files.SettleVolume(ctx, v), "flush this node's changes", "")
 }
 
 // missed lists the nodes whose last changes a snapshot may lack.
