@@ -11,14 +11,18 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/node/diskkey"
 	"github.com/unum-os/unum/internal/node/doctor"
 	"github.com/unum-os/unum/internal/node/health"
 	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
@@ -31,8 +35,7 @@ func examine(ctx context.Context, file string) []doctor.Finding {
 		d := config.Default()
 		l = &config.Loaded{Settings: d}
 	}
-	m.Dir, m.Addr, m.JobSubnet = l.Dir, l.Addr, l.JobSubnet
-	m.Disks = slices.DeleteFunc(l.Disks.Add, func(p string) bool { return slices.Contains(l.Disks.Retire, p) })
+	m.Dir, m.Addr, m.JobSubnet, m.KeyCommand = l.Dir, l.Addr, l.JobSubnet, diskkey.Command(l.KeyCommand)
 	pid, runs, err := daemon.Running(pidPath())
 	switch {
 	case err != nil:
@@ -40,8 +43,27 @@ func examine(ctx context.Context, file string) []doctor.Finding {
 	case runs:
 		m.Pid = pid
 		askDaemon(ctx, &m)
+		applyDaemonFlags(ctx, &m)
 	}
+	// A node keeps using the disks that the settings no longer name.
+	known, _ := disks.Known(disk.Real, m.Dir) // only root may read the list
+	m.Disks = slices.Compact(slices.Sorted(slices.Values(append(l.Disks.Add, known...))))
+	m.Disks = slices.DeleteFunc(m.Disks, func(p string) bool { return slices.Contains(l.Disks.Retire, p) })
 	return m.Examine(ctx)
+}
+
+// applyDaemonFlags takes the data directory and its key from the running daemon's flags, which override the file.
+func applyDaemonFlags(ctx context.Context, m *doctor.Machine) {
+	running, _ := runningSettings(ctx) // askDaemon reports a daemon that does not answer
+	for _, v := range running {
+		switch {
+		case v.Source != "flag":
+		case v.Name == "dir":
+			m.Dir = v.Value
+		case v.Name == "key-command" && socket.Path() == socket.DefaultPath: // another socket may be an ordinary user's
+			m.KeyCommand = diskkey.Command(v.Value)
+		}
+	}
 }
 
 // askDaemon takes over what the daemon says of itself and the others.

@@ -156,6 +156,9 @@ const (
 // join is repeated while the other does not answer yet, and says so when
 // that takes long.
 func join(ctx context.Context, c node.Config, addr, token string) error {
+	if err := c.DiskKey.Open(ctx); err != nil {
+		return err
+	}
 	return knock(ctx, os.Stderr, joinLimit, joinQuiet, addr, func(ctx context.Context) error { return node.Join(ctx, c, addr, token) })
 }
 

@@ -37,6 +37,9 @@ func labHooks() lab.Hooks {
 			// The machine's settings are not those of the lab's nodes. Where they are they
 			// find out, as most machines do.
 			common := []string{"--config", "", "--dir", n.DataDir, "--mount", n.Mount, "--share", "0.34"}
+			if n.KeyCommand != "" { // the top directory of a disk cannot be encrypted
+				common = append(common, "--dir", filepath.Join(n.DataDir, "node"), "--key-command", n.KeyCommand)
+			}
 			if n.Kind == lab.Guest {
 				common = append(common, "--suspend-command", lab.SuspendCommand, "--wake", n.MAC)
 			}

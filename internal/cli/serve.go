@@ -82,6 +82,7 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 func serve(ctx context.Context, c node.Config, super daemon.Notifier, news string) error {
 	c.JobsGroup = daemon.JobsGroup(ctx)
 	n, err := node.Open(c)
+	c.DiskKey.Forget()
 	if err != nil {
 		return err
 	}
@@ -129,11 +130,15 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 	if n.Halted() && supervised() {
 		return cmdenv.Code(codeKept)
 	}
-	// A supervisor ends a node by SIGTERM, and that is no failure.
-	if cause := context.Cause(ctx); !errors.Is(cause, signals.Signal(syscall.SIGTERM)) {
-		return cause
+	return unlessTerminated(context.Cause(ctx))
+}
+
+// unlessTerminated returns nil for SIGTERM, with which a supervisor stops a node.
+func unlessTerminated(err error) error {
+	if errors.Is(err, signals.Signal(syscall.SIGTERM)) {
+		return nil
 	}
-	return nil
+	return err
 }
 
 // founded is what a person reads when up has made a new cluster. Where there should have

@@ -24,6 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/node/diskkey"
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
@@ -133,11 +134,20 @@ func (s *starting) load() (node.Config, error) {
 	if c.Exe = os.Getenv("UNUM_EXE"); c.Exe == "" {
 		return c, errs.E(errs.Invalid, "start a node", "", "UNUM_EXE is not set: the core must be started by the unum program")
 	}
+	c.DiskKey = &diskkey.Node{Command: diskkey.Command(l.KeyCommand), Dir: l.Dir, Log: c.Log}
+	if awaitsKey(c) { // its role is not known yet
+		return c, nil
+	}
+	return c, s.checkMachine(c)
+}
+
+// checkMachine checks that this machine can run the node in c.Dir, or the new one.
+func (s *starting) checkMachine(c node.Config) error {
 	role := s.role
 	if is, err := node.RoleIn(c); err == nil { // else whoever reads the directory next says what is wrong
 		role = is
 	}
-	return c, check(role)
+	return check(role)
 }
 
 func logger(s config.Settings, out io.Writer) *slog.Logger {
@@ -165,7 +175,7 @@ func hold(do func() error) error {
 // background starts the node that is in c.Dir, or a new one: through systemd if it can, else as
 // a process of its own.
 func (s *starting) background(ctx context.Context, c node.Config) error {
-	was, err := node.Exists(c.Dir)
+	was, err := isNode(c)
 	if err != nil {
 		return err
 	}

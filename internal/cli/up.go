@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/sys/daemon"
+	"github.com/unum-os/unum/internal/sys/fscrypt"
 )
 
 // without is said of up.
@@ -76,13 +78,16 @@ func (s *starting) up(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			return checkDir(c, is, saved, unitObstacle(ctx, c))
+			return checkDir(c, is && !fscrypt.Locked(c.Dir), saved, unitObstacle(ctx, c)) // a locked directory may be empty
 		}); err != nil {
 			return err
 		}
 		return s.background(ctx, c)
 	}
 	return hold(func() error {
+		if err := s.awaitDataDir(ctx, c, super); err != nil {
+			return unlessTerminated(err)
+		}
 		was, err := isNode(c)
 		if err != nil {
 			return err
@@ -100,6 +105,8 @@ func (s *starting) up(ctx context.Context) error {
 // isNode reports whether c.Dir holds a node, and refuses the flags that need one if it does not.
 func isNode(c node.Config) (bool, error) {
 	switch is, err := node.Exists(c.Dir); {
+	case errors.Is(err, fscrypt.ErrLocked): // the daemon unlocks it, or says why it cannot
+		return true, nil
 	case is || err != nil:
 		return is, err
 	case c.Peer != "":

@@ -213,6 +213,7 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 	c.Flags().BoolVar(&cfg.Witness, "witness", false, "add a witness, numbered after the nodes that run jobs")
 	c.Flags().IntVar(&cfg.Clients, "clients", 0, "number of clients, numbered last")
 	c.Flags().StringVar(&cfg.Dir, "dir", "", "directory for disks, logs and state (default "+defaultBase+"/NAME)")
+	c.Flags().StringVar(&cfg.KeyCommand, "key-command", "", "encrypt the nodes' disks with the key that this shell command prints in each node")
 	c.Flags().IntVar(&cfg.ExtraDisks, "extra-disks", 0, "number of extra data disks of each storage node, mounted at /run/disks/1 and so on")
 	c.Flags().Var(&size, "disk-size", "size of each node's disk; only written data takes up space")
 	c.Flags().Var(&cfg.Patience, "patience", "set the cluster's patience, as unum patience does; with 0, outages cause errors within seconds")

@@ -51,7 +51,7 @@ func (s *state) makeImage(ctx context.Context, node, image string) error {
 		return errs.Wrap(err, "lab: make disk", img)
 	}
 	journal := min(max(s.DiskSize>>20/64, 4), 32) // MiB; ext4 wants 1024 blocks at least
-	_, err = tool(ctx, "", "mkfs.ext4", "-q", "-F", "-b", "4096", "-m", "0", "-J", fmt.Sprintf("size=%d", journal),
+	_, err = tool(ctx, "", "mkfs.ext4", "-q", "-F", "-b", "4096", "-m", "0", "-O", "encrypt", "-J", fmt.Sprintf("size=%d", journal),
 		"-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard", img)
 	if err == nil {
 		err = os.Rename(img, image)

@@ -52,17 +52,18 @@ const (
 
 // Node is what a hook is told about a node.
 type Node struct {
-	Name    string // n1, n2, ...
-	Kind    Kind
-	Index   int        // 1, 2, ...
-	Addr    netip.Addr // its address on the lab's network, until Move gives it another
-	MAC     string
-	DataDir string     // where its disk is mounted, in the node
-	Mount   string     // where the tree is to be mounted, in the node
-	First   bool       // it makes the cluster: no other node has anything on its disk
-	Fresh   bool       // it was never healthy with this disk: make or join; otherwise go on from the disk
-	Peer    netip.Addr // address of a node of the cluster, for those that join
-	Token   string     // join token; set for fresh nodes other than the first
+	Name       string // n1, n2, ...
+	Kind       Kind
+	Index      int        // 1, 2, ...
+	Addr       netip.Addr // its address on the lab's network, until Move gives it another
+	MAC        string
+	DataDir    string     // where its disk is mounted, in the node
+	KeyCommand string     // its setting "key-command"
+	Mount      string     // where the tree is to be mounted, in the node
+	First      bool       // it makes the cluster: no other node has anything on its disk
+	Fresh      bool       // it was never healthy with this disk: make or join; otherwise go on from the disk
+	Peer       netip.Addr // address of a node of the cluster, for those that join
+	Token      string     // join token; set for fresh nodes other than the first
 
 	Resources string // as in Config
 	Disks     string // its setting "disks"
@@ -108,7 +109,8 @@ type Config struct {
 	Keep     bool          // leave what was made standing when Up fails
 	Progress io.Writer     // one line per step; nil for none
 
-	ExtraDisks int // of each storage node, of DiskSize each
+	ExtraDisks int    // of each storage node, of DiskSize each
+	KeyCommand string // the setting "key-command" of every node
 
 	Roots map[string]string // by node: the directory that it sees as /, and never changes
 
@@ -262,7 +264,7 @@ func (s *state) node(name string) (*nodeState, error) {
 
 func (s *state) info(n *nodeState) Node {
 	return Node{
-		Name: n.Name, Kind: n.Kind, Index: n.Index, Addr: n.Addr, DataDir: s.DataDir, Disks: strings.Join(s.extraDirs(n), ","), Mount: s.Mount,
+		Name: n.Name, Kind: n.Kind, Index: n.Index, Addr: n.Addr, DataDir: s.DataDir, KeyCommand: s.KeyCommand, Disks: strings.Join(s.extraDirs(n), ","), Mount: s.Mount,
 		MAC:   macString(s.mac(n.Index)),
 		First: n.Kind == Store && s.founder() == n, Fresh: n.Fresh, Resources: s.Resources, Lend: map[string]string{workstation: s.Lend}[n.Name],
 		crowded: s.crowded(),

@@ -64,6 +64,7 @@ type state struct {
 	Mount      string
 	DiskSize   int64
 	ExtraDisks int
+	KeyCommand string `json:",omitempty"`
 	Subnet     netip.Prefix
 	Loops      []string // loop devices there were before the first of the labs that stand
 	Switch     procID

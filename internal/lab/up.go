@@ -99,7 +99,7 @@ func (l *Lab) build(ctx context.Context, cfg *Config) (*state, error) {
 	}
 	s := &state{
 		Version: plainVersion, Name: cfg.Name, Dir: cfg.Dir, Creator: self, program: cfg.Program,
-		DataDir: cfg.DataDir, Mount: cfg.Mount, DiskSize: cfg.DiskSize, ExtraDisks: cfg.ExtraDisks, Resources: cfg.Resources, Lend: cfg.Lend, Subnet: subnet, Loops: loopsBefore(cfg.Name),
+		DataDir: cfg.DataDir, Mount: cfg.Mount, DiskSize: cfg.DiskSize, ExtraDisks: cfg.ExtraDisks, KeyCommand: cfg.KeyCommand, Resources: cfg.Resources, Lend: cfg.Lend, Subnet: subnet, Loops: loopsBefore(cfg.Name),
 		PrivateTmp: cfg.PrivateTmp,
 	}
 	if err := s.save(); err != nil {

@@ -17,8 +17,10 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	settings "github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/node/diskkey"
 	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/sched/lend"
+	"github.com/unum-os/unum/internal/sys/fscrypt"
 )
 
 // Config is what a node is started with.
@@ -51,6 +53,8 @@ type Config struct {
 	JobSubnet netip.Prefix
 	// Disks are the extra data disks to add and to retire.
 	Disks settings.Disks
+	// DiskKey protects the extra disks. The caller has opened Dir with it. It may be nil.
+	DiskKey *diskkey.Node
 	// CacheSize is the limit of the disk cache in bytes.
 	CacheSize int64
 	// WeakLink is the round trip from which a client's link is weak. With 0, it never is.
@@ -130,6 +134,9 @@ func (c *Config) dir() datadir.Dir { return datadir.Dir{Path: c.Dir, FS: c.FS, L
 // Exists reports whether dir holds a node. What cannot be looked at is an error:
 // that there is none must be certain before one is made in its place.
 func Exists(dir string) (bool, error) {
+	if err := fscrypt.CheckUnlocked(dir); err != nil {
+		return false, err
+	}
 	return datadir.Dir{Path: dir, FS: disk.Real}.Has(datadir.FileNode)
 }
 

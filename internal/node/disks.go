@@ -27,7 +27,7 @@ func (n *Node) openDisks() (*disks.Set, error) {
 	}
 	return disks.Open(primary, disks.Config{Dir: cfg.Dir, Mount: cfg.Mount, Owner: disks.Owner{Cluster: n.file.Cluster, Node: n.id},
 		Add: cfg.Disks.Add, Retire: cfg.Disks.Retire, ExtraOnly: cfg.Disks.ExtraOnly, Reserve: client.Reserve, FS: cfg.FS, Log: log,
-		Complete: cfg.Without != 0, Explain: dir.DamagedBlocks}) // unum up --without checks for every block
+		Protect: cfg.DiskKey.Protect, Complete: cfg.Without != 0, Explain: dir.DamagedBlocks}) // unum up --without checks for every block
 }
 
 // blocksReachable reports whether this node's disks are ready, or other nodes can serve their blocks meanwhile.

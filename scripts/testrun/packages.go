@@ -17,7 +17,7 @@ const (
 // featureTrees gives the feature of tests that declare none. The deepest directory that matches decides.
 var featureTrees = map[testenv.Feature][]string{
 	testenv.Files:     {"fs"},
-	testenv.Storage:   {"store", "base/disk", "node/fsck", "node/reliabilityapi", "cli/reliabilitycmd"},
+	testenv.Storage:   {"store", "base/disk", "node/diskkey", "node/fsck", "node/reliabilityapi", "cli/reliabilitycmd"},
 	testenv.Backup:    {"fs/backup", "fs/snapshot", "cli/backupcmd"},
 	testenv.Tx:        {"fs/tx", "job/txserver"},
 	testenv.Jobs:      {"job", "sched", "exec", "cli/each", "cluster/jobstate", "gateway/procfs", "lab/schedsim"},

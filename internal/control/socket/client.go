@@ -78,6 +78,9 @@ func connect(ctx context.Context, d net.Dialer, path string) (*net.UnixConn, err
 		why := err
 		switch {
 		case errors.Is(err, syscall.ENOENT), errors.Is(err, syscall.ECONNREFUSED):
+			if text := announced(path); text != "" {
+				return nil, errs.E(errs.Unavailable, "", "", "%s", text)
+			}
 			why = ErrNoDaemon
 		case errors.Is(err, syscall.EACCES), errors.Is(err, syscall.EPERM):
 			return nil, errs.E(errs.Permission, "", "", "the daemon's socket %s is not accessible to this user", path)

@@ -52,6 +52,7 @@ type Settings struct {
 	Power     Power
 	Disks     Disks
 
+	KeyCommand  string // prints the key of the disks; empty: they are not encrypted
 	MailCommand string // words, of which the first is an absolute path; empty: none
 
 	ConsoleAddr string // host:port; empty: none
@@ -163,6 +164,8 @@ func keys() []key {
 		blockDisksKey(),
 		disksKey("retire-disks", "extra data disks to give up, after copying their blocks to the node's other disks",
 			func(s *Settings) *[]string { return &s.Disks.Retire }),
+		commandKey("key-command", "shell command that prints the key with which the data directory and the extra disks are encrypted",
+			func(s *Settings) *string { return &s.KeyCommand }),
 		{"resources", "NAME=AMOUNT,...", "what this node offers to the queue, such as cpus=8,mem=32GiB,gpu=2,matlab=3; CPUs, memory and GPUs are detected unless given", kindList,
 			func(s *Settings) string { return formatResources(s.Resources) },
 			setResources},

@@ -60,6 +60,7 @@ weak-link=30ms default
 disks= default
 block-disks=all default
 retire-disks= default
+key-command= default
 resources= default
 mail-command= default
 lend=always default
@@ -185,7 +186,7 @@ func TestExample(t *testing.T) {
 // TestFlagsAreTheSettings: every flag refuses what the file refuses.
 func TestFlagsAreTheSettings(t *testing.T) {
 	fl := &Flags{}
-	bad := map[string]string{"dir": "", "mount": "", "addr": "a:b", "share": "2", "log-level": "loud", "log-format": "xml", "metrics": "x", "labels": "a=b", "weak-link": "-5ms", "cache-size": "-1", "job-subnet": "10.0.0.1/16", "job-output": "64X", "mail-command": "sendmail", "resources": "gpu", "wake": "ff:ff:ff:ff:ff:ff", "suspend-command": "a\x00", "wake-command": "a\x00", "lend": "sometimes",
+	bad := map[string]string{"dir": "", "key-command": "a\nb", "mount": "", "addr": "a:b", "share": "2", "log-level": "loud", "log-format": "xml", "metrics": "x", "labels": "a=b", "weak-link": "-5ms", "cache-size": "-1", "job-subnet": "10.0.0.1/16", "job-output": "64X", "mail-command": "sendmail", "resources": "gpu", "wake": "ff:ff:ff:ff:ff:ff", "suspend-command": "a\x00", "wake-command": "a\x00", "lend": "sometimes",
 		"disks": "relative", "block-disks": "ssd", "retire-disks": "/a,/a/", "console-addr": "x", "dns-addr": "53", "nfs-port": "0", "s3-port": "65536", "webdav-port": "dav", "tls-names": "a b"}
 	for _, f := range fl.List() {
 		b, ok := bad[f.Name()]

@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/node/diskkey"
 )
 
 // Severity says what a bad finding costs.
@@ -66,6 +67,7 @@ type Machine struct {
 	Disks []string // mount points of the extra data disks
 	// FailedDisks are the daemon's sentences about the disks that it has taken out, by mount point.
 	FailedDisks map[string]string
+	KeyCommand  diskkey.Command
 
 	JobSubnet netip.Prefix // the setting; zero: its default
 
@@ -94,7 +96,7 @@ func (m *Machine) Examine(ctx context.Context) []Finding {
 	var out []Finding
 	for _, check := range []func(context.Context) []Finding{
 		one(m.settings), one(m.root), one(m.kernel), m.kernelFeatures, one(m.processor), one(m.fuse), one(m.timeout), one(m.passthrough), one(m.namespaces), one(m.cgroups), m.criuAdvice, m.containers, m.clock,
-		one(m.directory), m.disk, m.extraDisks, one(m.port), m.networks, one(m.files), one(m.updatedb), m.tools, m.people, m.device, m.service, one(m.daemon),
+		one(m.directory), m.disk, m.extraDisks, m.encryption, one(m.port), m.networks, one(m.files), one(m.updatedb), m.tools, m.people, m.device, m.service, one(m.daemon),
 	} {
 		for _, f := range check(ctx) {
 			if f.OK {

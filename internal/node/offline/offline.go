@@ -26,6 +26,7 @@ import (
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/segment"
+	"github.com/unum-os/unum/internal/sys/fscrypt"
 )
 
 // Dir is the data directory of a stopped storage node, opened for reading. Nothing in the
@@ -49,6 +50,9 @@ func Open(dir string) (_ *Dir, err error) {
 			err = errors.Join(err, o.Close())
 		}
 	}()
+	if err := fscrypt.CheckUnlocked(dir); err != nil {
+		return nil, err
+	}
 	c := datadir.Dir{Path: dir, FS: disk.Overlay(disk.Real), Log: slog.New(slog.DiscardHandler)}
 	read := func(name string, err error) error { return errs.Wrap(err, "read", c.Join(name)) }
 	lock, err := disk.Share(c.Join(datadir.FileLock))
@@ -92,7 +96,7 @@ func Open(dir string) (_ *Dir, err error) {
 		return nil, err
 	}
 	owner := disks.Owner{Cluster: d.Cluster, Node: d.Node}
-	if o.store.Local, err = disks.Open(primary, disks.Config{Dir: dir, Owner: owner, Rescue: true, FS: c.FS, Log: c.Log}); err != nil {
+	if o.store.Local, err = disks.Open(primary, disks.Config{Dir: dir, Owner: owner, Rescue: true, Protect: fscrypt.CheckUnlocked, FS: c.FS, Log: c.Log}); err != nil {
 		return nil, err
 	}
 	o.open = append(o.open, o.store.Local)

@@ -111,6 +111,12 @@ func readManifest(d disk.FS, dir string) (manifest, error) {
 	return m, nil
 }
 
+// Known returns the mount points of the extra disks that the node in dir has used.
+func Known(d disk.FS, dir string) ([]string, error) {
+	known, err := readManifest(d, dir)
+	return slices.Sorted(maps.Keys(known)), err
+}
+
 // Stores returns the directories of the extra disks' block stores: those that the node in dir has used, and those of add.
 func Stores(d disk.FS, dir string, add []string) ([]string, error) {
 	known, err := readManifest(d, dir)
@@ -126,6 +132,9 @@ func Stores(d disk.FS, dir string, add []string) ([]string, error) {
 	}
 	return stores, nil
 }
+
+// OwnDir returns the only directory that a node uses on the extra disk at path.
+func OwnDir(path string) string { return filepath.Join(path, dirOwn) }
 
 // storeDir returns the directory of the block store on the extra disk at path.
 func storeDir(path string) string { return filepath.Join(path, dirOwn, dirBlocks) }

@@ -46,6 +46,8 @@ type Config struct {
 	Complete bool
 	// Explain, if set, adds advice to the error with which the primary store fails to load.
 	Explain func(error) error
+	// Protect, if set, unlocks or encrypts the node's directory on an extra disk before that is used.
+	Protect func(dir string) error
 	FS      disk.FS
 	Log     *slog.Logger
 
@@ -69,6 +71,9 @@ func Single(primary *segment.Store) *Set {
 func Open(primary *segment.Store, cfg Config) (*Set, error) {
 	if cfg.device == nil {
 		cfg.device = deviceOf
+	}
+	if cfg.Protect == nil {
+		cfg.Protect = func(string) error { return nil }
 	}
 	cfg.probeEvery, cfg.hangAfter = cmp.Or(cfg.probeEvery, probeEvery), cmp.Or(cfg.hangAfter, hangAfter)
 	s := Single(primary)
@@ -200,6 +205,9 @@ func (s *Set) eachExtra(f func(*member) error) {
 func (s *Set) refusal() error {
 	for _, m := range s.members[1:] {
 		if _, known := s.known[m.path]; !known && !m.working() {
+			if e, ok := errors.AsType[*errs.Error](context.Cause(m.life)); ok && e.Remedy != "" {
+				return errs.E(errs.Invalid, "add disk", m.path, "%s", errs.Line(e)).WithRemedy("%s", e.Remedy)
+			}
 			return errs.E(errs.Invalid, "add disk", m.path, "%v", context.Cause(m.life)).
 				WithRemedy("mount an unused disk there, or remove the path from the setting disks; then sudo unum up -d")
 		}
@@ -230,6 +238,13 @@ func (s *Set) checkDevices() error {
 
 // checkOwner accepts an unused disk, this node's, and that of the node which it replaced in the same data directory.
 func (s *Set) checkOwner(m *member) error {
+	exists, err := disk.Exists(s.cfg.FS, OwnDir(m.path))
+	if exists {
+		err = s.cfg.Protect(OwnDir(m.path))
+	}
+	if err != nil {
+		return err
+	}
 	found, err := readMarker(s.cfg.FS, m.path)
 	switch {
 	case err != nil:
@@ -249,7 +264,7 @@ func (s *Set) checkUnmarked(m *member) error {
 	if m.retiring {
 		return errors.New("its marker is gone")
 	}
-	dir := filepath.Join(m.path, dirOwn)
+	dir := OwnDir(m.path)
 	if exists, err := disk.Exists(s.cfg.FS, dir); !exists {
 		return err
 	}
@@ -264,11 +279,14 @@ func (s *Set) checkUnmarked(m *member) error {
 
 // mark makes the disk this node's.
 func (s *Set) mark(m *member) error {
-	d, dir := s.cfg.FS, filepath.Join(m.path, dirOwn)
+	d, dir := s.cfg.FS, OwnDir(m.path)
 	if found, err := readMarker(d, m.path); err != nil || found == s.cfg.Owner {
 		return err
 	}
 	if err := d.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	if err := s.cfg.Protect(dir); err != nil {
 		return err
 	}
 	if err := disk.SyncDir(d, m.path); err != nil {

@@ -1,0 +1,85 @@
+package diskkey
+
+import (
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/store/disks"
+	"github.com/unum-os/unum/internal/sys/fscrypt"
+)
+
+// UnusedSuffix names the directory beside a converted one. It holds first the unfinished copy and then the former
+// files, so after a crash at any point it can be deleted.
+const UnusedSuffix = ".unused"
+
+// Encrypt gives a directory the command's key. It creates a missing one, and replaces one of a stopped node with an
+// encrypted copy. dir is clean and has no symbolic links.
+func (c Command) Encrypt(ctx context.Context, dir string) error {
+	return c.with(ctx, func(key *fscrypt.Key) error {
+		if key.Check(dir) == nil {
+			return key.Unlock(dir)
+		}
+		if err := fscrypt.CheckUnlocked(dir); err != nil {
+			return err
+		}
+		if has(dir, datadir.FileNode) || has(dir, datadir.DirBlocks) {
+			return errs.Wrap(c.convert(ctx, key, dir), "convert", dir)
+		}
+		return c.encrypt(ctx, key, dir)
+	})
+}
+
+func (c Command) convert(ctx context.Context, key *fscrypt.Key, dir string) error {
+	spare := dir + UnusedSuffix
+	if disks.CheckMounted(dir) == nil {
+		return errs.E(errs.Invalid, "", "", "the top directory of a file system cannot be encrypted").
+			WithRemedy("move its files into %s, set dir to that directory, and convert it", filepath.Join(dir, "node"))
+	} else if has(spare, ".") {
+		return errs.E(errs.Exists, "", "", "an earlier conversion has left %s", spare).WithRemedy("delete that directory")
+	}
+	isData := has(dir, datadir.FileNode)
+	if isData {
+		lock, err := datadir.Dir{Path: dir, FS: disk.Real}.Lock()
+		if err != nil {
+			return err
+		}
+		defer lock.Close()
+	}
+	err := c.encrypt(ctx, key, spare)
+	if err == nil && isData {
+		err = mark(spare)
+	}
+	if err == nil {
+		err = copyDurably(ctx, dir, spare)
+	}
+	if err != nil {
+		return errors.Join(err, os.RemoveAll(spare))
+	}
+	// If the directory were missing for a moment, a reboot could create a new cluster there.
+	if err := unix.Renameat2(unix.AT_FDCWD, spare, unix.AT_FDCWD, dir, unix.RENAME_EXCHANGE); err != nil {
+		return err
+	}
+	return disk.SyncDir(disk.Real, filepath.Dir(dir))
+}
+
+func copyDurably(ctx context.Context, from, to string) error {
+	f, err := os.Open(to) // syncfs reports the write errors since the open
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if out, err := exec.CommandContext(ctx, "cp", "-a", "--", from+"/.", to).CombinedOutput(); err != nil {
+		first, _, _ := strings.Cut(string(out), "\n")
+		return errs.E(errs.IO, "", "", "the copy failed (%v), and the directory is unchanged: %s", err, first)
+	}
+	return unix.Syncfs(int(f.Fd()))
+}
