@@ -65,11 +65,10 @@ func (cr *crowd) sold() int {
 }
 
 // TestTicketShop deploys examples/tickets as its README says. While a crowd buys, the database's node loses power
-// once; in the torture tier, every minute for five minutes.
+// once; in the torture tier, every minute for five minutes. It runs alone, because it limits the pause to a minute.
 func TestTicketShop(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
 	reg := buildImages(t, ticketImages...)
-	t.Parallel()
 	buyers := testenv.Pick(10, 10, 100)
 	c := up(t, 3, "--disk-size", "4G")
 	c.lab("connect")
@@ -88,7 +87,13 @@ func TestTicketShop(t *testing.T) {
 	}
 	sells := func() {
 		before := cr.sold()
-		until(t, "the shop sells", time.Minute, func() bool { return cr.sold() > before+3*buyers })
+		if !holds(time.Minute, func() bool { return cr.sold() > before+3*buyers }) {
+			for _, n := range three {
+				out, _ := c.sh(n, "UNUM service list tickets-db; UNUM service logs --tail 20 tickets-db 2>&1")
+				t.Logf("%s: %s", n, out)
+			}
+			t.Fatal("the shop did not sell within a minute")
+		}
 	}
 	sells()
 	minute := time.Tick(time.Minute)

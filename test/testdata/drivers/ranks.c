@@ -21,7 +21,12 @@ int main(int argc, char **argv) {
   MPI_Init(&argc, &argv);
   MPI_Comm_rank(MPI_COMM_WORLD, &rank);
   MPI_Comm_size(MPI_COMM_WORLD, &size);
-  if (rank == size - 1 && !strcmp(mode, "abort")) MPI_Abort(MPI_COMM_WORLD, 7);
+  if (!strcmp(mode, "abort")) {
+    // A task that loses its peer in MPI_Init or a later call aborts too, possibly with a higher code.
+    MPI_Barrier(MPI_COMM_WORLD);
+    if (rank == size - 1) MPI_Abort(MPI_COMM_WORLD, 7);
+    for (;;) pause();
+  }
   if (rank == size - 1 && !strcmp(mode, "crash")) _exit(9);
   if (!strcmp(mode, "signal")) {
     signal(SIGUSR1, hear);
