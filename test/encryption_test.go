@@ -86,7 +86,12 @@ func TestNodeIsConverted(t *testing.T) {
 		if words != "" {
 			c.failsWith("n1", start+flag, words)
 		}
-		c.must("n1", encrypt+" && "+start+flag+"&& UNUM fsck --read && rm -r /run/disks/1/unum.unused /var/lib/unum/node.unused && "+readOverDisks)
+		c.failsWith("n1", strings.Replace(encrypt, "/run/disks/1/unum/", "", 1), "cannot use its extra disk")
+		c.must("n1", encrypt+" && "+start+flag)
+		if words != "" {
+			c.must("n1", "UNUM doctor | grep '^wanted  encryption.*node.unused'")
+		}
+		c.must("n1", "UNUM fsck --read && rm -r /run/disks/1/unum.unused /var/lib/unum/node.unused && "+readOverDisks)
 		c.prints("n1", "UNUM doctor | grep -cE '^ok +(encryption|disk-key)'", "2")
 	}
 }

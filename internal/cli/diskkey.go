@@ -11,12 +11,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/backoff"
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/driver/process"
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/node/diskkey"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/sys/daemon"
 	"github.com/unum-os/unum/internal/sys/fscrypt"
 )
@@ -63,7 +65,7 @@ by itself; these commands are for converting a node, and for rescuing its data.`
 	}
 	cmd.AddCommand(
 		diskKeyCommand("encrypt", "Replace a stopped node's directories with encrypted copies, or create empty ones",
-			"  sudo unum down --drain && sudo unum disk encrypt /mnt/d1/unum /var/lib/unum", encryptDirs),
+			"  sudo unum down --drain\n  sudo unum disk encrypt /mnt/d1/unum /var/lib/unum", encryptDirs),
 		diskKeyCommand("unlock", "Unlock directories until their disks are unmounted; name the data directory last",
 			"  sudo unum disk unlock --key-command 'cat /media/stick/key' /mnt/d1/unum /var/lib/unum", diskkey.Command.Unlock))
 	return cmd
@@ -82,6 +84,8 @@ func encryptDirs(command diskkey.Command, ctx context.Context, dirs ...string) e
 			}
 			if target, err := filepath.EvalSymlinks(dir); err == nil {
 				dir = target
+			} else {
+				fmt.Println(seen(dir), "does not exist; creating an empty directory")
 			}
 			if err := command.Encrypt(ctx, dir); err != nil {
 				return err
@@ -91,8 +95,25 @@ func encryptDirs(command diskkey.Command, ctx context.Context, dirs ...string) e
 				fmt.Println(seen(dir+diskkey.UnusedSuffix), "has its former files; delete it when the node runs again")
 			}
 		}
-		return nil
+		return checkExtraDisks(dirs)
 	})
+}
+
+// checkExtraDisks names a disk that a conversion has left out, because its node would report its blocks as lost.
+func checkExtraDisks(dirs []string) error {
+	for _, dir := range dirs {
+		known, err := disks.Known(disk.Real, dir)
+		if err != nil {
+			return err
+		}
+		for _, path := range known {
+			if own := disks.OwnDir(path); !fscrypt.SameKey(own, dir) {
+				return errs.E(errs.Invalid, "encrypt", dir, "the node cannot use its extra disk %s until that has the same key", path).
+					WithRemedy("mount the disk, and repeat the command with %s", own)
+			}
+		}
+	}
+	return nil
 }
 
 func diskKeyCommand(name, short, example string, do func(diskkey.Command, context.Context, ...string) error) *cobra.Command {

@@ -54,6 +54,11 @@ func (l *Loaded) checkFiles() error {
 	if strings.HasPrefix(l.MailCommand, l.Mount+"/") { // starting it would make the daemon wait for itself
 		return errs.E(errs.Invalid, "read the settings", l.MailCommand, "the program of mail-command cannot be in the shared file system")
 	}
+	for _, dir := range []string{l.Mount, l.Dir} {
+		if strings.Contains(" "+strings.NewReplacer("'", " ", `"`, " ", "<", " ", "=", " ").Replace(l.KeyCommand), " "+dir+"/") {
+			return errs.E(errs.Invalid, "read the settings", "key-command", "it names a file in %s, which is unavailable until the node has its key", dir)
+		}
+	}
 	g := &l.Gateways
 	if (g.TLSCert == "") != (g.TLSKey == "") {
 		return errs.E(errs.Invalid, "read the settings", "", "tls-cert and tls-key must be set together")

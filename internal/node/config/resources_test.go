@@ -75,3 +75,11 @@ func FuzzResources(f *testing.F) {
 		}
 	})
 }
+
+func TestKeyIsOutsideTheNode(t *testing.T) {
+	for command, ok := range map[string]bool{"cat /unum/key": false, "cat '/var/lib/unum/key'": false, "/unum/bin/key": false, "cat /media/unum/key": true} {
+		if _, err := Load(write(t, `key-command = "`+command+`"`), &Flags{}); (err == nil) != ok {
+			t.Errorf("%s: %v", command, err)
+		}
+	}
+}

@@ -13,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/node/datadir"
-	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/sys/fscrypt"
 )
 
@@ -24,12 +23,15 @@ const UnusedSuffix = ".unused"
 // Encrypt gives a directory the command's key. It creates a missing one, and replaces one of a stopped node with an
 // encrypted copy. dir is clean and has no symbolic links.
 func (c Command) Encrypt(ctx context.Context, dir string) error {
+	if strings.Contains(string(c), dir+"/") {
+		return errs.E(errs.Invalid, "encrypt", dir, "key-command names a file in this directory, which would be locked after a boot")
+	}
 	return c.with(ctx, func(key *fscrypt.Key) error {
 		if key.Check(dir) == nil {
-			return key.Unlock(dir)
+			return errors.Join(key.Unlock(dir), disk.SyncDir(disk.Real, filepath.Dir(dir))) // an interrupted conversion may lack the sync
 		}
-		if err := fscrypt.CheckUnlocked(dir); err != nil {
-			return err
+		if fscrypt.Locked(dir) {
+			return errs.E(errs.Permission, "encrypt", dir, "it is locked with another key").WithRemedy("sudo unum disk unlock --key-command OLD-COMMAND %s", dir)
 		}
 		if has(dir, datadir.FileNode) || has(dir, datadir.DirBlocks) {
 			return errs.Wrap(c.convert(ctx, key, dir), "convert", dir)
@@ -40,11 +42,14 @@ func (c Command) Encrypt(ctx context.Context, dir string) error {
 
 func (c Command) convert(ctx context.Context, key *fscrypt.Key, dir string) error {
 	spare := dir + UnusedSuffix
-	if disks.CheckMounted(dir) == nil {
+	if fscrypt.MountPoint(dir) {
 		return errs.E(errs.Invalid, "", "", "the top directory of a file system cannot be encrypted").
 			WithRemedy("move its files into %s, set dir to that directory, and convert it", filepath.Join(dir, "node"))
 	} else if has(spare, ".") {
 		return errs.E(errs.Exists, "", "", "an earlier conversion has left %s", spare).WithRemedy("delete that directory")
+	} else if parts := Elsewhere(dir); len(parts) > 0 {
+		return errs.E(errs.Invalid, "", "", "%s is a symbolic link or a mount point, so its files would stay unencrypted", parts[0]).
+			WithRemedy("move those files into the directory")
 	}
 	isData := has(dir, datadir.FileNode)
 	if isData {
@@ -71,13 +76,28 @@ func (c Command) convert(ctx context.Context, key *fscrypt.Key, dir string) erro
 	return disk.SyncDir(disk.Real, filepath.Dir(dir))
 }
 
+// Elsewhere lists the parts of a node's directory that an administrator has moved, with a symbolic link or a mount.
+func Elsewhere(dir string) (parts []string) {
+	for _, parent := range []string{dir, filepath.Join(dir, datadir.DirGroups), filepath.Join(dir, datadir.DirBlocks)} {
+		entries, _ := os.ReadDir(parent) // not every node has each
+		for _, e := range entries {
+			if path := filepath.Join(parent, e.Name()); e.Type() == os.ModeSymlink || e.IsDir() && fscrypt.MountPoint(path) {
+				parts = append(parts, path)
+			}
+		}
+	}
+	return parts
+}
+
 func copyDurably(ctx context.Context, from, to string) error {
 	f, err := os.Open(to) // syncfs reports the write errors since the open
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	if out, err := exec.CommandContext(ctx, "cp", "-a", "--", from+"/.", to).CombinedOutput(); err != nil {
+	cp := exec.CommandContext(ctx, "cp", "-a", "--", from+"/.", to)
+	cp.SysProcAttr = &unix.SysProcAttr{Pdeathsig: unix.SIGKILL} // an orphan would write into the next attempt's copy
+	if out, err := cp.CombinedOutput(); err != nil {
 		first, _, _ := strings.Cut(string(out), "\n")
 		return errs.E(errs.IO, "", "", "the copy failed (%v), and the directory is unchanged: %s", err, first)
 	}

@@ -10,6 +10,7 @@ import (
 	"context"
 	"crypto/hmac"
 	"crypto/sha512"
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -38,7 +39,8 @@ const (
 )
 
 var (
-	keyForm = regexp.MustCompile(`^[\w+/=-]+$`)
+	keyForm = regexp.MustCompile(`^([[:alnum:]+/]+|[\w-]+)=*$`)
+	hexForm = regexp.MustCompile(`^[[:xdigit:]]+$`)
 	// maybeKey finds a key in error output, such as the trace of a script.
 	maybeKey = regexp.MustCompile(`[\w+/=-]{32,}`)
 )
@@ -52,6 +54,9 @@ func (c Command) key(ctx context.Context) (*fscrypt.Key, error) {
 	defer cancel()
 	out, messages, err := shell.Secret(ctx, string(c), maxKey+1)
 	defer clear(out)
+	if err == nil && len(bytes.TrimSpace(out)) == 0 { // a pipeline hides the exit code of its first program
+		err = errors.New("it printed nothing")
+	}
 	if err != nil {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
@@ -77,6 +82,10 @@ func (c Command) key(ctx context.Context) (*fscrypt.Key, error) {
 	case bytes.Contains([]byte(c), text):
 		return nil, errs.E(errs.Invalid, "", "", "key-command contains the key itself, and every user can read the settings").
 			WithRemedy("keep the key on another machine or a removable drive, and let the command fetch it")
+	}
+	if hexForm.Match(text) {
+		text = bytes.ToLower(text)
+		defer clear(text)
 	}
 	mac := hmac.New(sha512.New, []byte("unum disk key 1"))
 	mac.Write(text)

@@ -43,20 +43,26 @@ func TestKeyAsPeopleSaveIt(t *testing.T) {
 			t.Errorf("%s: %x, %v", c, key, err)
 		}
 	}
+	lower, err1 := Command("printf %x $(seq 30)").key(t.Context())
+	upper, err2 := Command("printf %X $(seq 30)").key(t.Context())
+	if ok(t, errors.Join(err1, err2)); *lower != *upper {
+		t.Error("the case of hexadecimal digits counts")
+	}
 }
 
 func TestBadCommands(t *testing.T) {
 	t.Setenv("KEY", golden)
 	for c, words := range map[Command]string{
-		"true":         "printed 0 bytes",
-		"echo $KEY":    "printed 0 bytes", // the variable would be missing at boot
+		"true":         "printed nothing",
+		"echo $KEY":    "printed nothing", // the variable would be missing at boot
 		"echo hunter2": "at least 32",
-		"echo '<html><body>'404 Not Found'</body></html>'": "other than a key",
-		"set -x; key=$(seq -s '' 30); false":               "+ [hidden] + false",
-		"seq 100000":                                       "more than 8192",
-		"echo " + golden:                                   "contains the key itself",
-		"seq 30; echo no host >&2; exit 3":                 "exit status 3: no host",
-		"head -c 32 /dev/urandom | base64":                 "another key each time",
+		"echo '<html><body>'404 Not Found'</body></html>'":  "other than a key",
+		"set -x; key=$(seq -s '' 30); false":                "+ [hidden] + false",
+		"echo /srv/keys/production/$(id -u)/alpha-node-key": "other than a key",
+		"seq 100000":                       "more than 8192",
+		"echo " + golden:                   "contains the key itself",
+		"seq 30; echo no host >&2; exit 3": "exit status 3: no host",
+		"head -c 32 /dev/urandom | base64": "another key each time",
 	} {
 		dir := filepath.Join(t.TempDir(), "new")
 		refused(t, c.Encrypt(t.Context(), dir), words)
@@ -175,7 +181,10 @@ func TestConvert(t *testing.T) {
 	dir := d.mkdir("node")
 	d.sh(`cd "$2/node"; echo kept > node.json; ln node.json link; yes | head -c 7000000 > large`)
 	refused(t, right.Encrypt(t.Context(), dir), "the directory is unchanged") // the disk is full
-	d.sh(`cd "$2"; rm node/large; mkdir node.unused; echo stale > node.unused/log`)
+	d.sh(`cd "$2/node"; seq 30 > key; ln -s .. groups`)
+	refused(t, Command("cat "+dir+"/key").Encrypt(t.Context(), dir), "locked after a boot")
+	refused(t, right.Encrypt(t.Context(), dir), "would stay unencrypted")
+	d.sh(`cd "$2"; rm node/large node/groups; mkdir node.unused; echo stale > node.unused/log`)
 	refused(t, right.Encrypt(t.Context(), dir), "an earlier conversion")
 	for _, c := range []Command{wrong, right} {
 		d.sh(`rm -r "$2/node.unused"`)

@@ -26,6 +26,12 @@ func (m *Machine) encryption(ctx context.Context) []Finding {
 			dirs = append(dirs, disks.OwnDir(path))
 		}
 	}
+	for _, dir := range dirs {
+		dirs = append(dirs, diskkey.Elsewhere(dir)...)
+		if _, err := os.Stat(dir + diskkey.UnusedSuffix); err == nil {
+			dirs = append(dirs, dir+diskkey.UnusedSuffix)
+		}
+	}
 	plain := slices.DeleteFunc(slices.Clone(dirs), func(dir string) bool { return fscrypt.Encrypted(dir) || onEncryptedDevice(existing(dir)) })
 	f := Finding{Code: "encryption", Severity: Info, OK: len(plain) == 0, Text: "encrypted: " + strings.Join(dirs, ", "),
 		Effect: "whoever obtains the disk can read its files and the cluster's keys", Remedy: "use LUKS or the setting key-command; see docs/operations/encryption.md"}

@@ -32,9 +32,14 @@ func (k *Key) id() keyID {
 }
 
 // Encrypted reports whether a directory exists and is encrypted. It needs no permission on the directory.
-func Encrypted(dir string) bool {
+func Encrypted(dir string) bool { return hasAttribute(dir, unix.STATX_ATTR_ENCRYPTED) }
+
+// MountPoint reports whether something is mounted on a directory. The encryption of its parent ends there.
+func MountPoint(dir string) bool { return hasAttribute(dir, unix.STATX_ATTR_MOUNT_ROOT) }
+
+func hasAttribute(dir string, attribute uint64) bool {
 	var st unix.Statx_t
-	return unix.Statx(unix.AT_FDCWD, dir, 0, 0, &st) == nil && st.Attributes&unix.STATX_ATTR_ENCRYPTED != 0
+	return unix.Statx(unix.AT_FDCWD, dir, 0, 0, &st) == nil && st.Attributes&attribute != 0
 }
 
 // visible returns dir or, if that seems not to exist, the nearest directory above it, which may hide it.
@@ -120,8 +125,6 @@ func (k *Key) add(dir string) error {
 
 // Encrypt encrypts an empty directory, and leaves it unlocked.
 func (k *Key) Encrypt(dir string) error {
-	var st unix.Statx_t
-	mountPoint := unix.Statx(unix.AT_FDCWD, dir, 0, 0, &st) == nil && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 	policy := unix.FscryptPolicyV2{Version: unix.FSCRYPT_POLICY_V2, Contents_encryption_mode: unix.FSCRYPT_MODE_AES_256_XTS,
 		Filenames_encryption_mode: unix.FSCRYPT_MODE_AES_256_CTS, Flags: unix.FSCRYPT_POLICY_FLAGS_PAD_32, Master_key_identifier: k.id()}
 	err := k.add(dir)
@@ -132,9 +135,9 @@ func (k *Key) Encrypt(dir string) error {
 	case err == unix.EOPNOTSUPP || err == unix.ENOTTY:
 		return errs.E(errs.NotSupported, "encrypt", dir, "its file system does not support fscrypt").
 			WithRemedy("for ext4, enable it with tune2fs as docs/operations/encryption.md shows; otherwise use LUKS")
-	case mountPoint && (err == unix.EPERM || err == unix.ENOTEMPTY):
+	case MountPoint(dir) && (err == unix.EPERM || err == unix.ENOTEMPTY):
 		return errs.E(errs.Invalid, "encrypt", dir, "the top directory of a file system cannot be encrypted").
-			WithRemedy("use a directory below it, such as %s; docs/operations/encryption.md shows how to convert a node", filepath.Join(dir, "node"))
+			WithRemedy("use a directory below it, such as %s; docs/operations/encryption.md shows how to convert a node", filepath.Join(dir, "unum"))
 	case err == unix.ENOTEMPTY:
 		return errs.E(errs.NotEmpty, "encrypt", dir, "it already holds unencrypted files").
 			WithRemedy("if they are a node's: sudo unum disk encrypt %s; otherwise move them away", dir)
