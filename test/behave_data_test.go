@@ -16,6 +16,7 @@ func (p *place) pwrite(fd int, b string, off int64) {
 	if err != nil || n != len(b) {
 		p.fail("write %d bytes at %d: %d, %v", len(b), off, n, err)
 	}
+	p.advanced.Store(true)
 }
 
 func (p *place) pread(fd, n int, off int64) string {

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 	"unsafe"
@@ -45,6 +46,7 @@ type place struct {
 	end []func()
 	// expected, if set, reports whether the behaviour continues after a check has failed with this message.
 	expected func(message string) bool
+	advanced atomic.Bool // an open or a write has returned
 }
 
 type failure string
@@ -92,6 +94,7 @@ func (p *place) open(name string, flags int, mode uint32) int {
 	if err != nil {
 		p.fail("open %.60q: %v", name, err)
 	}
+	p.advanced.Store(true)
 	p.mu.Lock()
 	p.fds = append(p.fds, fd)
 	p.mu.Unlock()
@@ -239,8 +242,29 @@ type verdict struct {
 
 func init() { workers["behave"] = behaveWorker }
 
-// behaveLimit is when a behaviour counts as hanging.
+// behaveLimit is how long a behaviour may make no progress.
 const behaveLimit = 60 * time.Second
+
+// tryUnlessHanging gives a behaviour more time, up to hangLimit, while its calls return: beside other clusters,
+// a thousand round trips can take over a minute.
+func tryUnlessHanging(known []difference, name, dir string, f func(*place)) verdict {
+	start, began, done := time.Now(), make(chan *place, 1), make(chan verdict, 1)
+	go func() { done <- tryExpecting(known, name, dir, func(p *place) { began <- p; f(p) }) }()
+	var p *place
+	for last := start; time.Since(last) < behaveLimit && time.Since(start) < hangLimit; {
+		select {
+		case v := <-done:
+			v.Took = time.Since(start)
+			return v
+		case p = <-began:
+		case <-time.After(time.Second):
+			if p != nil && p.advanced.Swap(false) {
+				last = time.Now()
+			}
+		}
+	}
+	return verdict{Name: name, Wrong: "hangs", Took: time.Since(start)}
+}
 
 // serialVariable makes the worker try one behaviour at a time.
 const serialVariable = "UNUM_BEHAVE_SERIAL"
@@ -280,16 +304,7 @@ func behaveWorker(args []string) int {
 					return
 				}
 			}
-			start := time.Now()
-			done := make(chan verdict, 1)
-			go func() { done <- tryExpecting(known, b.name, dir, f) }()
-			select {
-			case v := <-done:
-				v.Took = time.Since(start)
-				out <- v
-			case <-time.After(behaveLimit):
-				out <- verdict{Name: b.name, Wrong: "hangs", Took: time.Since(start)}
-			}
+			out <- tryUnlessHanging(known, b.name, dir, f)
 		})
 	}
 	go func() { wg.Wait(); close(out) }()
