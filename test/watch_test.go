@@ -114,6 +114,7 @@ func TestWatch(t *testing.T) {
 	t.Run("like ext4", func(t *testing.T) { c.in(t).watchLikeLocal("n1", "n2", "/unum/random") })
 	t.Run("like ext4 on a client", func(t *testing.T) { c.in(t).watchLikeLocal("n2", laptop, "/unum/ana/in") })
 	t.Run("like ext4 from a client", func(t *testing.T) { c.in(t).watchLikeLocal(laptop, "n3", "/unum/ana/out") })
+	t.Run("moved tree", func(t *testing.T) { c.in(t).watchMovedTree() })
 	t.Run("files", func(t *testing.T) { c.in(t).watchFiles() })
 	t.Run("harm", func(t *testing.T) { c.in(t).watchHarmsNothing() })
 	t.Run("gateway and transaction", func(t *testing.T) { c.in(t).watchDaemonsChanges() })
@@ -143,6 +144,19 @@ func (c *cluster) watchLikeLocal(writer, node, dir string) {
 		if i >= min(len(got), len(want)) || got[i] != want[i] {
 			c.t.Fatalf("event %d differs:\n got %q\nwant %q", i, got[max(0, i-6):min(len(got), i+6)], want[max(0, i-6):min(len(want), i+6)])
 		}
+	}
+}
+
+// A recursive watcher hears nothing of what happened in a tree before it arrived, and the rest in order.
+func (c *cluster) watchMovedTree() {
+	c.must("n1", "mkdir -p /unum/trees/top /unum/trees/stage")
+	w := c.watch("n2", "-r /unum/trees/top")
+	w.follows("n1", "/unum/trees/top")
+	for i := range 10 {
+		c.must("n1", fmt.Sprintf("cd /unum/trees/stage; mkdir -p %d/in; mkfifo %[1]d/in/gone; rm %[1]d/in/gone; mv %[1]d ../top; mkfifo ../top/after%[1]d", i))
+		w.sees(fmt.Sprintf("MOVED_TO,ISDIR:%d CREATE:after%[1]d", i))
+		c.must("n1", fmt.Sprintf("cd /unum/trees/top/%d; mkfifo in/new; mv in/new out", i))
+		w.sees("CREATE:new MOVED_FROM:new MOVED_TO:out")
 	}
 }
 

@@ -55,6 +55,7 @@ type follower struct {
 	stream, seq, ack uint64
 	gap              bool
 	compareAt        clock.Instant // the earliest time for the next comparison
+	adjustsUntil     clock.Instant // until then, programs may be adding watches in a tree that has moved
 
 	mu      sync.Mutex
 	watches map[ids.Inode]*watch
@@ -136,6 +137,9 @@ func (f *follower) step(ctx context.Context) error {
 		}
 		return err
 	}
+	if len(r.Events) > 0 && clock.Now() < f.adjustsUntil && f.lacksWatches(ctx, added) {
+		return nil // without an acknowledgement, the events come again, in order with those of the new watches
+	}
 	since := f.answered(&q, &r, added)
 	if r.Unknown {
 		return nil
@@ -158,6 +162,22 @@ func (f *follower) step(ctx context.Context) error {
 		return f.closeGap(ctx)
 	}
 	return err
+}
+
+// lacksWatches scans, and reports whether other watches than those in added wait for past events.
+func (f *follower) lacksWatches(ctx context.Context, added []*watch) bool {
+	f.s.scanNow(ctx)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(added) == server.MaxWatchChanges { // another request could not have them either
+		return false
+	}
+	for _, w := range f.watches {
+		if !w.sent && w.since != 0 && !slices.Contains(added, w) {
+			return true
+		}
+	}
+	return false
 }
 
 // request returns the next request, and the watches that it adds. complete says that it has all changes.
@@ -333,6 +353,11 @@ func (f *follower) raise(ctx context.Context, events []change.Event, apply bool)
 	if len(events) == 0 {
 		return nil
 	}
+	// A recursive watcher reacts to a moved directory by watching the tree in it, whose recent history is not for it.
+	if slices.ContainsFunc(events, movesDir) {
+		f.s.scanNow(ctx)
+		defer func() { f.adjustsUntil = clock.Now().Add(presumeFor) }()
+	}
 	f.s.replaying.Add(1)
 	defer f.s.replaying.Add(-1)
 	if f.s.paused() {
@@ -341,7 +366,7 @@ func (f *follower) raise(ctx context.Context, events []change.Event, apply bool)
 	cfg := &f.s.cfg
 	for _, e := range events {
 		// A moved directory must have left its old name before that is replayed, or the kernel would drop its mounts.
-		if e.Kind == change.Move && e.IsDir && e.ToDir != 0 && !e.Local {
+		if movesDir(e) {
 			if known, _ := cfg.Mount.InvalidateInode(cfg.Node(e.Ino), -1, 0); known {
 				_ = cfg.Mount.Visit(cfg.Node(e.ToDir), e.ToName) // it may have moved on
 			}
@@ -365,6 +390,11 @@ func (f *follower) raise(ctx context.Context, events []change.Event, apply bool)
 		}
 		return nil
 	})
+}
+
+// movesDir reports whether another node has moved a directory.
+func movesDir(e change.Event) bool {
+	return e.Kind == change.Move && e.IsDir && e.ToDir != 0 && !e.Local
 }
 
 var errPaused = errs.E(errs.Unavailable, "raise events", "", "the daemon is about to restart")

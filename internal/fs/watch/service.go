@@ -27,6 +27,8 @@ const (
 	// also the time between scans while there are watches but no requests.
 	scanRest                 = 150
 	minScanRest, maxScanRest = 200 * time.Millisecond, 30 * time.Second
+	// urgentRest replaces scanRest before a scan for which events wait, and they wait for scanWait at most.
+	urgentRest, scanWait = 4, 2 * time.Second
 	// cachedFor is how long after the last request a program can add a watch without another.
 	cachedFor = server.Term
 	// saveRest is how many times as long as it took a save rests afterwards, and minSaveRest at least.
@@ -65,7 +67,8 @@ type saved struct {
 type Service struct {
 	cfg         Config
 	unsaved     notify.Signal
-	pausedUntil atomic.Int64 // a clock.Instant
+	urgent      chan chan struct{} // asks for a scan, which closes the channel
+	pausedUntil atomic.Int64       // a clock.Instant
 	replaying   atomic.Int32
 	running     sync.WaitGroup
 
@@ -76,7 +79,8 @@ type Service struct {
 
 // New returns a Service. It starts nothing.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, unsaved: notify.NewSignal(), followers: map[ids.Volume]*follower{}, arrivals: map[ids.Job]*arrival{}}
+	return &Service{cfg: cfg, unsaved: notify.NewSignal(), urgent: make(chan chan struct{}),
+		followers: map[ids.Volume]*follower{}, arrivals: map[ids.Job]*arrival{}}
 }
 
 // Pause raises no events for some time, so that the process can exit without a call on its own mount.
@@ -103,6 +107,7 @@ func (s *Service) Run(ctx context.Context) error {
 		s.running.Go(func() { s.keepSaved(ctx) })
 	}
 	var processes map[int]process
+	var asked chan struct{}
 	var previous clock.Instant // no watch that the next scan finds first is older
 	for used, models := clock.Now(), s.load(); ctx.Err() == nil; models = nil {
 		began := clock.Now()
@@ -111,35 +116,62 @@ func (s *Service) Run(ctx context.Context) error {
 			s.distribute(ctx, s.collect(processes, previous, s.unserved(began)), began, models)
 		})
 		previous = began
-		clock.Sleep(ctx, min(max(scanRest*cost, minScanRest), maxScanRest))
+		if asked != nil {
+			close(asked)
+		}
+		clock.Sleep(ctx, min(urgentRest*cost, maxScanRest))
+		asked, _ = s.rest(ctx, time.After(min(max(scanRest*cost, minScanRest), maxScanRest)-urgentRest*cost), nil)
 		select {
 		case <-s.cfg.Mount.Used():
 			used = clock.Now()
 		default:
 		}
-		if began.Sub(used) > cachedFor && s.awaitUse(ctx) {
-			used = clock.Now()
-			previous = max(previous, used.Add(-minScanRest))
+		if asked == nil && began.Sub(used) > cachedFor {
+			var inUse bool
+			if asked, inUse = s.rest(ctx, s.idleTimeout(), s.cfg.Mount.Used()); inUse {
+				used = clock.Now()
+				previous = max(previous, used.Add(-minScanRest))
+			}
 		}
 	}
 	return nil
 }
 
-// awaitUse waits until programs use the mount, and reports that. While there are watches, it returns earlier.
-func (s *Service) awaitUse(ctx context.Context) bool {
-	var later <-chan time.Time
+// idleTimeout ends the wait for a request to the mount, if there are watches.
+func (s *Service) idleTimeout() <-chan time.Time {
 	s.mu.Lock()
-	if len(s.followers) > 0 {
-		later = time.After(maxScanRest)
+	defer s.mu.Unlock()
+	if len(s.followers) == 0 {
+		return nil
 	}
-	s.mu.Unlock()
+	return time.After(maxScanRest)
+}
+
+// rest waits for the timeout, for a signal on used, or until a follower asks for a scan.
+func (s *Service) rest(ctx context.Context, timeout <-chan time.Time, used <-chan struct{}) (asked chan struct{}, inUse bool) {
 	select {
-	case <-s.cfg.Mount.Used():
-		return true
-	case <-later:
+	case <-used:
+		inUse = true
+	case asked = <-s.urgent:
+	case <-timeout:
 	case <-ctx.Done():
 	}
-	return false
+	return asked, inUse
+}
+
+// scanNow waits for a new scan, so that a watch that is added afterwards gets no event from before the call.
+func (s *Service) scanNow(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, scanWait)
+	defer cancel()
+	done := make(chan struct{})
+	select {
+	case s.urgent <- done:
+	case <-ctx.Done():
+	}
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
 }
 
 func cpuTime(f func()) time.Duration {
