@@ -2,6 +2,7 @@ package test
 
 import (
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -34,7 +35,11 @@ func TestWorkstation(t *testing.T) {
 
 	// The owner is logged in on a pseudo-terminal, whose keyboard is a FIFO.
 	c.q("n2", `mkfifo /run/keys; setsid script -qc 'cat >/dev/null' /dev/null <>/run/keys >/dev/null 2>&1 &`)
-	c.qFails("n1", user+"unum run --on n2 true", 125, "reserved for its owner")
+	until(t, "the owner's keys reserve n2", hangLimit, func() bool { // the node may have become idle while the lab started
+		c.q("n2", "echo > /run/keys")
+		out, code := c.sh("n1", inQueue+user+"unum run --on n2 true")
+		return code == 125 && strings.Contains(out, "reserved for its owner")
+	})
 	lent()
 	// The queue cannot move a task that names its node, and an open file in /run keeps four others.
 	c.must("n2", "mkdir -m 1777 /run/tied")

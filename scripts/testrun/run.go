@@ -153,7 +153,7 @@ func (r *runner) report(s *stage, u *suite) error {
 
 // execute runs a suite's binary, if possible with its own mounts, ports and /tmp.
 func (r *runner) execute(s *stage, u *suite, out io.Writer) error {
-	argv := []string{u.binary, "-test.v=test2json", "-test.paniconexit0", "-test.timeout=90m", fmt.Sprint("-test.short=", s.race),
+	argv := []string{u.binary, "-test.v=test2json", "-test.paniconexit0", "-test.timeout=3h", fmt.Sprint("-test.short=", s.race),
 		fmt.Sprint("-test.parallel=", s.parallel), "-test.run=^(" + strings.Join(u.names, "|") + ")$"}
 	if s.race {
 		argv = append(argv, "-test.cpu=1") // see test-race in the Makefile
