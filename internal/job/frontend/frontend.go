@@ -238,17 +238,15 @@ func (s *session) flow() {
 			in, s.pipe.ring = s.pipe, s.call.Streams.Rings[0]
 		}
 		go func() {
-			err := s.call.Streams.Rings[0].Fill(in)
+			err := s.call.Streams.Rings[0].Fill(input{in, s})
 			if err == nil && s.pipe != nil { // its end has gone ahead
 				s.pipe.ring.AwaitUse()
 				s.pipe.end()
 			} else if err == ringbuf.ErrGone && s.file == nil {
 				s.pipe.end()
 				unix.Close(0) // whoever writes to it shall know
-			} else if err != nil && err != ringbuf.ErrGone {
-				s.mu.Lock()
-				s.problem = fmt.Sprintf("cannot read stdin: %v", err)
-				s.mu.Unlock()
+			} else {
+				s.noteInput(err)
 			}
 		}()
 	}
@@ -257,6 +255,32 @@ func (s *session) flow() {
 			s.outs.Go(func() { s.output(fd) })
 		}
 	}
+}
+
+// input records a failure before the program sees the end of its input, after which it may exit with code 0.
+type input struct {
+	from io.Reader
+	s    *session
+}
+
+func (in input) Read(p []byte) (int, error) {
+	n, err := in.from.Read(p)
+	in.s.noteInput(err)
+	return n, err
+}
+
+func (s *session) noteInput(err error) {
+	if err != nil && err != io.EOF && err != ringbuf.ErrGone {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.problem = fmt.Sprintf("cannot read stdin: %v", err)
+	}
+}
+
+// More implements ringbuf.PartReader.
+func (in input) More() bool {
+	parts, is := in.from.(ringbuf.PartReader)
+	return is && parts.More()
 }
 
 func (s *session) output(fd int) {
