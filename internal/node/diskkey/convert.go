@@ -23,9 +23,6 @@ const UnusedSuffix = ".unused"
 // Encrypt gives a directory the command's key. It creates a missing one, and replaces one of a stopped node with an
 // encrypted copy. dir is clean and has no symbolic links.
 func (c Command) Encrypt(ctx context.Context, dir string) error {
-	if strings.Contains(string(c), dir+"/") {
-		return errs.E(errs.Invalid, "encrypt", dir, "key-command names a file in this directory, which would be locked after a boot")
-	}
 	return c.with(ctx, func(key *fscrypt.Key) error {
 		if key.Check(dir) == nil {
 			return errors.Join(key.Unlock(dir), disk.SyncDir(disk.Real, filepath.Dir(dir))) // an interrupted conversion may lack the sync
@@ -41,6 +38,9 @@ func (c Command) Encrypt(ctx context.Context, dir string) error {
 }
 
 func (c Command) convert(ctx context.Context, key *fscrypt.Key, dir string) error {
+	if err := c.checkWithout(ctx, key, dir); err != nil {
+		return err
+	}
 	spare := dir + UnusedSuffix
 	if fscrypt.MountPoint(dir) {
 		return errs.E(errs.Invalid, "", "", "the top directory of a file system cannot be encrypted").
@@ -74,6 +74,22 @@ func (c Command) convert(ctx context.Context, key *fscrypt.Key, dir string) erro
 		return err
 	}
 	return disk.SyncDir(disk.Real, filepath.Dir(dir))
+}
+
+// checkWithout runs the command as after a boot, when nothing in the directory can be read.
+func (c Command) checkWithout(ctx context.Context, key *fscrypt.Key, dir string) error {
+	quote := func(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+	hidden := Command(`exec unshare --mount sh -c 'mount -t tmpfs -o ro none "$1" && exec sh -c "$2"' sh ` + quote(dir) + " " + quote(string(c)))
+	err := hidden.with(ctx, func(again *fscrypt.Key) error {
+		if *again != *key {
+			return errors.New("key-command prints another key")
+		}
+		return nil
+	})
+	if err != nil {
+		return errs.E(errs.Invalid, "", "", "without this directory, which would be locked after a boot, %s", errs.Line(err)).WithRemedy("keep the key and its script elsewhere")
+	}
+	return nil
 }
 
 // Elsewhere lists the parts of a node's directory that an administrator has moved, with a symbolic link or a mount.

@@ -182,7 +182,7 @@ func TestConvert(t *testing.T) {
 	d.sh(`cd "$2/node"; echo kept > node.json; ln node.json link; yes | head -c 7000000 > large`)
 	refused(t, right.Encrypt(t.Context(), dir), "the directory is unchanged") // the disk is full
 	d.sh(`cd "$2/node"; seq 30 > key; ln -s .. groups`)
-	refused(t, Command("cat "+dir+"/key").Encrypt(t.Context(), dir), "locked after a boot")
+	refused(t, Command("cd '"+dir+"' && cat key").Encrypt(t.Context(), dir), "locked after a boot")
 	refused(t, right.Encrypt(t.Context(), dir), "would stay unencrypted")
 	d.sh(`cd "$2"; rm node/large node/groups; mkdir node.unused; echo stale > node.unused/log`)
 	refused(t, right.Encrypt(t.Context(), dir), "an earlier conversion")
