@@ -50,9 +50,11 @@ func buildImages(t *testing.T, refs ...string) debianRegistry {
 }
 
 // serve starts the registry on n1's loopback address, and returns the commands that let a shell there use it.
-func (r debianRegistry) serve(c *cluster) string {
+func (r debianRegistry) serve(c *cluster) string { return r.serveOn(c, "n1") }
+
+func (r debianRegistry) serveOn(c *cluster, node string) string {
 	use := "export DOCKER_CONFIG=/run/docker-login REGISTRY=" + r.Host + "; "
-	c.must("n1", "set -e; setsid -f docker-registry serve "+r.Config+" >/dev/null 2>&1; "+use+`until curl -s --noproxy '*' http://$REGISTRY/; do sleep 0.05; done
+	c.must(node, "set -e; setsid -f docker-registry serve "+r.Config+" >/dev/null 2>&1; "+use+`until curl -s --noproxy '*' http://$REGISTRY/; do sleep 0.05; done
 		echo `+registrytest.Password+" | UNUM image login $REGISTRY -u "+registrytest.User+"; chmod -R a+rX $DOCKER_CONFIG")
 	return use
 }

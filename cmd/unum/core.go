@@ -42,10 +42,13 @@ func core() int {
 // goes by standard input, since any user can read arguments, and those of a
 // daemon for as long as it lives.
 func concealed(args []string) ([]string, error) {
-	if len(args) == 0 || args[0] != "join" && args[0] != "witness" && args[0] != "token" {
+	prefix := tokenPrefix
+	if len(args) > 0 && args[0] == "site" {
+		prefix = "unumsite1-" // sitelink.TokenPrefix
+	} else if len(args) == 0 || args[0] != "join" && args[0] != "witness" && args[0] != "token" {
 		return args, nil
 	}
-	i := slices.IndexFunc(args, func(a string) bool { return strings.Contains(strings.ToLower(a), tokenPrefix) })
+	i := slices.IndexFunc(args, func(a string) bool { return strings.Contains(strings.ToLower(a), prefix) })
 	if i < 0 {
 		return args, nil
 	}

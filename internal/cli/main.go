@@ -27,6 +27,8 @@ import (
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
 	"github.com/unum-os/unum/internal/cli/servicecmd"
+	"github.com/unum-os/unum/internal/cli/sitecmd"
+	"github.com/unum-os/unum/internal/cli/ssocmd"
 	"github.com/unum-os/unum/internal/cli/txcmd"
 	"github.com/unum-os/unum/internal/cli/vmcmd"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -99,8 +101,8 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		fsckCommand(), reliabilitycmd.Command(), lostCommand())
 	group("messages", "Send messages to programs and users", append(messagecmd.Commands(), noticecmd.Commands()...)...)
 	group("offline", "Work without a network", offlinecmd.Commands()...)
-	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand())
-	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())
+	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand(), sitecmd.Command())
+	group("users", "Manage users", userCommand(), ssocmd.Command(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())
 	group("inspect", "Inspect the cluster", statusCommand(), nodesCommand(), topCommand(), eventsCommand(), alertcmd.Command(), doctorCommand(),
 		configCommand(), recordCommand())
 	root.AddCommand(versionCommand(), manCommand())

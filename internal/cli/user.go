@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strconv"
@@ -16,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
+	"github.com/unum-os/unum/internal/cli/ssocmd"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/node/apiserver"
 )
@@ -242,6 +244,7 @@ func accountFlag(cmd *cobra.Command) func() (*uint32, error) {
 }
 
 func loginCommand() *cobra.Command {
+	var oidc, kerberos bool
 	var account func() (*uint32, error)
 	cmd := &cobra.Command{
 		Use: "login", Short: "Log in to the cluster from this client node", Args: cobra.NoArgs,
@@ -252,36 +255,54 @@ for 30 days.
 
 The first account that logs in also gets /unum, which is mounted when this command returns. Other
 accounts cannot use it. Run the command without sudo, or only root is logged in.`,
-		Example: "  unum login\n  unum login < token",
+		Example: "  unum login\n  unum login < token\n  unum login --oidc",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			uid, err := account()
 			if err != nil {
 				return err
 			}
-			text, err := cmdenv.Input(cmd.Context(), "login token", maxTokenInput, true)
+			var r *api.LoginResponse
+			switch {
+			case oidc && kerberos:
+				err = errors.New("give either --oidc or --kerberos")
+			case oidc:
+				r, err = ssocmd.Login(cmd, "oidc", uid)
+			case kerberos:
+				r, err = ssocmd.Login(cmd, "kerberos", uid)
+			default:
+				r, err = loginWithToken(cmd, uid)
+			}
 			if err != nil {
 				return err
 			}
-			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
-				r, err := c.Users.Login(ctx, &api.LoginRequest{Token: string(text), Account: uid})
-				if err != nil {
-					return err
-				}
-				fmt.Printf("logged in as %s (uid %d); renewed until %s\n", r.User.Name, r.User.Uid, r.Renewable.AsTime().Local().Format(time.DateTime))
-				switch {
-				case r.MountProblem != "":
-					fmt.Fprintf(os.Stderr, "unum: this login has no shared file system: %s\n", r.MountProblem)
-				case r.Mount != "" && uid == nil && os.Geteuid() == 0:
-					fmt.Printf("%s is mounted, for root only\n", r.Mount)
-				case r.Mount != "":
-					fmt.Printf("%s is mounted\n", r.Mount)
-				}
-				return nil
-			})
+			fmt.Printf("logged in as %s (uid %d); renewed until %s\n", r.User.Name, r.User.Uid, r.Renewable.AsTime().Local().Format(time.DateTime))
+			switch {
+			case r.MountProblem != "":
+				fmt.Fprintf(os.Stderr, "unum: this login has no shared file system: %s\n", r.MountProblem)
+			case r.Mount != "" && uid == nil && os.Geteuid() == 0:
+				fmt.Printf("%s is mounted, for root only\n", r.Mount)
+			case r.Mount != "":
+				fmt.Printf("%s is mounted\n", r.Mount)
+			}
+			return nil
 		},
 	}
 	account = accountFlag(cmd)
+	cmd.Flags().BoolVar(&oidc, "oidc", false, "log in through the cluster's OpenID Connect provider, with a browser on any machine")
+	cmd.Flags().BoolVar(&kerberos, "kerberos", false, "log in with your Kerberos ticket, until it expires")
 	return cmd
+}
+
+func loginWithToken(cmd *cobra.Command, account *uint32) (r *api.LoginResponse, _ error) {
+	text, err := cmdenv.Input(cmd.Context(), "login token", maxTokenInput, true)
+	if err != nil {
+		return nil, err
+	}
+	err = cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) (err error) {
+		r, err = c.Users.Login(ctx, &api.LoginRequest{Token: string(text), Account: account})
+		return err
+	})
+	return r, err
 }
 
 func logoutCommand() *cobra.Command {

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
+	"github.com/unum-os/unum/internal/cli/sitecmd"
 	"github.com/unum-os/unum/internal/cluster/voters"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/view"
@@ -35,6 +36,7 @@ VOLUME is a volume's name or the path of its root directory.`,
 		Example: "  unum volume create src\n  unum volume list\n  unum volume snapshot src\n  unum volume delete src",
 	}
 	root.AddCommand(volumeList(), volumeCreate(), volumeDelete(), volumeSet(), volumeQuota(), volumeSnapshot(), volumeSnapshots(), volumeRestore(), volumeSend(), volumeReceive(), volumeExport())
+	root.AddCommand(sitecmd.VolumeCommands()...)
 	return root
 }
 
@@ -42,8 +44,8 @@ func volumeList() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the volumes", Args: cobra.NoArgs, Example: "  unum volume list\n  unum volume list --json",
-		Long: `List the volumes. STATE is normally mounted. It is making or deleting if unum volume create
-or delete was interrupted; repeat that command to finish it.
+		Long: `List the volumes. STATE is normally mounted, or mirror. It is making or deleting if
+unum volume create or delete was interrupted; repeat that command to finish it.
 
 BEARS is how many machines can be permanently lost at once without losing a file. It is the number
 of copies minus one. A majority of the metadata replicas must also survive, which limits it to
@@ -80,11 +82,15 @@ most M.`,
 					if leader == "" {
 						leader = "-"
 					}
+					state := j.State
+					if j.MirrorOf != "" && state == "mounted" {
+						state = "mirror"
+					}
 					quota := "-"
 					if j.Quota > 0 {
 						quota = units.Bytes(j.Quota)
 					}
-					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, units.Bytes(j.Bytes), quota, redundancy(j), yes[j.Compressed], j.Semantics, yes[j.Offline], losses(worthCopies(j, nodes.rows), nodes))
+					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Name, state, mount, j.Group, leader, j.Files, units.Bytes(j.Bytes), quota, redundancy(j), yes[j.Compressed], j.Semantics, yes[j.Offline], losses(worthCopies(j, nodes.rows), nodes))
 				}
 				if asJSON {
 					return cmdenv.JSON(os.Stdout, list)

@@ -209,6 +209,7 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 		}),
 	}
 	c.Flags().IntVar(&cfg.Nodes, "nodes", DefaultNodes, "number of storage nodes")
+	c.Flags().IntVar(&cfg.Sites, "sites", 1, "number of clusters, with --nodes storage nodes each; all other nodes join the first")
 	c.Flags().IntVar(&cfg.NoStore, "no-store", 0, "number of compute-only nodes, numbered after the storage nodes")
 	c.Flags().BoolVar(&cfg.Witness, "witness", false, "add a witness, numbered after the nodes that run jobs")
 	c.Flags().IntVar(&cfg.Clients, "clients", 0, "number of clients, numbered last")

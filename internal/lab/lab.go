@@ -98,6 +98,7 @@ type Config struct {
 	Hooks
 	Name     string
 	Nodes    int    // that store
+	Sites    int    // clusters of Nodes each, numbered on; all other nodes belong to the first
 	NoStore  int    // compute-only nodes, after them
 	Witness  bool   // one more, after these
 	Clients  int    // and so many clients, last
@@ -155,6 +156,9 @@ func (c *Config) fill() error {
 	if c.Nodes < 1 || c.Nodes > MaxNodes {
 		return errs.E(errs.Invalid, "lab up", c.Name, "%d nodes: want 1 to %d", c.Nodes, MaxNodes)
 	}
+	if c.Sites = cmp.Or(c.Sites, 1); c.Sites < 1 || c.Sites > MaxNodes/c.Nodes {
+		return errs.E(errs.Invalid, "lab up", c.Name, "%d sites: want 1 to %d", c.Sites, MaxNodes/c.Nodes)
+	}
 	if c.NoStore < 0 || c.NoStore > MaxNodes-c.Nodes {
 		return errs.E(errs.Invalid, "lab up", c.Name, "%d compute-only nodes: a lab can have at most %d nodes in total", c.NoStore, MaxNodes)
 	}
@@ -210,7 +214,7 @@ func (c *Config) fill() error {
 
 // kinds returns the kinds of n1, n2, ...
 func (c *Config) kinds() []Kind {
-	ks := append(slices.Repeat([]Kind{Store}, c.Nodes), slices.Repeat([]Kind{Guest}, c.NoStore)...)
+	ks := append(slices.Repeat([]Kind{Store}, c.Nodes*max(1, c.Sites)), slices.Repeat([]Kind{Guest}, c.NoStore)...)
 	if c.Witness {
 		ks = append(ks, Witness)
 	}
@@ -266,32 +270,41 @@ func (s *state) info(n *nodeState) Node {
 	return Node{
 		Name: n.Name, Kind: n.Kind, Index: n.Index, Addr: n.Addr, DataDir: s.DataDir, KeyCommand: s.KeyCommand, Disks: strings.Join(s.extraDirs(n), ","), Mount: s.Mount,
 		MAC:   macString(s.mac(n.Index)),
-		First: n.Kind == Store && s.founder() == n, Fresh: n.Fresh, Resources: s.Resources, Lend: map[string]string{workstation: s.Lend}[n.Name],
+		First: n.Kind == Store && s.founder(n.Site) == n, Fresh: n.Fresh, Resources: s.Resources, Lend: map[string]string{workstation: s.Lend}[n.Name],
 		crowded: s.crowded(),
 	}
 }
 
-// founder returns the node that is to make the cluster, nil when it was made: it
+// founder returns the node that is to make a site's cluster, nil when it was made: it
 // lives on the disks of the nodes that were healthy once.
-func (s *state) founder() *nodeState {
+func (s *state) founder(site int) *nodeState {
 	for _, n := range s.Nodes {
-		if !n.Fresh && n.Kind != Client {
+		if !n.Fresh && n.Kind != Client && n.Site == site {
 			return nil
 		}
 	}
-	return s.Nodes[0]
+	return s.Nodes[slices.IndexFunc(s.Nodes, func(n *nodeState) bool { return n.Site == site })]
 }
 
 // invite gives what fresh nodes need to join, from the first node of the cluster
 // that answers.
 func (l *Lab) invite(ctx context.Context, s *state, nodes []Node) error {
-	if !slices.ContainsFunc(nodes, func(n Node) bool { return n.Fresh && !n.First }) {
-		return nil
+	for i := range nodes {
+		if n := nodes[i]; n.Fresh && !n.First && !n.Peer.IsValid() {
+			if err := l.inviteTo(ctx, s, s.Nodes[n.Index-1].Site, nodes); err != nil {
+				return err
+			}
+		}
 	}
+	return nil
+}
+
+// inviteTo is invite for the nodes of one site.
+func (l *Lab) inviteTo(ctx context.Context, s *state, site int, nodes []Node) error {
 	var from *nodeState
 	token, failed := "", error(nil)
 	for _, n := range s.Nodes {
-		if n.Fresh || n.Kind != Store || !n.On || !n.Proc.alive() || s.Paused[n.Name] != "" {
+		if n.Site != site || n.Fresh || n.Kind != Store || !n.On || !n.Proc.alive() || s.Paused[n.Name] != "" {
 			continue
 		}
 		from, failed = n, nil
@@ -312,7 +325,7 @@ func (l *Lab) invite(ctx context.Context, s *state, nodes []Node) error {
 		return errs.Wrap(failed, "lab: token from", from.Name)
 	}
 	for i := range nodes {
-		if nodes[i].Fresh && !nodes[i].First {
+		if nodes[i].Fresh && !nodes[i].First && s.Nodes[nodes[i].Index-1].Site == site {
 			nodes[i].Peer, nodes[i].Token = from.Addr, token
 		}
 	}

@@ -28,7 +28,7 @@ func (l *Lab) Login(ctx context.Context, u User, clients ...string) ([]string, e
 	}
 	running := map[Kind][]string{}
 	for _, n := range s.Nodes {
-		if n.On && n.Proc.alive() && s.Paused[n.Name] == "" {
+		if n.Site == 0 && n.On && n.Proc.alive() && s.Paused[n.Name] == "" {
 			running[n.Kind] = append(running[n.Kind], n.Name)
 		}
 	}

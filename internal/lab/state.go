@@ -44,6 +44,7 @@ type nodeState struct {
 	Proc  procID
 	Root  string `json:",omitempty"` // what it sees as /; empty: the machine's
 
+	Site    int  `json:",omitempty"` // its cluster, from 0
 	Stalled bool `json:",omitempty"` // its disks may be frozen
 }
 

@@ -116,30 +116,34 @@ func (l *Lab) build(ctx context.Context, cfg *Config) (*state, error) {
 	}
 
 	reached("directories")
-	if err := s.power(ctx, s.grow(cfg.kinds(), func(node string) string { return cfg.Roots[node] })); err != nil {
+	nodes := s.grow(cfg.kinds(), func(node string) string { return cfg.Roots[node] })
+	for i := range cfg.Nodes * cfg.Sites {
+		nodes[i].Site = i / cfg.Nodes
+	}
+	if err := s.power(ctx, nodes); err != nil {
 		return s, err
 	}
 	say("%d nodes have power: network %s, disks of %d MiB", len(s.Nodes), s.Subnet, s.DiskSize>>20)
 	reached("power")
 	// One after the other, so that the cluster names them as the lab does.
-	token := Node{}
-	for i, n := range s.Nodes {
+	invited := map[int]Node{} // by site
+	for _, n := range s.Nodes {
 		info := s.info(n)
-		if i == 1 {
+		if _, ok := invited[n.Site]; !ok && !info.First {
 			guest := []Node{info}
 			if err := l.invite(ctx, s, guest); err != nil {
 				return s, err
 			}
-			token = guest[0]
+			invited[n.Site] = guest[0]
 		}
-		info.Peer, info.Token = token.Peer, token.Token
+		info.Peer, info.Token = invited[n.Site].Peer, invited[n.Site].Token
 		if err := l.startDaemon(ctx, info); err != nil {
 			return s, err
 		}
 		if err := l.waitHealthy(ctx, info); err != nil {
 			return s, err
 		}
-		if i == 0 && cfg.Patience != 0 {
+		if info.First && cfg.Patience != 0 {
 			if err := l.hooks.SetPatience(ctx, l, n.Name, cfg.Patience); err != nil {
 				return s, errs.Wrap(err, "lab: set the patience on", n.Name)
 			}

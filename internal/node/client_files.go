@@ -53,7 +53,7 @@ func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
 			n.fs.lost.Keep(rest, lost)
 		}
 	}
-	files := client.NewTree(client.Config{Self: n.id, Peers: storage, Members: n.catalog.StorageNodes, Own: configure,
+	files := client.NewTree(client.Config{Self: n.id, Peers: storage, Members: n.catalog.StorageNodes, Own: configure, IsMirror: n.catalog.IsMirror,
 		Log: n.part("fileclient"), SetAside: quarantine, Patience: n.filePatience}, n.catalog.AwaitVolume)
 	mirrored, err := n.openOffline(u, files)
 	if err != nil {

@@ -43,7 +43,7 @@ func (n *Node) openConsole(*cleanup) error {
 			return api.Over(func(ctx context.Context) (net.Conn, error) { return n.ctl.Pipe(ctx, cred) })
 		},
 		Users: consoleUsers{n}, Files: n.fs.shared.Open(sharefs.Options{Root: sharefs.ID{Inode: ids.RootInode}, Snapshots: true}),
-		History: n.console.history, Clock: n.cfg.Clock, Log: n.part("console"),
+		SignOn: consoleSignOn{n}, History: n.console.history, Clock: n.cfg.Clock, Log: n.part("console"),
 	})
 	n.console.login = n.console.server.Login
 	return nil

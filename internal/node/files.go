@@ -136,7 +136,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 		return err
 	}
 	undo.add(f.kept.Close)
-	f.tree = client.NewTree(client.Config{Self: n.id, Peers: n.ep, Own: f.space.Configure, Memory: f.kept.Memory, Lost: f.kept.Lost,
+	f.tree = client.NewTree(client.Config{Self: n.id, Peers: n.ep, Own: f.space.Configure, Memory: f.kept.Memory, Lost: f.kept.Lost, IsMirror: n.catalog.IsMirror,
 		Members: n.catalog.StorageNodes, Used: f.space.Used, Storing: f.layout.Writable, Log: n.part("fileclient"), Patience: n.filePatience,
 		Contention: &f.contention, SetAside: f.lostChanges.Keep, Evict: func(why string) { f.rollback.Lost(); n.job.manager.Evict(why) }}, n.catalog.FindVolume)
 	f.direct = inproc.New(f.tree)
@@ -202,7 +202,7 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 	undo.add(f.exports.Close)
 	waits := opctx.Policy{Patience: n.filePatience}
 	snapshots := snapshot.New(snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks, Memory: f.kept.Memory, Waits: waits})
-	proc := procfs.New(procfs.Config{Below: f.rollback, Disks: f.people.Disks(f.disks, procfs.Disks, f.accounts.PublishAt), Past: snapshots,
+	proc := procfs.New(procfs.Config{Below: f.rollback, Disks: f.people.Disks(f.disks, procfs.Disks, f.accounts.PublishAt), Past: snapshots, MirrorRoot: n.mirrorRoot(snapshots),
 		Jobs: n.job.home, Members: n.catalog.Members, Volumes: n.catalog.AllVolumes, VolumeNamed: n.catalog.VolumeNamed, Load: n.tracker.Load, Volume: f.volumes.Describe,
 		Node: func(ctx context.Context, m state.Member) *api.Member { return n.monitor.Member(ctx, m) }})
 	f.sessions, err = n.openSessionVolumes(sessionfs.Config{Below: proc, Client: f.tree, Memory: f.kept.Memory, Rewrite: f.rollback.Rewrite,

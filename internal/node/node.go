@@ -35,6 +35,7 @@ import (
 	"github.com/unum-os/unum/internal/node/halt"
 	"github.com/unum-os/unum/internal/node/leave"
 	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/node/mirrors"
 	"github.com/unum-os/unum/internal/node/monitor"
 	"github.com/unum-os/unum/internal/node/notice"
 	"github.com/unum-os/unum/internal/node/offlineapi"
@@ -42,6 +43,8 @@ import (
 	"github.com/unum-os/unum/internal/node/recovery"
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/node/shares"
+	"github.com/unum-os/unum/internal/node/signon"
+	"github.com/unum-os/unum/internal/node/sites"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/diskcache"
@@ -89,6 +92,9 @@ type Node struct {
 	tls      *pki.ServerCerts  // nil unless this is a storage node
 	shares   *shares.Service   // likewise
 	messages *messages.Service // likewise
+	sites    *sites.Service    // likewise
+	mirrors  *mirrors.Service  // likewise
+	signOn   *signon.Service   // likewise
 
 	recovery   *recovery.Recoverer
 	leaver     *leave.Leaver
@@ -178,7 +184,7 @@ func (n *Node) open(undo *cleanup) error {
 		fence := func(*cleanup) error {
 			return n.recovery.FenceWithout(func(b ids.BlockName) bool { return n.fs.segments.Has(b) })
 		}
-		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openSockets, n.openJobs, n.openPower, n.openMount, n.openMessages, n.openShares, n.openNotices, n.openSchedules, n.openHTTPS, n.openServiceNetwork, n.openServices, n.openBackups, n.openConsole} {
+		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openSockets, n.openJobs, n.openPower, n.openMount, n.openMessages, n.openShares, n.openNotices, n.openSchedules, n.openHTTPS, n.openServiceNetwork, n.openServices, n.openBackups, n.openSites, n.openSignOn, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}
@@ -208,7 +214,7 @@ func (n *Node) open(undo *cleanup) error {
 		FUSE: n.fs.mount, Lost: n.fs.lost, Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.fs.mounted.Load,
 		Shares: n.shares, UserMount: n.fs.user, Proxy: n.svc.proxy, Names: n.svc.names, Services: n.svc.controller,
 		MetricsError: func() error { return n.metrics.Err() }, FailingSchedules: n.svc.schedules.Failing, Loops: n.state.Loops(),
-		BackupProblems: n.svc.backups.Problems, HostCertificates: n.svc.certs.Problems,
+		BackupProblems: n.svc.backups.Problems, HostCertificates: n.svc.certs.Problems, SiteProblems: n.mirrors.Problems,
 	})
 	n.terminals = n.newTerminals()
 	apiserver.Register(n.calls, n.apiConfig())
@@ -408,6 +414,7 @@ func (n *Node) parts() []part {
 		{"certificates", n.svc.certs.Run}, {"https", n.svc.router.Run},
 		{"endpoints", n.svc.endpoints.Run}, {"probe", n.svc.probe.Run}, {"names", n.svc.names.Run}, {"proxy", n.svc.proxy.Run},
 		{"services", n.svc.controller.Run}, {"observer", n.events.observer.Run}, {"alerts", n.events.alerts.Run}, {"notices", n.terminals.Run},
+		{"sites", n.sites.Run}, {"mirrors", n.mirrors.Run},
 		{"shares", n.shares.Run}, // stops early, so that a floating address moves while this node still votes
 	}...)
 }

@@ -60,6 +60,8 @@ type Credential struct {
 	// Renewable is until when a newer one is given for it.
 	Renewable int64    `cbor:"9,keyasint"`
 	Serial    [16]byte `cbor:"10,keyasint"`
+	// Provider names the identity provider that must agree to each renewal. It is empty after a login with a token.
+	Provider string `cbor:"11,keyasint,omitempty"`
 }
 
 // New makes a credential of a user for a node, valid from now for Validity and
@@ -85,7 +87,7 @@ func (c *Credential) Renewed(uid, gid uint32, groups []uint32, now time.Time, ra
 		return Credential{}, refuse(OtherUser, c.User, "the user now has uid %d, but the credential has uid %d", uid, c.UID).WithRemedy("unum login")
 	}
 	n, err := New(c.Cluster, c.User, uid, gid, groups, c.Node, now, random)
-	n.Renewable = c.Renewable
+	n.Renewable, n.Provider = c.Renewable, c.Provider
 	n.Expires = min(n.Expires, n.Renewable)
 	return n, err
 }

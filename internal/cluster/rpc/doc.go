@@ -21,7 +21,7 @@
 // # Invariants
 //
 //   - Nothing is read from a peer without a cluster certificate for an allowed node, except one
-//     bounded frame on a join connection.
+//     bounded frame on a join connection. A SiteHandler authenticates its own peers.
 //   - A link's reader never waits for a call's handler, and those of casts do not block, so pings are answered while the process runs.
 //   - Every queue is bounded. A call waits for space until its deadline, a cast is refused if there
 //     is none, and a peer with more outstanding calls than the protocol allows gets class Busy.

@@ -95,6 +95,7 @@ type Endpoint struct {
 	cancel  context.CancelCauseFunc
 	self    *queue        // casts to oneself
 	stir    chan struct{} // holds one: somebody in dirty changed
+	sites   atomic.Pointer[SiteHandler]
 
 	hmu     sync.RWMutex
 	calls   map[string]Handler

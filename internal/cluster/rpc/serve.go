@@ -118,6 +118,10 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 		e.serveJoin(c, conn)
 		return
 	}
+	if cs.NegotiatedProtocol == SiteProtocol {
+		(*e.sites.Load()).ServeSite(e.ctx, conn, func() { known(); c.SetDeadline(time.Time{}) })
+		return
+	}
 	kind := laneKind(slices.Index(alpn[:], cs.NegotiatedProtocol))
 	if kind >= numLanes {
 		return // a client that named no protocol
@@ -210,6 +214,9 @@ func (e *Endpoint) serverTLS() *tls.Config {
 		GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
 			if len(h.SupportedProtos) == 1 && h.SupportedProtos[0] == alpnJoin {
 				return join, nil
+			}
+			if sites := e.sites.Load(); sites != nil && slices.Contains(h.SupportedProtos, SiteProtocol) {
+				return (*sites).SiteTLS(h.ServerName)
 			}
 			return node, nil
 		},

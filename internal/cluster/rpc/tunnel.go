@@ -38,6 +38,7 @@ type TunnelKind uint8
 const (
 	ServiceTunnel TunnelKind = iota
 	SocketTunnel
+	SiteTunnel
 	numTunnelKinds
 )
 

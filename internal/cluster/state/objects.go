@@ -40,6 +40,8 @@ const (
 
 	HostGrantObject   ObjectKind = 20 // who may use the host names that match its name
 	CertificateObject ObjectKind = 21 // for HTTPS, or the ACME account; its private key is encrypted
+	LinkObject        ObjectKind = 22 // a link to another cluster, with its grants
+	SignOnObject      ObjectKind = 23 // the identity providers and the identities of users; its value is encrypted
 )
 
 // String returns the kind's name. The machine stores it, so naming a later kind needs a rule version.
@@ -86,6 +88,9 @@ func (r Rights) MayManage(owner uint32) bool { return r.admits() || r.is(owner) 
 
 func (t *txn) mayChangeObject(c *ObjectChange) bool {
 	if (c.Object.Kind == AddressObject || c.Object.Kind == FenceObject) && !t.rights.who.System {
+		return false
+	}
+	if (c.Object.Kind == LinkObject || c.Object.Kind == SignOnObject) && (c.Object.Owner != 0 || !t.rights.stores) {
 		return false
 	}
 	if t.rights.who.System {

@@ -175,7 +175,24 @@ var access = map[string]rule{
 	VMs_Screen_FullMethodName:  everyone,
 	VMs_Set_FullMethodName:     everyone,
 
-	Events_List_FullMethodName:   everyone,
+	Events_List_FullMethodName: everyone,
+	// These services admit the cluster's administrators.
+	Sites_Invite_FullMethodName:       everyone,
+	Sites_Link_FullMethodName:         everyone,
+	Sites_Grant_FullMethodName:        everyone,
+	Sites_Revoke_FullMethodName:       everyone,
+	Sites_Remove_FullMethodName:       everyone,
+	Sites_List_FullMethodName:         everyone,
+	Mirrors_Set_FullMethodName:        everyone,
+	Mirrors_Update_FullMethodName:     everyone,
+	Mirrors_Promote_FullMethodName:    everyone,
+	Mirrors_List_FullMethodName:       everyone,
+	SignOn_SetProvider_FullMethodName: everyone,
+	SignOn_SetIdentity_FullMethodName: everyone,
+	SignOn_Show_FullMethodName:        everyone,
+
+	Users_BeginLogin_FullMethodName: everyone,
+
 	Alerts_Add_FullMethodName:    everyone, // the service admits the cluster's administrators
 	Alerts_List_FullMethodName:   everyone,
 	Alerts_Remove_FullMethodName: everyone,

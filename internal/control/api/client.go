@@ -46,6 +46,9 @@ type Client struct {
 	Schedules SchedulesClient
 	Events    EventsClient
 	Alerts    AlertsClient
+	Sites     SitesClient
+	Mirrors   MirrorsClient
+	SignOn    SignOnClient
 	Backups   BackupsClient
 	HTTPS     HTTPSClient
 
@@ -91,6 +94,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	}
 	c.Node, c.Jobs, c.Record, c.Users, c.Lost = NewNodeClient(c.cc), NewJobsClient(c.cc), NewRecordClient(c.cc), NewUsersClient(c.cc), NewLostClient(c.cc)
 	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
+	c.Sites, c.Mirrors, c.SignOn = NewSitesClient(c.cc), NewMirrorsClient(c.cc), NewSignOnClient(c.cc)
 	c.Events, c.Alerts = NewEventsClient(c.cc), NewAlertsClient(c.cc)
 	c.Processes, c.Notices = NewProcessesClient(c.cc), NewNoticesClient(c.cc)
 	c.Reliability = NewReliabilityClient(c.cc)

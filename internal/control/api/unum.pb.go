@@ -249,7 +249,7 @@ func (x Dependency_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Dependency_Condition.Descriptor instead.
 func (Dependency_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{155, 0}
+	return file_unum_proto_rawDescGZIP(), []int{157, 0}
 }
 
 type QueueEntry_State int32
@@ -322,7 +322,7 @@ func (x QueueEntry_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use QueueEntry_State.Descriptor instead.
 func (QueueEntry_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{163, 0}
+	return file_unum_proto_rawDescGZIP(), []int{165, 0}
 }
 
 type Step_State int32
@@ -383,7 +383,7 @@ func (x Step_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Step_State.Descriptor instead.
 func (Step_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{164, 0}
+	return file_unum_proto_rawDescGZIP(), []int{166, 0}
 }
 
 type ChangeSiteRequest_Op int32
@@ -435,7 +435,7 @@ func (x ChangeSiteRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeSiteRequest_Op.Descriptor instead.
 func (ChangeSiteRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172, 0}
+	return file_unum_proto_rawDescGZIP(), []int{174, 0}
 }
 
 type ChangeQueueRequest_Op int32
@@ -490,7 +490,7 @@ func (x ChangeQueueRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueueRequest_Op.Descriptor instead.
 func (ChangeQueueRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174, 0}
+	return file_unum_proto_rawDescGZIP(), []int{176, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -6524,6 +6524,8 @@ type LoginRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	Account       *uint32                `protobuf:"varint,2,opt,name=account,proto3,oneof" json:"account,omitempty"` // a local UID other than the caller's; root only
+	Provider      string                 `protobuf:"bytes,3,opt,name=provider,proto3" json:"provider,omitempty"`      // instead of a token: as in BeginLoginRequest
+	Evidence      []byte                 `protobuf:"bytes,4,opt,name=evidence,proto3" json:"evidence,omitempty"`      // OIDC: the challenge; Kerberos: an AP-REQ that has the challenge as its checksum
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6572,19 +6574,154 @@ func (x *LoginRequest) GetAccount() uint32 {
 	return 0
 }
 
+func (x *LoginRequest) GetProvider() string {
+	if x != nil {
+		return x.Provider
+	}
+	return ""
+}
+
+func (x *LoginRequest) GetEvidence() []byte {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
+}
+
+type BeginLoginRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Provider      string                 `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"` // oidc or kerberos
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BeginLoginRequest) Reset() {
+	*x = BeginLoginRequest{}
+	mi := &file_unum_proto_msgTypes[98]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BeginLoginRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BeginLoginRequest) ProtoMessage() {}
+
+func (x *BeginLoginRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[98]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BeginLoginRequest.ProtoReflect.Descriptor instead.
+func (*BeginLoginRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{98}
+}
+
+func (x *BeginLoginRequest) GetProvider() string {
+	if x != nil {
+		return x.Provider
+	}
+	return ""
+}
+
+type BeginLoginResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Challenge     []byte                 `protobuf:"bytes,1,opt,name=challenge,proto3" json:"challenge,omitempty"`
+	Service       string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"` // Kerberos: the principal to get a ticket for
+	Url           string                 `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`         // OIDC: where the user enters the code
+	Code          string                 `protobuf:"bytes,4,opt,name=code,proto3" json:"code,omitempty"`
+	Interval      *durationpb.Duration   `protobuf:"bytes,5,opt,name=interval,proto3" json:"interval,omitempty"` // OIDC: the pause before each call of Login
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BeginLoginResponse) Reset() {
+	*x = BeginLoginResponse{}
+	mi := &file_unum_proto_msgTypes[99]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BeginLoginResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BeginLoginResponse) ProtoMessage() {}
+
+func (x *BeginLoginResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[99]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BeginLoginResponse.ProtoReflect.Descriptor instead.
+func (*BeginLoginResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{99}
+}
+
+func (x *BeginLoginResponse) GetChallenge() []byte {
+	if x != nil {
+		return x.Challenge
+	}
+	return nil
+}
+
+func (x *BeginLoginResponse) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *BeginLoginResponse) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *BeginLoginResponse) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *BeginLoginResponse) GetInterval() *durationpb.Duration {
+	if x != nil {
+		return x.Interval
+	}
+	return nil
+}
+
 type LoginResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          *User                  `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	Renewable     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=renewable,proto3" json:"renewable,omitempty"`                           // until when it is renewed
 	Mount         string                 `protobuf:"bytes,3,opt,name=mount,proto3" json:"mount,omitempty"`                                   // where the shared file system is now mounted for this login
 	MountProblem  string                 `protobuf:"bytes,4,opt,name=mount_problem,json=mountProblem,proto3" json:"mount_problem,omitempty"` // or why it is not
+	Pending       []byte                 `protobuf:"bytes,5,opt,name=pending,proto3" json:"pending,omitempty"`                               // the user has not confirmed the code yet: repeat the call with this evidence
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6596,7 +6733,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6609,7 +6746,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{98}
+	return file_unum_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *LoginResponse) GetUser() *User {
@@ -6640,6 +6777,13 @@ func (x *LoginResponse) GetMountProblem() string {
 	return ""
 }
 
+func (x *LoginResponse) GetPending() []byte {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
 type LogoutRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Account       *uint32                `protobuf:"varint,1,opt,name=account,proto3,oneof" json:"account,omitempty"` // as in LoginRequest
@@ -6649,7 +6793,7 @@ type LogoutRequest struct {
 
 func (x *LogoutRequest) Reset() {
 	*x = LogoutRequest{}
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6661,7 +6805,7 @@ func (x *LogoutRequest) String() string {
 func (*LogoutRequest) ProtoMessage() {}
 
 func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6674,7 +6818,7 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{99}
+	return file_unum_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *LogoutRequest) GetAccount() uint32 {
@@ -6692,7 +6836,7 @@ type LogoutResponse struct {
 
 func (x *LogoutResponse) Reset() {
 	*x = LogoutResponse{}
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6704,7 +6848,7 @@ func (x *LogoutResponse) String() string {
 func (*LogoutResponse) ProtoMessage() {}
 
 func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6717,7 +6861,7 @@ func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutResponse.ProtoReflect.Descriptor instead.
 func (*LogoutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{100}
+	return file_unum_proto_rawDescGZIP(), []int{102}
 }
 
 type WhoamiRequest struct {
@@ -6728,7 +6872,7 @@ type WhoamiRequest struct {
 
 func (x *WhoamiRequest) Reset() {
 	*x = WhoamiRequest{}
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6740,7 +6884,7 @@ func (x *WhoamiRequest) String() string {
 func (*WhoamiRequest) ProtoMessage() {}
 
 func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6753,7 +6897,7 @@ func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiRequest.ProtoReflect.Descriptor instead.
 func (*WhoamiRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{101}
+	return file_unum_proto_rawDescGZIP(), []int{103}
 }
 
 type WhoamiResponse struct {
@@ -6768,7 +6912,7 @@ type WhoamiResponse struct {
 
 func (x *WhoamiResponse) Reset() {
 	*x = WhoamiResponse{}
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6780,7 +6924,7 @@ func (x *WhoamiResponse) String() string {
 func (*WhoamiResponse) ProtoMessage() {}
 
 func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6793,7 +6937,7 @@ func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiResponse.ProtoReflect.Descriptor instead.
 func (*WhoamiResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{102}
+	return file_unum_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *WhoamiResponse) GetPrincipal() string {
@@ -6832,7 +6976,7 @@ type ListLostRequest struct {
 
 func (x *ListLostRequest) Reset() {
 	*x = ListLostRequest{}
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6844,7 +6988,7 @@ func (x *ListLostRequest) String() string {
 func (*ListLostRequest) ProtoMessage() {}
 
 func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6857,7 +7001,7 @@ func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostRequest.ProtoReflect.Descriptor instead.
 func (*ListLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{103}
+	return file_unum_proto_rawDescGZIP(), []int{105}
 }
 
 type ListLostResponse struct {
@@ -6869,7 +7013,7 @@ type ListLostResponse struct {
 
 func (x *ListLostResponse) Reset() {
 	*x = ListLostResponse{}
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6881,7 +7025,7 @@ func (x *ListLostResponse) String() string {
 func (*ListLostResponse) ProtoMessage() {}
 
 func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6894,7 +7038,7 @@ func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostResponse.ProtoReflect.Descriptor instead.
 func (*ListLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{104}
+	return file_unum_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ListLostResponse) GetRests() []*LostRest {
@@ -6922,7 +7066,7 @@ type LostRest struct {
 
 func (x *LostRest) Reset() {
 	*x = LostRest{}
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6934,7 +7078,7 @@ func (x *LostRest) String() string {
 func (*LostRest) ProtoMessage() {}
 
 func (x *LostRest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6947,7 +7091,7 @@ func (x *LostRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostRest.ProtoReflect.Descriptor instead.
 func (*LostRest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{105}
+	return file_unum_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *LostRest) GetId() uint64 {
@@ -7023,7 +7167,7 @@ type ReadLostRequest struct {
 
 func (x *ReadLostRequest) Reset() {
 	*x = ReadLostRequest{}
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7035,7 +7179,7 @@ func (x *ReadLostRequest) String() string {
 func (*ReadLostRequest) ProtoMessage() {}
 
 func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7048,7 +7192,7 @@ func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostRequest.ProtoReflect.Descriptor instead.
 func (*ReadLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{106}
+	return file_unum_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ReadLostRequest) GetId() uint64 {
@@ -7078,7 +7222,7 @@ type ReadLostResponse struct {
 
 func (x *ReadLostResponse) Reset() {
 	*x = ReadLostResponse{}
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7090,7 +7234,7 @@ func (x *ReadLostResponse) String() string {
 func (*ReadLostResponse) ProtoMessage() {}
 
 func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7103,7 +7247,7 @@ func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostResponse.ProtoReflect.Descriptor instead.
 func (*ReadLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{107}
+	return file_unum_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ReadLostResponse) GetFile() *LostFile {
@@ -7163,7 +7307,7 @@ type LostFile struct {
 
 func (x *LostFile) Reset() {
 	*x = LostFile{}
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7175,7 +7319,7 @@ func (x *LostFile) String() string {
 func (*LostFile) ProtoMessage() {}
 
 func (x *LostFile) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7188,7 +7332,7 @@ func (x *LostFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostFile.ProtoReflect.Descriptor instead.
 func (*LostFile) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{108}
+	return file_unum_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *LostFile) GetPath() []byte {
@@ -7312,7 +7456,7 @@ type DropLostRequest struct {
 
 func (x *DropLostRequest) Reset() {
 	*x = DropLostRequest{}
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7324,7 +7468,7 @@ func (x *DropLostRequest) String() string {
 func (*DropLostRequest) ProtoMessage() {}
 
 func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7337,7 +7481,7 @@ func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostRequest.ProtoReflect.Descriptor instead.
 func (*DropLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{109}
+	return file_unum_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *DropLostRequest) GetId() uint64 {
@@ -7355,7 +7499,7 @@ type DropLostResponse struct {
 
 func (x *DropLostResponse) Reset() {
 	*x = DropLostResponse{}
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7367,7 +7511,7 @@ func (x *DropLostResponse) String() string {
 func (*DropLostResponse) ProtoMessage() {}
 
 func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7380,7 +7524,7 @@ func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostResponse.ProtoReflect.Descriptor instead.
 func (*DropLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{110}
+	return file_unum_proto_rawDescGZIP(), []int{112}
 }
 
 type CheckRequest struct {
@@ -7395,7 +7539,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7407,7 +7551,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7420,7 +7564,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{111}
+	return file_unum_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *CheckRequest) GetVolumes() []string {
@@ -7463,7 +7607,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7475,7 +7619,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7488,7 +7632,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{112}
+	return file_unum_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *CheckResponse) GetDoing() string {
@@ -7530,7 +7674,7 @@ type Fault struct {
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7542,7 +7686,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7555,7 +7699,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{113}
+	return file_unum_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Fault) GetVolume() string {
@@ -7635,7 +7779,7 @@ type CheckedVolume struct {
 
 func (x *CheckedVolume) Reset() {
 	*x = CheckedVolume{}
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7647,7 +7791,7 @@ func (x *CheckedVolume) String() string {
 func (*CheckedVolume) ProtoMessage() {}
 
 func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7660,7 +7804,7 @@ func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedVolume.ProtoReflect.Descriptor instead.
 func (*CheckedVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{114}
+	return file_unum_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *CheckedVolume) GetName() string {
@@ -7714,7 +7858,7 @@ type RoomRequest struct {
 
 func (x *RoomRequest) Reset() {
 	*x = RoomRequest{}
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7726,7 +7870,7 @@ func (x *RoomRequest) String() string {
 func (*RoomRequest) ProtoMessage() {}
 
 func (x *RoomRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7739,7 +7883,7 @@ func (x *RoomRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomRequest.ProtoReflect.Descriptor instead.
 func (*RoomRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{115}
+	return file_unum_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RoomRequest) GetFirst() uint32 {
@@ -7767,7 +7911,7 @@ type RoomResponse struct {
 
 func (x *RoomResponse) Reset() {
 	*x = RoomResponse{}
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7779,7 +7923,7 @@ func (x *RoomResponse) String() string {
 func (*RoomResponse) ProtoMessage() {}
 
 func (x *RoomResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7792,7 +7936,7 @@ func (x *RoomResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomResponse.ProtoReflect.Descriptor instead.
 func (*RoomResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{116}
+	return file_unum_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RoomResponse) GetDisks() []*Disk {
@@ -7873,7 +8017,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7885,7 +8029,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7898,7 +8042,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{117}
+	return file_unum_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *Disk) GetNode() uint64 {
@@ -7956,7 +8100,7 @@ type VolumeRoom struct {
 
 func (x *VolumeRoom) Reset() {
 	*x = VolumeRoom{}
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7968,7 +8112,7 @@ func (x *VolumeRoom) String() string {
 func (*VolumeRoom) ProtoMessage() {}
 
 func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7981,7 +8125,7 @@ func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRoom.ProtoReflect.Descriptor instead.
 func (*VolumeRoom) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{118}
+	return file_unum_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *VolumeRoom) GetVolume() *Volume {
@@ -8024,7 +8168,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8036,7 +8180,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8049,7 +8193,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{119}
+	return file_unum_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *UsageRequest) GetPaths() [][]byte {
@@ -8090,7 +8234,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8102,7 +8246,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8115,7 +8259,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{120}
+	return file_unum_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *UsageResponse) GetEntries() []*UsageEntry {
@@ -8141,7 +8285,7 @@ type UsageEntry struct {
 
 func (x *UsageEntry) Reset() {
 	*x = UsageEntry{}
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8153,7 +8297,7 @@ func (x *UsageEntry) String() string {
 func (*UsageEntry) ProtoMessage() {}
 
 func (x *UsageEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8166,7 +8310,7 @@ func (x *UsageEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageEntry.ProtoReflect.Descriptor instead.
 func (*UsageEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{121}
+	return file_unum_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *UsageEntry) GetAsked() uint32 {
@@ -8241,7 +8385,7 @@ type FindRequest struct {
 
 func (x *FindRequest) Reset() {
 	*x = FindRequest{}
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8253,7 +8397,7 @@ func (x *FindRequest) String() string {
 func (*FindRequest) ProtoMessage() {}
 
 func (x *FindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8266,7 +8410,7 @@ func (x *FindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRequest.ProtoReflect.Descriptor instead.
 func (*FindRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{122}
+	return file_unum_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *FindRequest) GetPath() []byte {
@@ -8385,7 +8529,7 @@ type FindPattern struct {
 
 func (x *FindPattern) Reset() {
 	*x = FindPattern{}
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8397,7 +8541,7 @@ func (x *FindPattern) String() string {
 func (*FindPattern) ProtoMessage() {}
 
 func (x *FindPattern) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8410,7 +8554,7 @@ func (x *FindPattern) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindPattern.ProtoReflect.Descriptor instead.
 func (*FindPattern) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{123}
+	return file_unum_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *FindPattern) GetText() string {
@@ -8438,7 +8582,7 @@ type FindRange struct {
 
 func (x *FindRange) Reset() {
 	*x = FindRange{}
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8450,7 +8594,7 @@ func (x *FindRange) String() string {
 func (*FindRange) ProtoMessage() {}
 
 func (x *FindRange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8463,7 +8607,7 @@ func (x *FindRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRange.ProtoReflect.Descriptor instead.
 func (*FindRange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{124}
+	return file_unum_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *FindRange) GetMin() int64 {
@@ -8492,7 +8636,7 @@ type FindResponse struct {
 
 func (x *FindResponse) Reset() {
 	*x = FindResponse{}
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8504,7 +8648,7 @@ func (x *FindResponse) String() string {
 func (*FindResponse) ProtoMessage() {}
 
 func (x *FindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8517,7 +8661,7 @@ func (x *FindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindResponse.ProtoReflect.Descriptor instead.
 func (*FindResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{125}
+	return file_unum_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *FindResponse) GetPaths() [][]byte {
@@ -8554,7 +8698,7 @@ type FindDetails struct {
 
 func (x *FindDetails) Reset() {
 	*x = FindDetails{}
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8566,7 +8710,7 @@ func (x *FindDetails) String() string {
 func (*FindDetails) ProtoMessage() {}
 
 func (x *FindDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8579,7 +8723,7 @@ func (x *FindDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindDetails.ProtoReflect.Descriptor instead.
 func (*FindDetails) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{126}
+	return file_unum_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *FindDetails) GetMode() uint32 {
@@ -8628,7 +8772,7 @@ type FindProblem struct {
 
 func (x *FindProblem) Reset() {
 	*x = FindProblem{}
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8640,7 +8784,7 @@ func (x *FindProblem) String() string {
 func (*FindProblem) ProtoMessage() {}
 
 func (x *FindProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8653,7 +8797,7 @@ func (x *FindProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindProblem.ProtoReflect.Descriptor instead.
 func (*FindProblem) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{127}
+	return file_unum_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *FindProblem) GetPath() []byte {
@@ -8685,7 +8829,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8697,7 +8841,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8710,7 +8854,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{128}
+	return file_unum_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *Snapshot) GetVolume() string {
@@ -8775,7 +8919,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8787,7 +8931,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8800,7 +8944,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{129}
+	return file_unum_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *SnapshotRequest) GetVolume() string {
@@ -8842,7 +8986,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8854,7 +8998,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8867,7 +9011,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{130}
+	return file_unum_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *SnapshotResponse) GetSnapshot() *Snapshot {
@@ -8896,7 +9040,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8908,7 +9052,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8921,7 +9065,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{131}
+	return file_unum_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -8955,7 +9099,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8967,7 +9111,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8980,7 +9124,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{132}
+	return file_unum_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -9007,7 +9151,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9019,7 +9163,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9032,7 +9176,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{133}
+	return file_unum_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *DeleteSnapshotRequest) GetVolume() string {
@@ -9057,7 +9201,7 @@ type DeleteSnapshotResponse struct {
 
 func (x *DeleteSnapshotResponse) Reset() {
 	*x = DeleteSnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9069,7 +9213,7 @@ func (x *DeleteSnapshotResponse) String() string {
 func (*DeleteSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9082,7 +9226,7 @@ func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{134}
+	return file_unum_proto_rawDescGZIP(), []int{136}
 }
 
 type SendRequest struct {
@@ -9100,7 +9244,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9112,7 +9256,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9125,7 +9269,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{135}
+	return file_unum_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *SendRequest) GetVolume() string {
@@ -9187,7 +9331,7 @@ type SendResponse struct {
 
 func (x *SendResponse) Reset() {
 	*x = SendResponse{}
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9199,7 +9343,7 @@ func (x *SendResponse) String() string {
 func (*SendResponse) ProtoMessage() {}
 
 func (x *SendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9212,7 +9356,7 @@ func (x *SendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendResponse.ProtoReflect.Descriptor instead.
 func (*SendResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{136}
+	return file_unum_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SendResponse) GetData() []byte {
@@ -9240,7 +9384,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9252,7 +9396,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9265,7 +9409,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{137}
+	return file_unum_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *CompareRequest) GetVolume() string {
@@ -9299,7 +9443,7 @@ type CompareResponse struct {
 
 func (x *CompareResponse) Reset() {
 	*x = CompareResponse{}
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9311,7 +9455,7 @@ func (x *CompareResponse) String() string {
 func (*CompareResponse) ProtoMessage() {}
 
 func (x *CompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9324,7 +9468,7 @@ func (x *CompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareResponse.ProtoReflect.Descriptor instead.
 func (*CompareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{138}
+	return file_unum_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *CompareResponse) GetDiffers() bool {
@@ -9363,13 +9507,14 @@ type Volume struct {
 	UserQuota     uint64                 `protobuf:"varint,31,opt,name=user_quota,json=userQuota,proto3" json:"user_quota,omitempty"`               // the default for the bytes of each user; 0: no limit
 	UserFileQuota uint64                 `protobuf:"varint,32,opt,name=user_file_quota,json=userFileQuota,proto3" json:"user_file_quota,omitempty"` // likewise for files
 	Voters        []uint64               `protobuf:"varint,40,rep,packed,name=voters,proto3" json:"voters,omitempty"`                               // of its group; but for the root volume, no other node keeps its metadata
+	MirrorOf      string                 `protobuf:"bytes,41,opt,name=mirror_of,json=mirrorOf,proto3" json:"mirror_of,omitempty"`                   // the site whose volume it mirrors
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9381,7 +9526,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9394,7 +9539,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{139}
+	return file_unum_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *Volume) GetId() uint32 {
@@ -9537,6 +9682,13 @@ func (x *Volume) GetVoters() []uint64 {
 	return nil
 }
 
+func (x *Volume) GetMirrorOf() string {
+	if x != nil {
+		return x.MirrorOf
+	}
+	return ""
+}
+
 // Stripes describes a volume's erasure coding.
 type Stripes struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -9549,7 +9701,7 @@ type Stripes struct {
 
 func (x *Stripes) Reset() {
 	*x = Stripes{}
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9561,7 +9713,7 @@ func (x *Stripes) String() string {
 func (*Stripes) ProtoMessage() {}
 
 func (x *Stripes) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9574,7 +9726,7 @@ func (x *Stripes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stripes.ProtoReflect.Descriptor instead.
 func (*Stripes) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{140}
+	return file_unum_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *Stripes) GetData() uint32 {
@@ -9609,7 +9761,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9621,7 +9773,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9634,7 +9786,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{141}
+	return file_unum_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *ListVolumesRequest) GetFirst() uint32 {
@@ -9661,7 +9813,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9673,7 +9825,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9686,7 +9838,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{142}
+	return file_unum_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -9713,7 +9865,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9725,7 +9877,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9738,7 +9890,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{143}
+	return file_unum_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -9777,7 +9929,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9789,7 +9941,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9802,7 +9954,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{144}
+	return file_unum_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -9898,7 +10050,7 @@ type UserQuotas struct {
 
 func (x *UserQuotas) Reset() {
 	*x = UserQuotas{}
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9910,7 +10062,7 @@ func (x *UserQuotas) String() string {
 func (*UserQuotas) ProtoMessage() {}
 
 func (x *UserQuotas) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9923,7 +10075,7 @@ func (x *UserQuotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserQuotas.ProtoReflect.Descriptor instead.
 func (*UserQuotas) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{145}
+	return file_unum_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *UserQuotas) GetList() []*UserQuotas_Exception {
@@ -9943,7 +10095,7 @@ type QuotaRequest struct {
 
 func (x *QuotaRequest) Reset() {
 	*x = QuotaRequest{}
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9955,7 +10107,7 @@ func (x *QuotaRequest) String() string {
 func (*QuotaRequest) ProtoMessage() {}
 
 func (x *QuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9968,7 +10120,7 @@ func (x *QuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaRequest.ProtoReflect.Descriptor instead.
 func (*QuotaRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{146}
+	return file_unum_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *QuotaRequest) GetVolume() string {
@@ -9995,7 +10147,7 @@ type QuotaResponse struct {
 
 func (x *QuotaResponse) Reset() {
 	*x = QuotaResponse{}
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10007,7 +10159,7 @@ func (x *QuotaResponse) String() string {
 func (*QuotaResponse) ProtoMessage() {}
 
 func (x *QuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10020,7 +10172,7 @@ func (x *QuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaResponse.ProtoReflect.Descriptor instead.
 func (*QuotaResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147}
+	return file_unum_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *QuotaResponse) GetVolume() *Volume {
@@ -10051,7 +10203,7 @@ type UserUsage struct {
 
 func (x *UserUsage) Reset() {
 	*x = UserUsage{}
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10063,7 +10215,7 @@ func (x *UserUsage) String() string {
 func (*UserUsage) ProtoMessage() {}
 
 func (x *UserUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10076,7 +10228,7 @@ func (x *UserUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserUsage.ProtoReflect.Descriptor instead.
 func (*UserUsage) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{148}
+	return file_unum_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *UserUsage) GetUid() uint32 {
@@ -10130,7 +10282,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10142,7 +10294,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10155,7 +10307,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{149}
+	return file_unum_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -10174,7 +10326,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10186,7 +10338,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10199,7 +10351,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{150}
+	return file_unum_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -10219,7 +10371,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10231,7 +10383,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10244,7 +10396,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{151}
+	return file_unum_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -10269,7 +10421,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10281,7 +10433,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10294,7 +10446,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{152}
+	return file_unum_proto_rawDescGZIP(), []int{154}
 }
 
 // Amount is what a node has, or what a job needs on each of its nodes.
@@ -10309,7 +10461,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10321,7 +10473,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10334,7 +10486,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{153}
+	return file_unum_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *Amount) GetMilliCpus() int64 {
@@ -10370,7 +10522,7 @@ type IndexRange struct {
 
 func (x *IndexRange) Reset() {
 	*x = IndexRange{}
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10382,7 +10534,7 @@ func (x *IndexRange) String() string {
 func (*IndexRange) ProtoMessage() {}
 
 func (x *IndexRange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10395,7 +10547,7 @@ func (x *IndexRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexRange.ProtoReflect.Descriptor instead.
 func (*IndexRange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{154}
+	return file_unum_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *IndexRange) GetFirst() uint32 {
@@ -10431,7 +10583,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10443,7 +10595,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10456,7 +10608,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{155}
+	return file_unum_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *Dependency) GetJob() uint64 {
@@ -10499,7 +10651,7 @@ type Layout struct {
 
 func (x *Layout) Reset() {
 	*x = Layout{}
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10511,7 +10663,7 @@ func (x *Layout) String() string {
 func (*Layout) ProtoMessage() {}
 
 func (x *Layout) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10524,7 +10676,7 @@ func (x *Layout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layout.ProtoReflect.Descriptor instead.
 func (*Layout) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{156}
+	return file_unum_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *Layout) GetNodes() uint32 {
@@ -10565,7 +10717,7 @@ type Mail struct {
 
 func (x *Mail) Reset() {
 	*x = Mail{}
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10577,7 +10729,7 @@ func (x *Mail) String() string {
 func (*Mail) ProtoMessage() {}
 
 func (x *Mail) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10590,7 +10742,7 @@ func (x *Mail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mail.ProtoReflect.Descriptor instead.
 func (*Mail) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{157}
+	return file_unum_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *Mail) GetTo() string {
@@ -10660,7 +10812,7 @@ type ResourceLimit struct {
 
 func (x *ResourceLimit) Reset() {
 	*x = ResourceLimit{}
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10672,7 +10824,7 @@ func (x *ResourceLimit) String() string {
 func (*ResourceLimit) ProtoMessage() {}
 
 func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10685,7 +10837,7 @@ func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceLimit.ProtoReflect.Descriptor instead.
 func (*ResourceLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{158}
+	return file_unum_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *ResourceLimit) GetResource() int32 {
@@ -10777,7 +10929,7 @@ type SubmitRequest struct {
 
 func (x *SubmitRequest) Reset() {
 	*x = SubmitRequest{}
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10789,7 +10941,7 @@ func (x *SubmitRequest) String() string {
 func (*SubmitRequest) ProtoMessage() {}
 
 func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10802,7 +10954,7 @@ func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitRequest.ProtoReflect.Descriptor instead.
 func (*SubmitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{159}
+	return file_unum_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *SubmitRequest) GetMounts() []string {
@@ -11179,7 +11331,7 @@ type SubmitResponse struct {
 
 func (x *SubmitResponse) Reset() {
 	*x = SubmitResponse{}
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11191,7 +11343,7 @@ func (x *SubmitResponse) String() string {
 func (*SubmitResponse) ProtoMessage() {}
 
 func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11204,7 +11356,7 @@ func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitResponse.ProtoReflect.Descriptor instead.
 func (*SubmitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{160}
+	return file_unum_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *SubmitResponse) GetJob() uint64 {
@@ -11235,7 +11387,7 @@ type ListQueueRequest struct {
 
 func (x *ListQueueRequest) Reset() {
 	*x = ListQueueRequest{}
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11247,7 +11399,7 @@ func (x *ListQueueRequest) String() string {
 func (*ListQueueRequest) ProtoMessage() {}
 
 func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11260,7 +11412,7 @@ func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueRequest.ProtoReflect.Descriptor instead.
 func (*ListQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{161}
+	return file_unum_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ListQueueRequest) GetJobs() []uint64 {
@@ -11300,7 +11452,7 @@ type ListQueueResponse struct {
 
 func (x *ListQueueResponse) Reset() {
 	*x = ListQueueResponse{}
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11312,7 +11464,7 @@ func (x *ListQueueResponse) String() string {
 func (*ListQueueResponse) ProtoMessage() {}
 
 func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11325,7 +11477,7 @@ func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueResponse.ProtoReflect.Descriptor instead.
 func (*ListQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{162}
+	return file_unum_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *ListQueueResponse) GetEntries() []*QueueEntry {
@@ -11390,7 +11542,7 @@ type QueueEntry struct {
 
 func (x *QueueEntry) Reset() {
 	*x = QueueEntry{}
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11402,7 +11554,7 @@ func (x *QueueEntry) String() string {
 func (*QueueEntry) ProtoMessage() {}
 
 func (x *QueueEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11415,7 +11567,7 @@ func (x *QueueEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueEntry.ProtoReflect.Descriptor instead.
 func (*QueueEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{163}
+	return file_unum_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *QueueEntry) GetJob() uint64 {
@@ -11741,7 +11893,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11753,7 +11905,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11766,7 +11918,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{164}
+	return file_unum_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *Step) GetNumber() uint32 {
@@ -11882,7 +12034,7 @@ type UpdateJobRequest struct {
 
 func (x *UpdateJobRequest) Reset() {
 	*x = UpdateJobRequest{}
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11894,7 +12046,7 @@ func (x *UpdateJobRequest) String() string {
 func (*UpdateJobRequest) ProtoMessage() {}
 
 func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11907,7 +12059,7 @@ func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{165}
+	return file_unum_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *UpdateJobRequest) GetJob() uint64 {
@@ -12003,7 +12155,7 @@ type UpdateJobResponse struct {
 
 func (x *UpdateJobResponse) Reset() {
 	*x = UpdateJobResponse{}
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12015,7 +12167,7 @@ func (x *UpdateJobResponse) String() string {
 func (*UpdateJobResponse) ProtoMessage() {}
 
 func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12028,7 +12180,7 @@ func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166}
+	return file_unum_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *UpdateJobResponse) GetRemarks() []string {
@@ -12057,7 +12209,7 @@ type Partition struct {
 
 func (x *Partition) Reset() {
 	*x = Partition{}
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12069,7 +12221,7 @@ func (x *Partition) String() string {
 func (*Partition) ProtoMessage() {}
 
 func (x *Partition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12082,7 +12234,7 @@ func (x *Partition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Partition.ProtoReflect.Descriptor instead.
 func (*Partition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167}
+	return file_unum_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *Partition) GetName() string {
@@ -12167,7 +12319,7 @@ type License struct {
 
 func (x *License) Reset() {
 	*x = License{}
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12179,7 +12331,7 @@ func (x *License) String() string {
 func (*License) ProtoMessage() {}
 
 func (x *License) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12192,7 +12344,7 @@ func (x *License) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use License.ProtoReflect.Descriptor instead.
 func (*License) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168}
+	return file_unum_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *License) GetName() string {
@@ -12231,7 +12383,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12243,7 +12395,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12256,7 +12408,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{169}
+	return file_unum_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *Reservation) GetName() string {
@@ -12309,7 +12461,7 @@ type SiteRequest struct {
 
 func (x *SiteRequest) Reset() {
 	*x = SiteRequest{}
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12321,7 +12473,7 @@ func (x *SiteRequest) String() string {
 func (*SiteRequest) ProtoMessage() {}
 
 func (x *SiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12334,7 +12486,7 @@ func (x *SiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRequest.ProtoReflect.Descriptor instead.
 func (*SiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170}
+	return file_unum_proto_rawDescGZIP(), []int{172}
 }
 
 // SiteResponse has each list in order of name. Without partitions, a job may name any, to no effect.
@@ -12350,7 +12502,7 @@ type SiteResponse struct {
 
 func (x *SiteResponse) Reset() {
 	*x = SiteResponse{}
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12362,7 +12514,7 @@ func (x *SiteResponse) String() string {
 func (*SiteResponse) ProtoMessage() {}
 
 func (x *SiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12375,7 +12527,7 @@ func (x *SiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteResponse.ProtoReflect.Descriptor instead.
 func (*SiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{171}
+	return file_unum_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *SiteResponse) GetPartitions() []*Partition {
@@ -12421,7 +12573,7 @@ type ChangeSiteRequest struct {
 
 func (x *ChangeSiteRequest) Reset() {
 	*x = ChangeSiteRequest{}
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12433,7 +12585,7 @@ func (x *ChangeSiteRequest) String() string {
 func (*ChangeSiteRequest) ProtoMessage() {}
 
 func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12446,7 +12598,7 @@ func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172}
+	return file_unum_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *ChangeSiteRequest) GetOp() ChangeSiteRequest_Op {
@@ -12521,7 +12673,7 @@ type ChangeSiteResponse struct {
 
 func (x *ChangeSiteResponse) Reset() {
 	*x = ChangeSiteResponse{}
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12533,7 +12685,7 @@ func (x *ChangeSiteResponse) String() string {
 func (*ChangeSiteResponse) ProtoMessage() {}
 
 func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12546,7 +12698,7 @@ func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{173}
+	return file_unum_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *ChangeSiteResponse) GetRemarks() []string {
@@ -12567,7 +12719,7 @@ type ChangeQueueRequest struct {
 
 func (x *ChangeQueueRequest) Reset() {
 	*x = ChangeQueueRequest{}
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12579,7 +12731,7 @@ func (x *ChangeQueueRequest) String() string {
 func (*ChangeQueueRequest) ProtoMessage() {}
 
 func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12592,7 +12744,7 @@ func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ChangeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174}
+	return file_unum_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *ChangeQueueRequest) GetOp() ChangeQueueRequest_Op {
@@ -12624,7 +12776,7 @@ type ChangeQueueResponse struct {
 
 func (x *ChangeQueueResponse) Reset() {
 	*x = ChangeQueueResponse{}
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12636,7 +12788,7 @@ func (x *ChangeQueueResponse) String() string {
 func (*ChangeQueueResponse) ProtoMessage() {}
 
 func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12649,7 +12801,7 @@ func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ChangeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175}
+	return file_unum_proto_rawDescGZIP(), []int{177}
 }
 
 type QueueNodesRequest struct {
@@ -12660,7 +12812,7 @@ type QueueNodesRequest struct {
 
 func (x *QueueNodesRequest) Reset() {
 	*x = QueueNodesRequest{}
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12672,7 +12824,7 @@ func (x *QueueNodesRequest) String() string {
 func (*QueueNodesRequest) ProtoMessage() {}
 
 func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12685,7 +12837,7 @@ func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesRequest.ProtoReflect.Descriptor instead.
 func (*QueueNodesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176}
+	return file_unum_proto_rawDescGZIP(), []int{178}
 }
 
 type QueueNodesResponse struct {
@@ -12697,7 +12849,7 @@ type QueueNodesResponse struct {
 
 func (x *QueueNodesResponse) Reset() {
 	*x = QueueNodesResponse{}
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12709,7 +12861,7 @@ func (x *QueueNodesResponse) String() string {
 func (*QueueNodesResponse) ProtoMessage() {}
 
 func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12722,7 +12874,7 @@ func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesResponse.ProtoReflect.Descriptor instead.
 func (*QueueNodesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177}
+	return file_unum_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *QueueNodesResponse) GetNodes() []*QueueNode {
@@ -12747,7 +12899,7 @@ type QueueNode struct {
 
 func (x *QueueNode) Reset() {
 	*x = QueueNode{}
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12759,7 +12911,7 @@ func (x *QueueNode) String() string {
 func (*QueueNode) ProtoMessage() {}
 
 func (x *QueueNode) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12772,7 +12924,7 @@ func (x *QueueNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNode.ProtoReflect.Descriptor instead.
 func (*QueueNode) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{178}
+	return file_unum_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *QueueNode) GetNode() uint64 {
@@ -12835,7 +12987,7 @@ type UserLimitsRequest struct {
 
 func (x *UserLimitsRequest) Reset() {
 	*x = UserLimitsRequest{}
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12847,7 +12999,7 @@ func (x *UserLimitsRequest) String() string {
 func (*UserLimitsRequest) ProtoMessage() {}
 
 func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12860,7 +13012,7 @@ func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsRequest.ProtoReflect.Descriptor instead.
 func (*UserLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{179}
+	return file_unum_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *UserLimitsRequest) GetUid() uint32 {
@@ -12887,7 +13039,7 @@ type UserLimitsResponse struct {
 
 func (x *UserLimitsResponse) Reset() {
 	*x = UserLimitsResponse{}
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12899,7 +13051,7 @@ func (x *UserLimitsResponse) String() string {
 func (*UserLimitsResponse) ProtoMessage() {}
 
 func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12912,7 +13064,7 @@ func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsResponse.ProtoReflect.Descriptor instead.
 func (*UserLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{180}
+	return file_unum_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *UserLimitsResponse) GetLimits() []*UserLimit {
@@ -12945,7 +13097,7 @@ type UserLimit struct {
 
 func (x *UserLimit) Reset() {
 	*x = UserLimit{}
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12957,7 +13109,7 @@ func (x *UserLimit) String() string {
 func (*UserLimit) ProtoMessage() {}
 
 func (x *UserLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12970,7 +13122,7 @@ func (x *UserLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimit.ProtoReflect.Descriptor instead.
 func (*UserLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{181}
+	return file_unum_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *UserLimit) GetUid() uint32 {
@@ -13033,7 +13185,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13045,7 +13197,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13058,7 +13210,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{182}
+	return file_unum_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *Holding) GetJobs() uint32 {
@@ -13085,7 +13237,7 @@ type AccountsRequest struct {
 
 func (x *AccountsRequest) Reset() {
 	*x = AccountsRequest{}
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13097,7 +13249,7 @@ func (x *AccountsRequest) String() string {
 func (*AccountsRequest) ProtoMessage() {}
 
 func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13110,7 +13262,7 @@ func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsRequest.ProtoReflect.Descriptor instead.
 func (*AccountsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{183}
+	return file_unum_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *AccountsRequest) GetSince() *timestamppb.Timestamp {
@@ -13136,7 +13288,7 @@ type AccountsResponse struct {
 
 func (x *AccountsResponse) Reset() {
 	*x = AccountsResponse{}
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13148,7 +13300,7 @@ func (x *AccountsResponse) String() string {
 func (*AccountsResponse) ProtoMessage() {}
 
 func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13161,7 +13313,7 @@ func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsResponse.ProtoReflect.Descriptor instead.
 func (*AccountsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{184}
+	return file_unum_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *AccountsResponse) GetAccounts() []*Account {
@@ -13188,7 +13340,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13200,7 +13352,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13213,7 +13365,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{185}
+	return file_unum_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *Account) GetHour() *timestamppb.Timestamp {
@@ -13289,7 +13441,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13301,7 +13453,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13314,7 +13466,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{186}
+	return file_unum_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *Share) GetName() string {
@@ -13437,7 +13589,7 @@ type ShareServer struct {
 
 func (x *ShareServer) Reset() {
 	*x = ShareServer{}
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13449,7 +13601,7 @@ func (x *ShareServer) String() string {
 func (*ShareServer) ProtoMessage() {}
 
 func (x *ShareServer) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13462,7 +13614,7 @@ func (x *ShareServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareServer.ProtoReflect.Descriptor instead.
 func (*ShareServer) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{187}
+	return file_unum_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *ShareServer) GetNode() uint64 {
@@ -13516,7 +13668,7 @@ type AddShareRequest struct {
 
 func (x *AddShareRequest) Reset() {
 	*x = AddShareRequest{}
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13528,7 +13680,7 @@ func (x *AddShareRequest) String() string {
 func (*AddShareRequest) ProtoMessage() {}
 
 func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13541,7 +13693,7 @@ func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareRequest.ProtoReflect.Descriptor instead.
 func (*AddShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{188}
+	return file_unum_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *AddShareRequest) GetShare() *Share {
@@ -13560,7 +13712,7 @@ type AddShareResponse struct {
 
 func (x *AddShareResponse) Reset() {
 	*x = AddShareResponse{}
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13572,7 +13724,7 @@ func (x *AddShareResponse) String() string {
 func (*AddShareResponse) ProtoMessage() {}
 
 func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13585,7 +13737,7 @@ func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareResponse.ProtoReflect.Descriptor instead.
 func (*AddShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{189}
+	return file_unum_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *AddShareResponse) GetShare() *Share {
@@ -13605,7 +13757,7 @@ type SetShareRequest struct {
 
 func (x *SetShareRequest) Reset() {
 	*x = SetShareRequest{}
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13617,7 +13769,7 @@ func (x *SetShareRequest) String() string {
 func (*SetShareRequest) ProtoMessage() {}
 
 func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13630,7 +13782,7 @@ func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareRequest.ProtoReflect.Descriptor instead.
 func (*SetShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{190}
+	return file_unum_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *SetShareRequest) GetShare() *Share {
@@ -13656,7 +13808,7 @@ type SetShareResponse struct {
 
 func (x *SetShareResponse) Reset() {
 	*x = SetShareResponse{}
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13668,7 +13820,7 @@ func (x *SetShareResponse) String() string {
 func (*SetShareResponse) ProtoMessage() {}
 
 func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13681,7 +13833,7 @@ func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareResponse.ProtoReflect.Descriptor instead.
 func (*SetShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{191}
+	return file_unum_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *SetShareResponse) GetShare() *Share {
@@ -13699,7 +13851,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13711,7 +13863,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13724,7 +13876,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{192}
+	return file_unum_proto_rawDescGZIP(), []int{194}
 }
 
 type ListSharesResponse struct {
@@ -13736,7 +13888,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13748,7 +13900,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13761,7 +13913,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{193}
+	return file_unum_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -13780,7 +13932,7 @@ type RemoveShareRequest struct {
 
 func (x *RemoveShareRequest) Reset() {
 	*x = RemoveShareRequest{}
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13792,7 +13944,7 @@ func (x *RemoveShareRequest) String() string {
 func (*RemoveShareRequest) ProtoMessage() {}
 
 func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13805,7 +13957,7 @@ func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{194}
+	return file_unum_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *RemoveShareRequest) GetName() string {
@@ -13823,7 +13975,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13835,7 +13987,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13848,7 +14000,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{195}
+	return file_unum_proto_rawDescGZIP(), []int{197}
 }
 
 // AccessKey lets S3 and WebDAV clients act as a user.
@@ -13870,7 +14022,7 @@ type AccessKey struct {
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13882,7 +14034,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13895,7 +14047,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{196}
+	return file_unum_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *AccessKey) GetId() string {
@@ -13981,7 +14133,7 @@ type CreateAccessKeyRequest struct {
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13993,7 +14145,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14006,7 +14158,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{197}
+	return file_unum_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *CreateAccessKeyRequest) GetUser() string {
@@ -14047,7 +14199,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14059,7 +14211,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14072,7 +14224,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{198}
+	return file_unum_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() *AccessKey {
@@ -14097,7 +14249,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14109,7 +14261,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14122,7 +14274,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{199}
+	return file_unum_proto_rawDescGZIP(), []int{201}
 }
 
 type ListAccessKeysResponse struct {
@@ -14134,7 +14286,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14146,7 +14298,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14159,7 +14311,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{200}
+	return file_unum_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -14178,7 +14330,7 @@ type RevokeAccessKeyRequest struct {
 
 func (x *RevokeAccessKeyRequest) Reset() {
 	*x = RevokeAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14190,7 +14342,7 @@ func (x *RevokeAccessKeyRequest) String() string {
 func (*RevokeAccessKeyRequest) ProtoMessage() {}
 
 func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14203,7 +14355,7 @@ func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{201}
+	return file_unum_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *RevokeAccessKeyRequest) GetId() string {
@@ -14221,7 +14373,7 @@ type RevokeAccessKeyResponse struct {
 
 func (x *RevokeAccessKeyResponse) Reset() {
 	*x = RevokeAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14233,7 +14385,7 @@ func (x *RevokeAccessKeyResponse) String() string {
 func (*RevokeAccessKeyResponse) ProtoMessage() {}
 
 func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14246,7 +14398,7 @@ func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{202}
+	return file_unum_proto_rawDescGZIP(), []int{204}
 }
 
 type ShareCertificateRequest struct {
@@ -14257,7 +14409,7 @@ type ShareCertificateRequest struct {
 
 func (x *ShareCertificateRequest) Reset() {
 	*x = ShareCertificateRequest{}
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14269,7 +14421,7 @@ func (x *ShareCertificateRequest) String() string {
 func (*ShareCertificateRequest) ProtoMessage() {}
 
 func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14282,7 +14434,7 @@ func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ShareCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{203}
+	return file_unum_proto_rawDescGZIP(), []int{205}
 }
 
 type ShareCertificateResponse struct {
@@ -14294,7 +14446,7 @@ type ShareCertificateResponse struct {
 
 func (x *ShareCertificateResponse) Reset() {
 	*x = ShareCertificateResponse{}
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14306,7 +14458,7 @@ func (x *ShareCertificateResponse) String() string {
 func (*ShareCertificateResponse) ProtoMessage() {}
 
 func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14319,7 +14471,7 @@ func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ShareCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{204}
+	return file_unum_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *ShareCertificateResponse) GetPem() string {
@@ -14337,7 +14489,7 @@ type ConsoleLoginRequest struct {
 
 func (x *ConsoleLoginRequest) Reset() {
 	*x = ConsoleLoginRequest{}
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14349,7 +14501,7 @@ func (x *ConsoleLoginRequest) String() string {
 func (*ConsoleLoginRequest) ProtoMessage() {}
 
 func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14362,7 +14514,7 @@ func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{205}
+	return file_unum_proto_rawDescGZIP(), []int{207}
 }
 
 type ConsoleLoginResponse struct {
@@ -14375,7 +14527,7 @@ type ConsoleLoginResponse struct {
 
 func (x *ConsoleLoginResponse) Reset() {
 	*x = ConsoleLoginResponse{}
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14387,7 +14539,7 @@ func (x *ConsoleLoginResponse) String() string {
 func (*ConsoleLoginResponse) ProtoMessage() {}
 
 func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14400,7 +14552,7 @@ func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{206}
+	return file_unum_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *ConsoleLoginResponse) GetUrl() string {
@@ -14425,7 +14577,7 @@ type OfflineRequest struct {
 
 func (x *OfflineRequest) Reset() {
 	*x = OfflineRequest{}
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14437,7 +14589,7 @@ func (x *OfflineRequest) String() string {
 func (*OfflineRequest) ProtoMessage() {}
 
 func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14450,7 +14602,7 @@ func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
 func (*OfflineRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{207}
+	return file_unum_proto_rawDescGZIP(), []int{209}
 }
 
 type OfflineResponse struct {
@@ -14461,7 +14613,7 @@ type OfflineResponse struct {
 
 func (x *OfflineResponse) Reset() {
 	*x = OfflineResponse{}
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14473,7 +14625,7 @@ func (x *OfflineResponse) String() string {
 func (*OfflineResponse) ProtoMessage() {}
 
 func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14486,7 +14638,7 @@ func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
 func (*OfflineResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{208}
+	return file_unum_proto_rawDescGZIP(), []int{210}
 }
 
 type OfflineData struct {
@@ -14498,7 +14650,7 @@ type OfflineData struct {
 
 func (x *OfflineData) Reset() {
 	*x = OfflineData{}
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14510,7 +14662,7 @@ func (x *OfflineData) String() string {
 func (*OfflineData) ProtoMessage() {}
 
 func (x *OfflineData) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14523,7 +14675,7 @@ func (x *OfflineData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
 func (*OfflineData) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{209}
+	return file_unum_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *OfflineData) GetData() []byte {
@@ -14544,7 +14696,7 @@ type OfflineVolumesResponse struct {
 
 func (x *OfflineVolumesResponse) Reset() {
 	*x = OfflineVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14556,7 +14708,7 @@ func (x *OfflineVolumesResponse) String() string {
 func (*OfflineVolumesResponse) ProtoMessage() {}
 
 func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14569,7 +14721,7 @@ func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
 func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{210}
+	return file_unum_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *OfflineVolumesResponse) GetMount() []byte {
@@ -14610,7 +14762,7 @@ type OfflineVolume struct {
 
 func (x *OfflineVolume) Reset() {
 	*x = OfflineVolume{}
-	mi := &file_unum_proto_msgTypes[211]
+	mi := &file_unum_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14622,7 +14774,7 @@ func (x *OfflineVolume) String() string {
 func (*OfflineVolume) ProtoMessage() {}
 
 func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[211]
+	mi := &file_unum_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14635,7 +14787,7 @@ func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
 func (*OfflineVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{211}
+	return file_unum_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *OfflineVolume) GetId() uint32 {
@@ -14714,7 +14866,7 @@ type OfflineChange struct {
 
 func (x *OfflineChange) Reset() {
 	*x = OfflineChange{}
-	mi := &file_unum_proto_msgTypes[212]
+	mi := &file_unum_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14726,7 +14878,7 @@ func (x *OfflineChange) String() string {
 func (*OfflineChange) ProtoMessage() {}
 
 func (x *OfflineChange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[212]
+	mi := &file_unum_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14739,7 +14891,7 @@ func (x *OfflineChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
 func (*OfflineChange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{212}
+	return file_unum_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *OfflineChange) GetAction() string {
@@ -14786,7 +14938,7 @@ type DiscardRequest struct {
 
 func (x *DiscardRequest) Reset() {
 	*x = DiscardRequest{}
-	mi := &file_unum_proto_msgTypes[213]
+	mi := &file_unum_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14798,7 +14950,7 @@ func (x *DiscardRequest) String() string {
 func (*DiscardRequest) ProtoMessage() {}
 
 func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[213]
+	mi := &file_unum_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14811,7 +14963,7 @@ func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
 func (*DiscardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{213}
+	return file_unum_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *DiscardRequest) GetVolume() uint32 {
@@ -14831,7 +14983,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_unum_proto_msgTypes[214]
+	mi := &file_unum_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14843,7 +14995,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[214]
+	mi := &file_unum_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14856,7 +15008,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{214}
+	return file_unum_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *KeepRequest) GetPath() []byte {
@@ -14885,7 +15037,7 @@ type KeepOpenedResponse struct {
 
 func (x *KeepOpenedResponse) Reset() {
 	*x = KeepOpenedResponse{}
-	mi := &file_unum_proto_msgTypes[215]
+	mi := &file_unum_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14897,7 +15049,7 @@ func (x *KeepOpenedResponse) String() string {
 func (*KeepOpenedResponse) ProtoMessage() {}
 
 func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[215]
+	mi := &file_unum_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14910,7 +15062,7 @@ func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
 func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{215}
+	return file_unum_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *KeepOpenedResponse) GetPath() []byte {
@@ -14943,7 +15095,7 @@ type UnkeepRequest struct {
 
 func (x *UnkeepRequest) Reset() {
 	*x = UnkeepRequest{}
-	mi := &file_unum_proto_msgTypes[216]
+	mi := &file_unum_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14955,7 +15107,7 @@ func (x *UnkeepRequest) String() string {
 func (*UnkeepRequest) ProtoMessage() {}
 
 func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[216]
+	mi := &file_unum_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14968,7 +15120,7 @@ func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
 func (*UnkeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{216}
+	return file_unum_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *UnkeepRequest) GetPath() []byte {
@@ -14987,7 +15139,7 @@ type UnkeepResponse struct {
 
 func (x *UnkeepResponse) Reset() {
 	*x = UnkeepResponse{}
-	mi := &file_unum_proto_msgTypes[217]
+	mi := &file_unum_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14999,7 +15151,7 @@ func (x *UnkeepResponse) String() string {
 func (*UnkeepResponse) ProtoMessage() {}
 
 func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[217]
+	mi := &file_unum_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15012,7 +15164,7 @@ func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
 func (*UnkeepResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{217}
+	return file_unum_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *UnkeepResponse) GetRemoved() int64 {
@@ -15031,7 +15183,7 @@ type HoardRequest struct {
 
 func (x *HoardRequest) Reset() {
 	*x = HoardRequest{}
-	mi := &file_unum_proto_msgTypes[218]
+	mi := &file_unum_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15043,7 +15195,7 @@ func (x *HoardRequest) String() string {
 func (*HoardRequest) ProtoMessage() {}
 
 func (x *HoardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[218]
+	mi := &file_unum_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15056,7 +15208,7 @@ func (x *HoardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
 func (*HoardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{218}
+	return file_unum_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *HoardRequest) GetFetch() bool {
@@ -15082,7 +15234,7 @@ type KeptPath struct {
 
 func (x *KeptPath) Reset() {
 	*x = KeptPath{}
-	mi := &file_unum_proto_msgTypes[219]
+	mi := &file_unum_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15094,7 +15246,7 @@ func (x *KeptPath) String() string {
 func (*KeptPath) ProtoMessage() {}
 
 func (x *KeptPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[219]
+	mi := &file_unum_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15107,7 +15259,7 @@ func (x *KeptPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
 func (*KeptPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{219}
+	return file_unum_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *KeptPath) GetPath() []byte {
@@ -15176,7 +15328,7 @@ type MissingPath struct {
 
 func (x *MissingPath) Reset() {
 	*x = MissingPath{}
-	mi := &file_unum_proto_msgTypes[220]
+	mi := &file_unum_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15188,7 +15340,7 @@ func (x *MissingPath) String() string {
 func (*MissingPath) ProtoMessage() {}
 
 func (x *MissingPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[220]
+	mi := &file_unum_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15201,7 +15353,7 @@ func (x *MissingPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
 func (*MissingPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{220}
+	return file_unum_proto_rawDescGZIP(), []int{222}
 }
 
 func (x *MissingPath) GetPath() []byte {
@@ -15228,7 +15380,7 @@ type ConflictRequest struct {
 
 func (x *ConflictRequest) Reset() {
 	*x = ConflictRequest{}
-	mi := &file_unum_proto_msgTypes[221]
+	mi := &file_unum_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15240,7 +15392,7 @@ func (x *ConflictRequest) String() string {
 func (*ConflictRequest) ProtoMessage() {}
 
 func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[221]
+	mi := &file_unum_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15253,7 +15405,7 @@ func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
 func (*ConflictRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{221}
+	return file_unum_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *ConflictRequest) GetVolume() uint32 {
@@ -15287,7 +15439,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_unum_proto_msgTypes[222]
+	mi := &file_unum_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15299,7 +15451,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[222]
+	mi := &file_unum_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15312,7 +15464,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{222}
+	return file_unum_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *Conflict) GetVolume() uint32 {
@@ -15390,7 +15542,7 @@ type UserQuotas_Exception struct {
 
 func (x *UserQuotas_Exception) Reset() {
 	*x = UserQuotas_Exception{}
-	mi := &file_unum_proto_msgTypes[228]
+	mi := &file_unum_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15402,7 +15554,7 @@ func (x *UserQuotas_Exception) String() string {
 func (*UserQuotas_Exception) ProtoMessage() {}
 
 func (x *UserQuotas_Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[228]
+	mi := &file_unum_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15415,7 +15567,7 @@ func (x *UserQuotas_Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserQuotas_Exception.ProtoReflect.Descriptor instead.
 func (*UserQuotas_Exception) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{145, 0}
+	return file_unum_proto_rawDescGZIP(), []int{147, 0}
 }
 
 func (x *UserQuotas_Exception) GetUid() uint32 {
@@ -15450,7 +15602,7 @@ type UpdateJobRequest_Dependencies struct {
 
 func (x *UpdateJobRequest_Dependencies) Reset() {
 	*x = UpdateJobRequest_Dependencies{}
-	mi := &file_unum_proto_msgTypes[236]
+	mi := &file_unum_proto_msgTypes[238]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15462,7 +15614,7 @@ func (x *UpdateJobRequest_Dependencies) String() string {
 func (*UpdateJobRequest_Dependencies) ProtoMessage() {}
 
 func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[236]
+	mi := &file_unum_proto_msgTypes[238]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15475,7 +15627,7 @@ func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest_Dependencies.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest_Dependencies) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{165, 1}
+	return file_unum_proto_rawDescGZIP(), []int{167, 1}
 }
 
 func (x *UpdateJobRequest_Dependencies) GetAfter() []*Dependency {
@@ -15966,17 +16118,28 @@ const file_unum_proto_rawDesc = "" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x125\n" +
 	"\blifetime\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\blifetime\"&\n" +
 	"\x0eInviteResponse\x12\x14\n" +
-	"\x05token\x18\x01 \x01(\tR\x05token\"O\n" +
+	"\x05token\x18\x01 \x01(\tR\x05token\"\x87\x01\n" +
 	"\fLoginRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1d\n" +
-	"\aaccount\x18\x02 \x01(\rH\x00R\aaccount\x88\x01\x01B\n" +
+	"\aaccount\x18\x02 \x01(\rH\x00R\aaccount\x88\x01\x01\x12\x1a\n" +
+	"\bprovider\x18\x03 \x01(\tR\bprovider\x12\x1a\n" +
+	"\bevidence\x18\x04 \x01(\fR\bevidenceB\n" +
 	"\n" +
-	"\b_account\"\xa7\x01\n" +
+	"\b_account\"/\n" +
+	"\x11BeginLoginRequest\x12\x1a\n" +
+	"\bprovider\x18\x01 \x01(\tR\bprovider\"\xa9\x01\n" +
+	"\x12BeginLoginResponse\x12\x1c\n" +
+	"\tchallenge\x18\x01 \x01(\fR\tchallenge\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\x12\x10\n" +
+	"\x03url\x18\x03 \x01(\tR\x03url\x12\x12\n" +
+	"\x04code\x18\x04 \x01(\tR\x04code\x125\n" +
+	"\binterval\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\binterval\"\xc1\x01\n" +
 	"\rLoginResponse\x12!\n" +
 	"\x04user\x18\x01 \x01(\v2\r.unum.v1.UserR\x04user\x128\n" +
 	"\trenewable\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\trenewable\x12\x14\n" +
 	"\x05mount\x18\x03 \x01(\tR\x05mount\x12#\n" +
-	"\rmount_problem\x18\x04 \x01(\tR\fmountProblem\":\n" +
+	"\rmount_problem\x18\x04 \x01(\tR\fmountProblem\x12\x18\n" +
+	"\apending\x18\x05 \x01(\fR\apending\":\n" +
 	"\rLogoutRequest\x12\x1d\n" +
 	"\aaccount\x18\x01 \x01(\rH\x00R\aaccount\x88\x01\x01B\n" +
 	"\n" +
@@ -16196,7 +16359,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05since\x18\x03 \x01(\tR\x05since\"?\n" +
 	"\x0fCompareResponse\x12\x18\n" +
 	"\adiffers\x18\x01 \x01(\bR\adiffers\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\fR\x04path\"\xaa\x04\n" +
+	"\x04path\x18\x02 \x01(\fR\x04path\"\xc7\x04\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -16222,7 +16385,8 @@ const file_unum_proto_rawDesc = "" +
 	"\n" +
 	"user_quota\x18\x1f \x01(\x04R\tuserQuota\x12&\n" +
 	"\x0fuser_file_quota\x18  \x01(\x04R\ruserFileQuota\x12\x16\n" +
-	"\x06voters\x18( \x03(\x04R\x06voters\"W\n" +
+	"\x06voters\x18( \x03(\x04R\x06voters\x12\x1b\n" +
+	"\tmirror_of\x18) \x01(\tR\bmirrorOf\"W\n" +
 	"\aStripes\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\rR\x04data\x12\x16\n" +
 	"\x06parity\x18\x02 \x01(\rR\x06parity\x12 \n" +
@@ -16843,13 +17007,15 @@ const file_unum_proto_rawDesc = "" +
 	"\x06Delete\x12\x16.unum.v1.DeleteRequest\x1a\x17.unum.v1.DeleteResponse\x123\n" +
 	"\x04List\x12\x14.unum.v1.ListRequest\x1a\x15.unum.v1.ListResponse\x128\n" +
 	"\x05Watch\x12\x15.unum.v1.WatchRequest\x1a\x16.unum.v1.WatchResponse0\x01\x126\n" +
-	"\x05Audit\x12\x15.unum.v1.AuditRequest\x1a\x16.unum.v1.AuditResponse2\x9b\x04\n" +
+	"\x05Audit\x12\x15.unum.v1.AuditRequest\x1a\x16.unum.v1.AuditResponse2\xe2\x04\n" +
 	"\x05Users\x12=\n" +
 	"\x04List\x12\x19.unum.v1.ListUsersRequest\x1a\x1a.unum.v1.ListUsersResponse\x128\n" +
 	"\x03Put\x12\x17.unum.v1.PutUserRequest\x1a\x18.unum.v1.PutUserResponse\x12;\n" +
 	"\x04Drop\x12\x18.unum.v1.DropUserRequest\x1a\x19.unum.v1.DropUserResponse\x129\n" +
 	"\x06Invite\x12\x16.unum.v1.InviteRequest\x1a\x17.unum.v1.InviteResponse\x126\n" +
-	"\x05Login\x12\x15.unum.v1.LoginRequest\x1a\x16.unum.v1.LoginResponse\x129\n" +
+	"\x05Login\x12\x15.unum.v1.LoginRequest\x1a\x16.unum.v1.LoginResponse\x12E\n" +
+	"\n" +
+	"BeginLogin\x12\x1a.unum.v1.BeginLoginRequest\x1a\x1b.unum.v1.BeginLoginResponse\x129\n" +
 	"\x06Logout\x12\x16.unum.v1.LogoutRequest\x1a\x17.unum.v1.LogoutResponse\x129\n" +
 	"\x06Whoami\x12\x16.unum.v1.WhoamiRequest\x1a\x17.unum.v1.WhoamiResponse\x129\n" +
 	"\x06People\x12\x16.unum.v1.PeopleRequest\x1a\x17.unum.v1.PeopleResponse\x128\n" +
@@ -16924,7 +17090,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 238)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 240)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                             // 0: unum.v1.Role
 	(Job_State)(0),                        // 1: unum.v1.Job.State
@@ -17032,512 +17198,517 @@ var file_unum_proto_goTypes = []any{
 	(*InviteRequest)(nil),                 // 103: unum.v1.InviteRequest
 	(*InviteResponse)(nil),                // 104: unum.v1.InviteResponse
 	(*LoginRequest)(nil),                  // 105: unum.v1.LoginRequest
-	(*LoginResponse)(nil),                 // 106: unum.v1.LoginResponse
-	(*LogoutRequest)(nil),                 // 107: unum.v1.LogoutRequest
-	(*LogoutResponse)(nil),                // 108: unum.v1.LogoutResponse
-	(*WhoamiRequest)(nil),                 // 109: unum.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),                // 110: unum.v1.WhoamiResponse
-	(*ListLostRequest)(nil),               // 111: unum.v1.ListLostRequest
-	(*ListLostResponse)(nil),              // 112: unum.v1.ListLostResponse
-	(*LostRest)(nil),                      // 113: unum.v1.LostRest
-	(*ReadLostRequest)(nil),               // 114: unum.v1.ReadLostRequest
-	(*ReadLostResponse)(nil),              // 115: unum.v1.ReadLostResponse
-	(*LostFile)(nil),                      // 116: unum.v1.LostFile
-	(*DropLostRequest)(nil),               // 117: unum.v1.DropLostRequest
-	(*DropLostResponse)(nil),              // 118: unum.v1.DropLostResponse
-	(*CheckRequest)(nil),                  // 119: unum.v1.CheckRequest
-	(*CheckResponse)(nil),                 // 120: unum.v1.CheckResponse
-	(*Fault)(nil),                         // 121: unum.v1.Fault
-	(*CheckedVolume)(nil),                 // 122: unum.v1.CheckedVolume
-	(*RoomRequest)(nil),                   // 123: unum.v1.RoomRequest
-	(*RoomResponse)(nil),                  // 124: unum.v1.RoomResponse
-	(*Disk)(nil),                          // 125: unum.v1.Disk
-	(*VolumeRoom)(nil),                    // 126: unum.v1.VolumeRoom
-	(*UsageRequest)(nil),                  // 127: unum.v1.UsageRequest
-	(*UsageResponse)(nil),                 // 128: unum.v1.UsageResponse
-	(*UsageEntry)(nil),                    // 129: unum.v1.UsageEntry
-	(*FindRequest)(nil),                   // 130: unum.v1.FindRequest
-	(*FindPattern)(nil),                   // 131: unum.v1.FindPattern
-	(*FindRange)(nil),                     // 132: unum.v1.FindRange
-	(*FindResponse)(nil),                  // 133: unum.v1.FindResponse
-	(*FindDetails)(nil),                   // 134: unum.v1.FindDetails
-	(*FindProblem)(nil),                   // 135: unum.v1.FindProblem
-	(*Snapshot)(nil),                      // 136: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),               // 137: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),              // 138: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),          // 139: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),         // 140: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),         // 141: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil),        // 142: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),                   // 143: unum.v1.SendRequest
-	(*SendResponse)(nil),                  // 144: unum.v1.SendResponse
-	(*CompareRequest)(nil),                // 145: unum.v1.CompareRequest
-	(*CompareResponse)(nil),               // 146: unum.v1.CompareResponse
-	(*Volume)(nil),                        // 147: unum.v1.Volume
-	(*Stripes)(nil),                       // 148: unum.v1.Stripes
-	(*ListVolumesRequest)(nil),            // 149: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),           // 150: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),           // 151: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),              // 152: unum.v1.SetVolumeRequest
-	(*UserQuotas)(nil),                    // 153: unum.v1.UserQuotas
-	(*QuotaRequest)(nil),                  // 154: unum.v1.QuotaRequest
-	(*QuotaResponse)(nil),                 // 155: unum.v1.QuotaResponse
-	(*UserUsage)(nil),                     // 156: unum.v1.UserUsage
-	(*SetVolumeResponse)(nil),             // 157: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),          // 158: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),           // 159: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),          // 160: unum.v1.DeleteVolumeResponse
-	(*Amount)(nil),                        // 161: unum.v1.Amount
-	(*IndexRange)(nil),                    // 162: unum.v1.IndexRange
-	(*Dependency)(nil),                    // 163: unum.v1.Dependency
-	(*Layout)(nil),                        // 164: unum.v1.Layout
-	(*Mail)(nil),                          // 165: unum.v1.Mail
-	(*ResourceLimit)(nil),                 // 166: unum.v1.ResourceLimit
-	(*SubmitRequest)(nil),                 // 167: unum.v1.SubmitRequest
-	(*SubmitResponse)(nil),                // 168: unum.v1.SubmitResponse
-	(*ListQueueRequest)(nil),              // 169: unum.v1.ListQueueRequest
-	(*ListQueueResponse)(nil),             // 170: unum.v1.ListQueueResponse
-	(*QueueEntry)(nil),                    // 171: unum.v1.QueueEntry
-	(*Step)(nil),                          // 172: unum.v1.Step
-	(*UpdateJobRequest)(nil),              // 173: unum.v1.UpdateJobRequest
-	(*UpdateJobResponse)(nil),             // 174: unum.v1.UpdateJobResponse
-	(*Partition)(nil),                     // 175: unum.v1.Partition
-	(*License)(nil),                       // 176: unum.v1.License
-	(*Reservation)(nil),                   // 177: unum.v1.Reservation
-	(*SiteRequest)(nil),                   // 178: unum.v1.SiteRequest
-	(*SiteResponse)(nil),                  // 179: unum.v1.SiteResponse
-	(*ChangeSiteRequest)(nil),             // 180: unum.v1.ChangeSiteRequest
-	(*ChangeSiteResponse)(nil),            // 181: unum.v1.ChangeSiteResponse
-	(*ChangeQueueRequest)(nil),            // 182: unum.v1.ChangeQueueRequest
-	(*ChangeQueueResponse)(nil),           // 183: unum.v1.ChangeQueueResponse
-	(*QueueNodesRequest)(nil),             // 184: unum.v1.QueueNodesRequest
-	(*QueueNodesResponse)(nil),            // 185: unum.v1.QueueNodesResponse
-	(*QueueNode)(nil),                     // 186: unum.v1.QueueNode
-	(*UserLimitsRequest)(nil),             // 187: unum.v1.UserLimitsRequest
-	(*UserLimitsResponse)(nil),            // 188: unum.v1.UserLimitsResponse
-	(*UserLimit)(nil),                     // 189: unum.v1.UserLimit
-	(*Holding)(nil),                       // 190: unum.v1.Holding
-	(*AccountsRequest)(nil),               // 191: unum.v1.AccountsRequest
-	(*AccountsResponse)(nil),              // 192: unum.v1.AccountsResponse
-	(*Account)(nil),                       // 193: unum.v1.Account
-	(*Share)(nil),                         // 194: unum.v1.Share
-	(*ShareServer)(nil),                   // 195: unum.v1.ShareServer
-	(*AddShareRequest)(nil),               // 196: unum.v1.AddShareRequest
-	(*AddShareResponse)(nil),              // 197: unum.v1.AddShareResponse
-	(*SetShareRequest)(nil),               // 198: unum.v1.SetShareRequest
-	(*SetShareResponse)(nil),              // 199: unum.v1.SetShareResponse
-	(*ListSharesRequest)(nil),             // 200: unum.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),            // 201: unum.v1.ListSharesResponse
-	(*RemoveShareRequest)(nil),            // 202: unum.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),           // 203: unum.v1.RemoveShareResponse
-	(*AccessKey)(nil),                     // 204: unum.v1.AccessKey
-	(*CreateAccessKeyRequest)(nil),        // 205: unum.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil),       // 206: unum.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),         // 207: unum.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),        // 208: unum.v1.ListAccessKeysResponse
-	(*RevokeAccessKeyRequest)(nil),        // 209: unum.v1.RevokeAccessKeyRequest
-	(*RevokeAccessKeyResponse)(nil),       // 210: unum.v1.RevokeAccessKeyResponse
-	(*ShareCertificateRequest)(nil),       // 211: unum.v1.ShareCertificateRequest
-	(*ShareCertificateResponse)(nil),      // 212: unum.v1.ShareCertificateResponse
-	(*ConsoleLoginRequest)(nil),           // 213: unum.v1.ConsoleLoginRequest
-	(*ConsoleLoginResponse)(nil),          // 214: unum.v1.ConsoleLoginResponse
-	(*OfflineRequest)(nil),                // 215: unum.v1.OfflineRequest
-	(*OfflineResponse)(nil),               // 216: unum.v1.OfflineResponse
-	(*OfflineData)(nil),                   // 217: unum.v1.OfflineData
-	(*OfflineVolumesResponse)(nil),        // 218: unum.v1.OfflineVolumesResponse
-	(*OfflineVolume)(nil),                 // 219: unum.v1.OfflineVolume
-	(*OfflineChange)(nil),                 // 220: unum.v1.OfflineChange
-	(*DiscardRequest)(nil),                // 221: unum.v1.DiscardRequest
-	(*KeepRequest)(nil),                   // 222: unum.v1.KeepRequest
-	(*KeepOpenedResponse)(nil),            // 223: unum.v1.KeepOpenedResponse
-	(*UnkeepRequest)(nil),                 // 224: unum.v1.UnkeepRequest
-	(*UnkeepResponse)(nil),                // 225: unum.v1.UnkeepResponse
-	(*HoardRequest)(nil),                  // 226: unum.v1.HoardRequest
-	(*KeptPath)(nil),                      // 227: unum.v1.KeptPath
-	(*MissingPath)(nil),                   // 228: unum.v1.MissingPath
-	(*ConflictRequest)(nil),               // 229: unum.v1.ConflictRequest
-	(*Conflict)(nil),                      // 230: unum.v1.Conflict
-	nil,                                   // 231: unum.v1.Member.LabelsEntry
-	nil,                                   // 232: unum.v1.Person.AccountsEntry
-	nil,                                   // 233: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                                   // 234: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                                   // 235: unum.v1.LostFile.XattrsEntry
-	(*UserQuotas_Exception)(nil),          // 236: unum.v1.UserQuotas.Exception
-	nil,                                   // 237: unum.v1.Amount.ResourcesEntry
-	nil,                                   // 238: unum.v1.SubmitRequest.TagsEntry
-	nil,                                   // 239: unum.v1.SubmitRequest.LabelsEntry
-	nil,                                   // 240: unum.v1.SubmitRequest.LicensesEntry
-	nil,                                   // 241: unum.v1.QueueEntry.TagsEntry
-	nil,                                   // 242: unum.v1.QueueEntry.LicensesEntry
-	nil,                                   // 243: unum.v1.UpdateJobRequest.TagsEntry
-	(*UpdateJobRequest_Dependencies)(nil), // 244: unum.v1.UpdateJobRequest.Dependencies
-	nil,                                   // 245: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),           // 246: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),         // 247: google.protobuf.Timestamp
+	(*BeginLoginRequest)(nil),             // 106: unum.v1.BeginLoginRequest
+	(*BeginLoginResponse)(nil),            // 107: unum.v1.BeginLoginResponse
+	(*LoginResponse)(nil),                 // 108: unum.v1.LoginResponse
+	(*LogoutRequest)(nil),                 // 109: unum.v1.LogoutRequest
+	(*LogoutResponse)(nil),                // 110: unum.v1.LogoutResponse
+	(*WhoamiRequest)(nil),                 // 111: unum.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),                // 112: unum.v1.WhoamiResponse
+	(*ListLostRequest)(nil),               // 113: unum.v1.ListLostRequest
+	(*ListLostResponse)(nil),              // 114: unum.v1.ListLostResponse
+	(*LostRest)(nil),                      // 115: unum.v1.LostRest
+	(*ReadLostRequest)(nil),               // 116: unum.v1.ReadLostRequest
+	(*ReadLostResponse)(nil),              // 117: unum.v1.ReadLostResponse
+	(*LostFile)(nil),                      // 118: unum.v1.LostFile
+	(*DropLostRequest)(nil),               // 119: unum.v1.DropLostRequest
+	(*DropLostResponse)(nil),              // 120: unum.v1.DropLostResponse
+	(*CheckRequest)(nil),                  // 121: unum.v1.CheckRequest
+	(*CheckResponse)(nil),                 // 122: unum.v1.CheckResponse
+	(*Fault)(nil),                         // 123: unum.v1.Fault
+	(*CheckedVolume)(nil),                 // 124: unum.v1.CheckedVolume
+	(*RoomRequest)(nil),                   // 125: unum.v1.RoomRequest
+	(*RoomResponse)(nil),                  // 126: unum.v1.RoomResponse
+	(*Disk)(nil),                          // 127: unum.v1.Disk
+	(*VolumeRoom)(nil),                    // 128: unum.v1.VolumeRoom
+	(*UsageRequest)(nil),                  // 129: unum.v1.UsageRequest
+	(*UsageResponse)(nil),                 // 130: unum.v1.UsageResponse
+	(*UsageEntry)(nil),                    // 131: unum.v1.UsageEntry
+	(*FindRequest)(nil),                   // 132: unum.v1.FindRequest
+	(*FindPattern)(nil),                   // 133: unum.v1.FindPattern
+	(*FindRange)(nil),                     // 134: unum.v1.FindRange
+	(*FindResponse)(nil),                  // 135: unum.v1.FindResponse
+	(*FindDetails)(nil),                   // 136: unum.v1.FindDetails
+	(*FindProblem)(nil),                   // 137: unum.v1.FindProblem
+	(*Snapshot)(nil),                      // 138: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),               // 139: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),              // 140: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),          // 141: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),         // 142: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),         // 143: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil),        // 144: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),                   // 145: unum.v1.SendRequest
+	(*SendResponse)(nil),                  // 146: unum.v1.SendResponse
+	(*CompareRequest)(nil),                // 147: unum.v1.CompareRequest
+	(*CompareResponse)(nil),               // 148: unum.v1.CompareResponse
+	(*Volume)(nil),                        // 149: unum.v1.Volume
+	(*Stripes)(nil),                       // 150: unum.v1.Stripes
+	(*ListVolumesRequest)(nil),            // 151: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),           // 152: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),           // 153: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),              // 154: unum.v1.SetVolumeRequest
+	(*UserQuotas)(nil),                    // 155: unum.v1.UserQuotas
+	(*QuotaRequest)(nil),                  // 156: unum.v1.QuotaRequest
+	(*QuotaResponse)(nil),                 // 157: unum.v1.QuotaResponse
+	(*UserUsage)(nil),                     // 158: unum.v1.UserUsage
+	(*SetVolumeResponse)(nil),             // 159: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),          // 160: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),           // 161: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),          // 162: unum.v1.DeleteVolumeResponse
+	(*Amount)(nil),                        // 163: unum.v1.Amount
+	(*IndexRange)(nil),                    // 164: unum.v1.IndexRange
+	(*Dependency)(nil),                    // 165: unum.v1.Dependency
+	(*Layout)(nil),                        // 166: unum.v1.Layout
+	(*Mail)(nil),                          // 167: unum.v1.Mail
+	(*ResourceLimit)(nil),                 // 168: unum.v1.ResourceLimit
+	(*SubmitRequest)(nil),                 // 169: unum.v1.SubmitRequest
+	(*SubmitResponse)(nil),                // 170: unum.v1.SubmitResponse
+	(*ListQueueRequest)(nil),              // 171: unum.v1.ListQueueRequest
+	(*ListQueueResponse)(nil),             // 172: unum.v1.ListQueueResponse
+	(*QueueEntry)(nil),                    // 173: unum.v1.QueueEntry
+	(*Step)(nil),                          // 174: unum.v1.Step
+	(*UpdateJobRequest)(nil),              // 175: unum.v1.UpdateJobRequest
+	(*UpdateJobResponse)(nil),             // 176: unum.v1.UpdateJobResponse
+	(*Partition)(nil),                     // 177: unum.v1.Partition
+	(*License)(nil),                       // 178: unum.v1.License
+	(*Reservation)(nil),                   // 179: unum.v1.Reservation
+	(*SiteRequest)(nil),                   // 180: unum.v1.SiteRequest
+	(*SiteResponse)(nil),                  // 181: unum.v1.SiteResponse
+	(*ChangeSiteRequest)(nil),             // 182: unum.v1.ChangeSiteRequest
+	(*ChangeSiteResponse)(nil),            // 183: unum.v1.ChangeSiteResponse
+	(*ChangeQueueRequest)(nil),            // 184: unum.v1.ChangeQueueRequest
+	(*ChangeQueueResponse)(nil),           // 185: unum.v1.ChangeQueueResponse
+	(*QueueNodesRequest)(nil),             // 186: unum.v1.QueueNodesRequest
+	(*QueueNodesResponse)(nil),            // 187: unum.v1.QueueNodesResponse
+	(*QueueNode)(nil),                     // 188: unum.v1.QueueNode
+	(*UserLimitsRequest)(nil),             // 189: unum.v1.UserLimitsRequest
+	(*UserLimitsResponse)(nil),            // 190: unum.v1.UserLimitsResponse
+	(*UserLimit)(nil),                     // 191: unum.v1.UserLimit
+	(*Holding)(nil),                       // 192: unum.v1.Holding
+	(*AccountsRequest)(nil),               // 193: unum.v1.AccountsRequest
+	(*AccountsResponse)(nil),              // 194: unum.v1.AccountsResponse
+	(*Account)(nil),                       // 195: unum.v1.Account
+	(*Share)(nil),                         // 196: unum.v1.Share
+	(*ShareServer)(nil),                   // 197: unum.v1.ShareServer
+	(*AddShareRequest)(nil),               // 198: unum.v1.AddShareRequest
+	(*AddShareResponse)(nil),              // 199: unum.v1.AddShareResponse
+	(*SetShareRequest)(nil),               // 200: unum.v1.SetShareRequest
+	(*SetShareResponse)(nil),              // 201: unum.v1.SetShareResponse
+	(*ListSharesRequest)(nil),             // 202: unum.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),            // 203: unum.v1.ListSharesResponse
+	(*RemoveShareRequest)(nil),            // 204: unum.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),           // 205: unum.v1.RemoveShareResponse
+	(*AccessKey)(nil),                     // 206: unum.v1.AccessKey
+	(*CreateAccessKeyRequest)(nil),        // 207: unum.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil),       // 208: unum.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),         // 209: unum.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),        // 210: unum.v1.ListAccessKeysResponse
+	(*RevokeAccessKeyRequest)(nil),        // 211: unum.v1.RevokeAccessKeyRequest
+	(*RevokeAccessKeyResponse)(nil),       // 212: unum.v1.RevokeAccessKeyResponse
+	(*ShareCertificateRequest)(nil),       // 213: unum.v1.ShareCertificateRequest
+	(*ShareCertificateResponse)(nil),      // 214: unum.v1.ShareCertificateResponse
+	(*ConsoleLoginRequest)(nil),           // 215: unum.v1.ConsoleLoginRequest
+	(*ConsoleLoginResponse)(nil),          // 216: unum.v1.ConsoleLoginResponse
+	(*OfflineRequest)(nil),                // 217: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),               // 218: unum.v1.OfflineResponse
+	(*OfflineData)(nil),                   // 219: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),        // 220: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),                 // 221: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),                 // 222: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),                // 223: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),                   // 224: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),            // 225: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),                 // 226: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),                // 227: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),                  // 228: unum.v1.HoardRequest
+	(*KeptPath)(nil),                      // 229: unum.v1.KeptPath
+	(*MissingPath)(nil),                   // 230: unum.v1.MissingPath
+	(*ConflictRequest)(nil),               // 231: unum.v1.ConflictRequest
+	(*Conflict)(nil),                      // 232: unum.v1.Conflict
+	nil,                                   // 233: unum.v1.Member.LabelsEntry
+	nil,                                   // 234: unum.v1.Person.AccountsEntry
+	nil,                                   // 235: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                                   // 236: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                                   // 237: unum.v1.LostFile.XattrsEntry
+	(*UserQuotas_Exception)(nil),          // 238: unum.v1.UserQuotas.Exception
+	nil,                                   // 239: unum.v1.Amount.ResourcesEntry
+	nil,                                   // 240: unum.v1.SubmitRequest.TagsEntry
+	nil,                                   // 241: unum.v1.SubmitRequest.LabelsEntry
+	nil,                                   // 242: unum.v1.SubmitRequest.LicensesEntry
+	nil,                                   // 243: unum.v1.QueueEntry.TagsEntry
+	nil,                                   // 244: unum.v1.QueueEntry.LicensesEntry
+	nil,                                   // 245: unum.v1.UpdateJobRequest.TagsEntry
+	(*UpdateJobRequest_Dependencies)(nil), // 246: unum.v1.UpdateJobRequest.Dependencies
+	nil,                                   // 247: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),           // 248: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),         // 249: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	246, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
-	246, // 1: unum.v1.MaintainRequest.duration:type_name -> google.protobuf.Duration
-	247, // 2: unum.v1.MaintainResponse.until:type_name -> google.protobuf.Timestamp
+	248, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	248, // 1: unum.v1.MaintainRequest.duration:type_name -> google.protobuf.Duration
+	249, // 2: unum.v1.MaintainResponse.until:type_name -> google.protobuf.Timestamp
 	33,  // 3: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	246, // 4: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	248, // 4: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	39,  // 5: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	38,  // 6: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	40,  // 7: unum.v1.Member.self:type_name -> unum.v1.Self
-	246, // 8: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	231, // 9: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
-	247, // 10: unum.v1.Member.maintenance_until:type_name -> google.protobuf.Timestamp
+	248, // 8: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	233, // 9: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	249, // 10: unum.v1.Member.maintenance_until:type_name -> google.protobuf.Timestamp
 	42,  // 11: unum.v1.Self.groups:type_name -> unum.v1.Group
-	246, // 12: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	247, // 13: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	248, // 12: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	249, // 13: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	41,  // 14: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	246, // 15: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	246, // 16: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	246, // 17: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	246, // 18: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	248, // 15: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	248, // 16: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	248, // 17: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	248, // 18: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 19: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	49,  // 20: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 21: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	247, // 22: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	249, // 22: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	56,  // 23: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 24: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	247, // 25: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	247, // 26: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	246, // 27: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	249, // 25: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	249, // 26: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	248, // 27: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	57,  // 28: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
 	2,   // 29: unum.v1.KillRequest.target:type_name -> unum.v1.KillRequest.Target
-	246, // 30: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	246, // 31: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	247, // 32: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	246, // 33: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	248, // 30: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	248, // 31: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	249, // 32: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	248, // 33: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
 	57,  // 34: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
 	76,  // 35: unum.v1.GetResponse.key:type_name -> unum.v1.Key
 	76,  // 36: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
 	87,  // 37: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
 	90,  // 38: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	247, // 39: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	232, // 40: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	249, // 39: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	234, // 40: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
 	91,  // 41: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	233, // 42: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	234, // 43: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	235, // 42: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	236, // 43: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
 	96,  // 44: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
 	96,  // 45: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	246, // 46: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	96,  // 47: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	247, // 48: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
-	96,  // 49: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	247, // 50: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
-	113, // 51: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	247, // 52: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	247, // 53: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
-	116, // 54: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	247, // 55: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	247, // 56: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	235, // 57: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
-	121, // 58: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	122, // 59: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	125, // 60: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	126, // 61: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	147, // 62: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	129, // 63: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	131, // 64: unum.v1.FindRequest.patterns:type_name -> unum.v1.FindPattern
-	132, // 65: unum.v1.FindRequest.size:type_name -> unum.v1.FindRange
-	132, // 66: unum.v1.FindRequest.accessed:type_name -> unum.v1.FindRange
-	132, // 67: unum.v1.FindRequest.modified:type_name -> unum.v1.FindRange
-	132, // 68: unum.v1.FindRequest.changed:type_name -> unum.v1.FindRange
-	134, // 69: unum.v1.FindResponse.details:type_name -> unum.v1.FindDetails
-	135, // 70: unum.v1.FindResponse.problems:type_name -> unum.v1.FindProblem
-	247, // 71: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	247, // 72: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	136, // 73: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	136, // 74: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	247, // 75: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	148, // 76: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
-	147, // 77: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	153, // 78: unum.v1.SetVolumeRequest.users:type_name -> unum.v1.UserQuotas
-	236, // 79: unum.v1.UserQuotas.list:type_name -> unum.v1.UserQuotas.Exception
-	147, // 80: unum.v1.QuotaResponse.volume:type_name -> unum.v1.Volume
-	156, // 81: unum.v1.QuotaResponse.users:type_name -> unum.v1.UserUsage
-	147, // 82: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	147, // 83: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	237, // 84: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
-	3,   // 85: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
-	246, // 86: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
-	161, // 87: unum.v1.Layout.each:type_name -> unum.v1.Amount
-	166, // 88: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	238, // 89: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
-	161, // 90: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	246, // 91: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	239, // 92: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
-	164, // 93: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
-	161, // 94: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
-	240, // 95: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
-	162, // 96: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
-	163, // 97: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	247, // 98: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	247, // 99: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	246, // 100: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	246, // 101: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	246, // 102: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
-	165, // 103: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
-	247, // 104: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	171, // 105: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	162, // 106: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
-	4,   // 107: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	241, // 108: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	161, // 109: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	246, // 110: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	163, // 111: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	247, // 112: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	247, // 113: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
-	242, // 114: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
-	165, // 115: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
-	172, // 116: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
-	247, // 117: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	247, // 118: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	247, // 119: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	246, // 120: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	246, // 121: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	5,   // 122: unum.v1.Step.state:type_name -> unum.v1.Step.State
-	247, // 123: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
-	247, // 124: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
-	246, // 125: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
-	243, // 126: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
-	246, // 127: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
-	165, // 128: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
-	247, // 129: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
-	244, // 130: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
-	246, // 131: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
-	246, // 132: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
-	247, // 133: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
-	247, // 134: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
-	175, // 135: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
-	176, // 136: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
-	177, // 137: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
-	6,   // 138: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
-	175, // 139: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
-	176, // 140: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
-	177, // 141: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
-	7,   // 142: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	162, // 143: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	186, // 144: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	161, // 145: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	161, // 146: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	245, // 147: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	189, // 148: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	190, // 149: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	190, // 150: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	161, // 151: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	247, // 152: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	247, // 153: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	193, // 154: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	247, // 155: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	247, // 156: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	195, // 157: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	194, // 158: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	194, // 159: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	194, // 160: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
-	194, // 161: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
-	194, // 162: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	247, // 163: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	247, // 164: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	246, // 165: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	204, // 166: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	204, // 167: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	247, // 168: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	219, // 169: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	228, // 170: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	247, // 171: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	163, // 172: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
-	36,  // 173: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	43,  // 174: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	45,  // 175: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	47,  // 176: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	50,  // 177: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	52,  // 178: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	54,  // 179: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	17,  // 180: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	19,  // 181: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	20,  // 182: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	23,  // 183: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	25,  // 184: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	27,  // 185: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	29,  // 186: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	31,  // 187: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	34,  // 188: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	9,   // 189: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	11,  // 190: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	13,  // 191: unum.v1.Node.Maintain:input_type -> unum.v1.MaintainRequest
-	15,  // 192: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	58,  // 193: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	60,  // 194: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	68,  // 195: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	70,  // 196: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	72,  // 197: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	74,  // 198: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	62,  // 199: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	64,  // 200: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	64,  // 201: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	66,  // 202: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	77,  // 203: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	79,  // 204: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	81,  // 205: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	83,  // 206: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	85,  // 207: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	88,  // 208: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	97,  // 209: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	99,  // 210: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	101, // 211: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	103, // 212: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	105, // 213: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	107, // 214: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	109, // 215: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	92,  // 216: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	94,  // 217: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	111, // 218: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	114, // 219: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	117, // 220: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	149, // 221: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	151, // 222: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	159, // 223: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	152, // 224: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	154, // 225: unum.v1.Volumes.Quota:input_type -> unum.v1.QuotaRequest
-	137, // 226: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	139, // 227: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	141, // 228: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	119, // 229: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	123, // 230: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	127, // 231: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	130, // 232: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
-	143, // 233: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	145, // 234: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	167, // 235: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	169, // 236: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	182, // 237: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	184, // 238: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	191, // 239: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	187, // 240: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	173, // 241: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
-	178, // 242: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
-	180, // 243: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
-	196, // 244: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	198, // 245: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
-	200, // 246: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	202, // 247: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	205, // 248: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	207, // 249: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	209, // 250: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	211, // 251: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	213, // 252: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	215, // 253: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	215, // 254: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	215, // 255: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	215, // 256: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	221, // 257: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	222, // 258: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	215, // 259: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	224, // 260: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	226, // 261: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	215, // 262: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	229, // 263: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	229, // 264: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	37,  // 265: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	44,  // 266: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	46,  // 267: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	48,  // 268: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	51,  // 269: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	53,  // 270: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	55,  // 271: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	18,  // 272: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	22,  // 273: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	21,  // 274: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	24,  // 275: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	26,  // 276: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	28,  // 277: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	30,  // 278: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	32,  // 279: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	35,  // 280: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	10,  // 281: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	12,  // 282: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	14,  // 283: unum.v1.Node.Maintain:output_type -> unum.v1.MaintainResponse
-	16,  // 284: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	59,  // 285: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	61,  // 286: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	69,  // 287: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	71,  // 288: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	73,  // 289: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	75,  // 290: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	63,  // 291: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	65,  // 292: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	65,  // 293: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	67,  // 294: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	78,  // 295: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	80,  // 296: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	82,  // 297: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	84,  // 298: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	86,  // 299: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	89,  // 300: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	98,  // 301: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	100, // 302: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	102, // 303: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	104, // 304: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	106, // 305: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	108, // 306: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	110, // 307: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	93,  // 308: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	95,  // 309: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	112, // 310: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	115, // 311: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	118, // 312: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	150, // 313: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	158, // 314: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	160, // 315: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	157, // 316: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	155, // 317: unum.v1.Volumes.Quota:output_type -> unum.v1.QuotaResponse
-	138, // 318: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	140, // 319: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	142, // 320: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	120, // 321: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	124, // 322: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	128, // 323: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	133, // 324: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
-	144, // 325: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	146, // 326: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	168, // 327: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	170, // 328: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	183, // 329: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	185, // 330: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	192, // 331: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	188, // 332: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	174, // 333: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
-	179, // 334: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
-	181, // 335: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
-	197, // 336: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	199, // 337: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
-	201, // 338: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	203, // 339: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	206, // 340: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	208, // 341: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	210, // 342: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	212, // 343: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	214, // 344: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	218, // 345: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	220, // 346: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	216, // 347: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	217, // 348: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	216, // 349: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	216, // 350: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	223, // 351: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	225, // 352: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	227, // 353: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	230, // 354: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	217, // 355: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	216, // 356: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	265, // [265:357] is the sub-list for method output_type
-	173, // [173:265] is the sub-list for method input_type
-	173, // [173:173] is the sub-list for extension type_name
-	173, // [173:173] is the sub-list for extension extendee
-	0,   // [0:173] is the sub-list for field type_name
+	248, // 46: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	248, // 47: unum.v1.BeginLoginResponse.interval:type_name -> google.protobuf.Duration
+	96,  // 48: unum.v1.LoginResponse.user:type_name -> unum.v1.User
+	249, // 49: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	96,  // 50: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
+	249, // 51: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	115, // 52: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
+	249, // 53: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	249, // 54: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
+	118, // 55: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	249, // 56: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	249, // 57: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	237, // 58: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
+	123, // 59: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	124, // 60: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	127, // 61: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	128, // 62: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	149, // 63: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	131, // 64: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	133, // 65: unum.v1.FindRequest.patterns:type_name -> unum.v1.FindPattern
+	134, // 66: unum.v1.FindRequest.size:type_name -> unum.v1.FindRange
+	134, // 67: unum.v1.FindRequest.accessed:type_name -> unum.v1.FindRange
+	134, // 68: unum.v1.FindRequest.modified:type_name -> unum.v1.FindRange
+	134, // 69: unum.v1.FindRequest.changed:type_name -> unum.v1.FindRange
+	136, // 70: unum.v1.FindResponse.details:type_name -> unum.v1.FindDetails
+	137, // 71: unum.v1.FindResponse.problems:type_name -> unum.v1.FindProblem
+	249, // 72: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	249, // 73: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	138, // 74: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	138, // 75: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	249, // 76: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	150, // 77: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
+	149, // 78: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	155, // 79: unum.v1.SetVolumeRequest.users:type_name -> unum.v1.UserQuotas
+	238, // 80: unum.v1.UserQuotas.list:type_name -> unum.v1.UserQuotas.Exception
+	149, // 81: unum.v1.QuotaResponse.volume:type_name -> unum.v1.Volume
+	158, // 82: unum.v1.QuotaResponse.users:type_name -> unum.v1.UserUsage
+	149, // 83: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	149, // 84: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	239, // 85: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	3,   // 86: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
+	248, // 87: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
+	163, // 88: unum.v1.Layout.each:type_name -> unum.v1.Amount
+	168, // 89: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
+	240, // 90: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	163, // 91: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
+	248, // 92: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	241, // 93: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	166, // 94: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
+	163, // 95: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
+	242, // 96: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
+	164, // 97: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
+	165, // 98: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
+	249, // 99: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	249, // 100: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	248, // 101: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	248, // 102: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	248, // 103: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	167, // 104: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
+	249, // 105: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	173, // 106: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	164, // 107: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	4,   // 108: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
+	243, // 109: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	163, // 110: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	248, // 111: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	165, // 112: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	249, // 113: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	249, // 114: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
+	244, // 115: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
+	167, // 116: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
+	174, // 117: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
+	249, // 118: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	249, // 119: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	249, // 120: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	248, // 121: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	248, // 122: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	5,   // 123: unum.v1.Step.state:type_name -> unum.v1.Step.State
+	249, // 124: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
+	249, // 125: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
+	248, // 126: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
+	245, // 127: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
+	248, // 128: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
+	167, // 129: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
+	249, // 130: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
+	246, // 131: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
+	248, // 132: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
+	248, // 133: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
+	249, // 134: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
+	249, // 135: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
+	177, // 136: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
+	178, // 137: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
+	179, // 138: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
+	6,   // 139: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
+	177, // 140: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
+	178, // 141: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
+	179, // 142: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
+	7,   // 143: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
+	164, // 144: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	188, // 145: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	163, // 146: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	163, // 147: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	247, // 148: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	191, // 149: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	192, // 150: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	192, // 151: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	163, // 152: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	249, // 153: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	249, // 154: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	195, // 155: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	249, // 156: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	249, // 157: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	197, // 158: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	196, // 159: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	196, // 160: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	196, // 161: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
+	196, // 162: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
+	196, // 163: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	249, // 164: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	249, // 165: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	248, // 166: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	206, // 167: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	206, // 168: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	249, // 169: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	221, // 170: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	230, // 171: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	249, // 172: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	165, // 173: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
+	36,  // 174: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	43,  // 175: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	45,  // 176: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	47,  // 177: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	50,  // 178: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	52,  // 179: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	54,  // 180: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	17,  // 181: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	19,  // 182: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	20,  // 183: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	23,  // 184: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	25,  // 185: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	27,  // 186: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	29,  // 187: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	31,  // 188: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	34,  // 189: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	9,   // 190: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	11,  // 191: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	13,  // 192: unum.v1.Node.Maintain:input_type -> unum.v1.MaintainRequest
+	15,  // 193: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	58,  // 194: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	60,  // 195: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	68,  // 196: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	70,  // 197: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	72,  // 198: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	74,  // 199: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	62,  // 200: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	64,  // 201: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	64,  // 202: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	66,  // 203: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	77,  // 204: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	79,  // 205: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	81,  // 206: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	83,  // 207: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	85,  // 208: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	88,  // 209: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	97,  // 210: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	99,  // 211: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	101, // 212: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	103, // 213: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	105, // 214: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	106, // 215: unum.v1.Users.BeginLogin:input_type -> unum.v1.BeginLoginRequest
+	109, // 216: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	111, // 217: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	92,  // 218: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	94,  // 219: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	113, // 220: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	116, // 221: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	119, // 222: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	151, // 223: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	153, // 224: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	161, // 225: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	154, // 226: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	156, // 227: unum.v1.Volumes.Quota:input_type -> unum.v1.QuotaRequest
+	139, // 228: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	141, // 229: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	143, // 230: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	121, // 231: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	125, // 232: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	129, // 233: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	132, // 234: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
+	145, // 235: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	147, // 236: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	169, // 237: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	171, // 238: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	184, // 239: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	186, // 240: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	193, // 241: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	189, // 242: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	175, // 243: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
+	180, // 244: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
+	182, // 245: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
+	198, // 246: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	200, // 247: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
+	202, // 248: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	204, // 249: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	207, // 250: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	209, // 251: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	211, // 252: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	213, // 253: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	215, // 254: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	217, // 255: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	217, // 256: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	217, // 257: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	217, // 258: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	223, // 259: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	224, // 260: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	217, // 261: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	226, // 262: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	228, // 263: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	217, // 264: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	231, // 265: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	231, // 266: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	37,  // 267: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	44,  // 268: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	46,  // 269: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	48,  // 270: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	51,  // 271: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	53,  // 272: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	55,  // 273: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	18,  // 274: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	22,  // 275: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	21,  // 276: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	24,  // 277: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	26,  // 278: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	28,  // 279: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	30,  // 280: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	32,  // 281: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	35,  // 282: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	10,  // 283: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	12,  // 284: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	14,  // 285: unum.v1.Node.Maintain:output_type -> unum.v1.MaintainResponse
+	16,  // 286: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	59,  // 287: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	61,  // 288: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	69,  // 289: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	71,  // 290: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	73,  // 291: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	75,  // 292: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	63,  // 293: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	65,  // 294: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	65,  // 295: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	67,  // 296: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	78,  // 297: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	80,  // 298: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	82,  // 299: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	84,  // 300: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	86,  // 301: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	89,  // 302: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	98,  // 303: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	100, // 304: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	102, // 305: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	104, // 306: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	108, // 307: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	107, // 308: unum.v1.Users.BeginLogin:output_type -> unum.v1.BeginLoginResponse
+	110, // 309: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	112, // 310: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	93,  // 311: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	95,  // 312: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	114, // 313: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	117, // 314: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	120, // 315: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	152, // 316: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	160, // 317: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	162, // 318: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	159, // 319: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	157, // 320: unum.v1.Volumes.Quota:output_type -> unum.v1.QuotaResponse
+	140, // 321: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	142, // 322: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	144, // 323: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	122, // 324: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	126, // 325: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	130, // 326: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	135, // 327: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
+	146, // 328: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	148, // 329: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	170, // 330: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	172, // 331: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	185, // 332: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	187, // 333: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	194, // 334: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	190, // 335: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	176, // 336: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
+	181, // 337: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
+	183, // 338: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
+	199, // 339: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	201, // 340: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
+	203, // 341: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	205, // 342: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	208, // 343: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	210, // 344: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	212, // 345: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	214, // 346: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	216, // 347: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	220, // 348: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	222, // 349: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	218, // 350: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	219, // 351: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	218, // 352: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	218, // 353: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	225, // 354: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	227, // 355: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	229, // 356: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	232, // 357: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	219, // 358: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	218, // 359: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	267, // [267:360] is the sub-list for method output_type
+	174, // [174:267] is the sub-list for method input_type
+	174, // [174:174] is the sub-list for extension type_name
+	174, // [174:174] is the sub-list for extension extendee
+	0,   // [0:174] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -17548,31 +17719,31 @@ func file_unum_proto_init() {
 	file_unum_proto_msgTypes[71].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[73].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[97].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[99].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[115].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[122].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[131].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[141].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[144].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[101].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[117].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[124].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[133].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[143].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[146].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[155].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[163].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[148].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[157].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[165].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[172].OneofWrappers = []any{
+	file_unum_proto_msgTypes[167].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[174].OneofWrappers = []any{
 		(*ChangeSiteRequest_Partition)(nil),
 		(*ChangeSiteRequest_License)(nil),
 		(*ChangeSiteRequest_Reservation)(nil),
 	}
-	file_unum_proto_msgTypes[179].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[181].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[213].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[183].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[215].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   238,
+			NumMessages:   240,
 			NumExtensions: 0,
 			NumServices:   10,
 		},

@@ -1732,15 +1732,16 @@ var Record_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Users_List_FullMethodName   = "/unum.v1.Users/List"
-	Users_Put_FullMethodName    = "/unum.v1.Users/Put"
-	Users_Drop_FullMethodName   = "/unum.v1.Users/Drop"
-	Users_Invite_FullMethodName = "/unum.v1.Users/Invite"
-	Users_Login_FullMethodName  = "/unum.v1.Users/Login"
-	Users_Logout_FullMethodName = "/unum.v1.Users/Logout"
-	Users_Whoami_FullMethodName = "/unum.v1.Users/Whoami"
-	Users_People_FullMethodName = "/unum.v1.Users/People"
-	Users_Map_FullMethodName    = "/unum.v1.Users/Map"
+	Users_List_FullMethodName       = "/unum.v1.Users/List"
+	Users_Put_FullMethodName        = "/unum.v1.Users/Put"
+	Users_Drop_FullMethodName       = "/unum.v1.Users/Drop"
+	Users_Invite_FullMethodName     = "/unum.v1.Users/Invite"
+	Users_Login_FullMethodName      = "/unum.v1.Users/Login"
+	Users_BeginLogin_FullMethodName = "/unum.v1.Users/BeginLogin"
+	Users_Logout_FullMethodName     = "/unum.v1.Users/Logout"
+	Users_Whoami_FullMethodName     = "/unum.v1.Users/Whoami"
+	Users_People_FullMethodName     = "/unum.v1.Users/People"
+	Users_Map_FullMethodName        = "/unum.v1.Users/Map"
 )
 
 // UsersClient is the client API for Users service.
@@ -1759,6 +1760,8 @@ type UsersClient interface {
 	// Login makes the caller speak as a user of the cluster from this node. The
 	// daemon renews the credential until it ends, or Logout.
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
+	// BeginLogin starts a login through an identity provider, which Login completes.
+	BeginLogin(ctx context.Context, in *BeginLoginRequest, opts ...grpc.CallOption) (*BeginLoginResponse, error)
 	Logout(ctx context.Context, in *LogoutRequest, opts ...grpc.CallOption) (*LogoutResponse, error)
 	// Whoami says as whom the caller speaks.
 	Whoami(ctx context.Context, in *WhoamiRequest, opts ...grpc.CallOption) (*WhoamiResponse, error)
@@ -1826,6 +1829,16 @@ func (c *usersClient) Login(ctx context.Context, in *LoginRequest, opts ...grpc.
 	return out, nil
 }
 
+func (c *usersClient) BeginLogin(ctx context.Context, in *BeginLoginRequest, opts ...grpc.CallOption) (*BeginLoginResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BeginLoginResponse)
+	err := c.cc.Invoke(ctx, Users_BeginLogin_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *usersClient) Logout(ctx context.Context, in *LogoutRequest, opts ...grpc.CallOption) (*LogoutResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LogoutResponse)
@@ -1882,6 +1895,8 @@ type UsersServer interface {
 	// Login makes the caller speak as a user of the cluster from this node. The
 	// daemon renews the credential until it ends, or Logout.
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)
+	// BeginLogin starts a login through an identity provider, which Login completes.
+	BeginLogin(context.Context, *BeginLoginRequest) (*BeginLoginResponse, error)
 	Logout(context.Context, *LogoutRequest) (*LogoutResponse, error)
 	// Whoami says as whom the caller speaks.
 	Whoami(context.Context, *WhoamiRequest) (*WhoamiResponse, error)
@@ -1913,6 +1928,9 @@ func (UnimplementedUsersServer) Invite(context.Context, *InviteRequest) (*Invite
 }
 func (UnimplementedUsersServer) Login(context.Context, *LoginRequest) (*LoginResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Login not implemented")
+}
+func (UnimplementedUsersServer) BeginLogin(context.Context, *BeginLoginRequest) (*BeginLoginResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method BeginLogin not implemented")
 }
 func (UnimplementedUsersServer) Logout(context.Context, *LogoutRequest) (*LogoutResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Logout not implemented")
@@ -2037,6 +2055,24 @@ func _Users_Login_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Users_BeginLogin_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BeginLoginRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(UsersServer).BeginLogin(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Users_BeginLogin_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(UsersServer).BeginLogin(ctx, req.(*BeginLoginRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Users_Logout_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LogoutRequest)
 	if err := dec(in); err != nil {
@@ -2135,6 +2171,10 @@ var Users_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Login",
 			Handler:    _Users_Login_Handler,
+		},
+		{
+			MethodName: "BeginLogin",
+			Handler:    _Users_BeginLogin_Handler,
 		},
 		{
 			MethodName: "Logout",

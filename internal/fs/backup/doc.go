@@ -10,7 +10,8 @@
 // # Access to files
 //
 // The receiver runs in the command's process and writes through the mount, so it reaches vfs.Tree
-// as any program does. The sender reads below that interface, from a meta.View and the block store.
+// as any program does. A mirror has a receiver in the daemon instead (Update).
+// The sender reads below that interface, from a meta.View and the block store.
 // It needs the inodes that changed between two snapshots and their block lists, to skip unchanged
 // ranges without reading them. It must also export a stopped node's data, which no Tree serves.
 //

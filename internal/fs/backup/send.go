@@ -36,6 +36,8 @@ type Source struct {
 	// Omit, if set, is told of each file that cannot be read and each tree that is too deep, and
 	// the backup, which must be a full one, continues without them. Otherwise they are errors.
 	Omit func(path string)
+	// From, if set, makes a stream for an Update that has come so far.
+	From *Position
 }
 
 // Send writes a backup of a volume as it was in a snapshot: of all, or of what has changed since another one.
@@ -47,6 +49,9 @@ func Send(ctx context.Context, w io.Writer, src Source, now meta.Snapshot, since
 	head := &Head{Version: wholeVersion, Volume: src.Name, Snapshot: Snapshot{now.Name, now.Time}, Settings: src.Settings}
 	if s.out.whole = since == nil; since != nil {
 		head.Version, head.Since = version, &Snapshot{since.Name, since.Time}
+	}
+	if src.From != nil && src.From.Path != "" {
+		s.resume = src.From
 	}
 	err := s.possible()
 	if err == nil {
@@ -75,6 +80,8 @@ type sender struct {
 	now   meta.Snapshot
 	since *meta.Snapshot
 	out   *writer
+
+	resume *Position // until the walk has reached it
 
 	changed []ids.Inode // sorted: only these can differ, and those from next on
 	next    ids.Inode
@@ -112,7 +119,7 @@ func (s *sender) possible() error {
 	root := s.src.Volume.Root()
 	err := s.look(func(_, now meta.View) error {
 		mark, err := markIn(now, root)
-		if err != nil || mark == "" {
+		if err != nil || mark == "" || s.src.From != nil && s.since != nil && s.since.ID > s.now.ID { // no source may prevent a mirror's rollback
 			return err
 		}
 		return errs.E(errs.Invalid, "", "", "the volume is not complete in snapshot %s: it contains %s, so it was being received or restored", s.now.Name, mark).
@@ -169,6 +176,8 @@ func (s *sender) all() error {
 		if err := s.findAffected(); err != nil {
 			return err
 		}
+	}
+	if s.since != nil && s.resume == nil {
 		if err := s.leave(root, nil); err != nil {
 			return err
 		}
@@ -334,6 +343,9 @@ func (e *entry) was(then meta.View) error {
 
 // emit writes what is new or different about one name.
 func (s *sender) emit(e *entry, path string) error {
+	if done, err := s.resumes(e, path); done {
+		return err
+	}
 	if e.then != nil && !e.placed {
 		if err := s.out.step(step{Act: actPut, Path: path, Number: uint64(e.Ino)}); err != nil {
 			return err

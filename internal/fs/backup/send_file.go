@@ -119,7 +119,7 @@ func same(a, b *meta.Extent, off, end uint64) bool {
 // differ calls f with the ranges of a file that were something else in the one of then: with the extent that is there
 // now, or nil for a hole, which is whole then: a part of one could not be made without zeros. It reports whether some data is as it was.
 func (s *sender) differ(then, now ids.Inode, size uint64, f func(off, end uint64, was, is *meta.Extent) error) (kept bool, err error) {
-	was, is := cursor{s: s, ino: then, then: true}, cursor{s: s, ino: now}
+	was, is := cursor{s: s, ino: then, then: true, end: then == 0}, cursor{s: s, ino: now}
 	hole := uint64(0) // where the last data of now ends
 	for off := uint64(0); off < size; {
 		a, err := was.at(off)
@@ -201,13 +201,25 @@ func (s *sender) change(e *entry, path string) error {
 	switch {
 	case !differs && f.Mtime == old.Mtime && alike(f, old):
 		return nil
-	case differs && !kept:
+	case differs && !kept && s.src.From == nil: // after a compaction, a repeated stream could keep what this one has emptied
 		return s.whole(f, cursor{s: s, ino: e.Ino})
 	}
 	if err := s.out.step(step{Act: actChange, File: f}); err != nil || !differs {
 		return err
 	}
-	_, err := s.differ(e.Ino, e.Ino, f.Size, func(off, end uint64, _, x *meta.Extent) error {
+	return s.changedRanges(e, 0)
+}
+
+// changedRanges writes the steps for what differs in a file from an offset on.
+func (s *sender) changedRanges(e *entry, from uint64) error {
+	then := e.Ino
+	if e.then == nil {
+		then = 0
+	}
+	_, err := s.differ(then, e.Ino, e.now.Size, func(off, end uint64, _, x *meta.Extent) error {
+		if off = max(off, from); off >= end {
+			return nil
+		}
 		if x == nil {
 			return s.out.step(step{Act: actHole, Off: off, Len: end - off})
 		}

@@ -89,6 +89,8 @@ type Config struct {
 	Reclaim func(ctx context.Context, need uint64, flush bool) (free uint64)
 	// Quota returns the volume's limits. It must not block, and may be nil.
 	Quota func() quota.Limits
+	// IsMirror reports whether a volume is a mirror. It must not block, and may be nil.
+	IsMirror func(ids.Volume) bool
 	// User returns the user against whom the leader checks this node's requests. It is nil on a trusted node.
 	User func() meta.User
 	// Own adjusts this Config for one volume before its client is created. It may be nil.

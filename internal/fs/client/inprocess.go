@@ -47,6 +47,9 @@ func (t *Tree) readDirInProcess(ctx context.Context, dir ids.Inode, cookie uint6
 
 // Entries lists a directory, in order of names.
 func (t *Tree) Entries(ctx context.Context, dir ids.Inode) ([]meta.Dirent, error) {
+	if t.hidden(ctx, dir) {
+		return nil, errMirror
+	}
 	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	return on(t, ctx, dir, func(c *Client) ([]meta.Dirent, error) {
@@ -74,7 +77,7 @@ func (t *Tree) Publish(ctx context.Context, ino, dir ids.Inode, name string, old
 	}
 	ctx, cancel := t.root.sess.Uninterruptible(ctx, inProcess)
 	defer cancel()
-	return on(t, ctx, dir, func(c *Client) (meta.Attr, error) {
+	return onWritable(t, ctx, dir, func(c *Client) (meta.Attr, error) {
 		link := meta.Op{Kind: meta.OpLink, Ino: ino, Parent: dir, Name: name, Time: now()}
 		m := effects{dirs: []*inode{c.inodes.get(dir)}, files: []*inode{c.inodes.get(ino)}, delta: func(d *inode, _ *meta.Result) {
 			d.names.entries[name] = dentry{ino, syscall.S_IFREG}
@@ -102,7 +105,7 @@ func (t *Tree) Publish(ctx context.Context, ino, dir ids.Inode, name string, old
 // SetMtimeIf sets a regular file's modification time unless check refuses its attributes. No write, on any node,
 // can come between the two. check must not block.
 func (t *Tree) SetMtimeIf(ctx context.Context, ino ids.Inode, mtime int64, check func(meta.Attr) error) (meta.Attr, error) {
-	e, err := on(t, ctx, ino, func(c *Client) (vfs.Entry, error) {
+	e, err := onWritable(t, ctx, ino, func(c *Client) (vfs.Entry, error) {
 		return c.setAttrIf(ctx, inProcess, ino, 0, vfs.SetAttr{Mask: meta.SetMtime, Mtime: mtime}, check)
 	})
 	return e.Attr, err

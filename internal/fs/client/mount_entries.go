@@ -50,7 +50,7 @@ func (t *Tree) rmdirLeft(ctx context.Context, req vfs.Request, c *Client, dir id
 // Mount makes a mount entry and returns its inode; one that is there for the same
 // volume will do. Errors: Exists, and those of mkdir.
 func (t *Tree) Mount(ctx context.Context, req vfs.Request, dir ids.Inode, name string, v ids.Volume) (ids.Inode, error) {
-	return on(t, ctx, dir, func(c *Client) (ids.Inode, error) {
+	return onWritable(t, ctx, dir, func(c *Client) (ids.Inode, error) {
 		e, err := c.make(ctx, req, meta.Op{Parent: dir, Name: name, Mode: syscall.S_IFDIR | 0o755, Volume: v})
 		if err == nil {
 			c.kernel.forget(e.Attr.Ino, 1)

@@ -27,6 +27,9 @@ const (
 // EntriesAfter returns a directory's next entries after a name, in byte order, and whether more may follow. They
 // include all changes that were complete before the call.
 func (t *Tree) EntriesAfter(ctx context.Context, dir ids.Inode, after string) (list []meta.Dirent, more bool, err error) {
+	if t.hidden(ctx, dir) {
+		return nil, false, errMirror
+	}
 	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	err = t.do(ctx, dir, func(c *Client) error {

@@ -46,6 +46,9 @@ type made struct {
 
 // Lookup resolves one name. For a mount entry it returns the mounted volume's root.
 func (t *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, name string) (vfs.Entry, error) {
+	if t.hidden(ctx, parent) {
+		return vfs.Entry{}, lookupHidden(name)
+	}
 	if req.InProcess {
 		return t.lookupInProcess(ctx, parent, name)
 	}
@@ -87,12 +90,12 @@ func (t *Tree) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs
 
 // SetAttr changes attributes.
 func (t *Tree) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, a vfs.SetAttr) (vfs.Entry, error) {
-	return on(t, ctx, ino, func(c *Client) (vfs.Entry, error) { return c.SetAttr(ctx, req, ino, fh, a) })
+	return onWritable(t, ctx, ino, func(c *Client) (vfs.Entry, error) { return c.SetAttr(ctx, req, ino, fh, a) })
 }
 
 // Create makes and opens a regular file.
 func (t *Tree) Create(ctx context.Context, req vfs.Request, parent ids.Inode, name string, mode, flags uint32) (vfs.Entry, vfs.Opened, error) {
-	m, err := on(t, ctx, parent, func(c *Client) (m made, err error) {
+	m, err := onWritable(t, ctx, parent, func(c *Client) (m made, err error) {
 		m.Entry, m.Opened, err = c.Create(ctx, req, parent, name, mode, flags)
 		return m, err
 	})
@@ -101,7 +104,7 @@ func (t *Tree) Create(ctx context.Context, req vfs.Request, parent ids.Inode, na
 
 // Tmpfile makes and opens a regular file without a name.
 func (t *Tree) Tmpfile(ctx context.Context, req vfs.Request, parent ids.Inode, mode, flags uint32) (vfs.Entry, vfs.Opened, error) {
-	m, err := on(t, ctx, parent, func(c *Client) (m made, err error) {
+	m, err := onWritable(t, ctx, parent, func(c *Client) (m made, err error) {
 		m.Entry, m.Opened, err = c.Tmpfile(ctx, req, parent, mode, flags)
 		return m, err
 	})
@@ -110,17 +113,17 @@ func (t *Tree) Tmpfile(ctx context.Context, req vfs.Request, parent ids.Inode, m
 
 // Mknod makes a file of any kind but directory and symbolic link.
 func (t *Tree) Mknod(ctx context.Context, req vfs.Request, parent ids.Inode, name string, mode, rdev uint32) (vfs.Entry, error) {
-	return on(t, ctx, parent, func(c *Client) (vfs.Entry, error) { return c.Mknod(ctx, req, parent, name, mode, rdev) })
+	return onWritable(t, ctx, parent, func(c *Client) (vfs.Entry, error) { return c.Mknod(ctx, req, parent, name, mode, rdev) })
 }
 
 // Mkdir makes a directory.
 func (t *Tree) Mkdir(ctx context.Context, req vfs.Request, parent ids.Inode, name string, mode uint32) (vfs.Entry, error) {
-	return on(t, ctx, parent, func(c *Client) (vfs.Entry, error) { return c.Mkdir(ctx, req, parent, name, mode) })
+	return onWritable(t, ctx, parent, func(c *Client) (vfs.Entry, error) { return c.Mkdir(ctx, req, parent, name, mode) })
 }
 
 // Symlink makes a symbolic link.
 func (t *Tree) Symlink(ctx context.Context, req vfs.Request, parent ids.Inode, name, target string) (vfs.Entry, error) {
-	return on(t, ctx, parent, func(c *Client) (vfs.Entry, error) { return c.Symlink(ctx, req, parent, name, target) })
+	return onWritable(t, ctx, parent, func(c *Client) (vfs.Entry, error) { return c.Symlink(ctx, req, parent, name, target) })
 }
 
 // Link makes another name of a file, in its volume.
@@ -128,17 +131,17 @@ func (t *Tree) Link(ctx context.Context, req vfs.Request, ino, parent ids.Inode,
 	if err := crosses("link", ino, parent); err != nil {
 		return vfs.Entry{}, err
 	}
-	return on(t, ctx, parent, func(c *Client) (vfs.Entry, error) { return c.Link(ctx, req, ino, parent, name) })
+	return onWritable(t, ctx, parent, func(c *Client) (vfs.Entry, error) { return c.Link(ctx, req, ino, parent, name) })
 }
 
 // Unlink removes a name that is not a directory.
 func (t *Tree) Unlink(ctx context.Context, req vfs.Request, parent ids.Inode, name string) error {
-	return t.do(ctx, parent, func(c *Client) error { return c.Unlink(ctx, req, parent, name) })
+	return t.doWritable(ctx, parent, func(c *Client) error { return c.Unlink(ctx, req, parent, name) })
 }
 
 // Rmdir removes an empty directory, and a mount entry whose volume is gone.
 func (t *Tree) Rmdir(ctx context.Context, req vfs.Request, parent ids.Inode, name string) error {
-	return t.do(ctx, parent, func(c *Client) error {
+	return t.doWritable(ctx, parent, func(c *Client) error {
 		err := c.Rmdir(ctx, req, parent, name)
 		if errs.Has(err, errs.Busy) {
 			return t.rmdirLeft(ctx, req, c, parent, name, err)
@@ -152,7 +155,7 @@ func (t *Tree) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, na
 	if err := crosses("rename", parent, newParent); err != nil {
 		return err
 	}
-	return t.do(ctx, parent, func(c *Client) error {
+	return t.doWritable(ctx, parent, func(c *Client) error {
 		return c.Rename(ctx, req, parent, name, newParent, newName, flags)
 	})
 }
@@ -164,6 +167,9 @@ func (t *Tree) Readlink(ctx context.Context, req vfs.Request, ino ids.Inode) (st
 
 // Open opens a file.
 func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32, killPriv bool) (vfs.Opened, error) {
+	if t.hidden(ctx, ino) {
+		return vfs.Opened{}, errMirror
+	}
 	o, err := on(t, ctx, ino, func(c *Client) (vfs.Opened, error) { return c.Open(ctx, req, ino, flags, killPriv) })
 	o.NoFlush = t.errands.of(req) != nil
 	return o, err
@@ -171,12 +177,15 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 
 // Read reads content.
 func (t *Tree) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, buf []byte) (int, error) {
+	if t.hidden(ctx, ino) {
+		return 0, errMirror
+	}
 	return on(t, ctx, ino, func(c *Client) (int, error) { return c.Read(ctx, req, ino, fh, off, buf) })
 }
 
 // Write changes content.
 func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, data []byte, w vfs.WriteInfo) (int, error) {
-	return on(t, ctx, ino, func(c *Client) (int, error) { return c.Write(ctx, req, ino, fh, off, data, w) })
+	return onWritable(t, ctx, ino, func(c *Client) (int, error) { return c.Write(ctx, req, ino, fh, off, data, w) })
 }
 
 // Flush is close.
@@ -212,7 +221,7 @@ func (t *Tree) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
 
 // Fallocate changes how space is taken.
 func (t *Tree) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off, length uint64, mode uint32) error {
-	return t.do(ctx, ino, func(c *Client) error { return c.Fallocate(ctx, req, ino, fh, off, length, mode) })
+	return t.doWritable(ctx, ino, func(c *Client) error { return c.Fallocate(ctx, req, ino, fh, off, length, mode) })
 }
 
 // Seek finds data or a hole.
@@ -222,6 +231,9 @@ func (t *Tree) Seek(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off
 
 // OpenDir opens a directory for listing.
 func (t *Tree) OpenDir(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32) (vfs.Opened, error) {
+	if t.hidden(ctx, ino) {
+		return vfs.Opened{}, errMirror
+	}
 	return looked(t, ctx, ino, func(ctx context.Context, c *Client) (vfs.Opened, error) { return c.OpenDir(ctx, req, ino, flags) })
 }
 
@@ -286,7 +298,7 @@ func (t *Tree) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, nam
 
 // SetXattr sets an extended attribute.
 func (t *Tree) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, name string, value []byte, flags uint32) error {
-	return t.do(ctx, ino, func(c *Client) error { return c.SetXattr(ctx, req, ino, name, value, flags) })
+	return t.doWritable(ctx, ino, func(c *Client) error { return c.SetXattr(ctx, req, ino, name, value, flags) })
 }
 
 // ListXattr returns the names of all extended attributes.
@@ -301,7 +313,7 @@ func (t *Tree) ListXattr(ctx context.Context, req vfs.Request, ino ids.Inode) ([
 
 // RemoveXattr removes an extended attribute.
 func (t *Tree) RemoveXattr(ctx context.Context, req vfs.Request, ino ids.Inode, name string) error {
-	return t.do(ctx, ino, func(c *Client) error { return c.RemoveXattr(ctx, req, ino, name) })
+	return t.doWritable(ctx, ino, func(c *Client) error { return c.RemoveXattr(ctx, req, ino, name) })
 }
 
 // GetLock returns the first lock in the way of l, or l as an unlock.

@@ -7,7 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
 
-// Entries lists many directories of the present state, without allocating for each name. It is
+// Entries lists many directories, without allocating for each name. It is
 // fastest in the order of the directories' numbers. One goroutine uses it at a time.
 type Entries struct {
 	s  store
@@ -26,6 +26,14 @@ func (v View) Entries() (e *Entries, err error) {
 func (e *Entries) Each(dir ids.Inode, f func(name []byte, ino ids.Inode, mode uint32) error) (err error) {
 	defer kv.Catch(&err)
 	prefix := e.s.Key(tagEntry, uint64(dir))
+	if e.s.Overlay != nil { // the cursor has only the present
+		e.s.Scan(prefix, kv.After(prefix), func(rest, val []byte) bool {
+			ino, mode := decodeEntry(rest, val)
+			err = f(rest[8:], ino, mode)
+			return err == nil
+		})
+		return err
+	}
 	for ok := e.it.SeekGE(prefix); ok && bytes.HasPrefix(e.it.Key(), prefix); ok = e.it.Next() {
 		key := e.it.Key()
 		val, err := e.it.ValueAndErr()

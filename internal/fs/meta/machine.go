@@ -127,14 +127,14 @@ func DecodeCommand(b []byte) (*Command, error) {
 	}
 	kinds := 0
 	for _, is := range []bool{c.Open != nil, c.End != 0, len(c.Ops) > 0 || c.Atomic, c.Barrier, c.Reach != nil, c.Away != nil, c.Back != 0, c.Collect != 0,
-		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil, c.Domain != nil, c.Tx != nil, c.Take != nil, c.FenceJob != nil, c.Index != nil} {
+		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil, c.Domain != nil, c.Tx != nil, c.Take != nil, c.FenceJob != nil, c.Index != nil, c.Mirror != nil} {
 		if is {
 			kinds++
 		}
 	}
 	switch {
 	case kinds != 1:
-		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold, relocate, domain, transaction, take, fence, index; want one", kinds)
+		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold, relocate, domain, transaction, take, fence, index, mirror; want one", kinds)
 	case c.Open != nil && c.Open.Node == 0:
 		return nil, errs.E(errs.Invalid, "command", "", "session of no node")
 	case c.Rules > Rules:
@@ -226,6 +226,10 @@ func (t *txn) command(cmd []byte) *Results {
 		if res = t.judgeBlocks(c); res == nil {
 			res = t.txStep(c.Tx)
 		}
+	case c.Mirror != nil:
+		res = t.changeMirror(c.Mirror, c.Rules)
+	case c.Snapshot != nil && len(t.known().Mirror.Progress) > 0:
+		res = refused(errs.Busy, "the mirror is being updated")
 	case c.Snapshot != nil && t.blocksSnapshot(c.Rules):
 		res = committing()
 	case c.Snapshot != nil:
@@ -278,7 +282,7 @@ func (t *txn) batch(c *Command) *Results {
 	}
 	var res Results
 	if c.Seq == 0 { // not remembered: its operations may be done twice
-		if r := cmp.Or(t.judgeBlocks(c), t.checkHolds(c)); r != nil {
+		if r := cmp.Or(t.checkWriter(c, s.Node), t.judgeBlocks(c), t.checkHolds(c)); r != nil {
 			return r
 		}
 		if r := t.keepAhead(c); r != nil {
@@ -301,7 +305,7 @@ func (t *txn) batch(c *Command) *Results {
 		r.Index = t.index
 		return r
 	}
-	if r := cmp.Or(t.judgeBlocks(c), t.checkHolds(c)); r != nil { // and not remembered: it can come again, with blocks that are stored anew
+	if r := cmp.Or(t.checkWriter(c, s.Node), t.judgeBlocks(c), t.checkHolds(c)); r != nil { // and not remembered: it can come again, with blocks that are stored anew
 		return r
 	}
 	if r := t.keepAhead(c); r != nil { // likewise

@@ -512,6 +512,9 @@ func (t *txn) dropSnapshot(name string) *Results {
 	if s == nil {
 		return refused(errs.NotFound, "no snapshot %q", name)
 	}
+	if s.id == t.known().Mirror.Shown {
+		return refused(errs.Invalid, "snapshot %q is the mirror's current state", name)
+	}
 	if t.chore = true; !s.Dropped {
 		s.Dropped = true
 		t.save(t.Key(tagSnapshot, s.id), s)

@@ -128,6 +128,8 @@ type counters struct {
 	Commits  uint64 `cbor:"13,keyasint,omitempty"`
 	// AlsoPrepared continues the list that Prepared begins.
 	AlsoPrepared []TxID `cbor:"20,keyasint,omitempty"`
+
+	Mirror Mirror `cbor:"21,keyasint,omitzero"`
 }
 
 // session is the record of an open session.

@@ -266,6 +266,8 @@ func (t *txn) txStep(c *TxCommand) *Results {
 		return refused(errs.Stale, "the transaction's step has arrived too late")
 	case prepared:
 		return res
+	case c.Step == TxPrepare && t.known().Mirror.Writer != 0 && (rec.Chunks > 0 || len(c.Ops) > 0):
+		return refused(errs.Permission, "the volume is a read-only mirror")
 	case c.Step == TxReserve:
 		res.Ops = make([]Result, 1)
 		res.Ops[0].Ino, r = t.txReserve(c, &rec)

@@ -274,7 +274,7 @@ func (r *Result) AttrOf(ino ids.Inode) *Attr {
 }
 
 // Command is one entry of a volume's log. Exactly one of Open, End, Ops, Barrier, Reach,
-// Away, Back, Collect, Snapshot, DropSnapshot, Fold, Relocate, Domain, Tx, Take, FenceJob, Index.
+// Away, Back, Collect, Snapshot, DropSnapshot, Fold, Relocate, Domain, Tx, Take, FenceJob, Index, Mirror.
 type Command struct {
 	Open *OpenSession `cbor:"1,keyasint,omitempty"`
 	End  ids.Session  `cbor:"2,keyasint,omitempty"`
@@ -343,6 +343,8 @@ type Command struct {
 	// Era is voters.Era of the leader's term. The first command of an era raises the collection number beyond all
 	// that the history which a recovery has discarded may have reached, so that writers store their blocks again.
 	Era uint32 `cbor:"41,keyasint,omitempty"`
+	// Mirror begins, advances or ends the volume's time as a mirror.
+	Mirror *MirrorChange `cbor:"42,keyasint,omitempty"`
 }
 
 // Fold says that the block of Extent has the bytes that the file has there, in its Version. There are
@@ -387,7 +389,7 @@ const MaxReserved = 1 << 16
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
 // the first release; 2 add lock domains, atomic commands, transactions, the users of client nodes and the boundary of ImagesName.
-// 3 add Attr.TxCtime, Take, FenceJob, KillSetgid, TxKeep, Era and the index.
+// 3 add Attr.TxCtime, Take, FenceJob, KillSetgid, TxKeep, Era, mirrors and the index.
 const Rules = 3
 
 // Reach says where the leases of one session can be, that of the leader's own

@@ -33,11 +33,11 @@ func (a *Attrs) Get(ino ids.Inode) (at Attr, bare bool, err error) {
 	defer kv.Catch(&err)
 	key := binary.BigEndian.AppendUint64(a.key[:len(a.key)-8], uint64(ino))
 	// The next one is mostly the one wanted.
-	if !(a.it.Valid() && a.it.Next() && bytes.Equal(a.it.Key(), key)) && !(a.it.SeekGE(key) && bytes.Equal(a.it.Key(), key)) {
+	if a.s.Overlay != nil || !(a.it.Valid() && a.it.Next() && bytes.Equal(a.it.Key(), key)) && !(a.it.SeekGE(key) && bytes.Equal(a.it.Key(), key)) {
 		if err := a.it.Error(); err != nil {
 			stateName.FailRead(key, err)
 		}
-		n, ok := a.s.inode(ino) // a root that never changed
+		n, ok := a.s.inode(ino) // of a snapshot, or a root that never changed
 		if !ok {
 			return Attr{}, false, gone("getattr", ino)
 		}

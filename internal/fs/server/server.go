@@ -171,6 +171,7 @@ func serve(p Peers, of func(ids.Group) *Server, rn *renewals) {
 	handle(p, of, MethodCollect, (*Server).collect)
 	handle(p, of, MethodSnapshot, (*Server).snapshot)
 	handle(p, of, MethodDropSnapshot, (*Server).dropSnapshot)
+	handle(p, of, MethodMirror, (*Server).mirror)
 	handle(p, of, MethodTxFlush, (*Server).txFlush)
 	handle(p, of, MethodTxRecall, (*Server).txRecall)
 	handle(p, of, MethodTxPrepare, (*Server).txPrepare)

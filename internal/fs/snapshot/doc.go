@@ -6,8 +6,8 @@
 //
 // A past volume is one snapshot as presented, or the list of a volume's snapshots. It has a volume
 // number that no real volume uses, so its inode numbers differ from those of live files. A node
-// assigns the number when the kernel first asks and never reuses it, so what the kernel has cached
-// stays valid.
+// assigns the number when the kernel first asks and keeps it, so what the kernel has cached
+// stays valid. Mirrors are past volumes too; see mirror.go.
 //
 // # Invariants
 //

@@ -49,11 +49,13 @@ type Config struct {
 // Tree has the snapshots of all volumes.
 type Tree struct {
 	vfs.ReadOnly
-	cfg     Config
-	numbers *numbers
+	cfg      Config
+	numbers  *numbers
+	versions sync.Map // of the mirrors' opened files, by alias
 
 	mu       sync.Mutex // guards what follows
 	listings map[uint64]*listing
+	mirrors  map[ids.Volume]shown
 	handle   uint64 // the last that was given
 }
 
@@ -61,7 +63,8 @@ var _ vfs.Tree = (*Tree)(nil)
 
 // New returns the snapshots.
 func New(cfg Config) *Tree {
-	return &Tree{ReadOnly: vfs.ReadOnly{Why: syscall.EROFS}, cfg: cfg, numbers: newNumbers(cfg.Memory), listings: map[uint64]*listing{}, handle: uint64(clock.Now())}
+	return &Tree{ReadOnly: vfs.ReadOnly{Why: syscall.EROFS}, cfg: cfg, numbers: newNumbers(cfg.Memory), listings: map[uint64]*listing{},
+		mirrors: map[ids.Volume]shown{}, handle: uint64(clock.Now())}
 }
 
 // find returns a snapshot of a volume, and calls f with the volume as it was then, if that is
@@ -112,10 +115,16 @@ func (t *Tree) see(ctx context.Context, ino ids.Inode, f func(v meta.View, own i
 	if err != nil {
 		return err
 	}
+	_, err = t.through(ctx, p, ino, func(v meta.View) error { return f(v, in(p.volume, ino)) })
+	return err
+}
+
+// within calls f with a snapshot.
+func (t *Tree) within(ctx context.Context, p place, f func(meta.View) error) error {
 	found := false
-	_, err = t.find(ctx, p.volume, func(now meta.View) (meta.Snapshot, bool, error) { return now.SnapshotByID(p.id) }, func(v meta.View) error {
+	_, err := t.find(ctx, p.volume, func(now meta.View) (meta.Snapshot, bool, error) { return now.SnapshotByID(p.id) }, func(v meta.View) error {
 		found = true
-		return f(v, in(p.volume, ino))
+		return f(v)
 	})
 	if !found && errs.Has(err, errs.NotFound) {
 		return errs.E(errs.Stale, "", "", "the snapshot was deleted")
@@ -173,6 +182,9 @@ func (t *Tree) Lookup(ctx context.Context, _ vfs.Request, parent ids.Inode, name
 	if p.id == 0 {
 		return t.lookupTop(ctx, p.volume, name)
 	}
+	if p.id >= pinned {
+		return t.lookupInMirror(ctx, p, parent, name)
+	}
 	if name == ".." && parent == at.Root() {
 		return t.top(ctx, p.volume)
 	}
@@ -221,6 +233,10 @@ func (t *Tree) GetAttr(ctx context.Context, _ vfs.Request, ino ids.Inode) (vfs.E
 	}
 	if p.id == 0 {
 		return t.top(ctx, p.volume)
+	}
+	if p.id >= pinned {
+		e, _, err := t.inMirror(ctx, p, ino, func(then meta.View) (meta.Attr, error) { return then.GetAttr(in(p.volume, ino)) })
+		return e, err
 	}
 	var a meta.Attr
 	err = t.see(ctx, ino, func(v meta.View, own ids.Inode) (err error) {
@@ -286,6 +302,7 @@ type listing struct {
 	list  []meta.Dirent // of the list of snapshots, since it was last read from its beginning
 	next  uint64        // the cookie behind the name after
 	after string
+	id    uint64 // of the snapshot in which the listing began
 }
 
 // OpenDir opens a directory.
@@ -321,11 +338,19 @@ func (t *Tree) ReadDir(ctx context.Context, _ vfs.Request, dir ids.Inode, handle
 	if cookie < l.next {
 		l.next, l.after = 0, ""
 	}
+	if cookie == 0 || l.id == 0 {
+		s, err := t.resolve(ctx, p)
+		if err != nil {
+			return err
+		}
+		l.id = s.id
+	}
+	plus = plus && p.id != moving // an entry from an earlier state must not be cached
 	for {
 		var ents []meta.Dirent
 		var attrs []meta.Attr
-		err := t.see(ctx, dir, func(v meta.View, own ids.Inode) (err error) {
-			if ents, err = v.ReadDir(own, l.after, pageNames); err != nil || !plus {
+		err := t.within(ctx, place{p.volume, l.id}, func(v meta.View) (err error) {
+			if ents, err = v.ReadDir(in(p.volume, dir), l.after, pageNames); err != nil || !plus {
 				return err
 			}
 			attrs = make([]meta.Attr, len(ents))
@@ -395,7 +420,7 @@ func (t *Tree) Open(ctx context.Context, _ vfs.Request, ino ids.Inode, flags uin
 	if flags&syscall.O_ACCMODE != syscall.O_RDONLY || flags&syscall.O_TRUNC != 0 {
 		return vfs.Opened{}, syscall.EROFS
 	}
-	return vfs.Opened{Handle: math.MaxInt64, KeepCache: true}, t.see(ctx, ino, func(meta.View, ids.Inode) error { return nil })
+	return vfs.Opened{Handle: math.MaxInt64, KeepCache: true}, t.see(ctx, ino, func(v meta.View, _ ids.Inode) error { return t.noteOpen(ino, v) })
 }
 
 // Write is never asked for: no file is open for writing.

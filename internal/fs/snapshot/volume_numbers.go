@@ -32,6 +32,14 @@ type numbers struct {
 	places map[ids.Volume]place
 	shown  map[place]ids.Volume
 	next   ids.Volume
+	held   map[ids.Volume]*heldNumber
+	free   []ids.Volume
+}
+
+// heldNumber is reused when the kernel has forgotten its inodes, because a mirror needs a new one for each update.
+type heldNumber struct {
+	lookups uint64
+	slot    *fusefs.Slot
 }
 
 // Words of a slot.
@@ -43,7 +51,7 @@ const (
 
 // newNumbers takes up those that an earlier process has given.
 func newNumbers(m *fusefs.Memory) *numbers {
-	n := &numbers{memory: m, places: map[ids.Volume]place{}, shown: map[place]ids.Volume{}, next: first}
+	n := &numbers{memory: m, places: map[ids.Volume]place{}, shown: map[place]ids.Volume{}, next: first, held: map[ids.Volume]*heldNumber{}}
 	for s := range m.Slots() {
 		if s[0].Load() == fusefs.SlotPast {
 			n.put(ids.Volume(s[slotShown].Load()), place{ids.Volume(s[slotVolume].Load()), s[slotID].Load()})
@@ -65,13 +73,53 @@ func (n *numbers) of(p place) (ids.Volume, error) {
 	if v, ok := n.shown[p]; ok {
 		return v, nil
 	}
-	if n.next > last {
-		return 0, errs.E(errs.TooLarge, "", "", "this mount has reached its limit of %d accessed snapshots", len(n.places))
-	}
+	v, _, err := n.assign(p)
+	return v, err
+}
+
+// assign gives a place a number. The caller holds n.mu.
+func (n *numbers) assign(p place) (ids.Volume, *fusefs.Slot, error) {
 	v := n.next
-	n.memory.Take(fusefs.SlotPast, uint64(v), uint64(p.volume), p.id)
+	if len(n.free) > 0 {
+		v, n.free = n.free[0], n.free[1:]
+	} else if v > last {
+		return 0, nil, errs.E(errs.TooLarge, "", "", "this mount has reached its limit of %d accessed snapshots", len(n.places))
+	}
 	n.put(v, p)
+	return v, n.memory.Take(fusefs.SlotPast, uint64(v), uint64(p.volume), p.id), nil
+}
+
+// hold is of for one counted lookup. A number from the previous process has no count, and stays.
+func (n *numbers) hold(p place) (v ids.Volume, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if v = n.shown[p]; v == 0 {
+		h := &heldNumber{}
+		if v, h.slot, err = n.assign(p); err != nil {
+			return 0, err
+		}
+		n.held[v] = h
+	}
+	if h := n.held[v]; h != nil {
+		h.lookups++
+	}
 	return v, nil
+}
+
+func (n *numbers) release(v ids.Volume, lookups uint64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	h := n.held[v]
+	if h == nil {
+		return
+	}
+	if h.lookups -= lookups; h.lookups == 0 {
+		n.memory.Free(h.slot)
+		delete(n.shown, n.places[v])
+		delete(n.places, v)
+		delete(n.held, v)
+		n.free = append(n.free, v)
+	}
 }
 
 // at returns the past volume that an inode is in, and what it is.

@@ -35,6 +35,8 @@ func (s *Server) newRoutes() *http.ServeMux {
 			writeJSON(w, http.StatusOK, map[string]string{"token": token})
 		}
 	})
+	mux.HandleFunc("GET /api/sign-on", func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, s.signOnEnabled()) })
+	mux.HandleFunc("POST /api/sign-on/{step}", s.serveSignOn)
 	mux.HandleFunc("POST /api/logout", func(w http.ResponseWriter, r *http.Request) {
 		s.logout(bearer(r))
 		writeJSON(w, http.StatusOK, struct{}{})

@@ -65,6 +65,7 @@ type Config struct {
 	// Connect returns a client of the control API that has the user's credentials. It does not wait.
 	Connect func(socket.Cred) (*api.Client, error)
 	Users   Users
+	SignOn  SignOn      // may be nil
 	Files   *sharefs.FS // the whole file system, with snapshots
 	History *history.Recorder
 	Clock   clock.Clock
@@ -102,7 +103,7 @@ func New(cfg Config) *Server {
 
 // Run waits until ctx ends. Then it ends all sessions, and returns when their requests have returned.
 func (s *Server) Run(ctx context.Context) error {
-	<-ctx.Done()
+	s.listenForSignOn(ctx)
 	s.mu.Lock()
 	s.stopped = true
 	clear(s.links)

@@ -39,6 +39,7 @@ func hashOf(token string) tokenHash { return sha256.Sum256([]byte(token)) }
 type link struct {
 	cred socket.Cred
 	ends clock.Instant
+	life time.Duration // of its session
 }
 
 type session struct {
@@ -69,13 +70,18 @@ func (s *Server) Login(_ context.Context, cred socket.Cred) (url string, expires
 	if err := s.listenLocked(); err != nil {
 		return "", time.Time{}, err
 	}
+	return s.listener.url + "/#login=" + s.addLinkLocked(cred, sessionLife), s.cfg.Clock.Wall().Add(linkLife), nil
+}
+
+// addLinkLocked returns the token of a new link.
+func (s *Server) addLinkLocked(cred socket.Cred, life time.Duration) string {
 	if oldest, full := displaced(s.links, func(l link) (bool, clock.Instant) { return l.cred.UID == cred.UID, l.ends }); full {
 		delete(s.links, oldest)
 	}
 	token := rand.Text()
 	s.needed = s.cfg.Clock.Now()
-	s.links[hashOf(token)] = link{cred, s.needed.Add(linkLife)}
-	return s.listener.url + "/#login=" + token, s.cfg.Clock.Wall().Add(linkLife), nil
+	s.links[hashOf(token)] = link{cred, s.needed.Add(linkLife), life}
+	return token
 }
 
 // displaced returns the oldest of a user's entries if there are maxPerUser of them.
@@ -109,7 +115,7 @@ func (s *Server) redeem(linkToken string) (string, error) {
 		s.endLocked(s.sessions[oldest], "the user has too many")
 	}
 	token := rand.Text()
-	ses := &session{hash: hashOf(token), cred: l.cred, client: client, ends: now.Add(sessionLife), ended: make(chan struct{}), used: now, tickets: map[tokenHash]ticket{}}
+	ses := &session{hash: hashOf(token), cred: l.cred, client: client, ends: now.Add(l.life), ended: make(chan struct{}), used: now, tickets: map[tokenHash]ticket{}}
 	s.sessions[ses.hash] = ses
 	s.cfg.Log.Info("console session began", "uid", l.cred.UID)
 	return token, nil

@@ -69,3 +69,11 @@ interface ClusterEvent { id: string; time: string; kind: string; summary: string
 interface EventList { events: ClusterEvent[]; total: number; stale: boolean }
 interface Notice { number: number; time: string; sender: string; node: string; text: string }
 interface NoticeList { notices: Notice[]; read: number }
+
+interface SignOnStep {
+  pending?: string;
+  url?: string;
+  code?: string;
+  interval?: number;
+  link?: string;
+}

@@ -36,6 +36,8 @@ type Config struct {
 	Disks vfs.Tree // of the nodes (package hostfs), from the inode Disks on
 	Past  vfs.Tree // the volumes' snapshots (package snapshot), from the inode snapshot.Inodes on
 	Jobs  Jobs
+	// MirrorRoot returns what stands for a volume's root, or class Stale if nothing does. It may be nil.
+	MirrorRoot func(context.Context, ids.Volume) (vfs.Entry, error)
 	// Members lists who belongs to the cluster; Volumes all volumes by number, the root volume too.
 	// None of these waits.
 	Members     func() []state.Member

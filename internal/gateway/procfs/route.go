@@ -59,6 +59,12 @@ func (t *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, na
 	if snapshots(parent, name) && errs.Has(err, errs.NotFound) {
 		return t.files.cfg.Past.Lookup(ctx, req, parent, name)
 	}
+	if ino, root := e.Attr.Ino, t.files.cfg.MirrorRoot; err == nil && root != nil && ino < ids.Synthetic && ino.Volume() != parent.Volume() {
+		if shown, err := root(ctx, ino.Volume()); !errs.Has(err, errs.Stale) {
+			t.below.Forget(ino, 1)
+			return shown, err
+		}
+	}
 	return e, err
 }
 

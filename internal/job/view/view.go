@@ -149,6 +149,8 @@ type VolumeJSON struct {
 	Offline    bool   `json:"offline,omitempty"` // clients may work in it while disconnected
 	Semantics  string `json:"semantics"`         // unix or session
 
+	MirrorOf string `json:"mirror_of,omitempty"` // a linked site
+
 	EC *StripesJSON `json:"ec,omitempty"` // with it, Copies applies to new data
 
 	Voters []string `json:"voters,omitempty"` // the nodes that keep its metadata
@@ -179,7 +181,7 @@ func ToSnapshotJSON(s *api.Snapshot) SnapshotJSON {
 // ToVolumeJSON returns it.
 func ToVolumeJSON(v *api.Volume) VolumeJSON {
 	j := VolumeJSON{ID: v.Id, Name: v.Name, State: v.State, Mount: string(v.Mount), Group: v.Group, Files: v.Files, Bytes: v.Bytes, Maker: v.Maker, Copies: v.Copies, Quota: v.Quota, Compressed: v.Compressed,
-		FileQuota: v.FileQuota, UserQuota: v.UserQuota, UserFileQuota: v.UserFileQuota, Offline: v.Offline, Semantics: "unix"}
+		FileQuota: v.FileQuota, UserQuota: v.UserQuota, UserFileQuota: v.UserFileQuota, Offline: v.Offline, Semantics: "unix", MirrorOf: v.MirrorOf}
 	if s := v.Stripes; s != nil {
 		j.EC = &StripesJSON{s.Data, s.Parity, uint32(100 * (1 - s.Unconverted))}
 	}

@@ -44,7 +44,8 @@ type AuthorityConfig struct {
 // cluster state. The key is not in that state, whose log reaches more nodes. The leader sends it to a node
 // before making it a voter, and a former voter removes it after a while.
 type Authority struct {
-	cfg AuthorityConfig
+	cfg       AuthorityConfig
+	providers Providers
 
 	keyFile  keyFile
 	keyless  atomic.Pointer[error] // see KeyError

@@ -44,6 +44,7 @@ type Gate struct {
 
 	unknown *unknownPeers
 	limiter limiter
+	refused refusalCounts
 	proofs  sync.Map // ids.Node to verified
 }
 
@@ -53,7 +54,7 @@ func NewGate(cfg GateConfig) *Gate { return &Gate{cfg: cfg, unknown: newUnknownP
 // allowedMethods lists what witnesses and clients may call. Storage nodes are trusted and may call everything.
 var allowedMethods = map[pki.Role][]string{
 	pki.RoleWitness: {members.MethodReport, members.MethodMembers, members.MethodMoved, members.MethodStopping, MethodRenew, members.MethodClock, stateclient.MethodForward, stateclient.MethodPropose, replicas.CastRaft, replicas.MethodPlacements, multiraft.Service, gossip.Service, load.MethodExchange},
-	pki.RoleClient:  {members.MethodReport, members.MethodMembers, members.MethodMoved, MethodRenew, stateclient.MethodForward, stateclient.MethodRead, MethodLogin, MethodRelogin, relay.Service},
+	pki.RoleClient:  {members.MethodReport, members.MethodMembers, members.MethodMoved, MethodRenew, stateclient.MethodForward, stateclient.MethodRead, MethodLogin, MethodRelogin, MethodSignOn, relay.Service},
 }
 
 // unknownMethods lists what a node may call before this one knows it; see unknownpeers.go.

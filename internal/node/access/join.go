@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"net"
+	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/auth/principal"
@@ -46,7 +47,12 @@ type JoinReply struct {
 }
 
 // ServeJoin answers machines without a valid certificate. If this node cannot sign, it forwards the request.
-func (au *Authority) ServeJoin(ctx context.Context, _ net.Addr, req []byte) ([]byte, error) {
+func (au *Authority) ServeJoin(ctx context.Context, remote net.Addr, req []byte) (_ []byte, err error) {
+	defer func() {
+		if remote != nil && errs.Has(err, errs.Unauthorized) {
+			au.cfg.Gate.refused.add(Host(remote.String()), time.Now())
+		}
+	}()
 	var q JoinRequest
 	if err := wire.Unmarshal(req, &q); err != nil {
 		return nil, err
@@ -163,12 +169,15 @@ func (au *Authority) serveLogin(ctx context.Context, from ids.Node, req, _ []byt
 		return nil, nil, err // it is in the audit already
 	}
 	u := res.User
+	if _, err := au.providers.Renew(ctx, "", audience(au.cfg.Holder, from), *u, nil); err != nil {
+		return nil, nil, au.cfg.Gate.RefuseLogin(ctx, from, err)
+	}
 	c, err := principal.New(au.cfg.File.Cluster, u.Name, u.UID, u.GID, u.Groups, from, now, rand.Reader)
 	if err != nil {
 		return nil, nil, err
 	}
 	p, err := principal.Sign(ca, c)
-	return loginReply{p}, nil, err
+	return loginReply{Proof: p}, nil, err
 }
 
 // checkInvitation looks whether there is one, and not spent by another node: whoever
@@ -179,13 +188,13 @@ func (au *Authority) checkInvitation(ctx context.Context, id state.LoginID, from
 	}
 	l, err := au.cfg.State.View().Login(id)
 	if err == nil && l.Spent != 0 && l.Spent != from || errs.Has(err, errs.NotFound) {
-		return au.cfg.Gate.Refuse(ctx, principal.Of(from), "log in", from, errs.E(errs.Unauthorized, "log in", "", "the login token is not one of this cluster, or was used"))
+		return au.cfg.Gate.RefuseLogin(ctx, from, errs.E(errs.Unauthorized, "log in", "", "the login token is not one of this cluster, or was used"))
 	}
 	return err
 }
 
 // ServeRelogin handles MethodRelogin.
-func (au *Authority) ServeRelogin(ctx context.Context, from ids.Node, _, proof []byte) (any, []byte, error) {
+func (au *Authority) ServeRelogin(ctx context.Context, from ids.Node, req, proof []byte) (any, []byte, error) {
 	ca, err := au.CA()
 	if err != nil {
 		return nil, nil, err
@@ -209,8 +218,18 @@ func (au *Authority) ServeRelogin(ctx context.Context, from ids.Node, _, proof [
 	if err != nil {
 		return nil, nil, err
 	}
+	if c.Provider != "" && now.UnixNano()-c.Issued < int64(principal.Validity/4) { // a node remembers each for days
+		return nil, nil, errs.E(errs.Busy, "renew a credential", c.User, "it is too new")
+	}
+	var renewal []byte
+	_ = wire.Unmarshal(req, &renewal) // a provider refuses the lack of one
+	if renewal, err = au.providers.Renew(ctx, c.Provider, audience(au.cfg.Holder, from), u, renewal); errs.Has(err, errs.Unauthorized) {
+		return nil, nil, au.cfg.Gate.Refuse(ctx, c.Principal(), "renew a credential", from, err)
+	} else if err != nil {
+		return nil, nil, err
+	}
 	p, err := principal.Sign(ca, newer)
-	return loginReply{p}, nil, err
+	return loginReply{Proof: p, Renewal: renewal}, nil, err
 }
 
 // MethodJoin forwards a join request to a node that can sign: JoinRequest -> JoinReply.

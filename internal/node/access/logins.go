@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,7 +53,7 @@ func NewLogins(cfg LoginsConfig) *Logins { return &Logins{cfg: cfg} }
 const (
 	// MethodLogin spends an invitation for a credential: loginRequest -> loginReply.
 	MethodLogin   = "node.login"   // loginRequest -> loginReply; a storage voter signs
-	MethodRelogin = "node.relogin" // nothing, with a proof as the data -> loginReply
+	MethodRelogin = "node.relogin" // SignedOn.Renewal, with a proof as the data -> loginReply
 )
 
 type loginRequest struct {
@@ -60,7 +61,9 @@ type loginRequest struct {
 }
 
 type loginReply struct {
-	Proof principal.Proof `cbor:"1,keyasint"`
+	Proof     principal.Proof `cbor:"1,keyasint"`
+	Renewal   []byte          `cbor:"2,keyasint,omitempty"`
+	Challenge Challenge       `cbor:"3,keyasint,omitzero"` // instead of a proof
 }
 
 // Login is the credential of one local user of a client node.
@@ -169,8 +172,8 @@ func (lg *Logins) Load() error {
 
 // save stores a local user's proof. If it renews was, the user must not have logged out or in again meanwhile;
 // otherwise the error has class Stale.
-func (lg *Logins) save(uid uint32, p principal.Proof, was *Login) (*Login, error) {
-	l, err := lg.Parse(p)
+func (lg *Logins) save(uid uint32, r loginReply, was *Login) (*Login, error) {
+	l, err := lg.Parse(r.Proof)
 	if err != nil {
 		return nil, err
 	}
@@ -182,7 +185,10 @@ func (lg *Logins) save(uid uint32, p principal.Proof, was *Login) (*Login, error
 	if err := lg.cfg.Dir.FS.MkdirAll(lg.cfg.Dir.Join(datadir.DirLogins), 0o700); err != nil {
 		return nil, errs.Wrap(err, "save login", lg.cfg.Dir.Join(datadir.DirLogins))
 	}
-	if err := pki.Save(lg.cfg.Dir.FS, lg.path(uid), p); err != nil {
+	if err := lg.saveRenewal(uid, r.Renewal); err != nil { // first, because the provider may have withdrawn the previous one
+		return nil, err
+	}
+	if err := pki.Save(lg.cfg.Dir.FS, lg.path(uid), r.Proof); err != nil {
 		return nil, err
 	}
 	lg.set(uid, l)
@@ -191,19 +197,31 @@ func (lg *Logins) save(uid uint32, p principal.Proof, was *Login) (*Login, error
 
 // RequestProof calls a login method on the storage nodes until one can sign.
 func (lg *Logins) RequestProof(ctx context.Context, method string, req any, proof []byte) (principal.Proof, error) {
+	r, err := lg.request(ctx, method, req, proof)
+	return r.Proof, err
+}
+
+func (lg *Logins) request(ctx context.Context, method string, req any, proof []byte) (loginReply, error) {
 	err := error(errs.E(errs.Unavailable, "", "", "no storage node is known"))
 	for _, p := range lg.cfg.Catalog.StorageNodes() {
 		var r loginReply
 		if _, err = lg.cfg.RPC.Call(ctx, p, method, req, proof, &r); err == nil {
-			return r.Proof, nil
+			return r, nil
 		}
 		if c := errs.ClassOf(err); c == errs.Unauthorized && method == MethodRelogin && !lg.cfg.RPC.Connected(p) {
 			err = errs.E(errs.Unavailable, "", "", "%s", errs.Line(err)) // the node's certificate was refused, not its user
 		} else if c != errs.Unavailable && c != errs.Timeout {
-			return nil, err
+			break
 		}
 	}
-	return nil, err
+	return loginReply{}, err
+}
+
+func (lg *Logins) checkRole() error {
+	if lg.cfg.Role == state.RoleClient {
+		return nil
+	}
+	return errs.E(errs.Invalid, "log in", lg.cfg.Self.String(), "it is a %s node: its users need not log in", lg.cfg.Role)
 }
 
 // Login spends an invitation, so that a local user acts as the invited user from now on.
@@ -212,14 +230,14 @@ func (lg *Logins) Login(ctx context.Context, uid uint32, text string) (*Login, e
 	if err != nil {
 		return nil, err
 	}
-	if lg.cfg.Role != state.RoleClient {
-		return nil, errs.E(errs.Invalid, "log in", lg.cfg.Self.String(), "it is a %s node: its users need not log in", lg.cfg.Role)
+	if err := lg.checkRole(); err != nil {
+		return nil, err
 	}
 	p, err := lg.RequestProof(ctx, MethodLogin, loginRequest{v}, nil)
 	if err != nil {
 		return nil, err
 	}
-	return lg.save(uid, p, nil)
+	return lg.save(uid, loginReply{Proof: p}, nil)
 }
 
 // Logout ends a local user's login.
@@ -239,7 +257,7 @@ func (lg *Logins) remove(uid uint32, only *Login) error {
 	if only != nil && lg.Of(uid) != only {
 		return nil
 	}
-	err := lg.cfg.Dir.FS.Remove(lg.path(uid))
+	err := cmp.Or(lg.saveRenewal(uid, nil), lg.cfg.Dir.FS.Remove(lg.path(uid)))
 	if err == nil {
 		err = disk.SyncDir(lg.cfg.Dir.FS, lg.cfg.Dir.Join(datadir.DirLogins))
 	}
@@ -266,8 +284,8 @@ func (lg *Logins) Run(ctx context.Context) error {
 
 // Renew renews the credentials that have less than half of their lifetime left.
 func (lg *Logins) Renew(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, renewLimit) // for all together
-	defer cancel()
+	var renewing sync.WaitGroup
+	defer renewing.Wait()
 	if len(lg.cfg.Tracker.Reachable()) == 0 {
 		return
 	}
@@ -281,15 +299,17 @@ func (lg *Logins) Renew(ctx context.Context) {
 			continue
 		}
 		l = trying
-		p, err := lg.RequestProof(ctx, MethodRelogin, nil, l.Proof)
-		switch {
-		case err == nil:
-			_, err = lg.save(uid, p, l)
-		case errs.Has(err, errs.Unauthorized) || errs.Has(err, errs.NotFound): // permanently
-			err = errors.Join(err, lg.remove(uid, l))
-		}
-		if err != nil && ctx.Err() == nil && !errs.Has(err, errs.Stale) {
-			lg.cfg.Log.Warn("cannot renew a credential", "of", l.Credential.String(), "err", errs.Line(err))
-		}
+		renewing.Go(func() {
+			r, err := lg.renew(ctx, uid, l)
+			switch {
+			case err == nil:
+				_, err = lg.save(uid, r, l)
+			case errs.Has(err, errs.Unauthorized) || errs.Has(err, errs.NotFound): // permanently
+				err = errors.Join(err, lg.remove(uid, l))
+			}
+			if err != nil && ctx.Err() == nil && !errs.Has(err, errs.Stale) {
+				lg.cfg.Log.Warn("cannot renew a credential", "of", l.Credential.String(), "err", errs.Line(err))
+			}
+		})
 	}
 }

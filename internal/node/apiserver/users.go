@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
@@ -197,9 +198,15 @@ func (a *usersAPI) Login(ctx context.Context, req *api.LoginRequest) (*api.Login
 	if err != nil {
 		return nil, err
 	}
-	l, err := a.cfg.Logins.Login(ctx, uid, req.Token)
-	if err != nil {
-		return nil, err
+	var l *access.Login
+	var next access.Challenge
+	if req.Provider == "" {
+		l, err = a.cfg.Logins.Login(ctx, uid, req.Token)
+	} else {
+		l, next, err = a.cfg.Logins.SignOn(ctx, uid, req.Provider, req.Evidence)
+	}
+	if l == nil {
+		return &api.LoginResponse{Pending: next.Value}, err
 	}
 	c := l.Credential
 	out := &api.LoginResponse{User: &api.User{Name: api.Text(c.User), Uid: c.UID, Gid: c.GID, Groups: c.Groups}, Renewable: timestamppb.New(time.Unix(0, c.Renewable))}
@@ -248,4 +255,10 @@ func (a *usersAPI) Whoami(ctx context.Context, _ *api.WhoamiRequest) (*api.Whoam
 		}
 	}
 	return out, nil
+}
+
+// BeginLogin asks a storage node for a provider's challenge.
+func (a *usersAPI) BeginLogin(ctx context.Context, req *api.BeginLoginRequest) (*api.BeginLoginResponse, error) {
+	_, c, err := a.cfg.Logins.SignOn(ctx, access.LocalUID(api.Peer(ctx)), req.Provider, nil)
+	return &api.BeginLoginResponse{Challenge: c.Value, Service: api.Text(c.Service), Url: c.URL, Code: c.Code, Interval: durationpb.New(c.Interval)}, err
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -30,6 +31,25 @@ type VolumeSettings struct {
 	UserQuota     uint64            `cbor:"21,keyasint,omitempty" json:"user_quota,omitempty"`
 	UserFileQuota uint64            `cbor:"22,keyasint,omitempty" json:"user_file_quota,omitempty"`
 	Users         []quota.Exception `cbor:"23,keyasint,omitempty" json:"users,omitempty"`
+
+	Mirror MirrorSettings `cbor:"24,keyasint,omitzero" json:"mirror,omitzero"`
+	// PromotedFrom names the former source of a promoted mirror, until that no longer offers a writable volume.
+	PromotedFrom string `cbor:"25,keyasint,omitempty" json:"promoted_from,omitempty"`
+}
+
+// MirrorSettings make a volume follow that of the same name at a linked site.
+type MirrorSettings struct {
+	Site    string        `cbor:"1,keyasint" json:"site"`
+	Every   time.Duration `cbor:"2,keyasint" json:"every"`
+	Keep    time.Duration `cbor:"3,keyasint" json:"keep"`
+	Limit   uint64        `cbor:"4,keyasint,omitempty" json:"limit,omitempty"`   // bytes per second
+	Promote bool          `cbor:"5,keyasint,omitempty" json:"promote,omitempty"` // it is becoming an ordinary volume
+}
+
+// IsMirror reports whether a volume is a mirror.
+func (cat *Catalog) IsMirror(v ids.Volume) bool {
+	r := cat.now.Load().volumes.get(v)
+	return r != nil && r.settings.Mirror.Site != ""
 }
 
 // Limits returns the volume's quotas.

@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/node/alert"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/shares"
+	"github.com/unum-os/unum/internal/node/signon"
 	"github.com/unum-os/unum/internal/service/https/certs"
 	"github.com/unum-os/unum/internal/service/owned"
 	"github.com/unum-os/unum/internal/service/power"
@@ -28,7 +29,7 @@ import (
 
 // kinds are the kinds of objects in a document, in the order of their restoration.
 var kinds = []state.ObjectKind{state.SecretObject, state.PowerObject, state.AlertObject, state.HostGrantObject, state.CertificateObject,
-	state.SiteObject, state.ServiceObject, state.ScheduleObject}
+	state.SignOnObject, state.SiteObject, state.ServiceObject, state.ScheduleObject}
 
 // transientKey reports whether a key describes the cluster's own nodes, or is exported in another form.
 func transientKey(key string) bool {
@@ -156,6 +157,10 @@ func (e *exporter) volumes() error {
 			e.omit("volume %s: it is lost, because its nodes were removed; only earlier backups can have it", v.Name)
 			continue
 		}
+		if site := catalog.SettingsOf(v).Mirror.Site; site != "" {
+			e.omit("volume %s: it is a mirror of site %s", v.Name, site)
+			continue
+		}
 		at, err := e.locate(v.Mount)
 		switch {
 		case v.State == state.VolumeDeleting && gone(err):
@@ -217,7 +222,8 @@ func (e *exporter) objects() error {
 			return err
 		}
 		if kind == state.SecretObject && e.withholds("secrets", len(all)) || kind == state.AlertObject && e.withholds("alerts", len(all)) ||
-			kind == state.CertificateObject && e.withholds("HTTPS certificates and ACME settings", len(all)) {
+			kind == state.CertificateObject && e.withholds("HTTPS certificates and ACME settings", len(all)) ||
+			kind == state.SignOnObject && e.withholds("settings of single sign-on", len(all)) {
 			continue
 		}
 		for _, o := range all {
@@ -241,6 +247,8 @@ func (e *exporter) object(o *state.Object) (keep bool, err error) {
 		o.Value, err = alert.Unseal(*e.Key, *o)
 	case state.CertificateObject:
 		o.Value, err = certs.Unseal(*e.Key, *o)
+	case state.SignOnObject:
+		o.Value, err = signon.Unseal(*e.Key, *o)
 	case state.PowerObject:
 		return power.IsSettings(*o), nil
 	case state.ServiceObject:
@@ -257,6 +265,8 @@ func (e *exporter) object(o *state.Object) (keep bool, err error) {
 
 func describe(o state.Object) string {
 	switch o.Kind {
+	case state.SignOnObject:
+		return "the configuration of single sign-on"
 	case state.HostGrantObject:
 		return "grant of " + o.Name
 	case state.CertificateObject:

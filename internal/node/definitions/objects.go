@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/job/driver/vm"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/node/alert"
+	"github.com/unum-os/unum/internal/node/signon"
 	"github.com/unum-os/unum/internal/service/https/certs"
 	"github.com/unum-os/unum/internal/service/schedulestate"
 	"github.com/unum-os/unum/internal/service/secret"
@@ -47,6 +48,8 @@ func (r *Restore) adaptObject(ctx context.Context, o *state.Object) (err error) 
 		o.Value, err = secret.Seal(r.Key, *o)
 	case state.CertificateObject:
 		o.Value, err = certs.Seal(r.Key, *o)
+	case state.SignOnObject:
+		o.Value = signon.Seal(r.Key, o.Value)
 	case state.AlertObject:
 		var last uint64
 		if last, err = r.Site.LastHealthEvent(); err == nil {

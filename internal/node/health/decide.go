@@ -579,6 +579,10 @@ func (d *decision) machine() {
 	for _, host := range slices.Sorted(maps.Keys(in.HostCertificates)) {
 		d.say(HostCertificate, host, "", "%s: %s", host, in.HostCertificates[host])
 	}
+	d.sites(in.Sites)
+	for _, source := range in.Refused {
+		d.say(RepeatedRefusals, source, "", "requests from %s keep being refused", source)
+	}
 	for _, to := range in.FailedBackups {
 		d.say(BackupFailed, to, "", "the last backup to %.200s failed", to)
 	}
@@ -610,5 +614,17 @@ func (d *decision) power() {
 		if m.PowerFailure != "" {
 			d.say(PowerFailed, m.ID.String(), "", "%s %s", m.name(), m.PowerFailure)
 		}
+	}
+}
+
+func (d *decision) sites(s Sites) {
+	for _, site := range slices.Sorted(maps.Keys(s.Unreachable)) {
+		d.say(SiteUnreachable, site, "", "site %s is unreachable: %s", site, s.Unreachable[site])
+	}
+	for _, v := range slices.Sorted(maps.Keys(s.Behind)) {
+		d.say(MirrorBehind, "volume "+v, "", "mirror %s %s", v, s.Behind[v])
+	}
+	for _, v := range slices.Sorted(maps.Keys(s.Diverged)) {
+		d.say(MirrorDiverged, "volume "+v, "", "volume %s is writable both here and at site %s", v, s.Diverged[v])
 	}
 }

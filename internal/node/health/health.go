@@ -64,6 +64,12 @@ const (
 	ScheduleFailing Code = "schedule-failing"
 	BackupFailed    Code = "backup-failed"
 	BackupOverdue   Code = "backup-overdue"
+
+	SiteUnreachable  Code = "site-unreachable"
+	MirrorBehind     Code = "mirror-behind"
+	MirrorDiverged   Code = "mirror-diverged"
+	RepeatedRefusals Code = "repeated-refusals"
+
 	HostCertificate Code = "https-certificate"
 	ShareDown       Code = "share-down"
 	ServiceDegraded Code = "service-degraded"
@@ -125,6 +131,10 @@ var table = []Kind{
 	{LeaderFailing, Warning, "the leader of the cluster state has failed at one of its duties for 30 seconds, such as scheduling the queue or controlling the services", "see the daemon's log on that node; it keeps retrying, and another node takes over if you restart it"},
 	{BackupFailed, Warning, "the last backup to a destination failed or was skipped", "sudo unum backup status shows why; the next successful backup there clears this"},
 	{BackupOverdue, Warning, "a scheduled backup has not succeeded by its next planned time, or within 12 hours", "sudo unum backup status; unum queue shows whether its job is waiting for a node"},
+	{SiteUnreachable, Warning, "a linked site has not been connected for a minute", "sudo unum site list, at both sites; unum site remove ends the link"},
+	{MirrorBehind, Warning, "a mirror is further behind than two intervals and 20 seconds, or has no complete copy", "sudo unum volume mirrors shows its progress or problem"},
+	{MirrorDiverged, Warning, "a promoted mirror and its former source are both writable", "at the site that is to follow: sudo unum volume mirror SITE:VOLUME --demote; or revoke the grant to keep two separate volumes"},
+	{RepeatedRefusals, Warning, "this node has refused many logins or requests from one machine or site", "sudo unum audit shows them; the condition ends ten minutes after the last"},
 	{HostCertificate, Warning, "the certificate of a service's host name could not be obtained or renewed, or is about to expire", "sudo unum https list shows why; then unum https renew HOST, or unum https import"},
 	{ScheduleFailing, Warning, "the last run of a schedule failed or was skipped", "unum schedule list shows why; the next successful run clears this, and unum schedule run NAME starts one"},
 	{ShareDown, Warning, "this node cannot serve a share: its port is in use, the certificate is unusable, its directory was removed, or no node holds its floating address", "unum share list shows which nodes serve it; the daemon keeps retrying"},

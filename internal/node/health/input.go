@@ -188,6 +188,8 @@ type Input struct {
 	OverdueBackups   []string
 	HostCertificates map[string]string // problems, by host name
 	FailingLoops     map[string]error  // of the leader, by name
+	Sites            Sites
+	Refused          []string // sources whose requests this node keeps refusing
 
 	Shares []ShareProblem
 	Narrow map[string]string // by volume: why its stripes lack nodes
@@ -211,4 +213,11 @@ type Input struct {
 type Files struct {
 	Count int
 	First string
+}
+
+// Sites has the problems with linked clusters. Only the leader knows them.
+type Sites struct {
+	Unreachable map[string]string // why, by site
+	Behind      map[string]string // a predicate such as "is 2m0s behind site b", by mirror
+	Diverged    map[string]string // the other site, by volume
 }

@@ -89,6 +89,7 @@ type Config struct {
 
 	FailingSchedules func() []string
 	HostCertificates func() map[string]string
+	SiteProblems     func() health.Sites
 	BackupProblems   func() (failed, overdue []string)
 }
 
@@ -191,6 +192,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 		in.FailingSchedules = mo.cfg.FailingSchedules()
 		in.FailedBackups, in.OverdueBackups = mo.cfg.BackupProblems()
 		in.HostCertificates = mo.cfg.HostCertificates()
+		in.Sites, in.Refused = mo.cfg.SiteProblems(), mo.cfg.Gate.OftenRefused()
 		in.FailingLoops = mo.cfg.Loops.Failing()
 	}
 	if um := mo.cfg.UserMount; um != nil {

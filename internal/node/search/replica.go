@@ -79,6 +79,10 @@ func (sv *Service) serve(ctx context.Context, _ ids.Node, conn net.Conn) {
 	err := sv.within(ctx, func(ctx context.Context) error { return sv.cfg.Replicas.Sync(ctx, req.From.Volume) })
 	if err == nil {
 		err = sv.cfg.Replicas.View(req.From.Volume, func(v meta.View) error {
+			v, err := v.Visible()
+			if err != nil {
+				return err
+			}
 			sv.turns <- struct{}{}
 			defer func() { <-sv.turns }()
 			return req.Run(ctx, v, out)

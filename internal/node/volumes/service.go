@@ -219,7 +219,7 @@ func (sv *Service) describeRecord(v state.Volume) *api.Volume {
 	set := sv.cfg.Catalog.Settings(v.ID)
 	out.Copies, out.Quota, out.Compressed = uint32(sv.cfg.Layout.Copies(v.ID)), set.Quota, set.Compressed
 	out.FileQuota, out.UserQuota, out.UserFileQuota = set.FileQuota, set.UserQuota, set.UserFileQuota
-	out.Offline, out.Session = set.Offline, set.Session
+	out.Offline, out.Session, out.MirrorOf = set.Offline, set.Session, api.Text(set.Mirror.Site)
 	if v.ID != 0 {
 		out.Created, out.Maker = timestamppb.New(time.Unix(0, v.Created)), api.Text(v.Maker.String())
 	}
@@ -350,7 +350,9 @@ func (sv *Service) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (*a
 		return nil, errs.E(errs.ClassOf(err), "delete volume", req.Name, "the operation did not finish: %w", err).WithRemedy("repeat this command to resume")
 	}
 	stays := v.State != state.VolumeDeleting // else it may have been retired before
-	err = sv.inUse(ctx, v.ID)
+	if !sv.cfg.Catalog.IsMirror(v.ID) {      // only its updater can have live files open
+		err = sv.InUse(ctx, v.ID)
+	}
 	if err == nil {
 		err = sv.cfg.Files.Retire(ctx, v.ID, req.Force)
 		stays = errs.Has(err, errs.NotEmpty) // only then it surely takes new files
@@ -384,9 +386,9 @@ func (sv *Service) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (*a
 	return &api.DeleteVolumeResponse{}, nil
 }
 
-// inUse is an error of class Busy if a node has something of a volume open, or lives
+// InUse is an error of class Busy if a node has something of a volume open, or lives
 // and does not say.
-func (sv *Service) inUse(ctx context.Context, v ids.Volume) error {
+func (sv *Service) InUse(ctx context.Context, v ids.Volume) error {
 	ctx, cancel := context.WithTimeout(ctx, members.CallLimit)
 	defer cancel()
 	var wg sync.WaitGroup

@@ -44,6 +44,9 @@ func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catal
 				return errs.E(errs.Invalid, "", "", "a volume with session semantics cannot allow offline work").
 					WithRemedy("add --semantics unix or --offline no")
 			}
+			if s.Offline && s.Mirror.Site != "" {
+				return errs.E(errs.Invalid, "", "", "a mirror cannot allow offline work").WithRemedy("unum volume set %s --offline no", v.Name)
+			}
 			if !hadLayout && s.HasLayout() && len(sv.cfg.Catalog.Layouts()) >= maxLayouts {
 				return errs.E(errs.NoSpace, "", "", "%d volumes have their own number of copies or erasure coding, which is the limit", maxLayouts).
 					WithRemedy("change the default with unum record put settings/copies N, and reset those volumes with --copies 0")

@@ -129,7 +129,13 @@ func (sv *Service) Usage(req *api.UsageRequest, out grpc.ServerStreamingServer[a
 			if err := within(func(ctx context.Context) error { return sv.cfg.Replicas.Sync(ctx, v) }); err != nil {
 				return err
 			}
-			return sv.cfg.Replicas.Read(ctx, v, f)
+			return sv.cfg.Replicas.Read(ctx, v, func(live meta.View) error {
+				shown, err := live.Visible()
+				if err != nil {
+					return err
+				}
+				return f(shown)
+			})
 		},
 		Tell: func(e du.Entry) error {
 			x := &api.UsageEntry{Asked: uint32(asked), Path: []byte(e.Path), Files: e.Files, Bytes: e.Bytes, DiskBytes: e.Disk, Compressed: e.Compressed}

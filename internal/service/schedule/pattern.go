@@ -32,7 +32,7 @@ func matching(ctx context.Context, volumes Volumes, pattern string) (found []*ap
 		return nil, err
 	}
 	for _, v := range all.Volumes {
-		if match, _ := path.Match(pattern, v.Name); match && v.State == state.VolumeMounted.String() {
+		if match, _ := path.Match(pattern, v.Name); match && v.State == state.VolumeMounted.String() && v.MirrorOf == "" {
 			found = append(found, v)
 		}
 	}

@@ -36,6 +36,11 @@ func (v *View) cross(entry meta.Attr) (meta.Attr, error) {
 	} else if err != nil {
 		return entry, v.fatal(err)
 	}
+	if m, err := vol.base.Mirror(); err != nil {
+		return entry, v.fatal(err)
+	} else if m.Writer != 0 { // its live files may be half updated
+		return entry, errs.Unauthorized.Err()
+	}
 	vol.entry = entry.Ino
 	return vol.draft.GetAttr(vol.id.Root())
 }

@@ -102,6 +102,11 @@ export async function login(linkToken) {
   localStorage.setItem(tokenKey, token);
 }
 
+/** Begins a login through the identity provider, or continues a pending one. @returns {Promise<SignOnStep>} */
+export async function signOn(pending = "") {
+  return json(await send("POST", pending ? "sign-on/finish" : "sign-on/begin", undefined, pending));
+}
+
 export function hasSession() {
   return token !== "";
 }

@@ -17,7 +17,7 @@ import { servicePage, servicesPage } from "./pages/services.js";
 import { storagePage } from "./pages/storage.js";
 import { usagePage } from "./pages/usage.js";
 import { vmsPage } from "./pages/vms.js";
-import { empty, heading, icon, iconButton } from "./widgets.js";
+import { button, empty, heading, icon, iconButton } from "./widgets.js";
 
 /**
  * What a page gets. The signal aborts when the user leaves it, and path is the fragment after the section's name.
@@ -52,8 +52,28 @@ function logo() {
 function showLogin(title, reason) {
   loggedIn.abort();
   document.title = "Unum";
-  document.body.replaceChildren(h("main", { class: "login card" }, logo(), h("h1", {}, title),
-    h("p", {}, `${reason} Run this command on a storage node, and open the link that it prints:`), h("code", {}, "unum console")));
+  const card = h("main", { class: "login card" }, logo(), h("h1", {}, title),
+    h("p", {}, `${reason} Run this command on a storage node, and open the link that it prints:`), h("code", {}, "unum console"));
+  document.body.replaceChildren(card);
+  api.get("sign-on").then((enabled) => enabled && card.append(button("Log in with single sign-on", () => signOn(card), "primary")), () => {});
+}
+
+/** Shows the provider's code in the card, and logs in when the user has confirmed it. @param {HTMLElement} card */
+async function signOn(card) {
+  try {
+    card.replaceChildren(logo(), h("h1", {}, "Confirm your login"));
+    let step = await api.signOn();
+    const { url = "", code = "", interval } = step;
+    card.append(h("p", {}, h("a", { href: url, target: "_blank", rel: "noreferrer" }, "Open your identity provider"), ", and confirm this code:"), h("code", {}, code));
+    while (step.pending && card.isConnected) {
+      await new Promise((resolve) => setTimeout(resolve, interval));
+      step = await api.signOn(step.pending);
+    }
+    if (step.link) location.replace(loginPrefix + step.link);
+  } catch (error) {
+    if (!(error instanceof api.Failure)) throw error;
+    if (card.isConnected) showLogin("The login has failed", `${sentence(error.message)}.`);
+  }
 }
 
 function toggleTheme() {

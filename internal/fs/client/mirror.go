@@ -1,0 +1,51 @@
+package client
+
+import (
+	"context"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// The live files of a mirror may be half updated, so only its updater uses them. Programs read a snapshot instead.
+
+type updaterKey struct{}
+
+// AsUpdater returns a context whose requests reach the live files of mirrors.
+func AsUpdater(ctx context.Context) context.Context {
+	return context.WithValue(ctx, updaterKey{}, true)
+}
+
+var errMirror = errs.E(errs.Unauthorized, "", "", "the volume is a mirror, which only programs on storage nodes can read, after its first copy")
+
+// hidden reports whether a request must stay out of an inode's volume.
+func (t *Tree) hidden(ctx context.Context, ino ids.Inode) bool {
+	v := ino.Volume()
+	return v != 0 && t.cfg.IsMirror != nil && t.cfg.IsMirror(v) && ctx.Value(updaterKey{}) == nil
+}
+
+// lookupHidden fails a lookup in a mirror. The layers above supply the snapshots if their name is absent.
+func lookupHidden(name string) error {
+	if name == meta.SnapshotsName {
+		return errs.NotFound.Err()
+	}
+	return errMirror
+}
+
+// onWritable is on for a change.
+func onWritable[R any](t *Tree, ctx context.Context, ino ids.Inode, f func(c *Client) (R, error)) (r R, err error) {
+	if t.hidden(ctx, ino) {
+		return r, syscall.EROFS
+	}
+	return on(t, ctx, ino, f)
+}
+
+// doWritable is do for a change.
+func (t *Tree) doWritable(ctx context.Context, ino ids.Inode, f func(c *Client) error) error {
+	if t.hidden(ctx, ino) {
+		return syscall.EROFS
+	}
+	return t.do(ctx, ino, f)
+}

@@ -1,0 +1,115 @@
+// Package sites keeps the links to other clusters, and decides what those may use.
+//
+// The leader of the cluster state holds each link's one session. Any storage node accepts a connection and forwards it
+// there, so that one reachable address suffices.
+//
+// Invariants: each call of a site is judged by the current cluster state, after a read barrier. Withdrawing a right ends
+// the session, and with it all calls. Nothing local waits for a site, except commands that name it or list it.
+package sites
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/sitelink"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/stateclient"
+)
+
+const (
+	// maxLinks bounds the sites of a cluster.
+	maxLinks = 64
+	// MaxVolumes bounds the volumes that are granted to one site.
+	MaxVolumes = 1000
+)
+
+// Link is the value of a state.LinkObject.
+type Link struct {
+	Name string `cbor:"-"` // this cluster's name for the site
+	mod  uint64
+
+	Salt string             `cbor:"1,keyasint"` // of this end's key
+	Key  sitelink.PublicKey `cbor:"2,keyasint"`
+	Peer sitelink.PublicKey `cbor:"3,keyasint"` // zero while the invitation is open
+
+	// The inviting end has these.
+	Invitation [sha256.Size]byte `cbor:"4,keyasint"`           // the hash of its secret
+	Expires    int64             `cbor:"5,keyasint,omitempty"` // Unix seconds
+	Announces  bool              `cbor:"6,keyasint,omitempty"` // it tells the peer where its nodes are
+
+	// The dialling end has these.
+	Addrs     []string `cbor:"7,keyasint,omitempty"` // from the token
+	Announced []string `cbor:"8,keyasint,omitempty"`
+
+	Tag         string       `cbor:"9,keyasint"`            // ends the names of the snapshots that are taken for the site
+	Mirrorable  []ids.Volume `cbor:"10,keyasint,omitempty"` // numbers, so that a new volume of the same name is not granted
+	Revocations uint64       `cbor:"11,keyasint,omitempty"`
+}
+
+func (l *Link) linked() bool { return l.Peer != sitelink.PublicKey{} }
+
+// continues reports whether a session that began under an earlier record may go on.
+func (l *Link) continues(earlier *Link) bool {
+	return l.Key == earlier.Key && l.Peer == earlier.Peer && l.Revocations == earlier.Revocations
+}
+
+// admit decides on a connection. It records the peer's key if that redeems the invitation.
+func (l *Link) admit(from sitelink.PublicKey, hello sitelink.Hello, now time.Time) error {
+	switch {
+	case l.linked() && l.Peer == from && len(l.Addrs) == 0:
+		return nil
+	case l.Invitation != sha256.Sum256(hello.Secret):
+		return errs.E(errs.Unauthorized, "", "", "the key or token does not belong to this link")
+	case l.linked():
+		return errs.E(errs.Unauthorized, "", "", "the token has already been used")
+	case now.Unix() >= l.Expires:
+		return errs.E(errs.Unauthorized, "", "", "the token has expired")
+	}
+	l.Peer = from
+	return nil
+}
+
+func (l *Link) command(act string, remove bool) state.Command {
+	o := state.Object{Kind: state.LinkObject, Name: l.Name, Mod: l.mod, Value: wire.MustMarshal(l)}
+	return state.ObjectCommand(state.ObjectChange{Object: o, Act: act, Delete: remove})
+}
+
+// Links lists the links and invitations by name, from the local replica.
+func (s *Service) Links() (all []*Link, _ error) {
+	objects, err := s.cfg.State.View().Objects(state.LinkObject)
+	for _, o := range objects {
+		if o.Owner != 0 { // release 0.3 let users store objects of any kind
+			continue
+		}
+		l := &Link{Name: o.Name, mod: o.Mod}
+		if err := wire.Unmarshal(o.Value, l); err != nil {
+			return nil, errs.Wrap(err, "read the link to", o.Name)
+		}
+		all = append(all, l)
+	}
+	return all, err
+}
+
+var errNoSite = errs.E(errs.NotFound, "", "", "there is no such site").WithRemedy("unum site list")
+
+func (s *Service) find(match func(*Link) bool) (*Link, error) {
+	all, err := s.Links()
+	if i := slices.IndexFunc(all, match); i >= 0 {
+		return all[i], nil
+	}
+	return nil, cmp.Or(err, error(errNoSite))
+}
+
+// named returns a link after a read barrier.
+func (s *Service) named(ctx context.Context, name string) (*Link, error) {
+	if err := s.cfg.State.Sync(ctx); err != nil {
+		return nil, stateclient.NoResponse(err)
+	}
+	return s.find(func(l *Link) bool { return l.Name == name })
+}
