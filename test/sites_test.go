@@ -139,7 +139,7 @@ func TestMirrorUnderFaults(t *testing.T) {
 	c.must(source, "cp /unum/v/large /unum/v/more")
 	c.failsWith(here, "UNUM volume mirror b:v", "quota")
 	c.sameTree(here, "/unum/v", complete)
-	c.must(here, "UNUM volume set v --quota 0")
+	c.must(here, "UNUM volume set v --quota 1G")
 	finish()
 	complete = c.treeOf(source, "/unum/v")
 

@@ -72,6 +72,11 @@ func (s *Service) serveOwners(ctx context.Context, from *sites.Link, request []b
 	}
 	owners := map[uint32]string{}
 	return owners, nil, s.read(ctx, v.ID, func(now meta.View) error {
+		root, err := now.GetAttr(v.ID.Root()) // Owners does not count it
+		if err != nil {
+			return err
+		}
+		owners[root.Uid] = s.userName(root.Uid)
 		return now.Owners(func(o meta.OwnerUsage) bool {
 			owners[o.UID] = s.userName(o.UID)
 			return len(owners) < maxOwners
