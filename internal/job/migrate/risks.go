@@ -8,7 +8,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/snapshot"
 	"github.com/unum-os/unum/internal/job/migrate/inspect"
 	"github.com/unum-os/unum/internal/job/proto"
 )
@@ -65,9 +64,6 @@ func (m *Service) checkLocalFiles(holds *inspect.Survey) error {
 	for _, f := range holds.Files {
 		if f.Place == inspect.Tree && m.cfg.Tree != nil && m.cfg.Tree.Local(ids.Inode(f.Ino)) {
 			return errs.E(errs.NotSupported, "", "", "it has %s open or mapped, which is in a session volume", f.Path)
-		}
-		if f.Place == inspect.Tree && ids.Inode(f.Ino) >= snapshot.Inodes { // its number means nothing on another node
-			return errs.E(errs.NotSupported, "", "", "it uses %s, which is in a snapshot or a mirror", f.Path)
 		}
 	}
 	return nil

@@ -143,6 +143,9 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	}
 	f.Mapped = fd < 0 && link != "cwd"
 	format := st.Mode & unix.S_IFMT
+	if inTree && format == unix.S_IFREG && ids.Inode(st.Ino) >= ids.Synthetic { // all versions of a mirror's file have one number
+		f.Changed = st.Ctime.Sec*1e9 + int64(st.Ctime.Nsec)
+	}
 	switch {
 	case f.Nameless && !s.mounts[f.Mount] && hasPrefix(path, plainMemory...):
 		return nil

@@ -40,7 +40,7 @@ type File struct {
 	Read     bool   `cbor:"13,keyasint,omitempty"` // it is open for reading, or mapped
 	Mapped   bool   `cbor:"14,keyasint,omitempty"`
 	Relinked bool   `cbor:"15,keyasint,omitempty"` // it was opened under a name that is removed; Path is another one
-	Changed  int64  `cbor:"16,keyasint,omitempty"` // the change time of a Disk's file, whose inode number differs between nodes
+	Changed  int64  `cbor:"16,keyasint,omitempty"` // the change time of a file of a Disk, a snapshot or a mirror, whose inode number does not identify it
 	Source   []byte `cbor:"17,keyasint,omitempty"` // its path in the shared file system, if Path leads through a bind mount
 
 	Overwrites bool `cbor:"18,keyasint,omitempty"` // a descriptor writes to it without O_APPEND; only for a Tree's file

@@ -58,7 +58,7 @@ func (f *File) standsFor(o *File) bool {
 	}
 	switch f.Place {
 	case Tree:
-		return o.Ino == f.Ino
+		return o.Ino == f.Ino && o.Changed == f.Changed
 	case Disk:
 		return o.Changed == f.Changed && o.Size == f.Size
 	case Machine:
