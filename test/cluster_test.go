@@ -145,7 +145,8 @@ func (c *cluster) must(node, script string) string {
 
 func (c *cluster) lab(verb string, args ...string) {
 	c.t.Helper()
-	if _, e, code := c.unum(60*time.Second, append([]string{"lab", verb, "--name", c.name}, args...)...); code != 0 {
+	// The lab gives up after a minute, and then says which node is unhealthy and why.
+	if _, e, code := c.unum(90*time.Second, append([]string{"lab", verb, "--name", c.name}, args...)...); code != 0 {
 		c.t.Fatalf("lab %s %v: %d %s", verb, args, code, e)
 	}
 }

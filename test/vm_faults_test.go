@@ -52,6 +52,10 @@ func (c moves) vmFault(f moveFault, step, holder string) {
 	g := guestVM{c.cluster, "box"}
 	c.must("n1", "UNUM vm stop --force box; UNUM vm start box") // repeated restarts would pause ever longer
 	job, before := g.placeOn("n2"), g.writes("n1")
+	if f.what == "daemon" { // without patience, a restart that takes 2.5 s counts as the node's death
+		c.must("n1", "UNUM patience 1m")
+		defer c.must("n1", "UNUM patience 0")
+	}
 	said, release := c.holdMove(holder, step, "''", job, "n3")
 	if f.what == "qemu" {
 		c.must(f.node, "kill -KILL $(pgrep qemu-system) && while pgrep qemu-system; do sleep 0.02; done")
