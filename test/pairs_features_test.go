@@ -150,6 +150,7 @@ var refusals = map[pair]string{
 var featureOfFlag = map[string]string{
 	"compress": "compression", "ec": "erasure coding", "quota": "quotas", "semantics": "session volumes", "offline": "offline work",
 	"file-quota": "quotas", "user-quota": "quotas", "user-file-quota": "quotas", "user": "quotas",
-	"copies": "", // every volume has copies
-	"json":   "",
+	"copies":  "", // every volume has copies
+	"require": "", // it exists to refuse accesses; TestDataPolicy tries them
+	"json":    "",
 }

@@ -60,7 +60,7 @@ func TestMirror(t *testing.T) {
 	c.failsWith("n2", "UNUM site link again "+token, "already been used")
 	c.must("n1", `set -e; UNUM volume create v; UNUM volume create private; UNUM site grant b --volume v --mirror; cd /unum/v
 		mkdir d; echo 1 > d/f; ln d/f hard; ln -s d/f soft; head -c 3M /dev/urandom > big; chown 1234:99 big; setfacl -m u:7:r big`)
-	c.prints("n2", "UNUM site list | tail -1 | xargs", "a connected - v -")
+	c.prints("n2", "UNUM site list | tail -1 | xargs", "a connected - v:mirror -")
 	c.failsWith("n2", "UNUM volume mirror a:private", "not granted")
 	c.must("n2", "UNUM volume mirror a:v --every 1h")
 	first := c.treeOf("n1", "/unum/v")

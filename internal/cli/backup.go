@@ -42,16 +42,20 @@ administrator on a storage node.`,
 				return errs.E(errs.Invalid, "send volume", args[0], "standard output is a terminal").WithRemedy("unum %s > FILE", cmdenv.Typed(os.Args[1:]))
 			}
 			signal.Ignore(syscall.SIGPIPE) // that nobody reads any more is an error like others
-			return sendVolume(cmd.Context(), args[0], snapshot, since)
+			return sendVolume(cmd.Context(), args[0], snapshot, since, cmd.Flag("to").Value.String())
 		},
 	}
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "the snapshot to send (default: a new one)")
 	cmd.Flags().StringVar(&since, "since", "", "send only the changes since this snapshot")
+	cmd.Flags().String("to", "", "for a volume that requires labels: the `NAME` of the destination, as in unum endorse backup:NAME")
 	return cmd
 }
 
-func sendVolume(ctx context.Context, name, snapshot, since string) error {
+func sendVolume(ctx context.Context, name, snapshot, since, to string) error {
 	return cmdenv.AskUntil(ctx, func(c *api.Client) error {
+		if err := volumeio.CheckDestination(ctx, c, name, to); err != nil {
+			return errs.Wrap(err, "send volume", name)
+		}
 		made := snapshot == ""
 		if made {
 			s, err := volumeio.TakeSnapshot(ctx, c, &api.SnapshotRequest{Volume: name, Name: time.Now().Format(volumeio.SnapshotTime), Unique: true})

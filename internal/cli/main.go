@@ -23,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/noticecmd"
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
 	"github.com/unum-os/unum/internal/cli/powercmd"
+	"github.com/unum-os/unum/internal/cli/publishcmd"
 	"github.com/unum-os/unum/internal/cli/reliabilitycmd"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
@@ -101,7 +102,8 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		fsckCommand(), reliabilitycmd.Command(), lostCommand())
 	group("messages", "Send messages to programs and users", append(messagecmd.Commands(), noticecmd.Commands()...)...)
 	group("offline", "Work without a network", offlinecmd.Commands()...)
-	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand(), sitecmd.Command())
+	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand(), sitecmd.Command(), sitecmd.EndorseCommand(),
+		publishcmd.Publish(), publishcmd.Fetch())
 	group("users", "Manage users", userCommand(), ssocmd.Command(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())
 	group("inspect", "Inspect the cluster", statusCommand(), nodesCommand(), topCommand(), eventsCommand(), alertcmd.Command(), doctorCommand(),
 		configCommand(), recordCommand())

@@ -204,6 +204,7 @@ func volumeSet() *cobra.Command {
 	var quotas quotaFlags
 	offline, session := optionalChoice{off: "no", on: "yes"}, optionalChoice{off: "unix", on: "session"}
 	var compress, asJSON bool
+	var require []string
 	cmd := &cobra.Command{
 		Use: "set VOLUME", Short: "Change a volume's settings", Args: cobra.ExactArgs(1),
 		Long: `Change a volume's settings. Settings that are not given stay unchanged.
@@ -239,12 +240,19 @@ volume cannot have both.`,
 			if cmd.Flags().Changed("compress") {
 				req.Compress = &compress
 			}
+			if cmd.Flags().Changed("require") {
+				labels, err := sitecmd.Labels(require)
+				if err != nil {
+					return err
+				}
+				req.Require = &labels
+			}
 			req.Quota, req.Offline, req.Session = quota.bytes, offline.value, session.value
 			given, err := quotas.fill(cmd, req)
 			if err != nil {
 				return err
 			}
-			if !given && req.Copies == nil && req.Ec == nil && req.Quota == nil && req.Compress == nil && req.Offline == nil && req.Session == nil {
+			if !given && req.Copies == nil && req.Ec == nil && req.Quota == nil && req.Compress == nil && req.Offline == nil && req.Session == nil && req.Require == nil {
 				return errs.E(errs.Invalid, "set volume", args[0], "no setting was given").WithRemedy("unum volume set --help")
 			}
 			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
@@ -268,6 +276,7 @@ volume cannot have both.`,
 	cmd.Flags().BoolVar(&compress, "compress", false, "compress new content; --compress=false turns it off")
 	cmd.Flags().Var(&quota, "quota", "the maximum total size of the files, as in 50GiB, or none")
 	quotas.add(cmd)
+	cmd.Flags().StringArrayVar(&require, "require", nil, "keep the files where these `LABELS` are endorsed (unum endorse), as in country=de, or none")
 	cmd.Flags().Var(&offline, "offline", "whether clients may work in the volume without a network")
 	cmd.Flags().Var(&session, "semantics", "when others see a write: at once (unix), or at close (session)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the volume as JSON")

@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
@@ -96,16 +95,6 @@ func (n *Node) tendUserFiles(ctx context.Context, files *client.Tree) error {
 		case <-ctx.Done():
 		}
 	}
-	abandon := sync.OnceFunc(func() {
-		for _, v := range files.Volumes() {
-			files.Abandon(v, "the file system was unmounted before the changes could be flushed")
-		}
-	})
-	late := time.AfterFunc(lastFlushLimit, abandon) // a flush that has begun ignores its context
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastFlushLimit)
-	defer cancel()
-	if err := files.Settle(ctx); !late.Stop() || err != nil {
-		abandon()
-	}
+	files.FlushOrSave(lastFlushLimit)
 	return nil
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/apiserver"
 	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/node/datapolicy"
 )
 
 // consoleParts are the web console of a storage node, and the history that it plots.
@@ -42,7 +43,8 @@ func (n *Node) openConsole(*cleanup) error {
 		Connect: func(cred socket.Cred) (*api.Client, error) {
 			return api.Over(func(ctx context.Context) (net.Conn, error) { return n.ctl.Pipe(ctx, cred) })
 		},
-		Users: consoleUsers{n}, Files: n.fs.shared.Open(sharefs.Options{Root: sharefs.ID{Inode: ids.RootInode}, Snapshots: true}),
+		Users: consoleUsers{n}, Files: n.fs.shared.Open(sharefs.Options{Root: sharefs.ID{Inode: ids.RootInode}, Snapshots: true,
+			Allows: n.dataPolicy().For(datapolicy.Console)}),
 		SignOn: consoleSignOn{n}, History: n.console.history, Clock: n.cfg.Clock, Log: n.part("console"),
 	})
 	n.console.login = n.console.server.Login

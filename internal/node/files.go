@@ -112,14 +112,15 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 		Segments: n.fs.segments, Blocks: n.fs.blocks, Cache: f.cache, Flush: n.flush,
 	})
 	f.tidier = volumes.NewTidier(n.replicas.Host().State(), n.cfg.Log)
-	f.servers = server.NewServers(n.id, n.ep, func(p ids.Node) bool {
+	n.openLinks()
+	f.servers = server.NewServers(n.id, n.sites.files, func(p ids.Node) bool {
 		m, known := n.catalog.Known()[p]
-		return known && !m.State.Belongs()
+		return known && !m.State.Belongs() || n.sites.files.Left(p)
 	}, n.part("fileserver"))
 	f.servers.FoldAfter = cfg.fold
 	f.servers.ConfirmWith(n.confirm)
 	f.servers.Patience, f.servers.Missed = n.catalog.Patience, n.replicas.Missed()
-	f.servers.ServeClients(server.Clients{Gate: n.gate, Storage: f.space.ForClients(), Secret: f.key})
+	f.servers.ServeClients(server.Clients{Gate: n.sites.files.Gate(), Storage: f.space.ForClients(), Secret: f.key})
 	if root := n.replicas.Root(); root != nil {
 		n.replicaAdded(root)
 	}
@@ -138,7 +139,9 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	undo.add(f.kept.Close)
 	f.tree = client.NewTree(client.Config{Self: n.id, Peers: n.ep, Own: f.space.Configure, Memory: f.kept.Memory, Lost: f.kept.Lost, IsMirror: n.catalog.IsMirror,
 		Members: n.catalog.StorageNodes, Used: f.space.Used, Storing: f.layout.Writable, Log: n.part("fileclient"), Patience: n.filePatience,
+		Fenced:     func() { n.sites.mounts.Fenced() },
 		Contention: &f.contention, SetAside: f.lostChanges.Keep, Evict: func(why string) { f.rollback.Lost(); n.job.manager.Evict(why) }}, n.catalog.FindVolume)
+	n.openRemoteVolumes()
 	f.direct = inproc.New(f.tree)
 	f.rollback = rollback.New(rollback.Config{Self: n.id, Venus: f.tree, Direct: f.direct, FS: cfg.FS, File: dir.Join(datadir.FileFollowed),
 		Mount: cfg.Mount, Entry: n.catalog.MountEntry, SetAside: f.lostChanges.Put, Log: n.part("rollback")})
@@ -203,7 +206,7 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 	waits := opctx.Policy{Patience: n.filePatience}
 	snapshots := snapshot.New(snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks, Memory: f.kept.Memory, Waits: waits})
 	proc := procfs.New(procfs.Config{Below: f.rollback, Disks: f.people.Disks(f.disks, procfs.Disks, f.accounts.PublishAt), Past: snapshots, MirrorRoot: n.mirrorRoot(snapshots),
-		Jobs: n.job.home, Members: n.catalog.Members, Volumes: n.catalog.AllVolumes, VolumeNamed: n.catalog.VolumeNamed, Load: n.tracker.Load, Volume: f.volumes.Describe,
+		Sites: n.sites.mounts, Jobs: n.job.home, Members: n.catalog.Members, Volumes: n.catalog.AllVolumes, VolumeNamed: n.catalog.VolumeNamed, Load: n.tracker.Load, Volume: f.volumes.Describe,
 		Node: func(ctx context.Context, m state.Member) *api.Member { return n.monitor.Member(ctx, m) }})
 	f.sessions, err = n.openSessionVolumes(sessionfs.Config{Below: proc, Client: f.tree, Memory: f.kept.Memory, Rewrite: f.rollback.Rewrite,
 		Session: func(v ids.Volume) bool { return n.catalog.Settings(v).Session }})
@@ -214,6 +217,7 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 		Device: fusefs.TreeDevice, Passthrough: true, Patience: n.catalog.Patience})
 	kernel := f.sessions.Attach(f.mount)
 	f.tree.SetKernel(treeKernel{kernel, f.people.Map})
+	n.sites.mounts.SetKernel(treeKernel{kernel, f.people.Map})
 	f.direct.SetKernel(kernel)
 	f.sockets.SetKernel(f.mount)
 	f.watch = n.newWatchService()

@@ -35,7 +35,6 @@ import (
 	"github.com/unum-os/unum/internal/node/halt"
 	"github.com/unum-os/unum/internal/node/leave"
 	"github.com/unum-os/unum/internal/node/members"
-	"github.com/unum-os/unum/internal/node/mirrors"
 	"github.com/unum-os/unum/internal/node/monitor"
 	"github.com/unum-os/unum/internal/node/notice"
 	"github.com/unum-os/unum/internal/node/offlineapi"
@@ -44,7 +43,6 @@ import (
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/node/shares"
 	"github.com/unum-os/unum/internal/node/signon"
-	"github.com/unum-os/unum/internal/node/sites"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/diskcache"
@@ -92,8 +90,7 @@ type Node struct {
 	tls      *pki.ServerCerts  // nil unless this is a storage node
 	shares   *shares.Service   // likewise
 	messages *messages.Service // likewise
-	sites    *sites.Service    // likewise
-	mirrors  *mirrors.Service  // likewise
+	sites    siteParts         // likewise
 	signOn   *signon.Service   // likewise
 
 	recovery   *recovery.Recoverer
@@ -214,7 +211,7 @@ func (n *Node) open(undo *cleanup) error {
 		FUSE: n.fs.mount, Lost: n.fs.lost, Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.fs.mounted.Load,
 		Shares: n.shares, UserMount: n.fs.user, Proxy: n.svc.proxy, Names: n.svc.names, Services: n.svc.controller,
 		MetricsError: func() error { return n.metrics.Err() }, FailingSchedules: n.svc.schedules.Failing, Loops: n.state.Loops(),
-		BackupProblems: n.svc.backups.Problems, HostCertificates: n.svc.certs.Problems, SiteProblems: n.mirrors.Problems,
+		BackupProblems: n.svc.backups.Problems, HostCertificates: n.svc.certs.Problems, SiteProblems: n.sites.mirrors.Problems,
 	})
 	n.terminals = n.newTerminals()
 	apiserver.Register(n.calls, n.apiConfig())
@@ -406,7 +403,7 @@ func (n *Node) parts() []part {
 		{"disks", n.runDisks}, {"blocks", f.blocks.Run}, {"block hints", f.refs.Run}, {"fences", n.replicas.RunFences}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.tidier.Run}, {"fsck", f.checker.Run}, {"repair speed", f.reliability.Run},
 		{"transactions", f.tx.Run}, {"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
-		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
+		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run}, {"sites", n.sites.links.Run}, {"remote volumes", n.sites.mounts.Run},
 		{"control", n.runControl}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"sockets", f.sockets.Run}, {"watch", f.watch.Run}, {"views", f.views.Run}, {"messages", n.messages.Run},
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"outages", j.judge.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run}, {"power", n.svc.power.Run},
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"sleep", n.inhibitSleep}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
@@ -414,7 +411,7 @@ func (n *Node) parts() []part {
 		{"certificates", n.svc.certs.Run}, {"https", n.svc.router.Run},
 		{"endpoints", n.svc.endpoints.Run}, {"probe", n.svc.probe.Run}, {"names", n.svc.names.Run}, {"proxy", n.svc.proxy.Run},
 		{"services", n.svc.controller.Run}, {"observer", n.events.observer.Run}, {"alerts", n.events.alerts.Run}, {"notices", n.terminals.Run},
-		{"sites", n.sites.Run}, {"mirrors", n.mirrors.Run},
+		{"mirrors", n.sites.mirrors.Run}, {"flock", n.sites.flock.Run},
 		{"shares", n.shares.Run}, // stops early, so that a floating address moves while this node still votes
 	}...)
 }

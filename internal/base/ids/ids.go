@@ -15,7 +15,12 @@ import (
 type Node uint64
 
 // String prints n as people see and type it: n1, n2, ...
-func (n Node) String() string { return "n" + strconv.FormatUint(uint64(n), 10) }
+func (n Node) String() string {
+	if l, _ := n.Guest(); l != 0 {
+		return "a node of another site"
+	}
+	return "n" + strconv.FormatUint(uint64(n), 10)
+}
 
 // ParseNode reads what String printed.
 func ParseNode(s string) (Node, error) {
@@ -54,7 +59,7 @@ func (v Volume) Root() Inode { return Inode(v)<<volumeShift | RootInode }
 // Volume returns the volume whose metadata the group keeps; 0 and false for the
 // record's.
 func (g Group) Volume() (Volume, bool) {
-	if g < RootGroup || g > MaxVolume.Group() {
+	if g < RootGroup || g > MaxVolume.Group() && (g < FirstRemote.Group() || g > LastRemote.Group()) {
 		return 0, false
 	}
 	return Volume(g - RootGroup), true

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/clusterdefs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
+	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/backup/repo"
@@ -69,6 +70,9 @@ func (f *createFlags) create(ctx context.Context, in invocation, client *api.Cli
 		return err
 	}
 	source, err := newCluster(ctx, client, in.meter)
+	if err == nil {
+		err = volumeio.CheckDestination(ctx, client, "", in.dest)
+	}
 	if err != nil {
 		return fromCluster(err)
 	}

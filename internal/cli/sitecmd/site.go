@@ -6,13 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/unum-os/unum/internal/base/printable"
@@ -37,7 +34,7 @@ cluster chooses its own name for the other. The commands need an administrator o
 	}
 	root.AddCommand(inviteCommand(), linkCommand(), grantCommand(), revokeCommand(), listCommand(), &cobra.Command{
 		Use: "remove NAME", Aliases: []string{"rm"}, Short: "End a link or an invitation", Args: cobra.ExactArgs(1), ValidArgsFunction: names,
-		Long: `End a link, with all its grants and transfers. Mirrors keep their files at both sites. The last
+		Long: `End a link, with its grants, transfers and jobs. Mirrors keep their files at both sites. The last
 snapshot that was sent of each volume stays too, until you delete it.`,
 		Example: "  sudo unum site remove annex",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -124,74 +121,19 @@ func linkCommand() *cobra.Command {
 	return cmd
 }
 
-type rightsMethod func(api.SitesClient, context.Context, *api.GrantSiteRequest, ...grpc.CallOption) (*api.SiteChanged, error)
-
-// changeRights completes a subcommand that names a site and volumes.
-func changeRights(cmd *cobra.Command, req *api.GrantSiteRequest, call rightsMethod) *cobra.Command {
-	cmd.Args, cmd.ValidArgsFunction = cobra.ExactArgs(1), names
-	cmd.Flags().StringSliceVar(&req.Volumes, "volume", nil, "the `VOLUME`; may be repeated")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if req.Name, req.Volumes = api.Text(args[0]), cleaned(req.Volumes); len(req.Volumes) == 0 {
-			return errors.New("name a volume with --volume")
-		}
-		return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
-			if _, err := call(c.Sites, ctx, req); err != nil || !req.Mirror {
-				return err
-			}
-			all, err := api.AllVolumes(ctx, c.Volumes, true)
-			warnOfInner(cmd.ErrOrStderr(), all, req.Volumes)
-			return err
-		})
-	}
-	return cmd
-}
-
-// warnOfInner names the volumes whose files the mirrors of the granted ones will lack.
-func warnOfInner(w io.Writer, all []*api.Volume, granted []string) {
-	for _, outer := range all {
-		if len(outer.Mount) == 0 || !slices.Contains(granted, outer.Name) {
-			continue
-		}
-		for _, v := range all {
-			if strings.HasPrefix(string(v.Mount), string(outer.Mount)+"/") {
-				fmt.Fprintf(w, "unum: warning: a mirror of %s will not contain volume %s, which needs its own\n", outer.Name, v.Name)
-			}
-		}
-	}
-}
-
-func grantCommand() *cobra.Command {
-	var req api.GrantSiteRequest
-	cmd := changeRights(&cobra.Command{
-		Use: "grant NAME", Short: "Let a site mirror a volume",
-		Long: `Let a site mirror a volume. Its administrators can then read every file in that volume, whatever
-the file's permissions. Volumes that are mounted inside it need their own grants.`,
-		Example: "  sudo unum site grant annex --volume shop --mirror",
-	}, &req, api.SitesClient.Grant)
-	cmd.Flags().BoolVar(&req.Mirror, "mirror", false, "allow unum volume mirror")
-	return cmd
-}
-
-func revokeCommand() *cobra.Command {
-	return changeRights(&cobra.Command{
-		Use: "revoke NAME", Short: "Withdraw a grant",
-		Long: "Withdraw a grant, and end its transfer at once. The site keeps what it has copied.", Example: "  sudo unum site revoke annex --volume shop",
-	}, &api.GrantSiteRequest{}, api.SitesClient.Revoke)
-}
-
 // siteJSON is a site as --json shows it.
 type siteJSON struct {
-	Name    string   `json:"name"`
-	State   string   `json:"state"`
-	Granted []string `json:"granted"`
-	Offered []string `json:"offered"`
-	Problem string   `json:"problem,omitempty"`
+	Name    string     `json:"name"`
+	State   string     `json:"state"`
+	Granted rightsJSON `json:"granted"`
+	Offered rightsJSON `json:"offered"`
+	Problem string     `json:"problem,omitempty"`
 }
 
 func listCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List the sites", Args: cobra.NoArgs,
-		Long: "List the sites, the volumes that you have granted to each, and those that it offers to you.", Example: "  sudo unum site list",
+		Long: "List the sites, what you have granted to each, and what it offers to you.", Example: "  sudo unum site list",
 	}
 	asJSON := cmd.Flags().Bool("json", false, "as JSON")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -203,8 +145,8 @@ func listCommand() *cobra.Command {
 			list, w := []siteJSON{}, table.New(cmd.OutOrStdout())
 			fmt.Fprintln(w, "SITE\tSTATE\tGRANTED\tOFFERED\tPROBLEM")
 			for _, s := range r.Sites {
-				list = append(list, siteJSON{s.Name, s.State, append([]string{}, s.Granted...), append([]string{}, s.Offered...), s.Problem})
-				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", s.Name, s.State, cell(s.Granted...), cell(s.Offered...), cell(s.Problem))
+				list = append(list, siteJSON{s.Name, s.State, toRightsJSON(s.Granted), toRightsJSON(s.Offered), s.Problem})
+				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", s.Name, s.State, rightsCell(s.Granted), rightsCell(s.Offered), cell(s.Problem))
 			}
 			if *asJSON {
 				return cmdenv.JSON(cmd.OutOrStdout(), list)

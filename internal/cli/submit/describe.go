@@ -87,6 +87,7 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 	row(r.Held, "held", "yes")
 	row(r.Retries > 0, "retries", r.Retries)
 	row(r.NoRestart, "restart", "no")
+	row(len(r.Sites) > 0, "sites", strings.Join(r.Sites, ", "))
 	row(r.Preemptible, "preemptible", "yes")
 	row(r.Patience != nil, "patience", r.Patience.AsDuration().String())
 	row(r.CheckpointEvery != nil, "checkpoint", "every "+r.CheckpointEvery.AsDuration().String())

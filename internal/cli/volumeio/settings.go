@@ -44,9 +44,25 @@ func (r *Receiver) set(req *api.SetVolumeRequest) error {
 
 // followSettings takes over a backup's settings before its files are written, if the volume is to get them.
 func (r *Receiver) followSettings(h *backup.Head) error {
+	if h.Settings != nil && h.Settings.Require != "" { // it follows the files in any case
+		if err := r.set(&api.SetVolumeRequest{Require: &h.Settings.Require, RequireMore: true}); err != nil {
+			return err
+		}
+	}
 	if !r.Settings || h.Settings == nil || reflect.DeepEqual(r.settings, h.Settings) {
 		return nil
 	}
 	r.settings = h.Settings
 	return r.setLayout(*h.Settings)
+}
+
+// CheckDestination refuses a destination that lacks the labels which a volume requires, or any volume for "".
+func CheckDestination(ctx context.Context, c *api.Client, volume, destination string) error {
+	ctx, cancel := context.WithTimeout(ctx, volumeTimeout)
+	defer cancel()
+	_, err := c.Endorsed.Check(ctx, &api.CheckDestinationRequest{Volume: api.Text(volume), Destination: api.Text(destination)})
+	if errs.Has(err, errs.NotSupported) { // an older daemon, in whose cluster no volume has a requirement
+		return nil
+	}
+	return err
 }

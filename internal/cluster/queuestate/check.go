@@ -119,6 +119,7 @@ func (r *Request) check() error {
 		atMost(len(r.Partitions), MaxChoices, "partitions to choose from"),
 		(&Amount{Resources: r.Licenses}).Check(),
 		r.checkLayouts(),
+		atMost(len(strings.Join(r.Sites, ",")), MaxPath, "bytes in the names of the sites"),
 	)
 }
 
@@ -174,7 +175,7 @@ func (s *Submission) Check() error {
 }
 
 func (d *Decision) check() error {
-	if err := atMost(max(len(d.Orders), len(d.Starts), len(d.Failures)), MaxDecision, "entries in a decision"); err != nil {
+	if err := atMost(max(len(d.Orders), len(d.Starts), len(d.Failures), len(d.Departures)), MaxDecision, "entries in a decision"); err != nil {
 		return err
 	}
 	for _, o := range d.Orders {
@@ -213,7 +214,7 @@ func distinct(nodes []ids.Node) bool {
 // long are not errors: the state machine shortens or omits them.
 func (c *Command) Check() error {
 	kinds := 0
-	for _, is := range []bool{c.Submit != nil, c.Change != nil, c.Decision != nil, c.Capacity != nil, c.Restore != nil, c.Update != nil, c.Mailed != 0} {
+	for _, is := range []bool{c.Submit != nil, c.Change != nil, c.Decision != nil, c.Capacity != nil, c.Restore != nil, c.Update != nil, c.Mailed != 0, len(c.News) > 0} {
 		if is {
 			kinds++
 		}
@@ -227,6 +228,8 @@ func (c *Command) Check() error {
 		return c.Submit.Submission.Check()
 	case c.Update != nil, c.Mailed != 0: // Submission.Update checks its result
 		return nil
+	case len(c.News) > 0:
+		return atMost(len(c.News), MaxDecision, "reports of a site")
 	case c.Restore != nil:
 		return c.Restore.check()
 	case c.Decision != nil:

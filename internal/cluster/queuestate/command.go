@@ -18,6 +18,7 @@ type Command struct {
 	Restore  *Restore  `cbor:"5,keyasint,omitempty"` // needs RestoreRules
 	Update   *Update   `cbor:"6,keyasint,omitempty"` // needs SiteRules
 	Mailed   uint64    `cbor:"7,keyasint,omitempty"` // removes the Notice with this number; needs SiteRules
+	News     []News    `cbor:"8,keyasint,omitempty"` // needs SiteRules
 }
 
 // Needs returns the rule version that the command needs.
@@ -38,7 +39,7 @@ func (c *Command) siteParts(remove bool) (found bool) {
 			clear()
 		}
 	}
-	part(c.Update != nil || c.Mailed != 0, func() { c.Update, c.Mailed = nil, 0 })
+	part(c.Update != nil || c.Mailed != 0 || c.News != nil, func() { c.Update, c.Mailed, c.News = nil, 0, nil })
 	if c.Capacity != nil {
 		part(c.Capacity.Mail, func() { c.Capacity.Mail = false })
 	}
@@ -48,7 +49,7 @@ func (c *Command) siteParts(remove bool) (found bool) {
 		part(len(r.Layouts)+len(r.Partitions)+len(r.Licenses) > 0 || r.Reservation != "" || r.AnyOf || r.Interactive, func() {
 			r.Layouts, r.Partitions, r.Licenses, r.Reservation, r.AnyOf, r.Interactive = nil, nil, nil, "", false, false
 		})
-		part(r.Split != nil, func() { r.Split = nil })
+		part(r.Split != nil || len(r.Sites) > 0 || r.Visitor != nil, func() { r.Split, r.Sites, r.Visitor = nil, nil, nil })
 		for i := range r.After {
 			d := &r.After[i]
 			part(d.Delay != 0, func() { d.Delay = 0 })
@@ -56,6 +57,7 @@ func (c *Command) siteParts(remove bool) (found bool) {
 		}
 	}
 	if d := c.Decision; d != nil {
+		part(len(d.Departures) > 0, func() { d.Departures = nil })
 		for _, o := range d.Orders {
 			part(o.Move != nil && o.Move.Until != 0, func() { o.Move.Until = 0 })
 		}
@@ -109,6 +111,8 @@ type Decision struct {
 	Orders   []Order   `cbor:"2,keyasint,omitempty"`
 	Starts   []Start   `cbor:"3,keyasint,omitempty"`
 	Failures []Failure `cbor:"4,keyasint,omitempty"`
+
+	Departures []Departure `cbor:"5,keyasint,omitempty"` // needs SiteRules
 }
 
 // Start places a pending task, or one that waits to run again.

@@ -92,6 +92,9 @@ type Request struct {
 	Interactive bool       `cbor:"23,keyasint,omitempty"` // it holds an allocation for a terminal, and never yields
 
 	Split *Split `cbor:"24,keyasint,omitempty"`
+
+	Sites   []string `cbor:"25,keyasint,omitempty"` // where it may run if it finds no room; see AnySite
+	Visitor *Visitor `cbor:"26,keyasint,omitempty"` // it is another site's job
 }
 
 // Split says that a task consists of equal processes, which Slurm calls tasks. They may be spread unevenly, over at least as

@@ -43,6 +43,8 @@ type Task struct {
 	Limit int64 `cbor:"21,keyasint,omitempty"`
 	// Shares has an entry for each node if they differ. Each is then their mean, rounded down.
 	Shares []Share `cbor:"22,keyasint,omitempty"`
+	// Away is set while another site has the task. It then has no Nodes.
+	Away *Away `cbor:"23,keyasint,omitempty"`
 }
 
 // On returns what is reserved on one of the task's nodes.
@@ -114,6 +116,7 @@ type Record struct {
 
 	Partition string          `cbor:"15,keyasint,omitempty"`
 	Steps     []jobstate.Step `cbor:"16,keyasint,omitempty"` // of its last run
+	Away      *Away           `cbor:"17,keyasint,omitempty"` // likewise
 }
 
 // Usage is what one user's jobs used in one hour. A task is charged for its allocation whenever a run of it ends or is

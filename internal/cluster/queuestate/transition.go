@@ -36,18 +36,8 @@ func (a *Active) Place(s *Submission, start *Start, now int64) bool {
 	if len(start.Shares) > 0 {
 		allowed = s.Request.Split != nil && len(start.Nodes) <= int(s.Request.Split.Nodes)
 	}
-	if s.Held || a.Placed() || !allowed {
+	if !allowed || !a.take(s, start.Job, now) {
 		return false
-	}
-	if a.Job == 0 {
-		if !s.activate(start.Job) {
-			return false
-		}
-		a.Task = Task{Job: start.Job, Submission: s.ID, Start: now}
-		a.Record = jobstate.Job{
-			ID: start.Job, Incarnation: 1, Home: s.Home, State: jobstate.Waiting,
-			Spec: jobstate.Spec{UID: s.UID, Name: s.Name, Argv: s.Argv, Cwd: s.Cwd, Detached: true, Restart: true},
-		}
 	}
 	a.Nodes, a.Each, a.GPUs, a.Partition, a.Changed = start.Nodes, start.Each, start.GPUs, start.Partition, now
 	a.Shares, a.Starts = start.Shares, a.Starts+1
@@ -55,10 +45,25 @@ func (a *Active) Place(s *Submission, start *Start, now int64) bool {
 	return true
 }
 
+// take reports whether a task may be placed or sent away. If so, it makes a pending one active.
+func (a *Active) take(s *Submission, job ids.Job, now int64) bool {
+	if s.Held || a.Placed() || a.Away != nil || a.Job == 0 && !s.activate(job) {
+		return false
+	}
+	if a.Job == 0 {
+		a.Task = Task{Job: job, Submission: s.ID, Start: now}
+		a.Record = jobstate.Job{
+			ID: job, Incarnation: 1, Home: s.Home, State: jobstate.Waiting,
+			Spec: jobstate.Spec{UID: s.UID, Name: s.Name, Argv: s.Argv, Cwd: s.Cwd, Detached: true, Restart: true},
+		}
+	}
+	return true
+}
+
 // Order gives a placed task an order other than Move, and reports whether that changed it. Nothing replaces Stop, and
 // only Stop replaces Requeue.
 func (a *Active) Order(want Want, why string, now int64) (charge Charge, changed bool) {
-	if !a.Placed() || want == a.Want || a.Want >= Requeue && want < a.Want {
+	if !a.MayRun() || want == a.Want || a.Want >= Requeue && want < a.Want {
 		return Charge{}, false
 	}
 	if want == Suspend || a.Want == Suspend {
@@ -118,6 +123,9 @@ func addTimes(a, b int64) int64 { return a + min(b, math.MaxInt64-a) }
 func (a *Active) Report(s *Submission, report jobstate.Job, from ids.Node, now int64) (Effect, *jobstate.Refusal) {
 	if report.State == jobstate.Waiting {
 		return Effect{}, &jobstate.Refusal{Class: errs.Stale, Why: fmt.Sprintf("job %d is queued, so only the scheduler places it", a.Job)}
+	}
+	if a.Away != nil {
+		return Effect{}, &jobstate.Refusal{Class: errs.Stale, Why: fmt.Sprintf("job %d is at site %s", a.Job, a.Away.Site)}
 	}
 	patience := report.Spec.Patience // only the node reads the launch specification
 	report.Home, report.Spec = a.Record.Home, a.Record.Spec

@@ -21,6 +21,8 @@ const (
 	maxMessage = 256 << 10
 	// maxErrorText bounds the bytes of a peer's error.
 	maxErrorText = 600
+	// maxHeader bounds the name of a method, or an error, in bytes.
+	maxHeader = 32 << 10
 )
 
 // header precedes each message. A request has Method, and a failure has Text.
@@ -40,20 +42,22 @@ func Send(w io.Writer, message any, failure error) error {
 
 // Receive reverses Send.
 func Receive(r io.Reader, message any) error {
-	_, body, err := receive(r)
+	_, body, err := receive(r, maxMessage)
 	if err != nil {
 		return err
 	}
 	return wire.Unmarshal(body, message)
 }
 
-func receive(r io.Reader) (method string, body []byte, _ error) {
-	f, err := wire.ReadFrame(r, maxMessage)
+func receive(r io.Reader, limit int) (method string, body []byte, _ error) {
+	f, err := wire.ReadFrame(r, limit)
 	if err != nil {
 		return "", nil, broken(err)
 	}
 	var h header
-	if len(f.Header) > 0 {
+	if len(f.Header) > maxHeader {
+		return "", nil, errs.E(errs.Corrupt, "", "", "the other site has sent an invalid message")
+	} else if len(f.Header) > 0 {
 		err = wire.Unmarshal(f.Header, &h)
 	}
 	if err == nil && h.Text != "" {

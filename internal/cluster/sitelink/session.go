@@ -27,10 +27,13 @@ const (
 	writeLimit = 5 * time.Minute
 	// window is how many bytes a body may be ahead of its reader: 800 Mbit/s at 40 ms.
 	window = 4 << 20
-	// maxCalls bounds the calls of each end. A peer that exceeds it twice over is disconnected.
+	// maxCalls bounds each end's calls of one method, so that calls which wait do not block those that they wait for. A peer that
+	// exceeds it twice over is disconnected.
 	maxCalls = 32
-	// callEvery is the least time between two calls that the peer begins.
-	callEvery = 5 * time.Millisecond
+	// maxStreams bounds the peer's calls of all methods, and maxRequested the bytes of their requests.
+	maxStreams, maxRequested = 1024, 256 << 20
+	// callEvery is the least mean time between two calls that the peer begins, over callBurst.
+	callEvery, callBurst = 500 * time.Microsecond, time.Second
 	// chunk is the most bytes of a body in one message.
 	chunk = 64 << 10
 )
@@ -41,7 +44,7 @@ type Handler func(ctx context.Context, method string, request []byte) (reply any
 // Session is an established connection.
 type Session struct {
 	mux   *yamux.Session
-	calls chan struct{} // a semaphore
+	calls sync.Map // for each method, a semaphore
 }
 
 // watched fails when the peer is silent. A deadline for pings would also fail on a link that is only full.
@@ -66,12 +69,12 @@ func NewSession(conn net.Conn, dialled bool) *Session {
 	if dialled {
 		start = yamux.Client
 	}
-	mux, err := start(watched{conn}, &yamux.Config{AcceptBacklog: maxCalls, KeepAliveInterval: pingEvery, ConnectionWriteTimeout: writeLimit,
+	mux, err := start(watched{conn}, &yamux.Config{AcceptBacklog: 4 * maxCalls, KeepAliveInterval: pingEvery, ConnectionWriteTimeout: writeLimit,
 		MaxStreamWindowSize: window, StreamOpenTimeout: writeLimit, LogOutput: io.Discard})
 	if err != nil {
 		panic(err) // the configuration is constant
 	}
-	return &Session{mux, make(chan struct{}, maxCalls)}
+	return &Session{mux: mux}
 }
 
 // Close ends all calls.
@@ -89,26 +92,57 @@ func (s *Session) Serve(ctx context.Context, h Handler) error {
 			s.mux.Ping()
 		}
 	})
-	var serving atomic.Int32
-	for {
+	load, receiving := peerLoad{calls: map[string]int{}}, make(chan struct{}, 2*maxCalls)
+	for due := time.Now(); ; clock.Sleep(ctx, time.Until(due)-callBurst) {
+		receiving <- struct{}{} // the end of the session frees them
 		stream, err := s.mux.AcceptStream()
-		if err != nil {
+		if err != nil && load.exceeded.Load() {
+			return errs.E(errs.Busy, "", "", "the other site has made too many calls at once")
+		} else if err != nil {
 			return broken(err)
 		}
-		if serving.Add(1) > 2*maxCalls {
-			return errs.E(errs.Busy, "", "", "the other site has made more than %d calls at once", maxCalls)
-		}
 		running.Go(func() {
-			defer serving.Add(-1)
-			serve(ctx, stream, h)
+			method, request, err := receive(stream, wire.MaxFrame)
+			<-receiving
+			defer load.add(method, -1, -len(request))
+			if load.add(method, 1, len(request)); load.exceeded.Load() {
+				s.Close()
+				return
+			}
+			serve(ctx, stream, func(ctx context.Context) (any, func(io.Writer) error, error) {
+				if err != nil {
+					return nil, nil, err
+				}
+				return h(ctx, method, request)
+			})
 		})
-		clock.Sleep(ctx, callEvery)
+		due = time.Now().Add(max(time.Until(due), 0) + callEvery)
+	}
+}
+
+// peerLoad counts the peer's calls in progress.
+type peerLoad struct {
+	exceeded atomic.Bool
+
+	mu             sync.Mutex
+	calls          map[string]int
+	streams, bytes int
+}
+
+func (l *peerLoad) add(method string, calls, bytes int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.streams, l.bytes = l.streams+calls, l.bytes+bytes
+	if l.calls[method] += calls; l.calls[method] == 0 {
+		delete(l.calls, method)
+	}
+	if l.calls[method] > 2*maxCalls || l.streams > maxStreams || l.bytes > maxRequested {
+		l.exceeded.Store(true)
 	}
 }
 
 // serve returns when the caller has closed the stream too, so that a stream counts for as long as it takes memory.
-func serve(ctx context.Context, stream *yamux.Stream, h Handler) {
-	method, request, err := receive(stream)
+func serve(ctx context.Context, stream *yamux.Stream, answer func(context.Context) (any, func(io.Writer) error, error)) {
 	ctx, cancel := context.WithCancel(ctx)
 	var closed sync.WaitGroup
 	defer closed.Wait()
@@ -118,10 +152,7 @@ func serve(ctx context.Context, stream *yamux.Stream, h Handler) {
 		cancel()
 		stream.SetWriteDeadline(time.Unix(1, 0))
 	})
-	if err != nil {
-		return
-	}
-	reply, body, err := h(ctx, method, request)
+	reply, body, err := answer(ctx)
 	if _ = Send(stream, reply, err); err != nil || body == nil { // after a failure of the stream, body fails and cleans up
 		return
 	}
@@ -164,27 +195,55 @@ func (s *Session) Call(ctx context.Context, method string, request, reply any) e
 
 // Open makes a call and returns its body. The call lasts until ctx ends.
 func (s *Session) Open(ctx context.Context, method string, request, reply any) (io.Reader, error) {
-	select {
-	case s.calls <- struct{}{}:
-	case <-ctx.Done():
-		return nil, errs.E(errs.Timeout, "", "", "the other site has not finished earlier requests")
-	}
-	stream, err := s.mux.OpenStream()
-	if err != nil {
-		<-s.calls
-		return nil, broken(err)
-	}
-	b := &bodyReader{ctx: ctx, stream: stream}
-	context.AfterFunc(ctx, func() { b.drain(); <-s.calls })
-	if err := wire.WriteFrame(stream, 0, wire.MustMarshal(header{Method: method}), wire.MustMarshal(request)); err != nil {
-		return nil, broken(err)
-	}
-	message, err := b.next()
+	message, body, err := s.open(ctx, method, wire.MustMarshal(request))
 	if err != nil {
 		return nil, err
 	}
-	return b, wire.Unmarshal(message, reply)
+	return body, wire.Unmarshal(message, reply)
 }
+
+// Forward is Call with encoded messages.
+func (s *Session) Forward(ctx context.Context, method string, request []byte) ([]byte, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	reply, _, err := s.open(ctx, method, request)
+	return reply, err
+}
+
+func (s *Session) open(ctx context.Context, method string, request []byte) (reply []byte, body io.Reader, err error) {
+	semaphore, _ := s.calls.LoadOrStore(method, make(chan struct{}, maxCalls))
+	calls := semaphore.(chan struct{})
+	select {
+	case calls <- struct{}{}:
+	case <-ctx.Done():
+		return nil, nil, errs.E(errs.Timeout, "", "", "the other site has not finished earlier requests")
+	}
+	// yamux blocks for as long as the peer accepts or reads nothing, whatever ctx says.
+	sent := make(chan error, 1)
+	b := &bodyReader{ctx: ctx}
+	go func() {
+		var err error
+		if b.stream, err = s.mux.OpenStream(); err != nil {
+			<-calls
+		} else {
+			context.AfterFunc(ctx, func() { b.drain(); <-calls })
+			err = wire.WriteFrame(b.stream, 0, wire.MustMarshal(header{Method: method}), request)
+		}
+		sent <- err
+	}()
+	select {
+	case err = <-sent:
+	case <-ctx.Done():
+		return nil, nil, errLate
+	}
+	if err != nil {
+		return nil, nil, broken(err)
+	}
+	reply, err = b.next()
+	return reply, b, err
+}
+
+var errLate = errs.E(errs.Timeout, "", "", "the other site has not answered in time")
 
 type bodyReader struct {
 	ctx     context.Context
@@ -197,10 +256,10 @@ type bodyReader struct {
 func (b *bodyReader) next() (message []byte, err error) {
 	if b.reading.TryLock() { // otherwise drain has it
 		defer b.reading.Unlock()
-		_, message, err = receive(b.stream)
+		_, message, err = receive(b.stream, wire.MaxFrame)
 	}
 	if b.ctx.Err() != nil {
-		return nil, errs.E(errs.Timeout, "", "", "the other site has not answered in time")
+		return nil, errLate
 	}
 	return message, err
 }
@@ -209,7 +268,7 @@ func (b *bodyReader) next() (message []byte, err error) {
 func (b *bodyReader) drain() {
 	b.stream.SetDeadline(time.Unix(1, 0))
 	b.stream.Close()
-	b.reading.Lock() // for good
+	b.reading.Lock() // never unlocked
 	b.stream.SetReadDeadline(time.Time{})
 	io.Copy(io.Discard, b.stream)
 }

@@ -126,11 +126,33 @@ func TestBodies(t *testing.T) {
 }
 
 func TestFloodEndsTheSession(t *testing.T) {
-	s, ended := connect(t, nil)
+	s, ended := connect(t, func(context.Context, string, []byte) (any, func(io.Writer) error, error) { return 0, nil, nil })
 	for range 3 * maxCalls {
-		s.mux.OpenStream()
+		if stream, err := s.mux.OpenStream(); err == nil {
+			Send(stream, 0, nil)
+		}
 	}
 	if err := <-ended; !errs.Has(err, errs.Busy) {
+		t.Fatal(err)
+	}
+}
+
+func TestWaitingCallsBlockNoOtherMethod(t *testing.T) {
+	arrived := make(chan struct{}, 3*maxCalls)
+	s, _ := connect(t, func(ctx context.Context, method string, _ []byte) (any, func(io.Writer) error, error) {
+		if method == "wait" {
+			arrived <- struct{}{}
+			<-ctx.Done()
+		}
+		return 0, nil, nil
+	})
+	for range cap(arrived) {
+		go s.Call(t.Context(), "wait", 0, new(int))
+	}
+	for range maxCalls {
+		<-arrived
+	}
+	if err := s.Call(t.Context(), "renew", make([]byte, 2<<20), new(int)); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -42,6 +42,7 @@ const (
 	CertificateObject ObjectKind = 21 // for HTTPS, or the ACME account; its private key is encrypted
 	LinkObject        ObjectKind = 22 // a link to another cluster, with its grants
 	SignOnObject      ObjectKind = 23 // the identity providers and the identities of users; its value is encrypted
+	EndorsementObject ObjectKind = 24 // the labels that an administrator vouches for
 )
 
 // String returns the kind's name. The machine stores it, so naming a later kind needs a rule version.
@@ -90,7 +91,7 @@ func (t *txn) mayChangeObject(c *ObjectChange) bool {
 	if (c.Object.Kind == AddressObject || c.Object.Kind == FenceObject) && !t.rights.who.System {
 		return false
 	}
-	if (c.Object.Kind == LinkObject || c.Object.Kind == SignOnObject) && (c.Object.Owner != 0 || !t.rights.stores) {
+	if (c.Object.Kind == LinkObject || c.Object.Kind == SignOnObject || c.Object.Kind == EndorsementObject) && (c.Object.Owner != 0 || !t.rights.stores) {
 		return false
 	}
 	if t.rights.who.System {

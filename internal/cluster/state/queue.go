@@ -86,6 +86,8 @@ func (t *txn) queue(c *queuestate.Command) (id ids.Job, r Refusal) {
 		r = t.decide(c.Decision)
 	case c.Update != nil:
 		r = t.update(c.Update)
+	case len(c.News) > 0:
+		t.hear(c.News)
 	case c.Mailed != 0:
 		t.dropNotice(c.Mailed)
 	default:
@@ -157,12 +159,15 @@ func (t *txn) decide(d *queuestate.Decision) Refusal {
 			t.start(&start)
 		}
 	}
+	for _, leave := range d.Departures {
+		t.activate(leave.Job, func(a *queuestate.Active, s *queuestate.Submission) bool { return a.Depart(s, leave, t.count.Time) })
+	}
 	for _, f := range d.Failures {
 		s, why := t.submission(f.Job), Cut(f.Why, MaxText)
 		if s == nil || t.outdated(s) {
 			continue
 		}
-		if a, ok := t.task(f.Job); ok && !a.Placed() {
+		if a, ok := t.task(f.Job); ok && !a.MayRun() {
 			was := a.Record
 			t.endRun(s, &a, &was, a.Abandon(&s.Submission, queuestate.Failed, why, t.count.Time))
 		} else if s.ID == f.Job && dropFailed(s, f.Tasks, why) {
@@ -186,13 +191,35 @@ func dropFailed(s *submission, tasks queuestate.Ranges, why string) bool {
 }
 
 func (t *txn) start(start *queuestate.Start) {
-	s := t.submission(start.Job)
-	a, again := t.task(start.Job)
-	was := a.Record
 	if len(start.Receipt) > MaxReceipt {
 		start.Receipt = nil
 	}
-	if s == nil || t.outdated(s) || !again && t.count.Unfinished >= MaxUnfinished || !a.Place(&s.Submission, start, t.count.Time) {
+	t.activate(start.Job, func(a *queuestate.Active, s *queuestate.Submission) bool { return a.Place(s, start, t.count.Time) })
+}
+
+// hear records what has become of tasks at other sites.
+func (t *txn) hear(news []queuestate.News) {
+	for _, n := range news {
+		a, ok := t.task(n.Job)
+		if !ok {
+			continue
+		}
+		if n.End != nil {
+			n.End.Text = Cut(n.End.Text, MaxText)
+		}
+		s, was := t.submission(n.Job), a.Record
+		if e, applies := a.Hear(&s.Submission, &n, t.count.Time); applies {
+			t.endRun(s, &a, &was, e)
+		}
+	}
+}
+
+// activate stores a pending or unplaced task, if a transition applies to it.
+func (t *txn) activate(job ids.Job, transition func(*queuestate.Active, *queuestate.Submission) bool) {
+	s := t.submission(job)
+	a, again := t.task(job)
+	was := a.Record
+	if s == nil || t.outdated(s) || !again && t.count.Unfinished >= MaxUnfinished || !transition(&a, &s.Submission) {
 		return
 	}
 	t.storeJob(&a.Record, &was)
@@ -275,7 +302,7 @@ func (t *txn) storeEffect(s *submission, a *queuestate.Active, was *jobstate.Job
 	t.chargeEnd(s.UID, 0)
 	t.addRecord(s, e.Record)
 	t.noteInterruption(&a.Record, was, e.Record.Outcome == queuestate.NodeFailed)
-	if e.Record.Outcome == queuestate.Completed {
+	if e.Record.Outcome == queuestate.Completed && e.Record.Away == nil {
 		t.learn(s, e.Used)
 	}
 }
@@ -308,7 +335,7 @@ func (t *txn) change(c *queuestate.Change) Refusal {
 	case queuestate.OpCancel:
 		return t.cancel(s, tasks, cmp.Or(why, "cancelled"), c.Job)
 	case queuestate.OpRequeue:
-		placed := slices.DeleteFunc(t.tasksOf(s, tasks), func(a queuestate.Active) bool { return !a.Placed() || a.Want == queuestate.Stop })
+		placed := slices.DeleteFunc(t.tasksOf(s, tasks), func(a queuestate.Active) bool { return !a.MayRun() || a.Want == queuestate.Stop })
 		if len(placed) == 0 {
 			return no(errs.Invalid, "job %d is not running, or is being cancelled", c.Job)
 		}
@@ -352,7 +379,7 @@ func (t *txn) cancel(s *submission, tasks queuestate.Ranges, why string, named i
 		return no(errs.NotFound, "the selected tasks of job %d have already ended", named)
 	}
 	for i := range active {
-		if a, was := &active[i], active[i].Record; a.Placed() {
+		if a, was := &active[i], active[i].Record; a.MayRun() {
 			t.order(s, a, queuestate.Stop, why)
 		} else {
 			t.storeEffect(s, a, &was, a.Abandon(&s.Submission, queuestate.Cancelled, why, t.count.Time))

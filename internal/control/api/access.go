@@ -177,6 +177,9 @@ var access = map[string]rule{
 
 	Events_List_FullMethodName: everyone,
 	// These services admit the cluster's administrators.
+	DataPolicy_Endorse_FullMethodName: everyone,
+	DataPolicy_List_FullMethodName:    everyone,
+	DataPolicy_Check_FullMethodName:   everyone,
 	Sites_Invite_FullMethodName:       everyone,
 	Sites_Link_FullMethodName:         everyone,
 	Sites_Grant_FullMethodName:        everyone,

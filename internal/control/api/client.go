@@ -47,6 +47,7 @@ type Client struct {
 	Events    EventsClient
 	Alerts    AlertsClient
 	Sites     SitesClient
+	Endorsed  DataPolicyClient
 	Mirrors   MirrorsClient
 	SignOn    SignOnClient
 	Backups   BackupsClient
@@ -94,6 +95,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	}
 	c.Node, c.Jobs, c.Record, c.Users, c.Lost = NewNodeClient(c.cc), NewJobsClient(c.cc), NewRecordClient(c.cc), NewUsersClient(c.cc), NewLostClient(c.cc)
 	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
+	c.Endorsed = NewDataPolicyClient(c.cc)
 	c.Sites, c.Mirrors, c.SignOn = NewSitesClient(c.cc), NewMirrorsClient(c.cc), NewSignOnClient(c.cc)
 	c.Events, c.Alerts = NewEventsClient(c.cc), NewAlertsClient(c.cc)
 	c.Processes, c.Notices = NewProcessesClient(c.cc), NewNoticesClient(c.cc)

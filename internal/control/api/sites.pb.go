@@ -198,7 +198,10 @@ type GrantSiteRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Volumes       []string               `protobuf:"bytes,2,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	Mirror        bool                   `protobuf:"varint,3,opt,name=mirror,proto3" json:"mirror,omitempty"` // the site may copy all of their files; Grant needs it
+	Mirror        bool                   `protobuf:"varint,3,opt,name=mirror,proto3" json:"mirror,omitempty"` // the site may copy all of their files, instead of its users using them
+	ReadOnly      bool                   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	Users         map[string]string      `protobuf:"bytes,5,rep,name=users,proto3" json:"users,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // from its users' names to this cluster's; Revoke reads only the keys
+	Jobs          *uint32                `protobuf:"varint,6,opt,name=jobs,proto3,oneof" json:"jobs,omitempty"`                                                                      // how many it may run here at once
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -252,6 +255,27 @@ func (x *GrantSiteRequest) GetMirror() bool {
 		return x.Mirror
 	}
 	return false
+}
+
+func (x *GrantSiteRequest) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *GrantSiteRequest) GetUsers() map[string]string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *GrantSiteRequest) GetJobs() uint32 {
+	if x != nil && x.Jobs != nil {
+		return *x.Jobs
+	}
+	return 0
 }
 
 type RemoveSiteRequest struct {
@@ -419,8 +443,8 @@ type LinkedSite struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"` // invited, expired, connected or unreachable
 	Problem       string                 `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
-	Granted       []string               `protobuf:"bytes,4,rep,name=granted,proto3" json:"granted,omitempty"` // volumes of this cluster
-	Offered       []string               `protobuf:"bytes,5,rep,name=offered,proto3" json:"offered,omitempty"` // its volumes; known only while it is connected
+	Granted       *SiteRights            `protobuf:"bytes,4,opt,name=granted,proto3" json:"granted,omitempty"`
+	Offered       *SiteRights            `protobuf:"bytes,5,opt,name=offered,proto3" json:"offered,omitempty"` // known only while it is connected
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -476,18 +500,314 @@ func (x *LinkedSite) GetProblem() string {
 	return ""
 }
 
-func (x *LinkedSite) GetGranted() []string {
+func (x *LinkedSite) GetGranted() *SiteRights {
 	if x != nil {
 		return x.Granted
 	}
 	return nil
 }
 
-func (x *LinkedSite) GetOffered() []string {
+func (x *LinkedSite) GetOffered() *SiteRights {
 	if x != nil {
 		return x.Offered
 	}
 	return nil
+}
+
+type SiteRights struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Mirror        []string               `protobuf:"bytes,1,rep,name=mirror,proto3" json:"mirror,omitempty"` // volumes
+	Read          []string               `protobuf:"bytes,2,rep,name=read,proto3" json:"read,omitempty"`
+	Write         []string               `protobuf:"bytes,3,rep,name=write,proto3" json:"write,omitempty"`
+	Users         map[string]string      `protobuf:"bytes,4,rep,name=users,proto3" json:"users,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // from the names of the site that has the rights
+	Jobs          uint32                 `protobuf:"varint,5,opt,name=jobs,proto3" json:"jobs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SiteRights) Reset() {
+	*x = SiteRights{}
+	mi := &file_sites_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SiteRights) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SiteRights) ProtoMessage() {}
+
+func (x *SiteRights) ProtoReflect() protoreflect.Message {
+	mi := &file_sites_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SiteRights.ProtoReflect.Descriptor instead.
+func (*SiteRights) Descriptor() ([]byte, []int) {
+	return file_sites_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *SiteRights) GetMirror() []string {
+	if x != nil {
+		return x.Mirror
+	}
+	return nil
+}
+
+func (x *SiteRights) GetRead() []string {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+func (x *SiteRights) GetWrite() []string {
+	if x != nil {
+		return x.Write
+	}
+	return nil
+}
+
+func (x *SiteRights) GetUsers() map[string]string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *SiteRights) GetJobs() uint32 {
+	if x != nil {
+		return x.Jobs
+	}
+	return 0
+}
+
+type Endorsement struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Subject       string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"` // NODE, token:ID, site:NAME, share:NAME, backup:DESTINATION or console
+	Labels        string                 `protobuf:"bytes,2,opt,name=labels,proto3" json:"labels,omitempty"`   // KEY=VALUE,...; they replace the earlier ones
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Endorsement) Reset() {
+	*x = Endorsement{}
+	mi := &file_sites_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Endorsement) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Endorsement) ProtoMessage() {}
+
+func (x *Endorsement) ProtoReflect() protoreflect.Message {
+	mi := &file_sites_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Endorsement.ProtoReflect.Descriptor instead.
+func (*Endorsement) Descriptor() ([]byte, []int) {
+	return file_sites_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Endorsement) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *Endorsement) GetLabels() string {
+	if x != nil {
+		return x.Labels
+	}
+	return ""
+}
+
+type ListEndorsementsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListEndorsementsRequest) Reset() {
+	*x = ListEndorsementsRequest{}
+	mi := &file_sites_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListEndorsementsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListEndorsementsRequest) ProtoMessage() {}
+
+func (x *ListEndorsementsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_sites_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListEndorsementsRequest.ProtoReflect.Descriptor instead.
+func (*ListEndorsementsRequest) Descriptor() ([]byte, []int) {
+	return file_sites_proto_rawDescGZIP(), []int{11}
+}
+
+type ListEndorsementsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Endorsements  []*Endorsement         `protobuf:"bytes,1,rep,name=endorsements,proto3" json:"endorsements,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListEndorsementsResponse) Reset() {
+	*x = ListEndorsementsResponse{}
+	mi := &file_sites_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListEndorsementsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListEndorsementsResponse) ProtoMessage() {}
+
+func (x *ListEndorsementsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_sites_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListEndorsementsResponse.ProtoReflect.Descriptor instead.
+func (*ListEndorsementsResponse) Descriptor() ([]byte, []int) {
+	return file_sites_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ListEndorsementsResponse) GetEndorsements() []*Endorsement {
+	if x != nil {
+		return x.Endorsements
+	}
+	return nil
+}
+
+type CheckDestinationRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Destination   string                 `protobuf:"bytes,1,opt,name=destination,proto3" json:"destination,omitempty"` // of a backup
+	Volume        string                 `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`           // empty: all that a backup contains
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckDestinationRequest) Reset() {
+	*x = CheckDestinationRequest{}
+	mi := &file_sites_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckDestinationRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckDestinationRequest) ProtoMessage() {}
+
+func (x *CheckDestinationRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_sites_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckDestinationRequest.ProtoReflect.Descriptor instead.
+func (*CheckDestinationRequest) Descriptor() ([]byte, []int) {
+	return file_sites_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *CheckDestinationRequest) GetDestination() string {
+	if x != nil {
+		return x.Destination
+	}
+	return ""
+}
+
+func (x *CheckDestinationRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+type CheckDestinationResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckDestinationResponse) Reset() {
+	*x = CheckDestinationResponse{}
+	mi := &file_sites_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckDestinationResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckDestinationResponse) ProtoMessage() {}
+
+func (x *CheckDestinationResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_sites_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckDestinationResponse.ProtoReflect.Descriptor instead.
+func (*CheckDestinationResponse) Descriptor() ([]byte, []int) {
+	return file_sites_proto_rawDescGZIP(), []int{14}
 }
 
 type SetMirrorRequest struct {
@@ -506,7 +826,7 @@ type SetMirrorRequest struct {
 
 func (x *SetMirrorRequest) Reset() {
 	*x = SetMirrorRequest{}
-	mi := &file_sites_proto_msgTypes[9]
+	mi := &file_sites_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -518,7 +838,7 @@ func (x *SetMirrorRequest) String() string {
 func (*SetMirrorRequest) ProtoMessage() {}
 
 func (x *SetMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_sites_proto_msgTypes[9]
+	mi := &file_sites_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -531,7 +851,7 @@ func (x *SetMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMirrorRequest.ProtoReflect.Descriptor instead.
 func (*SetMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_sites_proto_rawDescGZIP(), []int{9}
+	return file_sites_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetMirrorRequest) GetSite() string {
@@ -599,7 +919,7 @@ type MirrorRequest struct {
 
 func (x *MirrorRequest) Reset() {
 	*x = MirrorRequest{}
-	mi := &file_sites_proto_msgTypes[10]
+	mi := &file_sites_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -611,7 +931,7 @@ func (x *MirrorRequest) String() string {
 func (*MirrorRequest) ProtoMessage() {}
 
 func (x *MirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_sites_proto_msgTypes[10]
+	mi := &file_sites_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -624,7 +944,7 @@ func (x *MirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorRequest.ProtoReflect.Descriptor instead.
 func (*MirrorRequest) Descriptor() ([]byte, []int) {
-	return file_sites_proto_rawDescGZIP(), []int{10}
+	return file_sites_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MirrorRequest) GetVolume() string {
@@ -642,7 +962,7 @@ type ListMirrorsRequest struct {
 
 func (x *ListMirrorsRequest) Reset() {
 	*x = ListMirrorsRequest{}
-	mi := &file_sites_proto_msgTypes[11]
+	mi := &file_sites_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -654,7 +974,7 @@ func (x *ListMirrorsRequest) String() string {
 func (*ListMirrorsRequest) ProtoMessage() {}
 
 func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_sites_proto_msgTypes[11]
+	mi := &file_sites_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -667,7 +987,7 @@ func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsRequest.ProtoReflect.Descriptor instead.
 func (*ListMirrorsRequest) Descriptor() ([]byte, []int) {
-	return file_sites_proto_rawDescGZIP(), []int{11}
+	return file_sites_proto_rawDescGZIP(), []int{17}
 }
 
 type ListMirrorsResponse struct {
@@ -679,7 +999,7 @@ type ListMirrorsResponse struct {
 
 func (x *ListMirrorsResponse) Reset() {
 	*x = ListMirrorsResponse{}
-	mi := &file_sites_proto_msgTypes[12]
+	mi := &file_sites_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -691,7 +1011,7 @@ func (x *ListMirrorsResponse) String() string {
 func (*ListMirrorsResponse) ProtoMessage() {}
 
 func (x *ListMirrorsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_sites_proto_msgTypes[12]
+	mi := &file_sites_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -704,7 +1024,7 @@ func (x *ListMirrorsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsResponse.ProtoReflect.Descriptor instead.
 func (*ListMirrorsResponse) Descriptor() ([]byte, []int) {
-	return file_sites_proto_rawDescGZIP(), []int{12}
+	return file_sites_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListMirrorsResponse) GetMirrors() []*MirrorStatus {
@@ -731,7 +1051,7 @@ type MirrorStatus struct {
 
 func (x *MirrorStatus) Reset() {
 	*x = MirrorStatus{}
-	mi := &file_sites_proto_msgTypes[13]
+	mi := &file_sites_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -743,7 +1063,7 @@ func (x *MirrorStatus) String() string {
 func (*MirrorStatus) ProtoMessage() {}
 
 func (x *MirrorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_sites_proto_msgTypes[13]
+	mi := &file_sites_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -756,7 +1076,7 @@ func (x *MirrorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStatus.ProtoReflect.Descriptor instead.
 func (*MirrorStatus) Descriptor() ([]byte, []int) {
-	return file_sites_proto_rawDescGZIP(), []int{13}
+	return file_sites_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MirrorStatus) GetVolume() string {
@@ -837,24 +1157,53 @@ const file_sites_proto_rawDesc = "" +
 	"\x0fLinkSiteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\tR\x05token\x12\x18\n" +
-	"\areplace\x18\x03 \x01(\bR\areplace\"X\n" +
+	"\areplace\x18\x03 \x01(\bR\areplace\"\x8d\x02\n" +
 	"\x10GrantSiteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\avolumes\x18\x02 \x03(\tR\avolumes\x12\x16\n" +
-	"\x06mirror\x18\x03 \x01(\bR\x06mirror\"'\n" +
+	"\x06mirror\x18\x03 \x01(\bR\x06mirror\x12\x1b\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12:\n" +
+	"\x05users\x18\x05 \x03(\v2$.unum.v1.GrantSiteRequest.UsersEntryR\x05users\x12\x17\n" +
+	"\x04jobs\x18\x06 \x01(\rH\x00R\x04jobs\x88\x01\x01\x1a8\n" +
+	"\n" +
+	"UsersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
+	"\x05_jobs\"'\n" +
 	"\x11RemoveSiteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\r\n" +
 	"\vSiteChanged\"\x12\n" +
 	"\x10ListSitesRequest\">\n" +
 	"\x11ListSitesResponse\x12)\n" +
-	"\x05sites\x18\x01 \x03(\v2\x13.unum.v1.LinkedSiteR\x05sites\"\x84\x01\n" +
+	"\x05sites\x18\x01 \x03(\v2\x13.unum.v1.LinkedSiteR\x05sites\"\xae\x01\n" +
 	"\n" +
 	"LinkedSite\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x18\n" +
-	"\agranted\x18\x04 \x03(\tR\agranted\x12\x18\n" +
-	"\aoffered\x18\x05 \x03(\tR\aoffered\"\x92\x02\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\x12-\n" +
+	"\agranted\x18\x04 \x01(\v2\x13.unum.v1.SiteRightsR\agranted\x12-\n" +
+	"\aoffered\x18\x05 \x01(\v2\x13.unum.v1.SiteRightsR\aoffered\"\xd2\x01\n" +
+	"\n" +
+	"SiteRights\x12\x16\n" +
+	"\x06mirror\x18\x01 \x03(\tR\x06mirror\x12\x12\n" +
+	"\x04read\x18\x02 \x03(\tR\x04read\x12\x14\n" +
+	"\x05write\x18\x03 \x03(\tR\x05write\x124\n" +
+	"\x05users\x18\x04 \x03(\v2\x1e.unum.v1.SiteRights.UsersEntryR\x05users\x12\x12\n" +
+	"\x04jobs\x18\x05 \x01(\rR\x04jobs\x1a8\n" +
+	"\n" +
+	"UsersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"?\n" +
+	"\vEndorsement\x12\x18\n" +
+	"\asubject\x18\x01 \x01(\tR\asubject\x12\x16\n" +
+	"\x06labels\x18\x02 \x01(\tR\x06labels\"\x19\n" +
+	"\x17ListEndorsementsRequest\"T\n" +
+	"\x18ListEndorsementsResponse\x128\n" +
+	"\fendorsements\x18\x01 \x03(\v2\x14.unum.v1.EndorsementR\fendorsements\"S\n" +
+	"\x17CheckDestinationRequest\x12 \n" +
+	"\vdestination\x18\x01 \x01(\tR\vdestination\x12\x16\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\"\x1a\n" +
+	"\x18CheckDestinationResponse\"\x92\x02\n" +
 	"\x10SetMirrorRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x0e\n" +
@@ -886,7 +1235,12 @@ const file_sites_proto_rawDesc = "" +
 	"\x05Grant\x12\x19.unum.v1.GrantSiteRequest\x1a\x14.unum.v1.SiteChanged\x129\n" +
 	"\x06Revoke\x12\x19.unum.v1.GrantSiteRequest\x1a\x14.unum.v1.SiteChanged\x12:\n" +
 	"\x06Remove\x12\x1a.unum.v1.RemoveSiteRequest\x1a\x14.unum.v1.SiteChanged\x12=\n" +
-	"\x04List\x12\x19.unum.v1.ListSitesRequest\x1a\x1a.unum.v1.ListSitesResponse2\xf8\x01\n" +
+	"\x04List\x12\x19.unum.v1.ListSitesRequest\x1a\x1a.unum.v1.ListSitesResponse2\xde\x01\n" +
+	"\n" +
+	"DataPolicy\x125\n" +
+	"\aEndorse\x12\x14.unum.v1.Endorsement\x1a\x14.unum.v1.Endorsement\x12K\n" +
+	"\x04List\x12 .unum.v1.ListEndorsementsRequest\x1a!.unum.v1.ListEndorsementsResponse\x12L\n" +
+	"\x05Check\x12 .unum.v1.CheckDestinationRequest\x1a!.unum.v1.CheckDestinationResponse2\xf8\x01\n" +
 	"\aMirrors\x127\n" +
 	"\x03Set\x12\x19.unum.v1.SetMirrorRequest\x1a\x15.unum.v1.MirrorStatus\x127\n" +
 	"\x06Update\x12\x16.unum.v1.MirrorRequest\x1a\x15.unum.v1.MirrorStatus\x128\n" +
@@ -905,59 +1259,78 @@ func file_sites_proto_rawDescGZIP() []byte {
 	return file_sites_proto_rawDescData
 }
 
-var file_sites_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_sites_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_sites_proto_goTypes = []any{
-	(*InviteSiteRequest)(nil),     // 0: unum.v1.InviteSiteRequest
-	(*InviteSiteResponse)(nil),    // 1: unum.v1.InviteSiteResponse
-	(*LinkSiteRequest)(nil),       // 2: unum.v1.LinkSiteRequest
-	(*GrantSiteRequest)(nil),      // 3: unum.v1.GrantSiteRequest
-	(*RemoveSiteRequest)(nil),     // 4: unum.v1.RemoveSiteRequest
-	(*SiteChanged)(nil),           // 5: unum.v1.SiteChanged
-	(*ListSitesRequest)(nil),      // 6: unum.v1.ListSitesRequest
-	(*ListSitesResponse)(nil),     // 7: unum.v1.ListSitesResponse
-	(*LinkedSite)(nil),            // 8: unum.v1.LinkedSite
-	(*SetMirrorRequest)(nil),      // 9: unum.v1.SetMirrorRequest
-	(*MirrorRequest)(nil),         // 10: unum.v1.MirrorRequest
-	(*ListMirrorsRequest)(nil),    // 11: unum.v1.ListMirrorsRequest
-	(*ListMirrorsResponse)(nil),   // 12: unum.v1.ListMirrorsResponse
-	(*MirrorStatus)(nil),          // 13: unum.v1.MirrorStatus
-	(*durationpb.Duration)(nil),   // 14: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*InviteSiteRequest)(nil),        // 0: unum.v1.InviteSiteRequest
+	(*InviteSiteResponse)(nil),       // 1: unum.v1.InviteSiteResponse
+	(*LinkSiteRequest)(nil),          // 2: unum.v1.LinkSiteRequest
+	(*GrantSiteRequest)(nil),         // 3: unum.v1.GrantSiteRequest
+	(*RemoveSiteRequest)(nil),        // 4: unum.v1.RemoveSiteRequest
+	(*SiteChanged)(nil),              // 5: unum.v1.SiteChanged
+	(*ListSitesRequest)(nil),         // 6: unum.v1.ListSitesRequest
+	(*ListSitesResponse)(nil),        // 7: unum.v1.ListSitesResponse
+	(*LinkedSite)(nil),               // 8: unum.v1.LinkedSite
+	(*SiteRights)(nil),               // 9: unum.v1.SiteRights
+	(*Endorsement)(nil),              // 10: unum.v1.Endorsement
+	(*ListEndorsementsRequest)(nil),  // 11: unum.v1.ListEndorsementsRequest
+	(*ListEndorsementsResponse)(nil), // 12: unum.v1.ListEndorsementsResponse
+	(*CheckDestinationRequest)(nil),  // 13: unum.v1.CheckDestinationRequest
+	(*CheckDestinationResponse)(nil), // 14: unum.v1.CheckDestinationResponse
+	(*SetMirrorRequest)(nil),         // 15: unum.v1.SetMirrorRequest
+	(*MirrorRequest)(nil),            // 16: unum.v1.MirrorRequest
+	(*ListMirrorsRequest)(nil),       // 17: unum.v1.ListMirrorsRequest
+	(*ListMirrorsResponse)(nil),      // 18: unum.v1.ListMirrorsResponse
+	(*MirrorStatus)(nil),             // 19: unum.v1.MirrorStatus
+	nil,                              // 20: unum.v1.GrantSiteRequest.UsersEntry
+	nil,                              // 21: unum.v1.SiteRights.UsersEntry
+	(*durationpb.Duration)(nil),      // 22: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),    // 23: google.protobuf.Timestamp
 }
 var file_sites_proto_depIdxs = []int32{
-	14, // 0: unum.v1.InviteSiteRequest.lifetime:type_name -> google.protobuf.Duration
-	8,  // 1: unum.v1.ListSitesResponse.sites:type_name -> unum.v1.LinkedSite
-	14, // 2: unum.v1.SetMirrorRequest.every:type_name -> google.protobuf.Duration
-	14, // 3: unum.v1.SetMirrorRequest.keep:type_name -> google.protobuf.Duration
-	13, // 4: unum.v1.ListMirrorsResponse.mirrors:type_name -> unum.v1.MirrorStatus
-	15, // 5: unum.v1.MirrorStatus.current:type_name -> google.protobuf.Timestamp
-	14, // 6: unum.v1.MirrorStatus.every:type_name -> google.protobuf.Duration
-	14, // 7: unum.v1.MirrorStatus.keep:type_name -> google.protobuf.Duration
-	0,  // 8: unum.v1.Sites.Invite:input_type -> unum.v1.InviteSiteRequest
-	2,  // 9: unum.v1.Sites.Link:input_type -> unum.v1.LinkSiteRequest
-	3,  // 10: unum.v1.Sites.Grant:input_type -> unum.v1.GrantSiteRequest
-	3,  // 11: unum.v1.Sites.Revoke:input_type -> unum.v1.GrantSiteRequest
-	4,  // 12: unum.v1.Sites.Remove:input_type -> unum.v1.RemoveSiteRequest
-	6,  // 13: unum.v1.Sites.List:input_type -> unum.v1.ListSitesRequest
-	9,  // 14: unum.v1.Mirrors.Set:input_type -> unum.v1.SetMirrorRequest
-	10, // 15: unum.v1.Mirrors.Update:input_type -> unum.v1.MirrorRequest
-	10, // 16: unum.v1.Mirrors.Promote:input_type -> unum.v1.MirrorRequest
-	11, // 17: unum.v1.Mirrors.List:input_type -> unum.v1.ListMirrorsRequest
-	1,  // 18: unum.v1.Sites.Invite:output_type -> unum.v1.InviteSiteResponse
-	5,  // 19: unum.v1.Sites.Link:output_type -> unum.v1.SiteChanged
-	5,  // 20: unum.v1.Sites.Grant:output_type -> unum.v1.SiteChanged
-	5,  // 21: unum.v1.Sites.Revoke:output_type -> unum.v1.SiteChanged
-	5,  // 22: unum.v1.Sites.Remove:output_type -> unum.v1.SiteChanged
-	7,  // 23: unum.v1.Sites.List:output_type -> unum.v1.ListSitesResponse
-	13, // 24: unum.v1.Mirrors.Set:output_type -> unum.v1.MirrorStatus
-	13, // 25: unum.v1.Mirrors.Update:output_type -> unum.v1.MirrorStatus
-	13, // 26: unum.v1.Mirrors.Promote:output_type -> unum.v1.MirrorStatus
-	12, // 27: unum.v1.Mirrors.List:output_type -> unum.v1.ListMirrorsResponse
-	18, // [18:28] is the sub-list for method output_type
-	8,  // [8:18] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	22, // 0: unum.v1.InviteSiteRequest.lifetime:type_name -> google.protobuf.Duration
+	20, // 1: unum.v1.GrantSiteRequest.users:type_name -> unum.v1.GrantSiteRequest.UsersEntry
+	8,  // 2: unum.v1.ListSitesResponse.sites:type_name -> unum.v1.LinkedSite
+	9,  // 3: unum.v1.LinkedSite.granted:type_name -> unum.v1.SiteRights
+	9,  // 4: unum.v1.LinkedSite.offered:type_name -> unum.v1.SiteRights
+	21, // 5: unum.v1.SiteRights.users:type_name -> unum.v1.SiteRights.UsersEntry
+	10, // 6: unum.v1.ListEndorsementsResponse.endorsements:type_name -> unum.v1.Endorsement
+	22, // 7: unum.v1.SetMirrorRequest.every:type_name -> google.protobuf.Duration
+	22, // 8: unum.v1.SetMirrorRequest.keep:type_name -> google.protobuf.Duration
+	19, // 9: unum.v1.ListMirrorsResponse.mirrors:type_name -> unum.v1.MirrorStatus
+	23, // 10: unum.v1.MirrorStatus.current:type_name -> google.protobuf.Timestamp
+	22, // 11: unum.v1.MirrorStatus.every:type_name -> google.protobuf.Duration
+	22, // 12: unum.v1.MirrorStatus.keep:type_name -> google.protobuf.Duration
+	0,  // 13: unum.v1.Sites.Invite:input_type -> unum.v1.InviteSiteRequest
+	2,  // 14: unum.v1.Sites.Link:input_type -> unum.v1.LinkSiteRequest
+	3,  // 15: unum.v1.Sites.Grant:input_type -> unum.v1.GrantSiteRequest
+	3,  // 16: unum.v1.Sites.Revoke:input_type -> unum.v1.GrantSiteRequest
+	4,  // 17: unum.v1.Sites.Remove:input_type -> unum.v1.RemoveSiteRequest
+	6,  // 18: unum.v1.Sites.List:input_type -> unum.v1.ListSitesRequest
+	10, // 19: unum.v1.DataPolicy.Endorse:input_type -> unum.v1.Endorsement
+	11, // 20: unum.v1.DataPolicy.List:input_type -> unum.v1.ListEndorsementsRequest
+	13, // 21: unum.v1.DataPolicy.Check:input_type -> unum.v1.CheckDestinationRequest
+	15, // 22: unum.v1.Mirrors.Set:input_type -> unum.v1.SetMirrorRequest
+	16, // 23: unum.v1.Mirrors.Update:input_type -> unum.v1.MirrorRequest
+	16, // 24: unum.v1.Mirrors.Promote:input_type -> unum.v1.MirrorRequest
+	17, // 25: unum.v1.Mirrors.List:input_type -> unum.v1.ListMirrorsRequest
+	1,  // 26: unum.v1.Sites.Invite:output_type -> unum.v1.InviteSiteResponse
+	5,  // 27: unum.v1.Sites.Link:output_type -> unum.v1.SiteChanged
+	5,  // 28: unum.v1.Sites.Grant:output_type -> unum.v1.SiteChanged
+	5,  // 29: unum.v1.Sites.Revoke:output_type -> unum.v1.SiteChanged
+	5,  // 30: unum.v1.Sites.Remove:output_type -> unum.v1.SiteChanged
+	7,  // 31: unum.v1.Sites.List:output_type -> unum.v1.ListSitesResponse
+	10, // 32: unum.v1.DataPolicy.Endorse:output_type -> unum.v1.Endorsement
+	12, // 33: unum.v1.DataPolicy.List:output_type -> unum.v1.ListEndorsementsResponse
+	14, // 34: unum.v1.DataPolicy.Check:output_type -> unum.v1.CheckDestinationResponse
+	19, // 35: unum.v1.Mirrors.Set:output_type -> unum.v1.MirrorStatus
+	19, // 36: unum.v1.Mirrors.Update:output_type -> unum.v1.MirrorStatus
+	19, // 37: unum.v1.Mirrors.Promote:output_type -> unum.v1.MirrorStatus
+	18, // 38: unum.v1.Mirrors.List:output_type -> unum.v1.ListMirrorsResponse
+	26, // [26:39] is the sub-list for method output_type
+	13, // [13:26] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_sites_proto_init() }
@@ -965,16 +1338,17 @@ func file_sites_proto_init() {
 	if File_sites_proto != nil {
 		return
 	}
-	file_sites_proto_msgTypes[9].OneofWrappers = []any{}
+	file_sites_proto_msgTypes[3].OneofWrappers = []any{}
+	file_sites_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_sites_proto_rawDesc), len(file_sites_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   22,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_sites_proto_goTypes,
 		DependencyIndexes: file_sites_proto_depIdxs,

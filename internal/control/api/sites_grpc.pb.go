@@ -316,6 +316,190 @@ var Sites_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
+	DataPolicy_Endorse_FullMethodName = "/unum.v1.DataPolicy/Endorse"
+	DataPolicy_List_FullMethodName    = "/unum.v1.DataPolicy/List"
+	DataPolicy_Check_FullMethodName   = "/unum.v1.DataPolicy/Check"
+)
+
+// DataPolicyClient is the client API for DataPolicy service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// DataPolicy manages the labels that volumes can require. Administrators only.
+type DataPolicyClient interface {
+	Endorse(ctx context.Context, in *Endorsement, opts ...grpc.CallOption) (*Endorsement, error)
+	List(ctx context.Context, in *ListEndorsementsRequest, opts ...grpc.CallOption) (*ListEndorsementsResponse, error)
+	// Check refuses a destination that lacks a required label.
+	Check(ctx context.Context, in *CheckDestinationRequest, opts ...grpc.CallOption) (*CheckDestinationResponse, error)
+}
+
+type dataPolicyClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewDataPolicyClient(cc grpc.ClientConnInterface) DataPolicyClient {
+	return &dataPolicyClient{cc}
+}
+
+func (c *dataPolicyClient) Endorse(ctx context.Context, in *Endorsement, opts ...grpc.CallOption) (*Endorsement, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Endorsement)
+	err := c.cc.Invoke(ctx, DataPolicy_Endorse_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataPolicyClient) List(ctx context.Context, in *ListEndorsementsRequest, opts ...grpc.CallOption) (*ListEndorsementsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListEndorsementsResponse)
+	err := c.cc.Invoke(ctx, DataPolicy_List_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataPolicyClient) Check(ctx context.Context, in *CheckDestinationRequest, opts ...grpc.CallOption) (*CheckDestinationResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckDestinationResponse)
+	err := c.cc.Invoke(ctx, DataPolicy_Check_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// DataPolicyServer is the server API for DataPolicy service.
+// All implementations must embed UnimplementedDataPolicyServer
+// for forward compatibility.
+//
+// DataPolicy manages the labels that volumes can require. Administrators only.
+type DataPolicyServer interface {
+	Endorse(context.Context, *Endorsement) (*Endorsement, error)
+	List(context.Context, *ListEndorsementsRequest) (*ListEndorsementsResponse, error)
+	// Check refuses a destination that lacks a required label.
+	Check(context.Context, *CheckDestinationRequest) (*CheckDestinationResponse, error)
+	mustEmbedUnimplementedDataPolicyServer()
+}
+
+// UnimplementedDataPolicyServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedDataPolicyServer struct{}
+
+func (UnimplementedDataPolicyServer) Endorse(context.Context, *Endorsement) (*Endorsement, error) {
+	return nil, status.Error(codes.Unimplemented, "method Endorse not implemented")
+}
+func (UnimplementedDataPolicyServer) List(context.Context, *ListEndorsementsRequest) (*ListEndorsementsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method List not implemented")
+}
+func (UnimplementedDataPolicyServer) Check(context.Context, *CheckDestinationRequest) (*CheckDestinationResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Check not implemented")
+}
+func (UnimplementedDataPolicyServer) mustEmbedUnimplementedDataPolicyServer() {}
+func (UnimplementedDataPolicyServer) testEmbeddedByValue()                    {}
+
+// UnsafeDataPolicyServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to DataPolicyServer will
+// result in compilation errors.
+type UnsafeDataPolicyServer interface {
+	mustEmbedUnimplementedDataPolicyServer()
+}
+
+func RegisterDataPolicyServer(s grpc.ServiceRegistrar, srv DataPolicyServer) {
+	// If the following call panics, it indicates UnimplementedDataPolicyServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&DataPolicy_ServiceDesc, srv)
+}
+
+func _DataPolicy_Endorse_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Endorsement)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataPolicyServer).Endorse(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DataPolicy_Endorse_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataPolicyServer).Endorse(ctx, req.(*Endorsement))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _DataPolicy_List_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListEndorsementsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataPolicyServer).List(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DataPolicy_List_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataPolicyServer).List(ctx, req.(*ListEndorsementsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _DataPolicy_Check_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckDestinationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataPolicyServer).Check(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DataPolicy_Check_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataPolicyServer).Check(ctx, req.(*CheckDestinationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// DataPolicy_ServiceDesc is the grpc.ServiceDesc for DataPolicy service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var DataPolicy_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "unum.v1.DataPolicy",
+	HandlerType: (*DataPolicyServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Endorse",
+			Handler:    _DataPolicy_Endorse_Handler,
+		},
+		{
+			MethodName: "List",
+			Handler:    _DataPolicy_List_Handler,
+		},
+		{
+			MethodName: "Check",
+			Handler:    _DataPolicy_Check_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "sites.proto",
+}
+
+const (
 	Mirrors_Set_FullMethodName     = "/unum.v1.Mirrors/Set"
 	Mirrors_Update_FullMethodName  = "/unum.v1.Mirrors/Update"
 	Mirrors_Promote_FullMethodName = "/unum.v1.Mirrors/Promote"

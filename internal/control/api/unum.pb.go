@@ -9508,6 +9508,7 @@ type Volume struct {
 	UserFileQuota uint64                 `protobuf:"varint,32,opt,name=user_file_quota,json=userFileQuota,proto3" json:"user_file_quota,omitempty"` // likewise for files
 	Voters        []uint64               `protobuf:"varint,40,rep,packed,name=voters,proto3" json:"voters,omitempty"`                               // of its group; but for the root volume, no other node keeps its metadata
 	MirrorOf      string                 `protobuf:"bytes,41,opt,name=mirror_of,json=mirrorOf,proto3" json:"mirror_of,omitempty"`                   // the site whose volume it mirrors
+	Require       string                 `protobuf:"bytes,42,opt,name=require,proto3" json:"require,omitempty"`                                     // KEY=VALUE,...: the labels of those who may have its files
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9685,6 +9686,13 @@ func (x *Volume) GetVoters() []uint64 {
 func (x *Volume) GetMirrorOf() string {
 	if x != nil {
 		return x.MirrorOf
+	}
+	return ""
+}
+
+func (x *Volume) GetRequire() string {
+	if x != nil {
+		return x.Require
 	}
 	return ""
 }
@@ -9922,7 +9930,9 @@ type SetVolumeRequest struct {
 	UserFileQuota *uint64                `protobuf:"varint,32,opt,name=user_file_quota,json=userFileQuota,proto3,oneof" json:"user_file_quota,omitempty"` // likewise
 	// With uid, a UID of this machine, the two user quotas are that user's own, with the values of UserQuotas.Exception.
 	Uid           *uint32     `protobuf:"varint,33,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
-	Users         *UserQuotas `protobuf:"bytes,34,opt,name=users,proto3" json:"users,omitempty"` // replaces the quotas of all single users
+	Users         *UserQuotas `protobuf:"bytes,34,opt,name=users,proto3" json:"users,omitempty"`                                 // replaces the quotas of all single users
+	Require       *string     `protobuf:"bytes,35,opt,name=require,proto3,oneof" json:"require,omitempty"`                       // as in Volume; empty: none
+	RequireMore   bool        `protobuf:"varint,36,opt,name=require_more,json=requireMore,proto3" json:"require_more,omitempty"` // the labels that it already requires stay
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10039,6 +10049,20 @@ func (x *SetVolumeRequest) GetUsers() *UserQuotas {
 		return x.Users
 	}
 	return nil
+}
+
+func (x *SetVolumeRequest) GetRequire() string {
+	if x != nil && x.Require != nil {
+		return *x.Require
+	}
+	return ""
+}
+
+func (x *SetVolumeRequest) GetRequireMore() bool {
+	if x != nil {
+		return x.RequireMore
+	}
+	return false
 }
 
 type UserQuotas struct {
@@ -10923,6 +10947,7 @@ type SubmitRequest struct {
 	Mail             *Mail                `protobuf:"bytes,48,opt,name=mail,proto3" json:"mail,omitempty"`
 	Interactive      bool                 `protobuf:"varint,49,opt,name=interactive,proto3" json:"interactive,omitempty"`           // it holds an allocation for a terminal; implies no_restart
 	TestOnly         bool                 `protobuf:"varint,50,opt,name=test_only,json=testOnly,proto3" json:"test_only,omitempty"` // check the request, and store nothing
+	Sites            []string             `protobuf:"bytes,51,rep,name=sites,proto3" json:"sites,omitempty"`                        // where it may run if it finds no room here; "any": all linked sites
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -11321,6 +11346,13 @@ func (x *SubmitRequest) GetTestOnly() bool {
 	return false
 }
 
+func (x *SubmitRequest) GetSites() []string {
+	if x != nil {
+		return x.Sites
+	}
+	return nil
+}
+
 type SubmitResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
@@ -11536,6 +11568,7 @@ type QueueEntry struct {
 	Signal        int32                `protobuf:"varint,51,opt,name=signal,proto3" json:"signal,omitempty"`
 	Cpu           *durationpb.Duration `protobuf:"bytes,52,opt,name=cpu,proto3" json:"cpu,omitempty"`
 	PeakBytes     int64                `protobuf:"varint,53,opt,name=peak_bytes,json=peakBytes,proto3" json:"peak_bytes,omitempty"`
+	Site          string               `protobuf:"bytes,66,opt,name=site,proto3" json:"site,omitempty"` // where it runs or ran, if that is another site
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11869,6 +11902,13 @@ func (x *QueueEntry) GetPeakBytes() int64 {
 		return x.PeakBytes
 	}
 	return 0
+}
+
+func (x *QueueEntry) GetSite() string {
+	if x != nil {
+		return x.Site
+	}
+	return ""
 }
 
 // Step is one call of srun in a job.
@@ -16359,7 +16399,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05since\x18\x03 \x01(\tR\x05since\"?\n" +
 	"\x0fCompareResponse\x12\x18\n" +
 	"\adiffers\x18\x01 \x01(\bR\adiffers\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\fR\x04path\"\xc7\x04\n" +
+	"\x04path\x18\x02 \x01(\fR\x04path\"\xe1\x04\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -16386,7 +16426,8 @@ const file_unum_proto_rawDesc = "" +
 	"user_quota\x18\x1f \x01(\x04R\tuserQuota\x12&\n" +
 	"\x0fuser_file_quota\x18  \x01(\x04R\ruserFileQuota\x12\x16\n" +
 	"\x06voters\x18( \x03(\x04R\x06voters\x12\x1b\n" +
-	"\tmirror_of\x18) \x01(\tR\bmirrorOf\"W\n" +
+	"\tmirror_of\x18) \x01(\tR\bmirrorOf\x12\x18\n" +
+	"\arequire\x18* \x01(\tR\arequire\"W\n" +
 	"\aStripes\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\rR\x04data\x12\x16\n" +
 	"\x06parity\x18\x02 \x01(\rR\x06parity\x12 \n" +
@@ -16400,7 +16441,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x04next\x18\x02 \x01(\rR\x04next\"9\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02at\x18\x02 \x01(\fR\x02at\"\x84\x04\n" +
+	"\x02at\x18\x02 \x01(\fR\x02at\"\xd2\x04\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\x06copies\x18\x02 \x01(\rH\x00R\x06copies\x88\x01\x01\x12\x19\n" +
@@ -16415,7 +16456,10 @@ const file_unum_proto_rawDesc = "" +
 	"user_quota\x18\x1f \x01(\x04H\aR\tuserQuota\x88\x01\x01\x12+\n" +
 	"\x0fuser_file_quota\x18  \x01(\x04H\bR\ruserFileQuota\x88\x01\x01\x12\x15\n" +
 	"\x03uid\x18! \x01(\rH\tR\x03uid\x88\x01\x01\x12)\n" +
-	"\x05users\x18\" \x01(\v2\x13.unum.v1.UserQuotasR\x05usersB\t\n" +
+	"\x05users\x18\" \x01(\v2\x13.unum.v1.UserQuotasR\x05users\x12\x1d\n" +
+	"\arequire\x18# \x01(\tH\n" +
+	"R\arequire\x88\x01\x01\x12!\n" +
+	"\frequire_more\x18$ \x01(\bR\vrequireMoreB\t\n" +
 	"\a_copiesB\b\n" +
 	"\x06_quotaB\v\n" +
 	"\t_compressB\n" +
@@ -16427,7 +16471,9 @@ const file_unum_proto_rawDesc = "" +
 	"\v_file_quotaB\r\n" +
 	"\v_user_quotaB\x12\n" +
 	"\x10_user_file_quotaB\x06\n" +
-	"\x04_uid\"\x8a\x01\n" +
+	"\x04_uidB\n" +
+	"\n" +
+	"\b_require\"\x8a\x01\n" +
 	"\n" +
 	"UserQuotas\x121\n" +
 	"\x04list\x18\x01 \x03(\v2\x1d.unum.v1.UserQuotas.ExceptionR\x04list\x1aI\n" +
@@ -16502,7 +16548,7 @@ const file_unum_proto_rawDesc = "" +
 	"\rResourceLimit\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\x05R\bresource\x12\x12\n" +
 	"\x04soft\x18\x02 \x01(\x04R\x04soft\x12\x12\n" +
-	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xcc\x0f\n" +
+	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xe2\x0f\n" +
 	"\rSubmitRequest\x12\x17\n" +
 	"\x06mounts\x18\x8c\x01 \x03(\tR\x06mounts\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x12\n" +
@@ -16562,7 +16608,8 @@ const file_unum_proto_rawDesc = "" +
 	"\asecrets\x18n \x03(\tR\asecrets\x12!\n" +
 	"\x04mail\x180 \x01(\v2\r.unum.v1.MailR\x04mail\x12 \n" +
 	"\vinteractive\x181 \x01(\bR\vinteractive\x12\x1b\n" +
-	"\ttest_only\x182 \x01(\bR\btestOnly\x1a7\n" +
+	"\ttest_only\x182 \x01(\bR\btestOnly\x12\x14\n" +
+	"\x05sites\x183 \x03(\tR\x05sites\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
@@ -16581,7 +16628,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x04uids\x18\x03 \x03(\rR\x04uids\x12\x14\n" +
 	"\x05steps\x18\x04 \x01(\bR\x05steps\"B\n" +
 	"\x11ListQueueResponse\x12-\n" +
-	"\aentries\x18\x01 \x03(\v2\x13.unum.v1.QueueEntryR\aentries\"\xef\r\n" +
+	"\aentries\x18\x01 \x03(\v2\x13.unum.v1.QueueEntryR\aentries\"\x83\x0e\n" +
 	"\n" +
 	"QueueEntry\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x1e\n" +
@@ -16635,7 +16682,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x06signal\x183 \x01(\x05R\x06signal\x12+\n" +
 	"\x03cpu\x184 \x01(\v2\x19.google.protobuf.DurationR\x03cpu\x12\x1d\n" +
 	"\n" +
-	"peak_bytes\x185 \x01(\x03R\tpeakBytes\x1a7\n" +
+	"peak_bytes\x185 \x01(\x03R\tpeakBytes\x12\x12\n" +
+	"\x04site\x18B \x01(\tR\x04site\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +

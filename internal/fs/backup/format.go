@@ -97,6 +97,7 @@ type Settings struct {
 	UserQuota     uint64            `cbor:"8,keyasint,omitempty"`
 	UserFileQuota uint64            `cbor:"9,keyasint,omitempty"`
 	Users         []quota.Exception `cbor:"10,keyasint,omitempty"`
+	Require       string            `cbor:"11,keyasint,omitempty"`
 }
 
 // File is a file of whatever kind.

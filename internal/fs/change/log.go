@@ -50,7 +50,7 @@ type Filter []byte
 const filterBits = 16
 
 func filterBit(ino ids.Inode) (index uint64, mask byte) {
-	h := uint64(ino) * 0x9e3779b97f4a7c15 >> (64 - filterBits)
+	h := uint64(ino.Local()) * 0x9e3779b97f4a7c15 >> (64 - filterBits) // another site has its own number for the volume
 	return h / 8, 1 << (h % 8)
 }
 

@@ -1,6 +1,10 @@
 package client
 
 import (
+	"context"
+	"sync"
+	"time"
+
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 )
@@ -20,4 +24,22 @@ func (t *Tree) Abandon(v ids.Volume, why string) {
 		open[h.in] = true
 	}
 	c.handles.fail(open)
+}
+
+// FlushOrSave flushes the pending changes after an unmount. It saves those for unum lost that take longer than limit.
+func (t *Tree) FlushOrSave(limit time.Duration) {
+	abandon := sync.OnceFunc(func() {
+		for _, v := range t.Volumes() {
+			t.Abandon(v, "the file system was unmounted before the changes could be flushed")
+		}
+		for _, c := range t.clients() {
+			c.sess.AwaitRecovery()
+		}
+	})
+	late := time.AfterFunc(limit, abandon) // a flush that has begun ignores its context
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	if err := t.Settle(ctx); !late.Stop() || err != nil {
+		abandon()
+	}
 }

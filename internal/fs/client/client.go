@@ -91,6 +91,12 @@ type Config struct {
 	Quota func() quota.Limits
 	// IsMirror reports whether a volume is a mirror. It must not block, and may be nil.
 	IsMirror func(ids.Volume) bool
+	// Remote makes a Tree serve the volumes of other sites. It then has no root volume, and can share Memory with a Tree that has.
+	Remote bool
+	// Changing precedes each change of a volume, and may refuse it. It may be nil.
+	Changing func(context.Context, ids.Volume) error
+	// Fenced is called when the node learns that jobs were replaced, before its session continues. It may be nil.
+	Fenced func()
 	// User returns the user against whom the leader checks this node's requests. It is nil on a trusted node.
 	User func() meta.User
 	// Own adjusts this Config for one volume before its client is created. It may be nil.

@@ -34,18 +34,29 @@ func lookupHidden(name string) error {
 	return errMirror
 }
 
+// mayChange precedes each change.
+func (t *Tree) mayChange(ctx context.Context, ino ids.Inode) error {
+	switch {
+	case t.hidden(ctx, ino):
+		return syscall.EROFS
+	case t.cfg.Changing != nil:
+		return t.cfg.Changing(ctx, ino.Volume())
+	}
+	return nil
+}
+
 // onWritable is on for a change.
 func onWritable[R any](t *Tree, ctx context.Context, ino ids.Inode, f func(c *Client) (R, error)) (r R, err error) {
-	if t.hidden(ctx, ino) {
-		return r, syscall.EROFS
+	if err := t.mayChange(ctx, ino); err != nil {
+		return r, err
 	}
 	return on(t, ctx, ino, f)
 }
 
 // doWritable is do for a change.
 func (t *Tree) doWritable(ctx context.Context, ino ids.Inode, f func(c *Client) error) error {
-	if t.hidden(ctx, ino) {
-		return syscall.EROFS
+	if err := t.mayChange(ctx, ino); err != nil {
+		return err
 	}
 	return t.do(ctx, ino, f)
 }

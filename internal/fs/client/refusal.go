@@ -37,7 +37,14 @@ func (lr *lossRecovery) enforce(f meta.Fences) error {
 	fenced := (&authors.Facts{Uses: lr.uses(), Fences: f, Running: running}).Fenced()
 	lr.refuseAuthors(fenced)
 	killAll(fenced)
+	lr.reportFences(f)
 	return nil
+}
+
+func (lr *lossRecovery) reportFences(f meta.Fences) {
+	if f.Index != 0 && lr.cfg.Fenced != nil && lr.cfg.Group == ids.RootGroup {
+		lr.cfg.Fenced()
+	}
 }
 
 // mayOpen keeps a fenced job out of a new session. A volume without a session gets no fence, but the root volume gets
@@ -73,6 +80,7 @@ func (lr *lossRecovery) reconcile(s session.State, q *server.TakeoverRequest) (e
 		}
 		f.Connected = lr.connected(f.Losses)
 		lr.refuse(s, &f)
+		lr.reportFences(f.Fences)
 	}
 	if lr.sess.Epoch() != s.Epoch {
 		return nil

@@ -198,7 +198,7 @@ func (bl *backlog) redo(b []byte, author *authors.Author) {
 // lastLoss returns when an earlier process last lost changes in any volume, or 0.
 func lastLoss(m *fusefs.Memory) (at clock.Instant) {
 	for s := range m.Slots() {
-		if s[0].Load() == slotSession {
+		if v, _ := ids.Group(s[session.SlotGroup].Load()).Volume(); s[0].Load() == slotSession && !v.Remote() {
 			at = max(at, clock.Instant(s[session.SlotLostAt].Load()))
 		}
 	}
@@ -229,7 +229,9 @@ func (t *Tree) restore(attribution authors.Inheritance) {
 		default:
 			continue
 		}
-		left[v] = append(left[v], s)
+		if v.Remote() == t.cfg.Remote {
+			left[v] = append(left[v], s)
+		}
 	}
 	for v, slots := range left {
 		i := slices.IndexFunc(slots, func(s *fusefs.Slot) bool { return s[0].Load() == slotSession })

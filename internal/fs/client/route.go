@@ -170,6 +170,11 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 	if t.hidden(ctx, ino) {
 		return vfs.Opened{}, errMirror
 	}
+	if flags&(syscall.O_ACCMODE|syscall.O_TRUNC) != 0 {
+		if err := t.mayChange(ctx, ino); err != nil {
+			return vfs.Opened{}, err
+		}
+	}
 	o, err := on(t, ctx, ino, func(c *Client) (vfs.Opened, error) { return c.Open(ctx, req, ino, flags, killPriv) })
 	o.NoFlush = t.errands.of(req) != nil
 	return o, err
@@ -264,8 +269,12 @@ func (t *Tree) ReleaseDir(ino ids.Inode, fh uint64) {
 }
 
 // StatFS returns the root volume's totals and the cluster's free space, limited by the quota of ino's volume.
-func (t *Tree) StatFS(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.StatFS, error) {
-	s, err := t.space(ctx, req)
+func (t *Tree) StatFS(ctx context.Context, req vfs.Request, ino ids.Inode) (s vfs.StatFS, err error) {
+	if t.cfg.Remote {
+		s, err = looked(t, ctx, ino, func(ctx context.Context, c *Client) (vfs.StatFS, error) { return c.StatFS(ctx, req, ino) })
+	} else {
+		s, err = t.space(ctx, req)
+	}
 	if err == nil {
 		t.limitToQuota(ctx, ino, &s)
 	}

@@ -52,14 +52,18 @@ var _ vfs.Tree = (*Tree)(nil)
 // returns nil if a volume exists and class NotFound if it was deleted; it waits for a volume that this node does
 // not know yet.
 func NewTree(cfg Config, find func(ctx context.Context, v ids.Volume) error) *Tree {
-	cfg.authors = authors.NewRegistry(cfg.Memory, slotAuthors)
+	if cfg.authors = authors.NewRegistry(cfg.Memory, slotAuthors); cfg.Remote {
+		cfg.authors = authors.NewRegistry(nil, slotAuthors) // those slots are the other Tree's
+	}
 	cfg.renewer = session.NewRenewer(cfg.Peers)
 	cfg.totals = &cacheTotals{}
 	t := &Tree{cfg: cfg, find: find, count: newCounts(), active: map[*Client]context.CancelFunc{}}
 	cfg.authors.Restore(lastLoss(cfg.Memory), t.restore)
 	cfg.authors.Doubt(cfg.Lost)
 	if t.root = t.at(ids.RootInode); t.root == nil {
-		t.root = t.newClient(0, nil)
+		if t.root = t.newClient(0, nil); cfg.Remote {
+			t.root.sess.StartResting()
+		}
 		t.add(t.root)
 	}
 	Serve(cfg.Peers, func(g ids.Group) *Client {
@@ -79,6 +83,11 @@ func (t *Tree) newClient(v ids.Volume, slot *fusefs.Slot) *Client {
 	if v != 0 {
 		cfg.Log = cfg.Log.With("volume", uint64(v))
 		cfg.rooted = func() bool { return t.root.sess.Ready() }
+	}
+	if cfg.Remote {
+		if cfg.Rests, cfg.rooted = true, nil; v == 0 { // that client only supplies time limits
+			cfg.Memory = nil
+		}
 	}
 	if cfg.Own != nil {
 		cfg.Own(v, &cfg)
@@ -180,6 +189,9 @@ func (t *Tree) deactivate(ctx context.Context, c *Client) bool {
 
 // clientOf returns the client of a volume. At the volume's first use it creates one, which rests.
 func (t *Tree) clientOf(ctx context.Context, v ids.Volume) (*Client, error) {
+	if v.Remote() != t.cfg.Remote {
+		return nil, errs.E(errs.NotFound, "", "", "there is no volume %d", v)
+	}
 	if c := t.at(v.Root()); c != nil {
 		return c, nil
 	}

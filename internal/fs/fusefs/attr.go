@@ -36,6 +36,14 @@ func nanoseconds(s uint64, n uint32) int64 {
 	return int64(s)*1e9 + int64(n)
 }
 
+// shownMode returns a file's mode and device. No file of another site may grant a privilege here.
+func shownMode(a *meta.Attr) (mode, rdev uint32) {
+	if a.Ino.Volume().Remote() && a.Mode&unix.S_IFMT != unix.S_IFDIR {
+		return a.Mode &^ (unix.S_ISUID | unix.S_ISGID), 0
+	}
+	return a.Mode, a.Rdev
+}
+
 func fillAttr(out *fuse.Attr, a *meta.Attr) {
 	out.Ino = uint64(a.Ino.Shown())
 	out.Size = a.Size
@@ -43,10 +51,9 @@ func fillAttr(out *fuse.Attr, a *meta.Attr) {
 	out.Atime, out.Atimensec = seconds(a.Atime)
 	out.Mtime, out.Mtimensec = seconds(a.Mtime)
 	out.Ctime, out.Ctimensec = seconds(a.Ctime)
-	out.Mode = a.Mode
+	out.Mode, out.Rdev = shownMode(a)
 	out.Nlink = a.Nlink
 	out.Uid, out.Gid = a.Uid, a.Gid
-	out.Rdev = a.Rdev
 	out.Blksize = blockSize
 }
 
@@ -55,7 +62,8 @@ func fillStatx(out *fuse.Statx, a *meta.Attr) {
 	out.Blksize = blockSize
 	out.Nlink = a.Nlink
 	out.Uid, out.Gid = a.Uid, a.Gid
-	out.Mode = uint16(a.Mode)
+	mode, rdev := shownMode(a)
+	out.Mode = uint16(mode)
 	out.Ino = uint64(a.Ino.Shown())
 	out.Size = a.Size
 	out.Blocks = (a.Alloc + 511) / 512
@@ -65,8 +73,8 @@ func fillStatx(out *fuse.Statx, a *meta.Attr) {
 	out.Mtime.Sec, out.Mtime.Nsec = seconds(a.Mtime)
 	// The protocol carries devices in the kernel's 32-bit form, but here in
 	// two parts.
-	out.RdevMajor = a.Rdev >> 8 & 0xfff
-	out.RdevMinor = a.Rdev&0xff | a.Rdev>>12&0xfff00
+	out.RdevMajor = rdev >> 8 & 0xfff
+	out.RdevMinor = rdev&0xff | rdev>>12&0xfff00
 }
 
 // entry ends a call that returned e for a name: fills out and takes notes.

@@ -84,6 +84,7 @@ const (
 	slotRequest = 1 // its unique number, and what was noted
 	SlotPast    = 2 // the number by which a snapshot is shown (package snapshot)
 	SlotAliases = 3 // the first of four kinds that belong to package sessionfs
+	SlotRemote  = 7 // the number by which another site's volume is shown (package sitefs)
 	SlotOthers  = 16
 )
 

@@ -191,6 +191,11 @@ func (t *Tree) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, na
 	return t.Tree.Rename(ctx, req, parent, name, newParent, newName, flags)
 }
 
+// Readlink returns a symbolic link's target.
+func (t *Tree) Readlink(ctx context.Context, req vfs.Request, ino ids.Inode) (string, error) {
+	return t.Tree.Readlink(ctx, t.inner(ino, req), ino)
+}
+
 // Open opens a file.
 func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32, killPriv bool) (o vfs.Opened, err error) {
 	if req, err = t.acting(ctx, ino, req); err != nil {

@@ -90,6 +90,9 @@ func (r *Remote) Configure(id ids.Volume, c *client.Config) {
 	}
 }
 
+// Status returns what a volume's leader has last said.
+func (r *Remote) Status(v ids.Volume) *server.Status { return r.volume(v.Group()).status.Load() }
+
 // Handle registers a callback for leaders.
 func (r *Remote) Handle(method string, h func(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error)) {
 	r.cfg.RPC.Handle(method, h)

@@ -27,12 +27,24 @@ type Gate interface {
 	IdentifyUser(ctx context.Context, from ids.Node, p principal.Proof) (principal.Principal, error)
 	// User returns the current groups of a user, or fails if the user or the node has lost all access.
 	User(node ids.Node, uid uint32) (meta.User, error)
+	// Access says how far a node may use a volume. It fails if the node must not even open a session.
+	Access(node ids.Node, v ids.Volume) (Access, error)
 	// AdmitWork fails with class Busy if a node has used up its share of this node's time. Otherwise it calls
 	// ChargeWork. Renewals have a share of their own, so that a busy client keeps its session.
 	AdmitWork(from ids.Node, cost time.Duration, renewal bool) error
 	ChargeWork(from ids.Node, cost time.Duration)
 	Refuse(ctx context.Context, about principal.Principal, what string, from ids.Node, why error) error
 }
+
+// Access limits a user's permissions in one volume.
+type Access uint8
+
+// The limits.
+const (
+	RootOnly Access = iota // the attributes of its root, so that the directory above can be listed
+	ReadOnly
+	ReadWrite
+)
 
 // Storage is the part of a storage node that client nodes use through a leader.
 type Storage interface {
@@ -124,6 +136,7 @@ type request struct {
 	node    *clientNode
 	who     principal.Principal
 	user    *meta.User
+	allowed Access
 	tickets []Ticket
 	denial  error // to be audited, if the call does not return it
 	unasked bool  // other nodes cause the work, so it is not charged to this one
@@ -215,6 +228,9 @@ func (s *Servers) identify(ctx context.Context, from ids.Node, method string, re
 	if r.s = s.of(callerOf(q).Group); r.s == nil {
 		return nil, notServed(method, callerOf(q).Group)
 	}
+	if r.allowed, err = r.Gate.Access(from, r.volume()); err != nil {
+		return nil, err
+	}
 	r.node = r.s.clientNode(from)
 	r.l, err = r.s.leading()
 	return r, err
@@ -276,8 +292,17 @@ func (l *leadership) asClient(ss *session) (*request, error) {
 	r := &request{Clients: l.s.cfg.Clients, s: l.s, l: l, ss: ss, unasked: true, node: l.s.clientNode(ss.node),
 		who: principal.Principal{Node: ss.node, UID: ss.client.uid}}
 	user, err := r.Gate.User(ss.node, ss.client.uid)
-	r.user = &user
+	if r.user = &user; err == nil {
+		r.allowed, err = r.Gate.Access(ss.node, r.volume())
+	}
 	return r, err
+}
+
+func (r *request) mayWrite() error {
+	if r.allowed != ReadWrite {
+		return errs.E(errs.Unauthorized, "", "", "the node may not change this volume")
+	}
+	return nil
 }
 
 func denied(err error) bool { return err != nil && meta.IsDenial(errs.ClassOf(err)) }
@@ -297,7 +322,8 @@ func (r *request) chargeItems(n int) {
 
 func (r *request) status() []byte {
 	free, limits := r.Storage.Room(r.volume())
-	return wire.MustMarshal(Status{User: *r.user, Free: free, Quota: limits.Volume, PerUser: limits.PerUser()})
+	allowed, _ := r.Gate.Access(r.who.Node, r.volume())
+	return wire.MustMarshal(Status{User: *r.user, ReadOnly: allowed == ReadOnly, Free: free, Quota: limits.Volume, PerUser: limits.PerUser()})
 }
 
 func (r *request) open(ctx context.Context, q *OpenRequest) (OpenReply, error) {
@@ -315,6 +341,9 @@ func (r *request) renew(ctx context.Context, q *RenewRequest) (RenewReply, error
 }
 
 func (r *request) mayRenew(id ids.Session) error {
+	if _, err := r.Gate.Access(r.who.Node, r.volume()); err != nil {
+		return err
+	}
 	if err := r.node.checkEvicted(); err != nil {
 		return err
 	}

@@ -217,6 +217,9 @@ func (r *request) checkPaths(ctx context.Context, q *ApplyRequest, repeated bool
 }
 
 func (v *userView) checkOp(op *meta.Op, repeated bool) error {
+	if err := v.r.mayWrite(); err != nil && op.Kind != meta.OpDrop && op.Kind != meta.OpAccess {
+		return err
+	}
 	switch op.Kind {
 	case meta.OpDrop:
 		return nil
@@ -225,7 +228,7 @@ func (v *userView) checkOp(op *meta.Op, repeated bool) error {
 		return nil
 	case meta.OpAccess: // it needs no lease, so the right may have ended since the read
 		v.quick = true
-		if _, err := v.access(op.Ino, meta.MayRead); err != nil {
+		if _, err := v.access(op.Ino, meta.MayRead); err != nil || v.r.allowed != ReadWrite {
 			op.Atime = 0
 		}
 		v.quick = false

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"crypto/aes"
 	"crypto/cipher"
@@ -207,7 +208,7 @@ func (r *request) put(ctx context.Context, q *PutRequest) (PutReply, error) {
 	if q.Size == 0 || q.Size > ids.MaxBlock || uint64(q.From)+uint64(len(q.Data)) > uint64(q.Size) {
 		return PutReply{}, meta.NotPermitted("the request is malformed")
 	}
-	if err := r.bindCurrent(ctx); err != nil {
+	if err := cmp.Or(r.mayWrite(), r.bindCurrent(ctx)); err != nil {
 		return PutReply{}, err
 	}
 	began := time.Now()
@@ -250,7 +251,7 @@ func (r *request) put(ctx context.Context, q *PutRequest) (PutReply, error) {
 
 // reclaim bounds the need, so that a client node cannot cause collections while there is space.
 func (r *request) reclaim(ctx context.Context, q *ReclaimRequest) (uint64, error) {
-	if err := r.bindCurrent(ctx); err != nil {
+	if err := cmp.Or(r.mayWrite(), r.bindCurrent(ctx)); err != nil {
 		return 0, err
 	}
 	return r.Storage.Reclaim(ctx, r.volume(), min(q.Need, maxOverQuota)), nil

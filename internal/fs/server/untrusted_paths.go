@@ -101,6 +101,12 @@ func errUnreachable(ino ids.Inode) error {
 
 // access returns an inode that the user can reach, and on which it has the permissions want.
 func (v *userView) access(ino ids.Inode, want uint32) (meta.Attr, error) {
+	if v.r.allowed == RootOnly && (want != 0 || ino != v.r.volume().Root()) {
+		return meta.Attr{}, errs.E(errs.Unauthorized, "", "", "the node lacks a label that the volume requires")
+	}
+	if want&meta.MayWrite != 0 && v.r.allowed != ReadWrite {
+		return meta.Attr{}, v.r.mayWrite()
+	}
 	a, err := v.GetAttr(ino)
 	if err == nil && !v.holds(ino) {
 		if err = v.reach(&a); err == nil {
@@ -278,6 +284,9 @@ func (v *userView) mayName(ino ids.Inode, want uint32) error {
 
 // mayLeaseForWriting checks the permissions that let a client change an inode in its cache.
 func (v *userView) mayLeaseForWriting(a *meta.Attr) error {
+	if err := v.r.mayWrite(); err != nil {
+		return err
+	}
 	if isDir(a) {
 		return v.Authorize(v.r.user, a, meta.MayWrite|meta.MayExec)
 	}

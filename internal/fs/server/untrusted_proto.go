@@ -37,6 +37,8 @@ type Status struct {
 
 	Quota   quota.Amount `cbor:"3,keyasint,omitempty"` // the volume's
 	PerUser bool         `cbor:"4,keyasint,omitempty"` // owners may have quotas, which StatReply tells
+
+	ReadOnly bool `cbor:"5,keyasint,omitempty"`
 }
 
 // Ticket proves that a user has uploaded a block from a node to a volume. Only storage nodes can read it.

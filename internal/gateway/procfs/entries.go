@@ -9,6 +9,7 @@ import (
 	"sync"
 	"syscall"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
@@ -36,6 +37,7 @@ type Config struct {
 	Disks vfs.Tree // of the nodes (package hostfs), from the inode Disks on
 	Past  vfs.Tree // the volumes' snapshots (package snapshot), from the inode snapshot.Inodes on
 	Jobs  Jobs
+	Sites Sites // may be nil
 	// MirrorRoot returns what stands for a volume's root, or class Stale if nothing does. It may be nil.
 	MirrorRoot func(context.Context, ids.Volume) (vfs.Entry, error)
 	// Members lists who belongs to the cluster; Volumes all volumes by number, the root volume too.
@@ -67,7 +69,13 @@ const (
 	jobOutput
 	jobCtl
 	aVolume
-	nodeDisk // of the same id as node; the numbers of this kind are hostfs's
+	nodeDisk   // of the same id as node; the numbers of this kind are hostfs's
+	remoteFile // the numbers of this kind are those from ids.FirstRemote on
+	sites
+	site // a symbolic link to the caller's userSite; its id is the link
+	siteUsers
+	siteUser // its id is a UID
+	userSite // its id is the link above the UID
 )
 
 // Disks is the first inode of the nodes' disks. The root of node n's is Disks + n.
@@ -99,6 +107,12 @@ var kinds = [...]struct {
 	jobCtl:     {"ctl", job, file | 0o200},
 	aVolume:    {"", volumes, file | 0o444},
 	nodeDisk:   {"fs", node, dir},
+	remoteFile: {"", userSite, dir},
+	sites:      {"sites", top, dir | 0o555},
+	site:       {"", sites, syscall.S_IFLNK | 0o777},
+	siteUsers:  {".users", sites, dir | 0o555},
+	siteUser:   {"", siteUsers, dir | 0o500},
+	userSite:   {"", siteUser, dir | 0o500},
 }
 
 // kindShift is where a thing's kind begins in its inode's number; below it is the id.
@@ -118,7 +132,7 @@ func (x thing) inode() ids.Inode {
 // thingOf returns what an inode stands for; class Stale if that is nothing here.
 func thingOf(ino ids.Inode) (thing, error) {
 	rest := uint64(ino &^ ids.Synthetic)
-	if k := rest >> kindShift; ino >= ids.Synthetic && k < uint64(len(kinds)) {
+	if k := rest >> kindShift; ino >= ids.Synthetic && k < uint64(len(kinds)) && kind(k) != remoteFile {
 		return thing{kind(k), rest & (1<<kindShift - 1)}, nil
 	}
 	return thing{}, errs.Stale.Err()
@@ -206,6 +220,10 @@ func (f *files) has(ctx context.Context, x thing) (o owned, there bool, err erro
 		there = x.kind != jobOutput || o.detached
 	case aVolume:
 		_, err = f.volume(ids.Volume(x.id))
+	case sites:
+		there = f.cfg.Sites != nil
+	case siteUser, userSite:
+		o.uid = uint32(x.id)
 	}
 	return o, there && err == nil, err
 }
@@ -226,6 +244,10 @@ func (f *files) entry(ctx context.Context, req vfs.Request, x thing) (vfs.Entry,
 	if k.mode&dir != 0 {
 		a.Nlink, a.Parent = 2, f.parent(x)
 	}
+	if x.kind == top || x.kind >= sites {
+		until := clock.Now().Add(sitesCached)
+		return vfs.Entry{Attr: a, Until: until, Named: until}, nil
+	}
 	return vfs.Entry{Attr: a}, nil
 }
 
@@ -233,6 +255,8 @@ func (f *files) parent(x thing) ids.Inode {
 	switch in := kinds[x.kind].in; {
 	case x.kind == top:
 		return ids.RootInode
+	case in == siteUser:
+		return thing{in, uint64(uint32(x.id))}.inode()
 	case in == node || in == job:
 		return thing{in, x.id}.inode()
 	default:
@@ -261,6 +285,9 @@ func (f *files) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, n
 	case "..":
 		return f.GetAttr(ctx, req, f.parent(in))
 	}
+	if in.kind == userSite {
+		return f.remoteRoot(ctx, req, in, name)
+	}
 	x, ok := f.named(in, name)
 	if !ok {
 		return vfs.Entry{}, errs.NotFound.Err()
@@ -280,6 +307,8 @@ func (f *files) named(in thing, name string) (thing, bool) {
 	case volumes:
 		v, ok := f.cfg.VolumeNamed(name)
 		return thing{aVolume, uint64(v.ID)}, ok
+	case sites, siteUsers, siteUser:
+		return f.namedInSites(in, name)
 	}
 	for k := top + 1; int(k) < len(kinds); k++ {
 		if kinds[k].in == in.kind && kinds[k].name == name {
@@ -309,6 +338,10 @@ func (f *files) list(ctx context.Context, in thing) (out []meta.Dirent, err erro
 	case volumes:
 		for _, v := range f.cfg.Volumes() {
 			add(thing{aVolume, uint64(v.ID)}, v.Name)
+		}
+	case sites, siteUsers, siteUser, userSite:
+		if err := f.listInSites(ctx, in, add); err != nil {
+			return nil, err
 		}
 	default:
 		for k := top + 1; int(k) < len(kinds); k++ {

@@ -33,6 +33,10 @@ func (t *Tree) of(ino ids.Inode) vfs.Tree {
 		return t.files.cfg.Past
 	case ino >= Disks && ino < Disks+1<<kindShift:
 		return t.files.cfg.Disks
+	case ino.Volume().Remote() && t.files.cfg.Sites != nil:
+		if mounted := t.files.cfg.Sites.Tree(ino); mounted != nil {
+			return mounted
+		}
 	}
 	return t.files
 }
@@ -248,8 +252,11 @@ func (t *Tree) FsyncDir(ctx context.Context, req vfs.Request, ino ids.Inode, han
 // ReleaseDir ends a listing.
 func (t *Tree) ReleaseDir(ino ids.Inode, handle uint64) { t.of(ino).ReleaseDir(ino, handle) }
 
-// StatFS returns the volumes' totals, wherever it is asked.
+// StatFS returns the volumes' totals, or those of another site's volume.
 func (t *Tree) StatFS(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.StatFS, error) {
+	if ino.Volume().Remote() {
+		return t.of(ino).StatFS(ctx, req, ino)
+	}
 	return t.below.StatFS(ctx, req, ino)
 }
 

@@ -79,6 +79,9 @@ func (v *View) Stat(ctx context.Context, id ID) (File, error) {
 		return File{}, errOutside
 	}
 	f, err := v.get(ctx, id)
+	if err == nil && f.ID.Inode != f.ID.Inode.Volume().Root() {
+		err = v.fs.allows(f.ID)
+	}
 	if err == nil {
 		err = v.confine(ctx, f)
 	}

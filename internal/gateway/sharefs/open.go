@@ -75,6 +75,9 @@ func (o *OpenFile) ReadAt(ctx context.Context, p []byte, off int64) (int, error)
 	if !o.read {
 		return 0, errNotOpenFor("reading")
 	}
+	if err := o.view.fs.allows(o.id); err != nil {
+		return 0, err
+	}
 	n, err := o.file.ReadAt(ctx, p, off)
 	return n, stale(err)
 }

@@ -19,6 +19,9 @@ func (v *View) isRoot() bool { return v.who.UID == 0 }
 
 // permits checks a file's mode and ACL for all bits of want.
 func (v *View) permits(ctx context.Context, f File, want uint32) error {
+	if err := v.fs.allows(f.ID); err != nil {
+		return err
+	}
 	if v.isRoot() {
 		if want&meta.MayExec != 0 && !f.IsDir() && f.Mode&0o111 == 0 {
 			return errDenied
@@ -114,4 +117,15 @@ func (v *View) mayLink(ctx context.Context, f File) error {
 		return err
 	}
 	return meta.ErrNotOwner
+}
+
+func (fs *FS) allows(id ID) error {
+	if fs.Allows == nil {
+		return nil
+	}
+	err := fs.Allows(id.Inode.Volume())
+	if errs.Has(err, errs.Unauthorized) {
+		return errDenied
+	}
+	return err
 }

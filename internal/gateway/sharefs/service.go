@@ -75,6 +75,8 @@ type Options struct {
 	// Snapshots makes .snapshot available in the share's root and in the roots of the volumes below it. The
 	// name is never listed.
 	Snapshots bool
+	// Allows may refuse a volume, of which only the root's attributes are then visible. It may be nil.
+	Allows func(ids.Volume) error
 }
 
 // FS is the directory tree of a share.

@@ -76,11 +76,22 @@ func (j *job) standing() (spared bool, refused error) {
 	if j.m.cfg.Files == nil {
 		return false, nil
 	}
-	all, self, a := j.m.cfg.Files.Authors(), j.asAuthor(), j.author.ended.Load()
-	if a == nil {
-		a = all.Find(self)
+	a := j.findAuthor()
+	return !j.asAuthor().Opaque && j.m.cfg.Files.Authors().Spared(a, j.from), a.Check()
+}
+
+func (j *job) findAuthor() *authors.Author {
+	if a := j.author.ended.Load(); a != nil {
+		return a
 	}
-	return !self.Opaque && all.Spared(a, j.from), a.Check()
+	return j.m.cfg.Files.Authors().Find(j.asAuthor())
+}
+
+func (j *job) secureRemote(ctx context.Context, began clock.Instant) error {
+	if j.m.cfg.SecureRemote == nil {
+		return nil
+	}
+	return j.m.cfg.SecureRemote(ctx, j.findAuthor(), j.record().Spec.UID, began)
 }
 
 // flush makes the job's writes durable. It fails if any may be lost.
@@ -92,7 +103,10 @@ func (j *job) flush(ctx context.Context) error {
 	err := j.m.flush(ctx, secure, j.from)
 	spared, refused := j.standing()
 	if spared && errors.Is(err, authors.ErrLost) {
-		return nil
+		err, refused = nil, nil
 	}
-	return cmp.Or(refused, err)
+	if err = cmp.Or(refused, err); err != nil {
+		return err
+	}
+	return j.m.flush(ctx, j.secureRemote, j.from)
 }

@@ -77,13 +77,18 @@ func (a *jobsAPI) Wait(ctx context.Context, req *api.WaitRequest) (*api.WaitResp
 }
 
 func (a *jobsAPI) Logs(req *api.LogsRequest, out grpc.ServerStreamingServer[api.LogsResponse]) error {
+	return a.h.SendLogs(out.Context(), req, a.user(out.Context(), req.Job), out.Send)
+}
+
+// SendLogs answers a request of the control API for a user.
+func (h *Home) SendLogs(ctx context.Context, req *api.LogsRequest, uid uint32, send func(*api.LogsResponse) error) error {
 	has := &seen{incarnation: ids.Incarnation(req.Incarnation), at: [2]int64{int64(req.Stdout), int64(req.Stderr)}}
-	return a.h.output(out.Context(), ids.Job(req.Job), a.user(out.Context(), req.Job), req.Follow, has, func(fd int, data []byte) error {
+	return h.output(ctx, ids.Job(req.Job), uid, req.Follow, has, func(fd int, data []byte) error {
 		piece := &api.LogsResponse{Fd: int32(fd), Data: data, Incarnation: uint64(has.incarnation)}
 		if fd == 0 {
 			piece.Stdout, piece.Stderr = uint64(has.at[0]), uint64(has.at[1])
 		}
-		return out.Send(piece)
+		return send(piece)
 	})
 }
 

@@ -51,6 +51,9 @@ func (j *job) start(undo ...ids.Inode) (end *proto.Ending) {
 		spec.Program.Size = 0 // it is the same file
 	}
 	j.files.Wrap(&spec.Program)
+	if v := j.l.Visit(); v != nil {
+		spec.Binds = v.Binds
+	}
 	if j.l.Like == nil {
 		j.takeRoot(spec, j.l.Root, "")
 	} else if spec.Remote {
@@ -90,7 +93,7 @@ func (j *job) startFailed(err error) *proto.Ending {
 	if refused, ok := errors.AsType[*driver.StartError](err); ok {
 		j.reap()
 		e := j.m.explain(&j.l, j.home, refused)
-		lacks := e.Lacks && !j.l.Pinned && !j.l.Blind
+		lacks := e.Lacks && !j.l.Pinned && !j.l.Blind || j.l.Visit() != nil // its own site may do better
 		if lacks && j.queued {
 			if refused.Code != jobapi.CodeFailed { // a shell's words, which name no node
 				e.Text += fmt.Sprintf(" on node %v", j.m.cfg.Self)
@@ -198,7 +201,11 @@ func (j *job) environment() [][]byte {
 			out = append(out, e)
 		}
 	}
-	out = append(out, fmt.Appendf(nil, "UNUM_JOB=%d", j.l.Job), fmt.Appendf(nil, "UNUM_NODE=%v", j.m.cfg.Self))
+	id := j.l.Job
+	if v := j.l.Visit(); v != nil {
+		id = v.Job
+	}
+	out = append(out, fmt.Appendf(nil, "UNUM_JOB=%d", id), fmt.Appendf(nil, "UNUM_NODE=%v", j.m.cfg.Self))
 	if j.m.cfg.Socket != "" {
 		out = append(out, []byte("UNUM_SOCKET="+j.m.cfg.Socket))
 	}

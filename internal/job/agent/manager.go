@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/driver"
@@ -77,6 +78,8 @@ type ManagerConfig struct {
 	// command has ended well or ill: whoever knows the exit code can rely on the
 	// files. Nil: there is no tree.
 	Secure func(ctx context.Context, since clock.Instant) error
+	// SecureRemote does that for one job's changes to the volumes of other sites. It may be nil, and needs Files.
+	SecureRemote func(ctx context.Context, job *authors.Author, uid uint32, began clock.Instant) error
 	// Published fails if a job has lost a file of a session volume; see sessionfs.Tree.Published. It may be nil.
 	Published func(ctx context.Context, sandbox int, since clock.Instant, ended bool) error
 	// Session returns the end of this node's session with the tree, 0 if it has none

@@ -237,6 +237,8 @@ func (f *TaskFollower) newJob(t *queuestate.Active) (*job, error) {
 	}
 	l.Wants = cmp.Or(l.Wants, &jobstate.Demand{Labels: s.Request.Labels, NotOn: s.Request.NotOn, Memory: uint64(l.Limits.Memory)})
 	switch {
+	case l.Batch.Visit != nil:
+		l.Batch.Immobile = "it belongs to another site"
 	case l.Batch.Interactive:
 		l.Batch.Immobile = "it is interactive"
 	case len(t.Nodes) > 1:
@@ -273,13 +275,21 @@ func (f *TaskFollower) describe(t *queuestate.Active, s *queuestate.Submission, 
 	for _, n := range t.Nodes[min(len(t.Nodes), 1):] {
 		d.Hosts = append(d.Hosts, f.src.Host(n))
 	}
-	if task, ok := s.TaskOf(t.Job); ok && len(s.Array) > 0 {
-		d.Array = batch.Array{ID: uint64(s.ID), Index: s.Array.At(task), Min: s.Array[0].First, Max: s.Array[len(s.Array)-1].Last, Step: 1, Count: s.Tasks()}
-		if len(s.Array) == 1 {
-			d.Array.Step = s.Array[0].Step
-		}
+	if d.Array = ArrayOf(s, t.Job); b.Visit != nil {
+		d.Job, d.Array, d.User, d.Starts = uint64(b.Visit.Job), b.Visit.Array, b.Visit.User, d.Starts+b.Visit.Starts
 	}
 	return d
+}
+
+// ArrayOf returns a task's place in its array.
+func ArrayOf(s *queuestate.Submission, job ids.Job) (a batch.Array) {
+	if task, ok := s.TaskOf(job); ok && len(s.Array) > 0 {
+		a = batch.Array{ID: uint64(s.ID), Index: s.Array.At(task), Min: s.Array[0].First, Max: s.Array[len(s.Array)-1].Last, Step: 1, Count: s.Tasks()}
+		if len(s.Array) == 1 {
+			a.Step = s.Array[0].Step
+		}
+	}
+	return a
 }
 
 // declinedTask is the end of a task for which this node lacks something. The queue tries other nodes.

@@ -101,6 +101,8 @@ type Spec struct {
 	View *os.File
 	// Isolated, with View, discards the task's changes to all other files.
 	Isolated bool
+	// Binds, if there are any, are all that the task sees of the shared file system.
+	Binds []jobapi.Bind
 
 	// Lease is when the task must stop running unless it is renewed, even if the daemon hangs or is gone; 0: never.
 	// An attached task dies then. A detached one is frozen until the next renewal.

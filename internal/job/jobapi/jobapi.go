@@ -317,3 +317,9 @@ func Strerror(en syscall.Errno) string {
 	s := en.Error()
 	return strings.ToUpper(s[:1]) + s[1:]
 }
+
+// Bind shows a path of the shared file system at another one.
+type Bind struct {
+	From string `cbor:"1,keyasint"`
+	At   string `cbor:"2,keyasint"`
+}

@@ -133,6 +133,8 @@ var Options = []Option{
 	{Name: "no-restart",
 		help:     []text{{queued, "fail if the job's node is lost, instead of running again"}},
 		refusals: []text{alwaysReruns, {Each, "use --retries 0"}, {Run, "that is the default"}}},
+	{Name: "sites", Value: "NAMES", refusals: onlyQueued,
+		help: []text{{queued, "if the job finds no room here, it may run at these linked sites, or at any"}}},
 	{Name: "preemptible", refusals: onlyQueued, help: []text{{queued, "allow the job to be killed to make room; it then runs again"}}},
 	{Name: "checkpoint-every", Value: "TIME", kind: duration,
 		help: []text{{Run, "detach, and checkpoint at this interval, such as 10m. If its node fails, the job resumes from the last checkpoint, " +

@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/job/batch"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/taskrunner"
 	"github.com/unum-os/unum/internal/sched/policy"
@@ -83,6 +84,8 @@ type Batch struct {
 
 	// Interactive says that the program only holds the allocation, for an attached job that does the work.
 	Interactive bool `cbor:"9,keyasint,omitempty"`
+
+	Visit *Visit `cbor:"10,keyasint,omitempty"` // set for another site's job
 
 	// Immobile says why the task must not migrate; "": it may. The task's node sets it.
 	Immobile string `cbor:"20,keyasint,omitempty"`
@@ -165,4 +168,21 @@ func CheckProcessor(r *jobstate.Job) error {
 		return errs.E(errs.NotSupported, "", "", "%s", policy.OtherProcessor(runtime.GOARCH, p))
 	}
 	return nil
+}
+
+// Visit makes another site's job see what it would at that site.
+type Visit struct {
+	Job    ids.Job       `cbor:"1,keyasint"`
+	Array  batch.Array   `cbor:"2,keyasint"`
+	User   string        `cbor:"3,keyasint"`
+	Starts uint32        `cbor:"4,keyasint,omitempty"` // before it came
+	Binds  []jobapi.Bind `cbor:"5,keyasint"`           // all that it sees of the shared file system
+}
+
+// Visit returns nil for a job of this cluster.
+func (l *Launch) Visit() *Visit {
+	if l.Batch == nil {
+		return nil
+	}
+	return l.Batch.Visit
 }

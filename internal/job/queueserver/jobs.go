@@ -71,7 +71,7 @@ func (j *jobs) Kill(ctx context.Context, req *api.KillRequest) (*api.KillRespons
 func (j *jobs) running(t *target) (out []ids.Job, err error) {
 	tasks, err := j.s.cfg.State.View().Tasks()
 	for i := range tasks {
-		if a := &tasks[i]; a.Record.State == jobstate.Running && (a.Job == t.id || a.Submission == t.id) {
+		if a := &tasks[i]; runs(a) && (a.Job == t.id || a.Submission == t.id) {
 			out = append(out, a.Job)
 		}
 	}
@@ -81,7 +81,7 @@ func (j *jobs) running(t *target) (out []ids.Job, err error) {
 // signal signals each job, and returns the first error other than that one of several has just ended.
 func (j *jobs) signal(ctx context.Context, running []ids.Job, req *api.KillRequest) (first error) {
 	for _, id := range running {
-		if _, err := j.JobsServer.Kill(ctx, &api.KillRequest{Job: uint64(id), Signal: req.Signal, Target: req.Target, Step: req.Step}); len(running) == 1 || !errs.Has(err, errs.NotFound) {
+		if err := j.signalTask(ctx, &api.KillRequest{Job: uint64(id), Signal: req.Signal, Target: req.Target, Step: req.Step}); len(running) == 1 || !errs.Has(err, errs.NotFound) {
 			first = cmp.Or(first, err)
 		}
 	}
@@ -148,7 +148,7 @@ func (t *target) result() jobstate.Job {
 
 // started reports whether a task has a run whose output may exist, or will never have one.
 func (t *target) started() bool {
-	return t.finished() || t.active != nil && t.active.Record.State == jobstate.Running
+	return t.finished() || t.active != nil && runs(t.active)
 }
 
 func (j *jobs) Logs(req *api.LogsRequest, out grpc.ServerStreamingServer[api.LogsResponse]) error {
@@ -168,6 +168,8 @@ func (j *jobs) Logs(req *api.LogsRequest, out grpc.ServerStreamingServer[api.Log
 		return errs.E(errs.NotFound, "", "", "job %s never started: %s", t.name(), t.record.Text)
 	case !t.started():
 		return errs.E(errs.Busy, "", "", "job %s is waiting to start", t.name()).WithRemedy("unum logs --follow %s, or unum why %[1]s", t.name())
+	case t.away() != nil:
+		return j.logsAway(t, req, out)
 	case t.record != nil:
 		if err = j.JobsServer.Logs(req, out); errs.Has(err, errs.NotFound) {
 			err = errs.E(errs.NotFound, "", "", "the output of job %s is no longer kept", t.name())
@@ -204,12 +206,15 @@ func (j *jobs) Why(ctx context.Context, req *api.WhyRequest) (*api.WhyResponse, 
 	if err != nil {
 		return nil, err
 	}
+	if e.State == api.QueueEntry_PENDING && e.Site == "" && len(t.sub.Request.Sites) > 0 {
+		e.Text = strings.Join(append([]string{e.Text}, j.s.sites.Obstacles(ctx, &t.sub)...), "; ")
+	}
 	text := whyText(t.name(), e, unsure, j.s.cfg.Clock.Wall())
 	withPlacement := !t.finished() // the prices at its start say nothing about a job's end
 	if req.Json {
 		withPlacement = e.State != api.QueueEntry_SUSPENDED
 	}
-	if !t.array && len(e.Nodes) > 0 && withPlacement {
+	if !t.array && len(e.Nodes) > 0 && e.Site == "" && withPlacement {
 		if placed, err := j.JobsServer.Why(ctx, req); err == nil && req.Json {
 			return placed, nil
 		} else if err == nil {

@@ -85,9 +85,11 @@ func (s *Server) round(ctx context.Context, last *[]ids.Job) (pause, wait time.D
 	began := clock.Now()
 	in, err := s.inputs(&s.rounds)
 	if err != nil || len(in.Queue.Submissions) == 0 {
+		s.overflow.Store(nil)
 		return idlePause, roundEvery, err
 	}
 	plan := queue.Schedule(in)
+	s.overflow.Store(&plan.Overflow)
 	pause, wait = clock.Now().Sub(began), roundEvery // a long queue thus takes at most half a processor
 	if plan.Wake != 0 {
 		wait = min(wait, time.Duration(plan.Wake-in.Now))

@@ -268,7 +268,9 @@ func (l *lister) dropped(sub *queuestate.Submission, job ids.Job) *api.QueueEntr
 func (l *lister) active(sub *queuestate.Submission, a *queuestate.Active) *api.QueueEntry {
 	e, why := l.entry(sub, a.Job), l.reasons[a.Job]
 	explain(e, why)
-	if e.Starts = a.Starts; len(a.Nodes) == 0 {
+	if e.Starts = a.Starts; a.Away != nil {
+		return l.away(e, a)
+	} else if len(a.Nodes) == 0 {
 		e.State, e.Start = api.QueueEntry_PENDING, timeToAPI(why.Start)
 		return e
 	}
@@ -298,7 +300,9 @@ var finalStates = map[queuestate.Outcome]api.QueueEntry_State{
 
 func (l *lister) finished(sub *queuestate.Submission, r *queuestate.Record) *api.QueueEntry {
 	e := l.entry(sub, r.Job)
-	if len(r.Nodes) > 0 {
+	if r.Away != nil {
+		atSite(e, r.Away)
+	} else if len(r.Nodes) > 0 {
 		l.placed(e, r.Nodes, r.Each, r.Partition, r.Steps)
 	}
 	e.State, e.Text, e.Code, e.Signal, e.Starts = finalStates[r.Outcome], api.Text(r.Text), r.Code, r.Signal, r.Starts

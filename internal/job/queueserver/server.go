@@ -17,6 +17,7 @@ package queueserver
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
@@ -29,6 +30,7 @@ import (
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/sched/queue"
 )
 
 // Config holds the dependencies of a Server.
@@ -69,7 +71,9 @@ type Server struct {
 	cfg   Config
 	queue stateclient.QueueReader
 
-	sleepers Sleepers // may be nil
+	sleepers Sleepers                         // may be nil
+	sites    Sites                            // likewise
+	overflow atomic.Pointer[[]queue.Overflow] // of the last round
 
 	deciding chan struct{} // semaphore of one; guards rounds
 	rounds   reader

@@ -1,6 +1,7 @@
 package queueserver
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"hash/fnv"
@@ -140,7 +141,7 @@ func (s *Server) build(ctx context.Context, req *api.SubmitRequest, remarks *[]s
 	} else if l.Program.IsWasm() {
 		sub.Request.Processor = "" // only a label restricts it
 	}
-	return sub, l, sub.Check()
+	return sub, l, cmp.Or(s.addSites(ctx, sub, l, req.Sites), sub.Check())
 }
 
 // programOf identifies a program across submissions. The arguments count up to the first that is no option, because the

@@ -113,6 +113,9 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		r.fds, err = s.spec.mountView(r.fds)
 	}
 	if err == nil {
+		err = s.spec.confine()
+	}
+	if err == nil {
 		if err := s.spec.enter(); err != nil {
 			s.fail(&Failed{Step: StepRoot, Errno: int(errno(err)), Text: err.Error()})
 		}

@@ -87,6 +87,8 @@ type Spec struct {
 	View     string `cbor:"140,keyasint,omitempty"` // where to attach the mount that is the first descriptor of the spec
 	Isolated bool   `cbor:"141,keyasint,omitempty"` // see isolate
 
+	Binds []jobapi.Bind `cbor:"142,keyasint,omitempty"` // see confine
+
 	Job      uint64 `cbor:"13,keyasint,omitempty"` // its number, for who comes through the door
 	Arrives  bool   `cbor:"14,keyasint,omitempty"` // from another node, by the door: of Program only Argv, Env and Stdio count
 	Terminal int    `cbor:"17,keyasint,omitempty"` // with Arrives: the number of its terminal, if it has one

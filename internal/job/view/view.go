@@ -144,6 +144,7 @@ type VolumeJSON struct {
 	FileQuota     uint64 `json:"file_quota,omitempty"`
 	UserQuota     uint64 `json:"user_quota,omitempty"` // the default for each user
 	UserFileQuota uint64 `json:"user_file_quota,omitempty"`
+	Require       string `json:"require,omitempty"`
 
 	Compressed bool   `json:"compressed,omitempty"`
 	Offline    bool   `json:"offline,omitempty"` // clients may work in it while disconnected
@@ -181,7 +182,7 @@ func ToSnapshotJSON(s *api.Snapshot) SnapshotJSON {
 // ToVolumeJSON returns it.
 func ToVolumeJSON(v *api.Volume) VolumeJSON {
 	j := VolumeJSON{ID: v.Id, Name: v.Name, State: v.State, Mount: string(v.Mount), Group: v.Group, Files: v.Files, Bytes: v.Bytes, Maker: v.Maker, Copies: v.Copies, Quota: v.Quota, Compressed: v.Compressed,
-		FileQuota: v.FileQuota, UserQuota: v.UserQuota, UserFileQuota: v.UserFileQuota, Offline: v.Offline, Semantics: "unix", MirrorOf: v.MirrorOf}
+		FileQuota: v.FileQuota, UserQuota: v.UserQuota, UserFileQuota: v.UserFileQuota, Offline: v.Offline, Semantics: "unix", MirrorOf: v.MirrorOf, Require: v.Require}
 	if s := v.Stripes; s != nil {
 		j.EC = &StripesJSON{s.Data, s.Parity, uint32(100 * (1 - s.Unconverted))}
 	}

@@ -9,6 +9,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/node/datapolicy"
 )
 
 // The methods in this file make Gate a server.Gate.
@@ -62,6 +64,16 @@ func (gt *Gate) User(node ids.Node, uid uint32) (meta.User, error) {
 		err = errs.E(errs.Unauthorized, "use files", "", "uid %d at %v no longer has access", uid, node)
 	}
 	return meta.User{UID: uid, GID: u.GID, Groups: u.Groups}, err
+}
+
+// Access keeps a client node out of the volumes whose labels it lacks.
+func (gt *Gate) Access(node ids.Node, v ids.Volume) (server.Access, error) {
+	m, _ := gt.cfg.Catalog.Lookup(node)
+	err := datapolicy.Guard{State: gt.cfg.State, Catalog: gt.cfg.Catalog}.Check(datapolicy.Node(m), v)
+	if errs.Has(err, errs.Unauthorized) {
+		return server.RootOnly, nil
+	}
+	return server.ReadWrite, err
 }
 
 // AdmitWork charges a file request to its node, or turns it away with class Busy.

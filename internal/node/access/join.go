@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/node/datapolicy"
 )
 
 func (au *Authority) serveForwardedJoin(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
@@ -110,6 +111,9 @@ func (au *Authority) join(ctx context.Context, q *JoinRequest) (*JoinReply, erro
 		if given && errs.Has(err, errs.Unauthorized) { // by somebody who has, or had, a token; whoever guesses writes nothing
 			err = au.cfg.Gate.Refuse(ctx, principal.Of(au.cfg.Self), "join", nonMembers, err)
 		}
+		return nil, err
+	}
+	if err := (datapolicy.Rules{View: au.cfg.State.View()}).CheckJoin(&add); err != nil {
 		return nil, err
 	}
 	r, err := au.cfg.State.Do(ctx, state.Command{AddMember: &add})

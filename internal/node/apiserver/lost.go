@@ -161,7 +161,8 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 		for _, path := range f.Links {
 			x.Links = append(x.Links, []byte(path))
 		}
-		if ask {
+		elsewhere := at.Ino.Volume().Remote() // its number may have another meaning by now
+		if ask && !elsewhere {
 			fctx, cancel := context.WithTimeout(ctx, fateLimit)
 			fate, err := files.Fate(fctx, &f)
 			cancel()
@@ -171,7 +172,7 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 			}
 		}
 		var es []meta.Extent
-		if !f.Known && !a.mayRead(api.Peer(ctx), at.Uid) { // a transaction may write to a file that it cannot read
+		if !f.Known && (elsewhere || !a.mayRead(api.Peer(ctx), at.Uid)) { // a transaction may write to a file that it cannot read
 			x.Bare = true
 		} else if req.Content && f.Content && !f.Known {
 			var ok bool

@@ -35,6 +35,8 @@ type VolumeSettings struct {
 	Mirror MirrorSettings `cbor:"24,keyasint,omitzero" json:"mirror,omitzero"`
 	// PromotedFrom names the former source of a promoted mirror, until that no longer offers a writable volume.
 	PromotedFrom string `cbor:"25,keyasint,omitempty" json:"promoted_from,omitempty"`
+	// Require lists the labels of those who may have its files (package datapolicy).
+	Require string `cbor:"26,keyasint,omitempty" json:"require,omitempty"`
 }
 
 // MirrorSettings make a volume follow that of the same name at a linked site.

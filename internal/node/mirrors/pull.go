@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/backup"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/sites"
 )
 
@@ -101,7 +102,11 @@ func (u *updater) request(ctx context.Context, resume transfer) (t transfer, bod
 			q.Have = append(q.Have, s.Name)
 		}
 	}
-	if body, err = session.Open(ctx, methodPull, q, &t); err != nil {
+	var reply pullReply
+	if body, err = session.Open(ctx, methodPull, q, &reply); err == nil && reply.Require != "" {
+		err = u.cfg.Volumes.Update(ctx, u.volume.ID, func(set *catalog.VolumeSettings) { set.Require += "," + reply.Require })
+	}
+	if t = reply.Transfer; err != nil {
 		return t, nil, err
 	}
 	links, err := u.cfg.Sites.Links()

@@ -178,7 +178,7 @@ func (s *Service) findDiverged(ctx context.Context, seen map[ids.Volume]time.Tim
 		switch offer, heard := offers[site]; {
 		case !heard:
 			delete(seen, v.ID)
-		case slices.Contains(offer.Volumes, v.Name):
+		case slices.Contains(offer.Rights.Mirror, v.Name):
 			diverged[v.Name] = site
 		case seen[v.ID].IsZero():
 			seen[v.ID] = time.Now()

@@ -19,11 +19,12 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/node/datapolicy"
 	"github.com/unum-os/unum/internal/node/sites"
 )
 
 const (
-	// methodPull is called on a site: pullRequest -> transfer, with a backup as the body unless the mirror is current.
+	// methodPull is called on a site: pullRequest -> pullReply, with a backup as the body unless the mirror is current.
 	methodPull = "mirror.pull"
 	// methodOwners is called on a site: a volume's name -> the names of its files' owners, by UID.
 	methodOwners = "mirror.owners"
@@ -49,6 +50,11 @@ type pullRequest struct {
 	Limit  uint64   `cbor:"4,keyasint,omitempty"` // bytes per second
 }
 
+type pullReply struct {
+	Transfer transfer `cbor:"1,keyasint"`
+	Require  string   `cbor:"2,keyasint,omitempty"` // the mirror must require these labels too
+}
+
 // granted returns a volume that a site may mirror. The refusal does not tell whether the volume exists.
 func (s *Service) granted(to *sites.Link, name string) (state.Volume, error) {
 	v, err := s.cfg.State.View().VolumeNamed(name)
@@ -58,7 +64,7 @@ func (s *Service) granted(to *sites.Link, name string) (state.Volume, error) {
 	if catalog.SettingsOf(v).Mirror.Site != "" {
 		return v, errs.E(errs.Invalid, "", "", "volume %s is itself a mirror", name)
 	}
-	return v, nil
+	return v, datapolicy.Rules{View: s.cfg.State.View()}.Check(to.Subject(), v)
 }
 
 func (s *Service) serveOwners(ctx context.Context, from *sites.Link, request []byte) (any, func(io.Writer) error, error) {
@@ -109,12 +115,12 @@ func (s *Service) servePull(ctx context.Context, from *sites.Link, request []byt
 	t := transfer{Base: base.Name, Target: target.Name}
 	if err != nil || base == target {
 		done()
-		return t, nil, err
+		return pullReply{t, catalog.SettingsOf(v).Require}, nil, err
 	}
 	if t.Base == q.Resume.Base && t.Target == q.Resume.Target {
 		t.At = q.Resume.At
 	}
-	return t, func(w io.Writer) error {
+	return pullReply{t, catalog.SettingsOf(v).Require}, func(w io.Writer) error {
 		defer done()
 		var since *meta.Snapshot
 		if base.ID != 0 {

@@ -134,7 +134,7 @@ func (sv *Service) Facts(ctx context.Context, _ *api.ReliabilityRequest) (*api.R
 // lower the redundancy.
 func parts(s catalog.VolumeSettings, copies int, bytes uint64, unconverted float64) ([]*api.ReliabilityVolume_Part, error) {
 	if !reflect.DeepEqual(s, catalog.VolumeSettings{ID: s.ID, Copies: s.Copies, Quota: s.Quota, Compressed: s.Compressed, Offline: s.Offline, Session: s.Session, EC: s.EC,
-		FileQuota: s.FileQuota, UserQuota: s.UserQuota, UserFileQuota: s.UserFileQuota, Users: s.Users, Mirror: s.Mirror, PromotedFrom: s.PromotedFrom}) {
+		FileQuota: s.FileQuota, UserQuota: s.UserQuota, UserFileQuota: s.UserFileQuota, Users: s.Users, Mirror: s.Mirror, PromotedFrom: s.PromotedFrom, Require: s.Require}) {
 		return nil, errs.E(errs.NotSupported, "", "", "the model does not cover one of its settings")
 	}
 	replicated := &api.ReliabilityVolume_Part{Data: 1, Width: uint32(copies), Bytes: bytes}

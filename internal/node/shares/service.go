@@ -28,6 +28,9 @@ import (
 
 // Config holds the dependencies of a Service.
 type Config struct {
+	// Allows returns sharefs.Options.Allows for a share.
+	Allows func(name string, id uint64) func(ids.Volume) error
+
 	Self      ids.Node
 	Mount     string // where the shared file system is mounted
 	Settings  config.Gateways

@@ -126,7 +126,7 @@ func (s *Service) newEntry(x state.Share) (_ *entry, err error) {
 		return nil, errs.E(errs.Corrupt, "read share", x.Name, "%w", err)
 	}
 	e.Removed, e.Replaced = e.removed, e.replaced
-	e.FS = s.cfg.Files.Open(sharefs.Options{Root: e.Root, ReadOnly: x.ReadOnly, Snapshots: true,
+	e.FS = s.cfg.Files.Open(sharefs.Options{Root: e.Root, ReadOnly: x.ReadOnly, Snapshots: true, Allows: s.cfg.Allows(x.Name, x.ID),
 		HandleKey: s.cfg.Secret.Derive("file handles", binary.BigEndian.AppendUint64(nil, x.ID))})
 	return e, nil
 }

@@ -5,11 +5,9 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
-	"slices"
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cluster/sitelink"
 	"github.com/unum-os/unum/internal/control/api"
@@ -17,13 +15,16 @@ import (
 	"github.com/unum-os/unum/internal/service/owned"
 )
 
-// rekey returns the record for a new link, with a new key.
+// rekey returns a new link, with a new key.
 func (s *Service) rekey(ctx context.Context, act, name string, replace bool) (*Link, error) {
 	if err := cmp.Or(s.cfg.Callers.RequireAdmin(ctx, act), owned.CheckName(name)); err != nil {
 		return nil, err
 	}
-	l := &Link{Name: name, Salt: rand.Text(), Tag: strings.ToLower(rand.Text()[:8])}
-	l.Key = sitelink.NewIdentity(s.cfg.Key, l.Salt).Public()
+	l := &Link{Name: name, Tag: strings.ToLower(rand.Text()[:8])}
+	for taken := l; taken != nil; taken, _ = s.find(func(other *Link) bool { return other.ID() == l.ID() }) {
+		l.Salt = rand.Text()
+		l.Key = sitelink.NewIdentity(s.cfg.Key, l.Salt).Public()
+	}
 	switch was, err := s.named(ctx, name); {
 	case errs.Has(err, errs.NotFound):
 		for _, v := range s.cfg.Catalog.AllVolumes() {
@@ -42,6 +43,7 @@ func (s *Service) rekey(ctx context.Context, act, name string, replace bool) (*L
 			WithRemedy("choose another name; or add --replace, which ends that link and gives its grants and mirrors to the new one")
 	default:
 		l.mod, l.Tag, l.Mirrorable = was.mod, was.Tag, was.Mirrorable
+		l.Writable, l.Users, l.Jobs = was.Writable, was.Users, was.Jobs
 	}
 	return l, nil
 }
@@ -117,54 +119,6 @@ func (s *Service) change(ctx context.Context, act, name string, edit func(*Link)
 	return &api.SiteChanged{}, errs.Wrap(err, act, name)
 }
 
-func (s *Service) volume(name string) (ids.Volume, error) {
-	v, err := s.cfg.State.View().VolumeNamed(name)
-	if errs.Has(err, errs.NotFound) {
-		err = errs.E(errs.NotFound, "", "", "there is no volume %.100q", name).WithRemedy("unum volume list")
-	} else if err == nil && v.ID == 0 {
-		err = errs.E(errs.Invalid, "", "", "the root volume cannot be granted").WithRemedy("move the files into a volume of their own: unum volume create NAME")
-	}
-	return v.ID, err
-}
-
-// Grant adds rights.
-func (s *Service) Grant(ctx context.Context, req *api.GrantSiteRequest) (*api.SiteChanged, error) {
-	return s.change(ctx, "grant to site", req.Name, func(l *Link) error {
-		if !req.Mirror {
-			return errs.E(errs.Invalid, "", "", "no right was given").WithRemedy("add --mirror, which lets the site copy every file of the volume")
-		}
-		l.Mirrorable = slices.DeleteFunc(l.Mirrorable, s.cfg.Catalog.Deleted)
-		for _, name := range req.Volumes {
-			switch v, err := s.volume(name); {
-			case err != nil:
-				return err
-			case slices.Contains(l.Mirrorable, v):
-			case len(l.Mirrorable) >= MaxVolumes:
-				return errs.E(errs.NoSpace, "", "", "a site can have at most %d volumes", MaxVolumes)
-			default:
-				l.Mirrorable = append(l.Mirrorable, v)
-			}
-		}
-		return nil
-	})
-}
-
-// Revoke withdraws rights.
-func (s *Service) Revoke(ctx context.Context, req *api.GrantSiteRequest) (*api.SiteChanged, error) {
-	return s.change(ctx, "revoke from site", req.Name, func(l *Link) error {
-		granted := slices.Clone(l.Mirrorable)
-		for _, name := range req.Volumes {
-			v, err := s.volume(name)
-			if err != nil || !slices.Contains(granted, v) {
-				return cmp.Or(err, error(errs.E(errs.NotFound, "", "", "volume %s is not granted to it", name).WithRemedy("unum site list")))
-			}
-			l.Mirrorable = slices.DeleteFunc(l.Mirrorable, func(x ids.Volume) bool { return x == v })
-		}
-		l.Revocations++
-		return nil
-	})
-}
-
 // Remove ends a link or an invitation.
 func (s *Service) Remove(ctx context.Context, req *api.RemoveSiteRequest) (*api.SiteChanged, error) {
 	return s.change(ctx, "remove site", req.Name, nil)
@@ -183,7 +137,7 @@ func (s *Service) List(ctx context.Context, _ *api.ListSitesRequest) (*api.ListS
 	out := &api.ListSitesResponse{}
 	for _, l := range links {
 		st, asked := heard[l.Name]
-		site := &api.LinkedSite{Name: l.Name, State: "connected", Problem: api.Text(st.Problem), Granted: s.names(l.Mirrorable), Offered: st.Volumes}
+		site := &api.LinkedSite{Name: l.Name, State: "connected", Problem: api.Text(st.Problem), Granted: s.Rights(l).toAPI(), Offered: st.Rights.toAPI()}
 		switch {
 		case !l.linked() && s.cfg.Clock.Wall().Unix() >= l.Expires:
 			site.State = "expired"

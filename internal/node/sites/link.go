@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"slices"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/sitelink"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
+	"github.com/unum-os/unum/internal/node/datapolicy"
 )
 
 const (
@@ -50,7 +52,19 @@ type Link struct {
 	Tag         string       `cbor:"9,keyasint"`            // ends the names of the snapshots that are taken for the site
 	Mirrorable  []ids.Volume `cbor:"10,keyasint,omitempty"` // numbers, so that a new volume of the same name is not granted
 	Revocations uint64       `cbor:"11,keyasint,omitempty"`
+
+	Writable map[ids.Volume]bool `cbor:"12,keyasint,omitempty"` // the volumes for its users; false: read-only
+	Users    map[string]uint32   `cbor:"13,keyasint,omitempty"` // from its names to the UIDs of cluster users
+	Jobs     uint32              `cbor:"14,keyasint,omitempty"` // how many it may run here at once
 }
+
+// ID changes with the link's keys.
+func (l *Link) ID() ids.Link {
+	return ids.Link(max(binary.BigEndian.Uint32(l.Key[:])>>(32-ids.LinkBits), 1))
+}
+
+// Subject returns the site as the data policy knows it.
+func (l *Link) Subject() datapolicy.Subject { return datapolicy.Site(l.Name, l.Tag) }
 
 func (l *Link) linked() bool { return l.Peer != sitelink.PublicKey{} }
 
@@ -112,4 +126,30 @@ func (s *Service) named(ctx context.Context, name string) (*Link, error) {
 		return nil, stateclient.NoResponse(err)
 	}
 	return s.find(func(l *Link) bool { return l.Name == name })
+}
+
+// linkCache is valid until the cluster state changes.
+type linkCache struct {
+	outdated <-chan struct{}
+	byID     map[ids.Link]*Link
+}
+
+// Linked returns the links without the invitations, from the local replica. The caller must not change them.
+func (s *Service) Linked() (map[ids.Link]*Link, error) {
+	fresh := linkCache{outdated: s.cfg.State.Changed()}
+	if c := s.cache.Load(); c != nil && c.outdated == fresh.outdated {
+		return c.byID, nil
+	}
+	all, err := s.Links()
+	if err != nil {
+		return nil, err
+	}
+	fresh.byID = map[ids.Link]*Link{}
+	for _, l := range all {
+		if l.linked() {
+			fresh.byID[l.ID()] = l
+		}
+	}
+	s.cache.Store(&fresh)
+	return fresh.byID, nil
 }

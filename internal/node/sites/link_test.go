@@ -30,7 +30,8 @@ func TestAdmit(t *testing.T) {
 }
 
 func TestFalseOffers(t *testing.T) {
-	for _, o := range []Offer{{Volumes: []string{"../x"}}, {Promoted: []string{"\x1b"}}, {Addrs: []string{"a b"}}, {Volumes: slices.Repeat([]string{"v"}, 3*MaxVolumes)}} {
+	for _, o := range []Offer{{Rights: Rights{Read: []string{"../x"}}}, {Rights: Rights{Users: map[string]string{"a": "\xff"}}}, {Promoted: []string{"\x1b"}}, {Addrs: []string{"a b"}},
+		{Rights: Rights{Mirror: slices.Repeat([]string{"v"}, 4*MaxVolumes)}}} {
 		if o.check() == nil {
 			t.Errorf("%.80v was accepted", fmt.Sprint(o))
 		}

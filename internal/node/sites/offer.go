@@ -27,15 +27,20 @@ const (
 
 // Offer is what a site says of itself.
 type Offer struct {
-	Volumes  []string  `cbor:"1,keyasint,omitempty"` // that may be mirrored
+	Rights   Rights    `cbor:"1,keyasint"`           // of the asking site
 	Promoted []string  `cbor:"2,keyasint,omitempty"` // former mirrors of the asking site's volumes
 	Addrs    []string  `cbor:"3,keyasint,omitempty"`
 	Asked    time.Time `cbor:"-"`
 }
 
 func (o *Offer) check() (err error) {
-	names := slices.Concat(o.Volumes, o.Promoted)
-	if len(names) > 2*MaxVolumes || slices.ContainsFunc(names, func(name string) bool { return !state.ValidVolumeName(name) }) {
+	for ours, theirs := range o.Rights.Users {
+		if len(o.Rights.Users) > maxUsers || !validUserName(ours) || !validUserName(theirs) {
+			return errs.E(errs.Corrupt, "", "", "the site's list of users is invalid")
+		}
+	}
+	names := slices.Concat(o.Rights.Mirror, o.Rights.Read, o.Rights.Write, o.Promoted)
+	if len(names) > 3*MaxVolumes || slices.ContainsFunc(names, func(name string) bool { return !state.ValidVolumeName(name) }) {
 		return errs.E(errs.Corrupt, "", "", "the site's list of volumes is invalid")
 	}
 	o.Addrs, err = sitelink.ParseAddrs(o.Addrs)
@@ -46,7 +51,8 @@ func (s *Service) serveOffer(_ context.Context, from *Link, _ []byte) (any, func
 	if err := s.cfg.Catalog.Refresh(); err != nil {
 		return nil, nil, err
 	}
-	o := Offer{Volumes: s.names(slices.DeleteFunc(from.Mirrorable, s.cfg.Catalog.IsMirror))}
+	from.Mirrorable = slices.DeleteFunc(from.Mirrorable, s.cfg.Catalog.IsMirror)
+	o := Offer{Rights: s.Rights(from)}
 	for _, v := range s.cfg.Catalog.AllVolumes() {
 		if v.Settings != nil && s.cfg.Catalog.Settings(v.ID).PromotedFrom == from.Name && len(o.Promoted) < MaxVolumes {
 			o.Promoted = append(o.Promoted, v.Name)
@@ -110,8 +116,8 @@ type statusRequest struct {
 }
 
 type siteStatus struct {
-	Volumes []string `cbor:"1,keyasint,omitempty"`
-	Problem string   `cbor:"2,keyasint,omitempty"`
+	Rights  Rights `cbor:"1,keyasint"`
+	Problem string `cbor:"2,keyasint,omitempty"`
 }
 
 func (s *Service) serveStatus(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
@@ -136,7 +142,7 @@ func (s *Service) serveStatus(ctx context.Context, _ ids.Node, req, _ []byte) (a
 			if err == nil {
 				o, err = p.askOffer(ctx, session)
 			}
-			if st.Volumes = o.Volumes; err != nil {
+			if st.Rights = o.Rights; err != nil {
 				st.Problem = errs.Line(err)
 			}
 		})

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
@@ -53,6 +54,7 @@ type Service struct {
 	cfg      Config
 	handlers map[string]Handler
 	dialling sync.WaitGroup
+	cache    atomic.Pointer[linkCache]
 
 	mu    sync.Mutex      // precedes peer.mu
 	term  context.Context // nil before this node has led
@@ -69,8 +71,11 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// Handle adds a method for other sites, before Run.
-func (s *Service) Handle(method string, h Handler) { s.handlers[method] = h }
+// Handle adds a method for other sites, before Run. Call can then use it too.
+func (s *Service) Handle(method string, h Handler) {
+	s.handlers[method] = h
+	s.relay(method)
+}
 
 // Run keeps the sessions whenever this node leads.
 func (s *Service) Run(ctx context.Context) error {

@@ -84,7 +84,7 @@ func (sv *Service) Send(req *api.SendRequest, out grpc.ServerStreamingServer[api
 		}
 	}
 	src.Settings = &backup.Settings{Copies: uint32(set.Copies), Quota: set.Quota, Compressed: set.Compressed, Offline: set.Offline, Session: set.Session,
-		FileQuota: set.FileQuota, UserQuota: set.UserQuota, UserFileQuota: set.UserFileQuota, Users: set.Users}
+		FileQuota: set.FileQuota, UserQuota: set.UserQuota, UserFileQuota: set.UserFileQuota, Users: set.Users, Require: set.Require}
 	if set.EC.Valid() {
 		src.Settings.EC = set.EC.String()
 	}

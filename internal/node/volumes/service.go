@@ -219,6 +219,7 @@ func (sv *Service) describeRecord(v state.Volume) *api.Volume {
 	set := sv.cfg.Catalog.Settings(v.ID)
 	out.Copies, out.Quota, out.Compressed = uint32(sv.cfg.Layout.Copies(v.ID)), set.Quota, set.Compressed
 	out.FileQuota, out.UserQuota, out.UserFileQuota = set.FileQuota, set.UserQuota, set.UserFileQuota
+	out.Require = api.Text(set.Require)
 	out.Offline, out.Session, out.MirrorOf = set.Offline, set.Session, api.Text(set.Mirror.Site)
 	if v.ID != 0 {
 		out.Created, out.Maker = timestamppb.New(time.Unix(0, v.Created)), api.Text(v.Maker.String())

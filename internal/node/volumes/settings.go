@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -11,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/quota"
 	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/node/datapolicy"
 	"github.com/unum-os/unum/internal/store/erasure"
 )
 
@@ -34,8 +36,14 @@ func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catal
 			}
 			s := catalog.SettingsOf(v)
 			was, hadLayout := s.Encode(), s.HasLayout()
-			if change(&s); bytes.Equal(s.Encode(), was) {
-				return nil
+			change(&s)
+			if s.Require, err = datapolicy.ParseLabels(s.Require); err != nil || bytes.Equal(s.Encode(), was) {
+				return err
+			}
+			if s.Require != "" && s.Require != catalog.SettingsOf(v).Require {
+				if err := checkRequirement(view, v.Name, s.Require); err != nil {
+					return err
+				}
 			}
 			if len(s.Users) > quota.MaxExceptions {
 				return tooManyExceptions()
@@ -106,6 +114,11 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 		if req.Offline != nil {
 			s.Offline = *req.Offline
 		}
+		if req.RequireMore {
+			s.Require += "," + req.GetRequire()
+		} else if req.Require != nil {
+			s.Require = *req.Require
+		}
 		if req.Session != nil {
 			s.Session = *req.Session
 		}
@@ -119,4 +132,11 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 		v = sv.cfg.Catalog.RootVolume()
 	}
 	return &api.SetVolumeResponse{Volume: sv.Describe(ctx, v)}, nil
+}
+
+func checkRequirement(view state.View, volume, required string) error {
+	if current, err := view.SiteRules(); err != nil || !current { // an older node would not enforce it
+		return cmp.Or(err, error(errs.E(errs.NotSupported, "", "", "a requirement needs this release on all storage nodes")))
+	}
+	return datapolicy.Rules{View: view}.CheckStorage(volume, required)
 }

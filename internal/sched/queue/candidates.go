@@ -126,7 +126,7 @@ func ownOrder(a, b *candidate) int {
 		}
 		return 2
 	}
-	return cmp.Or(cmp.Compare(b.sub.Request.Priority, a.sub.Request.Priority), cmp.Compare(kind(a), kind(b)), cmp.Compare(a.key(), b.key()))
+	return cmp.Or(cmp.Compare(urgency(b.sub), urgency(a.sub)), cmp.Compare(b.sub.Request.Priority, a.sub.Request.Priority), cmp.Compare(kind(a), kind(b)), cmp.Compare(a.key(), b.key()))
 }
 
 // gather sorts what waits into the users' queues, and fails what can never run.
@@ -137,6 +137,9 @@ func (r *round) gather() {
 	offer := func(offered candidate) {
 		all = append(all, offered)
 		c := &all[len(all)-1]
+		if r.givesBack(c) {
+			return
+		}
 		if obstacle := r.shape(c); obstacle != nil {
 			if r.released(&candidate{sub: c.sub, task: c.task, left: 1}) {
 				r.note(c.key(), obstacle)
@@ -160,11 +163,14 @@ func (r *round) gather() {
 			r.avoidFailures(c)
 		}
 		if c.ready <= r.now && c.left > 0 {
-			c.user.queue = append(c.user.queue, c)
+			if c.user.queue = append(c.user.queue, c); len(c.sub.Request.Sites) > 0 {
+				r.mobile = append(r.mobile, c)
+			}
 		}
 	}
 	for i := range r.tasks {
 		switch t := &r.tasks[i]; {
+		case t.Away != nil:
 		case len(t.Nodes) == 0 && t.Want == queuestate.Run:
 			offer(candidate{sub: t.sub, user: t.user, task: t, left: 1, ready: t.Changed + t.backoff()})
 		case len(t.Nodes) > 0 && t.Want == queuestate.Suspend:

@@ -153,6 +153,9 @@ func (p *clearing) charge(sign int64) {
 func (r *round) yields(t *task, c *candidate, size int64) bool {
 	victim, taker := t.user, c.user
 	switch {
+	case c.sub.Request.Visitor != nil:
+		return false
+	case t.sub.Request.Visitor != nil:
 	case victim == taker:
 		if t.sub.Request.Priority >= c.sub.Request.Priority {
 			return false
@@ -202,7 +205,8 @@ func (r *round) clear(c *candidate, n *node, yields func(*task) bool) *clearing 
 	p := &clearing{n: n}
 	defer p.charge(1) // each victim lowers its user's share for the test of the next
 	for _, t := range victims {
-		if evictable(t.sub, t.Unsavable) && relieves(t.on(n), restOf(need), used, capacity) && yields(t) {
+		leaves := t.sub.Request.Visitor != nil && !fits(cpusOf(need), used, capacity) // suspended, it could wait for ever
+		if (leaves || evictable(t.sub, t.Unsavable) && relieves(t.on(n), restOf(need), used, capacity)) && yields(t) {
 			t.charge(-1)
 			p.evict, used = append(p.evict, t), minus(used, t.on(n))
 		}

@@ -39,6 +39,7 @@ type round struct {
 	awaited  amount // those that the first jobs which lack some need; later jobs leave them
 
 	promised []*candidate // by the start of their promise
+	mobile   []*candidate // those that may run at other sites
 	reserver *candidate   // the one that has the reservation
 
 	plan  Plan

@@ -17,6 +17,7 @@ const patience = 10 * time.Minute
 func Schedule(in *Inputs) Plan {
 	r := newRound(in)
 	r.run()
+	r.plan.Overflow = r.overflow()
 	return r.plan
 }
 
@@ -51,8 +52,13 @@ func fairOrder(a, b *user) int {
 		cmp.Compare(x.key(), y.key()))
 }
 
-// urgency is the part of a priority that counts against other users.
-func urgency(s *queuestate.Submission) int32 { return max(s.Request.Priority, 0) }
+// urgency is the part of a priority that counts against other users. The jobs of other sites come last.
+func urgency(s *queuestate.Submission) int32 {
+	if s.Request.Visitor != nil {
+		return -1
+	}
+	return max(s.Request.Priority, 0)
+}
 
 // serve takes candidates from the users' queues in the fair order, for as long as the next one is wanted.
 func (r *round) serve(wanted func(*candidate) bool) {
@@ -166,7 +172,7 @@ func (r *round) overdue() []*candidate {
 				list = append(list, c)
 			}
 		}
-		if len(u.queue) > 0 && (lightest == nil || u.usage < lightest.usage) {
+		if len(u.queue) > 0 && urgency(u.queue[0].sub) >= 0 && (lightest == nil || u.usage < lightest.usage) {
 			lightest = u
 		}
 	}

@@ -77,6 +77,7 @@ const (
 type Plan struct {
 	Decision queuestate.Decision // empty lists: nothing is to be done now
 	Wake     int64               // when the plan may change although nothing else does; 0: never
+	Overflow []Overflow
 }
 
 // Reason is the dominant reason why a job does not run.

@@ -1,0 +1,144 @@
+package publishcmd
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/net/netutil"
+	"golang.org/x/term"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/published"
+	"github.com/unum-os/unum/internal/gateway/httpfs"
+	"github.com/unum-os/unum/internal/job/jobapi"
+)
+
+// Fetch returns unum fetch.
+func Fetch() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "fetch NAME [PATH]", Short: "Get published content by its name", Args: cobra.MaximumNArgs(2),
+		Long: `Find the content of a name from unum publish, verify it, and create PATH. Without PATH, a file goes
+to standard output. The command searches this cluster's volumes, then its mirrors, and then the
+volumes of other sites.
+
+With --listen it serves http://ADDRESS/NAME instead, without a login. It offers only what everybody
+may read in the volumes of --from.`,
+		Example: "  unum fetch sha256:9f86d081... model.bin\n  unum fetch --listen :8080 --from /unum/data",
+	}
+	from := cmd.Flags().StringArray("from", nil, "search only the volume that is mounted at `DIR`; may be repeated")
+	listen := cmd.Flags().String("listen", "", "serve HTTP at this `ADDRESS`")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		ctx, finder := cmd.Context(), &published.Finder{Volumes: search(*from, false), Public: *listen != ""}
+		for _, dir := range *from {
+			if _, err := os.Stat(dir); err != nil {
+				return err
+			}
+		}
+		switch {
+		case finder.Public && (len(args) > 0 || len(*from) == 0):
+			return errors.New("--listen needs --from, and takes no name")
+		case finder.Public:
+			return serve(ctx, *listen, finder)
+		case len(args) == 0:
+			return errors.New("give a name that unum publish has printed")
+		}
+		name, err := published.ParseName(args[0])
+		if err != nil {
+			return err
+		}
+		if len(*from) == 0 {
+			all, err := mountedVolumes(ctx)
+			if err != nil {
+				return err
+			}
+			for _, v := range all {
+				*from = append(*from, string(v.Mount))
+			}
+			finder.Volumes = search(*from, true)
+		}
+		if len(args) == 2 && args[1] != "-" {
+			return finder.Fetch(ctx, name, args[1])
+		}
+		return write(ctx, cmd.OutOrStdout(), finder, name)
+	}
+	return cmd
+}
+
+// search yields some volumes, and with remote then those of other sites. It asks no site before it must.
+func search(volumes []string, remote bool) func(yield func(string, error) bool) {
+	return func(yield func(string, error) bool) {
+		for _, dir := range volumes {
+			if !yield(dir, nil) {
+				return
+			}
+		}
+		if !remote {
+			return
+		}
+		linked, _ := filepath.Glob(jobapi.Tree + "@/sites/*") // a laptop has none
+		for _, site := range linked {
+			offered, err := os.ReadDir(site)
+			if err != nil && !yield("", err) {
+				return
+			}
+			for _, v := range offered {
+				if !yield(filepath.Join(site, v.Name()), nil) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func write(ctx context.Context, out io.Writer, finder *published.Finder, name published.Name) error {
+	if name.IsDir || term.IsTerminal(1) {
+		return errs.E(errs.Invalid, "", "", "a PATH to create is missing")
+	}
+	content, err := finder.Open(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	done := make(chan error, 1)
+	go func() { // a signal does not interrupt the writing
+		_, err := io.Copy(out, content)
+		done <- err
+	}()
+	select {
+	case err = <-done:
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+const (
+	// maxConnections bounds the memory of --listen, which needs a MiB or two for each.
+	maxConnections = 256
+	// idleLimit is how long a connection may be without a request.
+	idleLimit = 30 * time.Second
+)
+
+func serve(ctx context.Context, address string, h http.Handler) error {
+	l, err := net.Listen("tcp", address)
+	if err != nil {
+		return err
+	}
+	s := &http.Server{ReadHeaderTimeout: idleLimit, IdleTimeout: idleLimit, MaxHeaderBytes: 16 << 10, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		t := httpfs.Begin(w, r) // it ends a transfer that stalls
+		defer t.End()
+		h.ServeHTTP(t, r)
+	})}
+	defer context.AfterFunc(ctx, func() { s.Close() })()
+	if err := s.Serve(netutil.LimitListener(l, maxConnections)); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,94 @@
+package test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// occupy fills the only node of a site, and returns the job.
+func (c *cluster) occupy(node string) string {
+	c.t.Helper()
+	job := strings.TrimSpace(c.must(node, "cd /unum; UNUM submit --exclusive --priority 1 sleep 3600"))
+	c.succeeds(node, "UNUM why "+job+" | grep 'is running'")
+	return job
+}
+
+// flock submits a job of ana at n1.
+func (c *cluster) flock(args string) string {
+	c.t.Helper()
+	return strings.TrimSpace(c.must("n1", asAna("UNUM submit --sites any --cpus 0.25 "+args)))
+}
+
+func TestFlocking(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
+	c := up(t, 1, "--sites", "2")
+	c.federate("n1", "n2")
+	c.occupy("n1")
+	c.must("n2", "echo private > /unum/own")
+	c.failsWith("n1", asAna("cd /unum; UNUM submit --sites any true"), "cannot reach")
+	c.failsWith("n1", asAna("UNUM submit --sites c true"), "no site")
+
+	c.must("n1", asAna(`printf '%s\n' '#!/bin/sh' 'echo $(hostname; id -u; pwd; ls /unum) $UNUM_JOB; UNUM ps 2>/dev/null; exit 7' > job.sh`))
+	job := c.flock("--out out.%j job.sh")
+	c.prints("n1", "UNUM wait "+job+" 2>/dev/null; echo $? $(cat /unum/v/out."+job+")", "7 n2 2000 /unum/v v "+job)
+
+	const loop = `sh -c 'trap "echo signalled" USR1; seq 300000; while :; do sleep 0.1; done'`
+	job = c.flock(loop)
+	runs := func() { t.Helper(); c.succeeds("n1", "UNUM why "+job+" | grep 'is running.*at site b'") }
+	runs()
+	c.succeeds("n1", "seq 300000 > /run/want; UNUM logs "+job+" | cmp - /run/want")
+	c.failsWith("n1", asUID(1001, "UNUM logs "+job), "another user")
+	c.must("n1", asAna("UNUM queue | grep @b; UNUM kill -USR1 "+job))
+	c.lab("restart", "n1,n2")
+	c.succeeds("n1", "UNUM logs "+job+" | grep signalled")
+
+	own := strings.TrimSpace(c.must("n2", "cd /unum; UNUM submit --exclusive sleep 3600")) // the host's users go first
+	c.succeeds("n2", "UNUM why "+own+" | grep 'is running'")
+	c.must("n2", "! pgrep -u 2000 && UNUM kill "+own)
+	c.succeeds("n2", "pgrep -u 2000")
+	c.failsWith("n1", asAna("UNUM kill "+job+"; UNUM wait "+job), "cancelled")
+	c.must("n2", "! pgrep -u 2000 && UNUM usage | grep -E 'guest|2000'")
+	c.must("n1", "UNUM usage | grep -E 'ana|1000'")
+
+	job = c.flock(loop)
+	runs()
+	c.failsWith("n1", "UNUM site remove b && UNUM wait "+job, "was removed")
+	c.must("n2", "UNUM site remove a")
+	c.succeeds("n2", "! pgrep -u 2000")
+}
+
+// TestArrayOverFlappingLink counts the runs on each node's own disk, where no fence could hide one.
+func TestArrayOverFlappingLink(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
+	c := up(t, 1, "--sites", "2")
+	c.federate("n1", "n2")
+	const tasks = 200
+	for _, node := range []string{"n1", "n2"} {
+		c.must(node, "install -m 666 /dev/null /run/ran")
+	}
+	job := c.flock(fmt.Sprintf(`--array 1-%d --out out.%%a sh -c 'sleep 1; echo $UNUM_TASK | tee -a /run/ran'`, tasks))
+	ran := func(node string) []string { return strings.Fields(c.must(node, "cat /run/ran")) }
+	flaps := 0
+	for rng := rand.New(rand.NewPCG(testenv.Seed(t), 0)); len(ran("n1"))+len(ran("n2")) < tasks; flaps++ {
+		before := len(ran("n2"))
+		until(t, "the other site runs tasks", hangLimit, func() bool { away := len(ran("n2")); return away > before+4 || away+len(ran("n1")) >= tasks })
+		c.lab("cut", "n1", "n2")
+		time.Sleep(time.Duration([]int{1000, 6000, 17_000}[flaps%3]+rng.IntN(1000)) * time.Millisecond) // within a session's term, beyond it, and beyond the link's
+		c.lab("heal")
+	}
+	t.Logf("%d flaps; %d tasks ran at the other site", flaps, len(ran("n2")))
+	c.must("n1", "UNUM wait "+job+" || { UNUM queue --all | grep -v completed; exit 1; }")
+	all := slices.Sorted(slices.Values(append(ran("n1"), ran("n2")...)))
+	if len(all) != tasks || len(slices.Compact(slices.Clone(all))) != tasks || len(ran("n2")) == 0 {
+		t.Errorf("the tasks have run as %v", all)
+	}
+	c.must("n1", fmt.Sprintf(`cd /unum/v; for i in $(seq %d); do test "$(cat out.$i)" = $i || exit 1; done`, tasks))
+}

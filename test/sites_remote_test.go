@@ -1,0 +1,112 @@
+package test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// Site a has the volume v and the user ana, who is guest at site b.
+const (
+	anaUID, guestUID = 1000, 2000
+	remoteV          = "/unum/@/sites/a/v"
+)
+
+func asAna(script string) string   { return asUID(anaUID, "set -e; cd /unum/v; "+script) }
+func asGuest(script string) string { return asUID(guestUID, "set -e; cd "+remoteV+"; "+script) }
+
+// federate links the clusters of two nodes, and lets ana use both.
+func (c *cluster) federate(a, b string) {
+	c.t.Helper()
+	c.linkSites(a, b, "")
+	c.must(a, `set -e; UNUM user list | grep -q ^ana || UNUM user add ana --uid 1000
+		UNUM volume create v; chown 1000:1000 /unum/v; UNUM site grant b --volume v --user guest=ana`)
+	c.must(b, "UNUM user add guest --uid 2000 && UNUM site grant a --user ana=guest --jobs 8")
+}
+
+func TestRemoteVolume(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Files)
+	t.Parallel()
+	c := up(t, 1, "--sites", "2")
+	c.federate("n1", "n2")
+	c.must("n1", `set -e; UNUM volume create inner --at /unum/v/inner; cd /unum/v; echo 1 > f; echo 0 > inner/f; install -m 600 f secret
+		install -m 6755 /usr/bin/id id; setcap cap_dac_override=ep id; mknod -m 666 zero c 1 5`)
+	c.prints("n2", asGuest("echo $(ls ..; cat f; ./id -u; /sbin/getcap id; stat -c %u . ; stat -c %t zero)"), "v 1 2000 2000 0")
+	for _, denied := range []string{asGuest("cat secret"), asGuest("cat inner/f"), "cat " + remoteV + "/f", asUID(2001, "cat /unum/@/sites/.users/2000/a/v/f")} {
+		c.failsWith("n2", denied, "Permission denied")
+	}
+	c.failsWith("n1", "UNUM site grant b --user guest=root", "cannot act as root")
+
+	for i := range 3 {
+		c.must("n1", fmt.Sprint("echo ", i, " > /unum/v/f"))
+		c.must("n2", asGuest("mkdir -p d; cp f d/new; mv d/new d/copy"))
+		c.prints("n1", "cd /unum/v/d; echo $(cat copy; stat -c %u:%g copy)", fmt.Sprint(i, " 1000:1000"))
+	}
+	c.must("n2", asGuest("UNUM run sh -c 'seq 400000 > big'"))
+	c.must("n1", "seq 400000 | cmp - /unum/v/big")
+
+	name := strings.TrimSpace(c.must("n1", asAna("UNUM publish big")))
+	c.must("n2", asGuest("UNUM fetch "+name+" | cmp - big"))
+	c.failsWith("n2", "UNUM fetch "+name, "that you may read")
+
+	c.must("n1", "UNUM site grant b --volume v --read-only")
+	c.succeeds("n2", asGuest("touch x 2>&1 | grep Read-only"))
+	c.prints("n2", asGuest("cat d/copy"), "2")
+	c.must("n1", "UNUM site revoke b --volume v; echo later > /unum/v/f")
+	c.succeeds("n2", asUID(guestUID, "cat "+remoteV+"/f 2>&1 | grep 'No such file'"))
+}
+
+func TestRemoteVolumeUnderFaults(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	t.Parallel()
+	c := up(t, 3, "--sites", "2")
+	c.federate("n1", "n4")
+	submit := func(node, script string) string {
+		c.must("n1", "cat > /unum/v/"+node+".sh <<'END'\n"+script+"\nEND")
+		return strings.TrimSpace(c.must(node, asGuest("UNUM run -d --root here --on "+node+" sh -e "+node+".sh")))
+	}
+	job := submit("n5", `exec 3>count; i=0; until test -e stop; do echo $((i+=1)) >&3; sleep 0.1; done; echo $i`)
+	grows := func() {
+		t.Helper()
+		c.succeeds("n2", "test -s /unum/v/count")
+		c.succeeds("n2", "test $(wc -l < /unum/v/count) -gt "+c.must("n2", "wc -l < /unum/v/count"))
+	}
+	grows()
+	for _, node := range []string{"n5", c.stateLeader("n1"), "n4"} {
+		c.lab("restart", node)
+		grows()
+	}
+	c.lab("cut", "n1,n2,n3", "n4,n5,n6")
+	c.must("n5", asUID(guestUID, "cd /; UNUM run --on n5 true")+" && echo local > /unum/f && sync /unum/f")
+	c.must("n2", "echo local > /unum/v/f && sync /unum/v/f")
+	c.lab("heal")
+	grows()
+	c.must("n6", asGuest("touch stop; UNUM wait "+job))
+	c.must("n3", "seq "+strings.TrimSpace(c.must("n6", "UNUM logs "+job))+" | cmp - /unum/v/count")
+
+	c.must("n2", `inotifywait -m -e close_write /unum/v >/run/events 2>&1 </dev/null &`)
+	until(t, "a watcher hears of the other site", hangLimit, func() bool {
+		c.must("n6", asGuest("echo 1 > watched"))
+		return strings.Contains(c.must("n2", "cat /run/events"), "watched")
+	})
+
+	// A job must not succeed with changes that a revocation has stopped.
+	job = submit("n6", `exec 3>unsent; while echo precious >&3 && test ! -e /run/end; do sleep 0.05; done`)
+	c.succeeds("n6", asGuest("test -s unsent"))
+	c.must("n1", "UNUM site revoke b --user guest")
+	c.succeeds("n6", asUID(guestUID, "UNUM lost list | grep 'volume v of site a'"))
+	c.failsWith("n6", "touch /run/end; UNUM wait "+job, "volume v of site a")
+	c.must("n6", "UNUM lost restore 1 --to /run/saved; grep -r precious /run/saved")
+}
+
+func TestRemoteVolumeBehaves(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	t.Parallel()
+	c := up(t, 1, "--sites", "2")
+	c.federate("n1", "n2")
+	c.must("n2", "UNUM user add ana --uid 1000")
+	c.must("n1", "UNUM site grant b --user ana")
+	c.behavesIn(fileView{node: "n2", dir: "/unum/@/sites/.users/1000/a/v/d", stored: "/unum/v/d", asUser: true, differences: []string{"client", "remote"}}, "n1")
+}
