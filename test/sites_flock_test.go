@@ -35,9 +35,9 @@ func TestFlocking(t *testing.T) {
 	c.failsWith("n1", asAna("cd /unum; UNUM submit --sites any true"), "cannot reach")
 	c.failsWith("n1", asAna("UNUM submit --sites c true"), "no site")
 
-	c.must("n1", asAna(`printf '%s\n' '#!/bin/sh' 'echo $(hostname; id -u; pwd; ls /unum) $UNUM_JOB; UNUM ps 2>/dev/null; exit 7' > job.sh`))
+	c.must("n1", asAna(`printf '%s\n' '#!/bin/sh' 'echo $(hostname; id -u; pwd; cat /unum/own 2>/dev/null) $UNUM_JOB; UNUM ps 2>/dev/null; exit 7' > job.sh`))
 	job := c.flock("--out out.%j job.sh")
-	c.prints("n1", "UNUM wait "+job+" 2>/dev/null; echo $? $(cat /unum/v/out."+job+")", "7 n2 2000 /unum/v v "+job)
+	c.prints("n1", "UNUM wait "+job+" 2>/dev/null; echo $? $(cat /unum/v/out."+job+")", "7 n2 2000 /unum/v "+job)
 
 	const loop = `sh -c 'trap "echo signalled" USR1; seq 300000; while :; do sleep 0.1; done'`
 	job = c.flock(loop)
@@ -55,7 +55,7 @@ func TestFlocking(t *testing.T) {
 	c.succeeds("n2", "pgrep -u 2000")
 	c.failsWith("n1", asAna("UNUM kill "+job+"; UNUM wait "+job), "cancelled")
 	c.must("n2", "! pgrep -u 2000 && UNUM usage | grep -E 'guest|2000'")
-	c.must("n1", "UNUM usage | grep -E 'ana|1000'")
+	c.must("n1", "UNUM usage | grep -E '^TOTAL +2 '")
 
 	job = c.flock(loop)
 	runs()

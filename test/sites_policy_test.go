@@ -14,21 +14,22 @@ func TestDataPolicy(t *testing.T) {
 	c, laptop := up(t, 1, "--sites", "2", "--clients", "1"), "n3"
 	c.lab("login")
 	c.federate("n1", "n2")
-	const marker, rule = "only-at-home", "requires country=de"
+	const marker, rule = "only-at-home", "requires place=de"
 	c.must("n1", `set -e; yes `+marker+` | head -c 1M > /unum/v/f; UNUM site grant b --volume v --mirror; UNUM share add all /unum --webdav --public`)
-	c.failsWith("n1", "UNUM volume set v --require country=de", "not endorsed for n1")
-	c.must("n1", "UNUM endorse n1 Country=DE && UNUM volume set v --require country=de")
+	c.failsWith("n1", "UNUM volume set v --require place=de", "not endorsed for n1")
+	c.must("n1", "UNUM endorse n1 Place=DE && UNUM volume set v --require place=de")
 	c.failsWith("n1", "UNUM endorse n1 none", rule)
-	c.must("n2", "UNUM endorse n1 country=de") // a site's own claim
+	c.must("n2", "UNUM endorse n1 place=de") // a site's own claim
 
 	c.occupy("n1")
 	job := c.flock("head -1 f")
 	c.succeeds("n1", "UNUM why "+job+" | grep 'site b.*"+rule+"'")
 	ways := []struct{ subject, node, script, refusal string }{
-		{"site:b", "n2", "UNUM volume mirror a:v", rule},
+		{"site:b", "n2", "UNUM volume mirror a:v --numeric-owners", rule},
 		{"site:b", "n2", asGuest("grep -q " + marker + " f"), "can't cd"},
 		{laptop, laptop, asUID(anaUID, "ls -l /unum && grep -q "+marker+" /unum/v/f"), "/unum/v/f: Permission denied"},
-		{"share:all", "n1", "curl -fksS -o /dev/null https://n1:7403/all/v/f", "403"},
+		{laptop, laptop, asUID(anaUID, "UNUM logs "+job), rule},
+		{"share:all", "n1", "curl -fksS -o /dev/null https://n1:7403/all/v/f", "401"},
 		{"backup:/run/backup/", "n1", "UNUM backup create /run/backup", rule},
 		{"backup:tape", "n1", "UNUM volume send v --to tape >/run/sent", rule},
 	}
@@ -40,7 +41,7 @@ func TestDataPolicy(t *testing.T) {
 	c.prints("n2", search, "0")
 
 	for _, w := range ways {
-		c.must("n1", "UNUM endorse "+w.subject+" country=de")
+		c.must("n1", "UNUM endorse "+w.subject+" place=de")
 		c.succeeds(w.node, w.script)
 	}
 	c.prints("n1", "UNUM wait "+job+" && UNUM logs "+job, marker)
@@ -49,12 +50,12 @@ func TestDataPolicy(t *testing.T) {
 	c.failsWith("n1", "UNUM volume receive copy </run/sent && UNUM volume send copy >/dev/null", rule)
 
 	c.lab("add", "--no-join")
-	join := "UNUM join -d --labels country=de --config '' --log-file /run/unum.log n1:7400 " + strings.TrimSpace(c.must("n1", "UNUM token --quiet"))
+	join := "UNUM join -d --labels place=de --config '' --log-file /run/unum.log n1:7400 " + strings.TrimSpace(c.must("n1", "UNUM token --quiet"))
 	out, code := c.sh("n4", join)
 	token := regexp.MustCompile(`token:[0-9a-f]+`).FindString(out)
 	if code == 0 || token == "" {
 		t.Fatalf("a node joins by its own claim: %d, %s", code, out)
 	}
-	c.must("n1", "UNUM endorse "+token+" country=de")
+	c.must("n1", "UNUM endorse "+token+" place=de")
 	c.must("n4", join)
 }

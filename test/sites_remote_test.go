@@ -80,7 +80,7 @@ func TestRemoteVolumeUnderFaults(t *testing.T) {
 	}
 	c.lab("cut", "n1,n2,n3", "n4,n5,n6")
 	c.must("n5", asUID(guestUID, "cd /; UNUM run --on n5 true")+" && echo local > /unum/f && sync /unum/f")
-	c.must("n2", "echo local > /unum/v/f && sync /unum/v/f")
+	c.must("n2", "tail -1 /unum/v/count > /unum/v/f && sync /unum/v/f") // a reader must not cost the job its work
 	c.lab("heal")
 	grows()
 	c.must("n6", asGuest("touch stop; UNUM wait "+job))
@@ -108,5 +108,5 @@ func TestRemoteVolumeBehaves(t *testing.T) {
 	c.federate("n1", "n2")
 	c.must("n2", "UNUM user add ana --uid 1000")
 	c.must("n1", "UNUM site grant b --user ana")
-	c.behavesIn(fileView{node: "n2", dir: "/unum/@/sites/.users/1000/a/v/d", stored: "/unum/v/d", asUser: true, differences: []string{"client", "remote"}}, "n1")
+	c.behavesIn(fileView{node: "n2", dir: "/unum/@/sites/.users/1000/a/v/d", stored: "/unum/v/d", asUser: true, differences: []string{"client"}}, "n1")
 }

@@ -264,6 +264,9 @@ volume cannot have both.`,
 					return err
 				}
 				sayUnmet(req, r.Volume)
+				if req.GetRequire() != "" {
+					fmt.Fprintln(os.Stderr, "unum: mirrors, backups and laptops that lack these labels get nothing more, but keep what they have")
+				}
 				if asJSON {
 					return cmdenv.JSON(os.Stdout, view.ToVolumeJSON(r.Volume))
 				}

@@ -210,6 +210,7 @@ func TestClaimsAreRebuilt(t *testing.T) {
 // that n frees only what down has never claimed.
 func shareBlocks(t *testing.T, ctx context.Context, n *Node, sound, down ids.Volume) (collect func()) {
 	t.Helper()
+	testenv.Await(t, "the placement has all nodes", func() bool { return len(n.fs.layout.Map().Keepers()) == len(n.catalog.Members()) })
 	content, names := map[string]string{}, map[string]ids.BlockName{}
 	for _, what := range []string{"own", "shared", "unreferenced"} {
 		for i := 0; content[what] == "" || !n.fs.layout.Map().Keeps(n.id, down, names[what]); i++ {
@@ -220,11 +221,11 @@ func shareBlocks(t *testing.T, ctx context.Context, n *Node, sound, down ids.Vol
 	put(t, ctx, n, sound, "own", content["own"])
 	put(t, ctx, n, sound, "shared", content["shared"])
 	put(t, ctx, n, down, "shared", content["shared"])
-	if _, err := n.fs.blocks.Put(ctx, down, []byte(content["unreferenced"])); err != nil {
-		t.Fatal(err)
-	}
 	has := func(what string) bool { return n.fs.segments.Has(names[what]) }
-	testenv.Await(t, "the node has the blocks", func() bool { return has("own") && has("shared") && has("unreferenced") })
+	testenv.Await(t, "the node has the blocks", func() bool {
+		_, err := n.fs.blocks.Put(ctx, down, []byte(content["unreferenced"])) // a collection may take it while the others arrive
+		return err == nil && has("own") && has("shared") && has("unreferenced")
+	})
 	return func() {
 		t.Helper()
 		for _, name := range []string{"shared", "own"} {

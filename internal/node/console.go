@@ -41,6 +41,7 @@ func (n *Node) openConsole(*cleanup) error {
 		Self: n.id, Hostname: func(p ids.Node) string { return cmp.Or(n.catalog.Hostname(p), p.String()) },
 		Cluster: n.file.Cluster, Mount: n.cfg.Mount, Build: n.cfg.Build, Program: "/proc/self/exe", Socket: n.cfg.Socket,
 		Connect: func(cred socket.Cred) (*api.Client, error) {
+			cred.Console = true
 			return api.Over(func(ctx context.Context) (net.Conn, error) { return n.ctl.Pipe(ctx, cred) })
 		},
 		Users: consoleUsers{n}, Files: n.fs.shared.Open(sharefs.Options{Root: sharefs.ID{Inode: ids.RootInode}, Snapshots: true,

@@ -26,6 +26,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
+	"github.com/unum-os/unum/internal/fs/sitefs"
 	"github.com/unum-os/unum/internal/fs/snapshot"
 	"github.com/unum-os/unum/internal/fs/sockets"
 	"github.com/unum-os/unum/internal/fs/tx"
@@ -65,6 +66,7 @@ type fileParts struct {
 	lost        *lostfound.Store
 	lostChanges *volumes.LostChanges
 	tree        *client.Tree
+	remote      *sitefs.Service // the volumes of other sites
 	direct      *inproc.Tree
 	rollback    *rollback.Tree
 	sessions    *sessionfs.Tree
@@ -115,7 +117,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	n.openLinks()
 	f.servers = server.NewServers(n.id, n.sites.files, func(p ids.Node) bool {
 		m, known := n.catalog.Known()[p]
-		return known && !m.State.Belongs() || n.sites.files.Left(p)
+		return known && !m.State.Belongs()
 	}, n.part("fileserver"))
 	f.servers.FoldAfter = cfg.fold
 	f.servers.ConfirmWith(n.confirm)
@@ -139,7 +141,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	undo.add(f.kept.Close)
 	f.tree = client.NewTree(client.Config{Self: n.id, Peers: n.ep, Own: f.space.Configure, Memory: f.kept.Memory, Lost: f.kept.Lost, IsMirror: n.catalog.IsMirror,
 		Members: n.catalog.StorageNodes, Used: f.space.Used, Storing: f.layout.Writable, Log: n.part("fileclient"), Patience: n.filePatience,
-		Fenced:     func() { n.sites.mounts.Fenced() },
+		Fenced:     func() { n.fs.remote.Fenced() },
 		Contention: &f.contention, SetAside: f.lostChanges.Keep, Evict: func(why string) { f.rollback.Lost(); n.job.manager.Evict(why) }}, n.catalog.FindVolume)
 	n.openRemoteVolumes()
 	f.direct = inproc.New(f.tree)
@@ -206,7 +208,7 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 	waits := opctx.Policy{Patience: n.filePatience}
 	snapshots := snapshot.New(snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks, Memory: f.kept.Memory, Waits: waits})
 	proc := procfs.New(procfs.Config{Below: f.rollback, Disks: f.people.Disks(f.disks, procfs.Disks, f.accounts.PublishAt), Past: snapshots, MirrorRoot: n.mirrorRoot(snapshots),
-		Sites: n.sites.mounts, Jobs: n.job.home, Members: n.catalog.Members, Volumes: n.catalog.AllVolumes, VolumeNamed: n.catalog.VolumeNamed, Load: n.tracker.Load, Volume: f.volumes.Describe,
+		Sites: n.fs.remote, Jobs: n.job.home, Members: n.catalog.Members, Volumes: n.catalog.AllVolumes, VolumeNamed: n.catalog.VolumeNamed, Load: n.tracker.Load, Volume: f.volumes.Describe,
 		Node: func(ctx context.Context, m state.Member) *api.Member { return n.monitor.Member(ctx, m) }})
 	f.sessions, err = n.openSessionVolumes(sessionfs.Config{Below: proc, Client: f.tree, Memory: f.kept.Memory, Rewrite: f.rollback.Rewrite,
 		Session: func(v ids.Volume) bool { return n.catalog.Settings(v).Session }})
@@ -217,7 +219,7 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 		Device: fusefs.TreeDevice, Passthrough: true, Patience: n.catalog.Patience})
 	kernel := f.sessions.Attach(f.mount)
 	f.tree.SetKernel(treeKernel{kernel, f.people.Map})
-	n.sites.mounts.SetKernel(treeKernel{kernel, f.people.Map})
+	n.fs.remote.SetKernel(treeKernel{kernel, f.people.Map})
 	f.direct.SetKernel(kernel)
 	f.sockets.SetKernel(f.mount)
 	f.watch = n.newWatchService()

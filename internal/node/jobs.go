@@ -56,7 +56,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
 		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: n.secretValues, Transactions: n.openTransactions(),
 		Accept: j.scheduler.Accept, Events: n.events.recorder, Patience: n.catalog.Patience, Drained: func() bool { return n.catalog.Drained(n.id) },
-		GPUs: jobGPUs{j}, SecureRemote: n.sites.mounts.SecureJob,
+		GPUs: jobGPUs{j}, SecureRemote: n.fs.remote.SecureJob,
 		Allocated: j.registry.Allocated, Fence: n.replicas.FenceJob, Members: n.catalog.StorageNodes, Files: jobFiles{f.tree, f},
 		Secure: jobFiles{f.tree, f}.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: dispatch.PIDs{State: n.state, Members: n.catalog.Members},
 		Published:  jobFiles{f.tree, f}.Published,

@@ -193,7 +193,8 @@ func (n *Node) open(undo *cleanup) error {
 	})
 	n.openHalter()
 	n.leaver = leave.New(leave.Config{
-		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, State: n.state, Catalog: n.catalog, Replicas: n.replicas,
+		FlushRemote: n.fs.remote.Flush,
+		Self:        n.id, Role: n.file.Role, Log: n.cfg.Log, State: n.state, Catalog: n.catalog, Replicas: n.replicas,
 		Tracker: n.tracker, Addresses: n.addrs, Authority: n.authority, Certificate: n.cert, Callers: n.callers,
 		Layout: n.fs.layout, Blocks: n.fs.blocks, Files: n.fs.tree, Registry: n.job.registry, Manager: n.job.manager, Home: n.job.home,
 		Drainer: n.job.drainer, Stop: func(cause error) { n.end(cause) }, CheckSent: n.checkSent,
@@ -403,7 +404,7 @@ func (n *Node) parts() []part {
 		{"disks", n.runDisks}, {"blocks", f.blocks.Run}, {"block hints", f.refs.Run}, {"fences", n.replicas.RunFences}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.tidier.Run}, {"fsck", f.checker.Run}, {"repair speed", f.reliability.Run},
 		{"transactions", f.tx.Run}, {"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
-		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run}, {"sites", n.sites.links.Run}, {"remote volumes", n.sites.mounts.Run},
+		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run}, {"sites", n.sites.links.Run}, {"remote volumes", n.fs.remote.Run},
 		{"control", n.runControl}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"sockets", f.sockets.Run}, {"watch", f.watch.Run}, {"views", f.views.Run}, {"messages", n.messages.Run},
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"outages", j.judge.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run}, {"power", n.svc.power.Run},
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"sleep", n.inhibitSleep}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},

@@ -22,7 +22,7 @@ func (n *Node) openQueue(shelf *checkpoint.Store) {
 		Self: n.id, Log: n.part("queue"), Clock: cfg.Clock, RPC: n.ep, State: n.state, Cluster: n.catalog, Scheduler: j.scheduler,
 		Registry: j.registry, Home: j.home, Files: shelf, Resolve: n.catalog.ByName, Down: n.down, People: f.people.Map,
 		RequireAdmin: n.callers.RequireAdmin, Secure: unlessStuck(jobFiles{f.tree, f}.Secure, n.stuckVolume), CheckSecrets: secret.Check,
-		DoAsCaller: n.callers.Do, MailCommand: strings.Fields(cfg.MailCommand), Notify: n.notifyOfJob,
+		DoAsCaller: n.callers.Do, MailCommand: strings.Fields(cfg.MailCommand), Notify: n.notifyOfJob, MayShow: n.mayShowOutput,
 	})
 	j.queue.Register(n.calls)
 	api.RegisterProcessesServer(n.calls, j.home.ProcessesAPI())

@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
 	"github.com/unum-os/unum/internal/fs/sessionfs/copies"
 	"github.com/unum-os/unum/internal/node/datadir"
@@ -54,6 +55,11 @@ func (j jobFiles) SecureJob(ctx context.Context, began clock.Instant) error {
 		return err
 	}
 	return j.Tree.SecureJob(ctx, began)
+}
+
+// JobEnded implements agent.Attribution.
+func (j jobFiles) JobEnded(job authors.Job, unlist func()) *authors.Author {
+	return j.Tree.JobEnded(job, func() { j.parts.remote.JobEnded(job, unlist) })
 }
 
 // Published is sessionfs.Tree.Published.

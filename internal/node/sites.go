@@ -1,12 +1,15 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"slices"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/auth/passwd"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/sitefs"
 	"github.com/unum-os/unum/internal/fs/snapshot"
@@ -22,7 +25,6 @@ import (
 type siteParts struct {
 	links   *sites.Service
 	files   *sitefiles.Service
-	mounts  *sitefs.Service
 	mirrors *mirrors.Service
 	flock   *flock.Service
 }
@@ -39,7 +41,7 @@ func (n *Node) openLinks() {
 // openRemoteVolumes follows the file system client.
 func (n *Node) openRemoteVolumes() {
 	f, s := &n.fs, &n.sites
-	s.mounts = sitefs.New(sitefs.Config{Self: n.id, Log: n.part("sitefs"), Memory: f.kept.Memory, Authors: f.tree.Authors(), Current: f.tree.Ready,
+	f.remote = sitefs.New(sitefs.Config{Self: n.id, Log: n.part("sitefs"), Memory: f.kept.Memory, Authors: f.tree.Authors(), Current: f.tree.Ready,
 		Blocks: sitefs.NewSharedCache(f.cache, n.ep, n.tracker.LiveStores), Patience: n.filePatience, Save: f.lost.Keep, Call: s.links.Call,
 		UserName: n.userName, Group: n.primaryGroup,
 		Links: func() map[string]ids.Link {
@@ -50,7 +52,7 @@ func (n *Node) openRemoteVolumes() {
 			}
 			return byName
 		}})
-	s.files.ServeCallbacks(s.mounts)
+	s.files.ServeCallbacks(f.remote)
 }
 
 // userName returns the name by which other sites know a user, or "".
@@ -84,6 +86,20 @@ func (n *Node) primaryGroup(uid uint32) uint32 {
 
 func (n *Node) dataPolicy() datapolicy.Guard {
 	return datapolicy.Guard{State: n.state, Catalog: n.catalog}
+}
+
+// mayShowOutput treats a job's output like the files of its working directory.
+func (n *Node) mayShowOutput(ctx context.Context, cwd func() (string, error)) error {
+	policy := n.dataPolicy()
+	if !slices.ContainsFunc(n.catalog.AllVolumes(), func(v state.Volume) bool { return v.Settings != nil && policy.CheckCaller(ctx, v.ID) != nil }) {
+		return nil
+	}
+	dir, err := cwd()
+	if err != nil {
+		return err
+	}
+	v, err := n.sites.flock.VolumeAt(ctx, dir)
+	return cmp.Or(err, policy.CheckCaller(ctx, v))
 }
 
 // openSites builds the remaining siteParts, after the jobs.

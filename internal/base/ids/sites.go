@@ -23,6 +23,7 @@ func (i Inode) Local() Inode { return i & (1<<volumeShift - 1) }
 func (v Volume) Inode(i Inode) Inode { return Inode(v)<<volumeShift | i.Local() }
 
 const (
+	// guestBit marks the node IDs of other sites' clients, far above those of members.
 	guestBit = 1 << 62
 	// ClientBits is the size of the number that a site gives each of its file system clients.
 	ClientBits = 40

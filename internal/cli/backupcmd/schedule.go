@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
+	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/backup/dest"
 	"github.com/unum-os/unum/internal/fs/backup/repo"
@@ -98,6 +99,9 @@ func (f *scheduleFlags) checkDestination(ctx context.Context, in invocation) err
 }
 
 func (f *scheduleFlags) add(ctx context.Context, in invocation, c *api.Client) error {
+	if err := volumeio.CheckDestination(ctx, c, "", in.dest); err != nil {
+		return err
+	}
 	f.spec.Dir, f.spec.Command = "/", append([]string{program(), "backup", "create", in.dest}, f.args()...)
 	where := "any node"
 	if filepath.IsAbs(in.dest) {

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/published"
 	"github.com/unum-os/unum/internal/gateway/httpfs"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -30,21 +32,26 @@ volumes of other sites.
 
 With --listen it serves http://ADDRESS/NAME instead, without a login. It offers only what everybody
 may read in the volumes of --from.`,
-		Example: "  unum fetch sha256:9f86d081... model.bin\n  unum fetch --listen :8080 --from /unum/data",
+		Example: "  unum fetch sha256:HASH model.bin\n  unum fetch --listen :8080 --from /unum/data",
 	}
 	from := cmd.Flags().StringArray("from", nil, "search only the volume that is mounted at `DIR`; may be repeated")
 	listen := cmd.Flags().String("listen", "", "serve HTTP at this `ADDRESS`")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx, finder := cmd.Context(), &published.Finder{Volumes: search(*from, false), Public: *listen != ""}
-		for _, dir := range *from {
-			if _, err := os.Stat(dir); err != nil {
+		for i, dir := range *from {
+			absolute, _ := filepath.Abs(dir) // after a failure it is empty, which fails too
+			if _, err := os.Stat(absolute); err != nil {
 				return err
 			}
+			(*from)[i], _ = filepath.EvalSymlinks(absolute)
 		}
 		switch {
 		case finder.Public && (len(args) > 0 || len(*from) == 0):
 			return errors.New("--listen needs --from, and takes no name")
 		case finder.Public:
+			if err := refuseRestricted(ctx, *from); err != nil {
+				return err
+			}
 			return serve(ctx, *listen, finder)
 		case len(args) == 0:
 			return errors.New("give a name that unum publish has printed")
@@ -54,7 +61,7 @@ may read in the volumes of --from.`,
 			return err
 		}
 		if len(*from) == 0 {
-			all, err := mountedVolumes(ctx)
+			all, err := mountedVolumes(ctx, false)
 			if err != nil {
 				return err
 			}
@@ -69,6 +76,18 @@ may read in the volumes of --from.`,
 		return write(ctx, cmd.OutOrStdout(), finder, name)
 	}
 	return cmd
+}
+
+// refuseRestricted keeps volumes that require labels from unknown clients.
+func refuseRestricted(ctx context.Context, dirs []string) error {
+	all, err := mountedVolumes(ctx, true)
+	for _, v := range slices.DeleteFunc(all, func(v *api.Volume) bool { return v.Require == "" }) {
+		root, _ := os.Stat(string(v.Mount))
+		if slices.ContainsFunc(dirs, func(dir string) bool { info, _ := os.Stat(dir); return os.SameFile(info, root) }) {
+			return errs.E(errs.Unauthorized, "", "", "volume %s requires %s, which --listen cannot check", v.Name, v.Require)
+		}
+	}
+	return err
 }
 
 // search yields some volumes, and with remote then those of other sites. It asks no site before it must.

@@ -20,12 +20,17 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
-// mountedVolumes returns the volumes with absolute mount points, mirrors last.
-func mountedVolumes(ctx context.Context) (all []*api.Volume, err error) {
+// mountedVolumes returns the volumes with absolute mount points, mirrors last. With complete, it omits none.
+func mountedVolumes(ctx context.Context, complete bool) (all []*api.Volume, err error) {
 	err = cmdenv.AskUntil(ctx, func(c *api.Client) error {
 		all, err = api.AllVolumes(ctx, c.Volumes, true)
 		return err
 	})
+	for _, v := range all {
+		if complete && err == nil && v.State == "mounted" && len(v.Mount) == 0 {
+			err = errs.E(errs.Unavailable, "", "", "the mount point of volume %s is unknown at the moment", v.Name).WithRemedy("unum status")
+		}
+	}
 	slices.SortStableFunc(all, func(a, b *api.Volume) int { return strings.Compare(a.MirrorOf, b.MirrorOf) })
 	return slices.DeleteFunc(all, func(v *api.Volume) bool { return len(v.Mount) == 0 }), err
 }
@@ -60,7 +65,7 @@ func publish(ctx context.Context, source string) (name published.Name, _ error) 
 	if source, err = filepath.EvalSymlinks(source); err != nil {
 		return name, err
 	}
-	all, err := mountedVolumes(ctx)
+	all, err := mountedVolumes(ctx, true)
 	if err != nil {
 		return name, err
 	}
@@ -75,5 +80,5 @@ func publish(ctx context.Context, source string) (name published.Name, _ error) 
 	if volume == "" || strings.HasPrefix(source+"/", jobapi.Tree+"@/") {
 		return name, errs.E(errs.Invalid, "", "", "it is not in a volume of this cluster").WithRemedy("copy it into /unum first")
 	}
-	return published.Publish(ctx, volume, source)
+	return published.Publish(ctx, volume, source, func(text string) { fmt.Fprintln(os.Stderr, "unum: warning:", text) })
 }

@@ -122,6 +122,7 @@ type Local struct {
 	HasSecrets bool     `cbor:"110,keyasint,omitempty"`
 
 	InTransaction bool `cbor:"140,keyasint,omitempty"`
+	Visitor       bool `cbor:"141,keyasint,omitempty"` // it belongs to another site
 
 	Caller *Caller `cbor:"160,keyasint,omitempty"` // of an attached job with patience
 

@@ -49,7 +49,7 @@ func (a *Active) Depart(s *Submission, d Departure, now int64) bool {
 	if !s.Request.MayVisit(d.Site) || !a.take(s, d.Job, now) {
 		return false
 	}
-	a.Away, a.Changed = &Away{Link: d.Link, Site: d.Site}, now
+	a.Away, a.Changed, a.Record.Start = &Away{Link: d.Link, Site: d.Site}, now, now
 	return true
 }
 
@@ -95,7 +95,7 @@ func (a *Active) Hear(s *Submission, n *News, now int64) (e Effect, applies bool
 		outcome, end.Text = Cancelled, a.Why
 	case outcome >= NodeFailed: // it may still run
 		outcome = NodeFailed
-	case outcome == 0, a.Want == Requeue:
+	case outcome == 0, outcome == Cancelled, a.Want == Requeue:
 		outcome = 0
 	case outcome == Failed && a.Failures < s.Request.Retries:
 		outcome, a.Failures = 0, a.Failures+1

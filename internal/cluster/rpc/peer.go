@@ -88,9 +88,10 @@ func (k laneKind) inHand() int64 {
 // share names the calls with which one of the method shares its places. On the lane of
 // small ones each method has its own: those that wait there for long, for a lock or the
 // end of a job, leave room for the others, of which some keep sessions alive. What big
-// ones take is memory, whatever they are for.
+// ones take is memory, whatever they are for. Those whose names begin with "site" can wait for another
+// site, so they must not take the places of local blocks.
 func (k laneKind) share(method string) string {
-	if k == laneCall {
+	if k == laneCall || strings.HasPrefix(method, "site") {
 		return method
 	}
 	return ""

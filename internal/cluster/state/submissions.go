@@ -127,8 +127,8 @@ func (t *txn) update(u *queuestate.Update) Refusal {
 		return r
 	}
 	s, tasks := *was, t.tasks(was.JobOf(0), was.LastJob())
-	if slices.ContainsFunc(tasks, func(a queuestate.Active) bool { return a.Away != nil }) {
-		return no(errs.Busy, "job %d cannot be changed while it runs at another site", u.Job)
+	if (u.Time != nil || u.NoRestart != nil) && slices.ContainsFunc(tasks, func(a queuestate.Active) bool { return a.Away != nil }) {
+		return no(errs.Busy, "job %d keeps its time limit and restarts while it runs at another site", u.Job)
 	}
 	var err error
 	if s.Submission, err = was.Updating(u, slices.ContainsFunc(tasks, func(a queuestate.Active) bool { return !a.Placed() })); err != nil {

@@ -51,6 +51,8 @@ type Cred struct {
 	Also []uint32
 	// Client is the client node that relays the request, or 0. Its users have no PID.
 	Client ids.Node
+	// Console says that the request comes from a browser.
+	Console bool
 }
 
 // Root reports whether the peer is root.

@@ -26,14 +26,21 @@ func (t *Tree) Abandon(v ids.Volume, why string) {
 	c.handles.fail(open)
 }
 
+// AwaitSaved returns when the changes that Abandon has given up are saved.
+func (t *Tree) AwaitSaved(v ids.Volume) {
+	if c := t.at(v.Root()); c != nil {
+		c.sess.AwaitRecovery()
+	}
+}
+
 // FlushOrSave flushes the pending changes after an unmount. It saves those for unum lost that take longer than limit.
 func (t *Tree) FlushOrSave(limit time.Duration) {
 	abandon := sync.OnceFunc(func() {
 		for _, v := range t.Volumes() {
 			t.Abandon(v, "the file system was unmounted before the changes could be flushed")
 		}
-		for _, c := range t.clients() {
-			c.sess.AwaitRecovery()
+		for _, v := range t.Volumes() {
+			t.AwaitSaved(v)
 		}
 	})
 	late := time.AfterFunc(limit, abandon) // a flush that has begun ignores its context

@@ -93,8 +93,8 @@ type Config struct {
 	IsMirror func(ids.Volume) bool
 	// Remote makes a Tree serve the volumes of other sites. It then has no root volume, and can share Memory with a Tree that has.
 	Remote bool
-	// Changing precedes each change of a volume, and may refuse it. It may be nil.
-	Changing func(context.Context, ids.Volume) error
+	// Changing precedes each change or lock that a program asks for, and may refuse it. It may be nil.
+	Changing func(ctx context.Context, v ids.Volume, onlyLock bool) error
 	// Fenced is called when the node learns that jobs were replaced, before its session continues. It may be nil.
 	Fenced func()
 	// User returns the user against whom the leader checks this node's requests. It is nil on a trusted node.

@@ -81,6 +81,7 @@ func (cc *contentCache) fetchExtents(ctx context.Context, ino ids.Inode, epoch u
 	ctx, cancel := cc.sess.WithEpoch(ctx, epoch)
 	defer cancel()
 	var base journal.Extents
+	size := 0
 	for from := uint64(0); ; {
 		if cc.sess.Epoch() != epoch {
 			return nil, session.LostError()
@@ -101,8 +102,12 @@ func (cc *contentCache) fetchExtents(ctx context.Context, ino ids.Inode, epoch u
 		if !r.More || len(r.Extents) == 0 {
 			return base, nil
 		}
-		last := r.Extents[len(r.Extents)-1]
-		from = last.Off + uint64(last.Len)
+		for _, e := range r.Extents {
+			from, size = e.Off+uint64(e.Len), size+entryBytes+len(e.Data)
+		}
+		if err := cc.cfg.checkPaged(size); err != nil {
+			return nil, err
+		}
 	}
 }
 

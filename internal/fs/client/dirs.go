@@ -131,7 +131,7 @@ func (nc *nameCache) listRemote(ctx context.Context, d *inode) (list []meta.Dire
 	d.mu.Lock()
 	own := d.exclusiveFrom(nc.sess)
 	d.mu.Unlock()
-	for after, first := "", true; ; first = false {
+	for after, first, size := "", true, 0; ; first = false {
 		d.mu.Lock()
 		r, err := nc.readPage(ctx, d, after)
 		if err != nil {
@@ -145,7 +145,12 @@ func (nc *nameCache) listRemote(ctx context.Context, d *inode) (list []meta.Dire
 		list = append(list, r.Entries...)
 		if r.More && len(r.Entries) > 0 {
 			d.mu.Unlock()
-			after = r.Entries[len(r.Entries)-1].Name
+			for _, e := range r.Entries {
+				after, size = e.Name, size+entryBytes+len(e.Name)
+			}
+			if err := nc.inodes.cfg.checkPaged(size); err != nil {
+				return nil, 0, err
+			}
 			continue
 		}
 		if own() { // what is known here is newer than the answer

@@ -203,7 +203,7 @@ func (fl *flusher) packFiles(ctx context.Context, s session.State, from *batch, 
 	}
 	fl.sess.BeginStoring()
 	fl.packed = map[ids.BlockName][]byte{}
-	if !fl.sess.Replaying() {
+	if !fl.sess.Replaying() && !fl.cfg.Remote { // another site must recognize a replayed batch
 		fl.fold(ctx, from, files)
 	}
 	blocks := journal.Pack(files)

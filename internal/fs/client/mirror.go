@@ -40,7 +40,7 @@ func (t *Tree) mayChange(ctx context.Context, ino ids.Inode) error {
 	case t.hidden(ctx, ino):
 		return syscall.EROFS
 	case t.cfg.Changing != nil:
-		return t.cfg.Changing(ctx, ino.Volume())
+		return t.cfg.Changing(ctx, ino.Volume(), false)
 	}
 	return nil
 }

@@ -190,7 +190,11 @@ func (t *Tree) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off
 
 // Write changes content.
 func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, data []byte, w vfs.WriteInfo) (int, error) {
-	return onWritable(t, ctx, ino, func(c *Client) (int, error) { return c.Write(ctx, req, ino, fh, off, data, w) })
+	write := func(c *Client) (int, error) { return c.Write(ctx, req, ino, fh, off, data, w) }
+	if w.FromCache && t.cfg.Remote { // a refusal would drop the page instead of saving it
+		return on(t, ctx, ino, write)
+	}
+	return onWritable(t, ctx, ino, write)
 }
 
 // Flush is close.
@@ -337,6 +341,11 @@ func (t *Tree) GetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh u
 
 // SetLock takes, changes or releases a lock.
 func (t *Tree) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, l meta.Lock, wait bool) error {
+	if t.cfg.Changing != nil && l.Type != syscall.F_UNLCK {
+		if err := t.cfg.Changing(ctx, ino.Volume(), true); err != nil {
+			return err
+		}
+	}
 	if e := t.arrivals.Find(req, ino, &l); e != nil {
 		return t.do(ctx, ino, func(c *Client) error { return c.locks.Inherit(ctx, req, e, lockable{c.inodes.get(ino)}, fh, l) })
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -107,4 +108,17 @@ func At(ctx context.Context, p Place) context.Context { return context.WithValue
 func PlaceOf(ctx context.Context) (p Place, ok bool) {
 	p, ok = ctx.Value(placeKey{}).(Place)
 	return p, ok
+}
+
+// maxPaged bounds the memory for one listing or one list of extents of another site, which could send pages without end.
+const maxPaged = 512 << 20
+
+// entryBytes is roughly what a directory entry or an extent takes, without its name or data.
+const entryBytes = 64
+
+func (cfg *Config) checkPaged(bytes int) error {
+	if cfg.Remote && bytes > maxPaged {
+		return errs.E(errs.TooLarge, "", "", "a directory or file of another site has more than %d MiB of metadata", maxPaged>>20)
+	}
+	return nil
 }

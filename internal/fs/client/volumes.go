@@ -218,7 +218,7 @@ func (t *Tree) use(ctx context.Context, v ids.Volume) (*Client, error) {
 		return nil, err
 	}
 	if c.sess.Gone() {
-		return nil, errs.E(errs.NotFound, "use volume", "", "volume %d no longer exists", v)
+		return nil, c.sess.GoneError()
 	}
 	c.sess.Enter()
 	return c, nil

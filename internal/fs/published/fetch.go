@@ -78,7 +78,7 @@ func (f *Finder) find(ctx context.Context, name Name, accept func(*os.File, os.F
 		}
 		file, info, err := openRegular(filepath.Join(store, name.hex()))
 		if err == nil {
-			if f.Public && info.Mode()&0o4 == 0 {
+			if f.Public && readersOf(file.Name(), info, filepath.Dir(filepath.Dir(filepath.Dir(store)))).mode != 0o444 {
 				err = os.ErrNotExist
 			} else if err = errs.Wrap(accept(file, info), "read", file.Name()); err == nil {
 				f.last.Store(&store)
@@ -126,36 +126,37 @@ func (f *Finder) Fetch(ctx context.Context, name Name, to string) error {
 	if err := files.Wait(); err != nil {
 		return err
 	}
-	return os.Rename(temporary, to)
+	err := unix.Renameat2(unix.AT_FDCWD, temporary, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
+	if err == unix.EINVAL { // NFS lacks the flag
+		return os.Rename(temporary, to)
+	}
+	return errs.Wrap(err, "create", to)
 }
 
 // filesAtOnce hides the round trips to another site.
 const filesAtOnce = 16
 
 func (f *Finder) create(ctx context.Context, e entry, at string) error {
-	mode := os.FileMode(0o666)
-	if e.kind == kindProgram {
-		mode = 0o777
-	}
-	out, err := os.OpenFile(at, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
-	if err != nil {
-		return err
-	}
-	defer out.Close()
 	source, err := f.find(ctx, e.name, func(source *os.File, info os.FileInfo) error {
-		if err := out.Truncate(0); err != nil {
+		mode := info.Mode() & 0o444
+		if e.kind == kindProgram {
+			mode |= mode >> 2
+		}
+		_ = os.Remove(at) // of another copy
+		out, err := os.OpenFile(at, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode|0o600)
+		if err != nil {
 			return err
 		}
-		got, err := copyHashed(ctx, io.NewOffsetWriter(out, 0), io.LimitReader(source, info.Size()), nil)
-		if err == nil && got != e.name {
-			return errWrongContent
+		defer out.Close()
+		if got, err := copyHashed(ctx, out, io.LimitReader(source, info.Size()), nil); err != nil || got != e.name {
+			return cmp.Or(err, error(errWrongContent))
 		}
-		return err
+		return errors.Join(out.Sync(), out.Close())
 	})
 	if err != nil {
 		return err
 	}
-	return errors.Join(source.Close(), out.Sync(), out.Close())
+	return source.Close()
 }
 
 func (f *Finder) manifest(ctx context.Context, name Name) ([]entry, error) {

@@ -22,13 +22,13 @@ import (
 )
 
 // Publish copies a file or a directory into the store of the volume that has it. Both paths are absolute and have no symbolic links.
-func Publish(ctx context.Context, volume, source string) (Name, error) {
+func Publish(ctx context.Context, volume, source string, warn func(string)) (Name, error) {
 	store, err := openStore(volume)
 	if err != nil {
 		return Name{}, err
 	}
 	defer store.Close()
-	p := publisher{ctx: ctx, store: store, volume: volume}
+	p := publisher{ctx: ctx, store: store, volume: volume, warn: warn}
 	name, err := p.publish(source)
 	if err != nil {
 		return name, err
@@ -42,25 +42,29 @@ func Publish(ctx context.Context, volume, source string) (Name, error) {
 
 // openStore returns the caller's own directory, so that nobody else can occupy a name in it.
 func openStore(volume string) (*os.Root, error) {
-	top := filepath.Join(volume, Dir)
-	own := filepath.Join(top, strconv.Itoa(os.Geteuid()))
-	defer syscall.Umask(syscall.Umask(0))
-	_ = os.Mkdir(top, os.ModeSticky|0o777) // the next call reports a failure
-	if err := os.Mkdir(own, 0o711); err != nil && !os.IsExist(err) {
-		return nil, errs.E(errs.Permission, "", "", "%w", err).WithRemedy("sudo install -d -m 1777 %s", top)
-	}
-	if real, err := filepath.EvalSymlinks(own); err != nil || real != own {
-		return nil, cmp.Or(err, error(errs.E(errs.Permission, "", "", "%s leads through a symbolic link", own)))
-	}
-	store, err := os.OpenRoot(own)
+	root, err := os.Stat(volume)
 	if err != nil {
 		return nil, err
 	}
-	if info, err := store.Stat("."); err != nil || int(sys(info).Uid) != os.Geteuid() {
-		store.Close()
-		return nil, cmp.Or(err, error(errs.E(errs.Permission, "", "", "%s belongs to another user", own)))
+	defer syscall.Umask(syscall.Umask(0))
+	top := filepath.Join(volume, Dir)
+	if os.Mkdir(top, os.ModeSticky|0o700|root.Mode().Perm()) == nil { // the next Mkdir reports a failure
+		_ = os.Lchown(top, -1, int(sys(root).Gid))
+		_ = os.Lchown(top, int(sys(root).Uid), -1) // only root may
 	}
-	return store, nil
+	for own := filepath.Join(top, strconv.Itoa(os.Geteuid())); ; own += "+" { // the users of two laptops can have the same local UID
+		if err := os.Mkdir(own, 0o711); err != nil && !os.IsExist(err) {
+			return nil, errs.E(errs.Permission, "", "", "%w", err).WithRemedy("sudo install -d -m 1777 %s", top)
+		}
+		info, err := os.Lstat(own)
+		if err == nil && int(sys(info).Uid) != os.Geteuid() {
+			continue
+		}
+		if real, _ := filepath.EvalSymlinks(own); err != nil || real != own {
+			return nil, cmp.Or(err, error(errs.E(errs.Permission, "", "", "%s leads through a symbolic link", own)))
+		}
+		return os.OpenRoot(own)
+	}
 }
 
 func sys(info os.FileInfo) *syscall.Stat_t { return info.Sys().(*syscall.Stat_t) }
@@ -69,6 +73,7 @@ type publisher struct {
 	ctx    context.Context
 	store  *os.Root
 	volume string
+	warn   func(string)
 }
 
 func (p *publisher) publish(source string) (Name, error) {
@@ -79,7 +84,8 @@ func (p *publisher) publish(source string) (Name, error) {
 		return p.file(source)
 	}
 	var manifest []byte
-	listers := p.readersOf(source, top)
+	listers := readersOf(source, top, p.volume)
+	listers.narrow(source, top, 0o5)
 	err = filepath.Walk(source, func(file string, info os.FileInfo, err error) error {
 		e := entry{kind: kindDir, path: strings.TrimPrefix(file, source+"/")}
 		switch {
@@ -114,7 +120,7 @@ func (p *publisher) file(source string) (Name, error) {
 		return Name{}, err
 	}
 	defer f.Close()
-	return p.put(f, p.readersOf(source, before), func() error {
+	return p.put(f, readersOf(source, before, p.volume), func() error {
 		after, err := f.Stat()
 		if err == nil && (sys(after).Ctim != sys(before).Ctim || after.Size() != before.Size()) {
 			err = errs.E(errs.Busy, "", "", "%q has changed while it was read", source)
@@ -152,7 +158,8 @@ func (p *publisher) put(content io.Reader, r readers, complete func() error) (na
 	if name, err = copyHashed(p.ctx, f, content, nil); err != nil {
 		return name, err
 	}
-	if old, err := p.store.Lstat(name.hex()); err == nil && old.Mode().Perm() > r.mode {
+	if old, err := p.store.Lstat(name.hex()); err == nil && (old.Mode().Perm() > r.mode || old.Mode().Perm() == 0o440 && r.mode == 0o440 && sys(old).Gid != r.gid) {
+		p.warn(filepath.Join(p.store.Name(), name.hex()) + " has the same content, and keeps its other readers")
 		r = readers{sys(old).Gid, old.Mode().Perm() & 0o444}
 	}
 	if f.Chown(-1, int(r.gid)) != nil && r.mode != 0o444 {
@@ -175,11 +182,11 @@ type readers struct {
 	mode os.FileMode
 }
 
-// readersOf admits nobody who cannot read the original through its path.
-func (p *publisher) readersOf(file string, info os.FileInfo) readers {
+// readersOf admits nobody who cannot read the original through its path below top.
+func readersOf(file string, info os.FileInfo, top string) readers {
 	r := readers{sys(info).Gid, 0o444}
 	r.narrow(file, info, 0o4)
-	for dir := filepath.Dir(file); len(dir) > len(p.volume); dir = filepath.Dir(dir) {
+	for dir := filepath.Dir(file); len(dir) > len(top); dir = filepath.Dir(dir) {
 		if info, err := os.Lstat(dir); err == nil {
 			r.narrow(dir, info, 0o1)
 		} else {

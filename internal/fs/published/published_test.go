@@ -24,7 +24,7 @@ func volumeWith(t *testing.T, script string) (volume string, name Name) {
 	t.Helper()
 	volume = t.TempDir()
 	shell(t, volume, script)
-	name, err := Publish(t.Context(), volume, volume+"/x")
+	name, err := Publish(t.Context(), volume, volume+"/x", func(text string) { t.Error(text) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,8 +78,8 @@ func TestCopyGainsNoReaders(t *testing.T) {
 }
 
 func TestHTTP(t *testing.T) {
-	open, dir := volumeWith(t, "mkdir x; echo 0123456789 > x/f")
-	closed, secret := volumeWith(t, "echo secret > x; chmod 640 x")
+	open, dir := volumeWith(t, "chmod 755 .; mkdir x; echo 0123456789 > x/f")
+	closed, secret := volumeWith(t, "echo secret > x; chmod 750 .")
 	f := finderOf(open, closed)
 	f.Public = true
 	for target, want := range map[string]int{dir.String() + "/f": 206, dir.String() + "/g": 404, secret.String(): 404, "x": 404} {

@@ -77,6 +77,9 @@ func (v *volume) PutAgain(ctx context.Context, data []byte) (ids.BlockName, erro
 	return v.Put(ctx, data)
 }
 
+// maxSetbacks bounds the replies that do not advance an upload.
+const maxSetbacks = 16
+
 func (v *volume) upload(ctx context.Context, q server.PutRequest, data []byte) (r server.PutReply, err error) {
 	up := &v.r.up
 	leave, err := up.enter(ctx, len(data))
@@ -84,7 +87,12 @@ func (v *volume) upload(ctx context.Context, q server.PutRequest, data []byte) (
 		return r, err
 	}
 	defer leave()
-	for r.Ticket == nil {
+	for reached, setbacks := uint32(0), 0; r.Ticket == nil; reached = max(reached, q.From) {
+		if r.Next <= q.From {
+			if setbacks++; setbacks > maxSetbacks {
+				return r, errs.E(errs.Unavailable, "put block", "", "the leader keeps losing the upload at byte %d", reached)
+			}
+		}
 		if q.From = r.Next; q.From > q.Size {
 			return r, errs.E(errs.Corrupt, "put block", "", "the leader asks for byte %d of %d", q.From, q.Size)
 		}

@@ -219,7 +219,7 @@ func (s *Server) lookup(ctx context.Context, from ids.Node, q *LookupRequest) (L
 			return LookupReply{}, err
 		}
 		// Removed or renamed since: the directory was not held, or not for long. Look again.
-		r.Child, r.Ino = Grant{}, 0
+		r.Child, r.Ino, r.Attr, r.Content = Grant{}, 0, meta.Attr{}, nil
 	}
 }
 

@@ -473,7 +473,7 @@ func (l *leadership) bury() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for id, ss := range l.sessions {
-		if ss.away && l.s.cfg.Left != nil && l.s.cfg.Left(ss.node) {
+		if ss.away && (l.s.cfg.Left != nil && l.s.cfg.Left(ss.node) || ss.isGuest() && clock.Awake().Sub(ss.renewed) > guestAway) {
 			l.want(id)
 		}
 	}

@@ -114,6 +114,9 @@ func (l *leadership) settleOne(ctx context.Context, ss *session) bool {
 		l.mu.Lock()
 		left := Term - clock.Awake().Sub(ss.renewed)
 		l.mu.Unlock()
+		if left <= 0 && ss.isGuest() { // a site that is down must not delay local work
+			return false
+		}
 		cctx, cancel := context.WithTimeout(ctx, max(left, settleAsk))
 		_, err := l.s.cfg.Peers.Call(cctx, ss.node, MethodSettle, Caller{Group: l.s.cfg.Group, Session: ss.id, Term: l.term}, nil, nil)
 		cancel()

@@ -90,9 +90,19 @@ type clientSession struct {
 	user *meta.User // as of the last request; nil if there was none in this term
 	seen inodeSet   // inodes to which the user had a path at some time in this term
 
+	allowed Access // the most that it has had in this term
+
 	pages     int  // of the current report of its leases
 	reporting bool // it is being asked for them
 	overruled bool // one of them was false
+}
+
+// guestAway is how long the session of another site's client can resume. No removal of a node would ever end it.
+const guestAway = 24 * time.Hour
+
+func (ss *session) isGuest() bool {
+	link, _ := ss.node.Guest()
+	return link != 0
 }
 
 // newClientSession returns nil for a trusted node, whose uid is 0.
@@ -269,8 +279,10 @@ func (r *request) bind(id ids.Session) error {
 	case ss == nil:
 	case ss.node != r.who.Node || ss.client == nil || ss.client.uid != r.who.UID:
 		r.denial = meta.NotPermitted(fmt.Sprintf("session %d belongs to another node or user", id))
+	case r.allowed < ss.client.allowed: // its leases must end, and it must save its pending changes
+		r.denial = meta.NotPermitted("the node's access to the volume was reduced")
 	default:
-		r.ss, ss.client.user = ss, r.user
+		r.ss, ss.client.user, ss.client.allowed = ss, r.user, r.allowed
 		return nil
 	}
 	return errs.E(errs.Stale, "serve", "", "session %d of %v has ended", id, r.who)
@@ -340,8 +352,8 @@ func (r *request) renew(ctx context.Context, q *RenewRequest) (RenewReply, error
 	return r.s.renew(ctx, r.who.Node, q)
 }
 
-func (r *request) mayRenew(id ids.Session) error {
-	if _, err := r.Gate.Access(r.who.Node, r.volume()); err != nil {
+func (r *request) mayRenew(id ids.Session) (err error) {
+	if r.allowed, err = r.Gate.Access(r.who.Node, r.volume()); err != nil {
 		return err
 	}
 	if err := r.node.checkEvicted(); err != nil {

@@ -80,6 +80,9 @@ func resultError(r *meta.Result) error { return errs.E(errs.Class(r.Err), "", ""
 func (r *request) repeat(ctx context.Context, q *ApplyRequest, done *meta.Results) (reply ApplyReply, err error) {
 	n := len(done.Ops)
 	if n > len(q.Ops) || !bytes.Equal(done.Fingerprint, meta.Fingerprint(q.Ops[:n], q.Commit != nil)) || q.Own && n != len(q.Ops) {
+		if r.ss.isGuest() && !q.Own && q.Commit == nil { // a restarted daemon knows only the last operation
+			return ApplyReply{Results: done.Ops}, nil
+		}
 		return reply, meta.NotPermitted(fmt.Sprintf("sequence number %d was used for another request", q.Seq))
 	}
 	ops, cached := q.Ops, r.cachedOps(q)

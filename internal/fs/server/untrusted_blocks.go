@@ -183,10 +183,16 @@ type upload struct {
 }
 
 // receive adds a piece to its upload, and returns the bytes so far.
-func (n *clientNode) receive(uid uint32, q *PutRequest) []byte {
+func (r *request) receive(q *PutRequest) []byte {
+	n, uid, most := r.node, r.who.UID, maxUploads
+	n.mu.Lock()
+	n.stalls.uploading = clock.Now().Add(uploadGap)
+	n.mu.Unlock()
+	if link, _ := r.who.Node.Guest(); link != 0 { // a site chooses how many clients it has, so they share a limit
+		n, most = r.s.clientNode(link.Guest(0)), 16*maxUploads
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.stalls.uploading = clock.Now().Add(uploadGap)
 	if q.From == 0 && len(q.Data) == int(q.Size) {
 		return q.Data
 	}
@@ -199,7 +205,7 @@ func (n *clientNode) receive(uid uint32, q *PutRequest) []byte {
 		u.data = append(u.data, q.Data...)
 	}
 	if len(u.data) < int(q.Size) {
-		n.uploads = append(slices.Delete(n.uploads, 0, max(0, len(n.uploads)+1-maxUploads)), u)
+		n.uploads = append(slices.Delete(n.uploads, 0, max(0, len(n.uploads)+1-most)), u)
 	}
 	return u.data
 }
@@ -208,7 +214,13 @@ func (r *request) put(ctx context.Context, q *PutRequest) (PutReply, error) {
 	if q.Size == 0 || q.Size > ids.MaxBlock || uint64(q.From)+uint64(len(q.Data)) > uint64(q.Size) {
 		return PutReply{}, meta.NotPermitted("the request is malformed")
 	}
-	if err := cmp.Or(r.mayWrite(), r.bindCurrent(ctx)); err != nil {
+	if err := r.bindCurrent(ctx); err != nil {
+		return PutReply{}, err
+	}
+	if err := r.mayWrite(); err != nil { // it could write under an earlier leader; see bind
+		r.l.mu.Lock()
+		defer r.l.mu.Unlock()
+		r.ss.client.allowed = ReadWrite
 		return PutReply{}, err
 	}
 	began := time.Now()
@@ -238,7 +250,7 @@ func (r *request) put(ctx context.Context, q *PutRequest) (PutReply, error) {
 		if err := r.admitBytes(free, len(q.Data)); err != nil {
 			return PutReply{}, err
 		}
-		if data = r.node.receive(r.who.UID, q); len(data) < int(q.Size) {
+		if data = r.receive(q); len(data) < int(q.Size) {
 			return PutReply{Next: uint32(len(data))}, nil
 		}
 	}

@@ -217,6 +217,9 @@ func (r *request) lock(ctx context.Context, q *LockRequest) (LockReply, error) {
 	if q.Lock.Domain != 0 || q.Reclaim || len(q.Passes) > 0 {
 		return LockReply{}, meta.NotPermitted("a client node can lock only for its own session")
 	}
+	if err := r.mayWrite(); err != nil && q.Lock.Type == syscall.F_WRLCK && !q.Test {
+		return LockReply{}, err
+	}
 	err := r.view(ctx, func(v *userView) error {
 		locks, err := v.Locks(q.Ino)
 		if err != nil || slices.ContainsFunc(locks, func(l meta.Lock) bool { return l.Session == q.Session }) {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/unum-os/unum/internal/base/disk"
 
@@ -38,13 +39,19 @@ func (s *countingSite) Get(_ context.Context, name ids.BlockName) ([]byte, error
 	return name[:], nil
 }
 
-func TestBlockCrossesEachLinkOnce(t *testing.T) {
+func TestBlockCrossesEachLinkOnce(t *testing.T) { synctest.Test(t, blockCrossesEachLinkOnce) }
+
+func blockCrossesEachLinkOnce(t *testing.T) {
 	nodes, handlers := []ids.Node{1, 2, 3, 4, 5}, map[string]handler{}
 	var caches []*SharedCache
 	for _, n := range nodes {
 		own := diskcache.New(diskcache.Config{Dir: t.TempDir(), FS: disk.Real, Limit: 1 << 30, Log: slog.New(slog.DiscardHandler)})
+		var running sync.WaitGroup
+		running.Go(func() { own.Run(t.Context()) })
+		t.Cleanup(running.Wait)
 		caches = append(caches, NewSharedCache(own, switchboard{n, handlers}, func() []ids.Node { return nodes }))
 	}
+	synctest.Wait() // for the caches to load
 	const blocks = 20
 	for _, link := range []ids.Link{1, 2} {
 		var site countingSite

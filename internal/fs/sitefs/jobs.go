@@ -1,8 +1,10 @@
 package sitefs
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"syscall"
 	"time"
 
@@ -14,25 +16,28 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// writer is a job that has changed a mount. Only such a job depends on the other site.
+// writer is a job that has changed or locked files of a mount. Only such a job depends on the other site.
 type writer struct {
-	since clock.Instant
-	ended time.Time // when a sweep first found it so
+	author *authors.Author // as the remote volumes know it
+	since  clock.Instant
+	ended  time.Time // when a sweep first found it so
 }
 
 // writerKept exceeds the time between the end of a job and the start of its last flush.
 const writerKept = 2*patience.Max + time.Hour
 
-func (m *mount) changing(ctx context.Context) error {
+func (m *mount) changing(ctx context.Context, onlyLock bool) error {
 	switch {
 	case m == nil || m.revoked():
 		return errs.Stale.Err()
-	case m.storage.Status(m.number).ReadOnly:
+	case m.storage.Status(m.number).ReadOnly && !onlyLock:
 		return syscall.EROFS
 	}
 	if origin, ok := ctx.Value(vfs.OriginKey{}).(vfs.Origin); ok {
 		if a := m.s.cfg.Authors.Of(origin.Thread()); a != authors.Outside {
-			m.writers.LoadOrStore(a, &writer{since: clock.Now()})
+			if _, known := m.writers.Load(a); !known {
+				m.writers.LoadOrStore(a, &writer{author: m.s.files.Authors().Of(origin.Thread()), since: clock.Now()})
+			}
 			return a.Check()
 		}
 	}
@@ -51,37 +56,70 @@ func (m *mount) forgetEnded() {
 	}
 }
 
+// JobEnded is client.Tree.JobEnded. The remote volumes have their own authors, so that no site can make the local ones refuse a change.
+func (s *Service) JobEnded(j authors.Job, unlist func()) { s.files.JobEnded(j, unlist) }
+
 // SecureJob makes a job's changes to remote volumes durable. It fails if any may be lost.
 func (s *Service) SecureJob(ctx context.Context, job *authors.Author, uid uint32, began clock.Instant) error {
 	for _, m := range s.mounts() {
-		since := began
-		if began >= s.started || m.uid != uid { // otherwise it may have written under the previous daemon
-			w, wrote := m.writers.Load(job)
-			if !wrote {
-				continue
-			}
-			since = w.(*writer).since
+		var err error
+		if began < s.started && m.inherited && m.uid == uid { // it may have written under the previous daemon
+			err = m.secure(ctx, began)
 		}
-		err := s.files.SecureVolume(ctx, m.number, since)
-		if lost := clock.Instant(m.slot[slotLost].Load()); lost >= since {
-			err = authors.ErrLost
-		} else if m.revoked() && !errors.Is(err, authors.ErrLost) && s.files.Flushed(m.number) {
-			err = nil
+		if value, wrote := m.writers.Load(job); wrote && err == nil {
+			w := value.(*writer)
+			if err = m.secure(ctx, max(began, w.since)); errors.Is(err, authors.ErrLost) && m.spared(w) {
+				err = nil
+			}
+			if err = cmp.Or(err, w.author.Check()); err == nil && job.Ended() {
+				m.writers.Delete(job)
+			}
 		}
 		if err != nil {
 			return errs.E(errs.IO, "", "", "%v: %s", m, errs.Line(err))
-		}
-		if job.Ended() {
-			m.writers.Delete(job)
 		}
 	}
 	return nil
 }
 
-// Fenced saves all pending changes instead of flushing them, because some may be those of a job that has been replaced.
+func (m *mount) secure(ctx context.Context, since clock.Instant) error {
+	err := m.s.files.SecureVolume(ctx, m.number, since)
+	m.s.files.AwaitSaved(m.number) // mapped pages may turn out to be lost
+	if m.revoked() && !errors.Is(err, authors.ErrLost) && m.s.files.Flushed(m.number) {
+		err = nil
+	}
+	if err == nil && clock.Instant(m.slot[slotLost].Load()) >= since {
+		return authors.ErrLost
+	}
+	return err
+}
+
+func (m *mount) spared(w *writer) bool {
+	j := w.author.Job()
+	return j != nil && !j.Opaque && m.s.files.Authors().Spared(w.author, w.since)
+}
+
+// evict ends the jobs that may rely on lost changes or locks.
+func (m *mount) evict(why string) {
+	m.slot[slotLost].Store(uint64(clock.Now()))
+	running, _ := m.s.cfg.Authors.Running() // any others fail at their end
+	for _, a := range running {
+		if w, wrote := m.writers.Load(a); wrote && !m.spared(w.(*writer)) && !a.Ended() && !a.Job().Local {
+			go a.Job().Kill(fmt.Sprintf("in %v: %s", m, why))
+		}
+	}
+}
+
+// Fenced saves, instead of flushing them, the pending changes that may be those of a replaced job.
 func (s *Service) Fenced() {
 	for _, m := range s.mounts() {
-		if !s.files.Flushed(m.number) {
+		pending := !s.files.Flushed(m.number)
+		suspect := pending && m.inherited
+		for key := range m.writers.Range {
+			a := key.(*authors.Author)
+			suspect = suspect || a.Check() != nil || pending && a.Ended()
+		}
+		if suspect {
 			s.files.Abandon(m.number, "jobs were replaced while this node was unresponsive")
 		}
 	}

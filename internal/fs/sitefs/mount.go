@@ -38,6 +38,7 @@ type mount struct {
 	storage        *remote.Remote
 	tree           func() vfs.Tree
 	writers        sync.Map // *authors.Author to *writer
+	inherited      bool     // so some of its writers are unknown
 	drop           sync.Once
 }
 
@@ -77,7 +78,7 @@ func (s *Service) add(slot *fusefs.Slot) *mount {
 // configure gives the mount one imaginary leader, which has its number. The other site finds the real one.
 func (m *mount) configure(c *client.Config) {
 	m.storage.Configure(m.number, c)
-	c.Blocks, c.SetAside = cachedBlocks{c.Blocks, m.s.cfg.Blocks, m.link}, m.save
+	c.Blocks, c.SetAside, c.Evict = cachedBlocks{c.Blocks, m.s.cfg.Blocks, m.link}, m.save, m.evict
 	c.Members = func() []ids.Node { return []ids.Node{ids.Node(m.number)} }
 }
 
@@ -92,6 +93,7 @@ func (m *mount) revoke() {
 				m.slot[slotLost].Store(uint64(clock.Now()))
 			}
 			m.s.files.Abandon(m.number, "the user's access has ended")
+			m.s.files.AwaitSaved(m.number)
 			m.s.files.Drop(m.number)
 		}()
 	})
@@ -113,7 +115,6 @@ func (m *mount) String() string {
 
 // save keeps lost changes for the local user. They cannot refer to the other site's blocks.
 func (m *mount) save(rest lostfound.Rest, files []lostfound.File) {
-	m.slot[slotLost].Store(uint64(clock.Now()))
 	for i := range files {
 		f := &files[i]
 		f.Attr.Uid, f.Attr.Gid, f.Attr.Mode = m.account.UID, m.account.GID, syscall.S_IFREG|f.Attr.Mode&0o777

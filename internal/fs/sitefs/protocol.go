@@ -22,6 +22,9 @@ var Methods = []string{server.MethodOpen, server.MethodRenew, server.MethodRenew
 	server.MethodAwait, server.MethodRelease, server.MethodKeep, server.MethodClosed, server.MethodStat, server.MethodReport, server.MethodGet,
 	server.MethodPut, server.MethodReclaim}
 
+// MethodFlush is server.MethodApply for pending changes, which must not queue behind the requests that wait for them.
+const MethodFlush = "files.flush"
+
 // Callbacks are the methods that travel the other way, with the types of their requests.
 var Callbacks = map[string]reflect.Type{
 	server.MethodRecall:     reflect.TypeFor[server.RecallRequest](),
@@ -102,5 +105,15 @@ func (r *Reply) Decode(body any) error {
 	if body == nil {
 		return nil
 	}
-	return wire.Unmarshal(r.Body, body)
+	return decode(r.Body, body)
+}
+
+// maxElements bounds the arrays of a message together.
+const maxElements = 1 << 17
+
+func decode(b []byte, message any) error {
+	if wire.Elements(b) > maxElements {
+		return errInvalid
+	}
+	return wire.Unmarshal(b, message)
 }

@@ -70,16 +70,19 @@ func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, callbacks: map[string]handler{}, started: clock.Now(), byNumber: map[ids.Volume]*mount{}, live: map[mountKey]*mount{}}
 	for slot := range cfg.Memory.Slots() {
 		if slot[0].Load() == fusefs.SlotRemote {
-			s.add(slot)
+			s.add(slot).inherited = true
 		}
 	}
 	s.files = client.NewTree(client.Config{Remote: true, Self: cfg.Self, Peers: peers{s}, Memory: cfg.Memory, Log: cfg.Log, Patience: cfg.Patience,
-		Changing: func(ctx context.Context, v ids.Volume) error { return s.mount(v).changing(ctx) },
+		Changing: func(ctx context.Context, v ids.Volume, onlyLock bool) error {
+			return s.mount(v).changing(ctx, onlyLock)
+		},
 		Own: func(v ids.Volume, c *client.Config) {
 			if m := s.mount(v); m != nil {
 				m.configure(c)
 			}
 		}}, s.find)
+	s.files.Authors().Jobs = func() ([]authors.Job, bool) { return cfg.Authors.Jobs() } // that is set later
 	return s
 }
 
@@ -187,6 +190,11 @@ func (s *Service) mountNamed(ctx context.Context, link ids.Link, uid uint32, nam
 	}
 	m.name.Store(&name)
 	return m, nil
+}
+
+// Flush flushes all mounts.
+func (s *Service) Flush(ctx context.Context) error {
+	return errs.Wrap(s.files.Settle(ctx), "flush the changes to other sites", "")
 }
 
 // SetKernel precedes Run.

@@ -44,6 +44,9 @@ func (m *mount) incoming(request, message any) error {
 
 // walk changes v, but nothing that v refers to.
 func (t *translation) walk(v reflect.Value) {
+	if t.invalid && t.to.Remote() {
+		return
+	}
 	switch v.Kind() {
 	case reflect.Uint32, reflect.Uint64:
 		t.renumber(v.Addr().Interface())

@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
@@ -46,13 +47,16 @@ func (m *mount) Call(ctx context.Context, _ ids.Node, method string, req any, en
 	if name == "" || method == server.MethodApply && !cfg.Current() {
 		return nil, errs.E(errs.Unavailable, method, "", "this node is waiting for its own cluster")
 	}
+	if q, ok := req.(server.ApplyRequest); ok && !q.Prompt && len(q.Ops) > 0 && (q.Own || q.Ops[0].Kind == meta.OpWrite || q.Ops[0].Kind == meta.OpSetAttr) {
+		method = MethodFlush
+	}
 	var r Reply
 	err := cfg.Call(ctx, m.link, method, Call{Client: uint64(cfg.Self)<<numberBits | uint64(m.number-ids.FirstRemote), Limit: Remaining(ctx),
 		Volume: m.volume, User: name, UID: m.user.UID, Body: wire.MustMarshal(m.outgoing(req)), Envelope: envelope}, &r)
 	switch {
 	case r.Revoked || errs.Has(err, errs.NotFound) || m.revoked():
 		m.revoke()
-		return nil, errs.E(errs.Unavailable, method, "", "the user's access has ended")
+		return nil, errs.E(errs.Stale, method, "", "the user's access has ended")
 	case errs.Has(err, errs.Timeout), errs.Has(err, errs.Interrupted):
 		return nil, err
 	case err != nil:

@@ -41,7 +41,7 @@ func validExtents(all []meta.Extent) bool {
 	var end uint64
 	for _, e := range all {
 		inline := e.Block == nil && len(e.Data) == int(e.Len)
-		if e.Off < end || e.Off > meta.MaxFile || e.Len == 0 || e.Len > ids.MaxBlock || e.From != 0 || !inline && (e.Block == nil || len(e.Data) > 0) {
+		if e.Off < end || e.Off > meta.MaxFile || e.Len == 0 || e.Len > ids.MaxBlock || e.From != 0 || !inline && (e.Block == nil || e.Data != nil) {
 			return false
 		}
 		end = e.Off + uint64(e.Len)
@@ -86,7 +86,7 @@ func answers(request, reply any) bool {
 	case server.ExtentsRequest:
 		r := reply.(*server.ExtentsReply)
 		advances := len(r.Extents) > 0 && r.Extents[0].Off+uint64(r.Extents[0].Len) > q.From
-		return validExtents(r.Extents) && len(r.Target) <= meta.MaxTarget && (!r.More || advances)
+		return validExtents(r.Extents) && len(r.Target) <= meta.MaxTarget && (advances || len(r.Extents) == 0 && !r.More)
 	case server.ApplyRequest:
 		return answersApply(&q, reply.(*server.ApplyReply))
 	}

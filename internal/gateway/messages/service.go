@@ -47,6 +47,8 @@ type Config struct {
 	Dial func(ctx context.Context, to ids.Node, service string) (net.Conn, error)
 	// LocalUID maps a cluster UID to this machine's, for the control API.
 	LocalUID func(uint32) uint32
+	// Allows may refuse a volume to the caller of the control API. It may be nil.
+	Allows func(context.Context, ids.Volume) error
 }
 
 // Service is a node's part of all channels.
@@ -137,6 +139,11 @@ func (s *Service) do(ctx context.Context, who socket.Cred, req *api.ChannelReque
 		env.Ino, env.Right = ino, &msglog.Right{Kind: api.ChannelRight_Kind(payload[0]), ID: binary.BigEndian.Uint64(payload[1:])}
 	} else {
 		return nil, errs.E(errs.Unauthorized, "", "", "the right is forged, damaged or from another cluster")
+	}
+	if s.cfg.Allows != nil {
+		if err := s.cfg.Allows(ctx, env.Ino.Volume()); err != nil {
+			return nil, err
+		}
 	}
 	return s.route(ctx, env, req)
 }

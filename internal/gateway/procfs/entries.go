@@ -244,7 +244,7 @@ func (f *files) entry(ctx context.Context, req vfs.Request, x thing) (vfs.Entry,
 	if k.mode&dir != 0 {
 		a.Nlink, a.Parent = 2, f.parent(x)
 	}
-	if x.kind == top || x.kind >= sites {
+	if x.kind >= sites {
 		until := clock.Now().Add(sitesCached)
 		return vfs.Entry{Attr: a, Until: until, Named: until}, nil
 	}

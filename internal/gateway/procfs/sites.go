@@ -26,7 +26,7 @@ type Sites interface {
 	Tree(ids.Inode) vfs.Tree
 }
 
-// sitesCached is how long the kernel keeps the directories above a remote volume. Each absolute path leads through six.
+// sitesCached is how long the kernel keeps the directories above a remote volume. Each absolute path leads through five.
 const sitesCached = time.Second
 
 // SitePath returns the directory of a user's volumes at a site, below the mount point.

@@ -221,6 +221,9 @@ func (j *job) environment() [][]byte {
 }
 
 func (j *job) notStarted(text string) *proto.Ending {
+	if j.l.Visit() != nil {
+		return declinedTask(text)
+	}
 	return j.neverBegan(&proto.Ending{Code: jobapi.CodeFailed, Text: text})
 }
 

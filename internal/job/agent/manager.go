@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -213,7 +214,11 @@ func (m *Manager) Register(s *socket.Server) {
 		if err := m.publishedByCaller(ctx, c.Peer.PID, since); err != nil || q.CheckOnly {
 			return err
 		}
-		return m.flush(ctx, m.cfg.Secure, since)
+		if err := m.flush(ctx, m.cfg.Secure, since); err != nil || m.cfg.SecureRemote == nil {
+			return err
+		}
+		uid := proto.OrSameIDs(m.cfg.People).Map().ToTree.Of(idmap.User, c.Peer.UID)
+		return m.cfg.SecureRemote(ctx, m.cfg.Files.Authors().Of(uint32(c.Peer.PID)), uid, since)
 	})
 }
 

@@ -115,6 +115,8 @@ func (j *job) pause() error {
 		return errors.New("the job restarts rather than waits")
 	case rec.Local.Root != nil:
 		return errors.New("the job has a root of its own")
+	case rec.Local.Visitor:
+		return errors.New("the job belongs to another site, and must not get the new mount")
 	case j.task.PID() == 0 || rec.State != jobstate.Running || j.move.Busy():
 		return errors.New("the job was being started, moved or checkpointed")
 	case !j.m.cfg.MountState.Up():

@@ -198,10 +198,11 @@ func (f *TaskFollower) admit(ctx context.Context, t *queuestate.Active) *proto.E
 		if err == nil {
 			err = m.startWaiting(j, &t.Record)
 		}
-		switch {
-		case err == nil:
+		if err == nil {
 			return nil
-		case errs.Has(err, errs.NotSupported):
+		}
+		switch s, _ := f.src.Submission(t.Submission); {
+		case errs.Has(err, errs.NotSupported), s.Request.Visitor != nil && errs.Has(err, errs.Permission):
 			return declinedTask(errs.Line(err))
 		case errs.Has(err, errs.Permission), errs.Has(err, errs.Corrupt), errs.Has(err, errs.Invalid): // no node would do better
 			return &proto.Ending{State: jobstate.Killed, Code: jobapi.CodeFailed, Text: errs.Line(err)}
@@ -253,7 +254,7 @@ func (f *TaskFollower) newJob(t *queuestate.Active) (*job, error) {
 	j := m.newJob(l, r.Home)
 	j.queued, j.rec.Local.Queued, j.files = true, true, described.Files()
 	j.rec.Spec.Argv = jobstate.CutArgv(l.Program.Argv, queuestate.ShownArgv) // each task reports it twice
-	j.orders.task = &t.Task
+	j.orders.task, j.rec.Local.Visitor = &t.Task, l.Visit() != nil
 	return j, nil
 }
 
@@ -316,7 +317,7 @@ func (j *job) closeLog(code int) *proto.Ending {
 	if text == "" {
 		return nil
 	}
-	if text = fmt.Sprintf("node %v: %s", j.m.cfg.Self, strings.ToValidUTF8(text, "?")); lacks {
+	if text = fmt.Sprintf("node %v: %s", j.m.cfg.Self, strings.ToValidUTF8(text, "?")); lacks || j.record().Local.Visitor {
 		return declinedTask(text)
 	}
 	return &proto.Ending{State: jobstate.Exited, Code: code, Text: text}

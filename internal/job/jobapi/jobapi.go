@@ -320,6 +320,7 @@ func Strerror(en syscall.Errno) string {
 
 // Bind shows a path of the shared file system at another one.
 type Bind struct {
-	From string `cbor:"1,keyasint"`
-	At   string `cbor:"2,keyasint"`
+	From    string `cbor:"1,keyasint"`
+	At      string `cbor:"2,keyasint"`
+	Options string `cbor:"3,keyasint,omitempty"` // restrictions, such as ro
 }

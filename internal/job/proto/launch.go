@@ -102,7 +102,12 @@ func (l *Launch) SetUser(caller idmap.IDs, m idmap.Map) {
 }
 
 // TypedOn returns the node of the job's caller.
-func (l *Launch) TypedOn(home ids.Node) ids.Node { return cmp.Or(l.Client, home) }
+func (l *Launch) TypedOn(home ids.Node) ids.Node {
+	if l.Visit() != nil {
+		return ids.Link(1).Guest(0) // any that is no member
+	}
+	return cmp.Or(l.Client, home)
+}
 
 // Recorded reports whether the record hears of the job before it begins.
 func (l *Launch) Recorded() bool { return l.Restart != nil || l.From != nil }

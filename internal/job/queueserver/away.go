@@ -22,8 +22,8 @@ import (
 type Sites interface {
 	// Check refuses a job that names unknown sites, or whose files no site could have.
 	Check(context.Context, *queuestate.Submission, *proto.Launch) error
-	// Obstacles says for each site why it does not take a job.
-	Obstacles(context.Context, *queuestate.Submission) []string
+	// Obstacles says for each site why it does not take a job, or does not report on it.
+	Obstacles(context.Context, ids.Job) []string
 	Signal(context.Context, *queuestate.Away, *api.KillRequest) error
 	// Logs sends the output so far, and advances the request's offsets.
 	Logs(context.Context, *queuestate.Away, *api.LogsRequest, func(*api.LogsResponse) error) error
@@ -156,11 +156,15 @@ func (j *jobs) logsAway(t target, req *api.LogsRequest, out grpc.ServerStreaming
 	if _, err := j.s.actor(ctx, &t); err != nil {
 		return err
 	}
-	for t.away() != nil && t.away().Link == first.Link && t.away().Job == first.Job {
+	for failing := false; t.away() != nil && t.away().Link == first.Link && t.away().Job == first.Job; {
 		err := j.s.sites.Logs(ctx, first, req, out.Send)
 		if !req.Follow || t.finished() || !clock.Sleep(ctx, followEvery) {
 			return cmp.Or(err, ctx.Err())
 		}
+		if err != nil && !failing {
+			_ = out.Send(&api.LogsResponse{Data: []byte(errs.Line(err)), Incarnation: req.Incarnation, Stdout: req.Stdout, Stderr: req.Stderr}) // a failure ends ctx
+		}
+		failing = err != nil
 		if t, err = j.s.read(t.id); err != nil {
 			return err
 		}

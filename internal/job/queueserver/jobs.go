@@ -153,7 +153,16 @@ func (t *target) started() bool {
 
 func (j *jobs) Logs(req *api.LogsRequest, out grpc.ServerStreamingServer[api.LogsResponse]) error {
 	t, queued, err := j.s.find(out.Context(), ids.Job(req.Job))
-	if queued && !t.array && req.Follow {
+	if err == nil && j.s.cfg.MayShow != nil {
+		err = j.s.cfg.MayShow(out.Context(), func() (string, error) {
+			if queued {
+				return string(t.sub.Cwd), nil
+			}
+			info, err := j.s.cfg.Home.Job(out.Context(), t.id)
+			return string(info.Record.Spec.Cwd), err
+		})
+	}
+	if err == nil && queued && !t.array && req.Follow {
 		t, err = j.awaitTarget(out.Context(), t, (*target).started)
 	}
 	switch {
@@ -206,8 +215,8 @@ func (j *jobs) Why(ctx context.Context, req *api.WhyRequest) (*api.WhyResponse, 
 	if err != nil {
 		return nil, err
 	}
-	if e.State == api.QueueEntry_PENDING && e.Site == "" && len(t.sub.Request.Sites) > 0 {
-		e.Text = strings.Join(append([]string{e.Text}, j.s.sites.Obstacles(ctx, &t.sub)...), "; ")
+	if (e.State == api.QueueEntry_PENDING || e.Site != "" && !t.finished()) && len(t.sub.Request.Sites) > 0 {
+		e.Text = strings.Join(append([]string{e.Text}, j.s.sites.Obstacles(ctx, ids.Job(e.Job))...), "; ")
 	}
 	text := whyText(t.name(), e, unsure, j.s.cfg.Clock.Wall())
 	withPlacement := !t.finished() // the prices at its start say nothing about a job's end

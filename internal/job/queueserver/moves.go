@@ -69,7 +69,7 @@ const keepRoomFor = 30 * time.Second
 func (s *Server) needsRoom(job ids.Job) bool {
 	t, err := s.read(job)
 	a, q := t.active, &t.sub.Request
-	return err == nil && a != nil && len(a.Nodes) == 1 && a.Want != queuestate.Suspend && len(a.Each.Resources) == 0 && len(q.On) == 0 && !q.Interactive
+	return err == nil && a != nil && len(a.Nodes) == 1 && a.Want != queuestate.Suspend && len(a.Each.Resources) == 0 && len(q.On) == 0 && !q.Interactive && q.Visitor == nil
 }
 
 // NoRoom returns the nodes on which the queue has no room for a job.

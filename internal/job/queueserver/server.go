@@ -59,6 +59,8 @@ type Config struct {
 	MailCommand []string
 	// Notify sends a user a notice, once for each key. Class Invalid: another attempt would fail too.
 	Notify func(ctx context.Context, uid uint32, key, text string) error
+	// MayShow refuses a job's output to a caller of the control API, given a function for its working directory. It may be nil.
+	MayShow func(ctx context.Context, cwd func() (string, error)) error
 	// CheckSecrets refuses names of secrets that a user does not have.
 	CheckSecrets func(v state.View, owner uint32, names []string) error
 	// Secure makes this node's writes to the shared file system durable.

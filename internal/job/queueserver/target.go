@@ -34,7 +34,7 @@ func (t *target) finished() bool {
 func (t *target) began() (at int64, has bool) {
 	switch {
 	case t.active != nil:
-		return t.active.Start, true
+		return t.active.Start, len(t.sub.Request.Sites) == 0 || t.active.Starts > 0 || runs(t.active) // a site may yet refuse it
 	case t.record != nil:
 		return t.record.Start, true
 	}

@@ -3,6 +3,7 @@ package queueserver
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"path/filepath"
 
 	"github.com/unum-os/unum/internal/job/proto"
@@ -20,8 +21,8 @@ import (
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 
-// IdleCPUs is queue.IdleCPUs.
-func (s *Server) IdleCPUs(ctx context.Context) ([]queuestate.CPUs, error) {
+// Idle is queue.Idle.
+func (s *Server) Idle(ctx context.Context) ([]queuestate.Amount, error) {
 	unlock, err := s.lock(ctx)
 	if err != nil {
 		return nil, err
@@ -31,7 +32,7 @@ func (s *Server) IdleCPUs(ctx context.Context) ([]queuestate.CPUs, error) {
 	if err != nil {
 		return nil, err
 	}
-	return queue.IdleCPUs(in), nil
+	return queue.Idle(in), nil
 }
 
 // Unfinished returns the queue from the local replica. The caller must not change it.
@@ -42,6 +43,9 @@ func (s *Server) Unfinished() (q queuestate.Queue, err error) {
 	})
 	return q, err
 }
+
+// maxVisitorScripts bounds the different scripts with which a site's user can fill the root volume.
+const maxVisitorScripts = 2000
 
 // SubmitVisitor queues the held copy of another site's job. It is confined like a job from a laptop.
 func (s *Server) SubmitVisitor(ctx context.Context, as state.User, req *api.SubmitRequest, from queuestate.Visitor, visit *proto.Visit) (ids.Job, error) {
@@ -58,12 +62,17 @@ func (s *Server) SubmitVisitor(ctx context.Context, as state.User, req *api.Subm
 		return 0, err
 	}
 	if began := clock.Now(); len(req.Script) > 0 {
+		if dir, err := s.userDir(ctx, fmt.Sprint(l.UID)); err == nil {
+			if a, _ := s.cfg.Files.Files.Stat(ctx, dir); a.Size >= maxVisitorScripts {
+				return 0, errs.E(errs.NoSpace, "", "", "user %s has stored %d scripts in the last days", as.Name, a.Size)
+			}
+		}
 		path, err := s.storeScript(ctx, l.UID, l.GID, req.Script)
 		if err = cmp.Or(err, s.cfg.Secure(ctx, began)); err != nil {
 			return 0, errs.Wrap(err, "store the script", "")
 		}
 		sub.Script, l.Program.Path = filepath.Base(path), []byte(path)
-		visit.Binds = append(visit.Binds, jobapi.Bind{From: path, At: path})
+		visit.Binds = append(visit.Binds, jobapi.Bind{From: path, At: path, Options: "ro"})
 	}
 	sub.Request.Visitor, l.Batch.Visit, l.Client = &from, visit, 0
 	cmd := queuestate.Submit{Submission: *sub, Launch: wire.MustMarshal(l)}

@@ -12,7 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
-// confine leaves a job from another site only its Binds of the shared file system, and hides the daemon's sockets. The paths of the
+// confine leaves a job from another site only its Binds of the shared file system, and hides the daemon's sockets and the home directories. The paths of the
 // binds are that site's choice, so they are created before any of its files are mounted, and links are never followed.
 func (sp *Spec) confine() error {
 	if len(sp.Binds) == 0 {
@@ -39,8 +39,8 @@ func (sp *Spec) confine() error {
 			return &os.PathError{Op: "unmount", Path: m.Mountpoint, Err: err}
 		}
 	}
-	for _, dir := range []string{tree.Mountpoint, filepath.Dir(sp.Socket)} {
-		if err := unix.Mount("none", dir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755,size=64k"); err != nil {
+	for _, dir := range []string{tree.Mountpoint, filepath.Dir(sp.Socket), "/home", "/run/user"} { // not listable, because they would seem empty
+		if err := unix.Mount("none", dir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=711,size=64k"); err != nil && err != unix.ENOENT {
 			return &os.PathError{Op: "cover", Path: dir, Err: err}
 		}
 	}
@@ -51,16 +51,16 @@ func (sp *Spec) confine() error {
 		}
 	}
 	for i, b := range sp.Binds {
-		if err := mountOver(&procinfo.Mount{Mountpoint: b.At, Options: "nosuid,nodev"}, sources[i]); err != nil {
+		if err := mountOver(&procinfo.Mount{Mountpoint: b.At, Options: "nosuid,nodev," + b.Options}, sources[i]); err != nil {
 			return err
 		}
 	}
-	return nil
+	return unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) // sudo and crontab would lead out
 }
 
 func makeMountPoint(path string, source int) error {
 	var st unix.Statx_t
-	if err := cmp.Or(unix.Statx(source, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &st), os.MkdirAll(filepath.Dir(path), 0o755)); err != nil {
+	if err := cmp.Or(unix.Statx(source, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &st), os.MkdirAll(filepath.Dir(path), 0o711)); err != nil {
 		return err
 	}
 	if st.Mode&unix.S_IFMT == unix.S_IFDIR {

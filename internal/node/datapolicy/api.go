@@ -135,7 +135,7 @@ func (s *Server) List(ctx context.Context, _ *api.ListEndorsementsRequest) (*api
 	return out, err
 }
 
-// Check judges the destination of a backup. The root volume counts as all, because it has the checkpoints of their jobs.
+// Check judges the destination of a backup. The root volume counts as all but the mirrors, because it has the checkpoints of their jobs.
 func (s *Server) Check(ctx context.Context, req *api.CheckDestinationRequest) (*api.CheckDestinationResponse, error) {
 	r, err := s.begin(ctx, "send volume")
 	if err != nil {
@@ -143,7 +143,7 @@ func (s *Server) Check(ctx context.Context, req *api.CheckDestinationRequest) (*
 	}
 	return &api.CheckDestinationResponse{}, r.eachRestricted(func(v state.Volume) error {
 		switch {
-		case req.Volume != "" && req.Volume != state.RootVolume && req.Volume != v.Name:
+		case req.Volume != v.Name && (req.Volume != "" && req.Volume != state.RootVolume || catalog.SettingsOf(v).Mirror.Site != ""):
 			return nil
 		case req.Destination == "":
 			return errs.E(errs.Unauthorized, "", "", "volume %s requires %s, and the destination is unknown", v.Name, catalog.SettingsOf(v).Require).

@@ -43,3 +43,12 @@ func lacking(required, endorsed string) string {
 	has := strings.Split(endorsed, ",")
 	return strings.Join(slices.DeleteFunc(strings.Split(required, ","), func(label string) bool { return slices.Contains(has, label) }), ",")
 }
+
+// Merge adds labels to a list, and replaces those with the same keys.
+func Merge(list, more string) string {
+	kept := slices.DeleteFunc(strings.Split(list, ","), func(label string) bool {
+		key, _, _ := strings.Cut(label, "=")
+		return key == "" || strings.Contains(","+more, ","+key+"=")
+	})
+	return strings.Join(append(kept, more), ",")
+}

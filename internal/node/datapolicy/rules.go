@@ -2,6 +2,7 @@ package datapolicy
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/node/catalog"
 )
 
@@ -101,7 +103,7 @@ func (r Rules) check(s Subject, volume, required string) error {
 	endorsed, err := r.labels(s)
 	if missing := lacking(required, endorsed); err == nil && missing != "" {
 		return errs.E(errs.Unauthorized, "", "", "volume %s requires %s, which is not endorsed for %s", cmp.Or(volume, state.RootVolume), missing, s.Name).
-			WithRemedy("if it is true: sudo unum endorse %s %s", s.Name, strings.TrimPrefix(endorsed+","+missing, ","))
+			WithRemedy("if it is true: sudo unum endorse %s %s", s.Name, Merge(endorsed, missing))
 	}
 	return err
 }
@@ -169,4 +171,16 @@ func (g Guard) Check(s Subject, id ids.Volume) error {
 // For binds Check to a subject.
 func (g Guard) For(s Subject) func(ids.Volume) error {
 	return func(v ids.Volume) error { return g.Check(s, v) }
+}
+
+// CheckCaller judges the laptop or browser behind a call of the control API, if there is one.
+func (g Guard) CheckCaller(ctx context.Context, v ids.Volume) error {
+	switch caller := api.LocalPeer(ctx); {
+	case caller.Console:
+		return g.Check(Console, v)
+	case caller.Client != 0:
+		m, _ := g.Catalog.Lookup(caller.Client)
+		return g.Check(Node(m), v)
+	}
+	return nil
 }

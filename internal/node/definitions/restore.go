@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/node/datapolicy"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
@@ -74,6 +75,11 @@ func (r *Restore) Check(ctx context.Context) error {
 	p, err := r.progress()
 	if err != nil || p.Stage == finishing {
 		return err
+	}
+	for _, v := range r.Doc.Volumes {
+		if err := (datapolicy.Rules{View: r.View}).CheckStorage(v.Name, v.Settings.Require); err != nil {
+			return err
+		}
 	}
 	return r.checkUnused(ctx, p.Stage == receiving)
 }
@@ -203,7 +209,7 @@ func (r *Restore) keys(ctx context.Context) error {
 // rootLayout sets how the root volume stores its files. The receiver does that for the volumes that it creates.
 func (r *Restore) rootLayout(ctx context.Context) error {
 	s := r.Doc.Volumes[0].Settings
-	_, err := r.Site.SetVolume(ctx, catalog.VolumeSettings{Copies: s.Copies, Compressed: s.Compressed, EC: s.EC}) // Finish gives the note
+	_, err := r.Site.SetVolume(ctx, catalog.VolumeSettings{Copies: s.Copies, Compressed: s.Compressed, EC: s.EC, Require: s.Require}) // Finish gives the note
 	return err
 }
 

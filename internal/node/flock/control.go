@@ -56,13 +56,17 @@ const logsPage = 1 << 20
 
 // Logs implements queueserver.Sites.
 func (s *Service) Logs(ctx context.Context, at *queuestate.Away, req *api.LogsRequest, send func(*api.LogsResponse) error) error {
+	own := uint64(at.Job) << 32 // a follower that reconnects must not take another run's offsets for this one's
+	if req.Incarnation>>32 != own>>32 {
+		req.Incarnation, req.Stdout, req.Stderr = own, 0, 0
+	}
 	for {
 		var r logsReply
-		if err := s.call(ctx, at.Link, methodLogs, logPosition{at.Job, req.Incarnation, [2]uint64{req.Stdout, req.Stderr}}, &r); err != nil {
-			return errs.E(errs.IO, "read the output at site", at.Site, "%s", errs.Line(err))
+		if err := s.call(ctx, at.Link, methodLogs, logPosition{at.Job, req.Incarnation - own, [2]uint64{req.Stdout, req.Stderr}}, &r); err != nil {
+			return errs.E(errs.NotFound, "read the output at site", at.Site, "%s", errs.Line(err))
 		}
 		for _, p := range r.Pieces {
-			req.Incarnation, req.Stdout, req.Stderr = p.After.Incarnation, p.After.At[0], p.After.At[1]
+			req.Incarnation, req.Stdout, req.Stderr = own+p.After.Incarnation, p.After.At[0], p.After.At[1]
 			if p.FD != 1 && p.FD != 2 {
 				p.FD, p.Data = 0, []byte("at site "+at.Site+": "+foreign(string(p.Data)))
 			}
@@ -70,7 +74,7 @@ func (s *Service) Logs(ctx context.Context, at *queuestate.Away, req *api.LogsRe
 				return err
 			}
 		}
-		if !r.More {
+		if !r.More || len(r.Pieces) == 0 {
 			return nil
 		}
 	}

@@ -56,7 +56,7 @@ func (s *Service) volumesOf(ctx context.Context, l *proto.Launch) (needed []ids.
 		if file == os.DevNull {
 			continue
 		}
-		v, err := s.volumeAt(ctx, file)
+		v, err := s.VolumeAt(ctx, file)
 		if err != nil || v == 0 {
 			return nil, cmp.Or(err, error(errs.E(errs.Invalid, "", "", "another site cannot reach %q", file).
 				WithRemedy("keep the working directory and the output in a volume of unum volume create")))
@@ -66,8 +66,8 @@ func (s *Service) volumesOf(ctx context.Context, l *proto.Launch) (needed []ids.
 	return needed, nil
 }
 
-// volumeAt returns the volume of the last directory on a path, or 0.
-func (s *Service) volumeAt(ctx context.Context, file string) (ids.Volume, error) {
+// VolumeAt returns the volume of the last directory on a path, or 0.
+func (s *Service) VolumeAt(ctx context.Context, file string) (ids.Volume, error) {
 	for ; strings.HasPrefix(file, jobapi.Tree); file = path.Dir(file) {
 		ino, err := s.cfg.Files.Dir(ctx, strings.TrimPrefix(file, jobapi.Tree))
 		if !errs.Has(err, errs.NotFound) && !errs.Has(err, errs.NotDir) {

@@ -87,7 +87,7 @@ func (s *Service) servePoll(ctx context.Context, from *sites.Link, orders *[]ord
 		}
 	}
 	if r.Places, err = s.places(from); err == nil && r.Places > 0 {
-		r.Spare, err = s.cfg.Queue.IdleCPUs(ctx)
+		r.Spare, err = s.cfg.Queue.Idle(ctx)
 	}
 	if from.Jobs > 0 {
 		r.Users = s.cfg.Sites.Rights(from).Users

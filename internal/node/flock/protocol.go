@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/sched/queue"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -40,19 +41,18 @@ type copyStatus struct {
 }
 
 type pollReply struct {
-	Copies []copyStatus      `cbor:"1,keyasint,omitempty"` // for each order
-	Places int               `cbor:"2,keyasint,omitempty"` // for further jobs
-	Spare  []queuestate.CPUs `cbor:"3,keyasint,omitempty"` // on each node
-	Users  map[string]string `cbor:"4,keyasint,omitempty"` // from the home's names to the host's
+	Copies []copyStatus        `cbor:"1,keyasint,omitempty"` // for each order
+	Places int                 `cbor:"2,keyasint,omitempty"` // for further jobs
+	Spare  []queuestate.Amount `cbor:"3,keyasint,omitempty"` // on each node
+	Users  map[string]string   `cbor:"4,keyasint,omitempty"` // from the home's names to the host's
 }
 
 // take reserves room for a task, and reports whether there was any.
-func (r *pollReply) take(cpus queuestate.CPUs) bool {
-	i := slices.IndexFunc(r.Spare, func(spare queuestate.CPUs) bool { return spare >= cpus })
-	if i < 0 || r.Places <= 0 {
+func (r *pollReply) take(need queuestate.Amount) bool {
+	if r.Places <= 0 || !queue.TakeIdle(r.Spare, need) {
 		return false
 	}
-	r.Places, r.Spare[i] = r.Places-1, r.Spare[i]-cpus
+	r.Places--
 	return true
 }
 

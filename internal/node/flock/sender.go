@@ -3,7 +3,6 @@ package flock
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -12,7 +11,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/node/sites"
@@ -22,12 +20,11 @@ import (
 const (
 	// pollEvery is the pause between two exchanges with a site that has jobs or could take some.
 	pollEvery = 400 * time.Millisecond
-	// refusedFor is how long a site gets no more of a submission after it has refused or returned a task.
-	refusedFor = 15 * time.Second
+	// refusedFor is how long a site gets no more of a submission after it has refused or returned a task. It doubles up to
+	// refusedMost, until a task has ended there.
+	refusedFor, refusedMost = 2 * time.Second, 5 * time.Minute
 	// maxDepartures bounds the tasks of one exchange, so that their copies are released before the host gives them back.
 	maxDepartures = 32
-	// methodObstacles is called on the leader: a submission's ID -> []string.
-	methodObstacles = "flock.obstacles"
 )
 
 // sender has the jobs that go to one site.
@@ -41,8 +38,9 @@ type sender struct {
 }
 
 type refusal struct {
-	why string
-	at  time.Time
+	why   string
+	at    time.Time
+	pause time.Duration
 }
 
 func (s *sender) run(ctx context.Context) {
@@ -54,7 +52,7 @@ func (s *sender) run(ctx context.Context) {
 		err := s.exchange(ctx, links[s.id])
 		s.mu.Lock()
 		s.failure = err
-		maps.DeleteFunc(s.refused, func(_ ids.Job, r refusal) bool { return time.Since(r.at) > 2*refusedFor })
+		maps.DeleteFunc(s.refused, func(_ ids.Job, r refusal) bool { return time.Since(r.at) > 2*refusedMost })
 		s.mu.Unlock()
 	}
 }
@@ -62,13 +60,15 @@ func (s *sender) run(ctx context.Context) {
 func (s *sender) refuse(submission ids.Job, why string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.refused[submission] = refusal{why, time.Now()}
+	if r := s.refused[submission]; time.Since(r.at) > r.pause {
+		s.refused[submission] = refusal{why, time.Now(), min(max(2*r.pause, refusedFor), refusedMost)}
+	}
 }
 
 func (s *sender) mayOffer(submission ids.Job) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return time.Since(s.refused[submission].at) > refusedFor
+	return time.Since(s.refused[submission].at) > s.refused[submission].pause
 }
 
 // tasks returns the site's tasks that have a copy there, or those that have none.
@@ -103,7 +103,7 @@ func (s *sender) exchange(ctx context.Context, to *sites.Link) error {
 		trial := pollReply{Places: room.Places, Spare: slices.Clone(room.Spare)}
 		if err := s.checkUser(to, room.Users, o.Submission.UID); err != nil {
 			s.refuse(o.Submission.ID, errs.Line(err))
-		} else if len(copies) < room.Places && trial.take(o.Submission.Request.Each.CPUs) {
+		} else if len(copies) < room.Places && trial.take(o.Submission.Request.Each) {
 			if c, err := s.copyFor(ctx, to, o.Submission); err != nil {
 				s.refuse(o.Submission.ID, errs.Line(err))
 			} else {
@@ -115,7 +115,7 @@ func (s *sender) exchange(ctx context.Context, to *sites.Link) error {
 		return nil
 	}
 	err = s.cfg.Queue.Depart(ctx, s.id, to.Name, func(sub *queuestate.Submission) bool {
-		return copies[sub.ID] != nil && room.take(sub.Request.Each.CPUs)
+		return copies[sub.ID] != nil && room.take(sub.Request.Each)
 	})
 	return cmp.Or(err, s.prepare(ctx, copies))
 }
@@ -137,6 +137,10 @@ func (s *sender) poll(ctx context.Context, away []queuestate.Active) (r pollRepl
 		a := &away[i]
 		if c.End != nil && c.End.Outcome == 0 {
 			s.refuse(a.Submission, foreign(c.End.Text))
+		} else if c.End != nil {
+			s.mu.Lock()
+			delete(s.refused, a.Submission)
+			s.mu.Unlock()
 		}
 		if c.End != nil && c.End.Text != "" {
 			c.End.Text = "at site " + a.Away.Site + ": " + foreign(c.End.Text)
@@ -175,43 +179,4 @@ func (s *sender) prepare(ctx context.Context, copies map[ids.Job]*jobCopy) error
 	}
 	calls.Wait()
 	return cmp.Or(err, s.record(ctx, news))
-}
-
-// obstacle says why a submission's tasks do not go to the site now.
-func (s *sender) obstacle(ctx context.Context, to *sites.Link, sub *queuestate.Submission) string {
-	_, err := s.copyFor(ctx, to, sub)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if err = cmp.Or(err, s.failure); err != nil {
-		return errs.Line(err)
-	}
-	return s.refused[sub.ID].why
-}
-
-// Obstacles implements queueserver.Sites.
-func (s *Service) Obstacles(ctx context.Context, sub *queuestate.Submission) (all []string) {
-	ctx, cancel := context.WithTimeout(ctx, filesLimit)
-	defer cancel()
-	_ = s.cfg.Sites.AskLeader(ctx, methodObstacles, sub.ID, &all) // the local reason is still worth showing
-	return all
-}
-
-func (s *Service) serveObstacles(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
-	var id ids.Job
-	if err := wire.Unmarshal(req, &id); err != nil {
-		return nil, nil, err
-	}
-	sub, err := s.cfg.State.View().Submission(id)
-	links, _ := s.cfg.Sites.Linked()
-	lacksRoom := slices.ContainsFunc(s.cfg.Queue.Overflow(), func(o queue.Overflow) bool { return o.Submission.ID == id })
-	all := []string{}
-	for link, to := range links {
-		if known, ok := s.senders.Load(link); ok && sub.Request.MayVisit(to.Name) {
-			if why := known.(*sender).obstacle(ctx, to, &sub); why != "" || lacksRoom {
-				all = append(all, fmt.Sprintf("site %s cannot take it: %s", to.Name, cmp.Or(why, "it has no room")))
-			}
-		}
-	}
-	slices.Sort(all)
-	return all, nil, err
 }

@@ -1,6 +1,7 @@
 package leave
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -116,7 +117,7 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, lv.FlushLimit)
 	defer cancel()
-	return "", lv.cfg.Files.Settle(ctx)
+	return "", cmp.Or(lv.cfg.Files.Settle(ctx), lv.cfg.FlushRemote(ctx))
 }
 
 // absentees names the unresponsive storage nodes, on which a move may depend, as the end of a sentence.

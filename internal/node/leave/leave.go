@@ -50,6 +50,8 @@ type Config struct {
 	Manager  *agent.Manager
 	Home     *agent.Home
 	Drainer  *dispatch.Drainer
+
+	FlushRemote func(context.Context) error // for the volumes of other sites
 }
 
 // Leaver takes this node out of the cluster, and removes other nodes.

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/backup"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/node/datapolicy"
 	"github.com/unum-os/unum/internal/node/sites"
 )
 
@@ -104,7 +105,7 @@ func (u *updater) request(ctx context.Context, resume transfer) (t transfer, bod
 	}
 	var reply pullReply
 	if body, err = session.Open(ctx, methodPull, q, &reply); err == nil && reply.Require != "" {
-		err = u.cfg.Volumes.Update(ctx, u.volume.ID, func(set *catalog.VolumeSettings) { set.Require += "," + reply.Require })
+		err = u.cfg.Volumes.Update(ctx, u.volume.ID, func(set *catalog.VolumeSettings) { set.Require = datapolicy.Merge(set.Require, reply.Require) })
 	}
 	if t = reply.Transfer; err != nil {
 		return t, nil, err

@@ -86,9 +86,12 @@ func (s *Service) offer(_ context.Context, from *sites.Link, name *string) (site
 func (s *Service) Handle(method string, h func(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error)) {
 	s.cfg.RPC.Handle(method, h)
 	if method, ok := strings.CutPrefix(method, server.UntrustedPrefix); ok && slices.Contains(sitefs.Methods, method) {
-		sites.Serve(s.cfg.Sites, method, func(ctx context.Context, from *sites.Link, c *sitefs.Call) (sitefs.Reply, error) {
+		admit := func(ctx context.Context, from *sites.Link, c *sitefs.Call) (sitefs.Reply, error) {
 			return s.admit(ctx, from, method, c)
-		})
+		}
+		if sites.Serve(s.cfg.Sites, method, admit); method == server.MethodApply {
+			sites.Serve(s.cfg.Sites, sitefs.MethodFlush, admit)
+		}
 		s.receive(method, func(ctx context.Context, d *delivery) sitefs.Reply {
 			return sitefs.NewReply(h(context.WithValue(ctx, userKey{}, d.Call.UID), d.From.Guest(d.Call.Client), d.Call.Body, d.Call.Envelope))
 		})
@@ -191,14 +194,4 @@ func (s *Service) ServeCallbacks(mounts *sitefs.Service) {
 			return mounts.Callback(ctx, d.From, method, &d.Call)
 		})
 	}
-}
-
-// Left reports whether a node is a client at a site that is no longer linked.
-func (s *Service) Left(n ids.Node) bool {
-	link, _ := n.Guest()
-	if link == 0 {
-		return false
-	}
-	all, err := s.cfg.Sites.Linked()
-	return err == nil && all[link] == nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/sitelink"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/node/access"
@@ -19,6 +20,9 @@ import (
 func (s *Service) rekey(ctx context.Context, act, name string, replace bool) (*Link, error) {
 	if err := cmp.Or(s.cfg.Callers.RequireAdmin(ctx, act), owned.CheckName(name)); err != nil {
 		return nil, err
+	}
+	if name == queuestate.AnySite {
+		return nil, errs.E(errs.Invalid, "", "", "unum submit --sites reserves this name")
 	}
 	l := &Link{Name: name, Tag: strings.ToLower(rand.Text()[:8])}
 	for taken := l; taken != nil; taken, _ = s.find(func(other *Link) bool { return other.ID() == l.ID() }) {

@@ -115,7 +115,7 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 			s.Offline = *req.Offline
 		}
 		if req.RequireMore {
-			s.Require += "," + req.GetRequire()
+			s.Require = datapolicy.Merge(s.Require, req.GetRequire())
 		} else if req.Require != nil {
 			s.Require = *req.Require
 		}

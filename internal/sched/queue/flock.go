@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -46,14 +47,28 @@ func (r *round) givesBack(c *candidate) bool {
 	return true
 }
 
-// IdleCPUs returns the CPUs that another site could use on each node that has some.
-func IdleCPUs(in *Inputs) (free []queuestate.CPUs) {
+// Idle returns what another site could use on each node that has CPUs to spare.
+func Idle(in *Inputs) (free []queuestate.Amount) {
 	r := newRound(in)
 	r.run()
 	for _, n := range r.open {
-		if cpus := n.capacity.CPUs - n.used.CPUs - n.claimed.CPUs; cpus > 0 && n.reservation == nil {
-			free = append(free, cpus)
+		if left := minus(n.capacity, plus(n.used, n.claimed)); left.CPUs > 0 && n.reservation == nil {
+			free = append(free, left)
 		}
 	}
 	return free
+}
+
+// TakeIdle removes a task's demand from the first result of Idle that has it, and reports whether one does.
+func TakeIdle(idle []queuestate.Amount, need queuestate.Amount) bool {
+	i := slices.IndexFunc(idle, func(free amount) bool { return fits(need, amount{}, free) })
+	if i >= 0 {
+		idle[i] = minus(idle[i], need)
+	}
+	return i >= 0
+}
+
+// ownVictims counts those that are not visitors.
+func (p *clearing) ownVictims() int {
+	return len(slices.DeleteFunc(slices.Concat(p.evict, p.suspend), func(t *task) bool { return t.sub.Request.Visitor != nil }))
 }

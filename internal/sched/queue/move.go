@@ -21,7 +21,7 @@ const (
 // movable reports whether a task may be ordered to migrate. Its node may still find that it cannot.
 func (r *round) movable(t *task) bool {
 	q := &t.sub.Request
-	if !t.running() || t.Want > queuestate.Suspend || q.Exclusive || q.Interactive || len(q.On) > 0 || len(t.Each.Resources) > 0 {
+	if !t.running() || t.Want > queuestate.Suspend || q.Exclusive || q.Interactive || q.Visitor != nil || len(q.On) > 0 || len(t.Each.Resources) > 0 {
 		return false
 	}
 	n := r.node(t.Nodes[0])
@@ -128,7 +128,7 @@ type relocation struct {
 // makeRoomByMoving migrates other tasks to free room elsewhere so that the first waiting candidate fits, and reports
 // whether it did. That costs their users nothing, so it needs no greater right.
 func (r *round) makeRoomByMoving(c *candidate) bool {
-	if len(r.open) == 0 || r.reserver != nil || c.suspended() || c.width() > 1 || c.booking != nil || c.user.fruitless >= fruitlessSearches {
+	if len(r.open) == 0 || r.reserver != nil || urgency(c.sub) < 0 || c.suspended() || c.width() > 1 || c.booking != nil || c.user.fruitless >= fruitlessSearches {
 		return false
 	}
 	var best []relocation

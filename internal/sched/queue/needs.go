@@ -32,7 +32,7 @@ func Needs(in *Inputs, spare []ids.Node) map[ids.Node]ids.Job {
 		}
 	}
 	for i := range r.tasks {
-		if t := &r.tasks[i]; len(t.Nodes) > 1 || len(t.Each.Resources) > 0 || t.sub.Request.Interactive { // it cannot migrate
+		if t := &r.tasks[i]; len(t.Nodes) > 1 || len(t.Each.Resources) > 0 || t.sub.Request.Interactive || t.sub.Request.Visitor != nil { // it cannot migrate
 			for _, id := range t.Nodes {
 				needs[id] = t.Job
 			}

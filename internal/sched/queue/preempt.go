@@ -83,6 +83,9 @@ func cheaper(a, b *clearing) int {
 		}
 		return share
 	}
+	if x, y := a.ownVictims(), b.ownVictims(); x == 0 && len(a.evict) > 0 && y > 0 || y == 0 && len(b.evict) > 0 && x > 0 {
+		return cmp.Compare(x, y)
+	}
 	if c := cmp.Or(cmp.Compare(len(a.evict), len(b.evict)), cmp.Compare(wait(a), wait(b)), cmp.Compare(len(a.suspend), len(b.suspend))); c != 0 {
 		return c
 	}

@@ -248,7 +248,7 @@ func neverFewerCopies(t *testing.T, nodes int, copies []int) {
 				n++
 			} else if r, err := c.nodes[id].cfg.Claims.Get(b); err != nil {
 				t.Fatal(err)
-			} else if len(r.Of(v)) > 0 {
+			} else if slices.ContainsFunc(r.Of(v), func(cl claims.Claim) bool { return cl.Used != 0 }) { // a mere want ends unconfirmed
 				n++
 			}
 		}

@@ -168,3 +168,11 @@ func (s *Session) MarkGone() bool { return !s.gone.Swap(true) }
 
 // Gone reports whether the volume was deleted.
 func (s *Session) Gone() bool { return s.gone.Load() }
+
+// GoneError is the error of operations after MarkGone. The files of another site still exist, so rm -f must not succeed.
+func (s *Session) GoneError() error {
+	if v, _ := s.cfg.Group.Volume(); v.Remote() {
+		return errs.E(errs.Stale, "", "", "the access to the volume has ended")
+	}
+	return errs.E(errs.NotFound, "", "", "the volume no longer exists")
+}

@@ -345,7 +345,7 @@ func (s *Session) Await(ctx context.Context) (State, error) {
 			return st, nil
 		}
 		if s.gone.Load() {
-			return State{}, errs.E(errs.NotFound, "", "", "the volume no longer exists")
+			return State{}, s.GoneError()
 		}
 		if err := s.wait(ctx, changed, opctx.Interrupted(ctx)); err != nil {
 			return State{}, err
