@@ -57,6 +57,11 @@ func TestFlocking(t *testing.T) {
 	c.must("n2", "! pgrep -u 2000 && UNUM usage | grep -E 'guest|2000'")
 	c.must("n1", "UNUM usage | grep -E '^TOTAL +2 '")
 
+	c.must("n1", "UNUM volume create inner --at /unum/v/inner")
+	job = c.flock("true")
+	c.succeeds("n1", "UNUM why "+job+" | grep 'would not see volume inner'")
+	c.must("n1", "UNUM kill "+job+" && UNUM volume delete inner")
+
 	job = c.flock(loop)
 	runs()
 	c.failsWith("n1", "UNUM site remove b && UNUM wait "+job, "was removed")

@@ -16,8 +16,12 @@ func TestDataPolicy(t *testing.T) {
 	c.federate("n1", "n2")
 	const marker, rule = "only-at-home", "requires place=de"
 	c.must("n1", `set -e; yes `+marker+` | head -c 1M > /unum/v/f; UNUM site grant b --volume v --mirror; UNUM share add all /unum --webdav --public`)
+	const get = "curl -fsS -o /dev/null http://127.0.0.1:8080/$(UNUM publish /unum/v/f)"
+	c.must("n1", "UNUM fetch --listen 127.0.0.1:8080 --from /unum/v >/dev/null 2>&1 </dev/null &")
+	c.succeeds("n1", get)
 	c.failsWith("n1", "UNUM volume set v --require place=de", "not endorsed for n1")
 	c.must("n1", "UNUM endorse n1 Place=DE && UNUM volume set v --require place=de")
+	c.succeeds("n1", get+" 2>&1 | grep 503")
 	c.failsWith("n1", "UNUM endorse n1 none", rule)
 	c.must("n2", "UNUM endorse n1 place=de") // a site's own claim
 

@@ -90,7 +90,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		root.AddCommand(cmds...)
 	}
 	group("cluster", "Set up a cluster", upCommand(), tokenCommand(), joinCommand(), witnessCommand(), downCommand(),
-		leaveCommand(), removeCommand(), recoverCommand(), patienceCommand(), maintenanceCommand(), diskCommand(), lab.Command(labHooks()))
+		leaveCommand(), removeCommand(), rekeyCommand(), recoverCommand(), patienceCommand(), maintenanceCommand(), diskCommand(), lab.Command(labHooks()))
 	group("jobs", "Run and control jobs", append(lightCommands(), eachCommand(), psCommand(), logsCommand(),
 		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand(), imagecmd.Command())...)
 	group("queue", "Queue jobs", slices.Concat(submitCommands(), queueCommands(), slurmCommands())...)

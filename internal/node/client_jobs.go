@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/unum-os/unum/internal/auth/principal"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/relay"
@@ -14,9 +13,7 @@ import (
 func (n *Node) openRelayServer() {
 	n.job.relay = relay.NewServer(relay.ServerConfig{
 		State: n.state, People: jobPeople{n.fs.people}, Home: n.job.home, Control: n.ctl, Refuse: n.gate.Refuse,
-		Verify: func(from ids.Node, p principal.Proof) (*principal.Credential, error) {
-			return principal.Verify(n.holder.Trust(), p, from, n.cfg.Clock.Wall())
-		},
+		Verify: n.gate.Verify,
 	})
 	n.ep.HandleStream(relay.Service, n.job.relay.Serve)
 }

@@ -10,7 +10,7 @@ import (
 func (n *Node) openMessages(*cleanup) error {
 	f := &n.fs
 	n.messages = messages.New(messages.Config{
-		Self: n.id, Mount: n.cfg.Mount, Secret: f.key, Shared: f.shared, Files: f.direct.Over(f.rollback), Direct: f.direct, Client: f.tree,
+		Self: n.id, Mount: n.cfg.Mount, Secret: n.keys().Secret, Shared: f.shared, Files: f.direct.Over(f.rollback), Direct: f.direct, Client: f.tree,
 		Allows:  n.dataPolicy().CheckCaller,
 		Leaders: n.replicas, Dial: n.ep.Dial, LocalUID: func(uid uint32) uint32 { return f.accounts.LocalID(idmap.User, uid) },
 	})

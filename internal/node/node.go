@@ -181,7 +181,7 @@ func (n *Node) open(undo *cleanup) error {
 		fence := func(*cleanup) error {
 			return n.recovery.FenceWithout(func(b ids.BlockName) bool { return n.fs.segments.Has(b) })
 		}
-		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openSockets, n.openJobs, n.openPower, n.openMount, n.openMessages, n.openShares, n.openNotices, n.openSchedules, n.openHTTPS, n.openServiceNetwork, n.openServices, n.openBackups, n.openSites, n.openSignOn, n.openConsole} {
+		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openSockets, n.openJobs, n.openPower, n.openMount, n.openMessages, n.openShares, n.openNotices, n.openSchedules, n.openHTTPS, n.openServiceNetwork, n.openServices, n.openBackups, n.openSites, n.openSignOn, n.openRekeying, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}
@@ -287,11 +287,11 @@ func (n *Node) openCluster() (err error) {
 	})
 	n.gate = access.NewGate(access.GateConfig{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, Clock: n.cfg.Clock, File: n.file, Holder: n.holder, State: n.state,
-		Catalog: n.catalog, Tracker: n.tracker,
+		Catalog: n.catalog, Tracker: n.tracker, Keys: n.keys(),
 	})
 	n.authority = access.NewAuthority(access.AuthorityConfig{
 		Self: n.id, Role: n.file.Role, VolumeKey: n.fs.key, Log: n.cfg.Log, Clock: n.cfg.Clock, Dir: n.cfg.dir(), File: n.file,
-		Holder: n.holder, RPC: n.ep, State: n.state, Catalog: n.catalog, Tracker: n.tracker, Gate: n.gate,
+		Holder: n.holder, RPC: n.ep, State: n.state, Catalog: n.catalog, Tracker: n.tracker, Gate: n.gate, Keys: n.keys(),
 	})
 	n.cert = access.NewCertificate(access.CertificateConfig{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, Clock: n.cfg.Clock, Dir: n.cfg.dir(), Holder: n.holder, RPC: n.ep,
@@ -302,7 +302,7 @@ func (n *Node) openCluster() (err error) {
 		Tracker: n.tracker,
 	})
 	n.callers = access.NewCallers(access.CallersConfig{
-		Self: n.id, Role: n.file.Role, Clock: n.cfg.Clock, Holder: n.holder, State: n.state, Gate: n.gate, Logins: n.logins,
+		Self: n.id, Role: n.file.Role, Clock: n.cfg.Clock, Holder: n.holder, State: n.state, Gate: n.gate, Logins: n.logins, Keys: n.keys(),
 	})
 	n.fs.layout = volumes.NewLayout(volumes.LayoutConfig{
 		Self: n.id, Gossip: n.gossip, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker,

@@ -14,7 +14,7 @@ import (
 // openShares builds the parts that serve files to machines outside the cluster, after openMount.
 func (n *Node) openShares(*cleanup) error {
 	cfg, f := n.cfg, &n.fs
-	ca, err := pki.NewServerCA(f.key, n.holder.Trust())
+	ca, err := pki.NewServerCA(n.keys().Secret, n.holder.Trust())
 	if err != nil {
 		return err
 	}

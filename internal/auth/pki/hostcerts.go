@@ -21,7 +21,7 @@ func (h *HostCerts) Get(host string, now time.Time) (*tls.Certificate, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	stale := func(_ string, c *tls.Certificate) bool {
-		return c == nil || now.Before(c.Leaf.NotBefore) || c.Leaf.NotAfter.Sub(now) < serverValidity/2
+		return !h.CA.signed(c) || now.Before(c.Leaf.NotBefore) || c.Leaf.NotAfter.Sub(now) < serverValidity/2
 	}
 	if c := h.issued[host]; !stale(host, c) {
 		return c, nil

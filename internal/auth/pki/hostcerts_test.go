@@ -9,7 +9,7 @@ import (
 func TestHostCertificateIsNoIdentity(t *testing.T) {
 	cluster, ca := serverCA(t)
 	certs, roots := &HostCerts{CA: ca}, x509.NewCertPool()
-	roots.AddCert(ca.cert)
+	roots.AddCert(ca.current().cert)
 	for _, now := range []time.Time{time.Now(), time.Now().Add(2 * serverValidity)} {
 		c, err := certs.Get("n1", now)
 		if err == nil {

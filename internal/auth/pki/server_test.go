@@ -28,7 +28,7 @@ func serverCA(t *testing.T) (*CA, *ServerCA) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ca, err := NewServerCA(Secret{1}, cluster.Trust())
+	ca, err := NewServerCA(func() Secret { return Secret{1} }, cluster.Trust())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +54,7 @@ func presented(t *testing.T, s *ServerCerts, local string) *x509.Certificate {
 
 func TestClusterSignsForItsOwnNames(t *testing.T) {
 	cluster, ca := serverCA(t)
-	elsewhere, err := NewServerCA(Secret{1}, cluster.Trust())
+	elsewhere, err := NewServerCA(func() Secret { return Secret{1} }, cluster.Trust())
 	if err != nil || !bytes.Equal(elsewhere.CertPEM(), ca.CertPEM()) {
 		t.Fatalf("two nodes derive different authorities: %v", err)
 	}

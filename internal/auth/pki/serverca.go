@@ -1,6 +1,7 @@
 package pki
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -15,6 +16,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -26,13 +28,42 @@ const serverValidity = 30 * 24 * time.Hour
 // ServerCA signs the certificates that outside clients see. It is not the cluster's CA, because many clients
 // refuse Ed25519, and so that no node accepts these certificates from a peer.
 type ServerCA struct {
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
+	secret  func() Secret
+	cluster *Trust
+	last    atomic.Pointer[serverAuthority]
 }
 
-// NewServerCA derives the authority. Its certificate has the same bytes on every storage node.
-func NewServerCA(secret Secret, cluster *Trust) (*ServerCA, error) {
-	ca := &ServerCA{}
+// serverAuthority is what a ServerCA derives from one secret.
+type serverAuthority struct {
+	secret Secret
+	cert   *x509.Certificate
+	key    *ecdsa.PrivateKey
+}
+
+// NewServerCA returns the authority that derives from the current secret. Its certificate has the same bytes on every storage node.
+func NewServerCA(secret func() Secret, cluster *Trust) (*ServerCA, error) {
+	ca := &ServerCA{secret: secret, cluster: cluster}
+	first, err := deriveAuthority(secret(), cluster)
+	ca.last.Store(first)
+	return ca, err
+}
+
+func (ca *ServerCA) current() *serverAuthority {
+	a := ca.last.Load()
+	if secret := ca.secret(); secret != a.secret {
+		a, _ = deriveAuthority(secret, ca.cluster) // NewServerCA has succeeded with the same template
+		ca.last.Store(a)
+	}
+	return a
+}
+
+// signed reports whether a result of issue is from the current authority.
+func (ca *ServerCA) signed(c *tls.Certificate) bool {
+	return c != nil && bytes.Equal(c.Leaf.AuthorityKeyId, ca.current().cert.SubjectKeyId)
+}
+
+func deriveAuthority(secret Secret, cluster *Trust) (*serverAuthority, error) {
+	ca := &serverAuthority{secret: secret}
 	for try := byte(0); ca.key == nil; try++ { // one value in four billion is not a valid key
 		raw := secret.Derive("server authority", []byte{try})
 		ca.key, _ = ecdsa.ParseRawPrivateKey(elliptic.P256(), raw[:])
@@ -67,7 +98,7 @@ func (d deterministic) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) 
 
 // CertPEM returns the certificate that clients must trust.
 func (ca *ServerCA) CertPEM() []byte {
-	return pem.EncodeToMemory(&pem.Block{Type: pemCert, Bytes: ca.cert.Raw})
+	return pem.EncodeToMemory(&pem.Block{Type: pemCert, Bytes: ca.current().cert.Raw})
 }
 
 var hostName = regexp.MustCompile(`^(\*\.)?[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*$`)
@@ -101,7 +132,8 @@ func (ca *ServerCA) issue(hosts []string, now time.Time) (*tls.Certificate, erro
 			t.DNSNames = append(t.DNSNames, strings.ToLower(host))
 		}
 	}
-	der, err := x509.CreateCertificate(rand.Reader, t, ca.cert, key.Public(), ca.key)
+	a := ca.current()
+	der, err := x509.CreateCertificate(rand.Reader, t, a.cert, key.Public(), a.key)
 	if err != nil {
 		return nil, errs.Wrap(err, "sign a gateway certificate", "")
 	}

@@ -118,7 +118,7 @@ func (s *ServerCerts) certificateWith(hello *tls.ClientHelloInfo, subdomain stri
 	}
 	local, _, _ := net.SplitHostPort(hello.Conn.LocalAddr().String())
 	now, key := s.Now(), local+" "+subdomain
-	if c := s.issued[key]; c != nil && now.After(c.Leaf.NotBefore) && c.Leaf.NotAfter.Sub(now) > serverValidity/2 {
+	if c := s.issued[key]; s.CA.signed(c) && now.After(c.Leaf.NotBefore) && c.Leaf.NotAfter.Sub(now) > serverValidity/2 {
 		return c, nil
 	}
 	c, err := s.CA.issue(append(slices.Clone(s.Hosts), local, subdomain), now)

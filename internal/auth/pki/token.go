@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -27,6 +28,8 @@ type Token struct {
 	Secret [16]byte // 128 random bits; said only to a server with Authority's chain
 	// Authority is the fingerprint of the cluster's authority (Trust.Fingerprint).
 	Authority [32]byte
+	// Voucher, unless zero, is the public key that must vouch for the server. It follows the other bytes.
+	Voucher [32]byte
 }
 
 // NewToken makes a token for the cluster of the authority with the fingerprint.
@@ -40,7 +43,11 @@ func NewToken(authority [32]byte) (Token, error) {
 
 // String returns the line that people copy. It contains the secret.
 func (t Token) String() string {
-	return EncodeLine(tokenPrefix, append(append(make([]byte, 0, tokenBytes), t.Secret[:]...), t.Authority[:]...))
+	b := slices.Concat(t.Secret[:], t.Authority[:])
+	if t.Voucher != [32]byte{} {
+		b = append(b, t.Voucher[:]...)
+	}
+	return EncodeLine(tokenPrefix, b)
 }
 
 // GoString and LogValue keep the secret out of logs.
@@ -55,9 +62,15 @@ func (t Token) LogValue() slog.Value { return slog.StringValue(t.GoString()) }
 // ParseToken reads what String printed, as DecodeLine does. Errors are of class
 // Invalid.
 func ParseToken(s string) (Token, error) {
-	b, err := DecodeLine(tokenPrefix, s, tokenBytes)
+	size, voucher := tokenBytes, len(Token{}.Voucher)
+	if len(s) <= maxLine && len(trimLine(s)) > len(tokenPrefix)+crockford.EncodedLen(size+lineSum+voucher/2) { // the nearer length
+		size += voucher
+	}
+	b, err := DecodeLine(tokenPrefix, s, size)
 	if err == nil {
-		return Token{Secret: [16]byte(b), Authority: [32]byte(b[16:])}, nil
+		t := Token{Secret: [16]byte(b), Authority: [32]byte(b[16:])}
+		copy(t.Voucher[:], b[tokenBytes:])
+		return t, nil
 	}
 	e := &errs.Error{Op: "read token", Class: errs.Invalid, Err: err, Remedy: "copy the whole line"}
 	if len(s) > maxLine {

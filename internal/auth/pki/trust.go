@@ -116,8 +116,9 @@ func (t *Trust) read(leaf *x509.Certificate) (Peer, error) {
 // them: connections made before keep what they were made with. Safe for
 // concurrent use.
 type Holder struct {
-	trust *Trust
-	cur   atomic.Pointer[held]
+	trust  *Trust
+	cur    atomic.Pointer[held]
+	secret atomic.Pointer[func() (Secret, bool)] // see VouchWith
 }
 
 type held struct {
@@ -201,8 +202,9 @@ func (h *Holder) GetClientCertificate(*tls.CertificateRequestInfo) (*tls.Certifi
 // authority's certificate follows the node's.
 func (h *Holder) GetChain(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c := *h.cur.Load().cert
-	c.Certificate = [][]byte{c.Certificate[0], h.trust.cert.Raw}
-	return &c, nil
+	chain, err := h.appendVoucher([][]byte{c.Certificate[0]}, c.Leaf)
+	c.Certificate = append(chain, h.trust.cert.Raw)
+	return &c, err
 }
 
 // VerifyJoin checks, on a joining machine, the chain that a server showed: it

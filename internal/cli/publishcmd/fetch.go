@@ -3,12 +3,14 @@ package publishcmd
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -52,7 +54,7 @@ may read in the volumes of --from.`,
 			if err := refuseRestricted(ctx, *from); err != nil {
 				return err
 			}
-			return serve(ctx, *listen, finder)
+			return serve(ctx, *listen, unlessRestricted(ctx, *from, finder))
 		case len(args) == 0:
 			return errors.New("give a name that unum publish has printed")
 		}
@@ -63,7 +65,7 @@ may read in the volumes of --from.`,
 		if len(*from) == 0 {
 			all, err := mountedVolumes(ctx, false)
 			if err != nil {
-				return err
+				return errs.E(errs.Unavailable, "list the volumes", "", "%s", errs.Line(err)).WithRemedy("add --from DIR, which needs no daemon")
 			}
 			for _, v := range all {
 				*from = append(*from, string(v.Mount))
@@ -88,6 +90,37 @@ func refuseRestricted(ctx context.Context, dirs []string) error {
 		}
 	}
 	return err
+}
+
+// policyEvery is how soon --listen notices a new requirement.
+const policyEvery = time.Second
+
+// unlessRestricted repeats refuseRestricted for as long as h serves.
+func unlessRestricted(ctx context.Context, dirs []string, h http.Handler) http.HandlerFunc {
+	var mu sync.Mutex
+	var checked time.Time
+	var refusal error
+	check := func() error {
+		mu.Lock()
+		defer mu.Unlock()
+		if time.Since(checked) > policyEvery {
+			ctx, cancel := context.WithTimeout(ctx, idleLimit)
+			defer cancel()
+			err := refuseRestricted(ctx, dirs)
+			if err != nil && refusal == nil {
+				fmt.Fprintln(os.Stderr, "unum: refusing requests:", errs.Line(err))
+			}
+			refusal, checked = err, time.Now()
+		}
+		return refusal
+	}
+	return func(w http.ResponseWriter, r *http.Request) {
+		if check() != nil {
+			http.Error(w, "the data policy forbids this, or cannot be read", http.StatusServiceUnavailable)
+			return
+		}
+		h.ServeHTTP(w, r)
+	}
 }
 
 // search yields some volumes, and with remote then those of other sites. It asks no site before it must.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -34,7 +35,7 @@ func TakeSnapshot(ctx context.Context, c *api.Client, req *api.SnapshotRequest) 
 		for i, n := range r.Without {
 			names[i] = ids.Node(n).String()
 		}
-		fmt.Fprintf(os.Stderr, "unum: no answer from %s: the last few seconds of changes made there may be missing from the snapshot\n", strings.Join(names, ", "))
+		fmt.Fprintf(os.Stderr, "unum: no answer from %s: the last few seconds of changes made there may be missing from the snapshot\n", strings.Join(slices.Compact(names), ", "))
 	}
 	return r.Snapshot, nil
 }

@@ -43,6 +43,7 @@ const (
 	LinkObject        ObjectKind = 22 // a link to another cluster, with its grants
 	SignOnObject      ObjectKind = 23 // the identity providers and the identities of users; its value is encrypted
 	EndorsementObject ObjectKind = 24 // the labels that an administrator vouches for
+	KeySaltObject     ObjectKind = 25 // the random value with which unum rekey has replaced the derived keys
 )
 
 // String returns the kind's name. The machine stores it, so naming a later kind needs a rule version.
@@ -91,7 +92,7 @@ func (t *txn) mayChangeObject(c *ObjectChange) bool {
 	if (c.Object.Kind == AddressObject || c.Object.Kind == FenceObject) && !t.rights.who.System {
 		return false
 	}
-	if (c.Object.Kind == LinkObject || c.Object.Kind == SignOnObject || c.Object.Kind == EndorsementObject) && (c.Object.Owner != 0 || !t.rights.stores) {
+	if slices.Contains([]ObjectKind{LinkObject, SignOnObject, EndorsementObject, KeySaltObject}, c.Object.Kind) && (c.Object.Owner != 0 || !t.rights.stores) {
 		return false
 	}
 	if t.rights.who.System {

@@ -177,6 +177,8 @@ var access = map[string]rule{
 
 	Events_List_FullMethodName: everyone,
 	// These services admit the cluster's administrators.
+	Rekeying_Rekey_FullMethodName: everyone,
+
 	DataPolicy_Endorse_FullMethodName: everyone,
 	DataPolicy_List_FullMethodName:    everyone,
 	DataPolicy_Check_FullMethodName:   everyone,

@@ -48,6 +48,7 @@ type Client struct {
 	Alerts    AlertsClient
 	Sites     SitesClient
 	Endorsed  DataPolicyClient
+	Rekeying  RekeyingClient
 	Mirrors   MirrorsClient
 	SignOn    SignOnClient
 	Backups   BackupsClient
@@ -95,6 +96,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	}
 	c.Node, c.Jobs, c.Record, c.Users, c.Lost = NewNodeClient(c.cc), NewJobsClient(c.cc), NewRecordClient(c.cc), NewUsersClient(c.cc), NewLostClient(c.cc)
 	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
+	c.Rekeying = NewRekeyingClient(c.cc)
 	c.Endorsed = NewDataPolicyClient(c.cc)
 	c.Sites, c.Mirrors, c.SignOn = NewSitesClient(c.cc), NewMirrorsClient(c.cc), NewSignOnClient(c.cc)
 	c.Events, c.Alerts = NewEventsClient(c.cc), NewAlertsClient(c.cc)

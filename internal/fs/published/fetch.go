@@ -90,6 +90,9 @@ func (f *Finder) find(ctx context.Context, name Name, accept func(*os.File, os.F
 			first = cmp.Or(first, err)
 		}
 	}
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
 	if first != nil {
 		return nil, errs.E(errs.Unavailable, "", "", "no intact copy of %v could be fetched: %s", name, errs.Line(first))
 	}

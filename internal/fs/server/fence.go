@@ -107,7 +107,7 @@ func (l *leadership) honourFences(ctx context.Context) error {
 // resumes. The caller holds l.mu.
 func (l *leadership) contest(id ids.Session) bool {
 	ss := l.sessions[id]
-	if ss == nil || ss.client != nil { // a client node is not trusted to drop what its lock has protected
+	if ss == nil || !ss.losesInPart() { // a client node is not trusted to drop what its lock has protected
 		return l.want(id)
 	}
 	ss.contested = ss.away || l.silent(ss) || l.apartOf(id) != nil
@@ -119,7 +119,7 @@ func (l *leadership) contest(id ids.Session) bool {
 func (l *leadership) breakLocks(ctx context.Context, held *meta.Lock, ino ids.Inode, test bool) (bool, error) {
 	l.mu.Lock()
 	a := l.apartOf(held.Session)
-	away := a != nil && a.away && a.ss.client == nil
+	away := a != nil && a.away && a.ss.losesInPart()
 	l.mu.Unlock()
 	if !away {
 		return false, nil

@@ -106,6 +106,9 @@ func (l *leadership) settle(ctx context.Context, askAway bool) (without []ids.No
 	return slices.Compact(without)
 }
 
+// settleAskSite is how long an idle client of another site has to confirm that it has no changes.
+const settleAskSite = 250 * time.Millisecond
+
 // settleOne has one client ship, and reports whether it has. One that does not answer is waited for
 // until others may take what it has. One that is not renewed is asked too: mostly it has nothing, and
 // rests.
@@ -114,10 +117,11 @@ func (l *leadership) settleOne(ctx context.Context, ss *session) bool {
 		l.mu.Lock()
 		left := Term - clock.Awake().Sub(ss.renewed)
 		l.mu.Unlock()
-		if left <= 0 && ss.isGuest() { // a site that is down must not delay local work
-			return false
+		ask := settleAsk
+		if left <= 0 && ss.isGuest() { // a site that is down must not hold up local work
+			ask = settleAskSite
 		}
-		cctx, cancel := context.WithTimeout(ctx, max(left, settleAsk))
+		cctx, cancel := context.WithTimeout(ctx, max(left, ask))
 		_, err := l.s.cfg.Peers.Call(cctx, ss.node, MethodSettle, Caller{Group: l.s.cfg.Group, Session: ss.id, Term: l.term}, nil, nil)
 		cancel()
 		if err == nil {

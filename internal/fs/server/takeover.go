@@ -151,7 +151,7 @@ func (l *leadership) recallReaders(ctx context.Context, ss *session, held []Recl
 	l.mu.Lock()
 	a := l.apartOf(ss.id)
 	for _, h := range held {
-		if a != nil && (ss.client == nil || ss.isGuest()) && a.losses[h.Ino] == meta.Seen {
+		if a != nil && ss.losesInPart() && a.losses[h.Ino] == meta.Seen {
 			inos = append(inos, h.Ino)
 		}
 	}

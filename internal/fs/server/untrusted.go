@@ -100,6 +100,10 @@ type clientSession struct {
 // guestAway is how long the session of another site's client can resume. No removal of a node would ever end it.
 const guestAway = 24 * time.Hour
 
+// losesInPart reports whether the session outlives the loss of single locks and leases. Those of servers do, because many
+// jobs share them.
+func (ss *session) losesInPart() bool { return ss.client == nil || ss.isGuest() }
+
 func (ss *session) isGuest() bool {
 	link, _ := ss.node.Guest()
 	return link != 0

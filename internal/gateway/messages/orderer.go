@@ -87,7 +87,7 @@ func (o *orderer) submit(ctx context.Context, env envelope, req *api.ChannelRequ
 	req = proto.CloneOf(req)
 	c := &call{envelope: env, ctx: ctx, req: req, done: make(chan result, 1), query: msglog.Query{From: req.Number}}
 	if len(req.Cursor) > 0 {
-		ino, payload, ok := o.s.tokens.verify(cursorToken, o.s.tokens.mask(req.Cursor))
+		ino, payload, ok := o.s.tokens().verify(cursorToken, o.s.tokens().mask(req.Cursor))
 		if !ok || ino != env.Ino {
 			return nil, errs.E(errs.Invalid, "", "", "the cursor does not belong to this file")
 		}
@@ -337,7 +337,7 @@ func (o *orderer) finish(ctx context.Context, c *call) (answered bool) {
 		c.done <- result{err: errs.E(errs.LockHeld, "", "", "the departure of the previous reader cannot be recorded")}
 	default:
 		if c.query.Cursor != (msglog.Cursor{}) {
-			resp.Cursor = o.s.tokens.mask(o.s.tokens.sign(cursorToken, c.Ino, c.query.Cursor.Append(nil)))
+			resp.Cursor = o.s.tokens().mask(o.s.tokens().sign(cursorToken, c.Ino, c.query.Cursor.Append(nil)))
 		}
 		if c.req.Op == api.ChannelRequest_SEND && !c.req.Ask && resp.Count > 0 {
 			o.streaming[string(c.req.Sender)] = true
@@ -367,7 +367,7 @@ func (o *orderer) respond(ctx context.Context, c *call) (resp *api.ChannelRespon
 	case api.ChannelRequest_AWAIT_SPACE:
 		wait = s.Space() == 0
 	case api.ChannelRequest_GRANT:
-		resp.Handle = o.s.tokens.sign(rightToken, c.Ino, binary.BigEndian.AppendUint64([]byte{byte(c.req.RightKind)}, c.out.Right))
+		resp.Handle = o.s.tokens().sign(rightToken, c.Ino, binary.BigEndian.AppendUint64([]byte{byte(c.req.RightKind)}, c.out.Right))
 	case api.ChannelRequest_READ, api.ChannelRequest_READ_REPLIES:
 		if wait, err = o.read(ctx, c, resp); err != nil {
 			return nil, false, err

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -36,7 +37,7 @@ type Leaders interface {
 type Config struct {
 	Self   ids.Node
 	Mount  string
-	Secret [32]byte // the same on all nodes
+	Secret func() pki.Secret // the same on all nodes
 	// Shared resolves paths with a user's permissions. The trees lie below it, and Files hides private attributes.
 	Shared  *sharefs.Service
 	Files   *inproc.Tree
@@ -54,10 +55,9 @@ type Config struct {
 // Service is a node's part of all channels.
 type Service struct {
 	api.UnimplementedMessagesServer
-	cfg    Config
-	tokens signer
-	root   *sharefs.FS
-	wg     sync.WaitGroup // of the orderers
+	cfg  Config
+	root *sharefs.FS
+	wg   sync.WaitGroup // of the orderers
 
 	mu       sync.Mutex
 	orderers map[ids.Inode]*orderer    // nil after Run
@@ -66,7 +66,7 @@ type Service struct {
 
 // New returns a Service. Its requests start orderers, which Run ends.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, tokens: newSigner(cfg.Secret), orderers: map[ids.Inode]*orderer{}, idle: map[ids.Node][]idleStream{},
+	return &Service{cfg: cfg, orderers: map[ids.Inode]*orderer{}, idle: map[ids.Node][]idleStream{},
 		root: cfg.Shared.Open(sharefs.Options{Root: sharefs.ID{Inode: ids.RootInode}, Snapshots: true})}
 }
 
@@ -129,13 +129,13 @@ func (s *Service) do(ctx context.Context, who socket.Cred, req *api.ChannelReque
 			resp, err = s.route(ctx, env, req) // other nodes cannot find a pending file by its number
 		}
 		if err == nil {
-			resp.Handle = s.tokens.sign(handleToken, env.Ino, uid)
+			resp.Handle = s.tokens().sign(handleToken, env.Ino, uid)
 		}
 		return resp, err
 	}
-	if ino, payload, ok := s.tokens.verify(handleToken, req.Handle); ok && string(payload) == string(uid) {
+	if ino, payload, ok := s.tokens().verify(handleToken, req.Handle); ok && string(payload) == string(uid) {
 		env.Ino = ino
-	} else if ino, payload, ok := s.tokens.verify(rightToken, req.Handle); ok {
+	} else if ino, payload, ok := s.tokens().verify(rightToken, req.Handle); ok {
 		env.Ino, env.Right = ino, &msglog.Right{Kind: api.ChannelRight_Kind(payload[0]), ID: binary.BigEndian.Uint64(payload[1:])}
 	} else {
 		return nil, errs.E(errs.Unauthorized, "", "", "the right is forged, damaged or from another cluster")

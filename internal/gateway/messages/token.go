@@ -31,6 +31,8 @@ func newSigner(secret [32]byte) signer {
 	return mac.Sum(nil)
 }
 
+func (s *Service) tokens() signer { return newSigner(s.cfg.Secret()) }
+
 func (k signer) sign(kind byte, ino ids.Inode, payload []byte) []byte {
 	b := append(binary.BigEndian.AppendUint64([]byte{kind}, uint64(ino)), payload...)
 	mac := hmac.New(sha256.New, k)

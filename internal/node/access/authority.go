@@ -21,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/node/rekey"
 )
 
 // AuthorityConfig holds the dependencies of an Authority.
@@ -33,6 +34,7 @@ type AuthorityConfig struct {
 	Dir       datadir.Dir
 	File      *datadir.NodeFile
 	Holder    *pki.Holder
+	Keys      rekey.Keys
 	RPC       *rpc.Endpoint
 	State     *stateclient.Client
 	Catalog   *catalog.Catalog

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/node/rekey"
 )
 
 // CallersConfig holds the dependencies of Callers.
@@ -22,6 +23,7 @@ type CallersConfig struct {
 	Role   state.Role
 	Clock  clock.Clock
 	Holder *pki.Holder
+	Keys   rekey.Keys
 	State  *stateclient.Client
 	Gate   *Gate
 	Logins *Logins
@@ -113,6 +115,12 @@ func (cs *Callers) NewToken(ctx context.Context, uses uint32, life time.Duration
 		return "", err
 	}
 	_, err = cs.Do(ctx, state.Command{AddToken: &state.Token{ID: t.ID(), Uses: uses, Expires: cs.cfg.Clock.Wall().UnixNano() + int64(life), Role: role}})
+	if err == nil {
+		err = cs.cfg.State.Sync(ctx)
+	}
+	if secret, replaced := cs.cfg.Keys.Current(); replaced {
+		t.Voucher = secret.Voucher()
+	}
 	return t.String(), err
 }
 

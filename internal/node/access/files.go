@@ -2,6 +2,7 @@ package access
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"time"
 
@@ -47,6 +48,7 @@ func (gt *Gate) IdentifyUser(ctx context.Context, from ids.Node, p principal.Pro
 	if who = principal.Of(from); err == nil {
 		who = v.credential.Principal()
 		_, err = gt.cfg.State.View().Rights(who)
+		err = cmp.Or(err, gt.cfg.Keys.Check(v.credential))
 	}
 	if err != nil && time.Since(v.audited) >= SummaryEvery {
 		v.audited = time.Now()

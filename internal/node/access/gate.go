@@ -21,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/node/rekey"
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/sched/load"
 )
@@ -33,6 +34,7 @@ type GateConfig struct {
 	Clock   clock.Clock
 	File    *datadir.NodeFile
 	Holder  *pki.Holder
+	Keys    rekey.Keys
 	State   *stateclient.Client
 	Catalog *catalog.Catalog
 	Tracker *members.Tracker
@@ -98,10 +100,23 @@ func (gt *Gate) Authenticate(ctx context.Context, from ids.Node, who principal.P
 		return false, gt.Refuse(ctx, who, what, from, errs.E(errs.Unauthorized, what, from.String(), "it is no member any more"))
 	}
 	stores = m.Role == state.RoleStore
-	if err := principal.Believe(from, stores, who, proof, gt.cfg.Holder.Trust(), gt.cfg.Clock.Wall()); err != nil {
+	err = principal.Believe(from, stores, who, proof, gt.cfg.Holder.Trust(), gt.cfg.Clock.Wall())
+	if err == nil && !stores && !who.System {
+		_, err = gt.Verify(from, proof)
+	}
+	if err != nil {
 		return stores, gt.Refuse(ctx, who, what, from, err)
 	}
 	return stores, nil
+}
+
+// Verify returns the credential in a client node's proof.
+func (gt *Gate) Verify(from ids.Node, p principal.Proof) (*principal.Credential, error) {
+	c, err := principal.Verify(gt.cfg.Holder.Trust(), p, from, gt.cfg.Clock.Wall())
+	if err != nil {
+		return nil, err
+	}
+	return c, gt.cfg.Keys.Check(c)
 }
 
 // Allow decides whether a peer with a valid certificate may connect. It must be a current member and have the

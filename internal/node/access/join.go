@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -180,7 +181,7 @@ func (au *Authority) serveLogin(ctx context.Context, from ids.Node, req, _ []byt
 	if err != nil {
 		return nil, nil, err
 	}
-	p, err := principal.Sign(ca, c)
+	p, err := principal.Sign(ca, c.Bind(au.cfg.Keys.Secret()))
 	return loginReply{Proof: p}, nil, err
 }
 
@@ -211,7 +212,9 @@ func (au *Authority) ServeRelogin(ctx context.Context, from ids.Node, req, proof
 	if err := au.cfg.State.Sync(ctx); err != nil {
 		return nil, nil, err
 	}
+	secret := au.cfg.Keys.Secret() // before the check, so that no renewal outlives a replacement
 	u, err := au.cfg.State.View().User(c.User)
+	err = cmp.Or(err, au.cfg.Keys.Check(c))
 	if err == nil && u.Disabled {
 		err = errs.E(errs.Unauthorized, "renew a credential", c.User, "the user is disabled")
 	}
@@ -232,7 +235,7 @@ func (au *Authority) ServeRelogin(ctx context.Context, from ids.Node, req, proof
 	} else if err != nil {
 		return nil, nil, err
 	}
-	p, err := principal.Sign(ca, newer)
+	p, err := principal.Sign(ca, newer.Bind(secret))
 	return loginReply{Proof: p, Renewal: renewal}, nil, err
 }
 

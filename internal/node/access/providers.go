@@ -89,7 +89,7 @@ func (au *Authority) serveSignOn(ctx context.Context, from ids.Node, req, _ []by
 		return nil, nil, err
 	}
 	c.Provider, c.Renewable, c.Expires = q.Provider, min(c.Renewable, s.Until.UnixNano()), min(c.Expires, s.Until.UnixNano())
-	p, err := principal.Sign(ca, c)
+	p, err := principal.Sign(ca, c.Bind(au.cfg.Keys.Secret()))
 	return loginReply{Proof: p, Renewal: s.Renewal}, nil, err
 }
 

@@ -26,7 +26,7 @@ func (s *Service) Signal(ctx context.Context, at *queuestate.Away, req *api.Kill
 
 func (s *Service) serveSignal(ctx context.Context, from *sites.Link, q *signalRequest) (struct{}, error) {
 	sub, err := copyOf(s.cfg.State.View(), from, q.Copy)
-	if err == nil {
+	if err == nil && q.Signal != 0 { // 0 only tests the link, also while the report of the end is on its way
 		_, err = s.cfg.Home.API().Kill(api.WithPeer(ctx, socket.Cred{UID: sub.UID}),
 			&api.KillRequest{Job: uint64(sub.ID), Signal: q.Signal, Target: api.KillRequest_Target(q.Target)})
 	}

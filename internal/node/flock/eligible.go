@@ -116,6 +116,9 @@ func (s *Service) copyFor(ctx context.Context, to *sites.Link, sub *queuestate.S
 // bindsFor returns the needed volumes, and as many of the site's others as can be shown beside them.
 func (s *Service) bindsFor(ctx context.Context, to *sites.Link, l *proto.Launch) (binds []jobapi.Bind, _ error) {
 	needed, err := s.volumesOf(ctx, l)
+	if err == nil {
+		err = s.checkNested(ctx, needed[0], string(l.Program.Cwd))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -152,4 +155,21 @@ func (s *Service) bindsFor(ctx context.Context, to *sites.Link, l *proto.Launch)
 		}
 	}
 	return binds, nil
+}
+
+// checkNested refuses a working directory in volume v of which the job would see only a part.
+func (s *Service) checkNested(ctx context.Context, v ids.Volume, cwd string) error {
+	for _, inner := range s.cfg.Catalog.AllVolumes() {
+		if inner.Mount.Volume() != v {
+			continue
+		}
+		at, err := s.cfg.Files.Path(ctx, inner.ID.Root(), s.cfg.Catalog.MountEntry)
+		if err != nil {
+			return err
+		}
+		if strings.HasPrefix(path.Join(jobapi.Tree, at), path.Clean(cwd)+"/") {
+			return fmt.Errorf("it would not see volume %s, which is inside the working directory", inner.Name)
+		}
+	}
+	return nil
 }

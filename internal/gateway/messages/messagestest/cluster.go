@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/gateway/messages"
 	"github.com/unum-os/unum/internal/gateway/sharefs/sharefstest"
@@ -44,6 +45,7 @@ func New(t testing.TB, nodes int) *Cluster {
 	for i, n := range c.FS.Nodes {
 		l := &leader{}
 		s := messages.New(messages.Config{Self: ids.Node(i + 1), Mount: "/unum", Shared: n.Service, Files: n.Files, Direct: n.Files, Client: n.Client,
+			Secret:  func() pki.Secret { return pki.Secret{} },
 			Leaders: l, Dial: dial, LocalUID: func(uid uint32) uint32 { return uid }})
 		c.Services, c.leaders = append(c.Services, s), append(c.leaders, l)
 		wg.Go(func() { s.Run(ctx) })

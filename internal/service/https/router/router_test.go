@@ -55,7 +55,7 @@ type rig struct {
 
 func newRig(t *testing.T, major int, adjust ...func(*Router)) *rig {
 	r, roots := &rig{t: t, major: major}, x509.NewCertPool()
-	certs := &pki.HostCerts{CA: must(pki.NewServerCA(pki.Secret{1}, must(pki.NewCA("c")).Trust()))}
+	certs := &pki.HostCerts{CA: must(pki.NewServerCA(func() pki.Secret { return pki.Secret{1} }, must(pki.NewCA("c")).Trust()))}
 	roots.AppendCertsFromPEM(certs.CA.CertPEM())
 	rt := New(Config{Log: slog.New(slog.DiscardHandler), Dial: r.dial, Routed: func(host string) bool { return host == "shop.test" },
 		Certificate: func(host string) (*tls.Certificate, error) { return certs.Get(host, time.Now()) },
