@@ -19,8 +19,7 @@ func TestRekey(t *testing.T) {
 		{"n2", "curl -sS --cacert /unum/ca https://n2:7403/", "certificate"},
 		{"n2", "curl -fksS -u $(cat /unum/key) https://n2:7403/docs/f", "401"},
 		{"n2", "UNUM port send /unum/right a", ""},
-		{laptop, asUID(anaUID, "cd / && UNUM run true"), "keys were replaced"},
-		{laptop, asUID(anaUID, "sync $(mktemp /unum/d/XXXXXX || echo /missing)"), ""},
+		{laptop, asUID(anaUID, "cd / && UNUM run true"), "unum login"},
 	}
 	allWork := func() {
 		t.Helper()
@@ -33,8 +32,12 @@ func TestRekey(t *testing.T) {
 	c.succeeds("n1", "UNUM rekey | grep 'Access keys revoked: 1'")
 	allWork()
 
-	c.must(laptop, asUID(anaUID, "echo unsent >/unum/d/new"))
+	// A writer waits for the next login, and loses nothing.
+	c.must(laptop, asUID(anaUID, `set -e; exec 3>/unum/d/new; i=0; until test -e /run/stop; do echo $((i+=1)) >&3; sync /unum/d/new; done; echo $i >/unum/d/count`)+
+		" >/run/writer 2>&1 </dev/null &")
+	c.succeeds("n1", "test -s /unum/d/new")
 	c.must("n2", "UNUM rekey --yes")
+	c.succeeds(laptop, asUID(anaUID, "UNUM ps")+" 2>&1 | grep 'nobody has logged in'")
 	for _, u := range uses {
 		c.failsWith(u.node, u.script, u.refusal)
 	}
@@ -47,7 +50,8 @@ func TestRekey(t *testing.T) {
 	c.must("n1", issue)
 	c.lab("login")
 	allWork()
-	c.prints("n1", "cat /unum/d/new", "unsent")
+	c.prints(laptop, "touch /run/stop; cat /run/writer", "")
+	c.succeeds("n1", "seq $(cat /unum/d/count) | cmp - /unum/d/new")
 	c.must("n4", join())
 	c.must("n4", "UNUM share certificate | cmp - /unum/ca")
 }

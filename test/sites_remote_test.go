@@ -78,15 +78,16 @@ func TestRemoteVolumeUnderFaults(t *testing.T) {
 		c.lab("restart", node)
 		grows()
 	}
-	c.must("n5", asGuest("flock lock sleep 600 >/dev/null 2>&1 </dev/null &"))
-	c.succeeds("n2", "test -e /unum/v/lock && ! flock -n /unum/v/lock true")
+	bystander := submit("n6", `exec 3>other; until test -e stop; do echo >&3; sleep 0.1; done`)
+	c.must("n6", asGuest("flock lock sleep 600 >/dev/null 2>&1 </dev/null &"))
+	c.succeeds("n2", "test -s /unum/v/other && test -e /unum/v/lock && ! flock -n /unum/v/lock true")
 	c.lab("cut", "n1,n2,n3", "n4,n5,n6")
 	c.must("n5", asUID(guestUID, "cd /; UNUM run --on n5 true")+" && echo local > /unum/f && sync /unum/f")
 	c.must("n2", "tail -1 /unum/v/count > /unum/v/f && sync /unum/v/f") // a reader must not cost the job its work
 	c.must("n2", "flock /unum/v/lock true")                             // nor must the loss of another program's lock
 	c.lab("heal")
 	grows()
-	c.must("n6", asGuest("touch stop; UNUM wait "+job))
+	c.must("n6", asGuest("touch stop; UNUM wait "+bystander+"; UNUM wait "+job))
 	c.must("n3", "seq "+strings.TrimSpace(c.must("n6", "UNUM logs "+job))+" | cmp - /unum/v/count")
 
 	c.must("n2", `inotifywait -m -e close_write /unum/v >/run/events 2>&1 </dev/null &`)

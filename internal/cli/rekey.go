@@ -19,7 +19,7 @@ func rekeyCommand() *cobra.Command {
 the certificate authority of shares, the console and HTTPS, and the keys behind logins, join tokens
 and port rights. It revokes all access keys and join tokens, and lists the secrets that only you can
 change. Jobs and the files on servers stay available, but users of laptops must log in again, and
-programs must open their groups and ports again.
+programs must open their groups and ports again. Rights in queued messages and pending calls fail too.
 
 Without --yes, it only describes the changes, and exits with status 1.`,
 		Example: "  sudo unum remove n3\n  sudo unum rekey --yes",
@@ -34,7 +34,7 @@ Without --yes, it only describes the changes, and exits with status 1.`,
 			steps := append([]string{
 				"check unum nodes, unum user list and unum audit for changes that the machine has made",
 				"replace the authority on clients of shares, the console and HTTPS (unum share certificate)",
-				"create new logins on laptops, access keys and port rights",
+				"create new logins on laptops, access keys and port rights; unum port revoke removes the old rights",
 			}, r.Steps...)
 			_, err = fmt.Fprintf(cmd.OutOrStdout(), "New keys for: %s\nAccess keys revoked: %d\nJoin tokens revoked: %d\nAfterwards:\n  %s\n",
 				strings.Join(r.Nodes, ", "), r.AccessKeys, r.JoinTokens, strings.Join(steps, "\n  "))

@@ -13,7 +13,7 @@ import (
 func (n *Node) openRelayServer() {
 	n.job.relay = relay.NewServer(relay.ServerConfig{
 		State: n.state, People: jobPeople{n.fs.people}, Home: n.job.home, Control: n.ctl, Refuse: n.gate.Refuse,
-		Verify: n.gate.Verify,
+		Verify: n.gate.Verify, Revoked: n.keys().Check,
 	})
 	n.ep.HandleStream(relay.Service, n.job.relay.Serve)
 }

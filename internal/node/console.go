@@ -62,7 +62,8 @@ func (u consoleUsers) Account(cred socket.Cred) (console.Account, error) {
 		uid = u.n.fs.people.Map().ToTree.Of(idmap.User, uid)
 	}
 	rights, err := u.n.state.View().Rights(principal.Principal{Node: u.n.id, UID: uid})
-	return console.Account{Name: u.Name(uid), Admin: rights.Admin(), Root: uid == 0}, err
+	keys, unread := u.n.keys().Version()
+	return console.Account{Name: u.Name(uid), Admin: rights.Admin(), Root: uid == 0, Keys: keys}, cmp.Or(err, unread)
 }
 
 // Who translates the user's IDs as the control API does.

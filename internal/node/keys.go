@@ -16,6 +16,6 @@ func (n *Node) keys() rekey.Keys {
 // openRekeying lets administrators replace the keys.
 func (n *Node) openRekeying(*cleanup) error {
 	n.holder.VouchWith(n.keys().Current)
-	api.RegisterRekeyingServer(n.calls, &rekey.Server{State: n.state, Callers: n.callers})
+	api.RegisterRekeyingServer(n.calls, &rekey.Server{State: n.state, Alive: n.tracker.Alive, Callers: n.callers})
 	return nil
 }

@@ -2,8 +2,10 @@ package principal
 
 import (
 	"crypto/hmac"
+	"strings"
 
 	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
 )
 
@@ -19,7 +21,14 @@ func (c Credential) Bind(secret pki.Secret) Credential {
 // CheckBinding refuses a credential that Bind has not returned for this secret.
 func (c Credential) CheckBinding(secret pki.Secret) error {
 	if want := c.Bind(secret).Serial; !hmac.Equal(c.Serial[:], want[:]) {
-		return refuse(Expired, c.User, "the login ended when the cluster's keys were replaced").WithRemedy("unum login")
+		return refuse(Expired, c.User, keysReplaced).WithRemedy("unum login")
 	}
 	return nil
+}
+
+const keysReplaced = "the login ended when the cluster's keys were replaced"
+
+// IsUnbound reports whether another node's error is that of CheckBinding. Only its class and text cross the network.
+func IsUnbound(err error) bool {
+	return errs.Has(err, errs.Unauthorized) && strings.Contains(err.Error(), keysReplaced)
 }

@@ -205,7 +205,7 @@ func (l *leadership) reclaim(ss *session, r *TakeoverReply) bool {
 		l.table.NoteOpen(ss.id, ino)
 	}
 	ss.taken, ss.sent = r.More == 0, r.Sent
-	if ss.client == nil {
+	if ss.losesInPart() {
 		ss.refusal = r.Refusal
 	}
 	return true

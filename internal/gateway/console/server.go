@@ -35,8 +35,9 @@ const (
 // Account describes a user of this machine.
 type Account struct {
 	Name  string
-	Admin bool // of the cluster
-	Root  bool // of this node
+	Admin bool   // of the cluster
+	Root  bool   // of this node
+	Keys  uint64 // the version of the cluster's keys, which a session does not outlive
 }
 
 // Users answers questions about users. A socket.Cred holds the IDs of this machine.

@@ -44,6 +44,7 @@ type link struct {
 
 type session struct {
 	hash   tokenHash
+	keys   uint64 // see Account
 	cred   socket.Cred
 	client *api.Client
 	ends   clock.Instant
@@ -116,7 +117,8 @@ func (s *Server) redeem(linkToken string) (string, error) {
 	}
 	token := rand.Text()
 	ses := &session{hash: hashOf(token), cred: l.cred, client: client, ends: now.Add(l.life), ended: make(chan struct{}), used: now, tickets: map[tokenHash]ticket{}}
-	s.sessions[ses.hash] = ses
+	account, _ := s.cfg.Users.Account(l.cred) // check reports an error
+	ses.keys, s.sessions[ses.hash] = account.Keys, ses
 	s.cfg.Log.Info("console session began", "uid", l.cred.UID)
 	return token, nil
 }
@@ -136,6 +138,8 @@ func (s *Server) check(ses *session) (Account, error) {
 	switch now := s.cfg.Clock.Now(); {
 	case errs.Has(err, errs.Unauthorized):
 		s.endLocked(ses, errs.Line(err))
+	case err == nil && account.Keys != ses.keys:
+		s.endLocked(ses, "the cluster's keys were replaced")
 	case !now.Before(ses.ends), ses.requests == 0 && now.Sub(ses.used) >= sessionIdle:
 		s.endLocked(ses, "it expired")
 	default:

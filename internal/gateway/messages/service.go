@@ -138,7 +138,7 @@ func (s *Service) do(ctx context.Context, who socket.Cred, req *api.ChannelReque
 	} else if ino, payload, ok := s.tokens().verify(rightToken, req.Handle); ok {
 		env.Ino, env.Right = ino, &msglog.Right{Kind: api.ChannelRight_Kind(payload[0]), ID: binary.BigEndian.Uint64(payload[1:])}
 	} else {
-		return nil, errs.E(errs.Unauthorized, "", "", "the right is forged, damaged or from another cluster")
+		return nil, errs.E(errs.Unauthorized, "", "", "the right is forged, damaged or from another cluster, or the right or connection predates unum rekey")
 	}
 	if s.cfg.Allows != nil {
 		if err := s.cfg.Allows(ctx, env.Ino.Volume()); err != nil {

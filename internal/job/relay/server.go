@@ -57,6 +57,8 @@ type ServerConfig struct {
 	Control *socket.Server
 	// Verify checks a credential that a node presents.
 	Verify func(from ids.Node, p principal.Proof) (*principal.Credential, error)
+	// Revoked refuses a verified credential after a replacement of the keys.
+	Revoked func(*principal.Credential) error
 	// Refuse audits a refusal and returns it.
 	Refuse func(ctx context.Context, who principal.Principal, what string, from ids.Node, why error) error
 }
@@ -136,6 +138,7 @@ type request struct {
 	charged int // see MaxBytes
 	method  string
 	body    []byte
+	login   *principal.Credential
 	who     principal.Principal
 	cred    socket.Cred // the user's IDs on this node
 	people  idmap.Map
@@ -169,7 +172,7 @@ func (s *Server) Serve(ctx context.Context, from ids.Node, nc net.Conn) {
 	recheck.Go(func() {
 		defer cancel()
 		for clock.Sleep(ctx, recheckEvery) {
-			if _, err := s.cfg.State.View().Rights(r.who); err != nil {
+			if _, err := s.cfg.State.View().Rights(r.who); err != nil || s.cfg.Revoked(r.login) != nil {
 				return
 			}
 		}
@@ -190,7 +193,7 @@ func (s *Server) admit(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	r.who = credential.Principal()
+	r.login, r.who = credential, credential.Principal()
 	limit := api.MaxRequest + maxSmallFrame
 	if r.method == jobapi.Verb {
 		limit = wire.MaxFrame
@@ -219,6 +222,9 @@ func (s *Server) identify(ctx context.Context, r *request) error {
 	ctx, cancel := context.WithTimeout(ctx, syncLimit)
 	defer cancel()
 	if err := s.cfg.State.Sync(ctx); err != nil {
+		return err
+	}
+	if err := s.cfg.Revoked(r.login); err != nil {
 		return err
 	}
 	var u state.User

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
@@ -39,7 +40,8 @@ type LoginsConfig struct {
 // Logins holds the credentials of a client node's users. A user spends an invitation for a credential, which the
 // node saves and renews. Only storage nodes decide that a login has ended, because this machine's clock may be wrong.
 type Logins struct {
-	cfg LoginsConfig
+	early atomic.Bool // see RenewEarly
+	cfg   LoginsConfig
 
 	changing sync.Mutex // held while by and a file change together; taken before mu
 	mu       sync.Mutex
@@ -282,6 +284,9 @@ func (lg *Logins) Run(ctx context.Context) error {
 	return nil
 }
 
+// RenewEarly makes the next Renew include the credentials that are not due.
+func (lg *Logins) RenewEarly() { lg.early.Store(true) }
+
 // Renew renews the credentials that have less than half of their lifetime left.
 func (lg *Logins) Renew(ctx context.Context) {
 	var renewing sync.WaitGroup
@@ -289,9 +294,10 @@ func (lg *Logins) Renew(ctx context.Context) {
 	if len(lg.cfg.Tracker.Reachable()) == 0 {
 		return
 	}
+	early := lg.early.Swap(false)
 	for uid, l := range lg.all() {
 		left := time.Duration(l.Credential.Expires - lg.cfg.Tracker.ClusterTime().UnixNano())
-		if left > principal.Validity/2 || left > 0 && l.Credential.Expires == l.Credential.Renewable || time.Since(l.tried) < renewRetry {
+		if !early && (left > principal.Validity/2 || left > 0 && l.Credential.Expires == l.Credential.Renewable) || time.Since(l.tried) < renewRetry {
 			continue
 		}
 		trying := &Login{Proof: l.Proof, Credential: l.Credential, tried: time.Now()}

@@ -21,20 +21,32 @@ type Keys struct {
 	View   func() state.View
 }
 
-// Current returns the secret, and whether it was ever replaced. If the cluster state is unreadable, it returns a
-// random one, with which every check fails.
-func (k Keys) Current() (secret pki.Secret, replaced bool) {
+// read returns the secret, and the revision of its last replacement or 0.
+func (k Keys) read() (pki.Secret, uint64, error) {
 	if k.View == nil {
-		return secret, false
+		return pki.Secret{}, 0, nil
 	}
-	switch o, err := k.View().Object(state.KeySaltObject, objectName); {
-	case errs.Has(err, errs.NotFound):
-		return k.Master, false
-	case err == nil:
-		return k.Master.Derive("replaced secret", o.Value), true
+	o, err := k.View().Object(state.KeySaltObject, objectName)
+	if errs.Has(err, errs.NotFound) {
+		return k.Master, 0, nil
 	}
-	rand.Read(secret[:])
-	return secret, true
+	return k.Master.Derive("replaced secret", o.Value), o.Mod, err
+}
+
+// Current returns the secret, and whether it was ever replaced. If the cluster state is unreadable, it returns a
+// random one, which matches nothing.
+func (k Keys) Current() (pki.Secret, bool) {
+	secret, version, err := k.read()
+	if err != nil {
+		rand.Read(secret[:])
+	}
+	return secret, version != 0 || err != nil
+}
+
+// Version changes with each replacement.
+func (k Keys) Version() (uint64, error) {
+	_, version, err := k.read()
+	return version, err
 }
 
 // Secret returns the first result of Current.
@@ -45,8 +57,9 @@ func (k Keys) Secret() pki.Secret {
 
 // Check refuses a verified credential that was issued before the last replacement, or by a node removed before it.
 func (k Keys) Check(c *principal.Credential) error {
-	if secret, replaced := k.Current(); replaced {
-		return c.CheckBinding(secret)
+	secret, version, err := k.read()
+	if err != nil || version == 0 {
+		return err
 	}
-	return nil
+	return c.CheckBinding(secret)
 }

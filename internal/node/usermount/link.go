@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/unum-os/unum/internal/auth/principal"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -22,11 +23,12 @@ type link struct {
 	user   *User
 	ended  func() bool
 	timeAt func(context.Context, ids.Node) (time.Time, error)
+	renew  func()
 }
 
 // Link returns the endpoint through which a user's file system calls the storage nodes.
 func (sv *Service) Link(ep remote.RPC, u *User) remote.RPC {
-	return link{ep, sv.cfg.Log, u, sv.Ended, sv.cfg.Tracker.TimeAt}
+	return link{ep, sv.cfg.Log, u, sv.Ended, sv.cfg.Tracker.TimeAt, sv.cfg.Logins.RenewEarly}
 }
 
 func (l link) Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) ([]byte, error) {
@@ -34,6 +36,10 @@ func (l link) Call(ctx context.Context, to ids.Node, method string, req any, dat
 		return nil, errs.E(errs.Unavailable, "", "", "the login of %s has ended", l.user.Name).WithRemedy("unum login")
 	}
 	reply, err := l.RPC.Call(ctx, to, method, req, data, resp)
+	if principal.IsUnbound(err) { // the renewal ends the login, unless that node was only behind
+		l.renew()
+		return nil, errs.E(errs.Unavailable, "", "", "%s", errs.Line(err)).WithRemedy("unum login")
+	}
 	switch strings.TrimPrefix(method, server.UntrustedPrefix) {
 	case server.MethodOpen, server.MethodRenew, server.MethodRenewSet:
 		return reply, err // a session retries by itself

@@ -33,8 +33,8 @@ func TestRefusalIsFinalOnlyWithAValidCredential(t *testing.T) {
 	} {
 		u := &User{}
 		u.renew(&access.Login{Proof: []byte("latest"), Credential: &principal.Credential{Expires: 100}})
-		l := link{refusing{}, slog.New(slog.DiscardHandler), u, func() bool { return false },
-			func(context.Context, ids.Node) (time.Time, error) { return time.Unix(0, c.now), nil }}
+		l := link{RPC: refusing{}, log: slog.New(slog.DiscardHandler), user: u, ended: func() bool { return false },
+			timeAt: func(context.Context, ids.Node) (time.Time, error) { return time.Unix(0, c.now), nil }}
 		envelope := wire.MustMarshal(server.Envelope{Proof: []byte(c.sent)})
 		if _, err := l.Call(t.Context(), 1, server.UntrustedPrefix+server.MethodApply, nil, envelope, nil); errs.ClassOf(err) != c.want {
 			t.Errorf("%s: %v, want class %v", name, err, c.want)
