@@ -1,6 +1,6 @@
 // Package openid is the client of an OpenID Connect provider: the device flow (RFC 8628), and refresh tokens.
 //
-// Class Unauthorized means that the provider has refused the user for good. Any other failure may pass, and must not
+// Class Unauthorized means that the provider has refused the user permanently. Any other failure may pass, and must not
 // end a login.
 package openid
 

@@ -283,7 +283,7 @@ func (u *Update) leave(s *step) error {
 	return u.Files.Rename(u.ctx, dir, name, aside.Ino, number)
 }
 
-// putBack names a file that was set aside.
+// putBack names a file that was moved to Aside.
 func (u *Update) putBack(s *step) error {
 	dir, name, err := u.enter(s.Path)
 	if err != nil {
