@@ -448,7 +448,8 @@ func TestPlantedFaultsAreCut(t *testing.T) {
 				return
 			}
 			rng := rand.New(rand.NewPCG(seed, 2))
-			for tries := 1; tries <= 200; tries++ {
+			for tries := 1; tries <= 600; tries++ {
+				sc.seed = rng.Uint64() // otherwise another crash at the same operation would lose the same writes
 				k := 1 + rng.Int64N(whole.ops)
 				if got, err := sc.play(disk.Fault{At: k}); err != nil {
 					t.Logf("found by run %d, at operation %d of %d (%s): %.300v", tries, k, whole.ops, got.fired, err)
