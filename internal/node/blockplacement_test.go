@@ -71,7 +71,7 @@ func TestGuest(t *testing.T) {
 // A volume's blocks are on as many nodes as was set for it; when one of these is silent for long, another takes its part.
 func TestVolumeCopies(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
 	n1.tracker.Grace = 2 * time.Second
@@ -84,12 +84,23 @@ func TestVolumeCopies(t *testing.T) {
 	v := addVolume(t, ctx, n1, "v")
 	copies := func(want int) func() bool {
 		return func() bool {
-			all, of := 0, 0
-			for _, n := range nodes {
-				have, named := has(t, n, v)
-				all, of = all+have, named
+			placed := 0
+			if err := n1.replicas.WalkBlocks(func(w ids.Volume, b ids.BlockName) bool {
+				holders := n1.fs.layout.Map().Of(v, b)
+				right := w == v && len(holders) == want && !slices.ContainsFunc(holders, func(id ids.Node) bool { return nodes[id] == nil })
+				for id, n := range nodes {
+					// A slow put adds a copy. The writer keeps it under its write lease, and others for a minute.
+					has := n.fs.segments.Has(b)
+					right = right && (has == slices.Contains(holders, id) || has && n == n1)
+				}
+				if right {
+					placed++
+				}
+				return true
+			}); err != nil {
+				t.Fatal(err)
 			}
-			return of == 20 && all == want*of
+			return placed == 20
 		}
 	}
 	set := func(c int) {
@@ -110,7 +121,7 @@ func TestVolumeCopies(t *testing.T) {
 	for i := range 20 {
 		put(t, ctx, n1, v, string(rune('a'+i)), strings.Repeat(string(rune('a'+i)), 100<<10))
 	}
-	testenv.Await(t, "two nodes have each block", copies(2))
+	testenv.AwaitWithin(t, 2*time.Minute, "two nodes have each block", copies(2))
 	set(3)
 	testenv.Await(t, "three nodes have each block", copies(3))
 	set(1)

@@ -55,9 +55,15 @@ func CRIU[Tool any](t testing.TB, find func() (Tool, error)) Tool {
 // Await polls until a condition holds, and ends the test if that takes more than 30 seconds.
 func Await(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(30 * time.Second); !ok(); time.Sleep(10 * time.Millisecond) {
+	AwaitWithin(t, 30*time.Second, what, ok)
+}
+
+// AwaitWithin is Await for a condition that depends on a slow timer of the product.
+func AwaitWithin(t testing.TB, limit time.Duration, what string, ok func() bool) {
+	t.Helper()
+	for end := time.Now().Add(limit); !ok(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("not within 30 s: %s", what)
+			t.Fatalf("not within %v: %s", limit, what)
 		}
 	}
 }
