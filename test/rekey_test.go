@@ -29,7 +29,8 @@ func TestRekey(t *testing.T) {
 	}
 	c.must("n1", issue)
 	c.failsWith("n1", asUID(anaUID, "UNUM rekey --yes"), "administrator")
-	c.succeeds("n1", "UNUM rekey | grep 'Access keys revoked: 1'")
+	c.succeeds("n1", "UNUM rekey | grep 'Access keys to revoke: 1'")
+	c.prints("n1", "UNUM rekey >/dev/null 2>&1; echo $?", "125")
 	allWork()
 
 	// A writer waits for the next login, and loses nothing.

@@ -35,7 +35,7 @@ func TestFlocking(t *testing.T) {
 	c.failsWith("n1", asAna("cd /unum; UNUM submit --sites any true"), "cannot reach")
 	c.failsWith("n1", asAna("UNUM submit --sites c true"), "no site")
 
-	c.must("n1", asAna(`printf '%s\n' '#!/bin/sh' 'echo $(hostname; id -u; pwd; cat /unum/own 2>/dev/null) $UNUM_JOB; UNUM ps 2>/dev/null; exit 7' > job.sh`))
+	c.must("n1", asAna(`printf '%s\n' '#!/bin/sh' 'echo $(hostname; id -u; pwd; cat ../own 2>/dev/null) $UNUM_JOB; UNUM ps 2>/dev/null; exit 7' > job.sh`))
 	job := c.flock("--out out.%j job.sh")
 	c.prints("n1", "UNUM wait "+job+" 2>/dev/null; echo $? $(cat /unum/v/out."+job+")", "7 n2 2000 /unum/v "+job)
 
@@ -57,7 +57,9 @@ func TestFlocking(t *testing.T) {
 	c.must("n2", "! pgrep -u 2000 && UNUM usage | grep -E 'guest|2000'")
 	c.must("n1", "UNUM usage | grep -E '^TOTAL +2 '")
 
-	c.must("n1", "UNUM volume create inner --at /unum/v/inner")
+	job = c.flock("sh -c 'test ! -e /unum/w/done'")
+	c.succeeds("n1", "UNUM why "+job+" | grep '/unum/w.*would not see'")
+	c.must("n1", "UNUM kill "+job+" && UNUM volume create inner --at /unum/v/inner")
 	job = c.flock("true")
 	c.succeeds("n1", "UNUM why "+job+" | grep 'would not see volume inner'")
 	c.must("n1", "UNUM kill "+job+" && UNUM volume delete inner")

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // Site a has the volume v and the user ana, who is guest at site b.
@@ -64,8 +65,7 @@ func TestRemoteVolumeUnderFaults(t *testing.T) {
 	c := up(t, 3, "--sites", "2")
 	c.federate("n1", "n4")
 	submit := func(node, script string) string {
-		c.must("n1", "cat > /unum/v/"+node+".sh <<'END'\n"+script+"\nEND")
-		return strings.TrimSpace(c.must(node, asGuest("UNUM run -d --root here --on "+node+" sh -e "+node+".sh")))
+		return strings.TrimSpace(c.must(node, asGuest("UNUM run -d --root here --on "+node+" sh -ec '"+script+"'")))
 	}
 	job := submit("n5", `exec 3>count; i=0; until test -e stop; do echo $((i+=1)) >&3; sleep 0.1; done; echo $i`)
 	grows := func() {
@@ -74,18 +74,24 @@ func TestRemoteVolumeUnderFaults(t *testing.T) {
 		c.succeeds("n2", "test $(wc -l < /unum/v/count) -gt "+c.must("n2", "wc -l < /unum/v/count"))
 	}
 	grows()
+	locker := submit("n5", "flock held sh -c \"touch holding; sleep 600\"")
+	c.succeeds("n2", "test -e /unum/v/holding")
 	for _, node := range []string{"n5", c.stateLeader("n1"), "n4"} {
 		c.lab("restart", node)
 		grows()
 	}
-	bystander := submit("n6", `exec 3>other; until test -e stop; do echo >&3; sleep 0.1; done`)
-	c.must("n6", asGuest("flock lock sleep 600 >/dev/null 2>&1 </dev/null &"))
+	bystander := submit("n5", `exec 3>other; until test -e stop; do echo >&3; sleep 0.1; done`) // younger than its daemon
+	c.must("n5", asGuest("flock lock sleep 600 >/dev/null 2>&1 </dev/null &"))
 	c.succeeds("n2", "test -s /unum/v/other && test -e /unum/v/lock && ! flock -n /unum/v/lock true")
 	c.lab("cut", "n1,n2,n3", "n4,n5,n6")
 	c.must("n5", asUID(guestUID, "cd /; UNUM run --on n5 true")+" && echo local > /unum/f && sync /unum/f")
 	c.must("n2", "tail -1 /unum/v/count > /unum/v/f && sync /unum/v/f") // a reader must not cost the job its work
 	c.must("n2", "flock /unum/v/lock true")                             // nor must the loss of another program's lock
+	c.must("n2", "flock /unum/v/held true")
 	c.lab("heal")
+	grows()
+	c.failsWith("n6", "UNUM wait "+locker, "volume v of site a") // a later daemon still knows whose lock it was
+	c.lab("restart", "n5")                                       // and whom the loss has spared
 	grows()
 	c.must("n6", asGuest("touch stop; UNUM wait "+bystander+"; UNUM wait "+job))
 	c.must("n3", "seq "+strings.TrimSpace(c.must("n6", "UNUM logs "+job))+" | cmp - /unum/v/count")
@@ -103,6 +109,29 @@ func TestRemoteVolumeUnderFaults(t *testing.T) {
 	c.succeeds("n6", asUID(guestUID, "UNUM lost list | grep 'volume v of site a'"))
 	c.failsWith("n6", "touch /run/end; UNUM wait "+job, "volume v of site a")
 	c.must("n6", "UNUM lost restore 1 --to /run/saved; grep -r precious /run/saved")
+}
+
+// A restore would repeat the job's changes at the other site.
+func TestRemoteChangePreventsRestore(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
+	testenv.CRIU(t, criu.Find)
+	c := moves{up(t, 1, "--sites", "2")}
+	c.federate("n2", "n1")
+	c.must("n2", asAna("echo 0 > log"))
+	for i, use := range []string{"cat ", "echo 1 >> "} {
+		job := strings.TrimSpace(c.must("n1", asUID(guestUID, fmt.Sprintf(
+			"cd /unum; UNUM run -d sh -ec 'until test -e /run/go%d; do sleep 0.1; done; %s/log; echo used; sleep 600'", i, use+remoteV))))
+		c.must("n1", fmt.Sprint("UNUM checkpoint ", job, " && touch /run/go", i))
+		c.succeeds("n1", "UNUM logs "+job+" | grep used")
+		c.must("n1", "UNUM kill "+job+" && ! UNUM wait "+job)
+		if i == 0 {
+			c.restore(job)
+		} else {
+			c.failsWith("n1", "UNUM restore "+job, "changed volume v of site a")
+		}
+	}
+	c.prints("n2", "echo $(cat /unum/v/log)", "0 1")
 }
 
 func TestRemoteVolumeBehaves(t *testing.T) {

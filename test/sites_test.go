@@ -77,7 +77,7 @@ func TestMirror(t *testing.T) {
 	c.must("n2", "UNUM volume promote v && echo new > /unum/v/new && UNUM site grant a --volume v --mirror")
 	c.must("n1", "echo late > /unum/v/late; rm /unum/v/d/moved")
 	c.failsWith("n1", "UNUM volume mirror b:v", "--demote")
-	c.prints("n1", "UNUM volume mirror b:v --demote >/dev/null && cat /unum/v/.snapshot/demoted-*/late", "late")
+	c.prints("n1", "UNUM volume mirror b:v --demote >/run/said 2>&1 && grep -q backups /run/said && cat /unum/v/.snapshot/demoted-*/late", "late")
 	c.sameTree("n1", "/unum/v", c.treeOf("n2", "/unum/v"))
 	if n := c.received("n1"); n == 0 || n > 100_000 {
 		t.Errorf("the former source has received %d bytes", n)

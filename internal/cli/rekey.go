@@ -21,7 +21,7 @@ and port rights. It revokes all access keys and join tokens, and lists the secre
 change. Jobs and the files on servers stay available, but users of laptops must log in again, and
 programs must open their groups and ports again. Rights in queued messages and pending calls fail too.
 
-Without --yes, it only describes the changes, and exits with status 1.`,
+Without --yes, it only describes the changes, and exits with status 125.`,
 		Example: "  sudo unum remove n3\n  sudo unum rekey --yes",
 	}
 	yes := cmd.Flags().BoolP("yes", "y", false, "make the changes")
@@ -36,8 +36,12 @@ Without --yes, it only describes the changes, and exits with status 1.`,
 				"replace the authority on clients of shares, the console and HTTPS (unum share certificate)",
 				"create new logins on laptops, access keys and port rights; unum port revoke removes the old rights",
 			}, r.Steps...)
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "New keys for: %s\nAccess keys revoked: %d\nJoin tokens revoked: %d\nAfterwards:\n  %s\n",
-				strings.Join(r.Nodes, ", "), r.AccessKeys, r.JoinTokens, strings.Join(steps, "\n  "))
+			verb := "revoked"
+			if !*yes {
+				verb = "to revoke"
+			}
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "New keys for: %s\nAccess keys %s: %d\nJoin tokens %s: %d\nAfterwards:\n  %s\n",
+				strings.Join(r.Nodes, ", "), verb, r.AccessKeys, verb, r.JoinTokens, strings.Join(steps, "\n  "))
 			if !*yes {
 				return errs.E(errs.Busy, "", "", "nothing has been changed yet").WithRemedy("if you trust those nodes: sudo unum rekey --yes")
 			}

@@ -143,10 +143,10 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 		Members: n.catalog.StorageNodes, Used: f.space.Used, Storing: f.layout.Writable, Log: n.part("fileclient"), Patience: n.filePatience,
 		Fenced:     func() { n.fs.remote.Fenced() },
 		Contention: &f.contention, SetAside: f.lostChanges.Keep, Evict: func(why string) { f.rollback.Lost(); n.job.manager.Evict(why) }}, n.catalog.FindVolume)
-	n.openRemoteVolumes()
 	f.direct = inproc.New(f.tree)
 	f.rollback = rollback.New(rollback.Config{Self: n.id, Venus: f.tree, Direct: f.direct, FS: cfg.FS, File: dir.Join(datadir.FileFollowed),
 		Mount: cfg.Mount, Entry: n.catalog.MountEntry, SetAside: f.lostChanges.Put, Log: n.part("rollback")})
+	n.openRemoteVolumes()
 	f.disks = hostfs.New(hostfs.Config{RPC: n.ep, First: procfs.Disks, Down: n.tracker.Down, Patience: n.catalog.Patience})
 	f.views = hostfs.NewViews(f.disks, cfg.Socket+".views", owner, n.part("views"))
 	f.volumes = volumes.NewService(volumes.ServiceConfig{

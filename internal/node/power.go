@@ -14,7 +14,7 @@ func (n *Node) openPower(*cleanup) error {
 	n.svc.power = power.New(power.Config{
 		Machine: power.Machine(n.cfg.Power), Self: n.id, Log: n.part("power"), Clock: n.cfg.Clock, RPC: n.ep, State: n.state,
 		Cluster: n.catalog, Peers: n.tracker, Callers: n.callers, Manager: j.manager, Home: j.home, Drainer: j.drainer, Queue: j.queue,
-		Files: f.tree, Voters: n.allVoters, Secure: jobFiles{f.tree, f}.Secure,
+		Files: f.tree, Remote: f.remote, Voters: n.allVoters, Secure: jobFiles{f.tree, f}.Secure,
 	})
 	j.home.SetSleepers(n.svc.power)
 	j.queue.SetSleepers(n.svc.power)

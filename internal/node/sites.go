@@ -38,12 +38,12 @@ func (n *Node) openLinks() {
 	s.files = sitefiles.New(sitefiles.Config{RPC: n.ep, State: n.state, Replicas: n.replicas, Sites: s.links, Gate: n.gate})
 }
 
-// openRemoteVolumes follows the file system client.
+// openRemoteVolumes follows the file system client and the rollback logs.
 func (n *Node) openRemoteVolumes() {
 	f, s := &n.fs, &n.sites
 	f.remote = sitefs.New(sitefs.Config{Self: n.id, Log: n.part("sitefs"), Memory: f.kept.Memory, Authors: f.tree.Authors(), Current: f.tree.Ready,
 		Blocks: sitefs.NewSharedCache(f.cache, n.ep, n.tracker.LiveStores), Patience: n.filePatience, Save: f.lost.Keep, Call: s.links.Call,
-		UserName: n.userName, Group: n.primaryGroup,
+		UserName: n.userName, Group: n.primaryGroup, Irreversible: f.rollback.Irreversible,
 		Links: func() map[string]ids.Link {
 			all, _ := s.links.Linked()
 			byName := map[string]ids.Link{}

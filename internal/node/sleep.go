@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 
 	"github.com/unum-os/unum/internal/sys/logind"
 )
@@ -16,7 +17,11 @@ func (n *Node) inhibitSleep(ctx context.Context) error {
 			}
 			return ""
 		},
-		BeforeSleep: n.fs.tree.Settle})
+		BeforeSleep: func(ctx context.Context) error {
+			remote := make(chan error, 1) // a stalled volume must not use up the time of the others
+			go func() { remote <- n.fs.remote.Flush(ctx) }()
+			return errors.Join(n.flush(ctx), <-remote)
+		}})
 }
 
 // delayClientSleep sends a client's changes to the cluster before the machine suspends.

@@ -2,9 +2,7 @@ package principal
 
 import (
 	"fmt"
-	"time"
 
-	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 )
@@ -48,7 +46,7 @@ func (p Principal) Valid() bool {
 // says: it vouches for its users, and hands on what it has checked itself.
 // Another node may speak for itself, and for a user whose proof it shows.
 // Errors are of class Unauthorized.
-func Believe(from ids.Node, trusted bool, claim Principal, proof Proof, trust *pki.Trust, now time.Time) error {
+func Believe(from ids.Node, trusted bool, claim Principal, proof Proof, verify func(ids.Node, Proof) (*Credential, error)) error {
 	switch {
 	case !claim.Valid():
 		return refuse(Malformed, claim.String(), "the request names no caller")
@@ -62,7 +60,7 @@ func Believe(from ids.Node, trusted bool, claim Principal, proof Proof, trust *p
 		return refuse(Missing, claim.String(), "%v is not trusted to identify its users", from).
 			WithRemedy("unum login")
 	}
-	c, err := Verify(trust, proof, from, now)
+	c, err := verify(from, proof)
 	if err != nil {
 		return err
 	}

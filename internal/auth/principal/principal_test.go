@@ -275,7 +275,7 @@ func TestDoor(t *testing.T) {
 		{4, false, Principal{Node: 4, UID: 1000, User: "ana"}, p, begin, OtherNode},
 		{3, false, Principal{Node: 1, UID: 1000, User: "ana"}, p, begin, OtherNode},
 	} {
-		err := Believe(v.from, v.trusted, v.claim, v.proof, ca.Trust(), v.at)
+		err := Believe(v.from, v.trusted, v.claim, v.proof, func(n ids.Node, p Proof) (*Credential, error) { return Verify(ca.Trust(), p, n, v.at) })
 		if v.want == "" && err != nil || v.want != "" && (!errors.Is(err, v.want) || !errs.Has(err, errs.Unauthorized)) {
 			t.Errorf("%d: %v from n%d: got %v, want %q", i, v.claim, v.from, err, v.want)
 		}

@@ -64,6 +64,9 @@ update the mirror now. Earlier states are in the mirror's .snapshot directory.`,
 			_, err := c.Mirrors.Set(ctx, &req)
 			return err
 		})
+		if err == nil && req.Demote {
+			fmt.Fprintf(cmd.ErrOrStderr(), "unum: warning: this cluster's backups, shares and laptops do not include a mirror; set them up at site %s\n", req.Site)
+		}
 		if err != nil || noWait {
 			return err
 		}

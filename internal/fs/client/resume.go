@@ -196,9 +196,9 @@ func (bl *backlog) redo(b []byte, author *authors.Author) {
 }
 
 // lastLoss returns when an earlier process last lost changes in any volume, or 0.
-func lastLoss(m *fusefs.Memory) (at clock.Instant) {
+func lastLoss(m *fusefs.Memory, remote bool) (at clock.Instant) {
 	for s := range m.Slots() {
-		if v, _ := ids.Group(s[session.SlotGroup].Load()).Volume(); s[0].Load() == slotSession && !v.Remote() {
+		if v, _ := ids.Group(s[session.SlotGroup].Load()).Volume(); s[0].Load() == slotSession && v.Remote() == remote {
 			at = max(at, clock.Instant(s[session.SlotLostAt].Load()))
 		}
 	}

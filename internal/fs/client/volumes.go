@@ -53,12 +53,12 @@ var _ vfs.Tree = (*Tree)(nil)
 // not know yet.
 func NewTree(cfg Config, find func(ctx context.Context, v ids.Volume) error) *Tree {
 	if cfg.authors = authors.NewRegistry(cfg.Memory, slotAuthors); cfg.Remote {
-		cfg.authors = authors.NewRegistry(nil, slotAuthors) // those slots are the other Tree's
+		cfg.authors = authors.NewRegistry(cfg.Memory, slotAuthors+authors.SlotKinds) // both Trees share the memory
 	}
 	cfg.renewer = session.NewRenewer(cfg.Peers)
 	cfg.totals = &cacheTotals{}
 	t := &Tree{cfg: cfg, find: find, count: newCounts(), active: map[*Client]context.CancelFunc{}}
-	cfg.authors.Restore(lastLoss(cfg.Memory), t.restore)
+	cfg.authors.Restore(lastLoss(cfg.Memory, cfg.Remote), t.restore)
 	cfg.authors.Doubt(cfg.Lost)
 	if t.root = t.at(ids.RootInode); t.root == nil {
 		if t.root = t.newClient(0, nil); cfg.Remote {

@@ -85,6 +85,7 @@ const (
 	SlotPast    = 2 // the number by which a snapshot is shown (package snapshot)
 	SlotAliases = 3 // the first of four kinds that belong to package sessionfs
 	SlotRemote  = 7 // the number by which another site's volume is shown (package sitefs)
+	SlotWriter  = 8 // a job that has changed such a volume
 	SlotOthers  = 16
 )
 

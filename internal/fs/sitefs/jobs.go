@@ -6,25 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"syscall"
-	"time"
-
-	"github.com/unum-os/unum/internal/base/patience"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
-
-// writer is a job that has changed or locked files of a mount. Only such a job depends on the other site.
-type writer struct {
-	author *authors.Author // as the remote volumes know it
-	since  clock.Instant
-	ended  time.Time // when a sweep first found it so
-}
-
-// writerKept exceeds the time between the end of a job and the start of its last flush.
-const writerKept = 2*patience.Max + time.Hour
 
 func (m *mount) changing(ctx context.Context, onlyLock bool) error {
 	switch {
@@ -36,24 +23,15 @@ func (m *mount) changing(ctx context.Context, onlyLock bool) error {
 	if origin, ok := ctx.Value(vfs.OriginKey{}).(vfs.Origin); ok {
 		if a := m.s.cfg.Authors.Of(origin.Thread()); a != authors.Outside {
 			if _, known := m.writers.Load(a); !known {
-				m.writers.LoadOrStore(a, &writer{author: m.s.files.Authors().Of(origin.Thread()), since: clock.Now()})
+				m.addWriter(a, m.s.files.Authors().Of(origin.Thread()), clock.Now())
 			}
-			return a.Check()
+			if err := a.Check(); err != nil || onlyLock {
+				return err
+			}
+			return cmp.Or(m.s.cfg.Irreversible(origin, m), a.Check()) // the job may have been replaced during the wait
 		}
 	}
 	return nil
-}
-
-func (m *mount) forgetEnded() {
-	for a, value := range m.writers.Range {
-		switch w := value.(*writer); {
-		case !a.(*authors.Author).Ended():
-		case w.ended.IsZero():
-			w.ended = time.Now()
-		case time.Since(w.ended) > writerKept:
-			m.writers.Delete(a)
-		}
-	}
 }
 
 // JobEnded is client.Tree.JobEnded. The remote volumes have their own authors, so that no site can make the local ones refuse a change.
@@ -63,7 +41,7 @@ func (s *Service) JobEnded(j authors.Job, unlist func()) { s.files.JobEnded(j, u
 func (s *Service) SecureJob(ctx context.Context, job *authors.Author, uid uint32, began clock.Instant) error {
 	for _, m := range s.mounts() {
 		var err error
-		if began < s.started && m.inherited && m.uid == uid { // it may have written under the previous daemon
+		if began < s.started && m.inherited && m.uid == uid && (m.unknownWriters || job.Sandbox() == 0) { // it may have written under the previous daemon
 			err = m.secure(ctx, began)
 		}
 		if value, wrote := m.writers.Load(job); wrote && err == nil {
@@ -72,7 +50,7 @@ func (s *Service) SecureJob(ctx context.Context, job *authors.Author, uid uint32
 				err = nil
 			}
 			if err = cmp.Or(err, w.author.Check()); err == nil && job.Ended() {
-				m.writers.Delete(job)
+				m.removeWriter(job)
 			}
 		}
 		if err != nil {
@@ -95,6 +73,9 @@ func (m *mount) secure(ctx context.Context, since clock.Instant) error {
 }
 
 func (m *mount) spared(w *writer) bool {
+	if w.author.Job() == nil {
+		_, _ = m.s.files.Authors().Running() // after an error the job stays unknown
+	}
 	j := w.author.Job()
 	return j != nil && !j.Opaque && m.s.files.Authors().Spared(w.author, w.since)
 }
@@ -114,10 +95,11 @@ func (m *mount) evict(why string) {
 func (s *Service) Fenced() {
 	for _, m := range s.mounts() {
 		pending := !s.files.Flushed(m.number)
-		suspect := pending && m.inherited
-		for key := range m.writers.Range {
+		suspect := pending && m.unknownWriters
+		for key, w := range m.writers.Range {
 			a := key.(*authors.Author)
-			suspect = suspect || a.Check() != nil || pending && a.Ended()
+			orphan := w.(*writer).since < s.started && a.Job() == nil // it may have ended while no daemon ran
+			suspect = suspect || a.Check() != nil || pending && (a.Ended() || orphan)
 		}
 		if suspect {
 			s.files.Abandon(m.number, "jobs were replaced while this node was unresponsive")

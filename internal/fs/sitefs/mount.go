@@ -38,7 +38,8 @@ type mount struct {
 	storage        *remote.Remote
 	tree           func() vfs.Tree
 	writers        sync.Map // *authors.Author to *writer
-	inherited      bool     // so some of its writers are unknown
+	inherited      bool     // from the previous daemon
+	unknownWriters bool     // some of that daemon's are missing from writers
 	drop           sync.Once
 }
 

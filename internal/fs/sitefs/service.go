@@ -4,13 +4,14 @@
 // client serves it, as on a client node. Messages are renumbered and validated where they enter the link.
 //
 // Invariants: no message of a site can name an inode outside its mount. The client.Tree here is not that of the local volumes, so their
-// flushes never wait for a site. Mounts and their pending changes survive a daemon restart, and a number is never reused.
+// flushes never wait for a site. Mounts, their writers and their pending changes survive a daemon restart, and a number is never reused.
 package sitefs
 
 import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
@@ -51,6 +52,8 @@ type Config struct {
 	Group    func(uid uint32) uint32
 	// Current reports whether this node knows that none of its jobs has been replaced.
 	Current func() bool
+	// Irreversible precedes each change by a job, because no checkpoint can roll it back.
+	Irreversible func(by vfs.Origin, where fmt.Stringer) error
 }
 
 // Service has a node's mounts.
@@ -68,9 +71,13 @@ type Service struct {
 // New continues with the mounts of the previous daemon.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, callbacks: map[string]handler{}, started: clock.Now(), byNumber: map[ids.Volume]*mount{}, live: map[mountKey]*mount{}}
+	var writers []*fusefs.Slot
 	for slot := range cfg.Memory.Slots() {
-		if slot[0].Load() == fusefs.SlotRemote {
+		switch slot[0].Load() {
+		case fusefs.SlotRemote:
 			s.add(slot).inherited = true
+		case fusefs.SlotWriter:
+			writers = append(writers, slot)
 		}
 	}
 	s.files = client.NewTree(client.Config{Remote: true, Self: cfg.Self, Peers: peers{s}, Memory: cfg.Memory, Log: cfg.Log, Patience: cfg.Patience,
@@ -83,6 +90,7 @@ func New(cfg Config) *Service {
 			}
 		}}, s.find)
 	s.files.Authors().Jobs = func() ([]authors.Job, bool) { return cfg.Authors.Jobs() } // that is set later
+	s.restoreWriters(writers)
 	return s
 }
 
@@ -196,6 +204,12 @@ func (s *Service) mountNamed(ctx context.Context, link ids.Link, uid uint32, nam
 func (s *Service) Flush(ctx context.Context) error {
 	return errs.Wrap(s.files.Settle(ctx), "flush the changes to other sites", "")
 }
+
+// InUse reports whether programs have remote files open.
+func (s *Service) InUse() bool { return s.files.InUse() }
+
+// ReleaseLeases keeps other sites from waiting for this node while it sleeps.
+func (s *Service) ReleaseLeases(ctx context.Context) { s.files.ReleaseLeases(ctx) }
 
 // SetKernel precedes Run.
 func (s *Service) SetKernel(k client.Kernel) { s.files.SetKernel(kernel{k, s}) }

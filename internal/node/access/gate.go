@@ -100,11 +100,7 @@ func (gt *Gate) Authenticate(ctx context.Context, from ids.Node, who principal.P
 		return false, gt.Refuse(ctx, who, what, from, errs.E(errs.Unauthorized, what, from.String(), "it is no member any more"))
 	}
 	stores = m.Role == state.RoleStore
-	err = principal.Believe(from, stores, who, proof, gt.cfg.Holder.Trust(), gt.cfg.Clock.Wall())
-	if err == nil && !stores && !who.System {
-		_, err = gt.Verify(from, proof)
-	}
-	if err != nil {
+	if err := principal.Believe(from, stores, who, proof, gt.Verify); err != nil {
 		return stores, gt.Refuse(ctx, who, what, from, err)
 	}
 	return stores, nil

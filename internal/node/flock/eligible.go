@@ -110,7 +110,7 @@ func (s *Service) copyFor(ctx context.Context, to *sites.Link, sub *queuestate.S
 	if c.Visit.Binds, err = s.bindsFor(ctx, to, &l); err == nil && sub.Script != "" {
 		c.Script, err = s.cfg.Queue.Script(ctx, sub)
 	}
-	return c, err
+	return c, cmp.Or(err, c.checkPaths())
 }
 
 // bindsFor returns the needed volumes, and as many of the site's others as can be shown beside them.

@@ -29,6 +29,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/sitefs"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/dispatch"
 	"github.com/unum-os/unum/internal/job/queueserver"
@@ -80,6 +81,7 @@ type Config struct {
 	Drainer *dispatch.Drainer
 	Queue   *queueserver.Server
 	Files   *client.Tree
+	Remote  *sitefs.Service
 
 	// Voters lists the nodes that vote in any group.
 	Voters func() []ids.Node

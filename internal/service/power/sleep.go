@@ -188,7 +188,7 @@ func (s *Service) duty(ctx context.Context) string {
 
 // localUse says what other programs are doing on a node without jobs.
 func (s *Service) localUse() string {
-	if s.cfg.Files.InUse() {
+	if s.cfg.Files.InUse() || s.cfg.Remote.InUse() {
 		return "its programs have shared files open"
 	}
 	if l, _ := s.cfg.Peers.Load(s.cfg.Self); l.Used*l.CPUs > busyCPUs {
@@ -241,10 +241,11 @@ func (s *Service) release(ctx context.Context) string {
 	if why := s.duty(ctx); why != "" {
 		return why
 	}
-	if err := s.cfg.Secure(ctx, clock.Now()); err != nil {
+	if err := cmp.Or(s.cfg.Secure(ctx, clock.Now()), s.cfg.Remote.Flush(ctx)); err != nil {
 		return "it cannot flush its writes: " + errs.Line(err)
 	}
 	s.cfg.Files.ReleaseLeases(ctx)
+	s.cfg.Remote.ReleaseLeases(ctx)
 	if tasks, err := s.tasks(); len(tasks)+len(s.cfg.Manager.Jobs()) > 0 || err != nil {
 		return "it has jobs"
 	}

@@ -1,6 +1,9 @@
 package authors
 
 import (
+	"maps"
+	"slices"
+
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -13,6 +16,9 @@ const (
 	slotRegistry = iota // its presence says that the other slots are complete
 	slotAuthor
 	slotUse
+
+	// SlotKinds is how many kinds a registry uses.
+	SlotKinds
 )
 
 // Their words.
@@ -108,6 +114,34 @@ func (r *Registry) release(a *Author) {
 		r.memory.Free(a.slot)
 		a.slot = nil
 	}
+}
+
+// Retain keeps an author for the next daemon until Release, and returns its key in Inherited.
+func (r *Registry) Retain(a *Author) uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.hold(a)
+	return a.serial
+}
+
+// Release undoes Retain.
+func (r *Registry) Release(a *Author) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.release(a)
+}
+
+// Inherited returns the previous daemon's authors by the results of its calls of Retain.
+func (r *Registry) Inherited() map[uint64]*Author {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := map[uint64]*Author{}
+	for _, a := range slices.AppendSeq(slices.Clone(r.former), maps.Values(r.sandboxes)) {
+		if a.inherited {
+			all[a.serial] = a
+		}
+	}
+	return all
 }
 
 func (r *Registry) saveUse(v ids.Volume, u Use) *fusefs.Slot {

@@ -167,6 +167,16 @@ func (t *Tree) Used(ctx context.Context, ino ids.Inode, changed bool, xattr func
 	return t.report(ctx, ino, mark, nil, fmt.Sprintf("used by a transaction on node %v", t.cfg.Self))
 }
 
+// Irreversible precedes a change that no log can undo. It records a conflict on the logs of the caller's job.
+func (t *Tree) Irreversible(by vfs.Origin, where fmt.Stringer) error {
+	j := t.jobs.of(by.Thread())
+	if j == nil || len(t.untold(markOf(j.logs), 0, nil)) == 0 {
+		return nil
+	}
+	by.Waits()
+	return t.tell(by.Connection(), j.Logs, fmt.Sprintf("the job changed %v, which cannot be rolled back", where))
+}
+
 // unmarked reports whether it is known that no log is to be told of what j, which may be nil, does to an inode.
 func (t *Tree) unmarked(ino ids.Inode, j *job, how use) bool {
 	mark, known := t.client.KnownTag(ino, markName)
