@@ -87,7 +87,10 @@ func TestVolumes(t *testing.T) {
 	c.lab("kill", lead)
 	write(1, rest...)
 	whole(2, rest...)
-	c.must(rest[0], "UNUM volume create half && echo 1 > /unum/half/f && rm /unum/half/f")
+	if out, code := c.sh(rest[0], "UNUM volume create half"); code != 0 && !strings.Contains(out, "it is mounted") { // the first one may have finished
+		t.Fatalf("create: %d %s", code, out)
+	}
+	c.must(rest[0], "echo 1 > /unum/half/f && rm /unum/half/f")
 	reliability(rest[0], 1, "assumed")
 	c.must(rest[0], "head -c 48M /dev/urandom > /unum/a/missed && sync /unum/a/missed")
 	c.lab("start", lead)

@@ -154,7 +154,7 @@ func TestFlippedBitInGroups(t *testing.T) {
 				m := base.Clone()
 				writeFile(t, m, path, bad)
 				c := cfg
-				c.FS = m
+				c.FS = m.Clone() // a database that finds the damage in the background stays locked until its process exits
 				what := fmt.Sprintf("%s/%s, byte %d of %d", db, name, at, len(b))
 				if n, err := Open(c); err != nil {
 					refused++
@@ -165,10 +165,11 @@ func TestFlippedBitInGroups(t *testing.T) {
 				} else {
 					ctx, cancel := context.WithCancel(context.Background())
 					cancel()
-					if err := errors.Join(n.ep.Run(ctx), n.close()); err != nil {
+					if err := errors.Join(n.ep.Run(ctx), n.close()); err != nil && !errs.Has(err, errs.Corrupt) {
 						t.Fatalf("%s: %v", what, err)
 					}
 				}
+				c.FS = m
 				switch err := life(c, hasTokens(toks)); {
 				case err == nil:
 					harmless++
