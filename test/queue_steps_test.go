@@ -115,12 +115,13 @@ func TestStepsUnderFaults(t *testing.T) {
 	t.Run("a checkpoint resumes", func(t *testing.T) {
 		testenv.CRIU(t, criu.Find)
 		c := c.in(t)
-		id := c.q("n1", `unum submit --on n2 --cpus 2 --checkpoint-every 1h --out resumed sh -c 'srun true; srun -n2 ./task c; srun true'`)
+		bin := t.TempDir() // /run/bin is empty when the job resumes on the restarted node
+		c.must("n1", "UNUM slurm install "+bin)
+		id := c.q("n1", "PATH="+bin+`:$PATH unum submit --on n2 --cpus 2 --checkpoint-every 1h --out resumed sh -c 'srun true; srun -n2 ./task c; srun true'`)
 		c.qUntil("n1", "cat resumed", "up\nup")
 		c.q("n1", "unum checkpoint "+id)
 		c.lab("kill", "n2")
 		c.lab("start", "n2")
-		c.installCommands("n2")
 		c.qUntil("n1", "unum why "+id+" | grep -c 'resumed from its checkpoint 1'", "1")
 		c.qUntil("n1", "touch goc; cat resumed", "up\nup\nback\nback")
 		c.q("n1", "scancel -s XCPU "+id)
