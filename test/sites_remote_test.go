@@ -74,7 +74,7 @@ func TestRemoteVolumeUnderFaults(t *testing.T) {
 		c.succeeds("n2", "test $(wc -l < /unum/v/count) -gt "+c.must("n2", "wc -l < /unum/v/count"))
 	}
 	grows()
-	locker := submit("n5", "flock held sh -c \"touch holding; sleep 600\"")
+	locker := submit("n5", "flock held sh -c \"touch holding; until test -e /run/release; do sleep 0.1; done\"")
 	c.succeeds("n2", "test -e /unum/v/holding")
 	for _, node := range []string{"n5", c.stateLeader("n1"), "n4"} {
 		c.lab("restart", node)
@@ -90,9 +90,9 @@ func TestRemoteVolumeUnderFaults(t *testing.T) {
 	c.must("n2", "flock /unum/v/held true")
 	c.lab("heal")
 	grows()
-	c.failsWith("n6", "UNUM wait "+locker, "volume v of site a") // a later daemon still knows whose lock it was
-	c.lab("restart", "n5")                                       // and whom the loss has spared
+	c.lab("restart", "n5") // a later daemon still knows whom the loss has harmed
 	grows()
+	c.failsWith("n5", "touch /run/release; UNUM wait "+locker, "of site a")
 	c.must("n6", asGuest("touch stop; UNUM wait "+bystander+"; UNUM wait "+job))
 	c.must("n3", "seq "+strings.TrimSpace(c.must("n6", "UNUM logs "+job))+" | cmp - /unum/v/count")
 

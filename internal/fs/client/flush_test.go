@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -137,7 +138,8 @@ func (l *line) Put(ctx context.Context, d []byte) (ids.BlockName, error) {
 func TestPendingSuitsTheLine(t *testing.T) {
 	w := newWorld(t)
 	c := w.client(1)
-	c.cfg.Blocks = &line{blocks: w.b, rate: 4 << 20}
+	link := &line{blocks: w.b, rate: 4 << 20}
+	c.cfg.Blocks = link
 	ino, fh := w.file(c, "f")
 	piece := make([]byte, 256<<10)
 	var most int64
@@ -148,7 +150,9 @@ func TestPendingSuitsTheLine(t *testing.T) {
 	if fit := int64(flushWithin.Seconds()*(4<<20)) + int64(len(piece)); most > fit {
 		t.Errorf("%d bytes were pending, of which the line takes %d in time", most, fit)
 	}
-	c.cfg.Blocks = w.b
+	link.mu.Lock() // a flush may be in progress
+	link.rate = math.MaxInt
+	link.mu.Unlock()
 	for range 3 { // it got quick
 		w.write(c, ino, fh, 0, make([]byte, c.backlog.limit.Load()+1))
 		w.ok(c.flusher.flush(w.ctx, who))
