@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -138,8 +137,7 @@ func (l *line) Put(ctx context.Context, d []byte) (ids.BlockName, error) {
 func TestPendingSuitsTheLine(t *testing.T) {
 	w := newWorld(t)
 	c := w.client(1)
-	link := &line{blocks: w.b, rate: 4 << 20}
-	c.cfg.Blocks = link
+	c.cfg.Blocks = &line{blocks: w.b, rate: 4 << 20}
 	ino, fh := w.file(c, "f")
 	piece := make([]byte, 256<<10)
 	var most int64
@@ -150,14 +148,16 @@ func TestPendingSuitsTheLine(t *testing.T) {
 	if fit := int64(flushWithin.Seconds()*(4<<20)) + int64(len(piece)); most > fit {
 		t.Errorf("%d bytes were pending, of which the line takes %d in time", most, fit)
 	}
-	link.mu.Lock() // a flush may be in progress
-	link.rate = math.MaxInt
-	link.mu.Unlock()
-	for range 3 { // it got quick
-		w.write(c, ino, fh, 0, make([]byte, c.backlog.limit.Load()+1))
-		w.ok(c.flusher.flush(w.ctx, who))
+	w.ok(c.flusher.flush(w.ctx, who))
+	const tooHigh = 7 << 20
+	c.backlog.limit.Store(tooHigh)
+	w.write(c, ino, fh, 0, make([]byte, tooHigh))
+	w.ok(c.flusher.flush(w.ctx, who))
+	if got := c.backlog.limit.Load(); got >= tooHigh {
+		t.Errorf("after a slow flush, %d bytes may be pending", got)
 	}
-	if got := c.backlog.limit.Load(); got < maxDirty/4 {
+	c.backlog.pace(tooHigh, 100*time.Millisecond) // a real flush would measure the machine's load
+	if got := c.backlog.limit.Load(); got != maxDirty {
 		t.Errorf("with a quick line %d bytes may be pending", got)
 	}
 }
