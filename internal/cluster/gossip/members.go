@@ -30,7 +30,7 @@ const (
 	// slowest is how many probe intervals a node waits for an answer once many of its own probes have failed. An
 	// overloaded node thus suspects fewer peers, and sends less.
 	slowest = 8
-	// retransmits times the logarithm of the size is how often a node passes on memberlist's news. A node that misses
+	// retransmits times the logarithm of the size is how often a node passes on news. A node that misses
 	// a refutation declares a live peer dead.
 	retransmits = 4
 	// gossipInterval is how often news is passed on: three nodes know it after
@@ -97,7 +97,7 @@ func New(cfg Config) (*Members, error) {
 		seq:    uint64(time.Now().UnixNano()), // beats those of an earlier life, mostly; if not, hear sees to it
 		onWord: make(map[byte][]func(ids.Node, []byte)),
 	}
-	m.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: 3, NumNodes: m.size}
+	m.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmits, NumNodes: m.size}
 	m.trans.listen()
 	return m, nil
 }

@@ -346,3 +346,23 @@ func FuzzWords(f *testing.F) {
 		delegate{m}.LocalState(false)
 	})
 }
+
+// Pings and their answers carry broadcasts too, so an author may spend all its transmissions on one peer.
+// That peer must relay the value, however small the cluster is.
+func TestSmallClusterRelays(t *testing.T) {
+	m, err := New(Config{Self: 1, RPC: &fakeRPC{}, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.alive[2], m.alive[3] = nil, nil
+	message := wire.MustMarshal(word{Node: 2, Kind: 1, Seq: 1, Payload: []byte("address")})
+	sent := 0
+	for range 2 * retransmits {
+		delegate{m}.NotifyMsg(message) // only the first is new
+		sent += len(delegate{m}.GetBroadcasts(0, packetSize))
+	}
+	// A ping and an answer to n2 still leave one transmission for each peer.
+	if sent != 4 {
+		t.Fatalf("n1 relayed the value %d times, want 4", sent)
+	}
+}
