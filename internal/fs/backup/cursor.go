@@ -130,7 +130,8 @@ func (c cursor) content(e *meta.Extent, off, end uint64, f func(b []byte) error)
 	if p.Block == nil {
 		return f(p.Data)
 	}
-	b, done, err := s.src.Blocks.Borrow(s.ctx, *p.Block, true)
+	// Small files share blocks. Without the cache, each would read and hash the whole block again.
+	b, done, err := s.src.Blocks.Borrow(s.ctx, *p.Block, e.From == 0)
 	if err != nil { // the reader of a backup may pause for long, while compaction moves the bytes
 		c.page, c.end = nil, false
 		now, lerr := c.at(off)

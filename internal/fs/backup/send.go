@@ -330,6 +330,9 @@ type entry struct {
 	now    meta.Attr
 	then   *meta.Attr // nil: the file is new
 	placed bool       // the name led to it then too
+
+	next  *entry   // in the same page of its directory
+	ahead *newFile // see readAhead
 }
 
 // was fills in what the file was then.
@@ -418,10 +421,14 @@ func (s *sender) arrive(e *entry, path walkPath) error {
 		if err != nil {
 			return err
 		}
+		for i := 1; i < len(names); i++ {
+			names[i-1].next = &names[i]
+		}
 		for i := range names {
 			if err := s.arrive(&names[i], path.child(names[i].Name)); err != nil {
 				return err
 			}
+			names[i].ahead = nil
 		}
 	}
 	return nil

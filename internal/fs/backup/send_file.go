@@ -63,16 +63,11 @@ func (s *sender) create(e *entry, path string) error {
 		_, err := s.out.file(&File{Path: path, Mode: a.Mode, Uid: a.Uid, Gid: a.Gid, Atime: a.Atime, Mtime: a.Mtime, link: first}, nil)
 		return err
 	}
-	var f *File
-	begin := cursor{s: s, ino: e.Ino} // what most files need, in the same look
-	if err := s.look(func(_, now meta.View) (err error) {
-		if f, err = describe(now, &e.now, path); err == nil && f.Size > 0 {
-			err = begin.read(now, 0)
-		}
-		return err
-	}); err != nil {
+	if err := s.readAhead(e); err != nil {
 		return err
 	}
+	f, begin := e.ahead.File, e.ahead.begin
+	f.Path, e.ahead = path, nil
 	if err := s.whole(f, begin); err != nil || !socket || e.now.Nlink < 2 {
 		return err
 	}
