@@ -21,6 +21,9 @@ import (
 func addVolume(t *testing.T, ctx context.Context, n *Node, name string) ids.Volume {
 	t.Helper()
 	res, err := n.callers.Do(asRoot(ctx, n), state.Command{AddVolume: &state.AddVolume{Name: name, Dir: ids.RootInode, Entry: name, Voters: n.replicas.StateVoters()}})
+	if err == nil {
+		err = n.catalog.Sync(ctx) // otherwise a check of all volumes could miss this one
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
