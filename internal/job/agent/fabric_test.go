@@ -321,6 +321,8 @@ func (r *registry) List(context.Context) ([]jobstate.Job, error) {
 
 // rig is two nodes; n1 is the home, everything goes to n2 unless said otherwise.
 type rig struct {
+	configure func(*ManagerConfig) // applies from the next call of up
+
 	t      testing.TB
 	f      *fabric
 	reg    *registry
@@ -394,7 +396,7 @@ func (r *rig) up() {
 	wg.Go(func() { clock.Watch(ctx) }) // as a node does
 	for n := ids.Node(1); n <= 2; n++ {
 		e := r.f.endpoint(ctx, &streams, n)
-		m, err := NewManager(ManagerConfig{Self: n, RPC: e, Registry: r.reg, Log: log, Dir: r.dirs[n], Output: logs.Bound{Most: 16 << 20}, Exe: unumBin, Cgroup: r.cgroup + "/" + n.String(), Socket: r.sock,
+		cfg := ManagerConfig{Self: n, RPC: e, Registry: r.reg, Log: log, Dir: r.dirs[n], Output: logs.Bound{Most: 16 << 20}, Exe: unumBin, Cgroup: r.cgroup + "/" + n.String(), Socket: r.sock,
 			Stores: func() []ids.Node { return []ids.Node{1, 2} },
 			Accept: func(d jobstate.Demand) error {
 				if f := r.accept.Load(); f != nil {
@@ -413,7 +415,11 @@ func (r *rig) up() {
 			}, Gone: func(_ context.Context, n ids.Node) bool {
 				r.asked.Add(1)
 				return ids.Node(r.gone.Load()) == n
-			}})
+			}}
+		if r.configure != nil {
+			r.configure(&cfg)
+		}
+		m, err := NewManager(cfg)
 		if err != nil {
 			r.t.Fatal(err)
 		}

@@ -130,6 +130,7 @@ func (j *job) concludeRecovered(mt jobdir.Meta, exit driver.Exit, seenAlive, str
 	if exit.Starved {
 		j.blameMemory(e)
 	}
+	j.reap() // before the flush, so that the file system knows that it is the job's last
 	var unflushed error
 	if exit.OverLimit && e.State != jobstate.Exited {
 		m.flush(context.Background(), m.cfg.Secure, j.from) // it has failed in any case
@@ -140,7 +141,6 @@ func (j *job) concludeRecovered(mt jobdir.Meta, exit driver.Exit, seenAlive, str
 		e = cmp.Or(j.closeLog(e.Code), e)
 		e = j.unpublished(e, m.published(context.Background(), mt.Shim, j.from, true))
 	}
-	j.reap()
 	j.saving.Lock()
 	defer j.saving.Unlock()
 	j.mu.Lock()
