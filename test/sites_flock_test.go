@@ -99,3 +99,33 @@ func TestArrayOverFlappingLink(t *testing.T) {
 	}
 	c.must("n1", fmt.Sprintf(`cd /unum/v; for i in $(seq %d); do test "$(cat out.$i)" = $i || exit 1; done`, tasks))
 }
+
+// TestLinkDownForMinutes cuts the link for most of the patience, and then for longer than it.
+func TestLinkDownForMinutes(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Queue)
+	t.Parallel()
+	c := up(t, 1, "--sites", "2")
+	c.federate("n1", "n2")
+	c.occupy("n1")
+	c.must("n1", "UNUM volume create m && UNUM site grant b --volume m --mirror")
+	c.must("n2", "UNUM volume mirror a:m && install -m 666 /dev/null /run/ran")
+	for round, outage := range []time.Duration{4 * time.Minute, 7 * time.Minute} {
+		job := c.flock(`--out out sh -ec 'echo >> /run/ran; exec 3>count; i=0; until test -e stop; do echo $((i+=1)) >&3; sleep 0.2; done; echo $i > total'`)
+		c.succeeds("n1", "test -s /unum/v/count")
+		c.lab("cut", "n1", "n2")
+		c.must("n1", fmt.Sprint("echo ", round, " > /unum/m/f"))
+		time.Sleep(outage)
+		c.lab("heal")
+		c.succeeds("n2", fmt.Sprint("grep -x ", round, " /unum/m/f"))
+		result := c.must("n1", "touch /unum/v/stop; UNUM wait "+job+" 2>&1 && echo done || cat /unum/v/out")
+		t.Logf("after %v: %s", outage, result)
+		if round == 0 {
+			c.prints("n2", "wc -l < /run/ran", "1")
+		}
+		if round == 0 || strings.HasSuffix(strings.TrimSpace(result), "done") { // beyond the patience it may fail, but never succeed with a gap
+			c.must("n1", "set -e; UNUM wait "+job+"; cd /unum/v; seq $(cat total) | cmp - count")
+		}
+		c.must("n2", asGuest("rm -f stop count total"))
+		c.must("n1", "test ! -e /unum/v/count")
+	}
+}
