@@ -85,3 +85,47 @@ func TestClientEventsObeyPermissions(t *testing.T) {
 		t.Errorf("the client lists %+v", f)
 	}
 }
+
+// A report follows its flush, so a file may have moved on since its events.
+func TestClientEventsOfAMovedFile(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	r := newTrustRig(t, 1)
+	hidden := r.file(r.dir(ids.RootInode, "closed", 0o700, benUID), "hidden", 0o666, nil)
+	moved, readOnly := r.file(r.home, "moved", 0o666, nil), r.file(r.home, "read-only", 0o644, nil)
+	r.ok(cmp.Or(r.chmod(r.root, hidden, 0o666), r.chmod(r.root, moved, 0o666)))
+	c := r.liar()
+	q := server.WatchRequest{Caller: c.caller, Stream: 1, Add: []server.Watch{{Ino: r.home, Age: time.Nanosecond}}}
+	var names []string
+	ask := func() {
+		var reply server.WatchReply
+		q.Seq++
+		r.ok(c.call(server.MethodWatch, q, &reply))
+		events, err := change.Decode(reply.Events)
+		r.ok(cmp.Or(err, r.ctx.Err()))
+		for _, e := range events {
+			names = append(names, e.Name, e.ToName)
+		}
+		q.Ack, q.Add = q.Seq, nil
+	}
+	await := func(name string) {
+		for !slices.Contains(names, name) {
+			ask()
+		}
+	}
+	ask()
+	r.file(r.home, "flushed", 0o644, nil)
+	await("flushed")
+	r.ok(c.call(server.MethodSurvey, server.SurveyRequest{Caller: c.caller, Inos: []ids.Inode{moved, readOnly}}, &server.SurveyReply{}))
+	r.ok(r.root.Rename(r.ctx, r.home, "moved", r.home, "new"))
+	r.ok(r.root.Sync(r.ctx, r.home))
+
+	r.ok(c.call(server.MethodReport, server.ReportRequest{Caller: c.caller, Now: clock.Now(), Events: change.Encode([]change.Event{
+		{Kind: change.Close, Ino: moved, Dir: r.home, Name: "earlier", At: clock.Now()},
+		{Kind: change.Close, Ino: readOnly, Dir: r.home, Name: "forged", At: clock.Now()},
+		{Kind: change.Close, Ino: hidden, Dir: r.home, Name: "forged", At: clock.Now()},
+		{Kind: change.Create, Ino: 1 << 30, Dir: r.home, Name: "last", At: clock.Now()},
+	})}, nil))
+	if await("last"); !slices.Contains(names, "earlier") || slices.Contains(names, "forged") {
+		t.Errorf("the watcher hears of %q", names)
+	}
+}

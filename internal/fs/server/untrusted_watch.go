@@ -32,6 +32,19 @@ func (v *userView) permits(want uint32) func(ids.Inode) bool {
 	}
 }
 
+// mayHaveWritten reports whether the session has had a path to a file that the user may write. The file may have moved
+// between an event and its report, and only a search of the volume would find its name.
+func (v *userView) mayHaveWritten(ino ids.Inode) bool {
+	v.r.l.mu.Lock()
+	reached := v.r.ss.client.seen.has(ino)
+	v.r.l.mu.Unlock()
+	if !reached || v.r.mayWrite() != nil {
+		return false
+	}
+	a, err := v.GetAttr(ino)
+	return err == nil && !isDir(&a) && v.Authorize(v.r.user, &a, meta.MayWrite) == nil
+}
+
 // gone reports whether an inode has lost its last name.
 func (v *userView) gone(ino ids.Inode) bool {
 	a, err := v.GetAttr(ino)
@@ -95,7 +108,8 @@ func (r *request) report(ctx context.Context, q *ReportRequest) (Empty, error) {
 	}
 	r.chargeItems(len(events))
 	err = r.view(ctx, func(v *userView) error {
-		writes, names := v.permits(meta.MayWrite), v.permits(meta.MayWrite|meta.MayExec)
+		writesNow, names := v.permits(meta.MayWrite), v.permits(meta.MayWrite|meta.MayExec)
+		writes := func(ino ids.Inode) bool { return writesNow(ino) || v.mayHaveWritten(ino) }
 		x, removed := &r.l.watches, map[ids.Inode]bool{}
 		x.mu.Lock()
 		for _, dir := range x.writer(r.ss.id).removed {
