@@ -1,6 +1,6 @@
 """Makes random changes under inotifywait -r, so that two file systems can be compared.
 
-  compare.py watch DIR ACKS                     prints the events in DIR, without immediate repeats
+  compare.py watch DIR ACKS                     prints the events in DIR, without repeats
   compare.py change DIR ACKS SEED STEPS [fresh] makes the changes; it may run on another node
 
 ACKS is an unwatched directory that both can reach. With fresh, a burst of changes reuses no name: before Linux 6.18,
@@ -31,9 +31,11 @@ def watch(top: str, acks: str) -> None:
             pass
         os.mkdir(f"{acks}/ready")
         last = ""
+        modified: set[str] = set()  # Unum may merge a file's MODIFY events until an event of another kind
         for line in p.stdout:
-            if line != last:
+            if line != last and line not in modified:
                 print(line, end="", flush=True)
+            modified = modified | {line} if line.startswith("MODIFY ") else set()
             last = line
             if line.startswith("CREATE ./sync-"):
                 os.mkdir(f"{acks}/{line.split('/')[1].strip()}")
