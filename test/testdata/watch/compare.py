@@ -5,6 +5,9 @@
 
 ACKS is an unwatched directory that both can reach. With fresh, a burst of changes reuses no name: before Linux 6.18,
 a name that the watcher has looked up too early gets only IN_ATTRIB.
+
+When a directory with subdirectories moves, inotifywait keeps some of their old paths, on any file system. Events therefore
+name only their own directory, whose name is unique, and no directory is created in, or moved into or out of, such a tree.
 """
 import os
 import random
@@ -33,6 +36,8 @@ def watch(top: str, acks: str) -> None:
         last = ""
         modified: set[str] = set()  # Unum may merge a file's MODIFY events until an event of another kind
         for line in p.stdout:
+            kind, path = line.split(" ", 1)
+            line = f"{kind} {'/'.join(path.split('/')[-2:])}"
             if line != last and line not in modified:
                 print(line, end="", flush=True)
             modified = modified | {line} if line.startswith("MODIFY ") else set()
@@ -50,6 +55,7 @@ class Changer:
         self.dirs, self.count = ["."], 0
         self.files: list[str] = []  # with one name
         self.others: list[str] = []  # links of both kinds
+        self.misplaced: set[str] = set()  # names of directories whose paths inotifywait may have wrong
 
     def unique(self, prefix: str) -> str:
         self.count += 1
@@ -74,7 +80,8 @@ class Changer:
         kind = self.random.choice("create create create append chmod times mtime truncate rename rename replace unlink unlink"
                                   " symlink link unlink-link mkdir move-dir rmdir chmod-dir pause".split())
         file = self.random.choice(self.files) if self.files else ""
-        folder = self.random.choice(self.dirs)
+        placed = [d for d in self.dirs if os.path.basename(d) not in self.misplaced]
+        folder = self.random.choice(placed if kind in ("mkdir", "move-dir") else self.dirs)
         if kind == "create":
             self.write(path := self.new_name(), os.O_CREAT | os.O_TRUNC)
             self.files += [] if path in self.files else [path]
@@ -88,11 +95,7 @@ class Changer:
             self.dirs.append(path)
             self.sync()
         elif kind == "move-dir" and folder != ".":
-            parent = self.random.choice([d for d in self.dirs if not f"{d}/".startswith(f"{folder}/")])
-            os.rename(folder, to := f"{parent}/{self.unique('dir')}x")
-            for paths in self.dirs, self.files, self.others:
-                paths[:] = [to + p[len(folder):] if f"{p}/".startswith(f"{folder}/") else p for p in paths]
-            self.sync()  # inotifywait's own table of paths is right only between moves
+            self.move_dir(folder, self.random.choice([d for d in placed if not f"{d}/".startswith(f"{folder}/")]))
         elif kind == "rmdir" and folder != "." and not any(d.startswith(f"{folder}/") for d in self.dirs):
             for paths in self.files, self.others:
                 for path in [p for p in paths if p.startswith(f"{folder}/")]:
@@ -106,6 +109,16 @@ class Changer:
             self.sync()
         elif file:
             self.change_file(kind, file, folder)
+
+    def move_dir(self, folder: str, parent: str) -> None:
+        below = [d for d in self.dirs if d.startswith(f"{folder}/")]
+        to = f"{parent}/{os.path.basename(folder) if below else self.unique('dir') + 'x'}"
+        if below and to != folder:
+            self.misplaced.update(os.path.basename(d) for d in [folder, *below])
+        os.rename(folder, to)
+        for paths in self.dirs, self.files, self.others:
+            paths[:] = [to + p[len(folder):] if f"{p}/".startswith(f"{folder}/") else p for p in paths]
+        self.sync()  # inotifywait's own table of paths is right only between moves
 
     def change_file(self, kind: str, file: str, folder: str) -> None:
         if kind == "append":
