@@ -96,6 +96,7 @@ func TestClientEventsOfAMovedFile(t *testing.T) {
 	c := r.liar()
 	q := server.WatchRequest{Caller: c.caller, Stream: 1, Add: []server.Watch{{Ino: r.home, Age: time.Nanosecond}}}
 	var names []string
+	gap := false
 	ask := func() {
 		var reply server.WatchReply
 		q.Seq++
@@ -105,7 +106,7 @@ func TestClientEventsOfAMovedFile(t *testing.T) {
 		for _, e := range events {
 			names = append(names, e.Name, e.ToName)
 		}
-		q.Ack, q.Add = q.Seq, nil
+		q.Ack, q.Add, gap = q.Seq, nil, gap || reply.Gap
 	}
 	await := func(name string) {
 		for !slices.Contains(names, name) {
@@ -115,6 +116,7 @@ func TestClientEventsOfAMovedFile(t *testing.T) {
 	ask()
 	r.file(r.home, "flushed", 0o644, nil)
 	await("flushed")
+	gap = false
 	r.ok(c.call(server.MethodSurvey, server.SurveyRequest{Caller: c.caller, Inos: []ids.Inode{moved, readOnly}}, &server.SurveyReply{}))
 	r.ok(r.root.Rename(r.ctx, r.home, "moved", r.home, "new"))
 	r.ok(r.root.Sync(r.ctx, r.home))
@@ -127,5 +129,8 @@ func TestClientEventsOfAMovedFile(t *testing.T) {
 	})}, nil))
 	if await("last"); !slices.Contains(names, "earlier") || slices.Contains(names, "forged") {
 		t.Errorf("the watcher hears of %q", names)
+	}
+	for !gap { // the dropped events may have been permitted when they occurred
+		ask()
 	}
 }

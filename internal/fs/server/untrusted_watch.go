@@ -145,7 +145,7 @@ func (r *request) report(ctx context.Context, q *ReportRequest) (Empty, error) {
 			}
 			if !ok {
 				events[i].Kind = 0
-				q.Lost = q.Lost || e.Kind.ChangesNames() // it may have been permitted then
+				q.Lost = q.Lost || e.Kind.ChangesNames() || e.Kind != change.Attrib && !v.gone(e.Ino) // it may have been permitted then
 			}
 		}
 		return nil
