@@ -62,8 +62,8 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			if err := c.writer.checkQuota(in, p, off, uint64(len(data))); err != nil {
 				return err
 			}
-			if w.Append {
-				in.kernel.appended = clock.Now()
+			if off+uint64(len(data)) > in.attr.Size {
+				in.kernel.growth.extend(clock.Now(), w.Append, past)
 			}
 			if past {
 				maps = in.hold.Pages.WritePast(off, off+uint64(len(data)))

@@ -80,11 +80,9 @@ func (l *leadership) recall(e lease.Effect) {
 			_, err = l.s.cfg.Peers.Call(ctx, ss.node, MethodRecall, req, nil, &r)
 		}
 		if err == nil {
-			if r.Open { // noted now: it may be closed before the lease counts as given up
-				l.mu.Lock()
-				l.table.HadOpen(e.Session, e.Ino, r.At)
-				l.mu.Unlock()
-			}
+			l.mu.Lock()
+			l.noteReply(e, r) // now, because the file may be closed before the lease counts as released
+			l.mu.Unlock()
 			err = l.confirm(ctx) // else the next leader knows the lease, and it may be in use
 		}
 		cancel()
@@ -98,6 +96,16 @@ func (l *leadership) recall(e lease.Effect) {
 		if !clock.Sleep(l.ctx, 50*time.Millisecond) {
 			return
 		}
+	}
+}
+
+// noteReply records what the reply to a recall says about the file. The caller holds l.mu.
+func (l *leadership) noteReply(e lease.Effect, r RecallReply) {
+	if r.Open {
+		l.table.HadOpen(e.Session, e.Ino, r.At)
+	}
+	if h, held := l.table.Find(e.Session, e.Ino); held && h.Mode == Write {
+		l.growing.set(clock.Now(), e.Ino, r.Grows)
 	}
 }
 
@@ -171,6 +179,9 @@ func (l *leadership) lease(ctx context.Context, s ids.Session, ino ids.Inode, m 
 	if rival != 0 {
 		g.Rival, g.Waited = rival, clock.Now().Sub(began)
 	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	g.Grows = l.growing.remaining(clock.Now(), ino)
 	return g, err
 }
 

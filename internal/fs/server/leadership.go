@@ -44,6 +44,7 @@ type leadership struct {
 	reach     ownReach
 	dirs      dirState
 	opens     openState
+	growing   growingFiles
 	locks     lockState
 }
 
