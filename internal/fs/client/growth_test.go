@@ -59,14 +59,15 @@ func TestReadersOfGrowingFilesBypassThePageCache(t *testing.T) {
 
 func TestGrowthExpires(t *testing.T) {
 	var g growth
+	g.write(true, true, true)
 	now := clock.Now()
-	g.extend(now, true, true)
-	if later := now.Add(server.GrowsFor); g.remaining(later) != 0 || !g.bypass(later) || g.bypass(now.Add(appendedFor)) {
+	if later := now.Add(server.GrowsFor); g.remaining(later) != (server.Growth{}) || !g.bypass(later) || g.bypass(now.Add(appendedFor)) {
 		t.Errorf("an append must count for %v on other nodes and for %v here", server.GrowsFor, appendedFor)
 	}
 	g = growth{}
-	g.granted(time.Hour)
+	g.remote.Update(now, server.Growth{Appends: time.Hour})
+	g.remote.Update(now, server.Growth{}) // from a new leader
 	if !g.bypass(now) || g.bypass(clock.Now().Add(server.GrowsFor)) {
-		t.Errorf("a grant must count for at most %v", server.GrowsFor)
+		t.Errorf("a remote append must count for %v", server.GrowsFor)
 	}
 }

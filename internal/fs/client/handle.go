@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -28,7 +29,8 @@ type handle struct {
 	shares bool   // it uses the kernel's cached listing
 	over   bool   // closed; the slot may have been reused
 	slot   *fusefs.Slot
-	stream stream // of an in-process reader
+	stream stream      // of an in-process or direct reader
+	direct atomic.Bool // it bypasses the page cache; unknown after a restart
 
 	locks locks.Handle // guarded by in.mu
 }

@@ -134,7 +134,11 @@ func (c *Client) newHandle(req vfs.Request, opener uint32, in *inode, flags uint
 		}
 		in.mu.Unlock()
 	}
-	return vfs.Opened{Handle: c.handles.add(req, opener, in, flags, kind), Direct: past, KeepCache: true}
+	fh := c.handles.add(req, opener, in, flags, kind)
+	if past {
+		c.handles.get(fh).direct.Store(true)
+	}
+	return vfs.Opened{Handle: fh, Direct: past, KeepCache: true}
 }
 
 // Direct reports whether writes through a handle with these flags bypass the page cache. Appends must use the
@@ -268,10 +272,12 @@ func (c *Client) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 	if err := h.check(); err != nil {
 		return 0, err
 	}
-	if req.InProcess && h != nil { // the kernel does both for programs
+	if req.InProcess && h != nil { // the kernel does this for programs
 		if err := c.kernel.launderRange(in, off, len(buf)); err != nil {
 			return 0, err
 		}
+	}
+	if h != nil && (req.InProcess || h.direct.Load()) { // the kernel reads ahead only into its page cache
 		c.content.readAhead(h, off, len(buf))
 	}
 	to := off + uint64(len(buf)) // through a handle without pages too: a mapping of it has them

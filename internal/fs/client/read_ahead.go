@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// maxReadAhead is how many bytes are fetched ahead of a sequential in-process reader. The block cache holds
+	// maxReadAhead is how many bytes are fetched ahead of a sequential uncached reader. The block cache holds
 	// that much for about eight readers.
 	maxReadAhead = 3 * ids.MaxBlock
 	// blocksAhead bounds the blocks of a volume that are being fetched ahead. Further ones wait for their reader.

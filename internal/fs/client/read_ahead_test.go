@@ -9,7 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-func TestOnlySequentialInProcessReadsFetchAhead(t *testing.T) {
+func TestOnlySequentialUncachedReadsFetchAhead(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	c := w.client(2)
@@ -22,17 +22,19 @@ func TestOnlySequentialInProcessReadsFetchAhead(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		req    vfs.Request
+		flags  uint32
 		blocks []uint64
 		ahead  int64
 	}{
-		{"the kernel", who, []uint64{0, 1, 2}, 0},
-		{"one read", inProcess, []uint64{2}, 0},
-		{"jumps", inProcess, []uint64{0, 7, 1}, 0},
-		{"a sequence", inProcess, []uint64{0, 1, 2}, 4},
-		{"a sequence out of order", inProcess, []uint64{0, 2, 1}, 3},
-		{"the end", inProcess, []uint64{5, 6, 7}, 1},
+		{"the kernel", who, syscall.O_RDONLY, []uint64{0, 1, 2}, 0},
+		{"one read", inProcess, syscall.O_RDONLY, []uint64{2}, 0},
+		{"jumps", inProcess, syscall.O_RDONLY, []uint64{0, 7, 1}, 0},
+		{"a sequence", inProcess, syscall.O_RDONLY, []uint64{0, 1, 2}, 4},
+		{"a sequence out of order", inProcess, syscall.O_RDONLY, []uint64{0, 2, 1}, 3},
+		{"the end", inProcess, syscall.O_RDONLY, []uint64{5, 6, 7}, 1},
+		{"a direct handle", who, syscall.O_RDWR | syscall.O_APPEND, []uint64{0, 1, 2}, 4},
 	} {
-		o, err := c.Open(w.ctx, tc.req, ino, syscall.O_RDONLY, false)
+		o, err := c.Open(w.ctx, tc.req, ino, tc.flags, false)
 		w.ok(err)
 		before := w.b.gets.Load()
 		for _, n := range tc.blocks {

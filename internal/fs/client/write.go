@@ -62,9 +62,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			if err := c.writer.checkQuota(in, p, off, uint64(len(data))); err != nil {
 				return err
 			}
-			if off+uint64(len(data)) > in.attr.Size {
-				in.kernel.growth.extend(clock.Now(), w.Append, past)
-			}
+			in.kernel.growth.write(off+uint64(len(data)) > in.attr.Size, w.Append, past)
 			if past {
 				maps = in.hold.Pages.WritePast(off, off+uint64(len(data)))
 				stored = in.hold.Pages.Copied() && off < in.attr.Size

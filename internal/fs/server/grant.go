@@ -104,8 +104,8 @@ func (l *leadership) noteReply(e lease.Effect, r RecallReply) {
 	if r.Open {
 		l.table.HadOpen(e.Session, e.Ino, r.At)
 	}
-	if h, held := l.table.Find(e.Session, e.Ino); held && h.Mode == Write {
-		l.growing.set(clock.Now(), e.Ino, r.Grows)
+	if h, held := l.table.Find(e.Session, e.Ino); held && h.Mode == Write && h.Seq == e.Seq {
+		l.growing.update(clock.Now(), e.Ino, r.Grows)
 	}
 }
 

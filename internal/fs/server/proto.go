@@ -99,7 +99,7 @@ type Grant struct {
 	Rival  ids.Node      `cbor:"6,keyasint,omitempty"`
 	Waited time.Duration `cbor:"7,keyasint,omitempty"`
 
-	Grows time.Duration `cbor:"8,keyasint,omitempty"` // what remains of the last writer's RecallReply.Grows
+	Grows Growth `cbor:"8,keyasint,omitempty"` // what remains of the last writer's RecallReply.Grows
 }
 
 // Caller is in every request of a client: which group, under which session, and
@@ -465,7 +465,7 @@ type RecallReply struct {
 	At   clock.Instant `cbor:"2,keyasint,omitempty"`
 	Done bool          `cbor:"3,keyasint,omitempty"` // in a RecallManyReply: else it is not given up yet
 
-	Grows time.Duration `cbor:"4,keyasint,omitempty"` // how long the file still counts as growing
+	Grows Growth `cbor:"4,keyasint,omitempty"`
 }
 
 // RecallManyRequest asks a client to give up many leases, MaxAttrs at most.
