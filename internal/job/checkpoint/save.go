@@ -342,17 +342,28 @@ func (m *Service) DropDefault(r jobstate.Job, signalled bool) {
 		if c.Job != r.ID || c.Number > 0 && (r.ExitCode() != 0 || signalled) {
 			return errNeeded
 		}
-		err := m.cfg.Registry.Commit(ctx, r)                             // until then it might be to run again
-		if r.Local.Queued && (err == nil || errs.Has(err, errs.Stale)) { // the queue may run it again even after an exit
-			if now, err := m.cfg.Registry.Get(ctx, r.ID); err != nil || !now.State.Finished() {
-				return errNeeded
-			}
-			return nil
-		}
-		return err
+		return commitEnd(ctx, m.cfg.Registry, r)
 	}); err != nil {
 		m.cfg.Log.Warn("cannot remove the checkpoint of a finished job", "job", r.ID, "err", err)
 	}
+}
+
+// commitEnd returns nil once the cluster state has a job's end, so that the job cannot run again.
+func commitEnd(ctx context.Context, registry proto.Registry, r jobstate.Job) error {
+	err := registry.Commit(ctx, r)
+	if !errs.Has(err, errs.Stale) && (err != nil || !r.Local.Queued) {
+		return err
+	}
+	now, err := registry.Get(ctx, r.ID)
+	switch {
+	case err != nil:
+		return err
+	case r.Local.Queued && now.State.Finished(): // the queue may run it again even after an exit
+		return nil
+	case now.Incarnation == r.Incarnation && now.State == r.State && now.ExitCode() == r.ExitCode():
+		return nil // a checkpoint that completes after the exit changes r, which is then refused
+	}
+	return errNeeded
 }
 
 // dropSource removes the usual checkpoint of the job for which this one goes on, when it has one of its own: its log would grow
