@@ -637,6 +637,27 @@ func TestGrowsBetweenReads(t *testing.T) {
 	}
 }
 
+// A program that reads the end of what grows may run late: then the kernel knows of a new end,
+// and its page has zeros there. So it gets no page of what is appended to.
+func TestReadersOfLogsHaveNoPages(t *testing.T) {
+	w := newWorld(t)
+	c := w.client(1)
+	c.SetKernel(kern{func(ids.Inode) {}})
+	ino, _ := w.file(c, "f")
+	direct := func(flags uint32) bool {
+		o, err := c.Open(w.ctx, who, ino, flags, false)
+		w.ok(err)
+		c.Release(ino, o.Handle, 0, false)
+		return o.Direct
+	}
+	if direct(syscall.O_RDONLY) {
+		t.Error("a file that nobody appends to")
+	}
+	if !direct(syscall.O_WRONLY|syscall.O_APPEND) || !direct(syscall.O_RDONLY) {
+		t.Error("a reader has pages of a log")
+	}
+}
+
 // A page that a mapping changes comes back whole, also when a program has written to another
 // part of it meanwhile, past the kernel's pages.
 func TestPageBringsNothingOldBack(t *testing.T) {

@@ -225,7 +225,7 @@ func (in *inode) maySleep() bool {
 		return false
 	}
 	return in.slot != nil && in.kernel.transient == 0 && !in.hold.Pages.Paged() && !in.hold.Pages.Mapped() && !in.dead && in.changes.Late == nil && in.locks.Unused() &&
-		!in.kernel.growth.bypass(clock.Now())
+		(in.kernel.appended == 0 || clock.Now().Sub(in.kernel.appended) > appendedFor)
 }
 
 // rest releases the session if the volume is unused. Only the sweeper calls it, so no release of an idle

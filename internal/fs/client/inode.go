@@ -67,7 +67,7 @@ type kernelState struct {
 	shown      clock.Instant // when it last got the inode's name with attributes
 	shownCtime int64         // the ctime in those
 	reads      []byteRange   // in progress; the kernel may have locked their pages
-	growth     growth
+	appended   clock.Instant // when a local program last appended to the file
 }
 
 // xattrState is an inode's cached extended attributes.

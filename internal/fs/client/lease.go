@@ -67,9 +67,6 @@ func (in *inode) uncache() {
 // install accepts a grant that came with attr, unless it was recalled in transit. It reports whether the
 // lease is in force. The caller holds in.mu.
 func (lh *leaseHolder) install(in *inode, g server.Grant, attr *meta.Attr, s session.State) bool {
-	if !in.hold.Has(server.Read) || in.hold.Blank() { // no other node writes under this node's lease
-		in.kernel.growth.remote.Update(clock.Now(), g.Grows)
-	}
 	if g.Mode == server.None {
 		in.names.promised.ended = clock.Now() // other nodes are using the directory
 		return false

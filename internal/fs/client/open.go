@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"syscall"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -127,10 +128,10 @@ func (c *Client) newHandle(req vfs.Request, opener uint32, in *inode, flags uint
 			in.awaitStored(req) // or the copy could overwrite a dirty page
 		case flags&accMode == syscall.O_RDONLY:
 			k := c.kernel.mount.Load()
-			past = in.kernel.growth.bypass(clock.Now()) && k != nil && (*k).MapsDirect()
+			past = in.kernel.appended != 0 && clock.Now().Sub(in.kernel.appended) < appendedFor && k != nil && (*k).MapsDirect()
 		}
 		if past && flags&syscall.O_APPEND != 0 {
-			in.kernel.growth.appended = clock.Now()
+			in.kernel.appended = clock.Now()
 		}
 		in.mu.Unlock()
 	}
@@ -140,6 +141,10 @@ func (c *Client) newHandle(req vfs.Request, opener uint32, in *inode, flags uint
 	}
 	return vfs.Opened{Handle: fh, Direct: past, KeepCache: true}
 }
+
+// appendedFor is how long local readers bypass the page cache after an append. Each append would otherwise wait
+// for readers that may hold the last page (see paddingGuard in fusefs).
+const appendedFor = 10 * time.Minute
 
 // Direct reports whether writes through a handle with these flags bypass the page cache. Appends must use the
 // file's true end, not the kernel's cached size. Also, a write through the page cache is visible there before the
@@ -228,7 +233,6 @@ func (c *Client) Release(ino ids.Inode, fh, owner uint64, flocked bool) {
 		c.backlog.events.note(change.Close, h.in, local)
 		h.in.mu.Unlock()
 	}
-	h.endGrowth()
 	c.writer.noteClose(h.in)
 	c.leases.closeInode(h.in, h.writes(), h.slot)
 }
@@ -238,7 +242,6 @@ func (c *Client) Flush(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 	h := c.handles.get(fh)
 	if h != nil {
 		c.locks.Close(req, lockable{h.in}, &h.locks, owner)
-		h.endGrowth() // the next open may overtake Release
 	}
 	return h.check()
 }

@@ -186,7 +186,7 @@ func (lh *leaseHolder) recall(ctx context.Context, q *server.RecallRequest) (r s
 		return r, err
 	}
 	in.mu.Lock()
-	defer in.mu.Unlock()
 	in.names.promised.ended = clock.Now()
-	return server.RecallReply{Open: h.Open, At: h.At, Grows: in.kernel.growth.remaining(clock.Now())}, nil
+	in.mu.Unlock()
+	return server.RecallReply{Open: h.Open, At: h.At}, nil
 }

@@ -62,7 +62,9 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			if err := c.writer.checkQuota(in, p, off, uint64(len(data))); err != nil {
 				return err
 			}
-			in.kernel.growth.write(off+uint64(len(data)) > in.attr.Size, w.Append, past)
+			if w.Append {
+				in.kernel.appended = clock.Now()
+			}
 			if past {
 				maps = in.hold.Pages.WritePast(off, off+uint64(len(data)))
 				stored = in.hold.Pages.Copied() && off < in.attr.Size

@@ -36,7 +36,6 @@ func (kc *kernelCache) storePages(ctx context.Context, in *inode, flushing *jour
 			continue
 		}
 		in.hold.Store()
-		in.kernel.growth.direct = false
 		in.mu.Unlock()
 		err := (*k).StorePages(in.ino, r.Off, r.Parts)
 		in.mu.Lock()

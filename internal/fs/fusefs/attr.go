@@ -84,6 +84,7 @@ func (w *worker) entry(out *fuse.EntryOut, e *vfs.Entry, err error) fuse.Status 
 		return w.status(err)
 	}
 	n := note{op: vfs.OpOther, ino: e.Node(), lookup: true}
+	w.announceSize(n.ino, e.Attr.Size)
 	out.NodeId = uint64(e.Node())
 	out.AttrValid, out.AttrValidNsec = w.reply.promise(&n, e)
 	fillAttr(&out.Attr, &e.Attr)
@@ -111,6 +112,7 @@ func (w *worker) named(out *fuse.EntryOut, dir ids.Inode, name string, e *vfs.En
 func (w *worker) attr(ino ids.Inode, out *fuse.AttrOut, e *vfs.Entry, err error) fuse.Status {
 	n := note{op: vfs.OpOther, ino: ino}
 	if err == nil {
+		w.announceSize(ino, e.Attr.Size)
 		out.AttrValid, out.AttrValidNsec = w.reply.promise(&n, e)
 		fillAttr(&out.Attr, &e.Attr)
 	}

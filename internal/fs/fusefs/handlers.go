@@ -133,7 +133,11 @@ func (w *worker) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOu
 		return fuse.OK
 	}
 	e, err := w.m.cfg.Tree.GetAttr(w.req, w.req.forTree(), ino)
-	w.reading = in.Flags()&fuse.FUSE_GETATTR_FH != 0 && e.Until == 0
+	throughHandle := in.Flags()&fuse.FUSE_GETATTR_FH != 0
+	if throughHandle {
+		w.m.padding.revalidates(ino, in.Fh(), w.req.pid)
+	}
+	w.reading = throughHandle && e.Until == 0
 	return w.attr(ino, out, &e, err)
 }
 
@@ -141,6 +145,7 @@ func (w *worker) Statx(_ <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) 
 	n := note{op: vfs.OpOther, ino: inode(in.NodeId)}
 	e, err := w.m.cfg.Tree.GetAttr(w.req, w.req.forTree(), n.ino)
 	if err == nil {
+		w.announceSize(n.ino, e.Attr.Size)
 		out.AttrValid, out.AttrValidNsec = w.reply.promise(&n, &e)
 		fillStatx(&out.Statx, &e.Attr)
 	}
@@ -262,6 +267,8 @@ func (w *worker) opened(ino ids.Inode, out *fuse.OpenOut, o vfs.Opened, n note) 
 	out.Fh = o.Handle
 	if o.Direct {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
+	} else if !n.listed && o.Backing == 0 {
+		w.m.padding.reads(ino, o.Handle, w.req.pid)
 	}
 	if o.KeepCache {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
@@ -310,6 +317,9 @@ func (w *worker) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fus
 		w.m.replays.executing(ino, 1)
 		w.awaitReplay(ino)
 	}
+	if in.Flags&syscall.O_TRUNC != 0 {
+		w.announceSize(ino, 0)
+	}
 	w.opened(ino, out, o, note{op: vfs.OpOther})
 	return fuse.OK
 }
@@ -330,6 +340,9 @@ func (w *worker) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Read
 	if err != nil {
 		return nil, w.status(err)
 	}
+	if in.ReadFlags&fuse.READ_LOCKOWNER == 0 { // only direct reads have an owner
+		w.m.padding.reads(ino, in.Fh, w.req.pid)
+	}
 	return filled(n), fuse.OK
 }
 
@@ -345,6 +358,9 @@ func (w *worker) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32
 	w.reply.note(note{op: vfs.OpWrite, ino: ino})
 	if err != nil {
 		return 0, w.status(err)
+	}
+	if !info.FromCache {
+		w.announceSize(ino, in.Offset+uint64(n))
 	}
 	return uint32(n), fuse.OK
 }
@@ -372,6 +388,7 @@ func (w *worker) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 
 func (w *worker) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	const flockUnlock = 1 << 1
+	w.m.padding.release(inode(in.NodeId), in.Fh)
 	w.m.cfg.Tree.Release(inode(in.NodeId), in.Fh, in.LockOwner, in.ReleaseFlags&flockUnlock != 0)
 }
 
@@ -465,7 +482,7 @@ func (w *worker) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool) fus
 			return false
 		}
 		if e != nil { // else node id 0: no attributes, no lookup
-			n := note{op: vfs.OpOther, ino: e.Node(), lookup: true}
+			n := note{op: vfs.OpOther, ino: e.Node(), lookup: true, entry: eo}
 			w.bind(dir, d.Name, e.Node())
 			eo.NodeId = uint64(e.Node())
 			eo.AttrValid, eo.AttrValidNsec = w.reply.promise(&n, e)
@@ -504,6 +521,7 @@ func (w *worker) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool) fus
 		return true
 	})
 	w.reply.note(note{op: vfs.OpOther, ino: dir})
+	w.announceListed()
 	if err != nil && empty {
 		return w.status(err)
 	}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 )
 
@@ -45,6 +46,7 @@ type Mount struct {
 	probing atomic.Bool // silencePoll is at work
 	own     own
 	replays replays
+	padding paddingGuard
 	used    notify.Signal
 
 	absence   absenceTrial
@@ -82,6 +84,7 @@ func New(cfg Config) *Mount {
 		parked:   make(chan struct{}, cfg.MaxParked),
 		buffers:  bufferPool{rest: make(chan *buffer, 16)},
 		requests: requestTable{running: map[uint64]*request{}, lookups: map[uint32]lookups{}},
+		padding:  paddingGuard{files: map[ids.Inode]*paddedFile{}},
 		absence:  absenceTrial{done: make(chan struct{})},
 	}
 	m.replays.init()

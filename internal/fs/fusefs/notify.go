@@ -43,6 +43,9 @@ func (m *Mount) InvalidateInode(ino ids.Inode, off, length int64) (known bool, e
 	if off >= 0 {
 		m.relieve(m.post.held.Load()) // the caller may be the listener, and pages may come back
 	}
+	if off >= 0 && length == 0 {
+		defer m.padding.invalidating(ino, uint64(off))()
+	}
 	var b [outHeaderSize + 24]byte
 	binary.NativeEndian.PutUint64(b[16:], uint64(ino))
 	binary.NativeEndian.PutUint64(b[24:], uint64(off))

@@ -3,6 +3,8 @@ package fusefs
 import (
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
+
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -25,6 +27,7 @@ type note struct {
 	handle uint64
 	dir    ids.Inode // name in dir was promised, if not 0
 	name   string
+	entry  *fuse.EntryOut // in a listing
 }
 
 func (r *reply) note(n note) { r.notes = append(r.notes, n) }
@@ -81,6 +84,7 @@ func (r *reply) finish(m *Mount, turn uint64, taken bool) {
 			if n.listed {
 				m.cfg.Tree.ReleaseDir(n.ino, n.handle)
 			} else {
+				m.padding.release(n.ino, n.handle)
 				m.cfg.Tree.Release(n.ino, n.handle, 0, false)
 			}
 		}

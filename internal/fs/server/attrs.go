@@ -113,10 +113,6 @@ func (l *leadership) leaseMany(ctx context.Context, s ids.Session, inos []ids.In
 	for len(answers) > 0 {
 		take(<-answers)
 	}
-	now = clock.Now()
-	for i := range grants {
-		grants[i].Grows = l.growing.remaining(now, grants[i].Ino)
-	}
 	return grants
 }
 
@@ -177,13 +173,13 @@ func (l *leadership) recallMany(es []lease.Effect) {
 	}
 }
 
-// given records the replies, and reports whether any lease was given up.
+// given notes which of the files were open, and reports whether any lease was given up.
 func (l *leadership) given(es []lease.Effect, rs []RecallReply) (any bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i, r := range rs[:min(len(rs), len(es))] {
-		if r.Done {
-			l.noteReply(es[i], r)
+		if r.Done && r.Open {
+			l.table.HadOpen(es[i].Session, es[i].Ino, r.At)
 		}
 		any = any || r.Done
 	}

@@ -80,9 +80,11 @@ func (l *leadership) recall(e lease.Effect) {
 			_, err = l.s.cfg.Peers.Call(ctx, ss.node, MethodRecall, req, nil, &r)
 		}
 		if err == nil {
-			l.mu.Lock()
-			l.noteReply(e, r) // now, because the file may be closed before the lease counts as released
-			l.mu.Unlock()
+			if r.Open { // noted now: it may be closed before the lease counts as given up
+				l.mu.Lock()
+				l.table.HadOpen(e.Session, e.Ino, r.At)
+				l.mu.Unlock()
+			}
 			err = l.confirm(ctx) // else the next leader knows the lease, and it may be in use
 		}
 		cancel()
@@ -96,16 +98,6 @@ func (l *leadership) recall(e lease.Effect) {
 		if !clock.Sleep(l.ctx, 50*time.Millisecond) {
 			return
 		}
-	}
-}
-
-// noteReply records what the reply to a recall says about the file. The caller holds l.mu.
-func (l *leadership) noteReply(e lease.Effect, r RecallReply) {
-	if r.Open {
-		l.table.HadOpen(e.Session, e.Ino, r.At)
-	}
-	if h, held := l.table.Find(e.Session, e.Ino); held && h.Mode == Write && h.Seq == e.Seq {
-		l.growing.update(clock.Now(), e.Ino, r.Grows)
 	}
 }
 
@@ -179,9 +171,6 @@ func (l *leadership) lease(ctx context.Context, s ids.Session, ino ids.Inode, m 
 	if rival != 0 {
 		g.Rival, g.Waited = rival, clock.Now().Sub(began)
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	g.Grows = l.growing.remaining(clock.Now(), ino)
 	return g, err
 }
 

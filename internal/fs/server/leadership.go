@@ -44,7 +44,6 @@ type leadership struct {
 	reach     ownReach
 	dirs      dirState
 	opens     openState
-	growing   growingFiles
 	locks     lockState
 }
 

@@ -98,8 +98,6 @@ type Grant struct {
 	// The request waited for so long, because this node had a conflicting lease. It serves only the balancer.
 	Rival  ids.Node      `cbor:"6,keyasint,omitempty"`
 	Waited time.Duration `cbor:"7,keyasint,omitempty"`
-
-	Grows Growth `cbor:"8,keyasint,omitempty"` // what remains of the last writer's RecallReply.Grows
 }
 
 // Caller is in every request of a client: which group, under which session, and
@@ -464,8 +462,6 @@ type RecallReply struct {
 	Open bool          `cbor:"1,keyasint,omitempty"`
 	At   clock.Instant `cbor:"2,keyasint,omitempty"`
 	Done bool          `cbor:"3,keyasint,omitempty"` // in a RecallManyReply: else it is not given up yet
-
-	Grows Growth `cbor:"4,keyasint,omitempty"`
 }
 
 // RecallManyRequest asks a client to give up many leases, MaxAttrs at most.

@@ -115,8 +115,8 @@ func (s *Server) acquire(ctx context.Context, from ids.Node, q *AcquireRequest) 
 		var h lease.Holder
 		l.mu.Lock()
 		h, held = l.table.Find(q.Session, q.Ino)
-		r.Grant = Grant{Ino: q.Ino, Mode: h.Mode, Seq: h.Seq, Grows: l.growing.remaining(clock.Now(), q.Ino)}
 		l.mu.Unlock()
+		r.Grant = Grant{Ino: q.Ino, Mode: h.Mode, Seq: h.Seq}
 	}
 	if !held {
 		if r.Grant, err = l.lease(ctx, q.Session, q.Ino, q.Mode); err != nil {
