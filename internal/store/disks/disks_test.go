@@ -38,6 +38,7 @@ type machine struct {
 
 	rechecks, asked atomic.Int32
 	whole, readOnly atomic.Bool
+	unmarkInProbe   atomic.Bool // the marker of /a disappears after a probe has read it
 }
 
 func (m *machine) Recheck() error { m.rechecks.Add(1); return nil }
@@ -53,6 +54,11 @@ func (m *machine) GetDiskUsage(path string) (vfs.DiskUsage, error) {
 func (m *machine) OpenReadWrite(path string, c vfs.DiskWriteCategory, opts ...vfs.OpenOption) (disk.File, error) {
 	if top(path) == "/a" && m.readOnly.Load() {
 		return nil, syscall.EROFS
+	}
+	if filepath.Dir(path) == "/a/unum" && m.unmarkInProbe.Swap(false) {
+		if err := m.Remove("/a/unum/disk.json"); err != nil {
+			return nil, err
+		}
 	}
 	return m.Failing.OpenReadWrite(path, c, opts...)
 }
@@ -235,6 +241,7 @@ func TestFailureCostsOneDisk(t *testing.T) {
 	for cause, fail := range map[string]func(*machine){
 		"input/output":      func(m *machine) { m.fault(disk.Fault{Kinds: disk.OpRead, Err: syscall.EIO}) },
 		"read-only":         func(m *machine) { m.readOnly.Store(true) },
+		"marker is gone":    func(m *machine) { m.unmarkInProbe.Store(true) },
 		"no longer mounted": func(m *machine) { must(m.t, m.Remove("/a/unum/disk.json")) },
 	} {
 		t.Run(cause, func(t *testing.T) {

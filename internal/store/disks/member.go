@@ -143,7 +143,7 @@ func (s *Set) probe(m *member, write bool) {
 		if write {
 			return writeFile(s.cfg.FS, filepath.Join(m.path, dirOwn, fileProbe), []byte{0})
 		}
-		f, err := disk.OpenReadWrite(s.cfg.FS, filepath.Join(m.path, dirOwn, fileMarker))
+		f, err := disk.OpenReadWrite(s.cfg.FS, filepath.Join(m.path, dirOwn, fileProbe)) // not the marker, because this creates a missing file
 		if err != nil {
 			return err
 		}
