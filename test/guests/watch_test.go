@@ -33,7 +33,7 @@ func TestWatchOnStockKernel(t *testing.T) {
 			%[3]s python3 /opt/compare.py watch %[4]s/top %[4]s/acks >/opt/%[1]s 2>/opt/%[1]s.err </dev/null &
 			(%[2]s python3 /opt/compare.py change %[4]s/top %[4]s/acks %[5]d 150 fresh || true; touch /opt/%[1]s.done) >/opt/%[1]s.log 2>&1 </dev/null &`,
 			name, writer, watcher, dir, seed))
-		g.until(t, "test -e /opt/"+name+".done")
+		g.until(t, fmt.Sprintf("cd /opt; test -e %[1]s.done || { date; stat -c %%y %[1]s; wc -l local %[1]s; tail -n 5 %[1]s %[1]s.*; false; }", name))
 	}
 	events("local", "", "", "/var/tmp/watch")
 	events("remote", "/opt/unum lab exec n1 --", "/opt/unum lab exec n2 --", "/unum/watch")
