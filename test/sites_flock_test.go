@@ -71,6 +71,55 @@ func TestFlocking(t *testing.T) {
 	c.succeeds("n2", "! pgrep -u 2000")
 }
 
+// TestComputedPathsAtAnotherSite runs jobs whose paths the home cannot find in their text.
+func TestComputedPathsAtAnotherSite(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
+	c := up(t, 1, "--sites", "2")
+	c.federate("n1", "n2")
+	blocker := c.occupy("n1")
+	c.must("n1", "mkdir /unum/w && touch /unum/w/f && ln -s /unum/w/f /unum/v/link")
+
+	// Python lists its script's directory, and Git searches the parents of the working directory.
+	c.must("n1", asAna(`printf '%s\n' '#!/usr/bin/python3' 'import json, os' 'os.system("GIT_DISCOVERY_ACROSS_FILESYSTEM=1 git status 2>/dev/null")' \
+		'print(os.uname().nodename, os.path.exists("../none"))' > probe.py`))
+	c.prints("n1", "UNUM wait "+c.flock("--out out probe.py")+" >/dev/null; cat /unum/v/out", "n2 False")
+
+	c.prints("n1", asAna("cd ../w; cd ../v; export OLDPWD; UNUM wait $(UNUM submit --sites any --out out bash -c hostname) >/dev/null; cat out"), "n2")
+
+	var jobs []string
+	submit := func(condition string) {
+		jobs = append(jobs, c.flock(`sh -c 'trap : TERM; if `+condition+`; then hostname; else echo missed; fi >> result'`))
+	}
+	recalled := func() {
+		t.Helper()
+		c.succeeds("n1", "UNUM why "+jobs[len(jobs)-1]+" | grep 'cannot take it.*needs a path in ./unum/'")
+	}
+	for _, condition := range []string{"test -e ../w/f", "cat link", "test -e ../*/f"} {
+		submit(condition)
+		recalled()
+	}
+
+	// Without the link, a lookup outlasts a daemon, and a job that gives up does not go on.
+	c.must("n2", "mkfifo -m 666 /run/go")
+	duringOutage := func(condition string, event func()) {
+		t.Helper()
+		c.must("n2", "install -m 666 /dev/null /run/began")
+		submit("cd ..; test ! -e /run/go || test -s /run/began || { echo > /run/began; read x < /run/go; }; " + condition)
+		c.succeeds("n2", "test -s /run/began")
+		c.lab("cut", "n1", "n2")
+		c.must("n2", "echo > /run/go")
+		event()
+		c.lab("heal")
+		recalled()
+	}
+	duringOutage("test -e w/f", func() { c.lab("restart", "n2") })
+	duringOutage("timeout 5 cat w/f", func() { c.succeeds("n2", "pgrep -u 2000 -x cat"); c.succeeds("n2", "! pgrep -u 2000 -x cat") })
+
+	c.must("n1", "UNUM kill "+blocker+" && UNUM wait "+strings.Join(jobs, " "))
+	c.prints("n1", "echo $(cat /unum/v/result)", "n1 n1 n1 n1 n1")
+}
+
 // TestArrayOverFlappingLink counts the runs on each node's own disk, where no fence could hide one.
 func TestArrayOverFlappingLink(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Queue)

@@ -208,7 +208,7 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 	waits := opctx.Policy{Patience: n.filePatience}
 	snapshots := snapshot.New(snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks, Memory: f.kept.Memory, Waits: waits})
 	proc := procfs.New(procfs.Config{Below: f.rollback, Disks: f.people.Disks(f.disks, procfs.Disks, f.accounts.PublishAt), Past: snapshots, MirrorRoot: n.mirrorRoot(snapshots),
-		Sites: n.fs.remote, Jobs: n.job.home, Members: n.catalog.Members, Volumes: n.catalog.AllVolumes, VolumeNamed: n.catalog.VolumeNamed, Load: n.tracker.Load, Volume: f.volumes.Describe,
+		Sites: n.fs.remote, Visitors: n.sites.flock, Jobs: n.job.home, Members: n.catalog.Members, Volumes: n.catalog.AllVolumes, VolumeNamed: n.catalog.VolumeNamed, Load: n.tracker.Load, Volume: f.volumes.Describe,
 		Node: func(ctx context.Context, m state.Member) *api.Member { return n.monitor.Member(ctx, m) }})
 	f.sessions, err = n.openSessionVolumes(sessionfs.Config{Below: proc, Client: f.tree, Memory: f.kept.Memory, Rewrite: f.rollback.Rewrite,
 		Session: func(v ids.Volume) bool { return n.catalog.Settings(v).Session }})

@@ -102,12 +102,17 @@ func (n *Node) mayShowOutput(ctx context.Context, cwd func() (string, error)) er
 	return cmp.Or(err, policy.CheckCaller(ctx, v))
 }
 
+// openFlocking runs after openJobs, and before openMount.
+func (n *Node) openFlocking(*cleanup) error {
+	n.sites.flock = flock.New(flock.Config{Log: n.part("flock"), Mount: n.cfg.Mount, RPC: n.ep, State: n.state, Catalog: n.catalog, Sites: n.sites.links,
+		Queue: n.job.queue, Home: n.job.home, Files: n.fs.tree, UserName: n.userName})
+	n.job.queue.SetSites(n.sites.flock)
+	return nil
+}
+
 // openSites builds the remaining siteParts, after the jobs.
 func (n *Node) openSites(*cleanup) error {
 	f, s := &n.fs, &n.sites
-	s.flock = flock.New(flock.Config{Log: n.part("flock"), Mount: n.cfg.Mount, RPC: n.ep, State: n.state, Catalog: n.catalog, Sites: s.links,
-		Queue: n.job.queue, Home: n.job.home, Files: f.tree, UserName: n.userName})
-	n.job.queue.SetSites(s.flock)
 	s.mirrors = mirrors.New(mirrors.Config{
 		Self: n.id, Log: n.part("mirrors"), Clock: n.cfg.Clock, RPC: n.ep, State: n.state, Catalog: n.catalog, Replicas: n.replicas, Callers: n.callers,
 		Sites: s.links, Volumes: f.volumes, Blocks: f.blocks, Tree: f.tree, Files: f.direct, People: f.people.Map,

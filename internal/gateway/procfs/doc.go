@@ -19,7 +19,7 @@
 //
 // # Failure
 //
-// Every wait is bounded and ends with its context. A node that is down yields
+// Every wait ends with its context, and only those for Visitors are unbounded. A node that is down yields
 // EHOSTDOWN immediately. A handle from an earlier daemon process yields ESTALE.
 //
 // # Locks

@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -38,6 +39,8 @@ type Config struct {
 	Past  vfs.Tree // the volumes' snapshots (package snapshot), from the inode snapshot.Inodes on
 	Jobs  Jobs
 	Sites Sites // may be nil
+	// Visitors must be set if Sites is.
+	Visitors Visitors
 	// MirrorRoot returns what stands for a volume's root, or class Stale if nothing does. It may be nil.
 	MirrorRoot func(context.Context, ids.Volume) (vfs.Entry, error)
 	// Members lists who belongs to the cluster; Volumes all volumes by number, the root volume too.
@@ -76,6 +79,8 @@ const (
 	siteUsers
 	siteUser // its id is a UID
 	userSite // its id is the link above the UID
+	visitors
+	visitorStub // its id is the job above the stub's index
 )
 
 // Disks is the first inode of the nodes' disks. The root of node n's is Disks + n.
@@ -113,6 +118,9 @@ var kinds = [...]struct {
 	siteUsers:  {".users", sites, dir | 0o555},
 	siteUser:   {"", siteUsers, dir | 0o500},
 	userSite:   {"", siteUser, dir | 0o500},
+
+	visitors:    {jobapi.VisitorsName, sites, dir | 0o500},
+	visitorStub: {"", visitors, dir},
 }
 
 // kindShift is where a thing's kind begins in its inode's number; below it is the id.
@@ -229,6 +237,9 @@ func (f *files) has(ctx context.Context, x thing) (o owned, there bool, err erro
 }
 
 func (f *files) entry(ctx context.Context, req vfs.Request, x thing) (vfs.Entry, error) {
+	if x.kind == visitorStub {
+		return f.lookupInStub(ctx, req, x, ".")
+	}
 	o, there, err := f.has(ctx, x)
 	if err != nil {
 		return vfs.Entry{}, err
@@ -279,6 +290,9 @@ func (f *files) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, n
 	if err != nil {
 		return vfs.Entry{}, err
 	}
+	if in.kind == visitorStub {
+		return f.lookupInStub(ctx, req, in, name)
+	}
 	switch name {
 	case ".":
 		return f.entry(ctx, req, in)
@@ -304,6 +318,9 @@ func (f *files) named(in thing, name string) (thing, bool) {
 	case jobs:
 		n, err := strconv.ParseUint(name, 10, kindShift)
 		return thing{job, n}, err == nil && n > 0 && strconv.FormatUint(n, 10) == name
+	case visitors:
+		n, err := strconv.ParseUint(name, 10, kindShift-stubBits)
+		return thing{visitorStub, n << stubBits}, err == nil && strconv.FormatUint(n, 10) == name
 	case volumes:
 		v, ok := f.cfg.VolumeNamed(name)
 		return thing{aVolume, uint64(v.ID)}, ok
@@ -339,7 +356,7 @@ func (f *files) list(ctx context.Context, in thing) (out []meta.Dirent, err erro
 		for _, v := range f.cfg.Volumes() {
 			add(thing{aVolume, uint64(v.ID)}, v.Name)
 		}
-	case sites, siteUsers, siteUser, userSite:
+	case sites, siteUsers, siteUser, userSite, visitors:
 		if err := f.listInSites(ctx, in, add); err != nil {
 			return nil, err
 		}

@@ -47,6 +47,8 @@ func (f *files) namedInSites(in thing, name string) (thing, bool) {
 		return thing{userSite, link<<32 | in.id}, link != 0
 	case name == kinds[siteUsers].name:
 		return thing{kind: siteUsers}, true
+	case name == kinds[visitors].name:
+		return thing{kind: visitors}, true
 	default:
 		return thing{site, link}, link != 0
 	}

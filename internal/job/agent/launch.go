@@ -52,7 +52,8 @@ func (j *job) start(undo ...ids.Inode) (end *proto.Ending) {
 	}
 	j.files.Wrap(&spec.Program)
 	if v := j.l.Visit(); v != nil {
-		spec.Binds = v.Binds
+		root := jobapi.Bind{From: fmt.Sprintf("%s/@/sites/%s/%d", m.cfg.Mount, jobapi.VisitorsName, j.l.Job), At: strings.TrimSuffix(jobapi.Tree, "/")}
+		spec.Binds = append([]jobapi.Bind{root}, v.Binds...)
 	}
 	if j.l.Like == nil {
 		j.takeRoot(spec, j.l.Root, "")

@@ -114,6 +114,9 @@ func (p *Program) Carries(fd int) bool {
 // taken for others.
 const Tree = "/unum/"
 
+// VisitorsName is the directory in /unum/@/sites that has, by job ID, what each job from another site sees as Tree.
+const VisitorsName = ".jobs"
+
 // InTree reports whether the working directory is the same on all nodes.
 func (p *Program) InTree() bool { return strings.HasPrefix(string(p.Cwd)+"/", Tree) }
 

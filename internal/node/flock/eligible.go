@@ -91,6 +91,9 @@ func (s *Service) checkUser(to *sites.Link, theirs map[string]string, uid uint32
 
 // copyFor returns what the tasks of a submission have in common, if the site may have their files.
 func (s *Service) copyFor(ctx context.Context, to *sites.Link, sub *queuestate.Submission) (*jobCopy, error) {
+	if why, ok := s.recalled.Load(sub.ID); ok {
+		return nil, why.(error)
+	}
 	ctx, cancel := context.WithTimeout(ctx, filesLimit)
 	defer cancel()
 	l := proto.Launch{Batch: &proto.Batch{}}
@@ -110,15 +113,14 @@ func (s *Service) copyFor(ctx context.Context, to *sites.Link, sub *queuestate.S
 	if c.Visit.Binds, err = s.bindsFor(ctx, to, &l); err == nil && sub.Script != "" {
 		c.Script, err = s.cfg.Queue.Script(ctx, sub)
 	}
-	return c, cmp.Or(err, c.checkPaths())
+	err = cmp.Or(err, c.checkPaths())
+	c.dropUnseenHints()
+	return c, err
 }
 
 // bindsFor returns the needed volumes, and as many of the site's others as can be shown beside them.
 func (s *Service) bindsFor(ctx context.Context, to *sites.Link, l *proto.Launch) (binds []jobapi.Bind, _ error) {
 	needed, err := s.volumesOf(ctx, l)
-	if err == nil {
-		err = s.checkNested(ctx, needed[0], string(l.Program.Cwd))
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -140,11 +142,11 @@ func (s *Service) bindsFor(ctx context.Context, to *sites.Link, l *proto.Launch)
 			}
 			at = path.Join(jobapi.Tree, at)
 		}
-		switch {
+		switch nested := s.checkNested(id); {
 		case refusal != nil:
 			refusal = cmp.Or(datapolicy.Rules{View: s.cfg.State.View()}.Check(to.Subject(), v), fmt.Errorf("volume %s is not granted to it", v.Name))
-		case overlaps(binds, at):
-			refusal = fmt.Errorf("volume %s and another that the job needs are nested", v.Name)
+		case nested != nil:
+			refusal = nested
 		case i == 0 && !writable:
 			refusal = fmt.Errorf("it may only read volume %s, which has the working directory", v.Name)
 		default:
@@ -157,18 +159,11 @@ func (s *Service) bindsFor(ctx context.Context, to *sites.Link, l *proto.Launch)
 	return binds, nil
 }
 
-// checkNested refuses a working directory in volume v of which the job would see only a part.
-func (s *Service) checkNested(ctx context.Context, v ids.Volume, cwd string) error {
+// checkNested refuses a volume of which a job would see only a part.
+func (s *Service) checkNested(v ids.Volume) error {
 	for _, inner := range s.cfg.Catalog.AllVolumes() {
-		if inner.Mount.Volume() != v {
-			continue
-		}
-		at, err := s.cfg.Files.Path(ctx, inner.ID.Root(), s.cfg.Catalog.MountEntry)
-		if err != nil {
-			return err
-		}
-		if strings.HasPrefix(path.Join(jobapi.Tree, at), path.Clean(cwd)+"/") {
-			return fmt.Errorf("it would not see volume %s, which is inside the working directory", inner.Name)
+		if inner.Mount.Volume() == v {
+			return fmt.Errorf("it would not see volume %s, which is inside one that it needs", inner.Name)
 		}
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/unum-os/unum/internal/fs/snapshot"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
@@ -16,13 +17,13 @@ const delimiters = " \t\r\n\"'`:;,&|<>()}"
 
 var (
 	// sharedPath finds absolute paths that begin like the mount point, also in a URL, a default value or a short option.
-	sharedPath = regexp.MustCompile(`(?:^|[^\w./~})-]|file://|\{\w+:?-|(?:^|\s)-\w+)(` + path.Clean(jobapi.Tree) + `[^` + delimiters + `]*)`)
+	sharedPath   = regexp.MustCompile(`(?:^|[^\w./~})-]|file://|\{\w+:?-|(?:^|\s)-\w+)(` + path.Clean(jobapi.Tree) + `[^` + delimiters + `]*)`)
+	snapshotPath = regexp.MustCompile(`\B` + regexp.QuoteMeta(snapshot.Name) + `/`)
 	// variableUse finds the name in $NAME and ${NAME}.
 	variableUse = regexp.MustCompile(`\$\{?(\w+)`)
 )
 
-// checkPaths refuses a job that names a path which it would not see. Shells and search paths skip a missing file, so the
-// job could succeed with another result than at home. Other users can read the refusal, so it omits the whole path.
+// checkPaths refuses a job that names a path which it would not see. This spares it a run that serveAbsent would end.
 func (c *jobCopy) checkPaths() error {
 	texts := slices.Clone(c.Argv)
 	if len(c.Script) > 0 && len(texts) > 0 { // the script travels with the job
@@ -38,9 +39,11 @@ func (c *jobCopy) checkPaths() error {
 		for _, use := range variableUse.FindAllSubmatch(text, -1) {
 			used[string(use[1])] = true
 		}
+		if snapshotPath.Match(text) {
+			return fmt.Errorf("its command or script names %s, which it would not see", snapshot.Name)
+		}
 		if file := c.unseenIn(string(text)); file != "" {
-			top, _, _ := strings.Cut(strings.TrimPrefix(path.Clean(file)+"/", jobapi.Tree), "/")
-			return fmt.Errorf("its command or script names a path in %.100q that it would not see", jobapi.Tree+top)
+			return fmt.Errorf("its command or script names a path in %.100q that it would not see", topOf(file))
 		}
 	}
 	for _, variable := range c.Env {
@@ -49,6 +52,14 @@ func (c *jobCopy) checkPaths() error {
 		}
 	}
 	return nil
+}
+
+// dropUnseenHints removes variables that a shell or the shim would only probe, which would send the job home for nothing.
+func (c *jobCopy) dropUnseenHints() {
+	c.Env = slices.DeleteFunc(c.Env, func(variable []byte) bool {
+		name, value, _ := strings.Cut(string(variable), "=")
+		return (name == "PWD" || name == "OLDPWD" || name == "TMPDIR") && c.unseenIn(value) != ""
+	})
 }
 
 // unseenIn returns the first path in a text that is outside the job's binds, or "".
@@ -65,4 +76,10 @@ func (c *jobCopy) unseenIn(text string) string {
 		}
 	}
 	return ""
+}
+
+// topOf shortens a path to its first name in the shared file system, because other users can read a refusal.
+func topOf(file string) string {
+	top, _, _ := strings.Cut(strings.TrimPrefix(path.Clean(file)+"/", jobapi.Tree), "/")
+	return jobapi.Tree + top
 }

@@ -29,5 +29,14 @@ func TestUnseenPaths(t *testing.T) {
 		if err := harmless.checkPaths(); err != nil {
 			t.Errorf("%q: %v", text, err)
 		}
+		if harmless.dropUnseenHints(); (len(harmless.Env) == 1) != leaves {
+			t.Errorf("%q: the environment is %q", text, harmless.Env)
+		}
+	}
+	for text, leaves := range map[string]bool{"cat .snapshot/a/f": false, "/unum/v/.snapshot/a": false, "db.snapshot/f": true} {
+		base.Script = []byte(text)
+		if err := base.checkPaths(); (err == nil) != leaves {
+			t.Errorf("%q: %v", text, err)
+		}
 	}
 }

@@ -1,6 +1,6 @@
 // Package flock runs queued jobs at linked sites.
 //
-// The job's own site, its home, makes all calls, from the leader of its cluster state. The other site, the host, queues a copy as a
+// The job's own site, its home, makes all calls but methodAbsent, from its leader. The other site, the host, queues a copy as a
 // job of a mapped user, which reaches its files as remote volumes. Both keep all that matters in their queues (queuestate.Away), so either
 // can change its leader at any time.
 package flock
@@ -46,6 +46,7 @@ type Service struct {
 	cfg       Config
 	senders   sync.Map   // ids.Link to *sender
 	heard     sync.Map   // ids.Link to time.Time: when a home last asked about its jobs
+	recalled  sync.Map   // a submission's ID to the error that keeps it at home; a new leader learns it from another run
 	admitting sync.Mutex // keeps two copies from taking a site's last place
 }
 
@@ -56,6 +57,7 @@ func New(cfg Config) *Service {
 	sites.Serve(cfg.Sites, methodPrepare, s.servePrepare)
 	sites.Serve(cfg.Sites, methodSignal, s.serveSignal)
 	sites.Serve(cfg.Sites, methodLogs, s.serveLogs)
+	sites.Serve(cfg.Sites, methodAbsent, s.serveAbsent)
 	cfg.RPC.Handle(methodObstacles, s.serveObstacles)
 	return s
 }
@@ -93,6 +95,7 @@ func (s *Service) tend(ctx context.Context, workers *sync.WaitGroup) error {
 			workers.Go(func() { fresh.run(ctx); s.senders.Delete(id) })
 		}
 	}
+	s.forgetRecalls()
 	var news []queuestate.News
 	for _, a := range q.Tasks {
 		if a.Away != nil && links[a.Away.Link] == nil {
