@@ -236,7 +236,9 @@ func logDisk(t testing.TB) pebblevfs.FS {
 	return pebblevfs.NewMem()
 }
 
-func newWorld(t testing.TB) *world {
+func newWorld(t testing.TB) *world { return newTunedWorld(t, nil) }
+
+func newTunedWorld(t testing.TB, tune func(*server.Config)) *world {
 	ctx, cancel := context.WithCancel(context.Background())
 	h, err := multiraft.New(multiraft.Config{Self: 1, Dir: t.TempDir(), FS: logDisk(t), Transport: noT{}, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -249,7 +251,7 @@ func newWorld(t testing.TB) *world {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{t: t, ctx: ctx, hub: &hub{h: map[ids.Node]map[string]func(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error){}}, rep: &slowReplica{Group: g}, host: h, st: server.NewState(h.State(), g.Space()), b: &blocks{}, lead: []ids.Node{1}}
+	w := &world{t: t, ctx: ctx, hub: &hub{h: map[ids.Node]map[string]func(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error){}}, rep: &slowReplica{Group: g}, host: h, st: server.NewState(h.State(), g.Space()), b: &blocks{}, lead: []ids.Node{1}, tune: tune}
 	var wg sync.WaitGroup
 	wg.Go(func() { h.Run(ctx) })
 	t.Cleanup(func() { cancel(); wg.Wait(); w.hub.end(); h.Close() })

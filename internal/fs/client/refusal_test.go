@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -231,6 +232,42 @@ func TestFenceSparesOtherJobs(t *testing.T) {
 				t.Errorf("an empty backlog has %d bytes and a cost of %d", b.bytes.Load(), b.cost.Load())
 			}
 		})
+	}
+}
+
+// lateAway commits that a session is away, but tells the leader only when released.
+type lateAway struct {
+	server.Replica
+	released <-chan struct{}
+}
+
+func (r lateAway) Propose(ctx context.Context, cmd []byte) (any, uint64, error) {
+	result, index, err := r.Replica.Propose(ctx, cmd)
+	if c, _ := meta.DecodeCommand(cmd); c != nil && c.Away != nil {
+		<-r.released
+	}
+	return result, index, err
+}
+
+func TestFencedLockWhileSessionExpires(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Files)
+	t.Parallel()
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	w := newTunedWorld(t, func(c *server.Config) { c.Replica = lateAway{c.Replica, held.Done()} })
+	n := jobNodeIn(&woods{world: w})
+	n.cutOff()
+	n.fenceService()
+	brief, cancel := context.WithTimeout(n.ctx, 300*time.Millisecond)
+	defer cancel()
+	if l, err := n.other.GetLock(brief, who, n.service.file, 0, tenantLock); err == nil && l.Type != syscall.F_UNLCK {
+		t.Errorf("during the expiry, the successor finds the lock %+v", l)
+	} else if err != nil && brief.Err() == nil {
+		t.Errorf("the successor does not wait for the expiry: %v", err)
+	}
+	release()
+	if l, err := n.other.GetLock(n.ctx, who, n.service.file, 0, tenantLock); err != nil || l.Type != syscall.F_UNLCK {
+		t.Errorf("after the expiry, the successor finds the lock %+v: %v", l, err)
 	}
 }
 

@@ -118,16 +118,19 @@ func (l *leadership) contest(id ids.Session) bool {
 // look again. A mere test does so only if the holder may be a fenced job, whose successor must find it dead.
 func (l *leadership) breakLocks(ctx context.Context, held *meta.Lock, ino ids.Inode, test bool) (bool, error) {
 	l.mu.Lock()
-	a := l.apartOf(held.Session)
-	away := a != nil && a.away && a.ss.losesInPart()
+	ss, a := l.sessions[held.Session], l.apartOf(held.Session)
+	away, expiring := ss != nil && ss.away && ss.losesInPart(), a == nil || !a.away
 	l.mu.Unlock()
-	if !away {
+	if !away || expiring && !test { // a request for the lock waits for the expiry
 		return false, nil
 	}
 	if test {
-		if f, err := l.s.cfg.State.fences(a.ss.node); err != nil || !f.MayHold(held) {
+		if f, err := l.s.cfg.State.fences(ss.node); err != nil || !f.MayHold(held) {
 			return false, err
 		}
+	}
+	if expiring { // a fence can commit before dismiss has finished
+		return false, errs.E(errs.Busy, "test a lock", "", "the session of its holder is expiring")
 	}
 	return true, l.take(ctx, a, []ids.Inode{ino}, meta.Unlocked)
 }

@@ -155,7 +155,13 @@ func (l *leadership) testLock(ctx context.Context, q *LockRequest) (LockReply, e
 		if err != nil || c.Type == syscall.F_UNLCK {
 			return LockReply{}, err
 		}
-		if again, err := l.breakLocks(ctx, &c, q.Ino, true); !again || err != nil {
+		if again, err := l.breakLocks(ctx, &c, q.Ino, true); err != nil {
+			return LockReply{}, err
+		} else if again {
+			continue
+		}
+		// A fenced holder's session may have ended or resumed meanwhile, which releases the lock.
+		if now, err := l.s.cfg.State.getLock(q.Ino, q.Lock); err != nil || now == c {
 			return LockReply{Conflict: &c}, err
 		}
 	}
