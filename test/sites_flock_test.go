@@ -78,7 +78,7 @@ func TestComputedPathsAtAnotherSite(t *testing.T) {
 	c := up(t, 1, "--sites", "2")
 	c.federate("n1", "n2")
 	blocker := c.occupy("n1")
-	c.must("n1", "mkdir /unum/w && touch /unum/w/f && ln -s /unum/w/f /unum/v/link")
+	c.must("n1", "chmod 1777 /unum && mkdir /unum/w && touch /unum/w/f && ln -s /unum/w/f /unum/v/link")
 
 	// Python lists its script's directory, and Git searches the parents of the working directory.
 	c.must("n1", asAna(`printf '%s\n' '#!/usr/bin/python3' 'import json, os' 'os.system("GIT_DISCOVERY_ACROSS_FILESYSTEM=1 git status 2>/dev/null")' \
@@ -86,6 +86,14 @@ func TestComputedPathsAtAnotherSite(t *testing.T) {
 	c.prints("n1", "UNUM wait "+c.flock("--out out probe.py")+" >/dev/null; cat /unum/v/out", "n2 False")
 
 	c.prints("n1", asAna("cd ../w; cd ../v; export OLDPWD; UNUM wait $(UNUM submit --sites any --out out bash -c hostname) >/dev/null; cat out"), "n2")
+
+	cancelled := c.flock(`sh -c 'trap "test -e ../none || touch cleaned; exit" TERM; touch ready; sleep 600 & wait'`)
+	c.succeeds("n1", "test -e /unum/v/ready")
+	c.must("n1", "UNUM kill "+cancelled)
+	c.succeeds("n1", "test -e /unum/v/cleaned")
+
+	// The host's own jobs only get an error for snapshots.
+	c.must("n2", `setpriv --reuid 2000 --regid 2000 --clear-groups env -C / UNUM run sh -c 'cd /unum/@/sites/*/v && ls .snapshot 2>&1 | grep "not supported"'`)
 
 	var jobs []string
 	submit := func(condition string) {
@@ -95,7 +103,7 @@ func TestComputedPathsAtAnotherSite(t *testing.T) {
 		t.Helper()
 		c.succeeds("n1", "UNUM why "+jobs[len(jobs)-1]+" | grep 'cannot take it.*needs a path in ./unum/'")
 	}
-	for _, condition := range []string{"test -e ../w/f", "cat link", "test -e ../*/f"} {
+	for _, condition := range []string{"test -e ../w/f", "cat link", "test -e ../*/f", "test -d .snap$(echo shot)", "mkdir ../d", "touch ../f", "ln -s f ../l", "mkfifo ../p"} {
 		submit(condition)
 		recalled()
 	}
@@ -117,7 +125,7 @@ func TestComputedPathsAtAnotherSite(t *testing.T) {
 	duringOutage("timeout 5 cat w/f", func() { c.succeeds("n2", "pgrep -u 2000 -x cat"); c.succeeds("n2", "! pgrep -u 2000 -x cat") })
 
 	c.must("n1", "UNUM kill "+blocker+" && UNUM wait "+strings.Join(jobs, " "))
-	c.prints("n1", "echo $(cat /unum/v/result)", "n1 n1 n1 n1 n1")
+	c.prints("n1", "echo $(uniq -c /unum/v/result)", fmt.Sprint(len(jobs), " n1"))
 }
 
 // TestArrayOverFlappingLink counts the runs on each node's own disk, where no fence could hide one.

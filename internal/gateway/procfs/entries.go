@@ -80,7 +80,7 @@ const (
 	siteUser // its id is a UID
 	userSite // its id is the link above the UID
 	visitors
-	visitorStub // its id is the job above the stub's index
+	visitorPath // its id is the job above the waypoint's index
 )
 
 // Disks is the first inode of the nodes' disks. The root of node n's is Disks + n.
@@ -120,7 +120,7 @@ var kinds = [...]struct {
 	userSite:   {"", siteUser, dir | 0o500},
 
 	visitors:    {jobapi.VisitorsName, sites, dir | 0o500},
-	visitorStub: {"", visitors, dir},
+	visitorPath: {"", visitors, dir},
 }
 
 // kindShift is where a thing's kind begins in its inode's number; below it is the id.
@@ -237,8 +237,8 @@ func (f *files) has(ctx context.Context, x thing) (o owned, there bool, err erro
 }
 
 func (f *files) entry(ctx context.Context, req vfs.Request, x thing) (vfs.Entry, error) {
-	if x.kind == visitorStub {
-		return f.lookupInStub(ctx, req, x, ".")
+	if x.kind == visitorPath {
+		return f.lookupInWaypoint(ctx, req, x, ".")
 	}
 	o, there, err := f.has(ctx, x)
 	if err != nil {
@@ -290,8 +290,8 @@ func (f *files) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, n
 	if err != nil {
 		return vfs.Entry{}, err
 	}
-	if in.kind == visitorStub {
-		return f.lookupInStub(ctx, req, in, name)
+	if in.kind == visitorPath {
+		return f.lookupInWaypoint(ctx, req, in, name)
 	}
 	switch name {
 	case ".":
@@ -319,8 +319,8 @@ func (f *files) named(in thing, name string) (thing, bool) {
 		n, err := strconv.ParseUint(name, 10, kindShift)
 		return thing{job, n}, err == nil && n > 0 && strconv.FormatUint(n, 10) == name
 	case visitors:
-		n, err := strconv.ParseUint(name, 10, kindShift-stubBits)
-		return thing{visitorStub, n << stubBits}, err == nil && strconv.FormatUint(n, 10) == name
+		n, err := strconv.ParseUint(name, 10, kindShift-waypointBits)
+		return thing{visitorPath, n << waypointBits}, err == nil && strconv.FormatUint(n, 10) == name
 	case volumes:
 		v, ok := f.cfg.VolumeNamed(name)
 		return thing{aVolume, uint64(v.ID)}, ok

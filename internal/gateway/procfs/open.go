@@ -177,8 +177,8 @@ func (f *files) OpenDir(_ context.Context, req vfs.Request, ino ids.Inode, _ uin
 
 // ReadDir lists a directory as it was when this began.
 func (f *files) ReadDir(ctx context.Context, req vfs.Request, ino ids.Inode, handle, cookie uint64, _ bool, emit func(meta.Dirent, uint64, *vfs.Entry) bool) error {
-	if x, _ := thingOf(ino); x.kind == visitorStub { // also with a handle of an earlier daemon
-		return f.listStub(ctx, req, x)
+	if x, _ := thingOf(ino); x.kind == visitorPath { // also with a handle of an earlier daemon
+		return f.refuseDirectory(ctx, req, ino)
 	}
 	o, err := f.at(handle)
 	if err != nil {

@@ -1,6 +1,7 @@
 package procfs
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -62,6 +63,9 @@ func (t *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, na
 	e, err := t.of(parent).Lookup(ctx, req, parent, name)
 	if snapshots(parent, name) && errs.Has(err, errs.NotFound) {
 		return t.files.cfg.Past.Lookup(ctx, req, parent, name)
+	}
+	if v := parent.Volume(); name == snapshot.Name && v.Remote() && parent == v.Root() && errs.Has(err, errs.NotSupported) {
+		return vfs.Entry{}, cmp.Or(t.files.recallForSnapshots(ctx, req), err)
 	}
 	if ino, root := e.Attr.Ino, t.files.cfg.MirrorRoot; err == nil && root != nil && ino < ids.Synthetic && ino.Volume() != parent.Volume() {
 		if shown, err := root(ctx, ino.Volume()); !errs.Has(err, errs.Stale) {

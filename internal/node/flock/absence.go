@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/snapshot"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -36,7 +37,7 @@ type absenceQuery struct {
 	Path []byte  `cbor:"3,keyasint"`
 }
 
-// absenceReply is empty for a job that is being cancelled.
+// absenceReply is empty if the path exists and the job is being cancelled.
 type absenceReply struct {
 	Absent   bool `cbor:"1,keyasint,omitempty"`
 	Recalled bool `cbor:"2,keyasint,omitempty"` // the home will ignore this run's result
@@ -67,6 +68,30 @@ func (s *Service) Binds(ctx context.Context, job ids.Job) ([]jobapi.Bind, error)
 	return l.Visit().Binds, nil
 }
 
+// VisitorOf implements procfs.Visitors.
+func (s *Service) VisitorOf(ctx context.Context, req vfs.Request) (ids.Job, error) {
+	all := s.cfg.Files.Authors()
+	caller := all.Of(req.Pid)
+	for caller != authors.Outside && caller.Job() == nil {
+		if _, err := all.Running(); err == nil { // a restarted daemon first has to find its jobs
+			break
+		}
+		if !clock.Sleep(ctx, pollEvery) {
+			return 0, errs.Interrupted.Err()
+		}
+	}
+	job := caller.Job()
+	if job == nil {
+		return 0, nil
+	}
+	if _, err := s.Binds(ctx, job.ID); errs.Has(err, errs.NotFound) {
+		return 0, nil
+	} else if err != nil {
+		return 0, err
+	}
+	return job.ID, nil
+}
+
 // AwaitAbsence implements procfs.Visitors. It has no time limit, because a program would take an error for an absence.
 func (s *Service) AwaitAbsence(ctx context.Context, req vfs.Request, job ids.Job, file string) error {
 	sub, err := s.cfg.State.View().Submission(job)
@@ -93,7 +118,7 @@ func (s *Service) AwaitAbsence(ctx context.Context, req vfs.Request, job ids.Job
 		defer cancelLast()
 		if _, answered := ask(last); !answered {
 			err = s.cancel(ctx, &sub, "it gave up a lookup that its own site had not answered")
-			err = cmp.Or(err, s.cfg.Home.Kill(ctx, job, int(syscall.SIGKILL), sub.UID))
+			err = cmp.Or(err, s.cfg.Home.Kill(ctx, job, int(syscall.SIGKILL), sub.UID)) // if uncancelled, it fails instead of running again
 		}
 	}
 	return cmp.Or(err, errs.Interrupted.Err())
@@ -113,12 +138,12 @@ func (s *Service) serveAbsent(ctx context.Context, from *sites.Link, q *absenceQ
 	absent, err := s.absent(ctx, from, file)
 	a, there := task() // the lookup may have taken seconds
 	switch {
+	case there && absent: // also for a cancelled job, which may be cleaning up
+		return absenceReply{Absent: true}, nil
 	case !there || a.Want != queuestate.Run:
 		return absenceReply{Recalled: there && a.Want == queuestate.Requeue}, nil
 	case err != nil: // its text may name files
 		return absenceReply{}, errs.Unavailable.Err()
-	case absent:
-		return absenceReply{Absent: true}, nil
 	}
 	why := fmt.Errorf("it needs a path in %.100q that it would not see", topOf(file))
 	s.recalled.Store(a.Submission, why)
