@@ -135,9 +135,12 @@ func (l *leadership) breakLocks(ctx context.Context, held *meta.Lock, ino ids.In
 	return true, l.take(ctx, a, []ids.Inode{ino}, meta.Unlocked)
 }
 
-// breakable reports whether a session that is apart holds one of the locks.
+// breakable reports whether a session that is apart or expiring holds one of the locks.
 func (l *leadership) breakable(locks []meta.Lock) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return slices.ContainsFunc(locks, func(k meta.Lock) bool { return l.apartOf(k.Session) != nil })
+	return slices.ContainsFunc(locks, func(k meta.Lock) bool {
+		ss := l.sessions[k.Session]
+		return ss != nil && ss.away || l.apartOf(k.Session) != nil
+	})
 }
