@@ -122,6 +122,7 @@ func TestComputedPathsAtAnotherSite(t *testing.T) {
 		recalled()
 	}
 	duringOutage("test -e w/f", func() { c.lab("restart", "n2") })
+	duringOutage("test -d v/.snap$(echo shot)", func() { c.lab("restart", "n2") })
 	duringOutage("timeout 5 cat w/f", func() { c.succeeds("n2", "pgrep -u 2000 -x cat"); c.succeeds("n2", "! pgrep -u 2000 -x cat") })
 
 	c.must("n1", "UNUM kill "+blocker+" && UNUM wait "+strings.Join(jobs, " "))

@@ -56,7 +56,7 @@ func (j *job) asAuthor() authors.Job {
 	j.mu.Unlock()
 	root, n := j.boundTo()
 	return authors.Job{ID: r.ID, Incarnation: r.Incarnation, Sandbox: j.task.PID(), Restartable: j.restart != never,
-		FormerSandbox: j.author.former, Unstarted: !started,
+		FormerSandbox: j.author.former, Unstarted: !started, Visitor: j.l.Visit() != nil,
 		Attached: !r.Spec.Detached, Root: root, RootIncarnation: n, Local: root == 0 && !j.evictable(),
 		Opaque: restored || r.Local.Every > 0 || r.Local.InTransaction || j.m.cfg.Files.HasUndoLog(r.ID),
 		Idle:   started && !r.Local.InTransaction && !j.unsettled.Load() && j.move.Idle() && !j.m.cfg.Files.WritingUndoLog(),

@@ -72,24 +72,21 @@ func (s *Service) Binds(ctx context.Context, job ids.Job) ([]jobapi.Bind, error)
 func (s *Service) VisitorOf(ctx context.Context, req vfs.Request) (ids.Job, error) {
 	all := s.cfg.Files.Authors()
 	caller := all.Of(req.Pid)
-	for caller != authors.Outside && caller.Job() == nil {
+	for wanted := clock.Now(); caller != authors.Outside && caller.Job() == nil; {
 		if _, err := all.Running(); err == nil { // a restarted daemon first has to find its jobs
 			break
 		}
-		if !clock.Sleep(ctx, pollEvery) {
+		if ctx.Err() == nil {
+			wanted = clock.Now()
+		}
+		if clock.Now().Sub(wanted) > callLimit || !clock.Sleep(req.Connection(), pollEvery) { // the job may outlive a killed caller
 			return 0, errs.Interrupted.Err()
 		}
 	}
-	job := caller.Job()
-	if job == nil {
-		return 0, nil
+	if job := caller.Job(); job != nil && job.Visitor {
+		return job.ID, nil
 	}
-	if _, err := s.Binds(ctx, job.ID); errs.Has(err, errs.NotFound) {
-		return 0, nil
-	} else if err != nil {
-		return 0, err
-	}
-	return job.ID, nil
+	return 0, nil
 }
 
 // AwaitAbsence implements procfs.Visitors. It has no time limit, because a program would take an error for an absence.

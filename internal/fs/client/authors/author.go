@@ -21,6 +21,7 @@ type Job struct {
 	Restartable   bool // only these are fenced, with their steps
 	Attached      bool // its caller may hold locks for it
 	Local         bool // it gets errors instead of being killed
+	Visitor       bool // it comes from another site
 	Opaque        bool // the daemon opens or changes files for it, which counts as Outside
 	Idle          bool // the daemon has no such work in progress, which only the loss of the session would interrupt
 	Kill          func(why string)
