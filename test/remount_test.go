@@ -54,7 +54,7 @@ func TestNoJobWithoutTheMount(t *testing.T) {
 	ended(stranded, "it lost /unum when the node's daemon ended")
 
 	if testenv.Runs(testenv.Torture) { // the guard waits 30 s for the next daemon
-		c.must("n1", "UNUM patience 0 && UNUM down --keep && "+start) // the guard learns it at once
+		c.must("n1", "UNUM patience 0 && UNUM down && "+start) // the guard of a new mount learns it at once
 		orphan := detach("/", idle)
 		c.must("n1", "kill -KILL $(cat /run/unum/unum.pid); while pgrep -fx 'sleep 1000' >/dev/null; do sleep 0.2; done")
 		c.must("n1", start)

@@ -23,9 +23,15 @@ func (m *Mount) memory() *Memory {
 const savePatienceEvery = time.Second
 
 // savePatience tells the guard, and that of a successor which dies before it serves, how long to keep the mount.
+// A new successor only raises the value, because it may know an outdated setting until it has replayed its log.
 func (m *Mount) savePatience() {
-	if memory := m.memory(); memory != nil {
-		memory.head[headPatience].Store(uint64(m.cfg.Patience()))
+	memory := m.memory()
+	if memory == nil {
+		return
+	}
+	saved, now := &memory.head[headPatience], uint64(m.cfg.Patience())
+	if now > saved.Load() || memory.head[headHeirs].Load() == 0 {
+		saved.Store(now)
 	}
 }
 

@@ -86,3 +86,24 @@ func TestLockCancelledWithoutASignal(t *testing.T) {
 		}
 	}
 }
+
+func TestSuccessorKeepsLongerPatience(t *testing.T) {
+	memory, err := NewMemory()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer memory.Close()
+	save := func(known, want time.Duration) {
+		t.Helper()
+		New(Config{Keep: &Keep{Memory: memory}, Patience: func() time.Duration { return known }}).savePatience()
+		if got := time.Duration(memory.head[headPatience].Load()); got != want {
+			t.Errorf("with a patience of %v the guard waits %v, want %v", known, got, want)
+		}
+	}
+	save(time.Hour, time.Hour)
+	memory.head[headHeirs].Add(1)
+	save(time.Minute, time.Hour)
+	save(2*time.Hour, 2*time.Hour)
+	memory.lasts()
+	save(0, 0)
+}
