@@ -78,7 +78,13 @@ func TestComputedPathsAtAnotherSite(t *testing.T) {
 	c := up(t, 1, "--sites", "2")
 	c.federate("n1", "n2")
 	blocker := c.occupy("n1")
-	c.must("n1", "chmod 1777 /unum && mkdir /unum/w && touch /unum/w/f && ln -s /unum/w/f /unum/v/link")
+	c.must("n1", "mkdir /unum/w && touch /unum/w/f && ln -s /unum/w/f /unum/v/link")
+
+	for _, step := range [][2]string{{"chmod 771", "x"}, {"chmod 755", "r x"}, {"setfacl -m u:1000:wx", "w x"}, {"chown 1000", "r w x O"}} {
+		c.must("n1", step[0]+" /unum")
+		job := c.flock(`--out out sh -c 'echo $(hostname; for t in r w x O; do test -$t .. && echo $t; done)'`)
+		c.prints("n1", "UNUM wait "+job+" >/dev/null; cat /unum/v/out", "n2 "+step[1])
+	}
 
 	// Python lists its script's directory, and Git searches the parents of the working directory.
 	c.must("n1", asAna(`printf '%s\n' '#!/usr/bin/python3' 'import json, os' 'os.system("GIT_DISCOVERY_ACROSS_FILESYSTEM=1 git status 2>/dev/null")' \
@@ -103,7 +109,8 @@ func TestComputedPathsAtAnotherSite(t *testing.T) {
 		t.Helper()
 		c.succeeds("n1", "UNUM why "+jobs[len(jobs)-1]+" | grep 'cannot take it.*needs a path in ./unum/'")
 	}
-	for _, condition := range []string{"test -e ../w/f", "cat link", "test -e ../*/f", "test -d .snap$(echo shot)", "mkdir ../d", "touch ../f", "ln -s f ../l", "mkfifo ../p"} {
+	for _, condition := range []string{"test -e ../w/f", "cat link", "test -e ../*/f", "test -d .snap$(echo shot)", "mkdir ../d", "touch ../f", "ln -s f ../l", "mkfifo ../p",
+		"touch ..", "chmod o+r ..", "setfacl -m u:7:r ..", `python3 -c "import os; os.open(os.pardir, os.O_TMPFILE | os.O_RDWR)"`} {
 		submit(condition)
 		recalled()
 	}

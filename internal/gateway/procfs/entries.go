@@ -80,7 +80,7 @@ const (
 	siteUser // its id is a UID
 	userSite // its id is the link above the UID
 	visitors
-	visitorPath // its id is the job above the waypoint's index
+	visitorPath // its id is the job above the mountPath's index
 )
 
 // Disks is the first inode of the nodes' disks. The root of node n's is Disks + n.
@@ -238,7 +238,7 @@ func (f *files) has(ctx context.Context, x thing) (o owned, there bool, err erro
 
 func (f *files) entry(ctx context.Context, req vfs.Request, x thing) (vfs.Entry, error) {
 	if x.kind == visitorPath {
-		return f.lookupInWaypoint(ctx, req, x, ".")
+		return f.lookupForVisitor(ctx, req, x, ".")
 	}
 	o, there, err := f.has(ctx, x)
 	if err != nil {
@@ -291,7 +291,7 @@ func (f *files) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, n
 		return vfs.Entry{}, err
 	}
 	if in.kind == visitorPath {
-		return f.lookupInWaypoint(ctx, req, in, name)
+		return f.lookupForVisitor(ctx, req, in, name)
 	}
 	switch name {
 	case ".":
@@ -319,8 +319,8 @@ func (f *files) named(in thing, name string) (thing, bool) {
 		n, err := strconv.ParseUint(name, 10, kindShift)
 		return thing{job, n}, err == nil && n > 0 && strconv.FormatUint(n, 10) == name
 	case visitors:
-		n, err := strconv.ParseUint(name, 10, kindShift-waypointBits)
-		return thing{visitorPath, n << waypointBits}, err == nil && strconv.FormatUint(n, 10) == name
+		n, err := strconv.ParseUint(name, 10, kindShift-mountPathBits)
+		return thing{visitorPath, n << mountPathBits}, err == nil && strconv.FormatUint(n, 10) == name
 	case volumes:
 		v, ok := f.cfg.VolumeNamed(name)
 		return thing{aVolume, uint64(v.ID)}, ok

@@ -14,14 +14,16 @@ import (
 	"github.com/unum-os/unum/internal/fs/snapshot"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/proto"
 )
 
-// A job from another site gets sites/.jobs/ID as its /unum. That tree has only the job's mount points and their parents.
+// A job from another site gets sites/.jobs/ID as its /unum. That directory has only the job's mount points and their parents.
 // Any other name may exist at the job's home, so a lookup asks there before it reports an absence.
 
 // Visitors knows the jobs from other sites (flock.Service).
 type Visitors interface {
-	Binds(context.Context, ids.Job) ([]jobapi.Bind, error)
+	// Visit returns what a job sees of its home, and the user as whom it runs.
+	Visit(context.Context, ids.Job) (_ *proto.Visit, uid uint32, _ error)
 	// VisitorOf returns the job from another site that has made a request, or 0.
 	VisitorOf(context.Context, vfs.Request) (ids.Job, error)
 	// AwaitAbsence returns nil once the job's home has confirmed that a path does not exist. Otherwise it waits for ctx.
@@ -29,91 +31,96 @@ type Visitors interface {
 }
 
 const (
-	// waypointBits is the width of a waypoint's index in its inode number, which leaves 46 bits for the job.
-	waypointBits = 10
-	// maxWaypoints bounds the mount points of one job from another site, with their parents.
-	maxWaypoints = 1 << waypointBits
-	// waypointNamesCached outlasts a job, because a failed revalidation would detach its mounts.
-	waypointNamesCached = 365 * 24 * time.Hour
-	// homeDirMode makes the kernel pass on attempts to create a file, which the job's home may allow.
-	homeDirMode = dir | 0o1777
+	// mountPathBits is the width of a mountPath's index in its inode number, which leaves 46 bits for the job.
+	mountPathBits = 10
+	// maxMountPaths bounds the mount points of one job from another site, with their parents.
+	maxMountPaths = 1 << mountPathBits
+	// mountPathsCached outlasts a job, because a failed revalidation would detach its mounts.
+	mountPathsCached = 365 * 24 * time.Hour
 )
 
-// waypoint is a mount point or a directory above one.
-type waypoint struct {
+// mountPath is a mount point or a directory above one.
+type mountPath struct {
 	path   string
 	parent int
 	mode   uint32
 	atHome bool // false on the way to the job's script, which this site stores
 }
 
-// waypointsOf lists a job's waypoints, the root first. Their order is part of their inode numbers.
-func waypointsOf(binds []jobapi.Bind) ([]waypoint, error) {
-	waypoints := []waypoint{{path: path.Clean(jobapi.Tree), mode: homeDirMode, atHome: true}}
-	for _, b := range binds {
+// mountPathsOf lists a job's mountPaths, the root first. Their order is part of their inode numbers.
+func mountPathsOf(v *proto.Visit) ([]mountPath, error) {
+	homeMode := func(path string) uint32 { return dir | uint32(v.Parents[path].Access&7)*0o111 }
+	root := path.Clean(jobapi.Tree)
+	paths := []mountPath{{path: root, mode: homeMode(root), atHome: true}}
+	for _, b := range v.Binds {
 		at, script := 0, b.From == b.At
 		for name := range strings.SplitSeq(strings.TrimPrefix(b.At, jobapi.Tree), "/") {
-			child := waypoint{path: path.Join(waypoints[at].path, name), parent: at, mode: dir | 0o111}
-			if at = waypointAt(waypoints, child.path); at < 0 {
-				at, waypoints = len(waypoints), append(waypoints, child)
+			child := mountPath{path: path.Join(paths[at].path, name), parent: at, mode: dir | 0o111}
+			if at = mountPathAt(paths, child.path); at < 0 {
+				at, paths = len(paths), append(paths, child)
 			}
-			if len(waypoints) > maxWaypoints {
-				return nil, errs.E(errs.TooLarge, "", "", "the paths of the job's volumes have more than %d directories", maxWaypoints)
+			if len(paths) > maxMountPaths {
+				return nil, errs.E(errs.TooLarge, "", "", "the paths of the job's volumes have more than %d directories", maxMountPaths)
 			}
 			if !script {
-				waypoints[at].mode, waypoints[at].atHome = homeDirMode, true
+				paths[at].mode, paths[at].atHome = homeMode(child.path), true
 			}
 		}
 		if script {
-			waypoints[at].mode = file
+			paths[at].mode = file
 		}
 	}
-	return waypoints, nil
+	return paths, nil
 }
 
-func waypointAt(waypoints []waypoint, path string) int {
-	return slices.IndexFunc(waypoints, func(s waypoint) bool { return s.path == path })
+func mountPathAt(paths []mountPath, path string) int {
+	return slices.IndexFunc(paths, func(s mountPath) bool { return s.path == path })
 }
 
-// visitorTree has the waypoints of one job.
+// visitorTree has the mountPaths of one job.
 type visitorTree struct {
-	job       ids.Job
-	waypoints []waypoint
+	job   ids.Job
+	uid   uint32
+	visit *proto.Visit
+	paths []mountPath
 }
 
-// visitorTree returns the tree of a waypoint, and the waypoint's index in it.
-func (f *files) visitorTree(ctx context.Context, x thing) (t visitorTree, index int, _ error) {
-	t.job, index = ids.Job(x.id>>waypointBits), int(x.id%maxWaypoints)
-	binds, err := f.cfg.Visitors.Binds(ctx, t.job)
+// visitorTree returns all mountPaths of the job that x belongs to, and the index of x.
+func (f *files) visitorTree(ctx context.Context, x thing) (t visitorTree, index int, err error) {
+	t.job, index = ids.Job(x.id>>mountPathBits), int(x.id%maxMountPaths)
+	t.visit, t.uid, err = f.cfg.Visitors.Visit(ctx, t.job)
 	if err == nil {
-		t.waypoints, err = waypointsOf(binds)
+		t.paths, err = mountPathsOf(t.visit)
 	}
-	if err == nil && index >= len(t.waypoints) {
+	if err == nil && index >= len(t.paths) {
 		err = errs.Stale.Err()
 	}
 	return t, index, err
 }
 
 func (t visitorTree) inode(index int) ids.Inode {
-	return thing{visitorPath, uint64(t.job)<<waypointBits | uint64(index)}.inode()
+	return thing{visitorPath, uint64(t.job)<<mountPathBits | uint64(index)}.inode()
 }
 
 func (t visitorTree) entry(index int) vfs.Entry {
-	s, until := t.waypoints[index], clock.Now().Add(sitesCached)
+	s, until := t.paths[index], clock.Now().Add(sitesCached)
 	a := meta.Attr{Ino: t.inode(index), Mode: s.mode, Nlink: 1, Parent: t.inode(s.parent)}
+	if t.visit.Parents[s.path].Owned {
+		a.Uid = t.uid
+	}
 	if index == 0 {
 		a.Parent = thing{kind: visitors}.inode()
 		return vfs.Entry{Attr: a, Until: until}
 	}
-	return vfs.Entry{Attr: a, Until: until, Named: until.Add(waypointNamesCached)}
+	return vfs.Entry{Attr: a, Until: until, Named: until.Add(mountPathsCached)}
 }
 
 // asksHome reports whether the job's home decides what a directory contains. Root is never the job, and must not end it by looking.
 func (t visitorTree) asksHome(req vfs.Request, index int) bool {
-	return t.waypoints[index].atHome && req.Uid != 0
+	return t.paths[index].atHome && req.Uid != 0
 }
 
-func (f *files) lookupInWaypoint(ctx context.Context, req vfs.Request, in thing, name string) (vfs.Entry, error) {
+func (f *files) lookupForVisitor(ctx context.Context, req vfs.Request, in thing, name string) (vfs.Entry, error) {
 	req.Killable() // a program would take EINTR for an absence
 	t, index, err := f.visitorTree(ctx, in)
 	if err != nil {
@@ -122,8 +129,8 @@ func (f *files) lookupInWaypoint(ctx context.Context, req vfs.Request, in thing,
 	if name == ".." {
 		return f.GetAttr(ctx, req, t.entry(index).Attr.Parent)
 	}
-	wanted := path.Join(t.waypoints[index].path, name)
-	if found := waypointAt(t.waypoints, wanted); found >= 0 {
+	wanted := path.Join(t.paths[index].path, name)
+	if found := mountPathAt(t.paths, wanted); found >= 0 {
 		return t.entry(found), nil
 	}
 	if t.asksHome(req, index) {
@@ -135,7 +142,7 @@ func (f *files) lookupInWaypoint(ctx context.Context, req vfs.Request, in thing,
 	return vfs.Entry{}, errs.NotFound.Err()
 }
 
-// refuseDirectory answers an attempt to create a file, or to list a waypoint. A waypoint exists at the job's home, which takes the job back.
+// refuseDirectory answers an attempt to change a directory, or to list a mountPath. A mountPath exists at the job's home, which takes the job back.
 func (f *files) refuseDirectory(ctx context.Context, req vfs.Request, ino ids.Inode) error {
 	x, _ := thingOf(ino)
 	if x.kind != visitorPath {
@@ -145,7 +152,7 @@ func (f *files) refuseDirectory(ctx context.Context, req vfs.Request, ino ids.In
 	if err == nil && t.asksHome(req, index) {
 		req.Killable()
 		req.Waits()
-		err = f.cfg.Visitors.AwaitAbsence(ctx, req, t.job, t.waypoints[index].path)
+		err = f.cfg.Visitors.AwaitAbsence(ctx, req, t.job, t.paths[index].path)
 	}
 	if err != nil {
 		return err
@@ -176,6 +183,26 @@ func (f *files) Mkdir(ctx context.Context, req vfs.Request, parent ids.Inode, _ 
 // Symlink always fails.
 func (f *files) Symlink(ctx context.Context, req vfs.Request, parent ids.Inode, _, _ string) (vfs.Entry, error) {
 	return vfs.Entry{}, f.refuseDirectory(ctx, req, parent)
+}
+
+// Rename always fails.
+func (f *files) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, _ string, _ ids.Inode, _ string, _ uint32) error {
+	return f.refuseDirectory(ctx, req, parent)
+}
+
+// SetAttr always fails.
+func (f *files) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, _ uint64, _ vfs.SetAttr) (vfs.Entry, error) {
+	return vfs.Entry{}, f.refuseDirectory(ctx, req, ino)
+}
+
+// SetXattr always fails.
+func (f *files) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, _ string, _ []byte, _ uint32) error {
+	return f.refuseDirectory(ctx, req, ino)
+}
+
+// RemoveXattr always fails.
+func (f *files) RemoveXattr(ctx context.Context, req vfs.Request, ino ids.Inode, _ string) error {
+	return f.refuseDirectory(ctx, req, ino)
 }
 
 // recallForSnapshots sends a job from another site home, where it can read snapshots. It returns nil for other callers.

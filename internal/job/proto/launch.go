@@ -182,6 +182,14 @@ type Visit struct {
 	User   string        `cbor:"3,keyasint"`
 	Starts uint32        `cbor:"4,keyasint,omitempty"` // before it came
 	Binds  []jobapi.Bind `cbor:"5,keyasint"`           // all that it sees of the shared file system
+
+	Parents map[string]Parent `cbor:"6,keyasint,omitempty"` // the directories above its volumes, by path
+}
+
+// Parent is what a job's user may do with a directory at the job's own site.
+type Parent struct {
+	Access uint8 `cbor:"1,keyasint,omitempty"` // 4 read, 2 write, 1 search
+	Owned  bool  `cbor:"2,keyasint,omitempty"`
 }
 
 // Visit returns nil for a job of this cluster.

@@ -46,8 +46,8 @@ type absenceReply struct {
 // askAgainMost bounds the pause before a host repeats an absenceQuery.
 const askAgainMost = 2 * time.Second
 
-// Binds implements procfs.Visitors.
-func (s *Service) Binds(ctx context.Context, job ids.Job) ([]jobapi.Bind, error) {
+// Visit implements procfs.Visitors.
+func (s *Service) Visit(ctx context.Context, job ids.Job) (_ *proto.Visit, uid uint32, _ error) {
 	encoded, err := s.cfg.State.View().Launch(job)
 	for errs.Has(err, errs.NotFound) { // a restarted daemon may not have applied the submission again yet
 		if s.cfg.State.Sync(ctx) == nil {
@@ -55,17 +55,17 @@ func (s *Service) Binds(ctx context.Context, job ids.Job) ([]jobapi.Bind, error)
 			break
 		}
 		if !clock.Sleep(ctx, pollEvery) {
-			return nil, errs.Interrupted.Err()
+			return nil, 0, errs.Interrupted.Err()
 		}
 	}
 	var l proto.Launch
 	if err = cmp.Or(err, wire.Unmarshal(encoded, &l)); err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	if l.Visit() == nil {
-		return nil, errs.NotFound.Err()
+		return nil, 0, errs.NotFound.Err()
 	}
-	return l.Visit().Binds, nil
+	return l.Visit(), l.UID, nil
 }
 
 // VisitorOf implements procfs.Visitors.

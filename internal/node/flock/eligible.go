@@ -18,6 +18,8 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/queueserver"
 	"github.com/unum-os/unum/internal/node/datapolicy"
@@ -113,6 +115,9 @@ func (s *Service) copyFor(ctx context.Context, to *sites.Link, sub *queuestate.S
 	if c.Visit.Binds, err = s.bindsFor(ctx, to, &l); err == nil && sub.Script != "" {
 		c.Script, err = s.cfg.Queue.Script(ctx, sub)
 	}
+	if err == nil {
+		c.Visit.Parents, err = parentsOf(ctx, inproc.New(s.cfg.Files), inproc.Who{UID: l.UID, GID: l.GID, Groups: l.Groups}, c.Visit.Binds)
+	}
 	err = cmp.Or(err, c.checkPaths())
 	c.dropUnseenHints()
 	return c, err
@@ -157,6 +162,31 @@ func (s *Service) bindsFor(ctx context.Context, to *sites.Link, l *proto.Launch)
 		}
 	}
 	return binds, nil
+}
+
+// parentsOf returns a user's access to the directories above some volumes. It omits those that the user cannot reach.
+func parentsOf(ctx context.Context, files *inproc.Tree, who inproc.Who, binds []jobapi.Bind) (map[string]proto.Parent, error) {
+	parents := map[string]proto.Parent{}
+	for _, b := range binds {
+		for dir := path.Dir(b.At); dir != "/" && parents[dir] == (proto.Parent{}); dir = path.Dir(dir) {
+			a, err := files.Walk(ctx, who, strings.TrimPrefix(dir+"/", jobapi.Tree))
+			if errs.Has(err, errs.Permission) {
+				continue
+			} else if err != nil {
+				return nil, err
+			}
+			p := proto.Parent{Owned: a.Uid == who.UID}
+			for _, bit := range []uint8{meta.MayRead, meta.MayWrite, meta.MayExec} {
+				if may, err := files.Permits(ctx, who, a, uint32(bit)); err != nil {
+					return nil, err
+				} else if may {
+					p.Access |= bit
+				}
+			}
+			parents[dir] = p
+		}
+	}
+	return parents, nil
 }
 
 // checkNested refuses a volume of which a job would see only a part.
