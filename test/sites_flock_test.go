@@ -34,6 +34,7 @@ func TestFlocking(t *testing.T) {
 	c.must("n2", "echo private > /unum/own")
 	c.failsWith("n1", asAna("cd /unum; UNUM submit --sites any true"), "cannot reach")
 	c.failsWith("n1", asAna("UNUM submit --sites c true"), "no site")
+	c.failsWith("n1", "cd /unum/v; UNUM submit --sites any true", "root's jobs")
 
 	c.must("n1", asAna(`printf '%s\n' '#!/bin/sh' 'echo $(hostname; id -u; pwd; cat ../own 2>/dev/null) $UNUM_JOB; UNUM ps 2>/dev/null; exit 7' > job.sh`))
 	job := c.flock("--out out.%j job.sh")

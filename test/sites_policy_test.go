@@ -25,14 +25,21 @@ func TestDataPolicy(t *testing.T) {
 	c.failsWith("n1", "UNUM endorse n1 none", rule)
 	c.must("n2", "UNUM endorse n1 place=de") // a site's own claim
 
+	c.must("n1", "UNUM wait "+c.flock(`--array 1-200 --out out.%a sh -c 'head -1 f; hostname'`))
+	c.prints("n1", "echo $(sort /unum/v/out.* | uniq -c)", "200 n1 200 "+marker)
 	c.occupy("n1")
 	job := c.flock("head -1 f")
 	c.succeeds("n1", "UNUM why "+job+" | grep 'site b.*"+rule+"'")
+	c.must("n1", asAna("UNUM group create news"))
+	const browse = `api() { curl -fsS -H "Origin: http://127.0.0.1:7404" -H "Authorization: Bearer $1" -X $2 http://127.0.0.1:7404/api/$3; }
+		api $(api $(UNUM console | sed -n 's/.*#login=//p') POST login | sed 's/.*"token":"//; s/".*//') POST files/open?path=/v/f`
 	ways := []struct{ subject, node, script, refusal string }{
 		{"site:b", "n2", "UNUM volume mirror a:v --numeric-owners", rule},
 		{"site:b", "n2", asGuest("grep -q " + marker + " f"), "can't cd"},
 		{laptop, laptop, asUID(anaUID, "ls -l /unum && grep -q "+marker+" /unum/v/f"), "/unum/v/f: Permission denied"},
 		{laptop, laptop, asUID(anaUID, "UNUM logs "+job), rule},
+		{laptop, laptop, asUID(anaUID, "UNUM group show /unum/v/news"), "permission denied"},
+		{"console", "n1", browse, "403"},
 		{"share:all", "n1", "curl -fksS -o /dev/null https://n1:7403/all/v/f", "401"},
 		{"backup:/run/backup/", "n1", "UNUM backup create /run/backup", rule},
 		{"backup:tape", "n1", "UNUM volume send v --to tape >/run/sent", rule},

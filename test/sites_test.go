@@ -84,6 +84,27 @@ func TestMirror(t *testing.T) {
 	}
 }
 
+// TestMirrorOutlivesItsSource uses the default interval.
+func TestMirrorOutlivesItsSource(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
+	t.Parallel()
+	c := up(t, 1, "--sites", "2")
+	c.linkSites("n1", "n2", "")
+	c.must("n1", "UNUM volume create v && UNUM site grant b --volume v --mirror && echo old > /unum/v/f && head -c 4M /dev/urandom > /unum/v/large")
+	began := time.Now()
+	if c.must("n2", "UNUM volume mirror a:v --limit 512K"); time.Since(began) < 6*time.Second {
+		t.Errorf("4 MiB at 512 KiB/s took %v", time.Since(began))
+	}
+	name := strings.TrimSpace(c.must("n1", "cd /unum/v; echo new > f; UNUM publish f"))
+	c.succeeds("n2", "UNUM fetch "+name+" | grep new")
+
+	c.must("n1", "UNUM volume delete v --force")
+	c.failsWith("n2", "UNUM volume mirror a:v", "not granted")
+	c.must("n1", "UNUM volume create v && UNUM site grant b --volume v --mirror")
+	c.prints("n2", "UNUM volume mirror a:v >/dev/null && ls /unum/v", "")
+	c.prints("n2", "echo $(cat /unum/v/.snapshot/*/f | uniq)", "old new")
+}
+
 // TestMirrorUnderFaults has the source dial, through the one address of a node that does not lead.
 func TestMirrorUnderFaults(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Backup)
