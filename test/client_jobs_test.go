@@ -140,7 +140,14 @@ func TestClientRoams(t *testing.T) {
 
 	c.lab("delay", "n3", "50ms")
 	c.lab("rate", "n3", "1mbit")
-	before := links()
+	// The list of connections cannot show a break, because the client also closes idle ones.
+	lost := func() string {
+		return strings.Fields(c.must("n3", "curl -fsS --noproxy '*' http://127.0.0.1:7401/metrics | grep '^unum_rpc_connections_lost_total '"))[1]
+	}
+	before := lost()
+	if before == "0" {
+		t.Error("the cuts did not count as lost connections")
+	}
 	size := testenv.Pick("250000", "250000", "2500000")
 	c.q("n1", "head -c "+size+" /dev/urandom >down; sync down")
 	c.must("n3", "head -c "+size+" /dev/urandom >/run/in")
@@ -152,7 +159,7 @@ func TestClientRoams(t *testing.T) {
 		}
 		t.Logf("%s took %v", script, time.Since(began))
 	}
-	if after := links(); slices.ContainsFunc(before, func(l string) bool { return !slices.Contains(after, l) }) {
-		t.Errorf("connections broke on the saturated link: %v before, %v after", before, after)
+	if after := lost(); after != before {
+		t.Errorf("connections broke on the saturated link: %s lost before, %s after", before, after)
 	}
 }

@@ -80,6 +80,9 @@ func TestIdleLinksAreSilentAndThenClosed(t *testing.T) {
 	if f, failing := a.Failing(2); failing {
 		t.Errorf("an idle peer is failing: %v", f.Err)
 	}
+	if lost := a.count.lost.Load(); lost != 0 {
+		t.Errorf("%d idle links count as lost", lost)
+	}
 
 	b.idleAfter(2 * watchTick)
 	b.Keep(func() []ids.Node { return []ids.Node{1} })

@@ -31,7 +31,7 @@ func (o *outcomes) note(err error) {
 type counts struct {
 	made, served, cast sync.Map // of outcomes, by method: those named in this program only
 	sent, heard        atomic.Uint64
-	refused            atomic.Uint64 // connections
+	refused, lost      atomic.Uint64 // connections
 }
 
 // tally counts the outcome of a call of a method.
@@ -90,6 +90,7 @@ func (e *Endpoint) Collectors() []prometheus.Collector {
 		}),
 		metric.Counter("unum_rpc_sent_bytes_total", "Bytes sent to other nodes, as encrypted.", &e.count.sent),
 		metric.Counter("unum_rpc_received_bytes_total", "Bytes received from other nodes, as encrypted.", &e.count.heard),
+		metric.Counter("unum_rpc_connections_lost_total", "Outgoing connections that broke or timed out. Tunnels and connections closed as idle do not count.", &e.count.lost),
 		metric.Counter("unum_rpc_connections_refused_total", "Connections refused here: missing or invalid certificate, not a member, or too many connections.", &e.count.refused),
 	}
 }

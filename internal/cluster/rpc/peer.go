@@ -336,6 +336,7 @@ func (n *lane) dial(d *dialing) {
 	}
 	n.e.untrack(d.link)
 	if !errors.Is(context.Cause(d.link.ctx), errIdle) {
+		n.e.count.lost.Add(1)
 		n.e.Check(n.node)
 	}
 }
