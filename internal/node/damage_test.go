@@ -408,6 +408,8 @@ func TestRepair(t *testing.T) {
 	step := stride(5)
 	seen := map[ids.Node]bool{1: true, 2: true, 3: true, 4: true}
 	for k := int64(1); ; k += step {
+		ctx, cancel = context.WithTimeout(t.Context(), 2*time.Minute) // for each crash: their number depends on the tier
+		defer cancel()
 		d := m.Clone()
 		var after *disk.Mem
 		c := cfg

@@ -90,6 +90,9 @@ type box struct {
 	cut   context.CancelFunc
 	stop  context.CancelCauseFunc
 	ended chan error
+
+	powered context.Context // cut ends it
+	calls   sync.WaitGroup
 }
 
 func newBox(t *testing.T) *box {
@@ -124,6 +127,23 @@ func (b *box) node() *Node {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.n
+}
+
+// call runs f as the control server runs a handler, which must return before the node closes its databases.
+func (b *box) call(ctx context.Context, f func(context.Context, *Node) error) error {
+	b.mu.Lock()
+	n, powered := b.n, b.powered
+	if n == nil {
+		b.mu.Unlock()
+		return errs.E(errs.Unavailable, "call", "", "the node is off")
+	}
+	b.calls.Add(1)
+	b.mu.Unlock()
+	defer b.calls.Done()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(powered, cancel)()
+	return f(ctx, n)
 }
 
 // boot starts the node on the disk.
@@ -163,7 +183,7 @@ func (b *box) boot() *Node {
 	ended := make(chan error, 1)
 	go func() { ended <- n.run(ctx, stop, parts) }()
 	b.mu.Lock()
-	b.n, b.cut, b.stop, b.ended = n, cut, stop, ended
+	b.n, b.powered, b.cut, b.stop, b.ended = n, cctx, cut, stop, ended
 	b.mu.Unlock()
 	return n
 }
@@ -200,6 +220,7 @@ func (b *box) lose(seed uint64, also func()) {
 	}
 	b.cur.mu.Unlock()
 	if n != nil {
+		b.calls.Wait()
 		stop(nil)
 		<-ended // what it fails with is nobody's business
 	}
@@ -446,12 +467,11 @@ func TestPowerFailsAtAnyMoment(t *testing.T) {
 		t.Helper()
 		for ctx.Err() == nil {
 			for _, b := range boxes() {
-				n := b.node()
-				if n == nil {
-					continue
-				}
 				tctx, stop := context.WithTimeout(ctx, 2*time.Second)
-				tok, err := n.callers.NewToken(asRoot(tctx, n), 1, 0, 0)
+				err := b.call(tctx, func(ctx context.Context, n *Node) (err error) {
+					tok, err = n.callers.NewToken(asRoot(ctx, n), 1, 0, 0)
+					return err
+				})
 				stop()
 				if err == nil {
 					return b.cfg.Addr, tok
@@ -532,9 +552,10 @@ func TestPowerFailsAtAnyMoment(t *testing.T) {
 			b := now[rng.IntN(len(now))]
 			lctx, stop := context.WithCancel(ctx)
 			left := make(chan error, 1)
-			n := b.node()
 			var said progress
-			go func() { left <- n.leaver.Leave(lctx, said.note) }()
+			go func() {
+				left <- b.call(lctx, func(ctx context.Context, n *Node) error { return n.leaver.Leave(ctx, said.note) })
+			}()
 			time.Sleep(delay)
 			switch who {
 			case "itself":
