@@ -51,6 +51,7 @@ func jobNodeIn(w *woods) *jobNode {
 	n := &jobNode{woods: w, service: &tenant{req: vfs.Request{Pid: noPID + 1}}, long: &tenant{req: vfs.Request{Pid: noPID + 2}}}
 	m, err := fusefs.NewMemory()
 	n.ok(err)
+	w.freeLater(m)
 	n.start(m)
 	n.other = n.client(1)
 	for name, j := range map[string]*tenant{"service": n.service, "long": n.long} {

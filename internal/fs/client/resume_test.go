@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -78,13 +79,20 @@ func (w *woods) kill(l *life) *fusefs.Memory {
 	w.hub.mu.Unlock()
 	m, err := l.memory.Copy()
 	w.ok(err)
+	w.freeLater(m)
 	return m
+}
+
+// freeLater closes m once the test has ended and nothing refers to it. Goroutines of a killed process may outlast the test.
+func (w *woods) freeLater(m *fusefs.Memory) {
+	w.t.Cleanup(func() { runtime.SetFinalizer(m, (*fusefs.Memory).Close) })
 }
 
 func (w *woods) first(n ids.Node) *life {
 	w.t.Helper()
 	m, err := fusefs.NewMemory()
 	w.ok(err)
+	w.freeLater(m)
 	l := w.begin(n, m)
 	w.until(l.Ready)
 	return l
