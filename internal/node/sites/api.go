@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/sitelink"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/service/owned"
@@ -97,6 +98,10 @@ func (s *Service) Link(ctx context.Context, req *api.LinkSiteRequest) (_ *api.Si
 	}
 	if _, err := s.find(func(own *Link) bool { return own.Key == t.Key }); err == nil {
 		return nil, errs.E(errs.Invalid, "", "", "the token is this cluster's own").WithRemedy("run this command on the other cluster")
+	}
+	// Dialling spends the token, so first check that the cluster can store the link.
+	if _, err := s.cfg.Callers.Do(ctx, state.Command{Rules: state.ObjectRules, Barrier: true}); err != nil {
+		return nil, err
 	}
 	conn, err := sitelink.Dial(ctx, sitelink.NewIdentity(s.cfg.Key, l.Salt), t.Key, t.Addrs, sitelink.Hello{Secret: t.Secret[:]})
 	if err != nil {
