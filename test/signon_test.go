@@ -99,8 +99,11 @@ key_stash_file = `+dir+`/stash
 	c.must("n2", env+"for i in $(seq 25); do ! UNUM login --kerberos; done")
 	c.awaitCondition("n1", "repeated-refusals")
 	c.must("n2", login("ana")+" && echo 1 > /unum/ana/f && sync /unum/ana/f")
+	c.must("n2", env+"kadmin.local modprinc -allow_tix ana")
+	c.failsWith("n2", login("ana"), "revoked")
 	c.advance("+2h")
 	c.succeeds("n2", "UNUM user list")
 	c.advance("+4h")
+	c.failsWith("n2", env+"UNUM login --kerberos", "expired")
 	c.succeeds("n2", "UNUM user list 2>&1 | grep 'nobody has logged in'")
 }

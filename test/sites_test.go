@@ -105,6 +105,32 @@ func TestMirrorOutlivesItsSource(t *testing.T) {
 	c.prints("n2", "echo $(cat /unum/v/.snapshot/*/f | uniq)", "old new")
 }
 
+// TestSiteBehindNAT drops connections to n2 and translates its source ports. The translator then forgets a connection silently.
+func TestSiteBehindNAT(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
+	testenv.Program(t, "nft")
+	t.Parallel()
+	c := up(t, 1, "--sites", "2")
+	translate := func(ports string) {
+		c.must("n2", fmt.Sprintf(`nft 'table ip router; delete table ip router; table ip router {
+			chain outbound { type nat hook postrouting priority 100; ip daddr %[1]s meta l4proto tcp masquerade to :%[2]s; }
+			chain inbound { type filter hook prerouting priority -300; ip saddr %[1]s tcp dport != %[2]s drop; }
+		}'`, c.labNodes()[0].Addr, ports))
+	}
+	translate("20000-20999")
+	c.failsWith("n1", "UNUM site link b "+c.must("n2", "UNUM site invite a"), "must be reachable")
+	c.linkSites("n1", "n2", "")
+	c.must("n1", "UNUM volume create outer && UNUM site grant b --volume outer --mirror")
+	c.must("n2", "UNUM volume create inner && UNUM site grant a --volume inner --mirror && UNUM volume mirror a:outer")
+	c.must("n1", "UNUM volume mirror b:inner")
+
+	translate("21000-21999")
+	c.must("n1", "echo inward > /unum/outer/f")
+	c.must("n2", "echo outward > /unum/inner/f")
+	c.succeeds("n1", "grep outward /unum/inner/f")
+	c.succeeds("n2", "grep inward /unum/outer/f")
+}
+
 // TestMirrorUnderFaults has the source dial, through the one address of a node that does not lead.
 func TestMirrorUnderFaults(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Backup)

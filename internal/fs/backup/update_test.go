@@ -90,6 +90,34 @@ func (w *world) sendFrom(at Position, now meta.Snapshot, since *meta.Snapshot) [
 	return b.Bytes()
 }
 
+// One bit of a stream is wrong. The update fails, and a repetition repairs what it has written.
+func TestDamagedUpdates(t *testing.T) {
+	first := testenv.Seed(t)
+	for seed := range uint64(testenv.Pick(2, 8, 100)) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			r, w, m := rand.New(rand.NewPCG(first, seed)), newWorld(t), newReplica(t)
+			inos := []ids.Inode{vol.Root()}
+			for round := range 8 {
+				for range r.IntN(30) {
+					w.change(r, &inos)
+				}
+				s := w.snapshot(fmt.Sprint(round))
+				stream := w.sendFrom(Position{}, s, nil)
+				damaged, at := bytes.Clone(stream), r.IntN(sumAt(t, stream))
+				damaged[at] ^= 1 << r.IntN(8)
+				discard := func(Position) error { return nil }
+				if m.apply(damaged, true, discard) == nil {
+					t.Fatalf("round %d: a wrong byte at %d of %d was accepted", round, at, len(stream))
+				}
+				if err := m.apply(stream, false, discard); err != nil {
+					t.Fatalf("round %d: %v", round, err)
+				}
+				w.same(fmt.Sprint("round ", round), w.wanted(s), m.files())
+			}
+		})
+	}
+}
+
 // Streams end anywhere, and half of the attempts crash, so that the next repeats what they have done.
 func TestInterruptedUpdates(t *testing.T) {
 	first := testenv.Seed(t)
