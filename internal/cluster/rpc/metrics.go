@@ -90,7 +90,7 @@ func (e *Endpoint) Collectors() []prometheus.Collector {
 		}),
 		metric.Counter("unum_rpc_sent_bytes_total", "Bytes sent to other nodes, as encrypted.", &e.count.sent),
 		metric.Counter("unum_rpc_received_bytes_total", "Bytes received from other nodes, as encrypted.", &e.count.heard),
-		metric.Counter("unum_rpc_connections_lost_total", "Outgoing connections that broke or timed out. Tunnels and connections closed as idle do not count.", &e.count.lost),
+		metric.Counter("unum_rpc_connections_lost_total", "Outgoing connections that broke, timed out or lost their authorisation. Tunnels and connections closed as idle do not count.", &e.count.lost),
 		metric.Counter("unum_rpc_connections_refused_total", "Connections refused here: missing or invalid certificate, not a member, or too many connections.", &e.count.refused),
 	}
 }
