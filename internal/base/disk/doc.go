@@ -12,6 +12,7 @@
 //   - Mem uses memory. Crash copies it as a power failure would leave it, with none of the unsynced
 //     data or a part chosen by a seed.
 //   - Failing wraps another FS and fails or reports chosen operations.
+//   - FailStop wraps the FS of a database, and keeps its files after a fatal error.
 //
 // Invariants: the results of Mem and Crash depend only on the operations and the seed. Names in one
 // directory survive in order of creation; other unsynced changes are unordered.

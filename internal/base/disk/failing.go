@@ -49,8 +49,7 @@ type Fault struct {
 	Once  bool   // that one only
 	Err   error  // what it fails with, as syscall.EIO or syscall.ENOSPC; nil: it does not
 	Do    func() // called once, before operation At
-	// Spare, if set, leaves out operations that do not count and do not fail: the
-	// engine ends the process when the sync of its directory fails.
+	// Spare, if set, leaves out operations that do not count and do not fail.
 	Spare func(k Kind, path string) bool
 }
 

@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"runtime"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 )
 
@@ -34,8 +34,9 @@ func cacheSize(memory uint64) int64 { return int64(min(max(memory/128, cacheByte
 // openDB opens or creates one database; cleaner may be nil. fatal is told of errors after which the
 // database can no longer be trusted.
 func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, cleaner pebble.Cleaner, log *slog.Logger, fatal func(error)) (*pebble.DB, *pebble.Options, error) {
+	guarded := disk.NewFailStop(fsys, func(err error) { fatal(dbErr(err, "write", "database")) })
 	o := &pebble.Options{
-		FS:                          fsys,
+		FS:                          guarded,
 		Cleaner:                     cleaner,
 		Cache:                       cache,
 		FormatMajorVersion:          pebble.FormatNewest,
@@ -44,7 +45,7 @@ func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, cleaner pebble.Cleaner
 		L0CompactionThreshold:       8, // twice the defaults, because memtables are small
 		L0StopWritesThreshold:       24,
 		MaxOpenFiles:                maxOpenFiles,
-		Logger:                      dbLogger{log, fatal},
+		Logger:                      dbLogger{log, guarded},
 		EventListener: &pebble.EventListener{
 			// The engine would try its flush or compaction again at once, without end and
 			// on a whole processor, while its log grows.
@@ -114,28 +115,15 @@ func dbErr(err error, op, subject string) error {
 	return &errs.Error{Op: op, Subject: subject, Class: c, Err: err}
 }
 
-// dbLogger keeps the engine quiet. Fatalf must not return: the engine goes on
-// with half-made state if it does. It ends the calling goroutine, deferred
-// calls included, and the host stops.
+// dbLogger keeps the engine quiet.
 type dbLogger struct {
-	log   *slog.Logger
-	fatal func(error)
+	log *slog.Logger
+	*disk.FailStop
 }
 
 func (l dbLogger) Infof(f string, a ...any) { logf(l.log, slog.LevelDebug, f, a...) }
 
 func (l dbLogger) Errorf(f string, a ...any) { logf(l.log, slog.LevelWarn, f, a...) }
-
-func (l dbLogger) Fatalf(f string, a ...any) {
-	err := fmt.Errorf(f, a...)
-	for _, x := range a {
-		if e, ok := x.(error); ok {
-			err = e // it has the errno
-		}
-	}
-	l.fatal(dbErr(err, "write", "database"))
-	runtime.Goexit()
-}
 
 func logf(l *slog.Logger, level slog.Level, f string, a ...any) {
 	if l.Enabled(context.Background(), level) {

@@ -27,7 +27,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -187,8 +186,9 @@ func create(cfg Config, earlier []claims.Generation) (*DB, error) {
 // start opens Pebble and counts the start. Class Corrupt means that the files make no sense.
 func start(cfg Config, fresh bool) (*DB, error) {
 	d := &DB{cfg: cfg, run: rand.Uint64(), failed: make(chan struct{})}
+	guarded := disk.NewFailStop(cfg.FS, d.fail)
 	o := &pebble.Options{
-		FS: cfg.FS, ErrorIfNotExists: !fresh, FormatMajorVersion: pebble.FormatNewest, Logger: logger{d},
+		FS: guarded, ErrorIfNotExists: !fresh, FormatMajorVersion: pebble.FormatNewest, Logger: logger{d, guarded},
 		CacheSize: cacheBytes, MaxOpenFiles: maxOpenFiles, MemTableSize: memtableBytes,
 		MemTableStopWritesThreshold: 4, L0CompactionThreshold: 4, L0StopWritesThreshold: 1000, LBaseMaxBytes: baseBytes,
 		EventListener: &pebble.EventListener{
@@ -232,24 +232,16 @@ func start(cfg Config, fresh bool) (*DB, error) {
 	return d, nil
 }
 
-// logger ends the goroutine in which Pebble meets a fatal error, because Pebble would continue with broken state.
-type logger struct{ d *DB }
+// logger receives Pebble's messages.
+type logger struct {
+	d *DB
+	*disk.FailStop
+}
 
 func (l logger) Infof(string, ...any) {}
 
 func (l logger) Errorf(f string, a ...any) {
 	l.d.cfg.Log.Warn("the database of block claims reports an error", "err", fmt.Sprintf(f, a...))
-}
-
-func (l logger) Fatalf(f string, a ...any) {
-	err := fmt.Errorf(f, a...)
-	for _, x := range a {
-		if cause, is := x.(error); is {
-			err = cause // it has the errno
-		}
-	}
-	l.d.fail(err)
-	runtime.Goexit()
 }
 
 // backgroundError tolerates a shortage, because only releases that this database records can end it. It does not
