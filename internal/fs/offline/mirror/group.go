@@ -109,6 +109,11 @@ func (r *rebase) group(stem Link) {
 			r.edited(now)
 			r.theirs(now)
 		}
+		if now != nil && now.edited() {
+			for _, name := range now.names {
+				r.at(name)
+			}
+		}
 		if r.leadsTo(l, was) && !r.edited(was) {
 			continue
 		}
@@ -140,7 +145,9 @@ func (r *rebase) group(stem Link) {
 		}
 		if n.Remote != 0 && n.cached() {
 			renamed := !r.leadsTo(l, n) && !r.gone(n) && !r.edited(n) // a fetch may have added the volume's new name
-			r.separate(n, func(name Link) bool { return slices.Contains(members, name) || n.edited() && !renamed })
+			r.separate(n, func(name Link) bool {
+				return slices.Contains(members, name) || n.edited() && (!renamed || r.at(name) != 0 && !r.leadsTo(name, n))
+			})
 		}
 		n.restrict(revoked)
 		c.Kind, c.Copy = BothChanged, name

@@ -80,6 +80,7 @@ func TestMerge(t *testing.T) {
 		{"directory removed here", "mkdir d; write d/a 0", "remove d", "write d/b C", "d/ d/b=C", "removed-here /d"},
 		{"moved there, removed here", "mkdir o; mkdir o/d; mkdir o/d/e; write o/d/e/a 0; write o/d/b 0; write o/c 0", "remove o", "rename o/d d; write d/b C", "d/ d/b=C d/e/ d/e/a=0", "renamed-there /o/d"},
 		{"moved here, removed there", "mkdir o; mkdir o/d; mkdir o/d/e; write o/d/e/a 0; write o/d/b 0; write o/c 0", "rename o/d d; write d/b L", "remove o", "d/ d/b=L d/e/ d/e/a=0", "removed-there /d"},
+		{"moved there, replaced in a moved parent", "mkdir o; mkdir o/d; write o/d/a 0", "rename o p; remove p/d; write p/d L", "rename o/d d; remove o", "d/ d/a=0 p/ p/d=L", "renamed-there /p/d, removed-there /p"},
 		{"taken out before the removal", "mkdir d; write d/a 0; write d/b 1", "rename d/a a; remove d", "rename d e", "a=0 e/ e/b=1", "renamed-there /d"},
 		{"removal follows rename", "mkdir d; mkdir d/s; write d/s/a 0", "remove d/s", "rename d e", "e/", ""},
 		{"mode and replacement", "write a 0; write b 0", "replace a L; chmod b 600", "chmod a 600; replace b C", "a=L:600 b=C:600", ""},
@@ -94,6 +95,7 @@ func TestMerge(t *testing.T) {
 		{"database here, log there", "write db 0; write db-wal 0", "write db L", "write db-wal C", "db=0 db-wal=C db!=L db!-wal=0", "both-changed /db"},
 		{"new log here", "write db 0", "write db-wal L", "write db C", "db=C db!=0 db!-wal=L", "both-changed /db"},
 		{"new journal there", "write db 0", "write db L", "write db-journal C", "db=0 db-journal=C db!=L", "both-changed /db"},
+		{"link of a database replaced there", "write db 0; link db b", "write db L; write db-wal L", "rename db e; replace b C", "b=C b!=L db!=L db!-wal=L e=0", "both-changed /db, both-changed /b"},
 		{"database on one side", "write db 0; write db-wal 0", "write db L; remove db-wal", "chmod db 600", "db=L:600", ""},
 	} {
 		for _, first := range []string{"", ", fetched first"} {

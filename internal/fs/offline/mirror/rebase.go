@@ -46,7 +46,8 @@ func (m *Mirror) rebase(ctx context.Context) (judged verdicts, denied, err error
 	for round := 0; r.rewrote && err == nil && round < maxRounds; round++ {
 		r.rewrote = false
 		err = each(ctx, r.survey, m.repos.changed, r.repository)
-		links(r.movedDir)
+		links(r.dirMovedThere)
+		links(r.dirMovedHere)
 		if err == nil {
 			err = each(ctx, r.survey, m.changedGroups, r.group)
 		}

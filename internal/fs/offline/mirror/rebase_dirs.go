@@ -8,9 +8,9 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// movedDir keeps the files of a directory that one side has moved and the other removed. It must run before the rules
-// that judge those files singly.
-func (r *rebase) movedDir(l Link) {
+// dirMovedThere keeps the files of a directory that the volume has moved and this machine removed. It must see all
+// names before dirMovedHere, which forgets what they led to. Both precede the rules that judge files singly.
+func (r *rebase) dirMovedThere(l Link) {
 	m := r.m
 	was, now := m.was(l), m.at(l)
 	if was == now {
@@ -22,7 +22,13 @@ func (r *rebase) movedDir(l Link) {
 			m.setBase(l, nil, nil)
 		}
 	}
-	if now == nil || !now.isDir() || !r.gone(now) || r.blind {
+}
+
+// dirMovedHere keeps the files of a directory that this machine has moved and the volume removed.
+func (r *rebase) dirMovedHere(l Link) {
+	m := r.m
+	now := m.at(l)
+	if now == nil || now == m.was(l) || !now.isDir() || !r.gone(now) || r.blind {
 		return
 	}
 	if now.descend(r.lacking); !r.blind {
