@@ -376,7 +376,7 @@ func TestPowerLoss(t *testing.T) {
 }
 
 func powerLoss(t *testing.T, point int32, all bool) {
-	c := start(t, 3)
+	c := start(t, 3, func(m *Manager) { m.timing.openSilence = preparedSilence }) // a dead coordinator's staged entries last that long
 	c.fill()
 	w := c.nodes[0].begin()
 	w.set(0, 1)
