@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 )
 
 // controllers are those that Make enables.
@@ -19,8 +20,9 @@ var controllers = []string{"memory", "cpu", "pids", "cpuset"}
 // leaf is the child into which evacuate moves a group's own processes. Container runtimes know the name.
 const leaf = "init"
 
-// evacuations bounds the rounds in which evacuate moves processes, which may fork meanwhile.
-const evacuations = 10
+// evacuate makes at most evacuations rounds, evacuationPause apart. Processes may fork meanwhile, and the kernel lists
+// an exiting process but does not move it.
+const evacuations, evacuationPause = 1000, 10 * time.Millisecond
 
 // Make creates the group at path below the group top, and gives it and its future children the
 // controllers that top has. If only the controllers fail, the group exists all the same: it
@@ -84,6 +86,7 @@ func evacuate(dir string) error {
 		for _, pid := range pids {
 			_ = Dir(filepath.Join(dir, leaf)).Write("cgroup.procs", pid) // it may have exited; the next round tells
 		}
+		time.Sleep(evacuationPause)
 	}
 	return fmt.Errorf("control group %s has processes that cannot be moved, so its children get no controllers", dir)
 }
