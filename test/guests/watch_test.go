@@ -26,6 +26,12 @@ func TestWatchOnStockKernel(t *testing.T) {
 	g.put(t, libraries[0], "/usr/lib/libinotifytools.so.0")
 	g.must(t, "chmod +x /opt/unum /usr/bin/inotifywait; inotifywait --help | grep close_write; cd /; /opt/unum lab up --nodes 2 --disk-size 1G --timeout 4m")
 	defer g.run("/opt/unum lab down")
+	defer func() {
+		if t.Failed() { // a lost session or a new leader makes events repeat
+			logs, _ := g.run("for n in n1 n2; do /opt/unum lab logs $n | tail -n 100; done")
+			t.Log(logs)
+		}
+	}()
 	seed := testenv.Seed(t)
 	// The changes run in the background, because emulation is too slow for one command.
 	events := func(name, writer, watcher, dir string) {
