@@ -153,6 +153,8 @@ func TestWriteKeepsPages(t *testing.T) {
 	ino := ids.Inode(fi.Sys().(*syscall.Stat_t).Ino)
 	buf := make([]byte, size)
 	w.full(f, buf)
+	// The kernel may reclaim an unlocked page at any time. An invalidation drops locked pages too.
+	w.ok(unix.Mlock(w.mapped(f, size).b))
 	a.reads.Store(0)
 	for i := range 20 {
 		_, err = f.WriteAt([]byte{byte(i)}, 5)

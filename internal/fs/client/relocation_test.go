@@ -175,12 +175,22 @@ func TestCompactionWaitsForCollection(t *testing.T) {
 	}
 	b := &compactable{blocks: w.b, during: func() {}, full: true}
 	defer w.compacting(b)()
-	w.until(func() bool { return b.looks.Load() > 3 || b.copied.Load() > budget })
+	// Compaction rests in proportion to its work, so on a busy machine only each step has a deadline.
+	await := func(done func() bool) {
+		for !done() {
+			n := b.copied.Load()
+			if n > 2*blocks*keep {
+				t.Fatalf("compaction does not end after %d bytes", n)
+			}
+			w.until(func() bool { return b.copied.Load() > n || done() })
+		}
+	}
+	await(func() bool { return b.looks.Load() > 3 || b.copied.Load() > budget })
 	if n := b.copied.Load(); n == 0 || n > budget {
 		t.Fatalf("%d bytes were copied without a collection", n)
 	}
 	b.collected.Store(int64(clock.Now()))
-	w.until(func() bool { return w.named() <= blocks*keep*11/10 })
+	await(func() bool { return w.named() <= blocks*keep*11/10 })
 }
 
 // Compaction changes no attribute, recalls no lease, and copies once what a file shares with its snapshots. A

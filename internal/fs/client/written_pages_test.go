@@ -26,21 +26,30 @@ func TestWrittenPagesStayUntilAChange(t *testing.T) {
 			t.Fatalf("wrong content after %s: %d of %d bytes, %v", after, len(got), len(want), err)
 		}
 	}
-	f, err := os.OpenFile(filepath.Join(a.dir, "f"), os.O_CREATE|os.O_WRONLY, 0o644)
-	w.ok(err)
-	defer f.Close()
-	a.backlog.turn <- struct{}{} // no flush cuts the write
-	_, err = f.Write(want[:1<<20])
-	<-a.backlog.turn
-	w.ok(err)
-	w.ok(f.Sync())
-	if a.mount.ExpiresNames() { // the reply to a lookup has the new mtime too
-		w.ok(a.mount.ExpireName(ids.RootInode, "f"))
-	}
 	all := want
 	want = all[:1<<20]
-	if check("a write"); a.reads.Load() != 0 {
-		t.Errorf("%d read requests for what was just written", a.reads.Load())
+	// The kernel may reclaim a page at any time. Locking the pages takes a reader, which would prevent the store.
+	for attempt := 1; ; attempt++ {
+		f, err := os.OpenFile(filepath.Join(a.dir, "f"), os.O_CREATE|os.O_WRONLY, 0o644)
+		w.ok(err)
+		t.Cleanup(func() { f.Close() })
+		a.backlog.turn <- struct{}{} // no flush cuts the write
+		_, err = f.Write(want)
+		<-a.backlog.turn
+		w.ok(err)
+		w.ok(f.Sync())
+		if a.mount.ExpiresNames() { // the reply to a lookup has the new mtime too
+			w.ok(a.mount.ExpireName(ids.RootInode, "f"))
+		}
+		check("a write")
+		reads := a.reads.Swap(0)
+		if reads == 0 {
+			break
+		}
+		if attempt == 2 {
+			t.Fatalf("%d read requests for what was just written", reads)
+		}
+		w.ok(os.Remove(f.Name()))
 	}
 	for i, x := range []*mounted{a, b, a, b} {
 		g, err := os.OpenFile(filepath.Join(x.dir, "f"), os.O_WRONLY, 0)
