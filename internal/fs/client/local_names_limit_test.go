@@ -293,7 +293,10 @@ func TestKilledAmongCreates(t *testing.T) {
 	t.Parallel()
 	seed := ownSeed(t)
 	for i := range uint64(many(1, 100)) {
-		t.Run(fmt.Sprint(seed+i), func(t *testing.T) { killedAmongCreates(t, seed+i) })
+		t.Run(fmt.Sprint(seed+i), func(t *testing.T) {
+			t.Parallel() // each mostly waits
+			killedAmongCreates(t, seed+i)
+		})
 	}
 }
 

@@ -115,8 +115,14 @@ func TestDigestsReadStoredBlocks(t *testing.T) {
 func TestDigestsOfRandomRuns(t *testing.T) {
 	random, noise := rand.New(rand.NewPCG(uint64(testenv.Seed(t)), 0)), make([]byte, 2*ids.MaxBlock)
 	rand.NewChaCha8([32]byte{}).Read(noise)
+	for range testenv.Pick(1, 1, 30) { // each run reads the whole volume, which keeps growing
+		t.Run("volume", func(t *testing.T) { compareRandomRuns(t, random, noise) })
+	}
+}
+
+func compareRandomRuns(t *testing.T, random *rand.Rand, noise []byte) {
 	r, differed := newRig(t), 0
-	for range testenv.Pick(30, 80, 3000) {
+	for range testenv.Pick(30, 80, 100) {
 		actions := randomActions(random, noise, 25)
 		skip := random.IntN(len(actions) + 5)
 		var digests [2][]Digest
