@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"sync"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -95,6 +96,9 @@ func openStore(cfg Config) (*store, error) {
 	o := &pebble.Options{FS: cfg.FS, Logger: dbLogger{cfg.Log}, FormatMajorVersion: pebble.FormatNewest, MemTableSize: maxBuffers * chunkSize,
 		EventListener: &pebble.EventListener{DataCorruption: func(i pebble.DataCorruptionInfo) {
 			cfg.Log.Error("the offline cache is damaged", "file", i.Path, "err", i.Details)
+		}, BackgroundError: func(err error) {
+			cfg.Log.Warn("cannot write the offline cache; retrying", "dir", cfg.Dir, "err", err)
+			time.Sleep(time.Second) // Pebble retries at once
 		}}}
 	db, err := pebble.Open(cfg.Dir, o)
 	if pebble.IsCorruptionError(err) {
