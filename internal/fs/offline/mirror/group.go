@@ -96,6 +96,7 @@ func (m *Mirror) changedGroups() []Link {
 func (r *rebase) group(stem Link) {
 	m := r.m
 	members := m.members(stem)
+	delete(r.undecided, stem)
 	if !slices.ContainsFunc(members, m.rewritten) || r.waits(stem) {
 		return
 	}
@@ -123,6 +124,7 @@ func (r *rebase) group(stem Link) {
 		}
 	}
 	if r.blind {
+		r.undecided[stem] = true // its bases stay, so the commit's guards refuse a group that the volume has changed
 		return
 	}
 	if len(clashes) == 0 || r.onlyQueried(stem, clashes) {

@@ -17,10 +17,13 @@ type rebase struct {
 	yielded map[Link]bool // names that now show the volume's side
 	judged  verdicts
 	omitted map[*node]int // how many uncached files the copy of a repository lacks
+
+	undecided map[Link]bool // the stems of groups that the volume does not show completely
 }
 
 func (m *Mirror) rebase(ctx context.Context) (judged verdicts, denied, err error) {
-	r := &rebase{survey: m.newSurvey(), rewrote: true, yielded: map[Link]bool{}, judged: verdicts{}, omitted: map[*node]int{}}
+	r := &rebase{survey: m.newSurvey(), rewrote: true, yielded: map[Link]bool{}, judged: verdicts{}, omitted: map[*node]int{},
+		undecided: map[Link]bool{}}
 	settled := false
 	nodes := func(rule func(*node)) {
 		if err == nil {

@@ -26,10 +26,10 @@ func (v verdicts) allow(r repository) bool {
 	return r.top == nil || r.top.Remote == 0 || judged
 }
 
-// waits reports whether a name is in a repository that has yet to be judged as a whole.
+// waits reports whether a name is in a repository or a group that has yet to be judged as a whole.
 func (r *rebase) waits(l Link) bool {
 	in, _ := r.m.repos.locate(l)
-	return !r.judged.allow(in)
+	return !r.judged.allow(in) || r.undecided[stemOf(l)]
 }
 
 // member is a path of a repository in the base, on this machine and in the volume.
