@@ -665,6 +665,10 @@ func (a *applier) install(g *Group, f *filling) error {
 		return dbErr(err, "install snapshot of", place)
 	}
 	f.files = nil // the database's now
+	// After a fatal error, the ingestion may be in a manifest that the next start does not read. The log must then stay.
+	if err := a.h.failure(); err != nil {
+		return err
+	}
 	if m, ok := g.m.(installer); ok {
 		m.Installed()
 	}
