@@ -84,7 +84,10 @@ func evacuate(dir string) error {
 			return err
 		}
 		for _, pid := range pids {
-			_ = Dir(filepath.Join(dir, leaf)).Write("cgroup.procs", pid) // it may have exited; the next round tells
+			// Other errors may pass, as when the process has exited. The next round tells.
+			if err := Dir(filepath.Join(dir, leaf)).Write("cgroup.procs", pid); errors.Is(err, os.ErrPermission) {
+				return err
+			}
 		}
 		time.Sleep(evacuationPause)
 	}
