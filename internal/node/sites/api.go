@@ -106,7 +106,7 @@ func (s *Service) Link(ctx context.Context, req *api.LinkSiteRequest) (_ *api.Si
 	conn, err := sitelink.Dial(ctx, sitelink.NewIdentity(s.cfg.Key, l.Salt), t.Key, t.Addrs, sitelink.Hello{Secret: t.Secret[:]})
 	if err != nil {
 		return nil, errs.E(errs.Unavailable, "", "", "%s", errs.Line(err)).
-			WithRemedy("get a new token with unum site invite; the inviting site must be reachable, if necessary with --address")
+			WithRemedy("get a new token with unum site invite (--replace if the old one was used); the inviting site must be reachable, if necessary with --address")
 	}
 	conn.Close()
 	l.Peer, l.Addrs = t.Key, t.Addrs
