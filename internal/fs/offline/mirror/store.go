@@ -98,7 +98,7 @@ func openStore(cfg Config) (*store, error) {
 			cfg.Log.Error("the offline cache is damaged", "file", i.Path, "err", i.Details)
 		}, BackgroundError: func(err error) {
 			cfg.Log.Warn("cannot write the offline cache; retrying", "dir", cfg.Dir, "err", err)
-			time.Sleep(time.Second) // Pebble retries at once
+			time.Sleep(time.Second / 10) // Pebble retries at once; it also holds its mutex here
 		}}}
 	db, err := pebble.Open(cfg.Dir, o)
 	if pebble.IsCorruptionError(err) {
