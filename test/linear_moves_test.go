@@ -60,7 +60,7 @@ func TestLinearizableWhileVolumesMove(t *testing.T) {
 	}
 
 	var had []view.VolumeJSON // before the current fault
-	moves, sleeps, wakeUps, slept := map[string]int{}, 0, 0, false
+	moves, sleeps, slept := map[string]int{}, 0, false
 	faults := slices.Clone(linFaults)
 	for i := range faults {
 		f, begin := &faults[i], faults[i].begin
@@ -88,8 +88,8 @@ func TestLinearizableWhileVolumesMove(t *testing.T) {
 					moves[v.Name]++
 				}
 			}
-			if slept && c.awakeGroups(c.volumeNamed(asked, "linear").Leader) > 0 {
-				wakeUps++
+			if slept { // one sample is not enough: the volume sleeps again while its writers wait for the victim's leases
+				until(t, "the volume wakes during the fault", time.Minute, func() bool { return c.awakeGroups(c.volumeNamed(asked, "linear").Leader) > 0 })
 			}
 		}
 	}
@@ -100,8 +100,8 @@ func TestLinearizableWhileVolumesMove(t *testing.T) {
 	if all, overlapping := h.judge(t); all < 1000 || overlapping*5 < all {
 		t.Errorf("%d operations, of which %d overlapped with those of other mounts", all, overlapping)
 	}
-	t.Logf("replicas that moved away from victims: %v; the volume slept %d times, and woke %d times", moves, sleeps, wakeUps)
-	if moves["linear"] < len(faults)/2 || moves["root"] == 0 || sleeps < 3 || wakeUps != sleeps {
+	t.Logf("replicas that moved away from victims: %v; the volume slept and woke %d times", moves, sleeps)
+	if moves["linear"] < len(faults)/2 || moves["root"] == 0 || sleeps < 3 {
 		t.Error("those are too few")
 	}
 	until(t, "every volume has five voters", time.Minute, func() bool {
