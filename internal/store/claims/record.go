@@ -147,6 +147,15 @@ func (r *Record) Use(v ids.Volume, k erasure.Kind, stored bool, now Stamp) {
 	c.Queued = c.Queued || fresh && !c.Wanted // no reference may follow
 }
 
+// Checked claims a stored piece that a check counts for a volume, if only others keep it. That happens when a forced
+// recovery brings back a deleted reference.
+func (r *Record) Checked(v ids.Volume, k erasure.Kind, now Stamp) {
+	keeps := func(c Claim) bool { return c.Kind == k && c.Used != 0 && (c.Volume == v || c.Volume == Unknown) }
+	if r.Claimed(k) && !slices.ContainsFunc(r.Claims, keeps) {
+		r.Use(v, k, true, now)
+	}
+}
+
 // Referenced records that the volume's journal or index lists the block. stored holds the node's pieces of it.
 func (r *Record) Referenced(v ids.Volume, d Duty, stored []erasure.Kind, now Stamp) {
 	for _, c := range r.Of(v) {

@@ -49,6 +49,7 @@ const (
 	startUncounted     bug = "a start does not begin a generation"
 	numbersRepeat      bug = "a recovered volume repeats collection numbers"
 	answersSurvive     bug = "answers from before a recovery release claims"
+	checkUnclaimed     bug = "the check after a recovery claims nothing"
 )
 
 var shard = erasure.Kind{Form: 2}
@@ -630,11 +631,29 @@ func (s *sim) recover(vol *simVolume) {
 	}
 	s.voidAnswers()
 	for b := range simBlocks {
-		if name := simName(b); returned[name] && s.protecting(0, name) < simLeast {
+		if name := simName(b); returned[name] && s.check(0, name) < simLeast {
 			s.seen["reported as lost"]++
 			s.log(vol, name, false)
 		}
 	}
+}
+
+// check counts the nodes that have a piece of the block, as unum recover does.
+func (s *sim) check(v ids.Volume, name ids.BlockName) (nodes int) {
+	for _, n := range s.nodes {
+		found := false
+		for _, k := range []erasure.Kind{{}, shard} {
+			if p := (simPiece{name, k}); n.pieces[p] {
+				if found = n.protect(p); s.bug != checkUnclaimed {
+					n.update(name, func(r *Record, now Stamp) { r.Checked(v, k, now) })
+				}
+			}
+		}
+		if n.harden(); found {
+			nodes++
+		}
+	}
+	return nodes
 }
 
 func (s *sim) voidAnswers() {
@@ -898,7 +917,7 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Storage)
 	for _, b := range []bug{ackBeforeSync, ignoreStored, shortFence, fenceIgnoresUse, confirmUnclaimed, judgeReread, dropUnprotected, dropShared,
 		releaseUnsynced, auditSkipsDown, auditUnfenced, cursorUnchecked, movedNotCompared, tentativeForgotten, restoreUnnoticed, startUncounted,
-		numbersRepeat, answersSurvive} {
+		numbersRepeat, answersSurvive, checkUnclaimed} {
 		t.Run(string(b), func(t *testing.T) {
 			for seed := range uint64(10_000) {
 				if failure := simulate(seed, b, map[string]int{}); failure != "" && simulate(seed, noBug, map[string]int{}) == "" {
