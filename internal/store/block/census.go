@@ -8,13 +8,18 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
-// methodPieces takes up to maxHas names. The answer begins with 1 if the node has space for conversions, or 0. For
-// each name follow the block's size (4 bytes, big endian), the number of pieces, and the form and row of each.
+// methodPieces takes a censusQuery and up to maxHas names. The answer begins with 1 if the node has space for conversions,
+// or 0. For each name follow the block's size (4 bytes, big endian), the number of pieces, and the form and row of each.
 const methodPieces = "block.pieces"
+
+type censusQuery struct {
+	ClaimFor *ids.Volume `cbor:"1,keyasint,omitempty"` // the volume that will rely on the pieces, if any
+}
 
 // piece is a copy or a shard on a node.
 type piece struct {
@@ -63,6 +68,10 @@ func (h holdings) complete(s placement.Stripe) bool {
 
 // census asks the live nodes what they have of up to maxHas blocks. It also returns which nodes have space for conversions.
 func (c *Client) census(ctx context.Context, names []ids.BlockName) (all []holdings, hasSpace map[ids.Node]bool) {
+	return c.censusWith(ctx, censusQuery{}, names)
+}
+
+func (c *Client) censusWith(ctx context.Context, q censusQuery, names []ids.BlockName) (all []holdings, hasSpace map[ids.Node]bool) {
 	all, hasSpace = make([]holdings, len(names)), map[ids.Node]bool{}
 	likely := maxAsked + c.cfg.Placement().Widest()
 	for _, first := range []bool{true, false} { // the other nodes are asked only about what seems lost
@@ -81,7 +90,7 @@ func (c *Client) census(ctx context.Context, names []ids.BlockName) (all []holdi
 		var mu sync.Mutex
 		for n, is := range ask {
 			wg.Go(func() {
-				got, space, err := c.piecesOn(ctx, n, pick(names, is))
+				got, space, err := c.piecesOn(ctx, n, q, pick(names, is))
 				mu.Lock()
 				defer mu.Unlock()
 				hasSpace[n] = space
@@ -99,10 +108,10 @@ func (c *Client) census(ctx context.Context, names []ids.BlockName) (all []holdi
 	return all, hasSpace
 }
 
-// Readable reports for up to CheckAtOnce blocks whether the live nodes have a copy or enough shards. It fails
-// with class Unavailable if the answer depends on a node that seems alive but does not answer.
-func (c *Client) Readable(ctx context.Context, names []ids.BlockName) (readable []bool, err error) {
-	all, _ := c.census(ctx, names)
+// Readable reports for up to CheckAtOnce blocks whether the live nodes have a copy or enough shards, and claims
+// those for the volume. It fails with class Unavailable if the answer depends on a node that seems alive but does not answer.
+func (c *Client) Readable(ctx context.Context, v ids.Volume, names []ids.BlockName) (readable []bool, err error) {
+	all, _ := c.censusWith(ctx, censusQuery{ClaimFor: &v}, names)
 	for i, h := range all {
 		if readable = append(readable, h.strength() > 0); !readable[i] && h.doubt {
 			err = errs.E(errs.Unavailable, "count shards", short(names[i]), "a node does not answer")
@@ -111,43 +120,58 @@ func (c *Client) Readable(ctx context.Context, names []ids.BlockName) (readable 
 	return readable, err
 }
 
-func (c *Client) piecesOn(ctx context.Context, n ids.Node, names []ids.BlockName) (all []holdings, space bool, err error) {
+func (c *Client) piecesOn(ctx context.Context, n ids.Node, q censusQuery, names []ids.BlockName) (all []holdings, space bool, err error) {
 	if n == c.cfg.Self {
-		b, err := c.listPieces(names)
+		b, err := c.listPieces(q, names)
 		if err != nil {
 			return nil, false, err
 		}
 		return parsePieces(n, b, len(names))
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.times.census)
+	limit := c.times.census
+	if q.ClaimFor != nil { // the node may have to sync its claims
+		limit = c.times.call
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	b, err := c.cfg.RPC.Call(ctx, n, methodPieces, struct{}{}, joinNames(names), nil)
+	b, err := c.cfg.RPC.Call(ctx, n, methodPieces, q, joinNames(names), nil)
 	if err != nil {
 		return nil, false, err
 	}
 	return parsePieces(n, b, len(names))
 }
 
-func (c *Client) servePieces(_ context.Context, _ ids.Node, _, data []byte) (any, []byte, error) {
+func (c *Client) servePieces(_ context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
+	var q censusQuery
+	if err := wire.Unmarshal(req, &q); err != nil {
+		return nil, nil, err
+	}
 	names, err := splitNames(data)
 	if err != nil {
 		return nil, nil, err
 	}
-	b, err := c.listPieces(names)
+	b, err := c.listPieces(q, names)
 	return nil, b, err
 }
 
-func (c *Client) listPieces(names []ids.BlockName) ([]byte, error) {
+func (c *Client) listPieces(q censusQuery, names []ids.BlockName) (_ []byte, err error) {
+	found := make([][]erasure.Kind, len(names))
+	if q.ClaimFor != nil {
+		found, err = c.piecesFor(*q.ClaimFor, names)
+	} else {
+		for i := 0; i < len(names) && err == nil; i++ {
+			found[i], err = c.pieces(names[i])
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
 	b := []byte{0}
 	if c.convertSpace() > 0 {
 		b[0] = 1
 	}
-	for _, name := range names {
-		kinds, err := c.pieces(name)
-		if err != nil {
-			return nil, err
-		}
-		b = append(binary.BigEndian.AppendUint32(b, c.size(name)), byte(len(kinds)))
+	for i, kinds := range found {
+		b = append(binary.BigEndian.AppendUint32(b, c.size(names[i])), byte(len(kinds)))
 		for _, k := range kinds {
 			b = append(b, byte(k.Form), k.Row)
 		}

@@ -2,6 +2,7 @@ package block
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -9,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/store/claims"
 	"github.com/unum-os/unum/internal/store/erasure"
-	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -81,53 +81,30 @@ func (c *Client) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (
 	if m.Read {
 		most = ReadAtOnce
 	}
-	size := len(ids.BlockName{})
-	n := len(data) / size
-	if n*size != len(data) || n > most {
+	names, err := splitNames(data)
+	if err != nil || len(names) > most {
 		return nil, nil, errs.E(errs.Invalid, "ask for copies", "", "%d bytes of names, at most %d names", len(data), most)
 	}
-	place, names, out := c.cfg.Placement(), make([]ids.BlockName, n), make([]byte, n)
+	claimed, err := c.piecesFor(m.Volume, names)
+	if err != nil {
+		return nil, nil, err
+	}
+	out := make([]byte, len(names))
 	for i := range out {
 		if ctx.Err() != nil {
 			return nil, nil, context.Cause(ctx)
 		}
-		names[i] = ids.BlockName(data[i*size:])
-		state, err := c.copyOf(place, names[i], m)
+		state, err := c.copyOf(names[i], m, claimed[i])
 		if err != nil {
 			return nil, nil, err
 		}
 		out[i] = byte(state)
 	}
-	return nil, out, c.claimChecked(place, m, names, out)
-}
-
-// claimChecked keeps other volumes from freeing the pieces that a check has found, and corrects the answers for those
-// that have gone meanwhile.
-func (c *Client) claimChecked(place *placement.Map, m Query, names []ids.BlockName, answers []byte) error {
-	err := c.update(names, func(i int, r *claims.Record, now claims.Stamp) error {
-		if !Copy(answers[i]).Exists() {
-			return nil
-		}
-		var kind erasure.Kind
-		if m.Shards {
-			kind = c.dutiesOf(place, names[i])(m.Volume).Target
-		}
-		stored, err := c.protect(kind.Name(names[i]))
-		if stored {
-			r.Checked(m.Volume, kind, now)
-		} else {
-			answers[i] = byte(Coming) // the caller asks again
-		}
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	return c.cfg.Claims.Harden()
+	return nil, out, nil
 }
 
 // copyOf answers a query about one block. It fails if the store cannot be read.
-func (c *Client) copyOf(place *placement.Map, name ids.BlockName, m Query) (Copy, error) {
+func (c *Client) copyOf(name ids.BlockName, m Query, claimed []erasure.Kind) (Copy, error) {
 	there := There
 	if m.Read {
 		there = Read
@@ -135,6 +112,7 @@ func (c *Client) copyOf(place *placement.Map, name ids.BlockName, m Query) (Copy
 			return Bad, err
 		}
 	}
+	place := c.cfg.Placement()
 	w, duties := entryFor(place, ref{m.Volume, name}, time.Now()), c.dutiesOf(place, name)
 	d, kind := duties(m.Volume), erasure.Kind{}
 	if m.Shards {
@@ -145,6 +123,8 @@ func (c *Client) copyOf(place *placement.Map, name ids.BlockName, m Query) (Copy
 	}
 	coming := c.coming(w.name) // first, because it may come at this moment
 	switch has, err := c.cfg.Local.Lookup(kind.Name(name)); {
+	case has && !slices.Contains(claimed, kind): // it has just arrived, perhaps for another volume
+		return Coming, nil
 	case has || err != nil:
 		return there, err
 	case !d.Needs(kind):

@@ -97,6 +97,38 @@ func (c *Client) vouch(v ids.Volume, names []ids.BlockName, k erasure.Kind) ([]b
 	return stored, nil
 }
 
+// piecesFor lists the stored pieces of blocks that a volume references, and claims those that the node could drop
+// without asking that volume. A forced recovery can bring back a reference to a block that only other volumes claim.
+func (c *Client) piecesFor(v ids.Volume, names []ids.BlockName) ([][]erasure.Kind, error) {
+	found, full := make([][]erasure.Kind, len(names)), c.claimSpace()
+	err := c.update(names, func(i int, r *claims.Record, now claims.Stamp) error {
+		kinds, err := c.pieces(names[i])
+		for _, k := range kinds {
+			if !r.Protected(v, k) {
+				switch stored, err := c.protect(k.Name(names[i])); {
+				case err != nil:
+					return err
+				case !stored:
+					continue
+				case full == nil:
+					r.Use(v, k, true, now)
+				case r.Claimed(k): // otherwise it counts as unknown
+					return full
+				}
+			}
+			found[i] = append(found[i], k)
+		}
+		return err
+	})
+	if err == nil && slices.ContainsFunc(found, func(kinds []erasure.Kind) bool { return kinds != nil }) {
+		err = c.cfg.Claims.Harden()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return found, nil
+}
+
 // putHeld is a put of a block that this node should have already.
 func (c *Client) putHeld(v ids.Volume, name ids.BlockName) error {
 	stored, err := c.vouch(v, []ids.BlockName{name}, erasure.Kind{})

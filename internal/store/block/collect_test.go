@@ -345,34 +345,6 @@ func TestRecoveryVoidsAnswers(t *testing.T) {
 	}
 }
 
-// A recovery brings back a deleted file whose block only another volume has kept. Once a check has found the block,
-// neither that volume nor a power loss takes it away.
-func TestCheckClaimsAnotherVolumesPiece(t *testing.T) {
-	c := newCluster(t, 1)
-	name := c.write(2, 1)
-	c.collect(1)
-	if err := c.nodes[1].claims.Sync(); err != nil {
-		t.Fatal(err)
-	}
-	c.reference(1, name)
-	got, err := c.nodes[100].Check(t.Context(), 1, Query{Volume: 1}, []ids.BlockName{name})
-	if err != nil || got[0] != There {
-		t.Fatalf("%v, %v", got, err)
-	}
-	n := c.restart(1, c.nodes[1].claimsDisk.Crash(0))
-	c.unreference(2, name)
-	if err := n.follow(t.Context(), 2); err != nil {
-		t.Fatal(err)
-	}
-	if out, err := n.collect(t.Context(), 2); err != nil || out.released != 1 {
-		t.Fatalf("%+v, %v", out, err)
-	}
-	c.wantAt("the checked block", name, 1)
-	c.unreference(1, name)
-	c.collect(1)
-	c.wantAt("the deleted block", name)
-}
-
 // A node that was away catches up from the journal, or by a comparison if that has moved on or gone back.
 func TestBackAfterAWeek(t *testing.T) {
 	for _, journal := range []string{"kept", "trimmed", "rolled back"} {

@@ -113,6 +113,11 @@ func (r *Record) Claimed(k erasure.Kind) bool {
 	return slices.ContainsFunc(r.Claims, func(c Claim) bool { return c.Kind == k && c.Used != 0 })
 }
 
+// Protected reports whether a recorded claim makes the node ask a volume before it drops a piece.
+func (r *Record) Protected(v ids.Volume, k erasure.Kind) bool {
+	return slices.ContainsFunc(r.Claims, func(c Claim) bool { return c.Kind == k && c.Used != 0 && (c.Volume == v || c.Volume == Unknown) })
+}
+
 // Needed reports whether a piece has a recorded claim or want. The release of the last one allows the node to drop it.
 func (r *Record) Needed(k erasure.Kind) bool {
 	return slices.ContainsFunc(r.Claims, func(c Claim) bool { return c.Kind == k })
@@ -145,15 +150,6 @@ func (r *Record) Use(v ids.Volume, k erasure.Kind, stored bool, now Stamp) {
 	c, fresh := r.hold(v, k, stored, now)
 	c.Used, c.Changed = now, now
 	c.Queued = c.Queued || fresh && !c.Wanted // no reference may follow
-}
-
-// Checked claims a stored piece that a check counts for a volume, if only others keep it. That happens when a forced
-// recovery brings back a deleted reference.
-func (r *Record) Checked(v ids.Volume, k erasure.Kind, now Stamp) {
-	keeps := func(c Claim) bool { return c.Kind == k && c.Used != 0 && (c.Volume == v || c.Volume == Unknown) }
-	if r.Claimed(k) && !slices.ContainsFunc(r.Claims, keeps) {
-		r.Use(v, k, true, now)
-	}
 }
 
 // Referenced records that the volume's journal or index lists the block. stored holds the node's pieces of it.

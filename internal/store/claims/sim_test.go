@@ -638,15 +638,14 @@ func (s *sim) recover(vol *simVolume) {
 	}
 }
 
-// check counts the nodes that have a piece of the block, as unum recover does.
+// check counts the nodes that have a piece of the block. Like unum recover, it claims each piece that it counts.
 func (s *sim) check(v ids.Volume, name ids.BlockName) (nodes int) {
 	for _, n := range s.nodes {
 		found := false
 		for _, k := range []erasure.Kind{{}, shard} {
-			if p := (simPiece{name, k}); n.pieces[p] {
-				if found = n.protect(p); s.bug != checkUnclaimed {
-					n.update(name, func(r *Record, now Stamp) { r.Checked(v, k, now) })
-				}
+			p, r := simPiece{name, k}, n.get(name)
+			if found = found || n.pieces[p]; n.pieces[p] && !r.Protected(v, k) && s.bug != checkUnclaimed {
+				n.update(name, func(r *Record, now Stamp) { r.Use(v, k, n.protect(p), now) })
 			}
 		}
 		if n.harden(); found {

@@ -1,0 +1,61 @@
+package block
+
+import (
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/placement"
+)
+
+// A recovery brings back a deleted file whose block only another volume has kept. Once a check has found the block,
+// neither that volume nor a power loss takes it away.
+func TestCheckClaimsAnotherVolumesPiece(t *testing.T) {
+	c := newCluster(t, 1)
+	name := c.write(2, 1)
+	c.collect(1)
+	if err := c.nodes[1].claims.Sync(); err != nil {
+		t.Fatal(err)
+	}
+	c.reference(1, name)
+	got, err := c.nodes[100].Check(t.Context(), 1, Query{Volume: 1}, []ids.BlockName{name})
+	if err != nil || got[0] != There {
+		t.Fatalf("%v, %v", got, err)
+	}
+	n := c.restart(1, c.nodes[1].claimsDisk.Crash(0))
+	c.unreference(2, name)
+	if err := n.follow(t.Context(), 2); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := n.collect(t.Context(), 2); err != nil || out.released != 1 {
+		t.Fatalf("%+v, %v", out, err)
+	}
+	c.wantAt("the checked block", name, 1)
+	c.unreference(1, name)
+	c.collect(1)
+	c.wantAt("the deleted block", name)
+}
+
+// The same holds for shards, also on nodes that hold nothing for the checked volume.
+func TestReadableClaimsAnotherVolumesShards(t *testing.T) {
+	inBubble(t, 6, func(t *testing.T, s *striped) {
+		s.volumes = []placement.Volume{{Copies: 3, EC: fourTwo}}
+		s.fill(1, 999)
+		s.converge()
+		s.expect(0, 6)
+		name := s.refs[0].name
+		s.reference(2, name)
+		if got, err := s.nodes[1].Readable(t.Context(), 2, []ids.BlockName{name}); err != nil || !got[0] {
+			t.Fatalf("%v, %v", got, err)
+		}
+		s.unreference(0, name)
+		for _, id := range s.replicas {
+			if err := s.nodes[id].follow(t.Context(), 0); err != nil {
+				t.Fatal(err)
+			}
+			if out, err := s.nodes[id].collect(t.Context(), 0); err != nil || out.released != 1 || out.blocks != 0 {
+				t.Errorf("%v: %+v, %v", id, out, err)
+			}
+		}
+		s.expect(0, 6)
+	})
+}
