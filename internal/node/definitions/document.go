@@ -123,11 +123,16 @@ func (d *Document) check() error {
 			return damaged("volume %.64q has the path %.200q", v.Name, v.Path)
 		}
 	}
+	for _, j := range d.Jobs { // all of them first, because findJob may read a later one
+		if err := j.Submission.Check(); err != nil {
+			return damaged("job %d: %v", j.Submission.ID, err)
+		}
+		if slices.ContainsFunc(j.Submission.Pending, func(r queuestate.Range) bool { return r.Step != 1 }) {
+			return damaged("job %d: its pending tasks are malformed", j.Submission.ID)
+		}
+	}
 	for i, j := range d.Jobs {
 		s := &j.Submission
-		if err := s.Check(); err != nil {
-			return damaged("job %d: %v", s.ID, err)
-		}
 		unknown := func(on queuestate.Dependency) bool { return findJob(d.Jobs, on.Job) < 0 }
 		if uint64(j.Launch) >= uint64(len(d.Launches)) || i > 0 && s.ID <= d.Jobs[i-1].Submission.LastJob() || slices.ContainsFunc(s.Request.After, unknown) {
 			return damaged("job %d is out of order, or refers to something unknown", s.ID)
