@@ -113,9 +113,9 @@ func (p *Publisher) Run(ctx context.Context) error {
 
 // build derives the names from what is known now.
 func (p *Publisher) build() *zone {
-	s := p.survey.Load()
-	var nodes []node
-	for _, m := range p.cfg.Members() {
+	s, members := p.survey.Load(), p.cfg.Members()
+	nodes := make([]node, 0, len(members))
+	for _, m := range members {
 		host, _, _ := net.SplitHostPort(m.Addr)
 		addr, err := netip.ParseAddr(host)
 		if err != nil {

@@ -41,13 +41,14 @@ type target struct {
 
 // newZone gives each name to the first that claims it: node IDs, then host names, then services.
 func newZone(self ids.Node, nodes []node, services []endpoints.Service) *zone {
-	z := &zone{entries: map[string]entry{}, local: map[string]entry{}}
+	z := &zone{entries: make(map[string]entry, len(nodes)), local: make(map[string]entry, len(nodes))}
+	dualStack := where(nodes, func(n node) bool { return n.ipv4.IsValid() })
 	add := func(label string, e entry, local []target) {
 		if _, taken := z.entries[label]; taken || !validLabel(label) {
 			return
 		}
-		for _, n := range nodes {
-			if n.ipv4.IsValid() && slices.Contains(local, target{n.id.String(), n.addr}) {
+		for _, n := range dualStack {
+			if slices.Contains(local, target{n.id.String(), n.addr}) {
 				local = append([]target{{n.id.String(), n.ipv4}}, local...)
 			}
 		}
@@ -60,7 +61,11 @@ func newZone(self ids.Node, nodes []node, services []endpoints.Service) *zone {
 	}
 	live := where(nodes, func(n node) bool { return n.alive })
 	addNode := func(label string, n node) {
-		add(label, entry{targets: targets(where(live, func(l node) bool { return l.id == n.id }))}, targets([]node{n}))
+		own, e := targets([]node{n}), entry{}
+		if n.alive {
+			e.targets = own
+		}
+		add(label, e, own)
 	}
 	for _, n := range nodes {
 		addNode(n.id.String(), n)
