@@ -94,13 +94,14 @@ func openStore(cfg Config) (*store, error) {
 			return nil, errs.Wrap(err, "create offline cache", cfg.Dir)
 		}
 	}
-	var failures atomic.Uint64
+	var warned atomic.Pointer[time.Time]
 	o := &pebble.Options{FS: cfg.FS, Logger: dbLogger{cfg.Log}, FormatMajorVersion: pebble.FormatNewest, MemTableSize: maxBuffers * chunkSize,
 		EventListener: &pebble.EventListener{DataCorruption: func(i pebble.DataCorruptionInfo) {
 			cfg.Log.Error("the offline cache is damaged", "file", i.Path, "err", i.Details)
 		}, BackgroundError: func(err error) {
-			if n := failures.Add(1); n%600 == 1 { // at most once a minute
-				cfg.Log.Warn("cannot flush or compact the offline cache; retrying", "dir", cfg.Dir, "failures", n, "err", err)
+			if at := warned.Load(); at == nil || time.Since(*at) > time.Minute {
+				warned.Store(new(time.Now()))
+				cfg.Log.Warn("cannot flush or compact the offline cache; retrying", "dir", cfg.Dir, "err", err)
 			}
 			time.Sleep(time.Second / 10) // Pebble retries at once; it also holds its mutex here
 		}}}
