@@ -137,7 +137,7 @@ func (tr *Tracker) Accept(from ids.Node, l *catalog.Snapshot) error {
 	}
 	if !tr.cfg.Catalog.Set(*l) {
 		return errs.E(errs.Stale, "accept the member list from", from.String(), "the list is from revision %d of the cluster state, but this node knows a later revision", l.Revision).
-			WithRemedy("if the cluster was restored from a backup: remove this node, and join again")
+			WithRemedy("wait for the sender to catch up; only if the cluster was restored from a backup: remove this node, and join again")
 	}
 	tr.heard.Store(&l.Alive)
 	return tr.savePeers(l)
