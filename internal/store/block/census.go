@@ -129,8 +129,8 @@ func (c *Client) piecesOn(ctx context.Context, n ids.Node, q censusQuery, names 
 		return parsePieces(n, b, len(names))
 	}
 	limit := c.times.census
-	if q.ClaimFor != nil { // the node may have to sync its claims
-		limit = c.times.call
+	if q.ClaimFor != nil {
+		limit = checkTime
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

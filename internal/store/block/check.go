@@ -46,17 +46,13 @@ const (
 	// can be read: 16 MiB, which take a slow disk some seconds.
 	CheckAtOnce = maxHas
 	ReadAtOnce  = 16
-	// checkTime bounds the reading of so many, on a disk that is busy.
+	// checkTime bounds either on a busy disk. Each block may cost a seek for its claims.
 	checkTime = time.Minute
 )
 
 // Check asks a node, which may be this one, about its pieces of some blocks.
 func (c *Client) Check(ctx context.Context, node ids.Node, q Query, names []ids.BlockName) ([]Copy, error) {
-	limit := c.times.call
-	if q.Read {
-		limit = checkTime
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
 	b, err := c.cfg.RPC.Call(ctx, node, MethodCheck, q, joinNames(names), nil)
 	if err != nil {

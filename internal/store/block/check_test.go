@@ -2,7 +2,9 @@ package block
 
 import (
 	"testing"
+	"time"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/placement"
 )
@@ -57,5 +59,40 @@ func TestReadableClaimsAnotherVolumesShards(t *testing.T) {
 			}
 		}
 		s.expect(0, 6)
+	})
+}
+
+// Reading a page of claims takes a cold disk far longer than an ordinary call may.
+func TestCheckWaitsForSlowDisks(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, s *striped) {
+		s.fill(1, 999)
+		s.converge()
+		for _, n := range s.replicas {
+			set(s.cluster, s.delay, n, CheckAtOnce*10*time.Millisecond)
+		}
+		names := namesOf(s.refs)
+		if got, err := s.nodes[100].Check(t.Context(), 1, Query{}, names); err != nil || got[0] != There {
+			t.Errorf("Check: %v, %v", got, err)
+		}
+		if got, err := s.nodes[100].Readable(t.Context(), 0, names); err != nil || !got[0] {
+			t.Errorf("Readable: %v, %v", got, err)
+		}
+	})
+}
+
+// On a full disk, a check counts the pieces that are safe without a new claim, and refuses to count others.
+func TestCheckOnFullDisk(t *testing.T) {
+	inBubble(t, 1, func(t *testing.T, s *striped) {
+		s.fill(1, 999)
+		s.converge()
+		s.mems[1].SetSize(claimRoom / 2)
+		s.nodes[1].claimBudget.added.Store(claimAllowance)
+		names := namesOf(s.refs)
+		if got, err := s.nodes[100].Check(t.Context(), 1, Query{}, names); err != nil || got[0] != There {
+			t.Errorf("the volume's own piece: %v, %v", got, err)
+		}
+		if got, err := s.nodes[100].Check(t.Context(), 1, Query{Volume: 2}, names); !errs.Has(err, errs.NoSpace) {
+			t.Errorf("another volume's piece: %v, %v", got, err)
+		}
 	})
 }
