@@ -163,7 +163,21 @@ const (
 	likelyHolders = 4
 	// slowestHedge is how many times longer than the first a later hedge waits at most.
 	slowestHedge = 16
+	// wideSearch is the number of nodes beyond which asking all of them overloads a busy cluster with handshakes.
+	wideSearch = 16
+	// holdersWait is how long a get there stays with the first nodes while several have not answered. It leaves half of
+	// a file operation's time limit for the others.
+	holdersWait = 10 * time.Second
 )
+
+// getResult is one node's answer to a get.
+type getResult struct {
+	node     ids.Node
+	data     []byte
+	shards   []erasure.Shard
+	err      error
+	repeated bool // from the repeater, which reports only successes
+}
 
 // askOnce asks the nodes that may have a block in turn, including this one. It asks the next when one fails or is
 // slow. Once a node has answered with a shard, it asks as many at a time as shards are lacking.
@@ -174,18 +188,13 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 	nodes := c.order(name)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	type result struct {
-		node   ids.Node
-		data   []byte
-		shards []erasure.Shard
-		err    error
-	}
-	results := make(chan result, len(nodes))
+	results := make(chan getResult, len(nodes)+repeatedHolders)
+	again := repeater{c: c, name: name, buf: buf, results: results}
 	hedge := time.NewTimer(0) // the first at once
 	defer hedge.Stop()
 	var failures []error
 	var into []byte // buf, once this node has turned out to hold a shard
-	silent, delay := false, c.times.hedge
+	silent, delay, began := false, c.times.hedge, time.Now()
 	for asked, left := 0, len(nodes); left > 0; {
 		more := 1
 		select {
@@ -194,7 +203,9 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 				delay = min(2*delay, slowestHedge*c.times.hedge)
 			}
 		case r := <-results:
-			left--
+			if !r.repeated {
+				left--
+			}
 			due := asked - (len(nodes) - left)
 			if r.err == nil && r.shards == nil {
 				got.data = r.data
@@ -205,6 +216,9 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 			if r.err != nil {
 				failures = append(failures, r.err)
 				silent = silent || (!own || c.mayHave(name)) && !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt)
+				if asked < len(nodes) && unanswered(r.err) {
+					again.start(ctx, r.node)
+				}
 				if due > 0 && asked >= likelyHolders && len(shards) == 0 {
 					more = 0
 				}
@@ -228,14 +242,21 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 		case <-ctx.Done():
 			return got, gaveUp(ctx, "get block", name)
 		}
+		waiting := asked - (len(nodes) - left) + len(again.started)
+		if len(nodes) > wideSearch && asked > likelyHolders && waiting > 1 && len(shards) == 0 && time.Since(began) < holdersWait {
+			hedge.Reset(holdersWait - time.Since(began))
+			continue
+		}
 		for ; more > 0 && asked < len(nodes); more-- {
 			n := nodes[asked]
-			asked++
+			if asked++; asked == likelyHolders+1 { // a busy holder may seem dead, and then comes last
+				again.start(ctx, nodes[min(len(nodes), max(asked, 1+c.cfg.Placement().Widest())):]...)
+			}
 			if !c.tasks.goes(func() {
 				data, shards, err := c.getFrom(ctx, n, name, buf)
-				results <- result{n, data, shards, err}
+				results <- getResult{node: n, data: data, shards: shards, err: err}
 			}) {
-				results <- result{node: n, err: errs.E(errs.Unavailable, "get block", short(name), "this node is stopping")}
+				results <- getResult{node: n, err: errs.E(errs.Unavailable, "get block", short(name), "this node is stopping")}
 			}
 			hedge.Reset(delay)
 		}

@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 )
 
@@ -37,6 +38,51 @@ func TestBusyHoldersDoNotSpreadAGet(t *testing.T) {
 		start := time.Now()
 		if c.wantGet(100, name, far); time.Since(start) > 2*time.Second {
 			t.Errorf("the sixth node's copy took %v", time.Since(start))
+		}
+	})
+}
+
+// Holders that recover end the search of a slow cluster, even if they seemed dead when it began.
+func TestGetAsksRecoveredHoldersAgain(t *testing.T) {
+	for _, seemDead := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, 12)
+			c.copies, c.place = 3, nil
+			b := data(1, 1000)
+			order := c.nodes[100].order(NameOf(c.nodes[100].cfg.Key, b))
+			name := c.put(order[0], b)
+			synctest.Wait()
+			for _, n := range order[:3] {
+				set(c, c.fails, n, errs.Unavailable.Err())
+				set(c, c.dead, n, seemDead)
+			}
+			for _, n := range order[3:] {
+				set(c, c.delay, n, 4*time.Second)
+			}
+			time.AfterFunc(2500*time.Millisecond, func() { c.locked(func() { clear(c.fails); clear(c.dead) }) })
+			start := time.Now()
+			if c.wantGet(100, name, b); time.Since(start) > 5*time.Second {
+				t.Errorf("seemed dead: %v; the get took %v", seemDead, time.Since(start))
+			}
+		})
+	}
+}
+
+func TestLargeClusterWaitsForHolders(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, wideSearch+1)
+		b := data(1, 1000)
+		name := NameOf(c.nodes[100].cfg.Key, b)
+		order := c.nodes[100].order(name)
+		if err := c.nodes[order[wideSearch]].write(0, name, b, false); err != nil {
+			t.Fatal(err)
+		}
+		for i, want := range []time.Duration{0, holdersWait} {
+			set(c, c.fails, order[i], errs.Unavailable.Err())
+			start := time.Now()
+			if _, err := c.nodes[100].ask(t.Context(), name, nil); err != nil || time.Since(start) != want {
+				t.Errorf("with %d unresponsive holders, the last node's copy took %v, want %v: %v", i+1, time.Since(start), want, err)
+			}
 		}
 	})
 }
