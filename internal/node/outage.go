@@ -3,10 +3,11 @@ package node
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/outage"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sched/queue"
@@ -40,22 +41,20 @@ const (
 
 // Nodes looks at sessions only on the leader, to keep idle nodes cheap.
 func (c watchedCluster) Nodes() map[ids.Node]bool {
-	well, leads := map[ids.Node]bool{}, c.n.state.Group().IsLeader()
+	leads := c.n.state.Group().IsLeader()
 	var present map[ids.Node]bool
 	if leads {
 		present = c.n.replicas.Present() // without an answer, all are probed
 	}
-	large := len(c.n.catalog.StorageNodes()) > manyNodes
-	for _, m := range c.n.catalog.Members() {
-		if m.Role != state.RoleStore {
-			continue
-		}
-		alive := c.n.tracker.Alive(m.ID)
-		if !alive && !leads && large {
-			ago, never := c.n.tracker.Silence(m.ID)
+	nodes := c.n.catalog.StorageNodes()
+	well := make(map[ids.Node]bool, len(nodes))
+	for _, id := range nodes {
+		alive := c.n.tracker.Alive(id)
+		if !alive && !leads && len(nodes) > manyNodes {
+			ago, never := c.n.tracker.Silence(id)
 			alive = !never && ago < overlookedFor
 		}
-		well[m.ID] = alive && (present[m.ID] || !leads)
+		well[id] = alive && (present[id] || !leads)
 	}
 	return well
 }
@@ -73,8 +72,14 @@ func (c watchedCluster) Majority() bool {
 	return alive > len(s.Voters)/2 && c.n.replicas.LeaderlessFor(s.Group) < electionLimit
 }
 
-func (c watchedCluster) Probe(ctx context.Context, p ids.Node) error {
-	_, err := c.n.ep.Call(ctx, p, proto.MethodPresent, nil, nil, nil)
+// Probe relies on gossip if this node cannot become the leader of a large cluster. A node suspects all others after
+// a stall of its own, so an overload would otherwise connect every node to every other.
+func (c watchedCluster) Probe(ctx context.Context, p ids.Node) (err error) {
+	if len(c.n.catalog.StorageNodes()) <= manyNodes || slices.Contains(c.n.state.Group().Status().Voters, c.n.id) {
+		_, err = c.n.ep.Call(ctx, p, proto.MethodPresent, nil, nil, nil)
+	} else if !c.n.tracker.Alive(p) {
+		err = errs.Unavailable.Err()
+	}
 	if f, failing := c.n.ep.Failing(p); err != nil && failing {
 		return errors.Join(err, f.Err)
 	}

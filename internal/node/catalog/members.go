@@ -136,7 +136,7 @@ func (cat *Catalog) StorageNodes() []ids.Node {
 	if cat.cfg.Role == state.RoleStore {
 		out = append(out, cat.cfg.Self)
 	}
-	for _, m := range cat.Members() {
+	for _, m := range cat.indexed().current {
 		if m.ID != cat.cfg.Self && m.Role == state.RoleStore {
 			out = append(out, m.ID)
 		}
