@@ -34,7 +34,7 @@ const (
 	// a refutation declares a live peer dead.
 	retransmits = 4
 	// gossipInterval is how often news is passed on: three nodes know it after
-	// one, a hundred after four or so. A tick without news does nothing but wake
+	// one, a hundred after six or so. A tick without news does nothing but wake
 	// this process, which is most of what an idle node costs.
 	gossipInterval = 200 * time.Millisecond
 	// pushPull is how often the whole state is exchanged with some node, for what

@@ -77,7 +77,7 @@ func BenchmarkConnect(b *testing.B) {
 	a := n.start(1, nil, nil)
 	n.start(2, nil, echo)
 	for b.Loop() {
-		l, _, err := a.connect(2, []string{n.at[2]}, laneCall, false)
+		l, _, err := a.connect(2, []string{n.at[2]}, laneCall, 0)
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -66,7 +66,7 @@ func (l *link) attend() {
 // busy reports whether anybody depends on the link now.
 func (l *link) busy() bool {
 	return l.waiting.Load() > 0 || l.bytes.Load() > 0 || l.streams() > 0 || l.tunnelled.Swap(false) ||
-		l.lane == laneCast && l.dialled && l.unused() < slowAfter && l.raw.stuck() // the peer's kernel answers for casts
+		l.lane == laneCast && l.dialled && l.unused() < deadAfter && l.raw.stuck() // the peer's kernel answers for casts
 }
 
 // closeIfIdle closes a dialled link that nobody has used for long. Only its dialler starts anything on a link, and

@@ -43,7 +43,8 @@ func (e *Endpoint) watch() {
 		}
 		now := mono()
 		// If this process did not run, the silence is its own.
-		stalled := time.Duration(now-last) > 2*watchTick
+		gap := now - last
+		stalled := time.Duration(gap) > 2*watchTick
 		last = now
 		e.mu.Lock()
 		links := make([]*link, 0, len(e.links))
@@ -54,7 +55,8 @@ func (e *Endpoint) watch() {
 		if stalled {
 			for _, l := range links {
 				l.raw.excuse()
-				l.touch()
+				used := l.used.Load()
+				l.used.CompareAndSwap(used, min(used+gap, now))
 			}
 		}
 		e.keepLinks()
@@ -97,7 +99,7 @@ func (e *Endpoint) judge(l *link, nw network) {
 		limit = nw.silenceLimit(l)
 	} else if l.dialled {
 		limit = deadAfter
-		if silent > deadAfter && l.raw.progressing() {
+		if silent > deadAfter && (l.raw.progressing() || l.overloaded()) {
 			limit = slowAfter
 		}
 	}

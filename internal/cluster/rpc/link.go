@@ -60,6 +60,8 @@ type link struct {
 	rtt   time.Duration // the watch's
 	made  time.Time
 
+	slowStart bool // the handshake took longer than dialLimit
+
 	used      atomic.Int64 // when it was last taken from its lane, or busy; see mono
 	attended  atomic.Bool  // the peer's silence counts
 	tunnelled atomic.Bool  // tunnels have depended on it since the watch last looked

@@ -140,7 +140,7 @@ func (p *peer) note(err error) {
 // Failure is how the attempts to reach a node have ended of late.
 type Failure struct {
 	For time.Duration // since the first that failed
-	Ago time.Duration // since the last
+	Ago time.Duration // since the last; an attempt that has exceeded dialLimit is failing now
 	Err error         // why that did
 }
 
@@ -162,12 +162,23 @@ func (e *Endpoint) Failing(n ids.Node) (Failure, bool) {
 	if p == nil {
 		return Failure{}, false
 	}
+	p.mu.Lock()
+	first, last, err := p.failed, p.last, p.err
+	p.mu.Unlock()
+	if first.IsZero() {
+		return Failure{}, false
+	}
 	if addr, _ := e.Reached(n); addr != "" {
 		return Failure{}, false
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return Failure{time.Since(p.failed), time.Since(p.last), p.err}, !p.failed.IsZero()
+	for _, ln := range p.lanes {
+		ln.mu.Lock()
+		if d := ln.dialing; d != nil && time.Since(d.began) > dialLimit {
+			last = time.Now()
+		}
+		ln.mu.Unlock()
+	}
+	return Failure{time.Since(first), time.Since(last), err}, true
 }
 
 // lane is the dialling side of one kind of connection to one peer.
@@ -194,9 +205,10 @@ type lane struct {
 }
 
 type dialing struct {
-	done chan struct{} // closed when link or err is set
-	link *link
-	err  error
+	began time.Time
+	done  chan struct{} // closed when link or err is set
+	link  *link
+	err   error
 }
 
 func (e *Endpoint) peer(n ids.Node) *peer {
@@ -271,7 +283,7 @@ func (n *lane) dialLocked() (*dialing, error) {
 	if n.fails > 1 && time.Now().Before(n.retry) && n.certEnd.Equal(n.e.cfg.Cert.NotAfter()) {
 		return nil, n.lastErr
 	}
-	d := &dialing{done: make(chan struct{})}
+	d := &dialing{began: time.Now(), done: make(chan struct{})}
 	if !n.e.spawn(func() { n.dial(d) }) {
 		return nil, errs.E(errs.Unavailable, "", n.node.String(), "this node is stopping")
 	}
@@ -290,10 +302,10 @@ func (n *lane) dial(d *dialing) {
 		first := fails % len(addrs)
 		addrs = slices.Concat(addrs[first:], addrs[:first])
 	}
-	began, certEnd := time.Now(), n.e.cfg.Cert.NotAfter()
-	d.link, session, d.err = n.e.connect(n.node, addrs, n.kind, fails > 0)
+	certEnd := n.e.cfg.Cert.NotAfter()
+	d.link, session, d.err = n.e.connect(n.node, addrs, n.kind, fails)
 	if errs.Has(d.err, errs.Unauthorized) && !certEnd.Equal(n.e.cfg.Cert.NotAfter()) { // renewed meanwhile
-		d.link, session, d.err = n.e.connect(n.node, addrs, n.kind, fails > 0)
+		d.link, session, d.err = n.e.connect(n.node, addrs, n.kind, fails)
 	}
 	n.peer.note(d.err)
 	if n.e.dialsOnly() && n.kind == laneCall {
@@ -314,7 +326,7 @@ func (n *lane) dial(d *dialing) {
 	} else if n.fails++; n.fails == 1 {
 		n.delays = backoff.New(firstBackoff, maxBackoff)
 	} else if n.e.dialsOnly() && errs.Has(d.err, errs.Unavailable) {
-		n.retry = began.Add(synEvery)
+		n.retry = d.began.Add(synEvery)
 	} else {
 		n.retry = time.Now().Add(n.delays.Next())
 	}
@@ -382,7 +394,7 @@ const anybody ids.Node = 0
 // Meet finds out which node of the cluster listens at addr, by its certificate. It takes
 // dialLimit at most.
 func (e *Endpoint) Meet(addr string) (ids.Node, error) {
-	l, _, err := e.connect(anybody, []string{addr}, laneCast, false) // a second call link would replace a client node's first
+	l, _, err := e.connect(anybody, []string{addr}, laneCast, 0) // a second call link would replace a client node's first
 	if err != nil {
 		return 0, err
 	}
@@ -391,9 +403,9 @@ func (e *Endpoint) Meet(addr string) (ids.Node, error) {
 }
 
 // connect makes one connection to a node, as far as the node's hello. Names are looked up
-// now. Only a client node tries more than the first address. With again, an earlier attempt has failed, so no caller
-// waits long for this one.
-func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind, again bool) (*link, *yamux.Session, error) {
+// now. Only a client node tries more than the first address. fails counts the failed attempts before this one; after
+// any, no caller waits long for it.
+func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind, fails int) (*link, *yamux.Session, error) {
 	ctx, cancel := context.WithTimeout(e.ctx, e.dialTimeout())
 	defer cancel()
 	addr := ""
@@ -420,13 +432,14 @@ func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind, again boo
 	if err != nil {
 		return nil, nil, errs.E(errs.Unavailable, "connect", whom, "%w", err)
 	}
-	raw := newRawConn(c, kind.buffer(), &e.count)
+	raw, began := newRawConn(c, kind.buffer(), &e.count), time.Now()
 	if e.dialsOnly() { // the network may have returned just before the deadline
 		ctx, cancel = context.WithTimeout(e.ctx, e.dialTimeout())
 		defer cancel()
-	} else if again { // an overloaded peer would otherwise spend its time on handshakes that are then abandoned
-		ctx, cancel = context.WithTimeout(e.ctx, max(handshakeLimit, e.dialTimeout()))
+	} else if fails > 0 {
+		ctx, cancel = context.WithTimeout(e.ctx, max(repeatedHandshakeLimit(fails), e.dialTimeout()))
 		defer cancel()
+		defer raw.requireAcks()()
 	}
 	conn := tls.Client(raw, e.clientTLS(to, addr, kind))
 	deadline, _ := ctx.Deadline()
@@ -458,7 +471,7 @@ func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind, again boo
 	}
 	c.SetDeadline(time.Time{})
 	l := e.newLink(shown, kind, true, raw, conn)
-	l.addr = addr
+	l.addr, l.slowStart = addr, time.Since(began) > dialLimit
 	if kind != laneMux {
 		return l, nil, nil
 	}

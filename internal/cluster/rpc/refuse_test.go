@@ -308,14 +308,14 @@ func TestTooManyLinks(t *testing.T) {
 		}
 	}()
 	for range maxLinksFrom {
-		l, _, err := a.connect(1, []string{n.at[1]}, laneCall, false)
+		l, _, err := a.connect(1, []string{n.at[1]}, laneCall, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 		made = append(made, l)
 	}
 	until(t, 5*time.Second, "one more is refused", func() bool {
-		l, _, err := a.connect(1, []string{n.at[1]}, laneCall, false)
+		l, _, err := a.connect(1, []string{n.at[1]}, laneCall, 0)
 		if err == nil {
 			made = append(made, l)
 		}
@@ -324,7 +324,7 @@ func TestTooManyLinks(t *testing.T) {
 	if len(made) > maxLinksFrom+1 {
 		t.Fatalf("%d connections", len(made))
 	}
-	if _, _, err := a.connect(1, []string{n.at[1]}, laneBulk, false); err != nil {
+	if _, _, err := a.connect(1, []string{n.at[1]}, laneBulk, 0); err != nil {
 		t.Fatalf("of another kind: %v", err)
 	}
 }

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// handshakeLimit bounds the time a peer may take to show who it is.
+	// handshakeLimit bounds the wait for a peer's first message, and a handshake that is not between nodes.
 	handshakeLimit = 5 * time.Second
 	// maxHandshakes bounds the connections whose peer is not known yet, in all,
 	// maxHandshakesFrom those from one address, so that one machine cannot keep the
@@ -218,7 +218,7 @@ func (e *Endpoint) serverTLS() *tls.Config {
 			if sites := e.sites.Load(); sites != nil && slices.Contains(h.SupportedProtos, SiteProtocol) {
 				return (*sites).SiteTLS(h.ServerName)
 			}
-			return node, nil
+			return node, h.Conn.SetDeadline(time.Now().Add(slowestHandshake))
 		},
 	}
 }

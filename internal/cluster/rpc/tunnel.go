@@ -56,7 +56,7 @@ func (e *Endpoint) Tunnel(ctx context.Context, to ids.Node, kind TunnelKind) (ne
 	if err != nil {
 		return nil, err
 	}
-	l, _, err := e.connect(to, []string{calls.addr}, laneTunnel, false)
+	l, _, err := e.connect(to, []string{calls.addr}, laneTunnel, 0)
 	if err != nil {
 		return nil, err
 	}
