@@ -29,6 +29,7 @@ type request struct {
 	Sig  int      `json:",omitempty"`
 
 	Program string `json:",omitempty"` // the caller's Hooks.Program
+	Crowded bool   `json:",omitempty"` // the daemon gets coarse timers
 }
 
 // answer is what init says: Pid when started, Exit when ended.
@@ -142,6 +143,9 @@ func (v *server) start(req request, fds []int, daemon bool) (int, chan int, erro
 	defer v.mu.Unlock()
 	if daemon && v.daemon.Running {
 		return 0, nil, fmt.Errorf("the node's daemon is already running")
+	}
+	if req.Crowded {
+		defer coarsenTimers()()
 	}
 	pid, err := syscall.ForkExec("/bin/sh", argv, attr)
 	if err != nil {

@@ -184,7 +184,7 @@ func (l *Lab) startDaemon(ctx context.Context, n Node) error {
 	if n.Lend != "" {
 		argv = append(argv, "--lend", n.Lend)
 	}
-	_, err = l.ask(ctx, n.Name, request{Op: "daemon", Argv: argv, Env: env, Dir: "/", Program: l.hooks.Program}, []int{int(null.Fd()), out, out})
+	_, err = l.ask(ctx, n.Name, request{Op: "daemon", Argv: argv, Env: env, Dir: "/", Program: l.hooks.Program, Crowded: n.crowded}, []int{int(null.Fd()), out, out})
 	reached("daemon")
 	return err
 }

@@ -37,8 +37,9 @@ func favour(log *slog.Logger) {
 	eachThread(log, "cannot raise the priority", func(tid int) error {
 		return unix.Setpriority(unix.PRIO_PROCESS, tid, niceness)
 	})
+	inherited, _ := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0) // a crowded lab's is coarser
 	eachThread(log, "cannot set the timer slack", func(tid int) error {
-		return os.WriteFile(fmt.Sprintf("/proc/%d/timerslack_ns", tid), []byte(strconv.FormatInt(slack.Nanoseconds(), 10)), 0)
+		return os.WriteFile(fmt.Sprintf("/proc/%d/timerslack_ns", tid), []byte(strconv.Itoa(max(int(slack), inherited))), 0)
 	})
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.Itoa(oomScore)), 0); err != nil {
 		log.Debug("not protected from the OOM killer", "err", err)
