@@ -206,6 +206,7 @@ type lane struct {
 
 type dialing struct {
 	began time.Time
+	fails int           // the lane's when it began; Retry does not reset it
 	done  chan struct{} // closed when link or err is set
 	link  *link
 	err   error
@@ -254,7 +255,7 @@ func (n *lane) get(ctx context.Context) (*link, error) {
 		return l, nil
 	}
 	d, err := n.dialLocked()
-	away := n.fails > 0 && !n.e.dialsOnly()
+	away := err == nil && d.fails > 0 && !n.e.dialsOnly()
 	n.mu.Unlock()
 	if err != nil {
 		return nil, err
@@ -283,7 +284,7 @@ func (n *lane) dialLocked() (*dialing, error) {
 	if n.fails > 1 && time.Now().Before(n.retry) && n.certEnd.Equal(n.e.cfg.Cert.NotAfter()) {
 		return nil, n.lastErr
 	}
-	d := &dialing{began: time.Now(), done: make(chan struct{})}
+	d := &dialing{began: time.Now(), fails: n.fails, done: make(chan struct{})}
 	if !n.e.spawn(func() { n.dial(d) }) {
 		return nil, errs.E(errs.Unavailable, "", n.node.String(), "this node is stopping")
 	}
@@ -294,18 +295,15 @@ func (n *lane) dialLocked() (*dialing, error) {
 // dial makes a connection, publishes it, and then serves it.
 func (n *lane) dial(d *dialing) {
 	var session *yamux.Session
-	n.mu.Lock()
-	fails := n.fails
-	n.mu.Unlock()
 	addrs := n.e.cfg.Resolve(n.node)
 	if len(addrs) > 0 {
-		first := fails % len(addrs)
+		first := d.fails % len(addrs)
 		addrs = slices.Concat(addrs[first:], addrs[:first])
 	}
 	certEnd := n.e.cfg.Cert.NotAfter()
-	d.link, session, d.err = n.e.connect(n.node, addrs, n.kind, fails)
+	d.link, session, d.err = n.e.connect(n.node, addrs, n.kind, d.fails)
 	if errs.Has(d.err, errs.Unauthorized) && !certEnd.Equal(n.e.cfg.Cert.NotAfter()) { // renewed meanwhile
-		d.link, session, d.err = n.e.connect(n.node, addrs, n.kind, fails)
+		d.link, session, d.err = n.e.connect(n.node, addrs, n.kind, d.fails)
 	}
 	n.peer.note(d.err)
 	if n.e.dialsOnly() && n.kind == laneCall {

@@ -51,6 +51,13 @@ func (g *gate) enter(a netip.Addr) bool {
 	return true
 }
 
+// crowded reports whether half of the places are taken, in all or from one address.
+func (g *gate) crowded(a netip.Addr) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.all > maxHandshakes/2 || g.from[a] > maxHandshakesFrom/2
+}
+
 func (g *gate) leave(a netip.Addr) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -66,7 +73,7 @@ func (e *Endpoint) accept() error {
 	defer closeListener()
 	defer context.AfterFunc(e.ctx, func() { closeListener() })()
 	g := &gate{from: make(map[netip.Addr]int)}
-	conf := e.serverTLS()
+	conf := e.serverTLS(g)
 	for {
 		c, err := e.lis.Accept()
 		if err != nil {
@@ -184,7 +191,7 @@ func (e *Endpoint) linksFrom(n ids.Node, kind laneKind) int {
 
 // serverTLS is the listener's side: a certificate is demanded of everybody but
 // those who speak the join protocol and nothing else.
-func (e *Endpoint) serverTLS() *tls.Config {
+func (e *Endpoint) serverTLS(g *gate) *tls.Config {
 	node := &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             alpn[:],
@@ -218,7 +225,7 @@ func (e *Endpoint) serverTLS() *tls.Config {
 			if sites := e.sites.Load(); sites != nil && slices.Contains(h.SupportedProtos, SiteProtocol) {
 				return (*sites).SiteTLS(h.ServerName)
 			}
-			return node, h.Conn.SetDeadline(time.Now().Add(slowestHandshake))
+			return node, extendHandshake(h, g)
 		},
 	}
 }

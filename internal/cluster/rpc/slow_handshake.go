@@ -1,7 +1,9 @@
 package rpc
 
 import (
+	"crypto/tls"
 	"net"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -16,6 +18,16 @@ const slowestHandshake = 4 * handshakeLimit
 // repeatedHandshakeLimit returns the time for a handshake after one or more failed attempts.
 func repeatedHandshakeLimit(fails int) time.Duration {
 	return min(time.Duration(fails)*handshakeLimit, slowestHandshake)
+}
+
+// extendHandshake gives a node that dials in slowestHandshake. Anyone can claim to be a node, so half of the gate's
+// places keep the short limit.
+func extendHandshake(h *tls.ClientHelloInfo, g *gate) error {
+	isLane := func(protocol string) bool { return slices.Contains(alpn[:], protocol) }
+	if !slices.ContainsFunc(h.SupportedProtos, isLane) || g.crowded(addrOf(h.Conn)) {
+		return nil
+	}
+	return h.Conn.SetDeadline(time.Now().Add(slowestHandshake))
 }
 
 // requireAcks makes the connection fail once the peer's kernel is silent for handshakeLimit, or has rebooted. A long

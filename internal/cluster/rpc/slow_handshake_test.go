@@ -2,9 +2,11 @@ package rpc
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"sync"
 	"testing"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
@@ -87,6 +90,59 @@ func TestSlowHandshakeEndsWithPeersKernel(t *testing.T) {
 	}
 	if err := <-failed; !errors.Is(err, unix.ETIMEDOUT) {
 		t.Errorf("got %v, want the kernel's timeout", err)
+	}
+}
+
+// deadlineConn is a connection from 127.0.0.1 that records its deadline.
+type deadlineConn struct {
+	net.Conn
+	deadline time.Time
+}
+
+func (c *deadlineConn) SetDeadline(t time.Time) error { c.deadline = t; return nil }
+func (c *deadlineConn) RemoteAddr() net.Addr          { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)} }
+
+func TestOnlyNodesGetLongHandshakes(t *testing.T) {
+	e := newLAN(t).start(1, nil, echo)
+	for _, c := range []struct {
+		protocol  string
+		all, from int
+		long      bool
+	}{
+		{alpn[laneCall], maxHandshakes / 2, maxHandshakesFrom / 2, true},
+		{"h2", 1, 1, false},
+		{alpn[laneCall], maxHandshakes/2 + 1, 1, false},
+		{alpn[laneCall], maxHandshakesFrom/2 + 1, maxHandshakesFrom/2 + 1, false},
+	} {
+		conn := &deadlineConn{}
+		g := &gate{all: c.all, from: map[netip.Addr]int{addrOf(conn): c.from}}
+		_, err := e.serverTLS(g).GetConfigForClient(&tls.ClientHelloInfo{Conn: conn, SupportedProtos: []string{c.protocol}})
+		if err != nil || conn.deadline.IsZero() == c.long {
+			t.Errorf("%+v: deadline %v, %v", c, conn.deadline, err)
+		}
+	}
+}
+
+// News of a peer's address does not make callers wait for a long handshake at its old one.
+func TestRetryLeavesALongHandshake(t *testing.T) {
+	n := newLAN(t)
+	a, mute := n.start(1, nil, echo), testListener(t)
+	n.mu.Lock()
+	n.at[2] = mute.Addr().String()
+	n.mu.Unlock()
+	calls := a.peer(2).lanes[laneCall]
+	calls.mu.Lock()
+	calls.fails = 100
+	calls.mu.Unlock()
+	calls.redial()
+	c, err := mute.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	a.Retry(2)
+	if _, err := calls.get(within(t, slowestHandshake/2)); !errs.Has(err, errs.Unavailable) {
+		t.Errorf("got %v, want that the peer does not answer", err)
 	}
 }
 
