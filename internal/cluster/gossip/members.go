@@ -74,6 +74,7 @@ type Members struct {
 
 	mu      sync.Mutex
 	alive   map[ids.Node][]byte        // the nodes alive, this one included, and their Meta
+	members int                        // the seeds and this node, when they were last listed
 	gone    map[ids.Node]clock.Instant // those that were, and when they died
 	changed map[ids.Node]struct{}
 	words   map[topic]*word
@@ -189,7 +190,13 @@ func (m *Members) meet(n ids.Node) error {
 }
 
 // away lists the seeds that are not alive.
-func (m *Members) away() []ids.Node { return slices.DeleteFunc(m.cfg.Seeds(), m.IsAlive) }
+func (m *Members) away() []ids.Node {
+	seeds := m.cfg.Seeds()
+	m.mu.Lock()
+	m.members = len(seeds) + 1
+	m.mu.Unlock()
+	return slices.DeleteFunc(seeds, m.IsAlive)
+}
 
 // seek tries the seeds that are not alive, one at a time.
 func (m *Members) seek(ctx context.Context) {
@@ -362,7 +369,7 @@ func (e events) set(n *memberlist.Node, alive bool) {
 		e.m.returns.Add(1)
 	}
 	e.m.changed[id] = struct{}{}
-	suspicionFor(len(e.m.alive)).apply(e.conf) // memberlist reads these fields only under the lock that it holds now
+	suspicionFor(max(len(e.m.alive), e.m.members)).apply(e.conf) // memberlist reads these fields only under the lock that it holds now
 	e.m.mu.Unlock()
 	e.m.stir()
 }

@@ -13,7 +13,8 @@ type suspicion struct {
 	fanout int
 }
 
-// smallCluster is the largest number of live nodes among which one node's suspicion is enough.
+// smallCluster is the largest number of members among which one node's suspicion is enough. Dead members count, or
+// false deaths would bring back the rule that causes more of them.
 const smallCluster = 16
 
 // suspicionFor returns the rule for a cluster with that many live nodes.

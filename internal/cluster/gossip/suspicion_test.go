@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/memberlist"
+
 	"github.com/unum-os/unum/internal/base/ids"
 )
 
@@ -103,4 +105,23 @@ func TestLargeClusterToleratesLateAnswers(t *testing.T) {
 		nw.dead.Store(nodes)
 		await(time.Minute, "all notice a real death", func(m *Members) bool { return !m.IsAlive(nodes) })
 	})
+}
+
+func TestDeadMembersCountTowardsTheRule(t *testing.T) {
+	for _, members := range []int{smallCluster, smallCluster + 1} {
+		var seeds []ids.Node
+		for id := 2; id <= members; id++ {
+			seeds = append(seeds, ids.Node(id))
+		}
+		m, err := New(Config{Self: 1, RPC: &netPort{}, Log: slog.New(slog.DiscardHandler), Seeds: func() []ids.Node { return seeds }})
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.away()
+		conf := memberlist.DefaultLANConfig()
+		events{m, conf}.NotifyJoin(&memberlist.Node{Name: ids.Node(2).String()})
+		if want := suspicionFor(members).least; conf.SuspicionMult != want {
+			t.Errorf("%d members, two of them alive: a suspect has %d intervals, want %d", members, conf.SuspicionMult, want)
+		}
+	}
 }
