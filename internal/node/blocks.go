@@ -2,6 +2,7 @@ package node
 
 import (
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
@@ -29,7 +30,8 @@ func (n *Node) openBlocks(undo *cleanup) (err error) {
 	}
 	f.blocks = block.New(block.Config{Self: n.id, RPC: n.ep, Local: f.segments, DiskCache: f.cache, Key: f.key, Log: n.part("block"),
 		Placement: f.layout.Map, Holders: n.catalog.Holders, Alive: n.gossip.IsAlive, Witnessed: f.layout.Witnessed,
-		Claims: f.claims, Volumes: f.refs, Changes: f.refs.Applied,
+		DeadFor: func(p ids.Node) time.Duration { ago, _ := n.tracker.Silence(p); return ago },
+		Claims:  f.claims, Volumes: f.refs, Changes: f.refs.Applied,
 		Recovering: n.recovery.Unfinished,
 		Votes:      func() int { return len(f.layout.Voters()) },
 		Leaving:    func() bool { return f.layout.Unseated() != nil },

@@ -79,7 +79,7 @@ func (c *check) ask(ctx context.Context, q block.Query, names []ids.BlockName, w
 	// A census also finds the shards of an earlier layout, which even a replicated volume may have.
 	rest := slices.DeleteFunc(slices.Clone(names), func(b ids.BlockName) bool { return out[b].copies > 0 })
 	for some := range slices.Chunk(rest, block.CheckAtOnce) {
-		readable, err := c.cfg.Blocks.Readable(ctx, q.Volume, some)
+		readable, err := c.cfg.Blocks.Readable(ctx, q.Volume, some, c.silent)
 		for i, b := range some {
 			a := out[b]
 			if a.decodable = readable[i]; !a.decodable {

@@ -37,6 +37,8 @@ type Config struct {
 	// changes. Alive says whether a node is believed to be. Neither may block.
 	Placement func() *placement.Map
 	Alive     func(ids.Node) bool
+	// DeadFor returns how long a node that is not Alive has been so. It may be nil.
+	DeadFor func(ids.Node) time.Duration
 	// Votes is how many storing nodes vote about the names of blocks: as many losses as
 	// those bear, a block has to bear too. Nil: all that are placed.
 	Votes func() int

@@ -31,7 +31,7 @@ type piece struct {
 type holdings struct {
 	pieces []piece
 	size   uint32 // of a copy
-	doubt  bool   // a node that seems alive did not answer
+	doubt  error  // why a node that seems alive gave no answer
 }
 
 // count returns the number of copies, for form 0, or of different shards.
@@ -68,10 +68,11 @@ func (h holdings) complete(s placement.Stripe) bool {
 
 // census asks the live nodes what they have of up to maxHas blocks. It also returns which nodes have space for conversions.
 func (c *Client) census(ctx context.Context, names []ids.BlockName) (all []holdings, hasSpace map[ids.Node]bool) {
-	return c.censusWith(ctx, censusQuery{}, names)
+	return c.censusWith(ctx, censusQuery{}, names, nil)
 }
 
-func (c *Client) censusWith(ctx context.Context, q censusQuery, names []ids.BlockName) (all []holdings, hasSpace map[ids.Node]bool) {
+// censusWith does not ask the nodes for which failed has a timeout or a lost connection.
+func (c *Client) censusWith(ctx context.Context, q censusQuery, names []ids.BlockName, failed map[ids.Node]error) (all []holdings, hasSpace map[ids.Node]bool) {
 	all, hasSpace = make([]holdings, len(names)), map[ids.Node]bool{}
 	likely := maxAsked + c.cfg.Placement().Widest()
 	for _, first := range []bool{true, false} { // the other nodes are asked only about what seems lost
@@ -90,13 +91,18 @@ func (c *Client) censusWith(ctx context.Context, q censusQuery, names []ids.Bloc
 		var mu sync.Mutex
 		for n, is := range ask {
 			wg.Go(func() {
-				got, space, err := c.piecesOn(ctx, n, q, pick(names, is))
+				var got []holdings
+				space, err := false, failed[n]
+				if !unanswered(err) {
+					got, space, err = c.piecesOn(ctx, n, q, pick(names, is))
+				}
+				err = errs.Wrap(err, "ask", n.String())
 				mu.Lock()
 				defer mu.Unlock()
 				hasSpace[n] = space
 				for k, i := range is {
 					if h := &all[i]; err != nil {
-						h.doubt = true
+						h.doubt = err
 					} else {
 						h.pieces, h.size = append(h.pieces, got[k].pieces...), max(h.size, got[k].size)
 					}
@@ -109,12 +115,13 @@ func (c *Client) censusWith(ctx context.Context, q censusQuery, names []ids.Bloc
 }
 
 // Readable reports for up to CheckAtOnce blocks whether the live nodes have a copy or enough shards, and claims
-// those for the volume. It fails with class Unavailable if the answer depends on a node that seems alive but does not answer.
-func (c *Client) Readable(ctx context.Context, v ids.Volume, names []ids.BlockName) (readable []bool, err error) {
-	all, _ := c.censusWith(ctx, censusQuery{ClaimFor: &v}, names)
+// those for the volume. It fails if the answer depends on a node that seems alive but gives none. failed has the
+// errors of the caller's earlier requests: a node that left one unanswered is not asked, as it would take checkTime again.
+func (c *Client) Readable(ctx context.Context, v ids.Volume, names []ids.BlockName, failed map[ids.Node]error) (readable []bool, err error) {
+	all, _ := c.censusWith(ctx, censusQuery{ClaimFor: &v}, names, failed)
 	for i, h := range all {
-		if readable = append(readable, h.strength() > 0); !readable[i] && h.doubt {
-			err = errs.E(errs.Unavailable, "count shards", short(names[i]), "a node does not answer")
+		if readable = append(readable, h.strength() > 0); !readable[i] && h.doubt != nil {
+			err = errs.Wrap(h.doubt, "count shards", short(names[i]))
 		}
 	}
 	return readable, err
@@ -122,7 +129,7 @@ func (c *Client) Readable(ctx context.Context, v ids.Volume, names []ids.BlockNa
 
 func (c *Client) piecesOn(ctx context.Context, n ids.Node, q censusQuery, names []ids.BlockName) (all []holdings, space bool, err error) {
 	if n == c.cfg.Self {
-		b, err := c.listPieces(q, names)
+		b, err := c.listPieces(ctx, q, names)
 		if err != nil {
 			return nil, false, err
 		}
@@ -141,7 +148,7 @@ func (c *Client) piecesOn(ctx context.Context, n ids.Node, q censusQuery, names 
 	return parsePieces(n, b, len(names))
 }
 
-func (c *Client) servePieces(_ context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
+func (c *Client) servePieces(ctx context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
 	var q censusQuery
 	if err := wire.Unmarshal(req, &q); err != nil {
 		return nil, nil, err
@@ -150,14 +157,14 @@ func (c *Client) servePieces(_ context.Context, _ ids.Node, req, data []byte) (a
 	if err != nil {
 		return nil, nil, err
 	}
-	b, err := c.listPieces(q, names)
+	b, err := c.listPieces(ctx, q, names)
 	return nil, b, err
 }
 
-func (c *Client) listPieces(q censusQuery, names []ids.BlockName) (_ []byte, err error) {
+func (c *Client) listPieces(ctx context.Context, q censusQuery, names []ids.BlockName) (_ []byte, err error) {
 	found := make([][]erasure.Kind, len(names))
 	if q.ClaimFor != nil {
-		found, err = c.piecesFor(*q.ClaimFor, names)
+		found, err = c.piecesFor(ctx, *q.ClaimFor, names)
 	} else {
 		for i := 0; i < len(names) && err == nil; i++ {
 			found[i], err = c.pieces(names[i])

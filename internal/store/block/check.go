@@ -81,7 +81,7 @@ func (c *Client) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (
 	if err != nil || len(names) > most {
 		return nil, nil, errs.E(errs.Invalid, "ask for copies", "", "%d bytes of names, at most %d names", len(data), most)
 	}
-	claimed, err := c.piecesFor(m.Volume, names)
+	claimed, err := c.piecesFor(ctx, m.Volume, names)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -46,7 +46,7 @@ func TestReadableClaimsAnotherVolumesShards(t *testing.T) {
 		s.expect(0, 6)
 		name := s.refs[0].name
 		s.reference(2, name)
-		if got, err := s.nodes[1].Readable(t.Context(), 2, []ids.BlockName{name}); err != nil || !got[0] {
+		if got, err := s.nodes[1].Readable(t.Context(), 2, []ids.BlockName{name}, nil); err != nil || !got[0] {
 			t.Fatalf("%v, %v", got, err)
 		}
 		s.unreference(0, name)
@@ -74,7 +74,7 @@ func TestCheckWaitsForSlowDisks(t *testing.T) {
 		if got, err := s.nodes[100].Check(t.Context(), 1, Query{}, names); err != nil || got[0] != There {
 			t.Errorf("Check: %v, %v", got, err)
 		}
-		if got, err := s.nodes[100].Readable(t.Context(), 0, names); err != nil || !got[0] {
+		if got, err := s.nodes[100].Readable(t.Context(), 0, names, nil); err != nil || !got[0] {
 			t.Errorf("Readable: %v, %v", got, err)
 		}
 	})
@@ -93,6 +93,23 @@ func TestCheckOnFullDisk(t *testing.T) {
 		}
 		if got, err := s.nodes[100].Check(t.Context(), 1, Query{Volume: 2}, names); !errs.Has(err, errs.NoSpace) {
 			t.Errorf("another volume's piece: %v, %v", got, err)
+		}
+		if got, err := s.nodes[100].Readable(t.Context(), 2, names, nil); !errs.Has(err, errs.NoSpace) || got[0] {
+			t.Errorf("another volume's piece is readable: %v, %v", got, err)
+		}
+	})
+}
+
+// A node that has left one request unanswered costs no more time, and its blocks do not count as lost.
+func TestReadableSkipsUnresponsiveNodes(t *testing.T) {
+	inBubble(t, 1, func(t *testing.T, s *striped) {
+		s.fill(1, 999)
+		s.converge()
+		set(s.cluster, s.silent, 1, true)
+		start := time.Now()
+		got, err := s.nodes[100].Readable(t.Context(), 0, namesOf(s.refs), map[ids.Node]error{1: errs.Timeout.Err()})
+		if got[0] || !errs.Has(err, errs.Timeout) || time.Since(start) > 0 {
+			t.Errorf("after %v: %v, %v", time.Since(start), got, err)
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package block
 
 import (
+	"context"
 	"slices"
 	"time"
 
@@ -99,9 +100,12 @@ func (c *Client) vouch(v ids.Volume, names []ids.BlockName, k erasure.Kind) ([]b
 
 // piecesFor lists the stored pieces of blocks that a volume references, and claims those that the node could drop
 // without asking that volume. A forced recovery can bring back a reference to a block that only other volumes claim.
-func (c *Client) piecesFor(v ids.Volume, names []ids.BlockName) ([][]erasure.Kind, error) {
+func (c *Client) piecesFor(ctx context.Context, v ids.Volume, names []ids.BlockName) ([][]erasure.Kind, error) {
 	found, full := make([][]erasure.Kind, len(names)), c.claimSpace()
 	err := c.update(names, func(i int, r *claims.Record, now claims.Stamp) error {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
 		kinds, err := c.pieces(names[i])
 		for _, k := range kinds {
 			if !r.Protected(v, k) {

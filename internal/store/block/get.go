@@ -242,9 +242,9 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 		case <-ctx.Done():
 			return got, gaveUp(ctx, "get block", name)
 		}
-		waiting := asked - (len(nodes) - left) + len(again.started)
+		waiting := asked - (len(nodes) - left) + int(again.asking.Load())
 		if len(nodes) > wideSearch && asked > likelyHolders && waiting > 1 && len(shards) == 0 && time.Since(began) < holdersWait {
-			hedge.Reset(holdersWait - time.Since(began))
+			hedge.Reset(min(delay, holdersWait-time.Since(began))) // the repeater does not report a refusal
 			continue
 		}
 		for ; more > 0 && asked < len(nodes); more-- {

@@ -3,14 +3,20 @@ package block
 import (
 	"context"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 )
 
-// repeatedHolders is how many nodes one get asks repeatedly at most.
-const repeatedHolders = 3
+const (
+	// repeatedHolders is how many nodes one get asks repeatedly at most.
+	repeatedHolders = 3
+	// busyAtMost is how long a holder that seems dead may only be busy.
+	busyAtMost = time.Minute
+)
 
 // repeater keeps asking a block's unresponsive holders while a get searches the other nodes. In a large, busy cluster
 // that search takes minutes, and the holders answer much sooner.
@@ -21,6 +27,7 @@ type repeater struct {
 	results chan<- getResult // has room for repeatedHolders more
 	holders []ids.Node       // computed on first use
 	started []ids.Node
+	asking  atomic.Int32 // how many of them have not answered yet
 }
 
 // start begins to ask those of the nodes that should have a copy or a shard.
@@ -31,11 +38,19 @@ func (r *repeater) start(ctx context.Context, nodes ...ids.Node) {
 			order := place.Order(r.name)
 			r.holders = order[:min(len(order), max(repeatedHolders, place.Widest()))]
 		}
-		if n != r.c.cfg.Self && len(r.started) < repeatedHolders && slices.Contains(r.holders, n) && !slices.Contains(r.started, n) {
+		if len(r.started) < repeatedHolders && slices.Contains(r.holders, n) && !slices.Contains(r.started, n) && r.mayBeBusy(n) {
 			r.started = append(r.started, n)
-			r.c.tasks.goes(func() { r.ask(ctx, n) })
+			r.asking.Add(1)
+			if !r.c.tasks.goes(func() { defer r.asking.Add(-1); r.ask(ctx, n) }) {
+				r.asking.Add(-1)
+			}
 		}
 	}
+}
+
+func (r *repeater) mayBeBusy(n ids.Node) bool {
+	cfg := &r.c.cfg
+	return n != cfg.Self && (cfg.DeadFor == nil || cfg.Alive(n) || cfg.DeadFor(n) < busyAtMost)
 }
 
 func (r *repeater) ask(ctx context.Context, n ids.Node) {

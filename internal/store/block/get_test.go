@@ -86,3 +86,36 @@ func TestLargeClusterWaitsForHolders(t *testing.T) {
 		}
 	})
 }
+
+// Repair gets many blocks whose holders have died. It must not wait for them each time.
+func TestLargeClusterWaitsOnlyForBusyHolders(t *testing.T) {
+	for what, test := range map[string]struct {
+		deadFor time.Duration
+		returns bool // without the block
+		most    time.Duration
+	}{
+		"long dead": {deadFor: busyAtMost},
+		"returned":  {returns: true, most: holdersWait / 2},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, wideSearch+1)
+			reader, b := c.nodes[100], data(1, 1000)
+			reader.cfg.DeadFor = func(ids.Node) time.Duration { return test.deadFor }
+			name := NameOf(reader.cfg.Key, b)
+			order := reader.order(name)
+			if err := c.nodes[order[wideSearch]].write(0, name, b, false); err != nil {
+				t.Fatal(err)
+			}
+			for _, n := range order[:2] {
+				set(c, c.dead, n, true)
+			}
+			if test.returns {
+				time.AfterFunc(time.Second/2, func() { c.locked(func() { clear(c.dead) }) })
+			}
+			start := time.Now()
+			if _, err := reader.ask(t.Context(), name, nil); err != nil || time.Since(start) > test.most {
+				t.Errorf("%s: the last node's copy took %v, want at most %v: %v", what, time.Since(start), test.most, err)
+			}
+		})
+	}
+}

@@ -92,7 +92,7 @@ func (c *Client) reachesAll(place *placement.Map) bool {
 
 // consistsOfShards reports whether a block of a striped volume certainly needs no copy on this node.
 func (c *Client) consistsOfShards(place *placement.Map, r ref, h holdings, allAsked bool) bool {
-	return place.Striped(r.of) && (h.complete(place.Stripe(r.of, r.name)) || allAsked && !h.doubt && h.count(0) == 0 && h.strength() > 0)
+	return place.Striped(r.of) && (h.complete(place.Stripe(r.of, r.name)) || allAsked && h.doubt == nil && h.count(0) == 0 && h.strength() > 0)
 }
 
 // verdict is what a census means for an entry of repair's list.
@@ -127,7 +127,7 @@ func (c *Client) assess(ctx context.Context, ws []*wanted) []verdict {
 			if n := earlier.strength(); n > 1 { // without the new pieces, which would make the nodes' orders differ
 				v.reshapes, v.begun, v.copies = true, h.count(form) > 0, min(n, maxAsked)
 			}
-		case h.doubt:
+		case h.doubt != nil:
 			v.copies = 1
 		default:
 			v.copies, v.lost = noCopy, allAsked
