@@ -201,7 +201,7 @@ func (h *Home) kill(ctx context.Context, rec jobstate.Job, signal int, uid uint3
 		rec.State, rec.End, rec.Text = jobstate.Killed, h.cfg.Clock.Wall().UnixNano(), "the job was killed while waiting to restart"
 		return h.cfg.Registry.Commit(ctx, rec)
 	}
-	if h.frozenOutOfReach(&rec) {
+	if h.frozenOutOfReach(&rec) && !h.present(ctx, rec.Node) {
 		return h.killOutOfReach(ctx, rec, syscall.Signal(signal), uid)
 	}
 	_, err := h.cfg.RPC.Call(ctx, rec.Node, proto.MethodKill, proto.KillReq{Job: id, Signal: signal, UID: uid}, nil, nil)

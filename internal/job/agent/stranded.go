@@ -8,6 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/proto"
 )
 
 // Outages describes the unresponsive nodes, whose jobs stay recorded as running until package outage gives them up.
@@ -43,6 +44,15 @@ func (h *Home) Replaceable(ctx context.Context, r jobstate.Job, not []ids.Node) 
 // frozenOutOfReach reports whether a job is frozen on a node that cannot be asked.
 func (h *Home) frozenOutOfReach(r *jobstate.Job) bool {
 	return r.Spec.Restart && r.State == jobstate.Running && h.cfg.Outages != nil && h.cfg.Outages.Lapsed(r.Node)
+}
+
+// present asks a node whether its restartable jobs run. In a large cluster, Lapsed may rest on gossip alone, and a
+// false death must not cost a job its clean exit.
+func (h *Home) present(ctx context.Context, n ids.Node) bool {
+	ctx, cancel := context.WithTimeout(ctx, proto.AskTimeout)
+	defer cancel()
+	_, err := h.cfg.RPC.Call(ctx, n, proto.MethodPresent, nil, nil, nil)
+	return err == nil
 }
 
 // killOutOfReach fences such a job, so that its blocked file operations never complete, and records its end.

@@ -23,7 +23,7 @@ const (
 	// probeRarely is the longest pause between two of them. It grows with the absence.
 	probeRarely = 5 * time.Second
 	// fewSuspects is how many nodes may be probed at every look. Each further suspect adds a look to the pause, because
-	// all nodes probe all others after a loss of the majority, and that must not keep the cluster from recovering.
+	// a node probes all others after a loss of the majority, and that must not keep the cluster from recovering.
 	fewSuspects = 8
 )
 
@@ -33,7 +33,8 @@ type Cluster interface {
 	Nodes() map[ids.Node]bool
 	// Majority reports whether this node is in contact with a majority of the voters.
 	Majority() bool
-	// Probe fails unless the node answers that it has a session with the shared file system.
+	// Probe fails unless the node answers that it has a session with the shared file system. Where this node cannot
+	// become the leader, it may report gossip's opinion instead.
 	Probe(context.Context, ids.Node) error
 	Patience() time.Duration
 }
