@@ -170,13 +170,18 @@ func (h *Home) job(ctx context.Context, req proto.ListReq) (proto.JobInfo, error
 // Kill signals a job for a user.
 func (h *Home) Kill(ctx context.Context, id ids.Job, signal int, uid uint32) error {
 	var last jobstate.Job
+	var frozen bool
 	try := func() error {
 		ctx, cancel := context.WithTimeout(ctx, locateFor+proto.AskTimeout)
 		defer cancel()
-		return h.at(ctx, id, func(rec *jobstate.Job) error { last = *rec; return h.kill(ctx, last, signal, uid) })
+		return h.at(ctx, id, func(rec *jobstate.Job) error {
+			last, frozen = *rec, h.frozenOutOfReach(rec)
+			return h.kill(ctx, last, signal, uid)
+		})
 	}
 	err := try()
-	if err != nil && h.frozenOutOfReach(&last) { // its lease has lapsed meanwhile
+	// Its lease may have lapsed meanwhile. A node that is present may have got the signal, and must not get a second.
+	if err != nil && !frozen && h.frozenOutOfReach(&last) && !h.present(ctx, last.Node) {
 		return try()
 	}
 	return err
