@@ -1,8 +1,9 @@
 package node
 
 import (
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/multiraft"

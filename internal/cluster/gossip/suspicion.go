@@ -17,7 +17,7 @@ type suspicion struct {
 // false deaths would bring back the rule that causes more of them.
 const smallCluster = 16
 
-// suspicionFor returns the rule for a cluster with that many live nodes.
+// suspicionFor returns the rule for a cluster with that many members.
 //
 // In a small cluster, a suspect has 1.5 s, and a dead node is known after about 2.3 s. In a large one, some probe is
 // always late, and every node reacts to a death by opening connections. Under load, those delay more probes, until the

@@ -49,6 +49,7 @@ type damagedFile struct {
 
 	striped    bool  // the affected pieces include shards
 	unverified error // why some shards were not verified
+	refused    error // why a node that answers could not say whether it has the unsure bytes
 }
 
 // fileID names a file of the present, or of what a snapshot keeps.
@@ -265,8 +266,11 @@ func (c *check) note(d *suspect, now answers, files map[fileID]*damagedFile, don
 		}
 		f.striped = f.striped || now.striped
 		if !now.exists() {
-			if len(c.missed()) > 0 || now.unsure != nil {
+			if now.unsure != nil || len(c.missed()) > 0 {
 				f.unsure += uint64(u.Len)
+				if !errs.Has(now.unsure, errs.Unavailable) && !errs.Has(now.unsure, errs.Timeout) {
+					f.refused = cmp.Or(f.refused, now.unsure)
+				}
 				continue
 			}
 			if f.bytes == 0 || u.Off < f.first {
@@ -364,7 +368,9 @@ func (c *check) report(ctx context.Context, v state.Volume, files map[fileID]*da
 		if f.bytes > 0 {
 			say(stateLeft, "restore the file from a backup or a snapshot (unum volume snapshots), or remove it", "%d bytes of it are lost, starting at byte %d: %s", f.bytes, f.first, none)
 		}
-		if f.unsure > 0 {
+		if f.refused != nil {
+			say(stateUnknown, "unum status; then run unum fsck again", "%d bytes of it could not be checked: %s", f.unsure, errs.Line(f.refused))
+		} else if f.unsure > 0 {
 			say(stateUnknown, "start the nodes that do not answer", "%d bytes of it are not on any reachable node", f.unsure)
 		}
 		for _, p := range slices.Sorted(maps.Keys(f.left)) {

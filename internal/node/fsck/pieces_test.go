@@ -3,7 +3,10 @@ package fsck
 import (
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
@@ -32,6 +35,17 @@ func TestCombine(t *testing.T) {
 			if healthy != (copies&0b111 == 0b111 || shards == 0b111111) {
 				t.Fatalf("copies %06b, shards %06b: healthy is %v", copies, shards, healthy)
 			}
+		}
+	}
+}
+
+// A node that refuses to count its pieces is not reported as unreachable, and neither case as a loss.
+func TestNoteKeepsARefusal(t *testing.T) {
+	for class, refused := range map[errs.Class]bool{errs.NoSpace: true, errs.Unavailable: false, errs.Timeout: false} {
+		files := map[fileID]*damagedFile{}
+		(&check{}).note(&suspect{uses: []meta.Use{{Ino: 2, Len: 10}}}, answers{unsure: class.Err()}, files, &api.CheckedVolume{})
+		if f := files[fileID{Ino: 2}]; f.unsure != 10 || f.bytes != 0 || (f.refused != nil) != refused {
+			t.Errorf("%v: %+v", class, f)
 		}
 	}
 }

@@ -196,12 +196,10 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 	var into []byte // buf, once this node has turned out to hold a shard
 	silent, delay, began := false, c.times.hedge, time.Now()
 	for asked, left := 0, len(nodes); left > 0; {
-		more := 1
+		more, hedged := 1, false
 		select {
 		case <-hedge.C:
-			if asked > 0 {
-				delay = min(2*delay, slowestHedge*c.times.hedge)
-			}
+			hedged = asked > 0
 		case r := <-results:
 			if !r.repeated {
 				left--
@@ -246,6 +244,9 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 		if len(nodes) > wideSearch && asked > likelyHolders && waiting > 1 && len(shards) == 0 && time.Since(began) < holdersWait {
 			hedge.Reset(min(delay, holdersWait-time.Since(began))) // the repeater does not report a refusal
 			continue
+		}
+		if hedged {
+			delay = min(2*delay, slowestHedge*c.times.hedge)
 		}
 		for ; more > 0 && asked < len(nodes); more-- {
 			n := nodes[asked]

@@ -94,9 +94,7 @@ func (c *Client) compareShards(ctx context.Context, name ids.BlockName, h holdin
 
 // fetchShards reads the shards that a census has found, except those that have been dropped since.
 func (c *Client) fetchShards(ctx context.Context, name ids.BlockName, h holdings) (all map[piece]erasure.Shard, failed error) {
-	if h.doubt != nil {
-		failed = errs.E(errs.Unavailable, "count shards", short(name), "a node does not answer")
-	}
+	failed = errs.Wrap(h.doubt, "count shards", short(name))
 	all = map[piece]erasure.Shard{}
 	var asked []ids.Node
 	for _, p := range h.pieces {
