@@ -321,6 +321,10 @@ type seen struct {
 	view        logView
 }
 
+// reconnectWait is how long a follower keeps asking a node that has reported the job's end. After a partition, that
+// report can arrive through the leader before this node has a connection again.
+const reconnectWait = 10 * time.Second
+
 // output is Logs for one who has seen some of it, of which it keeps count. Who follows a
 // job whose node falls silent has the rest when it answers again, unless the record says
 // by then that the job is lost.
@@ -332,6 +336,8 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 	if !rec.Spec.Detached {
 		return errs.E(errs.NotFound, "", "", "job %d was not detached: its output went to its caller", id)
 	}
+	followed := !rec.State.Finished() || has.incarnation != 0 // since before the job's end
+	var giveUp time.Time
 	for {
 		switch {
 		case rec.State == jobstate.Waiting:
@@ -356,9 +362,13 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 			continue
 		}
 		away := errs.Has(err, errs.Unavailable) || rec.Spec.Restart && errs.Has(err, errs.NotFound) // it is said to run before it has a directory
+		if rec.State.Finished() && giveUp.IsZero() {
+			giveUp = time.Now().Add(reconnectWait)
+		}
 		switch {
 		case !follow, !away && (err != nil || !rec.Spec.Restart):
 			return h.fromCopy(ctx, rec, uid, has, out, err)
+		case away && followed && rec.State != jobstate.Lost && rec.Node != 0 && time.Now().Before(giveUp): // a copy may have gaps
 		case away && rec.State.Finished(): // not Unavailable: nobody need ask again
 			if err = h.fromCopy(ctx, rec, uid, has, out, err); err == nil || errs.Has(err, errs.Permission) {
 				return err
