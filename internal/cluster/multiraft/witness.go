@@ -6,7 +6,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"go.etcd.io/raft/v3"
-	pb "go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -16,10 +15,6 @@ import (
 // DefaultWitnessLogBytes is what a witness keeps of one group for a full replica
 // that is away. It is disk only, and what a group writes in hours.
 const DefaultWitnessLogBytes = 1 << 30
-
-// A candidate that yielded to another does not take votes for so many ticks: the
-// other needs one round trip.
-const yieldTicks = 2 * heartbeatTicks
 
 // nothing is a witness's machine.
 type nothing struct{}
@@ -176,32 +171,4 @@ func (w *worker) showNeeds(g *Group) {
 	g.st.Needs = needs
 	close(g.changed)
 	g.changed = make(chan struct{})
-}
-
-// yields settles a tie between two that seek the same election, which would cost
-// both another timeout: each would vote for itself. The one that comes later in
-// the order (full replicas, then witnesses, then by number) lets the other win,
-// if that one's log is good enough: it takes no votes for a moment. It reports
-// whether m, such a vote, is to be dropped.
-func (w *worker) yields(g *Group, m *pb.Message) bool {
-	switch m.GetType() {
-	case pb.MsgPreVote:
-		b := g.rn.BasicStatus()
-		term, _ := g.log.Term(g.log.last) // it is there
-		newer := m.GetLogTerm() > term || m.GetLogTerm() == term && m.GetIndex() >= g.log.last
-		if b.RaftState == raft.StatePreCandidate && m.GetTerm() > b.GetTerm() && newer && w.h.before(ids.Node(m.GetFrom())) {
-			g.yielded = w.ticks + yieldTicks
-		}
-	case pb.MsgPreVoteResp:
-		return !m.GetReject() && w.ticks < g.yielded
-	}
-	return false
-}
-
-// before reports whether n comes before this node in a tie.
-func (h *Host) before(n ids.Node) bool {
-	if a, b := h.witness(n), h.cfg.Witness; a != b {
-		return b
-	}
-	return n < h.cfg.Self
 }

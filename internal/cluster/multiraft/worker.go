@@ -59,8 +59,8 @@ type stepped struct {
 	voted   clock.Instant // the latest such moment of those who have voted for this one in term votedIn
 	votedIn uint64
 
-	floor   uint64 // of a witness: the last entry that no full replica lacks
-	yielded uint64 // no votes are taken before this tick
+	floor uint64 // of a witness: the last entry that no full replica lacks
+	tie   tie
 }
 
 // worker steps all groups: it takes what came in, and asks raft what is to be done.
