@@ -50,6 +50,12 @@ func config(t testing.TB) Config {
 // function it returns stops it, and is called at the end of the test at last.
 func start(t testing.TB, cfg Config, change ...func(*Node)) (*Node, func()) {
 	t.Helper()
+	return startWithout(t, cfg, nil, change...)
+}
+
+// startWithout is start without some more of the node's parts.
+func startWithout(t testing.TB, cfg Config, omitted []string, change ...func(*Node)) (*Node, func()) {
+	t.Helper()
 	n, err := Open(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -59,7 +65,7 @@ func start(t testing.TB, cfg Config, change ...func(*Node)) (*Node, func()) {
 	}
 	ctx, cancel := context.WithCancelCause(context.Background())
 	n.end = cancel
-	omitted := []string{"mount", "manager", "idmap", "observer"} // the last would record the missing mount while tests count entries
+	omitted = append(omitted, "mount", "manager", "idmap", "observer") // the last would record the missing mount while tests count entries
 	parts := slices.DeleteFunc(n.parts(), func(p part) bool { return slices.Contains(omitted, p.name) })
 	ended := make(chan error, 1)
 	go func() { ended <- n.run(ctx, cancel, parts) }()

@@ -338,6 +338,37 @@ func TestRecoverTwoOfFive(t *testing.T) {
 	}
 }
 
+// A survivor that has just started has not opened its replicas yet, which does not make their volumes lost.
+func TestRecoverWaitsForStoredReplicas(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	f := newFleet(t, state.RoleStore, state.RoleStore)
+	awaitVoters(t, f.node[3], 1, 2, 3)
+	v := f.volume(1, "v")
+	put(t, f.ctx, f.node[1], v, "file", "content")
+	testenv.Await(t, "n3 has the volume", func() bool { return f.node[3].replicas.Current(v) })
+	f.stop(1, 2, 3)
+
+	n3, _ := startWithout(t, f.cfg[3], []string{"reconciler"})
+	preview := func(ctx context.Context) (*api.RecoverResponse, error) {
+		return apiserver.NewNode(n3.apiConfig()).Recover(ctx, &api.RecoverRequest{Lost: []string{"n1", "n2"}})
+	}
+	impatient, cancel := context.WithTimeout(f.ctx, 8*time.Second)
+	defer cancel()
+	if r, err := preview(impatient); !errs.Has(err, errs.Interrupted) {
+		t.Fatalf("before the replica is open: %v, %v", r, err)
+	}
+
+	ctx, stop := context.WithCancel(f.ctx)
+	ended := make(chan error)
+	go func() { ended <- n3.replicas.Follow(ctx) }()
+	r, err := preview(ctx)
+	stop()
+	if err = errors.Join(err, <-ended); err != nil || len(r.Warnings) > 0 {
+		t.Errorf("%v, %v", r, err)
+	}
+}
+
 // The only surviving replica has missed a deletion, after which another survivor has freed the block. The file returns,
 // is listed, and fails to read. The collection numbers of the discarded history are void.
 func TestRecoverBringsBackDeletedFile(t *testing.T) {

@@ -175,7 +175,10 @@ func (rc *Recoverer) Plan(ctx context.Context, names []string) (*Plan, error) {
 		if err := r.survey(ctx, survivorRequest{}); err != nil {
 			return "", err
 		}
-		waiting := ""
+		waiting := r.opening()
+		if waiting != "" {
+			return waiting, nil
+		}
 		r.gone = nil
 		for _, g := range append(r.volumeGroups(), ids.RecordGroup) {
 			switch v, _ := voters.Rescue(r.replicas(g)); {
@@ -374,6 +377,17 @@ func (r *Plan) survey(ctx context.Context, q survivorRequest) error {
 		WithRemedy("start it with this version of unum (sudo unum up -d there) and repeat this command; or, if it is lost too: %s", Command(slices.Concat(r.lost, missing)))
 }
 
+// opening names a survivor that has not opened all its stored replicas. Until it has, a volume may seem lost although
+// that survivor has the best copy.
+func (r *Plan) opening() (waiting string) {
+	for _, p := range r.survivors {
+		if r.reports[p].Opening {
+			return r.cfg.Catalog.Name(p) + " is still opening its replicas"
+		}
+	}
+	return ""
+}
+
 // volumeGroups lists the groups of all volumes.
 func (r *Plan) volumeGroups() (groups []ids.Group) {
 	for _, v := range r.cfg.Catalog.AllVolumes() {
@@ -504,6 +518,9 @@ func (r *Plan) RescueState(ctx context.Context) error {
 func (r *Plan) rescue(ctx context.Context, groups []ids.Group) (waiting string, err error) {
 	if err := r.survey(ctx, survivorRequest{}); err != nil {
 		return "", err
+	}
+	if waiting = r.opening(); waiting != "" {
+		return waiting, nil
 	}
 	r.gone = nil
 	forces := map[ids.Group]voters.Force{}

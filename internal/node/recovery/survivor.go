@@ -41,6 +41,7 @@ type survey struct {
 	Next        ids.Group                    `cbor:"6,keyasint,omitempty"` // the first replica that did not fit
 	Claimant    ids.Volume                   `cbor:"7,keyasint,omitempty"` // the highest volume for which it keeps blocks
 	Unclaimed   bool                         `cbor:"8,keyasint,omitempty"` // it has lost its claims, so Claimant may be too low
+	Opening     bool                         `cbor:"9,keyasint,omitempty"` // Replicas lacks some that it has stored
 }
 
 func (rc *Recoverer) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
@@ -57,6 +58,7 @@ func (rc *Recoverer) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte
 		}
 	}
 	s := survey{Replicas: map[ids.Group]voters.Replica{}, Lost: rc.cfg.File.Info().Lost, Certificate: rc.cfg.Holder.NotAfter().Unix()}
+	s.Opening = q.From == 0 && q.Force == nil && rc.cfg.Replicas.Opening() // first: it vouches for the list
 	for _, g := range rc.cfg.Replicas.All() {
 		if g.ID() < q.From || q.Force != nil && g.ID() != q.Group {
 			continue

@@ -71,6 +71,18 @@ func (rs *Set) Follow(ctx context.Context) error {
 	return nil
 }
 
+// Opening reports whether Follow has yet to open the stored replica of a volume that the catalog lists.
+func (rs *Set) Opening() bool {
+	return slices.ContainsFunc(rs.host.Groups(), func(g ids.Group) bool {
+		v, is := g.Volume()
+		if !is || rs.replica(g) != nil {
+			return false
+		}
+		_, listed := rs.Record(v)
+		return listed
+	})
+}
+
 // follow deals with the pending volumes, and leaves those that need another attempt.
 func (rs *Set) follow(ctx context.Context, pending map[ids.Volume]bool) (failed error) {
 	var differing []ids.Volume
