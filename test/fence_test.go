@@ -9,8 +9,8 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
-// fencedService always has locks, pending writes and names, a dirty mapped page, an unpublished draft and a step. Its
-// successor writes the page only once, and no draft.
+// fencedService has locks, pending writes and names, a dirty mapped page, an unpublished draft and a step. Its
+// successor writes the page only once, and no draft. It copies the acknowledged lines of its log to its node's /run.
 const fencedService = `import fcntl, mmap, os, sqlite3, subprocess, time
 os.chdir("db")
 lock = open("lock", "w")
@@ -25,10 +25,11 @@ if me == b"old":
 db = sqlite3.connect("db", isolation_level=None)
 db.executescript("pragma journal_mode=wal; pragma synchronous=off; pragma wal_autocheckpoint=0; create table if not exists t(who)")
 assert db.execute("pragma integrity_check").fetchone() == ("ok",)
-log = open("log", "ab", 0)
+log, acknowledged = open("log", "ab", 0), open(b"/run/" + me, "ab", 0)
 while True:
     db.execute("insert into t values(?)", (me,))
     log.write(me + b"\n")
+    acknowledged.write(me + b"\n")
     open(me, "w").close()
     os.unlink(me)
     if me == b"old":
@@ -105,7 +106,9 @@ func failOverBesideJob(t *testing.T, silence, heal func(c *cluster, node string)
 		}
 		return strings.Contains(saved, strings.TrimPrefix(path, "/unum/soft/")) || strings.Contains(saved, fmt.Sprintf("inode-%d ", ino.Shown()))
 	}
-	if !has("db/log") || !has("/unum/soft/draft") || has("long/") || has("long/out") || has("long/data") {
+	// A daemon that was paused just after a flush has none of the log's lines.
+	unflushed := c.q(cut, "echo $(($(wc -l </run/old) > $(grep -c old db/log)))") == "1"
+	if unflushed && !has("db/log") || !has("/unum/soft/draft") || has("long/") || has("long/out") || has("long/data") {
 		t.Errorf("the refused changes must be exactly the service's:\n%s", saved)
 	}
 }
