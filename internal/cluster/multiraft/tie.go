@@ -10,7 +10,7 @@ import (
 // yieldTicks is how long a pre-candidate that yields ignores its pre-votes, which is enough for its rival to win.
 const yieldTicks = 2 * heartbeatTicks
 
-// tie records to whom a pre-candidate has yielded in one term.
+// tie records to whom a pre-candidate has yielded since it last had a leader or changed its term.
 type tie struct {
 	term  uint64
 	until uint64   // it ignores pre-votes before this tick

@@ -35,16 +35,21 @@ func TestEachRivalHasOneChanceInATerm(t *testing.T) {
 		return g.Status().Term > term
 	}
 	for i, attempt := range []struct {
-		rivals []ids.Node
-		want   bool
+		afterLeader bool
+		rivals      []ids.Node
+		want        bool
 	}{
-		{[]ids.Node{1}, false},
-		{[]ids.Node{1}, true},
+		{false, []ids.Node{1}, false},
+		{true, []ids.Node{1}, false},
+		{false, []ids.Node{1}, true},
 		// The next term.
-		{[]ids.Node{2, 1}, false},
-		{[]ids.Node{1, 2}, false}, // node 2 may have yielded to node 1 as well
-		{[]ids.Node{1, 2}, true},
+		{false, []ids.Node{2, 1}, false},
+		{false, []ids.Node{1, 2}, false}, // node 2 may have yielded to node 1 as well
+		{false, []ids.Node{1, 2}, true},
 	} {
+		if attempt.afterLeader {
+			receive(1, &pb.Message{Type: pb.MsgHeartbeat.Enum(), Term: new(g.Status().Term)})
+		}
 		if got := proceeds(attempt.rivals...); got != attempt.want {
 			t.Fatalf("attempt %d against %v: proceeds is %v", i, attempt.rivals, got)
 		}

@@ -197,6 +197,9 @@ func (w *worker) notice(g *Group) {
 		g.reign()
 	}
 	g.leading, g.lead, g.term = leading, b.Lead, b.GetTerm()
+	if g.lead != 0 {
+		g.tie = tie{}
+	}
 	if leading && !g.ready {
 		t, err := g.log.Term(b.GetCommit())
 		if g.ready = err == nil && t == g.term; g.ready {
