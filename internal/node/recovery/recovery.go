@@ -172,12 +172,9 @@ func (rc *Recoverer) Plan(ctx context.Context, names []string) (*Plan, error) {
 	// that an earlier recovery has removed do not justify declaring others lost.
 	begun := repeated || slices.ContainsFunc(r.lost, func(p ids.Node) bool { return rc.cfg.File.Fenced(p) && rc.cfg.Catalog.Known()[p].State.Belongs() })
 	err := r.await(ctx, func() (string, error) {
-		if err := r.survey(ctx, survivorRequest{}); err != nil {
-			return "", err
-		}
-		waiting := r.opening()
-		if waiting != "" {
-			return waiting, nil
+		waiting, err := r.surveyReplicas(ctx)
+		if waiting != "" || err != nil {
+			return waiting, err
 		}
 		r.gone = nil
 		for _, g := range append(r.volumeGroups(), ids.RecordGroup) {
@@ -377,15 +374,18 @@ func (r *Plan) survey(ctx context.Context, q survivorRequest) error {
 		WithRemedy("start it with this version of unum (sudo unum up -d there) and repeat this command; or, if it is lost too: %s", Command(slices.Concat(r.lost, missing)))
 }
 
-// opening names a survivor that has not opened all its stored replicas. Until it has, a volume may seem lost although
-// that survivor has the best copy.
-func (r *Plan) opening() (waiting string) {
+// surveyReplicas surveys the survivors, and names one that has not opened all its stored replicas. Until it has, a volume
+// may seem lost although that survivor has the best copy.
+func (r *Plan) surveyReplicas(ctx context.Context) (waiting string, err error) {
+	if err := r.survey(ctx, survivorRequest{}); err != nil {
+		return "", err
+	}
 	for _, p := range r.survivors {
 		if r.reports[p].Opening {
-			return r.cfg.Catalog.Name(p) + " is still opening its replicas"
+			return r.cfg.Catalog.Name(p) + " is still opening its replicas", nil
 		}
 	}
-	return ""
+	return "", nil
 }
 
 // volumeGroups lists the groups of all volumes.
@@ -516,11 +516,8 @@ func (r *Plan) RescueState(ctx context.Context) error {
 // rescue surveys the groups and forces new voters on those that are stuck. It returns what it
 // waits for, or "" when all that still exist have leaders.
 func (r *Plan) rescue(ctx context.Context, groups []ids.Group) (waiting string, err error) {
-	if err := r.survey(ctx, survivorRequest{}); err != nil {
-		return "", err
-	}
-	if waiting = r.opening(); waiting != "" {
-		return waiting, nil
+	if waiting, err = r.surveyReplicas(ctx); waiting != "" || err != nil {
+		return waiting, err
 	}
 	r.gone = nil
 	forces := map[ids.Group]voters.Force{}
@@ -582,8 +579,8 @@ func (r *Plan) reclaim(ctx context.Context) (waiting string, err error) {
 	if err := r.refresh(ctx); err != nil {
 		return "the cluster state does not answer: " + errs.Line(err), nil
 	}
-	if err := r.survey(ctx, survivorRequest{}); err != nil {
-		return "", err
+	if waiting, err = r.surveyReplicas(ctx); waiting != "" || err != nil {
+		return waiting, err
 	}
 	after := maps.Clone(r.cfg.Catalog.Known())
 	for _, p := range r.lost {
