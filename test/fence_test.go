@@ -87,7 +87,7 @@ func failOverBesideJob(t *testing.T, silence, heal func(c *cluster, node string)
 	silence(c, cut)
 	c.q(other, "ls -l long; tail long/out long/data")
 	c.qUntil(other, "uniq db/log", "old\nnew")
-	beats := c.q(other, "wc -l <step/beat")
+	beats, flushed := c.q(other, "wc -l <step/beat"), c.q(other, "grep -c old db/log")
 	heal(c, cut)
 
 	c.qUntil(cut, "pgrep -fc '^[^ ]*python3 db.py'", "0")
@@ -97,7 +97,7 @@ func failOverBesideJob(t *testing.T, silence, heal func(c *cluster, node string)
 	c.qWant(cut, "cat /run/starts", "start")
 	c.q(other, "seq $(cat long/count) | cmp - long/out; cmp long/out long/data")
 	c.qWant(other, "uniq db/log; cat /unum/soft/draft db/page", "old\nnew\none\nnew")
-	c.qWant(other, "wc -l <step/beat", beats)
+	c.qWant(other, "wc -l <step/beat; grep -c old db/log", beats+"\n"+flushed)
 	saved := c.q(cut, "unum lost list | awk 'NR > 1 && $1 ~ /^[0-9]/ && !/another node read/ {print $1}' | xargs -n1 unum lost show")
 	has := func(path string) bool { // a restarted daemon knows only the inodes
 		var ino ids.Inode
@@ -107,7 +107,7 @@ func failOverBesideJob(t *testing.T, silence, heal func(c *cluster, node string)
 		return strings.Contains(saved, strings.TrimPrefix(path, "/unum/soft/")) || strings.Contains(saved, fmt.Sprintf("inode-%d ", ino.Shown()))
 	}
 	// A daemon that was paused just after a flush has none of the log's lines.
-	unflushed := c.q(cut, "echo $(($(wc -l </run/old) > $(grep -c old db/log)))") == "1"
+	unflushed := c.q(cut, "echo $(($(wc -l </run/old) > "+flushed+"))") == "1"
 	if unflushed && !has("db/log") || !has("/unum/soft/draft") || has("long/") || has("long/out") || has("long/data") {
 		t.Errorf("the refused changes must be exactly the service's:\n%s", saved)
 	}
