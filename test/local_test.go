@@ -2,10 +2,10 @@ package test
 
 import (
 	"debug/elf"
+	"fmt"
 	"os/exec"
+	"regexp"
 	"runtime"
-	"strconv"
-	"strings"
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -14,7 +14,6 @@ import (
 // TestSmallAddressSpace: under any limit that lets the kernel load it, Unum says something of its own.
 func TestSmallAddressSpace(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
-	t.Parallel()
 	if runtime.GOARCH != "amd64" {
 		t.Skip("only the program for amd64 looks at the limit")
 	}
@@ -29,10 +28,26 @@ func TestSmallAddressSpace(t *testing.T) {
 			loaded += p.Memsz
 		}
 	}
-	for limit, says := range map[string]string{strconv.FormatUint(loaded>>10, 10): "too small for Unum itself", "851967": "too small for Unum itself", "851968": "no daemon is running"} {
-		c := exec.Command("bash", "-c", `ulimit -v $1 && UNUM_SOCKET=$2/none exec "$0" run true`, builtBinary(t), limit, t.TempDir())
-		if out, _ := c.CombinedOutput(); c.ProcessState.ExitCode() != 125 || !strings.HasPrefix(string(out), "unum: ") || !strings.Contains(string(out), says) {
-			t.Errorf("ulimit -v %s: %v: %.300s", limit, c.ProcessState, out)
+	const least = 864 << 10 // KiB, as documented
+	// Only about one start in thirty needs a second heap arena, and one in ten of the core's.
+	for _, tc := range []struct {
+		limit        uint64
+		args, says   string
+		code, starts int
+	}{
+		{loaded >> 10, "run true", "^unum: .*too small for Unum itself", 125, 1},
+		{least - 1, "run true", fmt.Sprintf("^unum: .*too small for Unum itself.*ulimit -v %d", least), 125, 1},
+		{least, "run true", "^unum: .*no daemon is running", 125, 400},
+		{least, "version", "^unum ", 0, 60},
+	} {
+		script, dir := fmt.Sprintf(`ulimit -v %d && UNUM_SOCKET=$1/none exec "$0" %s`, tc.limit, tc.args), t.TempDir()
+		says := regexp.MustCompile(tc.says)
+		for range tc.starts {
+			c := exec.Command("bash", "-c", script, builtBinary(t), dir)
+			if out, _ := c.CombinedOutput(); c.ProcessState.ExitCode() != tc.code || !says.Match(out) {
+				t.Errorf("unum %s under ulimit -v %d: %v: %.300s", tc.args, tc.limit, c.ProcessState, out)
+				break
+			}
 		}
 	}
 }

@@ -7,12 +7,12 @@
 #define RLIMIT_AS 9
 #define F_GETFD 1
 
-// The Go runtime reserves some 730 MiB of addresses before anything of ours runs, and dies with a trace of
-// its own if it may not. At some starts it takes 64 more: its heap begins at a random place.
-#define LEAST (832*1024*1024)
+// The Go runtime reserves about 675 MiB beside the program's segments, and crashes if it cannot. Some starts
+// need 64 MiB more, because the heap begins at a random address. TestSmallAddressSpace fails when the program outgrows this.
+#define LEAST (864*1024*1024)
 
 DATA sentence<>+0(SB)/64, $"unum: the limit of address space is too small for Unum itself, w"
-DATA sentence<>+64(SB)/48, $"hich needs 832 MiB (ulimit -v 851968) at least.\n"
+DATA sentence<>+64(SB)/48, $"hich needs 864 MiB (ulimit -v 884736) at least.\n"
 GLOBL sentence<>(SB), RODATA, $112
 
 // unum_entry is where the program begins, if it is linked with -E unum_entry.
