@@ -192,6 +192,9 @@ func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, 
 	}
 	buf = buf[:min(uint64(len(buf)), size-off)]
 	end := off + uint64(len(buf))
+	if req.FillsPages && !req.InProcess {
+		in.hold.Pages.Filled(off, end)
+	}
 	below, over := journal.Over(in.changes.Flushing, in.changes.Pending, off, end)
 	i := in.content.extents.From(off)
 	if below < end || i == len(in.content.extents) || !blockHas(&in.content.extents[i], off, end) {

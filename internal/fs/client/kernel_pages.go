@@ -98,12 +98,12 @@ func (kc *kernelCache) purge(in *inode) {
 	in.changed()
 }
 
-// invalidateBypassed invalidates the pages under a direct write, if the kernel does not do so, a mapping
-// may have dirtied one meanwhile, or a flush may have stored one. No kernel invalidates after a write that fails
-// late. The caller is admitted and has not replied yet.
-func (kc *kernelCache) invalidateBypassed(in *inode, off uint64, n int, maps, stored bool) {
+// invalidateBypassed invalidates the pages under a direct write, if the kernel does not do so, or WritePast
+// found that it may have stale ones. No kernel invalidates after a write that fails late.
+// The caller is admitted and has not replied yet.
+func (kc *kernelCache) invalidateBypassed(in *inode, off uint64, n int, stale bool) {
 	k := kc.mount.Load()
-	if k != nil && (maps || stored || (*k).StalePages()) {
+	if k != nil && (stale || (*k).StalePages()) {
 		in.done() // a read at the gate may hold the page lock, and the gate opens only after this admission
 		if err := kc.invalidate(in, int64(off), int64(n)); err != nil {
 			kc.cfg.Log.Error("cannot invalidate the page cache after a direct write", "inode", uint64(in.ino), "err", err)
@@ -112,7 +112,7 @@ func (kc *kernelCache) invalidateBypassed(in *inode, off uint64, n int, maps, st
 		in.hold.Readmit() // until the reply is sent
 		in.mu.Unlock()
 	}
-	if maps {
+	if stale {
 		in.mu.Lock()
 		in.hold.Pages.WrittenPast(off, off+uint64(n))
 		in.mu.Unlock()

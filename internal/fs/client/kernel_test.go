@@ -44,7 +44,8 @@ type mounted struct {
 	blind atomic.Bool  // the next lookup comes before the name is there
 	reads atomic.Int32 // so many have come
 
-	found atomic.Pointer[func(name string)] // is called when a name was looked up, before the kernel hears of it
+	found   atomic.Pointer[func(name string)] // is called when a name was looked up, before the kernel hears of it
+	writing atomic.Pointer[func()]            // is called before the next write
 }
 
 func (x *mounted) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, buf []byte) (int, error) {

@@ -46,7 +46,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 	default:
 		n.end = off + uint64(len(data))
 	}
-	maps, stored := false, false
+	stale := false
 	err := c.writer.withinQuota(ctx, req, in, func() error {
 		return c.writer.change(ctx, req, in, n, func(p *journal.Pending, done *logEntry) error {
 			s, _ = c.sess.Current()
@@ -66,8 +66,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 				in.kernel.appended = clock.Now()
 			}
 			if past {
-				maps = in.hold.Pages.WritePast(off, off+uint64(len(data)))
-				stored = in.hold.Pages.Copied() && off < in.attr.Size
+				stale = in.hold.Pages.WritePast(off, off+uint64(len(data)), in.attr.Size)
 			} else {
 				in.hold.Pages.SetPaged(true)
 			}
@@ -82,7 +81,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		return 0, err
 	}
 	if past {
-		c.kernel.invalidateBypassed(in, off, len(data), maps, stored)
+		c.kernel.invalidateBypassed(in, off, len(data), stale)
 	}
 	in.useUntilReplied(false)
 	if w.Sync && past {

@@ -335,12 +335,14 @@ func (n filled) Done()                                  {}
 func (w *worker) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	ino := inode(in.NodeId)
 	w.req.space = buf
-	n, err := w.m.cfg.Tree.Read(w.req, w.req.forTree(), ino, in.Fh, in.Offset, buf)
+	req := w.req.forTree()
+	req.FillsPages = in.ReadFlags&fuse.READ_LOCKOWNER == 0 // only direct reads have an owner
+	n, err := w.m.cfg.Tree.Read(w.req, req, ino, in.Fh, in.Offset, buf)
 	w.reply.note(note{op: vfs.OpRead, ino: ino})
 	if err != nil {
 		return nil, w.status(err)
 	}
-	if in.ReadFlags&fuse.READ_LOCKOWNER == 0 { // only direct reads have an owner
+	if req.FillsPages {
 		w.m.padding.reads(ino, in.Fh, w.req.pid)
 	}
 	return filled(n), fuse.OK

@@ -130,7 +130,7 @@ func (t *Tree) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off
 		if err := v.check(ino, fh); err != nil {
 			return 0, err
 		}
-		n, err := v.mirror.Read(ino, buf, off)
+		n, err := v.readMirror(req, ino, off, buf)
 		if remote := v.mirror.RemoteOf(ino); isMiss(err) && remote != 0 { // a reader does not wait for the whole file
 			err = v.demand(ctx, func(ctx context.Context) (err error) {
 				n, err = v.cluster.ReadAt(ctx, remote, buf, int64(off))

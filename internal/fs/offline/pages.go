@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client/inodestate"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // directWrites lists the writes to the Mirror that have bypassed pages which the kernel may still have. A mapping's
@@ -42,7 +43,7 @@ func (v *volume) writeDirect(op meta.Op) (finish func() error, err error) {
 		d.byFile[op.Ino] = b
 	}
 	b.writes++
-	b.WritePast(op.Off, op.Off+size)
+	b.WritePast(op.Off, op.Off+size, a.Size)
 	return func() error {
 		_, err := k.InvalidateInode(op.Ino, int64(op.Off), int64(size))
 		d.mu.Lock()
@@ -55,7 +56,25 @@ func (v *volume) writeDirect(op meta.Op) (finish func() error, err error) {
 	}, nil
 }
 
-// writeBack applies those parts of a mapping's pages that no such write covers.
+// readMirror reads the Mirror, and records which of those writes the kernel's new pages include.
+func (v *volume) readMirror(req vfs.Request, ino ids.Inode, off uint64, buf []byte) (int, error) {
+	for {
+		n, err := v.mirror.Read(ino, buf, off)
+		if err != nil || !req.FillsPages || req.InProcess || !v.direct.filled(ino, off, off+uint64(len(buf))) {
+			return n, err
+		}
+		// The read may have preceded the write. The loop ends because each write waits for these locked pages.
+	}
+}
+
+func (d *directWrites) filled(ino ids.Inode, lo, hi uint64) (wasStale bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	b := d.byFile[ino]
+	return b != nil && b.Filled(lo, hi)
+}
+
+// writeBack applies those parts of a mapping's pages that are not older than such a write.
 func (v *volume) writeBack(op meta.Op) (err error) {
 	d := &v.direct
 	d.mu.Lock()

@@ -25,6 +25,8 @@ type Request struct {
 	// InProcess marks a front end other than the mount. It caches nothing, so Lookup, GetAttr and
 	// ReadDir need not promise anything and must not use the mount. Its handles end with the process.
 	InProcess bool
+	// FillsPages marks a Read whose reply becomes pages that the kernel did not have.
+	FillsPages bool
 	// LocalGroups maps the tree's group IDs to this machine's, where they differ. It is read-only.
 	LocalGroups map[uint32]uint32
 	// Groups are an InProcess caller's supplementary groups; those of other callers follow from Pid.

@@ -7,12 +7,17 @@ type span struct{ lo, hi uint64 }
 
 // Pages is what the kernel's page cache may hold of an inode, and what may change it.
 type Pages struct {
-	writers int    // handles that are open for writing
-	paged   bool   // the kernel may have any page
-	inner   bool   // it may have pages before the one with the file's end
-	copied  bool   // some may come from Store
-	mapped  bool   // programs may have changed them
-	past    []span // direct writes in progress while mapped
+	writers int  // handles that are open for writing
+	paged   bool // the kernel may have any page
+	inner   bool // it may have pages before the one with the file's end
+	mapped  bool // programs may have changed them
+	past    []directWrite
+}
+
+// directWrite is a write in progress that bypasses the page cache.
+type directWrite struct {
+	span
+	stale []span // the parts of which the kernel may still have older bytes
 }
 
 // OpenWriter counts a handle for writing, and CloseWriter counts it down.
@@ -25,10 +30,7 @@ func (p *Pages) CloseWriter() { p.writers-- }
 func (p *Pages) Paged() bool { return p.paged || p.inner }
 
 // SetPaged says whether it may from now on.
-func (p *Pages) SetPaged(may bool) { p.paged, p.inner, p.copied = may, false, p.copied && may }
-
-// Copied reports whether the kernel may have pages from Store.
-func (p *Pages) Copied() bool { return p.copied }
+func (p *Pages) SetPaged(may bool) { p.paged, p.inner = may, false }
 
 // EndEmptied records that the page with the file's end was invalidated, and whether others precede it.
 func (p *Pages) EndEmptied(others bool) { p.paged, p.inner = false, others }
@@ -46,7 +48,7 @@ func (h *Inode) MayStore(open int) bool {
 // Store begins such a copy. It uses the lease, and keeps revocations from closing the gate.
 func (h *Inode) Store() {
 	h.phase, h.using = storing, h.using+1
-	h.Pages.inner, h.Pages.copied = true, true
+	h.Pages.inner = true
 }
 
 // Storing reports whether a copy is in progress.
@@ -66,34 +68,58 @@ func (h *Inode) MayComeBack() bool { return h.Pages.mapped && (h.Pages.Paged() |
 
 // A write that bypasses the kernel's pages leaves what they have, and a page that a mapping has
 // changed comes back whole. What it has of that range is older than the write, until the page is
-// emptied.
+// emptied or filled again.
 
-// WritePast notes such a write of [lo, hi). If it reports true, WrittenPast is to be called when the pages there
-// are emptied.
-func (p *Pages) WritePast(lo, hi uint64) bool {
-	if p.mapped {
-		p.past = append(p.past, span{lo, hi})
+// WritePast notes such a write of [lo, hi) to a file of the given size. If it reports true, the caller empties the pages
+// there and then calls WrittenPast. Any cached page counts, because a program may map it meanwhile.
+func (p *Pages) WritePast(lo, hi, size uint64) bool {
+	if !p.mapped && (!p.Paged() || lo >= size) {
+		return false
 	}
-	return p.mapped
+	p.past = append(p.past, directWrite{span{lo, hi}, []span{{lo, hi}}})
+	return true
 }
 
 // WrittenPast ends what WritePast has begun.
 func (p *Pages) WrittenPast(lo, hi uint64) {
-	i := slices.Index(p.past, span{lo, hi})
+	i := slices.IndexFunc(p.past, func(w directWrite) bool { return w.span == span{lo, hi} })
 	p.past = slices.Delete(p.past, i, i+1)
 }
 
-// Current returns the first part of [lo, hi), which comes back with a page, that no such write covers.
+// Filled records that the kernel reads [lo, hi) into new pages, which include all such writes so far. A program may
+// see a write there and then store over it. Filled reports whether any of the range was stale.
+func (p *Pages) Filled(lo, hi uint64) (wasStale bool) {
+	for i := range p.past {
+		var left []span
+		for _, s := range p.past[i].stale {
+			wasStale = wasStale || max(s.lo, lo) < min(s.hi, hi)
+			if s.lo < lo {
+				left = append(left, span{s.lo, min(s.hi, lo)})
+			}
+			if hi < s.hi {
+				left = append(left, span{max(s.lo, hi), s.hi})
+			}
+		}
+		p.past[i].stale = left
+	}
+	return wasStale
+}
+
+// Current returns the first part of [lo, hi), which comes back with a page, that is not older than such a write.
 func (p *Pages) Current(lo, hi uint64) (from, to uint64) {
+	var stale []span
+	for _, w := range p.past {
+		stale = append(stale, w.stale...)
+	}
 	for again := true; again; {
 		again = false
-		for _, s := range p.past {
+		for _, s := range stale {
 			if s.lo <= lo && lo < s.hi {
 				lo, again = min(s.hi, hi), lo < hi
 			}
 		}
 	}
-	for _, s := range p.past {
+	for _, s := range stale {
 		if lo < s.lo {
 			hi = min(hi, s.lo)
 		}

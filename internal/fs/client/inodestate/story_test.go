@@ -92,12 +92,16 @@ func (s *story) event(t *testing.T, words []string) any {
 		return steps[s.RevokeStep(Facts{Dir: has("dir"), InKernel: true, Unshipped: has("unshipped")})]
 	case "may-promise":
 		return s.MayPromise()
+	case "cache-pages":
+		s.Pages.SetPaged(true)
 	case "map":
 		s.Pages.SetMapped(true)
 	case "write-past":
-		return s.Pages.WritePast(number(1), number(2))
+		return s.Pages.WritePast(number(1), number(2), 16384)
 	case "written-past":
 		s.Pages.WrittenPast(number(1), number(2))
+	case "filled":
+		return s.Pages.Filled(number(1), number(2))
 	case "current":
 		from, to := s.Pages.Current(number(1), number(2))
 		return fmt.Sprint(from, to)
