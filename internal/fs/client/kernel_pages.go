@@ -98,9 +98,9 @@ func (kc *kernelCache) purge(in *inode) {
 	in.changed()
 }
 
-// invalidateBypassed invalidates the pages under a direct write, if the kernel does not do so, or WritePast
-// found that it may have stale ones. No kernel invalidates after a write that fails late.
-// The caller is admitted and has not replied yet.
+// invalidateBypassed invalidates the pages under a direct write, if the kernel does not do so or a stale one
+// may undo the write. No kernel invalidates after a write that fails late. The
+// caller is admitted and has not replied yet.
 func (kc *kernelCache) invalidateBypassed(in *inode, off uint64, n int, stale bool) {
 	k := kc.mount.Load()
 	if k != nil && (stale || (*k).StalePages()) {

@@ -39,63 +39,92 @@ func (k *lateInvalidation) InvalidateInode(ino ids.Inode, off, length int64) (bo
 	return k.Kernel.InvalidateInode(ino, off, length)
 }
 
-// TestMappingDuringADirectWrite uses a mapping after a write has taken effect, but before its pages are invalidated.
-func TestMappingDuringADirectWrite(t *testing.T) {
-	for _, tc := range []struct {
-		name       string
-		stale      bool // the kernel reads the page just before the write
-		mapsLate   bool // no handle allows a writable mapping until then
-		oldKernel  bool
-		seen, want string
-		storeAt    int
-	}{
-		{name: "a store over the write is kept", seen: "new.....", storeAt: 0, want: "map....."},
-		{name: "an older page does not undo the write", stale: true, seen: "old.....", storeAt: 4, want: "new.map."},
-		{name: "nor does one that is mapped later", stale: true, mapsLate: true, seen: "old.....", storeAt: 4, want: "new.map."},
-		{name: "nor on an old kernel", stale: true, mapsLate: true, oldKernel: true, seen: "old.....", storeAt: 4, want: "new.map."},
+// apart returns a hook that runs f on its own goroutine, so that a fatal error leaves no request unanswered.
+func apart(f func()) *func() {
+	return new(func() {
+		var wg sync.WaitGroup
+		wg.Go(f)
+		wg.Wait()
+	})
+}
+
+// mappedWrite writes "new" over "old....." directly. Before the write's pages are invalidated, a mapping is read and
+// "map" is stored in it.
+type mappedWrite struct {
+	stale     bool // the kernel reads the page just before the write
+	mapsLate  bool // no handle allows a writable mapping before the write
+	oldKernel bool
+	storeAt   int
+}
+
+// run returns what the mapping showed, and the file's content afterwards.
+func (mw mappedWrite) run(t *testing.T) (seen, content string) {
+	w := newWorld(t)
+	a := w.mount(w.client(1))
+	kernel := &lateInvalidation{Kernel: a.mount, oldKernel: mw.oldKernel}
+	a.SetKernel(kernel)
+	path := filepath.Join(a.dir, "f")
+	w.ok(os.WriteFile(path, []byte("old....."), 0o644))
+	open := func(flags int) *os.File {
+		f, err := os.OpenFile(path, flags|syscall.O_NOATIME, 0) // new attributes would make the kernel drop the page
+		w.ok(err)
+		t.Cleanup(func() { f.Close() })
+		return f
+	}
+	reader, writer := open(os.O_RDONLY), open(os.O_WRONLY)
+	mapFile := sync.OnceValue(func() *mapping { return w.mapped(open(os.O_RDWR), 8) })
+	if !mw.mapsLate {
+		mapFile()
+	}
+	a.writing.Store(apart(func() {
+		if mw.stale {
+			w.full(reader, make([]byte, 8))
+		}
+	}))
+	shown := make(chan string, 1)
+	kernel.before.Store(apart(func() {
+		m := mapFile()
+		direct := make([]byte, 3) // this read fills no page
+		if _, err := open(os.O_RDWR|os.O_APPEND).ReadAt(direct, 0); err != nil || string(direct) != "new" {
+			t.Errorf("a direct read returned %q, %v", direct, err)
+		}
+		shown <- m.load(0, 8)
+		m.store(mw.storeAt, "map")
+	}))
+	_, err := writer.WriteAt([]byte("new"), 0)
+	w.ok(err)
+	if len(shown) == 0 {
+		t.Fatal("the write invalidated no page")
+	}
+	b, err := os.ReadFile(path)
+	w.ok(err)
+	return <-shown, string(b)
+}
+
+func TestStoreOverADirectWriteIsKept(t *testing.T) {
+	if seen, content := (mappedWrite{}).run(t); seen != "new....." || content != "map....." {
+		t.Errorf("the mapping showed %q, and the file has %q", seen, content)
+	}
+}
+
+func TestOlderPageDoesNotUndoADirectWrite(t *testing.T) {
+	for name, mw := range map[string]mappedWrite{
+		"mapped before":            {},
+		"mapped later":             {mapsLate: true},
+		"mapped later, old kernel": {mapsLate: true, oldKernel: true},
 	} {
-		t.Run(tc.name, func(t *testing.T) {
-			w := newWorld(t)
-			a := w.mount(w.client(1))
-			kernel := &lateInvalidation{Kernel: a.mount, oldKernel: tc.oldKernel}
-			a.SetKernel(kernel)
-			path := filepath.Join(a.dir, "f")
-			w.ok(os.WriteFile(path, []byte("old....."), 0o644))
-			open := func(flags int) *os.File {
-				f, err := os.OpenFile(path, flags|syscall.O_NOATIME, 0) // new attributes would make the kernel drop the page
-				w.ok(err)
-				t.Cleanup(func() { f.Close() })
-				return f
-			}
-			reader, writer := open(os.O_RDONLY), open(os.O_WRONLY)
-			mapFile := sync.OnceValue(func() *mapping { return w.mapped(open(os.O_RDWR), 8) })
-			if !tc.mapsLate {
-				mapFile()
-			}
-			if tc.stale {
-				a.writing.Store(new(func() { w.full(reader, make([]byte, 8)) }))
-			}
-			seen := make(chan string, 1)
-			kernel.before.Store(new(func() {
-				m := mapFile()
-				direct := make([]byte, 3) // this read fills no page
-				if _, err := open(os.O_RDWR|os.O_APPEND).ReadAt(direct, 0); err != nil || string(direct) != "new" {
-					t.Errorf("a direct read returned %q, %v", direct, err)
+		t.Run(name, func(t *testing.T) {
+			mw.stale, mw.storeAt = true, 4
+			for range 3 { // the kernel drops the older page itself if its attributes time out meanwhile
+				seen, content := mw.run(t)
+				if content != "new.map." {
+					t.Fatalf("the file has %q", content)
 				}
-				seen <- m.load(0, 8)
-				m.store(tc.storeAt, "map")
-			}))
-			_, err := writer.WriteAt([]byte("new"), 0)
-			w.ok(err)
-			if len(seen) == 0 {
-				t.Fatal("the write invalidated no page")
+				if seen == "old....." {
+					return
+				}
 			}
-			if got := <-seen; got != tc.seen {
-				t.Errorf("the mapping showed %q, want %q", got, tc.seen)
-			}
-			if got, err := os.ReadFile(path); err != nil || string(got) != tc.want {
-				t.Errorf("the file has %q, %v; want %q", got, err, tc.want)
-			}
+			t.Error("the mapping never had an older page")
 		})
 	}
 }

@@ -65,10 +65,10 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			if w.Append {
 				in.kernel.appended = clock.Now()
 			}
-			if past {
-				stale = in.hold.Pages.WritePast(off, off+uint64(len(data)), in.attr.Size)
-			} else {
+			if !past {
 				in.hold.Pages.SetPaged(true)
+			} else if stale = in.hold.MayBeUndone(off, in.attr.Size); stale {
+				in.hold.Pages.WritePast(off, off+uint64(len(data)))
 			}
 			if off < in.attr.Size {
 				c.backlog.attributeChange(c.cfg.authors.Of(req.Pid), ino, true)

@@ -39,11 +39,10 @@ func (v *volume) writeDirect(op meta.Op) (finish func() error, err error) {
 	b := d.byFile[op.Ino]
 	if b == nil {
 		b = &bypassed{}
-		b.SetMapped(true)
 		d.byFile[op.Ino] = b
 	}
 	b.writes++
-	b.WritePast(op.Off, op.Off+size, a.Size)
+	b.WritePast(op.Off, op.Off+size)
 	return func() error {
 		_, err := k.InvalidateInode(op.Ino, int64(op.Off), int64(size))
 		d.mu.Lock()

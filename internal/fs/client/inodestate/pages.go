@@ -40,9 +40,10 @@ func (p *Pages) Truncated() { p.paged = p.Paged() }
 
 // MayStore reports whether written pages may be copied to the kernel, given the number of open handles. All of
 // them must be write-only, so that no page is dirty, and hardly any is locked. If the kernel has seen reads or
-// cached writes since the file last grew, it probably has the pages already.
+// cached writes since the file last grew, it probably has the pages already. Current would take a copy that is made
+// during a direct write for an older page.
 func (h *Inode) MayStore(open int) bool {
-	return open == h.Pages.writers && !h.Pages.mapped && !h.Pages.paged && !h.Revoking() && !h.purging
+	return open == h.Pages.writers && !h.Pages.mapped && !h.Pages.paged && len(h.Pages.past) == 0 && !h.Revoking() && !h.purging
 }
 
 // Store begins such a copy. It uses the lease, and keeps revocations from closing the gate.
@@ -70,14 +71,15 @@ func (h *Inode) MayComeBack() bool { return h.Pages.mapped && (h.Pages.Paged() |
 // changed comes back whole. What it has of that range is older than the write, until the page is
 // emptied or filled again.
 
-// WritePast notes such a write of [lo, hi) to a file of the given size. If it reports true, the caller empties the pages
-// there and then calls WrittenPast. Any cached page counts, because a program may map it meanwhile.
-func (p *Pages) WritePast(lo, hi, size uint64) bool {
-	if !p.mapped && (!p.Paged() || lo >= size) {
-		return false
-	}
+// MayBeUndone reports whether a page may undo such a write at off, in a file of the given size. Any cached page
+// counts, because a program may map it meanwhile.
+func (h *Inode) MayBeUndone(off, size uint64) bool {
+	return h.Pages.mapped || off < size && (h.Pages.Paged() || h.Revoking())
+}
+
+// WritePast notes such a write of [lo, hi). The caller empties the pages there and then calls WrittenPast.
+func (p *Pages) WritePast(lo, hi uint64) {
 	p.past = append(p.past, directWrite{span{lo, hi}, []span{{lo, hi}}})
-	return true
 }
 
 // WrittenPast ends what WritePast has begun.

@@ -94,10 +94,14 @@ func (s *story) event(t *testing.T, words []string) any {
 		return s.MayPromise()
 	case "cache-pages":
 		s.Pages.SetPaged(true)
+	case "may-store":
+		return s.MayStore(0)
+	case "may-be-undone":
+		return s.MayBeUndone(number(1), number(2))
 	case "map":
 		s.Pages.SetMapped(true)
 	case "write-past":
-		return s.Pages.WritePast(number(1), number(2), 16384)
+		s.Pages.WritePast(number(1), number(2))
 	case "written-past":
 		s.Pages.WrittenPast(number(1), number(2))
 	case "filled":
