@@ -200,6 +200,34 @@ func TestInterleavedWriteDropsTheContent(t *testing.T) {
 	expect(t, l, "a=?")
 }
 
+// A mapping's page comes back during a write. The volume may have applied it before or after the write.
+func TestWriteBackDuringAWrite(t *testing.T) {
+	for _, c := range []struct {
+		off        uint64
+		page, want string
+	}{
+		{0, "0M00", "a=?"},
+		{0, "ML00", "a=ML00"},
+		{2, "MM", "a=0LMM"},
+	} {
+		_, l := away(t, "write a 0000")
+		l.comeHome()
+		write := meta.Op{Kind: meta.OpWrite, Ino: inode(l, "a"), Off: 1, Value: []byte("L")}
+		page := meta.Op{Kind: meta.OpWrite, Ino: write.Ino, Off: c.off, Value: []byte(c.page)}
+		must(t, l.Follow(t.Context(), write, false, func() (meta.Attr, error) {
+			_, err := l.link.do(write)
+			must(t, err)
+			return meta.Attr{}, l.Follow(t.Context(), page, true, func() (meta.Attr, error) {
+				_, err := l.link.do(page)
+				return meta.Attr{}, err
+			})
+		}))
+		l.Disconnect()
+		must(t, l.Check(write.Ino))
+		expect(t, l, c.want)
+	}
+}
+
 // After a lost session, the volume's older state must not displace the changes that were lost with it.
 func TestLostSessionKeepsTentativeChanges(t *testing.T) {
 	cluster, l := away(t, "write a 0")

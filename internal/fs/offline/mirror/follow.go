@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"syscall"
@@ -17,14 +18,17 @@ type following struct {
 	dirs   []*node
 	nodes  []*node // those whose ctime the operation changes
 	tenure uint64  // of the write lease on nodes[0], if the operation changes a file
+
+	writeBack bool // op is a page of a mapping
+	contested bool // a page with other bytes in op's range came back meanwhile, and the volume may have either
 }
 
 // Follow calls do, which makes the change op in the volume and returns what it has created, and repeats the change in a
 // connected Mirror. If the connection fails before the change is durable, the Mirror then has it.
 func (m *Mirror) Follow(ctx context.Context, op meta.Op, writeBack bool, do func() (meta.Attr, error)) error {
-	f := &following{m: m, op: op}
+	f := &following{m: m, op: op, writeBack: writeBack}
 	defer f.end()
-	if err := f.begin(ctx, writeBack); err != nil {
+	if err := f.begin(ctx); err != nil {
 		return err
 	}
 	created, err := do()
@@ -66,7 +70,7 @@ func (f *following) links() []Link {
 }
 
 // begin brings everything that the operation concerns up to date, and shields it from observations.
-func (f *following) begin(ctx context.Context, writeBack bool) error {
+func (f *following) begin(ctx context.Context) error {
 	m := f.m
 	for _, id := range []ids.Inode{f.op.Parent, f.op.ToParent} {
 		if id != 0 {
@@ -83,7 +87,7 @@ func (f *following) begin(ctx context.Context, writeBack bool) error {
 		f.lookedUp(l, a)
 	}
 	if f.op.Ino != 0 {
-		if err := f.beginInode(ctx, writeBack); err != nil {
+		if err := f.beginInode(ctx); err != nil {
 			return err
 		}
 	}
@@ -131,7 +135,7 @@ func (f *following) lookedUp(l Link, a meta.Attr) {
 	m.learn(l, n)
 }
 
-func (f *following) beginInode(ctx context.Context, writeBack bool) error {
+func (f *following) beginInode(ctx context.Context) error {
 	m := f.m
 	kind, err := f.enter(ctx, f.op.Ino, &f.nodes)
 	if err != nil {
@@ -140,7 +144,7 @@ func (f *following) beginInode(ctx context.Context, writeBack bool) error {
 	n := f.nodes[len(f.nodes)-1]
 	var a meta.Attr
 	if kind == syscall.S_IFREG && slices.Contains([]meta.OpKind{meta.OpWrite, meta.OpPunch, meta.OpSetAttr}, f.op.Kind) {
-		a, f.tenure, err = m.cfg.Remote.Lease(ctx, n.Remote, writeBack)
+		a, f.tenure, err = m.cfg.Remote.Lease(ctx, n.Remote, f.writeBack)
 	} else {
 		a, err = m.cfg.Remote.Stat(ctx, n.Remote)
 	}
@@ -149,6 +153,9 @@ func (f *following) beginInode(ctx context.Context, writeBack bool) error {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if f.op.Kind == meta.OpWrite && !f.writeBack {
+		n.writes = append(n.writes, f)
+	}
 	// A different ctime may be that of a concurrent change on this machine, but only under the same lease.
 	if m.connected() && (n.following == 1 || f.tenure != 0 && f.tenure != n.tenure) {
 		m.update(n, a)
@@ -157,7 +164,7 @@ func (f *following) beginInode(ctx context.Context, writeBack bool) error {
 	return nil
 }
 
-// record repeats the operation. It returns false if the Mirror has lost track of a name instead.
+// record repeats the operation. It returns false if the Mirror has lost track of a name or of contested content instead.
 func (f *following) record(created meta.Attr, after []meta.Attr) (complete bool, err error) {
 	m := f.m
 	m.mu.Lock()
@@ -182,9 +189,14 @@ func (f *following) record(created meta.Attr, after []meta.Attr) (complete bool,
 		}
 		a := after[i]
 		same := a.Ino != 0 && (n.following > 1 || a.Size == n.Cur.Attr.Size && (f.tenure != 0 || a.Mtime == before[i].Mtime))
+		if f.writeBack {
+			for _, w := range n.writes {
+				w.contested = w.contested || n.Cur.Data != nil && disagree(&w.op, &f.op)
+			}
+		}
 		m.pinBase(n)
 		m.touch(n)
-		if n.isFile() && (err != nil || !same && n.alive() || n.edited() && int64(a.Size) > m.cfg.Limit()/2) {
+		if n.isFile() && (err != nil || f.contested || !same && n.alive() || n.edited() && int64(a.Size) > m.cfg.Limit()/2) {
 			m.uncache(n)
 			n.gap = n.Touched
 		}
@@ -199,7 +211,20 @@ func (f *following) record(created meta.Attr, after []meta.Attr) (complete bool,
 			m.nodes[l.Dir].Complete = false
 		}
 	}
-	return err == nil || len(f.dirs) == 0, nil
+	return !f.contested && (err == nil || len(f.dirs) == 0), nil
+}
+
+// disagree reports whether two writes put different bytes at one offset. A contested append shows in the file's size.
+func disagree(a, b *meta.Op) bool {
+	if a.Off > b.Off {
+		a, b = b, a
+	}
+	if b.Off-a.Off >= uint64(len(a.Value)) {
+		return false
+	}
+	shared := a.Value[b.Off-a.Off:]
+	n := min(len(shared), len(b.Value))
+	return !bytes.Equal(shared[:n], b.Value[:n])
 }
 
 // adoptAttr takes the attributes that the volume gave the node, unless a concurrent change has recorded later ones.
@@ -221,6 +246,7 @@ func (f *following) end() {
 	defer f.m.mu.Unlock()
 	for _, n := range slices.Concat(f.dirs, f.nodes) {
 		n.following--
+		n.writes = slices.DeleteFunc(n.writes, func(w *following) bool { return w == f })
 		f.m.touch(n)
 	}
 }

@@ -71,6 +71,7 @@ type node struct {
 	stale     bool   // the volume has a newer version
 	gap       Tick   // of a tentative change that is missing here, because the content is not cached
 
+	writes    []*following // the followed writes in progress, except write-backs
 	flushing  []flushPoint
 	withdrawn bool // see UndoLog.Withdrawn
 	notices   int  // how often the repository with this top was found to differ
