@@ -68,8 +68,13 @@ for f in ana/healthy ana/degraded kept old sent/a quota/f weak/f; do head -c 3M 
 chown 1000 ana/* && UNUM volume snapshot root s && rm old && UNUM volume snapshot sent one &&
 seq 500000 > sent/b && UNUM volume snapshot sent two && UNUM fsck`)
 	c.must("n1", "UNUM volume set root --ec 2+3 && UNUM volume set sent --ec 2+3 && UNUM volume set quota --ec 2+3 --quota 8MiB && UNUM volume set weak --ec 3+2")
+	var last string
 	until(t, "only shards are left", 5*time.Minute, func() bool {
 		out := c.must("n1", "sleep 1; UNUM fsck") // which must find no fault at any stage
+		if out != last {
+			t.Log(out)
+		}
+		last = out
 		return strings.Count(out, " shards\n") == 4 && !strings.Contains(out, " cop")
 	})
 

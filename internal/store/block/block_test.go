@@ -63,6 +63,7 @@ type testNode struct {
 
 	claims                     *claimdb.DB
 	claimsDisk, generationDisk *disk.Mem
+	generationFaults           *disk.Failing
 }
 
 // endpoint is the RPC of one node.

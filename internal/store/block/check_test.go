@@ -1,9 +1,13 @@
 package block
 
 import (
+	"context"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/placement"
@@ -60,6 +64,42 @@ func TestReadableClaimsAnotherVolumesShards(t *testing.T) {
 		}
 		s.expect(0, 6)
 	})
+}
+
+// A check between the release of a piece and its drop must not save it, because it would then count as unknown and stay
+// until all volumes have been asked.
+func TestCheckDoesNotSaveAReleasedPiece(t *testing.T) {
+	c := newCluster(t, 1)
+	n, name := c.nodes[1], c.write(1, 1)
+	c.collect(1)
+	c.unreference(1, name)
+	if err := n.follow(t.Context(), 1); err != nil {
+		t.Fatal(err)
+	}
+	var check sync.WaitGroup
+	ctx, checked := context.WithCancel(t.Context())
+	defer checked()
+	n.generationFaults.Set(disk.Fault{At: 1, Do: func() { // the release is being made durable
+		check.Go(func() {
+			defer checked()
+			limited, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+			defer cancel()
+			if found, err := n.piecesFor(limited, 1, []ids.BlockName{name}); err == nil {
+				t.Errorf("the check found %v without waiting for the drop", found)
+			}
+		})
+		for clock.Sleep(ctx, time.Millisecond) {
+			if r, _ := n.claims.Get(name); len(r.Claims) > 0 {
+				t.Errorf("the check has added claims: %+v", r.Claims)
+				return
+			}
+		}
+	}})
+	out, err := n.collect(t.Context(), 1)
+	check.Wait()
+	if err != nil || out.blocks != 1 || ctx.Err() == nil {
+		t.Errorf("%+v, %v; the check ran: %t", out, err, ctx.Err() != nil)
+	}
 }
 
 // Reading a page of claims takes a cold disk far longer than an ordinary call may.

@@ -101,13 +101,37 @@ func (c *Client) vouch(v ids.Volume, names []ids.BlockName, k erasure.Kind) ([]b
 // piecesFor lists the stored pieces of blocks that a volume references, and claims those that the node could drop
 // without asking that volume. A forced recovery can bring back a reference to a block that only other volumes claim.
 func (c *Client) piecesFor(ctx context.Context, v ids.Volume, names []ids.BlockName) ([][]erasure.Kind, error) {
+	found, skipped, err := c.claimPieces(ctx, v, names, true)
+	if err == nil && skipped {
+		// A collection may have released those pieces. A claim before their drop would add one of claims.Unknown, which
+		// keeps them until all volumes have been asked.
+		if err = acquire(ctx, c.collector.dropping); err == nil {
+			<-c.collector.dropping
+			found, _, err = c.claimPieces(ctx, v, names, false)
+		}
+	}
+	if err == nil && slices.ContainsFunc(found, func(kinds []erasure.Kind) bool { return kinds != nil }) {
+		err = c.cfg.Claims.Harden()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return found, nil
+}
+
+// claimPieces is piecesFor without the sync. With skip, it omits the pieces that have no claim, and reports whether there were any.
+func (c *Client) claimPieces(ctx context.Context, v ids.Volume, names []ids.BlockName, skip bool) (_ [][]erasure.Kind, skipped bool, err error) {
 	found, full := make([][]erasure.Kind, len(names)), c.claimSpace()
-	err := c.update(names, func(i int, r *claims.Record, now claims.Stamp) error {
+	err = c.update(names, func(i int, r *claims.Record, now claims.Stamp) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		kinds, err := c.pieces(names[i])
 		for _, k := range kinds {
+			if skip && !r.Claimed(k) {
+				skipped = true
+				continue
+			}
 			if !r.Protected(v, k) {
 				switch stored, err := c.protect(k.Name(names[i])); {
 				case err != nil:
@@ -124,13 +148,7 @@ func (c *Client) piecesFor(ctx context.Context, v ids.Volume, names []ids.BlockN
 		}
 		return err
 	})
-	if err == nil && slices.ContainsFunc(found, func(kinds []erasure.Kind) bool { return kinds != nil }) {
-		err = c.cfg.Claims.Harden()
-	}
-	if err != nil {
-		return nil, err
-	}
-	return found, nil
+	return found, skipped, err
 }
 
 // putHeld is a put of a block that this node should have already.

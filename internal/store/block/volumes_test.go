@@ -186,7 +186,8 @@ func (n *testNode) openClaims(t testing.TB, mem *disk.Mem) {
 	if err := n.generationDisk.MkdirAll(n.store.Dir(), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	db, err := claimdb.Open(claimdb.Config{FS: mem, Dir: "/claims", Generation: disks.Single(n.store).Mirror(n.generationDisk, claimdb.GenerationFile),
+	n.generationFaults = disk.NewFailing(n.generationDisk, disk.Fault{})
+	db, err := claimdb.Open(claimdb.Config{FS: mem, Dir: "/claims", Generation: disks.Single(n.store).Mirror(n.generationFaults, claimdb.GenerationFile),
 		Scheduler: func() pebble.CompactionScheduler {
 			return pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 		}})
