@@ -249,7 +249,9 @@ func (p *planner) choose(planned, holders, voting []ids.Node) []ids.Node {
 		for len(out) > to {
 			worst := slices.MaxFunc(out, func(x, y ids.Node) int {
 				a, b := p.by[x], p.by[y]
-				return cmp.Or(rank(!a.Alive)-rank(!b.Alive), rank(a.Witness)-rank(b.Witness), p.crowd(a, out)-p.crowd(b, out), a.load-b.load, cmp.Compare(x, y))
+				// A planned node's load includes this volume, so loads alone would move the replica back and forth.
+				added := rank(!slices.Contains(planned, x)) - rank(!slices.Contains(planned, y))
+				return cmp.Or(rank(!a.Alive)-rank(!b.Alive), rank(a.Witness)-rank(b.Witness), p.crowd(a, out)-p.crowd(b, out), added, a.load-b.load, cmp.Compare(x, y))
 			})
 			out = slices.DeleteFunc(out, func(id ids.Node) bool { return id == worst })
 		}

@@ -71,6 +71,7 @@ func TestPlan(t *testing.T) {
 		{"recovered from an incoming replica", "4 5 6", list(1, 2, 3), list(1, 2, 4), list(4, 5, 6)},
 		{"the receiver is missed", "1 2 3 4!", list(1, 2, 3), list(1, 2, 4), list(1, 2, 3)},
 		{"a fifth node", "1 2 3 4 5", list(1, 2, 3), nil, list(1, 2, 3, 4, 5)},
+		{"a fifth node is down", "1 2 3 4 5-", list(1, 2, 3), nil, nil},
 		{"one of five leaves", "1L 2 3 4- 5", list(1, 2, 3, 4, 5), nil, list(2, 3, 5)},
 		{"a volume of a release", "1 2 3 4", nil, nil, list(1, 2, 3)},
 	} {
@@ -198,6 +199,32 @@ func TestPlanConverges(t *testing.T) {
 			if spread := w.check(t); domains == 0 && spread > 1 {
 				t.Fatalf("the loads differ by %d: %+v", spread, w)
 			}
+		}
+	})
+}
+
+// The moves also end while members are down.
+func TestPlanRestsDuringOutages(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		w := &world{}
+		add := func() { w.add(rapid.SampledFrom([]string{"", "", "a", "b"}).Draw(t, "domain")) }
+		for range rapid.IntRange(1, 6).Draw(t, "nodes") {
+			add()
+		}
+		for i := range rapid.IntRange(1, 8).Draw(t, "volumes") {
+			w.volumes = append(w.volumes, Volume{ID: ids.Volume(i), Voters: Place(w.members, w.volumes, list(1))})
+		}
+		for range 4 {
+			for range rapid.IntRange(0, 2).Draw(t, "joins") {
+				add()
+				w.members[len(w.members)-1].Witness = rapid.IntRange(0, 4).Draw(t, "witness") == 4
+			}
+			for i := range w.members {
+				m, state := &w.members[i], rapid.IntRange(0, 7).Draw(t, "state")
+				m.Alive, m.Missed, m.Leaving = state < 5 || state == 7, state == 6, state == 7
+			}
+			every, n := rapid.IntRange(1, 4).Draw(t, "pace"), 0
+			w.converge(t, func() bool { n++; return n%every == 0 })
 		}
 	})
 }
