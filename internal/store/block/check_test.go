@@ -81,6 +81,11 @@ func TestCheckDoesNotSaveAReleasedPiece(t *testing.T) {
 	defer checked()
 	n.generationFaults.Set(disk.Fault{At: 1, Do: func() { // the release is being made durable
 		check.Go(func() {
+			if found, err := n.piecesFor(t.Context(), 1, []ids.BlockName{name}); err != nil || found[0] != nil {
+				t.Errorf("the patient check found %v, %v", found, err)
+			}
+		})
+		check.Go(func() {
 			defer checked()
 			limited, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 			defer cancel()

@@ -106,8 +106,8 @@ func (c *Client) piecesFor(ctx context.Context, v ids.Volume, names []ids.BlockN
 		// A collection may have released those pieces. A claim before their drop would add one of claims.Unknown, which
 		// keeps them until all volumes have been asked.
 		if err = acquire(ctx, c.collector.dropping); err == nil {
-			<-c.collector.dropping
 			found, _, err = c.claimPieces(ctx, v, names, false)
+			<-c.collector.dropping
 		}
 	}
 	if err == nil && slices.ContainsFunc(found, func(kinds []erasure.Kind) bool { return kinds != nil }) {
