@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // controllers are those that Make enables.
@@ -58,24 +60,31 @@ func delegate(dir string) error {
 	if len(want) == 0 {
 		return nil
 	}
-	if !isRoot {
-		if err := evacuate(dir); err != nil {
-			return err
+	enable := func() (problems error) {
+		for _, c := range want { // one by one: cpu is refused while real-time threads run
+			err := Dir(dir).Write("cgroup.subtree_control", c)
+			if errors.Is(err, unix.EBUSY) {
+				return err
+			}
+			problems = errors.Join(problems, err)
 		}
+		return problems
 	}
-	var problems error
-	for _, c := range want { // one by one: cpu is refused while real-time threads run
-		problems = errors.Join(problems, Dir(dir).Write("cgroup.subtree_control", c))
+	if isRoot {
+		return enable()
 	}
-	return problems
+	return evacuate(dir, enable)
 }
 
-// evacuate moves the processes of dir into its child leaf.
-func evacuate(dir string) error {
+// evacuate moves the processes of dir into its child leaf, and calls whenEmpty. It starts over if that fails with
+// EBUSY: a process may have entered since, and the kernel does not list one whose last threads are still exiting.
+func evacuate(dir string, whenEmpty func() error) error {
 	for range evacuations {
 		pids := Dir(dir).Words("cgroup.procs")
 		if len(pids) == 0 {
-			return nil
+			if err := whenEmpty(); !errors.Is(err, unix.EBUSY) {
+				return err
+			}
 		}
 		if slices.Contains(pids, "0") { // of another PID namespace
 			break
