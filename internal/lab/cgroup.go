@@ -70,7 +70,7 @@ func makeCgroups(name, member string) ([]string, error) {
 	for _, h := range hs {
 		d := filepath.Join(h.Mount, "unum-lab", name, member)
 		if h.Unified && len(cgroupPids([]string{d})) == 0 {
-			_ = removeCgroup(d) // of the node's last boot: a group that has delegated controllers takes no process
+			_ = removeCgroups([]string{d}) // of the node's last boot: a group that has delegated controllers takes no process
 		}
 		if makeAll(d, 0o755) != nil {
 			continue
