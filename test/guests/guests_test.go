@@ -325,6 +325,7 @@ func (w *world) oneTimeFlag(t *testing.T) {
 // shutdownByHand: a daemon in a login session says that it is, keeps the unit from looping, and drains too.
 func (w *world) shutdownByHand(t *testing.T) {
 	w.beta.must(t, "unum down || true; /opt/unum up -d --wait 4m --log-file /dev/console", "without systemd's unit", "runs /usr/bin/unum, not /opt/unum")
+	w.beta.must(t, "systemctl reset-failed unum") // a unit that was stopped between two starts keeps its NRestarts
 	w.beta.expect(t, "systemctl start unum", 1)
 	w.beta.must(t, "systemctl show -p ActiveState,NRestarts unum", "ActiveState=failed", "NRestarts=0")
 	job := w.alpha.counter(t, w.beta, "hand")
