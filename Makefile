@@ -50,7 +50,7 @@ test-guests: build
 	deb=$$(packaging/build-deb bin) && failed=0 && for release in $(DEBIAN); do \
 	  echo "Debian $$release"; image=$(abspath $(GUESTS))/$$release; \
 	  test/guests/mkimage $$image $$release && \
-	  UNUM_DEB=$$deb UNUM_GUESTS=$$image UNUM_DEBIAN=$$release $(GO) test -v -count=1 -timeout 2h ./test/guests $(TESTFLAGS) || failed=1; \
+	  UNUM_TEST_REQUIRE=1 UNUM_DEB=$$deb UNUM_GUESTS=$$image UNUM_DEBIAN=$$release $(GO) test -v -count=1 -timeout 2h ./test/guests $(TESTFLAGS) || failed=1; \
 	done && exit $$failed
 
 # The quick tests of the concurrent packages under the race detector, which needs cgo.

@@ -20,7 +20,7 @@ func TestWatchOnStockKernel(t *testing.T) {
 	g.put(t, "../testdata/watch/compare.py", "/opt/compare.py")
 	libraries, _ := filepath.Glob("/usr/lib/*/libinotifytools.so.0")
 	if len(libraries) == 0 {
-		testenv.Missing(t, "inotify-tools is missing: scripts/deps full")
+		testenv.Missing(t, "inotify-tools is missing: scripts/deps guests")
 	}
 	g.put(t, "/usr/bin/inotifywait", "/usr/bin/inotifywait")
 	g.put(t, libraries[0], "/usr/lib/libinotifytools.so.0")
