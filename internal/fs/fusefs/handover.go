@@ -1,7 +1,6 @@
 package fusefs
 
 import (
-	"encoding/binary"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -48,9 +47,7 @@ func (m *Mount) keep() (*guard, error) {
 // Lasts reports whether the next process can take the mount over when this one has ended
 // without unmounting.
 func (m *Mount) Lasts() bool {
-	const hasResend = 1 << (39 - 32)
-	const flags2 = inHeaderSize + 16
-	return m.memory() != nil && len(m.initReq) >= flags2+4 && binary.NativeEndian.Uint32(m.initReq[flags2:])&hasResend != 0
+	return m.memory() != nil && m.features().Resends
 }
 
 // Leave is called before this process ends without unmounting. If nobody takes the mount

@@ -1,7 +1,6 @@
 package fusefs
 
 import (
-	"encoding/binary"
 	"errors"
 	"path/filepath"
 
@@ -10,8 +9,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 )
 
-// handshake answers INIT.
-func (m *Mount) handshake() error {
+// readInit reads the kernel's first request.
+func (m *Mount) readInit() error {
 	in := make([]byte, bufferSize)
 	for {
 		n, err := unix.Read(m.fd, in)
@@ -25,8 +24,15 @@ func (m *Mount) handshake() error {
 			return errs.E(errs.Corrupt, "mount", m.cfg.Dir, "the kernel's first request is not INIT")
 		}
 		m.initReq = append([]byte(nil), in[:n]...)
-		m.heard()
-		break
+		m.offered.Store(new(featuresOf(m.initReq)))
+		return nil
+	}
+}
+
+// handshake answers INIT.
+func (m *Mount) handshake() error {
+	if err := m.readInit(); err != nil {
+		return err
 	}
 	m.answer = m.greet(m.initReq)
 	if len(m.answer) == 0 {
@@ -49,16 +55,6 @@ func (m *Mount) greet(init []byte) []byte {
 	return out[:n]
 }
 
-// heard notes what the kernel speaks.
-func (m *Mount) heard() {
-	if len(m.initReq) >= inHeaderSize+8 {
-		m.speaks.Store(binary.NativeEndian.Uint32(m.initReq[inHeaderSize+4:]))
-	}
-}
-
-// spoken is the minor version of the protocol that the kernel speaks, 0 if it has not said so yet.
-func (m *Mount) spoken() uint32 { return m.speaks.Load() }
-
 // silencePoll has the kernel learn that files here are always ready, so that it
 // never sends POLL. Otherwise the first file of the mount that this process
 // itself put in its epoll set would send one from inside epoll_ctl, and the Go
@@ -78,29 +74,3 @@ func (m *Mount) silencePoll() {
 		m.log.Warn("this process must not use its own mount", "dir", m.cfg.Dir, "err", err)
 	}
 }
-
-// directMaps is the minor version of the kernel's protocol from which programs can map
-// what they have open past the kernel's pages (Linux 6.6).
-const directMaps = 39
-
-// MapsDirect reports whether a file that was opened Direct can be mapped.
-func (m *Mount) MapsDirect() bool { return m.spoken() >= directMaps }
-
-// directEmpties is the first minor version of the protocol whose kernels all invalidate the pages under a
-// direct write after it. Version 45 (Linux 6.18) includes kernels that do so only before the write.
-const directEmpties = 46
-
-// StalePages reports whether the kernel leaves an inode's cached pages as they
-// were when a handle opened Direct writes; the Tree must then empty them.
-func (m *Mount) StalePages() bool {
-	return m.spoken() < directEmpties
-}
-
-// writesPages is the minor version of the kernel's protocol from which mapped pages are
-// written back themselves, not as copies of which the kernel forgets that they are on
-// their way (Linux 6.16).
-const writesPages = 44
-
-// CopiesPages reports whether a page that was written back may arrive after
-// InvalidateInode has returned.
-func (m *Mount) CopiesPages() bool { return m.spoken() < writesPages }

@@ -30,9 +30,10 @@ type Mount struct {
 	limit   time.Duration // the guard's; 0: none
 	fd      int           // /dev/fuse; written before ready is closed
 	minor   uint32        // the mount's device, which names the connection; likewise
-	speaks  atomic.Uint32 // minor version of the kernel's protocol
 	initReq []byte        // the kernel's INIT: each worker's decoder is taught with it
 	answer  []byte        // and what it was told, by this process or an earlier one
+
+	offered atomic.Pointer[Features] // by the kernel's INIT; nil before
 
 	ctx     context.Context // ends when the connection does
 	slots   chan struct{}   // one token per request being carried out
@@ -113,7 +114,7 @@ func New(cfg Config) *Mount {
 		m.fd, m.minor = cfg.Keep.fuse, cfg.Keep.minor
 		m.notifying.open()
 		m.initReq, m.answer = cfg.Keep.Memory.init()
-		m.heard()
+		m.offered.Store(new(featuresOf(m.initReq)))
 	}
 	return m
 }

@@ -82,7 +82,7 @@ func (m *Mount) StorePages(ino ids.Inode, off uint64, parts [][]byte) error {
 }
 
 // expireOnly has the kernel keep a name, with all that is mounted or works below it, and ask
-// again before it uses it (Linux 6.2).
+// again before it uses it (Features.ExpiresNames).
 const expireOnly = 1
 
 // ExpireName ends the promise of a name. It waits for whoever changes or looks up names in
@@ -101,16 +101,6 @@ func (m *Mount) ExpireName(dir ids.Inode, name string) error {
 	}
 	return nil
 }
-
-// expiresNames is the minor version of the kernel's protocol from which names can be expired
-// (Linux 6.6, one of the first).
-const expiresNames = 39
-
-// ExpiresNames reports whether ExpireName works. Otherwise a name stays cached until its timeout.
-func (m *Mount) ExpiresNames() bool { return m.spoken() >= expiresNames }
-
-// TimesOutNames reports whether the kernel is known to lack that.
-func (m *Mount) TimesOutNames() bool { return m.spoken() != 0 && !m.ExpiresNames() }
 
 // absentName is a name that means something to this process only: see tryAbsence.
 const absentName = ".unum has no such file"
