@@ -26,6 +26,7 @@ import (
 	"github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/node/diskkey"
 	"github.com/unum-os/unum/internal/sys/daemon"
+	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // defaultLog is where a node in the background logs.
@@ -71,8 +72,11 @@ func fileFlag(cmd *cobra.Command, file *string) {
 }
 
 // check says what this machine lacks to be a node that stores, before anything is
-// made. The others need nothing but their directory.
+// made. The others need nothing but their directory and a supported kernel.
 func check(role state.Role) error {
+	if err := kernel.CheckRelease(kernel.Release()); err != nil {
+		return err
+	}
 	if role == state.RoleWitness || role == state.RoleClient {
 		return nil
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"os"
 	"os/exec"
 	"runtime"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/passwd"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 const (
@@ -62,8 +62,11 @@ func (r *request) execute(cmd *exec.Cmd) error {
 	if err := unix.Unshare(unix.CLONE_FS); err != nil {
 		return os.NewSyscallError("unshare", err)
 	}
-	unix.Umask(0o022)                                            // the daemon has none
-	unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC) // for any that the daemon has itself inherited
+	unix.Umask(0o022) // the daemon has none
+	// The daemon may itself have inherited descriptors.
+	if err := kernel.CloseOnExecFrom(3); err != nil {
+		return err
+	}
 	if err := cmd.Start(); err != nil {
 		return errs.Wrap(err, "run unum as", r.account.Name)
 	}

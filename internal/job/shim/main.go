@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/ringbuf"
+	"github.com/unum-os/unum/internal/sys/kernel"
 	"github.com/unum-os/unum/internal/sys/proctitle"
 )
 
@@ -29,7 +30,10 @@ func Main() {
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2,
 		unix.SIGPIPE, unix.SIGALRM, unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU)
 	proctitle.Set()
-	unix.CloseRange(linkFD, ^uint(0), unix.CLOSE_RANGE_CLOEXEC)
+	if err := kernel.CloseOnExecFrom(linkFD); err != nil { // a job must not get the link to the daemon
+		os.Stderr.WriteString("unum: " + err.Error() + "\n")
+		os.Exit(125)
+	}
 	if os.Getpid() != 1 {
 		os.Stderr.WriteString("unum: this internal command is started by the daemon; do not run it directly\n")
 		os.Exit(125)

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // Numbers are the process numbers that a job may take its own from. Files in the tree are
@@ -170,22 +172,6 @@ func lockNumbers(kind int16, first, length int) error {
 // before has left it as it was there.
 var numberLimit = 1 << 22
 
-// Limited reports whether each PID namespace has a limit of its own, kernel.pid_max: since
-// Linux 6.14. Before, to write it would change the machine's.
-var Limited = sync.OnceValue(func() bool {
-	var u unix.Utsname
-	if unix.Uname(&u) != nil {
-		return false
-	}
-	f := strings.SplitN(unix.ByteSliceToString(u.Release[:]), ".", 3)
-	if len(f) < 2 {
-		return false
-	}
-	major, _ := strconv.Atoi(f[0])
-	minor, _ := strconv.Atoi(strings.TrimRight(f[1], "-+abcdefghijklmnopqrstuvwxyz"))
-	return major > 6 || major == 6 && minor >= 14
-})
-
 // set has the next process get the number first, and none one from end on, where the kernel can do
 // that; first 0: the next number. The order is such that none gets another meanwhile.
 func (s *numbers) set(first, end int) {
@@ -202,7 +188,7 @@ func (s *numbers) set(first, end int) {
 }
 
 func (s *numbers) setLimit(end int) {
-	if !Limited() {
+	if !kernel.HasNamespacePIDMax() { // the write would change the machine's limit
 		return
 	}
 	fd, err := unix.Openat(int(s.procs.dir.Fd()), "sys/kernel/pid_max", unix.O_WRONLY|unix.O_CLOEXEC, 0)

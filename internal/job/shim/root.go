@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/rootfs/deps"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // maxTop bounds the names in a job's root directory: each is a mount.
@@ -103,7 +104,7 @@ func (sp *Spec) enter() error {
 	if err := r.Mounts.Attach(int(from.Fd()), top); err != nil {
 		return err
 	}
-	if err := errors.Join(unix.MountSetattr(top, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}), unix.Fchdir(top)); err != nil {
+	if err := errors.Join(kernel.MountSetattr(top, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}), unix.Fchdir(top)); err != nil {
 		return err
 	}
 	if err := unix.PivotRoot(".", "."); err != nil {
@@ -191,7 +192,7 @@ func graft(top int, name string, dir int, path string, flags uint, attrs uint64)
 		err = unix.Mknodat(top, name, unix.S_IFREG, 0)
 	}
 	if err == nil && attrs != 0 {
-		err = unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: attrs})
+		err = kernel.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: attrs})
 	}
 	if err != nil {
 		return err

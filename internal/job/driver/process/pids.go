@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -16,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/job/shim"
+	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // PIDs is the cluster's supply of pages of PIDs.
@@ -69,15 +71,23 @@ func (n *pidPool) open(path string) (err error) {
 	if n.file, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
 		return errs.Wrap(err, "open the PID allocation file", path)
 	}
-	why := ""
-	if n.below = highestPage(); n.below <= shim.OwnNumbers/shim.PageSize {
-		why = "kernel.pid_max is too low; run sysctl kernel.pid_max=4194304 and restart the node"
-	} else if _, err := os.Stat("/proc/sys/kernel/ns_last_pid"); err != nil {
-		why = "the kernel was built without CONFIG_CHECKPOINT_RESTORE"
+	n.below = highestPage()
+	if err := CheckPIDs(); err != nil {
+		// Without pages, the turn alone decides a job's first PID, so nodes must not count alike.
+		n.grant, n.turn = nil, rand.Uint32()
+		n.log.Warn("processes of different jobs on this node may have the same PID", "why", err)
 	}
-	if why != "" {
-		n.grant = nil
-		n.log.Warn("processes of different jobs on this node may have the same PID", "why", why)
+	return nil
+}
+
+// CheckPIDs returns why this machine cannot give jobs PIDs that are unique in the cluster, or nil.
+func CheckPIDs() error {
+	if highestPage() <= shim.OwnNumbers/shim.PageSize {
+		return errs.E(errs.NotSupported, "", "", "kernel.pid_max is too low").
+			WithRemedy("sysctl -w kernel.pid_max=4194304, add that setting to /etc/sysctl.d, and restart the node")
+	}
+	if _, err := os.Stat("/proc/sys/kernel/ns_last_pid"); err != nil {
+		return errs.E(errs.NotSupported, "", "", "the kernel was built without CONFIG_CHECKPOINT_RESTORE").WithRemedy("install a kernel with that option")
 	}
 	return nil
 }
@@ -246,7 +256,7 @@ func (n *pidPool) moreLocked(ctx context.Context, pages int) {
 // highestPage returns the end of the pages whose numbers this kernel gives.
 func highestPage() uint32 {
 	const all = 1 << 22 / shim.PageSize
-	if shim.Limited() {
+	if kernel.HasNamespacePIDMax() {
 		return all
 	}
 	b, err := os.ReadFile("/proc/sys/kernel/pid_max")

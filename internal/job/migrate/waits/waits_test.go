@@ -18,6 +18,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
+	"github.com/unum-os/unum/internal/sys/kernel"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 	"github.com/unum-os/unum/internal/sys/ptrace"
 )
@@ -44,7 +45,7 @@ func isolated(t *testing.T) bool {
 	testenv.CRIU(t, criu.Find)
 	if os.Getenv(isolatedEnv) != "" {
 		must(0, unix.Mount("proc", "/proc", "proc", 0, ""))
-		must(0, unix.CloseRange(3, 1<<20, unix.CLOSE_RANGE_CLOEXEC)) // those inherited from a shell could not be dumped
+		must(0, kernel.CloseOnExecFrom(3)) // those inherited from a shell could not be dumped
 		return true
 	}
 	t.Parallel()

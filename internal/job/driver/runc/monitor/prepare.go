@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/job/shim"
+	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // preparation collects what runc is to bind into the container.
@@ -58,7 +59,7 @@ func mountNew(kind, dir string, flags uintptr) error {
 }
 
 func restrict(dir string, attributes uint64) error {
-	if err := unix.MountSetattr(unix.AT_FDCWD, dir, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attributes}); err != nil {
+	if err := kernel.MountSetattr(unix.AT_FDCWD, dir, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attributes}); err != nil {
 		return &fs.PathError{Op: "restrict the mount", Path: dir, Err: err}
 	}
 	return nil
