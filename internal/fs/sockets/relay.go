@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -57,10 +58,11 @@ func relay(ctx context.Context, program *net.UnixConn, tunnel net.Conn, peer idm
 // send copies the program's data, and returns when the program has closed or the tunnel has failed.
 func send(tunnel io.Writer, program *net.UnixConn) error {
 	buf := make([]byte, headerSize+maxChunk)
+	read := readerOf(program)
 	for {
-		n, _, flags, _, err := program.ReadMsgUnix(buf[headerSize:], nil)
-		if flags&unix.MSG_CTRUNC != 0 { // the kernel has dropped them, and the data would be misread without them
-			return errDescriptors
+		n, err := read(buf[headerSize:])
+		if err == errDescriptors {
+			return err
 		}
 		if err != nil && !errors.Is(err, io.EOF) {
 			return nil
@@ -74,6 +76,46 @@ func send(tunnel io.Writer, program *net.UnixConn) error {
 			return nil
 		}
 	}
+}
+
+// readerOf returns a function that reads c up to the first message with descriptors, and then fails with errDescriptors.
+func readerOf(c *net.UnixConn) func([]byte) (int, error) {
+	raw, err := c.SyscallConn()
+	if err != nil || refusesDescriptors(raw) {
+		return c.Read
+	}
+	return func(b []byte) (n int, err error) {
+		closed := raw.Read(func(fd uintptr) bool {
+			n, err = readBeforeDescriptors(int(fd), b)
+			return err != unix.EAGAIN
+		})
+		return n, cmp.Or(closed, err)
+	}
+}
+
+func refusesDescriptors(raw syscall.RawConn) (yes bool) {
+	raw.Control(func(fd uintptr) {
+		passes, err := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PASSRIGHTS)
+		yes = err == nil && passes == 0
+	})
+	return yes
+}
+
+// readBeforeDescriptors reads from a non-blocking socket. The kernel joins a message with descriptors to the data before
+// it, and does not say where the message begins. So while one is queued, only a single byte is safe to read.
+func readBeforeDescriptors(fd int, b []byte) (int, error) {
+	n, _, flags, _, err := unix.Recvmsg(fd, b, nil, unix.MSG_PEEK)
+	if err != nil || n == 0 {
+		return 0, err
+	}
+	if flags&unix.MSG_CTRUNC != 0 {
+		n = 1
+	}
+	n, _, flags, _, err = unix.Recvmsg(fd, b[:n], nil, 0)
+	if flags&unix.MSG_CTRUNC != 0 { // the kernel has dropped them, and the message would be misread without them
+		return 0, errDescriptors
+	}
+	return max(n, 0), err
 }
 
 // awaitHangup waits until both directions of c are shut down, or c is closed.

@@ -139,6 +139,31 @@ func TestDescriptorsEndTheConnection(t *testing.T) {
 	}
 }
 
+func TestDataBeforeDescriptorsArrives(t *testing.T) {
+	for _, size := range []int{1, 100, maxChunk, maxChunk + 100} {
+		ends := socketPair()
+		before := bytes.Repeat([]byte("x"), size)
+		must(ends[0].Write(before))
+		if _, _, err := ends[0].WriteMsgUnix([]byte("here is a file"), unix.UnixRights(0), nil); err != nil {
+			t.Fatal(err)
+		}
+		var tunnel bytes.Buffer
+		if err := send(&tunnel, ends[1]); !errors.Is(err, errDescriptors) {
+			t.Errorf("send ended with %v", err)
+		}
+		var got []byte
+		for buf := make([]byte, maxChunk); tunnel.Len() > 0; {
+			chunk, _, err := readChunk(&tunnel, buf)
+			got = append(got, must(chunk, err)...)
+		}
+		if !bytes.Equal(got, before) {
+			t.Errorf("%d bytes were sent on, but %d preceded the descriptor", len(got), size)
+		}
+		ends[0].Close()
+		ends[1].Close()
+	}
+}
+
 func TestConnectAsUser(t *testing.T) {
 	testenv.Root(t, "to act as other users")
 	dir := must(os.MkdirTemp("", "sockets"))
