@@ -19,6 +19,9 @@ var canMark = sync.OnceValue(func() bool {
 	return errno == 0
 })
 
+// KeepsDeadlines reports whether a timeout survives a freeze on this kernel. Otherwise each freeze restarts it.
+func KeepsDeadlines() bool { return canMark() }
+
 // The kernel's own results for an interrupted call, which a program never sees. Each says when the call is repeated.
 const (
 	restartSys    = 512 // unless a handler without SA_RESTART runs
