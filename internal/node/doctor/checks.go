@@ -1,17 +1,13 @@
 package doctor
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -40,18 +36,6 @@ func (m *Machine) settings(context.Context) Finding {
 func (m *Machine) root(context.Context) Finding {
 	return Finding{Code: "root", Severity: Wanted, OK: os.Geteuid() == 0, Text: fmt.Sprintf("you are user %d", os.Geteuid()),
 		Effect: "you can use a node here but not start one, and some checks below are incomplete", Remedy: "sudo unum doctor"}
-}
-
-func release() string {
-	var u unix.Utsname
-	if err := unix.Uname(&u); err != nil {
-		return ""
-	}
-	return unix.ByteSliceToString(u.Release[:])
-}
-
-func (m *Machine) kernel(context.Context) Finding {
-	return Finding{Code: "kernel", Severity: Info, OK: release() != "", Text: "Linux " + release()}
 }
 
 func (m *Machine) fuse(context.Context) Finding {
@@ -86,70 +70,6 @@ func (m *Machine) timeout(context.Context) Finding {
 		f.Text = "the kernel sets a timeout on FUSE requests: " + strings.Join(set, ", ")
 	}
 	return f
-}
-
-// passthrough is since Linux 6.9, where it was built in.
-func (m *Machine) passthrough(context.Context) Finding {
-	f := Finding{Code: "fuse-passthrough", Severity: Info, Effect: "files in session volumes are read through the daemon, which is slower",
-		Remedy: "install Linux 6.9 or newer with CONFIG_FUSE_PASSTHROUGH=y"}
-	rel := release()
-	if !atLeast(rel, 6, 9) {
-		f.Text = "Linux " + rel + " has no FUSE passthrough, which was added in 6.9"
-		return f
-	}
-	switch v := kernelOption("CONFIG_FUSE_PASSTHROUGH", rel); v {
-	case "y":
-		f.OK, f.Text = true, "the kernel has FUSE passthrough"
-	case "":
-		f.Text = "cannot tell whether this kernel was built with FUSE passthrough: its configuration is not available"
-	default:
-		f.Text = "this kernel was built without FUSE passthrough"
-	}
-	return f
-}
-
-var number = regexp.MustCompile(`\d+`)
-
-// atLeast compares the first two numbers of a version.
-func atLeast(version string, major, minor int) bool {
-	n := number.FindAllString(version, 2)
-	if len(n) < 2 {
-		return false
-	}
-	a, aerr := strconv.Atoi(n[0])
-	b, berr := strconv.Atoi(n[1])
-	return aerr == nil && berr == nil && (a > major || a == major && b >= minor)
-}
-
-// kernelOption returns y, m, or n from the kernel's configuration; "" if none can
-// be read.
-func kernelOption(name, rel string) string {
-	for _, path := range []string{"/proc/config.gz", "/boot/config-" + rel, "/lib/modules/" + rel + "/config"} {
-		b, err := os.ReadFile(path)
-		if err != nil {
-			continue
-		}
-		if strings.HasSuffix(path, ".gz") {
-			z, err := gzip.NewReader(bytes.NewReader(b))
-			if err != nil {
-				continue
-			}
-			if b, err = io.ReadAll(io.LimitReader(z, 4<<20)); err != nil {
-				continue
-			}
-		}
-		return option(string(b), name)
-	}
-	return ""
-}
-
-func option(text, name string) string {
-	for line := range strings.Lines(text) {
-		if v, ok := strings.CutPrefix(strings.TrimSpace(line), name+"="); ok {
-			return v
-		}
-	}
-	return "n"
 }
 
 // tryLimit bounds a program that a check starts, which else might hang.

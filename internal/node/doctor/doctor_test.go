@@ -200,18 +200,6 @@ func TestWhatIsWrong(t *testing.T) {
 	}
 }
 
-func TestVersions(t *testing.T) {
-	for v, want := range map[string]bool{"6.9.0": true, "6.18.44-x": true, "7.0": true, "6.8.12": false, "5.10.0-9": false, "6": false, "": false, "99999999999999999999.1": false} {
-		if atLeast(v, 6, 9) != want {
-			t.Errorf("%s: %v", v, !want)
-		}
-	}
-	conf := "# CONFIG_A is not set\nCONFIG_FUSE_FS=m\nCONFIG_FUSE_PASSTHROUGH=y\n"
-	if option(conf, "CONFIG_FUSE_PASSTHROUGH") != "y" || option(conf, "CONFIG_FUSE_FS") != "m" || option(conf, "CONFIG_A") != "n" || option(conf, "CONFIG_FUSE") != "n" {
-		t.Error("options")
-	}
-}
-
 func TestCgroups(t *testing.T) {
 	v1 := ""
 	for _, c := range []string{"cpu,cpuacct", "memory", "pids", "freezer"} {

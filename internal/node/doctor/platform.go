@@ -2,7 +2,6 @@ package doctor
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"os/exec"
 	"runtime"
@@ -12,42 +11,6 @@ import (
 
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
-
-// kernelFeatures are what later kernels bring, and what their absence costs.
-var kernelFeatures = []struct {
-	code         string
-	major, minor int
-	severity     Severity
-	feature      string
-	effect       string
-}{
-	{"kernel-names", 6, 6, Wanted, "caches file names of /unum for seconds",
-		"scans of large trees are slower, other nodes may wait half a second for a directory that this one has just used, and jobs that use another node's files start slowly"},
-	{"kernel-restart", 6, 9, Wanted, "keeps /unum mounted while the daemon restarts",
-		"a restart, upgrade or crash of the daemon unmounts /unum: jobs that use it must move or are killed, and other programs there get errors"},
-	{"kernel-mappings", 6, 16, Info, "tracks the write-back of mapped pages",
-		"a page that a program wrote through a shared mapping can reach the file late, overwriting what another node has written since"},
-}
-
-func (m *Machine) kernelFeatures(context.Context) []Finding {
-	return kernelFindings(release(), osRelease())
-}
-
-func kernelFindings(rel string, dist distribution) (out []Finding) {
-	for _, k := range kernelFeatures {
-		version := fmt.Sprintf("Linux %d.%d", k.major, k.minor)
-		f := Finding{Code: k.code, Severity: k.severity, OK: atLeast(rel, k.major, k.minor), Text: "the kernel " + k.feature,
-			Effect: k.effect, Remedy: "install " + version + " or newer"}
-		if !f.OK {
-			f.Text = fmt.Sprintf("only %s or newer %s", version, k.feature)
-		}
-		if dist["ID"] == "debian" && dist["VERSION_ID"] == "12" && atLeast("6.12", k.major, k.minor) {
-			f.Remedy = "add bookworm-backports to apt's sources, then apt-get install -t bookworm-backports linux-image-" + runtime.GOARCH + ", and reboot"
-		}
-		out = append(out, f)
-	}
-	return out
-}
 
 func (m *Machine) processor(context.Context) Finding {
 	return Finding{Code: "processor", Severity: Info, OK: cpu.X86.HasAES || cpu.ARM64.HasAES,

@@ -1,35 +1,50 @@
 package doctor
 
 import (
-	"slices"
+	"errors"
+	"os"
 	"strings"
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 var bookworm = distribution{"ID": "debian", "VERSION_ID": "12"}
 
-func TestKernelCosts(t *testing.T) {
-	for rel, want := range map[string][]string{
-		"6.1.0-37-amd64":   {"kernel-names", "kernel-restart", "kernel-mappings"},
-		"6.8.0-31-generic": {"kernel-restart", "kernel-mappings"},
-		"6.12.48+deb13":    {"kernel-mappings"},
-		"7.0.1":            nil,
+// The probes decide the findings, whatever the release says.
+func TestKernelFindings(t *testing.T) {
+	debian12 := kernelFacts{release: "6.1.0-37-amd64", mountSetattr: true, keepsDeadlines: true, fuse: fusefs.Features{ExpiresNames: true, CopiesPages: true}}
+	for want, k := range map[string]kernelFacts{
+		"kernel-append-mappings fuse-passthrough kernel-mappings kernel-descriptors": debian12,
+		"kernel-mounts kernel-timeouts kernel-names kernel-append-mappings fuse-passthrough kernel-descriptors job-pids": {
+			release: "7.0.1", pidsErr: errors.New("too low\ntry: sysctl")},
+		"kernel-names kernel-append-mappings fuse-passthrough kernel-mappings": {
+			release: "5.10.0", mountSetattr: true, keepsDeadlines: true, passRights: true, fuseErr: os.ErrPermission},
 	} {
-		var lacks []string
-		for _, f := range kernelFindings(rel, bookworm) {
+		var failed []string
+		fs := k.findings(bookworm)
+		for _, f := range fs {
 			if !f.OK {
-				lacks = append(lacks, f.Code)
-			}
-			if backports := strings.Contains(f.Remedy, "bookworm-backports"); backports == (f.Code == "kernel-mappings") {
-				t.Errorf("%s: the backports have Linux 6.12, and the remedy is %q", f.Code, f.Remedy)
+				failed = append(failed, f.Code)
 			}
 		}
-		if !slices.Equal(lacks, want) {
-			t.Errorf("Linux %s lacks %v, want %v", rel, lacks, want)
+		if got := strings.Join(failed, " "); got != want || !Good(fs) {
+			t.Errorf("Linux %s fails %q, want %q; can run a node: %v", k.release, got, want, Good(fs))
 		}
+	}
+	for code, backports := range map[string]bool{"fuse-passthrough": true, "kernel-mappings": false} {
+		if f := find(t, debian12.findings(bookworm), code); strings.Contains(f.Remedy, "bookworm-backports") != backports {
+			t.Errorf("the backports have Linux 6.12, and the remedy for %s is %q", code, f.Remedy)
+		}
+	}
+}
+
+func TestOldKernelIsAnError(t *testing.T) {
+	fs := kernelFacts{release: "5.4.0-200-generic"}.findings(nil)
+	if f := find(t, fs, "kernel"); Good(fs) || !strings.Contains(f.Text, "5.10") || f.Remedy == "" {
+		t.Errorf("%+v", f)
 	}
 }
 
@@ -69,11 +84,5 @@ func TestMemoryControllerDisabled(t *testing.T) {
 		if memoryDisabled(c.cmdline, c.cgroups) != c.want {
 			t.Errorf("%+v", c)
 		}
-	}
-}
-
-func TestPassthroughNamesItsUse(t *testing.T) {
-	if f := new(Machine).passthrough(t.Context()); !strings.Contains(f.Effect, "session volumes") {
-		t.Errorf("%+v", f)
 	}
 }
