@@ -1,6 +1,9 @@
 // Package kerberos presents and checks Kerberos tickets.
 //
 // A request carries a challenge that names the cluster and the node, so a copy is useless anywhere else.
+//
+// The name in a ticket does not identify an account of Active Directory, which gives the computer OPS$ tickets in the
+// name "ops". Only the ticket's privilege attribute certificate (PAC) does, so a ticket needs one by default.
 package kerberos
 
 import (
@@ -33,6 +36,8 @@ const (
 	MaxMessage = 64 << 10
 	// challengeType is the type of the checksum that holds the challenge. Negative ones are for local use.
 	challengeType = -7400
+	// WithoutPACSetting is the cluster setting whose value "yes" stands for Service.AcceptWithoutPAC.
+	WithoutPACSetting = "settings/kerberos-without-pac"
 )
 
 // strong lists the encryption types that are accepted: those with AES.
@@ -48,7 +53,9 @@ func orMalformed(err *error, c errs.Class, what string) {
 // Service has the keys of one service principal.
 type Service struct {
 	Name, Realm string
-	keys        *keytab.Keytab
+	// AcceptWithoutPAC is for KDCs that issue no PACs. It is unsafe in Active Directory, where any client can decline its PAC.
+	AcceptWithoutPAC bool
+	keys             *keytab.Keytab
 }
 
 // Principal returns the name with the realm.
@@ -76,7 +83,7 @@ func ParseKeytab(b []byte) (s *Service, err error) {
 }
 
 // Verify returns the name of the user who made a request, and when the ticket ends. It accepts only users of the
-// service's own realm. Errors have class Unauthorized.
+// service's own realm, and no machine accounts. Errors have class Unauthorized.
 func (s *Service) Verify(request, challenge []byte) (user string, ends time.Time, err error) {
 	defer orMalformed(&err, errs.Unauthorized, "Kerberos request")
 	refuse := func(format string, args ...any) (string, time.Time, error) {
@@ -99,7 +106,25 @@ func (s *Service) Verify(request, challenge []byte) (user string, ends time.Time
 	case t.CRealm != s.Realm || len(t.CName.NameString) != 1:
 		return refuse("%s@%s is not a plain user of the realm %s", t.CName.PrincipalNameString(), t.CRealm, s.Realm)
 	}
-	return t.CName.NameString[0], t.EndTime, nil
+	user = t.CName.NameString[0]
+	pacs, err := findPACs(t.AuthorizationData)
+	if err != nil {
+		return refuse("%v", err)
+	}
+	if len(pacs) == 0 && !s.AcceptWithoutPAC {
+		return "", time.Time{}, errs.E(errs.Unauthorized, "", "", "the ticket has no PAC, so it could belong to a machine account").
+			WithRemedy("kinit --request-pac; if the KDC issues no PACs and is not Active Directory, an administrator can run unum record put %s yes", WithoutPACSetting)
+	}
+	key, _, err := s.keys.GetEncryptionKey(r.Ticket.SName, r.Ticket.Realm, r.Ticket.EncPart.KVNO, r.Ticket.EncPart.EType)
+	if err != nil {
+		return refuse("the ticket is not valid for %s: %v", s.Principal(), err)
+	}
+	for _, pac := range pacs {
+		if err := checkPAC(pac, key, user); err != nil {
+			return refuse("%v", err)
+		}
+	}
+	return user, t.EndTime, nil
 }
 
 // Request gets a ticket for a service principal with the caller's credential cache, and returns the request for Verify.

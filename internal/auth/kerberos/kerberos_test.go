@@ -1,11 +1,17 @@
 package kerberos
 
 import (
+	"errors"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/jcmturner/gofork/encoding/asn1"
+	"github.com/jcmturner/gokrb5/v8/asn1tools"
+	"github.com/jcmturner/gokrb5/v8/crypto"
+	"github.com/jcmturner/gokrb5/v8/iana/asnAppTag"
+	"github.com/jcmturner/gokrb5/v8/iana/keyusage"
 	"github.com/jcmturner/gokrb5/v8/keytab"
 	"github.com/jcmturner/gokrb5/v8/messages"
 	"github.com/jcmturner/gokrb5/v8/types"
@@ -25,19 +31,22 @@ func newService(t testing.TB, password string) *Service {
 }
 
 // issue does the work of a KDC and a client. The authenticator always claims the service's realm.
-func issue(t testing.TB, s *Service, user, realm string, ends time.Time, challenge string) []byte {
+func issue(t testing.TB, s *Service, user, realm string, ends time.Time, challenge string, pacs ...[]byte) []byte {
 	name, began := types.NewPrincipalName(1, user), time.Now().Add(-2*time.Hour).UTC()
 	ticket, key, err := messages.NewTicket(name, realm, types.NewPrincipalName(1, s.Name), s.Realm, types.NewKrbFlags(), s.keys, strong[1], 1, began, began, ends, ends)
-	request, failed := present(ticket, key, name, []byte(challenge))
-	if err != nil || failed != nil {
-		t.Fatal(err, failed)
+	if err = errors.Join(err, ticket.Decrypt(keyOf(s))); err != nil {
+		t.Fatal(err)
 	}
-	return request
+	part := ticket.DecryptedEncPart
+	part.AuthorizationData, ticket.DecryptedEncPart = authorizationData(pacs), messages.EncTicketPart{}
+	plain := asn1tools.AddASNAppTag(must(asn1.Marshal(part)), asnAppTag.EncTicketPart)
+	ticket.EncPart = must(crypto.GetEncryptedData(plain, keyOf(s), keyusage.KDC_REP_TICKET, 1))
+	return must(present(ticket, key, name, []byte(challenge)))
 }
 
 func TestVerify(t *testing.T) {
 	s, later := newService(t, "right"), time.Now().Add(time.Hour).Truncate(time.Second).UTC()
-	if user, ends, err := s.Verify(issue(t, s, "ana", "LAB", later, "n4"), []byte("n4")); user != "ana" || !ends.Equal(later) {
+	if user, ends, err := s.Verify(issue(t, s, "ana", "LAB", later, "n4", signedPAC(keyOf(s), nil)), []byte("n4")); user != "ana" || !ends.Equal(later) {
 		t.Fatal(user, ends, err)
 	}
 	for words, request := range map[string][]byte{

@@ -181,6 +181,11 @@ func (s *Service) checkTicket(ctx context.Context, set *settings, audience strin
 	if err != nil {
 		return r, err
 	}
+	withoutPAC, err := s.cfg.State.View().Get(kerberos.WithoutPACSetting)
+	if err != nil && !errs.Has(err, errs.NotFound) {
+		return r, err
+	}
+	service.AcceptWithoutPAC = strings.TrimSpace(string(withoutPAC.Value)) == "yes"
 	var name string
 	if name, r.Until, err = service.Verify(request, []byte(audience)); err != nil {
 		return r, err
