@@ -79,6 +79,28 @@ func TestReproducible(t *testing.T) {
 	}
 }
 
+// TestOtherPackagesLeaveTheNodeAlone checks that no removal of another package removes Unum, and that needrestart gets its rule.
+func TestOtherPackagesLeaveTheNodeAlone(t *testing.T) {
+	deb := shared(t)
+	query := func(args ...string) string {
+		out, err := exec.Command("dpkg-deb", args...).Output()
+		if err != nil {
+			t.Fatal(args, err)
+		}
+		return strings.TrimSpace(string(out))
+	}
+	if got := query("--field", deb, "Depends", "Pre-Depends"); got != "" {
+		t.Errorf("the package has dependencies: %s", got)
+	}
+	if got := query("--field", deb, "Recommends"); !strings.Contains(got, "runc") {
+		t.Errorf("the package recommends only %s", got)
+	}
+	const conffiles = "/etc/logrotate.d/unum\n/etc/needrestart/conf.d/unum.conf\n/etc/unum/unum.toml"
+	if got := query("--info", deb, "conffiles"); got != conffiles {
+		t.Errorf("the conffiles are\n%s\nwant\n%s", got, conffiles)
+	}
+}
+
 // TestUnitFile lets systemd judge the units.
 func TestUnitFile(t *testing.T) {
 	testenv.Program(t, "systemd-analyze")

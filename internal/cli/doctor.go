@@ -125,8 +125,9 @@ func doctorCommand() *cobra.Command {
 cannot run without the items marked as needed. Items marked as wanted affect only some features.
 
 --fix applies the safe fixes: it loads the FUSE module, mounts cgroups, installs the Debian
-packages that containers and the lab need, fetches a private copy of CRIU from Debian, creates directories and
-excludes /unum from updatedb. It prints each step first, and checks everything again afterwards.
+packages that containers and the lab need, fetches a private copy of CRIU from Debian, creates directories,
+excludes /unum from updatedb and keeps needrestart from restarting the daemon. It prints each step first, and checks
+everything again afterwards.
 
 The exit code is 1 if a needed item is missing or the running daemon is unhealthy, otherwise 0.`,
 		Example: "  unum doctor\n  unum doctor --json\n  sudo unum doctor --fix",

@@ -85,7 +85,7 @@ func (w *world) install(t *testing.T) {
 				g.put(t, deb, "unum.deb")
 				g.put(t, "../../bin/unum", "/opt/unum")
 				g.must(t, "chmod +x /opt/unum; dpkg --force-unsafe-io -i unum.deb; test -f /usr/share/doc/unum/docs/operations/install.md; uname -r; stat -fc %T /sys/fs/cgroup", "\n"+debian.kernel, "cgroup2fs")
-				g.must(t, "systemctl is-active apparmor; dpkg-query -W -f '${Depends}' unum", "runc")
+				g.must(t, "systemctl is-active apparmor; dpkg-query -W -f '${Recommends}' unum", "runc")
 				if debian.ufw {
 					g.enableFirewall(t)
 				}
