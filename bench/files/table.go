@@ -29,6 +29,11 @@ func ofRivals(least float64) goal {
 	return goal{"unum", []string{"moosefs", "gluster"}, "%.2f of the faster rival", least}
 }
 
+// ofGluster is the goal of a workload that syncs. MooseFS is no baseline there, because it replies before it syncs.
+func ofGluster(least float64) goal {
+	return goal{"unum", []string{"gluster"}, "%.2f of GlusterFS", least}
+}
+
 func ofRelease(least float64) goal {
 	return goal{"unum", []string{"release"}, "%.2f of release 0.2", least}
 }
@@ -61,9 +66,9 @@ var rows = []row{
 	{"list-idle", "`ls -lR` after ten idle seconds", per(1), []goal{ofRelease(1.5)}},
 	{"status-idle", "`git status` after ten idle seconds", per(1), []goal{ofRelease(1.5)}},
 	{"read", "Open and read 4 KiB, warm", per(files), []goal{ofExt4(0.2)}},
-	{"synced", "Write 4 KiB and sync", per(syncedWrites), []goal{ofRivals(1)}},
-	{"sqlite", "SQLite transaction of one row", per(transactions), []goal{ofRivals(1.2)}},
-	{"pgbench", "`pgbench` transaction, one client", per(1), []goal{ofRivals(1)}},
+	{"synced", "Write 4 KiB and sync", per(syncedWrites), []goal{ofGluster(1)}},
+	{"sqlite", "SQLite transaction of one row", per(transactions), []goal{ofGluster(1.2)}},
+	{"pgbench", "`pgbench` transaction, one client", per(1), []goal{ofGluster(1)}},
 	{"write", "Write 256 MiB and sync", per(1), []goal{ofExt4(0.12)}},
 	{"read-fresh", "Read 256 MiB just written", per(1), []goal{ofRivals(1)}},
 	{"read-large", "Read 256 MiB again", per(1), []goal{ofExt4(0.5)}},

@@ -10,22 +10,26 @@ func TestTable(t *testing.T) {
 	err := table(strings.NewReader(`synced unum 0.2
 synced unum 9
 synced unum 0.4
-synced moosefs 0.8
+synced moosefs 0.1
 synced gluster 0.2
 sqlite unum 1
 sqlite moosefs 2
+read-fresh unum 1
+read-fresh moosefs 2
+read-fresh gluster 3
 requests unum 0
 memory unum 301
 `), &out)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if rows := strings.Count(out.String(), "\n") - 2; rows != 4 {
-		t.Errorf("%d rows for 4 workloads", rows)
+	if rows := strings.Count(out.String(), "\n") - 2; rows != 5 {
+		t.Errorf("%d rows for 5 workloads", rows)
 	}
 	for _, want := range []string{
-		"|Write 4 KiB and sync|||4 ms|1 ms||2 ms||**0.50 of the faster rival (1)**|1 ms to 45 ms|",
+		"|Write 4 KiB and sync|||500 µs|1 ms||2 ms||**0.50 of GlusterFS (1)**|1 ms to 45 ms|",
 		"|SQLite transaction of one row|||20 ms|||10 ms||not measured|",
+		"|2.00 of the faster rival (1)|",
 		"|0.00||(at most 0.01)|",
 		"|301 MiB||**(at most 300 MiB)**|",
 	} {
