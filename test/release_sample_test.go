@@ -18,6 +18,12 @@ func TestStoredCluster(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	needRoot(t)
 	t.Parallel()
+	for _, commit := range []string{thirdRelease, latestRelease} {
+		t.Run(commit, func(t *testing.T) { openStoredCluster(t, commit) })
+	}
+}
+
+func openStoredCluster(t *testing.T, commit string) {
 	for _, program := range []string{"curl", "nfs-cat", "python3"} {
 		testenv.Program(t, program)
 	}
@@ -28,7 +34,7 @@ func TestStoredCluster(t *testing.T) {
 	c := up(t, 1)
 	c.lab("add", "--count", "4", "--no-join")
 	c.lab("kill", "n1")
-	begin := fmt.Sprintf("set -e; cd %s; . ../machine.sh; ", filepath.Join(dir, "74940c2"))
+	begin := fmt.Sprintf("set -e; cd %s; . ../machine.sh; ", filepath.Join(dir, commit))
 	want := func(node, script, want string) {
 		t.Helper()
 		if got := strings.TrimSpace(c.must(node, begin+script)); got != want {
@@ -62,7 +68,10 @@ func TestStoredCluster(t *testing.T) {
 		return
 	}
 	await(laptop, "unum offline sync")
-	want("n3", "describe /unum/work | diff laptop.txt -", "")
+	// On reconnecting, files that were written offline get the present time, if their release has recorded that they were.
+	const withoutWriteTimes = `sed -E '/(edited|large) f /s/ [0-9.]+ $//'`
+	want("n3", withoutWriteTimes+" laptop.txt >synced.txt; describe /unum/work | "+withoutWriteTimes+" | diff synced.txt -", "")
+	want("n3", "describe /unum/work", strings.TrimSpace(c.must(laptop, begin+"describe /unum/work")))
 
 	want("n2", "unum logs 1", "old output")
 	want("n2", "unum release 2 >/dev/null; unum wait 5 >/dev/null; cat /unum/batch/all.out", "task 1\ntask 2")

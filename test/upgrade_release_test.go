@@ -12,7 +12,8 @@ import (
 const (
 	firstRelease  = "091ccdd"
 	secondRelease = "0502f17"
-	latestRelease = "74940c2"
+	thirdRelease  = "74940c2"
+	latestRelease = "ddcf60e5"
 )
 
 // release returns a release's binary. It may have to compile it, so call it before t.Parallel.

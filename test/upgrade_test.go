@@ -160,6 +160,11 @@ func TestUpgradeFromLatestRelease(t *testing.T) {
 	upgradeUnderLoad(t, latestRelease)
 }
 
+func TestUpgradeFromThirdRelease(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
+	upgradeUnderLoad(t, thirdRelease)
+}
+
 func TestUpgradeUnderLoad(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	upgradeUnderLoad(t, secondRelease)
