@@ -31,6 +31,8 @@ func TestDeps(t *testing.T) {
 		{name: "no CRIU, no network", args: "test", has: "all", uid: "0", noCRIU: true, broken: true, want: "CRIU rclone", ok: true},
 		{name: "no CRIU, no network, in CI", args: "test", require: "1", uid: "0", noCRIU: true, broken: true, want: "CRIU", not: "rclone"},
 		{name: "no CRIU, a user", args: "test", has: "all", uid: "1000", noCRIU: true, not: "CRIU", ok: true},
+		{name: "for other kernels", args: "kernels", uid: "0", noCRIU: true, want: "CRIU qemu-system-x86 kmod busybox-static debian-archive-keyring", not: "rclone", ok: true},
+		{name: "for other kernels, no network", args: "kernels", has: "all", uid: "0", broken: true, want: "kmod"},
 		{name: "a user, to build", uid: "1000", not: "iproute2"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
