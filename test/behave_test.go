@@ -21,6 +21,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/slowdown"
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
@@ -251,7 +252,7 @@ func tryUnlessHanging(known []difference, name, dir string, f func(*place)) verd
 	start, began, done := time.Now(), make(chan *place, 1), make(chan verdict, 1)
 	go func() { done <- tryExpecting(known, name, dir, func(p *place) { began <- p; f(p) }) }()
 	var p *place
-	for last := start; time.Since(last) < behaveLimit && time.Since(start) < hangLimit; {
+	for last := start; time.Since(last) < slowdown.Timeout(behaveLimit) && time.Since(start) < slowdown.Timeout(hangLimit); {
 		select {
 		case v := <-done:
 			v.Took = time.Since(start)

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/slowdown"
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
@@ -101,7 +102,7 @@ func (c *cluster) unum(limit time.Duration, args ...string) (out, errOut string,
 }
 
 func (c *cluster) unumWith(env []string, limit time.Duration, args ...string) (out, errOut string, code int) {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	ctx, cancel := context.WithTimeout(context.Background(), slowdown.Timeout(limit))
 	defer cancel()
 	cmd := c.command(ctx, args...)
 	cmd.Env = append(cmd.Env, env...)

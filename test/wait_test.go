@@ -3,11 +3,14 @@ package test
 import (
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/slowdown"
 )
 
 // holds polls a condition until it is true or the limit has passed. The pause grows with
 // the wait: most conditions start a process in a node, and the nodes need the processors.
 func holds(limit time.Duration, ok func() bool) bool {
+	limit = slowdown.Timeout(limit)
 	for began := time.Now(); !ok(); {
 		waited := time.Since(began)
 		if waited > limit {
@@ -22,6 +25,6 @@ func holds(limit time.Duration, ok func() bool) bool {
 func until(t *testing.T, what string, limit time.Duration, ok func() bool) {
 	t.Helper()
 	if !holds(limit, ok) {
-		t.Fatalf("not within %v: %s", limit, what)
+		t.Fatalf("not within %v: %s", slowdown.Timeout(limit), what)
 	}
 }

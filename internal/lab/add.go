@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/slowdown"
 )
 
 // AddOptions say which nodes are to be added to a lab.
@@ -44,7 +45,7 @@ func (l *Lab) Add(ctx context.Context, o AddOptions) ([]string, error) {
 		return nil, errs.E(errs.Invalid, "lab add", string(o.Kind), "want %s, %s, %s or %s", Store, Guest, Witness, Client)
 	}
 	if o.Timeout == 0 {
-		o.Timeout = defaultTimeout
+		o.Timeout = slowdown.Timeout(defaultTimeout)
 	}
 	if err := preflight(); err != nil {
 		return nil, err

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/slowdown"
 )
 
 // initSpec tells a new init what to be. It travels in its environment.
@@ -130,7 +131,7 @@ func (s *state) spawn(spec initSpec, flags uintptr, sock *net.UnixListener) (*bo
 
 // proceed lets the init go on and waits until it is ready.
 func (b *booting) proceed(ctx context.Context) error {
-	deadline := time.Now().Add(bootTimeout)
+	deadline := time.Now().Add(slowdown.Timeout(bootTimeout))
 	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
 		deadline = d
 	}

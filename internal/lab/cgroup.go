@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/slowdown"
 	"github.com/unum-os/unum/internal/sys/cgroup"
 )
 
@@ -133,7 +134,7 @@ const stuckAfter = 300 * time.Millisecond
 // (cgroup.kill), and waits until none is left.
 func killCgroups(dirs []string) error {
 	start := time.Now()
-	deadline, stuck := start.Add(goneTimeout), start.Add(stuckAfter)
+	deadline, stuck := start.Add(slowdown.Timeout(goneTimeout)), start.Add(stuckAfter)
 	for {
 		for _, d := range dirs {
 			_ = cgroup.Dir(d).Write("cgroup.kill", "1")
@@ -158,7 +159,7 @@ func killCgroups(dirs []string) error {
 
 // removeCgroups removes dirs and all below them. They must have no process.
 func removeCgroups(dirs []string) error {
-	deadline := time.Now().Add(goneTimeout)
+	deadline := time.Now().Add(slowdown.Timeout(goneTimeout))
 	for _, d := range dirs {
 		for {
 			err := removeCgroup(d)

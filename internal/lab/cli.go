@@ -16,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/slowdown"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
@@ -220,7 +221,7 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 	c.Flags().Var(&cfg.Patience, "patience", "set the cluster's patience, as unum patience does; with 0, outages cause errors within seconds")
 	c.Flags().StringVar(&cfg.Lend, "lend", "", "make "+workstation+" a workstation that lends itself by this `RULE`, such as idle=30s")
 	c.Flags().StringVar(&cfg.Resources, "resources", "", "what each node offers to the queue, as a `LIST` such as cpus=8,mem=2GiB,gpu=2")
-	c.Flags().Var(units.DurationFlag(&cfg.Timeout, defaultTimeout), "timeout", "give up and clean up after this time")
+	c.Flags().Var(units.DurationFlag(&cfg.Timeout, slowdown.Timeout(defaultTimeout)), "timeout", "give up and clean up after this time")
 	c.Flags().BoolVar(&cfg.PrivateTmp, "private-tmp", false, "give each node its own /tmp, in memory, instead of the host's")
 	c.Flags().BoolVar(&cfg.Keep, "keep", false, "on failure, keep the lab for inspection")
 	c.Flags().StringArrayVar(&roots, "root", nil, "give a node a root directory, as `NODE=DIR`, which is not modified; may be repeated")

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/slowdown"
 	"github.com/unum-os/unum/internal/base/units"
 )
 
@@ -307,7 +308,7 @@ func addCommand(open opener) *cobra.Command {
 	f.BoolVar(&o.Parallel, "parallel", false, "join all nodes at once; their node IDs are then assigned in arbitrary order")
 	f.BoolVar(&o.NoJoin, "no-join", false, "only power the machines on, so that you can run unum join there yourself")
 	f.BoolVar(&o.NoWait, "no-wait", false, "do not wait until the new nodes are healthy")
-	f.Var(units.DurationFlag(&o.Timeout, defaultTimeout), "timeout", "give up after this time")
+	f.Var(units.DurationFlag(&o.Timeout, slowdown.Timeout(defaultTimeout)), "timeout", "give up after this time")
 	return c
 }
 

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/slowdown"
 )
 
 const (
@@ -178,7 +179,7 @@ func dropLoops(before []string) {
 
 // waitLoops returns when no loop device is backed by a file below dir.
 func waitLoops(dir string) error {
-	deadline := time.Now().Add(goneTimeout)
+	deadline := time.Now().Add(slowdown.Timeout(goneTimeout))
 	for {
 		devs, err := loopsBelow(dir)
 		if err != nil || len(devs) == 0 {

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/slowdown"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -92,7 +93,7 @@ func (s *state) powerLoss(ctx context.Context, nodes []*nodeState) error {
 // freeze makes all processes of n stand still: its init first, so that it starts
 // nothing more. Class Timeout: one goes on, and may see the disk die.
 func (s *state) freeze(n *nodeState) error {
-	deadline := time.Now().Add(goneTimeout)
+	deadline := time.Now().Add(slowdown.Timeout(goneTimeout))
 	stop(n.Proc.Pid, deadline)
 	dirs, err := cgroupDirs(s.Name, n.Name)
 	if err != nil {
@@ -117,7 +118,7 @@ func killAndWait(p procID) error {
 	if p.alive() {
 		_ = unix.Kill(p.Pid, unix.SIGKILL)
 	}
-	deadline := time.Now().Add(goneTimeout)
+	deadline := time.Now().Add(slowdown.Timeout(goneTimeout))
 	for p.alive() {
 		if time.Now().After(deadline) {
 			return errs.E(errs.Timeout, "lab: kill", strconv.Itoa(p.Pid), "the process did not exit")

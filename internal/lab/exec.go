@@ -17,6 +17,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/slowdown"
 )
 
 // ExecOptions say what to run and where its input and output go. Files are
@@ -371,7 +372,7 @@ func (l *Lab) ask(ctx context.Context, node string, req request, fds []int) (ans
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	if err := c.SetDeadline(time.Now().Add(askTime)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(slowdown.Timeout(askTime))); err != nil {
 		return answer{}, errs.Wrap(err, "lab", node)
 	}
 	var a answer

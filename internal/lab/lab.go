@@ -16,6 +16,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/patience"
+	"github.com/unum-os/unum/internal/base/slowdown"
 	"github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/sched/lend"
 	"github.com/unum-os/unum/internal/store/disks"
@@ -201,7 +202,7 @@ func (c *Config) fill() error {
 		return errs.E(errs.Invalid, "lab up", c.Dir, "this directory is for the labs' sockets; choose another")
 	}
 	if c.Timeout == 0 {
-		c.Timeout = defaultTimeout
+		c.Timeout = slowdown.Timeout(defaultTimeout)
 	}
 	if c.Progress == nil {
 		c.Progress = io.Discard
@@ -309,7 +310,7 @@ func (l *Lab) inviteTo(ctx context.Context, s *state, site int, nodes []Node) er
 		}
 		from, failed = n, nil
 		if l.hooks.Token != nil {
-			one, cancel := context.WithTimeout(ctx, tokenTimeout)
+			one, cancel := context.WithTimeout(ctx, slowdown.Timeout(tokenTimeout))
 			token, failed = l.hooks.Token(one, l, n.Name)
 			cancel()
 		}

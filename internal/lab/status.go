@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/slowdown"
 	"github.com/unum-os/unum/internal/base/table"
 )
 
@@ -123,12 +124,12 @@ func (l *Lab) nodeStatus(ctx context.Context, s *state, n *nodeState) NodeStatus
 		return ns
 	}
 	if l.hooks.Healthy != nil {
-		ctx, cancel := context.WithTimeout(ctx, healthTime)
+		ctx, cancel := context.WithTimeout(ctx, slowdown.Timeout(healthTime))
 		defer cancel()
 		if err := l.hooks.Healthy(ctx, l, s.info(n)); err != nil {
 			ns.Why = err.Error()
 			if errs.Has(err, errs.Interrupted) {
-				ns.Why = fmt.Sprintf("no answer within %v", healthTime)
+				ns.Why = fmt.Sprintf("no answer within %v", slowdown.Timeout(healthTime))
 			}
 			return ns
 		}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/slowdown"
 )
 
 // Up makes a lab and returns when every node is healthy. If it fails or ctx ends
@@ -206,7 +207,7 @@ func (l *Lab) waitHealthy(ctx context.Context, n Node) error {
 			if l.hooks.Healthy == nil {
 				return nil
 			}
-			one, cancel := context.WithTimeout(ctx, askTime)
+			one, cancel := context.WithTimeout(ctx, slowdown.Timeout(askTime))
 			err = l.hooks.Healthy(one, l, n)
 			cancel()
 			if err == nil {
@@ -250,7 +251,7 @@ func (l *Lab) Start(ctx context.Context, nodes ...string) error {
 }
 
 func (l *Lab) start(ctx context.Context, nodes []string, wait bool) error {
-	ctx, cancel := context.WithTimeout(ctx, defaultTimeout)
+	ctx, cancel := context.WithTimeout(ctx, slowdown.Timeout(defaultTimeout))
 	defer cancel()
 	err := l.change(ctx, func(s *state) error {
 		if err := s.whole("lab start"); err != nil {
@@ -291,7 +292,7 @@ func (l *Lab) start(ctx context.Context, nodes []string, wait bool) error {
 // then waits as Start does. progress, if not nil, has a line for each step, with the
 // time since the daemons were killed.
 func (l *Lab) Restart(ctx context.Context, progress io.Writer, nodes ...string) error {
-	ctx, cancel := context.WithTimeout(ctx, defaultTimeout)
+	ctx, cancel := context.WithTimeout(ctx, slowdown.Timeout(defaultTimeout))
 	defer cancel()
 	if progress == nil {
 		progress = io.Discard

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/slowdown"
 )
 
 // Missing ends a test because the machine lacks what the text says.
@@ -61,6 +63,7 @@ func Await(t testing.TB, what string, ok func() bool) {
 // AwaitWithin is Await for a condition that depends on a slow timer of the product.
 func AwaitWithin(t testing.TB, limit time.Duration, what string, ok func() bool) {
 	t.Helper()
+	limit = slowdown.Timeout(limit)
 	for end := time.Now().Add(limit); !ok(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("not within %v: %s", limit, what)
