@@ -33,11 +33,11 @@ func (n *Node) openBlocks(undo *cleanup) (err error) {
 		Placement: f.layout.Map, Holders: n.catalog.Holders, Alive: n.gossip.IsAlive, Witnessed: f.layout.Witnessed,
 		DeadFor: func(p ids.Node) time.Duration { ago, _ := n.tracker.Silence(p); return ago },
 		Claims:  f.claims, Volumes: f.refs, Changes: f.refs.Applied,
-		Recovering: n.recovery.Unfinished,
-		Votes:      func() int { return len(f.layout.Voters()) },
-		Leaving:    func() bool { return f.layout.Unseated() != nil },
-		Kept:       func(yield func(ids.BlockName) bool) error { return f.lostChanges.Pinned(yield) },
-		Packed:     func(v ids.Volume) bool { return n.catalog.Settings(v).Compressed }})
+		Recovering: n.recovery.Unfinished, Hold: n.replicas.Contradiction,
+		Votes:   func() int { return len(f.layout.Voters()) },
+		Leaving: func() bool { return f.layout.Unseated() != nil },
+		Kept:    func(yield func(ids.BlockName) bool) error { return f.lostChanges.Pinned(yield) },
+		Packed:  func(v ids.Volume) bool { return n.catalog.Settings(v).Compressed }})
 	// A leaving node may have been dropped from its groups while it was off. It accepts no blocks until the
 	// leaders have answered, about a second later (Leaver.CheckSeat). Writers retry for longer than that.
 	if m, err := n.state.View().Member(n.id); err == nil && m.State == state.Leaving {

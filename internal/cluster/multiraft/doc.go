@@ -49,6 +49,8 @@
 //     voter only when it has every entry that a witness may lack.
 //   - Nothing is written for a dropped group once an applier has erased it. A marker in the log lets
 //     a restart finish the erasure.
+//   - A replica whose committed entries a leader has contradicted accepts no entries and no snapshot,
+//     also after a restart, until ClearContradictions.
 //   - A full replica never accepts a bare snapshot, and a witness never accepts, stores or sends
 //     state. A directory never changes between the two roles.
 //

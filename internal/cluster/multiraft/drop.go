@@ -47,6 +47,7 @@ func (h *Host) erase(g ids.Group) error {
 			return dbErr(err, "drop", fmt.Sprintf("group %d", g))
 		}
 	}
+	h.contradictions.set(g, contradiction{})
 	return nil
 }
 

@@ -56,7 +56,7 @@ type Status struct {
 	Joint           bool                  // a change of voters is under way, or on a leader, a majority of them may not know it
 	Progress        map[ids.Node]Progress // of a leader; some ticks old
 	Witness         bool                  // this replica is a witness: as a leader it serves nobody, and hands over
-	Contradicts     ids.Node              // who has other entries committed than this replica, since the start; 0: nobody
+	Contradicts     ids.Node              // a peer that has committed other entries than this replica; 0: none
 	Sole            clock.Instant         // of a leader: see Group.Sole
 	Needs           []ids.Node            // of a witness that leads and cannot hand over: one of these must come back
 }
@@ -408,6 +408,7 @@ func (g *Group) Status() Status {
 func (g *Group) statusLocked() Status {
 	st := g.st
 	st.Commit, st.Applied = g.commit, g.applied.Load()
+	st.Contradicts = g.h.contradictions.get(g.id).peer
 	st.Witness, st.Needs = g.h.cfg.Witness, slices.Clone(g.st.Needs)
 	if st.Progress != nil {
 		st.Progress = make(map[ids.Node]Progress, len(g.st.Progress))

@@ -135,6 +135,7 @@ type Host struct {
 	trims            chan trim
 	sending, filling chan struct{} // tokens for snapshots out and in
 	snapSeq          atomic.Uint64
+	contradictions   contradictions
 
 	failed  chan struct{} // closed by the first fail
 	stopped chan struct{} // closed when Run has ended, or the host was closed without
@@ -186,6 +187,7 @@ func New(cfg Config) (*Host, error) {
 		sending: make(chan struct{}, snapshotsOut), filling: make(chan struct{}, snapshotsIn),
 		failed: make(chan struct{}), stopped: make(chan struct{}),
 		disk: map[ids.Group]bool{}, groups: map[ids.Group]*Group{}, tails: tails{logs: map[*groupLog]bool{}},
+		contradictions: contradictions{byGroup: map[ids.Group]contradiction{}},
 	}
 	var n [8]byte
 	if cfg.Rand == nil {
@@ -383,6 +385,13 @@ func (h *Host) Open(g ids.Group, m Machine) (*Group, error) {
 	h.in.push(event{kind: evOpen, g: gr}) // before any message for it
 	h.setOpen(g, gr)
 	return gr, nil
+}
+
+// Stores reports whether the disk has a replica of g, open or not.
+func (h *Host) Stores(g ids.Group) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.disk[g]
 }
 
 // Group returns the open group g, or nil.

@@ -36,9 +36,6 @@ func (g *Group) lacks(m *pb.Message) bool {
 func (w *worker) acceptable(g *Group, m *pb.Message) bool {
 	switch m.GetType() {
 	case pb.MsgApp:
-		if w.contradicts(g, m) {
-			return false
-		}
 		return len(m.Entries) == 0 || !g.backlogged()
 	case pb.MsgHeartbeat:
 		if m.GetCommit() > g.log.last && g.parked == nil {
@@ -55,7 +52,7 @@ func (w *worker) acceptable(g *Group, m *pb.Message) bool {
 		// Else it is of an earlier leader's entries, who may have been this node before
 		// it lost its memory.
 		if b := g.rn.BasicStatus(); b.RaftState == raft.StateLeader && m.GetTerm() == b.GetTerm() {
-			w.differ(g, m)
+			w.recordContradiction(g, m, false)
 		}
 		return false
 	case pb.MsgReadIndex:
@@ -64,37 +61,6 @@ func (w *worker) acceptable(g *Group, m *pb.Message) bool {
 		return g.rn.BasicStatus().RaftState == raft.StateLeader && !g.out() // raft would not ask the only voter left
 	}
 	return true
-}
-
-// contradicts reports whether a leader has another entry where this replica has a
-// committed one, which raft makes impossible: what was acknowledged is missing there,
-// because disks have lost what they had confirmed. Nothing of such a leader is
-// taken. Raft would refuse the message too, and answer it, again and again.
-func (w *worker) contradicts(g *Group, m *pb.Message) bool {
-	// Raft's own commit index may cover entries that it has replaced in this step, and that the log lacks yet.
-	if g.parked != nil || m.GetTerm() < g.rn.BasicStatus().GetTerm() || m.GetIndex() > g.log.hard.GetCommit() {
-		return false
-	}
-	t, err := g.log.Term(m.GetIndex())
-	if err != nil || t == m.GetLogTerm() {
-		return false
-	}
-	w.differ(g, m)
-	return true
-}
-
-// differ brings into the status that the sender and this replica have different
-// entries committed: a leader other ones than this, or a follower some that are not
-// here.
-func (w *worker) differ(g *Group, m *pb.Message) {
-	g.mu.Lock()
-	known := g.st.Contradicts
-	g.st.Contradicts = ids.Node(m.GetFrom())
-	g.mu.Unlock()
-	if known == 0 {
-		w.h.log.Error("raft message refused: it contradicts locally committed entries; a disk has lost acknowledged writes",
-			"group", uint64(g.id), "type", m.GetType(), "from", ids.Node(m.GetFrom()), "index", m.GetIndex(), "last", g.log.last)
-	}
 }
 
 // lost deals with a log that lacks what this replica has acknowledged: a leader's

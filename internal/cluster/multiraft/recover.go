@@ -61,7 +61,7 @@ func (h *Host) scan() error {
 			return err
 		}
 		h.disk[g] = true
-		return nil
+		return h.loadContradiction(g)
 	})
 	if err != nil {
 		return err

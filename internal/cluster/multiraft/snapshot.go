@@ -420,6 +420,9 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 	if g == nil {
 		return nil, errs.E(errs.Unavailable, "receive snapshot", "from "+from.String(), "group %d is not open here", begin.Group)
 	}
+	if h.contradictions.get(g.id).frozen { // the leader retries for ever, so spare the disk the transfer
+		return nil, errs.E(errs.Stale, "receive snapshot", "from "+from.String(), "group %d: %s", g.id, isContradicted)
+	}
 	if begin.Bare != h.cfg.Witness { // nobody takes emptiness for state, or state where none is kept
 		return nil, errs.E(errs.Invalid, "receive snapshot", "from "+from.String(), "role mismatch in group %d: snapshot has state: %v; %v is a witness: %v",
 			g.id, !begin.Bare, h.cfg.Self, h.cfg.Witness)
@@ -598,18 +601,21 @@ func (t *tables) abandon() error {
 
 // offer tells raft of a complete snapshot, on the worker. What raft makes of it
 // shows in the next Ready.
-func (w *worker) offer(g *Group, f *filling) {
+func (w *worker) offer(g *Group, f *filling) error {
 	g.dropFill("superseded by another snapshot")
-	if g.parked != nil {
+	refused, err := w.refusesHistory(g, f.msg)
+	switch {
+	case refused:
+		f.over <- isContradicted
+	case g.parked != nil:
 		f.over <- "a snapshot is being installed"
-		return
-	}
-	if g.changing != nil && !g.changing.done { // raft would hear of that change after the later ones in the snapshot
+	case g.changing != nil && !g.changing.done: // raft would hear of that change after the later ones in the snapshot
 		f.over <- "a change of replicas is being written"
-		return
+	default:
+		g.fill = f
+		_ = g.rn.Step(f.msg)
 	}
-	g.fill = f
-	_ = g.rn.Step(f.msg)
+	return err
 }
 
 // dropFill refuses the snapshot that raft did not take.

@@ -257,7 +257,8 @@ func (w *worker) handle(e *event) (err error) {
 		if g.lacks(e.msg) {
 			return w.lost(g, e.msg)
 		}
-		if w.acceptable(g, e.msg) && !w.yields(g, e.msg) {
+		var refused bool
+		if refused, err = w.refusesHistory(g, e.msg); !refused && w.acceptable(g, e.msg) && !w.yields(g, e.msg) {
 			if w.h.cfg.Witness {
 				g.heard[ids.Node(e.msg.GetFrom())] = w.ticks
 			}
@@ -292,7 +293,7 @@ func (w *worker) handle(e *event) (err error) {
 		e.fn()
 	case evSnapshot:
 		w.wake(g)
-		w.offer(g, e.fill)
+		err = w.offer(g, e.fill)
 	case evInstalled:
 		err = w.unpark(g)
 	case evTrim:

@@ -139,9 +139,12 @@ func (s *Service) Read(ctx context.Context, v ids.Volume, q claims.Query) (page 
 	return page, err
 }
 
-// References asks a volume which of the blocks it references.
+// References asks a volume which of the blocks it references. The answer can cost blocks, so it counts only if this
+// node's replicas share the leader's history.
 func (s *Service) References(ctx context.Context, v ids.Volume, names []ids.BlockName) (a claims.Answer, err error) {
-	err = s.call(ctx, v, methodReferences, request{Volume: v, Names: names}, &a)
+	if err = s.call(ctx, v, methodReferences, request{Volume: v, Names: names}, &a); err == nil {
+		err = s.cfg.Replicas.MatchLeaders(ctx, v) // afterwards, because the leader may change before it answers
+	}
 	return a, err
 }
 

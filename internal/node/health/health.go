@@ -92,7 +92,7 @@ type Kind struct {
 // table has all kinds, in the order in which conditions of one severity are shown.
 var table = []Kind{
 	{Removed, Error, "this node was removed from its cluster: the other nodes reject its requests", "unum down, then move its data directory away; to rejoin as a new node, run unum token on another node, then run the command that it prints on this one"},
-	{ReplicasDiffer, Error, "two replicas of a group have committed different entries: disks have lost writes that they had confirmed", "stop all nodes (unum down) and copy the data directories of all voters before anything else: one of them may have the only copy of changes"},
+	{ReplicasDiffer, Error, "two replicas of a group have committed different entries: disks have lost writes that they had confirmed", "stop all nodes (unum down) and copy the data directories of all voters before anything else: one of them may have the only copy of changes. This node frees no space meanwhile. Then keep one history, as the recovery guide describes under \"Replicas differ\""},
 	{NotAdmitted, Error, "this node has joined, but the cluster has not admitted it yet", "wait a few seconds; if it persists, unum status on another node shows what is missing there"},
 	{NoQuorum, Error, "a group has no leader, so its data cannot be changed", "start the missing nodes (unum nodes lists them); a majority of the voters must be up. To delete a volume that is no longer needed: unum volume delete --force NAME"},
 	{NoVote, Error, "this node should be a voter in a group but is not one yet", "wait a few seconds; if it persists, check that this node can reach the other nodes' addresses (unum nodes)"},

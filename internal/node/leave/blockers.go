@@ -57,6 +57,9 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	if lv.cfg.Role == state.RoleClient {
 		return "", nil
 	}
+	if err := lv.cfg.Replicas.Contradiction(); err != nil { // found since the request
+		return "", err
+	}
 	if err := lv.cfg.Tracker.Fetch(ctx); err != nil && !errs.Has(err, errs.Stale) { // its own replica may hear nothing more
 		return "", err
 	}

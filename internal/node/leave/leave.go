@@ -1,6 +1,7 @@
 package leave
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -94,7 +95,7 @@ const defaultFlushLimit = 20 * time.Second
 // all callers give up, or the cluster state does not answer, the node stays. The last storage node is refused
 // with class Invalid.
 func (lv *Leaver) Leave(ctx context.Context, progress func(string)) error {
-	if err := lv.cfg.CheckSent(); err != nil {
+	if err := cmp.Or(lv.cfg.Replicas.Contradiction(), lv.cfg.CheckSent()); err != nil { // leaving deletes the data
 		return errs.Wrap(err, "leave the cluster", lv.cfg.Self.String())
 	}
 	if narrow := lv.cfg.Layout.Narrow(lv.cfg.Self); len(narrow) > 0 && lv.cfg.Catalog.KeepsFiles(lv.cfg.Self) {

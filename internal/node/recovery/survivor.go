@@ -52,6 +52,13 @@ func (rc *Recoverer) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte
 	if err := rc.fence(q.Lost); err != nil {
 		return nil, nil, err
 	}
+	if len(q.Lost) > 0 { // the administrator has chosen the survivors' history
+		known := rc.cfg.Catalog.Known()
+		gone := func(n ids.Node) bool { return slices.Contains(q.Lost, n) || known[n].State == state.Removed }
+		if err := rc.cfg.Replicas.Host().ClearContradictions(gone); err != nil {
+			return nil, nil, err
+		}
+	}
 	for _, g := range q.Forget {
 		if err := rc.forgetGroup(g); err != nil {
 			return nil, nil, err

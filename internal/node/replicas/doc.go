@@ -3,6 +3,7 @@
 //
 // Invariants:
 //   - A replica of an existing volume is created or erased only after a linearizable read of its placement.
+//   - No replica is erased while any on the node is contradicted.
 //   - An empty or erased replica is never read.
 //   - A view has everything that an earlier Sync or remote view on this node has seen.
 //

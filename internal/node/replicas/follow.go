@@ -96,7 +96,7 @@ func (rs *Set) follow(ctx context.Context, pending map[ids.Volume]bool) (failed 
 		switch {
 		case err != nil:
 			failed = errors.Join(failed, err)
-		case differs && rs.spare(id): // it stays pending
+		case differs && (rs.spare(id) || rs.retains(id)): // it stays pending
 		case differs:
 			differing = append(differing, id)
 		default:
@@ -122,6 +122,9 @@ func (rs *Set) follow(ctx context.Context, pending map[ids.Volume]bool) (failed 
 // followLocally opens a stored replica, or erases that of a deleted volume. It reports whether the catalog asks for more.
 func (rs *Set) followLocally(ctx context.Context, id ids.Volume) (differs bool, err error) {
 	if rs.cfg.Catalog.Deleted(id) {
+		if rs.retains(id) {
+			return true, nil
+		}
 		return false, rs.erase(id, rs.host.Drop)
 	}
 	v, listed := rs.Record(id)
@@ -146,6 +149,11 @@ func (rs *Set) spare(id ids.Volume) bool {
 		}
 	}
 	return rs.replica(id.Group()) != nil && 2*alive <= len(v.Placement.Voters)
+}
+
+// retains reports whether a volume has a stored replica that must not be erased, because the node has found two histories.
+func (rs *Set) retains(id ids.Volume) bool {
+	return rs.Contradiction() != nil && rs.host.Stores(id.Group())
 }
 
 // followConfirmed creates and erases replicas according to the current placements. The catalog is not enough: after a

@@ -69,6 +69,8 @@ type Config struct {
 
 	// Recovering reports whether a recovery has begun and may not have listed all volumes yet. It may be nil.
 	Recovering func() bool
+	// Hold returns an error while this node must release no claim and free no space. It may be nil.
+	Hold func() error
 
 	// DiskCache keeps blocks read from peers. It may be nil, and is used only with Local.
 	DiskCache *diskcache.Cache

@@ -43,6 +43,9 @@ type outcome struct {
 
 // collect is one collection of a volume, of claims.Unknown or of claims.Local. Calls for one of them must not overlap.
 func (c *Client) collect(ctx context.Context, v ids.Volume) (out outcome, err error) {
+	if err := c.checkHold(); err != nil {
+		return out, err
+	}
 	out.recoveries = c.collector.recoveries.Load()
 	queued, err := c.cfg.Claims.Count(claimdb.Queued, v, 1)
 	switch {
@@ -280,7 +283,7 @@ func (c *Client) release(ctx context.Context, v ids.Volume, place *placement.Map
 	var orphaned uint64 // bytes that only claims.Unknown keeps now
 	current := c.cfg.Placement() == place
 	err := c.update(names, func(i int, r *claims.Record, now claims.Stamp) error {
-		if err := c.checkRecoveries(out); err != nil {
+		if err := c.checkAnswers(out); err != nil {
 			return err
 		}
 		if !current || c.journals.place.Load() != place {
@@ -317,7 +320,7 @@ func (c *Client) release(ctx context.Context, v ids.Volume, place *placement.Map
 		err = c.cfg.Claims.Harden()
 	}
 	if err == nil { // pieces that have lost their claims then count as unknown
-		err = c.checkRecoveries(out)
+		err = c.checkAnswers(out)
 	}
 	if err != nil {
 		return err
@@ -331,12 +334,19 @@ func (c *Client) release(ctx context.Context, v ids.Volume, place *placement.Map
 	return err
 }
 
-// checkRecoveries fails if a recovery may have discarded the history from which a collection has its answers.
-func (c *Client) checkRecoveries(out *outcome) error {
+// checkAnswers fails if a collection may have its answers from a history that a recovery has discarded, or that is in doubt.
+func (c *Client) checkAnswers(out *outcome) error {
 	if c.collector.recoveries.Load() != out.recoveries {
 		return errs.E(errs.Stale, "collect blocks", "", "a recovery has begun meanwhile")
 	}
-	return nil
+	return c.checkHold()
+}
+
+func (c *Client) checkHold() error {
+	if c.cfg.Hold == nil {
+		return nil
+	}
+	return c.cfg.Hold()
 }
 
 // withoutLookalikes removes the claimed copies whose names look like a shard's, as one in 2^48 does. The inventory
@@ -363,6 +373,9 @@ func (c *Client) clean(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	defer func() { <-gc.cleaning }()
+	if err := c.checkHold(); err != nil {
+		return 0, err
+	}
 	dropped, clean := gc.dropped.Swap(0), c.cfg.Local.Clean
 	if dropped == 0 && gc.cleaned.Load() && !c.urgent() && !c.scarce() {
 		return 0, nil

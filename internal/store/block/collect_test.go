@@ -112,6 +112,8 @@ func TestCollectInDoubt(t *testing.T) {
 	for what, doubt := range map[string]func(c *cluster){
 		"volume down":       func(c *cluster) { c.volume(0).down = true },
 		"down in the fence": func(c *cluster) { c.fencing = func() { c.volume(0).down = true } },
+		"held":              func(c *cluster) { c.nodes[2].cfg.Hold = errs.Stale.Err },
+		"held in the fence": func(c *cluster) { c.fencing = func() { c.nodes[2].cfg.Hold = errs.Stale.Err } },
 		"pins unknown": func(c *cluster) {
 			c.nodes[2].cfg.Kept = func(func(ids.BlockName) bool) error { return errs.Busy.Err() }
 		},
@@ -125,7 +127,7 @@ func TestCollectInDoubt(t *testing.T) {
 					t.Error("the collection succeeded")
 				}
 				c.wantAt("the block", b, 1, 2, 3)
-				c.volume(0).down, c.fencing, n.cfg.Kept = false, nil, nil
+				c.volume(0).down, c.fencing, n.cfg.Kept, n.cfg.Hold = false, nil, nil, nil
 				c.collect(2)
 				c.wantAt("afterwards, the block", b, 1, 3)
 			})

@@ -1,0 +1,93 @@
+package test
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// divergedLab restores n1 and n2 from older disk images, and starts them before n3, which alone has /unum/new. It
+// returns when n3 reports that, with a script prefix that sets T to a directory with a copy of the file.
+func divergedLab(t *testing.T) (c *cluster, scratch string) {
+	c, dir := up(t, 3, "--disk-size", "1G"), t.TempDir()
+	scratch = "T=" + dir + "; cd /; "
+	copyDisk := func(from, to string) {
+		t.Helper()
+		if out, err := exec.Command("cp", "--sparse=always", from, to).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+	}
+	image := func(n string) string { return filepath.Join("/var/lib/unum-lab", c.name, n, "disk.img") }
+	restored := []string{"n1", "n2"}
+	c.must("n1", "echo old > /unum/old && sync /unum/old")
+	c.lab("stall-disk", "n1,n2")
+	for _, n := range restored {
+		copyDisk(image(n), filepath.Join(dir, n))
+	}
+	c.lab("heal")
+	c.must("n1", scratch+"head -c 4M /dev/urandom > $T/new && cp $T/new /unum/new && sync /unum/new /unum")
+	until(t, "n3 has the file", time.Minute, func() bool { _, code := c.sh("n3", "UNUM fsck"); return code == 0 })
+	c.must("n3", "cd /; UNUM down && sync -f /var/lib/unum")
+	c.lab("kill", "n1", "n2", "n3")
+	for _, n := range restored {
+		copyDisk(filepath.Join(dir, n), image(n))
+	}
+	c.lab("start", "--no-wait", "n1", "n2")
+	until(t, "the restored nodes accept a write", 2*time.Minute, func() bool {
+		_, code := c.sh("n1", "test -e /unum/old && echo other > /unum/other && sync /unum/other")
+		return code == 0
+	})
+	c.lab("start", "--no-wait", "n3")
+	until(t, "n3 reports the contradiction", time.Minute, func() bool { return c.replicasDiffer("n3") })
+	return c, scratch
+}
+
+func (c *cluster) replicasDiffer(node string) bool {
+	out, _ := c.sh(node, "UNUM status")
+	return strings.Contains(out, "replicas-differ")
+}
+
+// The node with the only copy destroys nothing, and a recovery makes its history the cluster's.
+func TestDivergedNodeKeepsItsData(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	c, scratch := divergedLab(t)
+	c.must("n1", "head -c 20M /dev/urandom > /unum/garbage && sync /unum/garbage && rm /unum/garbage && sync /unum") // worth a collection
+	until(t, "n3 refuses to collect", 2*time.Minute, func() bool {
+		log, _ := os.ReadFile(filepath.Join("/var/lib/unum-lab", c.name, "logs", "n3.log"))
+		return strings.Contains(string(log), "may have the only copy of some changes")
+	})
+	if out, code := c.sh("n3", "cd /; UNUM leave"); code == 0 || !strings.Contains(out, "only copy") {
+		t.Fatalf("unum leave: exit code %d\n%s", code, out)
+	}
+	c.lab("kill", "n1", "n2", "n3")
+	c.lab("start", "--no-wait", "n3")
+	until(t, "n3 remembers the contradiction", time.Minute, func() bool { return c.replicasDiffer("n3") })
+
+	if out, code := c.sh("n3", "cd /; UNUM recover --yes n1 n2"); code != 0 {
+		t.Fatalf("unum recover: exit code %d\n%s", code, out)
+	}
+	until(t, "the file is back", time.Minute, func() bool { _, code := c.sh("n3", scratch+"cmp $T/new /unum/new"); return code == 0 })
+	until(t, "the condition ends", time.Minute, func() bool { return !c.replicasDiffer("n3") })
+	c.lab("wipe", "n1", "n2")
+	c.lab("start", "n1")
+	c.healthyOn(t, "a new machine has joined", "n3", "n1")
+}
+
+// The majority's history continues once the node with the other history is exported and replaced.
+func TestDivergedNodeIsReplaced(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	c, scratch := divergedLab(t)
+	c.must("n3", scratch+"UNUM down && UNUM volume export root > $T/root.backup")
+	c.must("n1", scratch+"UNUM remove --force n3 && UNUM volume receive rescued < $T/root.backup && cmp $T/new /unum/rescued/new")
+	c.lab("kill", "n3")
+	c.lab("wipe", "n3")
+	c.lab("start", "n3")
+	c.healthyOn(t, "the machine has joined again", "n1", "n2", "n3")
+}
