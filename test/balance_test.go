@@ -96,19 +96,32 @@ func TestBalanceJoinsJobsThatTalk(t *testing.T) {
 	c.must("n1", "touch /unum/enough && UNUM wait "+client)
 }
 
-// TestBalanceSubmitted crowds n1 with two submitted jobs. One moves without unum balance on.
+// TestBalanceSubmitted crowds n1 with two submitted jobs. One moves without unum balance on. Slurm scripts need
+// somebody's permission, and unum why says so until they have it.
 func TestBalanceSubmitted(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	c := balanceLab(t)
-	c.q("n1", "unum drain n2; unum drain n3")
-	const submit = `sbatch --parsable --wrap 'until [ -e enough ]; do i=0; while [ $((i+=1)) -lt 10000 ]; do :; done; done; hostname'`
-	jobs := []string{c.q("n1", submit), c.q("n1", submit)}
-	c.qUntil("n1", "echo $(squeue -h -o %N)", "n1 n1")
-	c.q("n1", "unum undrain n2")
-	c.qUntil("n1", "echo $(squeue -h -o %N | sort)", "n1 n2")
-	c.wantWhy(c.q("n1", "squeue -h -w n2 -o %i"), "the balancer found it cheaper")
-	c.qWant("n1", "touch enough; unum wait "+jobs[0]+"; unum wait "+jobs[1]+"; echo $(cat slurm-*.out | sort)", "n1 n2")
+	c.q("n1", "unum drain n3; scontrol create PartitionName=all Nodes=ALL Default=YES")
+	const script = ` 'until [ -e enough ]; do i=0; while [ $((i+=1)) -lt 10000 ]; do :; done; done; hostname'`
+	for _, way := range []struct{ submit, allow, undo string }{
+		{submit: "unum submit --out slurm-%j.out sh -c"},
+		{submit: "sbatch --parsable --movable --wrap"},
+		{"sbatch --parsable --wrap", "scontrol update PartitionName=all Movable=YES", "scontrol update PartitionName=all Movable=NO"},
+		{"sbatch --parsable --wrap", "unum balance on", "unum balance submitted"},
+	} {
+		c.q("n1", "unum drain n2; rm -f enough slurm-*.out")
+		jobs := []string{c.q("n1", way.submit+script), c.q("n1", way.submit+script)}
+		c.qUntil("n1", "echo $(squeue -h -t R -o %N)", "n1 n1")
+		c.q("n1", "unum undrain n2")
+		if way.allow != "" {
+			c.qUntil("n1", "unum why "+jobs[0]+" | grep -c 'only on request.*sbatch --movable'", "1")
+			c.q("n1", way.allow)
+		}
+		c.qUntil("n1", "echo $(squeue -h -o %N | sort)", "n1 n2")
+		c.wantWhy(c.q("n1", "squeue -h -w n2 -o %i"), "the balancer found it cheaper")
+		c.qWant("n1", "touch enough; unum wait "+jobs[0]+"; unum wait "+jobs[1]+"; echo $(cat slurm-*.out | sort); "+way.undo, "n1 n2")
+	}
 }
 
 // TestQueueMovesTaskToMakeRoom leaves one CPU free on each of two nodes, and submits a job that needs two on one node.

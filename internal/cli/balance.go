@@ -20,6 +20,9 @@ func balanceCommand() *cobra.Command {
 and moves only submitted jobs. unum balance on includes all jobs, unum balance off stops all
 balancing, and unum balance submitted restores the default.
 
+Slurm and PBS scripts move automatically only with --movable, in a partition with Movable=YES, or
+after unum balance on. A move hides their files outside /unum, and resets their CPU clocks.
+
 Each node prices its running jobs every two seconds, as unum run prices a new job, and moves one
 if the gain outweighs the cost of moving. A job that waits for another node's disk is cheaper on
 that node. unum why shows the prices. The balancer does not move jobs that are new, idle, recently
@@ -42,7 +45,7 @@ moved or started with --on, or that may depend on their machine (see unum drain 
 				return nil
 			})
 		}}
-	root.AddCommand(balanceSet(policy.BalanceOn, "Balance all jobs"), balanceSet(policy.BalanceOff, "Balance no jobs, not even submitted ones"),
+	root.AddCommand(balanceSet(policy.BalanceOn, "Balance all jobs, including Slurm and PBS scripts"), balanceSet(policy.BalanceOff, "Balance no jobs, not even submitted ones"),
 		balanceSet(policy.BalanceSubmitted, "Balance only submitted jobs, which is the default"), balanceOnce())
 	return root
 }

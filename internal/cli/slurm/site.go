@@ -119,6 +119,7 @@ func editPartition(p *api.Partition, settings []setting) error {
 			return err
 		},
 		"Default":     func(s setting) (err error) { p.Default, err = s.yes(); return err },
+		"Movable":     func(s setting) (err error) { p.Movable, err = s.yes(); return err },
 		"MaxTime":     func(s setting) (err error) { p.MaxTime, err = s.duration(); return err },
 		"DefaultTime": func(s setting) (err error) { p.DefaultTime, err = s.duration(); return err },
 		"MaxNodes":    func(s setting) (err error) { p.MaxNodes, err = s.count(); return err },
@@ -272,13 +273,17 @@ func (c *call) showSite(ctx context.Context, kind, name string) error {
 		})
 	}
 	return show(c, "partition", name, "", partitions(site, all), func(p *api.Partition) []string {
-		return []string{
+		lines := []string{
 			"PartitionName=" + p.Name,
 			"AllowGroups=" + listText(p.Groups, "ALL"),
 			fmt.Sprintf("Default=%s DefaultTime=%s MaxTime=%s MaxNodes=%s", map[bool]string{true: "YES", false: "NO"}[p.Default],
 				limitText(p.DefaultTime, longDuration, "NONE"), limitText(p.MaxTime, longDuration, "UNLIMITED"), countText(p.MaxNodes, "UNLIMITED")),
 			"Nodes=" + cmp.Or(hostlist.Format(p.Nodes), "(null)"),
 			fmt.Sprintf("State=%s TotalCPUs=%d TotalNodes=%d", partitionState(p), cpus(p.Nodes), len(p.Nodes))}
+		if p.Movable { // Slurm has no such key
+			lines = append(lines, "Movable=YES")
+		}
+		return lines
 	})
 }
 

@@ -121,6 +121,8 @@ func (j *job) setFlag(value jobopt.Value) (err error) {
 		r.NoRestart = value.On
 	case "preemptible":
 		r.Preemptible = value.On
+	case "movable":
+		r.Movable = value.On
 	case "sites":
 		if r.Sites = strings.Fields(strings.ReplaceAll(api.Text(v), ",", " ")); len(r.Sites) == 0 {
 			return errors.New("needs the names of sites, or any")

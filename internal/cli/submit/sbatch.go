@@ -38,6 +38,7 @@ override SBATCH_ variables, which override the script's #SBATCH or #PBS lines.
       --requeue              --no-requeue              --signal=[B:]SIGNAL[@SECONDS]
       --mail-user=ADDRESS    --mail-type=BEGIN,END,FAIL,REQUEUE,TIME_LIMIT,ARRAY_TASKS|ALL|NONE
       --comment=TEXT         --wckey=TEXT              --ignore-pbs
+      --movable              let Unum migrate the running job automatically (not in Slurm)
       --wrap=COMMAND         submit a shell command instead of a script
       --parsable             print only the job ID
   -W, --wait                 wait for the job, and exit with its code
@@ -62,7 +63,7 @@ var inputVariables = map[string]string{
 	"ACCOUNT": "account", "ARRAY_INX": "array", "CONSTRAINT": "constraint", "CPUS_PER_GPU": "cpus-per-gpu", "ERROR": "error",
 	"EXCLUSIVE": "exclusive", "EXPORT": "export", "GPUS": "gpus", "GPUS_PER_NODE": "gpus-per-node", "GPUS_PER_TASK": "gpus-per-task",
 	"GRES": "gres", "INPUT": "input", "JOB_NAME": "job-name", "MEM_PER_CPU": "mem-per-cpu", "MEM_PER_GPU": "mem-per-gpu",
-	"MEM_PER_NODE": "mem", "NO_REQUEUE": "no-requeue", "OPEN_MODE": "open-mode", "OUTPUT": "output", "PARTITION": "partition",
+	"MEM_PER_NODE": "mem", "MOVABLE": "movable", "NO_REQUEUE": "no-requeue", "OPEN_MODE": "open-mode", "OUTPUT": "output", "PARTITION": "partition",
 	"QOS": "qos", "REQUEUE": "requeue", "RESERVATION": "reservation", "SIGNAL": "signal", "TIMELIMIT": "time", "WAIT": "wait", "WCKEY": "wckey",
 }
 
@@ -190,7 +191,7 @@ func (j *job) applyInputVariables() {
 	for _, suffix := range slices.Sorted(maps.Keys(inputVariables)) {
 		j.at = origin{source: "SBATCH_" + suffix}
 		name, value := inputVariables[suffix], os.Getenv(j.at.source)
-		if value == "" || (value == "0" || value == "no") && slices.Contains([]string{"exclusive", "requeue", "no-requeue", "wait"}, name) {
+		if value == "" || (value == "0" || value == "no") && slices.Contains([]string{"exclusive", "movable", "requeue", "no-requeue", "wait"}, name) {
 			continue
 		}
 		if name == "exclusive" {

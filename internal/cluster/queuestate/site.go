@@ -39,6 +39,9 @@ type Partition struct {
 	DefaultTime int64   `cbor:"8,keyasint,omitempty"` // 0: MaxTime
 	MaxNodes    uint32  `cbor:"9,keyasint,omitempty"`
 	Groups      []Party `cbor:"10,keyasint,omitempty"` // empty: everybody may submit
+
+	// Movable allows automatic moves of its Slurm and PBS scripts. Release 0.4 ignores it, and drops it when it changes the site.
+	Movable bool `cbor:"11,keyasint,omitempty"`
 }
 
 // Party is a user or a group.

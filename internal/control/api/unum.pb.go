@@ -10938,6 +10938,7 @@ type SubmitRequest struct {
 	Retries          uint32               `protobuf:"varint,40,opt,name=retries,proto3" json:"retries,omitempty"`
 	NoRestart        bool                 `protobuf:"varint,41,opt,name=no_restart,json=noRestart,proto3" json:"no_restart,omitempty"` // fail instead of running again if a node is lost
 	Preemptible      bool                 `protobuf:"varint,42,opt,name=preemptible,proto3" json:"preemptible,omitempty"`              // it may be killed to make room, and then runs again
+	Movable          bool                 `protobuf:"varint,52,opt,name=movable,proto3" json:"movable,omitempty"`                      // Unum may migrate it unasked, although it is a Slurm or PBS script
 	CheckpointEvery  *durationpb.Duration `protobuf:"bytes,43,opt,name=checkpoint_every,json=checkpointEvery,proto3" json:"checkpoint_every,omitempty"`
 	Signal           int32                `protobuf:"varint,44,opt,name=signal,proto3" json:"signal,omitempty"` // sent signal_before ahead of the time limit
 	SignalBefore     *durationpb.Duration `protobuf:"bytes,45,opt,name=signal_before,json=signalBefore,proto3" json:"signal_before,omitempty"`
@@ -11279,6 +11280,13 @@ func (x *SubmitRequest) GetNoRestart() bool {
 func (x *SubmitRequest) GetPreemptible() bool {
 	if x != nil {
 		return x.Preemptible
+	}
+	return false
+}
+
+func (x *SubmitRequest) GetMovable() bool {
+	if x != nil {
+		return x.Movable
 	}
 	return false
 }
@@ -12243,6 +12251,7 @@ type Partition struct {
 	DefaultTime   *durationpb.Duration   `protobuf:"bytes,8,opt,name=default_time,json=defaultTime,proto3" json:"default_time,omitempty"` // 0: max_time
 	MaxNodes      uint32                 `protobuf:"varint,9,opt,name=max_nodes,json=maxNodes,proto3" json:"max_nodes,omitempty"`         // of one job
 	Groups        []string               `protobuf:"bytes,10,rep,name=groups,proto3" json:"groups,omitempty"`                             // names or GIDs of those who may submit, besides root; empty: all
+	Movable       bool                   `protobuf:"varint,11,opt,name=movable,proto3" json:"movable,omitempty"`                          // Unum may migrate its Slurm and PBS scripts unasked
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12345,6 +12354,13 @@ func (x *Partition) GetGroups() []string {
 		return x.Groups
 	}
 	return nil
+}
+
+func (x *Partition) GetMovable() bool {
+	if x != nil {
+		return x.Movable
+	}
+	return false
 }
 
 // License is something countable that jobs on all nodes share.
@@ -16548,7 +16564,7 @@ const file_unum_proto_rawDesc = "" +
 	"\rResourceLimit\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\x05R\bresource\x12\x12\n" +
 	"\x04soft\x18\x02 \x01(\x04R\x04soft\x12\x12\n" +
-	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xe2\x0f\n" +
+	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xfc\x0f\n" +
 	"\rSubmitRequest\x12\x17\n" +
 	"\x06mounts\x18\x8c\x01 \x03(\tR\x06mounts\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x12\n" +
@@ -16599,7 +16615,8 @@ const file_unum_proto_rawDesc = "" +
 	"\aretries\x18( \x01(\rR\aretries\x12\x1d\n" +
 	"\n" +
 	"no_restart\x18) \x01(\bR\tnoRestart\x12 \n" +
-	"\vpreemptible\x18* \x01(\bR\vpreemptible\x12D\n" +
+	"\vpreemptible\x18* \x01(\bR\vpreemptible\x12\x18\n" +
+	"\amovable\x184 \x01(\bR\amovable\x12D\n" +
 	"\x10checkpoint_every\x18+ \x01(\v2\x19.google.protobuf.DurationR\x0fcheckpointEvery\x12\x16\n" +
 	"\x06signal\x18, \x01(\x05R\x06signal\x12>\n" +
 	"\rsignal_before\x18- \x01(\v2\x19.google.protobuf.DurationR\fsignalBefore\x12,\n" +
@@ -16763,7 +16780,7 @@ const file_unum_proto_rawDesc = "" +
 	"_partitionB\x0e\n" +
 	"\f_reservation\"-\n" +
 	"\x11UpdateJobResponse\x12\x18\n" +
-	"\aremarks\x18\x01 \x03(\tR\aremarks\"\xc1\x02\n" +
+	"\aremarks\x18\x01 \x03(\tR\aremarks\"\xdb\x02\n" +
 	"\tPartition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x1b\n" +
@@ -16775,7 +16792,8 @@ const file_unum_proto_rawDesc = "" +
 	"\fdefault_time\x18\b \x01(\v2\x19.google.protobuf.DurationR\vdefaultTime\x12\x1b\n" +
 	"\tmax_nodes\x18\t \x01(\rR\bmaxNodes\x12\x16\n" +
 	"\x06groups\x18\n" +
-	" \x03(\tR\x06groups\"G\n" +
+	" \x03(\tR\x06groups\x12\x18\n" +
+	"\amovable\x18\v \x01(\bR\amovable\"G\n" +
 	"\aLicense\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\rR\x05total\x12\x12\n" +

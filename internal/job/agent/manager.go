@@ -66,6 +66,8 @@ type ManagerConfig struct {
 	Accept func(jobstate.Demand) error
 	// Drained reports whether this node starts only what root names it for. Nil: it never is.
 	Drained func() bool
+	// ScriptsMove reports whether an administrator allows automatic moves of a partition's Slurm and PBS scripts. Nil: none does.
+	ScriptsMove func(partition string) bool
 	// Allocated reports whether a user's queued job has an allocation on a node. Nil: none has.
 	Allocated func(job ids.Job, uid uint32, n ids.Node) bool
 	// GPUs knows the queue's GPUs on this node. Nil: it has none.

@@ -31,6 +31,8 @@ func (j *job) transfer(ctx context.Context, t *queuestate.Task, src *TaskSource)
 		err = errs.E(errs.Timeout, "", "", "the requested migration has not taken place")
 	} else if b := (movable{j}).Batch(); b != nil && b.Immobile != "" {
 		err = errs.E(errs.NotSupported, "", "", "%s", b.Immobile)
+	} else if j.staysUnasked() {
+		err = errs.E(errs.NotSupported, "", "", "%s", scriptStays)
 	} else if err = j.resume(); errs.Has(err, errs.Stale) {
 		return err
 	} else if err == nil {

@@ -148,6 +148,9 @@ func (s peerServer) obstacles(ctx context.Context, js []proto.JobInfo, walk bool
 		if j, _, _ := s.m.find(info.Record.ID); j != nil && info.Record.State == jobstate.Running && ctx.Err() == nil {
 			why, holds := s.m.moves.Obstacle(movable{j}, walk)
 			tied := holds.Tied
+			if tied == "" && why == "" && j.staysUnasked() {
+				tied = scriptStays
+			}
 			if len(js) == 1 { // a list must stay small
 				info.Risks = &holds.Risks
 			}

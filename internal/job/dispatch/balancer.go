@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/fs/waits"
 	"github.com/unum-os/unum/internal/job/agent"
@@ -144,7 +145,7 @@ func (bl *Balancer) bestMove(ctx context.Context, all bool) move {
 		j := u.running(&info)
 		if !info.Record.Local.Queued {
 			j.Fixed = j.Fixed || !all
-		} else if !j.Fixed {
+		} else if j.Fixed = j.Fixed || bl.cfg.Manager.StaysUnasked(j.Job); !j.Fixed {
 			tasks = append(tasks, j.Job)
 		}
 		if w := info.Record.Local.Wants; w != nil {
@@ -205,6 +206,20 @@ func (bl *Balancer) setting() string {
 		return policy.BalanceSubmitted
 	}
 	return string(k.Value)
+}
+
+// ScriptsMove reports whether an administrator has allowed automatic moves of the Slurm and PBS scripts in a partition,
+// or of all jobs. A setting that cannot be read allows nothing.
+func ScriptsMove(v state.View, partition string) bool {
+	if k, err := v.Get(policy.BalanceSetting); err == nil && string(k.Value) == policy.BalanceOn {
+		return true
+	}
+	if partition == "" {
+		return false
+	}
+	site, _, err := v.Site()
+	p := site.Partition(partition)
+	return err == nil && p != nil && p.Movable
 }
 
 // balanceIfDue is one periodic round.

@@ -181,6 +181,9 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 	if err := d.weigh(&p.Holds.Risks); err != nil {
 		return nil, err
 	}
+	if d.req.Drains && p.Batch.ExpectsOneNode() {
+		d.result.Warnings = append(d.result.Warnings, "it is a Slurm or PBS script, and may miss its files on the old node")
+	}
 	r := &p.Record
 	if d.req.Drains && r.Local.Root != nil && r.Local.Root.Node == d.m.cfg.Self {
 		return nil, errs.E(errs.NotSupported, "", "", "it uses this node's files wherever it runs")

@@ -87,9 +87,17 @@ type Batch struct {
 
 	Visit *Visit `cbor:"10,keyasint,omitempty"` // set for another site's job
 
+	// Movable allows automatic moves although the program is a Slurm or PBS script. Release 0.4 ignores and drops it.
+	Movable bool `cbor:"11,keyasint,omitempty"`
+
 	// Immobile says why the task must not migrate; "": it may. The task's node sets it.
 	Immobile string `cbor:"20,keyasint,omitempty"`
 }
+
+// ExpectsOneNode reports whether the program was written for a queue that never moves jobs, and its user has not said
+// that it bears a move. Such a script may keep files on its node without having them open, or time itself by CPU clocks,
+// and no inspection can show either. b may be nil.
+func (b *Batch) ExpectsOneNode() bool { return b != nil && (b.Slurm || b.PBS) && !b.Movable }
 
 // SetUser makes the job belong to a caller with those local IDs, given the ID map of the caller's node.
 func (l *Launch) SetUser(caller idmap.IDs, m idmap.Map) {

@@ -42,7 +42,8 @@ func (s *Server) Site(ctx context.Context, _ *api.SiteRequest) (*api.SiteRespons
 		}
 		for _, p := range site.Partitions {
 			resp.Partitions = append(resp.Partitions, &api.Partition{Name: p.Name, Nodes: hosts(p.Has), AllNodes: p.AllNodes, Default: p.Default,
-				Down: p.Down, Closed: p.Closed, MaxTime: durationToAPI(p.MaxTime), DefaultTime: durationToAPI(p.DefaultTime), MaxNodes: p.MaxNodes, Groups: namesOf(p.Groups)})
+				Down: p.Down, Closed: p.Closed, MaxTime: durationToAPI(p.MaxTime), DefaultTime: durationToAPI(p.DefaultTime), MaxNodes: p.MaxNodes, Groups: namesOf(p.Groups),
+				Movable: p.Movable})
 		}
 		used := countsToAPI(queue.Licensed(&q))
 		for _, l := range site.Licenses {
@@ -125,7 +126,7 @@ func (s *Server) edit(e *siteEdit, req *api.ChangeSiteRequest) error {
 	switch p, l, r := req.GetPartition(), req.GetLicense(), req.GetReservation(); {
 	case p != nil:
 		was := cmp.Or(e.site.Partition(p.Name), &queuestate.Partition{})
-		item := queuestate.Partition{Name: p.Name, Nodes: nodes(p.Nodes), AllNodes: len(p.Nodes) == 0, Default: p.Default, Down: p.Down, Closed: p.Closed,
+		item := queuestate.Partition{Name: p.Name, Nodes: nodes(p.Nodes), AllNodes: len(p.Nodes) == 0, Default: p.Default, Down: p.Down, Closed: p.Closed, Movable: p.Movable,
 			MaxTime: int64(p.MaxTime.AsDuration()), DefaultTime: int64(p.DefaultTime.AsDuration()), MaxNodes: p.MaxNodes, Groups: parties(idmap.Group, p.Groups, was.Groups)}
 		apply = func() error { return e.partition(item) }
 	case l != nil:

@@ -135,7 +135,7 @@ func (s *Server) build(ctx context.Context, req *api.SubmitRequest, remarks *[]s
 	l.Restart = &jobstate.Demand{Labels: sub.Request.Labels, NotOn: sub.Request.NotOn, Memory: uint64(sub.Request.Each.Memory)}
 	l.Wants = l.Restart
 	l.Batch = &proto.Batch{Output: sub.Output, Input: req.Stdin, Append: req.Append, Slurm: req.SlurmVariables, PBS: req.PbsVariables,
-		Signal: int(req.Signal), Before: int64(req.SignalBefore.AsDuration()), ScriptOnly: req.SignalScriptOnly, Interactive: req.Interactive}
+		Signal: int(req.Signal), Before: int64(req.SignalBefore.AsDuration()), ScriptOnly: req.SignalScriptOnly, Interactive: req.Interactive, Movable: req.Movable}
 	if l.Root != nil && l.Root.Processor != "" {
 		sub.Request.Processor = l.Root.Processor
 	} else if l.Program.IsWasm() {
