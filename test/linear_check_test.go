@@ -440,6 +440,9 @@ func (in linInput) String() string {
 	case in.Errno != 0:
 		result = in.Errno.Error()
 	}
+	if in.By != "" {
+		result += ", then " + in.By
+	}
 	if in.Sync {
 		result += ", synced"
 	}

@@ -107,8 +107,8 @@ func (s *recStorm) losses() map[string][][2]int64 {
 func (c *cluster) linear(r *recRecorder, node string) *recProcess { return c.linearIn(0, r, node) }
 
 // linearIn is linear for a directory that is in another volume than the root volume.
-func (c *cluster) linearIn(volume uint32, r *recRecorder, node string) *recProcess {
-	return r.start(c, node, "linear", "-at", "/unum", "-root", "linear", "-volume", fmt.Sprint(volume), "-from", fmt.Sprint(r.from), "-mark", "mark-"+c.name+"-"+node)
+func (c *cluster) linearIn(volume uint32, r *recRecorder, node string, flags ...string) *recProcess {
+	return r.start(c, node, "linear", append(flags, "-at", "/unum", "-root", "linear", "-volume", fmt.Sprint(volume), "-from", fmt.Sprint(r.from), "-mark", "mark-"+c.name+"-"+node)...)
 }
 
 // files ends the load on files, reads what is left on all nodes, and returns what
@@ -259,6 +259,38 @@ func TestLinearizable(t *testing.T) {
 func TestLinearizableInPeace(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
 	linearizable(t, nil)
+}
+
+// TestLinearizableOnTwoNodes is small enough for an emulated machine. It records all kinds of operations, and then
+// only those on the cells of one page, so that mappings and write-only handles of both nodes keep meeting there.
+// Neither node may lose its session, so every acknowledged write must stay.
+func TestLinearizableOnTwoNodes(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	c := up(t, 2)
+	for _, load := range []struct {
+		name  string
+		flags []string
+	}{{"files", nil}, {"page", []string{"-cells"}}} {
+		t.Run(load.name, func(t *testing.T) {
+			c := c.in(t)
+			c.must("n1", "rm -rf /unum/linear && mkdir -m 777 /unum/linear && sync /unum/linear")
+			s := newStorm(t, c, []string{"n1", "n2"}, 0, 0, func(r *recRecorder, node string) *recProcess { return c.linearIn(0, r, node, load.flags...) })
+			ops := testenv.Pick(0, 2000, 50_000) // a count, so that a slow machine checks as much
+			until(t, fmt.Sprint(ops, " operations have ended"), testenv.Pick(0, hangLimit, time.Hour), func() bool {
+				s.rec.mu.Lock()
+				defer s.rec.mu.Unlock()
+				return len(s.rec.linOps) >= ops
+			})
+			h := s.files()
+			if len(h.lost) > 0 {
+				t.Errorf("sessions were lost without a fault: %v", h.lost)
+			}
+			s.complainOfFiles(h)
+			if all, overlapping := h.judge(t); overlapping*5 < all {
+				t.Errorf("%d of %d operations overlapped with those of the other mount: less than a fifth", overlapping, all)
+			}
+		})
+	}
 }
 
 func linearizable(t *testing.T, faults []recFault) {

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -34,6 +35,9 @@ const (
 	linClients = recClients
 	// linRegisters and linLocks are few, so that operations meet.
 	linRegisters, linLocks = 2, 2
+	// linCells registers share one page of a file. A page that the kernel writes back late undoes
+	// the changes that other nodes have made to its other cells.
+	linCells = 4
 	// linDirs directories have linNames names each. A rename joins two names, so
 	// both are one history.
 	linDirs, linNames = 2, 3
@@ -73,6 +77,34 @@ const (
 	linUnlock = "unlock"
 )
 
+// How a store starts the kernel's write-back of its page, unless msync has done so. By default it unmaps the page
+// and then closes the file, which waits for the write-back. With these two, the file is closed before the store, and
+// nothing waits: before Linux 6.16, a copy of the page may still be queued when the operation returns.
+const (
+	linByMunmap = "munmap"
+	linBySyncfs = "syncfs"
+)
+
+// linCell is the key of a register that shares its page. Each is a history of its own.
+func linCell(i int) string { return fmt.Sprintf("rp@%d", 8*i) }
+
+// linRegister is where a register's 8 bytes are.
+type linRegister struct {
+	path   string
+	offset int64
+	size   int64 // of the file, once all of its registers are written
+}
+
+func linRegisterAt(path string) linRegister {
+	dir, name := filepath.Split(path)
+	name, at, shared := strings.Cut(name, "@")
+	if !shared {
+		return linRegister{path, 0, 8}
+	}
+	offset, _ := strconv.ParseInt(at, 10, 64) // from linCell
+	return linRegister{dir + name, offset, 8 * linCells}
+}
+
 // linOp is one operation as its client saw it. It is printed twice: before it
 // begins, without Return, and after it has ended.
 type linOp struct {
@@ -84,6 +116,7 @@ type linOp struct {
 	To     int              `json:"b,omitempty"` // the entry that a rename makes
 	Value  uint64           `json:"v,omitempty"` // written or read, or the inode made, found or linked
 	Sync   bool             `json:"f,omitempty"` // what is written is synced too
+	By     string           `json:"w,omitempty"` // how a store starts the write-back
 	Kept   bool             `json:"h,omitempty"` // read through a descriptor that was open before
 	Listed [linNames]uint64 `json:"l,omitzero"`  // the inodes that a list found, 0: no such name
 	Log    []uint64         `json:"g,omitempty"` // as it was read
@@ -157,6 +190,7 @@ type linWork struct {
 	at    string // where the tree is mounted
 	first int    // number of its first client
 	from  int64
+	cells bool // all operations are on the registers that share a page
 	stop  chan struct{}
 
 	mu    sync.Mutex
@@ -185,6 +219,7 @@ func linWorker(args []string) int {
 	f := w.flags("linear")
 	cached := f.String("cached", "", "directory to mount")
 	volume := f.Uint("volume", 0, "the volume of that directory")
+	f.BoolVar(&w.cells, "cells", false, "use only the registers that share a page")
 	if err := f.Parse(args); err != nil {
 		return 2
 	}
@@ -234,6 +269,9 @@ func linReadWorker(args []string) int {
 		for i := range linRegisters {
 			read(fmt.Sprintf("e%d/r%d", e, i), linRead, 0)
 		}
+		for i := range linCells {
+			read(fmt.Sprintf("e%d/%s", e, linCell(i)), linRead, 0)
+		}
 		for i := range linDirs {
 			read(fmt.Sprintf("e%d/d", e), linList, i)
 		}
@@ -247,7 +285,10 @@ func linReadWorker(args []string) int {
 func (w *linWork) client(id int) {
 	debug.SetPanicOnFault(true) // a mapping may lose its file
 	rng := rand.New(rand.NewPCG(uint64(id), 1))
-	keys := []string{"r0", "r1", "d", "d", "a", "l0", "l1"}
+	keys := []string{"r0", "r1", "rp", "d", "d", "a", "l0", "l1"}
+	if w.cells {
+		keys = []string{"rp"}
+	}
 	for n := 0; ; {
 		now := linNow()
 		tick := now/int64(linTick) + 1
@@ -271,6 +312,15 @@ func (w *linWork) client(id int) {
 			case 'r':
 				op.Kind = []string{linWrite, linWrite, linRead, linRead, linStore, linLoad}[rng.IntN(6)]
 				op.Kept = op.Kind == linRead && rng.IntN(2) == 0
+				if key == "rp" {
+					op.Key = fmt.Sprintf("e%d/%s", epoch, linCell(rng.IntN(linCells)))
+					if op.Kind == linWrite && rng.IntN(2) == 0 {
+						op.Kind = linStore
+					}
+				}
+				if op.Kind == linStore {
+					op.By = []string{"", linByMunmap, linBySyncfs}[rng.IntN(3)]
+				}
 			case 'd':
 				op.Kind = []string{linCreate, linCreate, linUnlink, linStat, linStat, linRename, linRename, linLink, linList}[rng.IntN(9)]
 				if claim { // they meet at any moment of it
@@ -387,20 +437,21 @@ func (w *linWork) do(op *linOp) {
 	}
 	path := filepath.Join(dir, op.Key)
 	entry := func(i int) string { return linEntry(path, i) }
+	register := linRegisterAt(path)
 	op.Call = linNow()
 	switch op.Kind {
 	case linWrite:
-		err = linPut(path, op.Value, op.Sync)
+		err = linPut(register, op.Value, op.Sync)
 	case linRead:
 		if op.Kept {
-			op.Value, err = w.getKept(path)
+			op.Value, err = w.getKept(register)
 		} else {
-			op.Value, err = linGet(path)
+			op.Value, err = linGet(register)
 		}
 	case linStore:
-		_, err = linMapped(path, op.Value, op.Sync)
+		_, err = linMapped(register, op)
 	case linLoad:
-		op.Value, err = linMapped(path, 0, false)
+		op.Value, err = linMapped(register, op)
 	case linCreate:
 		op.Value, err = linMake(entry(op.Name))
 	case linUnlink:
@@ -539,8 +590,14 @@ func linWriteAll(fd int, v uint64, sync bool) error {
 	return os.NewSyscallError("write", err)
 }
 
-func linPut(path string, v uint64, sync bool) error {
-	return linOpen(path, unix.O_CREAT|unix.O_WRONLY, func(fd int) error { return linWriteAll(fd, v, sync) })
+// linPut writes a register through a write-only handle, which bypasses the kernel's page cache.
+func linPut(r linRegister, v uint64, sync bool) error {
+	return linOpen(r.path, unix.O_CREAT|unix.O_WRONLY, func(fd int) error {
+		if _, err := unix.Seek(fd, r.offset, io.SeekStart); err != nil {
+			return os.NewSyscallError("lseek", err)
+		}
+		return linWriteAll(fd, v, sync)
+	})
 }
 
 func linAdd(path string, v uint64, sync bool) error {
@@ -553,18 +610,18 @@ func linAbsent(err error) bool {
 }
 
 // linGet reads a register. One that was never written is 0: there is no file, or
-// an empty one.
-func linGet(path string) (v uint64, err error) {
-	err = linOpen(path, unix.O_RDONLY, func(fd int) error { v, err = linReadAt(fd); return err })
+// a shorter one.
+func linGet(r linRegister) (v uint64, err error) {
+	err = linOpen(r.path, unix.O_RDONLY, func(fd int) error { v, err = linReadAt(fd, r.offset); return err })
 	if linAbsent(err) {
 		err = nil
 	}
 	return v, err
 }
 
-func linReadAt(fd int) (uint64, error) {
+func linReadAt(fd int, offset int64) (uint64, error) {
 	var b [8]byte
-	n, err := unix.Pread(fd, b[:], 0)
+	n, err := unix.Pread(fd, b[:], offset)
 	if err == nil && n != 0 && n != len(b) {
 		err = unix.EMSGSIZE
 	}
@@ -572,7 +629,8 @@ func linReadAt(fd int) (uint64, error) {
 }
 
 // getKept reads a register through a descriptor that is kept for that.
-func (w *linWork) getKept(path string) (uint64, error) {
+func (w *linWork) getKept(r linRegister) (uint64, error) {
+	path := r.path
 	w.mu.Lock()
 	fd, ok := w.kept[path]
 	w.mu.Unlock()
@@ -585,7 +643,7 @@ func (w *linWork) getKept(path string) (uint64, error) {
 			return 0, os.NewSyscallError("open", err)
 		}
 	}
-	v, err := linReadAt(fd)
+	v, err := linReadAt(fd, r.offset)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if now, kept := w.kept[path]; !ok && !kept && err == nil {
@@ -598,31 +656,17 @@ func (w *linWork) getKept(path string) (uint64, error) {
 	return v, err
 }
 
-// linMapped loads a register through a shared mapping, or stores v if it is not 0.
-func linMapped(path string, v uint64, sync bool) (got uint64, err error) {
+// linMapped does a load or a store through a shared mapping.
+func linMapped(r linRegister, op *linOp) (got uint64, err error) {
+	store := op.Kind == linStore
 	flags, prot := unix.O_RDONLY, unix.PROT_READ
-	if v != 0 {
+	if store {
 		flags, prot = unix.O_CREAT|unix.O_RDWR, unix.PROT_READ|unix.PROT_WRITE
 	}
-	err = linOpen(path, flags, func(fd int) (err error) {
-		var st unix.Stat_t
-		if err := unix.Fstat(fd, &st); err != nil {
-			return os.NewSyscallError("fstat", err)
-		}
-		if st.Size == 0 { // what has been written since then is as long
-			if v == 0 {
-				return nil
-			}
-			if err := unix.Ftruncate(fd, 8); err != nil {
-				return os.NewSyscallError("ftruncate", err)
-			}
-		}
-		m, err := unix.Mmap(fd, 0, 8, prot, unix.MAP_SHARED)
-		if err != nil {
-			return os.NewSyscallError("mmap", err)
-		}
-		defer func() { // before the file is closed, which writes the page back
-			if e := unix.Munmap(m); err == nil {
+	var page []byte
+	access := func() (err error) {
+		defer func() {
+			if e := unix.Munmap(page); err == nil {
 				err = os.NewSyscallError("munmap", e)
 			}
 		}()
@@ -631,18 +675,52 @@ func linMapped(path string, v uint64, sync bool) (got uint64, err error) {
 				err = os.NewSyscallError("fault", unix.EIO)
 			}
 		}()
-		at := (*uint64)(unsafe.Pointer(&m[0]))
-		if v == 0 {
+		at := (*uint64)(unsafe.Pointer(&page[r.offset]))
+		if !store {
 			got = atomic.LoadUint64(at)
 			return nil
 		}
-		atomic.StoreUint64(at, v)
-		if sync {
-			return os.NewSyscallError("msync", unix.Msync(m, unix.MS_SYNC))
+		atomic.StoreUint64(at, op.Value)
+		if op.By == linBySyncfs {
+			err = linOpen(filepath.Dir(r.path), unix.O_RDONLY, func(fd int) error { return unix.Syncfs(fd) })
+			if err != nil { // under this name, because a failed open would mean that nothing was stored
+				var errno syscall.Errno
+				errors.As(err, &errno)
+				return os.NewSyscallError("syncfs", errno)
+			}
+		}
+		if op.Sync {
+			return os.NewSyscallError("msync", unix.Msync(page, unix.MS_SYNC))
+		}
+		return nil
+	}
+	err = linOpen(r.path, flags, func(fd int) (err error) {
+		var st unix.Stat_t
+		if err := unix.Fstat(fd, &st); err != nil {
+			return os.NewSyscallError("fstat", err)
+		}
+		if st.Size <= r.offset {
+			if !store {
+				return nil
+			}
+			if err := unix.Ftruncate(fd, r.size); err != nil { // no write makes the file longer than this
+				return os.NewSyscallError("ftruncate", err)
+			}
+		}
+		if page, err = unix.Mmap(fd, 0, int(r.size), prot, unix.MAP_SHARED); err != nil {
+			return os.NewSyscallError("mmap", err)
+		}
+		if op.By == "" {
+			return access()
 		}
 		return nil
 	})
-	if v == 0 && linAbsent(err) {
+	switch {
+	case op.By != "" && err == nil:
+		err = access()
+	case op.By != "" && page != nil:
+		unix.Munmap(page) // the close has failed
+	case !store && linAbsent(err):
 		err = nil
 	}
 	return got, err

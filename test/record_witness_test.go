@@ -63,7 +63,7 @@ func (l *recLoad) writer(id int) {
 func (l *recLoad) file(path string) {
 	for n := 1; l.pause(10 * recRest); n++ {
 		op := recOp{Client: l.first, N: n, Key: path, Call: linNow()}
-		err := linPut(path, uint64(n), true)
+		err := linPut(linRegisterAt(path), uint64(n), true)
 		if op.Return = linNow(); err != nil {
 			op.Class, op.Text = errs.IO, err.Error()
 		}
