@@ -21,6 +21,9 @@ func TestPromisedNames(t *testing.T) {
 	tree := newMemTree()
 	tree.valid, tree.named, tree.alone = time.Minute, time.Minute, clock.Now()
 	m, dir := up(t, tree, nil)
+	if !m.ExpiresNames() {
+		t.Skip("this kernel cannot expire names")
+	}
 	for _, d := range []string{"a", "a/b", "a/b/mnt"} {
 		if err := os.Mkdir(filepath.Join(dir, d), 0o755); err != nil {
 			t.Fatal(err)

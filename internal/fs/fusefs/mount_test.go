@@ -372,7 +372,7 @@ signal.signal(signal.SIGUSR1, lambda *a: None)
 signal.siginterrupt(signal.SIGUSR1, True)
 fd = os.open(sys.argv[1], os.O_RDWR)
 r = libc.flock(fd, 2)
-print(os.strerror(ctypes.get_errno()) if r < 0 else 'locked')
+print(os.strerror(ctypes.get_errno()) if r < 0 else 'locked', flush=True)
 os._exit(0)
 `, p)
 	if out != "Interrupted system call\n" {

@@ -42,6 +42,9 @@ func TestMappedWriteComesFromCache(t *testing.T) {
 			tree := newMemTree()
 			tree.direct = direct
 			m, dir := up(t, tree, nil)
+			if direct && !m.MapsDirect() {
+				t.Skip("this kernel cannot map a handle that bypasses the page cache")
+			}
 			p := filepath.Join(dir, "f")
 			if err := os.WriteFile(p, nil, 0o644); err != nil {
 				t.Fatal(err)
@@ -210,7 +213,7 @@ func asUser(f func() error) error {
 
 func TestStat(t *testing.T) {
 	tree := newMemTree()
-	_, dir := up(t, tree, nil)
+	m, dir := up(t, tree, nil)
 	p := filepath.Join(dir, "f")
 	if err := os.WriteFile(p, make([]byte, 1000), 0o640); err != nil {
 		t.Fatal(err)
@@ -236,9 +239,14 @@ func TestStat(t *testing.T) {
 	if err := unix.Statx(unix.AT_FDCWD, p, 0, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &x); err != nil {
 		t.Fatal(err)
 	}
-	if x.Mask&unix.STATX_BTIME == 0 || time.Since(time.Unix(x.Btime.Sec, int64(x.Btime.Nsec))) > time.Minute {
-		t.Errorf("birth time: %+v", x.Btime)
-	}
+	t.Run("birth time", func(t *testing.T) {
+		if x.Mask&unix.STATX_BTIME == 0 && !m.MapsDirect() { // FUSE_STATX has no flag, but came with this one in Linux 6.6
+			t.Skip("this kernel does not ask for birth times")
+		}
+		if x.Mask&unix.STATX_BTIME == 0 || time.Since(time.Unix(x.Btime.Sec, int64(x.Btime.Nsec))) > time.Minute {
+			t.Errorf("birth time: %+v", x.Btime)
+		}
+	})
 	if x.Size != 1000 || x.Blocks != 2 || x.Blksize != blockSize || x.Mode != syscall.S_IFREG|0o640 || x.Ino != 2 {
 		t.Errorf("%+v", x)
 	}
