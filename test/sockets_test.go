@@ -14,15 +14,16 @@ import (
 // sock runs testdata/sockets.py.
 const sock = "/usr/bin/python3 /unum/sockets.py "
 
-// socketsLab has the users ana and bob, whose IDs on n1 are each other's on n2. Only ana is in the group crew.
-func socketsLab(t *testing.T, nodes int, flags ...string) folk {
+// prepareSockets adds sockets.py, and the users ana and bob, whose IDs on n1 are each other's on n2. Only ana is in the group crew.
+func prepareSockets(nodes *cluster) folk {
+	t := nodes.t
 	t.Helper()
 	testenv.Program(t, "/usr/bin/python3")
 	script, err := os.ReadFile("testdata/sockets.py")
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := folk{up(t, nodes, flags...)}
+	c := folk{nodes}
 	for i, n := range []string{"n1", "n2"} {
 		c.does(n, fmt.Sprintf(`cp /etc/passwd /etc/group /run
 			printf 'ana:x:%d:%[1]d::/:/bin/sh\nbob:x:%d:%[2]d::/:/bin/sh\n' >>/run/passwd
@@ -37,7 +38,7 @@ func socketsLab(t *testing.T, nodes int, flags ...string) folk {
 func TestSockets(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
-	c := socketsLab(t, 3)
+	c := prepareSockets(up(t, 3))
 	c.socketUsers()
 	c.socketRefusals()
 	c.socketOutages()
@@ -63,12 +64,18 @@ func (c folk) socketUsers() {
 	c.gets("n2", "rm -r d; "+sock+"connect d/linked", "ENOENT")
 }
 
-func (c folk) socketRefusals() {
-	pid := c.does("n1", sock+"serve s")
+// socketKeepsDescriptors checks that a descriptor reaches a server only from its own node. It returns the server's PID.
+func (c folk) socketKeepsDescriptors() (pid string) {
+	pid = c.does("n1", sock+"serve s")
 	c.gets("n1", sock+"pass s", "delivered")
 	if got := c.does("n2", sock+"pass s"); got != "EPERM" && got != "closed" { // the latter before Linux 6.16
 		c.t.Errorf("passing a descriptor: %s", got)
 	}
+	return pid
+}
+
+func (c folk) socketRefusals() {
+	pid := c.socketKeepsDescriptors()
 	for _, kind := range []string{"dgram", "seqpacket"} {
 		c.does("n1", sock+"serve "+kind+" "+kind)
 		c.gets("n1", sock+"connect "+kind+" "+kind, "connected")
@@ -124,7 +131,7 @@ func TestSocketPrograms(t *testing.T) {
 		testenv.Missing(t, "needs postgresql")
 	}
 	t.Parallel()
-	c := socketsLab(t, 2, "--clients", "1")
+	c := prepareSockets(up(t, 2, "--clients", "1"))
 
 	pg := "PATH=$PATH:" + found[len(found)-1] + "; "
 	c.does("ana@n1", pg+`mkdir pg; initdb -D /tmp/db -A peer --no-sync --locale=C --wal-segsize=1

@@ -111,9 +111,10 @@ func TestWatch(t *testing.T) {
 	t.Parallel()
 	testenv.Program(t, "inotifywait")
 	c, laptop := upWithClient(t, 3)
-	t.Run("like ext4", func(t *testing.T) { c.in(t).watchLikeLocal("n1", "n2", "/unum/random") })
-	t.Run("like ext4 on a client", func(t *testing.T) { c.in(t).watchLikeLocal("n2", laptop, "/unum/ana/in") })
-	t.Run("like ext4 from a client", func(t *testing.T) { c.in(t).watchLikeLocal(laptop, "n3", "/unum/ana/out") })
+	changes := testenv.Pick(50, 300, 2000)
+	t.Run("like ext4", func(t *testing.T) { c.in(t).watchLikeLocal("n1", "n2", "/unum/random", changes) })
+	t.Run("like ext4 on a client", func(t *testing.T) { c.in(t).watchLikeLocal("n2", laptop, "/unum/ana/in", changes) })
+	t.Run("like ext4 from a client", func(t *testing.T) { c.in(t).watchLikeLocal(laptop, "n3", "/unum/ana/out", changes) })
 	t.Run("moved tree", func(t *testing.T) { c.in(t).watchMovedTree() })
 	t.Run("files", func(t *testing.T) { c.in(t).watchFiles() })
 	t.Run("harm", func(t *testing.T) { c.in(t).watchHarmsNothing() })
@@ -123,7 +124,7 @@ func TestWatch(t *testing.T) {
 	t.Run("migration", func(t *testing.T) { c.in(t).watchMigrates() })
 }
 
-func (c *cluster) watchLikeLocal(writer, node, dir string) {
+func (c *cluster) watchLikeLocal(writer, node, dir string, changes int) {
 	script, err := filepath.Abs("testdata/watch/compare.py")
 	if err != nil {
 		c.t.Fatal(err)
@@ -132,7 +133,7 @@ func (c *cluster) watchLikeLocal(writer, node, dir string) {
 	events := func(writer, node, dir string) []string {
 		c.must(writer, fmt.Sprintf("mkdir -p %s/top %[1]s/acks; chown 1000 %[1]s/acks", dir))
 		out := c.spawn(node, fmt.Sprintf("python3 %s watch %s/top %[2]s/acks", script, dir))
-		got, code := c.sh(writer, fmt.Sprintf("python3 %s change %s/top %[2]s/acks %d %d", script, dir, seed, testenv.Pick(50, 300, 2000)))
+		got, code := c.sh(writer, fmt.Sprintf("python3 %s change %s/top %[2]s/acks %d %d", script, dir, seed, changes))
 		b, _ := os.ReadFile(out)
 		if code != 0 {
 			c.t.Fatalf("%s\n%s", got, b[max(0, len(b)-2000):])
