@@ -14,7 +14,7 @@ TAGS = grpcnotrace,embedcore
 # Tests and linters get the same flags, so that each package is compiled once.
 export GOFLAGS += -trimpath -tags=$(TAGS)
 
-.PHONY: limits lint build test test-full test-race test-guests soak torture demo unit cluster deps clean check deb proto bench-economy
+.PHONY: limits lint build test test-full test-race test-kernels test-guests soak torture demo unit cluster deps clean check deb proto bench-economy
 
 build: bin/unum
 
@@ -41,6 +41,13 @@ test: build
 test-full: build
 	@scripts/deps full
 	@$(SELECT) scripts/test full $(TESTFLAGS)
+
+# What depends on the kernel, in guests with Debian's kernels. KERNEL takes versions and directories of .deb files,
+# separated by commas, and ONLY selects tests. Needs root.
+KERNEL ?= 5.10,6.1,6.12
+test-kernels: build
+	@scripts/deps kernels
+	@$(SELECT) KERNEL='$(KERNEL)' scripts/test kernels $(TESTFLAGS)
 
 # The package on two emulated machines of each Debian release. Needs root; not part of CI.
 GUESTS ?= /var/cache/unum-guests

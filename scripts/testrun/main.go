@@ -25,10 +25,12 @@ func main() {
 	flag.StringVar(&sel.stages, "stage", "", "only these stages, separated by commas")
 	flag.StringVar(&sel.only, "only", "", "only the tests that match this regular expression")
 	flag.IntVar(&sel.clusters, "clusters", 3, "how many cluster tests run at once")
+	flag.StringVar(&sel.kernels, "kernel", "", "run the kernel tests instead, in guests of scripts/in-kernel with these kernels, separated by commas")
+	summary := flag.String("summary", "", "a file for the results by kernel")
 	list := flag.Bool("list", false, "print each package with its selected tests, and run nothing")
 	flag.Parse()
 	dropInherited()
-	if err := run(sel, *list); err != nil {
+	if err := run(sel, *list, *summary); err != nil {
 		if !errors.Is(err, errFailed) {
 			fmt.Fprintln(os.Stderr, "testrun:", err)
 		}
@@ -54,7 +56,7 @@ func dropInherited() {
 	}
 }
 
-func run(sel selection, list bool) error {
+func run(sel selection, list bool, summary string) error {
 	root, err := os.Getwd()
 	if err != nil {
 		return err
@@ -68,7 +70,7 @@ func run(sel selection, list bool) error {
 		return err
 	}
 	if !list {
-		return (&runner{root: root, out: os.Stdout}).run(stages)
+		return (&runner{root: root, out: os.Stdout, summary: summary}).run(stages)
 	}
 	for _, s := range stages {
 		for _, u := range s.suites {

@@ -16,6 +16,7 @@ type selection struct {
 	features string // separated by commas; empty: all
 	only     string // a regular expression for names
 	stages   string // separated by commas; empty: all
+	kernels  string // separated by commas; empty: the host's
 	clusters int    // how many run at once
 }
 
@@ -24,6 +25,7 @@ type suite struct {
 	dir    string
 	names  []string
 	binary string // set by compile
+	guest  *guest // nil: it runs on the host
 }
 
 // stage is a set of suites that may share the machine.
@@ -64,6 +66,9 @@ func choose[T ~string](kind, list string, all []T) ([]T, error) {
 
 // plan divides the selected tests into stages.
 func plan(tests []test, sel selection) ([]*stage, error) {
+	if sel.kernels != "" {
+		return planKernels(tests, sel)
+	}
 	compute := &stage{name: "compute", tier: sel.tier, width: runtime.GOMAXPROCS(0), parallel: 2}
 	packages := &stage{name: "packages", tier: sel.tier, width: 4, parallel: 4}
 	clusters := &stage{name: "clusters", tier: sel.tier, width: 1, parallel: sel.clusters}

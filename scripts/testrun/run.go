@@ -21,7 +21,8 @@ var errFailed = errors.New("tests failed")
 
 // runner compiles and runs stages.
 type runner struct {
-	root string // of the source tree, absolute
+	root    string // of the source tree, absolute
+	summary string // the file for the results by kernel; empty: out
 
 	namespaces, privateTmp bool // what this machine allows
 
@@ -74,6 +75,17 @@ func (r *runner) run(stages []*stage) error {
 		}
 		wg.Wait()
 		finished(s.name)
+		if s.suites[0].guest != nil {
+			summary, ok := summarizeKernels(s.suites)
+			if !ok {
+				failed.Store(true)
+			}
+			if r.summary == "" {
+				r.printf("%s", summary)
+			} else if err := os.WriteFile(r.summary, []byte(summary), 0o644); err != nil {
+				return err
+			}
+		}
 	}
 	if failed.Load() {
 		return errFailed
@@ -98,7 +110,11 @@ func (r *runner) goCommand(env []string, args ...string) (string, error) {
 // compile builds a stage's binaries. Packages with the same base name need separate directories.
 func (r *runner) compile(s *stage) error {
 	batches, seen := map[string][]string{}, map[string]int{}
-	for _, u := range s.suites {
+	for i, u := range s.suites {
+		if first := slices.IndexFunc(s.suites, func(v *suite) bool { return v.dir == u.dir }); first < i {
+			u.binary = s.suites[first].binary // of another guest
+			continue
+		}
 		name := filepath.Base(u.dir)
 		dir := r.bin(fmt.Sprint(s.name, seen[name]))
 		seen[name]++
@@ -124,6 +140,9 @@ func (r *runner) report(s *stage, u *suite) error {
 	if s.race {
 		label += "(race)"
 	}
+	if u.guest != nil {
+		label += "(" + filepath.Base(u.guest.kernel) + ")"
+	}
 	// test2json could start the binary itself, but the tests would inherit its ignored signals.
 	output, w := io.Pipe()
 	convert := exec.Command(r.bin("test2json"), "-t", "-p", label)
@@ -147,8 +166,15 @@ func (r *runner) report(s *stage, u *suite) error {
 	lines := bufio.NewScanner(events) // test2json splits long lines
 	for lines.Scan() {
 		r.printf("%s\n", lines.Bytes())
+		if u.guest != nil {
+			u.guest.record(lines.Bytes())
+		}
 	}
-	return errors.Join(lines.Err(), convert.Wait(), output.Close(), <-result)
+	err = errors.Join(lines.Err(), convert.Wait(), output.Close(), <-result)
+	if u.guest != nil {
+		u.guest.broken = err != nil
+	}
+	return err
 }
 
 // execute runs a suite's binary, if possible with its own mounts, ports and /tmp.
@@ -158,7 +184,10 @@ func (r *runner) execute(s *stage, u *suite, out io.Writer) error {
 	if s.race {
 		argv = append(argv, "-test.cpu=1") // see test-race in the Makefile
 	}
-	if r.namespaces && !slices.Contains(labMakers, short(u.dir)) {
+	dir := filepath.Join(r.root, u.dir)
+	if u.guest != nil {
+		argv, dir = u.guest.command(r.root, u.dir, argv), r.root
+	} else if r.namespaces && !slices.Contains(labMakers, short(u.dir)) {
 		tmp, err := os.MkdirTemp("", "unum-test-")
 		if err != nil {
 			return err
@@ -172,7 +201,7 @@ func (r *runner) execute(s *stage, u *suite, out io.Writer) error {
 		argv = append([]string{"unshare", "--mount", "--net", "sh", "-ec", setUp + `; exec "$@" </dev/null`, tmp + "/tmp"}, argv...)
 	}
 	cmd := exec.Command(argv[0], argv[1:]...)
-	cmd.Dir = filepath.Join(r.root, u.dir)
+	cmd.Dir = dir
 	cmd.Env = append(cmd.Environ(), "UNUM_TIER="+s.tier.String())
 	cmd.Stdout, cmd.Stderr = out, out
 	cmd.WaitDelay = time.Minute // for a leaked process that holds the output open

@@ -1,0 +1,160 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// kernelSuite is what one guest runs on each kernel.
+type kernelSuite struct {
+	dir   string
+	tier  testenv.Tier
+	names []string // nil: all of the tier
+}
+
+// kernelSuites are the tests of make test-kernels, the longest first.
+var kernelSuites = []kernelSuite{
+	{clusterTests, testenv.Full, []string{"TestWorkSurvivesDaemonKills"}},
+	{"internal/fs/client", testenv.Quick, nil},
+	{clusterTests, testenv.Full, []string{"TestFilesOnTwoNodes"}},
+	{clusterTests, testenv.Full, []string{"TestJobsOnTwoNodes"}},
+	{clusterTests, testenv.Full, []string{"TestLinearizableOnTwoNodes"}},
+	{"internal/fs/fusefs", testenv.Quick, nil},
+}
+
+// kernelSkips lists the tests that need a feature which some kernels lack, with those kernels. Any other skip in a guest
+// is a failure. A kernel from a directory may skip all of these tests.
+var kernelSkips = map[string][]string{
+	// Expiry of cached names.
+	"TestPromisedNames":                {"5.10"},
+	"TestKeptListingIsTakenBack":       {"5.10"},
+	"TestKeptListingOfAMovedDirectory": {"5.10"},
+	"TestListingGoesOnInAnotherHandle": {"5.10"},
+	"TestUnknownCookieIsNoEnd":         {"5.10"},
+	// Expiry of cached absences.
+	"TestPromisedAbsence": {"5.10", "6.1", "6.12"},
+	// Shared mappings of direct handles.
+	"TestMappedWriteComesFromCache/direct=true": {"5.10", "6.1"},
+	// FUSE_STATX.
+	"TestStat/birth_time": {"5.10", "6.1"},
+}
+
+// releaseName matches the kernels that are not directories.
+var releaseName = regexp.MustCompile(`^\d+\.\d+$`)
+
+// guestsAtOnce bounds the guests that run together. Each has one processor and 4 GiB of memory.
+const guestsAtOnce = 4
+
+// planKernels returns one stage, with a suite for each guest.
+func planKernels(tests []test, sel selection) ([]*stage, error) {
+	only, err := regexp.Compile(sel.only)
+	if err != nil {
+		return nil, err
+	}
+	s := &stage{name: "kernels", width: min(runtime.GOMAXPROCS(0), guestsAtOnce), parallel: 1}
+	for _, k := range kernelSuites {
+		var names []string
+		for _, t := range tests {
+			if t.dir == k.dir && t.tier <= k.tier && (k.names == nil || slices.Contains(k.names, t.name)) {
+				names = append(names, t.name)
+			}
+		}
+		if len(names) == 0 || len(names) < len(k.names) {
+			return nil, fmt.Errorf("%s has only %v of the kernel tests %v", k.dir, names, k.names)
+		}
+		names = slices.DeleteFunc(names, func(name string) bool { return !only.MatchString(name) })
+		for kernel := range strings.SplitSeq(sel.kernels, ",") {
+			if len(names) > 0 {
+				s.suites = append(s.suites, &suite{dir: k.dir, names: names, guest: &guest{kernel: kernel, tier: k.tier}})
+			}
+		}
+	}
+	if len(s.suites) == 0 {
+		return nil, fmt.Errorf("no kernel test matches %q", sel.only)
+	}
+	return []*stage{s}, nil
+}
+
+// guest is the virtual machine of a suite, with the verdicts of its tests.
+type guest struct {
+	kernel   string // as scripts/in-kernel takes it
+	tier     testenv.Tier
+	verdicts map[string]string // by test or subtest: pass, fail or skip
+	broken   bool              // the guest or the test binary failed
+}
+
+// command wraps a test binary's command line. The guest shows the root of the source tree wherever that lies.
+func (g *guest) command(root, dir string, argv []string) []string {
+	return append([]string{filepath.Join(root, "scripts/in-kernel"), g.kernel, "--",
+		"env", "--chdir=" + dir, "UNUM_TEST_REQUIRE=1", "UNUM_TIER=" + g.tier.String(), "RAPID_SEED=" + os.Getenv("RAPID_SEED")}, argv...)
+}
+
+// record keeps the verdict in an event of go test -json.
+func (g *guest) record(line []byte) {
+	var event struct{ Action, Test string }
+	if json.Unmarshal(line, &event) != nil || event.Test == "" || !slices.Contains([]string{"pass", "fail", "skip"}, event.Action) {
+		return
+	}
+	if g.verdicts == nil {
+		g.verdicts = map[string]string{}
+	}
+	g.verdicts[event.Test] = event.Action
+}
+
+func (g *guest) maySkip(name string) bool {
+	kernels, listed := kernelSkips[name]
+	return slices.Contains(kernels, g.kernel) || listed && !releaseName.MatchString(g.kernel)
+}
+
+// summarizeKernels describes the results by kernel. It reports whether every test has passed or was allowed to skip.
+func summarizeKernels(suites []*suite) (summary string, ok bool) {
+	var kernels []string
+	passed, remarks := map[string]int{}, map[string][]string{}
+	ok = true
+	for _, u := range suites {
+		g := u.guest
+		if !slices.Contains(kernels, g.kernel) {
+			kernels = append(kernels, g.kernel)
+		}
+		fail := func(format string, args ...any) {
+			ok, remarks[g.kernel] = false, append(remarks[g.kernel], "FAILED: "+fmt.Sprintf(format, args...))
+		}
+		explained := false
+		for name, verdict := range g.verdicts {
+			switch {
+			case verdict == "pass":
+				if slices.Contains(u.names, name) {
+					passed[g.kernel]++
+				}
+			case verdict == "fail":
+				explained = true
+				fail("%s in %s", name, u.dir)
+			case g.maySkip(name):
+				remarks[g.kernel] = append(remarks[g.kernel], "skipped, because this kernel lacks the feature: "+name)
+			default:
+				fail("%s in %s was skipped, and scripts/testrun/kernels.go does not allow that", name, u.dir)
+			}
+		}
+		if i := slices.IndexFunc(u.names, func(name string) bool { return g.verdicts[name] == "" }); i >= 0 {
+			fail("%s ended without a verdict on %s", u.dir, u.names[i])
+		} else if g.broken && !explained {
+			fail("%s ended with an error", u.dir)
+		}
+	}
+	for _, kernel := range kernels {
+		summary += fmt.Sprintf("Kernel %s: %d tests passed\n", kernel, passed[kernel])
+		slices.Sort(remarks[kernel])
+		for _, remark := range remarks[kernel] {
+			summary += "  " + remark + "\n"
+		}
+	}
+	return summary, ok
+}
