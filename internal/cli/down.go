@@ -41,7 +41,7 @@ func handOver(ctx context.Context) error {
 		return err
 	})
 	if errs.Has(err, errs.NotSupported) {
-		err = errs.E(errs.NotSupported, "hand over", "", "the running daemon cannot hand /unum over to the next one: it is too old, the kernel is older than Linux 6.9, or /unum is not mounted").
+		err = errs.E(errs.NotSupported, "hand over", "", "the running daemon cannot hand /unum over to the next one: /unum is not mounted, or the daemon is too old (release 0.4 needs Linux 6.9 for that)").
 			WithRemedy("unum down --drain, then unum up -d: jobs move or end, and other programs that use /unum get errors")
 	}
 	return err
@@ -89,7 +89,6 @@ flushed their writes. It cannot be cancelled. Start each node again with unum up
 Use --keep to replace the daemon, for example with a new version. /unum and the mounts below it
 stay, and programs that use them wait for the next daemon for the cluster's patience, and at least
 30 seconds. Other nodes may take over services and --restart jobs meanwhile.
---keep needs Linux 6.9.
 
 Exit code: 0 if the daemon has ended, 1 if none was running, 125 if it could not be stopped or
 did not end in time. With --all, 125 also means that some node did not stop cleanly.`,

@@ -110,6 +110,7 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 	late := time.AfterFunc(readyLimit, func() { tell("READY=1") })
 	defer late.Stop()
 	leaveOut(ctx, c)
+	protectMountPoint(c)
 	done := make(chan error, 1)
 	go func() { done <- n.Run(run) }()
 	go func() {
@@ -124,13 +125,30 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 	}()
 	stop := context.AfterFunc(ctx, func() { tell("STOPPING=1") })
 	defer stop()
-	if err = <-done; err != nil {
+	if err = <-done; errors.Is(err, node.ErrLeft) {
+		if err := fusefs.Unprotect(c.Mount); err != nil {
+			c.Log.Warn("the mount point stays protected", "dir", c.Mount, "err", err)
+		}
+		return err
+	}
+	protectMountPoint(c) // an inherited mount may have been in the way at the start
+	if err != nil {
 		return err
 	}
 	if n.Halted() && supervised() {
 		return cmdenv.Code(codeKept)
 	}
 	return unlessTerminated(context.Cause(ctx))
+}
+
+// protectMountPoint keeps programs from writing below the mount point while the shared file system is away.
+func protectMountPoint(c node.Config) {
+	if role, err := node.RoleIn(c); err != nil || role == state.RoleWitness || os.Geteuid() != 0 {
+		return
+	}
+	if err := fusefs.Protect(c.Mount); err != nil {
+		c.Log.Warn("programs can write into the mount point while the shared file system is not mounted", "dir", c.Mount, "err", err)
+	}
 }
 
 // unlessTerminated returns nil for SIGTERM, with which a supervisor stops a node.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/slowdown"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -233,6 +234,9 @@ func procsOf(s *state) []procID {
 func removeEmpty(dirs []string) error {
 	for _, d := range slices.Backward(dirs) {
 		err := unix.Rmdir(d)
+		if errors.Is(err, unix.EPERM) && fusefs.Unprotect(d) == nil { // the nodes have made their mount point immutable
+			err = unix.Rmdir(d)
+		}
 		if err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.ENOTEMPTY) && !errors.Is(err, unix.EBUSY) {
 			return errs.Wrap(err, "lab down", d)
 		}

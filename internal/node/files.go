@@ -304,7 +304,7 @@ func (n *Node) HandOver() error { return n.handOver(false) }
 func (n *Node) HandOverForRestart() error { return n.handOver(n.catalog.Patience() > 0) }
 
 func (n *Node) handOver(unflushed bool) (err error) {
-	if !n.fs.mounted.Load() || !n.fs.mount.Lasts() || n.leaver.Committed() {
+	if !n.fs.mounted.Load() || n.leaver.Committed() {
 		return errs.E(errs.NotSupported, "hand over", n.cfg.Mount, "there is nothing that the next daemon could take over")
 	}
 	n.fs.watch.Pause(2 * handOverLimit)

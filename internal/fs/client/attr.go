@@ -120,7 +120,7 @@ func (c *Client) setAttrIf(ctx context.Context, req vfs.Request, ino ids.Inode, 
 		}
 	}
 	if a.Mask&(meta.SetMtime|meta.SetSize) == meta.SetMtime { // earlier writes to a mapping must not overwrite the new mtime
-		if err := c.kernel.launder(in, 0); err != nil {
+		if err := c.kernel.launder(ctx, in, 0); err != nil {
 			return vfs.Entry{}, err
 		}
 	}

@@ -52,7 +52,7 @@ type Kernel interface {
 	// Warm makes the kernel list directories of up to so many entries, with attributes.
 	Warm(dirs []ids.Inode, entries uint64) error
 	// ExpireName makes the kernel revalidate a name before its next use. It waits for the directory's lock.
-	// ExpiresNames reports whether the kernel supports that (since Linux 6.6); otherwise ExpireName only waits.
+	// ExpiresNames reports whether the kernel supports that; otherwise ExpireName only waits.
 	ExpireName(dir ids.Inode, name string) error
 	ExpiresNames() bool
 	// TimesOutNames reports whether cached names must be waited out instead. If both are false, none are cached.
@@ -68,9 +68,9 @@ type Kernel interface {
 	// MapsDirect reports whether programs can map a file whose handle bypasses the pages
 	// (since Linux 6.6).
 	MapsDirect() bool
-	// CopiesPages reports whether the kernel writes back copies of mapped pages, for
-	// which InvalidateInode does not wait (before Linux 6.16).
-	CopiesPages() bool
+	// AwaitWriteBacks waits for the pages of a file's mappings that the kernel has begun to write back. On some
+	// kernels, InvalidateInode does not.
+	AwaitWriteBacks(ctx context.Context, ino ids.Inode) error
 	// Ending reports whether the mount is being removed. Pages that are not written back by then are lost.
 	Ending() bool
 }

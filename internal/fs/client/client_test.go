@@ -576,7 +576,7 @@ func (k kern) TimesOutNames() bool                                     { return 
 func (k kern) ExpiresNames() bool                                      { return false }
 func (k kern) Prune([]ids.Inode) error                                 { return nil }
 func (k kern) Visit(ids.Inode, string) error                           { return nil }
-func (k kern) CopiesPages() bool                                       { return false }
+func (k kern) AwaitWriteBacks(context.Context, ids.Inode) error        { return nil }
 func (k kern) Ending() bool                                            { return false }
 func (k kern) Refresh(context.Context, ids.Inode) (meta.Attr, error) {
 	return meta.Attr{}, nil
@@ -686,39 +686,6 @@ func TestPageBringsNothingOldBack(t *testing.T) {
 	_, err = c.Read(w.ctx, who, ino, fh, 0, b)
 	if w.ok(err); string(b) != "aawwaaMM" {
 		t.Errorf("%q", b)
-	}
-}
-
-// lateKern writes back copies of pages, as Linux does before 6.16.
-type lateKern struct{ kern }
-
-func (lateKern) CopiesPages() bool { return true }
-
-// A page that was on its way when the lease was given up is in the file all the same.
-func TestLatePageIsKept(t *testing.T) {
-	w := newWorld(t)
-	a, b := w.client(1), w.client(2)
-	a.SetKernel(lateKern{kern{func(ids.Inode) {}}})
-	ino, fh := w.file(a, "f")
-	w.write(a, ino, fh, 0, []byte("old"))
-	a.Release(ino, fh, 0, false)
-	read := func() string {
-		o := w.open(b, ino)
-		defer b.Release(ino, o, 0, false)
-		p := make([]byte, 3)
-		_, err := b.Read(w.ctx, who, ino, o, 0, p)
-		w.ok(err)
-		b.Replied(vfs.OpRead, ino)
-		return string(p)
-	}
-	if got := read(); got != "old" {
-		t.Fatalf("read %q", got)
-	}
-	_, err := a.Write(w.ctx, who, ino, 0, 0, []byte("new"), vfs.WriteInfo{FromCache: true})
-	w.ok(err)
-	a.Replied(vfs.OpWrite, ino)
-	if got := read(); got != "new" {
-		t.Errorf("read %q", got)
 	}
 }
 

@@ -252,7 +252,7 @@ func (c *Client) Seek(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 	defer cancel()
 	in := c.inodes.get(ino)
 	// Of what is committed and not changed since: flush first.
-	if err := cmp.Or(c.kernel.launder(in, off), c.flusher.flush(ctx, req)); err != nil {
+	if err := cmp.Or(c.kernel.launder(ctx, in, off), c.flusher.flush(ctx, req)); err != nil {
 		return 0, err
 	}
 	var at uint64

@@ -303,7 +303,6 @@ func (kc *kernelCache) settling() time.Duration {
 
 // barIfUncovered handles a delayed reply whose names may outlast the lease and cannot be expired. The kernel needs
 // a directory's attributes before it uses a name there, so they are withheld until the names have timed out.
-// The next process need not know this: on such kernels a mount does not outlive its daemon.
 func (kc *kernelCache) barIfUncovered(d *inode, built clock.Instant) {
 	if !kc.waitsOut() || clock.Now().Sub(built) < fusefs.Slack/2 {
 		return
@@ -324,11 +323,16 @@ func (kc *kernelCache) barIfUncovered(d *inode, built clock.Instant) {
 	}
 }
 
-// awaitUnbarred delays a reply with a directory's attributes for barIfUncovered.
+// awaitUnbarred delays a reply with a directory's attributes for barIfUncovered. Which directories the previous
+// process had barred is unknown, so all count as barred for the same time after a takeover.
 func (kc *kernelCache) awaitUnbarred(ctx context.Context, d *inode) error {
 	d.mu.Lock()
-	left := d.names.promised.barred.Sub(clock.Now())
+	barred := d.names.promised.barred
 	d.mu.Unlock()
+	if kc.inherited != 0 {
+		barred = max(barred, kc.inherited.Add(kc.settling()))
+	}
+	left := barred.Sub(clock.Now())
 	if left > 0 && !clock.Sleep(ctx, left) {
 		return opctx.Err(ctx, "the kernel's directory entries have not timed out")
 	}

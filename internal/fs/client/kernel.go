@@ -101,17 +101,35 @@ func (kc *kernelCache) keepPages(in *inode) bool {
 
 // launder makes the kernel write back a file's dirty mapped pages from an offset, which it does not do by
 // itself before requests that depend on them. It must not be called during a size change, or while admitted.
-func (kc *kernelCache) launder(in *inode, from uint64) error { return kc.launderRange(in, from, 0) }
+func (kc *kernelCache) launder(ctx context.Context, in *inode, from uint64) error {
+	return kc.launderRange(ctx, in, from, 0)
+}
 
 // launderRange is launder for n bytes, or for the rest of the file if n is 0.
-func (kc *kernelCache) launderRange(in *inode, from uint64, n int) error {
-	in.mu.Lock()
-	maps := in.hold.Pages.Mapped()
-	in.mu.Unlock()
-	if !maps {
+func (kc *kernelCache) launderRange(ctx context.Context, in *inode, from uint64, n int) error {
+	if !in.mapped() {
 		return nil
 	}
-	return kc.invalidate(in, int64(from), int64(n))
+	if err := kc.invalidate(in, int64(from), int64(n)); err != nil {
+		return err
+	}
+	return kc.awaitWriteBacks(ctx, in)
+}
+
+// awaitWriteBacks completes an invalidation: it waits for mapped pages that were on their way from the kernel already.
+func (kc *kernelCache) awaitWriteBacks(ctx context.Context, in *inode) error {
+	k := kc.mount.Load()
+	if k == nil || !in.mapped() {
+		return nil
+	}
+	return (*k).AwaitWriteBacks(ctx, in.ino)
+}
+
+// mapped reports whether programs may have changed the file through a mapping.
+func (in *inode) mapped() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.hold.Pages.Mapped()
 }
 
 // knows reports whether the kernel has looked an inode up and not forgotten it.
@@ -190,11 +208,4 @@ func (kc *kernelCache) newEntry(req vfs.Request, in *inode, a meta.Attr) vfs.Ent
 		return vfs.Entry{Attr: a}
 	}
 	return kc.entry(req, in)
-}
-
-// copiesPages reports whether the kernel writes back copies of pages. Such a copy may arrive after its inode
-// was invalidated and the lease released.
-func (kc *kernelCache) copiesPages() bool {
-	k := kc.mount.Load()
-	return k != nil && (*k).CopiesPages()
 }

@@ -2,40 +2,67 @@ package client
 
 import (
 	"context"
+	"errors"
 	"os"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/fs/client/inodestate"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
+	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// revokePages is the revocation step that invalidates the pages. It counts as stuck if it takes longer than
-// patience. The caller holds in.mu.
-func (kc *kernelCache) revokePages(ctx context.Context, in *inode, patience time.Duration) (err error) {
-	in.mu.Unlock()
-	done := make(chan error, 1)
-	go func() { done <- kc.withdraw(ctx, in, 0) }()
-	t := time.NewTimer(patience)
-	defer t.Stop()
-	select {
-	case err = <-done:
-	case <-t.C:
-		in.mu.Lock()
-		in.hold.Stuck()
-		in.changed()
-		in.mu.Unlock()
-		select {
-		case err = <-done:
-		case <-ctx.Done():
-			err = opctx.Err(ctx, "the kernel's page cache could not be invalidated")
+// writeBackPatience is how many times as long as an invalidation the wait for write-backs may keep the gate closed.
+// Few requests at the gate can delay that wait, but a long queue in the kernel can.
+const writeBackPatience = 100
+
+// revokePages is the revocation step that invalidates the pages and waits for their write-back. It counts as stuck
+// if the invalidation takes longer than patience. The caller holds in.mu.
+func (kc *kernelCache) revokePages(ctx context.Context, in *inode, patience time.Duration) error {
+	err := kc.awaitBehindGate(ctx, in, patience, func() error { return kc.withdraw(ctx, in, 0) })
+	if err == nil && in.hold.Gated() && in.hold.Pages.Mapped() {
+		// A truncation at the gate makes the kernel hold pages back. Once the gate is open, new pages may keep coming,
+		// so the wait is given up after a while; the step is repeated in any case.
+		patience = min(patience*writeBackPatience, server.Term/4)
+		limited, cancel := context.WithTimeout(context.WithValue(ctx, vfs.OriginKey{}, nil), 2*patience) // no request's lock counts
+		defer cancel()
+		err = kc.awaitBehindGate(ctx, in, patience, func() error { return kc.awaitWriteBacks(limited, in) })
+		if err != nil && limited.Err() != nil && ctx.Err() == nil {
+			in.hold.Stuck()
+			err = nil
 		}
 	}
-	in.mu.Lock()
 	if err == nil {
 		in.hold.Emptied()
 	}
 	return err
+}
+
+// awaitBehindGate calls wait, and opens the gate if that takes longer than patience, because the kernel may be waiting
+// for a request there. The caller holds in.mu, which is released meanwhile.
+func (kc *kernelCache) awaitBehindGate(ctx context.Context, in *inode, patience time.Duration, wait func() error) error {
+	in.mu.Unlock()
+	defer in.mu.Lock()
+	done := make(chan error, 1)
+	go func() { done <- wait() }()
+	t := time.NewTimer(patience)
+	defer t.Stop()
+	select {
+	case err := <-done:
+		return err
+	case <-t.C:
+	}
+	in.mu.Lock()
+	in.hold.Stuck()
+	in.changed()
+	in.mu.Unlock()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return opctx.Err(ctx, "the kernel's page cache could not be invalidated")
+	}
 }
 
 // dropPages invalidates an inode's pages and keeps its lease. The kernel gets no cache timeouts for it
@@ -90,33 +117,15 @@ func (kc *kernelCache) purge(in *inode) {
 		}
 	}
 	in.mu.Unlock()
-	if err := kc.withdraw(context.Background(), in, 0); err != nil {
+	err := kc.withdraw(context.Background(), in, 0)
+	ctx, cancel := opctx.Bounded(context.Background())
+	defer cancel()
+	if err := errors.Join(err, kc.awaitWriteBacks(ctx, in)); err != nil { // only during the purge are pages saved
 		kc.cfg.Log.Error("cannot invalidate kernel caches", "inode", uint64(in.ino), "err", err)
 	}
 	in.mu.Lock()
 	in.hold.Purged()
 	in.changed()
-}
-
-// invalidateBypassed invalidates the pages under a direct write, if the kernel does not do so or a stale one
-// may undo the write. No kernel invalidates after a write that fails late. The
-// caller is admitted and has not replied yet.
-func (kc *kernelCache) invalidateBypassed(in *inode, off uint64, n int, stale bool) {
-	k := kc.mount.Load()
-	if k != nil && (stale || (*k).StalePages()) {
-		in.done() // a read at the gate may hold the page lock, and the gate opens only after this admission
-		if err := kc.invalidate(in, int64(off), int64(n)); err != nil {
-			kc.cfg.Log.Error("cannot invalidate the page cache after a direct write", "inode", uint64(in.ino), "err", err)
-		}
-		in.mu.Lock()
-		in.hold.Readmit() // until the reply is sent
-		in.mu.Unlock()
-	}
-	if stale {
-		in.mu.Lock()
-		in.hold.Pages.WrittenPast(off, off+uint64(n))
-		in.mu.Unlock()
-	}
 }
 
 // lockedFor is how long grow waits for a page that a waiting read has locked.

@@ -151,7 +151,7 @@ func (lh *leaseHolder) ensure(ctx context.Context, in *inode, n need, admit func
 	inLine := false
 	for {
 		s, standing := lh.sess.Standing()
-		switch in.hold.Admit(inodestate.Need{Mode: n.mode, Content: n.content, Launder: n.launder, Pages: n.read > 0, End: in.atEnd(n.read), Names: n.names}, standing, lh.kernel.copiesPages()) {
+		switch in.hold.Admit(inodestate.Need{Mode: n.mode, Content: n.content, Launder: n.launder, Pages: n.read > 0, End: in.atEnd(n.read), Names: n.names}, standing) {
 		case inodestate.Go:
 			lh.count.hits.Add(1)
 			in.used = clock.Now()

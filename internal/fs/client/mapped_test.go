@@ -34,7 +34,10 @@ func (w *world) mapped(f *os.File, length int) *mapping {
 	w.t.Helper()
 	b, err := unix.Mmap(int(f.Fd()), 0, length, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	w.ok(err)
-	w.t.Cleanup(func() { unix.Munmap(b) })
+	w.t.Cleanup(func() {
+		unix.Msync(b, unix.MS_SYNC) // munmap would wait for dirty pages while it keeps this process from allocating memory
+		unix.Munmap(b)
+	})
 	return &mapping{w.t, b}
 }
 

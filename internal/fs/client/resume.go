@@ -296,8 +296,13 @@ func (c *Client) restore(slots []*fusefs.Slot, attributed bool) {
 		c.cfg.authors.Doubt(clock.Now())
 	}
 	c.kernel.inherited = clock.Now()
+	var bypasses []*fusefs.Slot
 	for _, s := range slots {
 		if s[0].Load() != slotInode {
+			continue
+		}
+		if isBypass(s) {
+			bypasses = append(bypasses, s)
 			continue
 		}
 		if s[inodeLookups].Load() == 0 { // it was being taken, or given back
@@ -322,6 +327,10 @@ func (c *Client) restore(slots []*fusefs.Slot, attributed bool) {
 		in.hold.Inherit(mode, s[inodeSeq].Load())
 	}
 	var over []func() // what the earlier process had begun to end
+	for _, s := range bypasses {
+		b := c.kernel.restoreBypass(s)
+		over = append(over, func() { go c.kernel.endInheritedBypass(b) })
+	}
 	for _, s := range slots {
 		if s[0].Load() != slotHandle {
 			continue

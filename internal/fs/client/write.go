@@ -46,7 +46,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 	default:
 		n.end = off + uint64(len(data))
 	}
-	stale := false
+	var older *bypass
 	err := c.writer.withinQuota(ctx, req, in, func() error {
 		return c.writer.change(ctx, req, in, n, func(p *journal.Pending, done *logEntry) error {
 			s, _ = c.sess.Current()
@@ -67,8 +67,8 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			}
 			if !past {
 				in.hold.Pages.SetPaged(true)
-			} else if stale = in.hold.MayBeUndone(off, in.attr.Size); stale {
-				in.hold.Pages.WritePast(off, off+uint64(len(data)))
+			} else if len(data) > 0 && in.hold.MayBeUndone(off, in.attr.Size) {
+				older = c.kernel.beginBypass(in, off, off+uint64(len(data)))
 			}
 			if off < in.attr.Size {
 				c.backlog.attributeChange(c.cfg.authors.Of(req.Pid), ino, true)
@@ -81,7 +81,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		return 0, err
 	}
 	if past {
-		c.kernel.invalidateBypassed(in, off, len(data), stale)
+		c.kernel.invalidateBypassed(ctx, in, off, len(data), older)
 	}
 	in.useUntilReplied(false)
 	if w.Sync && past {
@@ -150,7 +150,7 @@ func (fw *fileWriter) throttle(ctx context.Context, in *inode, s session.State) 
 		in.mu.Lock()
 		defer in.mu.Unlock()
 		k := fw.kernel.mount.Load()
-		return in.hold.Revoking() || in.hold.Purging() || fw.kernel.copiesPages() || k != nil && (*k).Ending()
+		return in.hold.Revoking() || in.hold.Purging() || k != nil && (*k).Ending()
 	}
 	for fw.backlog.full() && !wanted() && fw.sess.Epoch() == s.Epoch && ctx.Err() == nil {
 		fw.backlog.hurry()

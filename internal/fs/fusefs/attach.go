@@ -1,8 +1,6 @@
 package fusefs
 
 import (
-	"fmt"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -52,7 +50,10 @@ func Check(dir string) error {
 }
 
 // connect makes a connection. The kernel chooses its device number.
-func (m *Mount) connect() (connection, error) {
+func (m *Mount) connect() (connection, error) { return m.connectAs(subtype) }
+
+// connectAs is connect for a mount that the mount table shows as "fuse." and the given name.
+func (m *Mount) connectAs(name string) (connection, error) {
 	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return connection{}, errs.E(errs.FromErrno(err.(unix.Errno)), "open", "/dev/fuse", "%w", err).
@@ -62,7 +63,7 @@ func (m *Mount) connect() (connection, error) {
 	if m.cfg.Unprivileged {
 		attrs = unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV
 	}
-	mnt, err := newMount("fuse", attrs, "source=unum", "subtype=unum", "fd="+strconv.Itoa(fd), "rootmode=40000",
+	mnt, err := newMount("fuse", attrs, "source=unum", "subtype="+name, "fd="+strconv.Itoa(fd), "rootmode=40000",
 		"user_id=0", "group_id=0", "max_read="+strconv.Itoa(maxWrite), "allow_other", "default_permissions")
 	if err != nil {
 		unix.Close(fd)
@@ -104,8 +105,8 @@ func (m *Mount) mountError(err error) error {
 }
 
 // attach puts a detached mount at the directory. Where a killed daemon has left
-// its mount the new one comes below it first (Linux 6.5), so that no program ever
-// finds the bare directory: it would take it for an empty tree, and write into it.
+// its mount the new one comes below it first, so that no program takes the bare directory
+// for an empty tree. Kernels before 6.5 cannot do that, and briefly show what Protect has left.
 func (m *Mount) attach(mnt int) error {
 	below := false
 	for dead(m.cfg.Dir) {
@@ -128,30 +129,9 @@ func (m *Mount) attach(mnt int) error {
 
 const moveMountBeneath = 0x200 // MOVE_MOUNT_BENEATH
 
-// dead reports whether a mount stands at dir whose daemon is gone.
+// dead reports whether a mount stands at dir whose daemon is gone. A placeholder does not count.
 func dead(dir string) bool {
 	var st unix.Statx_t // cached attributes outlive the daemon for some seconds
-	return unix.Statx(unix.AT_FDCWD, dir, unix.AT_STATX_FORCE_SYNC, unix.STATX_BASIC_STATS, &st) == unix.ENOTCONN
-}
-
-// Hidden returns what to type to see the files that a directory has below what is
-// mounted there: somebody wrote them while no daemon ran. It is empty if there are
-// none, or none can be seen.
-func Hidden(dir string) string {
-	parent, name := filepath.Split(filepath.Clean(dir))
-	fs, err := unix.OpenTree(unix.AT_FDCWD, parent, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC) // without what is mounted in it
-	if err != nil {
-		return ""
-	}
-	defer unix.Close(fs)
-	fd, err := unix.Openat(fs, name, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return ""
-	}
-	bare := os.NewFile(uintptr(fd), dir)
-	defer bare.Close()
-	if some, _ := bare.Readdirnames(1); len(some) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("mount --bind %s /mnt; ls -A /mnt/%s", filepath.Clean(parent), name)
+	return unix.Statx(unix.AT_FDCWD, dir, unix.AT_STATX_FORCE_SYNC, unix.STATX_BASIC_STATS, &st) == unix.ENOTCONN &&
+		topMount(dir).FSType != "fuse."+placeholderSubtype
 }

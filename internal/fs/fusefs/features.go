@@ -26,8 +26,8 @@ type Features struct {
 
 // Flags of INIT that go-fuse does not name.
 const (
-	initExpireOnly = 1 << 35
-	initResend     = 1 << 39
+	initExpireOnly = 1 << 35 // FUSE_HAS_EXPIRE_ONLY
+	initResend     = 1 << 39 // FUSE_HAS_RESEND
 )
 
 // Two changes in behaviour have no flag. The minor version of the protocol tells them, and errs on the safe side: a

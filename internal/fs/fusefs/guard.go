@@ -10,8 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"path/filepath"
-	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -134,7 +132,7 @@ func keepWatch(pid int, limit, keep time.Duration, orphaned []func(dir string)) 
 	if _, err := unix.Write(guardAbort, []byte("1")); err != nil {
 		return 1
 	}
-	// One that was not left stays dead in its place, so that no program writes into the bare directory.
+	// One that was not left stays dead in its place, so that no program takes the bare directory for the tree.
 	if minor, ok := mounted(os.Args[3]); left && ok && os.Args[1] == fmt.Sprint(minor) {
 		if err := unix.Unmount(os.Args[3], unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
 			return 1
@@ -158,65 +156,16 @@ func outlive(pid int, keep time.Duration) {
 	keep = max(keep, time.Duration(word(headPatience)))
 	t := time.NewTicker(guardBeat)
 	defer t.Stop()
-	let := map[uint32]bool{}
-	for start := clock.Now(); ; <-t.C {
+	start := clock.Now()
+	r := rescue{pid: pid, keeps: word(headInbox) != 0, progressed: start}
+	for ; ; <-t.C {
 		gone, since := os.Getppid() != pid, clock.Now().Sub(start)
 		stuck := !gone && since > 2*guardBeat && inMount(pid)
-		if since > keep || stuck && since > 2*dyingFor {
+		if since > keep || stuck && r.stuckFor() > 2*dyingFor {
 			return
 		}
 		if stuck || !gone && since > 2*guardBeat && word(headReplays) > 0 { // a replay may wait for a lock outside FUSE's code
-			relieve(pid, since, let)
-		}
-	}
-}
-
-// inMount reports whether a thread of a dying process waits in a FUSE mount, not for its
-// disk: that one ends by itself.
-func inMount(pid int) bool {
-	stacks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stack", pid))
-	for _, s := range stacks {
-		b, err := os.ReadFile(s)
-		if bytes.Contains(b, []byte("fuse")) || err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.ESRCH) {
-			return true
-		}
-	}
-	return len(stacks) == 0 // this kernel does not say
-}
-
-// relieve lets go the threads of a dying process that wait for its own answers. What
-// others have asked stays unanswered, for the next process. An invalidation may wait
-// for a page that a program is reading: with reads they fail, and the kernel asks again. Or it waits
-// for a directory in which a program looks up a name: that is sent to do so again too, if its thread is not in let.
-// If the process still cannot end, a program holds a lock that it waits for. Failing the waiting calls saves the mount.
-func relieve(pid int, since time.Duration, let map[uint32]bool) {
-	reads := since > dyingQuiet
-	if resend(guardFuse) != nil {
-		return
-	}
-	in := make([]byte, bufferSize)
-	for {
-		if p := []unix.PollFd{{Fd: guardFuse, Events: unix.POLLIN}}; !ready(p) || p[0].Revents&unix.POLLIN == 0 {
-			return
-		}
-		n, err := unix.Read(guardFuse, in)
-		if err != nil {
-			return
-		}
-		h, ok := header(in[:n])
-		if !ok || h.op == opForget || h.op == opBatchForget || h.op == opInterrupt {
-			continue
-		}
-		if _, err := os.Stat(fmt.Sprintf("/proc/%d/task/%d", pid, h.pid)); err == nil || reads && h.op == opRead || since > dyingFor && !exempt(h.op, in[:n]) {
-			out := failure(h.unique, syscall.EIO)
-			if h.op == opLookup { // after any other error, the kernel drops the name and the mounts on it
-				out = failure(h.unique, syscall.ENOMEM)
-			}
-			_, _ = unix.Write(guardFuse, out[:]) // who asked is gone, or the connection
-		} else if reads && h.op == opLookup && !let[h.pid] { // a second time the program would hear of it
-			let[h.pid] = true
-			out := failure(h.unique, syscall.ESTALE)
-			_, _ = unix.Write(guardFuse, out[:])
+			r.run()
 		}
 	}
 }
@@ -235,8 +184,8 @@ type guard struct {
 	ended chan error // holds how it has, once
 }
 
-// startGuard starts one for the connection with the given number. Without a fuse
-// descriptor, -1, it keeps nothing.
+// startGuard starts one for the connection with the given number. Without a Memory,
+// the guard keeps nothing.
 func startGuard(dir string, minor uint32, limit time.Duration, fuse int, m *Memory) (_ *guard, err error) {
 	abort, err := openAbort(minor)
 	if err != nil {
@@ -244,7 +193,7 @@ func startGuard(dir string, minor uint32, limit time.Duration, fuse int, m *Memo
 	}
 	files := []*os.File{os.NewFile(uintptr(abort), "abort")}
 	defer func() { err = errors.Join(err, files[0].Close()) }()
-	if fuse >= 0 && m != nil {
+	if m != nil {
 		for _, fd := range []int{fuse, m.fd} {
 			// Of its own: os.File closes what it has.
 			fd, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 3)
@@ -306,6 +255,7 @@ type Keep struct {
 	fuse  int // the connection; -1: there is none yet
 	minor uint32
 	guard *guard
+	left  leftover
 }
 
 // Inherit takes over the mount at dir, if its process was killed and a guard has it,
@@ -338,7 +288,11 @@ func Inherit(dir, owner string, log *slog.Logger) (*Keep, error) {
 			}
 		}
 		if k != nil {
-			return k, nil
+			var err error
+			if k.left, err = k.Memory.collectLeftover(k.fuse); err == nil {
+				return k, nil
+			}
+			log.Warn("the mount of an earlier process cannot be taken over", "dir", dir, "err", errors.Join(err, k.guard.end(), unix.Close(k.fuse), k.Memory.Close()))
 		}
 		if len(left) > 0 {
 			if err := AbortConnection(minor); err != nil {
@@ -364,21 +318,6 @@ func (k *Keep) Close() error {
 		return errors.Join(k.guard.hold.Close(), unix.Close(k.fuse), k.Memory.Close())
 	}
 	return k.Memory.Close()
-}
-
-// mounted returns the number of the connection whose mount stands at dir, if one does.
-// The mount itself is not asked: nobody might answer.
-func mounted(dir string) (minor uint32, ok bool) {
-	if up, err := filepath.EvalSymlinks(filepath.Dir(dir)); err == nil { // the table has none
-		dir = filepath.Join(up, filepath.Base(dir))
-	}
-	mounts, _ := procinfo.Mounts(procinfo.OwnMounts)
-	for _, m := range slices.Backward(mounts) { // the last is on top
-		if m.Mountpoint == dir {
-			return uint32(m.Minor), m.FSType == "fuse.unum"
-		}
-	}
-	return 0, false
 }
 
 // guards lists the guards of a connection whose serving processes have ended.
@@ -508,14 +447,4 @@ func dismiss(pid int) error {
 			return nil
 		}
 	}
-}
-
-// resend has the kernel put the requests that were read and not answered in front of
-// the others again, marked as such (Linux 6.9).
-func resend(fuse int) error {
-	var b [outHeaderSize]byte
-	binary.NativeEndian.PutUint32(b[:], outHeaderSize)
-	binary.NativeEndian.PutUint32(b[4:], notifyResend)
-	_, err := unix.Write(fuse, b[:])
-	return err
 }

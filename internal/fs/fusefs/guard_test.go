@@ -30,6 +30,7 @@ import (
 // once more when another process has asked for "wanted", which is not answered either.
 func stuckServer(dir string) error {
 	tree := newMemTree()
+	ignoreResend = os.Getenv("FUSEFS_TEST_INBOX") != ""
 	cfg := Config{Dir: dir, Tree: tree, Guard: os.Getenv("FUSEFS_TEST_GUARD") != "", SignalDelay: time.Hour}
 	leaves := os.Getenv("FUSEFS_TEST_GUARD") == "leave"
 	if leaves {
@@ -147,7 +148,12 @@ func newSpeaking(t *testing.T, env ...string) (*exec.Cmd, *Mount, <-chan struct{
 // A process that was killed while it waited for itself ends all the same, and the next
 // one answers what a program had asked.
 func TestMountOutlivesItsServer(t *testing.T) {
-	cmd, m, ended, said := newSpeaking(t, "FUSEFS_TEST_GUARD=keep")
+	t.Run("default", func(t *testing.T) { mountOutlivesItsServer(t) })
+	t.Run("inbox", func(t *testing.T) { mountOutlivesItsServer(t, "FUSEFS_TEST_INBOX=1") })
+}
+
+func mountOutlivesItsServer(t *testing.T, env ...string) {
+	cmd, m, ended, said := newSpeaking(t, append(env, "FUSEFS_TEST_GUARD=keep")...)
 	dir := m.cfg.Dir
 	cat := exec.Command("cat", filepath.Join(dir, "wanted"))
 	var out bytes.Buffer

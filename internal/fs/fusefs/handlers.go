@@ -308,6 +308,11 @@ func (w *worker) Tmpfile(_ <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateO
 func (w *worker) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	ino := inode(in.NodeId)
 	kill := in.Mode&fuse.OPEN_KILL_SUIDGID != 0 // the decoder's name for the second word
+	if in.Flags&syscall.O_TRUNC != 0 {          // the kernel does not wait for pages on their way, which would bring old content back
+		if err := w.m.awaitAll(w.req, w.m.writeBacks.runningOf(ino)...); err != nil {
+			return fuse.EINTR
+		}
+	}
 	o, err := w.m.cfg.Tree.Open(w.req, w.req.forTree(), ino, in.Flags, kill)
 	if err != nil {
 		w.reply.note(note{op: vfs.OpOther, ino: ino})

@@ -34,20 +34,25 @@ func (m *Mount) savePatience() {
 	}
 }
 
-// keep starts the guard. What cannot be asked for again (before Linux 6.9) is not
-// kept: requests that this process had read when it was killed would hang.
-func (m *Mount) keep() (*guard, error) {
-	if !m.Lasts() {
-		return startGuard(m.cfg.Dir, m.minor, m.limit, -1, nil)
+// ignoreResend makes new mounts keep requests in the inbox on every kernel. It is for tests.
+var ignoreResend bool
+
+// prepareMemory stores what the next process must know of a new connection, before its first request is read.
+func (m *Mount) prepareMemory() {
+	memory := m.memory()
+	if memory == nil {
+		return
 	}
-	m.memory().saveInit(m.initReq, m.answer)
-	return startGuard(m.cfg.Dir, m.minor, m.limit, m.fd, m.memory())
+	memory.saveInit(m.initReq, m.answer)
+	if !m.features().Resends || ignoreResend {
+		memory.head[headInbox].Store(1)
+		m.inbox = memory.inbox
+	}
 }
 
-// Lasts reports whether the next process can take the mount over when this one has ended
-// without unmounting.
-func (m *Mount) Lasts() bool {
-	return m.memory() != nil && m.features().Resends
+// keep starts the guard.
+func (m *Mount) keep() (*guard, error) {
+	return startGuard(m.cfg.Dir, m.minor, m.limit, m.fd, m.memory())
 }
 
 // Leave is called before this process ends without unmounting. If nobody takes the mount

@@ -104,29 +104,26 @@ func (m *Mount) listen(relief bool) {
 		runtime.Gosched()    // for what it waits, before this thread sleeps in the kernel
 	}
 	for {
-		in := m.buffers.get()
-		n, err := v.read(m.fd, in[:])
+		in, err := m.receive(v)
 		switch err {
 		case nil:
 		case unix.EINTR, unix.EAGAIN, unix.ENOENT: // ENOENT: the request was withdrawn
-			m.buffers.put(in)
 			continue
 		default: // ENODEV: unmounted or aborted
 			if err != unix.ENODEV {
 				m.log.Error("reading requests failed", "err", err)
 			}
-			m.buffers.put(in)
 			m.closing.Do(func() { close(m.dead) })
 			m.workers.Done()
 			return
 		}
 		w.turn, w.reading = m.post.turns.Add(1), false
-		if closesWriter(in[:n]) {
+		if closesWriter(in.b) {
 			m.post.closing.Store(w.turn)
 		}
 		m.post.held.Store(w.turn)
 		m.watch()
-		w.handle(in, n, nil)
+		w.handle(in)
 		if !m.post.held.CompareAndSwap(w.turn, 0) {
 			return
 		}
@@ -207,40 +204,4 @@ func (v *vigil) await(fd int, began time.Time) {
 		}
 		last = now
 	}
-}
-
-// takeUp is the first worker on a connection that an earlier process has served. What that
-// left unanswered comes first, marked; left is what was noted of it.
-func (m *Mount) takeUp(left map[uint64]*Slot) {
-	defer m.workers.Done()
-	for more := true; more; {
-		if p := []unix.PollFd{{Fd: int32(m.fd), Events: unix.POLLIN}}; !ready(p) || p[0].Revents&unix.POLLIN == 0 {
-			break
-		}
-		in := m.buffers.get()
-		n, err := unix.Read(m.fd, in[:])
-		if err != nil {
-			m.buffers.put(in)
-			more = err != unix.ENODEV
-			continue
-		}
-		h, _ := header(in[:n])
-		noted := left[h.unique&^resentBit]
-		if delete(left, h.unique&^resentBit); h.unique&resentBit == 0 {
-			// These go before all others.
-			more = h.op == opForget || h.op == opBatchForget || h.op == opInterrupt
-		}
-		m.workers.Add(1)
-		go func() {
-			defer m.workers.Done()
-			w := m.pool.Get().(*worker)
-			defer m.pool.Put(w)
-			w.turn = 0 // it does not listen: it might get what is marked
-			w.handle(in, n, noted)
-		}()
-	}
-	for _, s := range left { // they had been answered after all
-		m.memory().Free(s)
-	}
-	m.listen(false)
 }

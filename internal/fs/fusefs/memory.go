@@ -25,6 +25,8 @@ type Memory struct {
 	b    []byte
 	head *[pageSize / 8]atomic.Uint64
 
+	inbox *inbox // in the same file; empty unless it is needed
+
 	mu   sync.Mutex // guards what follows
 	free []*Slot
 	hot  []int // free segments that have memory
@@ -70,6 +72,7 @@ const (
 	headOwner  = 6 // a hash of whose mount it is
 	headInit   = 7 // what was said at INIT: its length, then its bytes
 
+	headInbox    = pageSize/8 - 3 // 1: the inbox has all unanswered requests; earlier releases leave it 0
 	headReplays  = pageSize/8 - 2 // how many threads are in Mount.Replay
 	headPatience = pageSize/8 - 1 // in nanoseconds; earlier releases leave it 0
 )
@@ -118,13 +121,15 @@ func openMemory(fd int) (*Memory, error) {
 	if err := unix.Madvise(b, unix.MADV_DONTDUMP); err != nil { // a core would have all of it, and what others wrote
 		return nil, errors.Join(errs.Wrap(err, "map shared memory", ""), unix.Munmap(b), unix.Close(fd))
 	}
-	return &Memory{fd: fd, b: b, head: (*[pageSize / 8]atomic.Uint64)(unsafe.Pointer(&b[0]))}, nil
+	m := &Memory{fd: fd, b: b, head: (*[pageSize / 8]atomic.Uint64)(unsafe.Pointer(&b[0]))}
+	m.inbox = &inbox{fd: fd, lacks: &m.head[headLacks]}
+	return m, nil
 }
 
 // inheritMemory takes up what another process has left in fd.
 func inheritMemory(fd int) (*Memory, error) {
 	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil || st.Size != memorySize {
+	if err := unix.Fstat(fd, &st); err != nil || !validFileSize(st.Size) {
 		return nil, errors.Join(errs.E(errs.Corrupt, "take over shared memory", "", "%d bytes, want %d", st.Size, memorySize), err, unix.Close(fd))
 	}
 	m, err := openMemory(fd)
@@ -179,12 +184,15 @@ func (m *Memory) lasts() {
 	}
 }
 
+// keepsRequests reports whether requests stay in the inbox until they are answered.
+func (m *Memory) keepsRequests() bool { return m != nil && m.head[headInbox].Load() != 0 }
+
 // Close lets go of it here. It is gone when no process has it.
 func (m *Memory) Close() error {
 	if m == nil {
 		return nil
 	}
-	return errors.Join(unix.Munmap(m.b), unix.Close(m.fd))
+	return errors.Join(m.inbox.unmap(), unix.Munmap(m.b), unix.Close(m.fd))
 }
 
 func (m *Memory) slot(i int) *Slot { return (*Slot)(unsafe.Pointer(&m.b[memorySlots+i*slotSize])) }
@@ -265,7 +273,7 @@ func (m *Memory) Slots() iter.Seq[*Slot] {
 
 // saveInit keeps the kernel's INIT request, and what it was answered.
 func (m *Memory) saveInit(request, answer []byte) {
-	b := m.b[(headInit+1)*8 : headReplays*8]
+	b := m.b[(headInit+1)*8 : headInbox*8]
 	binary.NativeEndian.PutUint64(b, uint64(len(request)))
 	n := copy(b[8:], request)
 	n += copy(b[8+n:], answer)
@@ -274,7 +282,7 @@ func (m *Memory) saveInit(request, answer []byte) {
 
 // init returns what saveInit has kept; nothing if that cannot be.
 func (m *Memory) init() (request, answer []byte) {
-	b := m.b[(headInit+1)*8 : headReplays*8]
+	b := m.b[(headInit+1)*8 : headInbox*8]
 	n := m.head[headInit].Load()
 	if n < 8 || n > uint64(len(b)) || binary.NativeEndian.Uint64(b) > n-8 {
 		return nil, nil

@@ -11,6 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
@@ -42,6 +43,7 @@ type Mount struct {
 	workers sync.WaitGroup
 	pool    sync.Pool // *worker
 	buffers bufferPool
+	inbox   *inbox    // takes the place of buffers for requests if the kernel cannot resend them; otherwise nil
 	closing sync.Once // closes dead
 	leaving chan chan error
 	probing atomic.Bool // silencePoll is at work
@@ -54,6 +56,8 @@ type Mount struct {
 	explained atomic.Int64 // clock.Instant at which an EIO was logged last
 	requests  requestTable
 	notifying notifyGate
+
+	writeBacks writeBackTable
 }
 
 // New returns a Mount that Run will bring up.
@@ -89,6 +93,8 @@ func New(cfg Config) *Mount {
 		absence:  absenceTrial{done: make(chan struct{})},
 	}
 	m.replays.init()
+	m.writeBacks = writeBackTable{running: map[*writeBack]struct{}{}, markers: map[uint64]chan struct{}{}, saved: map[ids.Inode]chan struct{}{},
+		lastMarker: uint64(clock.Now())} // beyond the markers of earlier processes
 	m.opts = fuse.MountOptions{
 		MaxWrite:            maxWrite,
 		MaxBackground:       maxBackground,
@@ -115,6 +121,12 @@ func New(cfg Config) *Mount {
 		m.notifying.open()
 		m.initReq, m.answer = cfg.Keep.Memory.init()
 		m.offered.Store(new(featuresOf(m.initReq)))
+		if cfg.Keep.Memory.keepsRequests() {
+			m.inbox = cfg.Keep.Memory.inbox
+		}
+		for node := range cfg.Keep.left.saved {
+			m.writeBacks.saved[node] = make(chan struct{})
+		}
 	}
 	return m
 }
@@ -141,21 +153,24 @@ func (m *Mount) Run(ctx context.Context) error {
 	var g *guard
 	if inherited {
 		g = m.cfg.Keep.guard
-		if err := resend(m.fd); err != nil {
-			return errors.Join(errs.Wrap(err, "resume serving", m.cfg.Dir), AbortConnection(m.minor))
+		if m.inbox == nil {
+			if err := resend(m.fd); err != nil {
+				return errors.Join(errs.Wrap(err, "resume serving", m.cfg.Dir), AbortConnection(m.minor))
+			}
 		}
-		left := map[uint64]*Slot{}
+		recorded := requestRecords{}
 		for _, s := range m.memory().Requests() {
-			left[s[1].Load()] = s
+			recorded[s[1].Load()] = s
 		}
 		m.workers.Add(1)
-		go m.takeUp(left)
+		go m.resume(m.cfg.Keep.left, recorded)
 	} else {
 		if err := m.handshake(); err != nil {
 			return errors.Join(err, unix.Unmount(m.cfg.Dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW), unix.Close(m.fd))
 		}
 		m.notifying.open()
 		m.settings()
+		m.prepareMemory()
 		if m.cfg.Guard { // before the first call on the mount
 			var err error
 			if g, err = m.keep(); err != nil {

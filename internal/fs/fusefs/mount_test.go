@@ -634,6 +634,7 @@ func TestDeadMountIsReplaced(t *testing.T) {
 	if err := os.WriteFile(bare, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
+	protect(t, dir)
 	left := New(Config{Dir: dir, Device: testDevice})
 	if err := left.mount(); err != nil {
 		testenv.Missing(t, "cannot mount: %v", err)

@@ -21,6 +21,7 @@ const (
 	notifyInvalInode = 2
 	notifyInvalEntry = 3
 	notifyStore      = 4
+	notifyRetrieve   = 5
 	notifyResend     = 7 // Linux 6.9
 )
 
@@ -35,7 +36,8 @@ const (
 
 // InvalidateInode makes the kernel forget the attributes of ino and, unless off
 // is negative, its cached data in [off, off+length); length 0 means to the end.
-// Dirty mapped pages there are written back first (Write with FromCache). It reports
+// Dirty mapped pages there are written back first (Write with FromCache); AwaitWriteBacks
+// waits for those that were on their way already. It reports
 // whether the kernel knew the inode: it does not before a program has got the answer
 // that names it. Any goroutine may call it, but no handler of the same inode: it waits
 // for pages that are being read or written.
@@ -160,6 +162,11 @@ func (m *Mount) notify(code int32, b []byte) error {
 		return nil
 	}
 	defer m.notifying.leave()
+	return m.writeNotification(code, b)
+}
+
+// writeNotification is notify for a caller that has entered the notifyGate.
+func (m *Mount) writeNotification(code int32, b []byte) error {
 	binary.NativeEndian.PutUint32(b, uint32(len(b)))
 	binary.NativeEndian.PutUint32(b[4:], uint32(code))
 	_, err := unix.Write(m.fd, b)

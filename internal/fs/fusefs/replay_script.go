@@ -223,7 +223,9 @@ func (w *worker) handleReplay(in, out []byte) (n int, handled bool) {
 	switch q, _ := overlay[fuse.ReleaseIn](in); {
 	case h.Opcode == opForget || h.Opcode == opBatchForget:
 		return 0, false
-	case h.Opcode == opRelease && q != nil && q.Fh == replayHandle:
+	case writtenBack(h.Opcode, in): // it may name the thread that has started it, but the data is a program's
+		return 0, false
+	case (h.Opcode == opRelease || h.Opcode == opReleasedir) && q != nil && q.Fh == replayHandle:
 	case s != nil:
 		if st, handled = w.followScript(s.(*script), h, rest, out, &n); !handled {
 			return 0, false
@@ -304,6 +306,8 @@ func (w *worker) followScript(s *script, h *fuse.InHeader, body, out []byte, n *
 		return fuse.EACCES, true // the kernel does not cache this in place of an ACL, and lets root pass
 	case opOpen:
 		*replyBody[fuse.OpenOut](out, n) = fuse.OpenOut{Fh: replayHandle, OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_KEEP_CACHE | fuse.FOPEN_NOFLUSH}
+	case opOpendir:
+		*replyBody[fuse.OpenOut](out, n) = fuse.OpenOut{Fh: replayHandle, OpenFlags: fuse.FOPEN_KEEP_CACHE}
 	case opUnlink, opRmdir, opRename, opRename2, opRemovexattr, opFlush:
 	default:
 		return fuse.EPERM, true

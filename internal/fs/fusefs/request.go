@@ -31,6 +31,7 @@ type request struct {
 	scanned bool                          // by Mount.park; guarded by requestTable.mu
 
 	memory *Memory
+	resent bool     // an earlier process has read it
 	slot   *Slot    // what is noted of it; nil: nothing
 	begun  bool     // and that was by an earlier process
 	after  []func() // to be called when it has been answered
@@ -82,10 +83,10 @@ func (r *request) Thread() uint32 { return r.pid }
 
 func (r *request) Reentrant() bool { return r.own }
 
-// resentBit marks the unique number of a request that was read before and not answered.
+// resentBit marks the unique number of a request that the kernel delivers again.
 const resentBit = 1 << 63
 
-func (r *request) ID() (uint64, bool) { return r.unique &^ resentBit, r.unique&resentBit != 0 }
+func (r *request) ID() (uint64, bool) { return r.unique &^ resentBit, r.resent }
 
 func (r *request) Record(p vfs.Progress) {
 	if r.memory == nil {
@@ -127,7 +128,7 @@ func (r *request) Lend(buf, data []byte) bool {
 // Resend returns a request of root as the kernel sends it again, with the progress that previous
 // processes recorded in m. It is for tests.
 func (m *Memory) Resend(unique uint64) vfs.Request {
-	r := &request{head: head{unique: unique | resentBit}, memory: m}
+	r := &request{head: head{unique: unique}, resent: true, memory: m}
 	for _, s := range m.Requests() {
 		if s[1].Load() == unique {
 			r.slot, r.begun = s, true

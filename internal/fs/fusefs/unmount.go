@@ -50,6 +50,9 @@ func (m *Mount) unmount() {
 func (m *Mount) unmountIdle(giveUp <-chan struct{}) bool {
 	pause := time.NewTicker(50 * time.Millisecond)
 	defer pause.Stop()
+	if m.CopiesPages() { // copies that are on their way do not keep the mount busy
+		m.Sync()
+	}
 	for {
 		err := unix.Unmount(m.cfg.Dir, unix.UMOUNT_NOFOLLOW)
 		if err == nil {
@@ -70,14 +73,25 @@ func (m *Mount) unmountIdle(giveUp <-chan struct{}) bool {
 
 // Sync has the kernel write back the dirty pages of the mount.
 func (m *Mount) Sync() {
-	fd, err := unix.Open(m.cfg.Dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	err := m.onRoot(unix.Syncfs)
+	if err == nil && m.CopiesPages() {
+		// Syncfs has only queued copies of the pages. They have been read once a later request is answered.
+		err = errors.Join(m.onRoot(func(int) error { return nil }), m.awaitAll(m.ctx, m.writeBacks.runningOf(0)...))
+	}
 	if err != nil {
 		m.log.Warn("mapped pages may be lost", "dir", m.cfg.Dir, "err", err)
-		return
 	}
-	if err := errors.Join(unix.Syncfs(fd), unix.Close(fd)); err != nil {
-		m.log.Warn("mapped pages may be lost", "dir", m.cfg.Dir, "err", err)
+}
+
+// onRoot calls f while the mount's root directory is open.
+func (m *Mount) onRoot(f func(fd int) error) error {
+	_, end := m.withoutTree()
+	defer end()
+	fd, err := m.openRoot()
+	if err != nil {
+		return err
 	}
+	return errors.Join(f(fd), unix.Close(fd))
 }
 
 // detach takes the mount out of the tree of names if it is still there.

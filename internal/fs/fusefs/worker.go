@@ -1,7 +1,6 @@
 package fusefs
 
 import (
-	"bytes"
 	"encoding/binary"
 	"log"
 	"log/slog"
@@ -20,10 +19,12 @@ const (
 	opForget      = 2
 	opGetattr     = 3
 	opUnlink      = 10
+	opLink        = 13
 	opRead        = 15
 	opWrite       = 16
 	opRelease     = 18
 	opFsync       = 20
+	opSetxattr    = 21
 	opGetxattr    = 22
 	opListxattr   = 23
 	opFlush       = 25
@@ -36,8 +37,11 @@ const (
 	opInterrupt   = 36
 	opDestroy     = 38
 	opIoctl       = 39
+	opNotifyReply = 41
 	opBatchForget = 42
+	opFallocate   = 43
 	opReaddirplus = 44
+	opLseek       = 46
 )
 
 const (
@@ -141,22 +145,13 @@ func newWorker(m *Mount) *worker {
 	return w
 }
 
-// handle carries out the request in in[:n], of which an earlier process may have noted
-// something, and recycles in.
-func (w *worker) handle(in *buffer, n int, noted *Slot) {
+// handle carries out a request and releases it.
+func (w *worker) handle(in incoming) {
 	m := w.m
-	b := in[:n]
-	h, ok := header(b)
-	switch {
-	case n <= len(w.small):
-		b = w.small[:copy(w.small, b)]
-		m.buffers.put(in)
-	case writtenBack(h.op, b): // there may be thousands at once, of a few pages each
-		b = bytes.Clone(b)
-		m.buffers.put(in)
-	default:
-		defer m.buffers.put(in)
-	}
+	defer m.release(&in)
+	h, ok := header(in.b)
+	w.detach(&in, h.op)
+	b, n := in.b, len(in.b)
 	if !ok {
 		m.log.Error("malformed request", "bytes", n)
 		return
@@ -172,6 +167,11 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 	case opForget, opBatchForget:
 		w.decode(b, w.out)
 		return
+	case opNotifyReply:
+		if len(b) >= inHeaderSize+16 {
+			m.writeBacks.endMarker(binary.NativeEndian.Uint64(b[inHeaderSize+8:]))
+		}
+		return
 	case opDestroy:
 		w.fail(h.unique, 0)
 		return
@@ -180,11 +180,14 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 		binary.NativeEndian.PutUint64(b[16:], rootAlias)
 	}
 
-	own := m.own.has(h.pid)
-	r := &request{head: h, mount: m, turn: w.turn, own: own, memory: m.memory(), slot: noted, begun: noted != nil}
+	own := m.own.has(h.pid) && !writtenBack(h.op, b)
+	r := &request{head: h, mount: m, turn: w.turn, own: own, memory: m.memory(), slot: in.noted, begun: in.noted != nil, resent: in.inherited || h.unique&resentBit != 0}
 	r.Context = m.ctx
 	m.requests.enter(r)
 	defer m.requests.leave(r)
+	if saved := m.writeBacks.saved[ids.Inode(h.node)]; saved != nil && !own && !in.saved {
+		_ = m.awaitAll(m.ctx, saved) // the kernel believes that the Tree has those pages; fails only at the connection's end
+	}
 	if !own && !exempt(h.op, b) { // a request that is being carried out waits for our own
 		if !m.admit(r) {
 			w.fail(h.unique, syscall.EINTR)
@@ -219,6 +222,7 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 			err = m.write(out[:k])
 		}
 	}
+	m.release(&in) // before the request's record is freed, or the next process would repeat a saved write-back
 	w.reply.finish(m, w.turn, err == nil)
 	w.req = nil
 }

@@ -42,7 +42,11 @@ func parseDirent(b []byte) dirent {
 func TestMain(m *testing.M) {
 	GuardMain()
 	if dir := os.Getenv("FUSEFS_TEST_SERVE"); dir != "" {
-		fmt.Println(stuckServer(dir))
+		serve := stuckServer
+		if os.Getenv("FUSEFS_TEST_DOOMED") != "" {
+			serve = doomedServer
+		}
+		fmt.Println(serve(dir))
 		os.Exit(1)
 	}
 	if p := os.Getenv("FUSEFS_TEST_MAP"); p != "" {
@@ -134,13 +138,18 @@ func BenchmarkLatency(b *testing.B) {
 }
 
 // mapper maps the file p and does what its standard input says: "store TEXT"
-// at the second page, "load", "sync", "write" (with write(2), to the end).
+// at the second page, "load", "sync", "write" (with write(2), to the end), "start" (a write-back, as the
+// kernel's flusher would), "fill TEXT" (in every page).
 func mapper(p string) error {
 	f, err := os.OpenFile(p, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	mem, err := unix.Mmap(int(f.Fd()), 0, 8192, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	mem, err := unix.Mmap(int(f.Fd()), 0, max(8192, int(info.Size())), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		return err
 	}
@@ -150,6 +159,12 @@ func mapper(p string) error {
 		switch cmd {
 		case "store":
 			copy(mem[4096:], text)
+		case "fill":
+			for at := 0; at < len(mem); at += 4096 {
+				copy(mem[at:], text)
+			}
+		case "start":
+			err = unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE)
 		case "load":
 			out = string(mem[4096:4102])
 		case "sync":
@@ -248,7 +263,7 @@ func FuzzHandle(f *testing.F) {
 		m.fd = -1
 		w := newWorker(m)
 		in := new(buffer)
-		w.handle(in, copy(in[:], b), nil)
+		w.handle(incoming{b: in[:copy(in[:], b)], buffer: in})
 		if len(m.requests.running) != 0 || len(m.slots) != 0 {
 			t.Fatal("a request was left behind")
 		}

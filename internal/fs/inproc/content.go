@@ -86,10 +86,9 @@ func (t *Tree) Sync(ctx context.Context, ino ids.Inode) error {
 }
 
 // Flush has the kernel hand over what programs on this node have changed in shared mappings of the file.
-// Before Linux 6.16 the last pages may still be on their way when it returns.
 func (t *Tree) Flush(ctx context.Context, ino ids.Inode) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	return t.forget(ino, 0, 0)
+	return t.collectPages(ctx, ino, 0, 0)
 }

@@ -97,7 +97,7 @@ func (f *File) Fallocate(ctx context.Context, mode uint32, off, length int64) er
 	if err := f.check(min(off, length)); err != nil {
 		return err
 	}
-	if err := t.forget(f.ino, off, length); err != nil { // a mapping's dirty pages would fill the hole later
+	if err := t.collectPages(ctx, f.ino, off, length); err != nil { // a mapping's dirty pages would fill the hole later
 		return err
 	}
 	err := t.backend.Fallocate(ctx, t.caller, f.ino, f.handle, uint64(off), uint64(length), mode)

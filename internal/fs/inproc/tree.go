@@ -1,6 +1,7 @@
 package inproc
 
 import (
+	"context"
 	"errors"
 	"sync/atomic"
 
@@ -11,6 +12,7 @@ import (
 // Kernel is the cache of this node's mount. *fusefs.Mount implements it.
 type Kernel interface {
 	InvalidateInode(ino ids.Inode, off, length int64) (known bool, err error)
+	AwaitWriteBacks(ctx context.Context, ino ids.Inode) error
 	ExpireName(dir ids.Inode, name string) error
 	ExpiresNames() bool
 	Visit(dir ids.Inode, name string) error
@@ -57,6 +59,15 @@ func (t *Tree) forget(ino ids.Inode, off, n int64) error {
 	}
 	_, err := (*k).InvalidateInode(ino, off, n)
 	return err
+}
+
+// collectPages has the kernel write back n bytes of a file's mapped pages from off on; 0 stands for all.
+func (t *Tree) collectPages(ctx context.Context, ino ids.Inode, off, n int64) error {
+	k := t.kernel.Load()
+	if err := t.forget(ino, off, n); err != nil || k == nil {
+		return err
+	}
+	return (*k).AwaitWriteBacks(ctx, ino)
 }
 
 // NameChanged makes the kernel forget a name, the listing that has it, and the attributes of the inode that it

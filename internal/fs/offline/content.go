@@ -155,7 +155,7 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 	if w.Append {
 		op.Off = mirror.AtEnd
 	}
-	var finish func() error
+	var finish func(context.Context) error
 	sync, forwarded := w.Sync, false
 	w.Sync = false // the Mirror must know the write before the volume can have it
 	if err = v.check(ino, fh); err == nil {
@@ -179,7 +179,7 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 		})
 	}
 	if finish != nil {
-		err = finish()
+		err = finish(ctx)
 	}
 	if !forwarded {
 		v.refs.answered(vfs.OpWrite, ino)

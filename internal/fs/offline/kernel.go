@@ -49,6 +49,14 @@ func (k kernel) InvalidateInode(ino ids.Inode, off, length int64) (bool, error) 
 	return true, nil
 }
 
+// AwaitWriteBacks implements client.Kernel.
+func (k kernel) AwaitWriteBacks(ctx context.Context, ino ids.Inode) error {
+	if id, ok := k.id(ino); ok {
+		return k.Kernel.AwaitWriteBacks(ctx, id)
+	}
+	return nil
+}
+
 // StorePages implements client.Kernel. It stores nothing, because the layer has handles that the client does not know.
 func (kernel) StorePages(ids.Inode, uint64, [][]byte) error { return nil }
 

@@ -243,7 +243,7 @@ func (v *volume) sendBeforeUnlock(req vfs.Request) {
 	}
 	if v.connected.current() == nil {
 		req.Waits()
-		v.writeBackMappings()
+		v.writeBackMappings(req.Connection())
 		changed, giveUp := uint64(v.mirror.Changed()), clock.Now().Add(opctx.Limit)
 		for pause := time.Duration(0); v.offered.Load() < changed && v.connected.current() == nil && clock.Now().Before(giveUp) && clock.Sleep(reachable, pause); pause = lockPoll {
 			<-v.startPass()

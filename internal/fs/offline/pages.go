@@ -1,6 +1,7 @@
 package offline
 
 import (
+	"context"
 	"sync"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -24,7 +25,7 @@ type bypassed struct {
 
 // writeDirect applies a write that bypasses the page cache. The caller runs finish, unless it is nil, after it has left
 // the gate.
-func (v *volume) writeDirect(op meta.Op) (finish func() error, err error) {
+func (v *volume) writeDirect(op meta.Op) (finish func(context.Context) error, err error) {
 	d, k := &v.direct, v.t.kernel
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -43,8 +44,9 @@ func (v *volume) writeDirect(op meta.Op) (finish func() error, err error) {
 	}
 	b.writes++
 	b.WritePast(op.Off, op.Off+size)
-	return func() error {
+	return func(ctx context.Context) error {
 		_, err := k.InvalidateInode(op.Ino, int64(op.Off), int64(size))
+		v.awaitWriteBacks(context.WithoutCancel(ctx), op.Ino)
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		b.WrittenPast(op.Off, op.Off+size)

@@ -243,7 +243,7 @@ func (v *volume) reach(ctx context.Context) error {
 	if _, err := v.mirror.Restat(ctx, v.id.Root()); err != nil {
 		return err
 	}
-	v.writeBackMappings() // before a fetch replaces the version that they belong to
+	v.writeBackMappings(ctx) // before a fetch replaces the version that they belong to
 	v.mirror.AdvanceTimes()
 	v.reachable.begin()
 	v.t.hoardDue.Notify()

@@ -138,7 +138,7 @@ func (v *volume) sync(ctx context.Context) error {
 		clock.Sleep(ctx, tick)
 	}
 	if v.connected.current() == nil {
-		v.writeBackMappings()
+		v.writeBackMappings(ctx)
 	}
 	sent, err := v.pass(ctx, true)
 	if sent || v.mirror.Clean() {

@@ -117,17 +117,27 @@ func (v *volume) releaseBelow() {
 }
 
 // writeBackMappings brings the changes to mappings into the Mirror.
-func (v *volume) writeBackMappings() {
+func (v *volume) writeBackMappings(ctx context.Context) {
 	for _, h := range v.handles.all() {
 		if h.flags&syscall.O_ACCMODE == syscall.O_RDWR {
 			v.invalidate(h.id, true)
+			v.awaitWriteBacks(ctx, h.id)
+		}
+	}
+}
+
+// awaitWriteBacks waits for mapped pages that were on their way from the kernel before an invalidation.
+func (v *volume) awaitWriteBacks(ctx context.Context, id ids.Inode) {
+	if k := v.t.kernel; k != nil {
+		if err := k.AwaitWriteBacks(ctx, id); err != nil {
+			v.log.Warn("cannot wait for the pages of a mapping", "inode", uint64(id), "err", err)
 		}
 	}
 }
 
 // connect sends the last changes while programs wait, and hands their open files and locks to the client.
 func (v *volume) connect(ctx context.Context) error {
-	v.writeBackMappings() // they must meet the version that they were made to
+	v.writeBackMappings(ctx) // they must meet the version that they were made to
 	err := v.reopen(ctx)
 	var known []ids.Inode
 	if err == nil {

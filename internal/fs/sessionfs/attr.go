@@ -65,7 +65,7 @@ func (t *Tree) setDraftAttr(req vfs.Request, d *draft, fh uint64, s vfs.SetAttr)
 	case s.Mask&meta.SetMode != 0 && s.Mode&setID != 0: // the privilege is meant for the new content
 		err = t.publishAll(req, d, fh)
 	case s.Mask&meta.SetMtime != 0:
-		err = t.collectPages(d)
+		err = t.collectPages(req, d)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -109,7 +109,7 @@ func (t *Tree) Seek(ctx context.Context, req vfs.Request, id ids.Inode, fh, off 
 		return t.Tree.Seek(ctx, req, id, fh, off, whence)
 	}
 	if _, d := t.binding(v); d != nil {
-		if err := t.collectPages(d); err != nil {
+		if err := t.collectPages(req, d); err != nil {
 			return 0, err
 		}
 	}

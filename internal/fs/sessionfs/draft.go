@@ -299,12 +299,15 @@ func (t *Tree) makeRoom(ctx context.Context, d *draft, end, n uint64, mapped boo
 }
 
 // collectPages makes the kernel write the dirty pages of mappings to the draft.
-func (t *Tree) collectPages(d *draft) (err error) {
+func (t *Tree) collectPages(req vfs.Request, d *draft) error {
 	t.mu.Lock()
 	mappable := d.view.draft == d && d.has(flagMappable)
 	t.mu.Unlock()
-	if mappable {
-		_, err = t.mount.InvalidateInode(d.view.id, 0, 0)
+	if !mappable {
+		return nil
 	}
-	return err
+	if _, err := t.mount.InvalidateInode(d.view.id, 0, 0); err != nil {
+		return err
+	}
+	return t.mount.AwaitWriteBacks(context.WithValue(req.Connection(), vfs.OriginKey{}, req.Origin), d.view.id)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/sessionfs/copies"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -78,7 +79,7 @@ func (t *Tree) beforeUnlock(req vfs.Request, f *file, owner uint64) error {
 func (t *Tree) catchUp(ctx context.Context, v *view, h *handle) error {
 	ino := v.file.ino
 	if _, d := t.binding(v); d != nil {
-		if err := t.collectPages(d); err != nil {
+		if err := t.collectPages(opctx.Program(ctx), d); err != nil {
 			return err
 		}
 	}

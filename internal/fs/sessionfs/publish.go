@@ -20,7 +20,7 @@ var errIncomplete = errors.New("a write has failed, so the previous version stay
 
 // publishAll is publish for requests before which the kernel does not write mapped pages back.
 func (t *Tree) publishAll(req vfs.Request, d *draft, fh uint64) error {
-	if err := t.collectPages(d); err != nil {
+	if err := t.collectPages(req, d); err != nil {
 		return err
 	}
 	return t.publish(req, d, fh, true)

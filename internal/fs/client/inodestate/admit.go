@@ -34,9 +34,8 @@ func (h *Inode) Wanted(m lease.Mode) lease.Mode {
 	return m
 }
 
-// Admit judges a request. copies says that the kernel writes back copies of pages, which may
-// come when the lease is given up.
-func (h *Inode) Admit(n Need, s Session, copies bool) Verdict {
+// Admit judges a request.
+func (h *Inode) Admit(n Need, s Session) Verdict {
 	mode := h.Wanted(n.Mode)
 	doubt := s.Open && !s.Sure && h.epoch == s.Epoch && h.mode >= mode
 	held := doubt || h.Holds(mode, s) // what comes back in doubt is shipped or set aside with the rest
@@ -51,7 +50,7 @@ func (h *Inode) Admit(n Need, s Session, copies bool) Verdict {
 	case held && !barred && !(n.Content && h.gated && !n.Launder) && !(n.Names && !h.namesOpen()):
 		h.count(n)
 		return Go
-	case n.Launder && (h.purging || h.epoch != s.Epoch || !copies):
+	case n.Launder: // under a new lease, the page would undo what other nodes have written meanwhile
 		return Fail
 	case held && barred:
 		return AwaitGrowth

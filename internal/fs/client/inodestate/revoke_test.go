@@ -28,7 +28,7 @@ func TestRevokeAgainstKernel(t *testing.T) {
 			case k == 0 && programs > 0:
 				programs--
 				waiting++
-			case k == 1 && waiting > 0 && h.Admit(Need{Mode: lease.Read, Content: true, Pages: true}, s, false) == Go:
+			case k == 1 && waiting > 0 && h.Admit(Need{Mode: lease.Read, Content: true, Pages: true}, s) == Go:
 				waiting--
 				admitted++
 				pages, unshipped = true, unshipped || rnd.IntN(2) == 0
@@ -40,7 +40,7 @@ func TestRevokeAgainstKernel(t *testing.T) {
 				programs--
 				dirty++
 			case k == 4 && emptying && dirty > 0:
-				if v := h.Admit(Need{Mode: lease.Write, Content: true, Launder: true}, s, false); v != Go {
+				if v := h.Admit(Need{Mode: lease.Write, Content: true, Launder: true}, s); v != Go {
 					t.Fatalf("seed %d: a page that comes back: %s", seed, verdicts[v])
 				}
 				dirty--

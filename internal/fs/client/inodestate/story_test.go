@@ -40,7 +40,7 @@ func (s *story) event(t *testing.T, words []string) any {
 	}
 	mode := func() lease.Mode { return lease.Mode(slices.Index(modes, words[1])) }
 	admit := func(n Need) any {
-		v := s.Admit(n, s.session, has("copies"))
+		v := s.Admit(n, s.session)
 		if v == Acquire {
 			return "acquire " + modes[s.Wanted(n.Mode)]
 		}

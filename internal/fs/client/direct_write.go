@@ -1,0 +1,83 @@
+package client
+
+import (
+	"context"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+)
+
+// A bypass is a direct write under which the kernel may have an older page. A mapping's page comes back whole, so the
+// written range is ignored in write-backs until the older page is gone.
+//
+// The next process must know that too. A bypass is therefore saved in a slot of the kind slotInode without lookups,
+// which release 0.4 frees when it takes over.
+type bypass struct {
+	in   *inode
+	slot *fusefs.Slot
+}
+
+// Words of a bypass's slot, after inodeNumber.
+const (
+	bypassFrom = iota + 6
+	bypassTo
+)
+
+// beginBypass starts to ignore [from, to) in a file's write-backs. The caller holds in.mu.
+func (kc *kernelCache) beginBypass(in *inode, from, to uint64) *bypass {
+	in.hold.Pages.WritePast(from, to)
+	return &bypass{in, kc.cfg.Memory.Take(slotInode, uint64(in.ino), 0, 0, 0, 0, from, to)}
+}
+
+// isBypass reports whether a slot of the kind slotInode holds a bypass.
+func isBypass(s *fusefs.Slot) bool { return s[bypassTo].Load() != 0 }
+
+// restoreBypass adopts a bypass of the previous process.
+func (kc *kernelCache) restoreBypass(s *fusefs.Slot) *bypass {
+	in := kc.inodes.get(ids.Inode(s[inodeNumber].Load()))
+	in.hold.Pages.WritePast(s[bypassFrom].Load(), s[bypassTo].Load())
+	return &bypass{in, s}
+}
+
+// endBypass invalidates the older page, and waits until it cannot come back any more. The caller is not admitted.
+func (kc *kernelCache) endBypass(ctx context.Context, b *bypass) error {
+	from, to := b.slot[bypassFrom].Load(), b.slot[bypassTo].Load()
+	err := kc.invalidate(b.in, int64(from), int64(to-from))
+	if err == nil {
+		err = kc.awaitWriteBacks(context.WithoutCancel(ctx), b.in) // like the invalidation, this must not be cut short
+	}
+	b.in.mu.Lock()
+	defer b.in.mu.Unlock()
+	b.in.hold.Pages.WrittenPast(from, to)
+	kc.cfg.Memory.Free(b.slot)
+	return err
+}
+
+// endInheritedBypass is endBypass for a bypass of the previous process.
+func (kc *kernelCache) endInheritedBypass(b *bypass) {
+	if err := kc.endBypass(context.Background(), b); err != nil {
+		kc.cfg.Log.Error("cannot invalidate the page cache after a direct write", "inode", uint64(b.in.ino), "err", err)
+	}
+}
+
+// invalidateBypassed invalidates the pages under a direct write, if the kernel does not do so or a stale one may undo
+// the write; b is nil unless it may. No kernel invalidates after a write that fails late. The caller is admitted and
+// has not replied yet.
+func (kc *kernelCache) invalidateBypassed(ctx context.Context, in *inode, off uint64, n int, b *bypass) {
+	if k := kc.mount.Load(); b == nil && (k == nil || !(*k).StalePages()) {
+		return
+	}
+	in.done() // a read at the gate may hold the page lock, and the gate opens only after this admission
+	var err error
+	if b != nil {
+		err = kc.endBypass(ctx, b)
+	} else {
+		err = kc.invalidate(in, int64(off), int64(n))
+	}
+	if err != nil {
+		kc.cfg.Log.Error("cannot invalidate the page cache after a direct write", "inode", uint64(in.ino), "err", err)
+	}
+	in.mu.Lock()
+	in.hold.Readmit() // until the reply is sent
+	in.mu.Unlock()
+}

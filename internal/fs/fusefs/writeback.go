@@ -1,0 +1,301 @@
+package fusefs
+
+import (
+	"context"
+	"encoding/binary"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+// A kernel with Features.CopiesPages writes a mapped page back by queueing a copy, and treats the page as clean at
+// once. An invalidation then drops the page without waiting for the copy. AwaitWriteBacks supplies the missing wait,
+// in two steps:
+//
+//  1. A marker passes through the kernel's queue, which is first in, first out. When the marker arrives, all earlier
+//     copies have been read, and the daemon waits for its own replies to them.
+//  2. The kernel keeps copies out of that queue while a program truncates, syncs or closes the file. A direct read
+//     finds those, because the kernel does not start one while a copy in its range is outstanding.
+//
+// The read waits under the inode's lock, whose holder may be waiting for the caller of AwaitWriteBacks. But the kernel
+// takes that lock only if a copy is outstanding, so both steps are repeated until one read gets through.
+
+const (
+	// confirmAgain is how long a direct read may wait before another one is started; it doubles up to confirmMost.
+	// Each waiting read occupies a thread.
+	confirmAgain, confirmMost = 50 * time.Millisecond, 2 * time.Second
+	// confirmSpan is how many bytes of a file one direct read covers. The kernel shortens reads to below 2 GiB.
+	confirmSpan = 1 << 30
+	// confirmByReadBelow is the file size from which so many reads take longer than waiting for the inode's lock.
+	confirmByReadBelow = 4096 * confirmSpan
+	// markerUnique is the request number of every marker. The kernel's own numbers never get that far.
+	markerUnique = 1 << 62
+)
+
+// writeBackTable holds the page write-backs that were read and are not answered yet.
+type writeBackTable struct {
+	// saved has a channel for each file with write-backs that the guard has saved. The channel is closed when the Tree
+	// has them all. The map does not change after New.
+	saved map[ids.Inode]chan struct{}
+
+	mu         sync.Mutex
+	running    map[*writeBack]struct{}
+	finished   uint64                   // write-backs so far
+	markers    map[uint64]chan struct{} // closed when the marker with that number arrives
+	lastMarker uint64
+}
+
+type writeBack struct {
+	node ids.Inode
+	done chan struct{}
+}
+
+// begin enters a write-back. It must be called before the next request is read, which may be a marker.
+func (t *writeBackTable) begin(node ids.Inode) *writeBack {
+	w := &writeBack{node, make(chan struct{})}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.running[w] = struct{}{}
+	return w
+}
+
+func (t *writeBackTable) end(w *writeBack) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.running, w)
+	t.finished++
+	close(w.done)
+}
+
+// counts returns how many write-backs are running, and how many have finished.
+func (t *writeBackTable) counts() (running, finished uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return uint64(len(t.running)), t.finished
+}
+
+// runningOf returns a channel for each running write-back of a file, or of all files if node is 0.
+func (t *writeBackTable) runningOf(node ids.Inode) (done []chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for w := range t.running {
+		if node == 0 || w.node == node {
+			done = append(done, w.done)
+		}
+	}
+	return done
+}
+
+func (t *writeBackTable) newMarker() (number uint64, arrived chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lastMarker++
+	arrived = make(chan struct{})
+	t.markers[t.lastMarker] = arrived
+	return t.lastMarker, arrived
+}
+
+// endMarker wakes the sender of a marker. It ignores unknown numbers, such as those of the previous process.
+func (t *writeBackTable) endMarker(number uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if arrived := t.markers[number]; arrived != nil {
+		close(arrived)
+		delete(t.markers, number)
+	}
+}
+
+// AwaitWriteBacks returns when the Tree has all mapped pages of a file that the kernel had begun to write back. After
+// InvalidateInode, those are all earlier stores to mappings. The rules of InvalidateInode apply to callers.
+//
+// If ctx belongs to a request for which the kernel has locked the inode, no other program can be holding copies back,
+// and the wait is cheaper.
+func (m *Mount) AwaitWriteBacks(ctx context.Context, node ids.Inode) error {
+	if saved := m.writeBacks.saved[node]; saved != nil {
+		if err := m.awaitAll(ctx, saved); err != nil {
+			return err
+		}
+	}
+	if !m.CopiesPages() {
+		return nil
+	}
+	confirmed := make(chan error, 1)
+	for pause := confirmAgain; ; pause = min(2*pause, confirmMost) {
+		known, overflow, err := m.drainQueue(ctx, node)
+		if err != nil || !known || !overflow && holdsInodeLock(ctx, node) {
+			return err
+		}
+		go m.confirmWrittenBack(node, confirmed)
+		select {
+		case err := <-confirmed:
+			if err != nil { // a copy that comes late is refused, so its program gets an error
+				m.log.Warn("cannot confirm that all mapped pages were written back", "inode", uint64(node), "err", err)
+			}
+			return nil
+		case <-time.After(pause):
+		case <-m.dead:
+			return nil
+		case <-ctx.Done():
+			return m.errWriteBacks()
+		}
+	}
+}
+
+// holdsInodeLock reports whether ctx belongs to a request during which the kernel holds the lock of a file's inode.
+// A change of names does not say which file it locks, so its handler must ask only about that file.
+func holdsInodeLock(ctx context.Context, node ids.Inode) bool {
+	r, ok := ctx.Value(vfs.OriginKey{}).(*request)
+	if !ok {
+		return false
+	}
+	switch r.op {
+	case opWrite, opSetattr, opSetxattr, opLseek, opFallocate:
+		return inode(r.node) == node
+	case opLink, opRename, opRename2:
+		return true
+	}
+	return false
+}
+
+// drainQueue waits for the write-backs of a file that are in the kernel's queue or running. known is false if the
+// kernel has no such regular file. overflow says that the queue may have been too full to take all of them.
+func (m *Mount) drainQueue(ctx context.Context, node ids.Inode) (known, overflow bool, err error) {
+	// A second copy of one page enters the queue only when the first is answered, which takes another round.
+	for range 2 {
+		turns := m.post.turns.Load()
+		running, before := m.writeBacks.counts()
+		if known, err = m.passMarker(ctx, node); err != nil || !known {
+			return known, false, err
+		}
+		if err := m.awaitAll(ctx, m.writeBacks.runningOf(node)...); err != nil {
+			return true, false, err
+		}
+		overflow = overflow || running+m.post.turns.Load()-turns >= maxBackground/2 // waiting reads take places too
+		if _, after := m.writeBacks.counts(); after == before {
+			break
+		}
+	}
+	return true, overflow, nil
+}
+
+// passMarker returns when all requests that were in the kernel's queue have been read. The marker is the kernel's
+// answer to a request for no bytes of the file's cached pages, and carries its number as their offset.
+func (m *Mount) passMarker(ctx context.Context, node ids.Inode) (known bool, err error) {
+	if !m.notifying.enter() {
+		return false, nil
+	}
+	number, arrived := m.writeBacks.newMarker()
+	defer m.writeBacks.endMarker(number)
+	var b [outHeaderSize + 32]byte
+	binary.NativeEndian.PutUint64(b[16:], markerUnique)
+	binary.NativeEndian.PutUint64(b[24:], uint64(node))
+	binary.NativeEndian.PutUint64(b[32:], number)
+	err = m.writeNotification(notifyRetrieve, b[:])
+	m.notifying.leave()
+	switch err {
+	case nil:
+		return true, m.awaitAll(ctx, arrived)
+	case unix.ENOENT, unix.EINVAL, unix.ENODEV, unix.ENOTCONN: // no such inode, no regular file, or no connection
+		return false, nil
+	}
+	return false, errs.Wrap(err, "wait for mapped pages", m.cfg.Dir)
+}
+
+// awaitAll waits until all channels are closed, or the connection has ended.
+func (m *Mount) awaitAll(ctx context.Context, all ...chan struct{}) error {
+	for _, c := range all {
+		select {
+		case <-c:
+			continue
+		default:
+		}
+		m.relieve(m.post.held.Load()) // the caller may be the listener
+		select {
+		case <-c:
+		case <-m.dead:
+			return nil
+		case <-ctx.Done():
+			return m.errWriteBacks()
+		}
+	}
+	return nil
+}
+
+func (m *Mount) errWriteBacks() error {
+	return errs.E(errs.Timeout, "wait for mapped pages", m.cfg.Dir, "the kernel has not written all of them back")
+}
+
+// confirmWrittenBack sends to result once the kernel has none of the file's present copies left. It reports
+// before it closes the file, because kernels without FOPEN_NOFLUSH take the inode's lock for that.
+func (m *Mount) confirmWrittenBack(node ids.Inode, result chan<- error) {
+	s, end := m.withoutTree()
+	defer end()
+	fd, size, err := m.openScripted(s, node)
+	if fd >= 0 {
+		defer unix.Close(fd)
+		err = awaitCopies(fd, size)
+	}
+	select {
+	case result <- err:
+	default:
+	}
+}
+
+// withoutTree has a script answer the calling thread until end is called. The thread can open the root, and the files
+// that are described to the script, even while the Tree would have to wait for a lease.
+func (m *Mount) withoutTree() (s *script, end func()) {
+	endOwn := m.asOwn()
+	s = &script{modes: map[ids.Inode]uint32{ids.RootInode: unix.S_IFDIR}, playing: true}
+	leave := m.replays.enter(s)
+	return s, func() {
+		leave()
+		endOwn()
+	}
+}
+
+// openScripted opens a file for direct reads, and returns the size that the kernel has. fd is -1 without an error if
+// the kernel has no such regular file.
+func (m *Mount) openScripted(s *script, node ids.Inode) (fd int, size uint64, err error) {
+	root, err := m.openRoot()
+	if err != nil {
+		return -1, 0, err
+	}
+	defer unix.Close(root)
+	path, err := openHandle(root, node, unix.O_PATH)
+	if err == unix.ESTALE {
+		return -1, 0, nil
+	} else if err != nil {
+		return -1, 0, err
+	}
+	defer unix.Close(path)
+	a, err := judged(path, unix.AT_STATX_DONT_SYNC)
+	if err != nil || a.Mode&unix.S_IFMT != unix.S_IFREG {
+		return -1, 0, err
+	}
+	s.describe(node, a.Mode)
+	fd, err = openHandle(root, node, unix.O_RDONLY|unix.O_NONBLOCK) // O_NONBLOCK: a program's F_SETLEASE must not delay this
+	return fd, a.Size, err
+}
+
+// awaitCopies makes the kernel wait for its outstanding copies of a file's pages.
+func awaitCopies(fd int, size uint64) error {
+	if size >= confirmByReadBelow {
+		if err := unix.Fdatasync(fd); err != unix.EPERM { // the script's answer, which comes after the wait
+			return err
+		}
+		return nil
+	}
+	for off := uint64(0); off < size; off += confirmSpan {
+		// The kernel waits before it looks at the buffer. Without one, the read then fails and transfers nothing.
+		if _, _, errno := syscall.Syscall6(unix.SYS_PREAD64, uintptr(fd), 0, confirmSpan, uintptr(off), 0, 0); errno != unix.EFAULT {
+			return errs.E(errs.Unknown, "read without a buffer", "", "%v, want %v", errno, unix.EFAULT)
+		}
+	}
+	return nil
+}
