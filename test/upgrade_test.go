@@ -224,7 +224,7 @@ func upgradeUnderLoad(t *testing.T, commit string) {
 	}
 	progress("before the upgrade", ledgers...)
 	for i, n := range nodes {
-		stop := "UNUM down --keep || UNUM down" // the first needs Linux 6.9, and a majority
+		stop := "UNUM down --keep || UNUM down" // the first needs a majority, and Linux 6.9 up to release 0.4
 		if i == 1 {
 			stop = "UNUM down"
 		}

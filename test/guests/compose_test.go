@@ -78,10 +78,8 @@ func (w *world) application(t *testing.T, app, as string, port int) {
 		g.expectPublished(t, port, page+"\n")
 	}
 
-	if debian.keepsMount {
-		w.beta.must(t, "systemctl restart unum")
-		w.alpha.until(t, db+"ls /layer")
-	}
+	w.beta.must(t, "systemctl restart unum")
+	w.alpha.until(t, db+"ls /layer")
 	// Runtimes size their heaps by this file. It has 64 MiB, and more for Unum's helpers.
 	limit, err := strconv.Atoi(w.alpha.must(t, db+"cat /sys/fs/cgroup/memory.max"))
 	if err != nil || limit < 88<<20 || limit > 104<<20 {

@@ -132,10 +132,10 @@ func (w *world) start(t *testing.T) {
 }
 
 func (w *world) doctor(t *testing.T) {
-	w.beta.must(t, asAna+"unum doctor", append(debian.doctor, "ok      runc", "ok      lab-tc", "ok      device-number", "ok      lab-mkfs.ext4", "ok      cgroups", "ok      criu:", "ok      service")...)
+	w.beta.must(t, asAna+"unum doctor", append(debian.doctor, "ok      kernel-names", "ok      kernel-restart", "ok      runc", "ok      lab-tc", "ok      device-number", "ok      lab-mkfs.ext4", "ok      cgroups", "ok      criu:", "ok      service")...)
 }
 
-// names: Linux 6.1 cannot expire a name, so it caches names briefly and a recall waits for them.
+// names: the kernel caches names, and a recall expires them.
 func (w *world) names(t *testing.T) {
 	w.alpha.must(t, "mkdir -p /unum/names/a/b; touch /unum/names/a/b/f")
 	var calls, requests, seconds float64
@@ -273,23 +273,7 @@ func (g *guest) local(t *testing.T, script string) string {
 	return g.must(t, "cd /; unum run --detach --on "+g.name+" sh -c '"+script+"'")
 }
 
-// restart: Linux 6.1 cannot keep the mount, so each job moves, is reattached, or ends with the reason.
-func (w *world) restart(t *testing.T) {
-	if debian.keepsMount {
-		w.outlives(t, "restart", "systemctl restart unum")
-		return
-	}
-	moves := w.alpha.counter(t, w.beta, "restart")
-	holds := w.beta.local(t, "exec 3> /unum/held; sleep 1001")
-	waits := w.beta.local(t, "until test -e /tmp/restarted; do sleep 2; done; echo again > /unum/reattached")
-	w.beta.until(t, "test -e /unum/held")
-	w.beta.must(t, "systemctl restart unum; touch /tmp/restarted")
-	w.beta.until(t, "unum status --healthy")
-	w.alpha.expect(t, "unum wait "+holds, 125, "the daemon was stopped, which unmounts /unum")
-	w.alpha.must(t, "unum wait "+waits+"; cat /unum/reattached", "again")
-	w.alpha.finish(t, moves, "restart")
-	w.beta.expect(t, "unum down --keep", 125, "Linux 6.9")
-}
+func (w *world) restart(t *testing.T) { w.outlives(t, "restart", "systemctl restart unum") }
 
 // outlives: a job keeps its open file while a command replaces the daemon.
 func (w *world) outlives(t *testing.T, name, command string) {
@@ -303,21 +287,12 @@ func (w *world) outlives(t *testing.T, name, command string) {
 	w.alpha.must(t, "cat "+file, "before\nafter")
 }
 
-// crash: on Linux 6.1, the mount dies with the daemon.
-func (w *world) crash(t *testing.T) {
-	if debian.keepsMount {
-		w.outlives(t, "crash", "kill -KILL $(cat /run/unum/unum.pid)")
-		return
-	}
-	job := w.beta.local(t, "exec sleep 1002")
-	w.beta.must(t, "kill -KILL $(cat /run/unum/unum.pid)")
-	w.beta.until(t, "! pgrep -fx 'sleep 1002' && unum status --healthy")
-	w.beta.until(t, "unum wait "+job+" 2>&1 | grep 'it lost /unum'")
-}
+func (w *world) crash(t *testing.T) { w.outlives(t, "crash", "kill -KILL $(cat /run/unum/unum.pid)") }
 
 // oneTimeFlag: --without reaches the daemon once, and its refusal leaves the unit as it was.
 func (w *world) oneTimeFlag(t *testing.T) {
 	w.beta.must(t, "unum down")
+	w.beta.expect(t, "touch /unum/below", 1, "Operation not permitted")
 	w.beta.expect(t, "unum up -d --wait 4m --without n9", 125, "the daemon exited before it was healthy", "n9")
 	w.beta.must(t, "test ! -e /run/unum/start.json; systemctl is-enabled unum; systemctl cat unum", "place=attic")
 }
@@ -361,6 +336,7 @@ func (w *world) purge(t *testing.T) {
 	w.beta.local(t, "exec sleep 1003")
 	w.beta.must(t, "dpkg --purge unum", "its jobs move to other nodes, or are killed", "unum remove", "is kept in /var/lib/unum")
 	w.beta.expect(t, "pgrep -af '^(unum|sleep (1003|infinity))' || find /etc/systemd /sys/fs/cgroup -name 'unum*.service*' | grep .", 1)
+	w.beta.must(t, "touch /unum/below && rm /unum/below")
 }
 
 // container: a node whose top control group has processes, as in a privileged container.

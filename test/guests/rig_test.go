@@ -19,13 +19,12 @@ var image, deb = os.Getenv("UNUM_GUESTS"), os.Getenv("UNUM_DEB")
 
 // debian describes the release in the image.
 var debian = map[string]struct {
-	kernel     string
-	keepsMount bool     // while the daemon restarts
-	ufw        bool     // the tests enable it
-	doctor     []string // what it says about the kernel
+	kernel string
+	ufw    bool     // the tests enable it
+	doctor []string // what it says about the kernel
 }{
-	"12": {kernel: "6.1.", doctor: []string{"Linux 6.6", "Linux 6.9"}},
-	"13": {kernel: "6.12.", keepsMount: true, ufw: true, doctor: []string{"ok      kernel-names", "ok      kernel-restart"}},
+	"12": {kernel: "6.1.", doctor: []string{"info    kernel-append-mappings"}},
+	"13": {kernel: "6.12.", ufw: true, doctor: []string{"ok      kernel-append-mappings"}},
 }[os.Getenv("UNUM_DEBIAN")]
 
 // patience bounds each step. Emulation on a busy host is slow, so no test asserts a time.
