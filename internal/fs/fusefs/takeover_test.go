@@ -23,7 +23,7 @@ import (
 
 const (
 	keptFile  = ids.RootInode + 1
-	keptPages = 300
+	keptPages = 16 // so few that the kernel does not make a program wait for their write-back
 )
 
 // treeWithFile returns the tree that a killed server and its successor both start from.
