@@ -204,7 +204,7 @@ func (r *Replayer) occupant(dir held, name string, prune bool) (b binding, live 
 		return b, live, err
 	}
 	if e.Attr.Mode&unix.S_IFMT != unix.S_IFDIR && prune {
-		_ = r.m.Prune([]ids.Inode{e.Node()}) // older kernels keep the file
+		_ = r.m.Prune([]ids.Inode{e.Node()}) // older kernels need evict
 	}
 	fd, err := openHandle(r.root, e.Node(), unix.O_PATH)
 	if err == unix.ESTALE { // the kernel does not have it
@@ -228,7 +228,7 @@ func (r *Replayer) vacate(dir held, name string, aside *[]func()) (binding, erro
 		return binding{dir: hiddenNode, name: name}, nil
 	}
 	b, live, err := r.occupant(dir, name, true)
-	if err != nil || live.node == 0 {
+	if err != nil || live.node == 0 || r.evict(dir, b, live) {
 		return b, err
 	}
 	if !live.isDir() || isWorkedIn(live) {
@@ -339,7 +339,7 @@ func (r *Replayer) leaveInUse(e *Event) bool {
 			}
 		}
 	}
-	if live.node == h.node { // it has that name again
+	if live.node == h.node || r.merelyCached(e.Name, h) { // it has that name again, or no program uses it
 		return false
 	}
 	end := r.script.play(source)
@@ -433,6 +433,9 @@ func (r *Replayer) onName(dirNode ids.Inode, name string, e *Event, kind change.
 		b, live, err := r.occupant(dir, name, kind == change.Close)
 		if err != nil {
 			return 0
+		}
+		if kind == change.Close && live.node != 0 && r.inode(live.node) != r.inode(e.Ino) && r.evict(dir, b, live) {
+			live = held{}
 		}
 		if live.node != 0 {
 			if h, ok := r.walk(dir, name); ok && h.node == live.node { // otherwise something is mounted on it

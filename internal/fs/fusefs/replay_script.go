@@ -58,6 +58,9 @@ type replays struct {
 	last       atomic.Uint64 // numbers ghosts and names
 	// bound counts, by a hash of the name, the replies that may have given the kernel an entry for a real inode.
 	bound *[nameBuckets]atomic.Uint32
+	// handles counts, by a hash of the node ID, the handles of files that were opened since started.
+	handles *[handleBuckets]atomic.Int32
+	started time.Time
 
 	active  atomic.Int32
 	scripts sync.Map // thread to *script
@@ -78,7 +81,7 @@ type detention struct {
 
 func (x *replays) init() {
 	x.hiddenName, x.seed, x.lent, x.bound = ".unum-"+rand.Text(), maphash.MakeSeed(), map[ids.Inode]uint64{}, new([nameBuckets]atomic.Uint32)
-	x.execs = map[ids.Inode]int{}
+	x.execs, x.handles, x.started = map[ids.Inode]int{}, new([handleBuckets]atomic.Int32), time.Now()
 	x.last.Store(uint64(clock.Now())) // beyond the ghosts of earlier processes
 }
 

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -139,6 +140,43 @@ func TestReplayClosesNoOtherFile(t *testing.T) {
 	r.open("a")
 	r.raises(inRoot(change.Close, "a", r.node("old")), "ATTRIB:a")
 	r.raises(inRoot(change.Close, "a", r.node("a")), "CLOSE:a")
+}
+
+// Looking a file up does not put it in use, whether or not the kernel can prune.
+func TestReplayOfCachedFiles(t *testing.T) {
+	r := newReplayRig(t, "for f in created linked moved other replaced; do mknod $f p; done; mkdir far; ln linked far/link")
+	cacheNames := func(d time.Duration) { r.tree.mu.Lock(); r.tree.named = d; r.tree.mu.Unlock() }
+	cacheNames(250 * time.Millisecond)
+	r.raises(inRoot(change.Create, "created", r.node("created")), "CREATE:created")
+	cacheNames(0)
+	r.raises(inRoot(change.Close, "replaced", r.node("other")), "CLOSE:replaced")
+
+	moved := r.move("moved", "arrived", r.node("moved"))
+	r.node("arrived")
+	r.raises(moved, "FROM:moved TO:arrived")
+
+	removed := inRoot(change.Remove, "linked", r.node("linked"))
+	removed.Linked = true
+	r.ok(r.tree.Unlink(r.Context(), vfs.Request{}, ids.RootInode, "linked"))
+	r.raises(removed, "DELETE:linked")
+	r.sh("test -p created -a -p arrived -a -p replaced -a -p far/link")
+}
+
+func TestReplayKeepsTheNamesOfFilesInUse(t *testing.T) {
+	r := newReplayRig(t, "for f in source target; do mknod $f p; done; touch open")
+	link := r.open("open")
+	r.mount("/etc/passwd", "target")
+	elsewhere := t.TempDir() + "/file"
+	r.ok(os.WriteFile(elsewhere, nil, 0o600))
+	source := r.node("source")
+	r.ok(unix.Mount(r.dir+"/source", elsewhere, "", unix.MS_BIND, ""))
+	defer unix.Unmount(elsewhere, unix.MNT_DETACH)
+	for _, name := range []string{"open", "source", "target"} {
+		r.raises(inRoot(change.Create, name, source), "ATTRIB:"+name)
+	}
+	if path, err := os.Readlink(link); path != r.dir+"/open" {
+		t.Errorf("the open file is %q, %v", path, err)
+	}
 }
 
 func TestReplayLetsProgramsStart(t *testing.T) {
