@@ -102,6 +102,8 @@ type logEntry struct {
 	buf  []byte // the entry; nil if none is allocated
 	at   uint64 // its position
 	mark func() // makes it valid
+
+	partial bool // more changes of the same request follow, so the next process must repeat the request
 }
 
 // clean reports whether nothing is pending and no flush is running.
@@ -234,7 +236,9 @@ func (bl *backlog) logChange(req vfs.Request, in *inode, p *journal.Pending, e *
 	}
 	e.Ino, e.Grown, e.Set, e.Attr = in.ino, p.Grown, p.Set, in.attr
 	e.Encode(e.buf)
-	req.Record(vfs.Progress{Step: session.StepLocal, Detail: e.at})
+	if !e.partial {
+		req.Record(vfs.Progress{Step: session.StepLocal, Detail: e.at})
+	}
 	e.mark()
 }
 

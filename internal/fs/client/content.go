@@ -192,8 +192,8 @@ func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, 
 	}
 	buf = buf[:min(uint64(len(buf)), size-off)]
 	end := off + uint64(len(buf))
-	if req.FillsPages && !req.InProcess {
-		in.hold.Pages.Filled(off, end)
+	if req.FillsPages && !req.InProcess && in.hold.Pages.Filled(off, end) {
+		in.saveBypasses(cc.cfg.Memory)
 	}
 	below, over := journal.Over(in.changes.Flushing, in.changes.Pending, off, end)
 	i := in.content.extents.From(off)

@@ -7,49 +7,60 @@ import (
 	"github.com/unum-os/unum/internal/fs/fusefs"
 )
 
-// A bypass is a direct write under which the kernel may have an older page. A mapping's page comes back whole, so the
-// written range is ignored in write-backs until the older page is gone.
-//
-// The next process must know that too. A bypass is therefore saved in a slot of the kind slotInode without lookups,
-// which release 0.4 frees when it takes over.
+// A bypass is a direct write of [from, to) under which the kernel may have an older page. A mapping's page comes back
+// whole, so the written range is ignored in write-backs until the older page is gone.
 type bypass struct {
-	in   *inode
-	slot *fusefs.Slot
+	in       *inode
+	from, to uint64
 }
 
-// Words of a bypass's slot, after inodeNumber.
+// The next process must ignore the same ranges. Each is saved in these words of a slot of the kind slotInode without
+// lookups, which release 0.4 frees when it takes over.
 const (
 	bypassFrom = iota + 6
 	bypassTo
 )
 
+// isBypass reports whether a slot of the kind slotInode holds a range of a bypass.
+func isBypass(s *fusefs.Slot) bool { return s[bypassTo].Load() != 0 }
+
+// saveBypasses follows each change of the ranges that a file's write-backs ignore. The caller holds in.mu.
+func (in *inode) saveBypasses(memory *fusefs.Memory) {
+	old := in.kernel.bypassed
+	in.kernel.bypassed = nil
+	for from, to := range in.hold.Pages.Stale() {
+		in.kernel.bypassed = append(in.kernel.bypassed, memory.Take(slotInode, uint64(in.ino), 0, 0, 0, 0, from, to))
+	}
+	for _, s := range old {
+		memory.Free(s)
+	}
+}
+
 // beginBypass starts to ignore [from, to) in a file's write-backs. The caller holds in.mu.
 func (kc *kernelCache) beginBypass(in *inode, from, to uint64) *bypass {
 	in.hold.Pages.WritePast(from, to)
-	return &bypass{in, kc.cfg.Memory.Take(slotInode, uint64(in.ino), 0, 0, 0, 0, from, to)}
+	in.saveBypasses(kc.cfg.Memory)
+	return &bypass{in, from, to}
 }
 
-// isBypass reports whether a slot of the kind slotInode holds a bypass.
-func isBypass(s *fusefs.Slot) bool { return s[bypassTo].Load() != 0 }
-
-// restoreBypass adopts a bypass of the previous process.
+// restoreBypass adopts a range that the previous process has saved.
 func (kc *kernelCache) restoreBypass(s *fusefs.Slot) *bypass {
-	in := kc.inodes.get(ids.Inode(s[inodeNumber].Load()))
-	in.hold.Pages.WritePast(s[bypassFrom].Load(), s[bypassTo].Load())
-	return &bypass{in, s}
+	b := &bypass{kc.inodes.get(ids.Inode(s[inodeNumber].Load())), s[bypassFrom].Load(), s[bypassTo].Load()}
+	b.in.hold.Pages.WritePast(b.from, b.to)
+	b.in.kernel.bypassed = append(b.in.kernel.bypassed, s)
+	return b
 }
 
 // endBypass invalidates the older page, and waits until it cannot come back any more. The caller is not admitted.
 func (kc *kernelCache) endBypass(ctx context.Context, b *bypass) error {
-	from, to := b.slot[bypassFrom].Load(), b.slot[bypassTo].Load()
-	err := kc.invalidate(b.in, int64(from), int64(to-from))
+	err := kc.invalidate(b.in, int64(b.from), int64(b.to-b.from))
 	if err == nil {
 		err = kc.awaitWriteBacks(context.WithoutCancel(ctx), b.in) // like the invalidation, this must not be cut short
 	}
 	b.in.mu.Lock()
 	defer b.in.mu.Unlock()
-	b.in.hold.Pages.WrittenPast(from, to)
-	kc.cfg.Memory.Free(b.slot)
+	b.in.hold.Pages.WrittenPast(b.from, b.to)
+	b.in.saveBypasses(kc.cfg.Memory)
 	return err
 }
 

@@ -57,17 +57,18 @@ type inode struct {
 // kernelState is what the kernel caches of an inode.
 type kernelState struct {
 	lookups    uint64
-	transient  uint64        // those of in-process callers, which the next process must not inherit
-	linked     bool          // other nodes may have changed the link count since
-	uncounted  uint32        // removed links that the kernel is about to subtract; see recount
-	sized      bool          // its cached size equals attr.Size, even if it has discarded replies; see syncSize
-	changing   int32         // changes in progress; see beginChange
-	rights     rights        // likewise, what it checks permissions against
-	keeps      uint64        // how many more attribute replies must not invalidate its pages; see keepPages
-	shown      clock.Instant // when it last got the inode's name with attributes
-	shownCtime int64         // the ctime in those
-	reads      []byteRange   // in progress; the kernel may have locked their pages
-	appended   clock.Instant // when a local program last appended to the file
+	transient  uint64         // those of in-process callers, which the next process must not inherit
+	linked     bool           // other nodes may have changed the link count since
+	uncounted  uint32         // removed links that the kernel is about to subtract; see recount
+	sized      bool           // its cached size equals attr.Size, even if it has discarded replies; see syncSize
+	changing   int32          // changes in progress; see beginChange
+	rights     rights         // likewise, what it checks permissions against
+	keeps      uint64         // how many more attribute replies must not invalidate its pages; see keepPages
+	shown      clock.Instant  // when it last got the inode's name with attributes
+	shownCtime int64          // the ctime in those
+	reads      []byteRange    // in progress; the kernel may have locked their pages
+	bypassed   []*fusefs.Slot // see saveBypasses
+	appended   clock.Instant  // when a local program last appended to the file
 }
 
 // xattrState is an inode's cached extended attributes.

@@ -91,6 +91,8 @@ func (kc *kernelCache) dropPages(in *inode) {
 	in.hold.Pages.SetPaged(false) // later reads set it again
 	in.mu.Unlock()
 	err := kc.invalidate(in, 0, 0)
+	cancel() // no page is left to drop around reads
+	err = errors.Join(err, kc.awaitWriteBacksBounded(in))
 	in.mu.Lock()
 	if err != nil {
 		kc.cfg.Log.Error("cannot invalidate kernel caches", "inode", uint64(in.ino), "err", err)
@@ -118,14 +120,20 @@ func (kc *kernelCache) purge(in *inode) {
 	}
 	in.mu.Unlock()
 	err := kc.withdraw(context.Background(), in, 0)
-	ctx, cancel := opctx.Bounded(context.Background())
-	defer cancel()
-	if err := errors.Join(err, kc.awaitWriteBacks(ctx, in)); err != nil { // only during the purge are pages saved
+	if err := errors.Join(err, kc.awaitWriteBacksBounded(in)); err != nil { // only during the purge are pages saved
 		kc.cfg.Log.Error("cannot invalidate kernel caches", "inode", uint64(in.ino), "err", err)
 	}
 	in.mu.Lock()
 	in.hold.Purged()
 	in.changed()
+}
+
+// awaitWriteBacksBounded is awaitWriteBacks with a time limit, for use without a valid session. A truncation that
+// holds pages back may be waiting for the session.
+func (kc *kernelCache) awaitWriteBacksBounded(in *inode) error {
+	ctx, cancel := opctx.Bounded(context.Background())
+	defer cancel()
+	return kc.awaitWriteBacks(ctx, in)
 }
 
 // lockedFor is how long grow waits for a page that a waiting read has locked.

@@ -91,32 +91,43 @@ func TestCopiedPageDoesNotUndoADirectWrite(t *testing.T) {
 	w.wantContent(c, ino, fh, "mmww")
 }
 
-// The process is killed while it invalidates the older page under a direct write.
-func TestOlderPageDoesNotUndoADirectWriteAfterARestart(t *testing.T) {
-	w := newWoods(t)
-	a := w.first(2)
-	e, mapped, err := a.Create(w.ctx, who, ids.RootInode, "f", 0o644, syscall.O_RDWR)
-	w.ok(err)
-	ino := e.Attr.Ino
-	writeBack(t, a, ino, "....")
-	o, err := a.Open(w.ctx, who, ino, syscall.O_WRONLY, false)
-	w.ok(err)
-	var next *life
-	a.SetKernel(kern{func(ids.Inode) { next = w.born(2, w.kill(a)) }})
-	_, err = a.Write(w.ctx, who, ino, o.Handle, 2, []byte("ww"), vfs.WriteInfo{})
-	w.ok(err)
-	delivered := make(chan struct{})
-	next.SetKernel(newCopyingKernel(func() {
-		writeBack(t, next, ino, "mm..")
-		close(delivered)
-	}))
-	go next.Run(w.ctx)
-	select {
-	case <-delivered:
-	case <-w.ctx.Done():
-		t.Fatal("the next process does not collect the older page")
+// The process is killed while it invalidates the page under a direct write.
+func TestDirectWriteAndPageAcrossARestart(t *testing.T) {
+	for name, c := range map[string]struct {
+		refilled   bool // the kernel has read the page again after the write
+		page, want string
+	}{
+		"older page": {false, "mm..", "mmww"},
+		"newer page": {true, "mmmm", "mmmm"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWoods(t)
+			a := w.first(2)
+			e, mapped, err := a.Create(w.ctx, who, ids.RootInode, "f", 0o644, syscall.O_RDWR)
+			w.ok(err)
+			ino := e.Attr.Ino
+			writeBack(t, a, ino, "....")
+			o, err := a.Open(w.ctx, who, ino, syscall.O_WRONLY, false)
+			w.ok(err)
+			var next *life
+			a.SetKernel(kern{func(ids.Inode) {
+				if fill := who; c.refilled {
+					fill.FillsPages = true
+					_, err := a.Read(w.ctx, fill, ino, mapped.Handle, 0, make([]byte, 4))
+					w.ok(err)
+					a.Replied(vfs.OpRead, ino)
+				}
+				next = w.born(2, w.kill(a))
+			}})
+			_, err = a.Write(w.ctx, who, ino, o.Handle, 2, []byte("ww"), vfs.WriteInfo{})
+			w.ok(err)
+			kernel := newCopyingKernel(func() { writeBack(t, next, ino, c.page) })
+			next.SetKernel(kernel)
+			go next.Run(w.ctx)
+			kernel.deliver() // unless the next process has asked for the page already
+			w.reads(next.Tree, ino, mapped.Handle, c.want)
+		})
 	}
-	w.reads(next.Tree, ino, mapped.Handle, "mmww")
 }
 
 // Two nodes take turns on one page, and the kernel begins each write-back behind many others.

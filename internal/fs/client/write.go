@@ -120,7 +120,7 @@ func (fw *fileWriter) writeBack(ctx context.Context, req vfs.Request, in *inode,
 				return nil
 			}
 			from, to := in.hold.Pages.Current(off, off+uint64(len(data)))
-			if from < to {
+			if done.partial = to < off+uint64(len(data)); from < to {
 				fw.put(req, in, p, done, from, data[from-off:to-off], w)
 			}
 			in.hold.Pages.SetPaged(true)

@@ -157,7 +157,7 @@ func outlive(pid int, keep time.Duration) {
 	t := time.NewTicker(guardBeat)
 	defer t.Stop()
 	start := clock.Now()
-	r := rescue{pid: pid, keeps: word(headInbox) != 0, progressed: start}
+	r := rescue{pid: pid, keeps: word(headInbox) != 0, began: start, progressed: start}
 	for ; ; <-t.C {
 		gone, since := os.Getppid() != pid, clock.Now().Sub(start)
 		stuck := !gone && since > 2*guardBeat && inMount(pid)

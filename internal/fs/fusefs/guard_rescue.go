@@ -18,7 +18,11 @@ import (
 const (
 	// savePagesAfter is how long a killed process may be stuck until the guard acknowledges page write-backs for it.
 	savePagesAfter = 200 * time.Millisecond
-	// maxSavedBytes bounds the memory of those write-backs. The kernel allows far fewer dirty pages on a FUSE mount.
+	// readsWaitAtMost is how long after the kill saved pages can postpone the failure of reads. The pages may be an
+	// unrelated program's, which never runs out of them.
+	readsWaitAtMost = 2 * time.Second
+	// maxSavedBytes bounds the memory of those write-backs. One invalidation has far fewer, because the kernel limits
+	// the dirty pages of a FUSE mount.
 	maxSavedBytes = 1 << 30
 )
 
@@ -47,7 +51,8 @@ func inMount(pid int) bool {
 type rescue struct {
 	pid        int
 	keeps      bool          // the inbox has all unanswered requests, because the kernel cannot resend them
-	progressed clock.Instant // when the process began to die, or a page was last saved for it
+	began      clock.Instant // when the process began to die
+	progressed clock.Instant // then, or when a page was last saved for it
 	inbox      *inbox
 	scratch    *buffer
 	repeated   map[uint32]bool // threads whose lookup was sent back
@@ -57,7 +62,7 @@ type rescue struct {
 // stuckFor returns for how long the process has not come closer to its end.
 func (r *rescue) stuckFor() time.Duration { return clock.Now().Sub(r.progressed) }
 
-// run looks at each unanswered request once.
+// run looks at each unanswered request once, and at new ones for a short time.
 func (r *rescue) run() {
 	if r.inbox == nil {
 		ib, err := openInbox(guardMemory, nil)
@@ -76,7 +81,7 @@ func (r *rescue) run() {
 	} else if resend(guardFuse) != nil {
 		return
 	}
-	for os.Getppid() == r.pid {
+	for end := clock.Now().Add(dyingQuiet); os.Getppid() == r.pid && clock.Now().Before(end); {
 		var wait time.Duration
 		if r.savedBytes > saved { // an invalidation sends its next page only now
 			wait, saved = guardBeat, r.savedBytes
@@ -118,6 +123,7 @@ func (r *rescue) answer(request []byte, c *cell) {
 	}
 	_, err := os.Stat(fmt.Sprintf("/proc/%d/task/%d", r.pid, h.pid))
 	own, stuck := err == nil, r.stuckFor()
+	failsReads := stuck > dyingQuiet || clock.Now().Sub(r.began) > readsWaitAtMost
 	errno := syscall.EIO
 	switch {
 	case writtenBack(h.op, request):
@@ -125,11 +131,11 @@ func (r *rescue) answer(request []byte, c *cell) {
 			r.savePages(h, request, c)
 		}
 		return
-	case own, stuck > dyingQuiet && h.op == opRead, stuck > dyingFor && !exempt(h.op, request):
+	case own, failsReads && h.op == opRead, stuck > dyingFor && !exempt(h.op, request):
 		if h.op == opLookup { // after any other error, the kernel drops the name and the mounts on it
 			errno = syscall.ENOMEM
 		}
-	case stuck > dyingQuiet && h.op == opLookup && !r.repeated[h.pid]: // a second ESTALE would reach the program
+	case failsReads && h.op == opLookup && !r.repeated[h.pid]: // a second ESTALE would reach the program
 		r.repeated[h.pid], errno = true, syscall.ESTALE
 	default:
 		return

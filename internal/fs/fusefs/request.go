@@ -22,6 +22,7 @@ type request struct {
 	killable    atomic.Bool // only a fatal signal ends it
 	abandoned   atomic.Bool // a signal has ended it
 	answered    atomic.Bool
+	locksInode  atomic.Bool  // excludesHeldCopies holds, and the reply is not written yet
 	pausedUntil atomic.Int64 // a clock.Instant; see Paused
 	waiting     atomic.Int64 // the clock.Instant of its first wait, or 0
 	own         bool         // it comes of Refresh

@@ -183,6 +183,9 @@ func (w *worker) handle(in incoming) {
 	own := m.own.has(h.pid) && !writtenBack(h.op, b)
 	r := &request{head: h, mount: m, turn: w.turn, own: own, memory: m.memory(), slot: in.noted, begun: in.noted != nil, resent: in.inherited || h.unique&resentBit != 0}
 	r.Context = m.ctx
+	if excludesHeldCopies(h.op, b) {
+		r.locksInode.Store(true)
+	}
 	m.requests.enter(r)
 	defer m.requests.leave(r)
 	if saved := m.writeBacks.saved[ids.Inode(h.node)]; saved != nil && !own && !in.saved {
@@ -190,6 +193,7 @@ func (w *worker) handle(in incoming) {
 	}
 	if !own && !exempt(h.op, b) { // a request that is being carried out waits for our own
 		if !m.admit(r) {
+			r.locksInode.Store(false)
 			w.fail(h.unique, syscall.EINTR)
 			return
 		}
@@ -210,6 +214,7 @@ func (w *worker) handle(in incoming) {
 	}
 	w.req = r
 	k, st := w.decode(b, out)
+	r.locksInode.Store(false)
 	var err error
 	if !st.Ok() || k == 0 {
 		err = w.fail(h.unique, syscall.EIO)

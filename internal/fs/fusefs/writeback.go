@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -114,8 +115,8 @@ func (t *writeBackTable) endMarker(number uint64) {
 // AwaitWriteBacks returns when the Tree has all mapped pages of a file that the kernel had begun to write back. After
 // InvalidateInode, those are all earlier stores to mappings. The rules of InvalidateInode apply to callers.
 //
-// If ctx belongs to a request for which the kernel has locked the inode, no other program can be holding copies back,
-// and the wait is cheaper.
+// While a request other than a truncation holds the inode's lock, no program can be holding copies back, and the
+// direct read is left out. That also keeps the daemon's threads from waiting for that request.
 func (m *Mount) AwaitWriteBacks(ctx context.Context, node ids.Inode) error {
 	if saved := m.writeBacks.saved[node]; saved != nil {
 		if err := m.awaitAll(ctx, saved); err != nil {
@@ -127,9 +128,13 @@ func (m *Mount) AwaitWriteBacks(ctx context.Context, node ids.Inode) error {
 	}
 	confirmed := make(chan error, 1)
 	for pause := confirmAgain; ; pause = min(2*pause, confirmMost) {
+		locked := callerLocksInode(ctx, node) || m.requests.locksInode(node)
 		known, overflow, err := m.drainQueue(ctx, node)
-		if err != nil || !known || !overflow && holdsInodeLock(ctx, node) {
+		if err != nil || !known || locked && !overflow {
 			return err
+		}
+		if !overflow && m.requests.locksInode(node) { // such a request has come meanwhile
+			continue
 		}
 		go m.confirmWrittenBack(node, confirmed)
 		select {
@@ -147,20 +152,38 @@ func (m *Mount) AwaitWriteBacks(ctx context.Context, node ids.Inode) error {
 	}
 }
 
-// holdsInodeLock reports whether ctx belongs to a request during which the kernel holds the lock of a file's inode.
-// A change of names does not say which file it locks, so its handler must ask only about that file.
-func holdsInodeLock(ctx context.Context, node ids.Inode) bool {
-	r, ok := ctx.Value(vfs.OriginKey{}).(*request)
-	if !ok {
-		return false
+// excludesHeldCopies reports whether the kernel holds the lock of a request's inode until the reply, and lets copies
+// pass meanwhile. It does not hold the lock for an asynchronous write with O_DIRECT.
+func excludesHeldCopies(op uint32, b []byte) bool {
+	switch op {
+	case opWrite:
+		q, _ := overlay[fuse.WriteIn](b)
+		return q != nil && q.WriteFlags&fuse.WRITE_CACHE == 0 && q.Flags&syscall.O_DIRECT == 0
+	case opSetattr:
+		q, _ := overlay[fuse.SetAttrIn](b)
+		return q != nil && q.Valid&fuse.FATTR_SIZE == 0
 	}
-	switch r.op {
-	case opWrite, opSetattr, opSetxattr, opLseek, opFallocate:
-		return inode(r.node) == node
-	case opLink, opRename, opRename2:
-		return true
+	return op == opFsync || op == opSetxattr || op == opRemovexattr || op == opLseek || op == opFallocate
+}
+
+// locksInode reports whether a file has an unanswered request for which excludesHeldCopies holds.
+func (t *requestTable) locksInode(node ids.Inode) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, r := range t.running {
+		if r.locksInode.Load() && ids.Inode(r.node) == node {
+			return true
+		}
 	}
 	return false
+}
+
+// callerLocksInode reports whether ctx belongs to a request that may hold a file's lock although locksInode does not
+// know that: a write with O_DIRECT, or a change of names, which does not say what it locks. The direct read could wait
+// for the caller itself then.
+func callerLocksInode(ctx context.Context, node ids.Inode) bool {
+	r, ok := ctx.Value(vfs.OriginKey{}).(*request)
+	return ok && (r.op == opWrite && ids.Inode(r.node) == node || r.op == opLink || r.op == opRename || r.op == opRename2)
 }
 
 // drainQueue waits for the write-backs of a file that are in the kernel's queue or running. known is false if the
@@ -292,10 +315,20 @@ func awaitCopies(fd int, size uint64) error {
 		return nil
 	}
 	for off := uint64(0); off < size; off += confirmSpan {
-		// The kernel waits before it looks at the buffer. Without one, the read then fails and transfers nothing.
-		if _, _, errno := syscall.Syscall6(unix.SYS_PREAD64, uintptr(fd), 0, confirmSpan, uintptr(off), 0, 0); errno != unix.EFAULT {
+		errno := readNothing(fd, off)
+		if errno != unix.EFAULT { // some kernels first report the failure of an earlier write-back, once
+			errno = readNothing(fd, off)
+		}
+		if errno != unix.EFAULT {
 			return errs.E(errs.Unknown, "read without a buffer", "", "%v, want %v", errno, unix.EFAULT)
 		}
 	}
 	return nil
+}
+
+// readNothing reads confirmSpan bytes into no buffer. The kernel waits for copies before it looks at the buffer, and
+// then fails with EFAULT without sending a request.
+func readNothing(fd int, off uint64) syscall.Errno {
+	_, _, errno := syscall.Syscall6(unix.SYS_PREAD64, uintptr(fd), 0, confirmSpan, uintptr(off), 0, 0)
+	return errno
 }

@@ -129,9 +129,11 @@ func TestWaitCoversAPageBehindATruncation(t *testing.T) {
 
 // The holder of the inode's lock may be waiting for the node that waits for the pages.
 func TestWaitNeedsNeitherTheInodeLockNorTheTree(t *testing.T) {
-	f := newMappedFile(t, "write", "setattr")
-	changed := background(t, "chmod", "600", f.path)
-	wait(t, "change of mode", f.blockers["setattr"].entered)
+	f := newMappedFile(t, "write", "unlink")
+	name := filepath.Join(filepath.Dir(f.path), "blocked")
+	must(t, os.Link(f.path, name))
+	changed := background(t, "rm", name)
+	wait(t, "removal", f.blockers["unlink"].entered)
 	f.do("start")
 	wait(t, "write-back", f.blockers["write"].entered)
 	f.tree.mu.Lock()
@@ -148,7 +150,7 @@ func TestWaitNeedsNeitherTheInodeLockNorTheTree(t *testing.T) {
 	f.tree.mu.Lock()
 	f.tree.hook = nil
 	f.tree.mu.Unlock()
-	close(f.blockers["setattr"].release)
+	close(f.blockers["unlink"].release)
 	wait(t, "end of the change", changed)
 }
 
@@ -164,6 +166,24 @@ func TestPageOnItsWayDoesNotUndoATruncatingOpen(t *testing.T) {
 	if got := f.content(); got != "" {
 		t.Errorf("the emptied file has %q", got)
 	}
+}
+
+// Kernels without FOPEN_NOFLUSH would make the daemon's close wait for the request, and a killed daemon could not end.
+func TestWaitOpensNoFileThatARequestHasLocked(t *testing.T) {
+	f := newMappedFile(t, "setattr")
+	changed := background(t, "chmod", "600", f.path)
+	wait(t, "change of mode", f.blockers["setattr"].entered)
+	opens, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
+	must(t, err)
+	defer unix.Close(opens)
+	_, err = unix.InotifyAddWatch(opens, f.path, unix.IN_OPEN)
+	must(t, err)
+	wait(t, "end of the wait", f.collect(t))
+	if _, err := unix.Read(opens, make([]byte, 256)); err != unix.EAGAIN {
+		t.Errorf("the file was opened: %v", err)
+	}
+	close(f.blockers["setattr"].release)
+	wait(t, "end of the change", changed)
 }
 
 // AwaitWriteBacks only logs a failure of this step.

@@ -15,7 +15,7 @@ func (t *Tree) SetAttr(ctx context.Context, ino ids.Inode, s vfs.SetAttr) error 
 
 func (t *Tree) setAttr(ctx context.Context, ino ids.Inode, handle uint64, s vfs.SetAttr) error {
 	if s.Mask&meta.SetSize != 0 { // a dirty page of a mapping must not extend the file again
-		if err := t.forget(ino, int64(min(s.Size, meta.MaxFile)), 0); err != nil {
+		if err := t.collectPages(ctx, ino, int64(min(s.Size, meta.MaxFile)), 0); err != nil {
 			return err
 		}
 	}

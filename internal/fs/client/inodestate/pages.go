@@ -1,6 +1,9 @@
 package inodestate
 
-import "slices"
+import (
+	"iter"
+	"slices"
+)
 
 // span is a range of bytes [lo, hi).
 type span struct{ lo, hi uint64 }
@@ -105,6 +108,19 @@ func (p *Pages) Filled(lo, hi uint64) (wasStale bool) {
 		p.past[i].stale = left
 	}
 	return wasStale
+}
+
+// Stale returns the ranges of which a page that comes back may have older bytes than such a write.
+func (p *Pages) Stale() iter.Seq2[uint64, uint64] {
+	return func(yield func(lo, hi uint64) bool) {
+		for _, w := range p.past {
+			for _, s := range w.stale {
+				if !yield(s.lo, s.hi) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // Current returns the first part of [lo, hi), which comes back with a page, that is not older than such a write.
