@@ -10,7 +10,7 @@
 //   - A promise is a cache timeout: how long the kernel may use attributes or a name without
 //     asking.
 //   - The guard is a second process that holds what a successor needs if this process is killed.
-//     Memory stores that state.
+//     Memory stores that state. Its inbox holds the requests that the kernel cannot deliver again.
 //
 // # Invariants
 //
@@ -22,7 +22,8 @@
 //   - The kernel never uses names, negative entries or attributes beyond their timeout. A delayed
 //     reply (the process was stopped, or the machine slept) is followed by an invalidation.
 //   - The kernel holds no dirty data except pages of shared mappings: its write-back cache is off,
-//     and each write(2) is a Write.
+//     and each write(2) is a Write. InvalidateInode followed by AwaitWriteBacks collects those pages
+//     on every kernel.
 //   - Node IDs are inode numbers or their aliases (vfs.Entry). Programs see ids.Inode.Shown.
 //     Generations are zero.
 //
@@ -43,7 +44,8 @@
 // If the process is killed, another may take over its mount (Config.Keep, Inherit) while programs
 // wait. Otherwise the kernel closes the connection: blocked calls fail with ECONNABORTED and later
 // ones with ENOTCONN. The kernel cannot do so while a thread of the process itself waits for the
-// mount; the guard, if any (Config.Guard), then aborts the connection. Abort does so on request.
+// mount; the guard, if any (Config.Guard), then frees that thread or aborts the connection. Abort
+// does so on request.
 // Run returns an error after an external unmount. When the connection ends, open handles get no
 // Release and lookups no Forget.
 //
