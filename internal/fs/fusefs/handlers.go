@@ -3,6 +3,7 @@ package fusefs
 import (
 	"context"
 	"errors"
+	"math"
 	"os"
 	"slices"
 	"strings"
@@ -303,6 +304,9 @@ func (w *worker) Tmpfile(_ <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateO
 	e, o, err := w.m.cfg.Tree.Tmpfile(w.req, w.creator(in.Umask), inode(in.NodeId), in.Mode&07777, in.Flags)
 	st := w.entry(&out.EntryOut, &e, err)
 	if err == nil {
+		// The file has no name that could change. An overlay of an older kernel keeps this dentry for a file that it
+		// has copied up, and fails with ESTALE if the kernel looks up the dentry's invented name.
+		out.EntryValid = math.MaxInt32
 		w.opened(e.Node(), &out.OpenOut, o, note{})
 	}
 	return st
