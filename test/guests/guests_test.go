@@ -132,7 +132,8 @@ func (w *world) start(t *testing.T) {
 }
 
 func (w *world) doctor(t *testing.T) {
-	w.beta.must(t, asAna+"unum doctor", append(debian.doctor, "ok      kernel-names", "ok      kernel-restart", "ok      runc", "ok      lab-tc", "ok      device-number", "ok      lab-mkfs.ext4", "ok      cgroups", "ok      criu:", "ok      service")...)
+	w.beta.must(t, asAna+"unum doctor", "ok      runc", "ok      lab-tc", "ok      device-number", "ok      lab-mkfs.ext4", "ok      cgroups", "ok      criu:", "ok      service")
+	w.beta.must(t, "unum doctor", append(debian.doctor, "ok      kernel-names", "ok      kernel-restart")...) // only root can probe FUSE
 }
 
 // names: the kernel caches names, and a recall expires them.
