@@ -319,12 +319,12 @@ func behaveWorker(args []string) int {
 }
 
 // behave runs a worker on a node and demands that all is as it should be. It
-// returns how many behaviours were tried: all, or those that UNUM_BEHAVE names, with
-// commas between them.
-func (c *cluster) behave(node, what, dir string) int {
+// returns how many behaviours were tried: the named ones, or else those that UNUM_BEHAVE
+// names, with commas between them, or else all.
+func (c *cluster) behave(node, what, dir string, names ...string) int {
 	c.t.Helper()
-	args := []string{what, dir}
-	if only := os.Getenv("UNUM_BEHAVE"); only != "" {
+	args := append([]string{what, dir}, names...)
+	if only := os.Getenv("UNUM_BEHAVE"); only != "" && len(names) == 0 {
 		args = append(args, strings.Split(only, ",")...)
 	}
 	start := time.Now()

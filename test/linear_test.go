@@ -269,14 +269,15 @@ func TestLinearizableOnTwoNodes(t *testing.T) {
 	c := up(t, 2)
 	for _, load := range []struct {
 		name  string
+		ops   int // a count instead of a duration, so that a slow machine checks as much
 		flags []string
-	}{{"files", nil}, {"page", []string{"-cells"}}} {
+	}{{"files", 1000, nil}, {"page", 2000, []string{"-cells"}}} {
 		t.Run(load.name, func(t *testing.T) {
 			c := c.in(t)
 			c.must("n1", "rm -rf /unum/linear && mkdir -m 777 /unum/linear && sync /unum/linear")
 			s := newStorm(t, c, []string{"n1", "n2"}, 0, 0, func(r *recRecorder, node string) *recProcess { return c.linearIn(0, r, node, load.flags...) })
-			ops := testenv.Pick(0, 2000, 50_000) // a count, so that a slow machine checks as much
-			until(t, fmt.Sprint(ops, " operations have ended"), testenv.Pick(0, hangLimit, time.Hour), func() bool {
+			ops := load.ops * testenv.Pick(1, 1, 25)
+			until(t, fmt.Sprint(ops, " operations have ended"), testenv.Pick(hangLimit, hangLimit, time.Hour), func() bool {
 				s.rec.mu.Lock()
 				defer s.rec.mu.Unlock()
 				return len(s.rec.linOps) >= ops

@@ -5,7 +5,9 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
+	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // The tests in this file try what depends most on the kernel, in labs that are small enough for an emulated machine.
@@ -17,11 +19,31 @@ func TestFilesOnTwoNodes(t *testing.T) {
 	t.Parallel()
 	testenv.Program(t, "inotifywait")
 	c := up(t, 2)
-	t.Run("behaviours", func(t *testing.T) {
+	behave := func(t *testing.T, names ...string) {
 		c := c.in(t)
-		if c.behave("n2", "do", "/unum/behave") == 0 || c.behave("n1", "look", "/unum/behave") == 0 {
-			t.Error("no behaviour was tried")
+		if n := c.behave("n2", "do", "/unum/behave", names...); n != len(names) {
+			t.Errorf("%d behaviours of %d were tried", n, len(names))
 		}
+		c.behave("n1", "look", "/unum/behave", names...)
+	}
+	const birthTimes = "birth times"
+	t.Run(birthTimes, func(t *testing.T) {
+		if features, err := fusefs.Probe(); err != nil {
+			t.Fatal(err)
+		} else if !features.MapsDirect { // FUSE_STATX has no flag, but came with this one in Linux 6.6
+			t.Skip("this kernel does not ask for birth times")
+		}
+		behave(t, birthTimes)
+	})
+	t.Run("behaviours", func(t *testing.T) {
+		var names []string
+		for _, b := range behaviours {
+			if b.name != birthTimes && selected(b.name) {
+				names = append(names, b.name)
+			}
+		}
+		behave(t, names...)
+		c := c.in(t)
 		c.workFollows("n2", "n1")
 		c.mountsFollow("n2", "n1")
 	})
@@ -37,6 +59,9 @@ func TestFilesOnTwoNodes(t *testing.T) {
 func TestJobsOnTwoNodes(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
+	if !kernel.HasMountSetattr() {
+		t.Skip("before Linux 5.12, a node refuses images and containers, and CRIU cannot save these programs")
+	}
 	testenv.CRIU(t, criu.Find)
 	testenv.Program(t, "runc")
 	testenv.Program(t, "sqlite3")

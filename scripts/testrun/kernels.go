@@ -43,8 +43,13 @@ var kernelSkips = map[string][]string{
 	"TestPromisedAbsence": {"5.10", "6.1", "6.12"},
 	// Shared mappings of direct handles.
 	"TestMappedWriteComesFromCache/direct=true": {"5.10", "6.1"},
+	// mount_setattr, and checkpoints of restartable sequences.
+	"TestJobsOnTwoNodes": {"5.10"},
+	// FUSE_TMPFILE.
+	"TestPosix/Tmpfile": {"5.10"},
 	// FUSE_STATX.
-	"TestStat/birth_time": {"5.10", "6.1"},
+	"TestStat/birth_time":             {"5.10", "6.1"},
+	"TestFilesOnTwoNodes/birth_times": {"5.10", "6.1"},
 }
 
 // releaseName matches the kernels that are not directories.
