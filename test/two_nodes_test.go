@@ -2,10 +2,10 @@ package test
 
 import (
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 	"github.com/unum-os/unum/internal/sys/kernel"
 )
@@ -26,19 +26,28 @@ func TestFilesOnTwoNodes(t *testing.T) {
 		}
 		c.behave("n1", "look", "/unum/behave", names...)
 	}
-	const birthTimes = "birth times"
-	t.Run(birthTimes, func(t *testing.T) {
-		if features, err := fusefs.Probe(); err != nil {
-			t.Fatal(err)
-		} else if !features.MapsDirect { // FUSE_STATX has no flag, but came with this one in Linux 6.6
-			t.Skip("this kernel does not ask for birth times")
-		}
-		behave(t, birthTimes)
-	})
+	// These behaviours need what older kernels do not pass on to a FUSE server. Each probe succeeds on such a kernel.
+	var optional []string
+	for _, feature := range []struct {
+		name, lacking string
+		behaviours    []string
+	}{
+		{"birth times", `touch /unum/born && test "$(stat -c %W /unum/born)" = 0`, []string{"birth times"}},
+		{"O_TMPFILE", `python3 -c 'import os; os.open("/unum", os.O_TMPFILE | os.O_RDWR)' 2>&1 | grep 'not supported'`,
+			[]string{"files without a name", "inherited access lists", "umask"}},
+	} {
+		optional = append(optional, feature.behaviours...)
+		t.Run(feature.name, func(t *testing.T) {
+			if _, code := c.sh("n1", feature.lacking); code == 0 {
+				t.Skipf("FUSE lacks %s on this kernel, so these behaviours are not tried: %q", feature.name, feature.behaviours)
+			}
+			behave(t, feature.behaviours...)
+		})
+	}
 	t.Run("behaviours", func(t *testing.T) {
 		var names []string
 		for _, b := range behaviours {
-			if b.name != birthTimes && selected(b.name) {
+			if !slices.Contains(optional, b.name) && selected(b.name) {
 				names = append(names, b.name)
 			}
 		}

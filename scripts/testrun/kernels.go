@@ -46,7 +46,8 @@ var kernelSkips = map[string][]string{
 	// mount_setattr, and checkpoints of restartable sequences.
 	"TestJobsOnTwoNodes": {"5.10"},
 	// FUSE_TMPFILE.
-	"TestPosix/Tmpfile": {"5.10"},
+	"TestPosix/Tmpfile":             {"5.10"},
+	"TestFilesOnTwoNodes/O_TMPFILE": {"5.10"},
 	// FUSE_STATX.
 	"TestStat/birth_time":             {"5.10", "6.1"},
 	"TestFilesOnTwoNodes/birth_times": {"5.10", "6.1"},
