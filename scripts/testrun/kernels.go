@@ -59,6 +59,9 @@ var releaseName = regexp.MustCompile(`^\d+\.\d+$`)
 // guestsAtOnce bounds the guests that run together. Each has one processor and 4 GiB of memory.
 const guestsAtOnce = 4
 
+// guestTimeout ends a suite that hangs, with its goroutines' stacks. By an emulated guest's clock, each takes about a minute.
+const guestTimeout = "10m"
+
 // planKernels returns one stage, with a suite for each guest.
 func planKernels(tests []test, sel selection) ([]*stage, error) {
 	only, err := regexp.Compile(sel.only)
@@ -100,7 +103,8 @@ type guest struct {
 // command wraps a test binary's command line. The guest shows the root of the source tree wherever that lies.
 func (g *guest) command(root, dir string, argv []string) []string {
 	return append([]string{filepath.Join(root, "scripts/in-kernel"), g.kernel, "--",
-		"env", "--chdir=" + dir, "UNUM_TEST_REQUIRE=1", "UNUM_TIER=" + g.tier.String(), "RAPID_SEED=" + os.Getenv("RAPID_SEED")}, argv...)
+		"env", "--chdir=" + dir, "UNUM_TEST_REQUIRE=1", "UNUM_TIER=" + g.tier.String(), "RAPID_SEED=" + os.Getenv("RAPID_SEED")},
+		append(argv, "-test.timeout="+guestTimeout)...)
 }
 
 // record keeps the verdict in an event of go test -json.
