@@ -44,7 +44,7 @@ test-full: build
 
 # What depends on the kernel, in guests with Debian's kernels. KERNEL takes versions and directories of .deb files,
 # separated by commas, and ONLY selects tests. Needs root.
-KERNEL ?= 5.10,6.1,6.12
+KERNEL ?= 6.1,6.12
 test-kernels: build
 	@scripts/deps kernels
 	@$(SELECT) KERNEL='$(KERNEL)' scripts/test kernels $(TESTFLAGS)
