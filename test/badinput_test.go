@@ -178,7 +178,8 @@ func (s *second) gone(t *testing.T) {
 // erase removes what it had on the disk.
 func (s *second) erase() {
 	s.c.t.Helper()
-	s.c.must(s.node, "rm -rf "+s.dir()+" "+s.run())
+	// The daemon has protected its mount point in one of two ways, unless it never started.
+	s.c.must(s.node, fmt.Sprintf("{ umount %[2]s/tree; chattr -i %[2]s/tree; } 2> /dev/null; rm -rf %[1]s %[2]s", s.dir(), s.run()))
 }
 
 // sentence checks what a person is told: at least one line "unum: ..." that
