@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"sync"
@@ -140,8 +141,11 @@ func TestNodesTakeTurnsOnAMappedPage(t *testing.T) {
 		files       []*os.File
 	}
 	var nodes []node
+	// Both mounts come first. Starting a guard closes this process's files in the child, and this process might not
+	// be able to answer that before the child has started.
+	mounts := []*mounted{w.mount(w.client(1)), w.mount(w.client(2))}
 	for i, name := range []string{"one", "two"} {
-		x, n := w.mount(w.client(ids.Node(i+1))), node{}
+		x, n := mounts[i], node{}
 		open := func(name string, size int) *mapping {
 			f, err := os.OpenFile(filepath.Join(x.dir, name), os.O_RDWR|os.O_CREATE, 0o644)
 			w.ok(err)
@@ -157,6 +161,8 @@ func TestNodesTakeTurnsOnAMappedPage(t *testing.T) {
 	want := ""
 	for round := range rounds {
 		n := nodes[round%2]
+		// A store must not wait for a write-back: it would keep this process, which serves the mount, from allocating memory.
+		w.ok(errors.Join(n.files[0].Sync(), n.files[1].Sync()))
 		for i := range others {
 			n.own.store(2*i*page, "x")
 		}
