@@ -101,9 +101,13 @@ type guest struct {
 }
 
 // command wraps a test binary's command line. The guest shows the root of the source tree wherever that lies.
+//
+// A test that serves a mount needs a second thread for Go code: while it starts a program, the first thread waits for
+// the child, and some kernels have the child close the files that it inherited from that mount before it lets the
+// parent continue.
 func (g *guest) command(root, dir string, argv []string) []string {
 	return append([]string{filepath.Join(root, "scripts/in-kernel"), g.kernel, "--",
-		"env", "--chdir=" + dir, "UNUM_TEST_REQUIRE=1", "UNUM_TIER=" + g.tier.String(), "RAPID_SEED=" + os.Getenv("RAPID_SEED")},
+		"env", "--chdir=" + dir, "GOMAXPROCS=2", "UNUM_TEST_REQUIRE=1", "UNUM_TIER=" + g.tier.String(), "RAPID_SEED=" + os.Getenv("RAPID_SEED")},
 		append(argv, "-test.timeout="+guestTimeout)...)
 }
 

@@ -23,7 +23,7 @@ import (
 
 const (
 	keptFile  = ids.RootInode + 1
-	keptPages = 16 // so few that the kernel does not make a program wait for their write-back
+	keptPages = 16
 )
 
 // treeWithFile returns the tree that a killed server and its successor both start from.
@@ -69,6 +69,11 @@ func doomedServer(dir string) error {
 	go func() {
 		<-m.Ready()
 		<-m.absence.done
+		// A new mount may have no share of the machine's dirty pages. A program's first stores would then wait for a
+		// write-back, which this server never answers.
+		if err := os.WriteFile(filepath.Join(filepath.Dir(readAheadOf(m.minor)), "min_ratio"), []byte("1"), 0); err != nil {
+			fmt.Println(err)
+		}
 		fmt.Println(m.minor)
 	}()
 	return m.Run(context.Background())
