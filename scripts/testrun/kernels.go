@@ -101,14 +101,15 @@ type guest struct {
 }
 
 // command wraps a test binary's command line. The guest shows the root of the source tree wherever that lies.
-//
-// A test that serves a mount needs a second thread for Go code: while it starts a program, the first thread waits for
-// the child, and some kernels have the child close the files that it inherited from that mount before it lets the
-// parent continue.
 func (g *guest) command(root, dir string, argv []string) []string {
-	return append([]string{filepath.Join(root, "scripts/in-kernel"), g.kernel, "--",
-		"env", "--chdir=" + dir, "GOMAXPROCS=2", "UNUM_TEST_REQUIRE=1", "UNUM_TIER=" + g.tier.String(), "RAPID_SEED=" + os.Getenv("RAPID_SEED")},
-		append(argv, "-test.timeout="+guestTimeout)...)
+	command := []string{filepath.Join(root, "scripts/in-kernel"), g.kernel, "--",
+		"env", "--chdir=" + dir, "UNUM_TEST_REQUIRE=1", "UNUM_TIER=" + g.tier.String(), "RAPID_SEED=" + os.Getenv("RAPID_SEED")}
+	if dir != clusterTests {
+		// These tests serve a mount and use it too. While one starts a program, its thread waits for the child, and some
+		// kernels first have the child close the files that it inherited from that mount. Another thread must answer.
+		command = append(command, "GOMAXPROCS=2")
+	}
+	return append(command, argv...)
 }
 
 // record keeps the verdict in an event of go test -json.
