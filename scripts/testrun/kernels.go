@@ -109,7 +109,7 @@ func (g *guest) command(root, dir string, argv []string) []string {
 		// kernels first have the child close the files that it inherited from that mount. Another thread must answer.
 		command = append(command, "GOMAXPROCS=2")
 	}
-	return append(command, argv...)
+	return slices.Concat(command, argv, []string{"-test.timeout=" + guestTimeout})
 }
 
 // record keeps the verdict in an event of go test -json.
