@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/driver/vm"
-	"github.com/unum-os/unum/internal/job/view"
 	"github.com/unum-os/unum/test/console"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 // awaitReport is awaitOutput that returns the output.

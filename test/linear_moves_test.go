@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 func (c *cluster) volumes(node string) (all []view.VolumeJSON) {

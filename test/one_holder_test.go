@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 // hostOf waits until a service with one replica runs on a node other than not, as seen from another.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 // TestSingleReplicaNeverRunsTwice ends a replica in every way that a user can.

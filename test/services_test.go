@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 func init() { workers["service-web"], workers["service-load"] = serveVersion, requestUntilEOF }

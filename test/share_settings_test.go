@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 // TestShareSettings changes a share on one node, and uses it through another.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 // addShare runs unum share add with the arguments.

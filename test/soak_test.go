@@ -18,8 +18,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/rootfs/registry/registrytest"
-	"github.com/unum-os/unum/internal/job/view"
 )
 
 // The site has three storage nodes and these two machines.

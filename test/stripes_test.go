@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 // stripeCommands uses erasure coding from the command line, on three storage nodes. The packages node and block

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/driver/vm"
-	"github.com/unum-os/unum/internal/job/view"
 )
 
 // guestVM is a virtual machine in a lab, whose disk is /unum/NAME.img.

@@ -9,7 +9,7 @@ import (
 	"strconv"
 
 	"github.com/unum-os/unum/internal/base/disk"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/datadir"
 )
 
 const usage = `usage: scale KIND DIR N, where DIR is the data directory of a stopped cluster of one node

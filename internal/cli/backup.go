@@ -13,9 +13,9 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/unum-os/unum/internal/backup/volumeio"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
-	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/member/config"
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
 

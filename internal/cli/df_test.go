@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 func TestRoomJoined(t *testing.T) {

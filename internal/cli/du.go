@@ -18,7 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 func duCommand() *cobra.Command {

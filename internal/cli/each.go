@@ -13,9 +13,9 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
-	"github.com/unum-os/unum/internal/cli/each"
 	"github.com/unum-os/unum/internal/cli/jobflags"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/each"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobopt"
 	"github.com/unum-os/unum/internal/sys/signals"

@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 // eventsEvery is how often unum events --follow asks the daemon.

@@ -15,10 +15,10 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/unum-os/unum/internal/backup/salvage"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
-	"github.com/unum-os/unum/internal/node/config"
-	"github.com/unum-os/unum/internal/node/offline"
+	"github.com/unum-os/unum/internal/member/config"
 )
 
 func volumeExport() *cobra.Command {
@@ -50,7 +50,7 @@ out; 125: there is no valid backup.`,
 				}
 				dir = l.Dir
 			}
-			o, err := offline.Open(dir)
+			o, err := salvage.Open(dir)
 			if err != nil {
 				return err
 			}
@@ -74,7 +74,7 @@ out; 125: there is no valid backup.`,
 	return cmd
 }
 
-func exportVolume(ctx context.Context, o *offline.Dir, name, snapshot string) error {
+func exportVolume(ctx context.Context, o *salvage.Dir, name, snapshot string) error {
 	signal.Ignore(syscall.SIGPIPE) // a reader that ends is an error like others
 	// A signal does not interrupt a write to a full pipe, and nothing needs to be cleaned up.
 	defer context.AfterFunc(ctx, func() { end(ctx, code(ctx, context.Cause(ctx))) })()

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/unum-os/unum/internal/cli/jobflags"
-	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/member/config"
 )
 
 // TestFlagsAgreeOnUnits checks that all size flags read the same spellings as the same values, and

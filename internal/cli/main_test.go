@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/unum-os/unum/internal/cli/each"
+	"github.com/unum-os/unum/internal/job/each"
 	"github.com/unum-os/unum/internal/job/jobopt"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 func toJSON(st *api.StatusResponse) []view.NodeJSON {

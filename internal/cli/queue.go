@@ -16,7 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 func queueCommands() []*cobra.Command {

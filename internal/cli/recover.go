@@ -21,8 +21,8 @@ import (
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/member/config"
 	"github.com/unum-os/unum/internal/node"
-	"github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
 

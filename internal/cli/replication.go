@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/units"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 const (

@@ -3,7 +3,7 @@ package cli
 import (
 	"testing"
 
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 func TestRestoring(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/member/config"
 	"github.com/unum-os/unum/internal/node"
-	"github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/slurm"
 	"github.com/unum-os/unum/internal/cli/slurm/links"
-	"github.com/unum-os/unum/internal/cli/slurm/step"
+	"github.com/unum-os/unum/internal/job/step"
 )
 
 func slurmCommands() []*cobra.Command {

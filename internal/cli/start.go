@@ -22,9 +22,9 @@ import (
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/member/config"
+	"github.com/unum-os/unum/internal/member/diskkey"
 	"github.com/unum-os/unum/internal/node"
-	"github.com/unum-os/unum/internal/node/config"
-	"github.com/unum-os/unum/internal/node/diskkey"
 	"github.com/unum-os/unum/internal/sys/daemon"
 	"github.com/unum-os/unum/internal/sys/kernel"
 )

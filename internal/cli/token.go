@@ -15,7 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/access"
+	"github.com/unum-os/unum/internal/member/access"
 )
 
 func tokenCommand() *cobra.Command {

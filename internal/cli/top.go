@@ -20,7 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
 )

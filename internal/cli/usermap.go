@@ -16,7 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/member/health"
 )
 
 // personJSON is a user or a group as unum user map --json shows it.

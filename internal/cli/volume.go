@@ -19,7 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/sitecmd"
 	"github.com/unum-os/unum/internal/cluster/voters"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/store/erasure"
 )
 

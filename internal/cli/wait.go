@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
@@ -92,7 +92,7 @@ func await(ctx context.Context, sock string, errOut io.Writer, verb, job string)
 	} else if err != nil {
 		return fail(errOut, verb, err), false
 	}
-	r := agent.RecordOf(w.Job)
+	r := view.RecordOf(w.Job)
 	if r.Past != "" {
 		fmt.Fprintf(errOut, "unum: %s: job %v was scheduled again after an earlier attempt: %s\n", verb, ref, r.Past)
 	}

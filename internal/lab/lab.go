@@ -17,7 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/slowdown"
-	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/member/config"
 	"github.com/unum-os/unum/internal/sched/lend"
 	"github.com/unum-os/unum/internal/store/disks"
 )

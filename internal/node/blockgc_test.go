@@ -23,8 +23,8 @@ import (
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/node/apiserver"
-	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/store/block"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/member/catalog"
 )
 
 // has counts the blocks that a volume names and a node has.

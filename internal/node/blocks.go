@@ -9,10 +9,10 @@ import (
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/node/blockrefs"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/claims/claimdb"
+	"github.com/unum-os/unum/internal/volume/blockrefs"
 )
 
 // openBlocks builds the replicated block store on this node's disks.

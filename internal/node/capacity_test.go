@@ -16,7 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/vfs"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
 

@@ -14,8 +14,8 @@ import (
 	"github.com/unum-os/unum/internal/fs/sessionfs"
 	"github.com/unum-os/unum/internal/fs/sockets"
 	"github.com/unum-os/unum/internal/fs/userfs"
-	"github.com/unum-os/unum/internal/node/datadir"
-	"github.com/unum-os/unum/internal/node/usermount"
+	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/volume/usermount"
 )
 
 // openClientFiles builds those parts of a client node's file system that outlast a login.

@@ -11,8 +11,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
-	"github.com/unum-os/unum/internal/node/catalog"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/datadir"
 )
 
 // A client is sent the volumes' settings, and knows them before it has a network again.

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/relay"
 )
@@ -15,7 +16,7 @@ func (n *Node) openRelayServer() {
 		State: n.state, People: jobPeople{n.fs.people}, Home: n.job.home, Control: n.ctl, Refuse: n.gate.Refuse,
 		Verify: n.gate.Verify, Revoked: n.keys().Check,
 	})
-	n.ep.HandleStream(relay.Service, n.job.relay.Serve)
+	n.ep.HandleStream(jobstate.RelayService, n.job.relay.Serve)
 }
 
 // openRelayClient makes a client node pass its users' job requests to a storage node.

@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -29,7 +30,7 @@ import (
 func relayRaw(t *testing.T, from *Node, proof principal.Proof, method string, body []byte) errs.Class {
 	t.Helper()
 	const hello, request, done, event = 1, 2, 4, 5
-	c, err := from.ep.Dial(t.Context(), 1, relay.Service)
+	c, err := from.ep.Dial(t.Context(), 1, jobstate.RelayService)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,7 +140,7 @@ func TestRelayGuards(t *testing.T) {
 	var flood []net.Conn
 	testenv.Await(t, "a flood is refused", func() bool {
 		for range relay.MaxRequests / 4 {
-			s, err := other.ep.Dial(ctx, 1, relay.Service)
+			s, err := other.ep.Dial(ctx, 1, jobstate.RelayService)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -156,7 +157,7 @@ func TestRelayGuards(t *testing.T) {
 	// Requests count from the moment that their length is known. All but 1 MiB of the budget is announced here.
 	flood = nil
 	for range relay.MaxBytes / wire.MaxFrame {
-		s, err := c.ep.Dial(ctx, 1, relay.Service)
+		s, err := c.ep.Dial(ctx, 1, jobstate.RelayService)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -12,9 +12,9 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline"
 	"github.com/unum-os/unum/internal/fs/server"
-	"github.com/unum-os/unum/internal/node/catalog"
-	"github.com/unum-os/unum/internal/node/datadir"
-	"github.com/unum-os/unum/internal/node/usermount"
+	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/volume/usermount"
 )
 
 // openOffline builds the layer with which a user works without a network.

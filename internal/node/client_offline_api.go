@@ -1,8 +1,8 @@
 package node
 
 import (
-	"github.com/unum-os/unum/internal/node/offlineapi"
-	"github.com/unum-os/unum/internal/node/usermount"
+	"github.com/unum-os/unum/internal/volume/offlineapi"
+	"github.com/unum-os/unum/internal/volume/usermount"
 )
 
 // offlineAPI returns the service Offline. Other nodes than clients offer it too, to explain why they refuse.

@@ -21,8 +21,8 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
-	"github.com/unum-os/unum/internal/node/access"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/access"
+	"github.com/unum-os/unum/internal/member/datadir"
 )
 
 // TestClientRoot is root of a client node with a client of its own making: it has

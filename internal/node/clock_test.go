@@ -15,8 +15,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/node/health"
-	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/member/health"
+	"github.com/unum-os/unum/internal/member/members"
 )
 
 // The time of day jumps by an hour, both ways, on one node and on both: no

@@ -21,10 +21,10 @@ import (
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
-	"github.com/unum-os/unum/internal/node/access"
-	"github.com/unum-os/unum/internal/node/datadir"
-	"github.com/unum-os/unum/internal/node/health"
-	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/member/access"
+	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/member/health"
+	"github.com/unum-os/unum/internal/member/members"
 )
 
 // join makes another node of n's cluster and starts it.

@@ -16,10 +16,10 @@ import (
 	"github.com/unum-os/unum/internal/gateway/console"
 	"github.com/unum-os/unum/internal/gateway/console/history"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
-	"github.com/unum-os/unum/internal/node/access"
+	"github.com/unum-os/unum/internal/member/access"
+	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/member/datapolicy"
 	"github.com/unum-os/unum/internal/node/apiserver"
-	"github.com/unum-os/unum/internal/node/datadir"
-	"github.com/unum-os/unum/internal/node/datapolicy"
 )
 
 // consoleParts are the web console of a storage node, and the history that it plots.

@@ -8,7 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/fs/client"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/sched/policy"
 	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/segment"

@@ -3,10 +3,10 @@ package node
 import (
 	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/alert"
-	"github.com/unum-os/unum/internal/node/datadir"
-	"github.com/unum-os/unum/internal/node/eventapi"
+	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/node/observer"
+	"github.com/unum-os/unum/internal/service/alert"
+	"github.com/unum-os/unum/internal/service/eventapi"
 )
 
 // eventParts tell people what has happened. Only storage nodes have them.

@@ -21,7 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 

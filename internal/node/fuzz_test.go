@@ -11,8 +11,8 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
-	"github.com/unum-os/unum/internal/node/access"
-	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/member/access"
+	"github.com/unum-os/unum/internal/member/catalog"
 )
 
 // FuzzDoor gives a running node what strangers say at the door, and what peers

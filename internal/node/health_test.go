@@ -24,7 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/member/health"
 )
 
 var update = flag.Bool("update", false, "write the table of docs/reference/metrics.md")

@@ -3,7 +3,7 @@ package node
 import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/rekey"
+	"github.com/unum-os/unum/internal/member/rekey"
 )
 
 func (n *Node) keys() rekey.Keys {

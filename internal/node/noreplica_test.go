@@ -7,14 +7,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unum-os/unum/internal/backup/salvage"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/node/health"
-	"github.com/unum-os/unum/internal/node/offline"
+	"github.com/unum-os/unum/internal/member/health"
 )
 
 func TestComputeNodeHasNoReplicas(t *testing.T) {
@@ -88,7 +88,7 @@ func TestExportFindsTheReplica(t *testing.T) {
 	hasFiles(t, f.ctx, n2, v, "the-file")
 	stop()
 	f.stop(1)
-	dir, err := offline.Open(cfg.Dir)
+	dir, err := salvage.Open(cfg.Dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,7 +146,7 @@ func TestNodeWithoutRootReplica(t *testing.T) {
 		})
 	})
 	f.stop(1, 2)
-	dir, err := offline.Open(f.cfg[1].Dir)
+	dir, err := salvage.Open(f.cfg[1].Dir)
 	if err != nil {
 		t.Fatal(err)
 	}

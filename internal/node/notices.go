@@ -13,7 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/internal/node/notice"
+	"github.com/unum-os/unum/internal/service/notice"
 	"github.com/unum-os/unum/internal/sys/ttys"
 )
 

@@ -16,11 +16,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unum-os/unum/internal/backup/salvage"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/datadir"
-	"github.com/unum-os/unum/internal/node/offline"
+	"github.com/unum-os/unum/internal/member/datadir"
 )
 
 // fingerprint describes everything below dir: names, times and content.
@@ -49,7 +49,7 @@ func fingerprint(t *testing.T, dir string) (lines []string) {
 func exported(t *testing.T, dir, name, snapshot string) (files map[string]string, omitted []string) {
 	t.Helper()
 	before := fingerprint(t, dir)
-	o, err := offline.Open(dir)
+	o, err := salvage.Open(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +102,7 @@ func TestExport(t *testing.T) {
 	put(t, f.ctx, n, 0, "small", "content")
 	put(t, f.ctx, n, 0, "victim", bulk("victim"))
 	put(t, f.ctx, n, v, "inner", bulk("inner"))
-	if _, err := offline.Open(cfg.Dir); !errs.Has(err, errs.Busy) {
+	if _, err := salvage.Open(cfg.Dir); !errs.Has(err, errs.Busy) {
 		t.Fatalf("while the node runs: %v", err)
 	}
 	f.stop(1)
@@ -120,7 +120,7 @@ func TestExport(t *testing.T) {
 	if err := os.RemoveAll(cfg.dir().Join(datadir.DirGroups, "state")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := offline.Open(cfg.Dir); err == nil {
+	if _, err := salvage.Open(cfg.Dir); err == nil {
 		t.Fatal("a directory without its state opens")
 	}
 	if err := os.Rename(old, cfg.dir().Join(datadir.DirGroups, "state")); err != nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/node/catalog"
-	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/health"
 )
 
 // placedVolumes lists the volumes, without a root volume that is to stay on every node.

@@ -17,7 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
-	"github.com/unum-os/unum/internal/node/access"
+	"github.com/unum-os/unum/internal/member/access"
 )
 
 // TestLoudClient is a client node that proposes what is refused as fast as it

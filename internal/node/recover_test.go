@@ -22,9 +22,9 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/member/health"
 	"github.com/unum-os/unum/internal/node/apiserver"
-	"github.com/unum-os/unum/internal/node/datadir"
-	"github.com/unum-os/unum/internal/node/health"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 

@@ -2,7 +2,7 @@ package node
 
 import (
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/reliabilityapi"
+	"github.com/unum-os/unum/internal/volume/reliabilityapi"
 )
 
 // openReliability builds the service behind `unum reliability`, after openFiles.

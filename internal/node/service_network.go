@@ -5,7 +5,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/names"
 	"github.com/unum-os/unum/internal/service/probe"

@@ -1,8 +1,8 @@
 package node
 
 import (
+	"github.com/unum-os/unum/internal/backup/backupapi"
 	"github.com/unum-os/unum/internal/cluster/vip"
-	"github.com/unum-os/unum/internal/node/backups"
 	"github.com/unum-os/unum/internal/service/controller"
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/https/certs"
@@ -31,5 +31,5 @@ type serviceParts struct {
 	names     *names.Publisher
 	secrets   *secret.Server
 	schedules *schedule.Server
-	backups   *backups.Server
+	backups   *backupapi.Server
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
 	"github.com/unum-os/unum/internal/fs/sessionfs/copies"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/datadir"
 )
 
 // openSessionVolumes adds what storage and client nodes have in common to cfg, and builds the layer.

@@ -7,8 +7,8 @@ import (
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/vip"
-	"github.com/unum-os/unum/internal/node/datapolicy"
-	"github.com/unum-os/unum/internal/node/shares"
+	"github.com/unum-os/unum/internal/gateway/shares"
+	"github.com/unum-os/unum/internal/member/datapolicy"
 )
 
 // openShares builds the parts that serve files to machines outside the cluster, after openMount.

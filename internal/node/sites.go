@@ -14,11 +14,11 @@ import (
 	"github.com/unum-os/unum/internal/fs/sitefs"
 	"github.com/unum-os/unum/internal/fs/snapshot"
 	"github.com/unum-os/unum/internal/fs/vfs"
-	"github.com/unum-os/unum/internal/node/datapolicy"
-	"github.com/unum-os/unum/internal/node/flock"
-	"github.com/unum-os/unum/internal/node/mirrors"
-	"github.com/unum-os/unum/internal/node/sitefiles"
-	"github.com/unum-os/unum/internal/node/sites"
+	"github.com/unum-os/unum/internal/member/datapolicy"
+	"github.com/unum-os/unum/internal/site/jobs"
+	"github.com/unum-os/unum/internal/site/mirrors"
+	"github.com/unum-os/unum/internal/site/sitefiles"
+	"github.com/unum-os/unum/internal/site/sites"
 )
 
 // siteParts are the parts that deal with other sites. Only storage nodes have them.
@@ -26,7 +26,7 @@ type siteParts struct {
 	links   *sites.Service
 	files   *sitefiles.Service
 	mirrors *mirrors.Service
-	flock   *flock.Service
+	flock   *jobs.Service
 }
 
 // openLinks precedes the file servers.
@@ -104,7 +104,7 @@ func (n *Node) mayShowOutput(ctx context.Context, cwd func() (string, error)) er
 
 // openFlocking runs after openJobs, and before openMount.
 func (n *Node) openFlocking(*cleanup) error {
-	n.sites.flock = flock.New(flock.Config{Log: n.part("flock"), Mount: n.cfg.Mount, RPC: n.ep, State: n.state, Catalog: n.catalog, Sites: n.sites.links,
+	n.sites.flock = jobs.New(jobs.Config{Log: n.part("flock"), Mount: n.cfg.Mount, RPC: n.ep, State: n.state, Catalog: n.catalog, Sites: n.sites.links,
 		Queue: n.job.queue, Home: n.job.home, Files: n.fs.tree, UserName: n.userName})
 	n.job.queue.SetSites(n.sites.flock)
 	return nil

@@ -12,7 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/sockets"
-	"github.com/unum-os/unum/internal/node/usermount"
+	"github.com/unum-os/unum/internal/volume/usermount"
 )
 
 const (

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/backup/salvage"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -22,9 +23,8 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/vfs"
-	"github.com/unum-os/unum/internal/node/catalog"
-	"github.com/unum-os/unum/internal/node/members"
-	"github.com/unum-os/unum/internal/node/offline"
+	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/members"
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/erasure"
 )
@@ -133,7 +133,7 @@ func TestStripes(t *testing.T) {
 
 	stop2()
 	stop3()
-	o, err := offline.Open(cfg2.Dir)
+	o, err := salvage.Open(cfg2.Dir)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,7 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
-	"github.com/unum-os/unum/internal/node/access"
+	"github.com/unum-os/unum/internal/member/access"
 	"github.com/unum-os/unum/internal/store/block"
 )
 

@@ -24,7 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/remote"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
-	"github.com/unum-os/unum/internal/node/access"
+	"github.com/unum-os/unum/internal/member/access"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/watch"
-	"github.com/unum-os/unum/internal/node/datadir"
-	"github.com/unum-os/unum/internal/node/usermount"
+	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/volume/usermount"
 )
 
 // newWatchService returns what raises inotify events on a storage node's mount.

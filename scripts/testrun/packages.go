@@ -17,25 +17,25 @@ const (
 // featureTrees gives the feature of tests that declare none. The deepest directory that matches decides.
 var featureTrees = map[testenv.Feature][]string{
 	testenv.Files:     {"fs"},
-	testenv.Storage:   {"store", "base/disk", "node/diskkey", "node/fsck", "node/reliabilityapi", "cli/reliabilitycmd"},
-	testenv.Backup:    {"fs/backup", "fs/snapshot", "cli/backupcmd"},
+	testenv.Storage:   {"store", "base/disk", "member/diskkey", "volume/fsck", "volume/reliabilityapi", "cli/reliabilitycmd"},
+	testenv.Backup:    {"fs/archive", "fs/snapshot", "cli/backupcmd"},
 	testenv.Tx:        {"fs/tx", "job/txserver"},
-	testenv.Jobs:      {"job", "sched", "exec", "cli/each", "cluster/jobstate", "gateway/procfs", "lab/schedsim"},
+	testenv.Jobs:      {"job", "sched", "exec", "job/each", "cluster/jobstate", "gateway/procfs", "lab/schedsim"},
 	testenv.Images:    {"job/rootfs", "job/driver/wasm"},
 	testenv.Migration: {"job/migrate", "job/checkpoint", "job/jobnet", "job/ipam", "sched/lend", "sched/power", "service/power"},
 	testenv.Queue:     {"sched/queue", "cluster/queuestate", "job/batch", "job/gather", "job/queueserver", "job/taskrunner", "cli/queueview", "cli/slurm", "cli/submit"},
 	testenv.Services:  {"service", "cli/servicecmd", "cli/schedulecmd"},
 	testenv.VM:        {"job/driver/vm", "cli/vmcmd"},
-	testenv.Laptop:    {"fs/offline", "node/offlineapi", "cli/offlinecmd", "sys/logind"},
-	testenv.Gateways:  {"gateway", "cluster/vip", "node/shares"},
+	testenv.Laptop:    {"fs/offline", "volume/offlineapi", "cli/offlinecmd", "sys/logind"},
+	testenv.Gateways:  {"gateway", "cluster/vip", "gateway/shares"},
 	testenv.Messages:  {"message", "examples/timewarp", "gateway/messages"},
 	testenv.Console:   {"gateway/console"},
-	testenv.Upgrade:   {"node/datadir"},
+	testenv.Upgrade:   {"member/datadir"},
 }
 
 // computing are the packages that keep a processor busy. They would starve the timers of other tests.
 var computing = []string{
-	"lab/raftsim", "lab/schedsim", "lab/placesim", "fs/meta", "cluster/state", "store/segment", "fs/backup", "fs/backup/repo", "job/rootfs/image", "sched/policy",
+	"lab/raftsim", "lab/schedsim", "lab/placesim", "fs/meta", "cluster/state", "store/segment", "fs/archive", "backup/repo", "job/rootfs/image", "sched/policy",
 	"fs/lease", "fs/client/inodestate", "fs/journal", "auth/idmap", "store/placement", "cluster/voters", "lab/chart",
 	"job/checkpoint/pagestore", "internal",
 }

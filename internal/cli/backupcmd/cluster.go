@@ -8,12 +8,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/unum-os/unum/internal/backup/clusterdefs"
+	"github.com/unum-os/unum/internal/backup/repo"
+	"github.com/unum-os/unum/internal/backup/volumeio"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cli/clusterdefs"
-	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/fs/backup"
-	"github.com/unum-os/unum/internal/fs/backup/repo"
+	"github.com/unum-os/unum/internal/fs/archive"
 )
 
 // queryLimit bounds a backup command's questions about the cluster and its volumes.
@@ -39,7 +39,7 @@ func newCluster(ctx context.Context, client *api.Client, progress repo.Progress)
 func (c *cluster) ID() string { return c.id }
 
 func toSnapshot(s *api.Snapshot, number uint32) repo.Snapshot {
-	return repo.Snapshot{Snapshot: backup.Snapshot{Name: s.Name, Time: s.Taken.AsTime().UnixNano()},
+	return repo.Snapshot{Snapshot: archive.Snapshot{Name: s.Name, Time: s.Taken.AsTime().UnixNano()},
 		Volume: s.Volume, Number: number, Files: s.Files, Bytes: s.Bytes}
 }
 

@@ -9,14 +9,14 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/backup/clusterdefs"
+	"github.com/unum-os/unum/internal/backup/repo"
+	"github.com/unum-os/unum/internal/backup/volumeio"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
-	"github.com/unum-os/unum/internal/cli/clusterdefs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
-	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/internal/fs/backup/repo"
 )
 
 type createFlags struct {

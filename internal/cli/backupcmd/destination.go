@@ -11,11 +11,11 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/backup/dest"
+	"github.com/unum-os/unum/internal/backup/repo"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/textfile"
-	"github.com/unum-os/unum/internal/fs/backup/dest"
-	"github.com/unum-os/unum/internal/fs/backup/repo"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 

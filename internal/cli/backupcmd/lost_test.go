@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unum-os/unum/internal/backup/repo"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/fs/backup/repo"
 )
 
 // Only a skipped volume that stays mounted is lacking, and only for the paths that reach it.

@@ -6,10 +6,10 @@ import (
 	"io"
 	"time"
 
+	"github.com/unum-os/unum/internal/backup/repo"
 	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/fs/backup/repo"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/fs/backup/repo"
+	"github.com/unum-os/unum/internal/backup/repo"
 )
 
 // policy holds the flags that are the same for every backup to a destination.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/backup/repo"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/fs/backup/repo"
 )
 
 func pruneCommand() *cobra.Command {

@@ -8,11 +8,11 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/backup/volumeio"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
-	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/fs/backup"
+	"github.com/unum-os/unum/internal/fs/archive"
 )
 
 // onePath restores a file or a directory, and returns where it is.
@@ -41,7 +41,7 @@ func (r *restore) onePath(ctx context.Context) (string, error) {
 	if _, err := os.Stat(filepath.Dir(to)); err != nil {
 		return "", withRemedy(err, "restore or create that directory, or choose another place with --to PATH")
 	}
-	switch err = backup.Extract(ctx, to, owners, selections...); errs.ClassOf(err) {
+	switch err = archive.Extract(ctx, to, owners, selections...); errs.ClassOf(err) {
 	case errs.Exists, errs.Loop, errs.NotSupported:
 		err = withRemedy(err, "choose another place with --to PATH")
 	case errs.NotFound:
@@ -67,14 +67,14 @@ func below(dir, path string) (string, bool) {
 }
 
 // selections returns a path in its volume, followed by the volumes that were mounted below it.
-func (r *restore) selections(ctx context.Context, path string) (all []backup.Selection, err error) {
+func (r *restore) selections(ctx context.Context, path string) (all []archive.Selection, err error) {
 	err = errs.E(errs.Invalid, "", "", "%q is not below %s", path, volumeio.Quote(r.backup.Mount))
 	for _, v := range r.backup.Volumes {
-		s := backup.Selection{Archives: len(r.backup.Archives(v)), Open: func(i int) (io.ReadCloser, error) { return r.backup.Read(ctx, v, i) }}
+		s := archive.Selection{Archives: len(r.backup.Archives(v)), Open: func(i int) (io.ReadCloser, error) { return r.backup.Read(ctx, v, i) }}
 		mount := filepath.Join(r.backup.Mount, string(v.Path))
 		if rest, ok := below(mount, path); ok {
 			s.Path = rest
-			all, err = []backup.Selection{s}, r.backup.Has(v)
+			all, err = []archive.Selection{s}, r.backup.Has(v)
 		} else if s.At, ok = below(path, mount); ok && err == nil {
 			all, err = append(all, s), r.backup.Has(v)
 		}

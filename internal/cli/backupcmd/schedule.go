@@ -11,16 +11,16 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/backup/dest"
+	"github.com/unum-os/unum/internal/backup/repo"
+	"github.com/unum-os/unum/internal/backup/volumeio"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
-	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/fs/backup/dest"
-	"github.com/unum-os/unum/internal/fs/backup/repo"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/frontend"
-	"github.com/unum-os/unum/internal/job/view"
 )
 
 // askLimit bounds the commands that only talk to the daemon.

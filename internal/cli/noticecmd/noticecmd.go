@@ -14,7 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/notice"
+	"github.com/unum-os/unum/internal/service/notice"
 )
 
 // Commands returns the subcommands.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/units"
-	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/reliability"
 )

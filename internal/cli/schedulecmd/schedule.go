@@ -17,8 +17,8 @@ import (
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/jobflags"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/jobopt"
-	"github.com/unum-os/unum/internal/job/view"
 )
 
 // Command returns the subcommand.

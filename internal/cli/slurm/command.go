@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/printable"
-	"github.com/unum-os/unum/internal/cli/slurm/step"
 	"github.com/unum-os/unum/internal/cli/submit"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/slurmopt"
+	"github.com/unum-os/unum/internal/job/step"
 )
 
 const (

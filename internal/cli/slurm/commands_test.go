@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/dispatch"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 
@@ -151,12 +150,6 @@ func TestConcurrentChangesOfAccounts(t *testing.T) {
 	run(t.Context(), split("sacctmgr add account lab"), &out, &out)
 	if run(t.Context(), split("sacctmgr -nP show accounts"), &out, &out); out.String() != "lab\nother\n" {
 		t.Errorf("%q", &out)
-	}
-}
-
-func TestDrainMarksAreTheDaemons(t *testing.T) {
-	if key := dispatch.DrainKey(3); key != drainedPrefix+"n3" {
-		t.Errorf("the daemon's key is %s", key)
 	}
 }
 

@@ -10,8 +10,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/hostlist"
 	"github.com/unum-os/unum/internal/cli/queueview"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 // FuzzFormats checks that no format fails while printing, and that a job's text adds no line or control character.

@@ -13,8 +13,8 @@ import (
 	"github.com/unum-os/unum/internal/base/hostlist"
 	"github.com/unum-os/unum/internal/cli/queueview"
 	"github.com/unum-os/unum/internal/cli/submit"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/cli/slurm/step"
+	"github.com/unum-os/unum/internal/job/step"
 )
 
 const rshName = "rsh"

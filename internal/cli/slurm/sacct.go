@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/cli/submit"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 const (

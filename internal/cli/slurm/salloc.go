@@ -13,12 +13,12 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cli/slurm/step"
 	"github.com/unum-os/unum/internal/cli/submit"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/slurmopt"
+	"github.com/unum-os/unum/internal/job/step"
 	"github.com/unum-os/unum/internal/job/taskrunner"
 	"github.com/unum-os/unum/internal/sys/signals"
 )

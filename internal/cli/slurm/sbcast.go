@@ -11,7 +11,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/unum-os/unum/internal/cli/slurm/step"
+	"github.com/unum-os/unum/internal/job/step"
 )
 
 // fanout is how many nodes receive a file at once. It is the most that Slurm allows.

@@ -15,10 +15,10 @@ import (
 	"github.com/unum-os/unum/internal/base/hostlist"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/cli/submit"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/batch"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 const scontrolCommands = "requeue ID, hold ID, release ID, update JobId=ID KEY=VALUE..., ping, version,\n" +

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 // setting is one KEY=VALUE of scontrol's create, update or delete.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/hostlist"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/cli/submit"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 

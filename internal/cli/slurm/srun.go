@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/unum-os/unum/internal/cli/slurm/step"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
+	"github.com/unum-os/unum/internal/job/slurmopt"
+	"github.com/unum-os/unum/internal/job/step"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
 

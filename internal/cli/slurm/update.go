@@ -14,13 +14,11 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cli/submit"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
-
-// drainedPrefix is dispatch.DrainedPrefix. Importing that package would link most of the daemon.
-const drainedPrefix = "settings/drained/"
 
 // modify runs scontrol create, update or delete. One of the settings names the item.
 func (c *call) modify(ctx context.Context, op api.ChangeSiteRequest_Op, words []string) error {
@@ -219,7 +217,7 @@ func (c *call) updateNodes(ctx context.Context, names string, settings []setting
 		id := ids.Node(n.Node)
 		if failed := c.ask(ctx, func(ctx context.Context) (err error) {
 			if state == "DRAIN" {
-				_, err = c.client.Record.Put(ctx, &api.PutRequest{Key: drainedPrefix + id.String(), Value: []byte(reason)})
+				_, err = c.client.Record.Put(ctx, &api.PutRequest{Key: jobstate.DrainedPrefix + id.String(), Value: []byte(reason)})
 			} else {
 				_, err = c.client.Node.Undrain(ctx, &api.UndrainRequest{Node: id.String()})
 			}

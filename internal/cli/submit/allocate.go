@@ -5,7 +5,7 @@ import (
 	"errors"
 	"io"
 
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 // placeholder is the script of an interactive job, which only holds the allocation.

@@ -7,7 +7,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 // Characters that word processors and web pages put into copied text.

@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobopt"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 func TestSbatchOptions(t *testing.T) {

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 // pbsSettings are what only #PBS directives can say.

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 const sbatchUsage = `Usage: sbatch [OPTION...] [SCRIPT [ARGUMENT...]]

@@ -10,10 +10,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/unum-os/unum/internal/cli/queueview"
-	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobopt"
+	"github.com/unum-os/unum/internal/job/slurmopt"
 )
 
 // maxCount bounds the numbers of nodes, tasks, CPUs and other resources, so that their products cannot overflow.

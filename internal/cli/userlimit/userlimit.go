@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,20 +15,10 @@ import (
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/member/config"
 )
 
 const unlimited = "unlimited"
-
-// FromAPI converts a holding of the control API, which may be nil.
-func FromAPI(h *api.Holding) queuestate.Holding {
-	a := h.GetAmount()
-	out := queuestate.Holding{Jobs: h.GetJobs(), Amount: queuestate.Amount{CPUs: queuestate.CPUs(a.GetMilliCpus()), Memory: a.GetMemoryBytes()}}
-	for _, name := range slices.Sorted(maps.Keys(a.GetResources())) {
-		out.Amount.Resources = append(out.Amount.Resources, queuestate.Resource{Name: name, Count: a.Resources[name]})
-	}
-	return out
-}
 
 // Change returns a limit, which may be nil, with changes such as "cpus=8 mem=32GiB gpu=none".
 func Change(limit *api.Holding, changes string) (queuestate.Holding, error) {
@@ -40,7 +29,7 @@ func Change(limit *api.Holding, changes string) (queuestate.Holding, error) {
 	if slices.Equal(words, []string{unlimited}) {
 		return queuestate.Holding{}, nil
 	}
-	parts := strings.Fields(FromAPI(limit).String())
+	parts := strings.Fields(api.ToHolding(limit).String())
 	seen := map[string]bool{}
 	for _, word := range words {
 		name, value, _ := strings.Cut(word, "=")
@@ -74,7 +63,7 @@ func source(l *api.UserLimit) string {
 	switch {
 	case l.Revision != 0 && l.Uid != nil:
 		return "own"
-	case l.Revision != 0 || l.Error != "" || FromAPI(l.Limit).Limits():
+	case l.Revision != 0 || l.Error != "" || api.ToHolding(l.Limit).Limits():
 		return "default"
 	}
 	return "none"
@@ -85,14 +74,14 @@ func Table(w io.Writer, limits []*api.UserLimit) error {
 	t := table.New(w)
 	fmt.Fprintln(t, "USER\tLIMIT\tSOURCE\tHOLDS")
 	for _, l := range limits {
-		name, limit := "(default)", cmp.Or(FromAPI(l.Limit).String(), unlimited)
+		name, limit := "(default)", cmp.Or(api.ToHolding(l.Limit).String(), unlimited)
 		if l.Uid != nil {
 			name = cmp.Or(l.User, strconv.FormatUint(uint64(*l.Uid), 10))
 		}
 		if l.Error != "" {
 			limit = "unusable"
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", printable.String(name), printable.String(limit), source(l), printable.String(cmp.Or(FromAPI(l.Held).String(), "-")))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", printable.String(name), printable.String(limit), source(l), printable.String(cmp.Or(api.ToHolding(l.Held).String(), "-")))
 	}
 	return t.Flush()
 }

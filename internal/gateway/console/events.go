@@ -6,7 +6,7 @@ import (
 
 	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 // shownEvents is how many of the latest events the page gets.

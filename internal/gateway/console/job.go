@@ -13,9 +13,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/batch"
-	"github.com/unum-os/unum/internal/job/view"
 )
 
 // phase groups the states of a job. The list shows the phases in this order.
@@ -150,7 +149,7 @@ func queuedJob(e *api.QueueEntry, viewer uint32) *job {
 
 // directJob converts a job of unum run.
 func directJob(p *api.Job, viewer uint32, cfg *Config) *job {
-	record := agent.RecordOf(p)
+	record := view.RecordOf(p)
 	j := &job{
 		ID: p.Id, Label: strconv.FormatUint(p.Id, 10), Tasks: 1, State: record.State.String(),
 		User: userOf(p.User, p.Uid), Mine: p.Uid == viewer, Name: nameOf(p.Name, p.Argv), Command: view.Command(p.Argv), Cwd: string(p.Cwd),

@@ -6,8 +6,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/gateway/console/history"
-	"github.com/unum-os/unum/internal/job/view"
 )
 
 func getSession(r *request) (any, error) {

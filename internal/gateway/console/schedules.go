@@ -2,7 +2,7 @@ package console
 
 import (
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 func listSchedules(r *request) (any, error) {

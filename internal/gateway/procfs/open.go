@@ -10,9 +10,9 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
-	"github.com/unum-os/unum/internal/job/view"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
 

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobdir"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -95,7 +96,7 @@ func TestVerbs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if rec := RecordOf(w.Job); rec.ExitCode() != 3 || rec.ID != id || rec.Start == 0 || rec.End < rec.Start {
+	if rec := view.RecordOf(w.Job); rec.ExitCode() != 3 || rec.ID != id || rec.Start == 0 || rec.End < rec.Start {
 		t.Errorf("%+v", rec)
 	}
 	if jobs, _, _ := r.list(false); len(jobs) != 0 {

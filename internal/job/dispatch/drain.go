@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -55,11 +54,10 @@ func NewDrainer(cfg DrainerConfig) *Drainer {
 const callLimit = 2 * time.Second
 
 const (
-	// DrainedPrefix is the prefix of the keys that mark nodes as drained. A node removes its own forShutdown mark
-	// when it runs again; any other mark stays until it is deleted.
-	DrainedPrefix = "settings/drained/"
-	forShutdown   = "until it is back"
-	UntilUndrain  = "until unum undrain"
+	// The values of drain marks. A node removes its own forShutdown mark when it runs again; any other mark stays
+	// until it is deleted.
+	forShutdown  = "until it is back"
+	UntilUndrain = "until unum undrain"
 )
 
 // Methods of the endpoint, both nothing -> nothing.
@@ -77,29 +75,7 @@ const (
 	shutdownLimit = 50 * time.Second
 	// backEvery is how often a node looks whether it is still drained for a shutdown that is over.
 	backEvery = time.Second
-	// drainedPage is how many marks of drained nodes are read at a time.
-	drainedPage = 1000
 )
-
-// DrainedNodes lists the nodes that the cluster state marks as drained.
-func DrainedNodes(v state.View) (nodes []ids.Node, err error) {
-	for from, more := "", true; more; {
-		var keys []state.Key
-		if keys, more, err = v.List(DrainedPrefix, from, drainedPage); err != nil {
-			return nil, err
-		}
-		for _, k := range keys {
-			if p, err := ids.ParseNode(strings.TrimPrefix(k.Key, DrainedPrefix)); err == nil && k.Key == DrainKey(p) {
-				nodes = append(nodes, p)
-			}
-			from = k.Key
-		}
-	}
-	return nodes, nil
-}
-
-// DrainKey returns the key that marks a node as drained.
-func DrainKey(p ids.Node) string { return DrainedPrefix + p.String() }
 
 func (dr *Drainer) serveHeed(ctx context.Context, _ ids.Node, _, _ []byte) (any, []byte, error) {
 	return nil, nil, dr.cfg.Cluster.Sync(ctx)
@@ -209,7 +185,7 @@ func (dr *Drainer) markGoing(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, MarkLimit)
 	defer cancel()
 	if !dr.cfg.Cluster.Drained(dr.cfg.Self) {
-		_, err := dr.cfg.State.Do(ctx, state.Command{Who: principal.Principal{Node: dr.cfg.Self}, Put: &state.Put{Key: DrainKey(dr.cfg.Self), Value: []byte(forShutdown), Expect: new(uint64)}})
+		_, err := dr.cfg.State.Do(ctx, state.Command{Who: principal.Principal{Node: dr.cfg.Self}, Put: &state.Put{Key: jobstate.DrainKey(dr.cfg.Self), Value: []byte(forShutdown), Expect: new(uint64)}})
 		if err != nil && !dr.cfg.Cluster.Drained(dr.cfg.Self) { // migration needs the cluster state
 			return errs.Wrap(err, "drain", dr.cfg.Self.String())
 		}
@@ -225,7 +201,7 @@ func (dr *Drainer) Run(ctx context.Context) error {
 		if !dr.cfg.Cluster.Drained(dr.cfg.Self) {
 			continue
 		}
-		k, err := dr.cfg.State.View().Get(DrainKey(dr.cfg.Self))
+		k, err := dr.cfg.State.View().Get(jobstate.DrainKey(dr.cfg.Self))
 		if err != nil || string(k.Value) != forShutdown || dr.going.Load() > 0 {
 			continue
 		}

@@ -25,12 +25,12 @@ func CheckKernel() (private, lan error) {
 	}
 	defer ns.Close()
 	err = ns.Do(func() error {
-		veth, err := addVeth(ns, privatePrefix, nodeLink, DefaultSubnet.Addr())
+		veth, err := addVeth(ns, privatePrefix, nodeLink, jobstate.DefaultSubnet.Addr())
 		if err != nil {
 			return err
 		}
 		_, private = syncRouting()
-		member := &Network{addr: DefaultSubnet.Addr(), spec: jobstate.Network{Member: &jobstate.Member{Address: ServiceSubnet.Addr().String()}}}
+		member := &Network{addr: jobstate.DefaultSubnet.Addr(), spec: jobstate.Network{Member: &jobstate.Member{Address: ServiceSubnet.Addr().String()}}}
 		private = cmp.Or(private, errs.Wrap(member.installSteering(), "install the nftables rules for applications", ""))
 		up := Uplink{Interface: &net.Interface{Index: veth.Attrs().Index}}
 		_, diag := netlink.SocketDiagTCP(unix.AF_INET)

@@ -16,15 +16,12 @@ import (
 	"github.com/unum-os/unum/internal/sys/netns"
 )
 
-// DefaultSubnet has the addresses of private networks. It avoids the defaults of Docker, Podman, k3s and labs.
-var DefaultSubnet = netip.MustParsePrefix("10.213.0.0/16")
-
 // tendEvery is how often changes of the node's interfaces, addresses and firewall are followed.
 const tendEvery = time.Second
 
 // Config is what NewHost needs.
 type Config struct {
-	Subnet     netip.Prefix // zero: DefaultSubnet
+	Subnet     netip.Prefix // zero: jobstate.DefaultSubnet
 	ResolvConf string       // "": /etc/resolv.conf
 	Log        *slog.Logger
 }
@@ -43,7 +40,7 @@ type Host struct {
 
 // NewHost returns a Host. It changes nothing until a job needs it.
 func NewHost(cfg Config) *Host {
-	cfg.Subnet, cfg.ResolvConf = cmp.Or(cfg.Subnet, DefaultSubnet), cmp.Or(cfg.ResolvConf, "/etc/resolv.conf")
+	cfg.Subnet, cfg.ResolvConf = cmp.Or(cfg.Subnet, jobstate.DefaultSubnet), cmp.Or(cfg.ResolvConf, "/etc/resolv.conf")
 	return &Host{cfg: cfg, wake: make(chan struct{}, 1), networks: map[*Network]bool{}, routing: hasRouting()}
 }
 

@@ -52,7 +52,7 @@ func CheckMember(m *jobstate.Member) error {
 		return confWord.MatchString(name) && (to == hostGateway || parseAddr(to).IsValid() && confWord.MatchString(to))
 	}
 	subnet := func(s string) bool {
-		p, err := ParseSubnet(s)
+		p, err := jobstate.ParseSubnet(s)
 		return err == nil && !p.Overlaps(ServiceSubnet)
 	}
 	for _, list := range []struct {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io/fs"
 	"net/netip"
 	"slices"
@@ -16,15 +15,6 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/sys/ifaddr"
 )
-
-// ParseSubnet reads a value for Config.Subnet.
-func ParseSubnet(text string) (netip.Prefix, error) {
-	p, err := netip.ParsePrefix(text)
-	if err != nil || !p.Addr().Is4() || !p.Addr().IsGlobalUnicast() || p != p.Masked() || p.Bits() < 8 || p.Bits() > 29 {
-		return netip.Prefix{}, fmt.Errorf("%q is not an IPv4 subnet of /8 to /29, such as %v", text, DefaultSubnet)
-	}
-	return p, nil
-}
 
 // CheckSubnet refuses a subnet whose jobs would hide other machines from this one.
 func CheckSubnet(subnet netip.Prefix) error {

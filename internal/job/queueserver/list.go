@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/dispatch"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 
@@ -348,7 +347,7 @@ func allocatedToAPI(allocated, capacity queuestate.Amount) *api.Amount {
 
 // nodeReason returns why a node is drained, or for whom it rests.
 func (s *Server) nodeReason(v state.View, c *queuestate.Capacity) string {
-	if k, err := v.Get(dispatch.DrainKey(c.Node)); err == nil {
+	if k, err := v.Get(jobstate.DrainKey(c.Node)); err == nil {
 		return string(state.Cut(k.Value, state.MaxText))
 	}
 	var users []string

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/agent"
@@ -133,7 +134,7 @@ func (c *Client) openAt(ctx context.Context, homes []ids.Node, caller socket.Cre
 	}
 	for _, home := range homes {
 		r := &reply{conn: &conn{}, home: home}
-		if r.Conn, err = c.cfg.Dial(ctx, home, Service); err != nil {
+		if r.Conn, err = c.cfg.Dial(ctx, home, jobstate.RelayService); err != nil {
 			continue
 		}
 		context.AfterFunc(ctx, func() { r.Close() })

@@ -13,9 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
-// Service is the name of the RPC stream.
-const Service = "job.relay"
-
 // Frame types. A client sends frameHello and frameRequest first, and a server sends frameDone last.
 const (
 	frameHello    byte = iota + 1 // Method, Proof

@@ -37,9 +37,6 @@ func renumber(top int, name string, third, fourth map[uint32]uint32) error {
 	})
 }
 
-// HostsFile is the name, in the node's data directory, of the copy of /etc/hosts that the daemon keeps up to date.
-const HostsFile = "hosts"
-
 // resolver gives the root at top this node's way to find machines by name. Images leave that to who runs them.
 func resolver(top int, hosts string) (err error) {
 	for _, name := range []string{"hosts", "resolv.conf"} {

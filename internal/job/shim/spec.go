@@ -70,7 +70,7 @@ type Spec struct {
 	Note     []byte         `cbor:"7,keyasint"` // what it must know, in words of the manager's
 	Numbers  Numbers        `cbor:"8,keyasint"`
 	Output   logs.Bound     `cbor:"12,keyasint"`            // how much is kept of what a detached job prints
-	Hosts    string         `cbor:"130,keyasint,omitempty"` // the path of HostsFile
+	Hosts    string         `cbor:"130,keyasint,omitempty"` // the path of jobstate.HostsFile
 	Cgroup   string         `cbor:"150,keyasint,omitempty"` // the job's directory in the unified hierarchy, if it has one
 
 	Secrets map[string][]byte `cbor:"110,keyasint,omitempty"` // by file name

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/agent"
@@ -81,7 +82,7 @@ func (a *nodeAPI) Drain(req *api.DrainRequest, out grpc.ServerStreamingServer[ap
 	if req.Timeout.AsDuration() < 0 {
 		return errs.E(errs.Invalid, "", "", "the timeout is negative")
 	}
-	if err := a.mark(ctx, state.Command{Put: &state.Put{Key: dispatch.DrainKey(p), Value: []byte(dispatch.UntilUndrain)}}); err != nil {
+	if err := a.mark(ctx, state.Command{Put: &state.Put{Key: jobstate.DrainKey(p), Value: []byte(dispatch.UntilUndrain)}}); err != nil {
 		return errs.Wrap(err, "drain", p.String())
 	}
 	say := func(line string) { out.Send(&api.DrainResponse{Text: api.Text(printable.String(line))}) } // a caller that went away ends ctx
@@ -111,7 +112,7 @@ func (a *nodeAPI) Undrain(ctx context.Context, req *api.UndrainRequest) (*api.Un
 	if err != nil {
 		return nil, err
 	}
-	err = a.mark(ctx, state.Command{Delete: &state.Delete{Key: dispatch.DrainKey(p)}})
+	err = a.mark(ctx, state.Command{Delete: &state.Delete{Key: jobstate.DrainKey(p)}})
 	if errs.Has(err, errs.NotFound) {
 		return &api.UndrainResponse{Node: uint64(p)}, nil
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/member/catalog"
 )
 
 func (a *nodeAPI) Maintain(ctx context.Context, req *api.MaintainRequest) (*api.MaintainResponse, error) {

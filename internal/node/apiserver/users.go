@@ -21,7 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/idmapfs"
 	"github.com/unum-os/unum/internal/job/agent"
-	"github.com/unum-os/unum/internal/node/access"
+	"github.com/unum-os/unum/internal/member/access"
 )
 
 // roll returns the current table of accounts, including this machine's.

@@ -18,7 +18,7 @@ import (
 
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/fusefs"
-	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/member/health"
 	"github.com/unum-os/unum/internal/sys/cgroup"
 )
 

@@ -28,7 +28,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/node/diskkey"
+	"github.com/unum-os/unum/internal/member/diskkey"
 )
 
 // Severity says what a bad finding costs.

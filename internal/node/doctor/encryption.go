@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/node/datadir"
-	"github.com/unum-os/unum/internal/node/diskkey"
+	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/member/diskkey"
 	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/sys/fscrypt"
 	"github.com/unum-os/unum/internal/sys/procinfo"

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/jobnet"
 )
 
@@ -27,7 +28,7 @@ func (m *Machine) networks(context.Context) []Finding {
 		return Finding{Code: code, Severity: Wanted, OK: err == nil, Text: text, Effect: effect, Remedy: remedy}
 	}
 	private, lan := jobnet.CheckKernel()
-	subnet := cmp.Or(m.JobSubnet, jobnet.DefaultSubnet)
+	subnet := cmp.Or(m.JobSubnet, jobstate.DefaultSubnet)
 	forward, input, err := jobnet.BlockingFirewall()
 	const permanent = "; docs/guide/job-networks.md has permanent rules"
 	firewall := finding("net-firewall", err, "no firewall drops the packets of replicas by default", "service replicas cannot connect to other machines, including name servers",

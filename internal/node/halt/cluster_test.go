@@ -7,10 +7,9 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
-	"github.com/unum-os/unum/internal/node/catalog"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/datadir"
 	rules "github.com/unum-os/unum/internal/sched/power"
-	"github.com/unum-os/unum/internal/service/power"
 )
 
 func TestSleepingNodeIsNoProblem(t *testing.T) {
@@ -18,7 +17,7 @@ func TestSleepingNodeIsNoProblem(t *testing.T) {
 		cat := catalog.New(catalog.Config{File: datadir.NewNodeFile(datadir.Dir{}, datadir.Info{}), Changed: func() {}})
 		cat.Set(catalog.Snapshot{
 			Members: []state.Member{{ID: 2, Role: state.RoleStore, State: state.Active}},
-			Power:   map[ids.Node]power.Summary{2: {Phase: phase}},
+			Power:   map[ids.Node]rules.Summary{2: {Phase: phase}},
 		})
 		h := &Halter{cfg: Config{Catalog: cat, Alive: func(ids.Node) bool { return false }}}
 		var said []string

@@ -28,7 +28,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/agent"
-	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
 

@@ -18,13 +18,13 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/dispatch"
-	"github.com/unum-os/unum/internal/node/access"
-	"github.com/unum-os/unum/internal/node/catalog"
-	"github.com/unum-os/unum/internal/node/members"
-	"github.com/unum-os/unum/internal/node/recovery"
-	"github.com/unum-os/unum/internal/node/replicas"
-	"github.com/unum-os/unum/internal/node/volumes"
+	"github.com/unum-os/unum/internal/member/access"
+	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/members"
+	"github.com/unum-os/unum/internal/member/recovery"
+	"github.com/unum-os/unum/internal/member/replicas"
 	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/volume/volumes"
 )
 
 // Config holds the dependencies of a Leaver.

@@ -9,7 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/voters"
-	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/member/health"
 )
 
 // soundGroups remembers the replicas with which nothing was wrong, so that thousands of idle ones cost a comparison each.

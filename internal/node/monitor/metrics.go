@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/unum-os/unum/internal/base/metric"
-	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/member/health"
 )
 
 var descCondition = prometheus.NewDesc("unum_health_condition", "1 if a health condition with this code is present, as in unum status.", []string{"code", "severity"}, nil)

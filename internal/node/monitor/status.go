@@ -16,8 +16,8 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobapi"
-	"github.com/unum-os/unum/internal/node/health"
-	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/member/health"
+	"github.com/unum-os/unum/internal/member/members"
 	"github.com/unum-os/unum/internal/sched/power"
 	"github.com/unum-os/unum/internal/store/block"
 )

@@ -6,8 +6,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/view"
-	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/control/view"
+	"github.com/unum-os/unum/internal/member/members"
 	"github.com/unum-os/unum/internal/store/block"
 )
 

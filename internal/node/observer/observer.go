@@ -16,8 +16,8 @@ import (
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/fs/lostfound"
-	"github.com/unum-os/unum/internal/node/catalog"
-	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/members"
 	"github.com/unum-os/unum/internal/store/block"
 )
 

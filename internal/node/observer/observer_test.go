@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/cluster/events"
-	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/member/health"
 )
 
 func describe(e events.Event) string {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/state"
-	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/member/members"
 )
 
 // outages reports the members that have stopped answering, and those that are back.

@@ -8,8 +8,8 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cluster/events"
-	"github.com/unum-os/unum/internal/node/health"
-	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/member/health"
+	"github.com/unum-os/unum/internal/member/members"
 )
 
 const (

@@ -12,8 +12,8 @@ import (
 	"github.com/unum-os/unum/internal/auth/principal"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
-	"github.com/unum-os/unum/internal/node/catalog"
-	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/members"
 	"github.com/unum-os/unum/internal/sched/policy"
 	"github.com/unum-os/unum/internal/store/placement"
 )

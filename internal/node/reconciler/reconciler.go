@@ -16,13 +16,13 @@ import (
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
-	"github.com/unum-os/unum/internal/node/access"
-	"github.com/unum-os/unum/internal/node/catalog"
-	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/member/access"
+	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/member/members"
+	"github.com/unum-os/unum/internal/member/recovery"
+	"github.com/unum-os/unum/internal/member/replicas"
 	"github.com/unum-os/unum/internal/node/leave"
-	"github.com/unum-os/unum/internal/node/members"
-	"github.com/unum-os/unum/internal/node/recovery"
-	"github.com/unum-os/unum/internal/node/replicas"
 )
 
 // Config holds the dependencies of a Reconciler.

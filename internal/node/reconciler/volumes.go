@@ -10,7 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/voters"
-	"github.com/unum-os/unum/internal/node/replicas"
+	"github.com/unum-os/unum/internal/member/replicas"
 )
 
 // planRest is how many times longer the planner of volumes rests than it computes, so that many changes share a plan.

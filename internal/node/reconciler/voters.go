@@ -11,7 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/voters"
-	"github.com/unum-os/unum/internal/node/replicas"
+	"github.com/unum-os/unum/internal/member/replicas"
 )
 
 // stepLimit bounds one step of a group towards its voters.

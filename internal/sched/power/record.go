@@ -69,3 +69,9 @@ type Target struct {
 	Addr netip.Addr `cbor:"1,keyasint"`
 	MAC  string     `cbor:"2,keyasint,omitempty"` // empty: a command wakes it
 }
+
+// Summary is the part of a node's record that all members see.
+type Summary struct {
+	Phase   Phase  `cbor:"1,keyasint,omitempty"`
+	Failure string `cbor:"2,keyasint,omitempty"`
+}

@@ -7,8 +7,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/member/owned"
 	"github.com/unum-os/unum/internal/service/compose"
-	"github.com/unum-os/unum/internal/service/owned"
 	"github.com/unum-os/unum/internal/service/secret"
 )
 

@@ -1,6 +1,6 @@
 package app
 
-import "github.com/unum-os/unum/internal/job/view"
+import "github.com/unum-os/unum/internal/control/view"
 
 // JSON is an application as unum app list --json prints it.
 type JSON struct {

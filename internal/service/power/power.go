@@ -50,7 +50,7 @@ type Cluster interface {
 	ByName(string) (ids.Node, error)
 	// DrainedNodes lists the nodes that an administrator or a shutdown has drained.
 	DrainedNodes() []ids.Node
-	Power(ids.Node) Summary
+	Power(ids.Node) rules.Summary
 }
 
 // Peers tells how other nodes are.

@@ -77,26 +77,6 @@ func (s *Service) readLatest(ctx context.Context) (*records, error) {
 	return read(s.cfg.State.View())
 }
 
-// Summary is the part of a node's record that all members see.
-type Summary struct {
-	Phase   rules.Phase `cbor:"1,keyasint,omitempty"`
-	Failure string      `cbor:"2,keyasint,omitempty"`
-}
-
-// Summaries returns those that are not zero.
-func Summaries(v state.View) (out map[ids.Node]Summary, err error) {
-	rs, err := read(v)
-	for n, r := range rs.nodes {
-		if sum := (Summary{r.Phase, r.Failure}); sum != (Summary{}) {
-			if out == nil {
-				out = map[ids.Node]Summary{}
-			}
-			out[n] = sum
-		}
-	}
-	return out, err
-}
-
 func (r *record) object() state.Object {
 	return state.Object{Kind: state.PowerObject, Name: r.node.String(), Mod: r.mod, Value: wire.MustMarshal(r.Record)}
 }

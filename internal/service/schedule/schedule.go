@@ -21,7 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/service/owned"
+	"github.com/unum-os/unum/internal/member/owned"
 	"github.com/unum-os/unum/internal/service/schedule/cron"
 	"github.com/unum-os/unum/internal/service/schedulestate"
 )

@@ -8,9 +8,13 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/member/seal"
 )
 
-var anas = cipherFor(pki.Secret{1}, 1000, "db")
+// The padding is part of the stored format.
+const padTo, padStart = 256, 0x80
+
+var anas = seal.CipherFor(pki.Secret{1}, 1000, "db")
 
 func TestGoldenRecordIsBound(t *testing.T) {
 	var r record
@@ -20,7 +24,7 @@ func TestGoldenRecordIsBound(t *testing.T) {
 	if value, err := r.open(anas); string(value) != "hunter2" || r.Changed != 7 {
 		t.Fatalf("%q, %v", value, err)
 	}
-	for what, c := range map[string]cipher.AEAD{"cluster": cipherFor(pki.Secret{2}, 1000, "db"), "owner": cipherFor(pki.Secret{1}, 1001, "db"), "name": cipherFor(pki.Secret{1}, 1000, "dc")} {
+	for what, c := range map[string]cipher.AEAD{"cluster": seal.CipherFor(pki.Secret{2}, 1000, "db"), "owner": seal.CipherFor(pki.Secret{1}, 1001, "db"), "name": seal.CipherFor(pki.Secret{1}, 1000, "dc")} {
 		if _, err := r.open(c); err == nil {
 			t.Errorf("it opens for another %s", what)
 		}

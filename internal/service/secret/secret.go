@@ -18,7 +18,8 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/service/owned"
+	"github.com/unum-os/unum/internal/member/owned"
+	"github.com/unum-os/unum/internal/member/seal"
 )
 
 const (
@@ -75,7 +76,7 @@ func (s *Server) Open(owner uint32, names []string) (map[string][]byte, error) {
 			return nil, err
 		}
 		if err = s.Store.Users.CheckUser(owner, r.User); err == nil {
-			values[name], err = r.open(cipherFor(s.Key, owner, name))
+			values[name], err = r.open(seal.CipherFor(s.Key, owner, name))
 		}
 		if err != nil {
 			return nil, errs.Wrap(err, "read secret", name)
@@ -107,7 +108,7 @@ func (s *Server) Set(ctx context.Context, req *api.SetSecretRequest) (*api.SetSe
 	return resp, s.Store.Change(ctx, "set", req.User, resp.Name, func(c *state.ObjectChange) error {
 		o := &c.Object
 		r := record{Changed: s.Clock.Wall().Unix(), User: s.Store.Users.UserName(o.Owner)}
-		r.seal(cipherFor(s.Key, o.Owner, resp.Name), req.Value)
+		r.seal(seal.CipherFor(s.Key, o.Owner, resp.Name), req.Value)
 		o.Value = wire.MustMarshal(r)
 		used, err := findUses(s.Store.State.View())
 		resp.Services = used.services[o.Name]

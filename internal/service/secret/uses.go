@@ -7,7 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/proto"
-	"github.com/unum-os/unum/internal/service/owned"
+	"github.com/unum-os/unum/internal/member/owned"
 	"github.com/unum-os/unum/internal/service/schedulestate"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )

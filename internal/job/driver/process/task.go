@@ -185,7 +185,7 @@ func (t *task) shimSpec(spec *driver.Spec) *shim.Spec {
 	s := shimSpec(spec)
 	s.Job, s.Socket, s.Numbers, s.Output = uint64(t.id), t.d.cfg.Socket, t.numbers, t.d.cfg.Output
 	s.Output.Times, s.Stays = spec.Server, t.stays
-	s.Hosts = t.d.cfg.Dir + "/" + shim.HostsFile
+	s.Hosts = t.d.cfg.Dir + "/" + jobstate.HostsFile
 	if t.cg.canFreeze() {
 		s.Cgroup = t.cg.file(".")
 	}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/runc/monitor"
@@ -157,7 +158,7 @@ func (d *Driver) addNames(c *plan, spec *driver.Spec) {
 	}
 	resolver, _ := os.ReadFile("/etc/resolv.conf") // the container then has none either
 	c.Hosts, c.Resolver = c.Hosts+"127.0.1.1\t"+c.Options.Hostname+"\n", string(resolver)
-	for _, path := range []string{"/etc/hosts", filepath.Join(d.Dir, shim.HostsFile)} {
+	for _, path := range []string{"/etc/hosts", filepath.Join(d.Dir, jobstate.HostsFile)} {
 		if st, err := os.Stat(path); err == nil && st.Size() > 0 {
 			c.MoreHosts = path
 		}

@@ -33,9 +33,6 @@ const (
 	MethodRemove  = "job.uncopy"  // a job is forgotten
 )
 
-// DirName is where a node has the copies, in its data directory.
-const DirName = "copies"
-
 const (
 	// copies is how many other nodes get one: with the job's own as many as have a file.
 	copies = 2
@@ -126,7 +123,7 @@ func (c *Copier) Register() {
 
 // Dir returns the directory of this node's copy of a job's output.
 func (c *Copier) Dir(id ids.Job) string {
-	return filepath.Join(c.cfg.Dir, DirName, fmt.Sprint(uint64(id)))
+	return filepath.Join(c.cfg.Dir, jobstate.LogCopiesDir, fmt.Sprint(uint64(id)))
 }
 
 // copyTo returns the nodes that are to have copies: the next ones by number, so that they seldom change.
@@ -364,7 +361,7 @@ func (c *Copier) handleDropped(ctx context.Context, from ids.Node, req, data []b
 // Prune removes the copies of what its node has no more, or that are old while that node does not answer, and the large
 // ones while the disk is short of space.
 func (c *Copier) Prune(ctx context.Context) {
-	es, _ := os.ReadDir(filepath.Join(c.cfg.Dir, DirName))
+	es, _ := os.ReadDir(filepath.Join(c.cfg.Dir, jobstate.LogCopiesDir))
 	var drop []ids.Job
 	all, old := map[ids.Node][]ids.Job{}, map[ids.Node][]ids.Job{}
 	open := map[ids.Node][]string{} // of jobs that may run

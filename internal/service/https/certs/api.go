@@ -15,8 +15,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/member/owned"
 	"github.com/unum-os/unum/internal/service/https/hostname"
-	"github.com/unum-os/unum/internal/service/owned"
 )
 
 func invalid(format string, args ...any) *errs.Error {

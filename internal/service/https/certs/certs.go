@@ -34,7 +34,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/service/owned"
+	"github.com/unum-os/unum/internal/member/owned"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
 

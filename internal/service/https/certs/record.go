@@ -9,7 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
-	"github.com/unum-os/unum/internal/service/secret"
+	"github.com/unum-os/unum/internal/member/seal"
 )
 
 // The names of objects. That of a certificate from ACME is its host's.
@@ -53,7 +53,7 @@ func decode(master pki.Secret, o state.Object) (*Record, error) {
 	if err := wire.Unmarshal(o.Value, r); err != nil || r.Sealed == nil {
 		return r, err
 	}
-	der, ok := secret.Decrypt(master, o.Name, r.Sealed)
+	der, ok := seal.Decrypt(master, o.Name, r.Sealed)
 	if !ok {
 		return r, errSealed
 	}
@@ -70,7 +70,7 @@ func decode(master pki.Secret, o state.Object) (*Record, error) {
 
 func (r *Record) setKey(master pki.Secret, key crypto.PrivateKey) error {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
-	r.Sealed = secret.Encrypt(master, r.name, der)
+	r.Sealed = seal.Encrypt(master, r.name, der)
 	return err
 }
 
@@ -81,7 +81,7 @@ func (r *Record) object() state.Object {
 // Unseal returns the value of a certificate's object with the plain key in place of the ciphertext, for a backup.
 func Unseal(master pki.Secret, o state.Object) ([]byte, error) {
 	r, err := decode(master, o)
-	r.Sealed, _ = secret.Decrypt(master, o.Name, r.Sealed)
+	r.Sealed, _ = seal.Decrypt(master, o.Name, r.Sealed)
 	r.Order = Order{}
 	return wire.MustMarshal(r), err
 }
@@ -91,7 +91,7 @@ func Seal(master pki.Secret, o state.Object) ([]byte, error) {
 	var r Record
 	err := wire.Unmarshal(o.Value, &r)
 	if r.Sealed != nil {
-		r.Sealed = secret.Encrypt(master, o.Name, r.Sealed)
+		r.Sealed = seal.Encrypt(master, o.Name, r.Sealed)
 	}
 	return wire.MustMarshal(r), err
 }

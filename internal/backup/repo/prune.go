@@ -1,0 +1,223 @@
+package repo
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/unum-os/unum/internal/backup/dest"
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+// PruneOptions say what Prune removes.
+type PruneOptions struct {
+	Keep       Retention // the zero value keeps everything
+	Remove     []string  // IDs of backups to remove regardless
+	Unfinished bool      // discard an interrupted backup
+	DryRun     bool
+}
+
+// Prune removes backups, and then all archives that no remaining backup needs. It returns the removed IDs.
+// Backups that are being read stay, which a dry run does not foresee.
+func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []string, err error) {
+	if _, err := r.backups(ctx); err != nil { // Lock would create the directory
+		return nil, err
+	}
+	var lock dest.Lock
+	if !o.DryRun {
+		if lock, err = r.store.Lock(ctx); err != nil {
+			return nil, err
+		}
+		defer lock.Close()
+	}
+	all, err := r.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	kept, removed, err := o.choose(all)
+	if err != nil || o.DryRun {
+		return removed, err
+	}
+	admitReaders := func() {}
+	if len(removed) > 0 {
+		// A full destination must be pruned even if it refuses this. Readers that have begun are safe without it.
+		admitReaders, _ = dest.Announce(ctx, r.store, pruning)
+		defer admitReaders()
+		used, err := r.inUse(ctx, removed, o.Remove)
+		if err != nil {
+			return nil, err
+		}
+		for _, b := range all {
+			if slices.Contains(used, b.ID) {
+				r.progress.Notef("backup %s stays until the next prune, because it is being restored or verified", b.ID)
+				kept, removed = append(kept, b.Manifest), slices.DeleteFunc(removed, func(id string) bool { return id == b.ID })
+			}
+		}
+	}
+	unfinished, err := r.Unfinished(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var garbage []string // in the order of deletion
+	if unfinished != nil && !o.Unfinished {
+		kept = append(kept, unfinished)
+	} else if unfinished != nil {
+		garbage = append(garbage, dataDir+unfinished.ID+"/", unfinishedName)
+	} else {
+		garbage = append(garbage, unfinishedName)
+	}
+	for _, id := range removed {
+		garbage = append(garbage, manifestName(id))
+	}
+	unneeded, err := r.unneeded(ctx, kept)
+	if err != nil {
+		return nil, err
+	}
+	for i, name := range append(garbage, unneeded...) {
+		if i == len(garbage) { // the manifests are gone
+			admitReaders()
+		}
+		if err := lock.Check(ctx); err != nil {
+			return nil, err
+		}
+		if err := r.removeAll(ctx, name); err != nil {
+			return nil, err
+		}
+	}
+	return removed, nil
+}
+
+// choose divides the backups. A damaged backup never takes the place of an intact one.
+func (o PruneOptions) choose(all []Status) (kept []*Manifest, removed []string, err error) {
+	for _, id := range o.Remove {
+		if !slices.ContainsFunc(all, func(b Status) bool { return b.ID == id }) {
+			return nil, nil, errs.E(errs.NotFound, "", "", "there is no backup %q", id).WithRemedy("unum backup list DEST")
+		}
+	}
+	if len(all) == 0 && !o.Unfinished { // the manifests may be lost, and the archives all that is left
+		return nil, nil, errs.E(errs.NotFound, "", "", "the repository has no finished backup")
+	}
+	var candidates, intact []Status
+	for _, b := range all {
+		if slices.Contains(o.Remove, b.ID) {
+			continue
+		}
+		if b.Manifest == nil {
+			return nil, nil, errs.E(errs.Corrupt, "", "", "%w, so the data that this backup needs is unknown", b.Problem).
+				WithRemedy("replace the file with a copy, or give the backup up: unum backup prune DEST --backup %s", b.ID)
+		}
+		if candidates = append(candidates, b); b.Problem == nil {
+			intact = append(intact, b)
+		}
+	}
+	if len(intact) == 0 && slices.ContainsFunc(all, func(b Status) bool { return b.Problem == nil }) {
+		return nil, nil, errs.E(errs.Invalid, "", "", "no intact backup would remain").WithRemedy("create a new backup first")
+	}
+	keep := map[string]bool{}
+	if o.Keep == (Retention{}) {
+		o.Keep.Last = uint(len(all))
+	}
+	o.Keep.keep(keep, candidates, time.Local)
+	o.Keep.keep(keep, intact, time.Local)
+	for i := 1; i < len(intact); i++ { // the cluster that adopted the repository may not have been restored from it
+		if intact[i-1].Manifest.Cluster != intact[i].Manifest.Cluster {
+			keep[intact[i-1].ID] = true
+		}
+	}
+	keepSkipped(keep, candidates)
+	for _, b := range all {
+		if keep[b.ID] {
+			kept = append(kept, b.Manifest)
+		} else {
+			removed = append(removed, b.ID)
+		}
+	}
+	return kept, removed, nil
+}
+
+// keepSkipped adds the last backups of each volume that a kept backup has skipped, back to an intact one.
+func keepSkipped(keep map[string]bool, backups []Status) {
+	type volume struct {
+		cluster string
+		number  uint32
+	}
+	wanted := map[volume]bool{}
+	for _, b := range slices.Backward(backups) {
+		m := b.Manifest
+		for _, c := range m.Chains {
+			if v := (volume{m.Cluster, c.Number}); wanted[v] {
+				keep[b.ID], wanted[v] = true, b.Problem != nil
+			}
+		}
+		if keep[b.ID] {
+			for _, number := range m.Skipped {
+				wanted[volume{m.Cluster, number}] = true
+			}
+		}
+	}
+}
+
+// unneeded returns the directories to which none of the backups refers.
+func (r *Repository) unneeded(ctx context.Context, kept []*Manifest) (dirs []string, err error) {
+	needed := map[string]bool{}
+	for _, m := range kept {
+		for _, a := range m.archives() {
+			needed[a.Dir], needed[a.writer()] = true, true
+		}
+	}
+	ids, err := r.ids(ctx, dataDir, "/")
+	if err != nil {
+		return nil, err
+	}
+	for _, id := range ids {
+		dir := dataDir + id + "/"
+		if !needed[id] {
+			dirs = append(dirs, dir)
+			continue
+		}
+		names, err := r.store.List(ctx, dir)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range slices.Sorted(maps.Keys(names)) {
+			if !needed[dir+name] {
+				dirs = append(dirs, dir+name)
+			}
+		}
+	}
+	return dirs, nil
+}
+
+// removeAll deletes an object, or a directory with its objects. It leaves files that no backup
+// would have written, because a symbolic link may lead out of the repository.
+func (r *Repository) removeAll(ctx context.Context, name string) error {
+	if strings.HasSuffix(name, "/") {
+		names, err := r.store.List(ctx, name)
+		if err != nil {
+			return err
+		}
+		for _, n := range slices.Backward(slices.Sorted(maps.Keys(names))) { // the index first
+			if !ownName(n) {
+				continue
+			}
+			if err := r.removeAll(ctx, name+n); err != nil {
+				return err
+			}
+		}
+	}
+	if err := r.store.Delete(ctx, name); !errs.Has(err, errs.NotEmpty) {
+		return err
+	}
+	return nil
+}
+
+// ownName reports whether a name below a backup's directory is that of an archive, an object or its temporary file.
+func ownName(name string) bool {
+	if dir, ok := strings.CutSuffix(name, "/"); ok {
+		return dir == contentsName || dir == definitionsName || strings.HasPrefix(dir, "volume-")
+	}
+	name = strings.TrimSuffix(strings.TrimPrefix(name, "."), ".tmp")
+	return name == indexName || name == damagedName || new(part).UnmarshalText([]byte(name)) == nil
+}

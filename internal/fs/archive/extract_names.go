@@ -1,0 +1,146 @@
+package archive
+
+import (
+	"maps"
+	"slices"
+	"strings"
+)
+
+// ValidPath reports whether p is relative, clean and stays below its starting point, which is "".
+func ValidPath(p string) bool {
+	_, err := split(p)
+	return err == nil
+}
+
+// history follows files through the renames and links of a chain, so that each entry can be written
+// straight to the path that its file has at the end, or be skipped.
+//
+// It has nodes only for names that were moved, linked or removed, and their ancestors. Any other file
+// stays where it is below the nearest node.
+type history struct {
+	root  node
+	held  map[uint64]*node // files that the current archive has set aside
+	moves []move
+}
+
+// node is a file.
+type node struct {
+	children map[string]*node
+	paths    []string // where it is extracted; none if it is not wanted
+	attrs    *File    // of a directory: the latest
+}
+
+// move changes one name. It exchanges the name's file with other, so applying it again undoes it.
+type move struct {
+	dir   *node
+	name  string
+	other *node
+}
+
+func (m *move) apply() {
+	if m.dir.children == nil {
+		m.dir.children = map[string]*node{}
+	}
+	m.dir.children[m.name], m.other = m.other, m.dir.children[m.name]
+}
+
+// at returns the node of a path, which it adds if necessary.
+func (h *history) at(path string) *node {
+	n := &h.root
+	for name := range strings.FieldsFuncSeq(path, func(r rune) bool { return r == '/' }) {
+		if n.children[name] == nil {
+			(&move{n, name, new(node)}).apply()
+		}
+		n = n.children[name]
+	}
+	return n
+}
+
+// set records that a path now leads to a file, or to none.
+func (h *history) set(path string, to *node) {
+	i := strings.LastIndexByte(path, '/')
+	m := move{h.at(path[:i+1]), path[i+1:], to}
+	m.apply()
+	h.moves = append(h.moves, m)
+}
+
+// record adds the moves of an item: one for each link entry, and for each step that moves a name.
+func (h *history) record(it *item) error {
+	if f := it.file; f != nil && f.link != "" {
+		h.set(f.Path, h.at(f.link))
+	}
+	for _, s := range it.note.Steps {
+		switch s.Act {
+		case actHold, actTake, actRemove:
+			n := h.at(s.Path) // a removed file needs a node too, or it would count as its successor
+			if s.Act != actRemove && h.held[s.Number] == nil {
+				h.held[s.Number] = n
+			}
+			if s.Act != actHold {
+				h.set(s.Path, nil)
+			}
+		case actPut:
+			if h.held[s.Number] == nil {
+				return errBad
+			}
+			h.set(s.Path, h.held[s.Number])
+		}
+	}
+	return nil
+}
+
+// want assigns paths to n and the nodes below it, and appends those nodes to all, parents first.
+func (n *node) want(path string, all []*node) ([]*node, error) {
+	if n.paths = append(n.paths, path); len(n.paths) > 1 {
+		if len(n.children) > 0 { // a directory with two names, perhaps a cycle
+			return nil, errBad
+		}
+		return all, nil
+	}
+	all = append(all, n)
+	for _, name := range slices.Sorted(maps.Keys(n.children)) {
+		if child := n.children[name]; child != nil {
+			var err error
+			if all, err = child.want(path+"/"+name, all); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return all, nil
+}
+
+// rewind returns to the beginning of the chain.
+func (h *history) rewind() {
+	for i := range slices.Backward(h.moves) {
+		h.moves[i].apply()
+	}
+}
+
+// advance repeats the next recorded move.
+func (h *history) advance() error {
+	if len(h.moves) == 0 {
+		return errBad
+	}
+	h.moves[0].apply()
+	h.moves = h.moves[1:]
+	return nil
+}
+
+// final returns where the file that now has a path is extracted, or "", and its node if it has one.
+func (h *history) final(path string) (string, *node) {
+	n := &h.root
+	for path != "" {
+		name, rest, _ := strings.Cut(path, "/")
+		if n.children[name] == nil {
+			break
+		}
+		n, path = n.children[name], rest
+	}
+	switch {
+	case len(n.paths) == 0:
+		return "", nil
+	case path == "":
+		return n.paths[0], n
+	}
+	return n.paths[0] + "/" + path, nil
+}

@@ -1,0 +1,28 @@
+package catalog
+
+import (
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/member/datadir"
+)
+
+// TestSuccessor: who came later at the address of a member, and was admitted, is
+// known also when it has left.
+func TestSuccessor(t *testing.T) {
+	c := New(Config{Self: 1, File: datadir.NewNodeFile(datadir.Dir{}, datadir.Info{}), Changed: func() {}})
+	list := Snapshot{Revision: 1}
+	for i, m := range []struct {
+		addr  string
+		state state.State
+	}{{"a:1", state.Active}, {"b:1", state.Active}, {"c:1", state.Active}, {"b:1", state.Left}, {"b:1", state.Joining}, {"c:1", state.Removed}, {"c:1", state.Active}} {
+		list.Members = append(list.Members, state.Member{ID: ids.Node(i + 1), Addr: m.addr, State: m.state})
+	}
+	c.Set(list)
+	for p, want := range map[ids.Node]ids.Node{1: 0, 2: 4, 3: 7, 4: 0, 7: 0} {
+		if got := c.Successor(list.Members[p-1]); got != want {
+			t.Errorf("after %v came %v, want %v", p, got, want)
+		}
+	}
+}

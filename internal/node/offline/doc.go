@@ -1,2 +1,0 @@
-// Package offline exports volumes from the data directory of a stopped storage node, without changing it.
-package offline
