@@ -73,8 +73,8 @@ func TestLeadersChangeInCollection(t *testing.T) {
 	}
 	settled := make(chan error, 1)
 	go func() {
-		for n3.fs.segments.Has(garbage) && clock.Sleep(ctx, 100*time.Millisecond) {
-			n3.fs.blocks.Reclaim(ctx, func() bool { return !n3.fs.segments.Has(garbage) })
+		for n3.store.segments.Has(garbage) && clock.Sleep(ctx, 100*time.Millisecond) {
+			n3.store.blocks.Reclaim(ctx, func() bool { return !n3.store.segments.Has(garbage) })
 		}
 		settled <- ctx.Err()
 	}()
@@ -119,13 +119,13 @@ func TestLeadersChangeInCollection(t *testing.T) {
 		t.Errorf("a name that comes too late: %+v", r)
 	}
 
-	n3.fs.lostChanges.Keep(lostfound.Rest{Group: ids.RootGroup, Files: 1}, []lostfound.File{{Path: "f", Attr: f, Known: true, Content: true, Committed: extents}})
+	n3.store.lostChanges.Keep(lostfound.Rest{Group: ids.RootGroup, Files: 1}, []lostfound.File{{Path: "f", Attr: f, Known: true, Content: true, Committed: extents}})
 	if err := n1.fs.tree.Unlink(ctx, vfs.Request{}, ids.RootInode, "f"); err != nil {
 		t.Fatal(err)
 	}
 	holds(t, n3, 0, 0)
 	kept := false
-	if err := n3.fs.lostChanges.Pinned(func(b ids.BlockName) bool { kept = kept || b == *extents[0].Block; return true }); err != nil || !kept {
+	if err := n3.store.lostChanges.Pinned(func(b ids.BlockName) bool { kept = kept || b == *extents[0].Block; return true }); err != nil || !kept {
 		t.Errorf("the block is needed: %v, %v", kept, err)
 	}
 }
@@ -148,12 +148,12 @@ func TestLostChangesOverWhatIsGone(t *testing.T) {
 	t.Parallel()
 	n, _ := founded(t)
 	gone := ids.BlockName{1}
-	n.fs.lostChanges.Keep(lostfound.Rest{Group: ids.RootGroup, Files: 2}, []lostfound.File{
+	n.store.lostChanges.Keep(lostfound.Rest{Group: ids.RootGroup, Files: 2}, []lostfound.File{
 		{Path: "f", Attr: meta.Attr{Ino: ids.RootInode + 100}, Cut: 100, Known: true, Content: true, Committed: []meta.Extent{{Len: 100, Block: &gone}}, Changed: []meta.Extent{{Off: 10, Len: 3, Data: []byte("new")}}},
 		{Path: "g", Known: true, Content: true, Changed: []meta.Extent{{Len: 4, Data: []byte("more")}}},
 	})
 	r := &reading{ctx: asRoot(t.Context(), n)}
-	if err := apiserver.NewLost(n.apiConfig()).Read(&api.ReadLostRequest{Id: n.fs.lost.List()[0].ID, Content: true}, r); err != nil {
+	if err := apiserver.NewLost(n.apiConfig()).Read(&api.ReadLostRequest{Id: n.store.lost.List()[0].ID, Content: true}, r); err != nil {
 		t.Error(err)
 	}
 	var got []string
@@ -182,7 +182,7 @@ func TestClaimsAreRebuilt(t *testing.T) {
 	put(t, ctx, n1, 0, "shared", both)
 	put(t, ctx, n1, 0, "own", one)
 	shared, own := blockOf(t, n1, 0, "shared"), blockOf(t, n1, 0, "own")
-	testenv.Await(t, "n2 has both blocks", func() bool { return n2.fs.segments.Has(shared) && n2.fs.segments.Has(own) })
+	testenv.Await(t, "n2 has both blocks", func() bool { return n2.store.segments.Has(shared) && n2.store.segments.Has(own) })
 	stop()
 	if err := os.RemoveAll(cfg.dir().Join(datadir.DirClaims)); err != nil {
 		t.Fatal(err)
@@ -195,14 +195,14 @@ func TestClaimsAreRebuilt(t *testing.T) {
 		}
 	}
 	judged := func() bool {
-		r, err := n2.fs.claims.Get(shared)
-		return err == nil && len(r.Claims) == 1 && !n2.fs.segments.Has(own)
+		r, err := n2.store.claims.Get(shared)
+		return err == nil && len(r.Claims) == 1 && !n2.store.segments.Has(own)
 	}
 	for !judged() && clock.Sleep(ctx, 100*time.Millisecond) {
-		n2.fs.blocks.Reclaim(ctx, judged)
+		n2.store.blocks.Reclaim(ctx, judged)
 	}
-	if r, err := n2.fs.claims.Get(shared); err != nil || !judged() || r.Claims[0].Volume != v || !n2.fs.segments.Has(shared) {
-		t.Errorf("the shared block has the claims %+v, and is stored: %v; the other is stored: %v; %v", r.Claims, n2.fs.segments.Has(shared), n2.fs.segments.Has(own), err)
+	if r, err := n2.store.claims.Get(shared); err != nil || !judged() || r.Claims[0].Volume != v || !n2.store.segments.Has(shared) {
+		t.Errorf("the shared block has the claims %+v, and is stored: %v; the other is stored: %v; %v", r.Claims, n2.store.segments.Has(shared), n2.store.segments.Has(own), err)
 	}
 }
 
@@ -210,20 +210,20 @@ func TestClaimsAreRebuilt(t *testing.T) {
 // that n frees only what down has never claimed.
 func shareBlocks(t *testing.T, ctx context.Context, n *Node, sound, down ids.Volume) (collect func()) {
 	t.Helper()
-	testenv.Await(t, "the placement has all nodes", func() bool { return len(n.fs.layout.Map().Keepers()) == len(n.catalog.Members()) })
+	testenv.Await(t, "the placement has all nodes", func() bool { return len(n.layout.Map().Keepers()) == len(n.catalog.Members()) })
 	content, names := map[string]string{}, map[string]ids.BlockName{}
 	for _, what := range []string{"own", "shared", "unreferenced"} {
-		for i := 0; content[what] == "" || !n.fs.layout.Map().Keeps(n.id, down, names[what]); i++ {
+		for i := 0; content[what] == "" || !n.layout.Map().Keeps(n.id, down, names[what]); i++ {
 			content[what] = strings.Repeat(fmt.Sprintf("%-12s%4d", what, i), ids.MaxBlock/16)
-			names[what] = block.NameOf(n.fs.key, []byte(content[what]))
+			names[what] = block.NameOf(n.key, []byte(content[what]))
 		}
 	}
 	put(t, ctx, n, sound, "own", content["own"])
 	put(t, ctx, n, sound, "shared", content["shared"])
 	put(t, ctx, n, down, "shared", content["shared"])
-	has := func(what string) bool { return n.fs.segments.Has(names[what]) }
+	has := func(what string) bool { return n.store.segments.Has(names[what]) }
 	testenv.Await(t, "the node has the blocks", func() bool {
-		_, err := n.fs.blocks.Put(ctx, down, []byte(content["unreferenced"])) // a collection may take it while the others arrive
+		_, err := n.store.blocks.Put(ctx, down, []byte(content["unreferenced"])) // a collection may take it while the others arrive
 		return err == nil && has("own") && has("shared") && has("unreferenced")
 	})
 	return func() {
@@ -234,7 +234,7 @@ func shareBlocks(t *testing.T, ctx context.Context, n *Node, sound, down ids.Vol
 			}
 		}
 		for has("own") && clock.Sleep(ctx, 100*time.Millisecond) {
-			n.fs.blocks.Reclaim(ctx, func() bool { return !has("own") })
+			n.store.blocks.Reclaim(ctx, func() bool { return !has("own") })
 		}
 		if has("own") || !has("shared") || !has("unreferenced") {
 			t.Errorf("the sound volume's block is stored: %v; the shared one: %v; the other volume's unreferenced one: %v", has("own"), has("shared"), has("unreferenced"))

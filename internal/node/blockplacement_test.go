@@ -22,7 +22,7 @@ func has(t *testing.T, n *Node, v ids.Volume) (have, of int) {
 	t.Helper()
 	if err := n.replicas.WalkBlocks(func(w ids.Volume, b ids.BlockName) bool {
 		if w == v {
-			if of++; n.fs.segments.Has(b) {
+			if of++; n.store.segments.Has(b) {
 				have++
 			}
 		}
@@ -56,7 +56,7 @@ func TestGuest(t *testing.T) {
 	}
 	stop2()
 	testenv.Await(t, "the guest and n1 go on", func() bool {
-		return !n1.gossip.IsAlive(2) && !g.gossip.IsAlive(2) && n1.fs.layout.Witnessed() && g.fs.layout.Witnessed()
+		return !n1.gossip.IsAlive(2) && !g.gossip.IsAlive(2) && n1.layout.Witnessed() && g.layout.Witnessed()
 	})
 	put(t, ctx, g, 0, "with one disk", strings.Repeat("z", 100<<10))
 	stop()
@@ -86,11 +86,11 @@ func TestVolumeCopies(t *testing.T) {
 		return func() bool {
 			placed := 0
 			if err := n1.replicas.WalkBlocks(func(w ids.Volume, b ids.BlockName) bool {
-				holders := n1.fs.layout.Map().Of(v, b)
+				holders := n1.layout.Map().Of(v, b)
 				right := w == v && len(holders) == want && !slices.ContainsFunc(holders, func(id ids.Node) bool { return nodes[id] == nil })
 				for id, n := range nodes {
 					// A slow put adds a copy. The writer keeps it under its write lease, and others for a minute.
-					has := n.fs.segments.Has(b)
+					has := n.store.segments.Has(b)
 					right = right && (has == slices.Contains(holders, id) || has && n == n1)
 				}
 				if right {
@@ -110,7 +110,7 @@ func TestVolumeCopies(t *testing.T) {
 		}
 		testenv.Await(t, "all nodes know the placement", func() bool {
 			for _, n := range nodes {
-				if n.catalog.Placement() == nil || n.fs.layout.Map().Copies(v) != c {
+				if n.catalog.Placement() == nil || n.layout.Map().Copies(v) != c {
 					return false
 				}
 			}
@@ -168,7 +168,7 @@ func TestFailureDomains(t *testing.T) {
 	}
 	testenv.Await(t, "all nodes know the placement", func() bool {
 		return !slices.ContainsFunc(all, func(n *Node) bool {
-			return n.catalog.Placement() == nil || n.fs.layout.Map().Copies(0) != 2 || len(n.fs.layout.Map().Keepers()) != 4
+			return n.catalog.Placement() == nil || n.layout.Map().Copies(0) != 2 || len(n.layout.Map().Keepers()) != 4
 		})
 	})
 	const blocks = 40 // by chance each third one would have both copies in one domain
@@ -179,7 +179,7 @@ func TestFailureDomains(t *testing.T) {
 		return func() bool {
 			kept := 0
 			if err := n1.replicas.WalkBlocks(func(_ ids.Volume, b ids.BlockName) bool {
-				if slices.ContainsFunc(nodes, func(n *Node) bool { return n.fs.segments.Has(b) }) {
+				if slices.ContainsFunc(nodes, func(n *Node) bool { return n.store.segments.Has(b) }) {
 					kept++
 				}
 				return true

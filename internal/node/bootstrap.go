@@ -216,8 +216,8 @@ func joinGroups(cfg Config, self ids.Node, witness bool) error {
 }
 
 // finishFounding initializes the cluster state, once this node leads its group.
-func (n *Node) finishFounding(ctx context.Context) error {
-	csr, err := pki.Load(n.cfg.FS, n.cfg.dir().Join(datadir.FileCSR))
+func (m *memberParts) finishFounding(ctx context.Context) error {
+	csr, err := pki.Load(m.cfg.FS, m.cfg.dir().Join(datadir.FileCSR))
 	if err != nil {
 		return err
 	}
@@ -225,17 +225,17 @@ func (n *Node) finishFounding(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	id, err := hex.DecodeString(n.file.Cluster)
+	id, err := hex.DecodeString(m.file.Cluster)
 	if err != nil || len(id) != 16 {
-		return errs.E(errs.Corrupt, "create a cluster from", n.cfg.dir().Join(datadir.FileNode), "invalid cluster ID %q", n.file.Cluster)
+		return errs.E(errs.Corrupt, "create a cluster from", m.cfg.dir().Join(datadir.FileNode), "invalid cluster ID %q", m.file.Cluster)
 	}
-	init := state.Init{Name: "unum", CACert: n.holder.Trust().CertPEM(),
-		Hostname: n.cfg.Hostname, Addr: n.file.Addr(), Labels: n.cfg.Labels, Key: sha256.Sum256(pub), Now: n.cfg.Clock.Wall().UnixNano()}
+	init := state.Init{Name: "unum", CACert: m.holder.Trust().CertPEM(),
+		Hostname: m.cfg.Hostname, Addr: m.file.Addr(), Labels: m.cfg.Labels, Key: sha256.Sum256(pub), Now: m.cfg.Clock.Wall().UnixNano()}
 	copy(init.ClusterID[:], id)
-	if _, err := n.state.Do(ctx, state.Command{Init: &init}); err != nil && !errs.Has(err, errs.Exists) {
+	if _, err := m.state.Do(ctx, state.Command{Init: &init}); err != nil && !errs.Has(err, errs.Exists) {
 		return err
 	}
-	return n.file.Update(func(d *datadir.Info) { d.Founding = false })
+	return m.file.Update(func(d *datadir.Info) { d.Founding = false })
 }
 
 // Joined reports whether the node in cfg.Dir is of the token's cluster. One of another
@@ -266,41 +266,41 @@ func Joined(cfg Config, token string) (bool, error) {
 const declareAgain = time.Second
 
 // declareRules tells the cluster state which rule version this release supports, retrying until ctx ends.
-func (n *Node) declareRules(ctx context.Context) {
+func (m *memberParts) declareRules(ctx context.Context) {
 	for ctx.Err() == nil {
-		err := n.state.DeclareRules(ctx)
+		err := m.state.DeclareRules(ctx)
 		if err == nil {
 			return
 		}
-		n.cfg.Log.Debug("cannot declare the rule version yet", "err", err)
+		m.cfg.Log.Debug("cannot declare the rule version yet", "err", err)
 		clock.Sleep(ctx, declareAgain)
 	}
 }
 
-// seek joins the gossip, completes the creation of the cluster, and then joins the members that only the cluster
+// findCluster joins the gossip, completes the creation of the cluster, and then joins the members that only the cluster
 // state names. Meanwhile it tries the seed addresses, and a storage node declares its rule version.
-func (n *Node) seek(ctx context.Context) error {
-	if n.gossip != nil {
-		if err := n.gossip.Join(ctx); err != nil && ctx.Err() == nil {
-			n.cfg.Log.Warn("no other node answers yet", "err", err)
+func (m *memberParts) findCluster(ctx context.Context) error {
+	if m.gossip != nil {
+		if err := m.gossip.Join(ctx); err != nil && ctx.Err() == nil {
+			m.cfg.Log.Warn("no other node answers yet", "err", err)
 		}
 	}
 	var doors sync.WaitGroup
 	defer doors.Wait()
-	doors.Go(func() { n.addrs.TrySeeds(ctx) }) // what follows waits for voters that may be found only there
-	for n.file.Info().Founding && ctx.Err() == nil {
-		if err := n.finishFounding(ctx); err != nil && ctx.Err() == nil {
-			n.cfg.Log.Warn("cannot initialize the cluster state yet", "err", err)
+	doors.Go(func() { m.addrs.TrySeeds(ctx) }) // what follows waits for voters that may be found only there
+	for m.file.Info().Founding && ctx.Err() == nil {
+		if err := m.finishFounding(ctx); err != nil && ctx.Err() == nil {
+			m.cfg.Log.Warn("cannot initialize the cluster state yet", "err", err)
 			clock.Sleep(ctx, 100*time.Millisecond)
 		}
 	}
-	if n.file.Role == state.RoleStore {
-		doors.Go(func() { n.declareRules(ctx) })
+	if m.file.Role == state.RoleStore {
+		doors.Go(func() { m.declareRules(ctx) })
 	}
 	// After a crash, the latest member may be only in the log. It has not missed this node, so it does not look for it.
-	if n.file.Role == state.RoleStore {
-		if err := n.state.Sync(ctx); err == nil && n.catalog.Refresh() == nil {
-			n.gossip.Join(ctx) // who does not answer is tried again
+	if m.file.Role == state.RoleStore {
+		if err := m.state.Sync(ctx); err == nil && m.catalog.Refresh() == nil {
+			m.gossip.Join(ctx) // who does not answer is tried again
 		}
 	}
 	return nil

@@ -99,10 +99,10 @@ func TestUnpublishedFileKeepsANodeFromLeaving(t *testing.T) {
 	t.Parallel()
 	n, _ := founded(t)
 	local := n.cfg.dir().Join("copy")
-	if err := errors.Join(os.WriteFile(local, nil, 0o600), n.fs.lost.Link(local, "/soft/f")); err != nil {
+	if err := errors.Join(os.WriteFile(local, nil, 0o600), n.store.lost.Link(local, "/soft/f")); err != nil {
 		t.Fatal(err)
 	}
-	kept := n.fs.lost.Summary().FirstPlain
+	kept := n.store.lost.Summary().FirstPlain
 	testenv.Await(t, "the status names the file", func() bool { return strings.Contains(n.monitor.Status(t.Context()).String(), kept) })
 	if err := n.leaver.Leave(t.Context(), func(string) {}); !errs.Has(err, errs.Busy) {
 		t.Errorf("leave: %v", err)

@@ -128,7 +128,7 @@ func TestRelayGuards(t *testing.T) {
 
 	// A failing hook refuses the job with a class that unum submit does not retry.
 	calls := &api.Server{}
-	relay.NewClient(relay.ClientConfig{Self: c.id, Dial: c.ep.Dial, Homes: c.homes, Login: c.callers.Principal,
+	relay.NewClient(relay.ClientConfig{Self: c.id, Dial: c.ep.Dial, Homes: c.client.homes, Login: c.callers.Principal,
 		BeforeJob: func(context.Context) error { return errs.E(errs.Timeout, "", "", "still sending") },
 	}).Register(socket.New(socket.Config{}), calls)
 	m, _ := api.Relayed(submit)

@@ -307,15 +307,15 @@ func TestWitness(t *testing.T) {
 		}
 	}
 	// Nor is the volume's key in what the groups write, of which the witness has a part.
-	if n1.fs.key != n2.fs.key {
+	if n1.key != n2.key {
 		t.Error("two nodes that store have two keys for one volume")
 	}
 	for _, n := range []*Node{n1, n2, w} {
-		if file, err := holding(n.cfg.dir().Join(datadir.DirGroups), n1.fs.key[:]); err != nil || file != "" {
+		if file, err := holding(n.cfg.dir().Join(datadir.DirGroups), n1.key[:]); err != nil || file != "" {
 			t.Errorf("%v has the volume's key in %q (%v)", n.id, file, err)
 		}
 	}
-	if got := n1.fs.layout.Voters(); !slices.Equal(got, []ids.Node{1, 2}) {
+	if got := n1.layout.Voters(); !slices.Equal(got, []ids.Node{1, 2}) {
 		t.Errorf("blocks are kept by %v", got)
 	}
 	if got := n1.tracker.Running(); !slices.Equal(got, []ids.Node{1, 2}) {

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -15,6 +16,8 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/logs"
+	"github.com/unum-os/unum/internal/job/migrate"
 	settings "github.com/unum-os/unum/internal/member/config"
 	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/member/diskkey"
@@ -158,4 +161,45 @@ func (c *Config) address(to string) (string, error) {
 		return members.Complete("", to)
 	}
 	return members.Complete(c.Addr, "")
+}
+
+// holdLook is how often a move that is held looks whether it still is.
+const holdLook = 5 * time.Millisecond
+
+// holdMigration returns what lets a lab hold moves at a step, so that a fault can meet them there; nil
+// outside a lab. While the file beside its clock's, with .hold, names the step, a move waits
+// there, and the one with .held names it too.
+func (c *Config) holdMigration() func(migrate.Step) {
+	if c.ClockFile == "" {
+		return nil
+	}
+	return func(s migrate.Step) {
+		for told := false; ; told = true {
+			if b, _ := os.ReadFile(c.ClockFile + ".hold"); strings.TrimSpace(string(b)) != string(s) {
+				return
+			}
+			if !told {
+				os.WriteFile(c.ClockFile+".held", []byte(s), 0o644)
+			}
+			time.Sleep(holdLook)
+		}
+	}
+}
+
+const (
+	// outputSpare is how much of the disk stays free of what detached jobs print, in bytes:
+	// well over what users' writes leave free (package client), so that jobs which print
+	// without end cannot keep anybody from writing to the tree.
+	outputSpare = 256 << 20
+	// outputPart is the part of the disk that one stream of a job has at most.
+	outputPart = 32
+)
+
+// output says how much is kept of what detached jobs print.
+func (c *Config) output() logs.Bound {
+	b := logs.Bound{Most: c.JobOutput, Spare: outputSpare}
+	if u, err := c.FS.GetDiskUsage(c.Dir); err == nil {
+		b.Most = min(b.Most, int64(min(u.TotalBytes, 1<<62))/outputPart)
+	}
+	return b
 }

@@ -367,7 +367,7 @@ func TestRepair(t *testing.T) {
 				return ctx.Err()
 			}
 		}
-		return n.fs.segments.Put([32]byte{5}, []byte("a block"))
+		return n.store.segments.Put([32]byte{5}, []byte("a block"))
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -439,7 +439,7 @@ func TestRepair(t *testing.T) {
 		if err != nil {
 			t.Fatalf("change %d: %v", k, err)
 		}
-		if b, err := n.fs.segments.Get([32]byte{5}, nil); err != nil || string(b) != "a block" {
+		if b, err := n.store.segments.Get([32]byte{5}, nil); err != nil || string(b) != "a block" {
 			t.Fatalf("change %d: the block: %q %v", k, b, err)
 		}
 		if is, err := c.dir().Has("damaged-1/" + datadir.FileNode); err != nil || !is {

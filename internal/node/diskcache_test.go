@@ -24,11 +24,11 @@ func TestDiskCacheSurvivesARestart(t *testing.T) {
 	settled(t, n2, 2)
 	content := strings.Repeat("x", ids.MaxBlock)
 	put(t, ctx, n1, 0, "f", content)
-	name := block.NameOf(n1.fs.key, []byte(content))
-	readable := func() bool { data, _ := n2.fs.blocks.Get(ctx, name); return string(data) == content }
-	testenv.Await(t, "the block is cached", func() bool { return readable() && n2.fs.cache.Size() > 0 })
+	name := block.NameOf(n1.key, []byte(content))
+	readable := func() bool { data, _ := n2.store.blocks.Get(ctx, name); return string(data) == content }
+	testenv.Await(t, "the block is cached", func() bool { return readable() && n2.cache.Size() > 0 })
 	stop()
-	n1.fs.segments.Forget(name)
+	n1.store.segments.Forget(name)
 	if n2, _ = start(t, cfg); !readable() {
 		t.Fatal("the block is not read from the cache")
 	}

@@ -91,14 +91,14 @@ func TestFsck(t *testing.T) {
 		t.Fatalf("%d blocks, %v", len(names), err)
 	}
 	block := segment.Name(names[0])
-	testenv.Await(t, "both have the block", func() bool { return n2.fs.segments.Has(block) && n2.fs.blocks.Whole() })
+	testenv.Await(t, "both have the block", func() bool { return n2.store.segments.Has(block) && n2.store.blocks.Whole() })
 	is("a healthy cluster", &api.CheckRequest{Read: true})
 	if err := n1.fs.checker.Check(&api.CheckRequest{}, &checkStream{ctx: asUser(ctx, 4711)}); !errs.Has(err, errs.Permission) {
 		t.Errorf("anybody may: %v", err)
 	}
 
 	// A copy that its node does not miss.
-	n2.fs.segments.Forget(block)
+	n2.store.segments.Forget(block)
 	lacks := "left: " + file + ": n2 (host) has no good copy of 1 of its blocks; other nodes have good copies"
 	mended := "mended: " + file + ": n2 (host) had no good copy of 1 of its blocks; they have been repaired"
 	is("a missing copy", &api.CheckRequest{}, lacks)
@@ -131,11 +131,11 @@ func TestFsck(t *testing.T) {
 	is("and afterwards", &api.CheckRequest{Read: true})
 
 	// No copy.
-	n1.fs.segments.Forget(block)
-	n2.fs.segments.Forget(block)
+	n1.store.segments.Forget(block)
+	n2.store.segments.Forget(block)
 	is("a lost block", &api.CheckRequest{Repair: true}, fmt.Sprintf("left: %s: %d bytes of it are lost, starting at byte 0: no node has a good copy", file, len(content)))
 	data := []byte(content)
-	if _, err := n1.fs.blocks.Put(ctx, 0, data); err != nil {
+	if _, err := n1.store.blocks.Put(ctx, 0, data); err != nil {
 		t.Fatal(err)
 	}
 	is("and when it is back", &api.CheckRequest{Read: true})

@@ -97,8 +97,8 @@ func lines(fs map[string]*dto.MetricFamily) []string {
 // What a node shows is well formed, is what docs/reference/metrics.md lists, and has the
 // conditions that status has.
 func TestMetrics(t *testing.T) {
-	n, _, _ := pair(t, func(n *Node) { n.monitor.ClockEvery = 50 * time.Millisecond })
-	testenv.Await(t, "calls are made", func() bool { return len(n.monitor.ClockOffsets()) > 0 })
+	n, _, _ := pair(t, func(n *Node) { n.clocks.Every = 50 * time.Millisecond })
+	testenv.Await(t, "calls are made", func() bool { return len(n.clocks.Offsets()) > 0 })
 	testenv.Await(t, "calls are served", func() bool { _, ok := scrape(t, n)["unum_rpc_served_total"]; return ok })
 	fs := scrape(t, n)
 
@@ -231,7 +231,7 @@ func TestClockDiffers(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	n1, n2, stop := pair(t, func(n *Node) {
-		n.monitor.ClockEvery = 20 * time.Millisecond
+		n.clocks.Every = 20 * time.Millisecond
 		if n.id == 2 {
 			if err := n.cfg.Clock.(*clock.Shifted).Set(time.Hour, 0); err != nil {
 				t.Error(err)
@@ -247,7 +247,7 @@ func TestClockDiffers(t *testing.T) {
 	testenv.Await(t, "n1 says that the clocks differ", said(n1, "n1, n2", "the second is"))
 	testenv.Await(t, "n2 says that n1's is behind its own", said(n2, "n2, n1", "behind the first"))
 	stop()
-	testenv.Await(t, "n1 forgets it", func() bool { return len(n1.monitor.ClockOffsets()) == 0 })
+	testenv.Await(t, "n1 forgets it", func() bool { return len(n1.clocks.Offsets()) == 0 })
 }
 
 // The daemon goes on when its metrics' address is taken, and says so.

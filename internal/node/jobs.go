@@ -2,37 +2,58 @@ package node
 
 import (
 	"context"
-	"os"
+	"errors"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/events"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/idmapfs"
+	"github.com/unum-os/unum/internal/fs/sockets"
+	"github.com/unum-os/unum/internal/fs/tx/txfs"
+	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/imageserver"
 	"github.com/unum-os/unum/internal/job/ipam"
-	"github.com/unum-os/unum/internal/job/logs"
-	"github.com/unum-os/unum/internal/job/migrate"
+	"github.com/unum-os/unum/internal/job/jobfiles"
 	"github.com/unum-os/unum/internal/job/outage"
 	"github.com/unum-os/unum/internal/job/queueserver"
 	"github.com/unum-os/unum/internal/job/relay"
+	"github.com/unum-os/unum/internal/job/txserver"
 	"github.com/unum-os/unum/internal/sched/lend"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
+	"github.com/unum-os/unum/internal/sched/queue"
+	"github.com/unum-os/unum/internal/service/secret"
+	"github.com/unum-os/unum/internal/service/servicestate"
+	"github.com/unum-os/unum/internal/site/jobs"
+	"github.com/unum-os/unum/internal/sys/logind"
+	"github.com/unum-os/unum/internal/volume/volumes"
 )
 
-// jobParts are the parts that run jobs. Only storage nodes have them.
+// jobParts run jobs on a server node.
 type jobParts struct {
+	*memberParts
+	fs    *fileParts
+	mount *mountParts
+
+	files     *jobfiles.Files
 	registry  *dispatch.Registry
 	scheduler *dispatch.Scheduler
 	manager   *agent.Manager
 	addresses *ipam.Allocator
 	home      *agent.Home
 	meter     *load.Meter
-	owner     *lend.Monitor
+	lending   *lend.Monitor
 	balancer  *dispatch.Balancer
 	drainer   *dispatch.Drainer
 	judge     *outage.Judge
@@ -40,92 +61,198 @@ type jobParts struct {
 	runner    *dispatch.Runner
 	queue     *queueserver.Server
 	relay     *relay.Server
+	abroad    *jobs.Service // runs queued jobs at other sites
 }
 
-// openJobs builds them, after openFiles.
-func (n *Node) openJobs(*cleanup) (err error) {
-	cfg, f, j := n.cfg, &n.fs, &n.job
-	j.registry = dispatch.NewRegistry(n.state, n.part("jobs"))
+// jobHooks are the calls from the jobParts up to the features and to the node itself.
+type jobHooks struct {
+	events   *events.Recorder
+	secrets  func(owner uint32, names []string) (map[string][]byte, error)
+	crowding func(service string, job ids.Job) map[ids.Node]int
+	notify   func(ctx context.Context, uid uint32, key, text string) error
+	leaving  func() bool
+}
+
+func (j *jobParts) open(above jobHooks) (err error) {
+	cfg, f := j.cfg, j.fs
+	j.files = &jobfiles.Files{Tree: f.tree, Remote: f.remote, Rollback: f.rollback, Catalog: j.catalog}
+	j.registry = dispatch.NewRegistry(j.state, j.log("jobs"))
 	j.scheduler = dispatch.NewScheduler(dispatch.SchedulerConfig{
-		Self: n.id, Gossip: n.gossip, Cluster: n.catalog, Loads: n.tracker.Loads(), Exchange: n.tracker.Exchange(), Resting: n.catalog.Resting,
+		Self: j.id, Gossip: j.gossip, Cluster: j.catalog, Loads: j.tracker.Loads(), Exchange: j.tracker.Exchange(), Resting: j.catalog.Resting,
 	})
 	shelf := &checkpoint.Store{Files: f.direct, Undo: f.rollback, Mount: cfg.Mount, Settle: f.tree.Settle}
-	group := filepath.Join("unum", n.file.Cluster[:8]+"-"+n.id.String())
-	n.openAddresses()
-	j.manager, err = agent.NewManager(agent.ManagerConfig{Self: n.id, RPC: n.ep, Registry: j.registry, Log: n.part("agent"),
+	group := filepath.Join("unum", j.file.Cluster[:8]+"-"+j.id.String())
+	j.addresses = ipam.New(ipam.Config{Self: j.id, State: j.state, RPC: j.ep, Reserved: servicestate.WithAddress,
+		Has: func(id ids.Job) bool { return j.manager == nil || j.manager.MayHave(id) }})
+	j.manager, err = agent.NewManager(agent.ManagerConfig{Self: j.id, RPC: j.ep, Registry: j.registry, Log: j.log("agent"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
-		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: n.secretValues, Transactions: n.openTransactions(),
-		Accept: j.scheduler.Accept, Events: n.events.recorder, Patience: n.catalog.Patience, Drained: func() bool { return n.catalog.Drained(n.id) },
-		ScriptsMove: func(partition string) bool { return dispatch.ScriptsMove(n.state.View(), partition) },
-		GPUs:        jobGPUs{j}, SecureRemote: n.fs.remote.SecureJob,
-		Allocated: j.registry.Allocated, Fence: n.replicas.FenceJob, Members: n.catalog.StorageNodes, Files: jobFiles{f.tree, f},
-		Secure: jobFiles{f.tree, f}.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: dispatch.PIDs{State: n.state, Members: n.catalog.Members},
-		Published:  jobFiles{f.tree, f}.Published,
-		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: f.mounted.Load},
-		Tree:       jobFiles{f.tree, f}, Mount: cfg.Mount, Shelf: shelf, Views: f.views, Reach: cfg.holdMigration(), People: jobPeople{f.people}})
+		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: above.secrets, Transactions: j.openTransactions(),
+		Accept: j.scheduler.Accept, Events: above.events, Patience: j.catalog.Patience, Drained: func() bool { return j.catalog.Drained(j.id) },
+		ScriptsMove: func(partition string) bool { return dispatch.ScriptsMove(j.state.View(), partition) },
+		GPUs:        jobGPUs{j}, SecureRemote: j.fs.remote.SecureJob,
+		Allocated: j.registry.Allocated, Fence: j.replicas.FenceJob, Members: j.catalog.StorageNodes, Files: j.files,
+		Secure: j.files.Secure, Session: f.tree.Until, Gone: j.replicas.Sessionless, Stores: j.tracker.LiveStores, Numbers: dispatch.PIDs{State: j.state, Members: j.catalog.Members},
+		Published:  j.files.Published,
+		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: j.mount.mounted.Load},
+		Tree:       j.files, Mount: cfg.Mount, Shelf: shelf, Views: j.mount.views, Reach: cfg.holdMigration(), People: jobPeople{f.people}})
 	if err != nil {
 		return err
 	}
 	f.tree.Authors().Jobs = j.manager.Authors
 	j.registry.Recorded = j.manager.Recorded
-	n.openOutages()
-	n.openHome(shelf)
-	j.manager.Register(n.ctl)
-	j.meter = load.New(load.Config{Node: n.id, Dir: cfg.Dir, Share: cfg.Share, Resources: cfg.Resources,
-		Jobs: filepath.Join("/", cfg.JobsGroup, group), Log: n.part("load")})
-	j.owner = lend.NewMonitor(lend.Config{Rule: cfg.Lend, Dir: cfg.Dir, Jobs: group, Clock: cfg.Clock, Log: n.part("lend"),
+	j.judge = &outage.Judge{Log: j.log("outage"), Clock: cfg.Clock, State: j.state, Watcher: outage.NewWatcher(j.watchedMembers()),
+		Registry: j.registry, Known: j.catalog.Known, Alive: j.tracker.Alive, Fence: j.replicas.FenceJob,
+		Queue: func() (*queue.Inputs, error) { return j.queue.Inputs() }}
+	j.openHome(shelf, above)
+	j.manager.Register(j.ctl)
+	j.meter = load.New(load.Config{Node: j.id, Dir: cfg.Dir, Share: cfg.Share, Resources: cfg.Resources,
+		Jobs: filepath.Join("/", cfg.JobsGroup, group), Log: j.log("load")})
+	j.lending = lend.NewMonitor(lend.Config{Rule: cfg.Lend, Dir: cfg.Dir, Jobs: group, Clock: cfg.Clock, Log: j.log("lend"),
 		Changed: func(reclaimed bool) {
 			j.manager.SetReclaimed(reclaimed)
 			j.scheduler.SetReclaimed(reclaimed)
 		}})
 	j.drainer = dispatch.NewDrainer(dispatch.DrainerConfig{
-		Self: n.id, Log: n.cfg.Log, RPC: n.ep, State: n.state, Cluster: n.catalog, Manager: n.job.manager, Home: n.job.home,
-		Scheduler: n.job.scheduler, Running: n.tracker.Running,
+		Self: j.id, Log: j.cfg.Log, RPC: j.ep, State: j.state, Cluster: j.catalog, Manager: j.manager, Home: j.home,
+		Scheduler: j.scheduler, Running: j.tracker.Running,
 	})
 	j.restarter = dispatch.NewRestarter(dispatch.RestarterConfig{
-		Self: n.id, Log: n.cfg.Log, State: n.state, Manager: n.job.manager, Home: n.job.home,
+		Self: j.id, Log: j.cfg.Log, State: j.state, Manager: j.manager, Home: j.home,
 	})
 	j.runner = dispatch.NewRunner(dispatch.RunnerConfig{
-		Self: n.id, Log: n.part("queue"), State: n.state, Manager: j.manager, Host: n.catalog.Hostname, Capacity: j.meter.Capacity,
+		Self: j.id, Log: j.log("queue"), State: j.state, Manager: j.manager, Host: j.catalog.Hostname, Capacity: j.meter.Capacity,
 		Mail: cfg.MailCommand != "",
 	})
-	n.openQueue(shelf)
-	n.openRelayServer()
-	n.openBalancer()
+	j.openQueue(shelf, above)
+	j.relay = relay.NewServer(relay.ServerConfig{
+		State: j.state, People: jobPeople{j.fs.people}, Home: j.home, Control: j.ctl, Refuse: j.gate.Refuse,
+		Verify: j.gate.Verify, Revoked: j.keys().Check,
+	})
+	j.ep.HandleStream(jobstate.RelayService, j.relay.Serve)
+	j.balancer = dispatch.NewBalancer(dispatch.BalancerConfig{
+		Self: j.id, Started: j.tracker.Started, Log: j.cfg.Log, RPC: j.ep, State: j.state, Cluster: j.catalog,
+		Loads: j.tracker.Loads(), Manager: j.manager, Home: j.home, Scheduler: j.scheduler,
+		Queue: j.queue, Reads: j.mount.disks.Reads(), Leases: &j.fs.contention, Leaving: above.leaving,
+	})
+	j.abroad = jobs.New(jobs.Config{Log: j.log("flock"), Mount: cfg.Mount, RPC: j.ep, State: j.state, Catalog: j.catalog, Sites: f.store.links,
+		Queue: j.queue, Home: j.home, Files: f.tree, UserName: f.siteUsers().Name})
+	j.queue.SetSites(j.abroad)
 	return nil
+}
+
+// openHome builds the part that starts this node's users' jobs.
+func (j *jobParts) openHome(shelf *checkpoint.Store, above jobHooks) {
+	cfg, f := j.cfg, j.fs
+	j.home = agent.NewHome(agent.HomeConfig{Self: j.id, RPC: j.ep, Registry: j.registry, Log: j.log("home"), Place: j.scheduler.Place,
+		Resolve: j.catalog.ByName, Members: j.tracker.Running, Host: j.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf, Sockets: j.mount.sockets,
+		Here: j.manager, Outages: j.judge, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: j.catalog.Patience, Degraded: j.lacksLoads,
+		Crowding: above.crowding,
+		KeepRoom: func(ctx context.Context, job ids.Job, to ids.Node) (func(error), error) {
+			return j.queue.KeepRoom(ctx, job, to)
+		},
+		NoRoom:   func(ctx context.Context, job ids.Job) []ids.Node { return j.queue.NoRoom(ctx, job) },
+		RunsJobs: func(p ids.Node) bool { return p == j.id || j.catalog.Known()[p].Role == state.RoleStore }})
+	j.judge.Home = j.home
+	j.home.Register(j.ctl)
+}
+
+// openQueue builds the server of the batch queue.
+func (j *jobParts) openQueue(shelf *checkpoint.Store, above jobHooks) {
+	cfg, f := j.cfg, j.fs
+	j.queue = queueserver.New(queueserver.Config{
+		Self: j.id, Log: j.log("queue"), Clock: cfg.Clock, RPC: j.ep, State: j.state, Cluster: j.catalog, Scheduler: j.scheduler,
+		Registry: j.registry, Home: j.home, Files: shelf, Resolve: j.catalog.ByName, Down: j.isDown, People: f.people.Map,
+		RequireAdmin: j.callers.RequireAdmin, Secure: j.files.SecureForSubmission, CheckSecrets: secret.Check,
+		DoAsCaller: j.callers.Do, MailCommand: strings.Fields(cfg.MailCommand), Notify: above.notify, MayShow: j.mayShowOutput,
+	})
+	j.queue.Register(j.calls)
+	api.RegisterProcessesServer(j.calls, j.home.ProcessesAPI())
+	api.RegisterImagesServer(j.calls, &imageserver.Server{State: j.state, Home: j.home})
+}
+
+// openTransactions builds the daemon's side of unum tx.
+func (j *jobParts) openTransactions() *txserver.Server {
+	f := j.fs
+	s := txserver.New(txserver.Config{Engine: f.store.tx, Lost: f.store.lost, Mount: j.cfg.Mount, Log: j.log("tx"),
+		Self: j.id, RPC: j.ep, Resolve: j.catalog.ByName,
+		Place: func(ctx context.Context, uid uint32, notOn []ids.Node) (ids.Node, error) {
+			node, _, err := j.scheduler.Place(ctx, jobstate.Demand{UID: uid, NotOn: notOn})
+			return node, err
+		},
+		View:  txfs.Config{Used: f.rollback.Used, StatFS: f.tree.StatFS, Patience: j.filePatience},
+		Local: func(view vfs.Tree) vfs.Tree { return f.people.Local(sockets.Guard(view, j.mount.sockets.Live)) }})
+	api.RegisterTransactionsServer(j.calls, s)
+	j.ctl.Admit = s.Admit
+	return s
+}
+
+func (j *jobParts) watchedMembers() outage.Members {
+	return outage.Members{Self: j.id, RPC: j.ep, State: j.state, Catalog: j.catalog, Replicas: j.replicas, Tracker: j.tracker}
+}
+
+func (j *jobParts) mayShowOutput(ctx context.Context, cwd func() (string, error)) error {
+	return j.dataPolicy().CheckOutput(ctx, func() (ids.Volume, error) {
+		dir, err := cwd()
+		if err != nil {
+			return 0, err
+		}
+		return j.abroad.VolumeAt(ctx, dir)
+	})
+}
+
+// lacksLoads reports whether the scheduler knows no load of a node that should take jobs.
+func (j *jobParts) lacksLoads() bool {
+	loads := j.tracker.Loads().Snapshot(clock.Now())
+	return slices.ContainsFunc(j.catalog.Members(), func(m state.Member) bool {
+		return m.Role == state.RoleStore && m.State == state.Active && !j.catalog.Resting(m.ID) && !j.catalog.Drained(m.ID) &&
+			!slices.ContainsFunc(loads, func(l policy.Load) bool { return l.Node == m.ID })
+	})
+}
+
+// unheardLimit is how long after this daemon's start a node that it has never heard from counts as dead for the queue.
+const unheardLimit = 30 * time.Second
+
+func (j *jobParts) isDown(p ids.Node) bool {
+	return j.tracker.Down(p) || !j.tracker.Alive(p) && j.tracker.Uptime() > unheardLimit
+}
+
+// runsReplicas reports whether a node is alive and, as far as this one knows, has not frozen its jobs.
+func (j *jobParts) runsReplicas(p ids.Node) bool {
+	return j.tracker.Alive(p) && !j.judge.Lapsed(p) && (p != j.id || j.fs.tree.Until() != 0)
 }
 
 // runMeter samples this node's load, completes each sample and publishes it.
-func (n *Node) runMeter(ctx context.Context) error {
-	return n.job.meter.Run(ctx, func(l policy.Load) {
-		l.Stored = n.fs.space.Stored()
-		l.DiskUsed -= min(l.DiskUsed, uint64(n.fs.cache.Size())) // it yields, so it must not affect placement
-		n.addDisks(&l)
-		n.job.balancer.AddAges(&l)
-		n.job.scheduler.Publish(l)
+func (j *jobParts) runMeter(ctx context.Context) error {
+	return j.meter.Run(ctx, func(l policy.Load) {
+		l.Stored = j.fs.store.space.Stored()
+		l.DiskUsed -= min(l.DiskUsed, uint64(j.cache.Size())) // it yields, so it must not affect placement
+		volumes.AddExtraDisks(&l, j.fs.store.segments)
+		j.balancer.AddAges(&l)
+		j.scheduler.Publish(l)
 	})
 }
 
-// tendGuests keeps guest jobs out of the way of the node's owner.
-func (n *Node) tendGuests(ctx context.Context) error {
-	n.job.manager.TendGuests(ctx, n.job.home, n.job.scheduler.OthersAvailable)
+// yieldToOwner keeps the jobs of other nodes out of the way of the node's owner.
+func (j *jobParts) yieldToOwner(ctx context.Context) error {
+	j.manager.TendGuests(ctx, j.home, j.scheduler.OthersAvailable)
 	return nil
 }
 
-// ShutDown drains this node until its daemon runs again. The caller then ends Run.
-func (n *Node) ShutDown(ctx context.Context, reason string) error {
-	if n.job.drainer == nil {
-		return nil
-	}
-	return n.job.drainer.ShutDown(ctx, reason)
-}
-
-// KillJobs kills the jobs that run on this node, except for replicas, and records why.
-func (n *Node) KillJobs(why string) {
-	if n.job.manager != nil {
-		n.job.manager.RefuseJobs()
-		n.job.manager.KillJobs(why)
-	}
+// inhibitSleep keeps the machine awake under the jobs of other nodes, and flushes its changes before it suspends. It leaves
+// dirty mapped pages alone: a thread that waits in the mount for an absent cluster would make the suspend fail.
+func (j *jobParts) inhibitSleep(ctx context.Context) error {
+	return logind.Run(ctx, logind.Config{Log: j.log("sleep"),
+		Busy: func() string {
+			if j.manager.HasRunningGuests() {
+				return "Jobs of the cluster are running"
+			}
+			return ""
+		},
+		BeforeSleep: func(ctx context.Context) error {
+			remote := make(chan error, 1) // a stalled volume must not use up the time of the others
+			go func() { remote <- j.fs.remote.Flush(ctx) }()
+			return errors.Join(j.fs.tree.Settle(ctx), <-remote)
+		}})
 }
 
 // jobPeople is proto.People.
@@ -133,43 +260,11 @@ type jobPeople struct{ *idmapfs.Ledger }
 
 func (p jobPeople) Of(n ids.Node) idmap.Map { return p.Roll().Of(n) }
 
-// holdLook is how often a move that is held looks whether it still is.
-const holdLook = 5 * time.Millisecond
+// jobGPUs implements agent.GPUSource with the queue's runner, which is built after the manager.
+type jobGPUs struct{ job *jobParts }
 
-// holdMigration returns what lets a lab hold moves at a step, so that a fault can meet them there; nil
-// outside a lab. While the file beside its clock's, with .hold, names the step, a move waits
-// there, and the one with .held names it too.
-func (c *Config) holdMigration() func(migrate.Step) {
-	if c.ClockFile == "" {
-		return nil
-	}
-	return func(s migrate.Step) {
-		for told := false; ; told = true {
-			if b, _ := os.ReadFile(c.ClockFile + ".hold"); strings.TrimSpace(string(b)) != string(s) {
-				return
-			}
-			if !told {
-				os.WriteFile(c.ClockFile+".held", []byte(s), 0o644)
-			}
-			time.Sleep(holdLook)
-		}
-	}
-}
+func (g jobGPUs) HasGPUs() bool { return g.job.runner.HasGPUs() }
 
-const (
-	// outputSpare is how much of the disk stays free of what detached jobs print, in bytes:
-	// well over what users' writes leave free (package client), so that jobs which print
-	// without end cannot keep anybody from writing to the tree.
-	outputSpare = 256 << 20
-	// outputPart is the part of the disk that one stream of a job has at most.
-	outputPart = 32
-)
-
-// output says how much is kept of what detached jobs print.
-func (c *Config) output() logs.Bound {
-	b := logs.Bound{Most: c.JobOutput, Spare: outputSpare}
-	if u, err := c.FS.GetDiskUsage(c.Dir); err == nil {
-		b.Most = min(b.Most, int64(min(u.TotalBytes, 1<<62))/outputPart)
-	}
-	return b
+func (g jobGPUs) GPUsOf(ctx context.Context, job ids.Job, uid uint32) ([]uint32, error) {
+	return g.job.runner.GPUsOf(ctx, job, uid)
 }

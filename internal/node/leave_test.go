@@ -175,7 +175,7 @@ func TestNothingIsLeftBehind(t *testing.T) {
 	n2.leaver.FlushLimit = 100 * time.Millisecond
 	n2.job.registry.Outbox = agent.NewOutbox(func(context.Context, []jobstate.Job) error {
 		return errs.E(errs.Unavailable, "", "", "nobody listens")
-	}, n2.part("jobs"))
+	}, n2.log("jobs"))
 	rctx, stop := context.WithCancelCause(ctx)
 	n2.end = stop
 	parts := slices.DeleteFunc(n2.parts(), func(p part) bool { return p.name == "mount" || p.name == "manager" })
@@ -433,7 +433,7 @@ func TestLastWordIsNotAnswered(t *testing.T) {
 // heldUp is a writer on n1 that was held up: it believes that n3 alone stores.
 func heldUp(n1 *Node) *block.Client {
 	alone := placement.NewMap(placement.Table{Copies: 1, Nodes: []placement.Node{{ID: 3, Weight: 1}}})
-	return block.New(block.Config{Self: n1.id, RPC: n1.ep, Key: n1.fs.key, Alive: n1.tracker.Alive,
+	return block.New(block.Config{Self: n1.id, RPC: n1.ep, Key: n1.key, Alive: n1.tracker.Alive,
 		Placement: func() *placement.Map { return alone }})
 }
 
@@ -445,7 +445,7 @@ func refuses(t *testing.T, ctx context.Context, w *block.Client, n *Node, what s
 	if _, err := w.Put(short, 0, []byte(what)); !errs.Has(err, errs.Timeout) {
 		t.Errorf("%s: %v", what, err)
 	}
-	if n.fs.segments.Has(segment.Name(block.NameOf(n.fs.key, []byte(what)))) {
+	if n.store.segments.Has(segment.Name(block.NameOf(n.key, []byte(what)))) {
 		t.Errorf("%s: it took a block", what)
 	}
 }
@@ -478,12 +478,12 @@ func TestLeaverTakesNoBlocks(t *testing.T) {
 		return err == nil && unseated
 	})
 	refuses(t, ctx, old, n3, "others have its place")
-	name, err := n3.fs.blocks.Put(ctx, 0, []byte("its own"))
+	name, err := n3.store.blocks.Put(ctx, 0, []byte("its own"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, n := range []*Node{n1, n2, n3} {
-		if got := n.fs.segments.Has(segment.Name(name)); got != (n != n3) {
+		if got := n.store.segments.Has(segment.Name(name)); got != (n != n3) {
 			t.Errorf("%v has it: %v", n.id, got)
 		}
 	}
@@ -583,7 +583,7 @@ func TestLeaverIsSettled(t *testing.T) {
 		t.Fatal(err)
 	}
 	testenv.Await(t, "it finds out that others have its place", func() bool {
-		v := n3.fs.layout.Unseated()
+		v := n3.layout.Unseated()
 		return v != nil && slices.Equal(*v, []ids.Node{1, 2})
 	})
 	refuses(t, ctx, old, n3, "others have its place")
@@ -593,7 +593,7 @@ func TestLeaverIsSettled(t *testing.T) {
 
 	stop3()
 	opened := false
-	n3, _ = start(t, cfg3, func(n *Node) { opened = n.fs.layout.Unseated() != nil })
+	n3, _ = start(t, cfg3, func(n *Node) { opened = n.layout.Unseated() != nil })
 	if !opened {
 		t.Error("it would take blocks before it knows whether it has a place")
 	}
@@ -609,7 +609,7 @@ func TestLeaverIsSettled(t *testing.T) {
 		return err == nil
 	})
 	awaitVoters(t, n3, 1, 2, 3)
-	if got := n3.fs.layout.Voters(); !slices.Equal(got, []ids.Node{1, 2, 3}) {
+	if got := n3.layout.Voters(); !slices.Equal(got, []ids.Node{1, 2, 3}) {
 		t.Errorf("it believes that %v store", got)
 	}
 }

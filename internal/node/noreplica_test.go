@@ -1,8 +1,10 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/member/health"
 )
@@ -124,14 +127,19 @@ func TestNodeWithoutRootReplica(t *testing.T) {
 	if _, err := n1.fs.volumes.Snapshot(ctx, &api.SnapshotRequest{Volume: state.RootVolume, Name: "s"}); err != nil {
 		t.Fatal(err)
 	}
-	tx, err := n1.fs.tx.Begin(ctx, 0)
+	tx, err := n1.store.tx.Begin(ctx, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	tx.Close()
 	testenv.Await(t, "n1 sees all sessions", func() bool { return len(n1.replicas.Present()) == 4 })
 	testenv.Await(t, "n1 fences a job", func() bool { return n1.replicas.FenceJob(ctx, 9, 77, 1) })
-	facts, err := n1.fs.reliability.Facts(ctx, &api.ReliabilityRequest{})
+	daemon, err := api.Over(func(ctx context.Context) (net.Conn, error) { return n1.ctl.Pipe(ctx, socket.Cred{}) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer daemon.Close()
+	facts, err := daemon.Reliability.Facts(ctx, &api.ReliabilityRequest{})
 	if err != nil || !slices.Equal(facts.Volumes[0].Groups[2].Voters, []uint64{2, 3, 4}) {
 		t.Errorf("unum reliability takes the volumes for %v: %v", facts.GetVolumes(), err)
 	}

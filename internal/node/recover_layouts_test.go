@@ -51,12 +51,12 @@ func TestRecoveryKnowsStripes(t *testing.T) {
 	if n1, _ = start(t, cfg, skipSettling); n1.file.Fenced(ids.Node(2)) {
 		t.Fatal("the refusal has fenced n2")
 	}
-	n1.fs.segments.Forget(block.NameOf(n1.fs.key, []byte(content))) // a restart finds a dropped copy again until its segment is cleaned
+	n1.store.segments.Forget(block.NameOf(n1.key, []byte(content))) // a restart finds a dropped copy again until its segment is cleaned
 	for _, confirmed := range []bool{false, true} {
 		r, err := n1.recovery.Recover(asRoot(ctx, n1), &api.RecoverRequest{Lost: []string{"n2"}, Confirmed: confirmed})
 		if err != nil || !confirmed && !strings.Contains(fmt.Sprint(r.Warnings), "2+1") {
 			t.Fatalf("recover: %v, %v", r, err)
 		}
 	}
-	testenv.Await(t, "the block counts as lost", func() bool { lost, _ := n1.fs.blocks.LostFor(); return lost == 1 })
+	testenv.Await(t, "the block counts as lost", func() bool { lost, _ := n1.store.blocks.LostFor(); return lost == 1 })
 }

@@ -28,11 +28,11 @@ func TestRecoverListsUnknownVolumes(t *testing.T) {
 	n1 := f.node[1]
 	awaitVoters(t, n1, 1, 2, 3)
 	awaitPlaced(t, f.nodes(1, 2, 3), func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
-	b, err := n1.fs.blocks.Put(f.ctx, 2, []byte(bulk("unknown")))
+	b, err := n1.store.blocks.Put(f.ctx, 2, []byte(bulk("unknown")))
 	if err != nil {
 		t.Fatal(err)
 	}
-	testenv.Await(t, "n1 has the block", func() bool { return n1.fs.segments.Size(b) > 0 })
+	testenv.Await(t, "n1 has the block", func() bool { return n1.store.segments.Size(b) > 0 })
 	f.stop(2, 3)
 	waits, interrupted := make(chan struct{}), make(chan error)
 	go func() { // like a creation that waits for a quorum
@@ -61,7 +61,7 @@ func TestRecoverListsUnknownVolumes(t *testing.T) {
 	}
 	later := f.volume(1, "later")
 	put(t, f.ctx, n1, later, "file", bulk("file"))
-	if kept := n1.fs.segments.Size(b) > 0; later != 3 || !kept {
+	if kept := n1.store.segments.Size(b) > 0; later != 3 || !kept {
 		t.Fatalf("the next volume has number %d; the block is kept: %v", later, kept)
 	}
 	if !testenv.Runs(testenv.Torture) { // the deletion first waits for the volume's leader
@@ -71,8 +71,8 @@ func TestRecoverListsUnknownVolumes(t *testing.T) {
 		t.Fatal(err)
 	}
 	testenv.Await(t, "the block is freed", func() bool {
-		n1.fs.blocks.Reclaim(f.ctx, func() bool { return false })
-		return n1.fs.segments.Size(b) == 0
+		n1.store.blocks.Reclaim(f.ctx, func() bool { return false })
+		return n1.store.segments.Size(b) == 0
 	})
 }
 
@@ -87,11 +87,11 @@ func TestRecoverKeepsUnclaimedBlocks(t *testing.T) {
 		t.Fatal(err)
 	}
 	awaitPlaced(t, f.nodes(1, 2, 3), func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
-	b, err := f.node[1].fs.blocks.Put(f.ctx, 2, []byte(bulk("unknown")))
+	b, err := f.node[1].store.blocks.Put(f.ctx, 2, []byte(bulk("unknown")))
 	if err != nil {
 		t.Fatal(err)
 	}
-	testenv.Await(t, "n1 has the block", func() bool { return f.node[1].fs.segments.Size(b) > 0 })
+	testenv.Await(t, "n1 has the block", func() bool { return f.node[1].store.segments.Size(b) > 0 })
 	f.stop(1, 2, 3)
 	if err := f.node[1].cfg.FS.RemoveAll(filepath.Join(f.cfg[1].Dir, datadir.DirClaims)); err != nil {
 		t.Fatal(err)
@@ -104,8 +104,8 @@ func TestRecoverKeepsUnclaimedBlocks(t *testing.T) {
 			t.Fatalf("%v, %v", r, err)
 		}
 	}
-	if all, err := n1.fs.refs.List(f.ctx); err != nil || len(all) != 3 || n1.fs.segments.Size(b) == 0 {
-		t.Fatalf("a collection asks the volumes %v; the block has %d bytes: %v", all, n1.fs.segments.Size(b), err)
+	if all, err := n1.store.refs.List(f.ctx); err != nil || len(all) != 3 || n1.store.segments.Size(b) == 0 {
+		t.Fatalf("a collection asks the volumes %v; the block has %d bytes: %v", all, n1.store.segments.Size(b), err)
 	}
 }
 
@@ -119,11 +119,11 @@ func TestRecoverAtTheVolumeLimit(t *testing.T) {
 	_, _, stop3 := join(t, ctx, n1, state.RoleStore)
 	awaitVoters(t, n1, 1, 2, 3)
 	settled(t, n1, 3)
-	b, err := n1.fs.blocks.Put(ctx, 300, []byte(bulk("unknown")))
+	b, err := n1.store.blocks.Put(ctx, 300, []byte(bulk("unknown")))
 	if err != nil {
 		t.Fatal(err)
 	}
-	testenv.Await(t, "n1 has the block", func() bool { return n1.fs.segments.Size(b) > 0 })
+	testenv.Await(t, "n1 has the block", func() bool { return n1.store.segments.Size(b) > 0 })
 	stop2()
 	stop3()
 	req := &api.RecoverRequest{Lost: []string{"n2", "n3"}, Confirmed: true}

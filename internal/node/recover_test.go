@@ -170,7 +170,7 @@ func TestRecoverOneOfThree(t *testing.T) {
 	put(t, f.ctx, f.node[1], 0, "first", bulk("first"))
 	put(t, f.ctx, f.node[2], v, "second", bulk("second"))
 	a, b := blockOf(t, f.node[3], 0, "first"), blockOf(t, f.node[3], v, "second")
-	testenv.Await(t, "n3 has the blocks", func() bool { return f.node[3].fs.segments.Has(a) && f.node[3].fs.segments.Has(b) })
+	testenv.Await(t, "n3 has the blocks", func() bool { return f.node[3].store.segments.Has(a) && f.node[3].store.segments.Has(b) })
 	f.refuses(3, errs.Busy, "answers: it is not lost", "n1", "n2")
 	f.refuses(3, errs.Invalid, "is this node", "n3")
 	f.refuses(3, errs.NotFound, "no node n9", "n9")
@@ -300,7 +300,7 @@ func TestRecoverTwoOfFive(t *testing.T) {
 	for x, b := range blocks {
 		p := map[string]ids.Node{"on-n4": 4, "on-n5": 5, "late": 5, "in-v": 5}[x.name]
 		if p != 0 {
-			if err := f.node[p].fs.segments.Put(b, []byte(bulk(x.name))); err != nil {
+			if err := f.node[p].store.segments.Put(b, []byte(bulk(x.name))); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -380,7 +380,7 @@ func TestRecoverBringsBackDeletedFile(t *testing.T) {
 	put(t, f.ctx, n1, 0, "kept", bulk("kept"))
 	put(t, f.ctx, n1, 0, "deleted", bulk("deleted"))
 	kept, deleted := blockOf(t, f.node[3], 0, "kept"), blockOf(t, f.node[3], 0, "deleted")
-	testenv.Await(t, "n3 has the blocks", func() bool { return f.node[3].fs.segments.Has(kept) && f.node[3].fs.segments.Has(deleted) })
+	testenv.Await(t, "n3 has the blocks", func() bool { return f.node[3].store.segments.Has(kept) && f.node[3].store.segments.Has(deleted) })
 	f.stop(3)
 	if err := errors.Join(n1.fs.tree.Unlink(f.ctx, vfs.Request{}, ids.RootInode, "deleted"), n1.fs.tree.Settle(f.ctx)); err != nil {
 		t.Fatal(err)
@@ -394,7 +394,7 @@ func TestRecoverBringsBackDeletedFile(t *testing.T) {
 	}
 	f.start(3)
 	n3 := f.node[3]
-	if err := n3.fs.segments.Put(kept, []byte(bulk("kept"))); err != nil {
+	if err := n3.store.segments.Put(kept, []byte(bulk("kept"))); err != nil {
 		t.Fatal(err)
 	}
 	r, err := f.recover(3, true, "n1", "n2")
@@ -419,9 +419,9 @@ func TestRecoverBringsBackDeletedFile(t *testing.T) {
 	if n3.fs.tree.Release(e.Attr.Ino, o.Handle, 0, false); !errs.Has(err, errs.IO) {
 		t.Errorf("the read returns %d bytes: %v", got, err)
 	}
-	testenv.Await(t, "the node misses the block", func() bool { blocks, _ := n3.fs.blocks.LostFor(); return blocks == 1 })
+	testenv.Await(t, "the node misses the block", func() bool { blocks, _ := n3.store.blocks.LostFor(); return blocks == 1 })
 	put(t, f.ctx, n3, 0, "after", bulk("after"))
-	if a, err := n3.fs.refs.References(f.ctx, 0, nil); err != nil || a.Collections < 1<<32 {
+	if a, err := n3.store.refs.References(f.ctx, 0, nil); err != nil || a.Collections < 1<<32 {
 		t.Errorf("the collection number is %d: %v", a.Collections, err)
 	}
 }

@@ -43,7 +43,7 @@ func TestRewritingDoesNotGrow(t *testing.T) {
 		}
 		named, seen := 0, map[ids.BlockName]bool{}
 		if err := n.replicas.WalkBlocks(func(_ ids.Volume, name ids.BlockName) bool {
-			b, err := n.fs.blocks.Get(ctx, name)
+			b, err := n.store.blocks.Get(ctx, name)
 			if err != nil {
 				t.Error(err)
 			}

@@ -12,16 +12,16 @@ func TestRefusedLinkKeepsTheToken(t *testing.T) {
 	inviting, _ := founded(t)
 	older := foundWithOlderRules(t, t.Context())
 	ctx := asRoot(t.Context(), older)
-	invite, err := inviting.sites.links.Invite(ctx, &api.InviteSiteRequest{Name: "b"})
+	invite, err := inviting.store.links.Invite(ctx, &api.InviteSiteRequest{Name: "b"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	request := &api.LinkSiteRequest{Name: "a", Token: invite.Token}
-	if _, err := older.sites.links.Link(ctx, request); !errs.Has(err, errs.NotSupported) {
+	if _, err := older.store.links.Link(ctx, request); !errs.Has(err, errs.NotSupported) {
 		t.Fatalf("before the upgrade: %v", err)
 	}
 	older.declareRules(ctx)
-	if _, err := older.sites.links.Link(ctx, request); err != nil {
+	if _, err := older.store.links.Link(ctx, request); err != nil {
 		t.Fatalf("after the upgrade: %v", err)
 	}
 }

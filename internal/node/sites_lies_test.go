@@ -44,7 +44,7 @@ func (r *trustRig) newSite(name string) *testSite {
 	n, _ := founded(r.T)
 	awaitCapacity(r.T, n)
 	awaitCapacity(r.T, r.stores[0])
-	ctx, ours, theirs := asRoot(r.ctx, n), r.stores[0].sites.links, n.sites.links
+	ctx, ours, theirs := asRoot(r.ctx, n), r.stores[0].store.links, n.store.links
 	ok := func(_ any, err error) { r.Helper(); r.ok(err) }
 	invite, err := ours.Invite(ctx, &api.InviteSiteRequest{Name: name})
 	r.ok(err)
@@ -62,7 +62,7 @@ func (r *trustRig) newSite(name string) *testSite {
 }
 
 func (s *testSite) call(method string, request, reply any) error {
-	return s.node.sites.links.Call(s.ctx, s.link, method, request, reply)
+	return s.node.store.links.Call(s.ctx, s.link, method, request, reply)
 }
 
 func (s *testSite) fails(method string, request any, why string) {
@@ -116,7 +116,7 @@ func TestLyingSiteReachesOnlyItsVolumes(t *testing.T) {
 		s.fails("mirror.pull", fields{1: name}, "not granted")
 	}
 
-	_, err := r.stores[0].sites.links.Remove(asRoot(r.ctx, nil), &api.RemoveSiteRequest{Name: "b"})
+	_, err := r.stores[0].store.links.Remove(asRoot(r.ctx, nil), &api.RemoveSiteRequest{Name: "b"})
 	r.ok(err)
 	if s.call(server.MethodOpen, honest, new(any)) == nil {
 		t.Error("a removed site gets an answer")

@@ -22,7 +22,7 @@ func TestSnapshotHasCallersWrites(t *testing.T) {
 			return r.GetSnapshot(), err
 		},
 		"backup": func(ctx context.Context, n *Node, name string) (s *api.Snapshot, err error) {
-			err = n.fs.volumes.SnapshotAll(ctx, n.fs.tx, []string{"v"}, name, func(taken []*api.Snapshot, _ []uint64) error { s = taken[0]; return nil })
+			err = n.fs.volumes.SnapshotAll(ctx, n.store.tx, []string{"v"}, name, func(taken []*api.Snapshot, _ []uint64) error { s = taken[0]; return nil })
 			return s, err
 		},
 	} {

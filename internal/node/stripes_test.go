@@ -38,7 +38,7 @@ func convertToStripes(t *testing.T, ctx context.Context, nodes []*Node, volumes 
 	for _, n := range nodes {
 		settled(t, n, len(nodes))
 		for _, v := range volumes {
-			if err := n.fs.blocks.ReadJournal(ctx, v); err != nil { // or the blocks would count as young
+			if err := n.store.blocks.ReadJournal(ctx, v); err != nil { // or the blocks would count as young
 				t.Fatal(err)
 			}
 		}
@@ -53,12 +53,12 @@ func convertToStripes(t *testing.T, ctx context.Context, nodes []*Node, volumes 
 		done := func() bool {
 			return !slices.ContainsFunc(volumes, func(v ids.Volume) bool {
 				copies, _ := has(t, n, v)
-				return copies > 0 || n.fs.blocks.Unconverted(v, erasure.Layout{K: 2, M: 1}) > 0
+				return copies > 0 || n.store.blocks.Unconverted(v, erasure.Layout{K: 2, M: 1}) > 0
 			})
 		}
 		wg.Go(func() {
 			for !done() && clock.Sleep(ctx, 100*time.Millisecond) {
-				n.fs.blocks.Reclaim(ctx, done) // hurries the collection
+				n.store.blocks.Reclaim(ctx, done) // hurries the collection
 			}
 		})
 	}
@@ -87,7 +87,7 @@ func TestStripes(t *testing.T) {
 	put(t, ctx, n1, 0, "kept", kept)
 	convertToStripes(t, ctx, []*Node{n1, n2, n3}, 0)
 	shard := func(n *Node) [32]byte {
-		return erasure.Kind{Form: 2, Row: erasure.Row(n.id)}.Name(block.NameOf(n.fs.key, []byte(lost)))
+		return erasure.Kind{Form: 2, Row: erasure.Row(n.id)}.Name(block.NameOf(n.key, []byte(lost)))
 	}
 	if got := runFsck(t, ctx, n1, &api.CheckRequest{Read: true}); got != "" {
 		t.Errorf("healthy stripes: %s", got)
@@ -99,14 +99,14 @@ func TestStripes(t *testing.T) {
 		}
 	}
 	miscompute := func(n *Node) { // the shard keeps a valid checksum
-		b, err := n.fs.segments.Get(shard(n), nil)
+		b, err := n.store.segments.Get(shard(n), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		b[100+n.id] ^= 1
 		binary.LittleEndian.PutUint32(b[4:], crc32.Checksum(b[8:], crc32.MakeTable(crc32.Castagnoli)))
-		n.fs.segments.Forget(shard(n))
-		if err := n.fs.segments.Put(shard(n), b); err != nil {
+		n.store.segments.Forget(shard(n))
+		if err := n.store.segments.Put(shard(n), b); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -114,20 +114,20 @@ func TestStripes(t *testing.T) {
 	const tooFew = "200000 bytes of it are lost, starting at byte 0: too few good shards remain"
 	miscompute(n3)
 	finds(&api.CheckRequest{Read: true}, "mended", "n3 (host) had no good shard of 1 of its blocks; they have been repaired")
-	n2.fs.segments.Forget(shard(n2))
+	n2.store.segments.Forget(shard(n2))
 	if got := runFsck(t, ctx, n1, &api.CheckRequest{Repair: true}); strings.Contains(got, "left:") {
 		t.Errorf("without one shard: %s", got)
 	}
-	testenv.Await(t, "the shard is rebuilt", func() bool { return n2.fs.segments.Has(shard(n2)) && !behind() })
+	testenv.Await(t, "the shard is rebuilt", func() bool { return n2.store.segments.Has(shard(n2)) && !behind() })
 	miscompute(n1)
 	miscompute(n3)
 	finds(&api.CheckRequest{Read: true}, "left", tooFew)
-	n1.fs.segments.Forget(shard(n1))
-	n3.fs.segments.Forget(shard(n3))
-	n3.fs.blocks.Recheck() // as after a disk failure
+	n1.store.segments.Forget(shard(n1))
+	n3.store.segments.Forget(shard(n3))
+	n3.store.blocks.Recheck() // as after a disk failure
 	finds(&api.CheckRequest{}, "left", tooFew)
 	testenv.Await(t, "the status shows that shards are missing", behind)
-	if got, err := n1.fs.blocks.Get(ctx, block.NameOf(n1.fs.key, []byte(kept))); err != nil || string(got) != kept {
+	if got, err := n1.store.blocks.Get(ctx, block.NameOf(n1.key, []byte(kept))); err != nil || string(got) != kept {
 		t.Errorf("the other file: %v", err)
 	}
 
@@ -240,7 +240,7 @@ func TestStripesCompaction(t *testing.T) {
 		t.Errorf("nothing was compacted: %v", err)
 	}
 	for _, n := range nodes {
-		testenv.Await(t, "the disk holds at most 1.3 times its shards", func() bool { return n.fs.segments.Stats().Disk <= size/2*13/10 })
+		testenv.Await(t, "the disk holds at most 1.3 times its shards", func() bool { return n.store.segments.Stats().Disk <= size/2*13/10 })
 	}
 	if got := runFsck(t, ctx, n1, &api.CheckRequest{Read: true}); got != "" {
 		t.Error(got)

@@ -234,7 +234,7 @@ func TestSmallFilesBecomeBlocks(t *testing.T) {
 				}
 				inside, ino = inside+len(inos), next
 			}
-			return inside < files/2 && n.fs.segments.Stats().Blocks > 1 && n.fs.blocks.Missing() == 0
+			return inside < files/2 && n.store.segments.Stats().Blocks > 1 && n.store.blocks.Missing() == 0
 		})
 	}
 	read := func(n *Node) { readFiles(t, ctx, n, files, content) }
@@ -298,9 +298,9 @@ func TestSmallFilesStayWhileANodeIsOff(t *testing.T) {
 	stop1()
 	cfg1.fold = 20 * time.Millisecond
 	n1, stop1 = start(t, cfg1)
-	testenv.Await(t, "n1 has looked for such files, and knows that n2 is off", func() bool { return n1.fs.servers.Folds() > 2 && !n1.gossip.IsAlive(2) && n1.fs.layout.Witnessed() })
-	looked := n1.fs.servers.Folds()
-	testenv.Await(t, "it has looked again", func() bool { return n1.fs.servers.Folds() > looked+2 })
+	testenv.Await(t, "n1 has looked for such files, and knows that n2 is off", func() bool { return n1.store.servers.Folds() > 2 && !n1.gossip.IsAlive(2) && n1.layout.Witnessed() })
+	looked := n1.store.servers.Folds()
+	testenv.Await(t, "it has looked again", func() bool { return n1.store.servers.Folds() > looked+2 })
 	stop1()
 	n2, _ = start(t, cfg2)
 	readFiles(t, ctx, n2, files, content)

@@ -8,6 +8,8 @@ const (
 	DrainedPrefix = "settings/drained/"
 	// RelayService is the RPC stream on which a client node passes its users' jobs to a storage node.
 	RelayService = "job.relay"
+	// LauncherName is the process name of the launcher of queued jobs.
+	LauncherName = "unum-batch"
 	// HostsFile is the name, in the node's data directory, of the copy of /etc/hosts that the daemon keeps up to date.
 	HostsFile = "hosts"
 	// LogCopiesDir is the directory, in the node's data directory, with copies of the output of other nodes' jobs.

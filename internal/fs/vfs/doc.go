@@ -4,8 +4,9 @@
 //
 //   - A front end serves a Tree to clients: package fusefs to the kernel, package inproc to the
 //     daemon itself, and a gateway to the network. It authenticates callers and checks permissions.
-//   - A Tree is implemented by fs/client (volumes), fs/snapshot and fs/hostfs. A layer is a Tree
-//     that wraps others: fs/idmapfs, gateway/procfs and job/checkpoint/rollback.
+//   - A Tree is implemented by fs/client (volumes), fs/snapshot, fs/hostfs, fs/tx/txfs and gateway/procfs. A layer is a
+//     Tree that wraps others, such as fs/sockets, fs/idmapfs, fs/sessionfs, fs/router and fs/rollback on a server node,
+//     and fs/userfs and fs/offline on a client node.
 //   - A Request carries the caller and the front end's state for one message. The context of a call
 //     carries cancellation, and values such as Abortable and OriginKey that change how the call waits.
 //   - A promise is a time until which a front end may cache attributes or a name.

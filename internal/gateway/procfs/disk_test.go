@@ -23,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/hostfs"
+	"github.com/unum-os/unum/internal/fs/router"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -70,10 +71,10 @@ func disks(t *testing.T) (fs string, l *line, tree *hostfs.Tree) {
 			t.Error(err)
 		}
 	})
-	cfg, _, _ := computer()
-	tree = hostfs.New(hostfs.Config{RPC: l, Down: func(n ids.Node) bool { return n != 1 }, First: Disks})
+	cfg, _, below := computer()
+	tree = hostfs.New(hostfs.Config{RPC: l, Down: func(n ids.Node) bool { return n != 1 }, First: router.Disks})
 	cfg.Disks = tree
-	return up(t, New(cfg)) + "/@/nodes/n1/fs", l, tree
+	return up(t, routed(cfg, below)) + "/@/nodes/n1/fs", l, tree
 }
 
 // Files of another node's disk do what files do.
@@ -103,7 +104,7 @@ func as(gid uint32, name string, args ...string) (string, error) {
 // dirOf returns the inode of a directory of n1's disk.
 func dirOf(t *testing.T, tree *hostfs.Tree, path string) ids.Inode {
 	t.Helper()
-	at := Disks + 1
+	at := router.Disks + 1
 	for name := range strings.SplitSeq(strings.Trim(path, "/"), "/") {
 		e, err := tree.Lookup(t.Context(), vfs.Request{}, at, name)
 		if err != nil {
@@ -290,19 +291,19 @@ func TestDisk(t *testing.T) {
 	l.down.Store(false)
 
 	// The next process knows the disks and nothing that was on them.
-	next := hostfs.New(hostfs.Config{RPC: l, Down: func(ids.Node) bool { return false }, First: Disks})
-	e, err := tree.Lookup(t.Context(), vfs.Request{}, Disks+1, "etc")
+	next := hostfs.New(hostfs.Config{RPC: l, Down: func(ids.Node) bool { return false }, First: router.Disks})
+	e, err := tree.Lookup(t.Context(), vfs.Request{}, router.Disks+1, "etc")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := next.GetAttr(t.Context(), vfs.Request{}, Disks+1); err != nil {
+	if _, err := next.GetAttr(t.Context(), vfs.Request{}, router.Disks+1); err != nil {
 		t.Error(err)
 	}
 	if _, err := next.GetAttr(t.Context(), vfs.Request{}, e.Attr.Ino); !errs.Has(err, errs.Stale) {
 		t.Errorf("an inode of before: %v", err)
 	}
 	next.Forget(e.Attr.Ino, 1)
-	if e2, err := next.Lookup(t.Context(), vfs.Request{}, Disks+1, "etc"); err != nil || e2.Attr.Ino == e.Attr.Ino {
+	if e2, err := next.Lookup(t.Context(), vfs.Request{}, router.Disks+1, "etc"); err != nil || e2.Attr.Ino == e.Attr.Ino {
 		t.Errorf("the same number again: %v, %v", e2, err)
 	}
 }

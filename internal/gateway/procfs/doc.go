@@ -2,20 +2,17 @@
 //
 // # Terms
 //
-// The tree below is the rest of /unum, that is, the volumes. A thing is a directory
+// Package fs/router places this tree in the mount. A thing is a directory
 // or file in /unum/@. Its inode number encodes its identity, so numbers that the
 // kernel learned from an earlier daemon process stay valid. The nodes' local disks
 // are served by package hostfs and have their own inode numbers.
 //
 // # Invariants
 //
-//   - The name @ resolves in the root directory but is not listed there, so a
-//     recursive walk of /unum does not enter it.
 //   - A file contains the control API's answer at the time it was opened, in the
 //     format of the CLI's --json. Only job owners, which never change, are cached.
 //   - A user may read or write a file exactly if they may make the same request to
 //     the daemon. The kernel checks owner and mode, and the handler checks again.
-//   - A request for a file in a volume passes through at the cost of one comparison.
 //
 // # Failure
 //
@@ -24,5 +21,5 @@
 //
 // # Locks
 //
-// files.mu and output.mu are leaves; output.mu is held while its reader waits.
+// Tree.mu and output.mu are leaves; output.mu is held while its reader waits.
 package procfs

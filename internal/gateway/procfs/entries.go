@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/router"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -34,15 +35,11 @@ type Jobs interface {
 
 // Config is what New needs.
 type Config struct {
-	Below vfs.Tree // the volumes
-	Disks vfs.Tree // of the nodes (package hostfs), from the inode Disks on
-	Past  vfs.Tree // the volumes' snapshots (package snapshot), from the inode snapshot.Inodes on
+	Disks vfs.Tree // of the nodes (package hostfs), from the inode router.Disks on
 	Jobs  Jobs
 	Sites Sites // may be nil
 	// Visitors must be set if Sites is.
 	Visitors Visitors
-	// MirrorRoot returns what stands for a volume's root, or class Stale if nothing does. It may be nil.
-	MirrorRoot func(context.Context, ids.Volume) (vfs.Entry, error)
 	// Members lists who belongs to the cluster; Volumes all volumes by number, the root volume too.
 	// None of these waits.
 	Members     func() []state.Member
@@ -83,9 +80,6 @@ const (
 	visitorPath // its id is the job above the mountPath's index
 )
 
-// Disks is the first inode of the nodes' disks. The root of node n's is Disks + n.
-const Disks = ids.Synthetic | ids.Inode(nodeDisk)<<kindShift
-
 const (
 	dir  = syscall.S_IFDIR
 	file = syscall.S_IFREG
@@ -98,7 +92,7 @@ var kinds = [...]struct {
 	in   kind
 	mode uint32
 }{
-	top:        {Name, top, dir | 0o555},
+	top:        {meta.ProcName, top, dir | 0o555},
 	nodes:      {"nodes", top, dir | 0o555},
 	jobs:       {"jobs", top, dir | 0o555},
 	volumes:    {"volumes", top, dir | 0o555},
@@ -124,7 +118,7 @@ var kinds = [...]struct {
 }
 
 // kindShift is where a thing's kind begins in its inode's number; below it is the id.
-const kindShift = 56
+const kindShift = router.RangeBits
 
 // thing is a directory or file of /unum/@. id is that of the node, job or volume that
 // it is of, if it is of one.
@@ -157,8 +151,8 @@ type owned struct {
 // most days. All are forgotten when there are more.
 const maxOwned = 10_000
 
-// files are the things of /unum/@.
-type files struct {
+// Tree is the vfs.Tree of /unum/@.
+type Tree struct {
 	vfs.ReadOnly
 	cfg Config
 
@@ -171,7 +165,7 @@ type files struct {
 func noted(r *jobstate.Job) owned { return owned{r.Spec.UID, r.Start, r.Spec.Detached} }
 
 // owner returns whose a job is. Class NotFound: there is no such job.
-func (f *files) owner(ctx context.Context, id ids.Job) (owned, error) {
+func (f *Tree) owner(ctx context.Context, id ids.Job) (owned, error) {
 	f.mu.Lock()
 	o, ok := f.owners[id]
 	f.mu.Unlock()
@@ -187,7 +181,7 @@ func (f *files) owner(ctx context.Context, id ids.Job) (owned, error) {
 	return o, nil
 }
 
-func (f *files) remember(more map[ids.Job]owned) {
+func (f *Tree) remember(more map[ids.Job]owned) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.owners)+len(more) > maxOwned {
@@ -197,7 +191,7 @@ func (f *files) remember(more map[ids.Job]owned) {
 }
 
 // member returns a node; class NotFound if it belongs to the cluster no more.
-func (f *files) member(id ids.Node) (state.Member, error) {
+func (f *Tree) member(id ids.Node) (state.Member, error) {
 	for _, m := range f.cfg.Members() {
 		if m.ID == id {
 			return m, nil
@@ -206,7 +200,7 @@ func (f *files) member(id ids.Node) (state.Member, error) {
 	return state.Member{}, errs.E(errs.NotFound, "", "", "no node %v", id)
 }
 
-func (f *files) volume(id ids.Volume) (state.Volume, error) {
+func (f *Tree) volume(id ids.Volume) (state.Volume, error) {
 	all := f.cfg.Volumes()
 	if i, ok := slices.BinarySearchFunc(all, id, func(v state.Volume, id ids.Volume) int { return cmp.Compare(v.ID, id) }); ok {
 		return all[i], nil
@@ -216,7 +210,7 @@ func (f *files) volume(id ids.Volume) (state.Volume, error) {
 
 // has reports whether a thing is there: not all nodes have a load, and only detached jobs
 // an output. An error says that what it is of is not.
-func (f *files) has(ctx context.Context, x thing) (o owned, there bool, err error) {
+func (f *Tree) has(ctx context.Context, x thing) (o owned, there bool, err error) {
 	there = true
 	switch x.kind {
 	case node, nodeStatus, nodeLoad, nodeDisk:
@@ -236,7 +230,7 @@ func (f *files) has(ctx context.Context, x thing) (o owned, there bool, err erro
 	return o, there && err == nil, err
 }
 
-func (f *files) entry(ctx context.Context, req vfs.Request, x thing) (vfs.Entry, error) {
+func (f *Tree) entry(ctx context.Context, req vfs.Request, x thing) (vfs.Entry, error) {
 	if x.kind == visitorPath {
 		return f.lookupForVisitor(ctx, req, x, ".")
 	}
@@ -262,7 +256,7 @@ func (f *files) entry(ctx context.Context, req vfs.Request, x thing) (vfs.Entry,
 	return vfs.Entry{Attr: a}, nil
 }
 
-func (f *files) parent(x thing) ids.Inode {
+func (f *Tree) parent(x thing) ids.Inode {
 	switch in := kinds[x.kind].in; {
 	case x.kind == top:
 		return ids.RootInode
@@ -276,7 +270,7 @@ func (f *files) parent(x thing) ids.Inode {
 }
 
 // GetAttr returns attributes: sizes are 0, as in /proc.
-func (f *files) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.Entry, error) {
+func (f *Tree) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.Entry, error) {
 	x, err := thingOf(ino)
 	if err != nil {
 		return vfs.Entry{}, err
@@ -285,7 +279,7 @@ func (f *files) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vf
 }
 
 // Lookup resolves one name.
-func (f *files) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, name string) (vfs.Entry, error) {
+func (f *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, name string) (vfs.Entry, error) {
 	in, err := thingOf(parent)
 	if err != nil {
 		return vfs.Entry{}, err
@@ -310,7 +304,7 @@ func (f *files) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, n
 }
 
 // named returns the thing of a name in a directory, if there may be one.
-func (f *files) named(in thing, name string) (thing, bool) {
+func (f *Tree) named(in thing, name string) (thing, bool) {
 	switch in.kind {
 	case nodes:
 		n, err := ids.ParseNode(name)
@@ -336,7 +330,7 @@ func (f *files) named(in thing, name string) (thing, bool) {
 }
 
 // list returns what is in a directory.
-func (f *files) list(ctx context.Context, in thing) (out []meta.Dirent, err error) {
+func (f *Tree) list(ctx context.Context, in thing) (out []meta.Dirent, err error) {
 	add := func(x thing, name string) {
 		out = append(out, meta.Dirent{Name: name, Ino: x.inode(), Mode: kinds[x.kind].mode & syscall.S_IFMT})
 	}

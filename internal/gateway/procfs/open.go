@@ -24,13 +24,13 @@ type open struct {
 	list   []meta.Dirent // of a directory, since it was last read from its beginning
 }
 
-// newFiles returns the things. Handles begin at random: those of an earlier process
+// New returns the tree. Handles begin at random: those of an earlier process
 // mean nothing to this one.
-func newFiles(cfg Config) *files {
-	return &files{ReadOnly: vfs.ReadOnly{Why: errs.Permission.Err()}, cfg: cfg, owners: map[ids.Job]owned{}, handles: map[uint64]*open{}, handle: rand.Uint64()}
+func New(cfg Config) *Tree {
+	return &Tree{ReadOnly: vfs.ReadOnly{Why: errs.Permission.Err()}, cfg: cfg, owners: map[ids.Job]owned{}, handles: map[uint64]*open{}, handle: rand.Uint64()}
 }
 
-func (f *files) opened(o *open) vfs.Opened {
+func (f *Tree) opened(o *open) vfs.Opened {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.handle++
@@ -38,7 +38,7 @@ func (f *files) opened(o *open) vfs.Opened {
 	return vfs.Opened{Handle: f.handle, Direct: true}
 }
 
-func (f *files) at(handle uint64) (*open, error) {
+func (f *Tree) at(handle uint64) (*open, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if o := f.handles[handle]; o != nil {
@@ -48,7 +48,7 @@ func (f *files) at(handle uint64) (*open, error) {
 }
 
 // Open opens a file, and has it say what it says.
-func (f *files) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32, _ bool) (vfs.Opened, error) {
+func (f *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32, _ bool) (vfs.Opened, error) {
 	x, err := thingOf(ino)
 	if err != nil {
 		return vfs.Opened{}, err
@@ -73,7 +73,7 @@ func (f *files) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags 
 }
 
 // say returns what a file says now.
-func (f *files) say(ctx context.Context, x thing) ([]byte, error) {
+func (f *Tree) say(ctx context.Context, x thing) ([]byte, error) {
 	var v any
 	switch x.kind {
 	case nodeStatus:
@@ -121,7 +121,7 @@ func down(err error) error {
 }
 
 // Read gives what the file said when it was opened; of a job's output, what there is.
-func (f *files) Read(ctx context.Context, _ vfs.Request, _ ids.Inode, handle, off uint64, buf []byte) (int, error) {
+func (f *Tree) Read(ctx context.Context, _ vfs.Request, _ ids.Inode, handle, off uint64, buf []byte) (int, error) {
 	o, err := f.at(handle)
 	switch {
 	case err != nil:
@@ -133,7 +133,7 @@ func (f *files) Read(ctx context.Context, _ vfs.Request, _ ids.Inode, handle, of
 }
 
 // Write sends a job the signal whose name or number is written to its ctl; kill is one.
-func (f *files) Write(ctx context.Context, req vfs.Request, ino ids.Inode, handle, _ uint64, data []byte, _ vfs.WriteInfo) (int, error) {
+func (f *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, handle, _ uint64, data []byte, _ vfs.WriteInfo) (int, error) {
 	o, err := f.at(handle)
 	if err != nil {
 		return 0, err
@@ -157,7 +157,7 @@ func (f *files) Write(ctx context.Context, req vfs.Request, ino ids.Inode, handl
 }
 
 // Release ends a handle.
-func (f *files) Release(_ ids.Inode, handle, _ uint64, _ bool) {
+func (f *Tree) Release(_ ids.Inode, handle, _ uint64, _ bool) {
 	f.mu.Lock()
 	o := f.handles[handle]
 	delete(f.handles, handle)
@@ -168,7 +168,7 @@ func (f *files) Release(_ ids.Inode, handle, _ uint64, _ bool) {
 }
 
 // OpenDir opens a directory.
-func (f *files) OpenDir(_ context.Context, req vfs.Request, ino ids.Inode, _ uint32) (vfs.Opened, error) {
+func (f *Tree) OpenDir(_ context.Context, req vfs.Request, ino ids.Inode, _ uint32) (vfs.Opened, error) {
 	if _, err := thingOf(ino); err != nil {
 		return vfs.Opened{}, err
 	}
@@ -176,7 +176,7 @@ func (f *files) OpenDir(_ context.Context, req vfs.Request, ino ids.Inode, _ uin
 }
 
 // ReadDir lists a directory as it was when this began.
-func (f *files) ReadDir(ctx context.Context, req vfs.Request, ino ids.Inode, handle, cookie uint64, _ bool, emit func(meta.Dirent, uint64, *vfs.Entry) bool) error {
+func (f *Tree) ReadDir(ctx context.Context, req vfs.Request, ino ids.Inode, handle, cookie uint64, _ bool, emit func(meta.Dirent, uint64, *vfs.Entry) bool) error {
 	if x, _ := thingOf(ino); x.kind == visitorPath { // also with a handle of an earlier daemon
 		return f.refuseDirectory(ctx, req, ino)
 	}
@@ -205,4 +205,4 @@ func (f *files) ReadDir(ctx context.Context, req vfs.Request, ino ids.Inode, han
 }
 
 // ReleaseDir ends a listing.
-func (f *files) ReleaseDir(ino ids.Inode, handle uint64) { f.Release(ino, handle, 0, false) }
+func (f *Tree) ReleaseDir(ino ids.Inode, handle uint64) { f.Release(ino, handle, 0, false) }

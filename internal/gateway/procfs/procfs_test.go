@@ -28,6 +28,7 @@ import (
 	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/router"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -161,8 +162,8 @@ func computer() (Config, *table, *volumesHere) {
 		2: {ID: 2, Node: 1, State: jobstate.Exited, Start: 1e18, Spec: jobstate.Spec{Argv: [][]byte{[]byte("true")}, UID: 7}},
 		3: {ID: 3, Node: 2, State: jobstate.Running, Start: 1e18, Spec: jobstate.Spec{Argv: [][]byte{[]byte("cat")}, Detached: true}},
 	}, text: map[ids.Job][]byte{1: bytes.Repeat([]byte("0123456789\n"), 30_000)}, hang: make(chan struct{})}
-	below := &volumesHere{ReadOnly: vfs.ReadOnly{Why: errs.Permission.Err()}, names: map[string]ids.Inode{"a": 2, Name: 3}}
-	return Config{Below: below, Jobs: jobs,
+	below := &volumesHere{ReadOnly: vfs.ReadOnly{Why: errs.Permission.Err()}, names: map[string]ids.Inode{"a": 2, meta.ProcName: 3}}
+	return Config{Jobs: jobs,
 		Members: func() []state.Member {
 			return []state.Member{{ID: 1, Role: state.RoleStore}, {ID: 2, Role: state.RoleStore}, {ID: 3, Role: state.RoleWitness}}
 		},
@@ -224,7 +225,7 @@ func names(t *testing.T, at string) string {
 // What stands in /unum/@, what it says, and what cannot be done with it.
 func TestFiles(t *testing.T) {
 	cfg, jobs, below := computer()
-	at := up(t, New(cfg))
+	at := up(t, routed(cfg, below))
 	for dir, want := range map[string]string{"": "a", "@": "jobs nodes volumes", "@/nodes": "n1 n2 n3", "@/nodes/n1": "fs load status", "@/nodes/n3": "status",
 		"@/jobs": "1 2 3", "@/jobs/1": "cmdline ctl output status", "@/jobs/2": "cmdline ctl status", "@/volumes": "root src"} {
 		if got := names(t, filepath.Join(at, dir)); got != want {
@@ -342,8 +343,8 @@ func TestFiles(t *testing.T) {
 
 // A job's output can be read as any file, and who waits for it can be interrupted.
 func TestOutput(t *testing.T) {
-	cfg, jobs, _ := computer()
-	at := up(t, New(cfg))
+	cfg, jobs, below := computer()
+	at := up(t, routed(cfg, below))
 	f, err := os.Open(at + "/@/jobs/1/output")
 	if err != nil {
 		t.Fatal(err)
@@ -402,7 +403,7 @@ func TestNextProcess(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := was.ReadDir(ctx, vfs.Request{}, ino, h.Handle, 0, false, func(d meta.Dirent, _ uint64, _ *vfs.Entry) bool {
-			if d.Ino < Disks { // TestDisk has the others
+			if d.Ino < router.Disks { // TestDisk has the others
 				n += walk(d.Ino)
 			}
 			return true
@@ -423,3 +424,15 @@ func TestNextProcess(t *testing.T) {
 }
 
 func (*table) Shown(j *proto.JobInfo) *api.Job { return agent.ToAPI(j) }
+
+// routed places the status files in a tree, as the daemon does.
+func routed(cfg Config, volumes vfs.Tree) vfs.Tree {
+	return &router.Tree{Volumes: volumes, Disks: cfg.Disks, Status: New(cfg)}
+}
+
+// The router has these inode numbers as constants.
+func TestInodesAreTheRouters(t *testing.T) {
+	if root, disks := (thing{kind: top}).inode(), (thing{kind: nodeDisk}).inode(); root != router.StatusRoot || disks != router.Disks {
+		t.Errorf("the root is %x, and the disks begin at %x", root, disks)
+	}
+}

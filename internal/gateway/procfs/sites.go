@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -29,16 +30,24 @@ type Sites interface {
 // sitesCached is how long the kernel keeps the directories above a remote volume. Each absolute path leads through five.
 const sitesCached = time.Second
 
+// RemoteTree implements router.Status.
+func (f *Tree) RemoteTree(ino ids.Inode) vfs.Tree {
+	if f.cfg.Sites == nil {
+		return nil
+	}
+	return f.cfg.Sites.Tree(ino)
+}
+
 // SitePath returns the directory of a user's volumes at a site, below the mount point.
 func SitePath(uid uint32, name string) string {
-	return path.Join(Name, kinds[sites].name, sitePath(uid, name))
+	return path.Join(meta.ProcName, kinds[sites].name, sitePath(uid, name))
 }
 
 func sitePath(uid uint32, name string) string {
 	return path.Join(kinds[siteUsers].name, fmt.Sprint(uid), name)
 }
 
-func (f *files) namedInSites(in thing, name string) (thing, bool) {
+func (f *Tree) namedInSites(in thing, name string) (thing, bool) {
 	switch link := uint64(f.cfg.Sites.Links()[name]); {
 	case in.kind == siteUsers:
 		uid, err := strconv.ParseUint(name, 10, 32)
@@ -54,7 +63,7 @@ func (f *files) namedInSites(in thing, name string) (thing, bool) {
 	}
 }
 
-func (f *files) listInSites(ctx context.Context, in thing, add func(thing, string)) error {
+func (f *Tree) listInSites(ctx context.Context, in thing, add func(thing, string)) error {
 	switch in.kind {
 	case sites, siteUser:
 		for _, name := range slices.Sorted(maps.Keys(f.cfg.Sites.Links())) {
@@ -71,7 +80,7 @@ func (f *files) listInSites(ctx context.Context, in thing, add func(thing, strin
 	return nil
 }
 
-func (f *files) remoteRoot(ctx context.Context, req vfs.Request, in thing, name string) (vfs.Entry, error) {
+func (f *Tree) remoteRoot(ctx context.Context, req vfs.Request, in thing, name string) (vfs.Entry, error) {
 	e, err := f.cfg.Sites.Root(ctx, req, ids.Link(in.id>>32), uint32(in.id), name)
 	if err == nil {
 		e.Named = clock.Now().Add(sitesCached)
@@ -80,7 +89,7 @@ func (f *files) remoteRoot(ctx context.Context, req vfs.Request, in thing, name 
 }
 
 // Readlink leads the caller to their own view of a site.
-func (f *files) Readlink(_ context.Context, req vfs.Request, ino ids.Inode) (string, error) {
+func (f *Tree) Readlink(_ context.Context, req vfs.Request, ino ids.Inode) (string, error) {
 	x, err := thingOf(ino)
 	if err != nil || x.kind != site {
 		return "", errs.Invalid.Err()

@@ -20,7 +20,7 @@ import (
 // A job from another site gets sites/.jobs/ID as its /unum. That directory has only the job's mount points and their parents.
 // Any other name may exist at the job's home, so a lookup asks there before it reports an absence.
 
-// Visitors knows the jobs from other sites (flock.Service).
+// Visitors knows the jobs from other sites (site/jobs).
 type Visitors interface {
 	// Visit returns what a job sees of its home, and the user as whom it runs.
 	Visit(context.Context, ids.Job) (_ *proto.Visit, uid uint32, _ error)
@@ -86,7 +86,7 @@ type visitorTree struct {
 }
 
 // visitorTree returns all mountPaths of the job that x belongs to, and the index of x.
-func (f *files) visitorTree(ctx context.Context, x thing) (t visitorTree, index int, err error) {
+func (f *Tree) visitorTree(ctx context.Context, x thing) (t visitorTree, index int, err error) {
 	t.job, index = ids.Job(x.id>>mountPathBits), int(x.id%maxMountPaths)
 	t.visit, t.uid, err = f.cfg.Visitors.Visit(ctx, t.job)
 	if err == nil {
@@ -120,7 +120,7 @@ func (t visitorTree) asksHome(req vfs.Request, index int) bool {
 	return t.paths[index].atHome && req.Uid != 0
 }
 
-func (f *files) lookupForVisitor(ctx context.Context, req vfs.Request, in thing, name string) (vfs.Entry, error) {
+func (f *Tree) lookupForVisitor(ctx context.Context, req vfs.Request, in thing, name string) (vfs.Entry, error) {
 	req.Killable() // a program would take EINTR for an absence
 	t, index, err := f.visitorTree(ctx, in)
 	if err != nil {
@@ -143,7 +143,7 @@ func (f *files) lookupForVisitor(ctx context.Context, req vfs.Request, in thing,
 }
 
 // refuseDirectory answers an attempt to change a directory, or to list a mountPath. A mountPath exists at the job's home, which takes the job back.
-func (f *files) refuseDirectory(ctx context.Context, req vfs.Request, ino ids.Inode) error {
+func (f *Tree) refuseDirectory(ctx context.Context, req vfs.Request, ino ids.Inode) error {
 	x, _ := thingOf(ino)
 	if x.kind != visitorPath {
 		return f.Why
@@ -161,52 +161,52 @@ func (f *files) refuseDirectory(ctx context.Context, req vfs.Request, ino ids.In
 }
 
 // Create always fails.
-func (f *files) Create(ctx context.Context, req vfs.Request, parent ids.Inode, _ string, _, _ uint32) (vfs.Entry, vfs.Opened, error) {
+func (f *Tree) Create(ctx context.Context, req vfs.Request, parent ids.Inode, _ string, _, _ uint32) (vfs.Entry, vfs.Opened, error) {
 	return vfs.Entry{}, vfs.Opened{}, f.refuseDirectory(ctx, req, parent)
 }
 
 // Tmpfile always fails.
-func (f *files) Tmpfile(ctx context.Context, req vfs.Request, parent ids.Inode, _, _ uint32) (vfs.Entry, vfs.Opened, error) {
+func (f *Tree) Tmpfile(ctx context.Context, req vfs.Request, parent ids.Inode, _, _ uint32) (vfs.Entry, vfs.Opened, error) {
 	return vfs.Entry{}, vfs.Opened{}, f.refuseDirectory(ctx, req, parent)
 }
 
 // Mknod always fails.
-func (f *files) Mknod(ctx context.Context, req vfs.Request, parent ids.Inode, _ string, _, _ uint32) (vfs.Entry, error) {
+func (f *Tree) Mknod(ctx context.Context, req vfs.Request, parent ids.Inode, _ string, _, _ uint32) (vfs.Entry, error) {
 	return vfs.Entry{}, f.refuseDirectory(ctx, req, parent)
 }
 
 // Mkdir always fails.
-func (f *files) Mkdir(ctx context.Context, req vfs.Request, parent ids.Inode, _ string, _ uint32) (vfs.Entry, error) {
+func (f *Tree) Mkdir(ctx context.Context, req vfs.Request, parent ids.Inode, _ string, _ uint32) (vfs.Entry, error) {
 	return vfs.Entry{}, f.refuseDirectory(ctx, req, parent)
 }
 
 // Symlink always fails.
-func (f *files) Symlink(ctx context.Context, req vfs.Request, parent ids.Inode, _, _ string) (vfs.Entry, error) {
+func (f *Tree) Symlink(ctx context.Context, req vfs.Request, parent ids.Inode, _, _ string) (vfs.Entry, error) {
 	return vfs.Entry{}, f.refuseDirectory(ctx, req, parent)
 }
 
 // Rename always fails.
-func (f *files) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, _ string, _ ids.Inode, _ string, _ uint32) error {
+func (f *Tree) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, _ string, _ ids.Inode, _ string, _ uint32) error {
 	return f.refuseDirectory(ctx, req, parent)
 }
 
 // SetAttr always fails.
-func (f *files) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, _ uint64, _ vfs.SetAttr) (vfs.Entry, error) {
+func (f *Tree) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, _ uint64, _ vfs.SetAttr) (vfs.Entry, error) {
 	return vfs.Entry{}, f.refuseDirectory(ctx, req, ino)
 }
 
 // SetXattr always fails.
-func (f *files) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, _ string, _ []byte, _ uint32) error {
+func (f *Tree) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, _ string, _ []byte, _ uint32) error {
 	return f.refuseDirectory(ctx, req, ino)
 }
 
 // RemoveXattr always fails.
-func (f *files) RemoveXattr(ctx context.Context, req vfs.Request, ino ids.Inode, _ string) error {
+func (f *Tree) RemoveXattr(ctx context.Context, req vfs.Request, ino ids.Inode, _ string) error {
 	return f.refuseDirectory(ctx, req, ino)
 }
 
-// recallForSnapshots sends a job from another site home, where it can read snapshots. It returns nil for other callers.
-func (f *files) recallForSnapshots(ctx context.Context, req vfs.Request) error {
+// RecallForSnapshots sends a job from another site home, where it can read snapshots. It returns nil for other callers.
+func (f *Tree) RecallForSnapshots(ctx context.Context, req vfs.Request) error {
 	req.Killable()
 	req.Waits()
 	job, err := f.cfg.Visitors.VisitorOf(ctx, req)

@@ -10,9 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/vip"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/member/health"
 	"github.com/unum-os/unum/internal/member/members"
 )
 
@@ -126,25 +124,3 @@ func noHolder(at netip.Addr) string {
 
 // directoryGone describes a share whose directory no longer exists.
 const directoryGone = "its directory was removed; remove the share, and add it again for a new directory"
-
-// Problems lists why this node cannot serve shares, for the health monitor. It sends no requests.
-func (s *Service) Problems() (out []health.ShareProblem) {
-	if !s.serves(s.cfg.Self) {
-		return nil
-	}
-	for _, e := range s.table.Load().entries {
-		texts := s.shareReport(e).Problems
-		if e.gone.Load() {
-			texts = append(texts, directoryGone)
-		}
-		if e.Address.IsValid() {
-			if n, held := vip.Holder(s.cfg.State.View(), e.Address); !held || s.cfg.Tracker.Down(n) {
-				texts = append(texts, noHolder(e.Address))
-			}
-		}
-		if len(texts) > 0 {
-			out = append(out, health.ShareProblem{Share: e.Name, Causes: texts})
-		}
-	}
-	return out
-}

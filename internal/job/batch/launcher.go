@@ -16,12 +16,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/rootfs/deps"
 )
 
 // Name is the argv[0] that makes the light binary the launcher.
-const Name = "unum-batch"
+const Name = jobstate.LauncherName
 
 // Files is what the launcher sets up.
 type Files struct {

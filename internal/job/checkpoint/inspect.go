@@ -12,8 +12,8 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/fs/rollback"
 	"github.com/unum-os/unum/internal/job/checkpoint/pagestore"
-	"github.com/unum-os/unum/internal/job/checkpoint/rollback"
 )
 
 // What users ask of checkpoints, on the node where they type it. Their rights in the tree are judged here.

@@ -39,8 +39,8 @@ const (
 	SilentFor = 5 * time.Second
 )
 
-// Decide returns the conditions that hold, the most severe first.
-func Decide(in Input) []Condition {
+// Decide returns the conditions that follow from in and those that the checks add, the most severe first.
+func Decide(in Input, checks ...Check) []Condition {
 	d := newDecision(in)
 	if in.Removed != nil { // all else follows from it, or does not matter any more
 		d.say(Removed, d.self(), "", "%v is no longer a member: %s", d.here(), words(in.Removed))
@@ -64,6 +64,9 @@ func Decide(in Input) []Condition {
 	d.futureCertificates()
 	d.machine()
 	d.people()
+	for _, check := range checks {
+		check(Report{d})
+	}
 	d.unlisted()
 	Sort(d.cs)
 	return d.cs
@@ -143,7 +146,7 @@ func (d *decision) membership() {
 		if m.Stores && !m.Leaving {
 			storing++
 		}
-		witness = witness || m.Witness || m.Guest
+		witness = witness || m.Witness || m.ComputeOnly
 	}
 	if storing == 2 && !witness {
 		remedy := ""
@@ -207,7 +210,7 @@ func (d *decision) quorum(g Group) {
 func (d *decision) recovery(g Group) string {
 	lost := slices.Clone(g.Voters)
 	for _, m := range d.in.Members {
-		if m.Stores || m.Witness || m.Guest {
+		if m.Stores || m.Witness || m.ComputeOnly {
 			lost = append(lost, m.ID)
 		}
 	}
@@ -389,8 +392,8 @@ func (d *decision) members() {
 		}
 	}
 	for _, m := range d.in.Members {
-		if !m.Stores && !m.Witness && !(m.Guest && d.alive(m.ID)) {
-			continue // clients and guests come and go: unum nodes says since when one is away
+		if !m.Stores && !m.Witness && !(m.ComputeOnly && d.alive(m.ID)) {
+			continue // clients and compute-only nodes come and go: unum nodes says since when one is away
 		}
 		if !d.alive(m.ID) && m.Release != 0 {
 			d.say(OtherVersion, m.ID.String(), m.revive(), "%s is %s", m.name(), m.silence())
@@ -571,26 +574,8 @@ func (d *decision) machine() {
 	for name, err := range in.FailingLoops {
 		d.say(LeaderFailing, name, "", "the leader %v cannot manage the %s: %.300s", d.here(), name, words(err))
 	}
-	d.services(in.Degraded)
-	d.serviceNetwork(in.ServiceNetwork)
-	if names := in.FailingSchedules; len(names) > 0 {
-		d.say(ScheduleFailing, "schedules", "", "the last run failed or was skipped for %s: %.200s", many(len(names), "schedule", "schedules"), strings.Join(names, ", "))
-	}
-	for _, host := range slices.Sorted(maps.Keys(in.HostCertificates)) {
-		d.say(HostCertificate, host, "", "%s: %s", host, in.HostCertificates[host])
-	}
-	d.sites(in.Sites)
 	for _, source := range in.Refused {
 		d.say(RepeatedRefusals, source, "", "requests from %s keep being refused", source)
-	}
-	for _, to := range in.FailedBackups {
-		d.say(BackupFailed, to, "", "the last backup to %.200s failed", to)
-	}
-	for _, to := range in.OverdueBackups {
-		d.say(BackupOverdue, to, "", "the scheduled backup to %.200s is overdue", to)
-	}
-	for _, p := range in.Shares {
-		d.say(ShareDown, "share "+p.Share, "", "%v cannot serve share %s: %s", d.here(), p.Share, strings.Join(p.Causes, "; "))
 	}
 }
 
@@ -614,17 +599,5 @@ func (d *decision) power() {
 		if m.PowerFailure != "" {
 			d.say(PowerFailed, m.ID.String(), "", "%s %s", m.name(), m.PowerFailure)
 		}
-	}
-}
-
-func (d *decision) sites(s Sites) {
-	for _, site := range slices.Sorted(maps.Keys(s.Unreachable)) {
-		d.say(SiteUnreachable, site, "", "site %s is unreachable: %s", site, s.Unreachable[site])
-	}
-	for _, v := range slices.Sorted(maps.Keys(s.Behind)) {
-		d.say(MirrorBehind, "volume "+v, "", "mirror %s %s", v, s.Behind[v])
-	}
-	for _, v := range slices.Sorted(maps.Keys(s.Diverged)) {
-		d.say(MirrorDiverged, "volume "+v, "", "volume %s is writable both here and at site %s", v, s.Diverged[v])
 	}
 }

@@ -6,8 +6,9 @@
 // work, warning that something is degraded or soon will be, and info that nothing is
 // wrong but the setup deserves attention.
 //
-// Decide is a pure function: it contacts no node, reads no clock and keeps no state.
-// Package node gathers its input, in health.go.
+// Decide has the rules for the node itself: its membership, groups, disks and clock. It
+// contacts no node, reads no clock and keeps no state; node/monitor gathers its input.
+// A feature keeps its rules in its own package, and hands them to the node as a Check.
 //
 // Invariants: each code has one severity and appears once in the table, with its
 // meaning and remedy; docs/reference/health.md lists them all. Unum makes no

@@ -256,19 +256,8 @@ func TestDecide(t *testing.T) {
 		{"another is dead, not behind", func(in *Input) { in.Groups[1].Replicas[3] = Replica{}; in.die(3, 1); in.grow() }, []string{"member-dead n3;"}},
 		{"descriptors", func(in *Input) { in.Files = 950 }, []string{"descriptors-low n1;950 of 1024;ulimit -n"}},
 		{"leader", func(in *Input) { in.FailingLoops = map[string]error{"queue": errors.New("no space")} }, []string{"leader-failing queue;cannot manage the queue: no space;log"}},
-		{"failed backup", func(in *Input) { in.FailedBackups = []string{"/b"} }, []string{"backup-failed /b;backup to /b failed;unum backup status"}},
-		{"unreachable site", func(in *Input) { in.Sites.Unreachable = map[string]string{"b": "no answer"} }, []string{"site-unreachable b;no answer;unum site list"}},
-		{"late mirror", func(in *Input) { in.Sites.Behind = map[string]string{"v": "is late"} }, []string{"mirror-behind volume v;mirror v is late;unum volume mirrors"}},
-		{"two primaries", func(in *Input) { in.Sites.Diverged = map[string]string{"v": "b"} }, []string{"mirror-diverged volume v;at site b;--demote"}},
 		{"refusals", func(in *Input) { in.Refused = []string{"n7"} }, []string{"repeated-refusals n7;from n7;unum audit"}},
-		{"overdue backup", func(in *Input) { in.OverdueBackups = []string{"/b"} }, []string{"backup-overdue /b;to /b is overdue;unum backup status"}},
-		{"host certificate", func(in *Input) { in.HostCertificates = map[string]string{"a.test": "it expired"} }, []string{"https-certificate a.test;a.test: it expired;unum https list"}},
-		{"schedule", func(in *Input) { in.FailingSchedules = []string{"ana/report"} }, []string{"schedule-failing schedules;1 schedule: ana/report;unum schedule list"}},
 		{"power", func(in *Input) { in.Members[1].PowerFailure = "did not wake" }, []string{"power-failed n2;did not wake;unum power auto"}},
-		{"share", func(in *Input) { in.Shares = []ShareProblem{{"photos", []string{"port in use"}}} }, []string{"share-down share photos;port in use;unum share list"}},
-		{"service", func(in *Input) { in.Degraded = []DegradedService{{"web", false, 1, 3}} }, []string{"service-degraded service web;1 of 3;unum service list web"}},
-		{"port", func(in *Input) { in.ServiceNetwork.Unreachable = map[string][]string{"web": {"in use"}} }, []string{"service-port service web;in use;ss -ltnp"}},
-		{"names", func(in *Input) { in.ServiceNetwork.Names = []string{"cannot serve DNS"} }, []string{"names-down names;cannot serve DNS;dns-addr"}},
 		{"metrics", func(in *Input) { in.Metrics = errors.New("in use") }, []string{"metrics-off n1;in use;"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -325,7 +314,7 @@ func TestAdviceCanBeTaken(t *testing.T) {
 }
 
 // Each code is in the table once, is decided somewhere, is tried by TestDecide
-// above, and is explained in the docs with its severity and its meaning.
+// or by its feature's test, and is explained in the docs with its severity and its meaning.
 func TestTableIsWhole(t *testing.T) {
 	read := func(name string) string {
 		b, err := os.ReadFile(name)
@@ -334,7 +323,15 @@ func TestTableIsWhole(t *testing.T) {
 		}
 		return string(b)
 	}
-	doc, decide, tests := read(filepath.FromSlash("../../../docs/reference/health.md")), read("decide.go")+read("disks.go")+read("client.go")+read("services.go")+read("service_network.go"), read("health_test.go")
+	doc, decide, tests := read("../../../docs/reference/health.md"), read("decide.go")+read("disks.go")+read("client.go"), read("health_test.go")
+	for _, pattern := range []string{"../../*/*/conditions.go", "../../*/*/*/conditions.go"} { // the features' checks
+		files, _ := filepath.Glob(pattern)
+		for _, file := range files {
+			if rules := read(file); strings.Contains(rules, "health.Report") {
+				decide, tests = decide+rules, tests+read(strings.TrimSuffix(file, ".go")+"_test.go")
+			}
+		}
+	}
 	consts := regexp.MustCompile(`(?m)^\t(\w+)\s+Code = "([a-z-]+)"$`).FindAllStringSubmatch(read("health.go"), -1)
 	if len(consts) != len(table) || len(consts) == 0 {
 		t.Fatalf("%d codes, %d in the table", len(consts), len(table))
@@ -350,7 +347,7 @@ func TestTableIsWhole(t *testing.T) {
 		if k.Severity.rank() < 0 || k.Means == "" || k.Remedy == "" || strings.Contains(k.Means, "\n") {
 			t.Errorf("%s is incomplete: %+v", code, k)
 		}
-		if !strings.Contains(decide, "d.say("+name+",") {
+		if !strings.Contains(decide, "d.say("+name+",") && !strings.Contains(decide, "(health."+name+",") {
 			t.Errorf("nothing decides %s", code)
 		}
 		if !strings.Contains(tests, `"`+string(code)+" ") {

@@ -10,21 +10,21 @@ import (
 
 // Member is a member of the cluster as this node sees it.
 type Member struct {
-	ID       ids.Node
-	Host     string
-	Admitted bool
-	Stores   bool // keeps replicas and blocks
-	Witness  bool // votes, and keeps no state
-	Guest    bool // keeps replicas and no blocks, votes like a witness, and may come and go
-	Leaving  bool // its seat and its blocks are being taken over
-	Alive    bool
-	Lives    bool          // it is not alive for this node, which cannot connect to it, but is heard of
-	Addr     string        // where this node fails to connect to it; empty: it does not try, or does not fail
-	Refuses  bool          // its machine does: nobody listens there
-	Denies   bool          // it answers there, and refuses this node
-	Release  int           // below 0: it runs an older version of unum, above 0: a newer one
-	Silent   time.Duration // for how long it has been dead
-	Never    bool          // it has not been heard of since this node started
+	ID          ids.Node
+	Host        string
+	Admitted    bool
+	Stores      bool // keeps replicas and blocks
+	Witness     bool // votes, and keeps no state
+	ComputeOnly bool // keeps replicas and no blocks, votes like a witness, and may come and go
+	Leaving     bool // its seat and its blocks are being taken over
+	Alive       bool
+	Lives       bool          // it is not alive for this node, which cannot connect to it, but is heard of
+	Addr        string        // where this node fails to connect to it; empty: it does not try, or does not fail
+	Refuses     bool          // its machine does: nobody listens there
+	Denies      bool          // it answers there, and refuses this node
+	Release     int           // below 0: it runs an older version of unum, above 0: a newer one
+	Silent      time.Duration // for how long it has been dead
+	Never       bool          // it has not been heard of since this node started
 	// Invalid is how long ago its certificate expired by this node's clock, or, if negative, how long it is
 	// until it becomes valid. It is 0 unless that is why this node cannot connect.
 	Invalid time.Duration
@@ -149,13 +149,7 @@ type Group struct {
 
 func (g Group) subject() string { return fmt.Sprintf("group %d", g.ID) }
 
-// ShareProblem says why this node cannot serve a share.
-type ShareProblem struct {
-	Share  string
-	Causes []string
-}
-
-// Input is what conditions follow from.
+// Input is what the conditions of the node itself follow from. A feature reports its own through a Check.
 type Input struct {
 	Self    ids.Node
 	Mount   string
@@ -182,21 +176,13 @@ type Input struct {
 
 	Unpublished Files // of session volumes, for which the lost changes had no room
 
-	People           map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
-	FailingSchedules []string              // as USER/NAME
-	FailedBackups    []string              // their destinations
-	OverdueBackups   []string
-	HostCertificates map[string]string // problems, by host name
-	FailingLoops     map[string]error  // of the leader, by name
-	Sites            Sites
-	Refused          []string // sources whose requests this node keeps refusing
+	People       map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
+	FailingLoops map[string]error      // of the leader, by name
+	Refused      []string              // sources whose requests this node keeps refusing
 
-	Shares []ShareProblem
 	Narrow map[string]string // by volume: why its stripes lack nodes
 
-	ServiceNetwork ServiceNetwork
-	Degraded       []DegradedService
-	Client         *Client // nil unless this is a client node
+	Client *Client // nil unless this is a client node
 
 	Reserve, ReserveWhole int64                      // bytes kept for the logs, now and wanted
 	Certificate           time.Duration              // that is left of it
@@ -213,11 +199,4 @@ type Input struct {
 type Files struct {
 	Count int
 	First string
-}
-
-// Sites has the problems with linked clusters. Only the leader knows them.
-type Sites struct {
-	Unreachable map[string]string // why, by site
-	Behind      map[string]string // a predicate such as "is 2m0s behind site b", by mirror
-	Diverged    map[string]string // the other site, by volume
 }

@@ -24,7 +24,6 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/lostfound"
-	"github.com/unum-os/unum/internal/gateway/shares"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/member/access"
 	"github.com/unum-os/unum/internal/member/catalog"
@@ -34,9 +33,6 @@ import (
 	"github.com/unum-os/unum/internal/member/replicas"
 	"github.com/unum-os/unum/internal/node/leave"
 	"github.com/unum-os/unum/internal/node/reconciler"
-	"github.com/unum-os/unum/internal/service/controller"
-	"github.com/unum-os/unum/internal/service/names"
-	"github.com/unum-os/unum/internal/service/proxy"
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/volume/blockrefs"
@@ -62,6 +58,7 @@ type Config struct {
 	Replicas     *replicas.Set
 	Tracker      *members.Tracker
 	Addresses    *members.Addresses
+	Clocks       *members.Clocks
 	Gate         *access.Gate
 	Authority    *access.Authority
 	Layout       *volumes.Layout
@@ -73,7 +70,7 @@ type Config struct {
 	UserMount *usermount.Service // nil unless this is a client node
 	Lost      *lostfound.Store   // nil on a witness
 
-	// These are nil unless this is a storage node.
+	// These are nil unless this is a server node.
 	Segments *disks.Set
 	Blocks   *block.Client
 	Refs     *blockrefs.Service
@@ -81,27 +78,14 @@ type Config struct {
 	FUSE     *fusefs.Mount
 	Accounts *access.Accounts
 	Manager  *agent.Manager
-	Shares   *shares.Service
-	Proxy    *proxy.Proxy
-	Names    *names.Publisher
-	Services *controller.Controller
 	Loops    *leader.Runner
-
-	FailingSchedules func() []string
-	HostCertificates func() map[string]string
-	SiteProblems     func() health.Sites
-	BackupProblems   func() (failed, overdue []string)
+	Checks   []health.Check // of the features
 }
 
 // Monitor reads the node's other parts to report their status, health and metrics.
 type Monitor struct {
-	cfg Config
-
-	// ClockEvery is the interval of WatchClocks. Only tests change it.
-	ClockEvery time.Duration
-
-	clocks clocks
-	sound  soundGroups
+	cfg   Config
+	sound soundGroups
 }
 
 // MethodConditions returns a node's []health.Condition.
@@ -109,23 +93,20 @@ const MethodConditions = "node.conditions"
 
 // New creates the Monitor and registers its handlers.
 func New(cfg Config) *Monitor {
-	mo := &Monitor{cfg: cfg, ClockEvery: defaultClockEvery}
+	mo := &Monitor{cfg: cfg}
 	cfg.RPC.Handle(members.MethodReport, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) { return mo.Report(), nil, nil })
 	cfg.RPC.Handle(MethodConditions, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) { return mo.Conditions(), nil, nil })
-	cfg.RPC.Handle(members.MethodClock, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
-		return clockReply{cfg.Clock.Wall().UnixNano()}, nil, nil
-	})
 	return mo
 }
 
 // Conditions lists what is wrong, for status, health and the metrics. It sends no requests.
 func (mo *Monitor) Conditions() []health.Condition {
-	in := health.Input{Self: mo.cfg.Self, Mount: mo.cfg.Mount, Certificate: mo.cfg.Holder.NotAfter().Sub(mo.cfg.Clock.Wall()), Renewed: access.RenewBefore / 2, Clocks: mo.clocks.ahead(), Metrics: mo.cfg.MetricsError(),
+	in := health.Input{Self: mo.cfg.Self, Mount: mo.cfg.Mount, Certificate: mo.cfg.Holder.NotAfter().Sub(mo.cfg.Clock.Wall()), Renewed: access.RenewBefore / 2, Clocks: mo.cfg.Clocks.Offsets(), Metrics: mo.cfg.MetricsError(),
 		Departing: mo.cfg.Leaver.Underway()}
 	var seats []voters.Member
 	for _, m := range mo.cfg.Catalog.Members() {
 		x := health.Member{ID: m.ID, Host: m.Hostname, Admitted: m.State != state.Joining, Leaving: m.State == state.Leaving,
-			Stores: m.Keeps(), Guest: m.Guest(), Witness: m.Role == state.RoleWitness, Alive: mo.cfg.Gossip == nil || mo.cfg.Tracker.Alive(m.ID)} // a client has no opinion
+			Stores: m.Keeps(), ComputeOnly: m.Guest(), Witness: m.Role == state.RoleWitness, Alive: mo.cfg.Gossip == nil || mo.cfg.Tracker.Alive(m.ID)} // a client has no opinion
 		x.Displaced, x.Successor = mo.cfg.Tracker.Displacer(m.ID), mo.cfg.Catalog.Successor(m)
 		x.Silent, x.Never = mo.cfg.Tracker.Silence(m.ID)
 		x.PowerFailure = mo.cfg.Catalog.Power(m.ID).Failure
@@ -156,9 +137,9 @@ func (mo *Monitor) Conditions() []health.Condition {
 			}
 		}
 		in.Members = append(in.Members, x)
-		if x.Stores || x.Guest || x.Witness {
+		if x.Stores || x.ComputeOnly || x.Witness {
 			up := x.Alive || m.ID == mo.cfg.Self
-			seats = append(seats, voters.Member{ID: m.ID, Witness: x.Witness || x.Guest, Leaving: x.Leaving, Alive: up, Missed: !up && x.Silent > mo.cfg.Tracker.Grace && !mo.cfg.Tracker.InMaintenance(m.ID)})
+			seats = append(seats, voters.Member{ID: m.ID, Witness: x.Witness || x.ComputeOnly, Leaving: x.Leaving, Alive: up, Missed: !up && x.Silent > mo.cfg.Tracker.Grace && !mo.cfg.Tracker.InMaintenance(m.ID)})
 		}
 	}
 	if mo.cfg.Replicas.Host() != nil {
@@ -182,18 +163,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 			in.Narrow[n.Volume] = n.String()
 		}
 		in.People = mo.cfg.Accounts.Differences()
-		for _, s := range mo.cfg.Services.Summaries() {
-			if s.Degraded {
-				in.Degraded = append(in.Degraded, health.DegradedService{Name: s.Name, VM: s.VM, Ready: s.Ready, Wanted: s.Wanted})
-			}
-		}
-		in.Shares = mo.cfg.Shares.Problems()
-		in.ServiceNetwork = health.ServiceNetwork{Unreachable: mo.cfg.Proxy.LocalProblems(), Names: mo.cfg.Names.Problems()}
-		in.FailingSchedules = mo.cfg.FailingSchedules()
-		in.FailedBackups, in.OverdueBackups = mo.cfg.BackupProblems()
-		in.HostCertificates = mo.cfg.HostCertificates()
-		in.Sites, in.Refused = mo.cfg.SiteProblems(), mo.cfg.Gate.OftenRefused()
-		in.FailingLoops = mo.cfg.Loops.Failing()
+		in.Refused, in.FailingLoops = mo.cfg.Gate.OftenRefused(), mo.cfg.Loops.Failing()
 	}
 	if um := mo.cfg.UserMount; um != nil {
 		in.Client = &health.Client{Connected: len(mo.cfg.Tracker.Reachable()) > 0, LoginEnded: um.Ended(), MountError: um.Failure(),
@@ -215,7 +185,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 	in.Removed, in.Keyless = mo.cfg.Reconciler.Removed(), mo.cfg.Authority.KeyError()
 	in.Reserve, in.ReserveWhole = mo.cfg.Ballast.Size()
 	in.Files, in.MaxFiles = openFiles()
-	return health.Decide(in)
+	return health.Decide(in, mo.cfg.Checks...)
 }
 
 // Healthy returns nil unless a condition has severity error.

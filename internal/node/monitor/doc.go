@@ -1,5 +1,5 @@
 // Package monitor collects a node's status, health conditions and metrics. The rules for conditions are in
-// package health.
+// package health and in the features' checks.
 //
-// Invariants: a storage node is healthy only while the shared file system is mounted and has a session.
+// Invariants: a server node is healthy only while the shared file system is mounted and has a session.
 package monitor

@@ -48,7 +48,7 @@ func (mo *Monitor) Collectors() []prometheus.Collector {
 		}),
 		metric.Gauge("unum_node_clock_apart_seconds", "The largest recent difference between this node's clock and another node's.", func() float64 {
 			most := 0.0
-			for _, by := range mo.clocks.ahead() {
+			for _, by := range mo.cfg.Clocks.Offsets() {
 				most = max(most, by.Abs().Seconds())
 			}
 			return most

@@ -10,7 +10,6 @@ package mirrors
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -33,7 +32,6 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/member/access"
 	"github.com/unum-os/unum/internal/member/catalog"
-	"github.com/unum-os/unum/internal/member/health"
 	"github.com/unum-os/unum/internal/member/replicas"
 	"github.com/unum-os/unum/internal/site/sites"
 	"github.com/unum-os/unum/internal/volume/volumes"
@@ -191,28 +189,6 @@ func (s *Service) findDiverged(ctx context.Context, seen map[ids.Volume]time.Tim
 	defer s.mu.Unlock()
 	s.diverged = diverged
 	return err
-}
-
-// Problems returns what the leader reports as health conditions.
-func (s *Service) Problems() (p health.Sites) {
-	if !s.cfg.State.Group().IsLeader() {
-		return p
-	}
-	_, p.Unreachable = s.cfg.Sites.Known()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	p.Diverged, p.Behind = s.diverged, map[string]string{}
-	for _, u := range s.updaters {
-		lag := s.cfg.Clock.Wall().Sub(time.Unix(0, u.status.Current))
-		switch {
-		case time.Since(u.began) < lagGrace && u.status.Problem == "": // the stored time is older than the last update
-		case u.status.Current == 0:
-			p.Behind[u.volume.Name] = "has no complete copy yet"
-		case lag > 2*u.settings.Every+lagGrace:
-			p.Behind[u.volume.Name] = fmt.Sprintf("is %v behind site %s", lag.Round(time.Second), u.settings.Site)
-		}
-	}
-	return p
 }
 
 // read calls f with a volume, after a read barrier.

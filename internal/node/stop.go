@@ -1,0 +1,48 @@
+package node
+
+import (
+	"context"
+
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+// StopReplicas gives this node's services and virtual machines their grace period. The caller then ends Run.
+func (n *Node) StopReplicas() {
+	if n.halter != nil {
+		n.halter.StopNode()
+	}
+}
+
+// Halted reports whether Run has ended because the whole cluster was stopped.
+func (n *Node) Halted() bool { return n.halter != nil && n.halter.Halted() }
+
+// ShutDown drains this node until its daemon runs again. The caller then ends Run.
+func (n *Node) ShutDown(ctx context.Context, reason string) error {
+	if n.job.drainer == nil {
+		return nil
+	}
+	return n.job.drainer.ShutDown(ctx, reason)
+}
+
+// KillJobs kills the jobs that run on this node, except for replicas, and records why.
+func (n *Node) KillJobs(why string) {
+	if n.job.manager != nil {
+		n.job.manager.RefuseJobs()
+		n.job.manager.KillJobs(why)
+	}
+}
+
+// HandOver flushes all changes, including those in memory mappings. If it succeeds, the process may exit as if
+// killed, and the next daemon takes over the mount, the jobs and any later changes.
+func (n *Node) HandOver() error { return n.handOver(false) }
+
+// HandOverForRestart is HandOver when the next daemon is certain to start. With patience, it leaves the changes
+// that cannot be flushed now to that daemon.
+func (n *Node) HandOverForRestart() error { return n.handOver(n.catalog.Patience() > 0) }
+
+func (n *Node) handOver(unflushed bool) error {
+	if !n.mount.mounted.Load() || n.leaver.Committed() {
+		return errs.E(errs.NotSupported, "hand over", n.cfg.Mount, "there is nothing that the next daemon could take over")
+	}
+	return n.mount.handOver(unflushed)
+}
