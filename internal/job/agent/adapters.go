@@ -3,10 +3,6 @@ package agent
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"path/filepath"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -17,8 +13,8 @@ import (
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/job/migrate"
-	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
@@ -28,7 +24,7 @@ import (
 func (m *Manager) newMigration() {
 	cfg := &m.cfg
 	m.moves = migrate.New(migrate.Config{Self: cfg.Self, Node: jobTable{m}, RPC: cfg.RPC, Registry: cfg.Registry, People: cfg.People, Log: cfg.Log, Clock: cfg.Clock,
-		Dir: cfg.Dir, Tree: cfg.Tree, Mount: cfg.Mount, Undo: cfg.Shelf, Accept: cfg.Accept, OtherRoots: m.lendsRoots(), ScratchTag: cfg.scratchTag(), GiveUp: m.late, Reach: cfg.Reach})
+		Dir: cfg.Dir, Tree: cfg.Tree, Mount: cfg.Mount, Undo: cfg.Shelf, Accept: cfg.Accept, OtherRoots: m.supportsRemoteRoots(), ScratchTag: cfg.scratchTag(), GiveUp: m.late, Reach: cfg.Reach})
 	m.checkpoints = checkpoint.New(checkpoint.Config{Self: cfg.Self, RPC: cfg.RPC, Registry: cfg.Registry, Log: cfg.Log, Clock: cfg.Clock, Dir: cfg.Dir, Mount: cfg.Mount,
 		Store: cfg.Shelf, Migrate: m.moves, Stopping: m.stopping, Patiently: m.patiently, Gone: cfg.Gone, Stores: cfg.Stores,
 		Running: func(id ids.Job, uid uint32) (checkpoint.Job, error) {
@@ -54,7 +50,7 @@ func (t jobTable) Find(id ids.Job) migrate.Source {
 
 func (t jobTable) Admit(l proto.Launch, r jobstate.Job, status string) (migrate.Arrival, context.Context, error) {
 	j := t.m.jobOf(l, r)
-	if j.unwelcome() {
+	if j.borrowing.mustYield() {
 		return nil, nil, t.m.errReclaimed()
 	}
 	j.task, j.arriving = t.m.drivers[l.Driver].NewTask(r.ID, j.dir), true
@@ -73,10 +69,10 @@ func (v movable) Launch() *proto.Launch       { return &v.j.l }
 func (v movable) Handover() *migrate.Handover { return v.j.move }
 func (v movable) Kill(why *proto.Ending)      { v.j.kill(why) }
 func (v movable) Killed() *proto.Ending       { return v.j.killed() }
-func (v movable) Signal(t jobapi.Tell) error  { return v.j.deliver(t) }
-func (v movable) Suspended() bool             { return v.j.suspended() }
+func (v movable) Signal(t jobapi.Tell) error  { return v.j.suspension.deliver(t) }
+func (v movable) Suspended() bool             { return v.j.suspension.active() }
 func (v movable) Note() []byte                { return v.j.supervisor.note() }
-func (v movable) Save()                       { v.j.save() }
+func (v movable) Save()                       { v.j.meta.saveOrWarn() }
 func (v movable) Left() <-chan struct{}       { return v.j.left }
 
 func (v movable) Task() driver.Migratable {
@@ -90,70 +86,37 @@ func (v movable) Update(f func(*jobstate.Job)) {
 	f(&v.j.rec)
 }
 
-func (v movable) View() *hostfs.View {
-	v.j.mu.Lock()
-	defer v.j.mu.Unlock()
-	return v.j.view
-}
+func (v movable) View() *hostfs.View { return v.j.root.currentView() }
 
 func (v movable) Batch() *proto.Batch {
 	v.j.mu.Lock()
 	defer v.j.mu.Unlock()
-	return v.j.batch()
+	return v.j.limit.batch()
 }
 
-func (v movable) Started() bool {
-	v.j.mu.Lock()
-	defer v.j.mu.Unlock()
-	return v.j.started
-}
+func (v movable) Started() bool { return v.j.hasStarted() }
 
 func (v movable) Times() (began, timeout clock.Instant, limit time.Duration) {
 	v.j.mu.Lock()
 	defer v.j.mu.Unlock()
-	return v.j.from, v.j.timeout, time.Duration(v.j.l.Timeout)
+	timeout, _ = v.j.limit.state()
+	return v.j.from, timeout, time.Duration(v.j.l.Timeout)
 }
 
 func (v movable) Flush(ctx context.Context) error {
 	j := v.j // the next node would not know of a file that it has lost here
-	return errs.Wrap(cmp.Or(j.m.published(ctx, j.task.PID(), j.from, false), j.flush(ctx)), "flush the job's writes", "")
+	return errs.Wrap(cmp.Or(j.m.published(ctx, j.task.PID(), j.from, false), j.author.flush(ctx)), "flush the job's writes", "")
 }
 
-func (v movable) Hold() (context.Context, func(), bool) {
-	m := v.j.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.base == nil {
-		return nil, nil, false
-	}
-	m.wg.Add(1)
-	ctx, cancel := v.j.alive(m.base)
-	return ctx, func() {
-		cancel()
-		m.wg.Done()
-	}, true
-}
+func (v movable) Hold() (context.Context, func(), bool) { return v.j.hold() }
 
 func (v movable) Offer(ctx context.Context, o jobstate.Offer) error {
-	j := v.j
-	j.reporting.Lock()
-	defer j.reporting.Unlock()
-	if j.offered = nil; o.To != 0 {
-		j.offered = &o
-	}
-	ctx, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
-	defer cancel()
-	r := j.record()
-	if r.State != jobstate.Running {
-		return errs.E(errs.NotFound, "", "", "the job has ended")
-	}
-	r.Offer = &o
-	return j.m.cfg.Registry.Commit(ctx, r)
+	return v.j.reporter.offer(ctx, o)
 }
 
 func (v movable) MovedTo(r *jobstate.Job) {
 	j := v.j
-	go j.network.Load().Remove() // until then, this node routes the address to what is left here
+	go j.network.current().Remove() // until then, this node routes the address to what is left here
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if !closed(j.over) {
@@ -165,13 +128,13 @@ func (v movable) MovedTo(r *jobstate.Job) {
 }
 
 func (v movable) Create() error {
-	v.j.isolate()
+	v.j.network.isolate()
 	set, err := v.Task().CreateFresh()
 	if err != nil {
 		return errs.Wrap(err, "start the shim", "")
 	}
 	v.j.supervisor.connect(set)
-	return v.j.createNetwork()
+	return v.j.network.create()
 }
 
 func (v movable) Expect(terminal int) error {
@@ -180,10 +143,10 @@ func (v movable) Expect(terminal int) error {
 		return errs.Wrap(err, "store the job's output", "")
 	}
 	spec := specOf(&j.l)
-	if err := j.giveRoot(spec, j.record().Local.Root, ""); err != nil {
+	if err := j.root.setUp(spec, j.record().Local.Root, ""); err != nil {
 		return err
 	}
-	if err := j.giveGPUs(spec); err != nil {
+	if err := j.gpus.assign(spec); err != nil {
 		return err
 	}
 	return errs.Wrap(v.Task().Expect(spec, terminal), "start the shim", "")
@@ -193,10 +156,12 @@ func (v movable) Resuming(left time.Duration) clock.Instant {
 	j := v.j
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.started, j.leaseEnd = true, j.lease.resumed(j.leaseEnd); left != 0 {
-		j.timeout = clock.Now().Add(left)
+	j.started = true
+	lease := j.lease.resume()
+	if left != 0 {
+		j.limit.expireIn(left)
 	}
-	return j.leaseEnd
+	return lease
 }
 
 func (v movable) Destroy() {
@@ -212,7 +177,7 @@ type arrival struct {
 	leave func()
 }
 
-func (a arrival) MakeDir() error { return a.j.makeDir() }
+func (a arrival) MakeDir() error { return a.j.meta.makeDir() }
 func (a arrival) Leave()         { a.leave() }
 
 func (a arrival) Lease() error {
@@ -221,9 +186,7 @@ func (a arrival) Lease() error {
 	if err != nil {
 		return err
 	}
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.leaseEnd = lease
+	j.lease.set(lease)
 	return nil
 }
 
@@ -237,35 +200,21 @@ func (a arrival) Run() {
 	}()
 }
 
-// scratchTag distinguishes this node's temporary directories from those of other nodes with the same /tmp.
-func (c *ManagerConfig) scratchTag() string { return filepath.Base(c.Cgroup) }
-
-// leaveScratch puts what a job that has ended has left in its own /tmp into the machine's. It returns
-// what its user is to be told of that, if anything.
-func (j *job) leaveScratch() string {
-	r := j.record()
-	kept, err := tmpfiles.Own(r.Local.Scratch).Leave(int(r.Person().Here.UID))
-	if err != nil {
-		j.m.cfg.Log.Warn("cannot move all of a job's temporary files to the machine's directories", "job", r.ID, "err", err)
+func (v movable) RecordMemoryKill() bool {
+	if !v.j.memory.outlivesKills() {
+		return false
 	}
-	if len(kept) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("the job's remaining temporary files are in %s on node %v, because other files there have the same names or they include copies of other users' files", strings.Join(kept, " and "), j.m.cfg.Self)
+	v.j.steps.addUsage(jobstate.Parts{Starved: v.j.memory.exceeded(driver.Exit{}).Text})
+	return true
 }
 
-// sweepScratch removes those that an earlier daemon has left, and that are no job's.
-func (m *Manager) sweepScratch() {
-	found := tmpfiles.List(m.cfg.scratchTag())
-	m.mu.Lock()
-	for _, j := range m.jobs {
-		own := tmpfiles.Own(j.record().Local.Scratch)
-		found = slices.DeleteFunc(found, func(o tmpfiles.Own) bool { return o == own })
+func (v movable) Network() *jobnet.Network { return v.j.network.current() }
+
+func (v movable) OpenNetwork() {
+	if closed(v.j.doomed) { // it may run elsewhere
+		return
 	}
-	m.mu.Unlock()
-	for _, o := range found {
-		if err := o.Remove(); err != nil {
-			m.cfg.Log.Warn("cannot remove the temporary files of a job that no longer exists", "dir", string(o), "err", err)
-		}
+	if err := v.j.network.open(); err != nil {
+		v.j.m.cfg.Log.Warn("cannot yet reconnect a job", "job", v.j.l.Job, "err", err)
 	}
 }

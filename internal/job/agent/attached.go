@@ -141,7 +141,7 @@ func (a *attachment) attend(base context.Context) (drained bool) {
 // awaitHome reports whether the home has received everything before the lease, the task or the daemon ended.
 func (a *attachment) awaitHome(base context.Context, died <-chan struct{}) bool {
 	for {
-		left := a.j.leasedUntil().Sub(clock.Now())
+		left := a.j.lease.until().Sub(clock.Now())
 		if left <= 0 {
 			return false
 		}
@@ -181,7 +181,7 @@ func (a *attachment) stopped(s *jobapi.Stopped) {
 }
 
 func (a *attachment) note() []byte {
-	mt := a.j.meta()
+	mt := a.j.meta.snapshot()
 	mt.Past, mt.Size = int64(a.j.task.Handle().PastCPU), a.j.l.Program.Size
 	mt.Record.State, mt.Record.Spec.Argv = jobstate.Running, nil // the task has the arguments
 	if mt.Limit > 0 && mt.Until == 0 {
@@ -381,13 +381,11 @@ func (a *attachment) closeOnce(c chan struct{}) {
 func (a *attachment) obey(msg proto.ToNode) {
 	switch {
 	case msg.Echo != 0:
-		now, until := clock.Now(), clock.Instant(msg.Echo).Add(a.j.leaseTerm())
+		now, until := clock.Now(), clock.Instant(msg.Echo).Add(a.j.lease.term())
 		if clock.Instant(msg.Echo) > now {
 			return // not a time this clock has shown
 		}
-		a.j.mu.Lock()
-		a.j.leaseEnd = max(a.j.leaseEnd, until)
-		a.j.mu.Unlock()
+		a.j.lease.advance(until)
 		a.j.task.Renew(until)
 		if msg.Permit != 0 {
 			until = clock.Instant(msg.Echo).Add(time.Duration(msg.Permit))

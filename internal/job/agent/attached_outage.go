@@ -17,10 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
-// leaseTerm returns how long an attached job lives after its home's last answer. The home has fixed the patience at the
-// start, so both sides agree on it whatever happens to the cluster's setting.
-func (j *job) leaseTerm() time.Duration { return jobapi.Lease(j.l.Patience.Or(0)) }
-
 // awaitConfirmation reports whether the job may start. One with patience waits for its home's first answer, because
 // until then the home may give the command to another node.
 func (a *attachment) awaitConfirmation() bool {
@@ -32,17 +28,10 @@ func (a *attachment) awaitConfirmation() bool {
 	case <-a.confirmed:
 		return true
 	case <-j.doomed:
-	case <-time.After(j.leaseTerm()):
+	case <-time.After(j.lease.term()):
 	}
 	j.neverBegan(&proto.Ending{Code: jobapi.CodeFailed, Lacks: true, Text: fmt.Sprintf("node %v gave the command up before its start", j.m.cfg.Self)})
 	return false
-}
-
-// bound reports whether a restartable job has started this one, perhaps indirectly. That job may be replaced within
-// seconds, so this one is frozen whenever it is not known to hold its lease.
-func (j *job) bound() bool {
-	c := j.record().Local.Caller
-	return c != nil && c.Bound
 }
 
 // permitOf returns proto.ToNode.Permit for the commands of a job. m may be nil.
@@ -53,7 +42,7 @@ func (m *Manager) permitOf(id ids.Job) time.Duration {
 		return 0
 	case j == nil: // it may yet be reattached
 	case j.restart != never:
-		until = j.leasedUntil()
+		until = j.lease.until()
 	case j.bound():
 		if a, ok := j.supervisor.(*attachment); ok {
 			a.mu.Lock()
@@ -87,7 +76,7 @@ func (a *attachment) runUntil(until clock.Instant) {
 func (a *attachment) watchCaller(ctx context.Context) {
 	j, rec := a.j, a.j.record()
 	for rec.Local.Caller != nil && clock.Sleep(ctx, proto.LeaseBeat) {
-		if j.leasedUntil().Sub(clock.Now()) > j.leaseTerm()-2*proto.LeaseBeat {
+		if j.lease.until().Sub(clock.Now()) > j.lease.term()-2*proto.LeaseBeat {
 			continue
 		}
 		if j.m.callerReplaced(ctx, &rec) {

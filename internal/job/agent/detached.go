@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"path/filepath"
 	"sync"
 	"time"
 
@@ -13,8 +12,6 @@ import (
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
-	"github.com/unum-os/unum/internal/job/jobdir"
-	"github.com/unum-os/unum/internal/job/logs"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/ringbuf"
 )
@@ -49,12 +46,12 @@ func (d *detachment) launch(_, base context.Context, t *proto.Conn, leave func()
 // run starts the job and supervises it until it or ctx ends. begun receives nil after the start, or why that failed.
 func (d *detachment) run(ctx context.Context, begun chan<- *proto.Ending) {
 	j := d.j
-	if err := j.makeDir(); err != nil {
+	if err := j.meta.makeDir(); err != nil {
 		text := fmt.Sprintf("node %v cannot keep the command's output: %v", j.m.cfg.Self, err)
 		if j.queued {
-			j.unbegun(declinedTask(text))
+			j.finishUnstarted(declinedTask(text))
 		} else if j.l.Assigned() { // another node may do better
-			j.unbegun(&proto.Ending{State: jobstate.Killed, Text: text})
+			j.finishUnstarted(&proto.Ending{State: jobstate.Killed, Text: text})
 		} else {
 			begun <- j.notStarted(text)
 		}
@@ -89,7 +86,7 @@ func (d *detachment) run(ctx context.Context, begun chan<- *proto.Ending) {
 		renewing.Wait() // it writes into the directory
 		os.RemoveAll(j.dir)
 		if j.l.Recorded() {
-			if j.unbegun(e); j.record().State == jobstate.Lost {
+			if j.finishUnstarted(e); j.record().State == jobstate.Lost {
 				e = nil // it restarts
 			}
 		}
@@ -97,7 +94,7 @@ func (d *detachment) run(ctx context.Context, begun chan<- *proto.Ending) {
 		return
 	}
 	defer close(done)
-	j.save()
+	j.meta.saveOrWarn()
 	if !j.l.Recorded() {
 		j.m.cfg.Registry.Put(j.record())
 	}
@@ -125,7 +122,7 @@ func (d *detachment) prepare(ctx, alive context.Context, r *checkpoint.Resumptio
 		l.Pinned = true // the queue has admitted it, whatever the load
 		if e, _ := j.m.checkpoints.Fits(&l); e != nil {
 			e = declinedTask(e.Text)
-			j.unbegun(e)
+			j.finishUnstarted(e)
 			return e
 		}
 	}
@@ -134,16 +131,16 @@ func (d *detachment) prepare(ctx, alive context.Context, r *checkpoint.Resumptio
 			return j.neverBegan(r.Failed(err))
 		} else if err != nil {
 			e := r.Failed(err)
-			j.unbegun(e)
+			j.finishUnstarted(e)
 			return e
 		}
 	}
-	if err := j.announcePatiently(ctx, first); err != nil {
+	if err := j.reporter.announcePatiently(ctx, first); err != nil {
 		e := &proto.Ending{State: jobstate.Killed, Text: "cannot register the command for restart: " + err.Error()}
 		if first { // otherwise another node may do better
 			e.Code = jobapi.CodeFailed
 		}
-		j.unbegun(e)
+		j.finishUnstarted(e)
 		return e
 	}
 	return nil
@@ -154,7 +151,7 @@ func (d *detachment) supervise(base context.Context) {
 	done := make(chan struct{})
 	defer close(done)
 	go d.j.lease.renew(base, done)
-	d.j.save()
+	d.j.meta.saveOrWarn()
 	d.attend(base)
 }
 
@@ -196,73 +193,4 @@ func (d *detachment) disconnect() {
 
 func (d *detachment) note() []byte { return nil }
 
-func (d *detachment) save() error {
-	d.j.saving.Lock()
-	defer d.j.saving.Unlock()
-	return d.j.writeMeta()
-}
-
-// writeMeta stores what the next daemon needs. j.saving is held.
-func (j *job) writeMeta() error {
-	mt := j.meta()
-	mt.SetHandle(j.task.Handle())
-	return jobdir.Write(j.dir, mt)
-}
-
-// saveChange stores a change of a running job's state. After the job's end, the directory may be its successor's.
-func (j *job) saveChange() {
-	j.saving.Lock()
-	defer j.saving.Unlock()
-	if j.dir == "" || closed(j.over) {
-		return
-	}
-	if err := j.writeMeta(); err != nil {
-		j.m.cfg.Log.Warn("cannot update job metadata", "job", j.l.Job, "err", err)
-	}
-}
-
-// save is supervisor.save for a job that continues even if that fails.
-func (j *job) save() {
-	if err := j.supervisor.save(); err != nil {
-		j.m.cfg.Log.Warn("cannot save job metadata; a restarted daemon will not find this job", "job", j.l.Job, "err", err)
-	}
-}
-
-// announce records in the cluster state that the job runs here, within one session with the shared file system.
-func (j *job) announce(ctx context.Context) error {
-	var lease clock.Instant
-	for clock.Now() >= lease { // the record may have taken its time, and the session be another
-		var err error
-		if lease, err = j.m.cfg.liveSession(); err != nil {
-			return err
-		}
-		if err := j.reportRunning(ctx); err != nil {
-			return err
-		}
-	}
-	if now := j.m.cfg.Session(); clock.Now() < lease { // it is still the same
-		lease = max(lease, now)
-	}
-	j.mu.Lock()
-	j.leaseEnd = j.lease.within(lease)
-	j.mu.Unlock()
-	return nil
-}
-
-// makeDir creates the directory of a detached job with its first files, so that a problem shows before the start.
-func (j *job) makeDir() error {
-	if err := os.RemoveAll(j.dir); err != nil { // an earlier incarnation's exit status and lease must not count
-		return err
-	}
-	if err := os.MkdirAll(j.dir, 0o700); err != nil {
-		return err
-	}
-	for _, name := range []string{logs.Streams[0], logs.Streams[1], unrecordedFile} {
-		if err := os.WriteFile(filepath.Join(j.dir, name), nil, 0o600); err != nil {
-			os.RemoveAll(j.dir)
-			return err
-		}
-	}
-	j.l.Program.Stdio = [3]uint8{jobapi.Null, jobapi.Pipe, jobapi.Pipe}
-	return nil
-}
+func (d *detachment) save() error { return d.j.meta.save() }

@@ -5,13 +5,19 @@
 // exchange messages about a job on a control stream. Its input and outputs each have their own
 // stream, so that none blocks another. Registry is the job table of the cluster state.
 //
+// # A job's life
+//
+// Begin with hooks.go, which lists what each feature does in each phase of a job. The features are the parts of
+// type job (job.go), such as its network, its time limit and its steps; each has its own type and state. A job
+// starts in start.go, is killed in kill.go, ends in end.go, and is taken over from an earlier daemon in recover.go.
+//
 // A driver executes each job (drivers.go). The job's policies (policy.go) say who supervises it, which lease
 // it needs and whether it restarts. Migration and checkpoints are separate packages, which see a job through
 // the types in adapters.go. A TaskFollower starts the batch queue's tasks and passes on its orders (tasks.go,
-// orders.go). A queued job knows its steps (steps.go), its commands on other nodes (parts.go) and, if it is
-// interactive, the attached job that does its work (interactive.go).
+// orders.go). On a lent workstation, jobs of other nodes yield to the owner (borrowing.go).
 //
-// Invariants:
+// # Invariants
+//
 //   - A job has at most one live incarnation. Once its start was committed and not
 //     refused, it is never offered to another. On a restart, the cluster state names the current
 //     incarnation, which waits until the previous one has ended (restart.go). During a
@@ -23,10 +29,19 @@
 //     ended. If some output was lost in transit, code 125 and a message are reported instead.
 //     An exit status that has arrived takes precedence over an unresponsive node.
 //
-// Lock order: Manager.mu, job.steps.mu, job.reporting, job.saving and the job's migrate.Handover each come before job.mu, and
-// that before the locks of the job's task. Only job.steps.mu, job.reporting and job.saving are held during I/O.
+// # Lock order
 //
-// Failures: if a node refuses a job, is unreachable before the start is sent, or lacks what the
+// Manager.mu, job.steering, stepTable.mu, reporter.mu, metadata.mu and the job's migrate.Handover each come before
+// job.mu, and that before the locks of the job's task. job.steering comes before the others, and stepTable.mu before
+// metadata.mu. job.mu is not held during I/O.
+//
+// Two mutexes cover several parts. job.mu guards the record and also the state of timeLimit, jobLease, suspension,
+// queueOrders, rootFiles and checkpointing: a suspension or a lapse of the lease stops the time limit's clock in the
+// same step, and the metadata is one snapshot of these. job.steering makes queueOrders and borrowing take turns.
+//
+// # Failures
+//
+// If a node refuses a job, is unreachable before the start is sent, or lacks what the
 // command needs, the next candidate is tried, and finally the home node. If the node becomes
 // unresponsive later, the job is lost, and its caller gets code 125 when the lease has ended. If the
 // home node becomes unresponsive, the leases of its attached jobs expire. Jobs survive a crash

@@ -76,14 +76,6 @@ func (m *Manager) killSteps(ctx context.Context, id ids.Job, upTo ids.Incarnatio
 	return len(steps) > 0, nil
 }
 
-// boundTo returns the incarnation that the job is a step of, or zeros.
-func (j *job) boundTo() (ids.Job, ids.Incarnation) {
-	if r := j.record(); r.Local.Caller != nil && !r.Spec.Detached {
-		return r.Local.Caller.Root, r.Local.Caller.RootIncarnation
-	}
-	return 0, 0
-}
-
 // straysLimit is how long a returning session waits for the attached jobs of the previous daemon, which may be steps.
 // A shim that hangs must not block the file system.
 const straysLimit = 10 * time.Second

@@ -25,9 +25,13 @@ type GPUSource interface {
 // gpusLimit bounds the wait for a replica that does not show a part's allocation yet.
 const gpusLimit = 10 * time.Second
 
-// giveGPUs lets a queued job, or a part of one, open its own GPUs and no others. It follows giveRoot. After an error,
+// gpuAccess restricts a job to the GPUs that the queue has allocated to it.
+type gpuAccess struct{ j *job }
+
+// assign lets a queued job, or a part of one, open its own GPUs and no others. It follows rootFiles.setUp. After an error,
 // which is a *driver.StartError, the task ends.
-func (j *job) giveGPUs(spec *driver.Spec) error {
+func (g *gpuAccess) assign(spec *driver.Spec) error {
+	j := g.j
 	owner := j.record().Local.Allocation
 	if j.queued {
 		owner = j.l.Job
@@ -39,9 +43,9 @@ func (j *job) giveGPUs(spec *driver.Spec) error {
 	if gpu.Forget(&spec.Program); j.m.cfg.GPUs == nil || !j.m.cfg.GPUs.HasGPUs() {
 		return nil
 	}
-	own, err := j.ownGPUs(owner)
+	own, err := g.allocated(owner)
 	if err == nil {
-		err = j.confine(spec, gpu.Find("/"), own)
+		err = g.confine(spec, gpu.Find("/"), own)
 	}
 	if err != nil {
 		j.task.Kill()
@@ -51,9 +55,10 @@ func (j *job) giveGPUs(spec *driver.Spec) error {
 	return nil
 }
 
-func (j *job) ownGPUs(owner ids.Job) ([]uint32, error) {
+func (g *gpuAccess) allocated(owner ids.Job) ([]uint32, error) {
+	j := g.j
 	j.mu.Lock()
-	task := j.orders.task
+	task := j.orders.lastTask()
 	j.mu.Unlock()
 	switch {
 	case j.queued && (task == nil || len(task.GPUs) == 0): // only a job without GPUs migrates, perhaps ahead of its task
@@ -66,7 +71,8 @@ func (j *job) ownGPUs(owner ids.Job) ([]uint32, error) {
 	return j.m.cfg.GPUs.GPUsOf(ctx, owner, j.l.UID)
 }
 
-func (j *job) confine(spec *driver.Spec, node *gpu.Node, own []uint32) error {
+func (g *gpuAccess) confine(spec *driver.Spec, node *gpu.Node, own []uint32) error {
+	j := g.j
 	others, err := node.Others(own)
 	if err != nil {
 		return err

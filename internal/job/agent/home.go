@@ -178,7 +178,7 @@ func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok
 	if peer.Client != 0 {
 		r.l.Client, r.l.Guest = peer.Client, true
 	} else {
-		r.l.Parent, r.l.Guest, r.launcher = parent(a.Program.Env), h.cfg.Here.inGuest(peer.PID), NewLauncher(a, peer)
+		r.l.Parent, r.l.Guest, r.launcher = parent(a.Program.Env), h.cfg.Here.inBorrowingJob(peer.PID), NewLauncher(a, peer)
 	}
 	if !a.Detach {
 		r.l.Patience = patience.Of(r.patience)

@@ -19,10 +19,10 @@ func (r *run) loseParent(why string) {
 		return
 	}
 	j.mu.Lock()
-	gang, thawed := j.l.Batch != nil && j.l.Batch.Immobile == immobileGang, j.thawed
+	gang, thawed := j.l.Batch != nil && j.l.Batch.Immobile == immobileGang, j.lease.lastThaw()
 	j.mu.Unlock()
 	step := gang && r.ask.On != "" && string(r.l.Program.Argv[0]) != taskrunner.Name // unum each repeats its tasks
-	if !step && !j.lapsed() && thawed <= r.contact {
+	if !step && !j.lease.lapsed() && thawed <= r.contact {
 		return
 	}
 	j.kill(j.m.killed(cutReason(fmt.Sprintf("its command on node %v was lost: %s", r.node, why))))

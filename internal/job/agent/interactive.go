@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 )
@@ -24,10 +25,27 @@ const (
 	sessionLook = 50 * time.Millisecond
 )
 
-func (j *job) interactive() bool { return j.l.Batch != nil && j.l.Batch.Interactive }
+// interactiveSession ties an interactive job and its session together. Each of the two jobs has one.
+type interactiveSession struct {
+	j          *job
+	allocation *job // the interactive job whose session j is to be, or nil
+}
+
+// watch has an interactive job end with its session.
+func (is *interactiveSession) watch() {
+	if is.isAllocation() {
+		go is.holdAllocation()
+	}
+}
+
+// isAllocation reports whether the job is an interactive job, as opposed to its session or any other job.
+func (is *interactiveSession) isAllocation() bool {
+	return is.j.l.Batch != nil && is.j.l.Batch.Interactive
+}
 
 // worker returns the job that has j's processes: its session, or else j. It is nil while that session is not here.
-func (j *job) worker() *job {
+func (is *interactiveSession) worker() *job {
+	j := is.j
 	if id := j.record().Local.Session; id != 0 {
 		return j.m.parent(id)
 	}
@@ -47,7 +65,7 @@ func (m *Manager) enterAllocation(l *proto.Launch) (*job, error) {
 	switch {
 	case err != nil:
 		return nil, errs.E(errs.Invalid, "", "", "cannot use the allocation: %s", errs.Line(err))
-	case !a.interactive() || a.record().Spec.UID != l.UID:
+	case !a.session.isAllocation() || a.record().Spec.UID != l.UID:
 		return nil, errs.E(errs.Invalid, "", "", "job %d is not an interactive job of this user", l.Allocation)
 	case a.recovered: // its variables were in the previous daemon's memory
 		return nil, errs.E(errs.Invalid, "", "", "the daemon of node %v was restarted after job %d had started", m.cfg.Self, l.Allocation)
@@ -57,13 +75,13 @@ func (m *Manager) enterAllocation(l *proto.Launch) (*job, error) {
 	return a, nil
 }
 
-// beginSession makes a job that is about to start the session of its allocation, if it is meant to be.
-func (j *job) beginSession() error {
-	a := j.allocation
+// begin makes a job that is about to start the session of its allocation, if it is meant to be.
+func (is *interactiveSession) begin(*driver.Spec) error {
+	a := is.allocation
 	if a == nil {
 		return nil
 	}
-	for !(movable{a}).Started() && !closed(a.over) && !closed(a.left) { // only a job that has started ends its session; its start is bounded
+	for !a.hasStarted() && !closed(a.over) && !closed(a.left) { // only a job that has started ends its session; its start is bounded
 		time.Sleep(sessionLook / 10)
 	}
 	a.mu.Lock()
@@ -74,17 +92,18 @@ func (j *job) beginSession() error {
 	case a.rec.Local.Session != 0:
 		err = fmt.Errorf("job %d already has a command", a.l.Job)
 	default:
-		a.rec.Local.Session = j.l.Job
+		a.rec.Local.Session = is.j.l.Job
 	}
 	a.mu.Unlock()
 	if err == nil {
-		a.saveChange()
+		a.meta.saveChange()
 	}
 	return err
 }
 
 // holdAllocation ends an interactive job as its session ends.
-func (j *job) holdAllocation() {
+func (is *interactiveSession) holdAllocation() {
+	j := is.j
 	for waited := time.Duration(0); ; waited += sessionLook {
 		id := j.record().Local.Session
 		session, last, known := j.m.find(id)
@@ -92,18 +111,18 @@ func (j *job) holdAllocation() {
 		next := time.After(sessionLook)
 		switch {
 		case session != nil && closed(session.over):
-			j.endWith(session.record())
+			is.endAllocation(session.record())
 			return
 		case session != nil:
 			over, next = session.over, nil
 		case known:
-			j.endWith(last)
+			is.endAllocation(last)
 			return
 		case id == 0 && waited > sessionWait:
-			j.endWith(jobstate.Job{Text: fmt.Sprintf("its caller did not use the allocation within %v", sessionWait)})
+			is.endAllocation(jobstate.Job{Text: fmt.Sprintf("its caller did not use the allocation within %v", sessionWait)})
 			return
 		case id != 0 && j.m.strays.none():
-			j.endWith(jobstate.Job{Text: fmt.Sprintf("its command ended while node %v had no daemon", j.m.cfg.Self)})
+			is.endAllocation(jobstate.Job{Text: fmt.Sprintf("its command ended while node %v had no daemon", j.m.cfg.Self)})
 			return
 		}
 		select {
@@ -115,9 +134,10 @@ func (j *job) holdAllocation() {
 	}
 }
 
-// endWith ends an interactive job with the result of its session, unless it is being terminated.
-func (j *job) endWith(session jobstate.Job) {
-	j.addParts(jobstate.Parts{CPU: session.CPU, Peak: session.Peak})
+// endAllocation ends an interactive job with the result of its session, unless it is being terminated.
+func (is *interactiveSession) endAllocation(session jobstate.Job) {
+	j := is.j
+	j.steps.addUsage(jobstate.Parts{CPU: session.CPU, Peak: session.Peak})
 	e := &proto.Ending{State: jobstate.Exited, Code: session.Code, Signal: session.Signal, Text: session.Text, Reason: session.Cause}
 	if session.State != jobstate.Exited {
 		e.State, e.Code = jobstate.Killed, cmp.Or(e.Code, jobapi.CodeFailed)
@@ -126,36 +146,30 @@ func (j *job) endWith(session jobstate.Job) {
 	j.kill(nil)
 }
 
-// overrule makes e the job's end, whatever its program does, unless it has another reason to end.
-func (j *job) overrule(e *proto.Ending) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if j.why == nil {
-		j.why, j.overruled = e, true
-	}
-}
-
 // hangUp tells the session of an interactive job why that is being terminated. A shell ignores TERM, so the program of
 // a session without steps also gets HUP.
-func (j *job) hangUp(why *proto.Ending) {
-	if session := j.worker(); session != nil && session != j {
-		if session.overrule(why); len(j.runningSteps()) == 0 {
-			j.signalSome(proto.SignalReq{Signal: int(unix.SIGHUP), Target: proto.ToScript, Grace: int64(queuedGrace)})
+func (is *interactiveSession) hangUp(why *proto.Ending) {
+	j := is.j
+	if session := is.worker(); session != nil && session != j {
+		if session.overrule(why); len(j.steps.running()) == 0 {
+			j.steps.signal(proto.SignalReq{Signal: int(unix.SIGHUP), Target: proto.ToScript, Grace: int64(queuedGrace)})
 		}
 	}
 }
 
 // callerHungUp terminates the interactive job of which j is the session, so that a program which ignores HUP does not
 // hold the allocation for nobody.
-func (j *job) callerHungUp() {
-	if a := j.m.parent(j.record().Local.Allocation); a != nil && a.worker() == j {
+func (is *interactiveSession) callerHungUp() {
+	j := is.j
+	if a := j.m.parent(j.record().Local.Allocation); a != nil && a.session.worker() == j {
 		go a.terminate(&proto.Ending{State: jobstate.Killed, Code: jobapi.CodeSignal + int(unix.SIGHUP), Text: "the job's terminal was closed"})
 	}
 }
 
-// endSession kills the session of an interactive job whose program has ended, and waits for its end.
-func (j *job) endSession() {
-	session := j.worker()
+// kill kills the session of an interactive job whose program has ended, and waits for its end.
+func (is *interactiveSession) kill(*exitState) {
+	j := is.j
+	session := is.worker()
 	if session == nil || session == j || closed(session.over) {
 		return
 	}

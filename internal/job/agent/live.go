@@ -5,7 +5,6 @@ import (
 	"context"
 	"sync"
 
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
@@ -40,45 +39,27 @@ func (a arrival) StartIncoming(ctx context.Context, incoming []byte) (stop func(
 	}
 	if n := j.record().Local.Net; n != nil { // its address was the source's
 		j.l.Net = &jobstate.Network{Mode: n.Mode}
-		j.setNetwork(j.l.Net)
+		j.network.setSpec(j.l.Net)
 	}
-	j.isolate()
+	j.network.isolate()
 	set, err := j.task.Create()
 	if err != nil {
 		return stop, errs.Wrap(err, "start the shim", "")
 	}
 	j.supervisor.connect(set)
-	if err := j.startNetwork(); err != nil {
+	if err := j.network.connect(nil); err != nil {
 		return stop, errs.E(errs.NotSupported, "", "", "%v", err)
 	}
 	if err := j.supervisor.save(); err != nil {
 		return stop, errs.Wrap(err, "save the job's metadata", "")
 	}
 	spec := specOf(&j.l)
-	spec.Incoming, spec.Lease = incoming, j.leasedUntil()
-	renewing.Go(func() { j.followSession(ctx, spec.Lease) })
+	spec.Incoming, spec.Lease = incoming, j.lease.until()
+	renewing.Go(func() { j.lease.followSession(ctx, spec.Lease) })
 	if _, err := j.task.Start(spec); err != nil {
 		return stop, errs.E(errs.NotSupported, "", "", "%v", err)
 	}
 	return stop, nil
-}
-
-// followSession renews the lease of an arriving task for as long as the node keeps its session. Unlike
-// sessionLease.renew it never reports to the cluster state, because that would accept the offer.
-func (j *job) followSession(ctx context.Context, lease clock.Instant) {
-	for clock.Sleep(ctx, proto.LeaseBeat) {
-		until := j.m.cfg.Session()
-		if clock.Now() >= lease {
-			j.kill(j.m.killed("the node lost its session with the shared file system"))
-			return
-		}
-		if until > lease && j.task.Renew(until) == nil {
-			lease = until
-			j.mu.Lock()
-			j.leaseEnd = max(j.leaseEnd, lease)
-			j.mu.Unlock()
-		}
-	}
 }
 
 // Machine returns a virtual machine on this node, for its owner or root.

@@ -93,7 +93,7 @@ func TestFreezeStopsTheGracePeriod(t *testing.T) {
 	until(t, "it runs", func() bool { _, err := os.Stat(dir + "/began"); return err == nil })
 	j := r.only()
 	r.lapse(j)
-	go j.terminate(j.overTime())
+	go j.terminate(j.limit.exceeded())
 	due := time.Now().Add(killAfter + time.Second)
 	until(t, "the grace period has passed", func() bool { return time.Now().After(due) })
 	r.silent.Store(false)
@@ -108,9 +108,9 @@ func TestFreezeStopsTheTimeLimit(t *testing.T) {
 	r := newRig(t)
 	id := r.detach("--restart", "--timeout", "5s", "sleep", "1000")
 	j := r.only()
-	due := clock.Instant(j.meta().Until)
+	due := clock.Instant(j.meta.snapshot().Until)
 	r.lapse(j)
-	left := due.Sub(j.leasedUntil())
+	left := due.Sub(j.lease.until())
 	until(t, "the limit has passed", func() bool { return clock.Now() > due.Add(killAfter) })
 	thawed := time.Now()
 	r.silent.Store(false)
@@ -125,18 +125,18 @@ func TestThawKeepsASuspension(t *testing.T) {
 	r.detach("--restart", "sleep", "1000")
 	j := r.only()
 	r.lapse(j)
-	if err := j.suspend(t.Context()); err != nil {
+	if err := j.suspension.suspend(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	r.silent.Store(false)
 	for range 3 {
-		last := j.leasedUntil()
-		until(t, "the lease is renewed", func() bool { return j.leasedUntil() > last })
+		last := j.lease.until()
+		until(t, "the lease is renewed", func() bool { return j.lease.until() > last })
 	}
 	if !isFrozen(j.task.PID()) {
 		t.Error("the suspended job runs")
 	}
-	until(t, "it resumes", func() bool { return j.resume() == nil && !isFrozen(j.task.PID()) })
+	until(t, "it resumes", func() bool { return j.suspension.resume() == nil && !isFrozen(j.task.PID()) })
 }
 
 func TestNextDaemonThaws(t *testing.T) {

@@ -166,9 +166,9 @@ type Manager struct {
 
 	late chan struct{} // closed proto.KillTimeout after Run was told to end
 
-	refusing      atomic.Bool // see shutdown.go
-	reclaimed     atomic.Bool // see guests.go
-	guestsChanged chan struct{}
+	refusing       atomic.Bool // see shutdown.go
+	reclaimed      atomic.Bool // see evicted.go
+	reclaimChanged chan struct{}
 
 	mu         sync.Mutex // guards what follows
 	jobs       map[ids.Job]*job
@@ -190,7 +190,7 @@ func NewManager(cfg ManagerConfig) (*Manager, error) {
 	if cfg.Patience == nil {
 		cfg.Patience = func() time.Duration { return 0 }
 	}
-	m := &Manager{cfg: cfg, count: newCounts(), late: make(chan struct{}), guestsChanged: make(chan struct{}, 1), jobs: map[ids.Job]*job{}, users: map[uint32]int{}, ended: map[ids.Job]jobstate.Job{}}
+	m := &Manager{cfg: cfg, count: newCounts(), late: make(chan struct{}), reclaimChanged: make(chan struct{}, 1), jobs: map[ids.Job]*job{}, users: map[uint32]int{}, ended: map[ids.Job]jobstate.Job{}}
 	if err := m.newDrivers(); err != nil {
 		return nil, err
 	}
@@ -246,7 +246,7 @@ func (m *Manager) Run(until context.Context) error {
 	m.mu.Lock()
 	m.base, m.recovered = ctx, true
 	m.mu.Unlock()
-	m.checkGuests()
+	m.wakeReclaimLoop()
 	var wg sync.WaitGroup
 	wg.Go(func() { m.orphans(ctx, began) })
 	wg.Go(func() { m.copies.Run(ctx) })
@@ -297,19 +297,19 @@ func (m *Manager) jobCount() int {
 func (m *Manager) Evict(why string) {
 	m.mu.Lock()
 	m.evicted, m.evictedWhy = clock.Now(), why
-	var guests []*job
+	var evicted []*job
 	for _, j := range m.jobs {
-		if spared, _ := j.standing(); !spared && j.evictable() && j.record().State != jobstate.Waiting && !closed(j.task.Done()) {
-			guests = append(guests, j)
+		if spared, _ := j.author.standing(); !spared && j.evictable() && j.record().State != jobstate.Waiting && !closed(j.task.Done()) {
+			evicted = append(evicted, j)
 		}
 	}
 	m.mu.Unlock()
-	for _, j := range guests {
+	for _, j := range evicted {
 		j.kill(m.killed(why))
 	}
 	t := time.NewTimer(proto.KillTimeout)
 	defer t.Stop()
-	for _, j := range guests {
+	for _, j := range evicted {
 		select {
 		case <-j.task.Done():
 		case <-j.over: // never started
@@ -396,23 +396,15 @@ func (m *Manager) admitLocked(j *job) (leave func(), err error) {
 	m.jobs[j.rec.ID] = j
 	m.users[j.rec.Spec.UID]++
 	m.wg.Add(1)
-	if j.suspended() { // by the previous daemon
-		m.checkGuests()
+	if j.suspension.active() { // by the previous daemon
+		m.wakeReclaimLoop()
 	}
 	if j.from < m.evicted && j.evictable() {
 		j.kill(m.killed(m.evictedWhy))
 	}
-	if j.rec.Local.View != "" && j.rec.Local.Root != nil && m.cfg.Views != nil {
-		go j.borrowAgain()
-	}
-	if j.rec.Local.Every > 0 {
-		go m.checkpoints.SavePeriodically(movable{j})
-	}
+	runHooks(j.hooks.admitted)
 	return func() {
-		j.leaveNetwork()
-		if j.dir != "" && (closed(j.task.Done()) || closed(j.over)) { // otherwise it runs on for the next daemon
-			m.checkpoints.Unfollow(movable{j})
-		}
+		runHooks(j.hooks.released)
 		r := j.record()
 		if r.State.Finished() && !j.declined() || r.Node != m.cfg.Self {
 			m.remember(r)
@@ -427,18 +419,11 @@ func (m *Manager) admitLocked(j *job) (leave func(), err error) {
 		m.mu.Unlock()
 		close(j.left)
 		if !j.declined() {
-			j.mu.Lock()
-			signalled := j.signalled
-			j.mu.Unlock()
-			m.checkpoints.DropDefault(r, signalled)
+			j.checkpoints.dropDefault(r)
 		}
 		m.wg.Done()
 	}, nil
 }
-
-// declined reports whether the job did not begin because this node does not have what it
-// needs: it is another's then.
-func (j *job) declined() bool { return closed(j.over) && j.fate.Lacks }
 
 // remember keeps an ended job for those who ask, and forgets the oldest of its kind when
 // there are too many: then the output of a detached one goes too.
@@ -576,4 +561,32 @@ func (m *Manager) running(id ids.Job, uid uint32) (*job, error) {
 		return nil, errs.E(errs.Permission, "", "", "job %d belongs to another user", id)
 	}
 	return j, nil
+}
+
+// stopping reports whether the daemon is.
+func (m *Manager) stopping() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.base == nil || m.base.Err() != nil
+}
+
+// liveJobs returns the jobs that have, or are about to have, processes on this node.
+func (m *Manager) liveJobs() (jobs []*job) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, j := range m.jobs {
+		if j.here() && j.record().State != jobstate.Waiting && !closed(j.task.Done()) {
+			jobs = append(jobs, j)
+		}
+	}
+	return jobs
+}
+
+// parent returns a job here in which a command was typed, or nil. m may be nil.
+func (m *Manager) parent(id ids.Job) *job {
+	if m == nil || id == 0 {
+		return nil
+	}
+	j, _, _ := m.find(id)
+	return j
 }

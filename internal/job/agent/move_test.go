@@ -32,8 +32,8 @@ func TestTaskMoveFails(t *testing.T) {
 			t.Error(why)
 		}
 	}
-	if q.suspend(j); !j.suspended() || j.killed() != nil {
-		t.Fatalf("suspended: %v, killed: %v", j.suspended(), j.killed())
+	if q.suspend(j); !j.suspension.active() || j.killed() != nil {
+		t.Fatalf("suspended: %v, killed: %v", j.suspension.active(), j.killed())
 	}
 	// To the destination, whose replica still shows the source, the order means Run.
 	early := queuestate.Active{Task: q.Task, Record: q.recorded()}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -22,6 +23,181 @@ import (
 const releaseLimit = 2 * time.Second
 
 var errNoAddresses = errs.E(errs.NotSupported, "", "", "this node assigns no addresses to jobs")
+
+// jobNetwork is a job's own network, and its claim on an address of the LAN.
+type jobNetwork struct {
+	j   *job
+	net atomic.Pointer[jobnet.Network]
+}
+
+// current returns nil if the job has no network of its own, or none yet.
+func (jn *jobNetwork) current() *jobnet.Network { return jn.net.Load() }
+
+// chooseNetwork checks the caller's request for an address.
+func (r *run) chooseNetwork(ctx context.Context, peer socket.Cred) error {
+	switch here := r.h.cfg.Here; {
+	case !r.ask.Net:
+		return nil
+	case r.ask.Every != 0:
+		return errs.E(errs.Invalid, "", "", "a job with --net cannot have checkpoints, because its connections cannot be rolled back").WithRemedy("--detach --restart")
+	case here == nil || here.cfg.Addresses == nil:
+		return errNoAddresses
+	}
+	ctx, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
+	defer cancel()
+	r.l.Net = &jobstate.Network{Mode: jobstate.LANNetwork, Address: r.ask.Address}
+	return r.h.cfg.Here.cfg.Addresses.Permit(ctx, peer.UID, peer.Client != 0, r.ask.Address)
+}
+
+// isolate precedes the creation of the job's task. If the driver cannot comply, create fails.
+func (jn *jobNetwork) isolate() {
+	if task, ok := jn.j.task.(driver.Networked); ok && jn.j.record().Local.Net != nil {
+		task.OwnNetwork()
+	}
+}
+
+// connect connects a job that is about to start. If it fails, it kills the task and returns a *driver.StartError.
+func (jn *jobNetwork) connect(*driver.Spec) error {
+	j := jn.j
+	if j.l.Net == nil {
+		return nil
+	}
+	err := jn.claimAddress()
+	lacks := err == nil || errs.Has(err, errs.NotFound) || j.l.Incarnation > 1 // another node may do better
+	if err == nil {
+		err = jn.create()
+	}
+	if err == nil {
+		err = jn.current().Raise()
+	}
+	if err == nil {
+		err = jn.open()
+	}
+	if err == nil {
+		return nil
+	}
+	j.task.Kill()
+	return &driver.StartError{Code: jobapi.CodeFailed, Lacks: lacks, Text: fmt.Sprintf("no network for the job on node %v: %s", j.m.cfg.Self, errs.Line(err))}
+}
+
+func (jn *jobNetwork) claimAddress() error {
+	j := jn.j
+	if !j.l.Net.OnLAN() {
+		return nil
+	} else if j.m.cfg.Addresses == nil {
+		return errNoAddresses
+	}
+	ctx, cancel := j.m.patiently(context.Background(), driver.StartTimeout)
+	defer cancel()
+	ctx, stop := j.alive(ctx)
+	defer stop()
+	c, err := j.m.cfg.Addresses.Claim(ctx, ipam.Holder{Job: j.l.Job}, j.l.Net.Address)
+	if err == nil {
+		jn.setSpec(&jobstate.Network{Mode: jobstate.LANNetwork, Address: c.Prefix.Addr().String(), Claim: c.Revision})
+	}
+	return err
+}
+
+func (jn *jobNetwork) setSpec(spec *jobstate.Network) {
+	j := jn.j
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.rec.Local.Net = spec
+}
+
+// create gives the job's new task the network of its record, if that has one.
+func (jn *jobNetwork) create() error {
+	j := jn.j
+	spec := j.record().Local.Net
+	if spec == nil {
+		return nil
+	}
+	if _, ok := j.task.(driver.Networked); !ok {
+		return errs.E(errs.NotSupported, "", "", "the driver %q does not support job networks", j.l.Driver)
+	}
+	n, err := j.m.networks.Create(j.l.Job, j.task.PID(), *spec)
+	if err == nil {
+		jn.net.Store(n)
+		jn.setSpec(n.Spec())
+	}
+	return err
+}
+
+// recover takes over the network of an earlier daemon's job. Handover.Recover opens it.
+func (jn *jobNetwork) recover() {
+	j := jn.j
+	spec := j.record().Local.Net
+	if spec == nil || j.task.PID() == 0 {
+		return
+	}
+	n, err := j.m.networks.Recover(j.l.Job, j.task.PID(), *spec)
+	if jn.net.Store(n); err != nil { // nobody could reach it
+		j.kill(j.m.killed(errs.Line(err)))
+	}
+}
+
+// open lets the job use its address. If it can restart elsewhere, that ends with its lease.
+func (jn *jobNetwork) open() (err error) {
+	n := jn.current()
+	if jn.j.restart != never {
+		err = n.Renew(max(jn.j.lease.until(), 1)) // a recovered job has no lease until the cluster state confirms it
+	}
+	return cmp.Or(err, n.Open())
+}
+
+// disconnect removes the network of a job that has ended, before anybody learns of the end. Its warning replaces any
+// other.
+func (jn *jobNetwork) disconnect(x *exitState) {
+	j := jn.j
+	n := jn.current()
+	if n != nil && x.exited && !closed(j.doomed) && !j.m.stopping() && n.Linger(j.m.late) {
+		x.warning = "the job's network was removed before its peers had received all that it had sent"
+	}
+	if n.Remove(); j.restart == never {
+		jn.releaseAddress()
+	}
+}
+
+// release closes or removes the network when the manager releases the job, however far that has come.
+func (jn *jobNetwork) release() {
+	j := jn.j
+	n := jn.current()
+	if !closed(j.task.Done()) && !closed(j.over) { // it runs on for the next daemon
+		n.Close()
+		return
+	}
+	n.Remove()
+	if j.restart == never || jn.endRecorded() {
+		jn.releaseAddress()
+	}
+}
+
+// endRecorded reports whether the cluster state agrees that a restartable LAN job will not run again.
+func (jn *jobNetwork) endRecorded() bool {
+	j := jn.j
+	r := j.record()
+	if !r.Local.Net.OnLAN() || r.State != jobstate.Exited && r.State != jobstate.Killed || !j.here() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), releaseLimit)
+	defer cancel()
+	return r.Local.Net.Claim != 0 && j.m.cfg.Registry.Commit(ctx, r) == nil
+}
+
+// releaseAddress frees the address of a job that has ended, unless it may continue on another node.
+func (jn *jobNetwork) releaseAddress() {
+	j := jn.j
+	spec := j.record().Local.Net
+	if !spec.OnLAN() || spec.Claim == 0 || !j.here() || j.unsettled.Load() || j.move.Busy() {
+		return
+	}
+	jn.setSpec(&jobstate.Network{Mode: spec.Mode, Address: spec.Address})
+	ctx, cancel := context.WithTimeout(context.Background(), releaseLimit)
+	defer cancel()
+	if err := j.m.cfg.Addresses.Release(ctx, spec.Address, spec.Claim); err != nil {
+		j.m.cfg.Log.Info("cannot release a job's address yet", "job", j.l.Job, "addr", spec.Address, "err", err)
+	}
+}
 
 // Networks returns the node's side of its jobs' networks.
 func (m *Manager) Networks() *jobnet.Host { return m.networks }
@@ -44,13 +220,22 @@ func (m *Manager) JobListening(id ids.Job) (map[uint16]bool, error) {
 	return n.Listening()
 }
 
+// JobFlows is jobnet.Network.Flows for a job on this node. A job in the node's network has none.
+func (m *Manager) JobFlows(id ids.Job) (map[[2]uint32]jobnet.Flow, error) {
+	n, err := m.networkOf(id)
+	if n == nil {
+		return nil, err
+	}
+	return n.Flows()
+}
+
 // networkOf returns nil for a job in the node's network.
 func (m *Manager) networkOf(id ids.Job) (*jobnet.Network, error) {
 	j, err := m.running(id, 0)
 	if err != nil {
 		return nil, err
 	}
-	n := j.network.Load()
+	n := j.network.current()
 	if n == nil && j.record().Local.Net != nil {
 		return nil, errs.E(errs.Unavailable, "", "", "job %d has no network yet", id)
 	}
@@ -64,22 +249,6 @@ func (m *Manager) MayHave(id ids.Job) bool {
 	return m.base == nil || m.jobs[id] != nil
 }
 
-// chooseNetwork checks the caller's request for an address.
-func (r *run) chooseNetwork(ctx context.Context, peer socket.Cred) error {
-	switch here := r.h.cfg.Here; {
-	case !r.ask.Net:
-		return nil
-	case r.ask.Every != 0:
-		return errs.E(errs.Invalid, "", "", "a job with --net cannot have checkpoints, because its connections cannot be rolled back").WithRemedy("--detach --restart")
-	case here == nil || here.cfg.Addresses == nil:
-		return errNoAddresses
-	}
-	ctx, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
-	defer cancel()
-	r.l.Net = &jobstate.Network{Mode: jobstate.LANNetwork, Address: r.ask.Address}
-	return r.h.cfg.Here.cfg.Addresses.Permit(ctx, peer.UID, peer.Client != 0, r.ask.Address)
-}
-
 // networkFits returns why this node cannot connect a job, or nil.
 func (m *Manager) networkFits(l *proto.Launch) *proto.Ending {
 	if l.Net.OnLAN() && m.cfg.Addresses != nil {
@@ -88,156 +257,4 @@ func (m *Manager) networkFits(l *proto.Launch) *proto.Ending {
 		}
 	}
 	return nil
-}
-
-// isolate precedes the creation of the job's task. If the driver cannot comply, createNetwork fails.
-func (j *job) isolate() {
-	if task, ok := j.task.(driver.Networked); ok && j.record().Local.Net != nil {
-		task.OwnNetwork()
-	}
-}
-
-// startNetwork connects a job that is about to start. If it fails, it kills the task and returns a *driver.StartError.
-func (j *job) startNetwork() error {
-	if j.l.Net == nil {
-		return nil
-	}
-	err := j.claimAddress()
-	lacks := err == nil || errs.Has(err, errs.NotFound) || j.l.Incarnation > 1 // another node may do better
-	if err == nil {
-		err = j.createNetwork()
-	}
-	if err == nil {
-		err = j.network.Load().Raise()
-	}
-	if err == nil {
-		err = j.openNetwork()
-	}
-	if err == nil {
-		return nil
-	}
-	j.task.Kill()
-	return &driver.StartError{Code: jobapi.CodeFailed, Lacks: lacks, Text: fmt.Sprintf("no network for the job on node %v: %s", j.m.cfg.Self, errs.Line(err))}
-}
-
-func (j *job) claimAddress() error {
-	if !j.l.Net.OnLAN() {
-		return nil
-	} else if j.m.cfg.Addresses == nil {
-		return errNoAddresses
-	}
-	ctx, cancel := j.m.patiently(context.Background(), driver.StartTimeout)
-	defer cancel()
-	ctx, stop := j.alive(ctx)
-	defer stop()
-	c, err := j.m.cfg.Addresses.Claim(ctx, ipam.Holder{Job: j.l.Job}, j.l.Net.Address)
-	if err == nil {
-		j.setNetwork(&jobstate.Network{Mode: jobstate.LANNetwork, Address: c.Prefix.Addr().String(), Claim: c.Revision})
-	}
-	return err
-}
-
-func (j *job) setNetwork(spec *jobstate.Network) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.rec.Local.Net = spec
-}
-
-// createNetwork gives the job's new task the network of its record, if that has one.
-func (j *job) createNetwork() error {
-	spec := j.record().Local.Net
-	if spec == nil {
-		return nil
-	}
-	if _, ok := j.task.(driver.Networked); !ok {
-		return errs.E(errs.NotSupported, "", "", "the driver %q does not support job networks", j.l.Driver)
-	}
-	n, err := j.m.networks.Create(j.l.Job, j.task.PID(), *spec)
-	if err == nil {
-		j.network.Store(n)
-		j.setNetwork(n.Spec())
-	}
-	return err
-}
-
-// recoverNetwork takes over the network of an earlier daemon's job. Handover.Recover opens it.
-func (j *job) recoverNetwork() {
-	spec := j.record().Local.Net
-	if spec == nil || j.task.PID() == 0 {
-		return
-	}
-	n, err := j.m.networks.Recover(j.l.Job, j.task.PID(), *spec)
-	if j.network.Store(n); err != nil { // nobody could reach it
-		j.kill(j.m.killed(errs.Line(err)))
-	}
-}
-
-// openNetwork lets the job use its address. If it can restart elsewhere, that ends with its lease.
-func (j *job) openNetwork() (err error) {
-	n := j.network.Load()
-	if j.restart != never {
-		err = n.Renew(max(j.leasedUntil(), 1)) // a recovered job has no lease until the cluster state confirms it
-	}
-	return cmp.Or(err, n.Open())
-}
-
-// endNetwork disconnects a job that has ended, before anybody learns of that. It returns a warning for the user, or "".
-func (j *job) endNetwork(exited bool) (warning string) {
-	n := j.network.Load()
-	if n != nil && exited && !closed(j.doomed) && !j.m.stopping() && n.Linger(j.m.late) {
-		warning = "the job's network was removed before its peers had received all that it had sent"
-	}
-	if n.Remove(); j.restart == never {
-		j.releaseAddress()
-	}
-	return warning
-}
-
-// leaveNetwork is called when the manager releases the job, however far that has come.
-func (j *job) leaveNetwork() {
-	n := j.network.Load()
-	if !closed(j.task.Done()) && !closed(j.over) { // it runs on for the next daemon
-		n.Close()
-		return
-	}
-	n.Remove()
-	if j.restart == never || j.endRecorded() {
-		j.releaseAddress()
-	}
-}
-
-// endRecorded reports whether the cluster state agrees that a restartable LAN job will not run again.
-func (j *job) endRecorded() bool {
-	r := j.record()
-	if !r.Local.Net.OnLAN() || r.State != jobstate.Exited && r.State != jobstate.Killed || !j.here() {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), releaseLimit)
-	defer cancel()
-	return r.Local.Net.Claim != 0 && j.m.cfg.Registry.Commit(ctx, r) == nil
-}
-
-// releaseAddress frees the address of a job that has ended, unless it may continue on another node.
-func (j *job) releaseAddress() {
-	spec := j.record().Local.Net
-	if !spec.OnLAN() || spec.Claim == 0 || !j.here() || j.unsettled.Load() || j.move.Busy() {
-		return
-	}
-	j.setNetwork(&jobstate.Network{Mode: spec.Mode, Address: spec.Address})
-	ctx, cancel := context.WithTimeout(context.Background(), releaseLimit)
-	defer cancel()
-	if err := j.m.cfg.Addresses.Release(ctx, spec.Address, spec.Claim); err != nil {
-		j.m.cfg.Log.Info("cannot release a job's address yet", "job", j.l.Job, "addr", spec.Address, "err", err)
-	}
-}
-
-func (v movable) Network() *jobnet.Network { return v.j.network.Load() }
-
-func (v movable) OpenNetwork() {
-	if closed(v.j.doomed) { // it may run elsewhere
-		return
-	}
-	if err := v.j.openNetwork(); err != nil {
-		v.j.m.cfg.Log.Warn("cannot yet reconnect a job", "job", v.j.l.Job, "err", err)
-	}
 }

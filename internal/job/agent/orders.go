@@ -3,7 +3,6 @@ package agent
 import (
 	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -12,9 +11,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
-	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
-	"github.com/unum-os/unum/internal/job/jobdir"
+	"github.com/unum-os/unum/internal/job/migrate"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
@@ -23,36 +21,36 @@ const (
 	orderRetry = 20 * time.Millisecond
 	// orderPause is the pause after an order has failed for another reason.
 	orderPause = 5 * time.Second
-	// thawMargin is how long its lease must still last for a job to be thawed. The shim enforces the lease from then on.
-	thawMargin = 200 * time.Millisecond
 )
 
 // errNotNow says that an order has to wait a moment.
 var errNotNow error = errs.E(errs.Stale, "", "", "the job is not ready for the order")
 
-// orders is how far a job has followed the queue.
-type orders struct {
+// queueOrders makes a queued job do what the queue wants: run, stay suspended, move or end.
+type queueOrders struct {
+	j       *job
+	refused refusedMove // guarded by j.steering
+
+	// j.mu guards what follows.
 	task    *queuestate.Task // as last seen in the cluster state; nil: never
 	done    queuestate.Want  // the last order that was carried out
-	obeying bool             // a goroutine works on the difference
+	working bool             // a goroutine works on the difference
 }
 
-// orderPending reports whether the task's order has yet to be carried out. An order that failed may have thawed a
+// lastTask returns the job's task as last seen in the cluster state, or nil. j.mu is held.
+func (o *queueOrders) lastTask() *queuestate.Task { return o.task }
+
+// recoverSuspended records, before the job is admitted, that an earlier daemon has suspended it.
+func (o *queueOrders) recoverSuspended() { o.done = queuestate.Suspend }
+
+// pending reports whether the task's order has yet to be carried out. An order that failed may have thawed a
 // suspended job. j.mu is held.
-func (j *job) orderPending() bool {
-	o := &j.orders
-	return o.task.Want != o.done || o.done == queuestate.Move || o.done == queuestate.Suspend && j.frozen == nil
+func (o *queueOrders) pending() bool {
+	return o.task.Want != o.done || o.done == queuestate.Move || o.done == queuestate.Suspend && !o.j.suspension.activeLocked()
 }
 
-// suspension is the state of a job that is frozen by the queue or for the node's owner.
-type suspension struct {
-	left time.Duration // of its time limit; 0: it has none
-	held []int         // signals that wait, each once; only appended to
-	told bool          // a job that is not queued has got a lethal signal, and may need to run to handle it
-}
-
-// ordered returns how a task ends for an order other than Run, Suspend and Move. Without a code, it runs again.
-func ordered(t *queuestate.Task) *proto.Ending {
+// endingFor returns how a task ends for an order other than Run, Suspend and Move. Without a code, it runs again.
+func endingFor(t *queuestate.Task) *proto.Ending {
 	switch t.Want {
 	case queuestate.Stop:
 		return &proto.Ending{State: jobstate.Killed, Code: jobapi.CodeSignal + int(unix.SIGTERM), Text: cmp.Or(t.Why, "the job was cancelled")}
@@ -62,23 +60,23 @@ func ordered(t *queuestate.Task) *proto.Ending {
 	return proto.Killed(cmp.Or(t.Why, "the job was preempted"))
 }
 
-// order has the job follow its task's Want in the background.
-func (j *job) order(t queuestate.Task, src *TaskSource) {
+// follow has the job follow its task's Want in the background.
+func (o *queueOrders) follow(t queuestate.Task, src *TaskSource) {
+	j := o.j
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	o := &j.orders
-	if o.task = &t; j.orderPending() && !o.obeying && j.why == nil {
-		o.obeying = true
-		go j.obey(src)
+	if o.task = &t; o.pending() && !o.working && j.why == nil {
+		o.working = true
+		go o.carryOutAll(src)
 	}
 }
 
-// nextOrder returns the task if its Want has yet to be carried out. Otherwise obey ends.
-func (j *job) nextOrder(ctx context.Context) *queuestate.Task {
+// next returns the task if its Want has yet to be carried out. Otherwise carryOutAll ends.
+func (o *queueOrders) next(ctx context.Context) *queuestate.Task {
+	j := o.j
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	o := &j.orders
-	if o.obeying = j.orderPending() && ctx.Err() == nil && !closed(j.over); !o.obeying {
+	if o.working = o.pending() && ctx.Err() == nil && !closed(j.over); !o.working {
 		return nil
 	}
 	if o.task.Want == queuestate.Move { // it may thaw the job, so whatever order follows has work to do
@@ -87,18 +85,19 @@ func (j *job) nextOrder(ctx context.Context) *queuestate.Task {
 	return o.task
 }
 
-// obey carries out orders until the job is as the queue wants it, or has ended.
-func (j *job) obey(src *TaskSource) {
-	ctx, release, serving := movable{j}.Hold()
+// carryOutAll carries out orders until the job is as the queue wants it, or has ended.
+func (o *queueOrders) carryOutAll(src *TaskSource) {
+	j := o.j
+	ctx, release, serving := j.hold()
 	if !serving { // the next daemon continues
 		return
 	}
 	defer release()
-	for t := j.nextOrder(ctx); t != nil; t = j.nextOrder(ctx) {
-		switch err := j.carryOut(ctx, t, src); {
+	for t := o.next(ctx); t != nil; t = o.next(ctx) {
+		switch err := o.carryOut(ctx, t, src); {
 		case err == nil:
 			j.mu.Lock()
-			j.orders.done = t.Want
+			o.done = t.Want
 			j.mu.Unlock()
 		case errs.Has(err, errs.Stale), ctx.Err() != nil:
 			clock.Sleep(ctx, orderRetry)
@@ -110,42 +109,44 @@ func (j *job) obey(src *TaskSource) {
 }
 
 // carryOut makes one attempt at an order. Class Stale: try again soon.
-func (j *job) carryOut(ctx context.Context, t *queuestate.Task, src *TaskSource) error {
+func (o *queueOrders) carryOut(ctx context.Context, t *queuestate.Task, src *TaskSource) error {
+	j := o.j
 	j.steering.Lock()
 	defer j.steering.Unlock()
-	switch started := (movable{j}).Started(); {
-	case t.Want == queuestate.Run && j.unwelcome(): // TendGuests thaws it later
+	switch started := j.hasStarted(); {
+	case t.Want == queuestate.Run && j.borrowing.mustYield(): // TendGuests thaws it later
 		return nil
 	case t.Want == queuestate.Run:
-		return j.resume()
+		return j.suspension.resume()
 	case j.move.Status() != "", t.Want == queuestate.Suspend && !started, t.Want == queuestate.Move && (!started || j.unsettled.Load()):
 		return errNotNow
 	case t.Want == queuestate.Move:
-		return j.transfer(ctx, t, src)
+		return o.migrate(ctx, t, src)
 	case t.Want == queuestate.Suspend:
-		return j.suspend(ctx)
+		return j.suspension.suspend(ctx)
 	case !started, t.Want == queuestate.Evict && j.record().Local.Every == 0:
-		j.kill(ordered(t))
+		j.kill(endingFor(t))
 		return nil
 	}
-	if err := j.resume(); err != nil {
+	if err := j.suspension.resume(); err != nil {
 		return err
 	}
 	if t.Want == queuestate.Evict {
-		return j.evict(ctx, t, src)
+		return o.evict(ctx, t, src)
 	}
-	go j.terminate(ordered(t))
+	go j.terminate(endingFor(t))
 	return nil
 }
 
 // evict checkpoints the job and ends this incarnation. If the checkpoint fails, only a preemptible job is killed.
-func (j *job) evict(ctx context.Context, t *queuestate.Task, src *TaskSource) error {
+func (o *queueOrders) evict(ctx context.Context, t *queuestate.Task, src *TaskSource) error {
+	j := o.j
 	end := func() {
 		j.mu.Lock()
-		wanted := j.orders.task.Want == queuestate.Evict // a checkpoint takes time
+		wanted := o.task.Want == queuestate.Evict // a checkpoint takes time
 		j.mu.Unlock()
 		if wanted {
-			j.kill(ordered(t))
+			j.kill(endingFor(t))
 			select {
 			case <-j.task.Done():
 			case <-time.After(proto.KillTimeout):
@@ -169,113 +170,60 @@ func (j *job) evict(ctx context.Context, t *queuestate.Task, src *TaskSource) er
 	return src.Refuse(ctx, queuestate.OpUnsavable, t.Job, why)
 }
 
-func (j *job) suspended() bool {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.frozen != nil
+// refusedMove is an order Move that this node has reported as failed.
+type refusedMove struct {
+	stuck int64     // Task.Stuck of the order; it changes when the cluster state applies the report
+	until time.Time // an order that still looks the same by then is a new one
 }
 
-// suspend freezes the job and stops its clock.
-func (j *job) suspend(ctx context.Context) error {
-	task, ok := j.task.(driver.Suspendable)
-	if !ok {
-		return errs.E(errs.NotSupported, "", "", "the job's driver cannot suspend it")
+// migrate makes one attempt at the order Move, and reports a failure to the queue. The order is never complete on
+// this node: either the job leaves, or the queue replaces the order.
+func (o *queueOrders) migrate(ctx context.Context, t *queuestate.Task, src *TaskSource) error {
+	j := o.j
+	if o.refused.stuck == t.Stuck && time.Now().Before(o.refused.until) {
+		return errNotNow // the replica is behind
 	}
-	end := j.move.BeginCheckpoint(ctx) // a dump that begins later finds the job suspended
-	if end == nil {
-		return ctx.Err()
+	var err error
+	if t.Move.Until != 0 { // the order only keeps room for a migration that somebody else begins
+		if j.m.cfg.Clock.Wall().UnixNano() < t.Move.Until {
+			return errNotNow
+		}
+		err = errs.E(errs.Timeout, "", "", "the requested migration has not taken place")
+	} else if b := (movable{j}).Batch(); b != nil && b.Immobile != "" {
+		err = errs.E(errs.NotSupported, "", "", "%s", b.Immobile)
+	} else if o.pinsScript() {
+		err = errs.E(errs.NotSupported, "", "", "%s", scriptStays)
+	} else if err = j.suspension.resume(); errs.Has(err, errs.Stale) {
+		return err
+	} else if err == nil {
+		// Unasked makes the checks of Hindrance, and repeats those for locks while the job is frozen.
+		_, err = j.m.moves.Move(migrate.Request{Job: t.Job, To: t.Move.To, Receipt: t.Move.Receipt, Reason: t.Why, Unasked: true})
 	}
-	defer end()
-	if j.suspended() {
-		return nil
-	}
-	if j.move.Busy() || !j.stopClock() {
+	if err == nil || closed(j.over) || ctx.Err() != nil {
 		return errNotNow
 	}
-	if err := task.Suspend(); err != nil {
-		j.startClock()
-		return err
-	}
-	j.saveChange()
-	return nil
+	why := "it cannot move to node " + t.Move.To.String() + ": " + errs.Line(err)
+	o.refused = refusedMove{t.Stuck, time.Now().Add(orderPause)}
+	j.m.wg.Add(1) // the caller holds the manager
+	go func() {   // the job's next order must not wait for a majority
+		defer j.m.wg.Done()
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), orderPause)
+		defer cancel()
+		if err := src.Refuse(ctx, queuestate.OpUnmovable, t.Job, cutReason(why)); err != nil {
+			j.m.cfg.Log.Warn("cannot tell the queue that a job has not moved", "job", t.Job, "err", err)
+		}
+	}()
+	return errNotNow
 }
 
-// resume undoes suspend, if the job is suspended.
-func (j *job) resume() error {
-	if !j.suspended() {
-		return nil
-	}
-	if j.lease != (noLease{}) && j.leasedUntil() < clock.Now().Add(thawMargin) { // its next incarnation may be running elsewhere
-		return errNotNow
-	}
-	if err := j.task.(driver.Suspendable).Continue(); err != nil {
-		return err
-	}
-	j.startClock()
-	j.saveChange()
-	return nil
-}
-
-// stopClock marks the job as suspended, unless it is being ended.
-func (j *job) stopClock() bool {
+// pinsScript reports whether the job is a Slurm or PBS script whose automatic moves nobody has allowed.
+func (o *queueOrders) pinsScript() bool {
+	j := o.j
 	j.mu.Lock()
-	defer j.mu.Unlock()
-	if j.why != nil {
-		return false
-	}
-	stopped := clock.Now()
-	if j.restart != never && j.leaseEnd != 0 { // a lapse may have frozen it earlier
-		stopped = min(stopped, j.leaseEnd)
-	}
-	if j.frozen = new(suspension); j.timeout != 0 {
-		j.frozen.left, j.timeout = max(j.timeout.Sub(stopped), 1), 0
-	}
-	j.setAlarms()
-	return true
-}
-
-// startClock undoes stopClock, and delivers the signals that have waited.
-func (j *job) startClock() {
-	j.mu.Lock()
-	s := j.frozen
-	if j.frozen = nil; s.left != 0 {
-		j.timeout = clock.Now().Add(s.left)
-	}
-	j.setAlarms()
-	j.mu.Unlock()
-	for _, sig := range s.held {
-		j.task.Signal(jobapi.Tell{Signal: sig}) // it fails only if the job has ended
-	}
-}
-
-// recoverSuspension restores what an earlier daemon knew of a suspension. That daemon may have died between
-// freezing or thawing the job and storing the fact, so the task has the last word.
-func (j *job) recoverSuspension(mt *jobdir.Meta, alive bool) {
-	if mt.Left != 0 {
-		j.timeout = clock.Now().Add(time.Duration(mt.Left))
-	}
-	if task, ok := j.task.(driver.Suspendable); ok && alive && j.guest() && task.Suspended() && j.stopClock() {
-		j.frozen.left, j.frozen.held = cmp.Or(time.Duration(mt.Left), j.frozen.left), mt.Held
-		j.orders.done = queuestate.Suspend
-	}
-}
-
-// deliver signals the job's task, or keeps the signal until a queued job resumes. Other jobs have no order Stop,
-// so the kernel keeps their signals, and TendGuests thaws them for a lethal one.
-func (j *job) deliver(t jobapi.Tell) error {
-	j.mu.Lock()
-	s := j.frozen
-	if s != nil && !j.queued {
-		s.told = s.told || slices.Contains(lethal, unix.Signal(t.Signal))
-		s = nil
-	}
-	if s != nil && !slices.Contains(s.held, t.Signal) {
-		s.held = append(s.held, t.Signal)
+	script, partition := j.l.Batch.ExpectsOneNode(), ""
+	if t := o.task; t != nil {
+		partition = t.Partition
 	}
 	j.mu.Unlock()
-	if s == nil {
-		return j.task.Signal(t)
-	}
-	j.saveChange()
-	return nil
+	return script && (j.m.cfg.ScriptsMove == nil || !j.m.cfg.ScriptsMove(partition))
 }

@@ -292,7 +292,7 @@ func TestLostCommandRestartsItsParent(t *testing.T) {
 			p := startPatient(t, q.cmd("run", "--patience", "1h", "--on", "n1", "-e", "UNUM_JOB=41", "sh", "-c", "echo up; exec sleep 1000")).up()
 			if name == "frozen" {
 				q.silent.Store(true)
-				eventually(t, "the parent's lease lapses", parent.lapsed)
+				eventually(t, "the parent's lease lapses", parent.lease.lapsed)
 			}
 			q.mgrs[1].liveJobs()[0].kill(proto.Killed("a test"))
 			p.ends(125, "up\n")

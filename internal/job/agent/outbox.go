@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 )
@@ -84,18 +85,18 @@ func (o *Outbox) List() []jobstate.Job {
 
 // Run tells the record until ctx ends, then makes one last attempt.
 func (o *Outbox) Run(ctx context.Context) error {
-	wait := outboxFirst
+	pauses, failing := backoff.New(outboxFirst, outboxMost), false
 	for {
 		err := o.flush(ctx)
 		var again <-chan time.Time
 		if err != nil && ctx.Err() == nil {
-			if wait == outboxFirst {
+			if !failing {
 				o.log.Warn("cannot report jobs to the cluster state, retrying", "err", err)
 			}
-			again = time.After(wait)
-			wait = min(2*wait, outboxMost)
+			again, failing = time.After(pauses.Next()), true
 		} else {
-			wait = outboxFirst
+			pauses.Reset()
+			failing = false
 		}
 		wake := o.wake
 		if again != nil {

@@ -104,10 +104,10 @@ func (s peerServer) serveLaunch(ctx context.Context, from ids.Node, t *proto.Con
 		return err
 	}
 	j := s.m.newJob(l, from)
-	if j.allocation = allocation; j.unwelcome() {
+	if j.session.allocation = allocation; j.borrowing.mustYield() {
 		return s.m.errReclaimed()
 	}
-	j.leaseEnd = j.lease.first(j.from)
+	j.lease.set(j.lease.first(j.from))
 	if s.m.cfg.Accept != nil && !l.Pinned {
 		if err := s.m.cfg.Accept(jobstate.Demand{UID: l.UID, Argv: l.Program.Argv, Cwd: l.Program.Cwd, Memory: l.Memory}); err != nil {
 			return err
@@ -148,7 +148,7 @@ func (s peerServer) obstacles(ctx context.Context, js []proto.JobInfo, walk bool
 		if j, _, _ := s.m.find(info.Record.ID); j != nil && info.Record.State == jobstate.Running && ctx.Err() == nil {
 			why, holds := s.m.moves.Obstacle(movable{j}, walk)
 			tied := holds.Tied
-			if tied == "" && why == "" && j.staysUnasked() {
+			if tied == "" && why == "" && j.orders.pinsScript() {
 				tied = scriptStays
 			}
 			if len(js) == 1 { // a list must stay small
@@ -219,12 +219,10 @@ func (s peerServer) handleKill(ctx context.Context, from ids.Node, req, data []b
 		return nil, nil, nil
 	}
 	if slices.Contains(lethal, syscall.Signal(r.Signal)) {
-		j.mu.Lock()
-		j.signalled = true
-		j.mu.Unlock()
+		j.checkpoints.markSignalled()
 	}
 	if r.Signal != int(syscall.SIGKILL) { // the program of an interactive job only holds the allocation
-		if j = j.worker(); j == nil {
+		if j = j.session.worker(); j == nil {
 			return nil, nil, errNoSession(r.Job)
 		}
 	}

@@ -24,11 +24,11 @@ import (
 func (j *job) choosePolicies() {
 	switch spec := &j.rec.Spec; {
 	case !spec.Detached:
-		j.supervisor, j.lease = newAttachment(j), homeLease{j: j}
+		j.supervisor, j.lease.leasePolicy = newAttachment(j), homeLease{j: j}
 	case !spec.Restart:
-		j.supervisor, j.lease = &detachment{j: j}, noLease{}
+		j.supervisor, j.lease.leasePolicy = &detachment{j: j}, noLease{}
 	default:
-		j.supervisor, j.lease, j.restart = &detachment{j: j}, sessionLease{j: j}, onLoss
+		j.supervisor, j.lease.leasePolicy, j.restart = &detachment{j: j}, sessionLease{j: j}, onLoss
 	}
 }
 
@@ -88,12 +88,12 @@ type homeLease struct {
 // home needs time to notice.
 const arrivalLease = 2 * proto.LeaseTerm
 
-func (h homeLease) first(now clock.Instant) clock.Instant { return now.Add(h.j.leaseTerm()) }
+func (h homeLease) first(now clock.Instant) clock.Instant { return now.Add(h.j.lease.term()) }
 func (h homeLease) resumed(clock.Instant) clock.Instant {
-	return clock.Now().Add(max(arrivalLease, h.j.leaseTerm()))
+	return clock.Now().Add(max(arrivalLease, h.j.lease.term()))
 }
 func (h homeLease) expired() string {
-	return fmt.Sprintf("its home node was unresponsive for %v", h.j.leaseTerm())
+	return fmt.Sprintf("its home node was unresponsive for %v", h.j.lease.term())
 }
 
 // restartPolicy says whether a job runs again. The node only reports an incarnation as lost; the cluster state

@@ -13,9 +13,9 @@ import (
 func TestArrivalLease(t *testing.T) {
 	arrive := func(spec jobstate.Spec, session func() clock.Instant) (clock.Instant, error) {
 		j := &job{m: &Manager{cfg: ManagerConfig{Session: session}}, rec: jobstate.Job{Spec: spec}}
-		j.choosePolicies()
+		j.assemble()
 		err := arrival{movable: movable{j}}.Lease()
-		return j.leaseEnd, err
+		return j.lease.end, err
 	}
 	for _, spec := range []jobstate.Spec{{}, {Detached: true}} {
 		if lease, err := arrive(spec, nil); lease != 0 || err != nil {

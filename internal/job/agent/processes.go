@@ -26,6 +26,14 @@ const (
 	argvLimit = 2 * time.Second
 )
 
+// processList shows a job's processes to its user, and signals single ones.
+type processList struct {
+	j       *job
+	reading chan struct{} // full while command lines are read
+}
+
+func newProcessList(j *job) processList { return processList{j, make(chan struct{}, 1)} }
+
 // processTask is a task whose processes its user may see. A virtual machine is not.
 type processTask interface {
 	// Processes returns PIDs of the daemon's namespace.
@@ -77,7 +85,7 @@ func (s peerServer) handleProcesses(ctx context.Context, _ ids.Node, req, _ []by
 		return nil, nil, err
 	}
 	task, ok := j.task.(processTask)
-	switch started := (movable{j}).Started(); {
+	switch started := j.hasStarted(); {
 	case !ok:
 		return nil, nil, errs.E(errs.NotSupported, "", "", "job %d is a virtual machine, whose processes only its guest system knows", r.Job)
 	case j.move.Busy(), !started && j.record().Moves > 0: // CRIU is among its processes
@@ -94,9 +102,9 @@ func (s peerServer) handleProcesses(ctx context.Context, _ ids.Node, req, _ []by
 	}
 	var list []proto.Process
 	if r.PID == 0 {
-		list, err = j.processes(ctx, v)
+		list, err = j.processes.list(ctx, v)
 	} else {
-		list, err = []proto.Process{{PID: r.PID}}, j.signalProcess(v, &r)
+		list, err = []proto.Process{{PID: r.PID}}, j.processes.signal(v, &r)
 	}
 	if r.Signal == nil { // what it has seen may have been a dump, or the next job in the sandbox
 		if _, gone := s.m.running(r.Job, r.UID); gone != nil {
@@ -108,14 +116,14 @@ func (s peerServer) handleProcesses(ctx context.Context, _ ids.Node, req, _ []by
 	return list, nil, err
 }
 
-// processes lists the job's processes by PID.
-func (j *job) processes(ctx context.Context, v pidView) ([]proto.Process, error) {
+// list returns the job's processes, sorted by PID.
+func (pl *processList) list(ctx context.Context, v pidView) ([]proto.Process, error) {
 	all := v.task.Processes()
 	if len(all) > maxProcesses {
-		return nil, errs.E(errs.TooLarge, "", "", "job %d has %d processes, but a list holds at most %d", j.l.Job, len(all), maxProcesses)
+		return nil, errs.E(errs.TooLarge, "", "", "job %d has %d processes, but a list holds at most %d", pl.j.l.Job, len(all), maxProcesses)
 	}
 	var list []proto.Process
-	argvs := j.commandLines(ctx, all)
+	argvs := pl.commandLines(ctx, all)
 	for i, pid := range all {
 		inner, stat := v.inner(pid), procinfo.StatOf(pid)
 		if inner == 0 || stat.State == 0 {
@@ -135,17 +143,17 @@ func (j *job) processes(ctx context.Context, v pidView) ([]proto.Process, error)
 
 // commandLines returns those of the first processes, or of all. Reading one blocks while its process waits for a mapped
 // file, so a separate goroutine reads them, and a job has at most one of those.
-func (j *job) commandLines(ctx context.Context, pids []int) (argvs [][]byte) {
+func (pl *processList) commandLines(ctx context.Context, pids []int) (argvs [][]byte) {
 	ctx, cancel := context.WithTimeout(ctx, argvLimit)
 	defer cancel()
 	select {
-	case j.listing <- struct{}{}:
+	case pl.reading <- struct{}{}:
 	case <-ctx.Done():
 		return nil
 	}
 	read := make(chan []byte, len(pids))
 	go func() {
-		defer func() { <-j.listing }()
+		defer func() { <-pl.reading }()
 		for _, pid := range pids {
 			read <- bytes.TrimRight(readProc(pid, "cmdline", min(proto.KeptArgv, proto.ListArgv/len(pids))), "\x00")
 		}
@@ -172,8 +180,9 @@ func readProc(pid int, name string, most int) []byte {
 	return b
 }
 
-// signalProcess finds one of the job's processes, and sends it the request's signal, if any.
-func (j *job) signalProcess(v pidView, r *proto.ProcessesReq) error {
+// signal finds one of the job's processes, and sends it the request's signal, if any.
+func (pl *processList) signal(v pidView, r *proto.ProcessesReq) error {
+	j := pl.j
 	pid := v.outer(r.PID)
 	if pid == 0 {
 		return errNoProcess(r)
@@ -191,7 +200,7 @@ func (j *job) signalProcess(v pidView, r *proto.ProcessesReq) error {
 	defer unix.Close(fd)
 	rec, status := j.record(), procinfo.StatusOf(pid)
 	owner := int(rec.Person().Here.UID)
-	switch why := j.frozenWhy(); {
+	switch why := j.suspension.frozenWhy(); {
 	case !slices.Contains(v.task.Processes(), pid) || v.inner(pid) != r.PID || closed(j.over):
 		return errNoProcess(r)
 	case r.UID != 0 && !v.nested && status.Number("Uid", 0) != owner && status.Number("Uid", 2) != owner: // the rule of kill(2)

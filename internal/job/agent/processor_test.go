@@ -51,7 +51,7 @@ func TestJobKeepsItsProcessor(t *testing.T) {
 	if !errs.Has(err, errs.NotSupported) || !strings.Contains(err.Error(), "the job is for riscv64") {
 		t.Errorf("a job of another processor: %v", err)
 	}
-	if err := (&job{m: r.mgrs[1]}).giveRoot(nil, &jobstate.Root{Node: 1, Processor: "riscv64"}, ""); !errs.Has(err, errs.NotSupported) {
+	if err := (&job{m: r.mgrs[1]}).assemble().root.setUp(nil, &jobstate.Root{Node: 1, Processor: "riscv64"}, ""); !errs.Has(err, errs.NotSupported) {
 		t.Errorf("the files of another processor: %v", err)
 	}
 }

@@ -15,6 +15,34 @@ import (
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
+// publishedFiles fails a job that has lost a file of a session volume. Only the job's own goroutine uses it.
+type publishedFiles struct {
+	j    *job
+	lost error // the result of check
+}
+
+// check waits until the files of a program that has exited are published, or one of them is lost.
+func (pf *publishedFiles) check(x *exitState) {
+	if x.exited {
+		pf.lost = pf.j.m.published(context.Background(), x.sandbox(), pf.j.from, true)
+	}
+}
+
+// failIfLost returns the end e of a job, changed to a failure if check has found that it has lost a file. The job is not
+// restarted for that, because a full volume would fail it again.
+func (pf *publishedFiles) failIfLost(_ *exitState, e *proto.Ending) *proto.Ending {
+	if pf.lost == nil || e.State != jobstate.Exited {
+		return e
+	}
+	failed := *e
+	if e.Code == 0 && e.Signal == 0 {
+		failed.Code = jobapi.CodeFailed
+	}
+	text := fmt.Sprintf("a file that the command wrote on node %v was not saved: %v", pf.j.m.cfg.Self, pf.lost)
+	failed.Text = strings.ToValidUTF8(strings.TrimPrefix(e.Text+"; "+text, "; "), "?")
+	return &failed
+}
+
 // settleTransit is how long a jobapi.Settle may have been on its way, which makes its commands seem younger.
 const settleTransit = time.Second
 
@@ -45,19 +73,4 @@ func (m *Manager) publishedByCaller(ctx context.Context, pid int, since clock.In
 		j.mu.Unlock()
 	}
 	return m.published(ctx, sandbox, since, false)
-}
-
-// unpublished returns the end e of a job, changed to a failure if err says that it has lost a file. The job is not
-// restarted for that, because a full volume would fail it again.
-func (j *job) unpublished(e *proto.Ending, err error) *proto.Ending {
-	if err == nil || e.State != jobstate.Exited {
-		return e
-	}
-	failed := *e
-	if e.Code == 0 && e.Signal == 0 {
-		failed.Code = jobapi.CodeFailed
-	}
-	text := fmt.Sprintf("a file that the command wrote on node %v was not saved: %v", j.m.cfg.Self, err)
-	failed.Text = strings.ToValidUTF8(strings.TrimPrefix(e.Text+"; "+text, "; "), "?")
-	return &failed
 }

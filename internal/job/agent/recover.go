@@ -3,7 +3,6 @@ package agent
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -15,11 +14,9 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/wasm"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobdir"
-	"github.com/unum-os/unum/internal/job/logs"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/shim"
 )
@@ -58,7 +55,7 @@ func (m *Manager) recoverAll(ctx context.Context) {
 func (m *Manager) jobFrom(mt *jobdir.Meta) *job {
 	r := &mt.Record
 	j := m.jobOf(proto.Launch{Job: r.ID, Incarnation: r.Incarnation, Detach: r.Spec.Detached, Timeout: mt.Limit, Driver: mt.Driver, Limits: r.Local.Limits, Batch: mt.Batch, Guest: mt.Guest}, *r)
-	j.from, j.timeout, j.started = clock.Instant(mt.From), clock.Instant(mt.Until), true
+	j.from, j.limit.deadline, j.started = clock.Instant(mt.From), clock.Instant(mt.Until), true
 	j.unsettled.Store(true)
 	j.author.former = mt.Handle().PID
 	return j
@@ -72,8 +69,8 @@ func (m *Manager) recover(ctx context.Context, mt jobdir.Meta) error {
 	j, alive := m.jobFrom(&mt), false
 	j.recovered = true
 	j.task, alive = m.drivers[mt.Driver].Recover(j.l.Job, j.dir, mt.Handle())
-	j.recoverSuspension(&mt, alive)
-	paused := j.paused()
+	j.suspension.recover(&mt, alive)
+	paused := j.mount.paused()
 	stranded := m.remounted() && !paused && mt.Boot == clock.BootID()
 	if stranded && (alive || m.cfg.MountState.Died) {
 		j.kill(m.killed(m.mountLost()))
@@ -84,86 +81,30 @@ func (m *Manager) recover(ctx context.Context, mt jobdir.Meta) error {
 	if err != nil {
 		return err
 	}
-	j.recoverNetwork()
+	j.network.recover()
 	go func() { // the flush may have to wait for the shared file system, and the manager must not
 		defer leave()
-		stop := func() {}
 		if alive {
 			go func() {
 				if paused {
-					j.unpause(ctx)
+					j.mount.unpause(ctx)
 				}
 				j.recoverMove(ctx)
 			}()
-			stop = j.limit()
-			j.watchAllocation()
+			runHooks(j.hooks.running)
 			done := make(chan struct{})
 			defer close(done)
 			go j.lease.renew(ctx, done)
 		}
 		exit, err := j.task.Wait(ctx, nil)
-		if stop(); err == nil {
+		if alive {
+			runHooks(j.hooks.afterWait)
+		}
+		if err == nil {
 			j.concludeRecovered(mt, exit, alive, stranded)
 		}
 	}()
 	return nil
-}
-
-// concludeRecovered makes the record of a recovered job final. A stranded job may have run without the mount.
-func (j *job) concludeRecovered(mt jobdir.Meta, exit driver.Exit, seenAlive, stranded bool) {
-	m := j.m
-	e := proto.Killed(fmt.Sprintf("the job was killed on node %v", m.cfg.Self))
-	if mt.Boot != clock.BootID() { // even if it exited, its writes may have been lost with the power
-		e = &proto.Ending{State: jobstate.Lost, Text: fmt.Sprintf("node %v went down while the job ran", m.cfg.Self)}
-	} else if s := exit.Status; s != nil {
-		e = &proto.Ending{State: jobstate.Exited, Code: s.Code, Signal: s.Signal, Peak: s.Peak}
-	}
-	if e.State != jobstate.Exited && !seenAlive {
-		logs.DropZeros(j.dir)
-	}
-	if !j.moved() {
-		j.endSteps(exit)
-		if left := cmp.Or(j.endNetwork(e.State == jobstate.Exited), j.leaveScratch()); e.State == jobstate.Exited {
-			e.Text = left
-		}
-	}
-	if exit.Starved {
-		j.blameMemory(e)
-	}
-	j.reap() // before the flush, so that the file system knows that it is the job's last
-	var unflushed error
-	if exit.OverLimit && e.State != jobstate.Exited {
-		m.flush(context.Background(), m.cfg.Secure, j.from) // it has failed in any case
-	} else if e.State == jobstate.Exited {
-		if unflushed = j.flush(context.Background()); unflushed == nil && stranded {
-			unflushed = errors.New(m.mountLost())
-		}
-		e = cmp.Or(j.closeLog(e.Code), e)
-		e = j.unpublished(e, m.published(context.Background(), mt.Shim, j.from, true))
-	}
-	j.saving.Lock()
-	defer j.saving.Unlock()
-	j.mu.Lock()
-	if closed(j.over) { // it has moved
-		j.mu.Unlock()
-		os.RemoveAll(j.dir)
-		return
-	}
-	switch j.rec.Peak = exit.Peak; {
-	case mt.Expired:
-		e = j.overTime()
-	case exit.OverLimit && !j.overruled:
-		e = j.overMemory(exit)
-	case j.why != nil && (j.overruled || e.State == jobstate.Killed):
-		e = j.why
-	}
-	if unflushed != nil {
-		e = j.restart.unflushed(e, m.cfg.Self, unflushed)
-	}
-	j.finish(e)
-	mt.Record = j.rec
-	j.mu.Unlock()
-	jobdir.Write(j.dir, mt)
 }
 
 // reattach takes over an attached job of an earlier daemon from its shim, which has kept the streams. The
@@ -190,10 +131,10 @@ func (m *Manager) reattach(ctx context.Context, c *socket.Conn, req []byte) erro
 	if mt.Driver == jobapi.WasmDriver {
 		j.task = wasm.Wrap(task)
 	}
-	j.recoverSuspension(&mt, true)
+	j.suspension.recover(&mt, true)
 	j.supervisor.connect(set)
 	j.rec.Differs = cmp.Or(j.rec.Differs, j.differs(b.Size))
-	j.leaseEnd = j.lease.first(clock.Now()) // the shim enforces the real one
+	j.lease.set(j.lease.first(clock.Now())) // the shim enforces the real one
 	base, leave, err := m.enter(j)
 	if err != nil {
 		abandon()
@@ -201,7 +142,7 @@ func (m *Manager) reattach(ctx context.Context, c *socket.Conn, req []byte) erro
 		return err
 	}
 	m.strays.adopted(c.Peer.PID)
-	j.recoverNetwork()
+	j.network.recover()
 	if m.remounted() {
 		j.kill(m.killed(m.mountLost()))
 	} else if mt.Record.Local.InTransaction {
@@ -260,4 +201,10 @@ func (m *Manager) orphans(ctx context.Context, began int64) {
 			return
 		}
 	}
+}
+
+// recoverMove settles a migration that the previous daemon may have left unfinished.
+func (j *job) recoverMove(ctx context.Context) {
+	j.move.Recover(ctx)
+	j.unsettled.Store(false)
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/driver"
-	"github.com/unum-os/unum/internal/job/proto"
 )
 
 // No job runs without the shared file system: it would get errors that few scripts check, or
@@ -29,43 +28,28 @@ type MountState struct {
 // mountPoll is how often a waiting job looks whether the file system is mounted.
 const mountPoll = 50 * time.Millisecond
 
-// liveJobs returns the jobs that have, or are about to have, processes on this node.
-func (m *Manager) liveJobs() (jobs []*job) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, j := range m.jobs {
-		if j.here() && j.record().State != jobstate.Waiting && !closed(j.task.Done()) {
-			jobs = append(jobs, j)
-		}
-	}
-	return jobs
-}
-
-func (j *job) killAndWait(why string) {
-	j.kill(j.m.killed(why))
-	select {
-	case <-j.left:
-	case <-time.After(proto.KillTimeout):
-	}
-}
+// sharedMount keeps a job from running while the shared file system is not mounted.
+type sharedMount struct{ j *job }
 
 // leaveMount pauses or kills the detached jobs, because the mount is about to end.
 func (m *Manager) leaveMount() {
 	var wg sync.WaitGroup
 	for _, j := range m.liveJobs() {
 		if j.record().Spec.Detached {
-			wg.Go(j.leaveMount)
+			wg.Go(j.mount.pauseOrKill)
 		}
 	}
 	wg.Wait()
 }
 
-func (j *job) leaveMount() {
+// pauseOrKill prepares a detached job for the end of the mount.
+func (sm *sharedMount) pauseOrKill() {
+	j := sm.j
 	cfg := &j.m.cfg
-	if cfg.MountState == nil || j.paused() {
+	if cfg.MountState == nil || sm.paused() {
 		return
 	}
-	if err := j.pause(); err != nil {
+	if err := sm.pause(); err != nil {
 		j.killAndWait(fmt.Sprintf("the daemon was stopped, which unmounts %s, and %v", cfg.Mount, err))
 	} else {
 		cfg.Log.Info("job paused until the next daemon has mounted the file system", "job", j.l.Job)
@@ -78,8 +62,9 @@ func (m *Manager) mounted() bool {
 	return s == nil || s.Inherited || s.Up()
 }
 
-// awaitMount delays a job that arrives just after the daemon's start.
-func (j *job) awaitMount() error {
+// await delays a job that arrives just after the daemon's start.
+func (sm *sharedMount) await(*driver.Spec) error {
+	j := sm.j
 	for began := time.Now(); !j.m.mounted(); time.Sleep(mountPoll) {
 		if closed(j.doomed) || j.m.stopping() || time.Since(began) > max(driver.StartTimeout, j.patience()) {
 			return j.m.errUnmounted()
@@ -100,13 +85,14 @@ func (m *Manager) mountLost() string {
 	return fmt.Sprintf("it lost %s when the node's daemon ended", m.cfg.Mount)
 }
 
-func (j *job) paused() bool {
-	task, ok := j.task.(driver.Pausable)
+func (sm *sharedMount) paused() bool {
+	task, ok := sm.j.task.(driver.Pausable)
 	return ok && task.Paused()
 }
 
 // pause makes a detached job wait for the next mount. The error says why it cannot; it may be left frozen then.
-func (j *job) pause() error {
+func (sm *sharedMount) pause() error {
+	j := sm.j
 	task, pausable := j.task.(driver.Pausable)
 	switch rec := j.record(); {
 	case !pausable:
@@ -126,8 +112,9 @@ func (j *job) pause() error {
 }
 
 // unpause resumes a paused job once the new mount exists and the job may run.
-func (j *job) unpause(ctx context.Context) {
-	for !j.m.cfg.MountState.Up() || j.lapsed() {
+func (sm *sharedMount) unpause(ctx context.Context) {
+	j := sm.j
+	for !j.m.cfg.MountState.Up() || j.lease.lapsed() {
 		select {
 		case <-time.After(mountPoll):
 		case <-j.task.Done():

@@ -120,7 +120,7 @@ func (m *Manager) startWaiting(j *job, r *jobstate.Job) error {
 	go func() {
 		defer leave()
 		for _, n := range r.Before {
-			if !j.poll(base, func(ctx context.Context) bool { return m.Fenced(ctx, n, j.l.Job, j.l.Incarnation-1) }) {
+			if !j.awaitCondition(base, func(ctx context.Context) bool { return m.Fenced(ctx, n, j.l.Job, j.l.Incarnation-1) }) {
 				return
 			}
 		}
@@ -131,7 +131,7 @@ func (m *Manager) startWaiting(j *job, r *jobstate.Job) error {
 			j.kill(&proto.Ending{State: jobstate.Killed, Text: fmt.Sprintf("node %v had no session with the shared file system for %v", m.cfg.Self, sessionLimit)})
 		})
 		defer late.Stop()
-		if !j.poll(base, func(context.Context) bool { return m.cfg.Session() > clock.Now() && m.mounted() }) {
+		if !j.awaitCondition(base, func(context.Context) bool { return m.cfg.Session() > clock.Now() && m.mounted() }) {
 			return
 		}
 		late.Stop()
@@ -140,12 +140,12 @@ func (m *Manager) startWaiting(j *job, r *jobstate.Job) error {
 	return nil
 }
 
-// poll waits, before the job starts, until a condition holds. It returns false if the job is killed first, or if
+// awaitCondition waits, before the job starts, until a condition holds. It returns false if the job is killed first, or if
 // the daemon ends; the next daemon finds the job waiting.
-func (j *job) poll(ctx context.Context, so func(context.Context) bool) bool {
+func (j *job) awaitCondition(ctx context.Context, holds func(context.Context) bool) bool {
 	for {
 		c, cancel := context.WithTimeout(ctx, proto.OverTimeout)
-		is := so(c)
+		is := holds(c)
 		cancel()
 		switch why := j.killed(); {
 		case why != nil:
@@ -186,7 +186,7 @@ func (s peerServer) handleOver(ctx context.Context, from ids.Node, req, data []b
 		case <-ctx.Done():
 			return nil, nil, ctx.Err()
 		}
-		j.network.Load().Remove()
+		j.network.current().Remove()
 		if !j.move.AwaitCheckpoint(ctx) {
 			return nil, nil, ctx.Err()
 		}
@@ -195,50 +195,4 @@ func (s peerServer) handleOver(ctx context.Context, from ids.Node, req, data []b
 		return nil, nil, nil
 	}
 	return nil, nil, s.m.cfg.Secure(ctx, clock.Now()) // what was lost before is not asked for
-}
-
-// reportRunning records in the cluster state that this incarnation runs here. That precedes the start, so that the
-// next incarnation knows which node to fence.
-func (j *job) reportRunning(ctx context.Context) error {
-	j.reporting.Lock()
-	defer j.reporting.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
-	defer cancel()
-	r := j.record()
-	if closed(j.over) {
-		return errs.E(errs.NotFound, "", "", "job %d has ended or moved", r.ID)
-	}
-	// Only the first report creates the record. A job that was frozen for long may have ended elsewhere and been pruned.
-	first := r.Incarnation == 1 && r.State != jobstate.Running && !j.recovered && !j.queued && r.Local.Replica == nil
-	r.State, r.Offer = jobstate.Running, j.offered
-	if r.Spec.Restart && first {
-		r.Spec.Again = wire.MustMarshal(j.l)
-	}
-	if err := j.m.cfg.Registry.Commit(ctx, r); errs.Has(err, errs.Invalid) && !first {
-		return errs.E(errs.Stale, "", "", "job %d has ended and is forgotten", r.ID)
-	} else if err != nil {
-		return err
-	}
-	j.mu.Lock()
-	if !closed(j.over) {
-		j.rec.State = jobstate.Running
-	}
-	j.mu.Unlock()
-	return nil
-}
-
-// unbegun makes the record of an incarnation final that was not started, however far
-// it came.
-func (j *job) unbegun(e *proto.Ending) {
-	if j.queued && e.Lacks {
-		e = declinedTask(e.Text)
-	}
-	select {
-	case <-j.over:
-		j.m.cfg.Registry.Put(j.record())
-	default:
-		j.mu.Lock()
-		defer j.mu.Unlock()
-		j.finish(e)
-	}
 }

@@ -303,7 +303,7 @@ func TestReportKeepsOffer(t *testing.T) {
 	id := r.detach("--restart", "sleep", "1000")
 	j, _, _ := r.mgrs[2].find(id)
 	for _, o := range []jobstate.Offer{{To: 1, Move: 7}, {Move: 7}} {
-		if err := errors.Join((movable{j}).Offer(t.Context(), o), j.reportRunning(t.Context())); err != nil {
+		if err := errors.Join((movable{j}).Offer(t.Context(), o), j.reporter.reportRunning(t.Context())); err != nil {
 			t.Fatal(err)
 		}
 		told, _ := j.m.cfg.Registry.Get(t.Context(), id)

@@ -15,7 +15,7 @@ func TestUpdatedTimeLimit(t *testing.T) {
 	limited := func() bool {
 		j.mu.Lock()
 		defer j.mu.Unlock()
-		return j.timeout != 0
+		return j.limit.deadline != 0
 	}
 	if q.Limit = queuestate.Unlimited; !limited() {
 		t.Fatal("the job has no limit to begin with")

@@ -11,8 +11,12 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
-// addSecrets gives a job its secrets. It also forbids core files, which could take them into a volume.
-func (j *job) addSecrets(spec *driver.Spec) (err error) {
+// secretAccess gives a job the secrets that it names.
+type secretAccess struct{ j *job }
+
+// add puts the values of the job's secrets into spec. It also forbids core files, which could take them into a volume.
+func (sa *secretAccess) add(spec *driver.Spec) (err error) {
+	j := sa.j
 	if len(j.l.Secrets) == 0 {
 		return nil
 	}

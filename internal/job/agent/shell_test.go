@@ -199,7 +199,7 @@ func TestWantOfMemoryIsTold(t *testing.T) {
 		limit = filepath.Join("/sys/fs/cgroup", r.cgroup, "n2/memory.max")
 	}
 	if swaps, _ := os.ReadFile("/proc/swaps"); os.WriteFile(limit, fmt.Append(nil, 100<<20), 0) != nil || strings.Count(string(swaps), "\n") > 1 {
-		t.Skip("needs a memory controller, and no swap")
+		testenv.Missing(t, "needs a memory controller, and no swap")
 	}
 	for _, k := range [][2]string{{"exec tail /dev/zero", "Killed on node n2: out of memory, using "},
 		{"tail /dev/zero; true", "a process of the job was killed on node n2: out of memory"}, {"kill -KILL $$", "Killed (SIGKILL) on node"}} {

@@ -25,7 +25,7 @@ func (m *Manager) StopJobs(why string) {
 	var wg sync.WaitGroup
 	for _, j := range m.unfinished(false) {
 		if r := j.record(); r.Spec.Detached && r.State != jobstate.Waiting {
-			wg.Go(j.leaveMount)
+			wg.Go(j.mount.pauseOrKill)
 		} else {
 			wg.Go(func() { j.killAndWait(why) })
 		}
@@ -63,8 +63,6 @@ func (m *Manager) unfinished(replicas bool) (jobs []*job) {
 	}
 	return jobs
 }
-
-func (j *job) isReplica() bool { return j.record().Local.Replica != nil }
 
 // KillJobs kills every job of this node except the replicas, and returns when their ends are recorded.
 func (m *Manager) KillJobs(why string) {

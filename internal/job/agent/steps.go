@@ -33,8 +33,9 @@ const (
 	maxRunningSteps = 4096
 )
 
-// stepTable is what this daemon knows of a job's steps besides the record.
+// stepTable runs the steps and parts of a job. It holds what this daemon knows of them besides the record.
 type stepTable struct {
+	j       *job
 	changes atomic.Uint64 // counts starts and ends
 
 	mu       sync.Mutex // guards what follows, and is held while the record's steps change
@@ -68,11 +69,11 @@ func (h *Home) serveStep(_ context.Context, c *socket.Conn, req []byte) error {
 	case !j.move.Idle(): // the record that goes with its processes may have been taken already
 		return errs.E(errs.Stale, "", "", "job %d is being moved or checkpointed", j.l.Job)
 	case r.Signal != 0:
-		return j.signalRanks(r.Step.Number, r.Signal)
+		return j.steps.signalRanks(r.Step.Number, r.Signal)
 	case r.Step.State < jobstate.StepRunning || r.Step.State > jobstate.StepOutOfMemory:
 		return errs.E(errs.Invalid, "", "", "unknown state %d of a step", r.Step.State)
 	case r.Step.State != jobstate.StepRunning:
-		j.stepEnded(&r.Step)
+		j.steps.reportEnd(&r.Step)
 		return nil
 	}
 	s := jobstate.Step{Number: r.Step.Number, Name: jobstate.CutStepName(r.Step.Name), State: jobstate.StepRunning, Tasks: r.Step.Tasks, CPUs: r.Step.CPUs,
@@ -85,7 +86,7 @@ func (h *Home) serveStep(_ context.Context, c *socket.Conn, req []byte) error {
 	if s.NodeCount == 1 && len(r.Hosts) == 0 { // the variables of a job that has migrated name its former node
 		s.Nodes = append(s.Nodes, h.cfg.Self)
 	}
-	return j.stepBegan(s, c.Peer.PID)
+	return j.steps.begin(s, c.Peer.PID)
 }
 
 // enclosing returns the job that a process belongs to, or nil. m may be nil.
@@ -113,7 +114,7 @@ func (m *Manager) stepOwner(pid int) (*job, error) {
 	if j == nil || j.queued {
 		return j, err
 	}
-	if a := m.parent(j.record().Local.Allocation); a != nil && a.worker() == j {
+	if a := m.parent(j.record().Local.Allocation); a != nil && a.session.worker() == j {
 		return a, nil
 	}
 	return nil, nil
@@ -128,13 +129,14 @@ func ancestors(pid int) map[int]bool {
 	return all
 }
 
-// runningSteps returns the record's steps that run.
-func (j *job) runningSteps() []jobstate.Step {
-	return slices.DeleteFunc(slices.Clone(j.record().Steps), func(s jobstate.Step) bool { return s.State != jobstate.StepRunning })
+// running returns the record's steps that run.
+func (t *stepTable) running() []jobstate.Step {
+	return slices.DeleteFunc(slices.Clone(t.j.record().Steps), func(s jobstate.Step) bool { return s.State != jobstate.StepRunning })
 }
 
-// changeSteps calls f for each step that runs, unless the record is final.
-func (j *job) changeSteps(f func(*jobstate.Step)) {
+// updateRunning calls f for each step that runs, unless the record is final. t.mu is held.
+func (t *stepTable) updateRunning(f func(*jobstate.Step)) {
+	j := t.j
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if closed(j.over) {
@@ -146,20 +148,21 @@ func (j *job) changeSteps(f func(*jobstate.Step)) {
 			f(&steps[i])
 		}
 	}
-	j.rec.Steps = jobstate.TrimSteps(steps, jobstate.MaxSteps+len(j.steps.live), false)
+	j.rec.Steps = jobstate.TrimSteps(steps, jobstate.MaxSteps+len(t.live), false)
 }
 
-// stepsChanged stores a start or an end, and has the lease's renewal report it.
-func (j *job) stepsChanged() {
-	j.steps.changes.Add(1)
-	j.saveChange()
+// changed stores a start or an end, and has the lease's renewal report it.
+func (t *stepTable) changed() {
+	t.changes.Add(1)
+	t.j.meta.saveChange()
 }
 
-func (j *job) stepBegan(s jobstate.Step, srun int) error {
-	t := &j.steps
+// begin records a step that the process srun has started.
+func (t *stepTable) begin(s jobstate.Step, srun int) error {
+	j := t.j
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	task := j.adoptSteps()
+	task := t.adopt()
 	switch live := t.live[s.Number]; {
 	case task == nil:
 		return errs.E(errs.NotSupported, "", "", "job %d cannot have steps", j.l.Job)
@@ -172,17 +175,18 @@ func (j *job) stepBegan(s jobstate.Step, srun int) error {
 	case len(t.live) >= maxRunningSteps:
 		return errs.E(errs.TooLarge, "", "", "job %d runs %d steps at once, which is the limit", j.l.Job, maxRunningSteps)
 	}
-	j.enclose(task, &s, srun)
+	t.enclose(task, &s, srun)
 	j.mu.Lock()
 	j.rec.Steps = append(slices.Clip(j.rec.Steps), s)
 	j.mu.Unlock()
-	j.stepsChanged()
-	j.watchStepsLocked()
+	t.changed()
+	t.watchLocked()
 	return nil
 }
 
-// enclose makes a step live. j.steps.mu is held.
-func (j *job) enclose(task driver.Batch, s *jobstate.Step, srun int) {
+// enclose makes a step live. t.mu is held.
+func (t *stepTable) enclose(task driver.Batch, s *jobstate.Step, srun int) {
+	j := t.j
 	number := s.Number
 	live := &liveStep{relays: s.Relays, srun: srun, born: procinfo.StatOf(srun).Born}
 	if group, err := task.Enclose(number, srun); err == nil {
@@ -193,16 +197,16 @@ func (j *job) enclose(task driver.Batch, s *jobstate.Step, srun int) {
 	if j.killed() == nil { // else its processes have had TERM
 		task.Terminate(queuedGrace) // without that, a step that outlives the script is killed at once
 	}
-	if j.steps.live == nil {
-		j.steps.live = map[uint32]*liveStep{}
+	if t.live == nil {
+		t.live = map[uint32]*liveStep{}
 	}
-	j.steps.live[number] = live
+	t.live[number] = live
 }
 
-// adoptSteps makes the steps live that began under another daemon. It returns the task that has them, or nil.
-// j.steps.mu is held.
-func (j *job) adoptSteps() driver.Batch {
-	w := j.worker()
+// adopt makes the steps live that began under another daemon. It returns the task that has them, or nil.
+// t.mu is held.
+func (t *stepTable) adopt() driver.Batch {
+	w := t.j.session.worker()
 	if w == nil {
 		return nil
 	}
@@ -211,8 +215,8 @@ func (j *job) adoptSteps() driver.Batch {
 		return nil
 	}
 	var outer map[int]int
-	for _, s := range j.runningSteps() { // a step within a step comes later, and so keeps its processes
-		if j.steps.live[s.Number] != nil {
+	for _, s := range t.running() { // a step within a step comes later, and so keeps its processes
+		if t.live[s.Number] != nil {
 			continue
 		}
 		if outer == nil {
@@ -221,28 +225,27 @@ func (j *job) adoptSteps() driver.Batch {
 				outer[procinfo.StatusOf(pid).Inner()] = pid
 			}
 		}
-		j.enclose(task, &s, outer[s.PID])
+		t.enclose(task, &s, outer[s.PID])
 	}
 	return task
 }
 
-// stepEnded records the end that an srun reports, and kills what its tasks have left behind.
-func (j *job) stepEnded(end *jobstate.Step) {
-	t := &j.steps
+// reportEnd records the end that an srun reports, and kills what its tasks have left behind.
+func (t *stepTable) reportEnd(end *jobstate.Step) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	j.adoptSteps()
+	t.adopt()
 	if live := t.live[end.Number]; live != nil && !live.ended {
-		j.endStep(live, end)
+		t.end(live, end)
 	}
 }
 
-// endStep ends a live step. j.steps.mu is held.
-func (j *job) endStep(live *liveStep, end *jobstate.Step) {
+// end ends a live step. t.mu is held.
+func (t *stepTable) end(live *liveStep, end *jobstate.Step) {
 	live.ended = true
-	cpu, now := live.moreCPU(), j.m.cfg.Clock.Wall().UnixNano()
+	cpu, now := live.moreCPU(), t.j.m.cfg.Clock.Wall().UnixNano()
 	starved := live.group != nil && end.State != jobstate.StepCompleted && live.group.OverLimit()
-	j.changeSteps(func(s *jobstate.Step) {
+	t.updateRunning(func(s *jobstate.Step) {
 		if s.Number != end.Number {
 			return
 		}
@@ -252,17 +255,17 @@ func (j *job) endStep(live *liveStep, end *jobstate.Step) {
 		s.Code, s.Signal = end.Code, end.Signal
 		closeStep(s, end.State, now)
 	})
-	j.stepsChanged()
-	j.sweepStep(live)
+	t.changed()
+	t.killLeftovers(live)
 }
 
 func closeStep(s *jobstate.Step, state jobstate.StepState, now int64) {
 	s.State, s.End, s.PID, s.Fate = cmp.Or(s.Fate, state), max(now, s.Start), 0, 0
 }
 
-// sweepStep kills the processes that are left of an ended step, unless they are in the job's grace period.
-func (j *job) sweepStep(live *liveStep) {
-	if live.group == nil || j.killed() != nil {
+// killLeftovers kills the processes that are left of an ended step, unless they are in the job's grace period.
+func (t *stepTable) killLeftovers(live *liveStep) {
+	if live.group == nil || t.j.killed() != nil {
 		return
 	}
 	for _, pid := range live.group.Processes() {
@@ -297,37 +300,36 @@ func (t *stepTable) tasks(l *liveStep) []int {
 	})
 }
 
-// watchSteps watches the steps that a job has brought from another daemon.
-func (j *job) watchSteps() {
-	if len(j.runningSteps()) > 0 {
-		j.steps.mu.Lock()
-		defer j.steps.mu.Unlock()
-		j.watchStepsLocked()
+// watch watches the steps that a job has brought from another daemon.
+func (t *stepTable) watch() {
+	if len(t.running()) > 0 {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.watchLocked()
 	}
 }
 
-func (j *job) watchStepsLocked() {
-	if j.steps.watching {
+func (t *stepTable) watchLocked() {
+	if t.watching {
 		return
 	}
-	j.steps.watching = true
+	t.watching = true
 	go func() {
-		for more := true; more; more = j.tendSteps() {
+		for more := true; more; more = t.poll() {
 			select {
 			case <-time.After(stepLook):
-			case <-j.left:
+			case <-t.j.left:
 				return
 			}
 		}
 	}()
 }
 
-// tendSteps measures the running steps, and ends those without an srun. It reports whether any are left.
-func (j *job) tendSteps() bool {
-	t := &j.steps
+// poll measures the running steps, and ends those without an srun. It reports whether any are left.
+func (t *stepTable) poll() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if j.move.Busy() || closed(j.over) || j.adoptSteps() == nil {
+	if t.j.move.Busy() || closed(t.j.over) || t.adopt() == nil {
 		return true
 	}
 	use := map[uint32]jobstate.Step{}
@@ -336,9 +338,9 @@ func (j *job) tendSteps() bool {
 		case live.ended && (live.group == nil || live.group.Remove()):
 			delete(t.live, number)
 		case live.ended:
-			j.sweepStep(live)
+			t.killLeftovers(live)
 		case live.orphaned():
-			j.endStep(live, &jobstate.Step{Number: number, State: jobstate.StepCancelled, Signal: int32(unix.SIGKILL)})
+			t.end(live, &jobstate.Step{Number: number, State: jobstate.StepCancelled, Signal: int32(unix.SIGKILL)})
 		default:
 			u := jobstate.Step{CPU: int64(live.moreCPU())}
 			for _, pid := range t.tasks(live) {
@@ -347,23 +349,25 @@ func (j *job) tendSteps() bool {
 			use[number] = u
 		}
 	}
-	j.changeSteps(func(s *jobstate.Step) { s.CPU, s.Peak = s.CPU+use[s.Number].CPU, max(s.Peak, use[s.Number].Peak) })
+	t.updateRunning(func(s *jobstate.Step) { s.CPU, s.Peak = s.CPU+use[s.Number].CPU, max(s.Peak, use[s.Number].Peak) })
 	t.watching = len(t.live) > 0
 	return t.watching
 }
 
-// endSteps ends what has outlived the job's program, and waits for that.
-func (j *job) endSteps(exit driver.Exit) {
-	j.endSession()
-	j.endParts()
-	starved := exit.OverLimit && !j.outlivesKills()
-	j.steps.mu.Lock()
-	defer j.steps.mu.Unlock()
+// cancelRunning records the steps that have outlived the job's program as cancelled.
+func (t *stepTable) cancelRunning(x *exitState) {
+	j := t.j
+	starved := x.OverLimit && !j.memory.outlivesKills()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	now := j.m.cfg.Clock.Wall().UnixNano()
-	j.changeSteps(func(s *jobstate.Step) {
+	t.updateRunning(func(s *jobstate.Step) {
 		if s.Signal = int32(unix.SIGKILL); starved {
 			s.Fate = jobstate.StepOutOfMemory
 		}
 		closeStep(s, jobstate.StepCancelled, now)
 	})
 }
+
+// version increases with each start or end of a step.
+func (t *stepTable) version() uint64 { return t.changes.Load() }

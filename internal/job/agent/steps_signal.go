@@ -44,21 +44,21 @@ func (s peerServer) handleSignal(_ context.Context, _ ids.Node, req, _ []byte) (
 		return nil, nil, err
 	case r.Signal < 0 || r.Signal > maxSignals || r.Target < proto.ToSteps || r.Target > proto.ToRanks:
 		return nil, nil, errs.E(errs.Invalid, "", "", "invalid signal %d or target %d", r.Signal, r.Target)
-	case j.move.Busy(), !movable{j}.Started():
+	case j.move.Busy(), !j.hasStarted():
 		return nil, nil, errs.E(errs.Stale, "", "", "job %d is starting, moving or being checkpointed", r.Job)
-	case j.queued && j.suspended():
+	case j.queued && j.suspension.active():
 		return nil, nil, errs.E(errs.Busy, "", "", "job %d is suspended", r.Job)
 	}
-	return nil, nil, j.signalSome(r)
+	return nil, nil, j.steps.signal(r)
 }
 
-// signalSome sends a signal to each selected process once. The job is not being dumped.
-func (j *job) signalSome(r proto.SignalReq) error {
-	j.steps.mu.Lock()
-	pids, parts, err := j.selected(&r)
-	j.steps.mu.Unlock()
+// signal sends a signal to each selected process once. The job is not being dumped.
+func (t *stepTable) signal(r proto.SignalReq) error {
+	t.mu.Lock()
+	pids, parts, err := t.selectTargets(&r)
+	t.mu.Unlock()
 	if err == errNoProcesses {
-		return j.signal(r.Signal)
+		return t.j.signal(r.Signal)
 	}
 	for _, pid := range pids {
 		unix.Kill(pid, unix.Signal(r.Signal)) // it may have just ended
@@ -66,7 +66,7 @@ func (j *job) signalSome(r proto.SignalReq) error {
 	faults := make([]error, len(parts))
 	var wg sync.WaitGroup
 	for i, p := range parts {
-		wg.Go(func() { faults[i] = p.signal(j.m.cfg.RPC, r) })
+		wg.Go(func() { faults[i] = p.signal(t.j.m.cfg.RPC, r) })
 	}
 	wg.Wait()
 	return errors.Join(err, errors.Join(faults...))
@@ -79,11 +79,11 @@ func errNoSession(id ids.Job) error {
 	return errs.E(errs.Stale, "", "", "the command of job %d has not reattached yet", id)
 }
 
-// selected returns the processes and the parts that a signal is for, and notes what it means for them. j.steps.mu is held.
-func (j *job) selected(r *proto.SignalReq) (pids []int, parts []*part, err error) {
-	t := &j.steps
-	task := j.adoptSteps()
-	if j.worker() == nil && r.Grace == 0 && r.Signal != int(unix.SIGKILL) {
+// selectTargets returns the processes and the parts that a signal is for, and marks the steps that it cancels. t.mu is held.
+func (t *stepTable) selectTargets(r *proto.SignalReq) (pids []int, parts []*part, err error) {
+	j := t.j
+	task := t.adopt()
+	if j.session.worker() == nil && r.Grace == 0 && r.Signal != int(unix.SIGKILL) {
 		return nil, nil, errNoSession(j.l.Job)
 	} else if task == nil {
 		return nil, nil, errNoProcesses
@@ -125,7 +125,7 @@ func (j *job) selected(r *proto.SignalReq) (pids []int, parts []*part, err error
 		pids, parts = append(pids, tasks...), append(parts, remote...)
 	}
 	if r.Grace > 0 || r.Signal == int(unix.SIGKILL) {
-		j.changeSteps(func(s *jobstate.Step) {
+		t.updateRunning(func(s *jobstate.Step) {
 			if chosen(s.Number) && s.Fate == 0 {
 				s.Fate = jobstate.StepCancelled
 			}
@@ -152,17 +152,16 @@ func ranks(pids []int) (tasks []int) {
 }
 
 // signalRanks forwards a signal that the srun of a step with mpirun has received. Class NotFound: it has no tasks yet.
-func (j *job) signalRanks(number uint32, sig int) error {
-	t := &j.steps
+func (t *stepTable) signalRanks(number uint32, sig int) error {
 	t.mu.Lock()
-	j.adoptSteps()
+	t.adopt()
 	live := t.live[number]
 	begun := live != nil && (len(ranks(t.tasks(live))) > 0 || slices.ContainsFunc(t.parts, func(p *part) bool { return p.srun == live.srun }))
 	t.mu.Unlock()
 	if !begun {
 		return errs.E(errs.NotFound, "", "", "step %d has no tasks", number)
 	}
-	if err := j.signalSome(proto.SignalReq{Signal: sig, Target: proto.ToStep, Step: number}); err != nil { // srun must not repeat the request
+	if err := t.signal(proto.SignalReq{Signal: sig, Target: proto.ToStep, Step: number}); err != nil { // srun must not repeat the request
 		return errs.E(errs.IO, "", "", "%s", errs.Line(err))
 	}
 	return nil
@@ -186,9 +185,10 @@ func (t *stepTable) withoutSteps(pids []int, keep bool) []int {
 
 // signalAll signals all processes of a queued job, and the process group of any other. During a dump, CRIU is among the
 // job's processes, so only the group gets the signal. A grace period lets the others outlive the first.
-func (j *job) signalAll(sig int, grace time.Duration) {
+func (t *stepTable) signalAll(sig int, grace time.Duration) {
+	j := t.j
 	if j.queued && !j.move.Busy() {
-		j.signalSome(proto.SignalReq{Signal: sig, Target: proto.ToAll, Grace: int64(grace)}) // KILL follows in any case
+		t.signal(proto.SignalReq{Signal: sig, Target: proto.ToAll, Grace: int64(grace)}) // KILL follows in any case
 		return
 	}
 	if task, ok := j.task.(driver.Batch); ok && j.queued && grace > 0 {

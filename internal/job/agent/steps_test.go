@@ -131,8 +131,8 @@ func TestSignalsReachTheirTargetsOnce(t *testing.T) {
 	j := q.mgrs[2].parent(q.Job)
 	until(t, "its node has set the time limit", movable{j}.Started)
 	j.mu.Lock()
-	j.timeout = clock.Now().Add(time.Minute)
-	j.setAlarms()
+	j.limit.deadline = clock.Now().Add(time.Minute)
+	j.limit.setAlarms()
 	j.mu.Unlock()
 	heard("XCPU", "0", "1", "second")
 	q.signal(syscall.SIGUSR1, proto.ToScript, 0)
@@ -210,14 +210,14 @@ func TestFilterOutlivesItsStep(t *testing.T) {
 func TestPartsAreSignalledAsTheirUser(t *testing.T) {
 	q := newQueuedTask(t, idleScript)
 	victim := q.start()
-	other := &job{m: victim.m}
+	other := (&job{m: victim.m}).assemble()
 	other.rec.Spec.UID = victim.record().Spec.UID + 1
 	p := &part{of: other, id: q.Job, node: victim.m.cfg.Self}
 	other.steps.parts = []*part{p}
 	if err := p.signal(victim.m.cfg.RPC, proto.SignalReq{Signal: int(syscall.SIGKILL)}); err == nil {
 		t.Error("the signal was accepted")
 	}
-	if other.endParts(); closed(victim.over) {
+	if other.steps.killParts(nil); closed(victim.over) {
 		t.Errorf("the job has ended: %+v", victim.record())
 	}
 }
@@ -247,7 +247,7 @@ func TestReusedPIDsGetNoSignal(t *testing.T) {
 // mpirun has not started the tasks of a part yet. After NotFound, the job's node signals the part's front end.
 func TestSignalBeforeTheRanksIsNotLost(t *testing.T) {
 	j := newQueuedTask(t, idleScript).start()
-	if err := j.signalSome(proto.SignalReq{Signal: int(syscall.SIGTERM), Target: proto.ToRanks}); !errs.Has(err, errs.NotFound) {
+	if err := j.steps.signal(proto.SignalReq{Signal: int(syscall.SIGTERM), Target: proto.ToRanks}); !errs.Has(err, errs.NotFound) {
 		t.Error(err)
 	}
 }
@@ -258,8 +258,8 @@ func TestWarningWithoutSteps(t *testing.T) {
 	q.sub.Request.Time, q.launch.Batch = int64(time.Hour), &proto.Batch{Signal: int(syscall.SIGUSR2), Before: int64(time.Minute)}
 	j := q.start()
 	j.mu.Lock()
-	j.timeout = clock.Now().Add(time.Minute)
-	j.setAlarms()
+	j.limit.deadline = clock.Now().Add(time.Minute)
+	j.limit.setAlarms()
 	j.mu.Unlock()
 	if r := q.end(); r.ExitCode() != 0 || q.file("heard") != "warned\n" {
 		t.Errorf("%+v, heard %q", r, q.file("heard"))
@@ -276,7 +276,7 @@ func TestKilledSrunTakesItsProcessesAlong(t *testing.T) {
 	q.stop()
 	q.up()
 	q.newFollower()
-	testenv.Await(t, "the job is thawed", func() bool { return !q.only().lapsed() })
+	testenv.Await(t, "the job is thawed", func() bool { return !q.only().lease.lapsed() })
 	q.signal(syscall.SIGUSR1, proto.ToSteps, 0)
 	q.await("heard")
 	q.create("go")
@@ -342,7 +342,7 @@ func TestInteractiveJobEnds(t *testing.T) {
 			}
 			q.await("up")
 			second := q.run(nil, slices.Concat(front.Args[1:6], []string{"true"})...)
-			if limits := q.mgrs[2].parent(q.Job).worker().record().Local.Limits; second.code != 125 || !strings.Contains(second.err, "already has a command") || limits.Memory != 200<<20 {
+			if limits := q.mgrs[2].parent(q.Job).session.worker().record().Local.Limits; second.code != 125 || !strings.Contains(second.err, "already has a command") || limits.Memory != 200<<20 {
 				t.Errorf("a second session: %+v; the limits of the first: %+v", second, limits)
 			}
 			c.end(q, front)

@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/job/batch"
 	"github.com/unum-os/unum/internal/job/jobapi"
-	"github.com/unum-os/unum/internal/job/logs"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
@@ -90,7 +89,7 @@ func (f *TaskFollower) Follow(ctx context.Context, tasks []queuestate.Active) (a
 	maps.DeleteFunc(f.taken, func(id ids.Job, _ ids.Incarnation) bool { return !waiting[id] })
 	for _, j := range jobs {
 		j.mu.Lock()
-		known := j.recovered || j.orders.task != nil // otherwise it has migrated here ahead of the replica
+		known := j.recovered || j.orders.lastTask() != nil // otherwise it has migrated here ahead of the replica
 		j.mu.Unlock()
 		again = known && !j.abandon("the queue has ended the job") || again
 	}
@@ -121,21 +120,12 @@ func (f *TaskFollower) steer(j *job, t *queuestate.Active) (again bool) {
 	case t.Want == queuestate.Move && (t.Record.Node != f.m.cfg.Self || t.Record.Incarnation < own.Incarnation):
 		arrived := t.Task // the order was for the job's previous node
 		arrived.Want, arrived.Move = queuestate.Run, nil
-		j.order(arrived, &f.src)
+		j.orders.follow(arrived, &f.src)
 	default:
-		j.order(t.Task, &f.src)
-		return !j.retime(&t.Task)
+		j.orders.follow(t.Task, &f.src)
+		return !j.limit.update(&t.Task)
 	}
 	return false
-}
-
-// abandon kills a job that the cluster state has given up, and reports whether it has. It leaves a migration to end first.
-func (j *job) abandon(why string) bool {
-	if j.move.Status() != "" {
-		return false
-	}
-	j.kill(proto.Killed(why))
-	return true
 }
 
 // take starts a task that waits on this node. Nobody waits for the result, so every failure is reported.
@@ -148,7 +138,7 @@ func (f *TaskFollower) take(ctx context.Context, t *queuestate.Active) {
 	if t.Want == queuestate.Run {
 		e = f.admit(ctx, t)
 	} else {
-		e = ordered(&t.Task)
+		e = endingFor(&t.Task)
 	}
 	if e != nil {
 		e = onLoss.outcome(e)
@@ -298,27 +288,7 @@ func declinedTask(why string) *proto.Ending {
 	return &proto.Ending{State: jobstate.Lost, Reason: jobstate.Declined, Text: why}
 }
 
-// closeLog completes the copies of the log of a program that has exited with the given code. If only the launcher of
-// a queued job has run, it returns the job's end.
-func (j *job) closeLog(code int) *proto.Ending {
-	var heads [2][]byte
-	if j.queued {
-		for i, name := range logs.Streams {
-			r, buf := logs.NewReader(j.dir, name, 0), make([]byte, proto.MaxReason)
-			n, _, _ := r.Read(buf)
-			heads[i] = buf[:n]
-			r.Close()
-		}
-	}
-	if !j.queued || len(heads[0])+len(heads[1]) > 0 { // most tasks write to files, and need not wait for empty copies
-		j.m.copies.Complete(j.record())
-	}
-	text, lacks := batch.Failure(code, heads[1])
-	if text == "" {
-		return nil
-	}
-	if text = fmt.Sprintf("node %v: %s", j.m.cfg.Self, strings.ToValidUTF8(text, "?")); lacks || j.record().Local.Visitor {
-		return declinedTask(text)
-	}
-	return &proto.Ending{State: jobstate.Exited, Code: code, Text: text}
+// cutReason shortens a reason to what the cluster state stores.
+func cutReason(why string) string {
+	return strings.ToValidUTF8(why[:min(len(why), proto.MaxReason)], "")
 }

@@ -217,7 +217,7 @@ func TestStalledStartIsALoss(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	j.unbegun(j.startFailed(os.ErrDeadlineExceeded))
+	j.finishUnstarted(j.startFailed(os.ErrDeadlineExceeded))
 	if r := q.recorded(); r.State != jobstate.Waiting || r.Incarnation != 2 || !strings.Contains(r.Past, "could not be started") {
 		t.Errorf("%+v", r)
 	}
@@ -227,7 +227,7 @@ func TestTaskSuspend(t *testing.T) {
 	q := newQueuedTask(t, "trap 'exit 7' USR1; "+idleScript)
 	q.sub.Request.Time = int64(time.Hour)
 	q.suspend(q.start())
-	left := q.only().meta().Left
+	left := q.only().meta.snapshot().Left
 	if err := q.kill(q.Job, int32(unix.SIGUSR1)); err != nil {
 		t.Fatal(err)
 	}
@@ -236,7 +236,7 @@ func TestTaskSuspend(t *testing.T) {
 	long := clock.Now().Add(time.Hour)
 	until(t, "its lease is renewed", func() bool {
 		q.until.Store(int64(long))
-		return q.only().leasedUntil() == long
+		return q.only().lease.until() == long
 	})
 	q.stop()
 	q.until.Store(0)
@@ -249,7 +249,7 @@ func TestTaskSuspend(t *testing.T) {
 	if !j.task.(driver.Suspendable).Suspended() || !j.info().Stopped {
 		t.Error("it runs without a lease")
 	}
-	if mt := j.meta(); mt.Until != 0 || left == 0 || mt.Left != left {
+	if mt := j.meta.snapshot(); mt.Until != 0 || left == 0 || mt.Left != left {
 		t.Errorf("its clock has advanced: %d ns were left, now %+v", left, mt)
 	}
 	q.silent.Store(false)
@@ -309,8 +309,8 @@ func TestTaskTimeLimit(t *testing.T) {
 	leave := func(d time.Duration) {
 		j.mu.Lock()
 		defer j.mu.Unlock()
-		j.timeout = clock.Now().Add(d)
-		j.setAlarms()
+		j.limit.deadline = clock.Now().Add(d)
+		j.limit.setAlarms()
 	}
 	leave(time.Minute)
 	until(t, "it is warned", func() bool { return q.file("heard") != "" })
@@ -323,7 +323,7 @@ func TestTaskTimeLimit(t *testing.T) {
 func TestStarvedTaskFails(t *testing.T) {
 	for queued, want := range map[bool]int{true: 137, false: 0} {
 		e := &proto.Ending{State: jobstate.Exited}
-		if (&job{m: new(Manager), queued: queued}).blameMemory(e); e.Code != want || !strings.Contains(e.Text, "out of memory") {
+		if (&job{m: new(Manager), queued: queued}).assemble().memory.blame(e); e.Code != want || !strings.Contains(e.Text, "out of memory") {
 			t.Errorf("queued: %v: %+v", queued, e)
 		}
 	}
@@ -339,9 +339,9 @@ func TestTaskMemoryLimit(t *testing.T) {
 }
 
 func TestOverMemoryText(t *testing.T) {
-	j := &job{l: proto.Launch{Limits: jobstate.Limits{Memory: 4 << 30}}}
+	j := (&job{l: proto.Launch{Limits: jobstate.Limits{Memory: 4 << 30}}}).assemble()
 	for peak, want := range map[int64]string{0: "more than", 4<<30 + 1: "more than", 4<<30 + 100<<20: "4.1 GiB of"} {
-		if got := j.overMemory(driver.Exit{Peak: peak}).Text; got != "out of memory: the job used "+want+" the 4 GiB it asked for" {
+		if got := j.memory.exceeded(driver.Exit{Peak: peak}).Text; got != "out of memory: the job used "+want+" the 4 GiB it asked for" {
 			t.Errorf("peak %d: %q", peak, got)
 		}
 	}

@@ -2,11 +2,14 @@ package agent
 
 import (
 	"cmp"
+	"os"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/ringbuf"
 )
 
@@ -17,6 +20,13 @@ type Transactions interface {
 	Enter(id string, home ids.Node, uid uint32, sandbox int, spec *driver.Spec) (aborted <-chan struct{}, err error)
 	// Exited says that all processes of that job have ended. It must not block.
 	Exited(id string, succeeded, inputRead bool)
+}
+
+// transaction runs a job as the command of a transaction (unum tx). Only the job's own goroutine uses it.
+type transaction struct {
+	j         *job
+	view      *os.File // the transaction's files, from enter until the start has ended
+	inputRead bool     // see checkInput
 }
 
 // pinTransaction keeps the command of a transaction on the node that holds that: by default this one.
@@ -33,8 +43,9 @@ func (r *run) pinTransaction() error {
 	return nil
 }
 
-// enterTransaction gives the job the view of its transaction, if it has one, and ends it with that.
-func (j *job) enterTransaction(spec *driver.Spec) error {
+// enter gives the job the view of its transaction, if it has one, and ends it with that.
+func (tx *transaction) enter(spec *driver.Spec) error {
+	j := tx.j
 	if j.l.Transaction == "" {
 		return nil
 	}
@@ -45,6 +56,7 @@ func (j *job) enterTransaction(spec *driver.Spec) error {
 	if err != nil {
 		return err
 	}
+	tx.view = spec.View
 	go func() {
 		select {
 		case <-aborted:
@@ -57,12 +69,34 @@ func (j *job) enterTransaction(spec *driver.Spec) error {
 	return nil
 }
 
-// inputRead reports whether the program may have consumed input that its caller cannot rewind.
-func (j *job) inputRead() bool {
-	p := &j.l.Program
-	read := p.Stdio[0] == jobapi.Pipe && !p.Rewinds
-	if a, attached := j.supervisor.(*attachment); attached && read && p.Peeks {
-		a.streams(func(s *ringbuf.Set) { read = s.Rings[0].Used() > 0 })
+// releaseView closes the daemon's descriptor of the view, and tells the transaction if the start has failed.
+func (tx *transaction) releaseView(failed bool) {
+	if tx.view == nil {
+		return
 	}
-	return read
+	if failed {
+		tx.j.m.cfg.Transactions.Exited(tx.j.l.Transaction, false, false)
+	}
+	tx.view.Close()
+	tx.view = nil
+}
+
+// checkInput finds out whether the program may have consumed input that its caller cannot rewind.
+func (tx *transaction) checkInput(*exitState) {
+	j, p := tx.j, &tx.j.l.Program
+	if j.l.Transaction == "" {
+		return
+	}
+	tx.inputRead = p.Stdio[0] == jobapi.Pipe && !p.Rewinds
+	if a, attached := j.supervisor.(*attachment); attached && tx.inputRead && p.Peeks {
+		a.streams(func(s *ringbuf.Set) { tx.inputRead = s.Rings[0].Used() > 0 })
+	}
+}
+
+// reportExit tells the transaction whether its command has succeeded. It leaves the end as it is.
+func (tx *transaction) reportExit(x *exitState, e *proto.Ending) *proto.Ending {
+	if j := tx.j; j.l.Transaction != "" {
+		j.m.cfg.Transactions.Exited(j.l.Transaction, e.State == jobstate.Exited && e.Code == 0 && e.Signal == 0 && !x.Starved, tx.inputRead)
+	}
+	return e
 }

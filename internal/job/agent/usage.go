@@ -39,7 +39,7 @@ func (m *Manager) Hindrance(ctx context.Context, id ids.Job, to ids.Node) string
 	if j == nil {
 		return "the job is not running on this node"
 	}
-	if j.staysUnasked() {
+	if j.orders.pinsScript() {
 		return scriptStays
 	}
 	why, holds := m.moves.Obstacle(movable{j}, false)
@@ -52,22 +52,12 @@ func (m *Manager) Hindrance(ctx context.Context, id ids.Job, to ids.Node) string
 	return ""
 }
 
-// scriptStays is the reason for staysUnasked.
+// scriptStays is the reason for queueOrders.pinsScript.
 const scriptStays = "it is a Slurm or PBS script; to allow automatic moves, use sbatch --movable, Movable=YES on its partition, or unum balance on"
 
 // StaysUnasked reports whether a job of this node is a Slurm or PBS script whose automatic moves nobody has allowed.
 // Unlike Hindrance, it does not inspect the job's processes.
 func (m *Manager) StaysUnasked(id ids.Job) bool {
 	j, _, _ := m.find(id)
-	return j != nil && j.staysUnasked()
-}
-
-func (j *job) staysUnasked() bool {
-	j.mu.Lock()
-	script, partition := j.l.Batch.ExpectsOneNode(), ""
-	if t := j.orders.task; t != nil {
-		partition = t.Partition
-	}
-	j.mu.Unlock()
-	return script && (j.m.cfg.ScriptsMove == nil || !j.m.cfg.ScriptsMove(partition))
+	return j != nil && j.orders.pinsScript()
 }

@@ -20,8 +20,8 @@ import (
 func TestGuestsOfAReclaimedNode(t *testing.T) {
 	q := newQueuedTask(t, idleScript)
 	j, m := q.start(), q.mgrs[2]
-	if !m.inGuest(procinfo.Children(j.task.PID())[0]) || m.inGuest(os.Getpid()) {
-		t.Error("only the task's processes belong to a guest")
+	if !m.inBorrowingJob(procinfo.Children(j.task.PID())[0]) || m.inBorrowingJob(os.Getpid()) {
+		t.Error("only the task's processes belong to a borrowing job")
 	}
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -31,12 +31,12 @@ func TestGuestsOfAReclaimedNode(t *testing.T) {
 	var rounds atomic.Int64
 	wg.Go(func() { m.TendGuests(ctx, q.home, func() bool { rounds.Add(1); return false }) })
 	m.SetReclaimed(true)
-	until(t, "it is frozen", j.suspended)
+	until(t, "it is frozen", j.suspension.active)
 	if _, err := q.f.get(1).Call(ctx, 2, proto.MethodFits, proto.FitsReq{Launch: q.launch, Home: 1}, nil, nil); !errs.Has(err, errs.Busy) {
 		t.Errorf("a restart on the reclaimed node: %v", err)
 	}
 	m.SetReclaimed(false)
-	until(t, "it is thawed", func() bool { return !j.suspended() })
+	until(t, "it is thawed", func() bool { return !j.suspension.active() })
 
 	// A checkpoint delays the freeze until the node is lent again.
 	end, before := j.move.BeginCheckpoint(ctx), rounds.Load()
@@ -44,14 +44,14 @@ func TestGuestsOfAReclaimedNode(t *testing.T) {
 	until(t, "the freeze waits", func() bool { return rounds.Load() > before+2 })
 	for range 3 { // the third is taken only after a whole round on the lent node
 		m.reclaimed.Store(false)
-		m.guestsChanged <- struct{}{}
+		m.reclaimChanged <- struct{}{}
 	}
-	until(t, "the loop rests", func() bool { return len(m.guestsChanged) == 0 })
+	until(t, "the loop rests", func() bool { return len(m.reclaimChanged) == 0 })
 	end()
 	until(t, "it runs on the lent node", func() bool {
 		j.steering.Lock()
 		defer j.steering.Unlock()
-		return !j.suspended()
+		return !j.suspension.active()
 	})
 }
 
@@ -70,7 +70,7 @@ func TestFrozenGuestHandlesTERM(t *testing.T) {
 	until(t, "it is frozen", func() bool {
 		j.steering.Lock()
 		defer j.steering.Unlock()
-		return j.suspended()
+		return j.suspension.active()
 	})
 	if err := r.kill(id, int32(unix.SIGTERM)); err != nil {
 		t.Fatal(err)
@@ -84,16 +84,16 @@ func TestTaskIsSuspendedAgain(t *testing.T) {
 	q := newQueuedTask(t, idleScript)
 	j := q.start()
 	q.suspend(j)
-	until(t, "a failed eviction thaws it", func() bool { return j.resume() == nil })
+	until(t, "a failed eviction thaws it", func() bool { return j.suspension.resume() == nil })
 	q.follow(queuestate.Suspend)
-	until(t, "it is frozen", j.suspended)
+	until(t, "it is frozen", j.suspension.active)
 }
 
 func TestTimeLimitOutlastsTheDaemon(t *testing.T) {
 	q := newQueuedTask(t, "trap ': >heard; until test -e go; do sleep 0.02; done; exit 0' TERM; "+idleScript)
 	q.launch.Timeout = 1 << 50
 	j := q.start()
-	go j.expire()
+	go j.limit.expire()
 	until(t, "it hears TERM", func() bool { return exists(filepath.Join(q.dir, "heard")) })
 	q.stop()
 	if err := os.WriteFile(filepath.Join(q.dir, "go"), nil, 0o644); err != nil {

@@ -63,26 +63,14 @@ func (r *run) joinAllocation(ctx context.Context, peer socket.Cred) (leave func(
 	if j == nil || err != nil || j.record().Spec.UID != r.l.UID {
 		return func() {}
 	}
-	p := &part{of: j, id: r.l.Job, node: node, caller: peer.PID}
-	above := ancestors(peer.PID)
-	j.steps.mu.Lock()
-	defer j.steps.mu.Unlock()
-	j.adoptSteps()
-	for _, s := range j.runningSteps() { // the innermost comes last
-		if live := j.steps.live[s.Number]; live != nil && above[live.srun] {
-			p.srun, p.relays = live.srun, live.relays
-		}
-	}
-	r.part, j.steps.parts = p, append(j.steps.parts, p)
+	p := j.steps.addPart(r.l.Job, node, peer.PID)
+	r.part = p
 	return func() {
 		if ctx.Err() == nil || !r.committed || r.part == nil {
 			p.forget()
-			return
+		} else {
+			p.abandon()
 		}
-		j.steps.mu.Lock()
-		defer j.steps.mu.Unlock()
-		p.abandoned = true
-		time.AfterFunc(proto.KillTimeout, p.forget)
 	}
 }
 
@@ -95,31 +83,61 @@ func (p *part) forget() {
 
 // partEnded adds the end of the command to the job of which it is a part. It precedes the news to the caller.
 func (r *run) partEnded(e *proto.Ending) {
-	p := r.part
-	if p == nil {
-		return
+	if p := r.part; p != nil {
+		r.part = nil
+		p.ended(e)
 	}
-	r.part = nil
-	j, starved := p.of, ""
+}
+
+// addPart registers the command id, which the process caller starts on a node, as a part of the job.
+func (t *stepTable) addPart(id ids.Job, node ids.Node, caller int) *part {
+	p := &part{of: t.j, id: id, node: node, caller: caller}
+	above := ancestors(caller)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.adopt()
+	for _, s := range t.running() { // the innermost comes last
+		if live := t.live[s.Number]; live != nil && above[live.srun] {
+			p.srun, p.relays = live.srun, live.relays
+		}
+	}
+	t.parts = append(t.parts, p)
+	return p
+}
+
+// abandon keeps a part whose caller has gone for as long as its node may need to kill it.
+func (p *part) abandon() {
+	t := &p.of.steps
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p.abandoned = true
+	time.AfterFunc(proto.KillTimeout, p.forget)
+}
+
+// ended adds the part's usage, and its want of memory, to its job and its step.
+func (p *part) ended(e *proto.Ending) {
+	t, starved := &p.of.steps, ""
 	if e.Starved {
 		starved = cutReason(fmt.Sprintf("on node %v: %s", p.node, cmp.Or(e.Text, "out of memory")))
 	}
-	j.addParts(jobstate.Parts{CPU: e.CPU, Peak: e.Peak, Starved: starved})
-	j.steps.mu.Lock()
-	defer j.steps.mu.Unlock()
-	j.changeSteps(func(s *jobstate.Step) {
-		if live := j.steps.live[s.Number]; live != nil && live.srun == p.srun {
+	t.addUsage(jobstate.Parts{CPU: e.CPU, Peak: e.Peak, Starved: starved})
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.updateRunning(func(s *jobstate.Step) {
+		if live := t.live[s.Number]; live != nil && live.srun == p.srun {
 			if s.CPU, s.Peak = s.CPU+e.CPU, max(s.Peak, e.Peak); e.Starved {
 				s.Fate = jobstate.StepOutOfMemory
 			}
 		}
 	})
 	if e.Starved {
-		j.saveChange()
+		p.of.meta.saveChange()
 	}
 }
 
-func (j *job) addParts(more jobstate.Parts) {
+// addUsage adds the usage of a part or a session to the job's record.
+func (t *stepTable) addUsage(more jobstate.Parts) {
+	j := t.j
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if sum := &j.rec.Local.Parts; !closed(j.over) {
@@ -127,9 +145,10 @@ func (j *job) addParts(more jobstate.Parts) {
 	}
 }
 
-// withParts adds the job's parts to its record and to its end. If one of them ran out of memory, the job has failed
+// includeParts adds the job's parts to its record and to its end. If one of them ran out of memory, the job has failed
 // even if its script went on, because other jobs may depend on its results. j.mu is held.
-func (j *job) withParts(e *proto.Ending) *proto.Ending {
+func (t *stepTable) includeParts(e *proto.Ending) *proto.Ending {
+	j := t.j
 	parts, sum := &j.rec.Local.Parts, *e
 	j.rec.CPU, j.rec.Peak = j.rec.CPU+parts.CPU, max(j.rec.Peak, parts.Peak)
 	if parts.Starved != "" && e.State == jobstate.Exited {
@@ -154,7 +173,7 @@ func (p *part) signal(rpc proto.RPC, r proto.SignalReq) error {
 	_, err := rpc.Call(ctx, p.node, proto.MethodSignal, proto.SignalReq{Job: p.id, UID: p.owner(), Signal: r.Signal, Target: r.Target, Grace: r.Grace}, nil, nil)
 	if errs.Has(err, errs.NotFound) || errs.Has(err, errs.Stale) || errs.Has(err, errs.NotSupported) { // it is starting or ending, or its node is older
 		// The caller may be gone, and its PID reused.
-		if w := p.of.worker(); w != nil && ancestors(p.caller)[w.task.PID()] {
+		if w := p.of.session.worker(); w != nil && ancestors(p.caller)[w.task.PID()] {
 			unix.Kill(p.caller, unix.Signal(r.Signal))
 		}
 		return nil
@@ -165,11 +184,11 @@ func (p *part) signal(rpc proto.RPC, r proto.SignalReq) error {
 	return nil
 }
 
-// endParts kills the job's parts, and waits until they have ended or their nodes count as unresponsive.
-func (j *job) endParts() {
-	j.steps.mu.Lock()
-	parts := slices.Clone(j.steps.parts)
-	j.steps.mu.Unlock()
+// killParts kills the job's parts, and waits until they have ended or their nodes count as unresponsive.
+func (t *stepTable) killParts(*exitState) {
+	t.mu.Lock()
+	parts := slices.Clone(t.parts)
+	t.mu.Unlock()
 	if len(parts) == 0 {
 		return
 	}
@@ -178,9 +197,9 @@ func (j *job) endParts() {
 	var wg sync.WaitGroup
 	for _, p := range parts {
 		wg.Go(func() { // after a failure, the part ends with its lease
-			_, err := j.m.cfg.RPC.Call(ctx, p.node, proto.MethodKill, proto.KillReq{Job: p.id, UID: p.owner(), Signal: int(unix.SIGKILL)}, nil, nil)
+			_, err := t.j.m.cfg.RPC.Call(ctx, p.node, proto.MethodKill, proto.KillReq{Job: p.id, UID: p.owner(), Signal: int(unix.SIGKILL)}, nil, nil)
 			if !errs.Has(err, errs.Permission) {
-				j.m.cfg.RPC.Call(ctx, p.node, proto.MethodWait, proto.WaitReq{Job: p.id}, nil, nil)
+				t.j.m.cfg.RPC.Call(ctx, p.node, proto.MethodWait, proto.WaitReq{Job: p.id}, nil, nil)
 			}
 		})
 	}

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
@@ -21,47 +20,29 @@ import (
 // The changes that a detached job makes to files are recorded in the undo logs.
 func (j *job) start(undo ...ids.Inode) (end *proto.Ending) {
 	m, began := j.m, time.Now()
+	defer func() {
+		for _, hook := range j.hooks.afterStart {
+			hook(end != nil)
+		}
+	}()
 	spec := specOf(&j.l)
-	if err := cmp.Or(j.awaitMount(), j.addSecrets(spec), j.beginSession()); err != nil {
+	var err error
+	for _, hook := range j.hooks.beforeCreate {
+		err = cmp.Or(err, hook(spec))
+	}
+	if err != nil {
 		return j.notStarted(errs.Line(err))
 	}
-	j.isolate()
+	j.network.isolate()
 	set, err := j.task.Create()
 	if err != nil {
 		return j.notStarted("cannot start the shim: " + err.Error())
 	}
 	j.supervisor.connect(set)
-	if err := j.startNetwork(); err != nil {
-		return j.startFailed(err)
-	}
-	if err := j.enterTransaction(spec); err != nil {
-		return j.startFailed(err)
-	}
-	if spec.View != nil {
-		defer spec.View.Close()
-		defer func() {
-			if end != nil {
-				m.cfg.Transactions.Exited(j.l.Transaction, false, false)
-			}
-		}()
-	}
-	spec.Check, spec.Remote, spec.Lease = !j.l.Pinned && !j.l.Blind, j.l.TypedOn(j.home) != m.cfg.Self, j.leasedUntil()
-	spec.Program.Env = j.environment()
-	if !spec.Remote {
-		spec.Program.Size = 0 // it is the same file
-	}
-	j.files.Wrap(&spec.Program)
-	if v := j.l.Visit(); v != nil {
-		root := jobapi.Bind{From: fmt.Sprintf("%s/@/sites/%s/%d", m.cfg.Mount, jobapi.VisitorsName, j.l.Job), At: strings.TrimSuffix(jobapi.Tree, "/")}
-		spec.Binds = append([]jobapi.Bind{root}, v.Binds...)
-	}
-	if j.l.Like == nil {
-		j.takeRoot(spec, j.l.Root, "")
-	} else if spec.Remote {
-		spec.Like = j.l.Like
-	}
-	if err := j.giveGPUs(spec); err != nil {
-		return j.startFailed(err)
+	for _, hook := range j.hooks.beforeStart {
+		if err := hook(spec); err != nil {
+			return j.startFailed(err)
+		}
 	}
 	// From here on the next daemon finds the job, if this one is killed.
 	spec.Note = j.supervisor.note()
@@ -69,8 +50,8 @@ func (j *job) start(undo ...ids.Inode) (end *proto.Ending) {
 		j.kill(&proto.Ending{State: jobstate.Killed, Text: fmt.Sprintf("node %v cannot save the job's metadata for a daemon restart: %v", m.cfg.Self, err)})
 	}
 	started, err := j.task.Start(spec)
-	if started.Unlike != "" {
-		j.takeRoot(spec, j.l.Root, started.Unlike)
+	if started.Unlike != "" { // a file that the command needs differs here, so the job gets its home's files
+		j.root.setUpOrKill(spec, j.l.Root, started.Unlike)
 		spec.Like, spec.Note = nil, j.supervisor.note()
 		if err = j.supervisor.save(); err == nil {
 			started, err = j.task.Start(spec)
@@ -84,7 +65,23 @@ func (j *job) start(undo ...ids.Inode) (end *proto.Ending) {
 	defer j.mu.Unlock()
 	j.rec.State, j.started, j.rec.Differs = jobstate.Running, true, cmp.Or(j.rec.Differs, j.differs(started.Size))
 	if j.l.Timeout > 0 {
-		j.timeout = clock.Now().Add(time.Duration(j.l.Timeout))
+		j.limit.expireIn(time.Duration(j.l.Timeout))
+	}
+	return nil
+}
+
+// completeSpec adds the lease, the environment, a queued job's launcher and a visitor's mounts to spec.
+func (j *job) completeSpec(spec *driver.Spec) error {
+	cfg := &j.m.cfg
+	spec.Check, spec.Remote, spec.Lease = !j.l.Pinned && !j.l.Blind, j.l.TypedOn(j.home) != cfg.Self, j.lease.until()
+	spec.Program.Env = j.environment()
+	if !spec.Remote {
+		spec.Program.Size = 0 // it is the same file
+	}
+	j.files.Wrap(&spec.Program)
+	if v := j.l.Visit(); v != nil {
+		root := jobapi.Bind{From: fmt.Sprintf("%s/@/sites/%s/%d", cfg.Mount, jobapi.VisitorsName, j.l.Job), At: strings.TrimSuffix(jobapi.Tree, "/")}
+		spec.Binds = append([]jobapi.Bind{root}, v.Binds...)
 	}
 	return nil
 }
@@ -228,14 +225,8 @@ func (j *job) notStarted(text string) *proto.Ending {
 	return j.neverBegan(&proto.Ending{Code: jobapi.CodeFailed, Text: text})
 }
 
-// neverBegan makes the record of a job final that has not started; it is told to
-// nobody but the caller.
-func (j *job) neverBegan(e *proto.Ending) *proto.Ending {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.m.count.failed.Add(1)
-	j.rec.State, j.rec.Code, j.rec.Signal, j.rec.End, j.rec.Text = max(e.State, jobstate.Exited), e.Code, e.Signal, j.m.cfg.Clock.Wall().UnixNano(), e.Text
-	j.fate = e
-	close(j.over)
-	return e
+// begunAs tells the home of the job's start, or of the end that it has found instead.
+func (j *job) begunAs(e *proto.Ending) proto.ToHome {
+	r := j.record()
+	return proto.ToHome{Started: e == nil, End: e, Differs: r.Differs, Borrows: r.Lender()}
 }
