@@ -113,10 +113,10 @@ func (s *Server) activate() *leadership {
 		return nil
 	}
 	l := newLeadership(s, s.term)
-	l.since = s.cfg.Replica.Sole()
-	l.peeked = max(l.since, s.peeked)
+	l.expiry.since = s.cfg.Replica.Sole()
+	l.peeked = max(l.expiry.since, s.peeked)
 	if s.term == s.served { // it has renewed sessions itself
-		l.since = clock.Now()
+		l.expiry.since = clock.Now()
 	}
 	if !s.runner.start(func(ctx context.Context) { s.runLeadership(ctx, l) }) {
 		return nil
@@ -164,9 +164,9 @@ func (s *Server) endIfIdle(l *leadership) {
 		return
 	}
 	l.mu.Lock()
-	sessions, collected := len(l.sessions), l.collected
+	sessions, collected := l.sessions.size(), l.upkeep.lastCollection()
 	l.mu.Unlock()
-	if sessions > 0 || !l.upkeepIdle() {
+	if sessions > 0 || !l.upkeep.idle() {
 		return
 	}
 	if due, err := s.due(); due || err != nil {

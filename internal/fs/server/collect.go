@@ -31,15 +31,23 @@ func (s *Server) collect(ctx context.Context, _ ids.Node, q *CollectRequest) (Em
 	if q.Urgent {
 		gap = collectUrgent
 	}
-	l.mu.Lock()
-	early := clock.Now().Sub(l.collected) < gap
-	if !early {
-		l.collected = clock.Now()
-	}
-	l.mu.Unlock()
-	if early {
+	if !l.upkeep.beginCollection(gap) {
 		return Empty{}, nil
 	}
-	_, err = l.propose(ctx, &meta.Command{Collect: q.After + 1})
+	_, err = l.proposer.propose(ctx, &meta.Command{Collect: q.After + 1})
 	return Empty{}, err
 }
+
+// beginCollection records that a collection begins now, unless the last one began less than gap ago.
+func (u *upkeep) beginCollection(gap time.Duration) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if clock.Now().Sub(u.collected) < gap {
+		return false
+	}
+	u.collected = clock.Now()
+	return true
+}
+
+// lastCollection returns the instant from which beginCollection counts. The caller holds tenure.mu.
+func (u *upkeep) lastCollection() clock.Instant { return u.collected }

@@ -4,10 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/quota"
 )
@@ -33,28 +31,28 @@ func MayHaveApplied(err error) bool {
 
 // commit applies all operations of q or none. The client has changed nothing in its cache, so its
 // leases are recalled like those of any other.
-func (s *Server) commit(ctx context.Context, l *leadership, q *ApplyRequest) (ApplyReply, error) {
+func (mt *mutator) commit(ctx context.Context, q *ApplyRequest) (ApplyReply, error) {
 	c := q.Commit
 	if err := meta.CheckAtomic(c.Guards, q.Ops); err != nil {
 		return ApplyReply{}, err
 	}
 	inos := commitInodes(c.Guards, q.Ops)
-	if err := l.awaitHold(ctx, inos...); err != nil {
+	if err := mt.holds.awaitInodes(ctx, inos...); err != nil {
 		return ApplyReply{}, err
 	}
-	claim, err := l.claimMany(ctx, q.Session, inos)
+	claim, err := mt.leases.claimMany(ctx, q.Session, inos)
 	if err != nil {
 		return ApplyReply{}, err
 	}
-	defer func() { l.unclaim(claim) }()
-	if err := s.cfg.State.Fits(slices.Values(q.Ops), c.Quota); err != nil {
+	defer func() { mt.leases.unclaim(claim) }()
+	if err := mt.cfg.State.Fits(slices.Values(q.Ops), c.Quota); err != nil {
 		return ApplyReply{}, err
 	}
-	if err := l.created(ctx, q); err != nil {
+	if err := mt.opens.awaitCreates(ctx, q); err != nil {
 		return ApplyReply{}, err
 	}
-	removed := s.keep(l, q)
-	res, err := l.propose(l.ctx, &meta.Command{Session: q.Session, Seq: q.Seq, Acked: q.Acked, At: int64(q.At), Stored: q.Stored, Ops: q.Ops,
+	removed := mt.opens.beginRemovals(q)
+	res, err := mt.propose(mt.ctx, &meta.Command{Session: q.Session, Seq: q.Seq, Acked: q.Acked, At: int64(q.At), Stored: q.Stored, Ops: q.Ops,
 		Brief: true, Atomic: true, Guards: c.Guards, Number: c.Number, Fence: c.Fence})
 	if err != nil && undecided(err) {
 		claim = 0 // never released, because the next leader may commit the entry
@@ -65,15 +63,15 @@ func (s *Server) commit(ctx context.Context, l *leadership, q *ApplyRequest) (Ap
 		return ApplyReply{}, err
 	}
 	if res.Aborted == nil {
-		s.count.done(q.Ops)
-		l.moved(0, q.Ops, res.Ops) // the committer's kernel has not seen the moves either
+		mt.count.done(q.Ops)
+		mt.announceMoves(0, q.Ops, res.Ops) // the committer's kernel has not seen the moves either
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	mt.mu.Lock()
+	defer mt.mu.Unlock()
 	if res.Aborted == nil {
-		l.changed(q.Session, q.Ops, res.Ops)
+		mt.recordChanges(q.Session, q.Ops, res.Ops)
 	} else if lock := res.Aborted.Lock; lock != nil {
-		l.want(lock.Session) // a dead node's lock must not block later attempts
+		mt.sessions.endIfSilent(lock.Session) // a dead node's lock must not block later attempts
 	}
 	return ApplyReply{Results: res.Ops, Commit: &CommitReply{Aborted: res.Aborted, Number: res.Number}}, nil
 }
@@ -97,27 +95,4 @@ func commitInodes(guards []meta.Guard, ops []meta.Op) []ids.Inode {
 	}
 	slices.Sort(inos)
 	return slices.DeleteFunc(slices.Compact(inos), func(ino ids.Inode) bool { return skip[ino] })
-}
-
-// claimMany claims any number of inodes and returns the ticket. It first recalls their leases one page at a
-// time: a holder that got all recalls at once could miss recallPatience and lose its session. It keeps
-// no page while it waits for the next, which could deadlock.
-func (l *leadership) claimMany(ctx context.Context, by ids.Session, inos []ids.Inode) (uint64, error) {
-	if len(inos) > MaxAttrs {
-		for page := range slices.Chunk(inos, MaxAttrs) {
-			claim, err := l.claimMany(ctx, by, page)
-			if err != nil {
-				return 0, err
-			}
-			l.unclaim(claim)
-		}
-	}
-	e, err := l.ask(ctx, by, Write, inos, func(now clock.Instant, ticket uint64) []lease.Effect {
-		l.answerMany(l.table.Claim(now, ticket, inos, by, nil))
-		return nil
-	})
-	if err == nil && e.Kind == lease.Gone {
-		return 0, l.gone(by)
-	}
-	return e.Ticket, err
 }

@@ -56,15 +56,15 @@ func (b *budget) left(blocks Compactable) uint64 {
 }
 
 // compact runs a pass if one is due.
-func (l *leadership) compact() (again bool, err error) {
-	blocks, ok := l.s.cfg.Blocks.(Compactable)
+func (u *upkeep) compact() (again bool, err error) {
+	blocks, ok := u.cfg.Blocks.(Compactable)
 	if !ok {
 		return false, nil
 	}
 	var totals meta.BlockTotals
 	for looks := 0; ; looks++ {
 		last := totals
-		if totals, err = read(l.s.cfg.State, meta.View.BlockTotals); errs.Has(err, errs.Busy) { // the build wakes it
+		if totals, err = read(u.cfg.State, meta.View.BlockTotals); errs.Has(err, errs.Busy) { // the build wakes it
 			return false, nil
 		}
 		if err != nil || !totals.CompactionDue() {
@@ -73,25 +73,25 @@ func (l *leadership) compact() (again bool, err error) {
 		if totals == last || looks == compactLooks {
 			break
 		}
-		if !clock.Sleep(l.ctx, l.s.cfg.FoldAfter/compactLooks) {
-			return false, context.Cause(l.ctx)
+		if !clock.Sleep(u.ctx, u.cfg.FoldAfter/compactLooks) {
+			return false, context.Cause(u.ctx)
 		}
 	}
-	defer l.s.count.compactions.Add(1)
-	p := pass{l: l, blocks: blocks, budget: &l.upkeep.copies, woke: time.Now()}
+	defer u.count.compactions.Add(1)
+	p := pass{upkeep: u, blocks: blocks, budget: &u.copies, woke: time.Now()}
 	if err := p.run(totals.Freed); err != nil {
 		return false, err
 	}
 	// What the pass could not deal with, such as a lost block, must not start another one by itself.
-	l.upkeep.take(meta.ChoreCompact, false)
-	totals, err = read(l.s.cfg.State, meta.View.BlockTotals)
+	u.clearDue(meta.ChoreCompact, false)
+	totals, err = read(u.cfg.State, meta.View.BlockTotals)
 	totals.Dead, totals.Queued = 0, totals.Queued-min(totals.Queued, p.unsized)
 	return totals.CompactionDue(), err
 }
 
 // pass is one compaction of a volume.
 type pass struct {
-	l       *leadership
+	upkeep  *upkeep
 	blocks  Compactable
 	budget  *budget
 	room    uint64 // bytes that it may still write
@@ -105,7 +105,7 @@ func (p *pass) run(freed uint64) error {
 	if err := p.pages(meta.View.QueuedBlocks, func(page []meta.Survey) (bool, error) { return true, p.survey(page) }); err != nil {
 		return err
 	}
-	totals, err := read(p.l.s.cfg.State, meta.View.BlockTotals)
+	totals, err := read(p.upkeep.cfg.State, meta.View.BlockTotals)
 	if err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ func (p *pass) run(freed uint64) error {
 		})
 	}
 	if err = cmp.Or(err, p.missed); err == nil && freed > 0 {
-		_, err = p.l.propose(p.l.ctx, &meta.Command{Index: &meta.IndexCommand{Handled: freed}})
+		_, err = p.upkeep.propose(p.upkeep.ctx, &meta.Command{Index: &meta.IndexCommand{Handled: freed}})
 	}
 	return err
 }
@@ -128,7 +128,7 @@ func (p *pass) run(freed uint64) error {
 // pages calls f with the pages of a list of blocks while it wants more.
 func (p *pass) pages(list func(meta.View, []byte, int) ([]meta.Survey, []byte, error), f func([]meta.Survey) (bool, error)) error {
 	for from := []byte(nil); ; {
-		page, err := read(p.l.s.cfg.State, func(v meta.View) (page []meta.Survey, err error) {
+		page, err := read(p.upkeep.cfg.State, func(v meta.View) (page []meta.Survey, err error) {
 			page, from, err = list(v, from, surveyBlocks)
 			return page, err
 		})
@@ -150,7 +150,7 @@ func (p *pass) survey(page []meta.Survey) error {
 			ask, names = append(ask, b), append(names, b.Name)
 		}
 	}
-	sizes, err := p.blocks.Sizes(p.l.ctx, names)
+	sizes, err := p.blocks.Sizes(p.upkeep.ctx, names)
 	if err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (p *pass) survey(page []meta.Survey) error {
 			p.unsized++
 		}
 	}
-	_, err = read(p.l.s.cfg.State, func(v meta.View) (Empty, error) {
+	_, err = read(p.upkeep.cfg.State, func(v meta.View) (Empty, error) {
 		for i := range page {
 			b := &page[i]
 			s, err := survey(v, b.Name, b.Live+b.Dead, 0)
@@ -172,12 +172,12 @@ func (p *pass) survey(page []meta.Survey) error {
 		return Empty{}, nil
 	})
 	if err == nil {
-		_, err = p.l.propose(p.l.ctx, &meta.Command{Index: &meta.IndexCommand{Surveyed: page}})
+		_, err = p.upkeep.propose(p.upkeep.ctx, &meta.Command{Index: &meta.IndexCommand{Surveyed: page}})
 	}
 	if err != nil {
 		return err
 	}
-	return p.l.rest(&p.woke)
+	return p.upkeep.rest(&p.woke)
 }
 
 // rewrite moves the live bytes out of blocks, in their order.
@@ -185,7 +185,7 @@ func (p *pass) rewrite(victims []meta.Survey) error {
 	var step []source
 	bytes, refs := uint64(0), 0
 	for i, b := range victims {
-		s, err := read(p.l.s.cfg.State, func(v meta.View) (source, error) { return survey(v, b.Name, b.Live+b.Dead, surveyRefs) })
+		s, err := read(p.upkeep.cfg.State, func(v meta.View) (source, error) { return survey(v, b.Name, b.Live+b.Dead, surveyRefs) })
 		if err != nil {
 			return err
 		}
@@ -237,15 +237,14 @@ func (s source) spans() (out []span) {
 
 // step copies the live bytes of some blocks and commits the moves.
 func (p *pass) step(sources []source) error {
-	s := p.l.s
-	u, err := s.cfg.State.totals()
+	u, err := p.upkeep.cfg.State.totals()
 	if err != nil {
 		return err
 	}
 	var spans []span
 	var copied []source
 	for _, src := range sources {
-		data, done, err := p.blocks.Borrow(p.l.ctx, src.name, true)
+		data, done, err := p.blocks.Borrow(p.upkeep.ctx, src.name, true)
 		if err != nil {
 			if !errs.Has(err, errs.IO) { // IO: collected since the survey, or lost, which fsck reports
 				p.missed = err
@@ -276,13 +275,13 @@ func (p *pass) step(sources []source) error {
 				live, copied = live+uint64(src.live()), copied[1:]
 			}
 		}
-		if _, err := p.l.propose(p.l.ctx, &meta.Command{Stored: u.Collections, Relocate: &c}); err != nil {
+		if _, err := p.upkeep.propose(p.upkeep.ctx, &meta.Command{Stored: u.Collections, Relocate: &c}); err != nil {
 			return err
 		}
 		// Only committed moves count: they schedule the collection that refills the budget.
 		p.budget.spent, p.budget.last = p.budget.spent+live, began
 	}
-	return p.l.rest(&p.woke)
+	return p.upkeep.rest(&p.woke)
 }
 
 // store packs spans into new blocks in the order of the files, and completes their moves. As in a client's
@@ -305,11 +304,11 @@ func (p *pass) store(spans []span) error {
 		for ; n < len(spans) && len(data)+len(spans[n].data) <= most; n++ {
 			data = append(data, spans[n].data...)
 		}
-		name, err := p.blocks.Put(p.l.ctx, data)
+		name, err := p.blocks.Put(p.upkeep.ctx, data)
 		if err != nil {
 			return err
 		}
-		p.l.s.count.compacted.Add(uint64(len(data)))
+		p.upkeep.count.compacted.Add(uint64(len(data)))
 		at := uint32(0)
 		for _, s := range spans[:n] {
 			for i := range s.moves {

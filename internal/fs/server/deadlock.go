@@ -7,9 +7,8 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// As on one machine, two processes that wait for each other's fcntl locks do not wait for
-// ever: the last one is told. An flock and a lock of an open file have no such end there
-// either. Each owner of those is another, so that no circle is seen.
+// As on a single machine, the request that would complete a cycle of processes waiting for each other's fcntl locks
+// fails. Linux detects no deadlock among flock locks or open file description locks, and neither does the leader.
 
 // locker is an owner of locks.
 type locker struct {
@@ -17,15 +16,15 @@ type locker struct {
 	owner   uint64
 }
 
-// meet notes that the owner of want waits for that of has, until met is called. It does not
-// if the latter waits for the former, perhaps through others.
-func (l *leadership) meet(want, has *meta.Lock) (met func(), ok bool) {
+// beginWait records that the owner of want waits for the owner of has, until met is called. It refuses if the latter
+// already waits for the former, perhaps through others.
+func (lk *lockManager) beginWait(want, has *meta.Lock) (met func(), ok bool) {
 	if want.Kind != meta.LockPosix {
 		return func() {}, true
 	}
 	who, whom := locker{want.Session, want.Owner}, locker{has.Session, has.Owner}
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
 	seen := map[locker]bool{}
 	for next := []locker{whom}; len(next) > 0; next = next[1:] {
 		if next[0] == who {
@@ -33,16 +32,16 @@ func (l *leadership) meet(want, has *meta.Lock) (met func(), ok bool) {
 		}
 		if !seen[next[0]] {
 			seen[next[0]] = true
-			next = append(next, l.locks.waiting[next[0]]...)
+			next = append(next, lk.waiting[next[0]]...)
 		}
 	}
-	l.locks.waiting[who] = append(l.locks.waiting[who], whom)
+	lk.waiting[who] = append(lk.waiting[who], whom)
 	return func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		i := slices.Index(l.locks.waiting[who], whom)
-		if l.locks.waiting[who] = slices.Delete(l.locks.waiting[who], i, i+1); len(l.locks.waiting[who]) == 0 {
-			delete(l.locks.waiting, who)
+		lk.mu.Lock()
+		defer lk.mu.Unlock()
+		i := slices.Index(lk.waiting[who], whom)
+		if lk.waiting[who] = slices.Delete(lk.waiting[who], i, i+1); len(lk.waiting[who]) == 0 {
+			delete(lk.waiting, who)
 		}
 	}, true
 }

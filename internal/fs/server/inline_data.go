@@ -49,26 +49,26 @@ type Blocks interface {
 
 // fold moves the inline data of the files that the index lists, and reports whether some have changed too recently.
 // Less than a block's worth stays until another write wakes it.
-func (l *leadership) fold() (again bool, err error) {
-	if l.s.cfg.Blocks == nil {
+func (u *upkeep) fold() (again bool, err error) {
+	if u.cfg.Blocks == nil {
 		return false, nil
 	}
-	if bytes, err := read(l.s.cfg.State, meta.View.InlineBytes); err != nil || bytes < uint64(l.s.cfg.FoldBlock) {
+	if bytes, err := read(u.cfg.State, meta.View.InlineBytes); err != nil || bytes < uint64(u.cfg.FoldBlock) {
 		return false, err
 	}
-	if !clock.Sleep(l.ctx, l.s.cfg.FoldAfter) {
-		return false, context.Cause(l.ctx)
+	if !clock.Sleep(u.ctx, u.cfg.FoldAfter) {
+		return false, context.Cause(u.ctx)
 	}
-	l.upkeep.take(meta.ChorePack, false)
-	defer l.s.count.folds.Add(1)
-	f := folder{l: l, woke: time.Now()}
+	u.clearDue(meta.ChorePack, false)
+	defer u.count.folds.Add(1)
+	f := folder{upkeep: u, woke: time.Now()}
 	err = f.all()
 	return f.again, err
 }
 
 // folder is the work of one fold. It takes files in ascending order.
 type folder struct {
-	l      *leadership
+	upkeep *upkeep
 	full   []*bundle
 	open   bundle
 	bytes  int                // in full
@@ -85,12 +85,12 @@ type bundle struct {
 }
 
 func (f *folder) all() error {
-	listed, err := read(f.l.s.cfg.State, meta.View.InlineBytes)
+	listed, err := read(f.upkeep.cfg.State, meta.View.InlineBytes)
 	if err != nil {
 		return err
 	}
 	for from := ids.Inode(0); from != meta.NoInode; {
-		some, next, err := f.l.s.cfg.State.inside(from, foldPage)
+		some, next, err := f.upkeep.cfg.State.inside(from, foldPage)
 		if err == nil {
 			err = f.files(some)
 		}
@@ -102,7 +102,7 @@ func (f *folder) all() error {
 		}
 		from = next
 	}
-	if len(f.open.data) >= f.l.s.cfg.FoldBlock {
+	if len(f.open.data) >= f.upkeep.cfg.FoldBlock {
 		f.shut()
 	}
 	if err := f.move(); err != nil {
@@ -111,14 +111,14 @@ func (f *folder) all() error {
 	if err := f.unlist(); err != nil || f.again {
 		return err
 	}
-	_, err = f.l.propose(f.l.ctx, &meta.Command{Index: &meta.IndexCommand{Examined: listed - min(listed, uint64(len(f.open.data)))}})
+	_, err = f.upkeep.propose(f.upkeep.ctx, &meta.Command{Index: &meta.IndexCommand{Examined: listed - min(listed, uint64(len(f.open.data)))}})
 	return err
 }
 
 // unlist takes the packed files out of the index, unless they have changed.
 func (f *folder) unlist() error {
 	for some := range slices.Chunk(f.packed, meta.MaxIndexItems) {
-		if _, err := f.l.propose(f.l.ctx, &meta.Command{Index: &meta.IndexCommand{Packed: some}}); err != nil {
+		if _, err := f.upkeep.propose(f.upkeep.ctx, &meta.Command{Index: &meta.IndexCommand{Packed: some}}); err != nil {
 			return err
 		}
 	}
@@ -138,17 +138,17 @@ func (f *folder) files(inos []ids.Inode) error {
 			}
 		}
 	}
-	return f.l.rest(&f.woke)
+	return f.upkeep.rest(&f.woke)
 }
 
 func (f *folder) file(ino ids.Inode) error {
-	state := f.l.s.cfg.State
+	state := f.upkeep.cfg.State
 	a, err := state.GetAttr(ino)
 	if errs.Has(err, errs.NotFound) {
 		f.packed = append(f.packed, meta.FileVersion{Ino: ino})
 		return nil
 	}
-	if err == nil && time.Duration(clock.Wall().UnixNano()-a.Ctime).Abs() < f.l.s.cfg.FoldAfter { // if its clock was ahead, sooner
+	if err == nil && time.Duration(clock.Wall().UnixNano()-a.Ctime).Abs() < f.upkeep.cfg.FoldAfter { // if its clock was ahead, sooner
 		f.again = true
 		return nil
 	}
@@ -159,7 +159,7 @@ func (f *folder) file(ino ids.Inode) error {
 			return nil
 		}
 		for _, e := range journal.Extents(r.Extents).Runs() {
-			if len(f.open.data) > 0 && len(f.open.data)+len(e.Data) > f.l.s.cfg.FoldBlock {
+			if len(f.open.data) > 0 && len(f.open.data)+len(e.Data) > f.upkeep.cfg.FoldBlock {
 				f.shut()
 			}
 			at := meta.Extent{Off: e.Off, Len: e.Len, From: uint32(len(f.open.data))}
@@ -186,8 +186,7 @@ func (f *folder) move() error {
 	if len(f.full) == 0 {
 		return nil
 	}
-	s := f.l.s
-	u, err := s.cfg.State.totals()
+	u, err := f.upkeep.cfg.State.totals()
 	if err != nil {
 		return err
 	}
@@ -199,19 +198,19 @@ func (f *folder) move() error {
 		folds = append(folds, b.folds...)
 	}
 	for some := range slices.Chunk(folds, meta.MaxFolds) {
-		if _, err := f.l.propose(f.l.ctx, &meta.Command{Stored: u.Collections, Fold: some}); err != nil {
+		if _, err := f.upkeep.propose(f.upkeep.ctx, &meta.Command{Stored: u.Collections, Fold: some}); err != nil {
 			return err
 		}
 	}
-	s.count.folded.Add(uint64(f.bytes))
+	f.upkeep.count.folded.Add(uint64(f.bytes))
 	for len(f.moving) > 0 && (len(f.open.folds) == 0 || f.moving[0].Ino < f.open.folds[0].Ino) {
-		if a, err := s.cfg.State.GetAttr(f.moving[0].Ino); err == nil && a.Version != f.moving[0].Version {
+		if a, err := f.upkeep.cfg.State.GetAttr(f.moving[0].Ino); err == nil && a.Version != f.moving[0].Version {
 			f.again = true // the fold has left it out
 		}
 		f.packed, f.moving = append(f.packed, f.moving[0]), f.moving[1:]
 	}
 	f.full, f.bytes = nil, 0
-	return f.l.rest(&f.woke)
+	return f.upkeep.rest(&f.woke)
 }
 
 func (f *folder) store() error {
@@ -222,7 +221,7 @@ func (f *folder) store() error {
 		sem <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-sem }()
-			name, err := f.l.s.cfg.Blocks.PutWhole(f.l.ctx, b.data)
+			name, err := f.upkeep.cfg.Blocks.PutWhole(f.upkeep.ctx, b.data)
 			if err != nil {
 				errc <- err
 			}
@@ -237,9 +236,9 @@ func (f *folder) store() error {
 }
 
 // rest leaves processor and disks to others after background work that began at woke, which it resets.
-func (l *leadership) rest(woke *time.Time) error {
-	if !clock.Sleep(l.ctx, min(foldRest*time.Since(*woke), foldNap)) {
-		return context.Cause(l.ctx)
+func (u *upkeep) rest(woke *time.Time) error {
+	if !clock.Sleep(u.ctx, min(foldRest*time.Since(*woke), foldNap)) {
+		return context.Cause(u.ctx)
 	}
 	*woke = time.Now()
 	return nil

@@ -15,57 +15,23 @@ import (
 // has a lease on any inode concerned: also none on those that it has made, whose numbers were
 // reserved for it and which nobody else knows.
 
-// applyOwn does operations that were done at the client.
-func (s *Server) applyOwn(ctx context.Context, l *leadership, q *ApplyRequest) (ApplyReply, error) {
-	born, err := l.bear(q)
-	if err != nil {
-		return ApplyReply{}, err
-	}
-	if err := l.tell(ctx, q.Session, born...); err != nil { // they are in use there
-		return ApplyReply{}, err
-	}
-	removed := s.keep(l, q)
-	res, err := l.propose(l.ctx, &meta.Command{Session: q.Session, Seq: q.Seq, Acked: q.Acked, At: int64(q.At), Stored: q.Stored, Ops: q.Ops, Brief: true})
-	if err == nil || !undecided(err) {
-		removed()
-	}
-	if err != nil {
-		return ApplyReply{}, err
-	}
-	s.count.done(q.Ops)
-	l.moved(q.Session, q.Ops, res.Ops)
-	r := ApplyReply{Results: res.Ops}
-	for _, g := range born {
-		r.Born = append(r.Born, g.Seq)
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for i := range q.Ops {
-		if q.Ops[i].Kind == meta.OpSetLock {
-			wake(l.locks.changed, q.Ops[i].Ino)
-		}
-	}
-	l.changed(q.Session, q.Ops, res.Ops)
-	return r, nil
-}
-
-// bear gives the client the leases on what it has made, in order. It fails if the client did
-// something without a lease: its session is over then, and what it did is set aside there.
-func (l *leadership) bear(q *ApplyRequest) (born []Grant, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// grantCreated grants the client write leases on the inodes that it has created, in order. It fails if the client has
+// changed an inode without a lease. The client then gives up its session, and saves its changes as lost.
+func (mt *mutator) grantCreated(q *ApplyRequest) (born []Grant, err error) {
+	mt.mu.Lock()
+	defer mt.mu.Unlock()
 	for i := range q.Ops {
 		op := &q.Ops[i]
 		inos := append(op.Dirs(), op.Ino)
 		switch op.Kind {
 		case meta.OpCreate:
 			inos = inos[:len(inos)-1]
-			g := l.grantIfFree(q.Session, op.Ino, Write)
-			if h, held := l.table.Find(q.Session, op.Ino); held { // it was sent before, and somebody wants it by now
+			g := mt.leases.grantIfFree(q.Session, op.Ino, Write)
+			if h, held := mt.leases.Find(q.Session, op.Ino); held { // a repeated request, whose lease is being recalled by now
 				g.Seq, g.Mode = h.Seq, h.Mode
 			}
 			if op.Mode&syscall.S_IFMT == syscall.S_IFDIR {
-				l.dirs.written[op.Ino] = true
+				mt.leases.markWrittenDir(op.Ino)
 			}
 			born = append(born, g)
 		case meta.OpRename:
@@ -73,15 +39,15 @@ func (l *leadership) bear(q *ApplyRequest) (born []Grant, err error) {
 		case meta.OpAccess, meta.OpDrop:
 			continue
 		}
-		if i := slices.IndexFunc(inos, func(ino ids.Inode) bool { return ino != 0 && !l.relyOn(q, ino) }); i >= 0 {
+		if i := slices.IndexFunc(inos, func(ino ids.Inode) bool { return ino != 0 && !mt.leases.pinWriteLease(q, ino) }); i >= 0 {
 			return nil, errs.E(errs.Stale, "apply", "", "session %d has changed inode %d without a lease", q.Session, inos[i])
 		}
 	}
 	return born, nil
 }
 
-// moved tells the other clients which directories one has moved or renamed.
-func (l *leadership) moved(by ids.Session, ops []meta.Op, done []meta.Result) {
+// announceMoves tells the other clients which directories session by has moved or renamed.
+func (mt *mutator) announceMoves(by ids.Session, ops []meta.Op, done []meta.Result) {
 	if len(done) != len(ops) { // the results are of what an earlier process of the client has sent
 		return
 	}
@@ -104,22 +70,56 @@ func (l *leadership) moved(by ids.Session, ops []meta.Op, done []meta.Result) {
 	if moves == nil {
 		return
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for id, ss := range l.sessions {
+	mt.mu.Lock()
+	defer mt.mu.Unlock()
+	for id, ss := range mt.sessions.all() {
 		if id == by || ss.away {
 			continue
 		}
-		q := MovedRequest{Caller: Caller{Group: l.s.cfg.Group, Session: id, Term: l.term}, Moves: moves}
-		l.begin(func() {
-			if q.Moves = l.visibleMoves(ss, moves); len(q.Moves) == 0 {
+		q := MovedRequest{Caller: mt.callerFor(id), Moves: moves}
+		mt.spawn(func() {
+			if q.Moves = mt.guard.visibleMoves(ss, moves); len(q.Moves) == 0 {
 				return
 			}
-			ctx, cancel := context.WithTimeout(l.ctx, Term)
+			ctx, cancel := context.WithTimeout(mt.ctx, Term)
 			defer cancel()
 			var none Empty
-			// Who does not hear of it has old paths of working directories, and no more.
-			_, _ = l.s.cfg.Peers.Call(ctx, ss.node, MethodMoved, q, nil, &none)
+			// A client that misses the call only shows outdated paths for working directories.
+			_, _ = mt.cfg.Peers.Call(ctx, ss.node, MethodMoved, q, nil, &none)
 		})
 	}
+}
+
+// applyOwn commits operations that the client has already made in its cache.
+func (mt *mutator) applyOwn(ctx context.Context, q *ApplyRequest) (ApplyReply, error) {
+	born, err := mt.grantCreated(q)
+	if err != nil {
+		return ApplyReply{}, err
+	}
+	if err := mt.reach.cover(ctx, q.Session, born...); err != nil { // the client already uses these leases
+		return ApplyReply{}, err
+	}
+	removed := mt.opens.beginRemovals(q)
+	res, err := mt.propose(mt.ctx, &meta.Command{Session: q.Session, Seq: q.Seq, Acked: q.Acked, At: int64(q.At), Stored: q.Stored, Ops: q.Ops, Brief: true})
+	if err == nil || !undecided(err) {
+		removed()
+	}
+	if err != nil {
+		return ApplyReply{}, err
+	}
+	mt.count.done(q.Ops)
+	mt.announceMoves(q.Session, q.Ops, res.Ops)
+	r := ApplyReply{Results: res.Ops}
+	for _, g := range born {
+		r.Born = append(r.Born, g.Seq)
+	}
+	mt.mu.Lock()
+	defer mt.mu.Unlock()
+	for i := range q.Ops {
+		if q.Ops[i].Kind == meta.OpSetLock {
+			mt.lockWaiters.wake(q.Ops[i].Ino)
+		}
+	}
+	mt.recordChanges(q.Session, q.Ops, res.Ops)
+	return r, nil
 }

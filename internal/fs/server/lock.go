@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"maps"
+	"slices"
 	"syscall"
 	"time"
 
@@ -13,110 +14,124 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// Locks are entries of the log. A client that has a file's lease for writing is told all locks of the
-// file when it has asked for one, and then takes and releases locks there by itself (package client,
-// lock.go), as it changes names: they are shipped before it gives the lease up. So when
-// somebody else asks for a lock there, that lease is recalled first.
+// Locks are entries of the log. When a client with a file's write lease asks for a lock, the leader may delegate the
+// file's locks: it lists them all, and the client then takes and releases locks in its cache (package client/locks). The
+// client ships those changes before it releases the lease. Another session's lock request therefore recalls that lease.
 
 const (
-	// circleLooks is how often in a row owners are found to wait for each other until one is told.
-	circleLooks = 5
-	// circlePause is for how long it is waited before the second look; longer before each later one.
-	circlePause = 10 * time.Millisecond
+	// deadlockChecks is how often in a row a request must find a cycle of waiting owners before it fails.
+	deadlockChecks = 5
+	// deadlockPause is the pause before the second check. The later pauses grow by as much each.
+	deadlockPause = 10 * time.Millisecond
 )
 
-// locking is what is known of the locks of one inode, besides the log.
-type locking struct {
-	asked int         // requests that are being served
-	told  ids.Session // the client that knows them all, and may have changed them since; 0: none
-}
-
-// lockState is what the leader knows of file locks beyond the log. leadership.mu guards it.
-type lockState struct {
-	changed map[ids.Inode]chan struct{} // closed when a lock of the inode changes
-	waiting map[locker][]locker         // who waits for whose locks
-	askers  lease.Changes               // which sessions have asked for locks lately
-	files   map[ids.Inode]*locking      // whose locks are asked for, or that a client locks by itself
-	many    int                         // at this size, files drops those whose locks no client knows
-}
-
-func newLockState() lockState {
-	return lockState{changed: map[ids.Inode]chan struct{}{}, waiting: map[locker][]locker{}, askers: lease.Changes{Quiet: sharedFor},
-		files: map[ids.Inode]*locking{}}
-}
-
-// lock takes, changes, releases or tests a lock.
 func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockReply, error) {
 	l, err := s.enter(ctx, from, &q.Caller)
 	if err == nil {
-		err = l.honourFences(ctx)
+		err = l.fences.honour(ctx)
 	}
 	if err != nil {
 		return LockReply{}, err
 	}
+	return l.locks.serve(ctx, from, q)
+}
+
+// minLockedFiles is how many files lockManager remembers before it looks for delegations that have ended.
+const minLockedFiles = 4096
+
+// lockedFile is what the leader knows of one inode's locks beyond the log.
+type lockedFile struct {
+	asked    int         // requests that are being served
+	delegate ids.Session // the client that knows all the locks, and may have changed them since; 0: none
+}
+
+// lockManager serves the requests for file locks. tenure.mu guards its state.
+type lockManager struct {
+	*tenure
+	propose      proposeFunc
+	sessions     *sessionTable
+	leases       *leaseManager
+	domains      *lockDomains
+	takeFromAway takeFunc
+
+	lockWaiters inodeWaiters              // shared with the parts whose work can release a lock, which only wake it
+	waiting     map[locker][]locker       // which owner waits for whose locks
+	askers      lease.Changes             // which sessions have asked for locks lately
+	files       map[ids.Inode]*lockedFile // those whose locks are being asked for, or are delegated
+	pruneAt     int                       // at this size, files drops those that are neither
+}
+
+func newLockManager(t *tenure, propose proposeFunc, sessions *sessionTable, leases *leaseManager, domains *lockDomains,
+	waiters inodeWaiters, takeFromAway takeFunc) *lockManager {
+	return &lockManager{tenure: t, propose: propose, sessions: sessions, leases: leases, domains: domains, takeFromAway: takeFromAway,
+		lockWaiters: waiters, waiting: map[locker][]locker{}, askers: lease.Changes{Quiet: sharedFor}, files: map[ids.Inode]*lockedFile{}}
+}
+
+// serve takes, changes, releases or tests a lock.
+func (lk *lockManager) serve(ctx context.Context, from ids.Node, q *LockRequest) (LockReply, error) {
 	if q.Lock.Session = q.Session; q.Lock.Domain != 0 {
 		q.Lock.Session = 0
-		l.domains.note(q.Lock.Domain, domainServer{q.Lock.Server, from})
+		lk.domains.setServer(q.Lock.Domain, domainServer{q.Lock.Server, from})
 	}
 	op := meta.Op{Kind: meta.OpSetLock, Ino: q.Ino, Lock: &q.Lock}
 	if q.Reclaim {
 		op.Kind = meta.OpReclaim
 	}
-	defer l.lockAsked(q)()
+	defer lk.beginRequest(q)()
 	if ctx.Err() != nil { // the client may have asked again, and been told the locks
 		return LockReply{}, ctx.Err()
 	}
 	if len(q.Passes) > 0 {
-		return l.pass(ctx, q)
+		return lk.handOff(ctx, q)
 	}
 	if q.Test {
-		l.breakDomainLocks(ctx, q.Ino, q.Lock)
-		if !l.awayWith(q.Ino) { // who only looks takes nothing from a silent session
-			claim, err := l.untellLocks(ctx, q.Session, q.Ino)
+		lk.domains.breakConflicting(ctx, q.Ino, q.Lock)
+		if !lk.writerMayBeAway(q.Ino) { // a mere test takes nothing from a silent session
+			claim, err := lk.undelegate(ctx, q.Session, q.Ino)
 			if err != nil {
 				return LockReply{}, err
 			}
-			defer l.unclaim(claim)
+			defer lk.leases.unclaim(claim)
 		}
-		if err := l.confirm(ctx); err != nil { // no lease keeps locks as they are
+		if err := lk.confirm(ctx); err != nil { // no lease keeps locks as they are
 			return LockReply{}, err
 		}
-		return l.testLock(ctx, q)
+		return lk.test(ctx, q)
 	}
-	for circles := 0; ; {
-		l.mu.Lock()
-		changed := waitOn(l.locks.changed, q.Ino)
-		l.mu.Unlock()
-		claim, err := l.untellLocks(ctx, q.Session, q.Ino)
+	for cycles := 0; ; {
+		lk.mu.Lock()
+		changed := lk.lockWaiters.waitOn(q.Ino)
+		lk.mu.Unlock()
+		claim, err := lk.undelegate(ctx, q.Session, q.Ino)
 		if err != nil {
 			return LockReply{}, err
 		}
-		conflict, err := l.changeLocks(q.Session, op)
+		conflict, err := lk.commit(q.Session, op)
 		if err == nil || !undecided(err) { // else the next leader may commit it
-			l.unclaim(claim)
+			lk.leases.unclaim(claim)
 		}
 		if err == nil && conflict == nil {
-			return l.tellLocks(q)
+			return lk.delegate(q)
 		}
 		if err != nil {
 			return LockReply{}, err
 		}
-		if again, err := l.breakLocks(ctx, conflict, q.Ino, false); err != nil {
+		if again, err := lk.breakLocks(ctx, conflict, q.Ino, false); err != nil {
 			return LockReply{}, err
-		} else if again || l.breakDomainLock(ctx, q.Ino, conflict) {
+		} else if again || lk.domains.breakLock(ctx, q.Ino, conflict) {
 			continue
 		}
-		l.mu.Lock()
-		dead := l.contest(conflict.Session)
-		l.mu.Unlock()
+		lk.mu.Lock()
+		dead := lk.sessions.contest(conflict.Session)
+		lk.mu.Unlock()
 		if q.Lock.Kind == meta.LockFlock {
-			// As on Linux, what the owner has is given up before there is another: two that
-			// share a lock and both want it alone would wait for each other.
-			old, err := s.cfg.State.owns(q.Ino, q.Lock)
+			// As on Linux, the owner's old lock is released before the request waits. Otherwise two owners that
+			// both convert a shared lock to an exclusive one would wait for each other.
+			old, err := lk.cfg.State.owns(q.Ino, q.Lock)
 			if err == nil && old {
 				free := q.Lock
 				free.Type = syscall.F_UNLCK
-				if _, err = l.changeLocks(q.Session, meta.Op{Kind: meta.OpSetLock, Ino: q.Ino, Lock: &free}); err == nil {
+				if _, err = lk.commit(q.Session, meta.Op{Kind: meta.OpSetLock, Ino: q.Ino, Lock: &free}); err == nil {
 					continue
 				}
 			}
@@ -127,20 +142,19 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 		if !q.Wait && !dead {
 			return LockReply{Conflict: conflict}, nil
 		}
-		met, ok := l.meet(&q.Lock, conflict)
+		met, ok := lk.beginWait(&q.Lock, conflict)
 		if !ok {
-			// One of them may just have got, or given back, what was waited for. What is no circle
-			// is none when it is looked at again.
-			if circles++; circles < circleLooks {
-				if !clock.Sleep(ctx, time.Duration(circles)*circlePause) { // the caller asks again, or has given up
+			// An owner in the cycle may just have got or released its lock. Only a real deadlock survives the next checks.
+			if cycles++; cycles < deadlockChecks {
+				if !clock.Sleep(ctx, time.Duration(cycles)*deadlockPause) { // the caller asks again, or has given up
 					return LockReply{Conflict: conflict}, nil
 				}
 				continue
 			}
 			return LockReply{}, errs.E(errs.Deadlock, "lock", "", "the lock's holder is waiting for a lock that the caller holds")
 		}
-		circles = 0
-		err = l.lockChanged(ctx, changed, q.Ino, conflict)
+		cycles = 0
+		err = lk.awaitChange(ctx, changed, q.Ino, conflict)
 		met()
 		if ctx.Err() != nil || err != nil {
 			return LockReply{Conflict: conflict}, err
@@ -148,28 +162,28 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 	}
 }
 
-// testLock answers which lock is in the way.
-func (l *leadership) testLock(ctx context.Context, q *LockRequest) (LockReply, error) {
+// test returns the lock that conflicts with the one in q, if there is any.
+func (lk *lockManager) test(ctx context.Context, q *LockRequest) (LockReply, error) {
 	for {
-		c, err := l.s.cfg.State.getLock(q.Ino, q.Lock)
+		c, err := lk.cfg.State.getLock(q.Ino, q.Lock)
 		if err != nil || c.Type == syscall.F_UNLCK {
 			return LockReply{}, err
 		}
-		if again, err := l.breakLocks(ctx, &c, q.Ino, true); err != nil {
+		if again, err := lk.breakLocks(ctx, &c, q.Ino, true); err != nil {
 			return LockReply{}, err
 		} else if again {
 			continue
 		}
 		// A fenced holder's session may have ended or resumed meanwhile, which releases the lock.
-		if now, err := l.s.cfg.State.getLock(q.Ino, q.Lock); err != nil || now == c {
+		if now, err := lk.cfg.State.getLock(q.Ino, q.Lock); err != nil || now == c {
 			return LockReply{Conflict: &c}, err
 		}
 	}
 }
 
-// lockChanged waits until the locks of an inode have changed, or ctx ends. The session that has one in the way
-// is contested if it falls silent meanwhile.
-func (l *leadership) lockChanged(ctx context.Context, changed <-chan struct{}, ino ids.Inode, held *meta.Lock) error {
+// awaitChange waits until the locks of an inode have changed, or ctx ends. The session that has the conflicting lock is
+// contested if it falls silent meanwhile.
+func (lk *lockManager) awaitChange(ctx context.Context, changed <-chan struct{}, ino ids.Inode, held *meta.Lock) error {
 	look := time.NewTicker(RenewEvery)
 	defer look.Stop()
 	for {
@@ -178,127 +192,111 @@ func (l *leadership) lockChanged(ctx context.Context, changed <-chan struct{}, i
 			return nil
 		case <-ctx.Done():
 			return nil
-		case <-l.ctx.Done():
-			return context.Cause(l.ctx)
+		case <-lk.ctx.Done():
+			return context.Cause(lk.ctx)
 		case <-look.C:
-			l.mu.Lock()
-			l.contest(held.Session)
-			l.mu.Unlock()
-			l.breakDomainLock(ctx, ino, held)
+			lk.mu.Lock()
+			lk.sessions.contest(held.Session)
+			lk.mu.Unlock()
+			lk.domains.breakLock(ctx, ino, held)
 		}
 	}
 }
 
-// awayWith reports whether a session that is away may have the lease for writing on an inode.
-func (l *leadership) awayWith(ino ids.Inode) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if ss := l.sessions[l.locksOf(ino).told]; ss != nil && l.silent(ss) { // it is about to be
+// writerMayBeAway reports whether a session that is away, or is about to be, may have the write lease on an inode.
+func (lk *lockManager) writerMayBeAway(ino ids.Inode) bool {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	if ss := lk.sessions.get(lk.file(ino).delegate); ss != nil && ss.silent() { // it is about to be
 		return true
-	} else if ss != nil && l.writes(ss.id, ino) { // a reach is only an estimate
+	} else if ss != nil && lk.leases.holdsWrite(ss.id, ino) { // the table knows the writer, whereas a reach is only an estimate
 		return false
 	}
-	a := l.barrier(lockMode, []ids.Inode{ino})
+	a := lk.sessions.blocker(lockMode, []ids.Inode{ino})
 	return a != nil && a.away
 }
 
-// fewLocking is how many files are remembered in any case whose locks a client has been told.
-const fewLocking = 4096
-
-// writes reports whether a session has the lease for writing. The caller holds l.mu.
-func (l *leadership) writes(s ids.Session, ino ids.Inode) bool {
-	h, held := l.table.Find(s, ino)
-	return held && h.Mode == Write
-}
-
-// locksOf returns what is known of an inode's locks. The caller holds l.mu.
-func (l *leadership) locksOf(ino ids.Inode) *locking {
-	k := l.locks.files[ino]
+// file returns the record of an inode, which it creates if necessary. The caller holds tenure.mu.
+func (lk *lockManager) file(ino ids.Inode) *lockedFile {
+	k := lk.files[ino]
 	if k == nil {
-		if len(l.locks.files) >= l.locks.many {
-			maps.DeleteFunc(l.locks.files, func(ino ids.Inode, k *locking) bool { return k.asked == 0 && !l.writes(k.told, ino) })
-			l.locks.many = max(fewLocking, 2*len(l.locks.files))
+		if len(lk.files) >= lk.pruneAt {
+			maps.DeleteFunc(lk.files, func(ino ids.Inode, k *lockedFile) bool { return k.asked == 0 && !lk.leases.holdsWrite(k.delegate, ino) })
+			lk.pruneAt = max(minLockedFiles, 2*len(lk.files))
 		}
-		k = &locking{}
-		l.locks.files[ino] = k
+		k = &lockedFile{}
+		lk.files[ino] = k
 	}
 	return k
 }
 
-// lockAsked counts a request while it is served.
-func (l *leadership) lockAsked(q *LockRequest) (served func()) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	k := l.locksOf(q.Ino)
+// beginRequest counts a request until served is called.
+func (lk *lockManager) beginRequest(q *LockRequest) (served func()) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	k := lk.file(q.Ino)
 	k.asked++
 	if !q.Test {
-		l.locks.askers.Note(clock.Now(), q.Session, q.Ino)
+		lk.askers.Note(clock.Now(), q.Session, q.Ino)
 	}
 	return func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		if k.asked--; k.asked == 0 && k.told == 0 {
-			delete(l.locks.files, q.Ino)
+		lk.mu.Lock()
+		defer lk.mu.Unlock()
+		if k.asked--; k.asked == 0 && k.delegate == 0 {
+			delete(lk.files, q.Ino)
 		}
 	}
 }
 
-// tellLocks answers a client that has been given what it asked for, with all locks of the file if it
-// alone deals with them, and has the file's lease for writing.
-func (l *leadership) tellLocks(q *LockRequest) (r LockReply, err error) {
-	l.mu.Lock()
-	h, held := l.table.Find(q.Session, q.Ino)
-	k := l.locks.files[q.Ino]
-	if held && q.Lock.Domain == 0 && h.Mode == Write && !h.Recalled && k.asked == 1 && !l.locks.askers.Shared(clock.Now(), q.Session, q.Ino) {
-		k.told, r.Known = q.Session, true
+// delegate returns the reply to a request that has succeeded. If the session has the file's write lease and is alone in
+// locking the file, the reply lists all its locks, and the client manages them from then on.
+func (lk *lockManager) delegate(q *LockRequest) (r LockReply, err error) {
+	lk.mu.Lock()
+	h, held := lk.leases.Find(q.Session, q.Ino)
+	k := lk.files[q.Ino]
+	if held && q.Lock.Domain == 0 && h.Mode == Write && !h.Recalled && k.asked == 1 && !lk.askers.Shared(clock.Now(), q.Session, q.Ino) {
+		k.delegate, r.Known = q.Session, true
 	}
-	l.mu.Unlock()
+	lk.mu.Unlock()
 	if r.Known {
-		r.Locks, err = l.s.cfg.State.locks(q.Ino)
+		r.Locks, err = lk.cfg.State.locks(q.Ino)
 	}
-	if l.breakable(r.Locks) { // only the leader can break them
+	if lk.breakable(r.Locks) { // only the leader can break them
 		return LockReply{}, err
 	}
 	return r, err
 }
 
-// untellLocks has no other client than s go by what it was told of the locks of an inode, until
-// claim is given back. What it has changed is in the log then.
-func (l *leadership) untellLocks(ctx context.Context, s ids.Session, ino ids.Inode) (claim uint64, err error) {
+// undelegate ends the delegation of an inode's locks. If the delegate may still use them, undelegate recalls its lease,
+// which brings its changes into the log, and returns a claim that the caller must end.
+func (lk *lockManager) undelegate(ctx context.Context, s ids.Session, ino ids.Inode) (claim uint64, err error) {
 	inos := []ids.Inode{ino}
-	l.mu.Lock()
-	k := l.locks.files[ino]
-	if k.told == s {
-		k.told = 0 // who asks has forgotten them
+	lk.mu.Lock()
+	k := lk.files[ino]
+	if k.delegate == s {
+		k.delegate = 0 // a delegate that asks has forgotten the locks
 	}
-	if l.barrier(lockMode, inos) == nil && !l.writes(k.told, ino) {
-		k.told = 0
-		l.mu.Unlock()
+	if lk.sessions.blocker(lockMode, inos) == nil && !lk.leases.holdsWrite(k.delegate, ino) {
+		k.delegate = 0
+		lk.mu.Unlock()
 		return 0, nil
 	}
-	l.mu.Unlock()
-	e, err := l.ask(ctx, s, lockMode, inos, func(now clock.Instant, ticket uint64) []lease.Effect {
-		claim = ticket
-		return l.table.Claim(now, ticket, inos, s, nil)
-	})
-	if err != nil {
+	lk.mu.Unlock()
+	if claim, err = lk.leases.claim(ctx, s, lockMode, inos, nil); err != nil {
 		return 0, err
 	}
-	if e.Kind == lease.Gone {
-		return 0, l.gone(s)
-	}
-	l.mu.Lock()
-	k.told = 0
-	l.mu.Unlock()
+	lk.mu.Lock()
+	k.delegate = 0
+	lk.mu.Unlock()
 	return claim, nil
 }
 
-// changeLocks has the log do an operation on locks, and returns the lock that is in its way.
-func (l *leadership) changeLocks(s ids.Session, op meta.Op) (conflict *meta.Lock, err error) {
+// commit commits an operation on locks, and returns the lock that has prevented it.
+func (lk *lockManager) commit(s ids.Session, op meta.Op) (conflict *meta.Lock, err error) {
 	op.Time = time.Now().UnixNano()
-	// Not remembered (sequence number 0): the same owner may ask twice. Not given up with the caller: who is
-	// told of all locks must hear of this one.
-	res, err := l.propose(l.ctx, &meta.Command{Session: s, Ops: []meta.Op{op}})
+	// The log does not remember the result (sequence number 0), because the same owner may ask twice. The proposal
+	// outlives the caller's context, because the next delegate must learn of this lock.
+	res, err := lk.propose(lk.ctx, &meta.Command{Session: s, Ops: []meta.Op{op}})
 	if err != nil {
 		return nil, err
 	}
@@ -307,9 +305,9 @@ func (l *leadership) changeLocks(s ids.Session, op meta.Op) (conflict *meta.Lock
 	}
 	switch r := &res.Ops[0]; errs.Class(r.Err) {
 	case 0:
-		l.mu.Lock()
-		wake(l.locks.changed, op.Ino) // somebody may wait for what it gave up
-		l.mu.Unlock()
+		lk.mu.Lock()
+		lk.lockWaiters.wake(op.Ino) // the operation may have released a lock
+		lk.mu.Unlock()
 		return nil, nil
 	case errs.LockHeld:
 		return r.Lock, nil
@@ -317,3 +315,37 @@ func (l *leadership) changeLocks(s ids.Session, op meta.Op) (conflict *meta.Lock
 		return nil, errs.E(errs.Class(r.Err), "lock", "", "%s", r.Why)
 	}
 }
+
+// breakLocks releases the locks that held's session has on a file, if it is away, and reports whether the caller should
+// look again. A mere test does so only if the holder may be a fenced job, whose successor must find it dead.
+func (lk *lockManager) breakLocks(ctx context.Context, held *meta.Lock, ino ids.Inode, test bool) (bool, error) {
+	lk.mu.Lock()
+	ss, a := lk.sessions.get(held.Session), lk.sessions.detachedOf(held.Session)
+	away, expiring := ss != nil && ss.away && ss.losesInPart(), a == nil || !a.away
+	lk.mu.Unlock()
+	if !away || expiring && !test { // a request for the lock waits for the expiry
+		return false, nil
+	}
+	if test {
+		if f, err := lk.cfg.State.fences(ss.node); err != nil || !f.MayHold(held) {
+			return false, err
+		}
+	}
+	if expiring { // a fence can commit before sessionExpiry.expire has finished
+		return false, errs.E(errs.Busy, "test a lock", "", "the session of its holder is expiring")
+	}
+	return true, lk.takeFromAway(ctx, a, []ids.Inode{ino}, meta.Unlocked)
+}
+
+// breakable reports whether a session that is detached or expiring holds one of the locks.
+func (lk *lockManager) breakable(locks []meta.Lock) bool {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return slices.ContainsFunc(locks, func(k meta.Lock) bool {
+		ss := lk.sessions.get(k.Session)
+		return ss != nil && ss.away || lk.sessions.detachedOf(k.Session) != nil
+	})
+}
+
+// restoreDelegate records a session's report that it manages an inode's locks. The caller holds tenure.mu.
+func (lk *lockManager) restoreDelegate(ino ids.Inode, s ids.Session) { lk.file(ino).delegate = s }

@@ -29,11 +29,15 @@ type YieldRequest struct {
 	Lock meta.Lock `cbor:"2,keyasint"`
 }
 
-// domainWatch is what a leader has seen of the domains' servers.
-type domainWatch struct {
-	mu      sync.Mutex
-	servers map[uint64]domainServer
-	overdue map[uint64]uint64 // Domain.Renewed of those without a renewal for DomainTerm
+// lockDomains tracks the servers of lock domains, and releases the locks of those that are unresponsive.
+type lockDomains struct {
+	*tenure
+	propose     proposeFunc
+	lockWaiters inodeWaiters
+
+	domainMu sync.Mutex // a leaf
+	servers  map[uint64]domainServer
+	overdue  map[uint64]uint64 // Domain.Renewed of those without a renewal for DomainTerm
 }
 
 type domainServer struct {
@@ -41,29 +45,26 @@ type domainServer struct {
 	node   ids.Node // 0 from a failed call until its next request
 }
 
-func (w *domainWatch) note(domain uint64, s domainServer) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.servers == nil {
-		w.servers = map[uint64]domainServer{}
-	}
-	if s.number >= w.servers[domain].number {
-		w.servers[domain] = s
+// setServer records a domain's server, unless a later one is known.
+func (ld *lockDomains) setServer(domain uint64, s domainServer) {
+	ld.domainMu.Lock()
+	defer ld.domainMu.Unlock()
+	if s.number >= ld.servers[domain].number {
+		ld.servers[domain] = s
 	}
 }
 
-// breakDomainLock releases a domain's lock that somebody wants, if its server or its owner is unresponsive, and reports
+// breakLock releases a domain's lock that somebody wants, if its server or its owner is unresponsive, and reports
 // whether it has.
-func (l *leadership) breakDomainLock(ctx context.Context, ino ids.Inode, held *meta.Lock) (released bool) {
+func (ld *lockDomains) breakLock(ctx context.Context, ino ids.Inode, held *meta.Lock) (released bool) {
 	if held.Domain == 0 || held.Type == syscall.F_UNLCK || ctx.Err() != nil {
 		return false
 	}
-	w := &l.domains
-	w.mu.Lock()
-	server, renewed := w.servers[held.Domain], w.overdue[held.Domain]
-	w.mu.Unlock()
+	ld.domainMu.Lock()
+	server, renewed := ld.servers[held.Domain], ld.overdue[held.Domain]
+	ld.domainMu.Unlock()
 	if renewed != 0 {
-		res, err := l.changeDomain(meta.DomainChange{Step: meta.DomainExpire, ID: held.Domain, Renewed: renewed, Ino: ino, Owner: held.Owner})
+		res, err := ld.commit(meta.DomainChange{Step: meta.DomainExpire, ID: held.Domain, Renewed: renewed, Ino: ino, Owner: held.Owner})
 		return err == nil && res.Domain != nil
 	}
 	if server.node == 0 {
@@ -71,18 +72,18 @@ func (l *leadership) breakDomainLock(ctx context.Context, ino ids.Inode, held *m
 	}
 	call, cancel := context.WithTimeout(ctx, yieldLimit)
 	defer cancel()
-	_, err := l.s.cfg.Peers.Call(call, server.node, MethodYield, YieldRequest{ino, *held}, nil, &released)
+	_, err := ld.cfg.Peers.Call(call, server.node, MethodYield, YieldRequest{ino, *held}, nil, &released)
 	if err != nil && ctx.Err() == nil {
-		w.note(held.Domain, domainServer{number: server.number})
+		ld.setServer(held.Domain, domainServer{number: server.number})
 	}
 	return err == nil && released
 }
 
-// breakDomainLocks breaks the locks that conflict with want until one stays. A program that tests a lock before it
+// breakConflicting breaks the locks that conflict with want until one stays. A program that tests a lock before it
 // takes it would otherwise wait for an unresponsive owner.
-func (l *leadership) breakDomainLocks(ctx context.Context, ino ids.Inode, want meta.Lock) {
+func (ld *lockDomains) breakConflicting(ctx context.Context, ino ids.Inode, want meta.Lock) {
 	for {
-		if held, err := l.s.cfg.State.getLock(ino, want); err != nil || !l.breakDomainLock(ctx, ino, &held) {
+		if held, err := ld.cfg.State.getLock(ino, want); err != nil || !ld.breakLock(ctx, ino, &held) {
 			return
 		}
 	}
@@ -97,37 +98,37 @@ func (s *Server) domain(ctx context.Context, from ids.Node, q *DomainRequest) (D
 	if q.Change.Step == meta.DomainExpire {
 		return DomainReply{}, errs.E(errs.Invalid, "change lock domain", "", "only the leader expires a domain")
 	}
-	res, err := l.changeDomain(q.Change)
+	res, err := l.domains.commit(q.Change)
 	if err != nil {
 		return DomainReply{}, err
 	}
-	l.domains.note(q.Change.ID, domainServer{res.Domain.Server, from})
+	l.domains.setServer(q.Change.ID, domainServer{res.Domain.Server, from})
 	locking, err := s.cfg.State.lockingDomains()
 	empty := !slices.ContainsFunc(locking, func(d meta.Domain) bool { return d.ID == q.Change.ID })
 	return DomainReply{Domain: *res.Domain, Empty: empty}, err
 }
 
-// changeDomain commits c, and wakes the requests that wait for locks if it may have released some. It
+// commit commits c, and wakes the requests that wait for locks if it may have released some. It
 // recalls no lease: a client that manages a file's locks asks the leader again before it waits for a lock
 // that is not its own, and within a second if it does not wait.
-func (l *leadership) changeDomain(c meta.DomainChange) (*meta.Results, error) {
-	res, err := l.propose(l.ctx, &meta.Command{Domain: &c})
+func (ld *lockDomains) commit(c meta.DomainChange) (*meta.Results, error) {
+	res, err := ld.propose(ld.ctx, &meta.Command{Domain: &c})
 	if err == nil && (c.Step == meta.DomainEndGrace || c.Step == meta.DomainExpire) {
-		l.mu.Lock()
-		wakeAll(l.locks.changed)
-		l.mu.Unlock()
+		ld.mu.Lock()
+		ld.lockWaiters.wakeAll()
+		ld.mu.Unlock()
 	}
 	return res, err
 }
 
-// watchDomains finds the domains whose records this leader has seen unchanged for DomainTerm. Their locks can be
+// expireUnrenewed finds the domains whose records this leader has seen unchanged for DomainTerm. Their locks can be
 // contested, and are released after the patience.
-func (l *leadership) watchDomains() {
+func (ld *lockDomains) expireUnrenewed() {
 	type renewal struct{ domain, index uint64 }
 	var seen map[renewal]clock.Instant // of clock.Awake
-	term, log := l.s.cfg.DomainTerm, l.s.cfg.Log
-	for clock.Sleep(l.ctx, term/domainChecks) {
-		domains, err := l.s.cfg.State.lockingDomains()
+	term, log := ld.cfg.DomainTerm, ld.cfg.Log
+	for clock.Sleep(ld.ctx, term/domainChecks) {
+		domains, err := ld.cfg.State.lockingDomains()
 		if err != nil {
 			log.Warn("cannot read lock domains", "err", err)
 			continue
@@ -143,18 +144,18 @@ func (l *leadership) watchDomains() {
 			if seen[r] = since; clock.Awake().Sub(since) < term {
 				continue
 			}
-			if clock.Awake().Sub(since) < term+l.s.cfg.Patience() {
+			if clock.Awake().Sub(since) < term+ld.cfg.Patience() {
 				overdue[d.ID] = d.Renewed
 				continue
 			}
 			// After a failure the next check tries again.
-			res, err := l.changeDomain(meta.DomainChange{Step: meta.DomainExpire, ID: d.ID, Renewed: d.Renewed})
+			res, err := ld.commit(meta.DomainChange{Step: meta.DomainExpire, ID: d.ID, Renewed: d.Renewed})
 			if err == nil && res.Domain != nil {
 				log.Info("locks of NFS clients released: no node serves their address", "domain", d.ID)
 			}
 		}
-		l.domains.mu.Lock()
-		l.domains.overdue = overdue
-		l.domains.mu.Unlock()
+		ld.domainMu.Lock()
+		ld.overdue = overdue
+		ld.domainMu.Unlock()
 	}
 }

@@ -25,25 +25,25 @@ func (s *Server) ownLocks(ctx context.Context, from ids.Node, q *InodeRequest) (
 	return LocksReply{Locks: slices.DeleteFunc(locks, func(k meta.Lock) bool { return k.Session != q.Session })}, err
 }
 
-// pass has a lock inherited, or predecessors succeeded. As for any lock, a client that deals with the
-// file's locks by itself ships and forgets them first.
-func (l *leadership) pass(ctx context.Context, q *LockRequest) (LockReply, error) {
+// handOff commits the inheritance of a lock, or the succession of its predecessors. As for any lock request, a client
+// that manages the file's locks first ships and forgets them.
+func (lk *lockManager) handOff(ctx context.Context, q *LockRequest) (LockReply, error) {
 	op := meta.Op{Kind: meta.OpInherit, Ino: q.Ino, Passes: q.Passes}
 	if q.Succeed {
 		op.Kind = meta.OpSucceed
 	}
-	claim, err := l.untellLocks(ctx, q.Session, q.Ino)
+	claim, err := lk.undelegate(ctx, q.Session, q.Ino)
 	if err != nil {
 		return LockReply{}, err
 	}
-	conflict, err := l.changeLocks(q.Session, op)
+	conflict, err := lk.commit(q.Session, op)
 	if err == nil || !undecided(err) { // else the next leader may commit it
-		l.unclaim(claim)
+		lk.leases.unclaim(claim)
 	}
 	if conflict != nil { // it may be left of a move to a node that died: then the next one will do
-		l.mu.Lock()
-		l.want(conflict.Session)
-		l.mu.Unlock()
+		lk.mu.Lock()
+		lk.sessions.endIfSilent(conflict.Session)
+		lk.mu.Unlock()
 	}
 	return LockReply{Conflict: conflict}, err
 }
@@ -54,15 +54,10 @@ func (s *Server) keepOpen(ctx context.Context, from ids.Node, q *InodeRequest) (
 	if err != nil {
 		return Empty{}, err
 	}
-	// A removal either sees the opener or is in the log before.
-	l.mu.Lock()
-	l.table.NoteOpen(q.Session, q.Ino)
-	removals := l.opens.removals[q.Ino]
-	l.mu.Unlock()
-	if err := l.all(ctx, removals, "open"); err != nil {
+	if err := l.opens.open(ctx, q.Session, q.Ino); err != nil {
 		return Empty{}, err
 	}
-	res, err := l.propose(ctx, &meta.Command{Session: q.Session, Ops: []meta.Op{{Kind: meta.OpKeep, Ino: q.Ino}}})
+	res, err := l.proposer.propose(ctx, &meta.Command{Session: q.Session, Ops: []meta.Op{{Kind: meta.OpKeep, Ino: q.Ino}}})
 	switch {
 	case err != nil:
 		return Empty{}, err

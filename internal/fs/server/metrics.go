@@ -46,12 +46,12 @@ func (s *Servers) Folds() uint64 { return s.count.folds.Load() }
 func (s *Servers) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{
 		metric.Gauge("unum_vice_leading", "Volumes that this node leads and serves.", s.led),
-		metric.Gauge("unum_vice_sessions", "Open sessions on the volumes that this node leads.", s.sum(func(l *leadership) int { return len(l.sessions) })),
+		metric.Gauge("unum_vice_sessions", "Open sessions on the volumes that this node leads.", s.sum(func(l *leadership) int { return l.sessions.size() })),
 		metric.Gauges("unum_vice_leases", "Leases held on the volumes that this node leads, by mode.", "mode", func(yield func(string, float64)) {
-			yield("read", s.sum(func(l *leadership) int { return l.table.Counts().Read })())
-			yield("write", s.sum(func(l *leadership) int { return l.table.Counts().Write })())
+			yield("read", s.sum(func(l *leadership) int { return l.leases.Counts().Read })())
+			yield("write", s.sum(func(l *leadership) int { return l.leases.Counts().Write })())
 		}),
-		metric.Gauge("unum_vice_lease_waiters", "Requests waiting for a lease on the volumes that this node leads.", s.sum(func(l *leadership) int { return l.table.Counts().Waiting })),
+		metric.Gauge("unum_vice_lease_waiters", "Requests waiting for a lease on the volumes that this node leads.", s.sum(func(l *leadership) int { return l.leases.Counts().Waiting })),
 		s.count.recalls,
 		metric.Counter("unum_vice_sessions_ended_total", "Sessions that this node ended as leader: not renewed, or replaced.", &s.count.ended),
 		metric.Counter("unum_vice_folds_total", "Passes that this node ran as leader to move inline data to blocks.", &s.count.folds),

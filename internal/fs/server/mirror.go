@@ -24,9 +24,9 @@ func (s *Server) mirror(ctx context.Context, _ ids.Node, q *MirrorRequest) (meta
 		return meta.Mirror{}, err
 	}
 	if q.Flush {
-		l.settle(ctx, true) // a node that misses it saves its changes as lost
+		l.lifecycle.flushAll(ctx, true) // a node that misses it saves its changes as lost
 	}
-	if _, err := l.propose(ctx, &meta.Command{Mirror: &q.Change}); err != nil {
+	if _, err := l.proposer.propose(ctx, &meta.Command{Mirror: &q.Change}); err != nil {
 		return meta.Mirror{}, err
 	}
 	m, err := read(s.cfg.State, meta.View.Mirror)

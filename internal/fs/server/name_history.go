@@ -15,20 +15,14 @@ import (
 // A change of one name costs the others their leases on the directory, but not what they know of it:
 // they are told which names have changed since.
 
-// dirState is what the leader knows of changes to directories. leadership.mu guards it.
-type dirState struct {
-	changes lease.Changes      // which sessions have changed a directory lately
-	trail   lease.Trail        // which names they have changed
-	written map[ids.Inode]bool // directories that have had a write lease, whose holder changes names by itself
+// dirHistory remembers the recent changes to directories. tenure.mu guards it.
+type dirHistory struct {
+	lease.Changes             // which sessions have changed a directory lately
+	trail         lease.Trail // which names they have changed
 }
 
-func newDirState() dirState {
-	return dirState{changes: lease.Changes{Quiet: sharedFor}, written: map[ids.Inode]bool{}}
-}
-
-// changed notes what a session's operations have done to directories. The caller holds l.mu.
-func (l *leadership) changed(by ids.Session, ops []meta.Op, done []meta.Result) {
-	l.watches.committed(by, ops)
+// record adds a session's committed operations.
+func (d *dirHistory) record(by ids.Session, ops []meta.Op, done []meta.Result) {
 	if len(done) != len(ops) { // the results are of what an earlier process of the client has sent
 		return
 	}
@@ -40,17 +34,22 @@ func (l *leadership) changed(by ids.Session, ops []meta.Op, done []meta.Result) 
 			continue
 		}
 		for _, dir := range op.Dirs() {
-			l.dirs.changes.Note(now, by, dir)
+			d.Note(now, by, dir)
 			if a := done[i].AttrOf(dir); a != nil {
 				versions[dir] = a.Version
 			}
 			if v := versions[dir]; v != 0 {
 				name, other := namesIn(op, dir)
-				l.dirs.trail.Note(dir, v, name, other)
+				d.trail.Note(dir, v, name, other)
 				versions[dir] = v - 1
 			}
 		}
 	}
+}
+
+// namesBetween returns the names that have changed between two versions of a directory, if all are known.
+func (d *dirHistory) namesBetween(dir ids.Inode, from, to uint64) (names []string, known bool) {
+	return d.trail.Between(dir, from, to)
 }
 
 // namesIn returns the names that an operation changes in one of its directories. A user who may list that one must
@@ -77,7 +76,7 @@ func (s *Server) since(ctx context.Context, from ids.Node, q *SinceRequest) (Sin
 			return SinceReply{}, err
 		}
 		l.mu.Lock()
-		names, known := l.dirs.trail.Between(q.Dir, q.Version, dir.Version)
+		names, known := l.dirs.namesBetween(q.Dir, q.Version, dir.Version)
 		l.mu.Unlock()
 		if !known {
 			return SinceReply{}, nil

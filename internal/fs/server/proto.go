@@ -299,7 +299,7 @@ type ApplyRequest struct {
 
 	At clock.Instant `cbor:"15,keyasint,omitempty"` // when the client last checked Ops for refused changes; see meta.Command
 
-	pins map[ids.Inode]func(clock.Instant) []lease.Effect // at the leader: see relyOn
+	pins map[ids.Inode]func(clock.Instant) []lease.Effect // at the leader: see leaseManager.pinWriteLease
 }
 
 // Judged says by which inodes it was judged who may remove or rename a name: if that leads

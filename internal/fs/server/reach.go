@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"slices"
-	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -11,200 +10,142 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// A leader mostly dies with its node, and then nobody can ask that node's client what
-// it holds. So the log knows it: the client of the leader's own node gets no lease
-// before its session's reach, in the log, covers it. The next leader makes others wait
-// for that session only within its reach.
+// A leader usually fails together with its node, and then nobody can ask that node's client for its leases. The client
+// of the leader's own node therefore gets no lease before the session's reach in the log covers it. The next leader
+// makes others wait for that session only within this reach.
 //
-// It may be alive, and its leader not know that it is deposed. So a leader believes
-// that another client has given a lease up only when it has been confirmed since: the
-// client may have named the lease to the next leader, and use it. And what its own
-// client is told without a lease is confirmed too.
+// The node may also be alive, with a leader that does not know that it is deposed. A leader therefore treats a lease as
+// released only after a confirmation, because the holder may have reported the lease to the next leader and still use
+// it. What the leader tells its own client without a lease is confirmed too.
 
-// ownReach is the reach of this node's session. leadership.mu guards it, except for turn.
+// ownReach keeps the log's record of the reach of this node's own session. tenure.mu guards logged and pending.
 type ownReach struct {
-	logged meta.Reach    // the log has this one, or a larger one
-	untold []Grant       // are to be added
-	turn   chan struct{} // a semaphore of one, held to change logged
+	*tenure
+	propose  proposeFunc
+	sessions *sessionTable
+	leases   *leaseManager
+
+	logged  meta.Reach    // the log has this reach, or a larger one
+	pending []Grant       // wait to be added to it
+	turn    chan struct{} // a semaphore of one, held to change logged
 }
 
-func newOwnReach() ownReach { return ownReach{turn: make(chan struct{}, 1)} }
-
-// offer gives a lease with an answer, if nobody is in the way, nor may be. The caller
-// holds l.mu.
-func (l *leadership) offer(s ids.Session, ino ids.Inode, m Mode) Grant {
-	if ss := l.sessions[s]; l.barrier(m, []ids.Inode{ino}) != nil || ss == nil || ss.away || l.held(ino) {
-		return Grant{Ino: ino}
-	}
-	return l.grantIfFree(s, ino, m)
+// reset replaces the logged reach by that of the leases which session s holds now.
+func (o *ownReach) reset(s ids.Session) error {
+	o.turn <- struct{}{}
+	defer func() { <-o.turn }()
+	o.mu.Lock()
+	r := o.leases.reachOf(s)
+	o.mu.Unlock()
+	return o.commit(r)
 }
 
-// asItIs reports whether a directory is to be read as it is applied, without a lease,
-// because a session apart may have one, though none for writing: so it cannot have changed
-// the directory without the log.
-func (l *leadership) asItIs(m Mode, ino ids.Inode) bool {
-	l.mu.Lock()
-	free := m != Read || l.barrier(m, []ids.Inode{ino}) == nil || slices.ContainsFunc(l.apart, func(a *apart) bool { return a.bars(m, ino) && a.reach.Names(ino) })
-	l.mu.Unlock()
-	if free {
-		return false
-	}
-	a, err := l.s.cfg.State.GetAttr(ino)
-	return err == nil && a.Mode&syscall.S_IFMT == syscall.S_IFDIR
-}
-
-// confirm returns nil if no other node led in a later term when it was called: a
-// majority has answered this one since.
-func (l *leadership) confirm(ctx context.Context) error {
-	if _, err := l.s.cfg.Replica.ReadIndex(ctx); err != nil {
-		return err
-	}
-	return l.still()
-}
-
-// leads is confirm for what does not depend on the state, as a renewal: it does not wait
-// until all that is committed is applied, for which this node's disk may be too slow.
-func (l *leadership) leads(ctx context.Context) error {
-	if err := l.s.cfg.Replica.Confirm(ctx); err != nil {
-		return err
-	}
-	return l.still()
-}
-
-// still returns nil if this node leads as it did.
-func (l *leadership) still() error {
-	// Another leader may have confirmed it.
-	if leader, term := l.s.cfg.Replica.Leader(); leader != l.s.cfg.Self || term != l.term || l.ctx.Err() != nil {
-		return errs.E(errs.NotLeader, "serve", "", "group %d is led by %v", l.s.cfg.Group, leader)
-	}
-	return nil
-}
-
-// upToDate returns when session s may be told about ino what is applied here. Another
-// leader may have done what this one proposed, and this node's own client be the last
-// to hear of it; only a lease excludes that.
-func (l *leadership) upToDate(ctx context.Context, s ids.Session, ino ids.Inode) error {
-	l.mu.Lock()
-	ss := l.sessions[s]
-	h, held := l.table.Find(s, ino)
-	sure := ss == nil || ss.node != l.s.cfg.Self || held && l.told(s, []Grant{{Ino: ino, Mode: h.Mode}})
-	l.mu.Unlock()
-	if sure {
+// cover returns when session s may be told of these grants, and may open their inodes. That is at once, unless s is
+// this node's own session and its logged reach must first be extended. After a failure the leases stay in the table, as
+// when a reply is lost, because they may have replaced older ones that are in use.
+func (o *ownReach) cover(ctx context.Context, s ids.Session, gs ...Grant) error {
+	o.mu.Lock()
+	ss := o.sessions.get(s)
+	if ss == nil || ss.node != o.cfg.Self || o.covers(s, gs) {
+		o.mu.Unlock()
 		return nil
 	}
-	return l.confirm(ctx)
-}
-
-// tell returns when session s may have these leases, and the inodes open: at once, but
-// for new inodes of this node's own session. If it fails the leases stay in the table,
-// as when an answer is lost: there may be older ones in use that they replace.
-func (l *leadership) tell(ctx context.Context, s ids.Session, gs ...Grant) error {
-	l.mu.Lock()
-	ss := l.sessions[s]
-	if ss == nil || ss.node != l.s.cfg.Self || l.told(s, gs) {
-		l.mu.Unlock()
-		return nil
-	}
-	l.reach.untold = append(l.reach.untold, gs...)
-	l.mu.Unlock()
+	o.pending = append(o.pending, gs...)
+	o.mu.Unlock()
 	select {
-	case l.reach.turn <- struct{}{}:
+	case o.turn <- struct{}{}:
 	case <-ctx.Done():
 		return errs.E(errs.Timeout, "lease", "", "the lease could not be replicated in time")
-	case <-l.ctx.Done():
-		return context.Cause(l.ctx)
+	case <-o.ctx.Done():
+		return context.Cause(o.ctx)
 	}
-	defer func() { <-l.reach.turn }()
-	_, next, err := l.s.cfg.State.reach()
+	defer func() { <-o.turn }()
+	_, next, err := o.cfg.State.reach()
 	if err != nil {
 		return err
 	}
-	l.mu.Lock()
-	if l.told(s, gs) { // with another's
-		l.mu.Unlock()
+	o.mu.Lock()
+	if o.covers(s, gs) { // another request has extended the reach meanwhile
+		o.mu.Unlock()
 		return nil
 	}
-	r := l.reach.logged
+	r := o.logged
 	if r.Session != s {
-		r = l.reachOf(s)
+		r = o.leases.reachOf(s)
 	}
-	for _, g := range append(l.reach.untold, gs...) { // another may have taken these along, and failed
+	for _, g := range append(o.pending, gs...) { // another request may have removed gs from pending, and then failed
 		upTo := next
 		if g.Mode == Write { // beyond it may be numbers that are reserved for others
 			upTo = 0
 		}
 		r.Leases = r.Leases.With(g.Ino, g.Mode, upTo)
-		if l.dirs.written[g.Ino] && g.Mode == Write {
+		if o.leases.isWrittenDir(g.Ino) && g.Mode == Write {
 			r.Leases = r.Leases.WithDirs(g.Ino)
 		}
 	}
-	l.reach.untold = nil
-	l.mu.Unlock()
-	return l.announce(r)
+	o.pending = nil
+	o.mu.Unlock()
+	return o.commit(r)
 }
 
-// told reports whether the log knows that s may have gs. The caller holds l.mu.
-func (l *leadership) told(s ids.Session, gs []Grant) bool {
-	return l.reach.logged.Session == s && !slices.ContainsFunc(gs, func(g Grant) bool {
-		return !l.reach.logged.Leases.Covers(g.Ino, g.Mode) || g.Mode == Write && l.dirs.written[g.Ino] && !l.reach.logged.Leases.Names(g.Ino)
+// covers reports whether the logged reach is that of s and covers gs. The caller holds tenure.mu.
+func (o *ownReach) covers(s ids.Session, gs []Grant) bool {
+	return o.logged.Session == s && !slices.ContainsFunc(gs, func(g Grant) bool {
+		return !o.logged.Leases.Covers(g.Ino, g.Mode) || g.Mode == Write && o.leases.isWrittenDir(g.Ino) && !o.logged.Leases.Names(g.Ino)
 	})
 }
 
-// reachOf returns the narrowest reach that has all leases of a session. The caller holds l.mu.
-func (l *leadership) reachOf(s ids.Session) meta.Reach {
-	return meta.Reach{Session: s, Leases: l.table.Reach(s).WithDirs(l.dirsOf(s)...)}
-}
-
-// dirsOf returns the directories in which a session may change names, in order. The caller holds l.mu.
-func (l *leadership) dirsOf(s ids.Session) (dirs []ids.Inode) {
-	for ino := range l.dirs.written {
-		if h, held := l.table.Find(s, ino); held && h.Mode == Write {
-			dirs = append(dirs, ino)
-		} else if len(l.table.Holders(ino)) == 0 {
-			delete(l.dirs.written, ino)
-		}
+// confirmUnleased returns when session s may be told the applied state of ino. For this node's own session that needs a
+// lease within the logged reach or a confirmation, because another leader may have taken over without this node
+// knowing.
+func (o *ownReach) confirmUnleased(ctx context.Context, s ids.Session, ino ids.Inode) error {
+	o.mu.Lock()
+	ss := o.sessions.get(s)
+	h, held := o.leases.Find(s, ino)
+	sure := ss == nil || ss.node != o.cfg.Self || held && o.covers(s, []Grant{{Ino: ino, Mode: h.Mode}})
+	o.mu.Unlock()
+	if sure {
+		return nil
 	}
-	slices.Sort(dirs)
-	return dirs
+	return o.confirm(ctx)
 }
 
-// announce puts a reach into the log. The caller has l.reach.turn.
-func (l *leadership) announce(r meta.Reach) error {
-	// Not given up with the caller: what is in force must be known.
-	if _, err := l.propose(l.ctx, &meta.Command{Reach: &r}); err != nil {
+// commit puts a reach into the log. The caller holds the turn.
+func (o *ownReach) commit(r meta.Reach) error {
+	// The proposal outlives the caller's context, because logged must not miss a reach that the log has.
+	if _, err := o.propose(o.ctx, &meta.Command{Reach: &r}); err != nil {
 		return err
 	}
-	l.mu.Lock()
-	l.reach.logged = r
-	l.mu.Unlock()
+	o.mu.Lock()
+	o.logged = r
+	o.mu.Unlock()
 	return nil
 }
 
-// wide reports whether the log has directories in which this node's session changes no names any
-// more: others would wait for it, should this node die.
-func (l *leadership) wide() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.reach.logged.Leases.Many && len(l.dirsOf(l.reach.logged.Session)) <= lease.MaxRanges || slices.ContainsFunc(l.reach.logged.Leases.Dirs, func(dir ids.Inode) bool {
-		h, held := l.table.Find(l.reach.logged.Session, dir)
+// tooWide reports whether the logged reach has directories in which this node's session no longer changes names. If
+// this node died, others would wait for those needlessly.
+func (o *ownReach) tooWide() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.logged.Leases.Many && len(o.leases.writableDirs(o.logged.Session)) <= lease.MaxRanges || slices.ContainsFunc(o.logged.Leases.Dirs, func(dir ids.Inode) bool {
+		h, held := o.leases.Find(o.logged.Session, dir)
 		return !held || h.Mode != Write
 	})
 }
 
-// narrow makes the reach of this node's session smaller, if it holds much less than
-// it did.
-func (l *leadership) narrow() {
-	l.reach.turn <- struct{}{}
-	defer func() { <-l.reach.turn }()
-	l.mu.Lock()
-	r := l.reachOf(l.reach.logged.Session)
-	much := 2*r.Leases.Size() <= l.reach.logged.Leases.Size() && l.reach.logged.Leases.Size() > 0 ||
-		len(r.Leases.Dirs) < len(l.reach.logged.Leases.Dirs) || l.reach.logged.Leases.Many && !r.Leases.Many
+// narrow shrinks the logged reach if this node's session holds much less than it covers.
+func (o *ownReach) narrow() {
+	o.turn <- struct{}{}
+	defer func() { <-o.turn }()
+	o.mu.Lock()
+	r := o.leases.reachOf(o.logged.Session)
+	much := 2*r.Leases.Size() <= o.logged.Leases.Size() && o.logged.Leases.Size() > 0 ||
+		len(r.Leases.Dirs) < len(o.logged.Leases.Dirs) || o.logged.Leases.Many && !r.Leases.Many
 	if much {
-		l.reach.logged = r // before the log says so: what is outside is told again from now on
+		o.logged = r // ahead of the log, so that a new lease outside r extends the reach again
 	}
-	l.mu.Unlock()
+	o.mu.Unlock()
 	if much {
-		_ = l.announce(r) // else the log goes on saying more than there is
+		_ = o.commit(r) // after a failure the log keeps the larger reach, which is safe
 	}
 }

@@ -5,12 +5,10 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 )
@@ -145,7 +143,7 @@ func (rn *renewals) renew(ctx context.Context, from ids.Node, q *RenewSetRequest
 		if l := rn.of(g).current(); l != nil {
 			c := setCandidate{l, m.request}
 			c.request.Steps += q.Steps
-			members, replicas = append(members, c), append(replicas, l.s.cfg.Replica)
+			members, replicas = append(members, c), append(replicas, l.cfg.Replica)
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, setLimit)
@@ -160,11 +158,11 @@ func (rn *renewals) renew(ctx context.Context, from ids.Node, q *RenewSetRequest
 	}
 	close(confirmed)
 	renewed := renewEach(ctx, confirmed, func(c setCandidate) (r Renewal, err error) {
-		if err = cmp.Or(ctx.Err(), c.l.still()); err == nil && caller != nil {
+		if err = cmp.Or(ctx.Err(), c.l.checkTerm()); err == nil && caller != nil {
 			err = caller.in(c.l).mayRenew(c.request.Session)
 		}
 		if r.Group = c.request.Group; err == nil {
-			r.Reply, err = c.l.renew(from, &c.request, arrived, awake)
+			r.Reply, err = c.l.lifecycle.renew(from, &c.request, arrived, awake)
 		}
 		if err == nil && caller != nil {
 			r.Status = caller.in(c.l).status()
@@ -226,56 +224,10 @@ func (s *Server) renew(ctx context.Context, from ids.Node, q *RenewRequest) (Ren
 	arrived, awake := clock.Now(), clock.Awake()
 	l, err := s.leading()
 	if err == nil {
-		err = l.leads(ctx)
+		err = l.confirmLeader(ctx)
 	}
 	if err != nil {
 		return RenewReply{}, err
 	}
-	return l.renew(from, q, arrived, awake)
-}
-
-// renew prolongs a session, unless it leaves recalls unanswered. A majority has confirmed this leader since the request
-// arrived.
-func (l *leadership) renew(from ids.Node, q *RenewRequest, arrived, awake clock.Instant) (RenewReply, error) {
-	u, err := l.s.cfg.State.totals()
-	if err != nil {
-		return RenewReply{}, err
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	ss := l.sessions[q.Session]
-	if ss == nil {
-		select {
-		case <-l.ready:
-			return RenewReply{}, errs.E(errs.Stale, "renew", "", "session %d has ended", q.Session)
-		default:
-			return RenewReply{}, errs.E(errs.Unavailable, "renew", "", "the new leader is taking over")
-		}
-	}
-	if ss.node != from || ss.ending {
-		return RenewReply{}, errs.E(errs.Stale, "renew", "", "session %d has ended", q.Session)
-	}
-	if !ss.greeted || ss.away {
-		if a := l.apartOf(q.Session); a != nil {
-			poke(a.there)
-		}
-		return RenewReply{}, errs.E(errs.Unavailable, "renew", "", "the new leader is taking over")
-	}
-	if l.owesFence(ss) {
-		return RenewReply{}, errs.E(errs.Busy, "renew", "", "a job of the node has been replaced")
-	}
-	patience := recallPatience
-	if q.Steps != ss.steps { // it may have much to ship first, to slow disks
-		ss.steps, patience = q.Steps, recallLimit
-	}
-	if slices.Contains(l.table.Overdue(arrived, patience), ss.id) {
-		return RenewReply{}, errs.E(errs.Busy, "renew", "", "a recall has not been answered")
-	}
-	ss.renewed = max(ss.renewed, awake)
-	if ss.wanted || ss.contested { // it was silent for a moment, and nobody is to wait for its end
-		ss.wanted, ss.contested = false, false
-		wakeAll(l.locks.changed)
-	}
-	l.grown(q.Session, q.Acked)
-	return RenewReply{Term: l.term, Collections: u.Collections, Relocations: u.Relocations, TxProgress: l.tx.hold.Load().progress()}, nil
+	return l.lifecycle.renew(from, q, arrived, awake)
 }

@@ -30,45 +30,8 @@ func (s *Server) openAs(ctx context.Context, from ids.Node, uid uint32, q *OpenR
 	if err != nil {
 		return OpenReply{}, err
 	}
-	l.adoptFences(ctx, from)
-	r, err := l.propose(ctx, &meta.Command{Open: &meta.OpenSession{Node: from, Nonce: q.Nonce, UID: uid}, Heard: q.Heard})
-	if err != nil {
-		return OpenReply{}, err
-	}
-	if r.Fences != nil {
-		return OpenReply{Fences: r.Fences}, nil
-	}
-	l.mu.Lock()
-	var old []ids.Session
-	for id, ss := range l.sessions {
-		if ss.node == from && id < r.Session {
-			old = append(old, id)
-		}
-	}
-	over := false
-	if ss := l.sessions[r.Session]; ss == nil {
-		l.sessions[r.Session] = &session{id: r.Session, node: from, renewed: arrived, greeted: true, taken: true, client: newClientSession(uid)}
-	} else { // the same request again: its node counts from the later one
-		over = ss.ending
-		ss.renewed = max(ss.renewed, arrived)
-	}
-	l.mu.Unlock()
-	if over {
-		return OpenReply{}, errs.E(errs.Unavailable, "open session", "", "session %d is being ended", r.Session)
-	}
-	for _, id := range old { // the log ended them with the same entry
-		l.noteAbandoned(id)
-		l.forget(id)
-	}
-	if err := l.tell(ctx, r.Session); err != nil {
-		return OpenReply{}, err
-	}
-	u, err := s.cfg.State.totals()
-	return OpenReply{Session: r.Session, Term: l.term, Collections: u.Collections}, err
+	return l.lifecycle.open(ctx, from, uid, q, arrived)
 }
-
-// whyIdle is the reason for the only end of a session that loses nothing.
-const whyIdle = "the volume is idle on that node"
 
 // end ends the caller's session.
 func (s *Server) end(ctx context.Context, from ids.Node, q *Caller) (Empty, error) {
@@ -77,12 +40,12 @@ func (s *Server) end(ctx context.Context, from ids.Node, q *Caller) (Empty, erro
 		return Empty{}, err
 	}
 	l.mu.Lock()
-	ss := l.sessions[q.Session]
+	ss := l.sessions.get(q.Session)
 	l.mu.Unlock()
 	if ss == nil {
 		return Empty{}, nil
 	}
-	err = l.endSession(ss, whyIdle)
+	err = l.lifecycle.endSession(ss, whyIdle)
 	if err != nil { // the session can neither be renewed nor expire now
 		l.end(err)
 	}
@@ -100,13 +63,8 @@ func (s *Server) acquire(ctx context.Context, from ids.Node, q *AcquireRequest) 
 	}
 	r := AcquireReply{Noted: q.Open}
 	if q.Open {
-		// A removal either sees the opener or is over before the attributes are
-		// read, which then finds nothing. If this fails the client says that it is closed.
-		l.mu.Lock()
-		l.table.NoteOpen(q.Session, q.Ino)
-		removals := l.opens.removals[q.Ino]
-		l.mu.Unlock()
-		if err := l.all(ctx, removals, "open"); err != nil {
+		// If this fails, the client reports the file as closed.
+		if err := l.opens.open(ctx, q.Session, q.Ino); err != nil {
 			return AcquireReply{}, err
 		}
 	}
@@ -114,12 +72,12 @@ func (s *Server) acquire(ctx context.Context, from ids.Node, q *AcquireRequest) 
 	if q.Held {
 		var h lease.Holder
 		l.mu.Lock()
-		h, held = l.table.Find(q.Session, q.Ino)
+		h, held = l.leases.Find(q.Session, q.Ino)
 		l.mu.Unlock()
 		r.Grant = Grant{Ino: q.Ino, Mode: h.Mode, Seq: h.Seq}
 	}
 	if !held {
-		if r.Grant, err = l.lease(ctx, q.Session, q.Ino, q.Mode); err != nil {
+		if r.Grant, err = l.grants.grant(ctx, q.Session, q.Ino, q.Mode); err != nil {
 			return AcquireReply{}, err
 		}
 	}
@@ -128,7 +86,7 @@ func (s *Server) acquire(ctx context.Context, from ids.Node, q *AcquireRequest) 
 		if names && !held { // what is retired takes no names: the log says so
 			u, err := s.cfg.State.totals()
 			if err != nil || u.Retired {
-				l.giveBack(q.Session, r.Grant)
+				l.leases.giveBack(q.Session, r.Grant)
 				r.Grant, names = Grant{Ino: q.Ino}, false
 			}
 			if err != nil {
@@ -137,18 +95,18 @@ func (s *Server) acquire(ctx context.Context, from ids.Node, q *AcquireRequest) 
 		}
 		if names {
 			l.mu.Lock()
-			l.dirs.written[q.Ino] = true
+			l.leases.markWrittenDir(q.Ino)
 			l.mu.Unlock()
 		}
 		r.Content, err = s.content(ctx, r.Grant, &r.Attr)
 	}
 	if err != nil {
 		if !held {
-			l.giveBack(q.Session, r.Grant)
+			l.leases.giveBack(q.Session, r.Grant)
 		}
 		return AcquireReply{}, err
 	}
-	return r, l.tell(ctx, q.Session, r.Grant)
+	return r, l.reach.cover(ctx, q.Session, r.Grant)
 }
 
 // content returns a small file's extents to go with a grant, which keeps them as
@@ -168,16 +126,6 @@ func (s *Server) content(ctx context.Context, g Grant, a *meta.Attr) (*Content, 
 	return &Content{Extents: r.Extents}, nil
 }
 
-// giveBack ends a grant that its session will not hear of, unless it replaced one:
-// that is in use.
-func (l *leadership) giveBack(s ids.Session, g Grant) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if h, held := l.table.Find(s, g.Ino); held && h.Since == g.Seq {
-		l.released(s, g.Ino, g.Seq)
-	}
-}
-
 // lookup resolves one name, with leases on the directory and on what it found.
 func (s *Server) lookup(ctx context.Context, from ids.Node, q *LookupRequest) (LookupReply, error) {
 	l, err := s.enter(ctx, from, &q.Caller)
@@ -185,25 +133,25 @@ func (s *Server) lookup(ctx context.Context, from ids.Node, q *LookupRequest) (L
 		return LookupReply{}, err
 	}
 	var r LookupReply
-	if r.Dir, err = l.lease(ctx, q.Session, q.Parent, Read); err != nil {
+	if r.Dir, err = l.grants.grant(ctx, q.Session, q.Parent, Read); err != nil {
 		return LookupReply{}, err
 	}
 	if r.DirAttr, err = s.cfg.State.under(q.Parent, &r.Dir); err != nil {
-		l.giveBack(q.Session, r.Dir)
+		l.leases.giveBack(q.Session, r.Dir)
 		return LookupReply{}, err
 	}
 	for {
 		d, err := s.cfg.State.Lookup(q.Parent, q.Name)
 		if errs.Has(err, errs.NotFound) {
-			return r, l.tell(ctx, q.Session, r.Dir)
+			return r, l.reach.cover(ctx, q.Session, r.Dir)
 		}
 		if err != nil {
-			l.giveBack(q.Session, r.Dir)
+			l.leases.giveBack(q.Session, r.Dir)
 			return LookupReply{}, err
 		}
 		r.Ino = d.Ino
-		if r.Child, err = l.lease(ctx, q.Session, d.Ino, Read); err != nil {
-			l.giveBack(q.Session, r.Dir)
+		if r.Child, err = l.grants.grant(ctx, q.Session, d.Ino, Read); err != nil {
+			l.leases.giveBack(q.Session, r.Dir)
 			return LookupReply{}, err
 		}
 		r.Attr, err = s.cfg.State.named(q.Parent, q.Name, &r.Child)
@@ -211,11 +159,11 @@ func (s *Server) lookup(ctx context.Context, from ids.Node, q *LookupRequest) (L
 			r.Content, err = s.content(ctx, r.Child, &r.Attr)
 		}
 		if err == nil {
-			return r, l.tell(ctx, q.Session, r.Dir, r.Child)
+			return r, l.reach.cover(ctx, q.Session, r.Dir, r.Child)
 		}
-		l.giveBack(q.Session, r.Child)
+		l.leases.giveBack(q.Session, r.Child)
 		if !errs.Has(err, errs.NotFound) || ctx.Err() != nil {
-			l.giveBack(q.Session, r.Dir)
+			l.leases.giveBack(q.Session, r.Dir)
 			return LookupReply{}, err
 		}
 		// Removed or renamed since: the directory was not held, or not for long. Look again.
@@ -234,26 +182,26 @@ func (s *Server) readdir(ctx context.Context, from ids.Node, q *ReadDirRequest) 
 		limit = listingPage
 	}
 	var r ReadDirReply
-	if r.Dir, err = l.lease(ctx, q.Session, q.Dir, Read); err != nil {
+	if r.Dir, err = l.grants.grant(ctx, q.Session, q.Dir, Read); err != nil {
 		return ReadDirReply{}, err
 	}
 	page, err := s.cfg.State.list(q.Dir, q.After, limit+1)
 	if err != nil {
-		l.giveBack(q.Session, r.Dir)
+		l.leases.giveBack(q.Session, r.Dir)
 		return ReadDirReply{}, err
 	}
 	r.Attr, r.Entries = page.attr, page.entries
 	if len(r.Entries) > limit {
 		r.Entries, r.More = r.Entries[:limit], true
 	}
-	return r, l.tell(ctx, q.Session, r.Dir)
+	return r, l.reach.cover(ctx, q.Session, r.Dir)
 }
 
 // extents returns a page of a file's extents, or a symbolic link's target.
 func (s *Server) extents(ctx context.Context, from ids.Node, q *ExtentsRequest) (ExtentsReply, error) {
 	l, err := s.enter(ctx, from, &q.Caller)
 	if err == nil {
-		err = l.upToDate(ctx, q.Session, q.Ino)
+		err = l.reach.confirmUnleased(ctx, q.Session, q.Ino)
 	}
 	if err != nil {
 		return ExtentsReply{}, err
@@ -272,7 +220,7 @@ func (s *Server) extents(ctx context.Context, from ids.Node, q *ExtentsRequest) 
 func (s *Server) xattrs(ctx context.Context, from ids.Node, q *XattrsRequest) (XattrsReply, error) {
 	l, err := s.enter(ctx, from, &q.Caller)
 	if err == nil {
-		err = l.upToDate(ctx, q.Session, q.Ino)
+		err = l.reach.confirmUnleased(ctx, q.Session, q.Ino)
 	}
 	if err != nil {
 		return XattrsReply{}, err
@@ -301,7 +249,7 @@ func (s *Server) release(ctx context.Context, from ids.Node, q *ReleaseRequest) 
 	l.mu.Lock()
 	for _, h := range q.Leases {
 		if h.Open {
-			l.table.HadOpen(q.Session, h.Ino, h.At)
+			l.leases.HadOpen(q.Session, h.Ino, h.At)
 		}
 	}
 	l.mu.Unlock()
@@ -310,33 +258,16 @@ func (s *Server) release(ctx context.Context, from ids.Node, q *ReleaseRequest) 
 	}
 	l.mu.Lock()
 	for _, h := range q.Leases {
-		l.released(q.Session, h.Ino, h.Seq)
+		l.leases.release(q.Session, h.Ino, h.Seq)
 	}
 	l.mu.Unlock()
 	return Empty{}, nil
 }
 
-// closed forgets openers, and lets go of what only they kept.
 func (s *Server) closed(ctx context.Context, from ids.Node, q *ClosedRequest) (Empty, error) {
 	l, err := s.enter(ctx, from, &q.Caller)
 	if err != nil {
 		return Empty{}, err
 	}
-	var closed []ids.Inode
-	l.mu.Lock()
-	l.grown(q.Session, q.Acked)
-	for _, ino := range q.Inos {
-		l.table.Closed(q.Session, ino, q.At)
-		if b := l.opens.born[ino]; b != nil && b.by == q.Session {
-			b.kept = true // its creator may open it yet
-		} else {
-			closed = append(closed, ino)
-		}
-	}
-	l.mu.Unlock()
-	closed, err = l.nameless(ctx, closed)
-	if err != nil {
-		return Empty{}, err
-	}
-	return Empty{}, l.drop(ctx, q.Session, closed)
+	return Empty{}, l.opens.close(ctx, q)
 }

@@ -215,7 +215,7 @@ func (c Caller) Header() Caller { return c }
 
 func callerOf(q any) Caller { return q.(interface{ Header() Caller }).Header() }
 
-// enter returns the leadership once it is ready, and the caller's session.
+// enter returns the leadership once it is ready, provided that the caller's session is live.
 func (s *Server) enter(ctx context.Context, from ids.Node, c *Caller) (*leadership, error) {
 	l, err := s.leading()
 	if err != nil {
@@ -231,19 +231,24 @@ func (s *Server) enter(ctx context.Context, from ids.Node, c *Caller) (*leadersh
 	case <-ctx.Done():
 		return nil, errs.E(errs.Timeout, "serve", "", "the new leader is still waiting for old sessions to end")
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for a := l.apartOf(c.Session); a != nil && !a.away; a = l.apartOf(c.Session) { // it has just named its leases: they must be known here
-		if err := l.news(ctx, a); err != nil {
-			return nil, err
-		}
-	}
-	ss := l.sessions[c.Session]
-	if ss == nil || ss.node != from || ss.ending {
-		return nil, errs.E(errs.Stale, "serve", "", "session %d of %v has ended", c.Session, from)
-	}
-	if ss.away {
-		return nil, errAway(c.Session)
+	if err := l.sessions.admit(ctx, from, c.Session); err != nil {
+		return nil, err
 	}
 	return l, nil
+}
+
+// serving returns the leadership once it is ready, for requests that need no session.
+func (s *Server) serving(ctx context.Context) (*leadership, error) {
+	l, err := s.leading()
+	if err != nil {
+		return nil, err
+	}
+	select {
+	case <-l.ready:
+		return l, nil
+	case <-l.ctx.Done():
+		return nil, context.Cause(l.ctx)
+	case <-ctx.Done():
+		return nil, errs.E(errs.Timeout, "serve", "", "the new leader is still waiting for old sessions to end")
+	}
 }

@@ -30,14 +30,14 @@ func (deposed) Propose(context.Context, []byte) (any, uint64, error) {
 	return nil, 0, errs.NotLeader.Err()
 }
 
-// Requests that entered before the role ended may let others' leases be recalled when
+// Requests that entered before the tenure ended may let others' leases be recalled when
 // it has waited for all that it had begun: a WaitGroup does not bear that.
 func TestLateRequestsBeginNothing(t *testing.T) {
 	l := newLeadership(New(Config{Replica: deposed{}, Log: slog.New(slog.DiscardHandler)}), 1)
 	l.end(errors.New("another leads"))
 	l.run()
 	l.mu.Lock()
-	l.begin(func() { t.Error("begun after the end") })
+	l.spawn(func() { t.Error("begun after the end") })
 	l.mu.Unlock()
 	l.wg.Wait()
 }

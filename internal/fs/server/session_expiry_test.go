@@ -64,8 +64,8 @@ func leads(t *testing.T, c *client, ago time.Duration) (*leadership, *session, *
 	l := newLeadership(s, 1)
 	t.Cleanup(func() { l.end(context.Canceled); l.wg.Wait() })
 	s.lead = l
-	ss := &session{id: 7, node: 2, greeted: true, taken: true, renewed: clock.Awake().Add(-ago)}
-	l.sessions[ss.id] = ss
+	ss := &session{id: 7, node: 2, renewable: true, reported: true, renewed: clock.Awake().Add(-ago)}
+	l.sessions.add(ss)
 	return l, ss, r
 }
 
@@ -75,13 +75,13 @@ func TestHalfNamedLeasesAreDropped(t *testing.T) {
 	l, ss, _ := leads(t, &client{replies: []TakeoverReply{{Held: []Reclaimed{{Ino: 5, Mode: Write}}, More: 5}}}, Term-100*time.Millisecond)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	a := l.part(ss, lease.Reach{}.With(5, Write, 6), 6)
+	a := l.expiry.detach(ss, lease.Reach{}.With(5, Write, 6), 6)
 	for !a.away {
-		if err := l.news(t.Context(), a); err != nil {
+		if err := l.sessions.awaitChange(t.Context(), a); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if h := l.table.Holders(5); len(h) > 0 {
+	if h := l.leases.Holders(5); len(h) > 0 {
 		t.Errorf("%+v", h)
 	}
 }
@@ -91,7 +91,7 @@ func TestHalfNamedLeasesAreDropped(t *testing.T) {
 func TestRenewedSessionIsNotWanted(t *testing.T) {
 	l, ss, _ := leads(t, &client{}, 2*Term)
 	l.mu.Lock()
-	wanted, changed := l.want(ss.id), waitOn(l.locks.changed, 5)
+	wanted, changed := l.sessions.endIfSilent(ss.id), l.locks.lockWaiters.waitOn(5)
 	l.mu.Unlock()
 	if _, err := l.s.renew(t.Context(), ss.node, &RenewRequest{Caller: Caller{Session: ss.id}}); !wanted || err != nil {
 		t.Fatal(wanted, err)
@@ -101,7 +101,7 @@ func TestRenewedSessionIsNotWanted(t *testing.T) {
 	default:
 		t.Error("who wants the lock waits")
 	}
-	if ss.wanted {
+	if ss.mustEnd {
 		t.Error("it is to end")
 	}
 }
@@ -109,20 +109,20 @@ func TestRenewedSessionIsNotWanted(t *testing.T) {
 // The session of a node that was removed from the cluster does not stay for ever.
 func TestSessionEndsWithItsNode(t *testing.T) {
 	l, ss, r := leads(t, &client{}, 2*Term)
-	l.s.cfg.Left = func(n ids.Node) bool { return n == ss.node }
+	l.cfg.Left = func(n ids.Node) bool { return n == ss.node }
 	l.mu.Lock()
-	a := l.part(ss, lease.Reach{}.With(5, Write, 6), 6)
-	a.isAway(nil)
+	a := l.expiry.detach(ss, lease.Reach{}.With(5, Write, 6), 6)
+	a.setAway(nil)
 	l.mu.Unlock()
-	l.bury()
+	l.sessions.endDeparted()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for !a.over {
-		if err := l.news(t.Context(), a); err != nil {
+		if err := l.sessions.awaitChange(t.Context(), a); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if last := r.log[len(r.log)-1]; last.End != ss.id || l.sessions[ss.id] != nil {
+	if last := r.log[len(r.log)-1]; last.End != ss.id || l.sessions.get(ss.id) != nil {
 		t.Errorf("%+v", last)
 	}
 }
@@ -137,10 +137,10 @@ func TestFewRemovedFilesAreKeptForTheAbsent(t *testing.T) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.part(ss, reach, many).isAway(nil)
+	l.expiry.detach(ss, reach, many).setAway(nil)
 	kept := 0
 	for ino := range ids.Inode(many) {
-		kept += len(l.openersApart(ino))
+		kept += len(l.sessions.keepForAway(ino))
 	}
 	if kept != meta.MaxTaken {
 		t.Errorf("%d of %d files are kept", kept, many)

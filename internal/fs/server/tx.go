@@ -59,8 +59,8 @@ func (s *Server) txFlush(ctx context.Context, _ ids.Node, _ *Caller) (Empty, err
 	if err != nil {
 		return Empty{}, err
 	}
-	l.settle(ctx, false) // what it misses becomes a conflict
-	return Empty{}, l.leads(ctx)
+	l.lifecycle.flushAll(ctx, false) // what it misses becomes a conflict
+	return Empty{}, l.confirmLeader(ctx)
 }
 
 func (s *Server) txRecall(ctx context.Context, _ ids.Node, q *TxRecallRequest) (TxReply, error) {
@@ -68,29 +68,7 @@ func (s *Server) txRecall(ctx context.Context, _ ids.Node, q *TxRecallRequest) (
 	if err != nil {
 		return TxReply{}, err
 	}
-	inTheWay := slices.DeleteFunc(slices.Clone(l.tx.hold.Load().all()), func(h *hold) bool {
-		return h.id == q.ID || !h.covers(q.Inos...) && (q.Excludes == meta.TxExcludesNone || !q.Excludes.Conflicts(h.record.Excludes))
-	})
-	if yield, err := l.awaitHolds(ctx, inTheWay, q.ID, q.Holding); yield || err != nil {
-		return TxReply{Yield: yield}, err
-	}
-	mode := lockMode
-	if q.All {
-		mode = Write
-	}
-	l.mu.Lock()
-	l.want(q.Locker)
-	leased := slices.DeleteFunc(q.Inos, func(ino ids.Inode) bool {
-		return l.barrier(mode, []ids.Inode{ino}) == nil &&
-			!slices.ContainsFunc(l.table.Holders(ino), func(h lease.Holder) bool { return q.All || h.Mode == Write })
-	})
-	l.mu.Unlock()
-	claim, err := l.claimMany(ctx, 0, leased)
-	if err != nil {
-		return TxReply{}, err
-	}
-	l.unclaim(claim)
-	return TxReply{}, l.leads(ctx)
+	return l.tx.recall(ctx, q)
 }
 
 func (s *Server) txPrepare(ctx context.Context, _ ids.Node, q *TxRequest) (TxReply, error) {
@@ -98,33 +76,7 @@ func (s *Server) txPrepare(ctx context.Context, _ ids.Node, q *TxRequest) (TxRep
 	if err != nil {
 		return TxReply{}, err
 	}
-	q.Tx.Step = meta.TxPrepare
-	h := l.tx.hold.Load().of(q.Tx.ID)
-	repeated := h != nil
-	if !repeated {
-		if h, err = s.cfg.State.hold(q.Tx.ID, q.Tx.Ops); err != nil {
-			return TxReply{}, err
-		}
-		h.record.Excludes = q.Tx.Excludes
-		// A transaction prepares the root volume first.
-		if yield, err := l.admit(ctx, h, s.cfg.Group != ids.RootGroup); yield || err != nil {
-			return TxReply{Yield: yield}, err
-		}
-		if h.claim, err = l.claimMany(ctx, 0, h.inos); err != nil {
-			l.tx.remove(h)
-			return TxReply{}, err
-		}
-	}
-	defer l.dropHold(h.id)
-	h.preparing.Lock()
-	defer h.preparing.Unlock()
-	if !repeated {
-		l.tx.enforce(h)
-	} else if l.tx.hold.Load().of(h.id) != h {
-		return TxReply{}, errCommitting
-	}
-	_, err = l.proposeTx(&q.Tx, 0)
-	return TxReply{}, err
+	return l.tx.prepare(ctx, q)
 }
 
 func (s *Server) txProgress(ctx context.Context, _ ids.Node, q *TxRequest) (Empty, error) {
@@ -132,19 +84,10 @@ func (s *Server) txProgress(ctx context.Context, _ ids.Node, q *TxRequest) (Empt
 	if err != nil {
 		return Empty{}, err
 	}
-	if h := l.tx.hold.Load().of(q.Tx.ID); h != nil {
+	if h := l.holds.current().of(q.Tx.ID); h != nil {
 		h.steps.Add(1)
 	}
 	return Empty{}, nil
-}
-
-// proposeTx ends the leadership if a step's fate is unknown, because the hold must match the log.
-func (l *leadership) proposeTx(c *meta.TxCommand, stored uint64) (*meta.Results, error) {
-	res, err := l.propose(l.ctx, &meta.Command{Tx: c, Stored: stored})
-	if err != nil && undecided(err) {
-		l.end(errs.E(errs.NotLeader, "serve", "", "a transaction's step was not confirmed: %w", err))
-	}
-	return res, err
 }
 
 func (s *Server) txStep(ctx context.Context, _ ids.Node, q *TxRequest) (r TxReply, err error) {
@@ -152,90 +95,208 @@ func (s *Server) txStep(ctx context.Context, _ ids.Node, q *TxRequest) (r TxRepl
 	if err != nil {
 		return r, err
 	}
-	switch c, h := &q.Tx, l.tx.hold.Load().of(q.Tx.ID); {
+	return l.tx.step(ctx, q)
+}
+
+// transactions carries out the steps of transactions, and keeps the holds in force equal to those that the log has
+// prepared.
+type transactions struct {
+	*tenure
+	propose   proposeFunc
+	sessions  *sessionTable
+	holds     *holdQueue
+	leases    *leaseManager
+	opens     *openFiles
+	watches   *watchHub
+	mutations *mutator
+}
+
+// restoreHolds takes over an earlier leader's holds.
+func (tr *transactions) restoreHolds() error {
+	c, err := read(tr.cfg.State, meta.View.TxCounts)
+	for _, id := range c.Prepared {
+		h, err := tr.cfg.State.hold(id, nil)
+		if err != nil {
+			return err
+		}
+		tr.holds.enqueue(h)
+		tr.holds.enforce(h)
+	}
+	return err
+}
+
+// releaseHold ends a transaction's hold, unless the log has it prepared.
+func (tr *transactions) releaseHold(id meta.TxID) {
+	h := tr.holds.current().of(id)
+	if h == nil {
+		return
+	}
+	h.preparing.Lock()
+	defer h.preparing.Unlock()
+	c, err := read(tr.cfg.State, meta.View.TxCounts)
+	if err != nil {
+		tr.end(err)
+	}
+	if tr.ctx.Err() == nil && !slices.Contains(c.Prepared, id) && tr.holds.current().of(id) == h {
+		tr.leases.unclaim(h.claim)
+		tr.holds.remove(h)
+	}
+}
+
+// recall waits for the conflicting transactions, and then recalls the leases that q names.
+func (tr *transactions) recall(ctx context.Context, q *TxRecallRequest) (TxReply, error) {
+	inTheWay := slices.DeleteFunc(slices.Clone(tr.holds.current().all()), func(h *hold) bool {
+		return h.id == q.ID || !h.covers(q.Inos...) && (q.Excludes == meta.TxExcludesNone || !q.Excludes.Conflicts(h.record.Excludes))
+	})
+	if yield, err := tr.holds.awaitHolds(ctx, inTheWay, q.ID, q.Holding); yield || err != nil {
+		return TxReply{Yield: yield}, err
+	}
+	mode := lockMode
+	if q.All {
+		mode = Write
+	}
+	tr.mu.Lock()
+	tr.sessions.endIfSilent(q.Locker)
+	leased := slices.DeleteFunc(q.Inos, func(ino ids.Inode) bool {
+		return tr.sessions.blocker(mode, []ids.Inode{ino}) == nil &&
+			!slices.ContainsFunc(tr.leases.Holders(ino), func(h lease.Holder) bool { return q.All || h.Mode == Write })
+	})
+	tr.mu.Unlock()
+	claim, err := tr.leases.claimMany(ctx, 0, leased)
+	if err != nil {
+		return TxReply{}, err
+	}
+	tr.leases.unclaim(claim)
+	return TxReply{}, tr.confirmLeader(ctx)
+}
+
+// prepare claims a transaction's inodes, puts its hold into force and commits the prepare step.
+func (tr *transactions) prepare(ctx context.Context, q *TxRequest) (_ TxReply, err error) {
+	q.Tx.Step = meta.TxPrepare
+	h := tr.holds.current().of(q.Tx.ID)
+	repeated := h != nil
+	if !repeated {
+		if h, err = tr.cfg.State.hold(q.Tx.ID, q.Tx.Ops); err != nil {
+			return TxReply{}, err
+		}
+		h.record.Excludes = q.Tx.Excludes
+		// A transaction prepares the root volume first.
+		if yield, err := tr.holds.admit(ctx, h, tr.cfg.Group != ids.RootGroup); yield || err != nil {
+			return TxReply{Yield: yield}, err
+		}
+		if h.claim, err = tr.leases.claimMany(ctx, 0, h.inos); err != nil {
+			tr.holds.remove(h)
+			return TxReply{}, err
+		}
+	}
+	defer tr.releaseHold(h.id)
+	h.preparing.Lock()
+	defer h.preparing.Unlock()
+	if !repeated {
+		tr.holds.enforce(h)
+	} else if tr.holds.current().of(h.id) != h {
+		return TxReply{}, errCommitting
+	}
+	_, err = tr.proposeStep(&q.Tx, 0)
+	return TxReply{}, err
+}
+
+// step commits any step but the prepare step.
+func (tr *transactions) step(ctx context.Context, q *TxRequest) (r TxReply, err error) {
+	switch c, h := &q.Tx, tr.holds.current().of(q.Tx.ID); {
 	case c.Step == meta.TxPrepare || c.Step == meta.TxApply:
 		return r, errs.E(errs.Invalid, "transaction", "", "step %d", c.Step)
 	case c.Step == meta.TxCommit && h != nil:
-		l.mu.Lock()
+		tr.mu.Lock()
 		if !h.applying.Swap(true) {
-			l.begin(func() { l.applyTx(h) })
+			tr.spawn(func() { tr.applyPrepared(h) })
 		}
-		l.mu.Unlock()
-		if err := l.awaitEnd(ctx, h); err != nil {
+		tr.mu.Unlock()
+		if err := tr.holds.awaitEnd(ctx, h); err != nil {
 			return r, err
 		}
 	default:
-		res, err := l.proposeTx(c, q.Stored)
+		res, err := tr.proposeStep(c, q.Stored)
 		if err != nil {
 			return r, err
 		}
-		if l.dropHold(c.ID); len(res.Ops) > 0 {
+		if tr.releaseHold(c.ID); len(res.Ops) > 0 {
 			r.First = res.Ops[0].Ino
 		}
 	}
-	r.Outcome, err = read(s.cfg.State, func(v meta.View) (meta.TxOutcome, error) { return v.TxOutcome(q.Tx.ID) })
+	r.Outcome, err = read(tr.cfg.State, func(v meta.View) (meta.TxOutcome, error) { return v.TxOutcome(q.Tx.ID) })
 	return r, err
 }
 
-// applyTx applies a prepared transaction's remaining chunks.
-func (l *leadership) applyTx(h *hold) {
-	for h.claim == 0 && l.ctx.Err() == nil { // an earlier leader prepared it, and may have had its files open
-		if claim, err := l.claimMany(l.ctx, 0, h.inos); err == nil {
-			defer l.unclaim(claim)
+// proposeStep ends the leadership if a step's fate is unknown, because the hold must match the log.
+func (tr *transactions) proposeStep(c *meta.TxCommand, stored uint64) (*meta.Results, error) {
+	res, err := tr.propose(tr.ctx, &meta.Command{Tx: c, Stored: stored})
+	if err != nil && undecided(err) {
+		tr.end(errs.E(errs.NotLeader, "serve", "", "a transaction's step was not confirmed: %w", err))
+	}
+	return res, err
+}
+
+// applyPrepared applies a prepared transaction's remaining chunks.
+func (tr *transactions) applyPrepared(h *hold) {
+	for h.claim == 0 && tr.ctx.Err() == nil { // an earlier leader prepared it, and may have had its files open
+		if claim, err := tr.leases.claimMany(tr.ctx, 0, h.inos); err == nil {
+			defer tr.leases.unclaim(claim)
 			break
 		}
-		clock.Sleep(l.ctx, txRetry)
+		clock.Sleep(tr.ctx, txRetry)
 	}
 	var announce []func()
 	var events change.Commit
-	for l.ctx.Err() == nil && l.tx.hold.Load().of(h.id) == h {
-		ops, results, err := l.applyChunk(h.id)
-		if err != nil && clock.Sleep(l.ctx, txRetry) {
-			l.s.cfg.Log.Warn("cannot apply a transaction yet", "id", h.id.String(), "err", err)
+	for tr.ctx.Err() == nil && tr.holds.current().of(h.id) == h {
+		ops, results, err := tr.applyChunk(h.id)
+		if err != nil && clock.Sleep(tr.ctx, txRetry) {
+			tr.cfg.Log.Warn("cannot apply a transaction yet", "id", h.id.String(), "err", err)
 		}
 		events.Add(ops, results)
 		var moves []meta.Op
 		var moved []meta.Result
 		for i, r := range results {
 			if op := &ops[i]; r.Err != 0 {
-				l.s.cfg.Log.Error("an operation of a committed transaction was refused", "id", h.id.String(), "why", r.Why)
+				tr.cfg.Log.Error("an operation of a committed transaction was refused", "id", h.id.String(), "why", r.Why)
 			} else if op.Kind == meta.OpRename && (isDir(&r.Attrs[0]) || op.Flags&meta.RenameExchange != 0) {
 				moves, moved = append(moves, *op), append(moved, r)
 			}
 		}
-		announce = append(announce, func() { l.moved(0, moves, moved) })
-		if l.dropHold(h.id); err == nil {
+		announce = append(announce, func() { tr.mutations.announceMoves(0, moves, moved) })
+		if tr.releaseHold(h.id); err == nil {
 			h.steps.Add(1)
 		}
 	}
 	for _, f := range announce {
 		f()
 	}
-	if l.ctx.Err() == nil { // otherwise it may be incomplete, and watchers compare listings at the next leader
-		l.watches.publish(&events)
+	if tr.ctx.Err() == nil { // otherwise it may be incomplete, and watchers compare listings at the next leader
+		tr.watches.publish(&events)
 	}
 }
 
-func (l *leadership) applyChunk(id meta.TxID) ([]meta.Op, []meta.Result, error) {
+// applyChunk commits the next chunk of a transaction, and returns its operations and their results.
+func (tr *transactions) applyChunk(id meta.TxID) ([]meta.Op, []meta.Result, error) {
 	var q ApplyRequest
-	rec, err := read(l.s.cfg.State, func(v meta.View) (rec meta.TxRecord, err error) {
+	rec, err := read(tr.cfg.State, func(v meta.View) (rec meta.TxRecord, err error) {
 		rec, q.Ops, err = v.TxNext(id)
 		return rec, err
 	})
-	if err = cmp.Or(err, l.created(l.ctx, &q)); err != nil {
+	if err = cmp.Or(err, tr.opens.awaitCreates(tr.ctx, &q)); err != nil {
 		return nil, nil, err
 	}
 	if rec.Applied == 0 && rec.Chunks > 1 {
-		l.tx.stepwise.Add(1)
+		tr.holds.beginStepwise()
 	}
-	removed := l.s.keep(l, &q)
-	res, err := l.proposeTx(&meta.TxCommand{Step: meta.TxApply, ID: id, Seq: rec.Applied, Keepers: meta.TxKeepers(q.Ops)}, 0)
+	removed := tr.opens.beginRemovals(&q)
+	res, err := tr.proposeStep(&meta.TxCommand{Step: meta.TxApply, ID: id, Seq: rec.Applied, Keepers: meta.TxKeepers(q.Ops)}, 0)
 	if removed(); err != nil {
 		return nil, nil, err
 	}
-	l.s.count.done(q.Ops)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.changed(0, q.Ops, res.Ops)
+	tr.count.done(q.Ops)
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	tr.mutations.recordChanges(0, q.Ops, res.Ops)
 	return q.Ops, res.Ops, nil
 }

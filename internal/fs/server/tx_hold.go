@@ -18,13 +18,24 @@ var (
 	errStalled    error = errs.E(errs.Timeout, "", "", "the commit of a transaction is making no progress").WithRemedy("unum status")
 )
 
-// txState is what a leader knows of the volume's prepared transactions.
-type txState struct {
-	mu       sync.Mutex            // innermost
-	queue    []*hold               // the holds, and those that wait to become one, in order of arrival
-	hold     atomic.Pointer[holds] // those in force; replaced under mu
-	stepwise atomic.Uint64         // counts the transactions that are applied in several entries
+// holdQueue orders the volume's prepared transactions, and makes requests wait for those that hold their inodes.
+type holdQueue struct {
+	ctx context.Context // the tenure's
+
+	mu       sync.Mutex               // a leaf
+	queue    []*hold                  // the holds, and those that wait to become one, in order of arrival
+	inForce  atomic.Pointer[holdList] // replaced under mu
+	stepwise atomic.Uint64            // counts the transactions that are applied in several entries
 }
+
+// current returns the holds in force.
+func (x *holdQueue) current() *holdList { return x.inForce.Load() }
+
+// beginStepwise counts a transaction that is about to be applied in several entries.
+func (x *holdQueue) beginStepwise() { x.stepwise.Add(1) }
+
+// stepwiseCommits returns how often beginStepwise was called.
+func (x *holdQueue) stepwiseCommits() uint64 { return x.stepwise.Load() }
 
 // hold keeps all sessions from the inodes of a prepared transaction. One without an ID is a snapshot's place in the queue.
 type hold struct {
@@ -33,7 +44,7 @@ type hold struct {
 	inos      []ids.Inode   // sorted; without those that it creates
 	claim     uint64        // 0 if an earlier leader prepared it
 	steps     atomic.Uint64 // applied chunks, and reports that the coordinator has advanced
-	preparing sync.Mutex    // held while the hold is ahead of the log; taken before leadership.mu
+	preparing sync.Mutex    // held while the hold is ahead of the log; taken before tenure.mu
 	applying  atomic.Bool
 	done      chan struct{} // closed when it leaves the queue
 }
@@ -68,10 +79,10 @@ func (h *hold) conflicts(other *hold) bool {
 // of two waits, so no cycle forms. A hold that is being applied waits for nobody.
 func (h *hold) outranks(waiter meta.TxID) bool { return h.id.Older(waiter) && !h.applying.Load() }
 
-// holds is an immutable list. Its methods accept nil.
-type holds []*hold
+// holdList is an immutable list. Its methods accept nil.
+type holdList []*hold
 
-func (hs *holds) all() []*hold {
+func (hs *holdList) all() []*hold {
 	if hs == nil {
 		return nil
 	}
@@ -79,7 +90,7 @@ func (hs *holds) all() []*hold {
 }
 
 // of returns a transaction's hold, or nil.
-func (hs *holds) of(id meta.TxID) *hold {
+func (hs *holdList) of(id meta.TxID) *hold {
 	for _, h := range hs.all() {
 		if h.id == id {
 			return h
@@ -89,7 +100,7 @@ func (hs *holds) of(id meta.TxID) *hold {
 }
 
 // progress returns a number that changes while commits advance.
-func (hs *holds) progress() (steps uint64) {
+func (hs *holdList) progress() (steps uint64) {
 	for _, h := range hs.all() {
 		steps += h.steps.Load()
 	}
@@ -97,10 +108,10 @@ func (hs *holds) progress() (steps uint64) {
 }
 
 // enqueue appends a hold, and returns those before it. It refuses a second one for a transaction.
-func (x *txState) enqueue(h *hold) (earlier []*hold, ok bool) {
+func (x *holdQueue) enqueue(h *hold) (earlier []*hold, ok bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if h.id.Node != 0 && (*holds)(&x.queue).of(h.id) != nil {
+	if h.id.Node != 0 && (*holdList)(&x.queue).of(h.id) != nil {
 		return nil, false
 	}
 	earlier, x.queue = slices.Clone(x.queue), append(x.queue, h)
@@ -108,97 +119,66 @@ func (x *txState) enqueue(h *hold) (earlier []*hold, ok bool) {
 }
 
 // enforce puts a queued hold into force.
-func (x *txState) enforce(h *hold) {
+func (x *holdQueue) enforce(h *hold) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.hold.Store(new(holds(append(slices.Clone(x.hold.Load().all()), h))))
+	x.inForce.Store(new(holdList(append(slices.Clone(x.inForce.Load().all()), h))))
 }
 
 // remove takes a hold out of force and out of the queue.
-func (x *txState) remove(h *hold) {
+func (x *holdQueue) remove(h *hold) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	is := func(other *hold) bool { return other == h }
 	x.queue = slices.DeleteFunc(x.queue, is)
-	x.hold.Store(new(holds(slices.DeleteFunc(slices.Clone(x.hold.Load().all()), is))))
+	x.inForce.Store(new(holdList(slices.DeleteFunc(slices.Clone(x.inForce.Load().all()), is))))
 	close(h.done)
 }
 
-func (l *leadership) held(inos ...ids.Inode) bool {
-	return slices.ContainsFunc(l.tx.hold.Load().all(), func(h *hold) bool { return h.covers(inos...) })
-}
-
-// restoreHold takes over an earlier leader's holds.
-func (l *leadership) restoreHold() error {
-	c, err := read(l.s.cfg.State, meta.View.TxCounts)
-	for _, id := range c.Prepared {
-		h, err := l.s.cfg.State.hold(id, nil)
-		if err != nil {
-			return err
-		}
-		l.tx.enqueue(h)
-		l.tx.enforce(h)
-	}
-	return err
-}
-
-// dropHold ends a transaction's hold, unless the log has it prepared.
-func (l *leadership) dropHold(id meta.TxID) {
-	h := l.tx.hold.Load().of(id)
-	if h == nil {
-		return
-	}
-	h.preparing.Lock()
-	defer h.preparing.Unlock()
-	c, err := read(l.s.cfg.State, meta.View.TxCounts)
-	if err != nil {
-		l.end(err)
-	}
-	if l.ctx.Err() == nil && !slices.Contains(c.Prepared, id) && l.tx.hold.Load().of(id) == h {
-		l.unclaim(h.claim)
-		l.tx.remove(h)
-	}
+// covers reports whether a prepared transaction holds any of the inodes.
+func (x *holdQueue) covers(inos ...ids.Inode) bool {
+	return slices.ContainsFunc(x.current().all(), func(h *hold) bool { return h.covers(inos...) })
 }
 
 // admit queues a hold, and waits for the earlier ones that conflict with it. The caller removes it later, unless
 // admit fails or yields. holding says that its transaction holds inodes elsewhere.
-func (l *leadership) admit(ctx context.Context, h *hold, holding bool) (yield bool, err error) {
+func (x *holdQueue) admit(ctx context.Context, h *hold, holding bool) (yield bool, err error) {
 	if h.record.Excludes == meta.TxExcludesAll { // outside the queue, so that others need not wait behind a long commit too
-		if _, err := l.awaitHolds(ctx, l.tx.hold.Load().all(), h.id, false); err != nil {
+		if _, err := x.awaitHolds(ctx, x.current().all(), h.id, false); err != nil {
 			return false, err
 		}
 	}
-	earlier, ok := l.tx.enqueue(h)
+	earlier, ok := x.enqueue(h)
 	if !ok {
 		return false, errCommitting
 	}
-	yield, err = l.awaitHolds(ctx, slices.DeleteFunc(earlier, func(e *hold) bool { return !e.conflicts(h) }), h.id, holding)
+	yield, err = x.awaitHolds(ctx, slices.DeleteFunc(earlier, func(e *hold) bool { return !e.conflicts(h) }), h.id, holding)
 	if yield || err != nil {
-		l.tx.remove(h)
+		x.remove(h)
 	}
 	return yield, err
 }
 
 // awaitHolds waits for the end of holds, unless the waiter holds inodes and must yield to one of them.
-func (l *leadership) awaitHolds(ctx context.Context, hs []*hold, waiter meta.TxID, holding bool) (yield bool, _ error) {
+func (x *holdQueue) awaitHolds(ctx context.Context, hs []*hold, waiter meta.TxID, holding bool) (yield bool, _ error) {
 	if holding && slices.ContainsFunc(hs, func(h *hold) bool { return h.outranks(waiter) }) {
 		return true, nil
 	}
 	for _, h := range hs {
-		if err := l.awaitEnd(ctx, h); err != nil {
+		if err := x.awaitEnd(ctx, h); err != nil {
 			return false, err
 		}
 	}
 	return false, nil
 }
 
-// awaitHold waits for the transactions that now hold any of the inodes. It ignores later ones, which could starve it.
-func (l *leadership) awaitHold(ctx context.Context, inos ...ids.Inode) error {
-	for _, h := range l.tx.hold.Load().all() {
+// awaitInodes waits for the transactions that now hold any of the inodes. It ignores later ones, which could starve it.
+func (x *holdQueue) awaitInodes(ctx context.Context, inos ...ids.Inode) error {
+	for _, h := range x.current().all() {
 		if !h.covers(inos...) {
 			continue
 		}
-		if err := l.awaitEnd(ctx, h); err != nil {
+		if err := x.awaitEnd(ctx, h); err != nil {
 			return err
 		}
 	}
@@ -206,13 +186,13 @@ func (l *leadership) awaitHold(ctx context.Context, inos ...ids.Inode) error {
 }
 
 // awaitEnd waits for at most maxWait. Class Busy then says that commits have advanced, so that waiting again makes sense.
-func (l *leadership) awaitEnd(ctx context.Context, h *hold) error {
-	inForce, before := l.tx.hold.Load().of(h.id) == h, h.steps.Load()
+func (x *holdQueue) awaitEnd(ctx context.Context, h *hold) error {
+	inForce, before := x.current().of(h.id) == h, h.steps.Load()
 	select {
 	case <-h.done:
 		return nil
-	case <-l.ctx.Done():
-		return context.Cause(l.ctx)
+	case <-x.ctx.Done():
+		return context.Cause(x.ctx)
 	case <-ctx.Done():
 	case <-time.After(maxWait):
 		if inForce && h.steps.Load() == before {
@@ -252,12 +232,12 @@ func isolated[R any](ctx context.Context, s *Server, q any, serve func() (R, err
 	if err != nil {
 		return none, err
 	}
-	before := l.tx.stepwise.Load()
-	if err := l.awaitHold(ctx, ino); err != nil {
+	before := l.holds.stepwiseCommits()
+	if err := l.holds.awaitInodes(ctx, ino); err != nil {
 		return none, err
 	}
 	r, err := serve()
-	if l.tx.stepwise.Load() != before || l.ctx.Err() != nil {
+	if l.holds.stepwiseCommits() != before || l.ctx.Err() != nil {
 		return none, cmp.Or(context.Cause(l.ctx), errCommitting)
 	}
 	return r, err

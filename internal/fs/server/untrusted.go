@@ -84,7 +84,7 @@ const (
 	maxClientLeases = 1 << 20
 )
 
-// clientSession is what the leader knows of a client node's session besides. leadership.mu guards it.
+// clientSession is what the leader knows only of a client node's session. tenure.mu guards it.
 type clientSession struct {
 	uid  uint32
 	user *meta.User // as of the last request; nil if there was none in this term
@@ -95,18 +95,6 @@ type clientSession struct {
 	pages     int  // of the current report of its leases
 	reporting bool // it is being asked for them
 	overruled bool // one of them was false
-}
-
-// guestAway is how long the session of another site's client can resume. No removal of a node would ever end it.
-const guestAway = 24 * time.Hour
-
-// losesInPart reports whether the session outlives the loss of single locks and leases. Those of servers do, because many
-// jobs share them.
-func (ss *session) losesInPart() bool { return ss.client == nil || ss.isGuest() }
-
-func (ss *session) isGuest() bool {
-	link, _ := ss.node.Guest()
-	return link != 0
 }
 
 // newClientSession returns nil for a trusted node, whose uid is 0.
@@ -279,7 +267,7 @@ func harmless[Q, R any](f func(*Server, context.Context, ids.Node, *Q) (R, error
 func (r *request) bind(id ids.Session) error {
 	r.l.mu.Lock()
 	defer r.l.mu.Unlock()
-	switch ss := r.l.sessions[id]; {
+	switch ss := r.l.sessions.get(id); {
 	case ss == nil:
 	case ss.node != r.who.Node || ss.client == nil || ss.client.uid != r.who.UID:
 		r.denial = meta.NotPermitted(fmt.Sprintf("session %d belongs to another node or user", id))
@@ -292,20 +280,9 @@ func (r *request) bind(id ids.Session) error {
 	return errs.E(errs.Stale, "serve", "", "session %d of %v has ended", id, r.who)
 }
 
-// userOf returns the user whose rights limit a session's operations and its node, or nil for a trusted node.
-// The log refuses operations of a client node's session that have no user.
-func (l *leadership) userOf(id ids.Session) (*meta.User, *clientNode) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if ss := l.sessions[id]; ss != nil && ss.client != nil {
-		return ss.client.user, l.s.clientNode(ss.node)
-	}
-	return nil, nil
-}
-
 // asClient returns a request on behalf of a client node's session, for checks that no call has caused.
 func (l *leadership) asClient(ss *session) (*request, error) {
-	r := &request{Clients: l.s.cfg.Clients, s: l.s, l: l, ss: ss, unasked: true, node: l.s.clientNode(ss.node),
+	r := &request{Clients: l.cfg.Clients, s: l.s, l: l, ss: ss, unasked: true, node: l.s.clientNode(ss.node),
 		who: principal.Principal{Node: ss.node, UID: ss.client.uid}}
 	user, err := r.Gate.User(ss.node, ss.client.uid)
 	if r.user = &user; err == nil {

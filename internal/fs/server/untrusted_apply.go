@@ -80,7 +80,7 @@ func resultError(r *meta.Result) error { return errs.E(errs.Class(r.Err), "", ""
 func (r *request) repeat(ctx context.Context, q *ApplyRequest, done *meta.Results) (reply ApplyReply, err error) {
 	n := len(done.Ops)
 	if n > len(q.Ops) || !bytes.Equal(done.Fingerprint, meta.Fingerprint(q.Ops[:n], q.Commit != nil)) || q.Own && n != len(q.Ops) {
-		if r.ss.isGuest() && !q.Own && q.Commit == nil { // a restarted daemon knows only the last operation
+		if r.ss.isVisitor() && !q.Own && q.Commit == nil { // a restarted daemon knows only the last operation
 			return ApplyReply{Results: done.Ops}, nil
 		}
 		return reply, meta.NotPermitted(fmt.Sprintf("sequence number %d was used for another request", q.Seq))
@@ -127,7 +127,7 @@ func (r *request) cachedOps(q *ApplyRequest) int {
 	case q.Prompt:
 		return len(q.Ops) - 1
 	case q.Own || slices.ContainsFunc(q.Ops, func(op meta.Op) bool {
-		return op.Kind == meta.OpWrite || op.Kind == meta.OpSetAttr && r.l.writes(q.Session, op.Ino) && !r.l.dirs.written[op.Ino]
+		return op.Kind == meta.OpWrite || op.Kind == meta.OpSetAttr && r.l.leases.holdsWrite(q.Session, op.Ino) && !r.l.leases.isWrittenDir(op.Ino)
 	}):
 		return len(q.Ops)
 	}

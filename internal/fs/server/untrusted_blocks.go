@@ -127,7 +127,7 @@ func (r *request) bindCurrent(ctx context.Context) (err error) {
 	}
 	var current ids.Session
 	r.l.mu.Lock()
-	for id, ss := range r.l.sessions {
+	for id, ss := range r.l.sessions.all() {
 		if ss.node == r.who.Node {
 			current = max(current, id)
 		}

@@ -8,7 +8,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -70,112 +69,72 @@ func (n *clientNode) checkEvicted() error {
 	return nil
 }
 
+// clientGuard makes the checks of client nodes that other parts need outside those nodes' own requests: it evicts nodes
+// that delay recalls, verifies the leases that they report, and limits what they are told.
+type clientGuard struct {
+	*tenure
+	sessions   *sessionTable
+	leases     leaseRecords
+	clientNode func(ids.Node) *clientNode
+	asClient   func(*session) (*request, error)
+}
+
 // chargeStalls runs every expireTick. An evicted session expires like any that is not renewed, so a client that
 // was only slow loses no more than the files that others have taken.
-func (l *leadership) chargeStalls() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (cg *clientGuard) chargeStalls() {
+	cg.mu.Lock()
+	defer cg.mu.Unlock()
 	now := clock.Now()
-	stalling, expired := l.table.Overdue(now, stallGrace), l.table.Overdue(now, maxRecall)
-	for _, a := range l.apart {
+	stalling, expired := cg.leases.Overdue(now, stallGrace), cg.leases.Overdue(now, maxRecall)
+	for _, a := range cg.sessions.allDetached() {
 		if a.ss.client != nil && a.ss.client.reporting {
 			stalling = append(stalling, a.ss.id)
 		}
 	}
 	for _, id := range stalling {
-		ss := l.sessions[id]
+		ss := cg.sessions.get(id)
 		if ss == nil || ss.client == nil {
 			continue
 		}
-		n := l.s.clientNode(ss.node)
+		n := cg.clientNode(ss.node)
 		n.mu.Lock()
 		evicts := n.stalls.charge(now, expireTick, slices.Contains(expired, id))
 		n.mu.Unlock()
 		if evicts {
-			l.auditSession(ss, "keep leases", errs.E(errs.Busy, "", "", "evicted for %v: recalls were not answered in time", evictedFor))
+			cg.audit(ss, "keep leases", errs.E(errs.Busy, "", "", "evicted for %v: recalls were not answered in time", evictedFor))
 		}
 	}
 }
 
-// awaitRivals delays a client node's changes while the former leader may still claim their inodes. Until then the
-// client's leases may be false, and overrule can take back neither a pinned lease nor a change.
-func (l *leadership) awaitRivals(ctx context.Context, q *ApplyRequest) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if ss := l.sessions[q.Session]; ss == nil || ss.client == nil {
-		return nil
-	}
-	rival := func(a *apart) bool {
-		contested := func(ino ids.Inode) bool { return ino != 0 && a.bars(Write, ino) }
-		return !a.away && slices.ContainsFunc(q.Ops, func(op meta.Op) bool {
-			return slices.ContainsFunc(append(op.Dirs(), op.Ino, op.ToIno), contested)
-		})
-	}
-	for i := slices.IndexFunc(l.apart, rival); i >= 0; i = slices.IndexFunc(l.apart, rival) {
-		if err := l.news(ctx, l.apart[i]); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// relyOn reports whether a request's session has the write lease on an inode. A client node cannot release it
-// before unpin, or another node could cache the state without the request's changes. The caller holds l.mu.
-func (l *leadership) relyOn(q *ApplyRequest, ino ids.Inode) bool {
-	if !l.writes(q.Session, ino) {
-		return false
-	}
-	if ss := l.sessions[q.Session]; ss != nil && ss.client != nil && q.pins[ino] == nil {
-		if q.pins == nil {
-			q.pins = map[ids.Inode]func(clock.Instant) []lease.Effect{}
-		}
-		q.pins[ino] = l.table.Pin(q.Session, ino)
-	}
-	return true
-}
-
-func (l *leadership) unpin(q *ApplyRequest) {
-	if q.pins == nil {
-		return
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for ino, unpin := range q.pins {
-		l.answer(unpin(clock.Now()))
-		wake(l.waiters.freed, ino)
-	}
-	q.pins = nil
-}
-
-// auditSession audits in the background. The caller holds l.mu.
-func (l *leadership) auditSession(ss *session, what string, why error) {
-	l.begin(func() {
-		r, _ := l.asClient(ss) // the entry needs no rights
-		r.audit(l.ctx, what, why)
+// audit audits in the background. The caller holds tenure.mu.
+func (cg *clientGuard) audit(ss *session, what string, why error) {
+	cg.spawn(func() {
+		r, _ := cg.asClient(ss) // the entry needs no rights
+		r.audit(cg.ctx, what, why)
 	})
 }
 
-// askClaims asks a session for one page of its leases. If a client node claims what it cannot have, refused says so.
-func (l *leadership) askClaims(ctx context.Context, ss *session, q *TakeoverRequest, reply *TakeoverReply) (refused, err error) {
+// askForLeases asks a session for one page of its leases. If a client node claims what it cannot have, refused says so.
+func (cg *clientGuard) askForLeases(ctx context.Context, ss *session, q *TakeoverRequest, reply *TakeoverReply) (refused, err error) {
 	c := ss.client
 	if c == nil {
-		_, err = l.s.cfg.Peers.Call(ctx, ss.node, MethodTakeover, *q, nil, reply)
+		_, err = cg.cfg.Peers.Call(ctx, ss.node, MethodTakeover, *q, nil, reply)
 		return nil, err
 	}
-	l.mu.Lock()
+	cg.mu.Lock()
 	if q.After == 0 {
 		c.pages = 0
 	}
 	c.reporting = true
-	l.mu.Unlock()
-	if _, err = l.s.cfg.Peers.Call(ctx, ss.node, MethodTakeover, *q, nil, reply); err == nil && !reply.Unknown {
-		err = l.checkClaims(ctx, ss, reply)
+	cg.mu.Unlock()
+	if _, err = cg.cfg.Peers.Call(ctx, ss.node, MethodTakeover, *q, nil, reply); err == nil && !reply.Unknown {
+		err = cg.checkLeaseReport(ctx, ss, reply)
 		if denied(err) {
 			refused, err = err, nil
 		}
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	cg.mu.Lock()
+	defer cg.mu.Unlock()
 	if c.reporting = false; err == nil {
 		c.pages++
 	}
@@ -183,17 +142,17 @@ func (l *leadership) askClaims(ctx context.Context, ss *session, q *TakeoverRequ
 		refused = errTooManyClaims
 	}
 	if refused != nil {
-		l.auditSession(ss, "claim leases", refused)
+		cg.audit(ss, "claim leases", refused)
 	}
 	return refused, err
 }
 
 var errTooManyClaims = meta.NotPermitted("the session claims too many leases")
 
-// checkClaims checks the permissions for write leases. It skips paths, which would delay a takeover: a claimed
+// checkLeaseReport checks the permissions for write leases. It skips paths, which would delay a takeover: a claimed
 // lease or open file reveals nothing until a request has proved a path.
-func (l *leadership) checkClaims(ctx context.Context, ss *session, reply *TakeoverReply) error {
-	r, err := l.asClient(ss)
+func (cg *clientGuard) checkLeaseReport(ctx context.Context, ss *session, reply *TakeoverReply) error {
+	r, err := cg.asClient(ss)
 	if err != nil {
 		return err
 	}
@@ -222,35 +181,13 @@ func (l *leadership) checkClaims(ctx context.Context, ss *session, reply *Takeov
 	})
 }
 
-// overrule ends the sessions of client nodes whose claims conflict with a more credible one: that of a trusted
-// node, or a checked write lease against an unchecked read lease. The caller holds l.mu.
-func (l *leadership) overrule(by *session, claim Reclaimed) {
-	if by.client != nil && by.away { // the others have their leases from this leader
-		return
-	}
-	for _, h := range l.table.Holders(claim.Ino) {
-		ss := l.sessions[h.Session]
-		if ss == nil || ss == by || ss.client == nil || h.Mode == Read && claim.Mode != Write || h.Mode == Write && by.client != nil {
-			continue
-		}
-		if l.released(ss.id, claim.Ino, h.Seq); !ss.client.overruled {
-			ss.client.overruled, ss.ending = true, true
-			l.auditSession(ss, "claim leases", meta.NotPermitted(falseClaim))
-			l.begin(func() {
-				for l.endSession(ss, falseClaim) != nil && clock.Sleep(l.ctx, expireTick) {
-				}
-			})
-		}
-	}
-}
-
-// permitsSession reports whether a session's user has permissions on a directory. The caller does not hold l.mu.
-func (l *leadership) permitsSession(ss *session, dir ids.Inode, want uint32) bool {
+// permits reports whether a session's user has permissions on a directory. The caller does not hold tenure.mu.
+func (cg *clientGuard) permits(ss *session, dir ids.Inode, want uint32) bool {
 	if ss.client == nil {
 		return true
 	}
-	r, err := l.asClient(ss)
-	ctx, cancel := context.WithTimeout(l.ctx, permitLimit)
+	r, err := cg.asClient(ss)
+	ctx, cancel := context.WithTimeout(cg.ctx, permitLimit)
 	defer cancel()
 	return err == nil && r.view(ctx, func(v *userView) error {
 		v.quick = true // dir comes from another node, and may be a file
@@ -261,24 +198,24 @@ func (l *leadership) permitsSession(ss *session, dir ids.Inode, want uint32) boo
 
 // checkKeepers keeps a removed file for a client node only if its user could have opened it. The node's own word
 // is not enough, because a kept file needs no path.
-func (l *leadership) checkKeepers(q *ApplyRequest) {
+func (cg *clientGuard) checkKeepers(q *ApplyRequest) {
 	for i := range q.Ops {
 		op := &q.Ops[i]
 		if ino := op.Unnames(); ino == 0 || ino == meta.NoInode {
 			continue
 		}
 		op.Keep = slices.DeleteFunc(op.Keep, func(id ids.Session) bool {
-			l.mu.Lock()
-			ss := l.sessions[id]
+			cg.mu.Lock()
+			ss := cg.sessions.get(id)
 			proven := id == q.Session || ss == nil || ss.client == nil || ss.client.seen.has(op.Unnames()) && !ss.away
-			l.mu.Unlock()
+			cg.mu.Unlock()
 			dirs := op.Dirs()
-			return !proven && !l.permitsSession(ss, dirs[len(dirs)-1], meta.MayExec)
+			return !proven && !cg.permits(ss, dirs[len(dirs)-1], meta.MayExec)
 		})
 	}
 }
 
 // visibleMoves returns the moves whose new names a session's user may read.
-func (l *leadership) visibleMoves(ss *session, moves []Move) []Move {
-	return slices.DeleteFunc(slices.Clone(moves), func(m Move) bool { return !l.permitsSession(ss, m.Parent, meta.MayRead) })
+func (cg *clientGuard) visibleMoves(ss *session, moves []Move) []Move {
+	return slices.DeleteFunc(slices.Clone(moves), func(m Move) bool { return !cg.permits(ss, m.Parent, meta.MayRead) })
 }

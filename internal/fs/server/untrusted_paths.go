@@ -128,8 +128,8 @@ func (v *userView) holds(ino ids.Inode) bool {
 	if v.strict || !ss.client.seen.has(ino) {
 		return false
 	}
-	_, leased := l.table.Find(ss.id, ino)
-	return leased || slices.Contains(l.table.Openers(ino), ss.id)
+	_, leased := l.leases.Find(ss.id, ino)
+	return leased || slices.Contains(l.leases.Openers(ino), ss.id)
 }
 
 func (r *request) saw(ino ids.Inode) {

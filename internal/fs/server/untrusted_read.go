@@ -7,7 +7,6 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -17,7 +16,7 @@ import (
 func (r *request) checkLeases() error {
 	r.l.mu.Lock()
 	defer r.l.mu.Unlock()
-	if r.l.table.Size(r.ss.id) >= maxClientLeases {
+	if r.l.leases.Size(r.ss.id) >= maxClientLeases {
 		return errs.E(errs.Busy, "lease", "", "the session has %d leases and open files", maxClientLeases)
 	}
 	return nil
@@ -49,10 +48,7 @@ func (r *request) acquire(ctx context.Context, q *AcquireRequest) (reply Acquire
 	err = r.view(ctx, func(v *userView) error {
 		reply.Content = v.content(&reply.Attr, reply.Content)
 		if g := &reply.Grant; q.Mode == Write && g.Mode == Write && v.mayLeaseForWriting(&reply.Attr) != nil {
-			r.l.mu.Lock()
-			defer r.l.mu.Unlock()
-			r.l.answer(r.l.table.Downgrade(clock.Now(), q.Session, q.Ino, g.Seq))
-			wake(r.l.waiters.freed, q.Ino)
+			r.l.leases.downgrade(q.Session, q.Ino, g.Seq)
 			g.Mode = Read // a client that needs more asks again
 		}
 		return nil
@@ -73,12 +69,12 @@ func (r *request) keepOpen(ctx context.Context, q *InodeRequest) (Empty, error) 
 // acquireNone returns current attributes, and leaves the session's leases as they are.
 func (r *request) acquireNone(ctx context.Context, q *AcquireRequest) (AcquireReply, error) {
 	r.l.mu.Lock()
-	_, q.Held = r.l.table.Find(q.Session, q.Ino)
+	_, q.Held = r.l.leases.Find(q.Session, q.Ino)
 	r.l.mu.Unlock()
 	q.Mode = Read
 	reply, err := r.s.acquire(ctx, r.who.Node, q)
 	if err == nil && !q.Held {
-		r.l.giveBack(q.Session, reply.Grant)
+		r.l.leases.giveBack(q.Session, reply.Grant)
 	}
 	reply.Grant.Mode, reply.Grant.Seq, reply.Content = None, 0, nil
 	return reply, err
@@ -105,8 +101,8 @@ func (r *request) lookup(ctx context.Context, q *LookupRequest) (reply LookupRep
 		return v.Authorize(r.user, &reply.DirAttr, meta.MayExec)
 	})
 	if err != nil {
-		r.l.giveBack(q.Session, reply.Child)
-		r.l.giveBack(q.Session, reply.Dir)
+		r.l.leases.giveBack(q.Session, reply.Child)
+		r.l.leases.giveBack(q.Session, reply.Dir)
 	} else if reply.Ino != 0 {
 		r.s.hints.put(reply.Ino, q.Parent, q.Name)
 		r.saw(reply.Ino)
@@ -122,7 +118,7 @@ func (r *request) readdir(ctx context.Context, q *ReadDirRequest) (reply ReadDir
 		return reply, err
 	}
 	if err = r.view(ctx, func(v *userView) error { return v.Authorize(r.user, &reply.Attr, meta.MayRead) }); err != nil {
-		r.l.giveBack(q.Session, reply.Dir)
+		r.l.leases.giveBack(q.Session, reply.Dir)
 	}
 	r.listed(q.Dir, reply.Entries)
 	return reply, err

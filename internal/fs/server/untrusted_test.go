@@ -53,10 +53,11 @@ func TestEarlyFalseClaimIsOverruled(t *testing.T) {
 	}{"storage node": {0, Write, Read}, "client that may write": {2, Read, Write}} {
 		l, holder, _ := leads(t, &client{}, 0)
 		liar := &session{id: 8, node: 3, client: newClientSession(1)}
-		l.sessions[liar.id], holder.client = liar, newClientSession(c.holderUID)
+		l.sessions.add(liar)
+		holder.client = newClientSession(c.holderUID)
 		l.over = true // no audit
-		l.reclaim(liar, &TakeoverReply{Held: []Reclaimed{{Ino: 5, Mode: c.lie}}})
-		if !l.reclaim(holder, &TakeoverReply{Held: []Reclaimed{{Ino: 5, Mode: c.truth}}}) || !liar.ending {
+		l.expiry.reports.restore(liar, &TakeoverReply{Held: []Reclaimed{{Ino: 5, Mode: c.lie}}})
+		if !l.expiry.reports.restore(holder, &TakeoverReply{Held: []Reclaimed{{Ino: 5, Mode: c.truth}}}) || !liar.ending {
 			t.Errorf("%s: the false claim wins", name)
 		}
 	}
@@ -78,15 +79,15 @@ func TestLeaseOutlastsClientsFlush(t *testing.T) {
 		l, ss, replica := leads(t, &client{}, 0)
 		close(l.ready)
 		ss.client = newClientSession(1)
-		l.grantIfFree(ss.id, 5, Write)
-		l.s.cfg.Replica = during{replica, func() {
-			l.released(ss.id, 5, l.grantIfFree(ss.id, 5, Write).Seq)
-			if !l.writes(ss.id, 5) {
+		l.leases.grantIfFree(ss.id, 5, Write)
+		l.cfg.Replica = during{replica, func() {
+			l.leases.release(ss.id, 5, l.leases.grantIfFree(ss.id, 5, Write).Seq)
+			if !l.leases.holdsWrite(ss.id, 5) {
 				t.Errorf("own %v: the lease has ended before the change was applied", own)
 			}
 		}}
 		q := ApplyRequest{Caller: Caller{Session: ss.id, Term: l.term}, Seq: 1, Own: own, Ops: []meta.Op{{Kind: meta.OpWrite, Ino: 5}}}
-		if _, err := l.s.apply(t.Context(), ss.node, &q); err != nil || l.writes(ss.id, 5) {
+		if _, err := l.s.apply(t.Context(), ss.node, &q); err != nil || l.leases.holdsWrite(ss.id, 5) {
 			t.Errorf("own %v: the release was forgotten, or %v", own, err)
 		}
 	}
@@ -98,10 +99,11 @@ func TestFalseClaimIsNotUsedBeforeTheFormerLeaderAnswers(t *testing.T) {
 	close(l.ready)
 	l.over = true // no audit, and the test answers for the former leader
 	former, claim := &session{id: 8, node: 3}, &TakeoverReply{Held: []Reclaimed{{Ino: 5, Mode: Write}}}
-	l.sessions[former.id], liar.client = former, newClientSession(1)
-	l.part(former, lease.Reach{}.With(5, Write, 6), 6)
-	l.reclaim(liar, claim)
-	l.s.cfg.Replica = during{replica, func() { t.Error("the change was proposed under a false lease") }}
+	l.sessions.add(former)
+	liar.client = newClientSession(1)
+	l.expiry.detach(former, lease.Reach{}.With(5, Write, 6), 6)
+	l.expiry.reports.restore(liar, claim)
+	l.cfg.Replica = during{replica, func() { t.Error("the change was proposed under a false lease") }}
 	for _, own := range []bool{false, true} {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 		defer cancel()
@@ -110,7 +112,7 @@ func TestFalseClaimIsNotUsedBeforeTheFormerLeaderAnswers(t *testing.T) {
 			t.Errorf("own %v: %v", own, err)
 		}
 	}
-	if !l.reclaim(former, claim) || !liar.ending {
+	if !l.expiry.reports.restore(former, claim) || !liar.ending {
 		t.Error("the false claim wins")
 	}
 }

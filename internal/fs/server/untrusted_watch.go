@@ -79,11 +79,7 @@ func (v *userView) noteRemoval(op *meta.Op) {
 		dir = a.Ino
 	}
 	if _, err := v.access(dir, meta.MayWrite|meta.MayExec); err == nil {
-		x := &v.r.l.watches
-		x.mu.Lock()
-		defer x.mu.Unlock()
-		w := x.writer(v.r.ss.id)
-		w.removed = append(w.removed[max(0, len(w.removed)-maxRemoved):], dir)
+		v.r.l.watches.recordRemovedDir(v.r.ss.id, dir)
 	}
 }
 
@@ -110,12 +106,7 @@ func (r *request) report(ctx context.Context, q *ReportRequest) (Empty, error) {
 	err = r.view(ctx, func(v *userView) error {
 		writesNow, names := v.permits(meta.MayWrite), v.permits(meta.MayWrite|meta.MayExec)
 		writes := func(ino ids.Inode) bool { return writesNow(ino) || v.mayHaveWritten(ino) }
-		x, removed := &r.l.watches, map[ids.Inode]bool{}
-		x.mu.Lock()
-		for _, dir := range x.writer(r.ss.id).removed {
-			removed[dir] = true
-		}
-		x.mu.Unlock()
+		removed := r.l.watches.removedDirs(r.ss.id)
 		changes := func(dir ids.Inode, name string) bool {
 			if names(dir) {
 				return !v.protected(dir, name)
@@ -179,15 +170,12 @@ func (r *request) watch(ctx context.Context, q *WatchRequest) (WatchReply, error
 	if err != nil {
 		return WatchReply{}, err
 	}
-	x := &r.l.watches
-	withheld := x.limitAges(q)
-	reply, err := r.l.watch(ctx, q, func(events []change.Event) ([]change.Event, error) { return r.visible(ctx, events) })
+	withheld := r.l.watches.limitAges(q)
+	reply, err := r.l.watches.serve(ctx, q, func(events []change.Event) ([]change.Event, error) { return r.visible(ctx, events) })
 	if withheld != 0 && (reply.Complete == 0 || withheld < reply.Complete) {
 		reply.Complete = withheld
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if w := x.watchers[q.Session]; w == nil || len(w.set) == 0 { // a gap would reveal activity
+	if !r.l.watches.subscribed(q.Session) { // a gap would reveal activity
 		reply.Gap = false
 	}
 	return reply, err
@@ -195,11 +183,11 @@ func (r *request) watch(ctx context.Context, q *WatchRequest) (WatchReply, error
 
 // limitAges keeps a request from getting a directory's events from before its attributes last changed, when it may have
 // been private. It returns the least age that it has set, or 0.
-func (x *watchState) limitAges(q *WatchRequest) (least time.Duration) {
+func (x *watchHub) limitAges(q *WatchRequest) (least time.Duration) {
 	if len(q.Add) == 0 {
 		return 0
 	}
-	x.mu.Lock()
+	x.eventMu.Lock()
 	reports := x.history.Before(x.history.End())
 	ages := make([]time.Duration, len(q.Add))
 	for i, a := range q.Add {
@@ -209,7 +197,7 @@ func (x *watchState) limitAges(q *WatchRequest) (least time.Duration) {
 			ages[i] = change.KeepFor
 		}
 	}
-	x.mu.Unlock()
+	x.eventMu.Unlock()
 	changed := map[ids.Inode]clock.Instant{}
 	for _, e := range change.Merge(reports, 0) {
 		if e.Kind == change.Attrib && e.IsDir {
@@ -238,7 +226,9 @@ func (r *request) visible(ctx context.Context, events []change.Event) (kept []ch
 	r.chargeItems(len(events))
 	err = r.view(context.WithoutCancel(ctx), func(v *userView) error {
 		reads := v.permits(meta.MayRead)
-		sees := func(ino ids.Inode) bool { return r.recheck(ino, reads(ino), ino != 0 && v.gone(ino)) }
+		sees := func(ino ids.Inode) bool {
+			return r.l.watches.recheck(r.ss.id, ino, reads(ino), ino != 0 && v.gone(ino))
+		}
 		for _, e := range events {
 			v.confirms(&e)
 			if e.IsDir && e.Kind == change.Create {
@@ -266,11 +256,10 @@ func (r *request) visible(ctx context.Context, events []change.Event) (kept []ch
 
 // recheck records whether the user may read a watched inode. An inode that is gone has no permissions, so the last
 // result stands for it.
-func (r *request) recheck(ino ids.Inode, readable, gone bool) bool {
-	x := &r.l.watches
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	w := x.watchers[r.ss.id]
+func (x *watchHub) recheck(id ids.Session, ino ids.Inode, readable, gone bool) bool {
+	x.eventMu.Lock()
+	defer x.eventMu.Unlock()
+	w := x.watchers[id]
 	if w == nil {
 		return readable
 	}
@@ -283,7 +272,7 @@ func (r *request) recheck(ino ids.Inode, readable, gone bool) bool {
 func (r *request) survey(ctx context.Context, q *SurveyRequest) (reply SurveyReply, err error) {
 	err = r.view(ctx, func(v *userView) error {
 		v.strict = true
-		reply, err = r.l.survey(v.View, q, func(ino ids.Inode) (meta.Attr, error) { return v.access(ino, meta.MayRead) })
+		reply, err = r.l.watches.survey(v.View, q, func(ino ids.Inode) (meta.Attr, error) { return v.access(ino, meta.MayRead) })
 		searches := v.permits(meta.MayExec)
 		for _, f := range reply.Found {
 			r.chargeItems(1 + len(f.Entries))
@@ -299,9 +288,9 @@ func (r *request) survey(ctx context.Context, q *SurveyRequest) (reply SurveyRep
 }
 
 // filterFor returns a session's filter. A client node does not learn which of other users' files are watched.
-func (l *leadership) filterFor(ctx context.Context, ss *session, inos []ids.Inode) (f change.Filter) {
+func (cg *clientGuard) filterFor(ctx context.Context, ss *session, inos []ids.Inode) (f change.Filter) {
 	if ss.client != nil && len(inos) > 0 {
-		r, err := l.asClient(ss)
+		r, err := cg.asClient(ss)
 		if err != nil || len(inos) > maxExactFilter || r.view(ctx, func(v *userView) error {
 			reaches := v.permits(0)
 			inos = slices.DeleteFunc(slices.Clone(inos), func(ino ids.Inode) bool { return !reaches(ino) })
@@ -314,4 +303,31 @@ func (l *leadership) filterFor(ctx context.Context, ss *session, inos []ids.Inod
 		f = f.With(ino)
 	}
 	return f
+}
+
+// recordRemovedDir adds to writer.removed.
+func (x *watchHub) recordRemovedDir(id ids.Session, dir ids.Inode) {
+	x.eventMu.Lock()
+	defer x.eventMu.Unlock()
+	w := x.writer(id)
+	w.removed = append(w.removed[max(0, len(w.removed)-maxRemoved):], dir)
+}
+
+// removedDirs returns writer.removed as a set.
+func (x *watchHub) removedDirs(id ids.Session) map[ids.Inode]bool {
+	x.eventMu.Lock()
+	defer x.eventMu.Unlock()
+	removed := map[ids.Inode]bool{}
+	for _, dir := range x.writer(id).removed {
+		removed[dir] = true
+	}
+	return removed
+}
+
+// subscribed reports whether a session watches any inode.
+func (x *watchHub) subscribed(id ids.Session) bool {
+	x.eventMu.Lock()
+	defer x.eventMu.Unlock()
+	w := x.watchers[id]
+	return w != nil && len(w.set) > 0
 }

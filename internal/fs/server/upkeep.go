@@ -30,16 +30,20 @@ type MetadataDisks interface {
 // upkeep runs a leader's background work. The replicated state says what is due, so a new leader continues without a
 // scan. A chore has a goroutine and timers only while it is due.
 type upkeep struct {
-	mu           sync.Mutex
+	*tenure
+	propose proposeFunc
+
+	choreMu      sync.Mutex // a leaf
 	due, running meta.Chores
 
-	copies budget // only compaction uses it
+	copies    budget        // only compaction uses it
+	collected clock.Instant // when the last collection began, or this node began to lead; tenure.mu guards it
 }
 
-// take clears a chore's flag, and reports whether it was set. If it was not and end is true, the chore stops running.
-func (u *upkeep) take(c meta.Chores, end bool) (due bool) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
+// clearDue clears a chore's flag, and reports whether it was set. If it was not and end is true, the chore stops running.
+func (u *upkeep) clearDue(c meta.Chores, end bool) (due bool) {
+	u.choreMu.Lock()
+	defer u.choreMu.Unlock()
 	due, u.due = u.due&c != 0, u.due&^c
 	if end && !due {
 		u.running &^= c
@@ -47,11 +51,11 @@ func (u *upkeep) take(c meta.Chores, end bool) (due bool) {
 	return due
 }
 
-// upkeepIdle reports whether no chore is running.
-func (l *leadership) upkeepIdle() bool {
-	l.upkeep.mu.Lock()
-	defer l.upkeep.mu.Unlock()
-	return l.upkeep.running == 0
+// idle reports whether no chore is running.
+func (u *upkeep) idle() bool {
+	u.choreMu.Lock()
+	defer u.choreMu.Unlock()
+	return u.running == 0
 }
 
 // upkeepDue reports whether a new leader would have a chore.
@@ -67,68 +71,67 @@ func (s *Server) upkeepDue() (bool, error) {
 	})
 }
 
-// wakeUpkeep starts chores, or makes them run once more. The caller does not hold l.mu.
-func (l *leadership) wakeUpkeep(due meta.Chores) {
+// wake starts chores, or makes them run once more. The caller does not hold tenure.mu.
+func (u *upkeep) wake(due meta.Chores) {
 	if due == 0 {
 		return
 	}
-	u := &l.upkeep
-	u.mu.Lock()
+	u.choreMu.Lock()
 	start := due &^ u.running
 	u.due, u.running = u.due|due, u.running|due
-	u.mu.Unlock()
+	u.choreMu.Unlock()
 	if start == 0 {
 		return
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	u.mu.Lock()
+	defer u.mu.Unlock()
 	for _, c := range []struct {
 		meta.Chores
 		name string
 		do   func() (again bool, err error)
 	}{
-		{meta.ChoreIndex, "update the index", l.updateIndex},
-		{meta.ChoreSnapshots, "delete snapshots", l.dropSnapshots},
-		{meta.ChorePack, "move inline data to blocks", l.fold},
-		{meta.ChoreCompact, "compact blocks", l.compact},
+		{meta.ChoreIndex, "update the index", u.updateIndex},
+		{meta.ChoreSnapshots, "delete snapshots", u.dropSnapshots},
+		{meta.ChorePack, "move inline data to blocks", u.fold},
+		{meta.ChoreCompact, "compact blocks", u.compact},
 	} {
 		if start&c.Chores != 0 {
-			l.begin(func() { l.runChore(c.Chores, c.name, c.do) })
+			u.spawn(func() { u.runChore(c.Chores, c.name, c.do) })
 		}
 	}
 }
 
-// wakeUpkeepLater stands in for the results of a command whose proposer has stopped waiting.
-func (l *leadership) wakeUpkeepLater() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.ctx.Err() != nil {
+// wakeAfterBarrier stands in for the results of a command whose proposer has stopped waiting.
+func (u *upkeep) wakeAfterBarrier() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.ctx.Err() != nil {
 		return
 	}
-	l.begin(func() {
-		if _, err := l.propose(l.ctx, &meta.Command{Barrier: true}); err == nil {
-			l.wakeUpkeep(meta.AllChores)
+	u.spawn(func() {
+		if _, err := u.propose(u.ctx, &meta.Command{Barrier: true}); err == nil {
+			u.wake(meta.AllChores)
 		}
 	})
 }
 
 // runChore calls do until it has succeeded, has no more to do, and was not woken meanwhile.
-func (l *leadership) runChore(c meta.Chores, name string, do func() (again bool, err error)) {
+func (u *upkeep) runChore(c meta.Chores, name string, do func() (again bool, err error)) {
 	select {
-	case <-l.ready:
-	case <-l.ctx.Done():
+	case <-u.ready:
+	case <-u.ctx.Done():
 	}
-	most := l.s.cfg.FoldAfter
+	most := u.cfg.FoldAfter
 	retries := backoff.New(min(choreRetry, most), most)
-	for l.ctx.Err() == nil {
-		l.upkeep.take(c, false)
+	for u.ctx.Err() == nil {
+		u.clearDue(c, false)
 		again, err := do()
 		if err != nil {
-			l.s.cfg.Log.Debug("background work is incomplete and will be retried", "group", uint64(l.s.cfg.Group), "work", name, "err", err)
-			clock.Sleep(l.ctx, retries.Next())
+			u.cfg.Log.Debug("background work is incomplete and will be retried", "group", uint64(u.cfg.Group), "work", name, "err", err)
+			clock.Sleep(u.ctx, retries.Next())
 			continue
 		}
-		if retries.Reset(); !again && !l.upkeep.take(c, true) {
+		if retries.Reset(); !again && !u.clearDue(c, true) {
 			return
 		}
 	}
@@ -136,16 +139,16 @@ func (l *leadership) runChore(c meta.Chores, name string, do func() (again bool,
 
 // updateIndex does one step of a build or of deferred removals. It does not rest, because collection and repair wait
 // for a build; the log interleaves the clients' commands.
-func (l *leadership) updateIndex() (again bool, err error) {
-	if again, err = read(l.s.cfg.State, meta.View.IndexBehind); !again {
+func (u *upkeep) updateIndex() (again bool, err error) {
+	if again, err = read(u.cfg.State, meta.View.IndexBehind); !again {
 		return false, err
 	}
-	if disks, ok := l.s.cfg.Blocks.(MetadataDisks); ok && disks.MetadataRoom() < indexRoom {
-		if percent, err := read(l.s.cfg.State, meta.View.IndexProgress); percent < 100 {
+	if disks, ok := u.cfg.Blocks.(MetadataDisks); ok && disks.MetadataRoom() < indexRoom {
+		if percent, err := read(u.cfg.State, meta.View.IndexProgress); percent < 100 {
 			return false, cmp.Or(err, error(errs.E(errs.NoSpace, "", "", "a replica's data directory is nearly full")))
 		}
 	}
-	_, err = l.propose(l.ctx, &meta.Command{Index: &meta.IndexCommand{}})
+	_, err = u.propose(u.ctx, &meta.Command{Index: &meta.IndexCommand{}})
 	return true, err
 }
 
@@ -155,7 +158,7 @@ const MethodReindex = "vice.reindex"
 func (s *Server) reindex(ctx context.Context, _ ids.Node, _ *Caller) (Empty, error) {
 	l, err := s.serving(ctx)
 	if err == nil {
-		_, err = l.propose(ctx, &meta.Command{Index: &meta.IndexCommand{Rebuild: true}})
+		_, err = l.proposer.propose(ctx, &meta.Command{Index: &meta.IndexCommand{Rebuild: true}})
 	}
 	return Empty{}, err
 }

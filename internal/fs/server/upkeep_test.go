@@ -123,18 +123,18 @@ func (r *upkeepRig) lead(f func(l *leadership)) (idle bool) {
 	s := New(Config{Replica: r, State: NewState(r.db, upkeepSpace), Blocks: r, Log: slog.New(slog.DiscardHandler)})
 	l := newLeadership(s, 1)
 	close(l.ready)
-	l.wakeUpkeep(meta.AllChores)
+	l.upkeep.wake(meta.AllChores)
 	f(l)
 	for range 1000 {
 		synctest.Wait()
 		unlock := r.lock()
 		ended := r.fails == 0
-		if unlock(); ended || l.upkeepIdle() {
+		if unlock(); ended || l.upkeep.idle() {
 			break
 		}
 		time.Sleep(time.Second)
 	}
-	idle = l.upkeepIdle()
+	idle = l.upkeep.idle()
 	l.end(nil)
 	l.wg.Wait()
 	return idle
@@ -148,7 +148,7 @@ func (r *upkeepRig) run(ops ...meta.Op) {
 		if len(ops) == 0 {
 			return
 		}
-		if _, err := l.propose(l.ctx, &meta.Command{Session: 1, Ops: ops}); err != nil {
+		if _, err := l.proposer.propose(l.ctx, &meta.Command{Session: 1, Ops: ops}); err != nil {
 			r.t.Fatal(err)
 		}
 	}) {

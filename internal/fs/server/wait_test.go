@@ -16,15 +16,15 @@ func TestNobodyIsWaitedFor(t *testing.T) {
 	l := newLeadership(&Server{}, 1)
 	const reader, writer, ino = ids.Session(1), ids.Session(2), ids.Inode(100)
 	now := clock.Now()
-	l.table.Claim(now, 1, []ids.Inode{ino}, writer, nil)
-	if e := l.table.Acquire(now, reader, ino, Read, 2); len(e) != 1 || e[0].Kind != lease.NotNow {
+	l.leases.table.Claim(now, 1, []ids.Inode{ino}, writer, nil)
+	if e := l.leases.table.Acquire(now, reader, ino, Read, 2); len(e) != 1 || e[0].Kind != lease.NotNow {
 		t.Fatal(e)
 	}
-	l.table.Unclaim(now, 1)
-	l.table.Acquire(now, writer, ino, Write, 3)
+	l.leases.table.Unclaim(now, 1)
+	l.leases.table.Acquire(now, writer, ino, Write, 3)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second) // maxWait is 12 s
 	defer cancel()
-	if err := l.shipped(ctx, reader, ino); err != nil {
+	if err := l.leases.awaitRecalledWriter(ctx, reader, ino); err != nil {
 		t.Errorf("a lease is waited for that nobody has asked for: %v", err)
 	}
 }

@@ -29,7 +29,7 @@ const (
 )
 
 // watcher is a session's subscription. Its position in the history stays at the leader, because it would tell a client
-// node how busy the volume is. watchState.mu guards it.
+// node how busy the volume is. watchHub.eventMu guards it.
 type watcher struct {
 	stream, seq uint64 // of the latest request
 	asked       clock.Instant
@@ -49,18 +49,17 @@ func (s *Server) watch(ctx context.Context, from ids.Node, q *WatchRequest) (Wat
 	if err != nil {
 		return WatchReply{}, err
 	}
-	return l.watch(ctx, q, func(all []change.Event) ([]change.Event, error) { return all, nil })
+	return l.watches.serve(ctx, q, func(all []change.Event) ([]change.Event, error) { return all, nil })
 }
 
-// watch serves a WatchRequest. A request that is repeated with the same Ack gets the same events.
-func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFilter) (r WatchReply, err error) {
+// serve serves a WatchRequest. A request that is repeated with the same Ack gets the same events.
+func (x *watchHub) serve(ctx context.Context, q *WatchRequest, visible eventFilter) (r WatchReply, err error) {
 	if max(len(q.Add), len(q.Remove)) > MaxWatchChanges {
 		return r, errs.E(errs.TooLarge, "watch", "", "more than %d changes", MaxWatchChanges)
 	}
 	ctx, cancel := context.WithTimeout(ctx, WatchWait)
 	defer cancel()
-	defer context.AfterFunc(l.ctx, cancel)()
-	x := &l.watches
+	defer context.AfterFunc(x.ctx, cancel)()
 	w, added := x.subscribe(q)
 	if w == nil {
 		return WatchReply{Unknown: true}, nil
@@ -68,7 +67,7 @@ func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFi
 	changes := len(q.Add)+len(q.Remove) > 0
 	var events []change.Event
 	if changes {
-		l.tendWatches()
+		x.maintain()
 	}
 	if len(added) > 0 {
 		clock.Sleep(ctx, gatherFirst)
@@ -76,12 +75,12 @@ func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFi
 	}
 	for {
 		news := x.news.Wait()
-		x.mu.Lock()
+		x.eventMu.Lock()
 		reports, next, gap := x.history.From(w.at, watchPage)
-		x.mu.Unlock()
+		x.eventMu.Unlock()
 		merged := change.Merge(reports, q.Session)
 
-		x.mu.Lock()
+		x.eventMu.Lock()
 		watched := len(w.set)
 		for _, e := range w.set.Select(merged) { // a job's previous node may report after the job has arrived
 			e.Local = e.Local || e.ReadBy(func(ino ids.Inode) ([]change.Stay, bool) { stays, ok := w.stays[ino]; return stays, ok })
@@ -91,15 +90,15 @@ func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFi
 		if grown {
 			x.version++
 		}
-		x.mu.Unlock()
+		x.eventMu.Unlock()
 		if grown {
-			l.tendWatches()
+			x.maintain()
 		}
 		if events, err = visible(events); err != nil {
 			return r, err
 		}
 
-		x.mu.Lock()
+		x.eventMu.Lock()
 		done, superseded := len(events) > 0 || gap || changes || ctx.Err() != nil, w.seq != q.Seq
 		switch {
 		case superseded:
@@ -109,7 +108,7 @@ func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFi
 			w.at, w.sent = next, next
 		}
 		idle := next == x.history.End()
-		x.mu.Unlock()
+		x.eventMu.Unlock()
 		if superseded {
 			return r, errs.E(errs.Interrupted, "watch", "", "a later request has replaced this one")
 		}
@@ -128,9 +127,9 @@ func (l *leadership) watch(ctx context.Context, q *WatchRequest, visible eventFi
 }
 
 // subscribe applies a request to its watcher, which is nil if there is none. added has the watches that ask for past events.
-func (x *watchState) subscribe(q *WatchRequest) (w *watcher, added change.Subscription) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
+func (x *watchHub) subscribe(q *WatchRequest) (w *watcher, added change.Subscription) {
+	x.eventMu.Lock()
+	defer x.eventMu.Unlock()
 	if w = x.watchers[q.Session]; q.Ack == 0 && (w == nil || w.stream != q.Stream) {
 		w = &watcher{stream: q.Stream, set: change.Subscription{}, readable: map[ids.Inode]bool{}, stays: map[ids.Inode][]change.Stay{},
 			at: x.history.End(), sent: x.history.End()}
@@ -169,10 +168,10 @@ func (x *watchState) subscribe(q *WatchRequest) (w *watcher, added change.Subscr
 }
 
 // past returns the events of added watches that the watcher has passed over, and WatchReply.Complete.
-func (x *watchState) past(w *watcher, q *WatchRequest, added change.Subscription) (events []change.Event, complete time.Duration) {
-	x.mu.Lock()
+func (x *watchHub) past(w *watcher, q *WatchRequest, added change.Subscription) (events []change.Event, complete time.Duration) {
+	x.eventMu.Lock()
 	reports, from := x.history.Before(w.at), x.history.Complete
-	x.mu.Unlock()
+	x.eventMu.Unlock()
 	oldest := slices.Min(slices.Collect(maps.Values(added)))
 	if oldest < from {
 		complete = max(1, clock.Now().Sub(from))
@@ -188,8 +187,8 @@ func (x *watchState) past(w *watcher, q *WatchRequest, added change.Subscription
 			again[a.Ino] = 0
 		}
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
+	x.eventMu.Lock()
+	defer x.eventMu.Unlock()
 	earlier := change.Subscription{}
 	for _, e := range events {
 		for _, ino := range [...]ids.Inode{e.Ino, e.Dir, e.ToDir, e.Replaced} {
@@ -217,11 +216,11 @@ func (s *Server) survey(ctx context.Context, from ids.Node, q *SurveyRequest) (S
 	if err != nil {
 		return SurveyReply{}, err
 	}
-	return read(s.cfg.State, func(v meta.View) (SurveyReply, error) { return l.survey(v, q, v.GetAttr) })
+	return read(s.cfg.State, func(v meta.View) (SurveyReply, error) { return l.watches.survey(v, q, v.GetAttr) })
 }
 
 // survey serves a SurveyRequest. get returns the attributes of an inode that the caller may watch.
-func (l *leadership) survey(v meta.View, q *SurveyRequest, get func(ids.Inode) (meta.Attr, error)) (r SurveyReply, err error) {
+func (x *watchHub) survey(v meta.View, q *SurveyRequest, get func(ids.Inode) (meta.Attr, error)) (r SurveyReply, err error) {
 	room, after := surveyedPage, q.After
 	for _, ino := range q.Inos {
 		a, err := get(ino)
@@ -231,7 +230,7 @@ func (l *leadership) survey(v meta.View, q *SurveyRequest, get func(ids.Inode) (
 		found := Surveyed{Denied: denied(err)}
 		var entries []meta.Dirent
 		if err == nil && a.Nlink > 0 {
-			if found.Self = l.stateOf(&a, "", q.Session); isDir(&a) {
+			if found.Self = x.fileState(&a, "", q.Session); isDir(&a) {
 				if entries, err = v.ReadDir(ino, after, listingPage+1); err != nil {
 					return r, err
 				}
@@ -242,7 +241,7 @@ func (l *leadership) survey(v meta.View, q *SurveyRequest, get func(ids.Inode) (
 			if a, err = v.GetAttr(e.Ino); err != nil {
 				return r, err
 			}
-			found.Entries = append(found.Entries, l.stateOf(&a, e.Name, q.Session))
+			found.Entries = append(found.Entries, x.fileState(&a, e.Name, q.Session))
 		}
 		r.Found, room, after = append(r.Found, found), room-1-len(entries), ""
 		if r.More || room <= 0 {
@@ -252,12 +251,13 @@ func (l *leadership) survey(v meta.View, q *SurveyRequest, get func(ids.Inode) (
 	return r, nil
 }
 
-func (l *leadership) stateOf(a *meta.Attr, name string, asker ids.Session) FileState {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	open := slices.ContainsFunc(l.table.Holders(a.Ino), func(h lease.Holder) bool { return h.Mode == Write }) ||
-		slices.ContainsFunc(l.table.Openers(a.Ino), func(s ids.Session) bool { return s != asker }) ||
-		l.barrier(Read, []ids.Inode{a.Ino}) != nil ||
-		l.watches.incomplete(a)
+// fileState describes a file for a survey.
+func (x *watchHub) fileState(a *meta.Attr, name string, asker ids.Session) FileState {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	open := slices.ContainsFunc(x.leases.Holders(a.Ino), func(h lease.Holder) bool { return h.Mode == Write }) ||
+		slices.ContainsFunc(x.leases.Openers(a.Ino), func(s ids.Session) bool { return s != asker }) ||
+		x.sessions.blocker(Read, []ids.Inode{a.Ino}) != nil ||
+		x.incomplete(a)
 	return FileState{Name: name, Ino: a.Ino, Type: a.Mode & syscall.S_IFMT, Mtime: a.Mtime, Ctime: a.Ctime, Btime: a.Btime, Open: open}
 }

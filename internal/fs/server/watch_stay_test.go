@@ -36,7 +36,7 @@ func TestReadEventsAreNotRaisedAgain(t *testing.T) {
 			c.event.Kind, c.event.Dir, want[c.event.Name] = change.Attrib, dir, c.raised
 			l.watches.add(change.Report{Session: ids.Session(20 + c.node), Node: c.node, Skew: clock.Now().Sub(from), Data: change.Encode([]change.Event{c.event})})
 		}
-		r, err := l.watch(t.Context(), &q, func(all []change.Event) ([]change.Event, error) { return all, nil })
+		r, err := l.watches.serve(t.Context(), &q, func(all []change.Event) ([]change.Event, error) { return all, nil })
 		events, bad := change.Decode(r.Events)
 		if err != nil || bad != nil || len(events) != len(cases) {
 			t.Fatalf("request %d: %+v, %v, %v", q.Seq, events, err, bad)

@@ -11,12 +11,12 @@ import (
 func TestUnnamedLeasesLeaveFilesIncomplete(t *testing.T) {
 	l, ss, _ := leads(t, &client{}, 0)
 	before := meta.Attr{Ino: 5, Mtime: clock.Wall().UnixNano()}
-	ss.taken = false
-	if err := l.endSession(ss, "unresponsive"); err != nil {
+	ss.reported = false
+	if err := l.lifecycle.endSession(ss, "unresponsive"); err != nil {
 		t.Fatal(err)
 	}
 	copied := meta.Attr{Ino: 6, Mtime: before.Mtime, Btime: clock.Wall().UnixNano() + 1}
-	if old, fresh := l.stateOf(&before, "", 0).Open, l.stateOf(&copied, "", 0).Open; !old || fresh {
+	if old, fresh := l.watches.fileState(&before, "", 0).Open, l.watches.fileState(&copied, "", 0).Open; !old || fresh {
 		t.Errorf("the earlier file may be incomplete: %v; the later one: %v", old, fresh)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -21,15 +22,20 @@ const (
 	reportWithin = 6 * time.Second
 	// announceEvery is the least time between two filters for one session.
 	announceEvery = 50 * time.Millisecond
-	// maxAbandoned bounds watchState.abandoned.
+	// maxAbandoned bounds watchHub.abandoned.
 	maxAbandoned = 32
 )
 
-// watchState is what the leader knows of file events. Its mutex comes after leadership.mu.
-type watchState struct {
+// watchHub collects the file events that writers report, and passes them on to watchers.
+type watchHub struct {
+	*tenure
+	sessions *sessionTable
+	leases   leaseRecords
+	guard    *clientGuard
+
 	news notify.Broadcast // of history and watchers
 
-	mu       sync.Mutex
+	eventMu  sync.Mutex // taken after tenure.mu
 	history  change.History
 	watchers map[ids.Session]*watcher
 	version  uint64 // counts the changes of subscriptions
@@ -38,16 +44,24 @@ type watchState struct {
 	watched   []ids.Inode // by anybody, as of watchedAt; read-only
 	watchedAt uint64
 
-	// leadership.mu guards these.
+	// tenure.mu guards these.
 	abandoned []abandonment
 	forgotten int64 // the time of the latest abandonment that is not listed, whose reach is unknown
 }
 
-// beginWatches notes what the leader cannot know of earlier terms, whose entries it has applied.
-func (l *leadership) beginWatches() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.watches.forgotten = l.s.abandoned.Load()
+func newWatchHub(t *tenure, sessions *sessionTable, leases leaseRecords, guard *clientGuard) *watchHub {
+	x := &watchHub{tenure: t, sessions: sessions, leases: leases, guard: guard,
+		watchers: map[ids.Session]*watcher{}, writers: map[ids.Session]*writer{}}
+	x.history.Complete = clock.Now()
+	return x
+}
+
+// inheritAbandoned records when a session's changes were last lost in an earlier term. The reach of that session is
+// unknown. The caller has applied the entries of those terms.
+func (x *watchHub) inheritAbandoned(last *atomic.Int64) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.forgotten = last.Load()
 }
 
 // abandonment says that the files which a session could write may lack their last changes.
@@ -57,14 +71,14 @@ type abandonment struct {
 	at    int64 // a file with a later mtime has been written again
 }
 
-// noteAbandoned records that a session's pending changes may be lost, so that no comparison reports its files as complete.
-func (l *leadership) noteAbandoned(id ids.Session) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	x, reach := &l.watches, l.table.Reach(id)
-	if a := l.apartOf(id); a != nil {
+// recordAbandoned records that a session's pending changes may be lost, so that no comparison reports its files as complete.
+func (x *watchHub) recordAbandoned(id ids.Session) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	reach := x.leases.Reach(id)
+	if a := x.sessions.detachedOf(id); a != nil {
 		reach = a.reach
-	} else if ss := l.sessions[id]; ss != nil && !ss.taken { // it has not named its leases to this leader
+	} else if ss := x.sessions.get(id); ss != nil && !ss.reported { // it has not reported its leases to this leader
 		reach = lease.Everywhere()
 	}
 	if len(reach.Write.Parts) > 0 {
@@ -76,8 +90,8 @@ func (l *leadership) noteAbandoned(id ids.Session) {
 	}
 }
 
-// incomplete reports whether a file may lack the last changes of a failed writer. The caller holds leadership.mu.
-func (x *watchState) incomplete(a *meta.Attr) bool {
+// incomplete reports whether a file may lack the last changes of a failed writer. The caller holds tenure.mu.
+func (x *watchHub) incomplete(a *meta.Attr) bool {
 	last := max(a.Mtime, a.Btime) // programs give new files old mtimes
 	return last <= x.forgotten || slices.ContainsFunc(x.abandoned, func(b abandonment) bool { return last <= b.at && b.reach.Covers(a.Ino, Write) })
 }
@@ -91,7 +105,7 @@ type writer struct {
 	removed    []ids.Inode // of a client node: the latest directories that it has removed, and could change before
 }
 
-func (x *watchState) writer(id ids.Session) *writer {
+func (x *watchHub) writer(id ids.Session) *writer {
 	if x.writers[id] == nil {
 		x.writers[id] = &writer{}
 	}
@@ -99,12 +113,12 @@ func (x *watchState) writer(id ids.Session) *writer {
 }
 
 // committed notes that a session owes the events of its operations.
-func (x *watchState) committed(by ids.Session, ops []meta.Op) {
+func (x *watchHub) committed(by ids.Session, ops []meta.Op) {
 	for i := range ops {
 		// The daemon's own extended attributes have no events.
 		if op := &ops[i]; by != 0 && change.OfOp(op).Kind != 0 && op.Kind != meta.OpSetXattr && op.Kind != meta.OpRemoveXattr {
-			x.mu.Lock()
-			defer x.mu.Unlock()
+			x.eventMu.Lock()
+			defer x.eventMu.Unlock()
 			if w := x.writer(by); w.owes == 0 {
 				w.owes = clock.Awake()
 			}
@@ -122,9 +136,14 @@ func (s *Server) report(ctx context.Context, from ids.Node, q *ReportRequest) (E
 	if len(q.Events) > change.MaxReport {
 		return Empty{}, errs.E(errs.TooLarge, "report", "", "%d bytes of events, limit %d", len(q.Events), change.MaxReport)
 	}
-	x := &l.watches
-	x.mu.Lock()
-	defer x.mu.Unlock()
+	l.watches.report(from, q)
+	return Empty{}, nil
+}
+
+// report adds the events that a session reports to the history.
+func (x *watchHub) report(from ids.Node, q *ReportRequest) {
+	x.eventMu.Lock()
+	defer x.eventMu.Unlock()
 	w := x.writer(q.Session)
 	if w.owes = 0; q.More {
 		w.owes = clock.Awake()
@@ -133,11 +152,10 @@ func (s *Server) report(ctx context.Context, from ids.Node, q *ReportRequest) (E
 		w.filter, w.version = q.Filter, x.version-1
 	}
 	x.add(change.Report{Session: q.Session, Node: from, Skew: clock.Now().Sub(q.Now), Data: q.Events, Lost: q.Lost})
-	return Empty{}, nil
 }
 
-// add appends to the history. The caller holds x.mu.
-func (x *watchState) add(r change.Report) {
+// add appends to the history. The caller holds x.eventMu.
+func (x *watchHub) add(r change.Report) {
 	if r.Arrived = clock.Now(); len(r.Data) > 0 || r.Lost {
 		x.history.Add(r)
 		x.news.Notify()
@@ -145,71 +163,70 @@ func (x *watchState) add(r change.Report) {
 }
 
 // publish adds the events of a transaction that has been applied whole.
-func (x *watchState) publish(c *change.Commit) {
+func (x *watchHub) publish(c *change.Commit) {
 	log, now := change.Log{Lost: c.Lost}, clock.Now()
 	for _, e := range c.Events() {
 		e.At = now
 		log.Add(&e)
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
+	x.eventMu.Lock()
+	defer x.eventMu.Unlock()
 	x.add(change.Report{Data: log.Data, Lost: log.Lost})
 }
 
-// tendWatches forgets what has expired, declares overdue events lost, and updates the writers' filters.
-func (l *leadership) tendWatches() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	x, now := &l.watches, clock.Awake()
+// maintain forgets what has expired, declares overdue events lost, and updates the writers' filters.
+func (x *watchHub) maintain() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	now := clock.Awake()
+	x.eventMu.Lock()
+	defer x.eventMu.Unlock()
 	x.history.Trim(clock.Now())
 	for id, w := range x.watchers {
-		if l.sessions[id] == nil || now.Sub(w.asked) > watcherLasts {
+		if x.sessions.get(id) == nil || now.Sub(w.asked) > watcherLasts {
 			delete(x.watchers, id)
 			x.version++
 		}
 	}
 	for id, w := range x.writers {
-		if w.owes != 0 && (l.sessions[id] == nil || now.Sub(w.owes) > reportWithin) {
+		if w.owes != 0 && (x.sessions.get(id) == nil || now.Sub(w.owes) > reportWithin) {
 			w.owes = 0
 			x.add(change.Report{Lost: true})
 		}
-		if l.sessions[id] == nil {
+		if x.sessions.get(id) == nil {
 			delete(x.writers, id)
 		}
 	}
-	for id, ss := range l.sessions {
+	for id, ss := range x.sessions.all() {
 		if w := x.writer(id); w.version != x.version && !w.announcing && !ss.away {
 			w.announcing = true
-			l.begin(func() { l.sendFilter(ss, w) })
+			x.spawn(func() { x.sendFilter(ss, w) })
 		}
 	}
 }
 
-// sendFilter sends a session filters until it has the current one. After a failure, tendWatches starts it again.
-func (l *leadership) sendFilter(ss *session, w *writer) {
-	x := &l.watches
-	x.mu.Lock()
-	defer x.mu.Unlock()
+// sendFilter sends a session filters until it has the current one. After a failure, maintain starts it again.
+func (x *watchHub) sendFilter(ss *session, w *writer) {
+	x.eventMu.Lock()
+	defer x.eventMu.Unlock()
 	for ok := true; ok && w.version != x.version; {
-		if x.watchedAt != x.version { // once for all sessions, because commits wait for x.mu
+		if x.watchedAt != x.version { // once for all sessions, because commits wait for x.eventMu
 			x.watched, x.watchedAt = nil, x.version
 			for _, other := range x.watchers {
 				x.watched = slices.AppendSeq(x.watched, maps.Keys(other.set))
 			}
 		}
 		inos, version, has := x.watched, x.version, w.filter
-		x.mu.Unlock()
-		ctx, cancel := context.WithTimeout(l.ctx, Term)
-		q := WatchedRequest{Caller: Caller{Group: l.s.cfg.Group, Session: ss.id, Term: l.term}, Filter: l.filterFor(ctx, ss, inos)}
+		x.eventMu.Unlock()
+		ctx, cancel := context.WithTimeout(x.ctx, Term)
+		q := WatchedRequest{Caller: x.callerFor(ss.id), Filter: x.guard.filterFor(ctx, ss, inos)}
 		if q.Filter.Sum() != has {
-			_, err := l.s.cfg.Peers.Call(ctx, ss.node, MethodWatched, q, nil, &Empty{})
+			_, err := x.cfg.Peers.Call(ctx, ss.node, MethodWatched, q, nil, &Empty{})
 			ok = err == nil
 		}
 		cancel()
-		ok = ok && clock.Sleep(l.ctx, announceEvery)
-		if x.mu.Lock(); ok {
+		ok = ok && clock.Sleep(x.ctx, announceEvery)
+		if x.eventMu.Lock(); ok {
 			w.version, w.filter = version, q.Filter.Sum()
 		}
 	}

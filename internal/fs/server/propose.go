@@ -1,0 +1,89 @@
+package server
+
+import (
+	"context"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/voters"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// proposeFunc is proposer.propose.
+type proposeFunc func(context.Context, *meta.Command) (*meta.Results, error)
+
+// proposer is the only way into the log. It adds the rules, the era and the user to each command, holds a client's
+// changes back while a fence is missing, and paces client nodes.
+type proposer struct {
+	*tenure
+	sessions   *sessionTable
+	fences     *fencer
+	upkeep     *upkeep
+	clientNode func(ids.Node) *clientNode
+}
+
+// propose commits one command and returns its results. If the tenure ends meanwhile, the error is the cause of that,
+// which sends clients to the next leader.
+func (p *proposer) propose(ctx context.Context, c *meta.Command) (*meta.Results, error) {
+	if c.Seq != 0 { // a client's changes
+		if err := p.fences.honour(ctx); err != nil {
+			return nil, err
+		}
+	}
+	var client *clientNode
+	if c.Rules, c.Era = meta.Rules, uint32(voters.Era(p.term)); c.Session != 0 {
+		c.User, client = p.userOf(c.Session)
+	}
+	if client != nil {
+		return client.paced(func() (*meta.Results, error) { return p.replicate(ctx, c) })
+	}
+	return p.replicate(ctx, c)
+}
+
+// replicate passes a complete command to the replica, and tells upkeep which chores the command has made due.
+func (p *proposer) replicate(ctx context.Context, c *meta.Command) (*meta.Results, error) {
+	b, err := wire.Marshal(c)
+	if err != nil {
+		return nil, err
+	}
+	if len(b) > meta.MaxBatch {
+		return nil, errs.E(errs.TooLarge, "propose", "", "%d bytes, limit %d", len(b), meta.MaxBatch)
+	}
+	for {
+		res, _, err := p.cfg.Replica.Propose(ctx, b)
+		if err != nil && p.ctx.Err() != nil {
+			err = context.Cause(p.ctx)
+		}
+		if err != nil {
+			if ctx.Err() != nil {
+				p.upkeep.wakeAfterBarrier()
+			}
+			return nil, err
+		}
+		r, ok := res.(*meta.Results)
+		if ok {
+			p.upkeep.wake(r.Due)
+		}
+		switch {
+		case !ok:
+			return nil, errs.E(errs.Unknown, "propose", "", "unexpected result %T", res)
+		case r.Err != 0 && r.More: // a snapshot has much of what it changes: see meta.Results
+		case r.Err != 0:
+			return nil, errs.E(errs.Class(r.Err), "apply", "", "%s", r.Why)
+		default:
+			return r, nil
+		}
+	}
+}
+
+// userOf returns the user whose rights limit a session's operations and its node, or nil for a trusted node.
+// The log refuses operations of a client node's session that have no user.
+func (p *proposer) userOf(id ids.Session) (*meta.User, *clientNode) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if ss := p.sessions.get(id); ss != nil && ss.client != nil {
+		return ss.client.user, p.clientNode(ss.node)
+	}
+	return nil, nil
+}
