@@ -22,6 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/imageserver"
 	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/job/jobfiles"
@@ -51,7 +52,7 @@ type jobParts struct {
 	scheduler *dispatch.Scheduler
 	manager   *agent.Manager
 	addresses *ipam.Allocator
-	home      *agent.Home
+	home      *home.Home
 	meter     *load.Meter
 	lending   *lend.Monitor
 	balancer  *dispatch.Balancer
@@ -143,9 +144,9 @@ func (j *jobParts) open(above jobHooks) (err error) {
 // openHome builds the part that starts this node's users' jobs.
 func (j *jobParts) openHome(shelf *checkpoint.Store, above jobHooks) {
 	cfg, f := j.cfg, j.fs
-	j.home = agent.NewHome(agent.HomeConfig{Self: j.id, RPC: j.ep, Registry: j.registry, Log: j.log("home"), Place: j.scheduler.Place,
+	j.home = home.New(home.Config{Self: j.id, RPC: j.ep, Registry: j.registry, Log: j.log("home"), Place: j.scheduler.Place,
 		Resolve: j.catalog.ByName, Members: j.tracker.Running, Host: j.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf, Sockets: j.mount.sockets,
-		Here: j.manager, Outages: j.judge, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: j.catalog.Patience, Degraded: j.lacksLoads,
+		Here: j.manager.LocalJobs(), Outages: j.judge, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: j.catalog.Patience, Degraded: j.lacksLoads,
 		Crowding: above.crowding,
 		KeepRoom: func(ctx context.Context, job ids.Job, to ids.Node) (func(error), error) {
 			return j.queue.KeepRoom(ctx, job, to)
@@ -234,7 +235,7 @@ func (j *jobParts) runMeter(ctx context.Context) error {
 
 // yieldToOwner keeps the jobs of other nodes out of the way of the node's owner.
 func (j *jobParts) yieldToOwner(ctx context.Context) error {
-	j.manager.TendGuests(ctx, j.home, j.scheduler.OthersAvailable)
+	j.manager.YieldToOwner(ctx, j.home.MoveAway, j.scheduler.OthersAvailable)
 	return nil
 }
 
@@ -243,7 +244,7 @@ func (j *jobParts) yieldToOwner(ctx context.Context) error {
 func (j *jobParts) inhibitSleep(ctx context.Context) error {
 	return logind.Run(ctx, logind.Config{Log: j.log("sleep"),
 		Busy: func() string {
-			if j.manager.HasRunningGuests() {
+			if j.manager.HasBorrowingJobs() {
 				return "Jobs of the cluster are running"
 			}
 			return ""

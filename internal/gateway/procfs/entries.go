@@ -18,15 +18,15 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/router"
 	"github.com/unum-os/unum/internal/fs/vfs"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
 
-// Jobs is the process table (agent.Home).
+// Jobs is the process table (home.Home).
 type Jobs interface {
-	PS(ctx context.Context, all bool) agent.PSResp
+	PS(ctx context.Context, all bool) home.PSResp
 	Job(ctx context.Context, id ids.Job) (proto.JobInfo, error)
 	Shown(j *proto.JobInfo) *api.Job
 	Kill(ctx context.Context, id ids.Job, signal int, uid uint32) error

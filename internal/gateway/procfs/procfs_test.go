@@ -30,7 +30,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/router"
 	"github.com/unum-os/unum/internal/fs/vfs"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -112,7 +112,7 @@ type table struct {
 	sent []string
 }
 
-func (t *table) PS(context.Context, bool) (r agent.PSResp) {
+func (t *table) PS(context.Context, bool) (r home.PSResp) {
 	for _, j := range t.jobs {
 		r.Jobs = append(r.Jobs, proto.JobInfo{Record: j})
 	}
@@ -423,7 +423,7 @@ func TestNextProcess(t *testing.T) {
 	}
 }
 
-func (*table) Shown(j *proto.JobInfo) *api.Job { return agent.ToAPI(j) }
+func (*table) Shown(j *proto.JobInfo) *api.Job { return home.ToAPI(j) }
 
 // routed places the status files in a tree, as the daemon does.
 func routed(cfg Config, volumes vfs.Tree) vfs.Tree {

@@ -1,14 +1,12 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/process"
@@ -32,27 +30,6 @@ func (a *attachment) awaitConfirmation() bool {
 	}
 	j.neverBegan(&proto.Ending{Code: jobapi.CodeFailed, Lacks: true, Text: fmt.Sprintf("node %v gave the command up before its start", j.m.cfg.Self)})
 	return false
-}
-
-// permitOf returns proto.ToNode.Permit for the commands of a job. m may be nil.
-func (m *Manager) permitOf(id ids.Job) time.Duration {
-	var until clock.Instant
-	switch j := m.parent(id); {
-	case j == nil && (m == nil || id == 0 || m.strays.none()):
-		return 0
-	case j == nil: // it may yet be reattached
-	case j.restart != never:
-		until = j.lease.until()
-	case j.bound():
-		if a, ok := j.supervisor.(*attachment); ok {
-			a.mu.Lock()
-			until = a.permit
-			a.mu.Unlock()
-		}
-	default:
-		return 0
-	}
-	return cmp.Or(until.Sub(clock.Now()), -1)
 }
 
 // runUntil extends the time for which a bound job may run, and passes it to the task once that has started.
@@ -96,7 +73,7 @@ func (m *Manager) callerReplaced(ctx context.Context, r *jobstate.Job) bool {
 	if was == 0 {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, recordLook)
+	ctx, cancel := context.WithTimeout(ctx, proto.RecordTimeout)
 	defer cancel()
 	now, err := m.cfg.Registry.Get(ctx, r.Local.Parent)
 	return err == nil && (now.Incarnation > was || now.Incarnation == was && now.State.Finished())

@@ -3,16 +3,15 @@ package agent
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/job/proto"
-	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // A borrowing job is one that must yield when the owner of a lent workstation returns. While the node is reclaimed for
@@ -22,6 +21,8 @@ import (
 const (
 	// reclaimPoll is how often borrowing jobs are checked while the node is reclaimed or one of them has yet to be thawed.
 	reclaimPoll = 100 * time.Millisecond
+	// reclaimMoves is how many of them migrate at a time: more would only stand still for longer.
+	reclaimMoves = 3
 	// migrateRetryFirst is the pause after a borrowing job has failed to migrate. It doubles up to migrateRetryLimit,
 	// because each attempt thaws the job.
 	migrateRetryFirst = 5 * time.Second
@@ -54,7 +55,7 @@ func (m *Manager) SetReclaimed(reclaimed bool) {
 	m.wakeReclaimLoop()
 }
 
-// wakeReclaimLoop wakes TendGuests.
+// wakeReclaimLoop wakes YieldToOwner.
 func (m *Manager) wakeReclaimLoop() {
 	select {
 	case m.reclaimChanged <- struct{}{}:
@@ -67,17 +68,7 @@ func (m *Manager) wakeReclaimLoop() {
 func (b *borrowing) applies() bool {
 	j := b.j
 	r := j.record()
-	return j.queued || j.l.Guest || j.home != j.m.cfg.Self && (!sentByRoot(&r) || proto.IsWorker(&r))
-}
-
-// inBorrowingJob reports whether a process belongs to a borrowing job. A job can change its environment, but its processes stay
-// below its shim. m may be nil.
-func (m *Manager) inBorrowingJob(pid int) bool {
-	if m == nil || procinfo.Namespace(pid, "pid") == procinfo.Namespace(os.Getpid(), "pid") {
-		return false
-	}
-	shims := ancestors(pid)
-	return slices.ContainsFunc(m.liveJobs(), func(j *job) bool { return shims[j.task.PID()] && j.borrowing.applies() })
+	return j.queued || j.l.Guest || j.home != j.m.cfg.Self && (!proto.SentByRoot(&r) || proto.IsWorker(&r))
 }
 
 // mustYield reports whether the job must not run here now.
@@ -88,11 +79,15 @@ func (m *Manager) errReclaimed() error {
 	return errs.E(errs.Busy, "", "", "node %v is reserved for its owner", m.cfg.Self)
 }
 
-// TendGuests freezes, migrates and thaws borrowing jobs until ctx ends. elsewhere reports whether any other node takes jobs.
-func (m *Manager) TendGuests(ctx context.Context, home *Home, elsewhere func() bool) {
+// MigrateFunc moves a job of this node to the cheapest other node. Class NotSupported: no node can take it as it is.
+type MigrateFunc func(ctx context.Context, job ids.Job, reason string) error
+
+// YieldToOwner freezes, migrates and thaws borrowing jobs until ctx ends. elsewhere reports whether any other node
+// takes jobs.
+func (m *Manager) YieldToOwner(ctx context.Context, move MigrateFunc, elsewhere func() bool) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	moves := make(chan struct{}, drainMoves)
+	moves := make(chan struct{}, reclaimMoves)
 	for ctx.Err() == nil {
 		reclaimed := m.reclaimed.Load()
 		again, canLeave := reclaimed, reclaimed && elsewhere()
@@ -119,7 +114,7 @@ func (m *Manager) TendGuests(ctx context.Context, home *Home, elsewhere func() b
 				}
 				select {
 				case moves <- struct{}{}:
-					j.borrowing.migrate(ctx, home)
+					j.borrowing.migrate(ctx, move)
 					<-moves
 					j.borrowing.freezeOrThaw(ctx)
 				default:
@@ -172,20 +167,20 @@ func (b *borrowing) mayMigrate() bool {
 }
 
 // migrate thaws a borrowing job, which CRIU requires, and migrates it as a drain would. j.steering is held.
-func (b *borrowing) migrate(ctx context.Context, home *Home) {
+func (b *borrowing) migrate(ctx context.Context, move MigrateFunc) {
 	j := b.j
 	if j.suspension.resume() != nil {
 		return
 	}
 	reason := fmt.Sprintf("node %v was reclaimed for its owner", j.m.cfg.Self)
-	if _, err := home.Migrate(ctx, Wish{Job: j.l.Job, Reason: reason, Unasked: true}); err != nil {
+	if err := move(ctx, j.l.Job, reason); err != nil {
 		a := &b.attempts
 		a.migrateAt, a.immovable = time.Now().Add(a.pauses.Next()), errs.Has(err, errs.NotSupported)
 	}
 }
 
-// HasRunningGuests reports whether borrowing jobs would stop if the machine suspended. The owner's return freezes them
+// HasBorrowingJobs reports whether borrowing jobs would stop if the machine suspended. The owner's return freezes them
 // anyway, so they do not count while the node is reclaimed.
-func (m *Manager) HasRunningGuests() bool {
+func (m *Manager) HasBorrowingJobs() bool {
 	return !m.reclaimed.Load() && slices.ContainsFunc(m.liveJobs(), func(j *job) bool { return j.borrowing.applies() })
 }

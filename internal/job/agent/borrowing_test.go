@@ -20,7 +20,7 @@ import (
 func TestGuestsOfAReclaimedNode(t *testing.T) {
 	q := newQueuedTask(t, idleScript)
 	j, m := q.start(), q.mgrs[2]
-	if !m.inBorrowingJob(procinfo.Children(j.task.PID())[0]) || m.inBorrowingJob(os.Getpid()) {
+	if !m.LocalJobs().InBorrowingJob(procinfo.Children(j.task.PID())[0]) || m.LocalJobs().InBorrowingJob(os.Getpid()) {
 		t.Error("only the task's processes belong to a borrowing job")
 	}
 
@@ -29,7 +29,7 @@ func TestGuestsOfAReclaimedNode(t *testing.T) {
 	defer wg.Wait()
 	defer cancel()
 	var rounds atomic.Int64
-	wg.Go(func() { m.TendGuests(ctx, q.home, func() bool { rounds.Add(1); return false }) })
+	wg.Go(func() { m.YieldToOwner(ctx, q.home.MoveAway, func() bool { rounds.Add(1); return false }) })
 	m.SetReclaimed(true)
 	until(t, "it is frozen", j.suspension.active)
 	if _, err := q.f.get(1).Call(ctx, 2, proto.MethodFits, proto.FitsReq{Launch: q.launch, Home: 1}, nil, nil); !errs.Has(err, errs.Busy) {
@@ -62,7 +62,7 @@ func TestFrozenGuestHandlesTERM(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	wg.Go(func() { m.TendGuests(ctx, r.home, func() bool { return false }) })
+	wg.Go(func() { m.YieldToOwner(ctx, r.home.MoveAway, func() bool { return false }) })
 	id := r.detach("sh", "-c", "cd "+dir+"; trap 'exit 7' TERM; "+idleScript)
 	until(t, "it is up", func() bool { return exists(filepath.Join(dir, "up")) })
 	j := r.only()

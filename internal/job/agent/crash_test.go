@@ -24,6 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
@@ -97,7 +98,7 @@ func alone() int {
 	if err != nil {
 		panic(err)
 	}
-	h := NewHome(HomeConfig{Self: n, RPC: e, Registry: reg, Log: log, Resolve: ids.ParseNode, Members: func() []ids.Node { return nil }})
+	h := home.New(home.Config{Self: n, Here: noLocalJobs(), RPC: e, Registry: reg, Log: log, Resolve: ids.ParseNode, Members: func() []ids.Node { return nil }})
 	s := socket.New(socket.Config{Path: sock, Log: log})
 	calls := api.NewServer(0)
 	s.HandleHTTP2(calls.Serve)

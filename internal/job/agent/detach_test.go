@@ -16,8 +16,6 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/job/checkpoint"
-	"github.com/unum-os/unum/internal/job/checkpoint/pagestore"
 	"github.com/unum-os/unum/internal/job/jobdir"
 	"github.com/unum-os/unum/internal/job/proto"
 )
@@ -288,7 +286,7 @@ func TestForgotten(t *testing.T) {
 		r.mgrs[2].remember(jobstate.Job{ID: 1000 + i, State: jobstate.Exited})
 	}
 	delete(r.reg.jobs, id)
-	r.home.cfg.Registry = forgetful{r.reg}
+	r.links.Registry = forgetful{r.reg}
 	if j := r.wait(id); j.ExitCode() != 3 {
 		t.Errorf("%+v", j)
 	}
@@ -319,19 +317,18 @@ func (l lagging) Get(ctx context.Context, id ids.Job) (jobstate.Job, error) {
 	return j, err
 }
 
-// A restore may follow a wait at once.
-func TestRestoreAsksTheNodeForTheEnd(t *testing.T) {
+// A restore may follow a wait at once, and relies on this.
+func TestHomeAsksTheNodeForTheEnd(t *testing.T) {
 	r := newRig(t)
-	r.home.cfg.Registry = lagging{r.reg}
-	saved := checkpoint.Saved{Checkpoint: &pagestore.Checkpoint{}}
-	saved.Job = r.detach("sleep", "1000")
-	if err := r.home.restorable(r.ctx(), saved, false); !errs.Has(err, errs.Busy) {
-		t.Errorf("while the job runs: %v", err)
+	r.links.Registry = lagging{r.reg}
+	id := r.detach("sleep", "1000")
+	if j, err := r.home.Job(r.ctx(), id); err != nil || j.Record.State.Finished() {
+		t.Errorf("while the job runs: %+v, %v", j, err)
 	}
 	r.only().signal(int(unix.SIGKILL))
-	r.wait(saved.Job)
-	if err := r.home.restorable(r.ctx(), saved, false); !errs.Has(err, errs.NotFound) { // it has no checkpoint
-		t.Errorf("after its end: %v", err)
+	r.wait(id)
+	if j, err := r.home.Job(r.ctx(), id); err != nil || !j.Record.State.Finished() {
+		t.Errorf("after its end: %+v, %v", j, err)
 	}
 }
 

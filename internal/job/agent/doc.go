@@ -1,5 +1,5 @@
-// Package agent runs jobs on the cluster. Home serves the node where a job was submitted,
-// and Manager the node that executes it. Requests reach the manager through peerServer.
+// Package agent executes jobs on a node. Its Manager gets them from a home (package home) through peerServer, from
+// the batch queue, or from the cluster state when they restart.
 //
 // An attached job has a caller that waits for it; a detached job does not. Home and manager
 // exchange messages about a job on a control stream. Its input and outputs each have their own
@@ -14,20 +14,18 @@
 // A driver executes each job (drivers.go). The job's policies (policy.go) say who supervises it, which lease
 // it needs and whether it restarts. Migration and checkpoints are separate packages, which see a job through
 // the types in adapters.go. A TaskFollower starts the batch queue's tasks and passes on its orders (tasks.go,
-// orders.go). On a lent workstation, jobs of other nodes yield to the owner (borrowing.go).
+// orders.go). On a lent workstation, jobs of other nodes yield to the owner (borrowing.go). The node's own home
+// sees its jobs through localjobs.go.
 //
 // # Invariants
 //
-//   - A job has at most one live incarnation. Once its start was committed and not
-//     refused, it is never offered to another. On a restart, the cluster state names the current
+//   - A job has at most one live incarnation. On a restart, the cluster state names the current
 //     incarnation, which waits until the previous one has ended (restart.go). During a
 //     migration, the cluster state names the owning node (package migrate).
 //   - An attached job needs a lease. The manager sends its own time, the home echoes it, and
 //     the job may run for its patience from that time. A pause on either side therefore never
 //     extends the lease. The shim enforces it even while the manager is stopped.
-//   - An exit status is reported once, after all output written before the job's namespace
-//     ended. If some output was lost in transit, code 125 and a message are reported instead.
-//     An exit status that has arrived takes precedence over an unresponsive node.
+//   - Nobody learns of a job's end before the hooks of its exit have run.
 //
 // # Lock order
 //
@@ -41,10 +39,7 @@
 //
 // # Failures
 //
-// If a node refuses a job, is unreachable before the start is sent, or lacks what the
-// command needs, the next candidate is tried, and finally the home node. If the node becomes
-// unresponsive later, the job is lost, and its caller gets code 125 when the lease has ended. If the
-// home node becomes unresponsive, the leases of its attached jobs expire. Jobs survive a crash
+// If the home node becomes unresponsive, the leases of its attached jobs expire. Jobs survive a crash
 // of the daemon. The next daemon finds detached jobs itself. An attached job must be reattached
 // by its shim and claimed by its home within its lease; its streams are in ring buffers
 // (package ringbuf) that neither daemon owns.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
@@ -16,7 +17,7 @@ func TestDrainWaitsForAllocations(t *testing.T) {
 	r := newRig(t)
 	gangs := []jobstate.Job{{ID: 41, Node: 1, State: jobstate.Running, Spec: jobstate.Spec{Name: "gang", Restart: true}}}
 	var said []string
-	d := Drain{Node: 2, Timeout: time.Nanosecond, Say: func(line string) { said = append(said, line) },
+	d := home.Drain{Node: 2, Timeout: time.Nanosecond, Say: func(line string) { said = append(said, line) },
 		Allocations: func() ([]jobstate.Job, error) { return gangs, nil },
 		Release: func(_ context.Context, job ids.Job) error {
 			gangs = slices.DeleteFunc(gangs, func(j jobstate.Job) bool { return j.ID == job })
@@ -34,7 +35,7 @@ func TestDrainWaitsForAllocations(t *testing.T) {
 func TestDrainedNodeAdmitsSteps(t *testing.T) {
 	m := &Manager{cfg: ManagerConfig{Self: 2, Drained: func() bool { return true },
 		Allocated: func(job ids.Job, uid uint32, n ids.Node) bool { return job == 41 && uid == 7 && n == 2 }}}
-	if m.shut(&proto.Launch{UID: 7, Allocation: 41}) != nil || m.shut(&proto.Launch{UID: 8, Allocation: 41}) == nil || m.shut(&proto.Launch{UID: 7}) == nil {
+	if m.refuseIfDrained(&proto.Launch{UID: 7, Allocation: 41}) != nil || m.refuseIfDrained(&proto.Launch{UID: 8, Allocation: 41}) == nil || m.refuseIfDrained(&proto.Launch{UID: 7}) == nil {
 		t.Error("only the owner's steps may start")
 	}
 }

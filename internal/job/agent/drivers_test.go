@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/driver"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/ringbuf"
@@ -90,7 +91,7 @@ func TestAnotherDriver(t *testing.T) {
 	if info, err := r.home.Job(r.ctx(), 7); err != nil || info.RSS != 1<<20 {
 		t.Errorf("%+v, %v", info, err)
 	}
-	if _, err := r.home.Migrate(r.ctx(), Wish{Job: 7, To: 1}); !errs.Has(err, errs.NotSupported) {
+	if _, err := r.home.Migrate(r.ctx(), home.Wish{Job: 7, To: 1}); !errs.Has(err, errs.NotSupported) {
 		t.Errorf("its migration: %v", err)
 	}
 	if err := r.home.Kill(r.ctx(), 7, int(unix.SIGTERM), 0); err != nil {

@@ -30,7 +30,9 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/logs"
+	"github.com/unum-os/unum/internal/job/proto"
 )
 
 // unumBin is the light binary, built once.
@@ -319,6 +321,18 @@ func (r *registry) List(context.Context) ([]jobstate.Job, error) {
 	return out, nil
 }
 
+// homeLinks is what the rig's home talks to. A test may replace each while no command runs.
+type homeLinks struct {
+	proto.RPC
+	proto.Registry
+	proto.LocalJobs
+}
+
+// noLocalJobs returns the jobs of a node that has none, and expects none from an earlier daemon.
+func noLocalJobs() proto.LocalJobs {
+	return (&Manager{recovered: true, strays: strays{born: map[int]uint64{}}}).LocalJobs()
+}
+
 // rig is two nodes; n1 is the home, everything goes to n2 unless said otherwise.
 type rig struct {
 	configure func(*ManagerConfig) // applies from the next call of up
@@ -329,13 +343,16 @@ type rig struct {
 	sock   string
 	server *socket.Server
 	mgrs   map[ids.Node]*Manager
-	home   *Home
+	home   *home.Home
 	at     ids.Node // of home
 	accept atomic.Pointer[func(jobstate.Demand) error]
 	secure atomic.Pointer[func() error]
 	dirs   map[ids.Node]string
 	cgroup string
 	stop   func()
+
+	homeConfig home.Config
+	links      *homeLinks
 
 	dead atomic.Bool // the home takes n2 for that
 
@@ -367,10 +384,10 @@ func (r *rig) session() clock.Instant {
 func newRig(t testing.TB) *rig { return newRigAt(t, 1) }
 
 // newRigAt returns a rig with another home. Only n2, as the home, knows the jobs in which commands are typed.
-func newRigAt(t testing.TB, home ids.Node) *rig {
+func newRigAt(t testing.TB, at ids.Node) *rig {
 	t.Helper()
 	testenv.Root(t, "jobs are started in namespaces of their own")
-	r := &rig{t: t, at: home, f: &fabric{nodes: map[ids.Node]*endpoint{}}, reg: &registry{jobs: map[ids.Job]jobstate.Job{}}, mgrs: map[ids.Node]*Manager{}, dirs: map[ids.Node]string{}}
+	r := &rig{t: t, at: at, f: &fabric{nodes: map[ids.Node]*endpoint{}}, reg: &registry{jobs: map[ids.Job]jobstate.Job{}}, mgrs: map[ids.Node]*Manager{}, dirs: map[ids.Node]string{}}
 	dir, err := os.MkdirTemp("", "unum-rig-")
 	if err != nil {
 		t.Fatal(err)
@@ -445,8 +462,11 @@ func (r *rig) up() {
 		}
 		return n, nil
 	}
-	here := map[ids.Node]*Manager{2: r.mgrs[2]}[r.at]
-	r.home = NewHome(HomeConfig{Self: r.at, Here: here, RPC: r.f.get(r.at), Registry: r.reg, Log: log, Resolve: resolve,
+	r.links = &homeLinks{r.f.get(r.at), r.reg, noLocalJobs()}
+	if r.at == 2 {
+		r.links.LocalJobs = r.mgrs[2].LocalJobs()
+	}
+	r.homeConfig = home.Config{Self: r.at, Here: r.links, RPC: r.links, Registry: r.links, Log: log, Resolve: resolve,
 		Place: func(_ context.Context, d jobstate.Demand) (ids.Node, []byte, error) {
 			for _, n := range []ids.Node{2, 1} {
 				ok := true
@@ -469,7 +489,8 @@ func (r *rig) up() {
 		},
 		Host:    func(n ids.Node) string { return "host" + n.String()[1:] },
 		Explain: func(b []byte, json bool) (string, error) { return string(b), nil },
-	})
+	}
+	r.home = home.New(r.homeConfig)
 	s := socket.New(socket.Config{Path: r.sock, Log: log})
 	r.server = s
 	calls := api.NewServer(0)

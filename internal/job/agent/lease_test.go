@@ -272,7 +272,7 @@ func TestSlowStart(t *testing.T) {
 			t.Errorf("one more than may wait: %v", err)
 		}
 	}
-	time.Sleep(proto.Silence + 2*watchTick + time.Second)
+	time.Sleep(proto.Silence + 1500*time.Millisecond) // the home needs two looks, a quarter of a second apart
 	answer()
 	c.Wait()
 	if c.ProcessState.ExitCode() != 7 || stderr.Len() > 0 {
@@ -340,7 +340,7 @@ func TestBrokenInput(t *testing.T) {
 func TestBrokenOutput(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	r := newRig(t)
-	r.home.cfg.RPC = &torn{r.f.get(1)}
+	r.links.RPC = &torn{r.f.get(1)}
 	if got := r.run(nil, "run", "echo", "x"); got.code != 125 || got.out != "" || !strings.Contains(got.err, "part of the output was lost in transit from node n2 (host2)") {
 		t.Errorf("%+v", got)
 	}

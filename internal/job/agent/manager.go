@@ -582,9 +582,9 @@ func (m *Manager) liveJobs() (jobs []*job) {
 	return jobs
 }
 
-// parent returns a job here in which a command was typed, or nil. m may be nil.
+// parent returns the job on this node in which a command was started, or nil.
 func (m *Manager) parent(id ids.Job) *job {
-	if m == nil || id == 0 {
+	if id == 0 {
 		return nil
 	}
 	j, _, _ := m.find(id)

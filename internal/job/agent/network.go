@@ -11,7 +11,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -32,22 +31,6 @@ type jobNetwork struct {
 
 // current returns nil if the job has no network of its own, or none yet.
 func (jn *jobNetwork) current() *jobnet.Network { return jn.net.Load() }
-
-// chooseNetwork checks the caller's request for an address.
-func (r *run) chooseNetwork(ctx context.Context, peer socket.Cred) error {
-	switch here := r.h.cfg.Here; {
-	case !r.ask.Net:
-		return nil
-	case r.ask.Every != 0:
-		return errs.E(errs.Invalid, "", "", "a job with --net cannot have checkpoints, because its connections cannot be rolled back").WithRemedy("--detach --restart")
-	case here == nil || here.cfg.Addresses == nil:
-		return errNoAddresses
-	}
-	ctx, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
-	defer cancel()
-	r.l.Net = &jobstate.Network{Mode: jobstate.LANNetwork, Address: r.ask.Address}
-	return r.h.cfg.Here.cfg.Addresses.Permit(ctx, peer.UID, peer.Client != 0, r.ask.Address)
-}
 
 // isolate precedes the creation of the job's task. If the driver cannot comply, create fails.
 func (jn *jobNetwork) isolate() {

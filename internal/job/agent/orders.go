@@ -114,7 +114,7 @@ func (o *queueOrders) carryOut(ctx context.Context, t *queuestate.Task, src *Tas
 	j.steering.Lock()
 	defer j.steering.Unlock()
 	switch started := j.hasStarted(); {
-	case t.Want == queuestate.Run && j.borrowing.mustYield(): // TendGuests thaws it later
+	case t.Want == queuestate.Run && j.borrowing.mustYield(): // YieldToOwner thaws it later
 		return nil
 	case t.Want == queuestate.Run:
 		return j.suspension.resume()

@@ -24,7 +24,6 @@ import (
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/driver/process"
 	"github.com/unum-os/unum/internal/job/proto"
-	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // patient is a command line in the background.
@@ -212,7 +211,7 @@ func (s *severed) Write(p []byte) (int, error) {
 func TestOutageDuringTheStart(t *testing.T) {
 	r := newRig(t)
 	var next atomic.Pointer[severed]
-	r.home.cfg.RPC = dialer{r.f.get(1), func(c net.Conn) (net.Conn, error) {
+	r.links.RPC = dialer{r.f.get(1), func(c net.Conn) (net.Conn, error) {
 		if s := next.Swap(nil); s != nil {
 			s.Conn, c = c, s
 		}
@@ -266,18 +265,6 @@ func TestCommandsOutlastBothDaemons(t *testing.T) {
 	lost.says("no longer has job")
 }
 
-func TestNewDaemonKeepsTheJobsOfLiveCallers(t *testing.T) {
-	c := callers{daemon: 2}
-	q := &proto.AbandonedReq{Job: 1}
-	q.Caller.Daemon, q.Caller.PID, q.Caller.Born = 1, os.Getpid(), procinfo.StatOf(os.Getpid()).Born
-	if c.abandoned(q) {
-		t.Error("the caller may only be stopped")
-	}
-	if q.Caller.Born--; !c.abandoned(q) {
-		t.Error("another process has the caller's PID")
-	}
-}
-
 func TestLostCommandRestartsItsParent(t *testing.T) {
 	for name, want := range map[string]bool{"gang": true, "frozen": true, "unaffected": false} {
 		t.Run(name, func(t *testing.T) {
@@ -287,7 +274,7 @@ func TestLostCommandRestartsItsParent(t *testing.T) {
 			if name == "gang" {
 				q.Nodes = []ids.Node{2, 1}
 			}
-			q.home.cfg.Here = q.mgrs[2]
+			q.links.LocalJobs = q.mgrs[2].LocalJobs()
 			parent := q.start()
 			p := startPatient(t, q.cmd("run", "--patience", "1h", "--on", "n1", "-e", "UNUM_JOB=41", "sh", "-c", "echo up; exec sleep 1000")).up()
 			if name == "frozen" {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobdir"
 	"github.com/unum-os/unum/internal/job/logs"
 )
@@ -31,27 +32,29 @@ func TestChattyJob(t *testing.T) {
 	}
 	var out bytes.Buffer
 	var notes []string
-	has := &seen{}
-	if err := r.home.output(r.ctx(), id, 0, false, has, func(fd int, b []byte) error {
-		if fd == 0 {
-			notes = append(notes, string(b))
+	read := &api.LogsRequest{Job: uint64(id)} // and how far it has come
+	if err := r.home.SendLogs(r.ctx(), read, 0, func(piece *api.LogsResponse) error {
+		if read.Incarnation = piece.Incarnation; piece.Fd == 0 {
+			notes, read.Stdout = append(notes, string(piece.Data)), piece.Stdout
 		}
-		if fd == 1 {
-			out.Write(b)
+		if piece.Fd == 1 {
+			out.Write(piece.Data)
+			read.Stdout += uint64(len(piece.Data))
 		}
 		return nil
 	}); err != nil {
 		t.Fatal(err)
 	}
 	first, _, _ := bytes.Cut(out.Bytes(), []byte("\n"))
-	if len(notes) != 1 || !strings.Contains(notes[0], "the beginning of its stdout") || len(first) != 100 || has.at[0] != lines*101 {
-		t.Errorf("%q, then %q; read to %d", notes, first, has.at[0])
+	if len(notes) != 1 || !strings.Contains(notes[0], "the beginning of its stdout") || len(first) != 100 || read.Stdout != lines*101 {
+		t.Errorf("%q, then %q; read to %d", notes, first, read.Stdout)
 	}
 	if err := os.WriteFile(gate, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
 	rest := ""
-	if err := r.home.output(r.ctx(), id, 0, true, has, func(fd int, b []byte) error { rest += string(b); return nil }); err != nil || rest != "end\n" {
+	read.Follow = true
+	if err := r.home.SendLogs(r.ctx(), read, 0, func(piece *api.LogsResponse) error { rest += string(piece.Data); return nil }); err != nil || rest != "end\n" {
 		t.Errorf("%q, %v", rest, err)
 	}
 }

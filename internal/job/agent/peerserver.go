@@ -23,14 +23,10 @@ import (
 	"github.com/unum-os/unum/internal/job/ringbuf"
 )
 
-const (
-	// waitPoll is how long one job.wait call is held open; callers ask again.
-	waitPoll = 10 * time.Second
-	// followTick is how often the output of a job is looked at for those who follow it. The
-	// kernel would tell, but not so many as there may be: it has 128 instances of inotify for
-	// all that root runs.
-	followTick = 100 * time.Millisecond
-)
+// followTick is how often the output of a job is looked at for those who follow it. The
+// kernel would tell, but not so many as there may be: it has 128 instances of inotify for
+// all that root runs.
+const followTick = 100 * time.Millisecond
 
 // peerServer answers the requests of homes, on any node, for the manager's jobs.
 type peerServer struct{ m *Manager }
@@ -92,7 +88,7 @@ func (s peerServer) serveLaunch(ctx context.Context, from ids.Node, t *proto.Con
 	if len(l.Program.Argv) == 0 {
 		return errs.E(errs.Invalid, "", "", "no command")
 	}
-	if err := cmp.Or(s.m.shut(&l), s.m.checkDriver(l.Driver)); err != nil {
+	if err := cmp.Or(s.m.refuseIfDrained(&l), s.m.checkDriver(l.Driver)); err != nil {
 		return err
 	}
 	if err := s.m.become(&l, from); err != nil {
@@ -135,13 +131,9 @@ func (s peerServer) serveIO(ctx context.Context, from ids.Node, conn net.Conn) {
 	}
 }
 
-// obstacleTime is for how long a node looks whether its jobs can move, for one list. The jobs that it
-// has not reached by then get no verdict.
-const obstacleTime = 10 * time.Second
-
 // obstacles says of jobs whether they can move.
 func (s peerServer) obstacles(ctx context.Context, js []proto.JobInfo, walk bool) {
-	ctx, cancel := context.WithTimeout(ctx, obstacleTime)
+	ctx, cancel := context.WithTimeout(ctx, proto.ObstacleTime)
 	defer cancel()
 	for i := range js {
 		info := &js[i]
@@ -218,7 +210,7 @@ func (s peerServer) handleKill(ctx context.Context, from ids.Node, req, data []b
 	if r.Signal == 0 {
 		return nil, nil, nil
 	}
-	if slices.Contains(lethal, syscall.Signal(r.Signal)) {
+	if proto.IsLethal(r.Signal) {
 		j.checkpoints.markSignalled()
 	}
 	if r.Signal != int(syscall.SIGKILL) { // the program of an interactive job only holds the allocation
@@ -229,7 +221,7 @@ func (s peerServer) handleKill(ctx context.Context, from ids.Node, req, data []b
 	return nil, nil, j.signal(r.Signal)
 }
 
-// handleWait answers when the job has ended, or after waitPoll.
+// handleWait answers when the job has ended, or after proto.WaitPoll.
 func (s peerServer) handleWait(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
 	var r proto.WaitReq
 	if err := wire.Unmarshal(req, &r); err != nil {
@@ -239,7 +231,7 @@ func (s peerServer) handleWait(ctx context.Context, from ids.Node, req, data []b
 	if j == nil {
 		return proto.WaitResp{Known: known, Record: ended}, nil, nil
 	}
-	t := time.NewTimer(waitPoll)
+	t := time.NewTimer(proto.WaitPoll)
 	defer t.Stop()
 	select {
 	case <-j.over:
@@ -420,4 +412,10 @@ func sendChunk(conn net.Conn, c logs.Chunk) error {
 func awaitClose(conn net.Conn) {
 	conn.SetReadDeadline(time.Now().Add(proto.SendTimeout))
 	io.Copy(io.Discard, conn)
+}
+
+// handlePresent succeeds if this node's restartable jobs may run.
+func (s peerServer) handlePresent(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
+	_, err := s.m.cfg.liveSession()
+	return nil, nil, err
 }

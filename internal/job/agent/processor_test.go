@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/migrate"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -24,17 +25,18 @@ func TestJobKeepsItsProcessor(t *testing.T) {
 	id := r.detach("--restart", "sleep", "600")
 	until(t, "it runs", r.runs(id, 1, 2))
 	var asked string
-	h := &Home{cfg: r.home.cfg}
-	h.cfg.Place = func(_ context.Context, d jobstate.Demand) (ids.Node, []byte, error) {
+	cfg := r.homeConfig
+	cfg.Place = func(_ context.Context, d jobstate.Demand) (ids.Node, []byte, error) {
 		asked = d.Processor
 		return 0, nil, errs.Busy.Err()
 	}
-	if h.cheapest(t.Context(), Wish{Job: id}); asked != runtime.GOARCH {
+	h := home.New(cfg)
+	if h.Migrate(t.Context(), home.Wish{Job: id}); asked != runtime.GOARCH {
 		t.Errorf("for a move: %q", asked)
 	}
 
 	rec, _ := r.reg.Get(t.Context(), id)
-	l, err := storedLaunch(&rec)
+	l, err := proto.StoredLaunch(&rec)
 	if err != nil || l.Restart.Processor != runtime.GOARCH || rec.Local.Wants.Processor != runtime.GOARCH {
 		t.Fatalf("its node has noted %+v and %+v: %v", l.Restart, rec.Local.Wants, err)
 	}
@@ -57,17 +59,18 @@ func TestJobKeepsItsProcessor(t *testing.T) {
 }
 
 func TestModuleHasNoProcessor(t *testing.T) {
-	h := &Home{cfg: newRig(t).home.cfg}
+	cfg := newRig(t).homeConfig
 	var asked []string
-	h.cfg.Place = func(_ context.Context, d jobstate.Demand) (ids.Node, []byte, error) {
+	cfg.Place = func(_ context.Context, d jobstate.Demand) (ids.Node, []byte, error) {
 		asked = append(asked, d.Processor)
 		return 0, nil, errs.Busy.Err()
 	}
+	h := home.New(cfg)
 	a := &jobapi.Ask{Detach: true, Restart: true, Program: jobapi.Program{Argv: [][]byte{[]byte(jobapi.WasmName), []byte("a.wasm")}}}
 	h.Run(t.Context(), socket.Cred{}, a, nil, nil, func(jobapi.Event) {})
 	l := proto.Launch{Driver: jobapi.WasmDriver, Restart: &jobstate.Demand{}}
 	l.PinProcessor()
-	h.Choose(t.Context(), Candidate{Launch: l})
+	h.Choose(t.Context(), home.Candidate{Launch: l})
 	if len(asked) < 2 || !slices.Equal(slices.Compact(asked), []string{policy.AnyProcessor}) {
 		t.Errorf("the start and the restart ask for %q", asked)
 	}

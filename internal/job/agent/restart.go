@@ -26,65 +26,10 @@ import (
 //     its changes are in the tree, or when every volume has fenced it: what it had not
 //     flushed is then never applied.
 
-const (
-	// sessionLimit is how long an incarnation waits for its node to have a session with the
-	// tree, until another node is looked for. After an outage of many nodes it takes some
-	// seconds; one that has none for a minute has a trouble of its own.
-	sessionLimit = time.Minute
-	// restFirst is how long after the beginning of an incarnation the second one may begin;
-	// it doubles with each further one up to restMost. One that ran for longer than that is
-	// followed at once; what is lost again and again right after its beginning gets rarer.
-	restFirst = time.Second
-	restMost  = time.Minute
-	// nextPoll is how often who follows a job's output looks whether it runs again.
-	nextPoll = 200 * time.Millisecond
-)
-
-// Give finds a node for a job that waits for one, and has the record say which. Class
-// Busy: it is not its time yet, or no node can take it.
-func (h *Home) Give(ctx context.Context, r jobstate.Job) error {
-	l, err := storedLaunch(&r)
-	c, due := Candidate{Launch: l, Home: r.Home, Avoid: r.Before}, restartTime(&r)
-	if l.Replica != nil { // it lives for years, and the nodes that it has lost must not slow its next failover
-		c.Crowding, due = h.cfg.Crowding(l.Replica.Service, r.ID), time.Unix(0, r.Start).Add(restFirst)
-	}
-	if left := due.Sub(h.cfg.Clock.Wall()); left > 0 && left <= restMost { // else a clock is wrong
-		return errs.E(errs.Busy, "", "", "earlier incarnations ended too quickly; the next one starts in %v", left)
-	}
-	if err != nil {
-		return err
-	}
-	if r.Node, r.Receipt, err = h.Choose(ctx, c); err != nil {
-		return errs.E(errs.Busy, "", "", "%w", err)
-	}
-	r.Spec.Again = nil
-	return h.cfg.Registry.Commit(ctx, r)
-}
-
-// restartTime returns when the incarnation that waits may begin, by how the one before began.
-func restartTime(r *jobstate.Job) time.Time {
-	rest := restFirst
-	for n := ids.Incarnation(2); n < r.Runs() && rest < restMost; n++ {
-		rest *= 2
-	}
-	return time.Unix(0, r.Start).Add(min(rest, restMost))
-}
-
-// storedLaunch returns what starts a job that waits.
-func storedLaunch(r *jobstate.Job) (proto.Launch, error) {
-	var l proto.Launch
-	if err := wire.Unmarshal(r.Spec.Again, &l); err != nil {
-		return l, errs.Wrap(err, "restart", fmt.Sprintf("job %d", r.ID))
-	}
-	if l.Restart == nil || !l.Detach || len(l.Program.Argv) == 0 {
-		return l, errs.E(errs.Corrupt, "restart", fmt.Sprintf("job %d", r.ID), "the job's stored launch specification is invalid")
-	}
-	l.Incarnation, l.Receipt, l.Pinned = r.Incarnation, r.Receipt, false
-	if l.From != nil {
-		l.From.Force = nil // that was said of what others had seen then
-	}
-	return l, nil
-}
+// sessionLimit is how long an incarnation waits for its node to have a session with the
+// tree, until another node is looked for. After an outage of many nodes it takes some
+// seconds; one that has none for a minute has a trouble of its own.
+const sessionLimit = time.Minute
 
 // Again starts an incarnation that the record has given to this node, when those before
 // it are over. It returns at once; to say so again changes nothing.
@@ -95,7 +40,7 @@ func (m *Manager) Again(r jobstate.Job) error {
 		}
 		return nil
 	}
-	l, err := storedLaunch(&r)
+	l, err := proto.StoredLaunch(&r)
 	if err == nil {
 		err = cmp.Or(m.checkDriver(l.Driver), m.become(&l, r.Home))
 	}
@@ -195,4 +140,14 @@ func (s peerServer) handleOver(ctx context.Context, from ids.Node, req, data []b
 		return nil, nil, nil
 	}
 	return nil, nil, s.m.cfg.Secure(ctx, clock.Now()) // what was lost before is not asked for
+}
+
+// Fenced reports whether node n can no longer run a job's incarnations up to the given one, nor commit their writes.
+// A node that still runs one kills it.
+func (m *Manager) Fenced(ctx context.Context, n ids.Node, job ids.Job, upTo ids.Incarnation) bool {
+	if m.cfg.Fence(ctx, n, job, upTo) {
+		return true
+	}
+	_, err := m.cfg.RPC.Call(ctx, n, proto.MethodOver, proto.OverReq{Job: job, Incarnation: upTo}, nil, nil)
+	return err == nil
 }

@@ -166,14 +166,6 @@ func TestRestartAfterOutage(t *testing.T) {
 // less often, and what ran for long at once.
 func TestRestartRests(t *testing.T) {
 	now := time.Now()
-	for _, c := range []struct {
-		inc  ids.Incarnation
-		rest time.Duration
-	}{{2, time.Second}, {3, 2 * time.Second}, {5, 8 * time.Second}, {8, time.Minute}, {1 << 40, time.Minute}} {
-		if got := restartTime(&jobstate.Job{Incarnation: c.inc, Start: now.UnixNano()}).Sub(now).Round(time.Millisecond); got != c.rest {
-			t.Errorf("incarnation %d: %v after the last, want %v", c.inc, got, c.rest)
-		}
-	}
 	r := newRig(t)
 	rec := jobstate.Job{ID: 1, Incarnation: 9, State: jobstate.Waiting, Start: now.UnixNano()}
 	if err := r.home.Give(r.ctx(), rec); !errs.Has(err, errs.Busy) {
@@ -321,7 +313,7 @@ func TestInvalidStoredLaunch(t *testing.T) {
 		return jobstate.Job{ID: 7, Incarnation: 2, State: jobstate.Waiting, Spec: jobstate.Spec{Again: wire.MustMarshal(l)}}
 	}
 	valid := record(func(*proto.Launch) {})
-	if l, err := storedLaunch(&valid); err != nil || l.Incarnation != 2 {
+	if l, err := proto.StoredLaunch(&valid); err != nil || l.Incarnation != 2 {
 		t.Fatalf("%+v, %v", l, err)
 	}
 	for name, damage := range map[string]func(*proto.Launch){

@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -68,9 +67,6 @@ func TestGreedyCaller(t *testing.T) {
 	if want := fmt.Sprintf("%d\n200\n200\n5000\n6000\n1234\n", 20-pr); err != nil || string(out) != want {
 		t.Errorf("%q, %v; want %q", strings.TrimSpace(string(out)), err, want)
 	}
-	if err := bound(&jobapi.Program{}, socket.Cred{PID: os.Getpid(), UID: 1234}); !errs.Has(err, errs.Permission) {
-		t.Errorf("by the limits of another user's process: %v", err)
-	}
 }
 
 // TestRoomForOthers: one user cannot take all jobs of a node, nor can all users together
@@ -105,27 +101,5 @@ func TestRoomForOthers(t *testing.T) {
 	leave()
 	if len(m.jobs) != maxJobs-1 || m.users[1000] != maxUserJobs-1 {
 		t.Errorf("one has ended: there are %d, %d of the user", len(m.jobs), m.users[1000])
-	}
-}
-
-// TestTooMuch: what is small in a request and large in memory is refused.
-func TestTooMuch(t *testing.T) {
-	a := jobapi.Ask{Program: jobapi.Program{Argv: [][]byte{{'x'}}}}
-	if err := check(&a); err != nil {
-		t.Error(err)
-	}
-	const many = 1 << 20
-	for i, more := range []func(a *jobapi.Ask, p *jobapi.Program){
-		func(a *jobapi.Ask, _ *jobapi.Program) { a.Labels = make([]jobapi.Label, many) },
-		func(a *jobapi.Ask, _ *jobapi.Program) { a.NotOn = make([]string, many) },
-		func(_ *jobapi.Ask, p *jobapi.Program) { p.Env = make([][]byte, many) },
-		func(_ *jobapi.Ask, p *jobapi.Program) { p.Rlimits = make([]jobapi.Rlimit, many) },
-		func(_ *jobapi.Ask, p *jobapi.Program) { p.Ignored = make([]int, many) },
-	} {
-		a := a
-		more(&a, &a.Program)
-		if err := check(&a); !errs.Has(err, errs.TooLarge) {
-			t.Errorf("%d: %v", i, err)
-		}
 	}
 }

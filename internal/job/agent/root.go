@@ -3,21 +3,18 @@ package agent
 import (
 	"context"
 	"fmt"
-	"path/filepath"
 	"runtime"
 	"strings"
-	"sync"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/hostfs"
-	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
 
@@ -102,7 +99,7 @@ func (rf *rootFiles) setUp(spec *driver.Spec, root *jobstate.Root, unlike string
 		j.rec.Differs = fmt.Sprintf("job %d runs the image %s", j.l.Job, jobstate.ImageDigest(root.Dir))
 	}
 	if unlike != "" {
-		j.rec.Differs += fmt.Sprintf(": %q is not the same on both", unlike[:min(len(unlike), maxName)])
+		j.rec.Differs += fmt.Sprintf(": %q is not the same on both", unlike[:min(len(unlike), proto.MaxName)])
 	}
 	return nil
 }
@@ -157,117 +154,24 @@ func treeRoot(r *jobstate.Root) *driver.Root {
 	return &driver.Root{Dir: r.Dir, Named: true, Fixed: r.Fixed, Layered: r.Layered()}
 }
 
-// chooseRoot says in the launch whose files the command is to see.
-func (r *run) chooseRoot() error {
-	a, l, h := r.ask, &r.l, r.h
-	home := &jobstate.Root{Node: h.cfg.Self, As: l.As.Home, Tree: l.As.Tree, Processor: runtime.GOARCH}
-	if l.Program.IsWasm() { // each node brings its own runtime
-		l.Driver, l.Program.Path, home.Processor = jobapi.WasmDriver, []byte("/proc/self/exe"), ""
-	}
-	within := h.cfg.Here.rootOf(l.Parent, l.UID) // those are the files that its caller sees
-	switch {
-	case a.Like != nil && len(a.Like.Files) > jobapi.MaxStamps:
-		return errs.E(errs.TooLarge, "", "", "the command needs %d files; the limit is %d", len(a.Like.Files), jobapi.MaxStamps)
-	case a.Root == jobapi.RootHere, a.Root == "" && a.Like == nil && (within == nil || a.On != "" || a.Restart && within.Dir == ""):
-	case within != nil && (a.Root == "" || a.Root == jobapi.RootHome):
-		l.Root = within
-	case a.Root == "":
-		l.Root, l.Like = home, a.Like
-	case a.Root == jobapi.RootHome:
-		l.Root = home
-	case a.Root != filepath.Clean(a.Root) || !strings.HasPrefix(a.Root+"/", jobapi.Tree):
-		return errs.E(errs.Invalid, "", "", "the root must be here, home, or a directory in /unum")
-	default:
-		l.Root = &jobstate.Root{Dir: a.Root, Fixed: a.Fixed}
-		if a.Fixed { // see package image
-			_, l.Root.Processor, _ = strings.Cut(filepath.Base(a.Root), "-")
-		}
-		if p := &l.Program; !p.InTree() && !l.Root.Layered() {
-			p.Cwd, p.CwdGone = []byte("/"), false
-		}
-	}
-	switch {
-	case a.Every > 0 && l.Program.IsWasm():
-		return errs.E(errs.NotSupported, "", "", "a WebAssembly job cannot be checkpointed").WithRemedy("--detach --restart")
-	case l.Root == nil:
-	case l.Root.Layered():
-		return checkImage(l)
-	case a.Every > 0:
-		return errs.E(errs.Invalid, "", "", "--checkpoint-every cannot be combined with --root: a job with checkpoints uses the files of its node, or --image")
-	case a.Restart && l.Root.Node != 0:
-		return errs.E(errs.Invalid, "", "", "a job with --restart must survive the loss of any machine, but one with --root home ends with its home node").WithRemedy("--root with a directory in /unum, or an archive")
-	}
-	return nil
-}
-
-// imagesName is the directory in the tree's root in which each user has one for images. It is meta.ImagesName.
-const imagesName = ".roots"
-
-// serveImages answers with the caller's.
-func (h *Home) serveImages(ctx context.Context, c *socket.Conn, _ []byte) error {
-	path, err := h.ImagesDir(ctx, c.Peer)
-	if err != nil {
-		return err
-	}
-	return c.Send([]byte(path))
-}
-
-// ImagesDir creates the directory for a user's images, and returns its path.
-func (h *Home) ImagesDir(ctx context.Context, peer socket.Cred) (string, error) {
-	if h.cfg.Shelf == nil {
-		return "", checkpoint.ErrNoStore
-	}
-	who := proto.Launch{UID: peer.UID, GID: peer.GID}
-	if err := h.vouch(ctx, &who); err != nil {
-		return "", err
-	}
-	return h.cfg.Shelf.UserDir(ctx, imagesName, who.UID, who.GID)
-}
-
-// refresh has such a job see what its command has done to the files of a third node.
-func (m *Manager) refresh(id ids.Job) {
-	j := m.parent(id)
-	if j == nil {
-		return
-	}
-	if view := j.root.currentView(); view != nil {
-		view.Sync(context.Background()) // if that node is silent the job finds out
-	}
-}
-
-// rootOf returns the root of such a job of a user's; nil if it has this node's files.
-func (m *Manager) rootOf(id ids.Job, uid uint32) *jobstate.Root {
-	j := m.parent(id)
-	if j == nil {
-		return nil
-	}
-	if r := j.record(); r.Spec.UID == uid && r.Local.Root != nil && r.Local.Root.Node != m.cfg.Self {
-		return r.Local.Root
-	}
-	return nil
-}
-
 // supportsRemoteRoots reports whether jobs here can have other nodes' files.
 func (m *Manager) supportsRemoteRoots() bool {
 	return m.cfg.Views != nil && (m.cfg.Mount == "" || m.cfg.Mount+"/" == jobapi.Tree)
 }
 
-// Borrowers returns the jobs on other nodes that end without a node because they have its files: not those that
-// were typed there and are attached, which do anyway. Nodes that do not answer are left out.
-func (h *Home) Borrowers(ctx context.Context, of ids.Node) (jobs []proto.JobInfo) {
-	var mu sync.Mutex
-	h.askAll(ctx, func(ctx context.Context, n ids.Node) {
-		var list proto.ListResp
-		if n != of {
-			h.cfg.RPC.Call(ctx, n, proto.MethodList, proto.ListReq{}, nil, &list)
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		for _, j := range list.Jobs {
-			if r := &j.Record; r.Lender() == of && (r.Spec.Detached || r.Home != of) {
-				jobs = append(jobs, j)
-			}
-		}
-	})
-	return jobs
+// mountsOf returns the mounts of a job with that root, or nil.
+func mountsOf(l *proto.Launch, root *jobstate.Root, self ids.Node) *mounts.Set {
+	if len(root.Mounts) == 0 {
+		return nil
+	}
+	s := &mounts.Set{List: root.Mounts, Store: mounts.Store(proto.VolumeOwner(l))}
+	if l.Replica != nil {
+		s.Service, s.Node = l.Replica.Service, self
+	}
+	if proto.VolumeOwner(l) != 0 {
+		s.Owner = l.As.Here
+	} else if l.UID != 0 {
+		s.RunsAs = l.As.Here
+	}
+	return s
 }

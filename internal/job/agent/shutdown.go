@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/proto"
 )
 
 // These are the steps of an orderly shutdown, in their order. They precede the end of Run, while the node still
@@ -71,4 +73,25 @@ func (m *Manager) KillJobs(why string) {
 		wg.Go(func() { j.killAndWait(why) })
 	}
 	wg.Wait()
+}
+
+// ErrDrained is the refusal of a node that is drained.
+func ErrDrained(n ids.Node) error {
+	return errs.E(errs.Busy, "", "", "node %v is drained, and takes no jobs until root runs unum undrain %v", n, n)
+}
+
+// refuseIfDrained returns why this node does not start a command because it is drained, or nil. Root may
+// name it all the same: that is how a machine is looked after. A drain waits for allocations, so their
+// steps start too.
+func (m *Manager) refuseIfDrained(l *proto.Launch) error {
+	if m.cfg.Drained == nil || !m.cfg.Drained() || l.Pinned && l.UID == 0 {
+		return nil
+	}
+	if l.Allocation != 0 && m.cfg.Allocated != nil && m.cfg.Allocated(l.Allocation, l.UID, m.cfg.Self) {
+		return nil
+	}
+	if l.Blind {
+		return errs.E(errs.Busy, "", "", "%s; no other node has what the command needs (%s)", errs.Line(ErrDrained(m.cfg.Self)), l.Declined)
+	}
+	return ErrDrained(m.cfg.Self)
 }

@@ -176,7 +176,7 @@ func (j *job) differs(size int64) string {
 	if j.rec.Local.Root != nil || size == 0 || p.Size == 0 || size == p.Size {
 		return ""
 	}
-	return fmt.Sprintf("%q on node %v differs from the file on node %v: %d bytes, not %d", p.Argv[0][:min(len(p.Argv[0]), maxName)], j.m.cfg.Self, j.l.TypedOn(j.home), size, p.Size)
+	return fmt.Sprintf("%q on node %v differs from the file on node %v: %d bytes, not %d", p.Argv[0][:min(len(p.Argv[0]), proto.MaxName)], j.m.cfg.Self, j.l.TypedOn(j.home), size, p.Size)
 }
 
 // environment is the caller's, without what is true on its node only, and with
@@ -195,7 +195,7 @@ func (j *job) environment() [][]byte {
 		for _, d := range drop {
 			skip = skip || k == d
 		}
-		if !skip || k == sshAgentVariable && strings.HasPrefix(v, jobapi.Tree) { // such a socket works on every node
+		if !skip || k == proto.SSHAgentVariable && strings.HasPrefix(v, jobapi.Tree) { // such a socket works on every node
 			out = append(out, e)
 		}
 	}

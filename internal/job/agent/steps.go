@@ -13,11 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/driver"
-	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -54,46 +54,8 @@ type liveStep struct {
 	relays bool // see jobstate.Step
 }
 
-// serveStep handles jobapi.VerbStep.
-func (h *Home) serveStep(_ context.Context, c *socket.Conn, req []byte) error {
-	var r jobapi.StepReport
-	if err := wire.Unmarshal(req, &r); err != nil {
-		return err
-	}
-	j, err := h.cfg.Here.stepOwner(c.Peer.PID)
-	switch {
-	case j == nil:
-		return err
-	case c.Peer.UID != 0 && c.Peer.UID != j.record().Spec.UID: // the caller's PID may have been reused
-		return nil
-	case !j.move.Idle(): // the record that goes with its processes may have been taken already
-		return errs.E(errs.Stale, "", "", "job %d is being moved or checkpointed", j.l.Job)
-	case r.Signal != 0:
-		return j.steps.signalRanks(r.Step.Number, r.Signal)
-	case r.Step.State < jobstate.StepRunning || r.Step.State > jobstate.StepOutOfMemory:
-		return errs.E(errs.Invalid, "", "", "unknown state %d of a step", r.Step.State)
-	case r.Step.State != jobstate.StepRunning:
-		j.steps.reportEnd(&r.Step)
-		return nil
-	}
-	s := jobstate.Step{Number: r.Step.Number, Name: jobstate.CutStepName(r.Step.Name), State: jobstate.StepRunning, Tasks: r.Step.Tasks, CPUs: r.Step.CPUs,
-		NodeCount: r.Step.NodeCount, Relays: r.Step.Relays, Start: h.cfg.Clock.Wall().UnixNano(), PID: procinfo.StatusOf(c.Peer.PID).Inner()}
-	for _, host := range r.Hosts[:min(len(r.Hosts), jobstate.MaxStepNodes)] {
-		if n, err := h.cfg.Resolve(host); err == nil { // otherwise the start of that part fails
-			s.Nodes = append(s.Nodes, n)
-		}
-	}
-	if s.NodeCount == 1 && len(r.Hosts) == 0 { // the variables of a job that has migrated name its former node
-		s.Nodes = append(s.Nodes, h.cfg.Self)
-	}
-	return j.steps.begin(s, c.Peer.PID)
-}
-
-// enclosing returns the job that a process belongs to, or nil. m may be nil.
+// enclosing returns the job that a process belongs to, or nil.
 func (m *Manager) enclosing(pid int) (*job, error) {
-	if m == nil {
-		return nil, nil
-	}
 	shims := ancestors(pid)
 	m.mu.Lock()
 	jobs, recovered := slices.Collect(maps.Values(m.jobs)), m.recovered
@@ -108,7 +70,7 @@ func (m *Manager) enclosing(pid int) (*job, error) {
 	return jobs[i], nil
 }
 
-// stepOwner returns the queued job for which a process works, or nil. m may be nil.
+// stepOwner returns the queued job for which a process works, or nil.
 func (m *Manager) stepOwner(pid int) (*job, error) {
 	j, err := m.enclosing(pid)
 	if j == nil || j.queued {
@@ -371,3 +333,12 @@ func (t *stepTable) cancelRunning(x *exitState) {
 
 // version increases with each start or end of a step.
 func (t *stepTable) version() uint64 { return t.changes.Load() }
+
+func (s peerServer) handleGather(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+	var q proto.GatherReq
+	if err := wire.Unmarshal(req, &q); err != nil {
+		return nil, nil, err
+	}
+	pieces, err := s.m.meetings.Join(ctx, q.UID, &q.Gather)
+	return pieces, nil, err
+}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -14,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 )
@@ -35,58 +33,12 @@ type part struct {
 // immobilePart is proto.Batch.Immobile of a part or a session.
 const immobilePart = "it runs in the allocation of a queued job"
 
-// allocationOf returns the queued job whose resources a request is for, or 0.
-func allocationOf(a *jobapi.Ask) ids.Job {
-	if a.Detach || a.On == "" {
-		return 0
-	}
-	id, _ := strconv.ParseUint(a.Program.Getenv(jobapi.AllocationVariable), 10, 64)
-	return ids.Job(id)
-}
-
-// joinAllocation makes the command a part of the job that has started it, if it is one, until leave is called.
-func (r *run) joinAllocation(ctx context.Context, peer socket.Cred) (leave func()) {
-	if r.l.Allocation == 0 || !r.ask.Limit || peer.Client != 0 {
-		return func() {}
-	}
-	here := r.h.cfg.Here
-	for pause := RetryPauses(); r.ask.Again != nil; { // a restarted daemon may not have adopted the job yet
-		if _, err := here.enclosing(peer.PID); err == nil || !pause.Wait(ctx) {
-			break
-		}
-	}
-	j := cmp.Or(here.parent(r.l.Allocation), here.parent(r.l.Parent)) // the latter is a part itself
-	node, err := r.h.cfg.Resolve(r.ask.On)
-	if at := r.ask.Again; at != nil { // a restarted daemon may not know the name yet
-		node, err = ids.Node(at.Node), nil
-	}
-	if j == nil || err != nil || j.record().Spec.UID != r.l.UID {
-		return func() {}
-	}
-	p := j.steps.addPart(r.l.Job, node, peer.PID)
-	r.part = p
-	return func() {
-		if ctx.Err() == nil || !r.committed || r.part == nil {
-			p.forget()
-		} else {
-			p.abandon()
-		}
-	}
-}
-
-func (p *part) forget() {
+// Forget removes the part from its job.
+func (p *part) Forget() {
 	t := &p.of.steps
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.parts = slices.DeleteFunc(t.parts, func(other *part) bool { return other == p })
-}
-
-// partEnded adds the end of the command to the job of which it is a part. It precedes the news to the caller.
-func (r *run) partEnded(e *proto.Ending) {
-	if p := r.part; p != nil {
-		r.part = nil
-		p.ended(e)
-	}
 }
 
 // addPart registers the command id, which the process caller starts on a node, as a part of the job.
@@ -105,17 +57,17 @@ func (t *stepTable) addPart(id ids.Job, node ids.Node, caller int) *part {
 	return p
 }
 
-// abandon keeps a part whose caller has gone for as long as its node may need to kill it.
-func (p *part) abandon() {
+// Abandon keeps a part whose caller has gone for as long as its node may need to kill it.
+func (p *part) Abandon() {
 	t := &p.of.steps
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p.abandoned = true
-	time.AfterFunc(proto.KillTimeout, p.forget)
+	time.AfterFunc(proto.KillTimeout, p.Forget)
 }
 
-// ended adds the part's usage, and its want of memory, to its job and its step.
-func (p *part) ended(e *proto.Ending) {
+// Ended adds the part's usage, and its want of memory, to its job and its step.
+func (p *part) Ended(e *proto.Ending) {
 	t, starved := &p.of.steps, ""
 	if e.Starved {
 		starved = cutReason(fmt.Sprintf("on node %v: %s", p.node, cmp.Or(e.Text, "out of memory")))

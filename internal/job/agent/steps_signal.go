@@ -20,19 +20,6 @@ import (
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
-// Signal signals some processes of a queued job.
-func (h *Home) Signal(ctx context.Context, req proto.SignalReq) error {
-	ctx, cancel := context.WithTimeout(ctx, locateFor+2*proto.AskTimeout)
-	defer cancel()
-	return h.at(ctx, req.Job, func(rec *jobstate.Job) error {
-		if rec.State != jobstate.Running {
-			return errs.E(errs.NotFound, "", "", "job %d is not running", req.Job)
-		}
-		_, err := h.cfg.RPC.Call(ctx, rec.Node, proto.MethodSignal, req, nil, nil)
-		return errs.Wrap(err, "", "")
-	})
-}
-
 func (s peerServer) handleSignal(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
 	var r proto.SignalReq
 	if err := wire.Unmarshal(req, &r); err != nil {
@@ -42,7 +29,7 @@ func (s peerServer) handleSignal(_ context.Context, _ ids.Node, req, _ []byte) (
 	switch {
 	case err != nil:
 		return nil, nil, err
-	case r.Signal < 0 || r.Signal > maxSignals || r.Target < proto.ToSteps || r.Target > proto.ToRanks:
+	case r.Signal < 0 || r.Signal > proto.MaxSignal || r.Target < proto.ToSteps || r.Target > proto.ToRanks:
 		return nil, nil, errs.E(errs.Invalid, "", "", "invalid signal %d or target %d", r.Signal, r.Target)
 	case j.move.Busy(), !j.hasStarted():
 		return nil, nil, errs.E(errs.Stale, "", "", "job %d is starting, moving or being checkpointed", r.Job)

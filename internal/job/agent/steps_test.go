@@ -313,7 +313,7 @@ func TestSignalReachesTheSession(t *testing.T) {
 		t.Fatal(err)
 	}
 	q.await("up")
-	if _, err := q.home.cfg.RPC.Call(q.ctx(), 2, proto.MethodKill, proto.KillReq{Job: q.Job, Signal: int(syscall.SIGUSR1)}, nil, nil); err != nil {
+	if _, err := q.links.RPC.Call(q.ctx(), 2, proto.MethodKill, proto.KillReq{Job: q.Job, Signal: int(syscall.SIGUSR1)}, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	q.await("heard")

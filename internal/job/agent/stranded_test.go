@@ -12,6 +12,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
@@ -27,13 +28,9 @@ func TestKillAfterFalseDeath(t *testing.T) {
 	ready := filepath.Join(t.TempDir(), "ready")
 	id := r.detach("--restart", "sh", "-c", "trap 'exit 7' TERM; touch "+ready+"; while :; do sleep 0.02; done")
 	until(t, "the job handles TERM", func() bool { _, err := os.Stat(ready); return err == nil })
-	cfg := r.home.cfg
-	cfg.Here, cfg.Outages = r.mgrs[1], falseDeaths{}
-	rec, err := r.reg.Get(r.ctx(), id)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := (&Home{cfg: cfg}).kill(r.ctx(), rec, int(unix.SIGTERM), 0); err != nil {
+	cfg := r.homeConfig
+	cfg.Here, cfg.Outages = r.mgrs[1].LocalJobs(), falseDeaths{}
+	if err := home.New(cfg).Kill(r.ctx(), id, int(unix.SIGTERM), 0); err != nil {
 		t.Fatal(err)
 	}
 	if j := r.wait(id); j.ExitCode() != 7 {
@@ -62,14 +59,15 @@ func TestFollowerWaitsForTheConnection(t *testing.T) {
 	r := newRig(t)
 	gate := filepath.Join(t.TempDir(), "go")
 	id := r.detach("sh", "-c", "until [ -e "+gate+" ]; do sleep 0.02; done; echo a")
-	cfg := r.home.cfg
+	cfg := r.homeConfig
 	late := &lateRPC{RPC: cfg.RPC, ended: func() bool { j, _ := r.reg.Get(context.Background(), id); return j.State.Finished() }}
 	late.failures.Store(4)
 	cfg.RPC = late
+	follower := home.New(cfg)
 	var got string
 	ended, ctx := make(chan error, 1), r.ctx()
 	go func() {
-		ended <- (&Home{cfg: cfg}).Logs(ctx, id, 0, true, func(_ int, b []byte) error { got += string(b); return nil })
+		ended <- follower.Logs(ctx, id, 0, true, func(_ int, b []byte) error { got += string(b); return nil })
 	}()
 	until(t, "the follower waits", late.tried.Load)
 	if err := os.WriteFile(gate, nil, 0o644); err != nil {

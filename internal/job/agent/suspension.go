@@ -6,13 +6,12 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobdir"
+	"github.com/unum-os/unum/internal/job/proto"
 )
 
 // thawMargin is how long its lease must still last for a job to be thawed. The shim enforces the lease from then on.
@@ -130,13 +129,13 @@ func (sp *suspension) recover(mt *jobdir.Meta, alive bool) {
 }
 
 // deliver signals the job's task, or keeps the signal until a queued job resumes. Other jobs have no order Stop,
-// so the kernel keeps their signals, and TendGuests thaws them for a lethal one.
+// so the kernel keeps their signals, and YieldToOwner thaws them for a lethal one.
 func (sp *suspension) deliver(t jobapi.Tell) error {
 	j := sp.j
 	j.mu.Lock()
 	s := sp.frozen
 	if s != nil && !j.queued {
-		s.lethal = s.lethal || slices.Contains(lethal, unix.Signal(t.Signal))
+		s.lethal = s.lethal || proto.IsLethal(t.Signal)
 		s = nil
 	}
 	if s != nil && !slices.Contains(s.held, t.Signal) {

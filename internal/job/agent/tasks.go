@@ -167,7 +167,7 @@ func (f *TaskFollower) awaitPredecessor(ctx context.Context, r *jobstate.Job) bo
 		}
 	}
 	if last.State == jobstate.Lost && last.Runs() > 1 { // a task that is lost again and again must not spin
-		clock.Sleep(ctx, min(time.Unix(0, last.Start).Add(restFirst).Sub(f.m.cfg.Clock.Wall()), restFirst))
+		clock.Sleep(ctx, min(time.Unix(0, last.Start).Add(proto.RestartPause).Sub(f.m.cfg.Clock.Wall()), proto.RestartPause))
 	}
 	return true
 }
@@ -212,7 +212,7 @@ func (f *TaskFollower) newJob(t *queuestate.Active) (*job, error) {
 	if err != nil {
 		return nil, err
 	}
-	l, err := storedLaunch(&r)
+	l, err := proto.StoredLaunch(&r)
 	if err == nil {
 		err = cmp.Or(m.checkDriver(l.Driver), m.become(&l, r.Home))
 	}
@@ -292,3 +292,6 @@ func declinedTask(why string) *proto.Ending {
 func cutReason(why string) string {
 	return strings.ToValidUTF8(why[:min(len(why), proto.MaxReason)], "")
 }
+
+// immobileGang is proto.Batch.Immobile of a gang. Jobs of earlier daemons are recognized by this text.
+const immobileGang = "it is a gang, which stays on its nodes"

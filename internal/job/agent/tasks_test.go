@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/job/driver"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 )
@@ -288,7 +289,7 @@ func TestTaskGivenUp(t *testing.T) {
 			q := newQueuedTask(t, idleScript)
 			q.Nodes = []ids.Node{2, 1}
 			j := q.start()
-			if _, err := q.home.Migrate(q.ctx(), Wish{Job: q.Job, To: 1}); !errs.Has(err, errs.NotSupported) || !strings.Contains(err.Error(), "gang") {
+			if _, err := q.home.Migrate(q.ctx(), home.Wish{Job: q.Job, To: 1}); !errs.Has(err, errs.NotSupported) || !strings.Contains(err.Error(), "gang") {
 				t.Errorf("the migration of a gang: %v", err)
 			}
 			moved := queuestate.Active{Task: q.Task, Record: q.recorded()}

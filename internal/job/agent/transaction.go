@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"os"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -27,20 +26,6 @@ type transaction struct {
 	j         *job
 	view      *os.File // the transaction's files, from enter until the start has ended
 	inputRead bool     // see checkInput
-}
-
-// pinTransaction keeps the command of a transaction on the node that holds that: by default this one.
-func (r *run) pinTransaction() error {
-	switch a := r.ask; {
-	case a.Transaction == "":
-		return nil
-	case a.Detach || a.Root != jobapi.RootHere || r.l.Client != 0:
-		return errs.E(errs.Invalid, "", "", "the command of a transaction runs attached, on the node that holds the transaction, with that node's files")
-	case r.h.cfg.Here.rootOf(r.l.Parent, r.l.UID) != nil:
-		return errs.E(errs.NotSupported, "", "", "a job with another root file system cannot start a transaction").WithRemedy("start the job with --root here")
-	}
-	r.ask.On, r.l.Pinned, r.l.Transaction = cmp.Or(r.ask.On, r.h.cfg.Self.String()), true, r.ask.Transaction
-	return nil
 }
 
 // enter gives the job the view of its transaction, if it has one, and ends it with that.

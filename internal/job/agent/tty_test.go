@@ -19,10 +19,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	unumexec "github.com/unum-os/unum/exec"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/ringbuf"
 )
 
 // screen collects what a terminal shows.
@@ -240,22 +241,13 @@ func TestRemark(t *testing.T) {
 	sock := filepath.Join(t.TempDir(), "sock")
 	t.Setenv("UNUM_SOCKET", sock)
 	s := socket.New(socket.Config{Path: sock, Log: log})
-	s.Handle(jobapi.Verb, func(ctx context.Context, c *socket.Conn, req []byte) error {
-		var a jobapi.Ask
-		if err := wire.Unmarshal(req, &a); err != nil {
-			return err
-		}
-		set, err := streams(ctx, c, &a)
-		if err != nil {
-			return err
-		}
-		defer set.Close()
-		c.Send(wire.MustMarshal(jobapi.Event{Job: 1, Node: 2, Text: text}))
+	s.Handle(jobapi.Verb, home.RunHandler(home.Confine, func(_ context.Context, _ socket.Cred, _ *jobapi.Ask, set *ringbuf.Set, _ <-chan jobapi.Tell, tell func(jobapi.Event)) {
+		tell(jobapi.Event{Job: 1, Node: 2, Text: text})
 		for _, r := range set.Rings[1:] {
 			r.End(0)
 		}
-		return c.Send(wire.MustMarshal(jobapi.Event{Job: 1, Node: 2, Ended: true}))
-	})
+		tell(jobapi.Event{Job: 1, Node: 2, Ended: true})
+	}))
 	ctx, cancel := context.WithCancel(t.Context())
 	served := make(chan error)
 	go func() { served <- s.Run(ctx) }()

@@ -11,7 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 )
 
 const (
@@ -22,8 +22,8 @@ const (
 	reportLag = 250 * time.Millisecond
 )
 
-// Admit implements agent.AdmitFunc. For a job that is neither limited nor a step of a gang, it only reads the local replica.
-func (g *Registry) Admit(ctx context.Context, a agent.Admission) (release func(started bool), err error) {
+// Admit implements home.AdmitFunc. For a job that is neither limited nor a step of a gang, it only reads the local replica.
+func (g *Registry) Admit(ctx context.Context, a home.Admission) (release func(started bool), err error) {
 	c := &state.Claim{Job: a.Job, UID: a.UID, CPUs: queuestate.CPUs(a.MilliCPUs), Memory: a.Memory, Parent: a.Parent, Node: a.Node}
 	v := g.state.View()
 	limit, err := v.Limit(c.UID)

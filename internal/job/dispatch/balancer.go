@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/fs/waits"
 	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -40,7 +41,7 @@ type BalancerConfig struct {
 	Cluster   Cluster
 	Loads     *load.Table
 	Manager   *agent.Manager
-	Home      *agent.Home
+	Home      *home.Home
 	Scheduler *Scheduler
 	Queue     TaskMover
 	Reads     *waits.Counter // of nodes' own disks
@@ -271,7 +272,7 @@ func (bl *Balancer) rebalance(ctx context.Context, m move) (string, error) {
 			bl.rules.Refused(time.Since(bl.cfg.Started))
 			return fmt.Sprintf("job %d stays for now: %s", job, errs.Line(err)), nil
 		}
-	} else if moved, failure := bl.cfg.Home.Migrate(ctx, agent.Wish{Job: job, To: d.Chosen, Receipt: d.Receipt(), Unasked: true, Reason: why}); failure != nil {
+	} else if moved, failure := bl.cfg.Home.Migrate(ctx, home.Wish{Job: job, To: d.Chosen, Receipt: d.Receipt(), Unasked: true, Reason: why}); failure != nil {
 		err = failure
 	} else {
 		text += fmt.Sprintf(": it was frozen for %v", moved.Freeze.Round(time.Millisecond))

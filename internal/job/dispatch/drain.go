@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
@@ -30,7 +31,7 @@ type DrainerConfig struct {
 	State     *stateclient.Client
 	Cluster   Cluster
 	Manager   *agent.Manager
-	Home      *agent.Home
+	Home      *home.Home
 	Scheduler *Scheduler
 	Running   func() []ids.Node // lists the live nodes that can run jobs
 }
@@ -104,7 +105,7 @@ func (dr *Drainer) Propagate(ctx context.Context) {
 
 // Drain moves the jobs off d.Node, which is marked as drained, and returns those that remain. It fails with
 // class Busy if the mark is removed meanwhile.
-func (dr *Drainer) Drain(ctx context.Context, d agent.Drain) (left []ids.Job, err error) {
+func (dr *Drainer) Drain(ctx context.Context, d home.Drain) (left []ids.Job, err error) {
 	ctx, end := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -175,7 +176,7 @@ func (dr *Drainer) ShutDown(ctx context.Context, reason string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, shutdownLimit)
 	defer cancel()
-	_, err := dr.cfg.Home.Drain(ctx, agent.Drain{Node: dr.cfg.Self, Reason: reason, Going: true, Tied: true,
+	_, err := dr.cfg.Home.Drain(ctx, home.Drain{Node: dr.cfg.Self, Reason: reason, Going: true, Tied: true,
 		Say: func(line string) { dr.cfg.Log.Info("moving jobs before the daemon stops", "drain", line) }})
 	return err
 }
@@ -227,7 +228,7 @@ func (dr *Drainer) Evacuate(ctx context.Context, say func(string)) {
 			return
 		}
 	}
-	d := agent.Drain{Node: dr.cfg.Self, Reason: "that node has left the cluster", Going: true, Say: func(line string) { say(printable.String(line)) }}
+	d := home.Drain{Node: dr.cfg.Self, Reason: "that node has left the cluster", Going: true, Say: func(line string) { say(printable.String(line)) }}
 	if _, err := dr.cfg.Home.Drain(ctx, d); err != nil && ctx.Err() == nil {
 		say("not all jobs have moved: " + errs.Line(err))
 	}

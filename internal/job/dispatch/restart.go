@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 )
 
 // RestarterConfig holds the dependencies of a Restarter.
@@ -20,7 +21,7 @@ type RestarterConfig struct {
 	Log     *slog.Logger
 	State   *stateclient.Client
 	Manager *agent.Manager
-	Home    *agent.Home
+	Home    *home.Home
 }
 
 // Restarter restarts jobs whose nodes were lost.

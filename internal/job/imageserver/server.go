@@ -13,7 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 )
 
 // maxUses bounds the uses that are reported for one image.
@@ -23,7 +23,7 @@ const maxUses = 10
 type Server struct {
 	api.UnimplementedImagesServer
 	State *stateclient.Client
-	Home  *agent.Home
+	Home  *home.Home
 }
 
 // Uses implements api.ImagesServer. It searches the encoded records for the images' paths, so that it finds every

@@ -18,7 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
@@ -43,7 +43,7 @@ type Judge struct {
 	State    *stateclient.Client
 	Watcher  *Watcher
 	Registry proto.Registry
-	Home     *agent.Home
+	Home     *home.Home
 	// Known returns all members, including former ones.
 	Known func() map[ids.Node]state.Member
 	Alive func(ids.Node) bool
@@ -221,10 +221,10 @@ func (jd *Judge) fence(ctx context.Context, j *stranded) bool {
 	return jd.Fence(ctx, j.Node, j.ID, j.Incarnation)
 }
 
-// Lapsed implements agent.Outages.
+// Lapsed implements home.Outages.
 func (jd *Judge) Lapsed(n ids.Node) bool { return jd.Watcher.Suspects()[n].For >= jobWait }
 
-// Explain implements agent.Outages.
+// Explain implements home.Outages.
 func (jd *Judge) Explain(id ids.Job) string {
 	v := jd.State.View()
 	r, _ := v.Job(id) // without a record there is nothing to say

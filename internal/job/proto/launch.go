@@ -2,12 +2,15 @@ package proto
 
 import (
 	"cmp"
+	"fmt"
 	"runtime"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/patience"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/job/batch"
@@ -47,7 +50,7 @@ type Launch struct {
 
 	Limits jobstate.Limits `cbor:"60,keyasint,omitzero"`
 	Batch  *Batch          `cbor:"61,keyasint,omitempty"` // set for a task of the batch queue
-	Guest  bool            `cbor:"62,keyasint,omitempty"` // a guest job has started it, so it too yields to a node's owner
+	Guest  bool            `cbor:"62,keyasint,omitempty"` // a borrowing job has started it, so it too yields to a node's owner
 	Client ids.Node        `cbor:"63,keyasint,omitempty"` // the client node for which the home acts, or 0
 
 	// Allocation is the queued job whose resources an attached job uses, or 0.
@@ -206,4 +209,43 @@ func (l *Launch) Visit() *Visit {
 		return nil
 	}
 	return l.Batch.Visit
+}
+
+// SentByRoot reports whether the job runs on the node that root has named for it.
+func SentByRoot(r *jobstate.Job) bool { return r.Local.Named && r.Spec.UID == 0 && r.Moves == 0 }
+
+// StoredLaunch returns the launch specification of the incarnation that waits in r.
+func StoredLaunch(r *jobstate.Job) (Launch, error) {
+	var l Launch
+	if err := wire.Unmarshal(r.Spec.Again, &l); err != nil {
+		return l, errs.Wrap(err, "restart", fmt.Sprintf("job %d", r.ID))
+	}
+	if l.Restart == nil || !l.Detach || len(l.Program.Argv) == 0 {
+		return l, errs.E(errs.Corrupt, "restart", fmt.Sprintf("job %d", r.ID), "the job's stored launch specification is invalid")
+	}
+	l.Incarnation, l.Receipt, l.Pinned = r.Incarnation, r.Receipt, false
+	if l.From != nil {
+		l.From.Force = nil // that was said of what others had seen then
+	}
+	return l, nil
+}
+
+// VolumeOwner returns the cluster UID whose volumes and rights a job's mounts use.
+func VolumeOwner(l *Launch) uint32 {
+	if l.Replica != nil && l.Replica.Owner == 0 {
+		return 0
+	}
+	return l.UID
+}
+
+// SSHAgentVariable names the socket of the SSH agent in a job's environment.
+const SSHAgentVariable = "SSH_AUTH_SOCK"
+
+// IsLethal reports whether a signal ends a job even while the job is frozen or waits to restart.
+func IsLethal(signal int) bool {
+	switch syscall.Signal(signal) {
+	case syscall.SIGKILL, syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT:
+		return true
+	}
+	return false
 }

@@ -56,3 +56,22 @@ const KeptArgv = 4 << 10
 // SureLimit is how long a node that is offered a job waits for a new account of its own to be in the
 // table. The home, which hears nothing meanwhile, asks again or elsewhere.
 const SureLimit = time.Second
+
+// RecordTimeout bounds a look at a job's record in the cluster state, by somebody who will look again.
+const RecordTimeout = 200 * time.Millisecond
+
+// RestartPause is the least time between the beginnings of two incarnations of a job.
+const RestartPause = time.Second
+
+// MaxName bounds a command's name and each of its paths, in bytes.
+const MaxName = 4096
+
+// MaxSignal is the kernel's highest signal number.
+const MaxSignal = 64
+
+// WaitPoll is how long a node holds one call of MethodWait open. Callers ask again.
+const WaitPoll = 10 * time.Second
+
+// ObstacleTime is for how long a node looks whether its jobs can move, for one list. The jobs that it
+// has not reached by then get no verdict.
+const ObstacleTime = 10 * time.Second

@@ -27,9 +27,9 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 
@@ -43,7 +43,7 @@ type Config struct {
 	Cluster   dispatch.Cluster
 	Scheduler *dispatch.Scheduler
 	Registry  *dispatch.Registry
-	Home      *agent.Home
+	Home      *home.Home
 	Files     *checkpoint.Store // for the stored scripts
 
 	Resolve func(name string) (ids.Node, error)

@@ -12,7 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/ringbuf"
 )
@@ -34,8 +34,8 @@ type attached struct {
 	set      *ringbuf.Set
 	tells    <-chan jobapi.Tell
 	tell     func(jobapi.Event)
-	launcher agent.Launcher
-	notice   *agent.Notice
+	launcher home.Launcher
+	notice   *home.Notice
 	contact  clock.Instant // when a home last served the command
 }
 
@@ -53,13 +53,13 @@ func (a *attached) patience() time.Duration {
 // run returns the command's last event.
 func (a *attached) run(ctx context.Context) (ev jobapi.Event, err error) {
 	if a.patience() > 0 {
-		a.notice = agent.NewNotice(a.tell)
+		a.notice = home.NewNotice(a.tell)
 		defer a.notice.End()
 	} else if a.ask.Again != nil {
 		return ev, errs.E(errs.NotSupported, "", "", "the command was killed: without patience, it does not survive a restart of a client's daemon")
 	}
 	a.contact = clock.Awake()
-	for pause := agent.RetryPauses(); ; {
+	for pause := home.RetryPauses(); ; {
 		if ev, err = a.request(ctx); err == nil {
 			return ev, nil
 		}
@@ -149,7 +149,7 @@ func (a *attached) abandon(ctx context.Context) {
 	go func() {
 		defer a.c.abandoning.Add(-1)
 		defer cancel()
-		for pause := agent.RetryPauses(); ctx.Err() == nil; pause.Wait(ctx) {
+		for pause := home.RetryPauses(); ctx.Err() == nil; pause.Wait(ctx) {
 			if r, err := a.reattach(ctx); err == nil && r.first != nil {
 				return
 			}

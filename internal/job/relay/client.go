@@ -18,7 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/ringbuf"
 )
@@ -60,7 +60,7 @@ func NewClient(cfg ClientConfig) *Client { return &Client{cfg: cfg} }
 
 // Register adds the relayed requests to the control socket and its API.
 func (c *Client) Register(s *socket.Server, calls *api.Server) {
-	run := agent.RunHandler(c.check, c.run)
+	run := home.RunHandler(c.check, c.run)
 	s.Handle(jobapi.Verb, run)
 	s.Handle(jobapi.VerbLimited, run)
 	s.Handle(jobapi.VerbImages, func(ctx context.Context, caller *socket.Conn, _ []byte) error {
@@ -225,10 +225,10 @@ func (c *Client) check(a *jobapi.Ask, caller socket.Cred) error {
 	if _, _, err := c.cfg.Login(caller); err != nil {
 		return err
 	}
-	return agent.CheckFromClient(a)
+	return home.CheckFromClient(a)
 }
 
-// run implements agent.RunFunc.
+// run implements home.RunFunc.
 func (c *Client) run(ctx context.Context, caller socket.Cred, a *jobapi.Ask, set *ringbuf.Set, tells <-chan jobapi.Tell, tell func(jobapi.Event)) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -238,13 +238,13 @@ func (c *Client) run(ctx context.Context, caller socket.Cred, a *jobapi.Ask, set
 	if a.Detach {
 		ev, err = c.detach(ctx, caller, a)
 	} else {
-		job := &attached{c: c, caller: caller, ask: a, set: set, tells: tells, tell: tell, launcher: agent.NewLauncher(a, caller)}
+		job := &attached{c: c, caller: caller, ask: a, set: set, tells: tells, tell: tell, launcher: home.NewLauncher(a, caller)}
 		ev, err = job.run(ctx)
 	}
 	if err != nil {
 		ev.Ended, ev.Code, ev.Text = true, jobapi.CodeFailed, err.Error()
 	}
-	agent.EndStreams(set)
+	home.EndStreams(set)
 	tell(ev)
 }
 

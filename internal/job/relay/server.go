@@ -24,7 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/ringbuf"
@@ -53,7 +53,7 @@ const (
 type ServerConfig struct {
 	State   *stateclient.Client
 	People  proto.People
-	Home    *agent.Home
+	Home    *home.Home
 	Control *socket.Server
 	// Verify checks a credential that a node presents.
 	Verify func(from ids.Node, p principal.Proof) (*principal.Credential, error)
@@ -336,7 +336,7 @@ func (s *Server) run(ctx context.Context, r *request) error {
 	if err := s.charge(r, wordBytes*(len(a.Program.Argv)+len(a.Program.Env))); err != nil {
 		return err
 	}
-	if err := agent.Confine(&a, r.cred); err != nil {
+	if err := home.Confine(&a, r.cred); err != nil {
 		return err
 	}
 	if a.Detach || a.Again != nil && a.Again.Abandon {
@@ -388,7 +388,7 @@ func (s *Server) attend(ctx context.Context, r *request, a *jobapi.Ask, set, kee
 	defer leave(nil)
 	defer context.AfterFunc(ctx, func() {
 		if _, err := s.cfg.State.View().Rights(r.who); err == nil && !finished.Load() {
-			leave(agent.ErrCallerAway)
+			leave(home.ErrCallerAway)
 		}
 		leave(nil)
 		b.cancel()

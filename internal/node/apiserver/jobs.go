@@ -15,8 +15,8 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -90,7 +90,7 @@ func (a *nodeAPI) Drain(req *api.DrainRequest, out grpc.ServerStreamingServer[ap
 	if !a.cfg.Tracker.Alive(p) {
 		return errs.E(errs.Unavailable, "move the jobs of", p.String(), "it does not answer").WithRemedy("repeat this command when the node is back, if it still has jobs")
 	}
-	left, err := a.cfg.Drainer.Drain(ctx, agent.Drain{Node: p, Reason: "that node was drained", Spare: ids.Job(req.Spare),
+	left, err := a.cfg.Drainer.Drain(ctx, home.Drain{Node: p, Reason: "that node was drained", Spare: ids.Job(req.Spare),
 		Timeout: req.Timeout.AsDuration(), Kill: req.Kill, Tied: req.Kill, Say: say})
 	switch {
 	case err != nil:

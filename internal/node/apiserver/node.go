@@ -19,8 +19,8 @@ import (
 	"github.com/unum-os/unum/internal/fs/idmapfs"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/gateway/shares"
-	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/member/access"
 	"github.com/unum-os/unum/internal/member/catalog"
 	settings "github.com/unum-os/unum/internal/member/config"
@@ -72,7 +72,7 @@ type Config struct {
 	Volumes   *volumes.Service
 	Checker   *fsck.Checker
 	Search    *search.Service
-	Home      *agent.Home
+	Home      *home.Home
 	Scheduler *dispatch.Scheduler
 	Balancer  *dispatch.Balancer
 	Drainer   *dispatch.Drainer

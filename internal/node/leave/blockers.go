@@ -98,7 +98,7 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 		}
 		return fmt.Sprintf("for %s (unum kill ends one): %s", what, strings.Join(list[:min(len(list), 10)], " ")), nil
 	}
-	if jobs := lv.cfg.Home.Borrowers(ctx, lv.cfg.Self); len(jobs) > 0 {
+	if jobs := lv.cfg.Home.RootUsers(ctx, lv.cfg.Self); len(jobs) > 0 {
 		r := &jobs[0].Record
 		return fmt.Sprintf("for job %d, which runs on %v with this node's files (unum kill ends it)", r.ID, r.Node), nil
 	}

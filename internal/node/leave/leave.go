@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/member/access"
 	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/member/members"
@@ -49,7 +50,7 @@ type Config struct {
 	Files    *client.Tree
 	Registry *dispatch.Registry
 	Manager  *agent.Manager
-	Home     *agent.Home
+	Home     *home.Home
 	Drainer  *dispatch.Drainer
 
 	FlushRemote func(context.Context) error // for the volumes of other sites

@@ -36,6 +36,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/service/probe"
@@ -51,7 +52,7 @@ type Config struct {
 	Cluster   dispatch.Cluster
 	Scheduler *dispatch.Scheduler
 	Registry  *dispatch.Registry
-	Home      *agent.Home
+	Home      *home.Home
 	Manager   *agent.Manager
 	Events    *events.Recorder
 
@@ -206,7 +207,7 @@ func (c *Controller) admit(ctx context.Context, s *servicestate.Service) (_ *job
 		return nil, nil, err
 	}
 	need := Need(l)
-	if release, err = c.cfg.Registry.Admit(ctx, agent.Admission{Job: l.Job, UID: l.UID, MilliCPUs: int64(need.CPUs), Memory: need.Memory}); err != nil {
+	if release, err = c.cfg.Registry.Admit(ctx, home.Admission{Job: l.Job, UID: l.UID, MilliCPUs: int64(need.CPUs), Memory: need.Memory}); err != nil {
 		return nil, nil, err
 	}
 	return &jobstate.Stored{ID: l.Job, Home: s.Current.Home, Spec: jobstate.Spec{UID: l.UID, Name: l.Name, Cwd: l.Program.Cwd,

@@ -8,7 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/service/rollout"
 )
 
@@ -36,7 +36,7 @@ func (c *Controller) layout(s *Status) rollout.Layout {
 	return l
 }
 
-// Crowding implements agent.HomeConfig.Crowding.
+// Crowding implements home.Config.Crowding.
 func (c *Controller) Crowding(service string, job ids.Job) map[ids.Node]int {
 	all, _ := c.recorded("") // Run reports a record that cannot be read
 	i := slices.IndexFunc(all, func(s *Status) bool { return s.Name == service })
@@ -57,7 +57,7 @@ func (c *Controller) canPlace(ctx context.Context, s *Status, crowding map[ids.N
 	defer cancel()
 	l, err := Launch(&s.Current)
 	if err == nil {
-		_, _, err = c.cfg.Home.Choose(ctx, agent.Candidate{Launch: *l, Home: s.Current.Home, Crowding: crowding})
+		_, _, err = c.cfg.Home.Choose(ctx, home.Candidate{Launch: *l, Home: s.Current.Home, Crowding: crowding})
 	}
 	return err
 }

@@ -32,6 +32,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/sitefs"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/queueserver"
 	"github.com/unum-os/unum/internal/sched/policy"
 	rules "github.com/unum-os/unum/internal/sched/power"
@@ -77,7 +78,7 @@ type Config struct {
 	Peers   Peers
 	Callers Callers
 	Manager *agent.Manager
-	Home    *agent.Home
+	Home    *home.Home
 	Drainer *dispatch.Drainer
 	Queue   *queueserver.Server
 	Files   *client.Tree

@@ -11,7 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/proto"
 	rules "github.com/unum-os/unum/internal/sched/power"
 )
@@ -177,7 +177,7 @@ func (s *Service) duty(ctx context.Context) string {
 	if why := n.Exempt(); why != "" {
 		return why
 	}
-	if jobs := s.cfg.Home.Borrowers(ctx, s.cfg.Self); len(jobs) > 0 {
+	if jobs := s.cfg.Home.RootUsers(ctx, s.cfg.Self); len(jobs) > 0 {
 		return fmt.Sprintf("job %d uses its files", jobs[0].Record.ID)
 	}
 	if s.cfg.Home.Attending() {
@@ -220,7 +220,7 @@ func (s *Service) empty(ctx context.Context) (why string) {
 			return errs.Line(err)
 		}
 	}
-	left, err := s.cfg.Drainer.Drain(ctx, agent.Drain{Node: s.cfg.Self, Reason: moveReason, Going: true,
+	left, err := s.cfg.Drainer.Drain(ctx, home.Drain{Node: s.cfg.Self, Reason: moveReason, Going: true,
 		Say: func(line string) { s.cfg.Log.Info("moving jobs before this node sleeps", "drain", line) }})
 	if err != nil {
 		return errs.Line(err)

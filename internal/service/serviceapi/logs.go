@@ -17,7 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/service/logmerge"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
@@ -60,7 +60,7 @@ func (sv *Server) Logs(req *api.ServiceLogsRequest, out grpc.ServerStreamingServ
 	ctx := out.Context()
 	sv.sync(ctx)
 	names := slices.Compact(slices.Sorted(slices.Values(append(req.MoreNames, req.Name))))
-	r := &logReader{sv: sv, req: req, out: out, logs: map[ids.Job]*agent.TimedLog{}}
+	r := &logReader{sv: sv, req: req, out: out, logs: map[ids.Job]*home.TimedLog{}}
 	var backlogs []iter.Seq[logmerge.Piece]
 	for _, name := range names {
 		s, err := sv.Managed(ctx, name, false)
@@ -91,7 +91,7 @@ type logReader struct {
 	sv         *Server
 	req        *api.ServiceLogsRequest
 	out        grpc.ServerStreamingServer[api.ServiceOutput]
-	logs       map[ids.Job]*agent.TimedLog // where the backlog ended; followers do not change the map
+	logs       map[ids.Job]*home.TimedLog // where the backlog ended; followers do not change the map
 	incomplete error
 }
 

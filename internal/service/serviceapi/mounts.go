@@ -13,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/service/controller"
@@ -42,7 +41,7 @@ func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *ser
 		wanted = s.Wanted
 	}
 	l.Replica = &jobstate.Replica{Owner: s.Owner}
-	store, given := mounts.Store(agent.VolumeOwner(l)), list
+	store, given := mounts.Store(proto.VolumeOwner(l)), list
 	list = slices.DeleteFunc(mounts.ForService(s.Name, list, old.Mounts, req.Program.GetVolumes()), func(m jobstate.Mount) bool {
 		switch {
 		case slices.Contains(given, m), slices.Contains(old.Mounts, m):

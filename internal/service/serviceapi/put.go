@@ -17,7 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/service/controller"
@@ -115,7 +115,7 @@ func (sv *Server) checkPlacement(ctx context.Context, req *api.PutServiceRequest
 	if req.Program == nil && req.Spec.Image != "" { // a dry run has not pulled it
 		return nil
 	}
-	if _, _, err := sv.cfg.Home.Choose(ctx, agent.Candidate{Launch: *l, Home: sv.cfg.Self}); errs.Has(err, errs.NotFound) {
+	if _, _, err := sv.cfg.Home.Choose(ctx, home.Candidate{Launch: *l, Home: sv.cfg.Self}); errs.Has(err, errs.NotFound) {
 		return err
 	}
 	return nil

@@ -19,7 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/service/controller"
 	"github.com/unum-os/unum/internal/service/rollout"
@@ -49,7 +49,7 @@ type Config struct {
 	State      *stateclient.Client
 	Callers    Callers
 	Controller *controller.Controller
-	Home       *agent.Home
+	Home       *home.Home
 	Network    Network
 
 	// MayUseHost refuses a host name that the caller may not give to a service.
@@ -77,7 +77,7 @@ func New(cfg Config) *Server { return &Server{cfg: cfg} }
 const changeLimit = 30 * time.Second
 
 // Create records a new service for the caller. s has the name, the wanted replicas and the first version without its
-// launch specification, which l provides as from agent.Home.Prepare. On success s is the new record.
+// launch specification, which l provides as from home.Home.Prepare. On success s is the new record.
 func (sv *Server) Create(ctx context.Context, s *servicestate.Service, l *proto.Launch) error {
 	return sv.attempt(ctx, func(ctx context.Context) error {
 		v := s.Current

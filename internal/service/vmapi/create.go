@@ -15,8 +15,8 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/driver/vm"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobnet"
@@ -94,7 +94,7 @@ func (sv *Server) setMachine(ctx context.Context, l *proto.Launch, m *vm.Machine
 		l.Restart = &jobstate.Demand{CPUs: float64(m.CPUs), Memory: l.Memory, Processor: "amd64"}
 	}
 	demand(max(m.Memory-freed, 0))
-	_, _, err := sv.cfg.Home.Choose(ctx, agent.Candidate{Launch: *l, Home: sv.cfg.Self})
+	_, _, err := sv.cfg.Home.Choose(ctx, home.Candidate{Launch: *l, Home: sv.cfg.Self})
 	demand(m.Memory)
 	return err
 }

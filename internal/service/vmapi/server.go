@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/service/serviceapi"
@@ -37,7 +38,7 @@ type Config struct {
 	State     *stateclient.Client
 	Callers   serviceapi.Callers
 	Services  *serviceapi.Server
-	Home      *agent.Home
+	Home      *home.Home
 	Manager   *agent.Manager
 	Addresses *ipam.Allocator
 

@@ -21,7 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/fs/client"
-	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/queueserver"
 	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/site/sites"
@@ -36,7 +36,7 @@ type Config struct {
 	Catalog  *catalog.Catalog
 	Sites    *sites.Service
 	Queue    *queueserver.Server
-	Home     *agent.Home
+	Home     *home.Home
 	Files    *client.Tree
 	UserName func(uid uint32) string
 }
