@@ -15,7 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/offlinecmd/conflict"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 )
 
 func conflictsCommand() *cobra.Command {
@@ -82,22 +82,22 @@ type listedConflict struct {
 	id      *api.ConflictRequest
 }
 
-var explanations = map[mirror.Kind]string{
-	mirror.BothChanged:      "changed both on this machine and in the cluster",
-	mirror.BothCreated:      "created both on this machine and in the cluster",
-	mirror.RemovedThere:     "changed or renamed on this machine, but removed in the cluster",
-	mirror.RemovedHere:      "removed on this machine, but changed in the cluster",
-	mirror.RenamedThere:     "renamed or removed on this machine, but moved elsewhere in the cluster",
-	mirror.AttributesDiffer: "given different attributes on both sides; the cluster's apply",
-	mirror.Repository:       "changed on both sides, and its files belong together",
-	mirror.GitDiverged:      "changed on both sides; it now has the commits of both",
+var explanations = map[localcopy.Kind]string{
+	localcopy.BothChanged:      "changed both on this machine and in the cluster",
+	localcopy.BothCreated:      "created both on this machine and in the cluster",
+	localcopy.RemovedThere:     "changed or renamed on this machine, but removed in the cluster",
+	localcopy.RemovedHere:      "removed on this machine, but changed in the cluster",
+	localcopy.RenamedThere:     "renamed or removed on this machine, but moved elsewhere in the cluster",
+	localcopy.AttributesDiffer: "given different attributes on both sides; the cluster's apply",
+	localcopy.Repository:       "changed on both sides, and its files belong together",
+	localcopy.GitDiverged:      "changed on both sides; it now has the commits of both",
 }
 
 func (in *invocation) conflicts() ([]listedConflict, error) {
 	all, err := collect(in.daemon.Conflicts(in.ctx, &api.OfflineRequest{}))
 	list := []listedConflict{}
 	for _, c := range all {
-		files := conflict.Conflict{Path: local(in.mount, c.Path), Copy: local(in.mount, c.Copy), Kind: mirror.Kind(c.Kind), Suffixes: c.Suffixes}
+		files := conflict.Conflict{Path: local(in.mount, c.Path), Copy: local(in.mount, c.Copy), Kind: localcopy.Kind(c.Kind), Suffixes: c.Suffixes}
 		list = append(list, listedConflict{files, c.Detail, c.Time.AsTime(), c.HasBase, &api.ConflictRequest{Volume: c.Volume, Id: c.Id}})
 	}
 	return list, err
@@ -145,7 +145,7 @@ func (in *invocation) showConflicts(args []string) error {
 		if len(c.Suffixes) > 0 {
 			printf(in.out, "It is a database: the files that end in %s belong to it.\n", strings.Join(c.Suffixes, ", "))
 		}
-		if c.Copy == "" || c.Kind == mirror.GitDiverged {
+		if c.Copy == "" || c.Kind == localcopy.GitDiverged {
 			continue
 		}
 		printf(in.out, "theirs: %s (%s)\nmine:   %s (%s)\n", c.Path, conflict.Describe(c.Path), c.Copy, conflict.Describe(c.Copy))
@@ -187,7 +187,7 @@ func (in *invocation) resolveAll(paths []string, choice conflict.Choice) error {
 // resolve resolves the conflicts of one path.
 func (in *invocation) resolve(list []listedConflict, choice conflict.Choice) error {
 	ambiguous := func(c listedConflict) bool {
-		return c.Copy != "" && (c.Kind != mirror.GitDiverged || choice != conflict.Theirs)
+		return c.Copy != "" && (c.Kind != localcopy.GitDiverged || choice != conflict.Theirs)
 	}
 	if len(list) > 1 && choice != conflict.Both && slices.ContainsFunc(list, ambiguous) {
 		return errs.E(errs.Invalid, "", "", "the path has %d conflicts", len(list)).WithRemedy("name one by its copy, as unum conflicts lists them")

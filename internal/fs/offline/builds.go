@@ -15,9 +15,9 @@ var buildTools = []string{"make", "gmake", "bmake", "remake", "ninja", "samu", "
 // maxAncestors is how many generations of processes can lie between a build tool and a writer.
 const maxAncestors = 16
 
-// noteWriter tells the Mirror who has opened a file for writing; see Mirror.AdvanceTimes.
+// noteWriter tells the local copy who has opened a file for writing; see localcopy.Editor.AdvanceTimes.
 func (v *volume) noteWriter(req vfs.Request, id ids.Inode) {
-	v.mirror.SetBuilt(id, inBuild(int(req.Pid)))
+	v.local.Editor.SetBuilt(id, inBuild(int(req.Pid)))
 }
 
 // inBuild reports whether a thread belongs to a build tool or its descendants. It avoids their environments, because

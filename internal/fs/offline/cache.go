@@ -13,7 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 )
 
 const (
@@ -65,13 +65,13 @@ func (q *fetchQueue) take() (all map[ids.Inode]int) {
 
 // want caches a node in the background.
 func (v *volume) want(id ids.Inode) {
-	if !v.mirror.Fresh(id) {
+	if !v.local.View.Fresh(id) {
 		v.fetches.add(id)
 	}
 }
 
 func (v *volume) worthCaching(id ids.Inode) bool {
-	a, _ := v.mirror.Stat(id) // Fill finds out about an unknown node
+	a, _ := v.local.View.Stat(id) // Fill finds out about an unknown node
 	if a.Mode&syscall.S_IFMT == syscall.S_IFDIR {
 		return a.Size <= autoEntries
 	}
@@ -101,10 +101,10 @@ func (v *volume) runFetches(ctx context.Context) {
 		}
 		queued := v.fetches.take()
 		for _, id := range slices.Sorted(maps.Keys(queued)) {
-			if ctx.Err() != nil || !v.worthCaching(id) && !v.mirror.Cached(id) {
+			if ctx.Err() != nil || !v.worthCaching(id) && !v.local.View.Cached(id) {
 				continue
 			}
-			if err := v.online(ctx, func(ctx context.Context) error { return v.mirror.Fill(ctx, id) }); errs.Has(err, errs.Busy) {
+			if err := v.online(ctx, func(ctx context.Context) error { return v.local.Fetcher.Fill(ctx, id) }); errs.Has(err, errs.Busy) {
 				v.fetches.retry(id, queued[id]+1)
 			}
 		}
@@ -113,7 +113,7 @@ func (v *volume) runFetches(ctx context.Context) {
 
 func (t *Tree) usage() (bytes int64) {
 	for _, v := range t.all() {
-		bytes += v.mirror.Usage()
+		bytes += v.local.Evictor.Usage()
 	}
 	return bytes
 }
@@ -138,22 +138,22 @@ func (t *Tree) runTrim(ctx context.Context) {
 func (t *Tree) trim() {
 	for round := 0; ; round++ {
 		for _, v := range t.all() {
-			_ = v.mirror.Sweep(func(id ids.Inode) bool { return v.refs.get(id).count > 0 }) // the next save reports a failure
+			_ = v.local.Evictor.Sweep(func(id ids.Inode) bool { return v.refs.get(id).count > 0 }) // the next save reports a failure
 		}
 		if t.usage() <= t.cfg.Limit() || round == trimRounds {
 			return
 		}
-		var victims []mirror.Victim
+		var victims []localcopy.Victim
 		for _, v := range t.all() {
-			victims = append(victims, v.mirror.Victims()...)
+			victims = append(victims, v.local.Evictor.Victims()...)
 		}
 		if len(victims) == 0 {
 			return
 		}
-		slices.SortFunc(victims, func(a, b mirror.Victim) int { return cmp.Compare(a.Used, b.Used) })
+		slices.SortFunc(victims, func(a, b localcopy.Victim) int { return cmp.Compare(a.Used, b.Used) })
 		for excess := t.usage() - t.target(); excess > 0 && len(victims) > 0; victims = victims[1:] {
 			if v := t.of(victims[0].ID); v != nil {
-				v.mirror.Evict(victims[0])
+				v.local.Evictor.Evict(victims[0])
 			}
 			excess -= victims[0].Bytes
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -30,7 +30,7 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 	if v == nil {
 		return t.below.Open(ctx, req, ino, flags, killPriv)
 	}
-	m, writes, truncates := v.mirror, flags&syscall.O_ACCMODE != syscall.O_RDONLY, flags&syscall.O_TRUNC != 0
+	local, writes, truncates := v.local, flags&syscall.O_ACCMODE != syscall.O_RDONLY, flags&syscall.O_TRUNC != 0
 	truncate := meta.Op{Kind: meta.OpSetAttr, Ino: ino, Mask: meta.SetSize | killMask(killPriv)}
 	if truncates && v.isBusyLockFile(ctx, ino) {
 		defer v.requestLock()()
@@ -48,16 +48,16 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 			return meta.Attr{}, err
 		}
 		if truncates {
-			err = m.Follow(ctx, truncate, false, open)
-		} else if _, err = open(); err == nil && writes && !m.Fresh(ino) && v.worthCaching(ino) {
-			_ = m.Fill(ctx, ino) // it would never catch up with the writes; without it, the file is only unavailable offline
+			err = local.Follower.Follow(ctx, truncate, false, open)
+		} else if _, err = open(); err == nil && writes && !local.View.Fresh(ino) && v.worthCaching(ino) {
+			_ = local.Fetcher.Fill(ctx, ino) // it would never catch up with the writes; without it, the file is only unavailable offline
 		}
 		if err != nil {
 			t.below.Release(remote, o.Handle, 0, false)
 			return o, err
 		}
 		o.Handle = v.open(ino, flags, &clientHandle{ino: remote, number: o.Handle})
-		if v.want(ino); !req.InProcess && !v.isCoherent() { // the kernel may still have the Mirror's version
+		if v.want(ino); !req.InProcess && !v.isCoherent() { // the kernel may still have the local copy's version
 			v.invalidate(ino, false)
 			o.KeepCache = false
 		}
@@ -67,19 +67,19 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 
 // openDisconnected opens the file that truncate would empty.
 func (v *volume) openDisconnected(ctx context.Context, req vfs.Request, flags uint32, truncate meta.Op) (o vfs.Opened, err error) {
-	m, ino := v.mirror, truncate.Ino
+	local, ino := v.local, truncate.Ino
 	if err := v.revalidateNode(ctx, ino); err != nil {
 		return o, err
 	}
 	o = v.openLocal(ino, flags)
 	switch h := v.handle(ino, o.Handle); {
-	case m.Undo.Withdrawn(ino):
+	case local.View.Withdrawn(ino):
 		err = errs.Stale.Err() // the kernel looks the name up again
 	case flags&syscall.O_TRUNC != 0:
-		_, err = m.Apply(truncate)
-	case m.Cached(ino):
+		_, err = local.Editor.Apply(truncate)
+	case local.View.Cached(ino):
 	case h.writes() || v.reachable.current() == nil:
-		err = mirror.MissError{ID: ino}
+		err = localcopy.MissError{ID: ino}
 	default: // reads go to the cluster, which must keep the file even if it is removed
 		err = v.demand(ctx, func(ctx context.Context) error {
 			b, err := v.attach(ctx, h)
@@ -91,7 +91,7 @@ func (v *volume) openDisconnected(ctx context.Context, req vfs.Request, flags ui
 	}
 	if err != nil {
 		v.handles.remove(o.Handle)
-		m.Opened(ino, -1)
+		local.Cache.Opened(ino, -1)
 		return vfs.Opened{}, err
 	}
 	if flags&syscall.O_ACCMODE != syscall.O_RDONLY {
@@ -125,13 +125,13 @@ func (t *Tree) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off
 	forwarded := false
 	n, err := serve(ctx, v, req, ino, func(ctx context.Context) (int, error) {
 		forwarded = true
-		return t.below.Read(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), off, buf)
+		return t.below.Read(ctx, req, v.local.View.RemoteOf(ino), t.numberBelow(ino, fh), off, buf)
 	}, func() (int, error) {
 		if err := v.check(ino, fh); err != nil {
 			return 0, err
 		}
-		n, err := v.readMirror(req, ino, off, buf)
-		if remote := v.mirror.RemoteOf(ino); isMiss(err) && remote != 0 { // a reader does not wait for the whole file
+		n, err := v.readLocal(req, ino, off, buf)
+		if remote := v.local.View.RemoteOf(ino); isMiss(err) && remote != 0 { // a reader does not wait for the whole file
 			err = v.demand(ctx, func(ctx context.Context) (err error) {
 				n, err = v.cluster.ReadAt(ctx, remote, buf, int64(off))
 				return err
@@ -153,16 +153,16 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 	}
 	op := meta.Op{Kind: meta.OpWrite, Ino: ino, Off: off, Value: data, Mask: killMask(w.KillPriv)}
 	if w.Append {
-		op.Off = mirror.AtEnd
+		op.Off = localcopy.AtEnd
 	}
 	var finish func(context.Context) error
 	sync, forwarded := w.Sync, false
-	w.Sync = false // the Mirror must know the write before the volume can have it
+	w.Sync = false // the local copy must know the write before the volume can have it
 	if err = v.check(ino, fh); err == nil {
 		_, err = serve(ctx, v, req, ino, func(ctx context.Context) (none, error) {
-			return none{}, v.mirror.Follow(ctx, op, w.FromCache, func() (meta.Attr, error) {
+			return none{}, v.local.Follower.Follow(ctx, op, w.FromCache, func() (meta.Attr, error) {
 				forwarded = true
-				_, err := t.below.Write(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), off, data, w)
+				_, err := t.below.Write(ctx, req, v.local.View.RemoteOf(ino), t.numberBelow(ino, fh), off, data, w)
 				return meta.Attr{}, err
 			})
 		}, func() (_ none, err error) {
@@ -173,7 +173,7 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 			case client.Direct(v.handle(ino, fh).flags):
 				finish, err = v.writeDirect(op)
 			default:
-				_, err = v.mirror.Apply(op)
+				_, err = v.local.Editor.Apply(op)
 			}
 			return none{}, err
 		})
@@ -212,16 +212,16 @@ func (t *Tree) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, fh
 	return err
 }
 
-// Seek implements vfs.Tree. The Mirror shows no holes.
+// Seek implements vfs.Tree. The local copy shows no holes.
 func (t *Tree) Seek(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, whence uint32) (uint64, error) {
 	v := t.of(ino)
 	if v == nil {
 		return t.below.Seek(ctx, req, ino, fh, off, whence)
 	}
 	return serve(ctx, v, req, ino, func(ctx context.Context) (uint64, error) {
-		return t.below.Seek(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), off, whence)
+		return t.below.Seek(ctx, req, v.local.View.RemoteOf(ino), t.numberBelow(ino, fh), off, whence)
 	}, func() (uint64, error) {
-		switch a, err := v.mirror.Stat(ino); {
+		switch a, err := v.local.View.Stat(ino); {
 		case err != nil:
 			return 0, err
 		case off >= a.Size:
@@ -240,18 +240,18 @@ func (t *Tree) Fsync(ctx context.Context, req vfs.Request, ino ids.Inode, fh uin
 		return t.below.Fsync(ctx, req, ino, fh, dataOnly)
 	}
 	_, err := serve(ctx, v, req, ino, func(ctx context.Context) (none, error) {
-		now := v.mirror.BeginFlush()
-		err := t.below.Fsync(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), dataOnly)
-		if err == nil && (v.cluster.Lost() || v.mirror.Disconnected()) { // it may have flushed a later session
-			return none{}, mirror.ErrDisconnected
+		now := v.local.Follower.BeginFlush()
+		err := t.below.Fsync(ctx, req, v.local.View.RemoteOf(ino), t.numberBelow(ino, fh), dataOnly)
+		if err == nil && (v.cluster.Lost() || v.local.Disconnected()) { // it may have flushed a later session
+			return none{}, localcopy.ErrDisconnected
 		}
 		if err == nil {
-			v.mirror.Confirm(now)
+			v.local.Follower.Confirm(now)
 		}
 		return none{}, err
 	}, func() (none, error) {
 		req.Waits()
-		return none{}, cmp.Or(v.mirror.Sync(), v.mirror.Check(ino))
+		return none{}, cmp.Or(v.local.Sync(), v.local.View.Check(ino))
 	})
 	return cmp.Or(err, v.check(ino, fh))
 }
@@ -277,7 +277,7 @@ func (t *Tree) Flush(ctx context.Context, req vfs.Request, ino ids.Inode, fh, ow
 	}
 	_, err := serve(ctx, v, req, ino, func(ctx context.Context) (none, error) {
 		v.locks.release(ino, process)
-		return none{}, t.below.Flush(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), owner)
+		return none{}, t.below.Flush(ctx, req, v.local.View.RemoteOf(ino), t.numberBelow(ino, fh), owner)
 	}, func() (none, error) {
 		if v.locks.has(ino, process) {
 			v.locking.Lock()
@@ -311,7 +311,7 @@ func (t *Tree) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
 	}
 	h := v.handle(ino, fh)
 	if v.handles.remove(fh) {
-		v.mirror.Opened(ino, -1)
+		v.local.Cache.Opened(ino, -1)
 	}
 	if b := h.below.Swap(nil); b != nil {
 		t.below.Release(b.ino, b.number, owner, unlock)

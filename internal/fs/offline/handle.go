@@ -119,7 +119,7 @@ func (ht *handleTable) all() []*handle {
 func (v *volume) open(id ids.Inode, flags uint32, below *clientHandle) uint64 {
 	h := &handle{id: id, flags: flags, opened: clock.Wall()}
 	h.below.Store(below)
-	v.mirror.Opened(id, 1)
+	v.local.Cache.Opened(id, 1)
 	return v.handles.add(h)
 }
 

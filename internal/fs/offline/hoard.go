@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/inproc"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -45,7 +45,7 @@ func (t *Tree) Keep(ctx context.Context, paths []string, subtree bool) error {
 			continue
 		}
 		if err == nil {
-			changed[v], err = true, v.mirror.Keep(within, subtree)
+			changed[v], err = true, v.local.Hoard.Keep(within, subtree)
 		}
 		if err != nil {
 			return errs.Wrap(err, "keep", p)
@@ -53,7 +53,7 @@ func (t *Tree) Keep(ctx context.Context, paths []string, subtree bool) error {
 	}
 	t.hoardDue.Notify()
 	for v := range changed {
-		if err := v.mirror.Sync(); err != nil {
+		if err := v.local.Sync(); err != nil {
 			return err
 		}
 	}
@@ -93,11 +93,11 @@ func (t *Tree) Unkeep(p string) (removed int, err error) {
 	for _, v := range t.all() {
 		top := strings.TrimSuffix(v.path("/"), "/") + "/"
 		if rest, inside := strings.CutPrefix(p, top); inside {
-			removed += v.mirror.Unkeep("/" + rest)
+			removed += v.local.Hoard.Unkeep("/" + rest)
 		} else if strings.HasPrefix(top, p) {
-			removed += v.mirror.Unkeep("/")
+			removed += v.local.Hoard.Unkeep("/")
 		}
-		if err := v.mirror.Sync(); err != nil {
+		if err := v.local.Sync(); err != nil {
 			return removed, err
 		}
 	}
@@ -107,7 +107,7 @@ func (t *Tree) Unkeep(p string) (removed int, err error) {
 
 // Hoard reports on the kept paths. With fetch it first brings those of reachable volumes up to date and saves them.
 // Without fetch it does not wait, so it can show the progress of a fetch.
-func (t *Tree) Hoard(ctx context.Context, fetch bool) (all []mirror.Kept, err error) {
+func (t *Tree) Hoard(ctx context.Context, fetch bool) (all []localcopy.Kept, err error) {
 	if fetch {
 		select {
 		case t.hoarding <- none{}:
@@ -134,7 +134,7 @@ func (t *Tree) Hoard(ctx context.Context, fetch bool) (all []mirror.Kept, err er
 	return all, nil
 }
 
-func (v *volume) hoard(ctx context.Context, fetch bool, budget int64) (reports []mirror.Kept, used int64, err error) {
+func (v *volume) hoard(ctx context.Context, fetch bool, budget int64) (reports []localcopy.Kept, used int64, err error) {
 	if fetch {
 		workers := hoardWorkers
 		if v.t.link.quality(clock.Now()) == weak {
@@ -144,19 +144,19 @@ func (v *volume) hoard(ctx context.Context, fetch bool, budget int64) (reports [
 			if v.connected.current() != nil { // tentative changes would keep files from being fetched
 				v.flushWithin(ctx)
 			}
-			if reports, used, err = v.mirror.Hoard(ctx, workers, budget); len(reports) > 0 {
+			if reports, used, err = v.local.Hoard.Refresh(ctx, workers, budget); len(reports) > 0 {
 				v.t.learnRoute(ctx, v, true)
 			}
 			return err
 		})
 		if err == nil {
-			err = v.mirror.Sync()
+			err = v.local.Sync()
 		}
 		if !isMiss(err) {
 			return reports, used, err
 		}
 	}
-	return v.mirror.Hoard(ctx, 0, budget)
+	return v.local.Hoard.Refresh(ctx, 0, budget)
 }
 
 func (t *Tree) runHoard(ctx context.Context) {

@@ -9,12 +9,12 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // kernel presents the mount to the client, in the volumes' inode numbers. What the kernel caches of a disconnected
-// volume comes from its Mirror, and is none of the client's concern.
+// volume comes from its local copy, and is none of the client's concern.
 type kernel struct {
 	client.Kernel
 	t *Tree
@@ -22,7 +22,7 @@ type kernel struct {
 
 func (k kernel) id(ino ids.Inode) (id ids.Inode, connected bool) {
 	if v := k.t.of(ino); v != nil {
-		return v.mirror.IDOf(ino), v.connected.current() != nil
+		return v.local.View.IDOf(ino), v.connected.current() != nil
 	}
 	return ino, true
 }
@@ -36,7 +36,7 @@ func (t *Tree) Node(ino ids.Inode) ids.Inode {
 // Inode is the inverse of Node. It returns 0 for a file that the cluster does not have yet.
 func (t *Tree) Inode(node ids.Inode) ids.Inode {
 	if v := t.of(node); v != nil {
-		return v.mirror.RemoteOf(node)
+		return v.local.View.RemoteOf(node)
 	}
 	return node
 }
@@ -89,7 +89,7 @@ func (k kernel) Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error) {
 	if id, ok := k.id(ino); ok {
 		return k.Kernel.Refresh(ctx, id)
 	}
-	return meta.Attr{}, mirror.ErrDisconnected
+	return meta.Attr{}, localcopy.ErrDisconnected
 }
 
 // invalidate makes the kernel drop a node's attributes and, if pages is set, write back and drop its pages.
@@ -192,9 +192,10 @@ func (r *references) replied(op vfs.Op, id ids.Inode) bool {
 	return n > 0
 }
 
-// remote returns a node's number in the volume. If the kernel got the node from the Mirror, the client learns of it now.
+// remote returns a node's number in the volume. If the kernel got the node from the local copy, the client
+// learns of it now.
 func (v *volume) remote(ctx context.Context, req vfs.Request, id ids.Inode) ids.Inode {
-	remote := v.mirror.RemoteOf(id)
+	remote := v.local.View.RemoteOf(id)
 	if ref := v.refs.get(id); ref.count > 0 && ref.below == 0 && !req.InProcess && !req.Reentrant() {
 		if _, err := v.t.below.Lookup(ctx, vfs.Request{}, remote, "."); err == nil { // otherwise the request fails too
 			v.refs.add(id, 0, remote)
@@ -218,7 +219,7 @@ func (t *Tree) Replied(op vfs.Op, ino ids.Inode) {
 	if v := t.of(ino); v == nil {
 		t.below.Replied(op, ino)
 	} else if op != vfs.OpOther && !v.refs.replied(op, ino) {
-		t.below.Replied(op, v.mirror.RemoteOf(ino))
+		t.below.Replied(op, v.local.View.RemoteOf(ino))
 	}
 }
 

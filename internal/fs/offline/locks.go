@@ -12,7 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -32,7 +32,7 @@ func (t *Tree) GetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh u
 		return t.below.GetLock(ctx, req, ino, fh, l)
 	}
 	ask := func(ctx context.Context) (meta.Lock, error) {
-		return t.below.GetLock(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), l)
+		return t.below.GetLock(ctx, req, v.local.View.RemoteOf(ino), t.numberBelow(ino, fh), l)
 	}
 	return serve(ctx, v, req, ino, ask, func() (meta.Lock, error) {
 		found := v.locks.test(ino, l)
@@ -52,7 +52,7 @@ func (t *Tree) GetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh u
 
 // inCluster calls f, and succeeds without it if the cluster is unreachable or lacks the file.
 func (v *volume) inCluster(ctx context.Context, id ids.Inode, f func(context.Context) error) error {
-	if v.mirror.RemoteOf(id) == 0 {
+	if v.local.View.RemoteOf(id) == 0 {
 		return nil
 	}
 	if err := v.demand(ctx, f); !isMiss(err) && !errs.Has(err, errs.NotFound) {
@@ -121,14 +121,14 @@ func (v *volume) connectForLock(ctx context.Context) error {
 }
 
 // isBusyLockFile reports whether a small file of a disconnected volume is locked in the cluster. Programs truncate such a
-// file before they wait for its lock. In the Mirror, that would conflict with what the holders write.
+// file before they wait for its lock. In the local copy, that would conflict with what the holders write.
 func (v *volume) isBusyLockFile(ctx context.Context, id ids.Inode) (busy bool) {
-	if a, err := v.mirror.Stat(id); err != nil || a.Size > maxLockFile || v.connected.current() != nil {
+	if a, err := v.local.View.Stat(id); err != nil || a.Size > maxLockFile || v.connected.current() != nil {
 		return false
 	}
 	for _, kind := range []meta.LockKind{meta.LockFlock, meta.LockPosix} {
 		err := v.inCluster(ctx, id, func(ctx context.Context) error {
-			held, err := v.t.below.GetLock(ctx, vfs.Request{}, v.mirror.RemoteOf(id), 0, meta.Lock{Kind: kind, Type: syscall.F_WRLCK, End: meta.LockEnd})
+			held, err := v.t.below.GetLock(ctx, vfs.Request{}, v.local.View.RemoteOf(id), 0, meta.Lock{Kind: kind, Type: syscall.F_WRLCK, End: meta.LockEnd})
 			busy = err == nil && held.Type != syscall.F_UNLCK
 			return err
 		})
@@ -142,12 +142,12 @@ func (v *volume) isBusyLockFile(ctx context.Context, id ids.Inode) (busy bool) {
 // checkNotCopied refuses the first lock through a handle whose file has become a conflict copy. It would exclude nobody
 // who uses the name that the program has opened.
 func (v *volume) checkNotCopied(h *handle) error {
-	conflicts := v.mirror.Conflicts()
+	conflicts := v.local.Conflicts.List()
 	if len(conflicts) == 0 || v.locks.has(h.id, takenThrough(h.number)) {
 		return nil
 	}
-	p, err := v.mirror.Path(h.id)
-	if err == nil && slices.ContainsFunc(conflicts, func(c mirror.Conflict) bool { return c.Copy == p && c.Time.After(h.opened) }) {
+	p, err := v.local.View.Path(h.id)
+	if err == nil && slices.ContainsFunc(conflicts, func(c localcopy.Conflict) bool { return c.Copy == p && c.Time.After(h.opened) }) {
 		return errs.Stale.Err()
 	}
 	return nil
@@ -162,19 +162,19 @@ func (v *volume) passHelps() bool {
 }
 
 // unoffered reports whether there are changes that the cluster has neither accepted nor refused.
-func (v *volume) unoffered() bool { return v.mirror.Changed() > mirror.Tick(v.offered.Load()) }
+func (v *volume) unoffered() bool { return v.local.Editor.Changed() > localcopy.Tick(v.offered.Load()) }
 
 func (v *volume) lockConnected(ctx context.Context, req vfs.Request, h *handle, l meta.Lock, wait bool) error {
 	b, connected := h.below.Load(), func() bool { return v.connected.current() != nil }
 	b.noteLock(l)
-	if err := v.t.below.SetLock(ctx, req, v.mirror.RemoteOf(h.id), v.t.numberBelow(h.id, h.number), l, wait); err != nil {
+	if err := v.t.below.SetLock(ctx, req, v.local.View.RemoteOf(h.id), v.t.numberBelow(h.id, h.number), l, wait); err != nil {
 		if l.Kind == meta.LockFlock && errs.Has(err, errs.LockHeld) { // a conversion gives the old lock up first
 			v.locks.release(h.id, ownedBy(l.Kind, l.Owner))
 		}
 		return err
 	}
 	if !connected() {
-		return mirror.ErrDisconnected
+		return localcopy.ErrDisconnected
 	}
 	return v.locks.set(h, l, b, connected)
 }
@@ -244,7 +244,7 @@ func (v *volume) sendBeforeUnlock(req vfs.Request) {
 	if v.connected.current() == nil {
 		req.Waits()
 		v.writeBackMappings(req.Connection())
-		changed, giveUp := uint64(v.mirror.Changed()), clock.Now().Add(opctx.Limit)
+		changed, giveUp := uint64(v.local.Editor.Changed()), clock.Now().Add(opctx.Limit)
 		for pause := time.Duration(0); v.offered.Load() < changed && v.connected.current() == nil && clock.Now().Before(giveUp) && clock.Sleep(reachable, pause); pause = lockPoll {
 			<-v.startPass()
 		}
@@ -267,7 +267,7 @@ func (v *volume) relockOwner(ctx context.Context, held heldLocks) error {
 		return err
 	}
 	unchanged := func() error {
-		current, err := v.mirror.Current(ctx, held.handle.id)
+		current, err := v.local.Fetcher.Current(ctx, held.handle.id)
 		if err == nil && !current {
 			err = errs.E(errs.LockHeld, "", "", "another node has changed the file, and a program here has it locked").WithRemedy("end that program")
 		}

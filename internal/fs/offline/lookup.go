@@ -11,18 +11,19 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 const (
-	// promiseFor is for how long the kernel may cache what the Mirror of an unreachable volume says. The mount subtracts 100 ms.
+	// promiseFor is for how long the kernel may cache what the local copy of an unreachable volume says.
+	// The mount subtracts 100 ms.
 	promiseFor = 300 * time.Millisecond
 	// statBlock is the block size that statfs shows for a disconnected volume.
 	statBlock = 4096
 )
 
-// localEntry returns the Mirror's attributes of a node to the front end.
+// localEntry returns the local copy's attributes of a node to the front end.
 func (v *volume) localEntry(a meta.Attr) vfs.Entry {
 	reachable := v.reachable.current() != nil // no lease covers the kernel's cache then, and other nodes' changes must show
 	if a.Ino.Volume() != v.id || reachable {
@@ -56,7 +57,7 @@ func (t *Tree) found(id, remote ids.Inode) {
 
 // Lookup implements vfs.Tree.
 func (t *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, name string) (vfs.Entry, error) {
-	l := mirror.Link{Dir: parent, Name: name}
+	l := localcopy.Link{Dir: parent, Name: name}
 	if v := t.of(parent); v != nil {
 		return v.lookup(ctx, req, l)
 	}
@@ -72,7 +73,7 @@ func (t *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, na
 		} else if v == nil {
 			return t.lookupBelow(ctx, req, l)
 		}
-		a, err := v.mirror.Stat(next)
+		a, err := v.local.View.Stat(next)
 		if err == nil {
 			t.found(next, 0)
 		}
@@ -88,12 +89,12 @@ func (t *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, na
 }
 
 // lookupBelow asks the client, and notes where volumes are mounted.
-func (t *Tree) lookupBelow(ctx context.Context, req vfs.Request, l mirror.Link) (vfs.Entry, error) {
+func (t *Tree) lookupBelow(ctx context.Context, req vfs.Request, l localcopy.Link) (vfs.Entry, error) {
 	e, err := t.below.Lookup(ctx, req, l.Dir, l.Name)
 	if root := e.Attr.Ino; err == nil && root.Volume() != l.Dir.Volume() && l.Name != ".." {
 		t.routes.mounts.Store(root.Volume(), l)
 		if v := t.of(root); v != nil {
-			v.mirror.Intern(e.Attr)
+			v.local.Cache.Intern(e.Attr)
 			t.found(root, root)
 			t.learnRoute(ctx, v, false)
 		}
@@ -101,22 +102,22 @@ func (t *Tree) lookupBelow(ctx context.Context, req vfs.Request, l mirror.Link) 
 	return e, err
 }
 
-func (v *volume) lookup(ctx context.Context, req vfs.Request, l mirror.Link) (vfs.Entry, error) {
-	m := v.mirror
+func (v *volume) lookup(ctx context.Context, req vfs.Request, l localcopy.Link) (vfs.Entry, error) {
+	local := v.local
 	return serve(ctx, v, req, l.Dir, func(ctx context.Context) (vfs.Entry, error) {
-		since := m.Now()
-		e, err := v.t.lookupBelow(ctx, req, mirror.Link{Dir: v.remote(ctx, req, l.Dir), Name: l.Name})
+		since := local.View.Now()
+		e, err := v.t.lookupBelow(ctx, req, localcopy.Link{Dir: v.remote(ctx, req, l.Dir), Name: l.Name})
 		if err != nil && !errs.Has(err, errs.NotFound) {
 			return e, err
 		}
 		if v.promise(e.Named); l.Name != "." && l.Name != ".." {
-			m.ObserveName(since, l, e.Attr)
-			if !m.Cached(l.Dir) { // nothing can be created there offline without the listing
+			local.Cache.ObserveName(since, l, e.Attr)
+			if !local.View.Cached(l.Dir) { // nothing can be created there offline without the listing
 				v.fetches.add(l.Dir)
 			}
 		}
 		if remote := e.Attr.Ino; err == nil && remote.Volume() == v.id {
-			e.Attr.Ino = m.Intern(e.Attr)
+			e.Attr.Ino = local.Cache.Intern(e.Attr)
 			v.t.found(e.Attr.Ino, remote)
 		}
 		return e, err
@@ -124,10 +125,10 @@ func (v *volume) lookup(ctx context.Context, req vfs.Request, l mirror.Link) (vf
 		if err := v.revalidateName(ctx, l); err != nil {
 			return vfs.Entry{}, err
 		}
-		a, err := m.Lookup(l)
+		a, err := local.View.Lookup(l)
 		if isMiss(err) {
-			if err = v.demand(ctx, func(ctx context.Context) error { return m.FetchName(ctx, l) }); err == nil {
-				a, err = m.Lookup(l)
+			if err = v.demand(ctx, func(ctx context.Context) error { return local.Fetcher.FetchName(ctx, l) }); err == nil {
+				a, err = local.View.Lookup(l)
 			}
 		}
 		if err != nil {
@@ -150,10 +151,10 @@ func (t *Tree) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs
 			func() (vfs.Entry, error) { return vfs.Entry{Attr: d.Dir}, nil })
 	}
 	return serve(ctx, v, req, ino, func(ctx context.Context) (vfs.Entry, error) {
-		since := v.mirror.Now()
+		since := v.local.View.Now()
 		e, err := t.below.GetAttr(ctx, req, v.remote(ctx, req, ino))
 		if err == nil && !req.Reentrant() {
-			v.mirror.Observe(since, e.Attr)
+			v.local.Cache.Observe(since, e.Attr)
 		}
 		e.Attr.Ino = ino
 		return e, err
@@ -163,7 +164,7 @@ func (t *Tree) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs
 				return vfs.Entry{}, err
 			}
 		}
-		a, err := v.mirror.Stat(ino)
+		a, err := v.local.View.Stat(ino)
 		return v.localEntry(a), err
 	})
 }
@@ -178,7 +179,7 @@ func (t *Tree) Readlink(ctx context.Context, req vfs.Request, ino ids.Inode) (st
 	return serve(ctx, v, req, ino, func(ctx context.Context) (string, error) {
 		v.want(ino)
 		return t.below.Readlink(ctx, req, v.remote(ctx, req, ino))
-	}, func() (string, error) { return v.mirror.Readlink(ino) })
+	}, func() (string, error) { return v.local.View.Readlink(ino) })
 }
 
 // GetXattr implements vfs.Tree.
@@ -204,9 +205,9 @@ func (t *Tree) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, nam
 		})
 	}
 	return serve(ctx, v, req, ino, func(ctx context.Context) ([]byte, error) {
-		return t.below.GetXattr(ctx, req, v.mirror.RemoteOf(ino), name)
+		return t.below.GetXattr(ctx, req, v.local.View.RemoteOf(ino), name)
 	}, func() ([]byte, error) {
-		all, err := v.mirror.Xattrs(ino)
+		all, err := v.local.View.Xattrs(ino)
 		value, ok := all[name]
 		if err == nil && !ok {
 			err = errs.NoData.Err()
@@ -231,9 +232,9 @@ func (t *Tree) ListXattr(ctx context.Context, req vfs.Request, ino ids.Inode) ([
 		})
 	}
 	return serve(ctx, v, req, ino, func(ctx context.Context) ([]string, error) {
-		return t.below.ListXattr(ctx, req, v.mirror.RemoteOf(ino))
+		return t.below.ListXattr(ctx, req, v.local.View.RemoteOf(ino))
 	}, func() ([]string, error) {
-		all, err := v.mirror.Xattrs(ino)
+		all, err := v.local.View.Xattrs(ino)
 		return slices.Sorted(maps.Keys(all)), err
 	})
 }
@@ -279,7 +280,7 @@ func (t *Tree) ReadDir(ctx context.Context, req vfs.Request, dir ids.Inode, fh, 
 	return h.readDir(cookie, emit, func() ([]meta.Dirent, error) {
 		list, err := v.entries(ctx, req, dir)
 		if err == nil && fh != 0 && v.connected.current() != nil {
-			t.below.Accessed(v.mirror.RemoteOf(dir), h.flags)
+			t.below.Accessed(v.local.View.RemoteOf(dir), h.flags)
 		}
 		return list, err
 	})
@@ -287,24 +288,24 @@ func (t *Tree) ReadDir(ctx context.Context, req vfs.Request, dir ids.Inode, fh, 
 
 func (v *volume) entries(ctx context.Context, req vfs.Request, dir ids.Inode) ([]meta.Dirent, error) {
 	return serve(ctx, v, req, dir, func(ctx context.Context) ([]meta.Dirent, error) {
-		list, err := v.t.below.Entries(ctx, v.mirror.RemoteOf(dir))
+		list, err := v.t.below.Entries(ctx, v.local.View.RemoteOf(dir))
 		for i := range list {
-			list[i].Ino = v.mirror.IDOf(list[i].Ino)
+			list[i].Ino = v.local.View.IDOf(list[i].Ino)
 		}
 		v.want(dir)
 		return list, err
 	}, func() ([]meta.Dirent, error) {
-		if err := revalidate(ctx, v, v.mirror.Revalidate.Listing, dir); err != nil {
+		if err := revalidate(ctx, v, v.local.Revalidator.Listing, dir); err != nil {
 			return nil, err
 		}
-		return v.mirror.Entries(dir)
+		return v.local.View.Entries(dir)
 	})
 }
 
 // ReleaseDir implements vfs.Tree.
 func (t *Tree) ReleaseDir(ino ids.Inode, fh uint64) {
 	if v := t.of(ino); v != nil && v.handles.remove(fh) {
-		v.mirror.Opened(ino, -1)
+		v.local.Cache.Opened(ino, -1)
 	} else if !t.routes.handles.remove(fh) {
 		t.below.ReleaseDir(ino, fh)
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -29,7 +29,7 @@ func (t *Tree) change(ctx context.Context, req vfs.Request, op meta.Op, open *ui
 		return below(ctx, req, op)
 	}
 	if looksUp(&op) {
-		if err := v.catchUp(ctx, req, mirror.Link{Dir: op.Parent, Name: op.Name}); err != nil {
+		if err := v.catchUp(ctx, req, localcopy.Link{Dir: op.Parent, Name: op.Name}); err != nil {
 			return result{}, err
 		}
 	}
@@ -40,8 +40,8 @@ func (t *Tree) change(ctx context.Context, req vfs.Request, op meta.Op, open *ui
 		return v.changeConnected(ctx, req, op, open, below)
 	}, func() (result, error) {
 		if op.Kind == meta.OpRmdir { // another node may have filled or emptied it
-			if a, err := v.mirror.Lookup(mirror.Link{Dir: op.Parent, Name: op.Name}); err == nil {
-				if err := revalidate(ctx, v, v.mirror.Revalidate.Listing, a.Ino); err != nil {
+			if a, err := v.local.View.Lookup(localcopy.Link{Dir: op.Parent, Name: op.Name}); err == nil {
+				if err := revalidate(ctx, v, v.local.Revalidator.Listing, a.Ino); err != nil {
 					return result{}, err
 				}
 			}
@@ -63,20 +63,20 @@ func (v *volume) changeConnected(ctx context.Context, req vfs.Request, op meta.O
 			continue
 		}
 		if *ino = v.remote(ctx, req, *ino); *ino == 0 && op.Kind == meta.OpLink { // an unnamed file that was made offline
-			return r, mirror.ErrDisconnected
+			return r, localcopy.ErrDisconnected
 		} else if *ino == 0 {
 			return r, errs.NotFound.Err()
 		}
 	}
 	var checked []vfs.Binding
-	for _, l := range []mirror.Link{{Dir: op.Parent, Name: op.Name}, {Dir: op.ToParent, Name: op.ToName}} {
+	for _, l := range []localcopy.Link{{Dir: op.Parent, Name: op.Name}, {Dir: op.ToParent, Name: op.ToName}} {
 		if ino, known := req.Resolved(l.Dir, l.Name); known && l.Dir != 0 {
-			checked = append(checked, vfs.Binding{Dir: v.mirror.RemoteOf(l.Dir), Name: l.Name, Ino: v.mirror.RemoteOf(ino)})
+			checked = append(checked, vfs.Binding{Dir: v.local.View.RemoteOf(l.Dir), Name: l.Name, Ino: v.local.View.RemoteOf(ino)})
 		}
 	}
 	req.Checked = checked
 	done := false
-	err = v.mirror.Follow(ctx, op, false, func() (created meta.Attr, err error) {
+	err = v.local.Follower.Follow(ctx, op, false, func() (created meta.Attr, err error) {
 		r, err = below(ctx, req, there)
 		if done = err == nil; op.Kind == meta.OpCreate {
 			created = r.Attr
@@ -94,7 +94,7 @@ func (v *volume) changeConnected(ctx context.Context, req vfs.Request, op meta.O
 		return result{}, err
 	}
 	if op.Kind == meta.OpCreate {
-		r.Attr.Ino = v.mirror.Intern(r.Attr)
+		r.Attr.Ino = v.local.Cache.Intern(r.Attr)
 	} else {
 		r.Attr.Ino = op.Ino
 	}
@@ -109,7 +109,7 @@ func (v *volume) changeConnected(ctx context.Context, req vfs.Request, op meta.O
 }
 
 func (v *volume) changeLocal(op meta.Op, open *uint32) (r result, err error) {
-	a, err := v.mirror.Apply(op)
+	a, err := v.local.Editor.Apply(op)
 	if errs.Has(err, errs.Exists) && open != nil && *open&syscall.O_EXCL == 0 {
 		err = errs.Stale.Err() // the kernel looks the name up again, and checks the file's permissions
 	}

@@ -7,11 +7,11 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/inodestate"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// directWrites lists the writes to the Mirror that have bypassed pages which the kernel may still have. A mapping's
+// directWrites lists the writes to the local copy that have bypassed pages which the kernel may still have. A mapping's
 // page comes back whole, and must not undo them.
 type directWrites struct {
 	mu     sync.Mutex
@@ -29,12 +29,12 @@ func (v *volume) writeDirect(op meta.Op) (finish func(context.Context) error, er
 	d, k := &v.direct, v.t.kernel
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	a, err := v.mirror.Apply(op)
+	a, err := v.local.Editor.Apply(op)
 	if err != nil || k == nil {
 		return nil, err
 	}
 	size := uint64(len(op.Value))
-	if op.Off == mirror.AtEnd {
+	if op.Off == localcopy.AtEnd {
 		op.Off = a.Size - size
 	}
 	b := d.byFile[op.Ino]
@@ -57,10 +57,10 @@ func (v *volume) writeDirect(op meta.Op) (finish func(context.Context) error, er
 	}, nil
 }
 
-// readMirror reads the Mirror, and records which of those writes the kernel's new pages include.
-func (v *volume) readMirror(req vfs.Request, ino ids.Inode, off uint64, buf []byte) (int, error) {
+// readLocal reads the local copy, and records which of those writes the kernel's new pages include.
+func (v *volume) readLocal(req vfs.Request, ino ids.Inode, off uint64, buf []byte) (int, error) {
 	for {
-		n, err := v.mirror.Read(ino, buf, off)
+		n, err := v.local.View.Read(ino, buf, off)
 		if err != nil || !req.FillsPages || req.InProcess || !v.direct.filled(ino, off, off+uint64(len(buf))) {
 			return n, err
 		}
@@ -87,7 +87,7 @@ func (v *volume) writeBack(op meta.Op) (err error) {
 		}
 		if part := op; from < to {
 			part.Off, part.Value = from, op.Value[from-op.Off:to-op.Off]
-			_, err = v.mirror.Apply(part)
+			_, err = v.local.Editor.Apply(part)
 		}
 		from = to
 	}

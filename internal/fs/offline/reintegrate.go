@@ -7,9 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 )
 
 const (
@@ -89,10 +90,10 @@ func (v *volume) watch(ctx context.Context) bool {
 	return false
 }
 
-// retire stops managing a volume that no longer allows offline work, once nothing depends on its Mirror.
+// retire stops managing a volume that no longer allows offline work, once nothing depends on its local copy.
 func (v *volume) retire(ctx context.Context, deleted bool) bool {
 	unused := func() bool {
-		return v.mirror.Clean() && len(v.handles.all()) == 0 && (deleted || v.connected.current() != nil && len(v.mirror.Conflicts()) == 0)
+		return v.local.Clean() && len(v.handles.all()) == 0 && (deleted || v.connected.current() != nil && len(v.local.Conflicts.List()) == 0)
 	}
 	if !unused() {
 		return false
@@ -122,7 +123,7 @@ func (v *volume) runSaves(ctx context.Context) {
 			v.t.learnRoute(soon, v, false)
 			cancel()
 		}
-		err := v.mirror.Sync()
+		err := v.local.Sync()
 		if err != nil && !failed && ctx.Err() == nil {
 			v.log.Error("cannot save the offline cache", "err", err)
 		}
@@ -132,37 +133,39 @@ func (v *volume) runSaves(ctx context.Context) {
 
 // close saves the volume. Changes that cannot be flushed in time are reintegrated after the next start.
 func (v *volume) close() error {
-	if v.connected.current() != nil && !v.mirror.Clean() {
+	if v.connected.current() != nil && !v.local.Clean() {
 		ctx, cancel := context.WithTimeout(context.Background(), lastFlush)
 		defer cancel()
-		if v.flushWithin(ctx); !v.mirror.Clean() {
+		if v.flushWithin(ctx); !v.local.Clean() {
 			v.disconnect("the file system is being unmounted")
 		}
 	}
-	return v.mirror.Close()
+	return v.local.Close()
 }
 
 // runPasses reintegrates a disconnected volume whenever that is possible.
 func (v *volume) runPasses(ctx context.Context) {
-	var seen mirror.Tick
+	var seen localcopy.Tick
 	var changedAt, passedAt clock.Instant
 	var rest time.Duration
+	rests := backoff.New(restFirst, restMost)
 	for ; ctx.Err() == nil; clock.Sleep(ctx, tick) {
 		now := clock.Now()
-		if changed := v.mirror.Changed(); changed != seen {
+		if changed := v.local.Editor.Changed(); changed != seen {
 			seen, changedAt = changed, now
 		}
 		if v.connected.current() != nil || v.t.link.quality(now) == down {
-			passedAt, rest = 0, 0
+			passedAt = 0
+			rests.Reset()
 			continue
 		}
 		if since := now.Sub(passedAt); !v.urgent.Swap(false) && passedAt != 0 && (since < rest || since < sendEvery && now.Sub(changedAt) < quietFor) {
 			continue
 		}
 		if _, err := v.pass(ctx, false); err == nil {
-			rest = 0
+			rests.Reset()
 		}
-		passedAt, rest = clock.Now(), max(restFirst, min(2*rest, restMost))
+		passedAt, rest = clock.Now(), rests.Next()
 	}
 }
 
@@ -188,7 +191,7 @@ func (v *volume) pass(ctx context.Context, force bool) (sent bool, err error) {
 	if v.connected.current() != nil {
 		return true, nil
 	}
-	conflicts := len(v.mirror.Conflicts())
+	conflicts := len(v.local.Conflicts.List())
 	if err = v.reach(ctx); err == nil {
 		err = v.online(ctx, func(ctx context.Context) error {
 			err := v.send(ctx, force)
@@ -201,7 +204,7 @@ func (v *volume) pass(ctx context.Context, force bool) (sent bool, err error) {
 	if isMiss(err) {
 		err = errUnreachable
 	}
-	if added := len(v.mirror.Conflicts()) - conflicts; added > 0 {
+	if added := len(v.local.Conflicts.List()) - conflicts; added > 0 {
 		v.log.Warn("changes conflict with the cluster's; see unum conflicts", "new", added)
 		if tell := v.t.cfg.Conflicted; tell != nil {
 			tell(v.name(), added)
@@ -215,13 +218,13 @@ func (v *volume) pass(ctx context.Context, force bool) (sent bool, err error) {
 }
 
 func (v *volume) send(ctx context.Context, force bool) (err error) {
-	now := v.mirror.Now()
-	for try := 0; try < outdatedTries && !v.mirror.Clean(); try++ {
-		if err = v.mirror.Reintegrate(ctx, force); !mirror.Outdated(err) && !errs.Has(err, errs.BlockTooOld) {
+	now := v.local.View.Now()
+	for try := 0; try < outdatedTries && !v.local.Clean(); try++ {
+		if err = v.local.Reintegrator.Run(ctx, force); !localcopy.Outdated(err) && !errs.Has(err, errs.BlockTooOld) {
 			break
 		}
 	}
-	if _, refused := errors.AsType[*mirror.RefusedError](err); err == nil || refused && !mirror.Outdated(err) || errs.Has(err, errs.Unauthorized) || errs.Has(err, errs.Permission) {
+	if _, refused := errors.AsType[*localcopy.RefusedError](err); err == nil || refused && !localcopy.Outdated(err) || errs.Has(err, errs.Unauthorized) || errs.Has(err, errs.Permission) {
 		v.offered.Store(uint64(now))
 	}
 	return err
@@ -240,11 +243,11 @@ func (v *volume) reach(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderGrace)
 	defer cancel()
-	if _, err := v.mirror.Restat(ctx, v.id.Root()); err != nil {
+	if _, err := v.local.Fetcher.Restat(ctx, v.id.Root()); err != nil {
 		return err
 	}
 	v.writeBackMappings(ctx) // before a fetch replaces the version that they belong to
-	v.mirror.AdvanceTimes()
+	v.local.Editor.AdvanceTimes()
 	v.reachable.begin()
 	v.t.hoardDue.Notify()
 	v.awaitPromises(ctx)

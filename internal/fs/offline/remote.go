@@ -9,10 +9,10 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 )
 
-// cluster implements mirror.Remote with the file system client.
+// cluster implements localcopy.Remote with the file system client.
 type cluster struct {
 	*inproc.Tree
 	client  *client.Tree
@@ -51,7 +51,7 @@ func (c *cluster) Lost() bool {
 	return c.client.Started(c.volume) && c.client.LostSince(c.volume, clock.Instant(c.since.Load()))
 }
 
-func (c *cluster) Begin(ctx context.Context) (mirror.Batch, error) {
+func (c *cluster) Begin(ctx context.Context) (localcopy.Batch, error) {
 	return c.client.Begin(ctx, c.volume)
 }
 

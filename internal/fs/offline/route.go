@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 )
 
 // maxHops bounds the directories of a route.
@@ -25,11 +25,11 @@ type routes struct {
 	dirs      atomic.Pointer[map[ids.Inode]*routeDir]
 	reachable period
 	handles   handleTable
-	mounts    sync.Map // ids.Volume to the mirror.Link at which its root was last found
+	mounts    sync.Map // ids.Volume to the localcopy.Link at which its root was last found
 }
 
 type routeDir struct {
-	mirror.Hop
+	localcopy.Hop
 	next map[string]ids.Inode
 }
 
@@ -37,7 +37,7 @@ func (r *routes) rebuild(volumes []*volume) {
 	dirs := map[ids.Inode]*routeDir{}
 	for _, v := range volumes {
 		next := v.id.Root()
-		for _, hop := range slices.Backward(v.mirror.Route()) {
+		for _, hop := range slices.Backward(v.local.Route()) {
 			if dirs[hop.Dir.Ino] == nil {
 				dirs[hop.Dir.Ino] = &routeDir{hop, map[string]ids.Inode{}}
 			}
@@ -79,21 +79,21 @@ func onRoute[R any](ctx context.Context, t *Tree, ask func(context.Context) (R, 
 
 // learnRoute stores the path by which a volume was last reached. Unless forced, it does so only if the names differ.
 func (t *Tree) learnRoute(ctx context.Context, v *volume, force bool) {
-	var route []mirror.Hop
+	var route []localcopy.Hop
 	for ino := v.id.Root(); ino != ids.RootInode; {
-		var l mirror.Link
+		var l localcopy.Link
 		if ino != ino.Volume().Root() {
 			l.Dir, l.Name = t.below.Place(ino)
 		} else if at, ok := t.routes.mounts.Load(ino.Volume()); ok {
-			l = at.(mirror.Link)
+			l = at.(localcopy.Link)
 		}
 		if l.Dir == 0 || len(route) == maxHops {
 			return
 		}
-		route, ino = slices.Insert(route, 0, mirror.Hop{Dir: meta.Attr{Ino: l.Dir}, Name: l.Name}), l.Dir
+		route, ino = slices.Insert(route, 0, localcopy.Hop{Dir: meta.Attr{Ino: l.Dir}, Name: l.Name}), l.Dir
 	}
-	old := v.mirror.Route()
-	if !force && slices.EqualFunc(route, old, func(a, b mirror.Hop) bool { return a.Dir.Ino == b.Dir.Ino && a.Name == b.Name }) {
+	old := v.local.Route()
+	if !force && slices.EqualFunc(route, old, func(a, b localcopy.Hop) bool { return a.Dir.Ino == b.Dir.Ino && a.Name == b.Name }) {
 		return
 	}
 	for i := range route {
@@ -107,7 +107,7 @@ func (t *Tree) learnRoute(ctx context.Context, v *volume, force bool) {
 		}
 	}
 	if !reflect.DeepEqual(route, old) {
-		v.mirror.SetRoute(route)
+		v.local.SetRoute(route)
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		t.routes.rebuild(t.all())
@@ -117,14 +117,14 @@ func (t *Tree) learnRoute(ctx context.Context, v *volume, force bool) {
 // path turns a path within the volume into one within the file system.
 func (v *volume) path(within string) string {
 	p := "/"
-	for _, hop := range v.mirror.Route() {
+	for _, hop := range v.local.Route() {
 		p = path.Join(p, hop.Name)
 	}
 	return path.Join(p, within)
 }
 
 func (v *volume) pathOf(id ids.Inode) string {
-	p, _ := v.mirror.Path(id) // the volume's own path will do for an unknown node
+	p, _ := v.local.View.Path(id) // the volume's own path will do for an unknown node
 	return v.path(p)
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 )
 
 // returnGrace is for how long Sync waits for a network that has just come back.
@@ -51,14 +51,14 @@ type Status struct {
 // Status describes the volumes that allow offline work or have changes left. It does not use the network.
 func (t *Tree) Status() (list []Status) {
 	for _, v := range t.all() {
-		s := Status{Volume: v.id, Name: v.name(), Conflicts: len(v.mirror.Conflicts()), Cached: v.mirror.Usage()}
-		if last := v.mirror.Name(""); last != s.Name {
+		s := Status{Volume: v.id, Name: v.name(), Conflicts: len(v.local.Conflicts.List()), Cached: v.local.Evictor.Usage()}
+		if last := v.local.Name(""); last != s.Name {
 			s.FormerName = last
 		}
-		if v.id == 0 || v.mirror.Route() != nil {
+		if v.id == 0 || v.local.Route() != nil {
 			s.Path = v.path("/")
 		}
-		s.Changes, s.Bytes = v.mirror.Backlog()
+		s.Changes, s.Bytes = v.local.Reintegrator.Backlog()
 		s.State, s.Problem = v.state()
 		list = append(list, s)
 	}
@@ -67,7 +67,7 @@ func (t *Tree) Status() (list []Status) {
 
 func (v *volume) name() string {
 	volumes := v.t.cfg.Volumes()
-	name := v.mirror.Name(volumes[v.id].Name)
+	name := v.local.Name(volumes[v.id].Name)
 	for id, other := range volumes {
 		if id != v.id && other.Name == name {
 			name = ""
@@ -96,8 +96,8 @@ func (v *volume) state() (State, error) {
 
 // explain completes the path in a refusal.
 func (v *volume) explain(err error) error {
-	if r, ok := errors.AsType[*mirror.RefusedError](err); ok {
-		return &mirror.RefusedError{Path: v.path(r.Path), Err: r.Err}
+	if r, ok := errors.AsType[*localcopy.RefusedError](err); ok {
+		return &localcopy.RefusedError{Path: v.path(r.Path), Err: r.Err}
 	}
 	return err
 }
@@ -126,8 +126,8 @@ func (t *Tree) Sync(ctx context.Context) (err error) {
 }
 
 func (v *volume) sync(ctx context.Context) error {
-	if v.connected.current() != nil && !v.mirror.Clean() {
-		if err := v.mirror.Flush(ctx); err != nil && v.connected.current() != nil && !v.cluster.Lost() {
+	if v.connected.current() != nil && !v.local.Clean() {
+		if err := v.local.Follower.Flush(ctx); err != nil && v.connected.current() != nil && !v.cluster.Lost() {
 			return err
 		}
 	}
@@ -141,16 +141,16 @@ func (v *volume) sync(ctx context.Context) error {
 		v.writeBackMappings(ctx)
 	}
 	sent, err := v.pass(ctx, true)
-	if sent || v.mirror.Clean() {
+	if sent || v.local.Clean() {
 		return nil
 	}
 	return err
 }
 
 // Changes lists what is waiting to be sent.
-func (t *Tree) Changes() (list []mirror.Change) {
+func (t *Tree) Changes() (list []localcopy.Change) {
 	for _, v := range t.all() {
-		for _, c := range v.mirror.Changes() {
+		for _, c := range v.local.Reintegrator.Changes() {
 			if c.Path = v.path(c.Path); c.From != "" {
 				c.From = v.path(c.From)
 			}
@@ -164,7 +164,7 @@ func (t *Tree) Changes() (list []mirror.Change) {
 func (t *Tree) Export(w io.Writer) error {
 	archive := tar.NewWriter(w)
 	for _, v := range t.all() {
-		if err := v.mirror.Export(archive, v.path("/")); err != nil {
+		if err := v.local.Reintegrator.Export(archive, v.path("/")); err != nil {
 			return err
 		}
 	}
@@ -187,7 +187,7 @@ func (t *Tree) Discard(id ids.Volume) error {
 	if v.connected.current() == nil {
 		v.reachable.end() // stops an upload
 	}
-	err = v.mirror.Discard()
+	err = v.local.Reintegrator.Discard()
 	v.setProblem(nil)
 	return err
 }
@@ -195,13 +195,13 @@ func (t *Tree) Discard(id ids.Volume) error {
 // Conflict is a conflict in one of the volumes.
 type Conflict struct {
 	Volume ids.Volume
-	mirror.Conflict
+	localcopy.Conflict
 }
 
 // Conflicts lists the unresolved conflicts.
 func (t *Tree) Conflicts() (list []Conflict) {
 	for _, v := range t.all() {
-		for _, c := range v.mirror.Conflicts() {
+		for _, c := range v.local.Conflicts.List() {
 			if c.Path = v.path(c.Path); c.Copy != "" {
 				c.Copy = v.path(c.Copy)
 			}
@@ -217,7 +217,7 @@ func (t *Tree) WriteBase(volume ids.Volume, conflict uint64, w io.Writer) error 
 	if err != nil {
 		return err
 	}
-	return v.mirror.WriteBase(conflict, w)
+	return v.local.Conflicts.WriteBase(conflict, w)
 }
 
 // Resolved forgets a conflict. It changes no file.
@@ -226,5 +226,5 @@ func (t *Tree) Resolved(volume ids.Volume, conflict uint64) error {
 	if err != nil {
 		return err
 	}
-	return v.mirror.Resolved(conflict)
+	return v.local.Conflicts.Resolved(conflict)
 }

@@ -25,7 +25,7 @@ const (
 // errBusy says that programs kept a volume from connecting this time.
 var errBusy = errs.E(errs.Busy, "", "", "programs are changing files faster than they can be sent")
 
-// disconnect makes the Mirror serve the volume. It ends the session, so that no change arrives there late.
+// disconnect makes the local copy serve the volume. It ends the session, so that no change arrives there late.
 func (v *volume) disconnect(why string) {
 	v.switching.Lock()
 	defer v.switching.Unlock()
@@ -33,9 +33,9 @@ func (v *volume) disconnect(why string) {
 		return
 	}
 	v.confirmFlushed()
-	v.mirror.Disconnect()
+	v.local.Disconnect()
 	for _, h := range v.handles.all() {
-		if h.writes() && errs.Has(v.mirror.Check(h.id), errs.IO) {
+		if h.writes() && errs.Has(v.local.View.Check(h.id), errs.IO) {
 			h.lost.Store(true)
 		}
 	}
@@ -54,8 +54,8 @@ func (v *volume) confirmFlushed() {
 	if !v.t.below.Started(v.id) || !v.t.below.Flushed(v.id) {
 		return
 	}
-	if now := v.mirror.BeginFlush(); v.t.below.Flushed(v.id) {
-		v.mirror.Confirm(now)
+	if now := v.local.Follower.BeginFlush(); v.t.below.Flushed(v.id) {
+		v.local.Follower.Confirm(now)
 	}
 }
 
@@ -71,9 +71,9 @@ func (v *volume) withdraw(ctx context.Context) {
 	}
 }
 
-// lossless reports whether the Mirror could take over all writers. A working link is not given up otherwise.
+// lossless reports whether the local copy could take over all writers. A working link is not given up otherwise.
 func (v *volume) lossless() bool {
-	return v.mirror.Whole() && !slices.ContainsFunc(v.handles.all(), func(h *handle) bool { return h.writes() && !v.mirror.Cached(h.id) })
+	return v.local.Follower.Whole() && !slices.ContainsFunc(v.handles.all(), func(h *handle) bool { return h.writes() && !v.local.View.Cached(h.id) })
 }
 
 // invalidateOpen makes the kernel drop the pages of all open files.
@@ -98,11 +98,11 @@ func (v *volume) blocked() bool {
 
 // flushWithin flushes the tentative changes. A flush that has begun cannot be stopped, so it may outlast the call.
 func (v *volume) flushWithin(ctx context.Context) {
-	if v.mirror.Clean() {
+	if v.local.Clean() {
 		return
 	}
 	done := make(chan error, 1)
-	go func() { done <- v.mirror.Flush(ctx) }()
+	go func() { done <- v.local.Follower.Flush(ctx) }()
 	select {
 	case <-done: // after a failure the changes are still tentative
 	case <-ctx.Done():
@@ -116,7 +116,7 @@ func (v *volume) releaseBelow() {
 	}
 }
 
-// writeBackMappings brings the changes to mappings into the Mirror.
+// writeBackMappings brings the changes to mappings into the local copy.
 func (v *volume) writeBackMappings(ctx context.Context) {
 	for _, h := range v.handles.all() {
 		if h.flags&syscall.O_ACCMODE == syscall.O_RDWR {
@@ -164,8 +164,8 @@ func (v *volume) handOver(ctx context.Context) (known []ids.Inode, err error) {
 	if !v.gate.close(held) {
 		return nil, errBusy
 	}
-	if !v.mirror.Clean() {
-		if err := v.mirror.Reintegrate(ctx, false); err != nil {
+	if !v.local.Clean() {
+		if err := v.local.Reintegrator.Run(ctx, false); err != nil {
 			return nil, err
 		}
 	}
@@ -176,12 +176,12 @@ func (v *volume) handOver(ctx context.Context) (known []ids.Inode, err error) {
 		return nil, err
 	}
 	known = v.refs.detach(v.t.below)
-	v.t.below.Recovered(v.id, func(ino ids.Inode) bool { return errs.Has(v.mirror.Check(v.mirror.IDOf(ino)), errs.IO) })
+	v.t.below.Recovered(v.id, func(ino ids.Inode) bool { return errs.Has(v.local.View.Check(v.local.View.IDOf(ino)), errs.IO) })
 	v.switching.Lock()
 	defer v.switching.Unlock()
 	connected := v.gate.whileClosed(held, func() bool {
 		v.cluster.since.Store(int64(clock.Now()))
-		ok := v.mirror.Connect()
+		ok := v.local.Connect()
 		if ok {
 			v.connected.begin()
 		}
@@ -207,7 +207,7 @@ func (v *volume) reopen(ctx context.Context) error {
 func (v *volume) attach(ctx context.Context, h *handle) (*clientHandle, error) {
 	h.attaching.Lock()
 	defer h.attaching.Unlock()
-	remote, session := v.mirror.RemoteOf(h.id), func() uint64 { return v.t.below.Standing(v.id.Root()).Losses + 1 }
+	remote, session := v.local.View.RemoteOf(h.id), func() uint64 { return v.t.below.Standing(v.id.Root()).Losses + 1 }
 	if b := h.below.Load(); h.flags&syscall.O_DIRECTORY != 0 || b != nil && b.ino == remote && b.session == session() {
 		return b, nil
 	}
@@ -216,7 +216,7 @@ func (v *volume) attach(ctx context.Context, h *handle) (*clientHandle, error) {
 	}
 	o, err := v.t.below.Open(ctx, vfs.Request{}, remote, h.flags&^syscall.O_TRUNC, false)
 	if errs.Has(err, errs.NotFound) {
-		v.mirror.Orphan(h.id)
+		v.local.Cache.Orphan(h.id)
 		return nil, nil
 	}
 	if err != nil {

@@ -22,7 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -173,7 +173,7 @@ func (t *Tree) retire(v *volume) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.publish(v.id, nil)
-	if err := errors.Join(v.mirror.Close(), t.cfg.FS.RemoveAll(t.dirOf(v.id))); err != nil {
+	if err := errors.Join(v.local.Close(), t.cfg.FS.RemoveAll(t.dirOf(v.id))); err != nil {
 		v.log.Warn("cannot delete the offline cache", "err", err)
 	}
 }
@@ -208,8 +208,8 @@ func (t *Tree) Run(ctx context.Context) error {
 func (t *Tree) Uncovered(files []lostfound.File) []lostfound.File {
 	return slices.DeleteFunc(files, func(f lostfound.File) bool {
 		v := t.of(f.Attr.Ino)
-		// An empty file needs no cached content: the Mirror has the change, or its request is being repeated there.
-		return v != nil && (f.Attr.Size == 0 || f.Attr.Nlink == 0 && len(f.Changed) == 0 || v.mirror.Covers(f.Attr.Ino))
+		// An empty file needs no cached content: the local copy has the change, or its request is being repeated there.
+		return v != nil && (f.Attr.Size == 0 || f.Attr.Nlink == 0 && len(f.Changed) == 0 || v.local.Follower.Covers(f.Attr.Ino))
 	})
 }
 
@@ -219,4 +219,4 @@ func (t *Tree) SetKernel(k client.Kernel) {
 	t.below.SetKernel(kernel{k, t})
 }
 
-func isMiss(err error) bool { return errors.As(err, new(mirror.MissError)) }
+func isMiss(err error) bool { return errors.As(err, new(localcopy.MissError)) }

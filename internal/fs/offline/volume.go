@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/inproc"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -27,7 +27,7 @@ type volume struct {
 	id      ids.Volume
 	log     *slog.Logger
 	cluster *cluster
-	mirror  *mirror.Mirror
+	local   *localcopy.Copy
 
 	connected period
 	reachable period
@@ -40,7 +40,7 @@ type volume struct {
 	waits     allowance
 	complete  atomic.Int64  // the last clock.Instant at which no refresh was needed
 	urgent    atomic.Bool   // a program waits for the next pass
-	offered   atomic.Uint64 // the mirror.Tick up to which the cluster has accepted or refused all changes
+	offered   atomic.Uint64 // the localcopy.Tick up to which the cluster has accepted or refused all changes
 
 	stepping  chan struct{} // one reintegration at a time
 	switching sync.Mutex
@@ -61,13 +61,13 @@ func openVolume(t *Tree, id ids.Volume) (v *volume, err error) {
 		direct:  directWrites{byFile: map[ids.Inode]*bypassed{}},
 		fetches: fetchQueue{wake: notify.NewSignal()}}
 	v.cluster.since.Store(int64(clock.Now()))
-	v.mirror, err = mirror.Open(mirror.Config{Volume: id, Remote: v.cluster, FS: cfg.FS, Dir: t.dirOf(id), User: cfg.User, Machine: cfg.Machine,
+	v.local, err = localcopy.Open(localcopy.Config{Volume: id, Remote: v.cluster, FS: cfg.FS, Dir: t.dirOf(id), User: cfg.User, Machine: cfg.Machine,
 		Rights: cfg.Rights, Pinned: v.locks.unconfirmed, Limit: cfg.Limit, Now: clock.Wall, Log: v.log})
 	if err != nil {
 		return nil, err
 	}
-	v.mirror.Name(cfg.Volumes()[id].Name)
-	if v.mirror.Connect() { // strict until the link proves to be down
+	v.local.Name(cfg.Volumes()[id].Name)
+	if v.local.Connect() { // strict until the link proves to be down
 		v.coherent = true
 		v.connected.begin()
 		v.reachable.begin()
@@ -75,19 +75,19 @@ func openVolume(t *Tree, id ids.Volume) (v *volume, err error) {
 	return v, nil
 }
 
-// serve runs a request on a node: through the client while the volume is connected, and otherwise on the Mirror.
+// serve runs a request on a node: through the client while the volume is connected, and otherwise on the local copy.
 func serve[R any](ctx context.Context, v *volume, req vfs.Request, id ids.Inode, connected func(context.Context) (R, error), local func() (R, error)) (R, error) {
 	v.gate.enter(req)
 	defer v.gate.leave()
 	if v.connected.current() != nil && v.cluster.Lost() {
 		v.disconnect(sessionLost)
 	}
-	if period := v.connected.current(); period != nil && v.mirror.RemoteOf(id) != 0 {
+	if period := v.connected.current(); period != nil && v.local.View.RemoteOf(id) != 0 {
 		r, err := during(ctx, period, connected)
 		if err == nil {
 			return r, nil
 		}
-		if errors.Is(err, mirror.ErrDisconnected) || v.cluster.Lost() {
+		if errors.Is(err, localcopy.ErrDisconnected) || v.cluster.Lost() {
 			v.disconnect(sessionLost)
 		}
 		if period.Err() == nil {
@@ -98,8 +98,8 @@ func serve[R any](ctx context.Context, v *volume, req vfs.Request, id ids.Inode,
 	for {
 		v.rollBack()
 		r, err := local()
-		miss, missed := errors.AsType[mirror.MissError](err)
-		if !missed || v.mirror.RemoteOf(miss.ID) == 0 || began != 0 && clock.Now().Sub(began) > opctx.Limit {
+		miss, missed := errors.AsType[localcopy.MissError](err)
+		if !missed || v.local.View.RemoteOf(miss.ID) == 0 || began != 0 && clock.Now().Sub(began) > opctx.Limit {
 			return r, err
 		}
 		if began == 0 {
@@ -107,7 +107,7 @@ func serve[R any](ctx context.Context, v *volume, req vfs.Request, id ids.Inode,
 		} else {
 			clock.Sleep(ctx, fetchAgain)
 		}
-		err = v.demand(ctx, func(ctx context.Context) error { return v.mirror.Fill(ctx, miss.ID) })
+		err = v.demand(ctx, func(ctx context.Context) error { return v.local.Fetcher.Fill(ctx, miss.ID) })
 		if err != nil && !errs.Has(err, errs.Busy) {
 			return r, err
 		}
@@ -120,15 +120,15 @@ func serve[R any](ctx context.Context, v *volume, req vfs.Request, id ids.Inode,
 // none is the result of a request that has none.
 type none = struct{}
 
-// online calls f while the volume is reachable. It fails at once with a mirror.MissError otherwise.
+// online calls f while the volume is reachable. It fails at once with a localcopy.MissError otherwise.
 func (v *volume) online(ctx context.Context, f func(context.Context) error) error {
 	period := v.reachable.current()
 	if period == nil {
-		return mirror.MissError{ID: v.id.Root()}
+		return localcopy.MissError{ID: v.id.Root()}
 	}
 	_, err := during(ctx, period, func(ctx context.Context) (none, error) { return none{}, f(ctx) })
 	if err != nil && period.Err() != nil {
-		return mirror.MissError{ID: v.id.Root()}
+		return localcopy.MissError{ID: v.id.Root()}
 	}
 	return err
 }

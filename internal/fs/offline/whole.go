@@ -8,7 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -32,7 +32,7 @@ func (v *volume) rollBack() {
 	}
 	v.rolling.Lock() // no request may use a withdrawn handle before it is marked
 	defer v.rolling.Unlock()
-	done := v.mirror.Undo.RollBack()
+	done := v.local.RollBack()
 	if len(done.Names)+len(done.Nodes) == 0 {
 		return
 	}
@@ -56,7 +56,7 @@ func (v *volume) rollBack() {
 }
 
 // partial reports whether a refresh of the kept paths is needed and possible.
-func (v *volume) partial() bool { return v.reachable.current() != nil && v.mirror.Undo.Partial() }
+func (v *volume) partial() bool { return v.reachable.current() != nil && v.local.Undo.Partial() }
 
 // awaitComplete precedes a change. The change may build on other nodes' work, which a rollback must then not take away.
 func (v *volume) awaitComplete(ctx context.Context) {
@@ -70,14 +70,14 @@ func (v *volume) awaitComplete(ctx context.Context) {
 	}
 }
 
-// catchUp precedes the creation of a name; see mirror.CatchUp. It fails if the link does, because the program may have
+// catchUp precedes the creation of a name; see localcopy.CatchUp. It fails if the link does, because the program may have
 // read a state that the rollback takes away.
-func (v *volume) catchUp(ctx context.Context, req vfs.Request, l mirror.Link) error {
+func (v *volume) catchUp(ctx context.Context, req vfs.Request, l localcopy.Link) error {
 	period := v.reachable.current()
 	if period == nil || v.connected.current() != nil {
 		return nil
 	}
-	c := v.mirror.Undo.CatchUpFor(l)
+	c := v.local.Hoard.CatchUpFor(l)
 	if c == nil {
 		return nil
 	}
@@ -91,7 +91,7 @@ func (v *volume) catchUp(ctx context.Context, req vfs.Request, l mirror.Link) er
 	case ctx.Err() != nil:
 		return errs.Interrupted.Err()
 	case incomplete && period.Err() != nil:
-		return mirror.MissError{ID: l.Dir}
+		return localcopy.MissError{ID: l.Dir}
 	}
 	return nil
 }

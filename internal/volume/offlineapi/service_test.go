@@ -16,7 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/member/datadir"
 )
 
@@ -49,16 +49,16 @@ func TestDescends(t *testing.T) {
 func TestUnsentChangesOutlastLeaving(t *testing.T) {
 	for _, changed := range []bool{false, true} {
 		dir := datadir.Dir{Path: t.TempDir(), FS: disk.Real, Log: slog.New(slog.DiscardHandler)}
-		m, err := mirror.Open(mirror.Config{FS: dir.FS, Dir: dir.Join(datadir.DirOffline, "1001", "0"), Limit: func() int64 { return 1 << 20 }, Now: clock.Wall, Log: dir.Log,
+		local, err := localcopy.Open(localcopy.Config{FS: dir.FS, Dir: dir.Join(datadir.DirOffline, "1001", "0"), Limit: func() int64 { return 1 << 20 }, Now: clock.Wall, Log: dir.Log,
 			Rights: func() meta.User { return meta.User{UID: 1001} }})
 		if err != nil {
 			t.Fatal(err)
 		}
-		m.Intern(meta.Attr{Ino: ids.RootInode, Mode: syscall.S_IFDIR | 0o755, Nlink: 2, Uid: 1001})
-		if m.Disconnect(); changed {
-			_, err = m.Apply(meta.Op{Kind: meta.OpSetAttr, Ino: ids.RootInode, Mask: meta.SetMode, Mode: 0o700})
+		local.Cache.Intern(meta.Attr{Ino: ids.RootInode, Mode: syscall.S_IFDIR | 0o755, Nlink: 2, Uid: 1001})
+		if local.Disconnect(); changed {
+			_, err = local.Editor.Apply(meta.Op{Kind: meta.OpSetAttr, Ino: ids.RootInode, Mask: meta.SetMode, Mode: 0o700})
 		}
-		if err := errors.Join(err, m.Close()); err != nil {
+		if err := errors.Join(err, local.Close()); err != nil {
 			t.Fatal(err)
 		}
 		if err := CheckSent(dir, nil, 0); errs.Has(err, errs.Busy) != changed {

@@ -10,7 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/offline"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/member/datadir"
 )
 
@@ -64,12 +64,12 @@ func backlog(dir datadir.Dir, path string) (changes int, _ error) {
 	if err != nil {
 		return 0, errors.New("it is not an intact offline cache")
 	}
-	m, err := mirror.Open(mirror.Config{Volume: ids.Volume(id), FS: dir.FS, Dir: path, Limit: func() int64 { return 0 }, Now: clock.Wall, Log: dir.Log})
+	local, err := localcopy.Open(localcopy.Config{Volume: ids.Volume(id), FS: dir.FS, Dir: path, Limit: func() int64 { return 0 }, Now: clock.Wall, Log: dir.Log})
 	if err != nil {
 		return 0, err
 	}
-	changes, _ = m.Backlog()
-	return changes, m.Close()
+	changes, _ = local.Reintegrator.Backlog()
+	return changes, local.Close()
 }
 
 // SaveUnsent renames the offline caches of a node that has left, if changes were made while it was leaving. They are

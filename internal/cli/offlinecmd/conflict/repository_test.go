@@ -8,13 +8,13 @@ import (
 
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/offline/gitmerge"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 )
 
 func TestRepositoryKeepsBothSides(t *testing.T) {
 	for choice, want := range map[Choice]files{Mine: {"f/x": "L", "c.cluster/x": "C"}, Theirs: {"f/x": "C", "c/x": "L"}} {
 		c := setUp(t, files{"f/x": "C", "c/x": "L"})
-		c.Kind = mirror.Repository
+		c.Kind = localcopy.Repository
 		must(t, c.Resolve(t.Context(), choice, nil))
 		expect(t, c, want)
 	}
@@ -67,7 +67,7 @@ func TestGit(t *testing.T) {
 			must(t, g.change(theirs, merged.Files))
 			run("cd there; " + s.later)
 
-			err := Conflict{Path: g.Name(), Copy: g.Name() + "/m", Kind: mirror.GitDiverged}.Resolve(t.Context(), s.choice, nil)
+			err := Conflict{Path: g.Name(), Copy: g.Name() + "/m", Kind: localcopy.GitDiverged}.Resolve(t.Context(), s.choice, nil)
 			if (err != nil) != (s.refusal != "") || err != nil && !strings.Contains(err.Error(), s.refusal) {
 				t.Fatalf("got %v, want %q", err, s.refusal)
 			}

@@ -15,15 +15,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 )
 
-// Conflict names the files of a mirror.Conflict, by absolute paths that lead through no symbolic link.
+// Conflict names the files of a localcopy.Conflict, by absolute paths that lead through no symbolic link.
 type Conflict struct {
-	Path     string      `json:"path"`
-	Copy     string      `json:"copy"`
-	Kind     mirror.Kind `json:"kind"`
-	Suffixes []string    `json:"suffixes,omitempty"`
+	Path     string         `json:"path"`
+	Copy     string         `json:"copy"`
+	Kind     localcopy.Kind `json:"kind"`
+	Suffixes []string       `json:"suffixes,omitempty"`
 	// Note, if set, is told where Resolve has kept the side that was not chosen.
 	Note func(string) `json:"-"`
 }
@@ -68,19 +68,19 @@ func (c Conflict) Resolve(ctx context.Context, choice Choice, base func() ([]byt
 	switch {
 	case err != nil:
 		return err
-	case c.Kind == mirror.GitDiverged && (theirs == nil || !theirs.IsDir()):
+	case c.Kind == localcopy.GitDiverged && (theirs == nil || !theirs.IsDir()):
 		return refuse("the repository was moved or removed")
-	case c.Kind == mirror.GitDiverged:
+	case c.Kind == localcopy.GitDiverged:
 		return c.resolveGit(choice)
-	case c.Kind == mirror.Repository:
+	case c.Kind == localcopy.Repository:
 		return c.resolveRepository(choice, theirs, mine)
-	case choice == Theirs && mine != nil && (theirs == nil && c.Kind != mirror.RemovedThere || startsWith(c.Path, placeholder)):
+	case choice == Theirs && mine != nil && (theirs == nil && c.Kind != localcopy.RemovedThere || startsWith(c.Path, placeholder)):
 		return refuse("the cluster's version is gone, so the copy is the only one left").WithRemedy("use --mine, or remove the copy yourself first")
 	case choice == Theirs:
 		return c.remove(c.Copy)
 	case mine == nil:
 		return refuse("this machine's copy %s no longer exists", c.Copy)
-	case theirs != nil && c.Kind == mirror.RemovedThere && !startsWith(c.Path, placeholder):
+	case theirs != nil && c.Kind == localcopy.RemovedThere && !startsWith(c.Path, placeholder):
 		return refuse("another file has taken the name since")
 	case choice == Merge:
 		return c.withAlternatives(c.merge(ctx, base))
@@ -94,14 +94,14 @@ func (c Conflict) resolveWithoutCopy(choice Choice, present fs.FileInfo) error {
 	switch {
 	case choice == Merge:
 		return refuse("a conflict of kind %s has no second version to merge", c.Kind)
-	case c.Kind == mirror.RemovedThere && present != nil: // usually this machine's version, but possibly somebody's new file
+	case c.Kind == localcopy.RemovedThere && present != nil: // usually this machine's version, but possibly somebody's new file
 		if choice == Theirs {
 			return refuse("the cluster had removed it, but the name is in use again").WithRemedy("remove it yourself, then repeat the command")
 		}
 		return nil
 	case choice == Theirs:
 		return nil
-	case c.Kind == mirror.RemovedHere:
+	case c.Kind == localcopy.RemovedHere:
 		return c.remove(c.Path)
 	}
 	return refuse("this machine's change cannot be repeated automatically; unum conflicts show describes it")

@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 )
 
 // files maps names to contents. "->x" is a link. The conflict is between f and its copy c.
@@ -39,7 +39,7 @@ func setUp(t *testing.T, all files) Conflict {
 			must(t, os.WriteFile(path, []byte(content), 0o600))
 		}
 	}
-	return Conflict{Path: dir + "/f", Copy: dir + "/c", Kind: mirror.BothChanged}
+	return Conflict{Path: dir + "/f", Copy: dir + "/c", Kind: localcopy.BothChanged}
 }
 
 func expect(t *testing.T, c Conflict, want files) {
@@ -77,7 +77,7 @@ func TestResolve(t *testing.T) {
 	databases := files{"f": theirDB, "f-wal": "t", "f-shm": "t", "c": myDB, "c-journal": "m"}
 	for name, tt := range map[string]struct {
 		choice        Choice
-		kind          mirror.Kind
+		kind          localcopy.Kind
 		noCopy        bool
 		base          string
 		before, after files // without after, it must fail and change nothing
@@ -108,13 +108,13 @@ func TestResolve(t *testing.T) {
 		"my directory":           {choice: Mine, before: files{"f": "t", "c/x": "m"}, after: files{"f/x": "m"}},
 		"lose my directory":      {choice: Theirs, before: files{"f": "t", "c/x": "m"}},
 		"lose their directory":   {choice: Mine, before: files{"f/x": "t", "c": "m"}},
-		"removed there, mine":    {choice: Mine, kind: mirror.RemovedThere, before: files{"c": "m"}, after: files{"f": "m"}},
-		"removed there, theirs":  {choice: Theirs, kind: mirror.RemovedThere, before: files{"c": "m"}, after: files{}},
-		"name taken since":       {choice: Mine, kind: mirror.RemovedThere, before: texts},
-		"name in use, no copy":   {choice: Theirs, kind: mirror.RemovedThere, noCopy: true, before: files{"f": "x"}},
-		"removed here, mine":     {choice: Mine, kind: mirror.RemovedHere, noCopy: true, before: files{"f": theirDB, "f-wal": "t"}, after: files{}},
-		"removed here, theirs":   {choice: Theirs, kind: mirror.RemovedHere, noCopy: true, before: texts, after: texts},
-		"attributes, mine":       {choice: Mine, kind: mirror.AttributesDiffer, noCopy: true, before: texts},
+		"removed there, mine":    {choice: Mine, kind: localcopy.RemovedThere, before: files{"c": "m"}, after: files{"f": "m"}},
+		"removed there, theirs":  {choice: Theirs, kind: localcopy.RemovedThere, before: files{"c": "m"}, after: files{}},
+		"name taken since":       {choice: Mine, kind: localcopy.RemovedThere, before: texts},
+		"name in use, no copy":   {choice: Theirs, kind: localcopy.RemovedThere, noCopy: true, before: files{"f": "x"}},
+		"removed here, mine":     {choice: Mine, kind: localcopy.RemovedHere, noCopy: true, before: files{"f": theirDB, "f-wal": "t"}, after: files{}},
+		"removed here, theirs":   {choice: Theirs, kind: localcopy.RemovedHere, noCopy: true, before: texts, after: texts},
+		"attributes, mine":       {choice: Mine, kind: localcopy.AttributesDiffer, noCopy: true, before: texts},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := setUp(t, tt.before)
@@ -201,7 +201,7 @@ func TestInterruptedDatabase(t *testing.T) {
 func TestDirectoryReplacedByLink(t *testing.T) {
 	all := files{"dir": "->private", "private/f": "x"}
 	top := setUp(t, all)
-	c := Conflict{Path: filepath.Dir(top.Path) + "/dir/f", Kind: mirror.RemovedHere}
+	c := Conflict{Path: filepath.Dir(top.Path) + "/dir/f", Kind: localcopy.RemovedHere}
 	if c.Resolve(t.Context(), Mine, nil) == nil {
 		t.Error("followed the link")
 	}

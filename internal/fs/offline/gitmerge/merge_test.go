@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The tests of packages mirror and conflict run this package against the real git.
+// The tests of packages localcopy and conflict run this package against the real git.
 
 const goldenRecord = `unum git conflict 1
 ref "refs/heads/a" "refs/heads/a.m"
