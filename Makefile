@@ -30,16 +30,22 @@ FORCE:
 deps:
 	@scripts/deps
 
-# test, test-full and torture take FEATURE=a,b, STAGE=a,b and ONLY=REGEXP (docs/internals/testing.md).
-SELECT = GO="$(GO)" FEATURE='$(FEATURE)' STAGE='$(STAGE)' ONLY='$(value ONLY)'
+# test, test-full and torture take FEATURE=a,b, PKG=a,b, STAGE=a,b and ONLY=REGEXP (docs/internals/testing.md).
+SELECT = GO="$(GO)" FEATURE='$(FEATURE)' PKG='$(PKG)' STAGE='$(STAGE)' ONLY='$(value ONLY)'
 unexport ONLY
 
-test: build
-	@scripts/deps test
+# $(call prepare,TIER,TOOLS) builds bin/unum and installs tools, unless PKG selects only packages that run without bin/unum.
+prepare = if [ -n '$(PKG)' ]; then \
+	  selected=$$($(GO) run ./scripts/testrun -list -tier $(1) -package '$(PKG)') || exit; \
+	  echo "$$selected" | grep -qE '^\./(test|cmd/unum|packaging)[/ ]' || exit 0; \
+	fi; $(MAKE) --no-print-directory build && scripts/deps $(2)
+
+test:
+	@$(call prepare,quick,test)
 	@$(SELECT) scripts/test quick $(TESTFLAGS)
 
-test-full: build
-	@scripts/deps full
+test-full:
+	@$(call prepare,full,full)
 	@$(SELECT) scripts/test full $(TESTFLAGS)
 
 # What depends on the kernel, in guests with Debian's kernels. KERNEL takes versions and directories of .deb files,
@@ -99,7 +105,7 @@ DURATION ?= 20m
 soak: build
 	@scripts/deps full
 	UNUM_TIER=torture UNUM_TEST_REQUIRE=1 UNUM_SOAK_DURATION='$(DURATION)' UNUM_SOAK_FAULTS='$(FAULTS)' UNUM_SEED='$(SEED)' \
-		$(GO) test -v -count=1 -timeout 0 -run '^TestSoak$$' ./test
+		$(GO) test -v -count=1 -timeout 0 -run '^TestSoak$$' ./test/soak
 
 bench-economy: build
 	bench/economy

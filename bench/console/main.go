@@ -18,7 +18,7 @@ import (
 
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/test/console"
+	"github.com/unum-os/unum/test/harness/chromium"
 )
 
 const (
@@ -64,7 +64,7 @@ func measure(pid int, dir string) error {
 	if _, err := fmt.Scan(&link); err != nil {
 		return err
 	}
-	b, err := console.Start(pid, dir)
+	b, err := chromium.Start(pid, dir)
 	if err != nil {
 		return err
 	}
@@ -90,12 +90,12 @@ func measure(pid int, dir string) error {
 }
 
 // firstScreen loads a page with all its assets, and returns the milliseconds until the frame after its rows appear.
-func firstScreen(b *console.Browser, base string, run int, page string) (ms float64, err error) {
+func firstScreen(b *chromium.Browser, base string, run int, page string) (ms float64, err error) {
 	query := fmt.Sprintf("?%d%s", run, page) // another query makes the browser load a new document
 	if err := b.Open(base + query + "#" + page); err != nil {
 		return 0, err
 	}
-	if err := b.Await(`location.search === ` + console.Quote(query) + ` && document.querySelector("tbody tr")`); err != nil {
+	if err := b.Await(`location.search === ` + chromium.Quote(query) + ` && document.querySelector("tbody tr")`); err != nil {
 		return 0, err
 	}
 	err = b.Eval(`new Promise(done => requestAnimationFrame(() => setTimeout(() => done(performance.now()))))`, &ms)

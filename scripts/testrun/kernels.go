@@ -22,11 +22,11 @@ type kernelSuite struct {
 
 // kernelSuites are the tests of make test-kernels, the longest first.
 var kernelSuites = []kernelSuite{
-	{clusterTests, testenv.Full, []string{"TestWorkSurvivesDaemonKills"}},
+	{"test/files", testenv.Full, []string{"TestWorkSurvivesDaemonKills"}},
 	{"internal/fs/client", testenv.Quick, nil},
-	{clusterTests, testenv.Full, []string{"TestFilesOnTwoNodes"}},
-	{clusterTests, testenv.Full, []string{"TestJobsOnTwoNodes"}},
-	{clusterTests, testenv.Full, []string{"TestLinearizableOnTwoNodes"}},
+	{"test/files", testenv.Full, []string{"TestFilesOnTwoNodes"}},
+	{"test/migration", testenv.Full, []string{"TestJobsOnTwoNodes"}},
+	{"test/linear", testenv.Full, []string{"TestLinearizableOnTwoNodes"}},
 	{"internal/fs/fusefs", testenv.Quick, nil},
 }
 
@@ -104,7 +104,7 @@ type guest struct {
 func (g *guest) command(root, dir string, argv []string) []string {
 	command := []string{filepath.Join(root, "scripts/in-kernel"), g.kernel, "--",
 		"env", "--chdir=" + dir, "UNUM_TEST_REQUIRE=1", "UNUM_TIER=" + g.tier.String(), "RAPID_SEED=" + os.Getenv("RAPID_SEED")}
-	if dir != clusterTests {
+	if !within(dir, clusterTests) {
 		// These tests serve a mount and use it too. While one starts a program, its thread waits for the child, and some
 		// kernels first have the child close the files that it inherited from that mount. Another thread must answer.
 		command = append(command, "GOMAXPROCS=2")

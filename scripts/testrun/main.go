@@ -1,4 +1,4 @@
-// Testrun selects tests by tier and feature, compiles them, runs them in stages, and prints the events of go test -json.
+// Testrun selects tests by tier, feature and package, compiles them, runs them in stages, and prints the events of go test -json.
 // It runs in the root of the source tree; scripts/test and scripts/torture call it. See docs/internals/testing.md.
 package main
 
@@ -22,6 +22,7 @@ func main() {
 		return err
 	})
 	flag.StringVar(&sel.features, "feature", "", "only these features, separated by commas")
+	flag.StringVar(&sel.packages, "package", "", "only these directories, separated by commas; DIR/... includes those below")
 	flag.StringVar(&sel.stages, "stage", "", "only these stages, separated by commas")
 	flag.StringVar(&sel.only, "only", "", "only the tests that match this regular expression")
 	flag.IntVar(&sel.clusters, "clusters", 3, "how many cluster tests run at once")
@@ -73,8 +74,14 @@ func run(sel selection, list bool, summary string) error {
 		return (&runner{root: root, out: os.Stdout, summary: summary}).run(stages)
 	}
 	for _, s := range stages {
-		for _, u := range s.suites {
-			fmt.Println("./"+u.dir, strings.Join(u.names, " "))
+		for _, dir := range s.dirs() {
+			line := []string{"./" + dir}
+			for _, u := range s.suites {
+				if u.dir == dir {
+					line = append(line, u.names...)
+				}
+			}
+			fmt.Println(strings.Join(line, " "))
 		}
 	}
 	return nil

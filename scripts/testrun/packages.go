@@ -10,24 +10,25 @@ import (
 // The lists in this file name directories, without the prefix internal/.
 
 const (
-	clusterTests = "test"        // the tests on real clusters
+	clusterTests = "test"        // the packages below it test real clusters
 	guestTests   = "test/guests" // run by make test-guests
 )
 
 // featureTrees gives the feature of tests that declare none. The deepest directory that matches decides.
 var featureTrees = map[testenv.Feature][]string{
-	testenv.Files:     {"fs"},
+	testenv.Files:     {"fs", "volume", "cli/findcmd"},
 	testenv.Storage:   {"store", "base/disk", "member/diskkey", "volume/fsck", "volume/reliabilityapi", "cli/reliabilitycmd"},
-	testenv.Backup:    {"fs/archive", "fs/snapshot", "cli/backupcmd"},
-	testenv.Tx:        {"fs/tx", "job/txserver"},
-	testenv.Jobs:      {"job", "sched", "exec", "job/each", "cluster/jobstate", "gateway/procfs", "lab/schedsim"},
+	testenv.Backup:    {"backup", "fs/archive", "fs/snapshot", "cli/backupcmd"},
+	testenv.Tx:        {"fs/tx", "job/txserver", "cli/txcmd"},
+	testenv.Jobs:      {"job", "sched", "exec", "cluster/jobstate", "gateway/procfs", "lab/schedsim"},
 	testenv.Images:    {"job/rootfs", "job/driver/wasm"},
 	testenv.Migration: {"job/migrate", "job/checkpoint", "job/jobnet", "job/ipam", "sched/lend", "sched/power", "service/power"},
-	testenv.Queue:     {"sched/queue", "cluster/queuestate", "job/batch", "job/gather", "job/queueserver", "job/taskrunner", "cli/queueview", "cli/slurm", "cli/submit"},
+	testenv.Queue:     {"sched/queue", "cluster/queuestate", "job/batch", "job/gather", "job/queueserver", "job/taskrunner", "job/step", "job/pmi", "job/slurmopt", "cli/queueview", "cli/slurm", "cli/submit"},
 	testenv.Services:  {"service", "cli/servicecmd", "cli/schedulecmd"},
 	testenv.VM:        {"job/driver/vm", "cli/vmcmd"},
 	testenv.Laptop:    {"fs/offline", "volume/offlineapi", "cli/offlinecmd", "sys/logind"},
-	testenv.Gateways:  {"gateway", "cluster/vip", "gateway/shares"},
+	testenv.Gateways:  {"gateway", "cluster/vip"},
+	testenv.Sites:     {"site", "member/datapolicy"},
 	testenv.Messages:  {"message", "examples/timewarp", "gateway/messages"},
 	testenv.Console:   {"gateway/console"},
 	testenv.Upgrade:   {"member/datadir"},
@@ -46,8 +47,8 @@ var longest = []string{"fs/client", "node", "job/agent", "lab", "cluster/multira
 // raceTrees run under the race detector in the full tier. The Makefile lists those of make test-race.
 var raceTrees = []string{"fs/client", "fs/offline", "job/agent", "gateway"}
 
-// labMakers stay in the host's namespaces, where labs are registered. Their nodes have their own.
-var labMakers = []string{clusterTests, "lab"}
+// makesLabs reports whether a package must stay in the host's namespaces, where labs are registered. Their nodes have their own.
+func makesLabs(dir string) bool { return within(dir, clusterTests) || short(dir) == "lab" }
 
 func short(dir string) string { return strings.TrimPrefix(dir, "internal/") }
 

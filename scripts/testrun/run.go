@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -12,8 +13,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // errFailed means that the events already show a failure.
@@ -59,26 +61,16 @@ func (r *runner) run(stages []*stage) error {
 	r.namespaces = exec.Command("unshare", "--mount", "--net", "ip", "link", "set", "lo", "up").Run() == nil
 	r.privateTmp = !strings.Contains("\n"+needed+os.TempDir(), "\n/tmp/")
 
-	var failed atomic.Bool
+	failed := false
 	for _, s := range stages {
-		var wg sync.WaitGroup
-		slots := make(chan struct{}, s.width)
-		for _, u := range s.suites {
-			slots <- struct{}{}
-			wg.Go(func() {
-				if err := r.report(s, u); err != nil {
-					r.printf("%s: %v\n", u.dir, err)
-					failed.Store(true)
-				}
-				<-slots
-			})
+		if !r.runStage(s) {
+			failed = true
 		}
-		wg.Wait()
 		finished(s.name)
 		if s.suites[0].guest != nil {
 			summary, ok := summarizeKernels(s.suites)
 			if !ok {
-				failed.Store(true)
+				failed = true
 			}
 			if r.summary == "" {
 				r.printf("%s", summary)
@@ -87,7 +79,7 @@ func (r *runner) run(stages []*stage) error {
 			}
 		}
 	}
-	if failed.Load() {
+	if failed {
 		return errFailed
 	}
 	return nil
@@ -112,7 +104,7 @@ func (r *runner) compile(s *stage) error {
 	batches, seen := map[string][]string{}, map[string]int{}
 	for i, u := range s.suites {
 		if first := slices.IndexFunc(s.suites, func(v *suite) bool { return v.dir == u.dir }); first < i {
-			u.binary = s.suites[first].binary // of another guest
+			u.binary = s.suites[first].binary // of another guest or test
 			continue
 		}
 		name := filepath.Base(u.dir)
@@ -134,8 +126,8 @@ func (r *runner) compile(s *stage) error {
 	return nil
 }
 
-// report runs a suite and converts its output to events.
-func (r *runner) report(s *stage, u *suite) error {
+// report runs a suite and converts its output to events. The gate is nil unless the suite begins alone.
+func (r *runner) report(s *stage, u *suite, g *gate) error {
 	label := u.dir
 	if s.race {
 		label += "(race)"
@@ -156,7 +148,7 @@ func (r *runner) report(s *stage, u *suite) error {
 	}
 	result := make(chan error, 1)
 	go func() {
-		err := r.execute(s, u, w)
+		err := r.execute(s, u, g, w)
 		if err != nil { // a binary that crashed has printed no verdict
 			fmt.Fprintf(w, "%v\n\x16FAIL\n", err)
 		}
@@ -165,7 +157,16 @@ func (r *runner) report(s *stage, u *suite) error {
 	}()
 	lines := bufio.NewScanner(events) // test2json splits long lines
 	for lines.Scan() {
-		r.printf("%s\n", lines.Bytes())
+		var event struct{ Action, Test, Output string }
+		_ = json.Unmarshal(lines.Bytes(), &event) // gotestsum reports a line that is no event
+		switch {
+		case g != nil && event.Output == testenv.GateLine:
+			close(g.reached)
+		case s.perTest && event.Test == "" && slices.Contains([]string{"start", "pass", "fail"}, event.Action):
+			// runStage gives one verdict for all suites of the package.
+		default:
+			r.printf("%s\n", lines.Bytes())
+		}
 		if u.guest != nil {
 			u.guest.record(lines.Bytes())
 		}
@@ -178,16 +179,20 @@ func (r *runner) report(s *stage, u *suite) error {
 }
 
 // execute runs a suite's binary, if possible with its own mounts, ports and /tmp.
-func (r *runner) execute(s *stage, u *suite, out io.Writer) error {
+func (r *runner) execute(s *stage, u *suite, g *gate, out io.Writer) error {
+	parallel := s.parallel
+	if u.alone {
+		parallel = s.width
+	}
 	argv := []string{u.binary, "-test.v=test2json", "-test.paniconexit0", "-test.timeout=3h", fmt.Sprint("-test.short=", s.race),
-		fmt.Sprint("-test.parallel=", s.parallel), "-test.run=^(" + strings.Join(u.names, "|") + ")$"}
+		fmt.Sprint("-test.parallel=", parallel), "-test.run=^(" + strings.Join(u.names, "|") + ")$"}
 	if s.race {
 		argv = append(argv, "-test.cpu=1") // see test-race in the Makefile
 	}
 	dir := filepath.Join(r.root, u.dir)
 	if u.guest != nil {
 		argv, dir = u.guest.command(r.root, u.dir, argv), r.root
-	} else if r.namespaces && !slices.Contains(labMakers, short(u.dir)) {
+	} else if r.namespaces && !makesLabs(u.dir) {
 		tmp, err := os.MkdirTemp("", "unum-test-")
 		if err != nil {
 			return err
@@ -203,6 +208,9 @@ func (r *runner) execute(s *stage, u *suite, out io.Writer) error {
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Dir = dir
 	cmd.Env = append(cmd.Environ(), "UNUM_TIER="+s.tier.String())
+	if g != nil {
+		cmd.Stdin, cmd.Env = g.input, append(cmd.Env, testenv.GateVariable+"=1")
+	}
 	cmd.Stdout, cmd.Stderr = out, out
 	cmd.WaitDelay = time.Minute // for a leaked process that holds the output open
 	err := cmd.Run()

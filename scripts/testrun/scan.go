@@ -23,6 +23,8 @@ type test struct {
 	dir, name string
 	tier      testenv.Tier
 	feature   testenv.Feature
+	file      string // the base name
+	parallel  bool   // it calls t.Parallel
 }
 
 var (
@@ -62,14 +64,15 @@ func scanFile(root, path string) ([]test, error) {
 		if !ok || f.Body == nil {
 			continue
 		}
-		t := test{dir: filepath.Dir(path), name: f.Name.Name, feature: featureOf(filepath.Dir(path))}
+		t := test{dir: filepath.Dir(path), name: f.Name.Name, feature: featureOf(filepath.Dir(path)), file: filepath.Base(path)}
 		rest := f.Body.List
 		if f.Recv == nil && testName.MatchString(t.name) && t.name != "TestMain" {
 			if len(rest) > 0 && t.declare(rest[0]) {
 				rest = rest[1:]
-			} else if t.dir == clusterTests {
+			} else if within(t.dir, clusterTests) {
 				return nil, fmt.Errorf("%s must begin with testenv.Declare", t.name)
 			}
+			t.parallel = slices.ContainsFunc(rest, callsParallel)
 			tests = append(tests, t)
 		}
 		if slices.ContainsFunc(rest, callsDeclare) {
@@ -104,6 +107,19 @@ func callsDeclare(s ast.Stmt) bool {
 		}
 	}
 	return false
+}
+
+// callsParallel reports whether a statement calls t.Parallel for the test itself, and not for a subtest. A condition
+// around the call is ignored: tests use one only to run alone in the torture tier, where scripts/torture runs all alone.
+func callsParallel(s ast.Stmt) (found bool) {
+	ast.Inspect(s, func(n ast.Node) bool {
+		if call, ok := n.(*ast.CallExpr); ok && types.ExprString(call.Fun) == "t.Parallel" {
+			found = true
+		}
+		_, subtest := n.(*ast.FuncLit)
+		return !subtest
+	})
+	return found
 }
 
 // compiled reports whether the make targets compile a file on any supported processor.

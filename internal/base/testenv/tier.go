@@ -51,13 +51,14 @@ const (
 	VM        Feature = "vm"        // virtual machines
 	Laptop    Feature = "laptop"    // client nodes and offline volumes
 	Gateways  Feature = "gateways"  // NFS, S3, WebDAV, floating addresses
+	Sites     Feature = "sites"     // linked clusters: mirrors, remote volumes, jobs at other sites
 	Messages  Feature = "messages"  // groups and ports
 	Console   Feature = "console"   // the web console
 	Upgrade   Feature = "upgrade"   // earlier releases and their data
 )
 
 // Features lists all features.
-var Features = []Feature{Cluster, Files, Storage, Backup, Tx, Jobs, Images, Migration, Queue, Services, VM, Laptop, Gateways, Messages, Console, Upgrade}
+var Features = []Feature{Cluster, Files, Storage, Backup, Tx, Jobs, Images, Migration, Queue, Services, VM, Laptop, Gateways, Sites, Messages, Console, Upgrade}
 
 // current returns the tier being run.
 func current() Tier {

@@ -1,0 +1,118 @@
+package services
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/test/harness"
+)
+
+// TestSecretsAndSchedules uses two storage nodes, the witness n3 and the client n4.
+func TestSecretsAndSchedules(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Services)
+	t.Parallel()
+	c := harness.Up(t, 2, "--witness", "--clients", "1", "--resources", "cpus=4")
+	for _, n := range []string{"n1", "n2"} {
+		c.InstallCommands(n)
+	}
+	c.Must("n1", "mkdir -m 1777 /unum/q; UNUM user add ana --uid 4001")
+	c.QUntil("n1", "echo x | unum secret set first && unum secret remove first", "") // once the nodes have declared their rules
+	for _, s := range []struct {
+		name string
+		run  func(*harness.Cluster)
+	}{
+		{"secrets", secretRights}, {"prompt", secretPrompt}, {"confinement", secretConfinement},
+		{"service", secretOfService}, {"refusals", scheduleRefusals}, {"times", scheduleTimes}, {"disks", secretsOnDisks},
+	} {
+		t.Run(s.name, func(t *testing.T) { s.run(c.In(t)) })
+	}
+}
+
+func scheduleRefusals(c *harness.Cluster) {
+	for args, word := range map[string]string{"'0 0 30 2 *' -- true": "never", "0 3 1 1 1 -- true": "quotes", "@daily --tz Mars -- true": "Mars",
+		"@daily": "either", "@daily --keep 2 -- true": "either", "@daily --snapshot root": "--keep", "@daily --snapshot none --keep 1": "no such volume",
+		"@daily --cpus 99 -- true": "99", "@daily --secret none -- true": "no secret none", "@daily --name a/b -- true": "letters"} {
+		c.QFails("n1", "TZ=UTC unum schedule add "+args, 125, word)
+	}
+	c.QFails("n1", harness.AsUser(4001)+"unum schedule add @daily --tz UTC --snapshot root --keep 1", 125, "administrator")
+	c.QWant("n1", "unum schedule add @daily --tz UTC --dry-run -- true >/dev/null; unum schedule list --json", "[]")
+}
+
+func scheduleTimes(c *harness.Cluster) {
+	// Planned times are half an hour from the real time, so only the lab's clocks make them due.
+	base := time.Now().UTC().Add(-30 * time.Minute)
+	add := fmt.Sprintf("unum schedule add '%d * * * *' --tz UTC --name ", base.Minute())
+	planned := func(hour int) time.Time { return base.Add(time.Duration(hour) * time.Hour) }
+	setClocks := func(hour int) { c.Lab("clock", "n1,n2,n3", fmt.Sprintf("+%dh", hour)) }
+	await := func(name string, hour int, result string) {
+		c.T.Helper()
+		c.QUntil("n1", harness.LastRun(name), planned(hour).Format("2006-01-02 15:04 ")+result)
+	}
+	runNow := func(name, result string) { // it also shows that the leader has looked at all schedules
+		c.T.Helper()
+		c.Q("n1", "unum schedule run "+name)
+		c.QUntil("n1", harness.LastRun(name)+" | cut -d' ' -f3", result)
+	}
+	snapshot := func(hour int) string { return planned(hour).Format("snap-20060102T150400Z") }
+	ana := harness.AsUser(4001)
+
+	count := add + `count -e SET=set -- sh -c 'echo $SET$INHERITED > runs/$UNUM_JOB'`
+	c.Q("n2", "mkdir runs; unum volume create v; INHERITED=1 "+count+"; "+add+"snap --snapshot v --keep 1; "+add+"bad -- test -e repaired; "+
+		add+"slow -- sleep 600; "+ana+add+"hers --secret db -- test -O /run/secrets/db")
+	c.QFails("n1", count, 125, "--replace")
+	c.QFails("n1", ana+"unum secret remove db", 125, "used by hers")
+	c.QFails("n1", ana+"unum schedule remove count --user root", 125, "administrator")
+	c.QWant("n1", ana+"unum schedule list | cut -d' ' -f1", "NAME\nhers")
+
+	// The leader's clock alone starts nothing.
+	c.Lab("clock", c.StateLeader("n1"), "+1h")
+	runNow("bad", "failed")
+	c.QWant("n1", harness.LastRun("count"), "- -")
+	c.QFails("n2", "unum schedule list", 0, "root/bad: job", "exit code 1")
+	c.QUntil("n2", "unum status | grep -c root/bad", "1")
+
+	c.Q("n1", "touch repaired")
+	setClocks(1)
+	for _, name := range []string{"count", "snap", "bad", "hers"} {
+		await(name, 1, "succeeded")
+	}
+	c.QUntil("n2", "unum status | grep -c root/bad", "0")
+
+	// Neither an hour that passes twice nor a replacement repeats a run.
+	c.Q("n1", strings.Replace(count, "-e", "--replace -e", 1))
+	for hour := range 2 {
+		setClocks(hour)
+		runNow("bad", "succeeded")
+	}
+	c.QWant("n1", "cat runs/*", "set")
+
+	// One run makes up for three. A user's snapshot is in the way of the schedule's, which therefore deletes nothing.
+	c.Q("n1", "unum user set ana --disabled; unum volume snapshot v "+snapshot(4))
+	setClocks(4)
+	await("count", 4, "succeeded")
+	await("snap", 4, "failed")
+	await("hers", 4, "failed")
+	await("slow", 1, "running")
+	c.QFails("n1", "unum schedule list", 0, "disabled", "root/slow: a run was skipped", "already has a snapshot")
+	c.QWant("n1", "ls /unum/v/.snapshot", snapshot(1)+"\n"+snapshot(4))
+	c.QFails("n1", "unum schedule run slow", 125, "has not ended")
+	c.Q("n1", "unum schedule remove slow; unum schedule remove bad; unum schedule remove hers --user ana")
+
+	// The leader dies at about the planned time.
+	rounds := 1
+	if testenv.Runs(testenv.Torture) {
+		rounds = 12
+	}
+	for i := range rounds {
+		leader := c.StateLeader("n1")
+		setClocks(5 + i)
+		time.Sleep(time.Duration(i) * 100 * time.Millisecond) // varies the step that the fault meets
+		c.Lab("restart", leader)
+		await("count", 5+i, "succeeded")
+		await("snap", 5+i, "succeeded")
+		c.QWant("n1", "ls runs | wc -l; ls /unum/v/.snapshot", fmt.Sprintf("%d\n%s\n%s", 3+i, snapshot(4), snapshot(5+i)))
+	}
+}

@@ -1,0 +1,90 @@
+package upgrade
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/test/harness"
+)
+
+// TestStoredCluster starts the data directories that a release has left of three storage nodes and a laptop, and
+// uses everything in them. testdata/releases/make-sample makes a sample.
+func TestStoredCluster(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
+	harness.NeedRoot(t)
+	t.Parallel()
+	for _, commit := range []string{thirdRelease, latestRelease} {
+		t.Run(commit, func(t *testing.T) { openStoredCluster(t, commit) })
+	}
+}
+
+func openStoredCluster(t *testing.T, commit string) {
+	for _, program := range []string{"curl", "nfs-cat", "python3"} {
+		testenv.Program(t, program)
+	}
+	dir := t.TempDir()
+	if err := os.CopyFS(dir, os.DirFS("testdata/releases")); err != nil {
+		t.Fatal(err)
+	}
+	c := harness.Up(t, 1)
+	c.Lab("add", "--count", "4", "--no-join")
+	c.Lab("kill", "n1")
+	begin := fmt.Sprintf("set -e; cd %s; . ../machine.sh; ", filepath.Join(dir, commit))
+	want := func(node, script, want string) {
+		t.Helper()
+		if got := strings.TrimSpace(c.Must(node, begin+script)); got != want {
+			t.Errorf("%s: %s printed\n%s\nwant\n%s", node, script, got, want)
+		}
+	}
+	await := func(node, script string) {
+		t.Helper()
+		testenv.Await(t, script, func() bool { _, code := c.Sh(node, begin+script); return code == 0 })
+	}
+	storage, laptop := []string{"n2", "n3", "n4"}, "n5"
+	offset := time.Until(time.Date(2025, 1, 1, 0, 20, 0, 0, time.UTC)) // soon after the sample's last moment
+	for _, node := range append(storage, laptop) {
+		c.Must(node, begin+fmt.Sprintf("prepare %d; tar -C /var/lib/unum -xzf %s.tar.gz", offset/time.Second, node))
+	}
+
+	// The laptop has its changes before it has a cluster.
+	c.Sh(laptop, begin+"daemon up --wait 1s")
+	await(laptop, "test -d /unum/work")
+	want(laptop, "describe /unum/work | diff laptop.txt -", "")
+
+	var starts sync.WaitGroup
+	for _, node := range storage {
+		starts.Go(func() {
+			if out, code := c.Sh(node, begin+"daemon up || { cat /run/unum.log; false; }"); code != 0 {
+				t.Errorf("%s does not start: %s", node, out)
+			}
+		})
+	}
+	if starts.Wait(); t.Failed() {
+		return
+	}
+	await(laptop, "unum offline sync")
+	// On reconnecting, files that were written offline get the present time, if their release has recorded that they were.
+	const withoutWriteTimes = `sed -E '/(edited|large) f /s/ [0-9.]+ $//'`
+	want("n3", withoutWriteTimes+" laptop.txt >synced.txt; describe /unum/work | "+withoutWriteTimes+" | diff synced.txt -", "")
+	want("n3", "describe /unum/work", strings.TrimSpace(c.Must(laptop, begin+"describe /unum/work")))
+
+	want("n2", "unum logs 1", "old output")
+	want("n2", "unum release 2 >/dev/null; unum wait 5 >/dev/null; cat /unum/batch/all.out", "task 1\ntask 2")
+	want("n2", "unum schedule list | grep -c yearly", "1")
+
+	const curl = "curl -sSf --max-time 10 --noproxy '*' " // with -k below, because its clock is not shifted
+	await("n3", curl+"http://192.0.2.4:8080/word | grep -x 'open sesame'")
+	await(laptop, ". ./key; "+curl+`-k -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" https://192.0.2.50:7403/site/index.html | grep -x hello`)
+	want("n2", "unum share certificate | diff ca.pem -", "")
+	want(laptop, "nfs-cat 'nfs://192.0.2.50/site/index.html?version=4'", "hello")
+
+	c.Must("n2", "UNUM fsck --read")
+	c.Lab("kill", "n2") // one of every three shards
+	want("n4", "describe /unum/cold /unum/cold/.snapshot/kept /unum/site | diff storage.txt -", "")
+}
