@@ -74,7 +74,7 @@ func TestLeadersChangeInCollection(t *testing.T) {
 	settled := make(chan error, 1)
 	go func() {
 		for n3.store.segments.Has(garbage) && clock.Sleep(ctx, 100*time.Millisecond) {
-			n3.store.blocks.Reclaim(ctx, func() bool { return !n3.store.segments.Has(garbage) })
+			n3.store.blocks.Collector.Reclaim(ctx, func() bool { return !n3.store.segments.Has(garbage) })
 		}
 		settled <- ctx.Err()
 	}()
@@ -199,7 +199,7 @@ func TestClaimsAreRebuilt(t *testing.T) {
 		return err == nil && len(r.Claims) == 1 && !n2.store.segments.Has(own)
 	}
 	for !judged() && clock.Sleep(ctx, 100*time.Millisecond) {
-		n2.store.blocks.Reclaim(ctx, judged)
+		n2.store.blocks.Collector.Reclaim(ctx, judged)
 	}
 	if r, err := n2.store.claims.Get(shared); err != nil || !judged() || r.Claims[0].Volume != v || !n2.store.segments.Has(shared) {
 		t.Errorf("the shared block has the claims %+v, and is stored: %v; the other is stored: %v; %v", r.Claims, n2.store.segments.Has(shared), n2.store.segments.Has(own), err)
@@ -234,7 +234,7 @@ func shareBlocks(t *testing.T, ctx context.Context, n *Node, sound, down ids.Vol
 			}
 		}
 		for has("own") && clock.Sleep(ctx, 100*time.Millisecond) {
-			n.store.blocks.Reclaim(ctx, func() bool { return !has("own") })
+			n.store.blocks.Collector.Reclaim(ctx, func() bool { return !has("own") })
 		}
 		if has("own") || !has("shared") || !has("unreferenced") {
 			t.Errorf("the sound volume's block is stored: %v; the shared one: %v; the other volume's unreferenced one: %v", has("own"), has("shared"), has("unreferenced"))

@@ -95,10 +95,10 @@ func TestCompactionAcrossLeaders(t *testing.T) {
 
 	for _, n := range nodes[1:] {
 		testenv.Await(t, "the disk holds at most 1.3 times the image", func() bool {
-			n.store.blocks.Reclaim(ctx, func() bool { return false }) // saves the wait for the next collection
+			n.store.blocks.Collector.Reclaim(ctx, func() bool { return false }) // saves the wait for the next collection
 			return n.store.segments.Stats().Disk <= size*13/10
 		})
-		testenv.Await(t, "the collection is reported", func() bool { return n.store.blocks.Collected(0) != 0 })
+		testenv.Await(t, "the collection is reported", func() bool { return n.store.blocks.Collector.Collected(0) != 0 })
 	}
 	for _, n := range []*Node{nodes[2], nodes[1]} {
 		got := make([]byte, size)

@@ -87,7 +87,7 @@ func (m *memberParts) newTerminals() *notice.Terminals {
 func openAlerts(s *serverParts) (feature, error) {
 	e := &s.events
 	watcher := observer.New(observer.Config{
-		Self: s.id, Clock: s.cfg.Clock, RPC: s.ep, State: s.state, Catalog: s.catalog, Tracker: s.tracker, Blocks: s.store.blocks,
+		Self: s.id, Clock: s.cfg.Clock, RPC: s.ep, State: s.state, Catalog: s.catalog, Tracker: s.tracker, Repair: s.store.blocks.Repair,
 		Lost: s.store.lost, History: e.history, Recorder: e.recorder, Interruptions: &e.interruptions,
 	})
 	alerts := alert.New(alert.Config{

@@ -11,7 +11,7 @@ import (
 func openSites(s *serverParts) (feature, error) {
 	service := mirrors.New(mirrors.Config{
 		Self: s.id, Log: s.log("mirrors"), Clock: s.cfg.Clock, RPC: s.ep, State: s.state, Catalog: s.catalog, Replicas: s.replicas, Callers: s.callers,
-		Sites: s.store.links, Volumes: s.fs.volumes, Blocks: s.store.blocks, Tree: s.fs.tree, Files: s.fs.direct, People: s.fs.people.Map,
+		Sites: s.store.links, Volumes: s.fs.volumes, Blocks: s.store.blocks.Client, Tree: s.fs.tree, Files: s.fs.direct, People: s.fs.people.Map,
 	})
 	api.RegisterSitesServer(s.calls, s.store.links)
 	api.RegisterMirrorsServer(s.calls, service)

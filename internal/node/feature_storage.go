@@ -11,7 +11,7 @@ import (
 func openReliability(s *serverParts) (feature, error) {
 	service := reliabilityapi.New(reliabilityapi.Config{
 		Dir: s.cfg.dir(), Log: s.log("reliability"), RPC: s.ep, Catalog: s.catalog, Replicas: s.replicas, Tracker: s.tracker,
-		Layout: s.layout, Volumes: s.fs.volumes, Blocks: s.store.blocks, Disks: s.store.segments,
+		Layout: s.layout, Volumes: s.fs.volumes, Repair: s.store.blocks.Repair, Scrubber: s.store.blocks.Scrubber, Disks: s.store.segments,
 	})
 	api.RegisterReliabilityServer(s.calls, service)
 	return feature{stage: beforeJobs, parts: []part{{"repair speed", service.Run}}}, nil

@@ -67,13 +67,13 @@ func (f *fileParts) open(undo *cleanup, above fileHooks) (err error) {
 	f.openRemoteVolumes()
 	f.volumes = volumes.NewService(volumes.ServiceConfig{
 		Self: f.id, Mount: cfg.Mount, Log: cfg.Log, RPC: f.ep, State: f.state, Catalog: f.catalog, Replicas: f.replicas,
-		Tracker: f.tracker, Callers: f.callers, Layout: f.layout, Blocks: s.blocks, Files: f.tree, Space: s.space,
+		Tracker: f.tracker, Callers: f.callers, Layout: f.layout, Blocks: s.blocks.Client, Converter: s.blocks.Converter, Files: f.tree, Space: s.space,
 		People: f.people.Map, WithoutRecovery: f.recovery.Exclude,
 	})
 	f.search = search.New(search.Config{Self: f.id, Mount: cfg.Mount, RPC: f.ep, Replicas: f.replicas, Patience: f.filePatience, Accounts: f.people.Map, Flush: f.tree.SettleVolume})
 	f.checker = fsck.New(fsck.Config{
 		Self: f.id, RPC: f.ep, Catalog: f.catalog, Replicas: f.replicas, Tracker: f.tracker, Callers: f.callers,
-		Layout: f.layout, Blocks: s.blocks, Volumes: f.volumes,
+		Layout: f.layout, Pieces: s.blocks.Checker, Journals: s.blocks.Journals, Volumes: f.volumes,
 	})
 	return nil
 }

@@ -91,7 +91,7 @@ func TestFsck(t *testing.T) {
 		t.Fatalf("%d blocks, %v", len(names), err)
 	}
 	block := segment.Name(names[0])
-	testenv.Await(t, "both have the block", func() bool { return n2.store.segments.Has(block) && n2.store.blocks.Whole() })
+	testenv.Await(t, "both have the block", func() bool { return n2.store.segments.Has(block) && n2.store.blocks.Repair.Whole() })
 	is("a healthy cluster", &api.CheckRequest{Read: true})
 	if err := n1.fs.checker.Check(&api.CheckRequest{}, &checkStream{ctx: asUser(ctx, 4711)}); !errs.Has(err, errs.Permission) {
 		t.Errorf("anybody may: %v", err)

@@ -434,7 +434,7 @@ func TestLastWordIsNotAnswered(t *testing.T) {
 func heldUp(n1 *Node) *block.Client {
 	alone := placement.NewMap(placement.Table{Copies: 1, Nodes: []placement.Node{{ID: 3, Weight: 1}}})
 	return block.New(block.Config{Self: n1.id, RPC: n1.ep, Key: n1.key, Alive: n1.tracker.Alive,
-		Placement: func() *placement.Map { return alone }})
+		Placement: func() *placement.Map { return alone }}).Client
 }
 
 // refuses checks that n takes no block from a writer that counts on it.

@@ -93,7 +93,7 @@ func (t *mountParts) open(undo *cleanup, status procfs.Config) (err error) {
 	}
 	undo.add(t.exports.Close)
 	waits := opctx.Policy{Patience: t.filePatience}
-	snapshots := snapshot.New(snapshot.Config{Look: t.replicas.View, Barrier: t.replicas.Sync, Blocks: t.store.blocks, Memory: f.kept.Memory, Waits: waits})
+	snapshots := snapshot.New(snapshot.Config{Look: t.replicas.View, Barrier: t.replicas.Sync, Blocks: t.store.blocks.Client, Memory: f.kept.Memory, Waits: waits})
 	status.Disks = f.people.Disks(t.disks, router.Disks, f.accounts.PublishAt)
 
 	// From the bottom up. A write passes these trees in the opposite order.
@@ -114,7 +114,7 @@ func (t *mountParts) open(undo *cleanup, status procfs.Config) (err error) {
 	t.watch = watch.New(watch.Config{Files: f.tree, Mount: t.fuse, Inode: t.sessions.Inode, Node: func(ino ids.Inode) ids.Inode { return ino },
 		Store: t.cfg.dir(), Record: datadir.FileWatched, Inherited: f.kept.Inherited(), Log: t.log("watch")})
 	t.shared = sharefs.New(sharefs.Config{Files: f.direct.Over(f.rollback), Client: f.tree, MountEntry: t.catalog.MountEntry,
-		Snapshots: snapshot.Config{Look: t.replicas.View, Barrier: t.replicas.Sync, Blocks: t.store.blocks, Waits: waits}})
+		Snapshots: snapshot.Config{Look: t.replicas.View, Barrier: t.replicas.Sync, Blocks: t.store.blocks.Client, Waits: waits}})
 	return nil
 }
 

@@ -164,7 +164,7 @@ func (n *Node) openUpkeep() {
 	n.leaver = leave.New(leave.Config{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, State: n.state, Catalog: n.catalog, Replicas: n.replicas,
 		Tracker: n.tracker, Addresses: n.addrs, Authority: n.authority, Certificate: n.cert, Callers: n.callers,
-		Layout: n.layout, Blocks: n.store.blocks, Files: n.fs.tree, Registry: n.job.registry, Manager: n.job.manager, Home: n.job.home,
+		Layout: n.layout, Journals: n.store.blocks.Journals, Files: n.fs.tree, Registry: n.job.registry, Manager: n.job.manager, Home: n.job.home,
 		Drainer: n.job.drainer, Stop: func(cause error) { n.end(cause) }, CheckSent: n.checkSent, FlushRemote: n.fs.remote.Flush,
 	})
 	n.reconciler = reconciler.New(reconciler.Config{
@@ -176,7 +176,7 @@ func (n *Node) openUpkeep() {
 		Self: n.id, Role: n.file.Role, Build: n.cfg.Build, Mount: n.cfg.Mount, Clock: n.cfg.Clock, File: n.file,
 		Ballast: n.ballast, Holder: n.holder, RPC: n.ep, Control: n.ctl, Gossip: n.gossip, Catalog: n.catalog,
 		Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs, Gate: n.gate, Authority: n.authority, Layout: n.layout,
-		Leaver: n.leaver, Reconciler: n.reconciler, Segments: n.store.segments, Blocks: n.store.blocks, Refs: n.store.refs, Files: n.fs.tree,
+		Leaver: n.leaver, Reconciler: n.reconciler, Segments: n.store.segments, Repair: n.store.blocks.Repair, Ledger: n.store.blocks.Ledger, Refs: n.store.refs, Files: n.fs.tree,
 		FUSE: n.mount.fuse, Lost: n.lostStore(), Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.mount.mounted.Load,
 		UserMount: n.client.user, Clocks: n.clocks, MetricsError: func() error { return n.metrics.Err() }, Loops: n.state.Loops(), Checks: healthChecks(n.features),
 	})
@@ -186,7 +186,7 @@ func (n *Node) apiConfig() apiserver.Config {
 	return apiserver.Config{
 		Self: n.id, Role: n.file.Role, Build: n.cfg.Build, Settings: n.cfg.Settings, Clock: n.cfg.Clock, File: n.file,
 		State: n.state, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs, Logins: n.logins,
-		Callers: n.callers, Recoverer: n.recovery, Leaver: n.leaver, Monitor: n.monitor, Blocks: n.store.blocks, Files: n.fs.tree,
+		Callers: n.callers, Recoverer: n.recovery, Leaver: n.leaver, Monitor: n.monitor, Blocks: n.store.blocks.Client, Files: n.fs.tree,
 		Lost: n.lostStore(), People: n.fs.people, Accounts: n.fs.accounts, Volumes: n.fs.volumes, Checker: n.fs.checker,
 		Home: n.job.home, Scheduler: n.job.scheduler, Balancer: n.job.balancer, Drainer: n.job.drainer, HandOver: n.HandOver, Halter: n.halter,
 		Search: n.fs.search, Shares: n.provided.shares, ConsoleLogin: n.provided.consoleLogin, UserMount: n.client.user,

@@ -58,5 +58,5 @@ func TestRecoveryKnowsStripes(t *testing.T) {
 			t.Fatalf("recover: %v, %v", r, err)
 		}
 	}
-	testenv.Await(t, "the block counts as lost", func() bool { lost, _ := n1.store.blocks.LostFor(); return lost == 1 })
+	testenv.Await(t, "the block counts as lost", func() bool { lost, _ := n1.store.blocks.Repair.LostFor(); return lost == 1 })
 }

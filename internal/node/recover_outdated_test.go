@@ -71,7 +71,7 @@ func TestRecoverListsUnknownVolumes(t *testing.T) {
 		t.Fatal(err)
 	}
 	testenv.Await(t, "the block is freed", func() bool {
-		n1.store.blocks.Reclaim(f.ctx, func() bool { return false })
+		n1.store.blocks.Collector.Reclaim(f.ctx, func() bool { return false })
 		return n1.store.segments.Size(b) == 0
 	})
 }

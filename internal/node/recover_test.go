@@ -419,7 +419,7 @@ func TestRecoverBringsBackDeletedFile(t *testing.T) {
 	if n3.fs.tree.Release(e.Attr.Ino, o.Handle, 0, false); !errs.Has(err, errs.IO) {
 		t.Errorf("the read returns %d bytes: %v", got, err)
 	}
-	testenv.Await(t, "the node misses the block", func() bool { blocks, _ := n3.store.blocks.LostFor(); return blocks == 1 })
+	testenv.Await(t, "the node misses the block", func() bool { blocks, _ := n3.store.blocks.Repair.LostFor(); return blocks == 1 })
 	put(t, f.ctx, n3, 0, "after", bulk("after"))
 	if a, err := n3.store.refs.References(f.ctx, 0, nil); err != nil || a.Collections < 1<<32 {
 		t.Errorf("the collection number is %d: %v", a.Collections, err)

@@ -160,7 +160,7 @@ func (s *serverParts) volumeDeleted(v ids.Volume) {
 		return
 	}
 	s.fs.tree.Drop(v)
-	s.store.blocks.VolumeDeleted(v)
+	s.store.blocks.Journals.VolumeDeleted(v)
 }
 
 // dropCaches discards what the file system client and the job registry know of a group that a recovery resets.
@@ -168,7 +168,7 @@ func (s *serverParts) dropCaches(g ids.Group) {
 	if s.file.Role != state.RoleStore {
 		return
 	}
-	s.store.blocks.Recovering()
+	s.store.blocks.Collector.Recovering()
 	const why = "the cluster was recovered after the loss of its majority"
 	if v, is := g.Volume(); is {
 		s.fs.tree.Abandon(v, why)

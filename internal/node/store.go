@@ -33,7 +33,7 @@ type storeParts struct {
 	segments    *disks.Set
 	claims      *claimdb.DB
 	refs        *blockrefs.Service
-	blocks      *block.Client
+	blocks      block.Store // its parts are nil on a witness or a client node
 	space       *volumes.Space
 	tidier      *volumes.Tidier
 	links       *sites.Service // to other sites, whose clients the file servers serve too
@@ -64,7 +64,7 @@ func (s *storeParts) open(undo *cleanup, above storeHooks) (err error) {
 	}
 	s.space = volumes.NewSpace(volumes.SpaceConfig{
 		Self: s.id, RPC: s.ep, Catalog: s.catalog, Replicas: s.replicas, Tracker: s.tracker, Layout: s.layout,
-		Segments: s.segments, Blocks: s.blocks, Cache: s.cache, Flush: above.flush,
+		Segments: s.segments, Blocks: s.blocks.Client, Collector: s.blocks.Collector, Converter: s.blocks.Converter, Cache: s.cache, Flush: above.flush,
 	})
 	s.tidier = volumes.NewTidier(s.replicas.Host().State(), s.cfg.Log)
 	s.links = sites.New(sites.Config{
@@ -76,7 +76,7 @@ func (s *storeParts) open(undo *cleanup, above storeHooks) (err error) {
 		return err
 	}
 	s.tx = s.space.Transactions(s.file.Cluster, s.filePatience, s.lost.Needs, s.log("tx"))
-	s.lostChanges = volumes.NewLostChanges(volumes.LostChangesConfig{Log: s.cfg.Log, Blocks: s.blocks, Lost: s.lost, Bases: above.bases})
+	s.lostChanges = volumes.NewLostChanges(volumes.LostChangesConfig{Log: s.cfg.Log, Ledger: s.blocks.Ledger, Lost: s.lost, Bases: above.bases})
 	return nil
 }
 
@@ -102,11 +102,11 @@ func (s *storeParts) openBlocks(undo *cleanup) (err error) {
 	}
 	undo.add(s.claims.Close)
 	s.refs, err = blockrefs.New(blockrefs.Config{Log: s.log("blockrefs"), RPC: s.ep, Catalog: s.catalog, Replicas: s.replicas,
-		Claims: s.claims, Alive: s.gossip.IsAlive, Hint: func(heads map[ids.Volume]uint64) { s.blocks.Hint(heads) }})
+		Claims: s.claims, Alive: s.gossip.IsAlive, Hint: func(heads map[ids.Volume]uint64) { s.blocks.Journals.Hint(heads) }})
 	if err != nil {
 		return err
 	}
-	s.blocks = block.New(block.Config{Self: s.id, RPC: s.ep, Local: s.segments, DiskCache: s.cache, Key: s.key, Log: s.log("block"),
+	s.blocks = *block.New(block.Config{Self: s.id, RPC: s.ep, Local: s.segments, DiskCache: s.cache, Key: s.key, Log: s.log("block"),
 		Placement: s.layout.Map, Holders: s.catalog.Holders, Alive: s.gossip.IsAlive, Witnessed: s.layout.Witnessed,
 		DeadFor: func(p ids.Node) time.Duration { ago, _ := s.tracker.Silence(p); return ago },
 		Claims:  s.claims, Volumes: s.refs, Changes: s.refs.Applied,
@@ -172,4 +172,10 @@ func (s *storeParts) blocksReachable() bool {
 	return s.segments.Ready() == nil || slices.ContainsFunc(s.layout.Map().Keepers(), func(p ids.Node) bool { return p != s.id })
 }
 
-func (s *storeParts) runDisks(ctx context.Context) error { return s.segments.Run(ctx, s.blocks) }
+func (s *storeParts) runDisks(ctx context.Context) error {
+	repairer := struct {
+		*block.Inventory
+		*block.RepairStatus
+	}{s.blocks.Inventory, s.blocks.Repair}
+	return s.segments.Run(ctx, repairer)
+}

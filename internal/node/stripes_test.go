@@ -38,7 +38,7 @@ func convertToStripes(t *testing.T, ctx context.Context, nodes []*Node, volumes 
 	for _, n := range nodes {
 		settled(t, n, len(nodes))
 		for _, v := range volumes {
-			if err := n.store.blocks.ReadJournal(ctx, v); err != nil { // or the blocks would count as young
+			if err := n.store.blocks.Journals.ReadJournal(ctx, v); err != nil { // or the blocks would count as young
 				t.Fatal(err)
 			}
 		}
@@ -53,12 +53,12 @@ func convertToStripes(t *testing.T, ctx context.Context, nodes []*Node, volumes 
 		done := func() bool {
 			return !slices.ContainsFunc(volumes, func(v ids.Volume) bool {
 				copies, _ := has(t, n, v)
-				return copies > 0 || n.store.blocks.Unconverted(v, erasure.Layout{K: 2, M: 1}) > 0
+				return copies > 0 || n.store.blocks.Converter.Unconverted(v, erasure.Layout{K: 2, M: 1}) > 0
 			})
 		}
 		wg.Go(func() {
 			for !done() && clock.Sleep(ctx, 100*time.Millisecond) {
-				n.store.blocks.Reclaim(ctx, done) // hurries the collection
+				n.store.blocks.Collector.Reclaim(ctx, done) // hurries the collection
 			}
 		})
 	}
@@ -124,7 +124,7 @@ func TestStripes(t *testing.T) {
 	finds(&api.CheckRequest{Read: true}, "left", tooFew)
 	n1.store.segments.Forget(shard(n1))
 	n3.store.segments.Forget(shard(n3))
-	n3.store.blocks.Recheck() // as after a disk failure
+	n3.store.blocks.Inventory.Recheck() // as after a disk failure
 	finds(&api.CheckRequest{}, "left", tooFew)
 	testenv.Await(t, "the status shows that shards are missing", behind)
 	if got, err := n1.store.blocks.Get(ctx, block.NameOf(n1.key, []byte(kept))); err != nil || string(got) != kept {

@@ -234,7 +234,7 @@ func TestSmallFilesBecomeBlocks(t *testing.T) {
 				}
 				inside, ino = inside+len(inos), next
 			}
-			return inside < files/2 && n.store.segments.Stats().Blocks > 1 && n.store.blocks.Missing() == 0
+			return inside < files/2 && n.store.segments.Stats().Blocks > 1 && n.store.blocks.Repair.Missing() == 0
 		})
 	}
 	read := func(n *Node) { readFiles(t, ctx, n, files, content) }

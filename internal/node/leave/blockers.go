@@ -42,7 +42,7 @@ func (lv *Leaver) uninformed(ctx context.Context, keepers []ids.Node) (why strin
 		if _, done := lv.caughtUp.Load(k); done {
 			continue
 		}
-		if lv.cfg.Blocks.CatchUp(ctx, k) != nil {
+		if lv.cfg.Journals.CatchUp(ctx, k) != nil {
 			return fmt.Sprintf("for %v, which does not answer, to have every block", k)
 		}
 		lv.caughtUp.Store(k, true)

@@ -46,7 +46,7 @@ type Config struct {
 	CheckSent   func() error // fails while offline changes are unsent, or files unpublished
 
 	// These are nil unless this is a storage node.
-	Blocks   *block.Client
+	Journals *block.Journals
 	Files    *client.Tree
 	Registry *dispatch.Registry
 	Manager  *agent.Manager

@@ -72,7 +72,8 @@ type Config struct {
 
 	// These are nil unless this is a server node.
 	Segments *disks.Set
-	Blocks   *block.Client
+	Repair   *block.RepairStatus
+	Ledger   *block.Ledger
 	Refs     *blockrefs.Service
 	Files    *client.Tree
 	FUSE     *fusefs.Mount
@@ -148,10 +149,10 @@ func (mo *Monitor) Conditions() []health.Condition {
 	}
 	if mo.cfg.Role == state.RoleStore {
 		in.Stores, in.Session, in.Mounted = true, mo.cfg.Files.Ready(), mo.cfg.Mounted()
-		in.Missing, in.MissingFor = mo.cfg.Blocks.MissingFor()
-		in.ClaimsPaused = mo.cfg.Blocks.ClaimsPaused()
-		in.NoCopy, in.NoCopyFor = mo.cfg.Blocks.LostFor()
-		if r := mo.cfg.Blocks.Restoring(); int(r.Blocks) > in.Missing { // not all of them have been looked for yet
+		in.Missing, in.MissingFor = mo.cfg.Repair.MissingFor()
+		in.ClaimsPaused = mo.cfg.Ledger.Paused()
+		in.NoCopy, in.NoCopyFor = mo.cfg.Repair.LostFor()
+		if r := mo.cfg.Repair.Restoring(); int(r.Blocks) > in.Missing { // not all of them have been looked for yet
 			in.Missing, in.MissesSize, in.MissingFor = int(r.Blocks), r.Bytes, max(in.MissingFor, r.For)
 		}
 		for _, v := range mo.cfg.Files.Parted(health.SilentFor) {

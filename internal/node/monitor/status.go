@@ -39,9 +39,9 @@ func (mo *Monitor) Report() members.Report {
 			Voters: st.Voters, Learners: st.Learners, Joint: st.Joint})
 	}
 	if mo.cfg.Role == state.RoleStore {
-		s.Placement, s.Behind = mo.cfg.Layout.Current().Sum, mo.cfg.Blocks.Behind()
-		s.Session, s.Missing, s.Whole, s.Jobs = mo.cfg.Files.Ready(), mo.cfg.Blocks.Missing(), mo.cfg.Blocks.Whole(), len(mo.cfg.Manager.Jobs())
-		if r := mo.cfg.Blocks.Restoring(); r != (block.Restore{}) {
+		s.Placement, s.Behind = mo.cfg.Layout.Current().Sum, mo.cfg.Repair.Behind()
+		s.Session, s.Missing, s.Whole, s.Jobs = mo.cfg.Files.Ready(), mo.cfg.Repair.Missing(), mo.cfg.Repair.Whole(), len(mo.cfg.Manager.Jobs())
+		if r := mo.cfg.Repair.Restoring(); r != (block.Restore{}) {
 			s.Restore, s.Missing = &r, max(s.Missing, int(r.Blocks))
 		}
 		s.Free, _ = mo.cfg.Segments.Free()

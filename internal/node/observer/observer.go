@@ -32,7 +32,7 @@ type Config struct {
 	State         *stateclient.Client
 	Catalog       *catalog.Catalog
 	Tracker       *members.Tracker
-	Blocks        *block.Client
+	Repair        *block.RepairStatus
 	Lost          *lostfound.Store
 	History       *events.Log
 	Recorder      *events.Recorder

@@ -49,10 +49,10 @@ type sample struct {
 type repairs struct{ copies, bytes, damaged uint64 }
 
 func (o *Observer) sample() sample {
-	b := o.cfg.Blocks.Stats()
+	totals := o.cfg.Repair.Totals()
 	return sample{now: clock.Now().Sub(0), awake: clock.Awake().Sub(0), wall: o.cfg.Clock.Wall().UnixNano(), quorum: o.HasQuorum(),
 		excused: o.cfg.Tracker.Uptime() < members.Settling || o.cfg.Catalog.Resting(o.cfg.Self),
-		lost:    o.cfg.Lost.Summary().Alarming, missing: b.Missing, repaired: repairs{b.Repaired, o.cfg.Blocks.RepairedBytes(), b.BadLocal}}
+		lost:    o.cfg.Lost.Summary().Alarming, missing: o.cfg.Repair.Missing(), repaired: repairs{totals.Pieces, totals.Bytes, totals.Damaged}}
 }
 
 func (o *Observer) watchSelf(ctx context.Context) {

@@ -56,7 +56,7 @@ type cluster struct {
 }
 
 type testNode struct {
-	*Client
+	*Store
 	id    ids.Node
 	store *segment.Store
 	dir   string
@@ -64,6 +64,18 @@ type testNode struct {
 	claims                     *claimdb.DB
 	claimsDisk, generationDisk *disk.Mem
 	generationFaults           *disk.Failing
+}
+
+// stats has the counters of a node's parts.
+type stats struct {
+	CacheHits, PeerReads, BadLocal, BadPeer, Degraded, Repaired, Walks uint64
+	Missing                                                            int
+}
+
+func (n *testNode) stats() stats {
+	totals := n.Repair.Totals()
+	return stats{CacheHits: n.cacheHits.Load(), PeerReads: n.peerReads.Load(), BadLocal: totals.Damaged, BadPeer: n.badPeer.Load(),
+		Degraded: n.degraded.Load(), Repaired: totals.Pieces, Walks: n.repairer.list.walks.Load(), Missing: n.Repair.Missing()}
 }
 
 // endpoint is the RPC of one node.
@@ -132,13 +144,13 @@ func newCluster(t *testing.T, n int) *cluster {
 			}
 			t.Cleanup(func() { tn.store.Close() })
 		}
-		tn.Client = c.client(tn)
+		tn.Store = c.client(tn)
 		c.nodes[id] = tn
 	}
 	return c
 }
 
-func (c *cluster) client(tn *testNode) *Client {
+func (c *cluster) client(tn *testNode) *Store {
 	if tn.store != nil && tn.claims == nil {
 		tn.openClaims(c.t, disk.NewMem())
 	}
@@ -291,11 +303,11 @@ func TestPutGet(t *testing.T) {
 		if _, err := c.nodes[1].Put(t.Context(), 0, make([]byte, ids.MaxBlock+1)); !errs.Has(err, errs.TooLarge) {
 			t.Fatal(err)
 		}
-		st := c.nodes[100].Stats()
-		if st.CacheHits == 0 || st.PeerReads == 0 || c.nodes[1].Stats().PeerReads != 0 {
+		st := c.nodes[100].stats()
+		if st.CacheHits == 0 || st.PeerReads == 0 || c.nodes[1].stats().PeerReads != 0 {
 			t.Fatalf("stats %+v", st)
 		}
-		has, err := c.nodes[100].has(t.Context(), 2, 0, []ids.BlockName{NameOf([32]byte{42}, big), {1}, NameOf([32]byte{42}, empty)})
+		has, err := c.nodes[100].Collector.confirmCopies(t.Context(), 2, 0, []ids.BlockName{NameOf([32]byte{42}, big), {1}, NameOf([32]byte{42}, empty)})
 		if err != nil || !has[0] || has[1] || !has[2] {
 			t.Fatal(has, err)
 		}
@@ -328,7 +340,7 @@ func TestPutWithFewer(t *testing.T) {
 			t.Fatalf("%d copies", n)
 		}
 		set(c, c.delay, 3, 0)
-		if st := c.nodes[1].Stats(); st.Degraded != 2 {
+		if st := c.nodes[1].stats(); st.Degraded != 2 {
 			t.Fatalf("%+v", st)
 		}
 
@@ -445,7 +457,7 @@ func TestCancel(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		if n := len(c.nodes[100].fetches); n != 0 {
+		if n := len(c.nodes[100].reader.fetches); n != 0 {
 			t.Fatalf("%d gets go on", n)
 		}
 	})
@@ -456,7 +468,7 @@ func TestGetHedgesAndShares(t *testing.T) {
 		c := newCluster(t, 3)
 		b := data(1, 1000)
 		name := c.put(1, b)
-		first := c.nodes[100].order(name)[0]
+		first := c.nodes[100].reader.order(name)[0]
 		set(c, c.silent, first, true)
 		c.calls = map[ids.Node]int{}
 		t0 := time.Now()
@@ -476,7 +488,7 @@ func TestGetHedgesAndShares(t *testing.T) {
 			t.Fatalf("%d calls for ten gets of one block", total)
 		}
 		// A node believed dead is asked last, but asked.
-		c.nodes[100].Client = c.client(c.nodes[100])
+		c.nodes[100].Store = c.client(c.nodes[100])
 		set(c, c.silent, first, false)
 		for _, n := range c.replicas {
 			if n != first {
@@ -513,7 +525,7 @@ func TestBadCopies(t *testing.T) {
 		c.spoil(2, b)
 		c.wantGet(2, name, b)
 		synctest.Wait()
-		if st := c.nodes[2].Stats(); st.BadLocal != 1 || st.Repaired != 1 {
+		if st := c.nodes[2].stats(); st.BadLocal != 1 || st.Repaired != 1 {
 			t.Fatalf("%+v", st)
 		}
 		if got, err := c.nodes[2].store.Get(segment.Name(name), nil); err != nil || !bytes.Equal(got, b) {
@@ -536,23 +548,23 @@ func TestBadCopies(t *testing.T) {
 		// A peer whose copy is bad does not send it, and mends it.
 		b3 := data(4, 5000)
 		name3 := c.put(1, b3)
-		first := c.nodes[100].order(name3)[0]
+		first := c.nodes[100].reader.order(name3)[0]
 		c.spoil(first, b3)
-		c.nodes[100].cache.init(0)
+		c.nodes[100].reader.cache.init(0)
 		c.wantGet(100, name3, b3)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		if st := c.nodes[first].Stats(); st.BadLocal == 0 || !c.nodes[first].store.Has(segment.Name(name3)) {
+		if st := c.nodes[first].stats(); st.BadLocal == 0 || !c.nodes[first].store.Has(segment.Name(name3)) {
 			t.Fatalf("%+v", st)
 		}
 
 		// A lying peer is passed over, and cannot store.
 		b4 := data(5, 5000)
 		name4 := c.put(1, b4)
-		liar := c.nodes[100].order(name4)[0]
+		liar := c.nodes[100].reader.order(name4)[0]
 		set(c, c.lies, liar, true)
 		c.wantGet(100, name4, b4)
-		if st := c.nodes[100].Stats(); st.BadPeer != 1 {
+		if st := c.nodes[100].stats(); st.BadPeer != 1 {
 			t.Fatalf("%+v", st)
 		}
 		_, err := endpoint{c, 100}.Call(t.Context(), 1, MethodPut, nameMsg{Name: ids.BlockName{9}}, b4, nil)
@@ -573,18 +585,18 @@ func TestRepair(t *testing.T) {
 		b := data(1, 100)
 		lost := NameOf([32]byte{42}, b)
 		c.reference(0, lost)
-		if n := c.nodes[1].Missing(); n != 0 {
+		if n := c.nodes[1].Repair.Missing(); n != 0 {
 			t.Fatalf("%d missing before it had time to come", n)
 		}
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if n := c.nodes[1].Missing(); n != 1 {
+		if n := c.nodes[1].Repair.Missing(); n != 1 {
 			t.Fatalf("%d missing", n)
 		}
 		c.nodes[2].store.Put(segment.Name(lost), b)
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if n := c.nodes[1].Missing(); n != 0 || !c.nodes[1].store.Has(segment.Name(lost)) {
+		if n := c.nodes[1].Repair.Missing(); n != 0 || !c.nodes[1].store.Has(segment.Name(lost)) {
 			t.Fatalf("%d missing", n)
 		}
 
@@ -610,7 +622,7 @@ func TestRepair(t *testing.T) {
 				t.Fatalf("on %v afterwards", at)
 			}
 		}
-		if st := c.nodes[3].Stats(); st.Repaired != 51 || st.Missing != 0 {
+		if st := c.nodes[3].stats(); st.Repaired != 51 || st.Missing != 0 {
 			t.Fatalf("%+v", st)
 		}
 	})
@@ -625,26 +637,26 @@ func TestRepairOverflowWalks(t *testing.T) {
 		n1 := c.nodes[1]
 		stop := c.run()
 		time.Sleep(10 * time.Second)
-		walks := n1.Stats().Walks
-		n1.repair.mu.Lock()
+		walks := n1.stats().Walks
+		n1.repairer.list.mu.Lock()
 		for i := range maxWanted {
 			var n ids.BlockName
 			binary.LittleEndian.PutUint32(n[:], uint32(i))
-			n1.repair.wanted[n] = &wanted{name: n}
+			n1.repairer.list.entries[n] = &repairEntry{name: n}
 		}
-		n1.repair.mu.Unlock()
+		n1.repairer.list.mu.Unlock()
 		c.reference(0, name) // no room
 		time.Sleep(30 * time.Second)
 		synctest.Wait()
-		if n1.Stats().Walks != walks || n1.store.Has(segment.Name(name)) {
+		if n1.stats().Walks != walks || n1.store.Has(segment.Name(name)) {
 			t.Fatal("walked while there was no room")
 		}
-		n1.repair.mu.Lock()
-		clear(n1.repair.wanted)
-		n1.repair.mu.Unlock()
+		n1.repairer.list.mu.Lock()
+		clear(n1.repairer.list.entries)
+		n1.repairer.list.mu.Unlock()
 		time.Sleep(30 * time.Second)
 		synctest.Wait()
-		if n1.Stats().Walks == walks || !n1.store.Has(segment.Name(name)) {
+		if n1.stats().Walks == walks || !n1.store.Has(segment.Name(name)) {
 			t.Fatal("not walked")
 		}
 		stop()
@@ -662,7 +674,7 @@ func TestOneNode(t *testing.T) {
 		c := newCluster(t, 1)
 		b := data(1, 100)
 		c.wantGet(1, c.put(1, b), b)
-		if st := c.nodes[1].Stats(); st.Degraded != 0 {
+		if st := c.nodes[1].stats(); st.Degraded != 0 {
 			t.Fatalf("%+v", st)
 		}
 	})
@@ -689,7 +701,7 @@ func TestBuffersAreUsedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		n := c.nodes[1]
-		n.cache.init(3 * ids.MaxBlock) // what is read goes out of it at once
+		n.reader.cache.init(3 * ids.MaxBlock) // what is read goes out of it at once
 		var names []ids.BlockName
 		var blocks [][]byte
 		for i, size := range []int{ids.MaxBlock, ids.MaxBlock, 700_000, 700_001, 40_000, ids.MaxBlock, 1, 0} {
@@ -723,8 +735,8 @@ func TestBuffersAreUsedAgain(t *testing.T) {
 		if !bytes.Equal(first, blocks[0]) {
 			t.Error("what Get returned has changed")
 		}
-		if n.cache.size > n.cache.max {
-			t.Errorf("%d bytes in the cache", n.cache.size)
+		if n.reader.cache.size > n.reader.cache.max {
+			t.Errorf("%d bytes in the cache", n.reader.cache.size)
 		}
 	})
 }
@@ -744,7 +756,7 @@ func TestReadOnceIsNotKept(t *testing.T) {
 				t.Fatalf("%d bytes, %v", len(got), err)
 			}
 			done()
-			if kept := c.nodes[tt.at].cache.get(name) != nil; kept != tt.kept {
+			if kept := c.nodes[tt.at].reader.cache.get(name) != nil; kept != tt.kept {
 				t.Errorf("%+v: kept %v", tt, kept)
 			}
 		}

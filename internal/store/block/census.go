@@ -66,23 +66,31 @@ func (h holdings) complete(s placement.Stripe) bool {
 	return s.Spread && !slices.ContainsFunc(s.Holders, func(n ids.Node) bool { return !h.hasShard(s, n) })
 }
 
-// census asks the live nodes what they have of up to maxHas blocks. It also returns which nodes have space for conversions.
-func (c *Client) census(ctx context.Context, names []ids.BlockName) (all []holdings, hasSpace map[ids.Node]bool) {
-	return c.censusWith(ctx, censusQuery{}, names, nil)
+// census finds out which pieces of some blocks the live nodes have, and answers that question for this node.
+type census struct {
+	*env
+	local  *localStore
+	ledger *Ledger
+	order  func(ids.BlockName) []ids.Node // reader.order
 }
 
-// censusWith does not ask the nodes for which failed has a timeout or a lost connection.
-func (c *Client) censusWith(ctx context.Context, q censusQuery, names []ids.BlockName, failed map[ids.Node]error) (all []holdings, hasSpace map[ids.Node]bool) {
+// ask asks the live nodes what they have of up to maxHas blocks. It also returns which nodes have space for conversions.
+func (ce *census) ask(ctx context.Context, names []ids.BlockName) (all []holdings, hasSpace map[ids.Node]bool) {
+	return ce.askWith(ctx, censusQuery{}, names, nil)
+}
+
+// askWith does not ask the nodes for which failed has a timeout or a lost connection.
+func (ce *census) askWith(ctx context.Context, q censusQuery, names []ids.BlockName, failed map[ids.Node]error) (all []holdings, hasSpace map[ids.Node]bool) {
 	all, hasSpace = make([]holdings, len(names)), map[ids.Node]bool{}
-	likely := maxAsked + c.cfg.Placement().Widest()
+	likely := maxAsked + ce.cfg.Placement().Widest()
 	for _, first := range []bool{true, false} { // the other nodes are asked only about what seems lost
 		ask := map[ids.Node][]int{}
 		for i, name := range names {
 			if all[i].strength() > 0 {
 				continue
 			}
-			for k, n := range slices.DeleteFunc(c.order(name), func(n ids.Node) bool { return !c.alive(n) }) {
-				if first == (k <= likely || n == c.cfg.Self) {
+			for k, n := range slices.DeleteFunc(ce.order(name), func(n ids.Node) bool { return !ce.alive(n) }) {
+				if first == (k <= likely || n == ce.cfg.Self) {
 					ask[n] = append(ask[n], i)
 				}
 			}
@@ -94,7 +102,7 @@ func (c *Client) censusWith(ctx context.Context, q censusQuery, names []ids.Bloc
 				var got []holdings
 				space, err := false, failed[n]
 				if !unanswered(err) {
-					got, space, err = c.piecesOn(ctx, n, q, pick(names, is))
+					got, space, err = ce.piecesOn(ctx, n, q, pick(names, is))
 				}
 				err = errs.Wrap(err, "ask", n.String())
 				mu.Lock()
@@ -114,41 +122,28 @@ func (c *Client) censusWith(ctx context.Context, q censusQuery, names []ids.Bloc
 	return all, hasSpace
 }
 
-// Readable reports for up to CheckAtOnce blocks whether the live nodes have a copy or enough shards, and claims
-// those for the volume. It fails if the answer depends on a node that seems alive but gives none. failed has the
-// errors of the caller's earlier requests: a node that left one unanswered is not asked, as it would take checkTime again.
-func (c *Client) Readable(ctx context.Context, v ids.Volume, names []ids.BlockName, failed map[ids.Node]error) (readable []bool, err error) {
-	all, _ := c.censusWith(ctx, censusQuery{ClaimFor: &v}, names, failed)
-	for i, h := range all {
-		if readable = append(readable, h.strength() > 0); !readable[i] && h.doubt != nil {
-			err = errs.Wrap(h.doubt, "count shards", short(names[i]))
-		}
-	}
-	return readable, err
-}
-
-func (c *Client) piecesOn(ctx context.Context, n ids.Node, q censusQuery, names []ids.BlockName) (all []holdings, space bool, err error) {
-	if n == c.cfg.Self {
-		b, err := c.listPieces(ctx, q, names)
+func (ce *census) piecesOn(ctx context.Context, n ids.Node, q censusQuery, names []ids.BlockName) (all []holdings, space bool, err error) {
+	if n == ce.cfg.Self {
+		b, err := ce.listPieces(ctx, q, names)
 		if err != nil {
 			return nil, false, err
 		}
 		return parsePieces(n, b, len(names))
 	}
-	limit := c.times.census
+	limit := ce.times.census
 	if q.ClaimFor != nil {
 		limit = checkTime
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	b, err := c.cfg.RPC.Call(ctx, n, methodPieces, q, joinNames(names), nil)
+	b, err := ce.cfg.RPC.Call(ctx, n, methodPieces, q, joinNames(names), nil)
 	if err != nil {
 		return nil, false, err
 	}
 	return parsePieces(n, b, len(names))
 }
 
-func (c *Client) servePieces(ctx context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
+func (ce *census) servePieces(ctx context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
 	var q censusQuery
 	if err := wire.Unmarshal(req, &q); err != nil {
 		return nil, nil, err
@@ -157,28 +152,28 @@ func (c *Client) servePieces(ctx context.Context, _ ids.Node, req, data []byte) 
 	if err != nil {
 		return nil, nil, err
 	}
-	b, err := c.listPieces(ctx, q, names)
+	b, err := ce.listPieces(ctx, q, names)
 	return nil, b, err
 }
 
-func (c *Client) listPieces(ctx context.Context, q censusQuery, names []ids.BlockName) (_ []byte, err error) {
+func (ce *census) listPieces(ctx context.Context, q censusQuery, names []ids.BlockName) (_ []byte, err error) {
 	found := make([][]erasure.Kind, len(names))
 	if q.ClaimFor != nil {
-		found, err = c.piecesFor(ctx, *q.ClaimFor, names)
+		found, err = ce.ledger.piecesFor(ctx, *q.ClaimFor, names)
 	} else {
 		for i := 0; i < len(names) && err == nil; i++ {
-			found[i], err = c.pieces(names[i])
+			found[i], err = ce.local.pieces(names[i])
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
 	b := []byte{0}
-	if c.convertSpace() > 0 {
+	if ce.local.convertSpace() > 0 {
 		b[0] = 1
 	}
 	for i, kinds := range found {
-		b = append(binary.BigEndian.AppendUint32(b, c.size(names[i])), byte(len(kinds)))
+		b = append(binary.BigEndian.AppendUint32(b, ce.local.size(names[i])), byte(len(kinds)))
 		for _, k := range kinds {
 			b = append(b, byte(k.Form), k.Row)
 		}

@@ -10,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/store/claims"
 	"github.com/unum-os/unum/internal/store/erasure"
-	"github.com/unum-os/unum/internal/store/segment"
 )
 
 // MethodCheck asks a storing node about its copies: Query and names one after the other. The answer
@@ -50,11 +49,24 @@ const (
 	checkTime = time.Minute
 )
 
+// Checker inspects the pieces on any node for fsck, and answers such requests for this node. What it finds damaged or
+// missing here goes to repair.
+type Checker struct {
+	*env
+	local  *localStore
+	ledger *Ledger
+	list   *repairList
+	reader *reader
+	census *census
+	damage *damage
+	coming func(ids.BlockName) bool // RepairStatus.coming
+}
+
 // Check asks a node, which may be this one, about its pieces of some blocks.
-func (c *Client) Check(ctx context.Context, node ids.Node, q Query, names []ids.BlockName) ([]Copy, error) {
+func (ck *Checker) Check(ctx context.Context, node ids.Node, q Query, names []ids.BlockName) ([]Copy, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
-	b, err := c.cfg.RPC.Call(ctx, node, MethodCheck, q, joinNames(names), nil)
+	b, err := ck.cfg.RPC.Call(ctx, node, MethodCheck, q, joinNames(names), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +80,20 @@ func (c *Client) Check(ctx context.Context, node ids.Node, q Query, names []ids.
 	return out, nil
 }
 
-func (c *Client) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
+// Readable reports for up to CheckAtOnce blocks whether the live nodes have a copy or enough shards, and claims
+// those for the volume. It fails if the answer depends on a node that seems alive but gives none. failed has the
+// errors of the caller's earlier requests: a node that left one unanswered is not asked, as it would take checkTime again.
+func (ck *Checker) Readable(ctx context.Context, v ids.Volume, names []ids.BlockName, failed map[ids.Node]error) (readable []bool, err error) {
+	all, _ := ck.census.askWith(ctx, censusQuery{ClaimFor: &v}, names, failed)
+	for i, h := range all {
+		if readable = append(readable, h.strength() > 0); !readable[i] && h.doubt != nil {
+			err = errs.Wrap(h.doubt, "count shards", short(names[i]))
+		}
+	}
+	return readable, err
+}
+
+func (ck *Checker) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
 	var m Query
 	if err := wire.Unmarshal(req, &m); err != nil {
 		return nil, nil, err
@@ -81,7 +106,7 @@ func (c *Client) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (
 	if err != nil || len(names) > most {
 		return nil, nil, errs.E(errs.Invalid, "ask for copies", "", "%d bytes of names, at most %d names", len(data), most)
 	}
-	claimed, err := c.piecesFor(ctx, m.Volume, names)
+	claimed, err := ck.ledger.piecesFor(ctx, m.Volume, names)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -90,7 +115,7 @@ func (c *Client) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (
 		if ctx.Err() != nil {
 			return nil, nil, context.Cause(ctx)
 		}
-		state, err := c.copyOf(names[i], m, claimed[i])
+		state, err := ck.answerQuery(names[i], m, claimed[i])
 		if err != nil {
 			return nil, nil, err
 		}
@@ -99,17 +124,17 @@ func (c *Client) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (
 	return nil, out, nil
 }
 
-// copyOf answers a query about one block. It fails if the store cannot be read.
-func (c *Client) copyOf(name ids.BlockName, m Query, claimed []erasure.Kind) (Copy, error) {
+// answerQuery answers a query about one block. It fails if the store cannot be read.
+func (ck *Checker) answerQuery(name ids.BlockName, m Query, claimed []erasure.Kind) (Copy, error) {
 	there := There
 	if m.Read {
 		there = Read
-		if good, err := c.verifyPieces(name); !good {
+		if good, err := ck.local.verifyPieces(name); !good {
 			return Bad, err
 		}
 	}
-	place := c.cfg.Placement()
-	w, duties := entryFor(place, ref{m.Volume, name}, time.Now()), c.dutiesOf(place, name)
+	place := ck.cfg.Placement()
+	w, duties := entryFor(place, ref{m.Volume, name}, time.Now()), ck.dutiesOf(place, name)
 	d, kind := duties(m.Volume), erasure.Kind{}
 	if m.Shards {
 		if !d.Striped { // the caller has another table
@@ -117,8 +142,8 @@ func (c *Client) copyOf(name ids.BlockName, m Query, claimed []erasure.Kind) (Co
 		}
 		kind = d.Target
 	}
-	coming := c.coming(w.name) // first, because it may come at this moment
-	switch has, err := c.cfg.Local.Lookup(kind.Name(name)); {
+	coming := ck.coming(w.name) // first, because it may come at this moment
+	switch has, err := ck.cfg.Local.Lookup(kind.Name(name)); {
 	case has && !slices.Contains(claimed, kind): // it has just arrived, perhaps for another volume
 		return Coming, nil
 	case has || err != nil:
@@ -126,53 +151,16 @@ func (c *Client) copyOf(name ids.BlockName, m Query, claimed []erasure.Kind) (Co
 	case !d.Needs(kind):
 		return Foreign, nil
 	case m.Bring:
-		err := c.update([]ids.BlockName{name}, func(_ int, r *claims.Record, now claims.Stamp) error {
-			stored, err := c.protect(kind.Name(name))
+		err := ck.ledger.update([]ids.BlockName{name}, func(_ int, r *claims.Record, now claims.Stamp) error {
+			stored, err := ck.ledger.protect(kind.Name(name))
 			r.Use(m.Volume, kind, stored, now)
 			r.Lost(kind, duties, now)
 			return err
 		})
-		c.list(w)
+		ck.list.add(w)
 		return Coming, err
 	case coming:
 		return Coming, nil
 	}
 	return Absent, nil
-}
-
-// verifyPieces reads a block's local pieces from the disk, and has the damaged ones replaced.
-func (c *Client) verifyPieces(name ids.BlockName) (good bool, err error) {
-	kinds, err := c.pieces(name)
-	if err != nil {
-		return false, err
-	}
-	good = true
-	for _, k := range kinds {
-		damaged, err := c.verifyPiece(k.Name(name), c.is)
-		if damaged {
-			good = false
-		} else if err != nil && !errs.Has(err, errs.NotFound) {
-			return false, err
-		}
-	}
-	return good, nil
-}
-
-// verifyPiece reads one piece, bypassing the page cache, and has it replaced if it is damaged.
-func (c *Client) verifyPiece(stored segment.Name, is func(segment.Name, []byte) bool) (damaged bool, err error) {
-	err = c.cfg.Local.Check(stored, is)
-	if damaged = errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO); damaged {
-		c.count.damaged.Add(1)
-		c.lost(stored)
-	}
-	return damaged, err
-}
-
-// coming reports whether a block that is not here is on repair's list, or may be soon.
-func (c *Client) coming(name ids.BlockName) bool {
-	_, unread := c.unseen()
-	r := &c.repair
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return unread || r.wanted[name] != nil || r.walk || c.walked.Load() != c.cfg.Placement()
 }

@@ -23,16 +23,16 @@ func TestCheckClaimsAnotherVolumesPiece(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.reference(1, name)
-	got, err := c.nodes[100].Check(t.Context(), 1, Query{Volume: 1}, []ids.BlockName{name})
+	got, err := c.nodes[100].Checker.Check(t.Context(), 1, Query{Volume: 1}, []ids.BlockName{name})
 	if err != nil || got[0] != There {
 		t.Fatalf("%v, %v", got, err)
 	}
 	n := c.restart(1, c.nodes[1].claimsDisk.Crash(0))
 	c.unreference(2, name)
-	if err := n.follow(t.Context(), 2); err != nil {
+	if err := n.Journals.follow(t.Context(), 2); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := n.collect(t.Context(), 2); err != nil || out.released != 1 {
+	if out, err := n.Collector.collect(t.Context(), 2); err != nil || out.released != 1 {
 		t.Fatalf("%+v, %v", out, err)
 	}
 	c.wantAt("the checked block", name, 1)
@@ -50,15 +50,15 @@ func TestReadableClaimsAnotherVolumesShards(t *testing.T) {
 		s.expect(0, 6)
 		name := s.refs[0].name
 		s.reference(2, name)
-		if got, err := s.nodes[1].Readable(t.Context(), 2, []ids.BlockName{name}, nil); err != nil || !got[0] {
+		if got, err := s.nodes[1].Checker.Readable(t.Context(), 2, []ids.BlockName{name}, nil); err != nil || !got[0] {
 			t.Fatalf("%v, %v", got, err)
 		}
 		s.unreference(0, name)
 		for _, id := range s.replicas {
-			if err := s.nodes[id].follow(t.Context(), 0); err != nil {
+			if err := s.nodes[id].Journals.follow(t.Context(), 0); err != nil {
 				t.Fatal(err)
 			}
-			if out, err := s.nodes[id].collect(t.Context(), 0); err != nil || out.released != 1 || out.blocks != 0 {
+			if out, err := s.nodes[id].Collector.collect(t.Context(), 0); err != nil || out.released != 1 || out.blocks != 0 {
 				t.Errorf("%v: %+v, %v", id, out, err)
 			}
 		}
@@ -73,7 +73,7 @@ func TestCheckDoesNotSaveAReleasedPiece(t *testing.T) {
 	n, name := c.nodes[1], c.write(1, 1)
 	c.collect(1)
 	c.unreference(1, name)
-	if err := n.follow(t.Context(), 1); err != nil {
+	if err := n.Journals.follow(t.Context(), 1); err != nil {
 		t.Fatal(err)
 	}
 	var check sync.WaitGroup
@@ -81,7 +81,7 @@ func TestCheckDoesNotSaveAReleasedPiece(t *testing.T) {
 	defer checked()
 	n.generationFaults.Set(disk.Fault{At: 1, Do: func() { // the release is being made durable
 		check.Go(func() {
-			if found, err := n.piecesFor(t.Context(), 1, []ids.BlockName{name}); err != nil || found[0] != nil {
+			if found, err := n.Ledger.piecesFor(t.Context(), 1, []ids.BlockName{name}); err != nil || found[0] != nil {
 				t.Errorf("the patient check found %v, %v", found, err)
 			}
 		})
@@ -89,7 +89,7 @@ func TestCheckDoesNotSaveAReleasedPiece(t *testing.T) {
 			defer checked()
 			limited, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 			defer cancel()
-			if found, err := n.piecesFor(limited, 1, []ids.BlockName{name}); err == nil {
+			if found, err := n.Ledger.piecesFor(limited, 1, []ids.BlockName{name}); err == nil {
 				t.Errorf("the check found %v without waiting for the drop", found)
 			}
 		})
@@ -100,7 +100,7 @@ func TestCheckDoesNotSaveAReleasedPiece(t *testing.T) {
 			}
 		}
 	}})
-	out, err := n.collect(t.Context(), 1)
+	out, err := n.Collector.collect(t.Context(), 1)
 	check.Wait()
 	if err != nil || out.blocks != 1 || ctx.Err() == nil {
 		t.Errorf("%+v, %v; the check ran: %t", out, err, ctx.Err() != nil)
@@ -116,10 +116,10 @@ func TestCheckWaitsForSlowDisks(t *testing.T) {
 			set(s.cluster, s.delay, n, CheckAtOnce*10*time.Millisecond)
 		}
 		names := namesOf(s.refs)
-		if got, err := s.nodes[100].Check(t.Context(), 1, Query{}, names); err != nil || got[0] != There {
+		if got, err := s.nodes[100].Checker.Check(t.Context(), 1, Query{}, names); err != nil || got[0] != There {
 			t.Errorf("Check: %v, %v", got, err)
 		}
-		if got, err := s.nodes[100].Readable(t.Context(), 0, names, nil); err != nil || !got[0] {
+		if got, err := s.nodes[100].Checker.Readable(t.Context(), 0, names, nil); err != nil || !got[0] {
 			t.Errorf("Readable: %v, %v", got, err)
 		}
 	})
@@ -131,15 +131,15 @@ func TestCheckOnFullDisk(t *testing.T) {
 		s.fill(1, 999)
 		s.converge()
 		s.mems[1].SetSize(claimRoom / 2)
-		s.nodes[1].claimBudget.added.Store(claimAllowance)
+		s.nodes[1].Ledger.budget.added.Store(claimAllowance)
 		names := namesOf(s.refs)
-		if got, err := s.nodes[100].Check(t.Context(), 1, Query{}, names); err != nil || got[0] != There {
+		if got, err := s.nodes[100].Checker.Check(t.Context(), 1, Query{}, names); err != nil || got[0] != There {
 			t.Errorf("the volume's own piece: %v, %v", got, err)
 		}
-		if got, err := s.nodes[100].Check(t.Context(), 1, Query{Volume: 2}, names); !errs.Has(err, errs.NoSpace) {
+		if got, err := s.nodes[100].Checker.Check(t.Context(), 1, Query{Volume: 2}, names); !errs.Has(err, errs.NoSpace) {
 			t.Errorf("another volume's piece: %v, %v", got, err)
 		}
-		if got, err := s.nodes[100].Readable(t.Context(), 2, names, nil); !errs.Has(err, errs.NoSpace) || got[0] {
+		if got, err := s.nodes[100].Checker.Readable(t.Context(), 2, names, nil); !errs.Has(err, errs.NoSpace) || got[0] {
 			t.Errorf("another volume's piece is readable: %v, %v", got, err)
 		}
 	})
@@ -152,7 +152,7 @@ func TestReadableSkipsUnresponsiveNodes(t *testing.T) {
 		s.converge()
 		set(s.cluster, s.silent, 1, true)
 		start := time.Now()
-		got, err := s.nodes[100].Readable(t.Context(), 0, namesOf(s.refs), map[ids.Node]error{1: errs.Timeout.Err()})
+		got, err := s.nodes[100].Checker.Readable(t.Context(), 0, namesOf(s.refs), map[ids.Node]error{1: errs.Timeout.Err()})
 		if got[0] || !errs.Has(err, errs.Timeout) || time.Since(start) > 0 {
 			t.Errorf("after %v: %v, %v", time.Since(start), got, err)
 		}

@@ -53,7 +53,7 @@ func TestCollect(t *testing.T) {
 		late = c.put(1, data(100, 10_000))
 		c.put(100, data(2, 10_000))
 		c.reference(0, before)
-		n.Keep([]ids.BlockName{own})
+		n.Ledger.Keep([]ids.BlockName{own})
 	}
 	c.answered = func(a claims.Answer) { // between the last answer and the drop
 		if a.Collections == claims.StoredFor {
@@ -98,11 +98,11 @@ func TestReleasedBlockIsNotMissed(t *testing.T) {
 		defer c.run()()
 		c.reference(0, someName(1), someName(2))
 		time.Sleep(time.Minute)
-		before, _ := n.LostFor()
+		before, _ := n.Repair.LostFor()
 		c.unreference(0, someName(1))
 		synctest.Wait()
-		if after, _ := n.LostFor(); before != 2 || after != 1 || n.Missing() != 1 {
-			t.Errorf("%d blocks were lost, then %d; %d are missing", before, after, n.Missing())
+		if after, _ := n.Repair.LostFor(); before != 2 || after != 1 || n.Repair.Missing() != 1 {
+			t.Errorf("%d blocks were lost, then %d; %d are missing", before, after, n.Repair.Missing())
 		}
 	})
 }
@@ -123,7 +123,7 @@ func TestCollectInDoubt(t *testing.T) {
 				c := newCluster(t, 3)
 				n, b := c.nodes[2], c.put(1, data(1, 10_000))
 				doubt(c)
-				if _, err := n.collect(t.Context(), 0); err == nil {
+				if _, err := n.Collector.collect(t.Context(), 0); err == nil {
 					t.Error("the collection succeeded")
 				}
 				c.wantAt("the block", b, 1, 2, 3)
@@ -158,8 +158,8 @@ func TestVolumesAreCollectedSeparately(t *testing.T) {
 			c.volume(1).deleted = true
 		})
 		for _, id := range c.replicas {
-			c.nodes[id].VolumeDeleted(1)
-			c.nodes[id].VolumeDeleted(3) // not confirmed
+			c.nodes[id].Journals.VolumeDeleted(1)
+			c.nodes[id].Journals.VolumeDeleted(3) // not confirmed
 		}
 		time.Sleep(defaultTimes.later)
 		c.wantAt("a deleted volume's block", shared)
@@ -190,11 +190,11 @@ func TestDiscardedVolumeKeepsItsBlocks(t *testing.T) {
 		c.wantAt("a queued block of a lost volume", queued, 1)
 
 		c.locked(func() { c.volume(1).deleted = true })
-		n.VolumeDeleted(1)
+		n.Journals.VolumeDeleted(1)
 		time.Sleep(3 * defaultTimes.later)
 		c.wantAt("a settled block after the deletion", settled)
 		c.wantAt("a queued block after the deletion", queued)
-		if c.wantAt("a block of another volume too", shared, 1); !n.Whole() {
+		if c.wantAt("a block of another volume too", shared, 1); !n.Repair.Whole() {
 			t.Error("the node is not whole")
 		}
 	})
@@ -239,7 +239,7 @@ func TestSharedClaimIsDurable(t *testing.T) {
 	if err := n.readVolumes(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := n.collect(t.Context(), 1); err != nil || out.released != 1 {
+	if out, err := n.Collector.collect(t.Context(), 1); err != nil || out.released != 1 {
 		t.Fatalf("%+v, %v", out, err)
 	}
 	c.wantAt("the block", name, 1)
@@ -257,14 +257,14 @@ func TestRestoredClaims(t *testing.T) {
 	c.write(2, 1)
 	n := c.restart(1, old)
 	c.unreference(1, shared, own)
-	if err := n.follow(t.Context(), 1); err != nil {
+	if err := n.Journals.follow(t.Context(), 1); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.collect(t.Context(), 1); err != nil {
+	if _, err := n.Collector.collect(t.Context(), 1); err != nil {
 		t.Fatal(err)
 	}
 	c.wantAt("the shared block", shared, 1)
-	if err := n.takeInventory(t.Context(), false); err != nil {
+	if err := n.Inventory.runOnce(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}
 	c.collect(1, 1)
@@ -291,8 +291,8 @@ func TestUnknownClaims(t *testing.T) {
 			defer c.run()()
 			c.unreference(1, c.write(1, 3))
 			time.Sleep(4 * defaultTimes.later)
-			if blocks := n.store.Stats().Blocks; blocks != 3+len(useless) || !n.Behind() {
-				t.Errorf("with a volume down, %d of %d pieces are left; behind: %v", blocks, 3+len(useless), n.Behind())
+			if blocks := n.store.Stats().Blocks; blocks != 3+len(useless) || !n.Repair.Behind() {
+				t.Errorf("with a volume down, %d of %d pieces are left; behind: %v", blocks, 3+len(useless), n.Repair.Behind())
 			}
 			c.locked(func() { c.volume(2).down = false })
 			time.Sleep(4 * defaultTimes.later)
@@ -302,8 +302,8 @@ func TestUnknownClaims(t *testing.T) {
 					t.Errorf("its claims are %+v: %v", r.Claims, err)
 				}
 			}
-			if blocks := n.store.Stats().Blocks; blocks != 3 || !n.Whole() {
-				t.Errorf("%d pieces are left; whole: %v", blocks, n.Whole())
+			if blocks := n.store.Stats().Blocks; blocks != 3 || !n.Repair.Whole() {
+				t.Errorf("%d pieces are left; whole: %v", blocks, n.Repair.Whole())
 			}
 		})
 	}
@@ -318,13 +318,13 @@ func TestRecoveryVoidsAnswers(t *testing.T) {
 			n, name := c.nodes[1], c.write(1, 1)
 			c.unreference(1, name)
 			undo := func() {
-				n.Recovering()
+				n.Collector.Recovering()
 				c.reference(1, name)
 				c.answered, c.volume(0).down = nil, false
 			}
 			if claimant == claims.Unknown { // its collection waits for another volume, which the recovery revives
 				n = c.restart(1, disk.NewMem())
-				if err := n.takeInventory(t.Context(), false); err != nil {
+				if err := n.Inventory.runOnce(t.Context(), false); err != nil {
 					t.Fatal(err)
 				}
 				c.volume(0).down = true
@@ -335,11 +335,11 @@ func TestRecoveryVoidsAnswers(t *testing.T) {
 					}
 				}
 			}
-			if _, err := n.collect(t.Context(), claimant); err == nil {
+			if _, err := n.Collector.collect(t.Context(), claimant); err == nil {
 				t.Error("the first collection succeeded")
 			}
 			undo()
-			if _, err := n.collect(t.Context(), claimant); err != nil {
+			if _, err := n.Collector.collect(t.Context(), claimant); err != nil {
 				t.Error(err)
 			}
 			c.wantAt("the block", name, 1)
@@ -417,14 +417,14 @@ func TestCatchUp(t *testing.T) {
 			vol.sizes[someName(1)], vol.journal, vol.down = 1, []ids.BlockName{someName(1)}, true
 		})
 		n := c.nodes[2]
-		before := n.Whole()
-		if err := c.nodes[1].CatchUp(t.Context(), 2); err != nil || !before || n.Whole() {
-			t.Fatalf("whole: %v, then %v: %v", before, n.Whole(), err)
+		before := n.Repair.Whole()
+		if err := c.nodes[1].Journals.CatchUp(t.Context(), 2); err != nil || !before || n.Repair.Whole() {
+			t.Fatalf("whole: %v, then %v: %v", before, n.Repair.Whole(), err)
 		}
 		c.locked(func() { c.volume(1).down = false })
 		time.Sleep(time.Minute)
-		if n.Missing() != 1 || n.Whole() {
-			t.Errorf("%d blocks are missing", n.Missing())
+		if n.Repair.Missing() != 1 || n.Repair.Whole() {
+			t.Errorf("%d blocks are missing", n.Repair.Missing())
 		}
 	})
 }
@@ -464,12 +464,12 @@ func TestReclaim(t *testing.T) {
 		time.Sleep(time.Minute)
 		c.locked(func() { c.volume(0).sizes[name], c.volume(0).journal = 0, append(c.volume(0).journal, name) })
 		began := time.Now()
-		c.nodes[1].Reclaim(t.Context(), func() bool { return false })
+		c.nodes[1].Collector.Reclaim(t.Context(), func() bool { return false })
 		if c.wantAt("the block", name); time.Since(began) > time.Second {
 			t.Errorf("it took %v", time.Since(began))
 		}
-		last := c.nodes[1].Collected(0)
-		if c.nodes[1].Reclaim(t.Context(), func() bool { return false }); c.nodes[1].Collected(0) != last {
+		last := c.nodes[1].Collector.Collected(0)
+		if c.nodes[1].Collector.Reclaim(t.Context(), func() bool { return false }); c.nodes[1].Collector.Collected(0) != last {
 			t.Error("a collection ran without garbage")
 		}
 	})
@@ -493,7 +493,7 @@ func TestRepairReadsWhatMoved(t *testing.T) {
 		vol.questions, vol.keys = 0, 0
 		c.restart(1, c.nodes[1].claimsDisk)
 		for _, id := range append(all[1:], 100) {
-			c.nodes[id].Client = c.client(c.nodes[id])
+			c.nodes[id].Store = c.client(c.nodes[id])
 		}
 		defer c.run()()
 		time.Sleep(time.Minute)
@@ -547,10 +547,10 @@ func TestSparedBlockIsCollectedLater(t *testing.T) {
 		}
 		defer c.run()()
 		time.Sleep(2 * defaultTimes.later)
-		first := n.Collected(0)
+		first := n.Collector.Collected(0)
 		time.Sleep(4 * defaultTimes.later)
-		if c.wantAt("the block", name, 1); first == 0 || n.Collected(0) != first {
-			t.Errorf("collections at %v and %v", first, n.Collected(0))
+		if c.wantAt("the block", name, 1); first == 0 || n.Collector.Collected(0) != first {
+			t.Errorf("collections at %v and %v", first, n.Collector.Collected(0))
 		}
 		released.Store(true)
 		time.Sleep(2 * defaultTimes.again)
@@ -562,11 +562,11 @@ func TestSparedBlockIsCollectedLater(t *testing.T) {
 func TestCopyThatLooksLikeAShard(t *testing.T) {
 	c := newCluster(t, 1)
 	n, name := c.nodes[1], erasure.Kind{Form: 2}.Name(someName(1))
-	if err := n.Client.write(0, name, []byte{1}, false); err != nil {
+	if err := n.reader.local.writeCopy(0, name, []byte{1}, false); err != nil {
 		t.Fatal(err)
 	}
 	c.reference(0, name)
-	if err := n.takeInventory(context.Background(), false); err != nil {
+	if err := n.Inventory.runOnce(context.Background(), false); err != nil {
 		t.Fatal(err)
 	}
 	c.collect(1, 1)

@@ -6,8 +6,10 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -30,14 +32,20 @@ const (
 	maxYoung = 1 << 17
 )
 
-// ref is a block as one volume uses it.
-type ref struct {
-	of   ids.Volume
-	name ids.BlockName
-}
+// Converter makes this node's shards of the cold blocks of striped volumes, and estimates how far each volume is
+// converted. None of its state must survive a restart.
+type Converter struct {
+	*env
+	local    *localStore
+	ledger   *Ledger
+	list     *repairList
+	schedule *collectSchedule
+	census   *census
+	maker    *pieceMaker
+	activity *activity
 
-// conversion is the state of this node's conversion. None of it must survive a restart.
-type conversion struct {
+	convertedBytes atomic.Uint64 // of the shards made here
+
 	mu       sync.Mutex
 	young    map[uint64]time.Time // by shortKey: when the block was written
 	written  map[ids.Volume]int   // blocks that no finished scan has seen
@@ -48,19 +56,20 @@ type conversion struct {
 	spent     int64         // bytes of shards whose copies no collection has looked at
 	hurried   clock.Instant // when conversion asked for those collections; 0 if it has not
 	open      map[ref]int64 // the sizes of the shards made here whose stripes may be incomplete
-	activity  uint64        // as busy last saw it
+	lastWork  uint64        // activity.count as busy last saw it
 	busyUntil time.Time
 }
 
-func (cv *conversion) init() {
-	cv.young, cv.written, cv.open = map[uint64]time.Time{}, map[ids.Volume]int{}, map[ref]int64{}
-	cv.progress, cv.changed = map[ids.Volume]progress{}, map[ids.Volume]bool{}
+func newConverter(e *env, local *localStore, ledger *Ledger, list *repairList, schedule *collectSchedule, census *census, maker *pieceMaker, activity *activity) *Converter {
+	return &Converter{env: e, local: local, ledger: ledger, list: list, schedule: schedule, census: census, maker: maker, activity: activity,
+		young: map[uint64]time.Time{}, written: map[ids.Volume]int{}, open: map[ref]int64{},
+		progress: map[ids.Volume]progress{}, changed: map[ids.Volume]bool{}}
 }
 
 func shortKey(name ids.BlockName) uint64 { return binary.BigEndian.Uint64(name[8:]) }
 
-// noteWritten notes that a volume has changed and gained so many blocks, and marks some of them as young.
-func (cv *conversion) noteWritten(v ids.Volume, names []ids.BlockName, blocks int) {
+// recordWritten records that a volume has changed and gained so many blocks, and marks some of them as young.
+func (cv *Converter) recordWritten(v ids.Volume, names []ids.BlockName, blocks int) {
 	cv.mu.Lock()
 	defer cv.mu.Unlock()
 	if cv.changed[v] = true; blocks > 0 {
@@ -72,7 +81,7 @@ func (cv *conversion) noteWritten(v ids.Volume, names []ids.BlockName, blocks in
 	}
 }
 
-func (cv *conversion) isYoung(name ids.BlockName) bool {
+func (cv *Converter) isYoung(name ids.BlockName) bool {
 	cv.mu.Lock()
 	defer cv.mu.Unlock()
 	_, is := cv.young[shortKey(name)]
@@ -80,7 +89,7 @@ func (cv *conversion) isYoung(name ids.BlockName) bool {
 }
 
 // age forgets the blocks that have become cold, and reports whether a volume has changed.
-func (cv *conversion) age(cold time.Duration) bool {
+func (cv *Converter) age(cold time.Duration) bool {
 	cv.mu.Lock()
 	defer cv.mu.Unlock()
 	before := time.Now().Add(-cold)
@@ -88,72 +97,61 @@ func (cv *conversion) age(cold time.Duration) bool {
 	return len(cv.changed) > 0
 }
 
-// convertSpace returns the free bytes that conversion may use.
-func (c *Client) convertSpace() int64 {
-	free, err := c.cfg.Local.Free()
-	if err != nil {
-		return 0
-	}
-	return max(free-convertReserve, 0)
-}
-
 // busy reports whether programs have recently used the file system.
-func (c *Client) busy() bool {
-	cv := &c.convert
-	if now := c.work(); now != cv.activity {
-		cv.activity, cv.busyUntil = now, time.Now().Add(2*busyFor) // writers flush every two seconds
+func (cv *Converter) busy() bool {
+	if now := cv.activity.count(); now != cv.lastWork {
+		cv.lastWork, cv.busyUntil = now, time.Now().Add(2*busyFor) // writers flush every two seconds
 	}
 	return time.Now().Before(cv.busyUntil)
 }
 
-// converts alternates between scanning and converting until ctx ends. It does neither while nothing changes.
-func (c *Client) converts(ctx context.Context) {
+// run alternates between scanning and converting until ctx ends. It does neither while nothing changes.
+func (cv *Converter) run(ctx context.Context) {
 	var was *placement.Map
 	var seen uint64
-	unfinished, interval := false, c.times.tick
-	for next := time.Now(); clock.Sleep(ctx, max(time.Until(next), c.times.tick)); {
-		c.busy() // or old activity would look recent when there is work
-		place := c.cfg.Placement()
-		events := c.count.walks.Load() + c.count.repaired.Load()
-		if changed := c.convert.age(c.times.cold); !unfinished && place == was && events == seen && !changed {
+	unfinished, intervals := false, backoff.New(cv.times.tick, cv.times.rescan)
+	for next := time.Now(); clock.Sleep(ctx, max(time.Until(next), cv.times.tick)); {
+		cv.busy() // or old activity would look recent when there is work
+		place := cv.cfg.Placement()
+		events := cv.list.events()
+		if changed := cv.age(cv.times.cold); !unfinished && place == was && events == seen && !changed {
 			continue
 		}
 		began := time.Now()
-		s, err := c.scan(ctx, place)
-		if interval = min(2*interval, c.times.rescan); place != was { // a small volume is soon done
-			interval = c.times.tick
+		s, err := cv.scan(ctx, place)
+		if place != was { // a small volume is soon done
+			intervals.Reset()
 		}
-		pause := max(interval, walkPart*time.Since(began))
-		converted := c.estimateAll(ctx, place, s.pending, place != was)
+		pause := max(intervals.Next(), walkPart*time.Since(began))
+		converted := cv.estimateAll(ctx, place, s.pending, place != was)
 		next = time.Now().Add(pause)
 		was, seen, unfinished = place, events, err != nil || len(s.pending) > 0 || !converted
 		if err == nil {
-			err = c.convertSome(ctx, place, s.todo, next)
+			err = cv.convertSome(ctx, place, s.todo, next)
 		}
 		if err != nil && ctx.Err() == nil {
-			c.log.Debug("conversion to stripes will be retried", "err", err)
+			cv.log.Debug("conversion to stripes will be retried", "err", err)
 		}
 	}
 }
 
 // convertSome makes shards until the time is up, or until it has used half of the free space since the last collection.
-func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []candidate, until time.Time) (failed error) {
-	cv := &c.convert
-	if cv.hurried != 0 && c.collector.doneSince(cv.hurried) {
+func (cv *Converter) convertSome(ctx context.Context, place *placement.Map, todo []candidate, until time.Time) (failed error) {
+	if cv.hurried != 0 && cv.schedule.doneSince(cv.hurried) {
 		cv.spent, cv.hurried = 0, 0
 	}
-	ahead := c.pruneOpen(ctx, place)
-	for len(todo) > 0 && ctx.Err() == nil && time.Now().Before(until) && c.cfg.Placement() == place {
-		free := c.convertSpace()
+	ahead := cv.pruneOpen(ctx, place)
+	for len(todo) > 0 && ctx.Err() == nil && time.Now().Before(until) && cv.cfg.Placement() == place {
+		free := cv.local.convertSpace()
 		if cv.spent >= free {
 			if cv.spent > 0 && cv.hurried == 0 {
 				cv.hurried = clock.Now()
-				c.collector.hurryAll()
+				cv.schedule.hurryAll()
 			}
 			return errs.E(errs.NoSpace, "convert blocks", "", "copies have to be collected first")
 		}
 		began, atOnce := time.Now(), repairers
-		busy := c.busy()
+		busy := cv.busy()
 		if busy {
 			atOnce = 1
 		}
@@ -163,14 +161,14 @@ func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []c
 		var mu sync.Mutex
 		for ; atOnce > 0 && len(todo) > 0; todo = todo[1:] {
 			b := todo[0]
-			if !b.begun && !mayBegin || !c.lacksShard(place, b.of, b.name) {
+			if !b.begun && !mayBegin || !cv.local.lacksShard(place, b.of, b.name) {
 				continue
 			}
 			atOnce--
 			wg.Go(func() {
-				size, _, err := c.makeShard(ctx, b.of, b.name, place.Stripe(b.of, b.name).Form)
+				size, _, err := cv.maker.makeShard(ctx, b.of, b.name, place.Stripe(b.of, b.name).Form)
 				if err == nil {
-					err = c.review(b.name)
+					err = cv.ledger.endArrivedWants(b.name)
 				}
 				mu.Lock()
 				defer mu.Unlock()
@@ -178,7 +176,7 @@ func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []c
 					failed = err
 					return
 				}
-				c.count.converted.Add(uint64(size))
+				cv.convertedBytes.Add(uint64(size))
 				cv.spent, ahead = cv.spent+int64(size), ahead+int64(size)
 				if len(cv.open) < maxWanted {
 					cv.open[b.ref] = int64(size)
@@ -194,24 +192,16 @@ func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []c
 }
 
 // pruneOpen returns the bytes of this node's new shards that still wait for other holders.
-func (c *Client) pruneOpen(ctx context.Context, place *placement.Map) (bytes int64) {
-	open := c.convert.open
+func (cv *Converter) pruneOpen(ctx context.Context, place *placement.Map) (bytes int64) {
+	open := cv.open
 	for refs := range slices.Chunk(slices.Collect(maps.Keys(open)), maxHas) {
-		all, _ := c.census(ctx, namesOf(refs))
+		all, _ := cv.census.ask(ctx, namesOf(refs))
 		for i, r := range refs {
-			if s := place.Stripe(r.of, r.name); all[i].complete(s) || all[i].count(0) == 0 || !s.Holds(c.cfg.Self) || !all[i].hasShard(s, c.cfg.Self) {
+			if s := place.Stripe(r.of, r.name); all[i].complete(s) || all[i].count(0) == 0 || !s.Holds(cv.cfg.Self) || !all[i].hasShard(s, cv.cfg.Self) {
 				delete(open, r)
 			}
 			bytes += open[r]
 		}
 	}
 	return bytes
-}
-
-func namesOf(refs []ref) []ids.BlockName {
-	names := make([]ids.BlockName, len(refs))
-	for i, r := range refs {
-		names[i] = r.name
-	}
-	return names
 }

@@ -38,22 +38,22 @@ func (h holdings) unconverted(s placement.Stripe) bool {
 }
 
 // scan finds the blocks to convert, and hands endangered ones to repair.
-func (c *Client) scan(ctx context.Context, place *placement.Map) (s scan, err error) {
+func (cv *Converter) scan(ctx context.Context, place *placement.Map) (s scan, err error) {
 	s.pending = map[ids.Volume]bool{}
 	var batch []ref
 	flush := func() {
 		var converted []ref
-		allAsked := c.reachesAll(place)
-		all, hasSpace := c.census(ctx, namesOf(batch))
+		allAsked := cv.reachesAll(place)
+		all, hasSpace := cv.census.ask(ctx, namesOf(batch))
 		for i, r := range batch {
-			if c.consistsOfShards(place, r, all[i], allAsked) {
+			if consistsOfShards(place, r, all[i], allAsked) {
 				converted = append(converted, r)
 			}
-			c.classify(&s, place, r, all[i], hasSpace)
+			cv.classify(&s, place, r, all[i], hasSpace)
 		}
-		err, batch = c.converted(place, converted), batch[:0]
+		err, batch = cv.ledger.endCopyWants(place, converted), batch[:0]
 	}
-	failed := c.eachWanted(ctx, place, true, func(r ref) bool {
+	failed := cv.ledger.eachWanted(ctx, place, true, func(r ref) bool {
 		if batch = append(batch, r); len(batch) == maxHas {
 			flush()
 		}
@@ -66,7 +66,7 @@ func (c *Client) scan(ctx context.Context, place *placement.Map) (s scan, err er
 }
 
 // classify enters a block into a scan.
-func (c *Client) classify(s *scan, place *placement.Map, r ref, h holdings, hasSpace map[ids.Node]bool) {
+func (cv *Converter) classify(s *scan, place *placement.Map, r ref, h holdings, hasSpace map[ids.Node]bool) {
 	stripe := place.Stripe(r.of, r.name)
 	if h.complete(stripe) {
 		return
@@ -74,10 +74,10 @@ func (c *Client) classify(s *scan, place *placement.Map, r ref, h holdings, hasS
 	s.pending[r.of] = s.pending[r.of] || h.unconverted(stripe)
 	begun := h.count(stripe.Form) > 0
 	blocked := func(n ids.Node) bool { return !hasSpace[n] && !h.hasShard(stripe, n) }
-	switch duty := c.dutyFor(place, r.of, r.name, h); {
+	switch duty := cv.local.dutyFor(place, r.of, r.name, h); {
 	case duty.repairs():
-		c.list(entryFor(place, r, time.Now().Add(c.times.settle)))
-	case duty != convertCopy || !begun && c.convert.isYoung(r.name):
+		cv.list.add(entryFor(place, r, time.Now().Add(cv.times.settle)))
+	case duty != convertCopy || !begun && cv.isYoung(r.name):
 	case stripe.Spread && !slices.ContainsFunc(stripe.Holders, blocked) && len(s.todo) < maxWanted:
 		s.todo = append(s.todo, candidate{r, begun})
 	}
@@ -85,8 +85,7 @@ func (c *Client) classify(s *scan, place *placement.Map, r ref, h holdings, hasS
 
 // estimateAll updates the progress of the striped volumes that have changed or are unconverted, or of all. It reports
 // whether all are converted.
-func (c *Client) estimateAll(ctx context.Context, place *placement.Map, pending map[ids.Volume]bool, all bool) (converted bool) {
-	cv := &c.convert
+func (cv *Converter) estimateAll(ctx context.Context, place *placement.Map, pending map[ids.Volume]bool, all bool) (converted bool) {
 	cv.mu.Lock()
 	changed, written := cv.changed, maps.Clone(cv.written)
 	cv.changed = map[ids.Volume]bool{}
@@ -97,12 +96,12 @@ func (c *Client) estimateAll(ctx context.Context, place *placement.Map, pending 
 	converted = true
 	for _, vol := range place.Table().Volumes {
 		v, was := vol.ID, before[vol.ID]
-		if !place.Striped(v) || !all && !changed[v] && !pending[v] && was.left == 0 || c.cfg.Volumes.Deleted(v) {
+		if !place.Striped(v) || !all && !changed[v] && !pending[v] && was.left == 0 || cv.cfg.Volumes.Deleted(v) {
 			continue
 		}
-		is, err := c.estimate(ctx, place, v, pending[v])
+		is, err := cv.estimate(ctx, place, v, pending[v])
 		if err == nil && (is.left < was.left || is.layout != was.layout) { // stripes may have become complete
-			c.collector.hurry(v)
+			cv.schedule.hurry(v)
 		}
 		converted = converted && err == nil && is.left == 0
 		cv.mu.Lock()
@@ -118,12 +117,12 @@ func (c *Client) estimateAll(ctx context.Context, place *placement.Map, pending 
 
 // estimate takes a volume's first page of names as a sample, since names are hashes. pending says that some block,
 // perhaps outside the sample, is unconverted.
-func (c *Client) estimate(ctx context.Context, place *placement.Map, v ids.Volume, pending bool) (progress, error) {
-	page, err := c.read(ctx, v, claims.Query{List: claims.AllBuckets()})
+func (cv *Converter) estimate(ctx context.Context, place *placement.Map, v ids.Volume, pending bool) (progress, error) {
+	page, err := cv.readVolume(ctx, v, claims.Query{List: claims.AllBuckets()})
 	if err != nil {
 		return progress{}, err
 	}
-	all, _ := c.census(ctx, page.Listed)
+	all, _ := cv.census.ask(ctx, page.Listed)
 	var left, total float64
 	for i, h := range all {
 		total += float64(h.size)
@@ -139,12 +138,11 @@ func (c *Client) estimate(ctx context.Context, place *placement.Map, v ids.Volum
 
 // Unconverted estimates the fraction of a volume that is not yet stored in stripes of a layout. It is 1 until this
 // node has scanned the volume, and does not block.
-func (c *Client) Unconverted(v ids.Volume, l erasure.Layout) float64 {
-	cv := &c.convert
+func (cv *Converter) Unconverted(v ids.Volume, l erasure.Layout) float64 {
 	cv.mu.Lock()
 	defer cv.mu.Unlock()
 	p, written := cv.progress[v], cv.written[v]
-	if !slices.Contains(c.cfg.Placement().Keepers(), c.cfg.Self) { // it follows no journal, so only a question renews the estimate
+	if !slices.Contains(cv.cfg.Placement().Keepers(), cv.cfg.Self) { // it follows no journal, so only a question renews the estimate
 		cv.changed[v] = true
 	}
 	if p.layout != l {

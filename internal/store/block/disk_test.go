@@ -85,7 +85,7 @@ func (c *cluster) troubled() *trouble {
 	}
 	store := n.store
 	c.t.Cleanup(func() { store.Close() })
-	n.Client = c.client(n)
+	n.Store = c.client(n)
 	return d
 }
 
@@ -103,22 +103,22 @@ func TestHungDisk(t *testing.T) {
 			c.wantGet(1, NameOf([32]byte{42}, data(1000+i, 10)), data(1000+i, 10))
 		}
 		c.wantGet(1, name, b)
-		if n := c.nodes[1].count.reading.Load(); n > maxReading {
+		if n := c.nodes[1].reader.reading.Load(); n > maxReading {
 			t.Errorf("%d reads hang", n)
 		}
 		for i := range 64 {
 			c.put(1, data(2+i, ids.MaxBlock))
-			if n := c.nodes[1].count.writing.Load(); n > maxLate {
+			if n := c.nodes[1].writer.writing.Load(); n > maxLate {
 				t.Fatalf("after %d puts %d MiB wait for the disk", i+1, n>>20)
 			}
 		}
 		goOn()
 		synctest.Wait()
-		if n := &c.nodes[1].count; n.late.Load() != 0 || n.writing.Load() != 0 || n.reading.Load() != 0 {
+		if n := c.nodes[1]; n.late.Load() != 0 || n.writing.Load() != 0 || n.reading.Load() != 0 {
 			t.Errorf("late for ever: %d bytes, %d at the disk, %d reads", n.late.Load(), n.writing.Load(), n.reading.Load())
 		}
 		c.put(1, data(100, 1000))
-		if st := c.nodes[1].Stats(); st.BadLocal != 0 {
+		if st := c.nodes[1].stats(); st.BadLocal != 0 {
 			t.Errorf("%+v", st)
 		}
 	})
@@ -141,7 +141,7 @@ func TestSlowBadSector(t *testing.T) {
 		goOn()
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		if st := c.nodes[1].Stats(); st.BadLocal != 1 || !c.nodes[1].store.Has(segment.Name(name)) {
+		if st := c.nodes[1].stats(); st.BadLocal != 1 || !c.nodes[1].store.Has(segment.Name(name)) {
 			t.Errorf("%+v", st)
 		}
 	})
@@ -188,13 +188,13 @@ func TestFullDisk(t *testing.T) {
 		}
 		before := calls()
 		time.Sleep(time.Hour)
-		if n := calls() - before; n != 0 || c.nodes[1].Missing() != 1 {
-			t.Errorf("%d calls for blocks that do not fit, %d missing", n, c.nodes[1].Missing())
+		if n := calls() - before; n != 0 || c.nodes[1].Repair.Missing() != 1 {
+			t.Errorf("%d calls for blocks that do not fit, %d missing", n, c.nodes[1].Repair.Missing())
 		}
 		d.set(nil, false)
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
-		if !c.nodes[1].store.Has(segment.Name(name)) || !c.nodes[1].Whole() {
+		if !c.nodes[1].store.Has(segment.Name(name)) || !c.nodes[1].Repair.Whole() {
 			t.Error("not fetched when there was room")
 		}
 
@@ -207,7 +207,7 @@ func TestFullDisk(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if n := c.nodes[1].Missing(); n != 0 {
+		if n := c.nodes[1].Repair.Missing(); n != 0 {
 			t.Errorf("%d blocks that never were are missing", n)
 		}
 	})

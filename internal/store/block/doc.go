@@ -10,17 +10,49 @@
 //   - A block is durable when it has as many copies as make a majority of the storage voters
 //     (Config.Votes, Need), capped by the copy count. With two storage voters and a witness, one
 //     copy suffices while the other node is dead.
-//   - Repair fetches copies that this node should have but lacks. It starts with the blocks that
-//     have the fewest copies (repair_priority.go) and slows down while programs use the file system
-//     (repair_throttle.go).
-//   - A storage node records which volumes claim each piece (package claims). It follows the
-//     volumes' block journals (follow.go, journal.go) to learn what it lacks and what it may
-//     collect (collect.go, unknown.go), and reads no metadata replica.
-//   - In a striped volume, conversion (convert.go) gives cold blocks K+M shards, which replace
-//     their copies. A piece is a copy or a shard. See docs/internals/erasure-coding.md.
+//   - In a striped volume, cold blocks get K+M shards, which replace their copies. A piece is a
+//     copy or a shard. See docs/internals/erasure-coding.md.
+//   - A claim records that a volume needs a piece on this node (package claims). A want is a claim
+//     on a piece that is missing.
 //
-// Client provides Put and Get. On a storage node it also runs repair and handles "block.put",
-// "block.get" and "block.has".
+// # Parts
+//
+// New assembles a Store from the parts below, and Store.Run runs their loops. Each part owns its
+// state, and uses only parts that are listed before it. All share the configuration (env), and
+// several share the counters activity and damage.
+//
+// What is to be done:
+//
+//   - collectSchedule (collect_schedule.go) decides when each volume is collected.
+//   - repairList (repair_list.go) queues the wants that repair is working on.
+//
+// This node's pieces:
+//
+//   - Ledger (ledger.go) makes every change to the claims, and updates those two accordingly.
+//   - localStore (local.go) writes and reads pieces, and has damaged ones replaced.
+//   - server (serve.go) answers the peers' puts, gets and requests for confirmation.
+//
+// The cluster's pieces:
+//
+//   - Client is a reader (get.go) and a writer (put.go), which share a cache.
+//   - census (census.go) asks the live nodes which pieces they have.
+//   - pieceMaker (piece_maker.go) produces a local copy or shard from the pieces elsewhere.
+//
+// Background work, which makes way for programs (activity.go):
+//
+//   - Converter (convert*.go) makes this node's shards of cold blocks.
+//   - Journals (follow.go, journal.go) follows the volumes' block journals to learn what this node
+//     lacks and what it may collect. It reads no metadata replica.
+//   - Inventory (inventory.go) compares the claims with the disks.
+//   - repairer (repair.go) fetches the wanted pieces. It starts with the blocks that have the
+//     fewest copies (repair_priority.go), and slows down for programs (repair_throttle.go).
+//   - Collector (collect*.go) releases claims and drops the pieces that nobody needs.
+//   - Scrubber (scrub.go) reads all disks to find damage early.
+//
+// Reports:
+//
+//   - RepairStatus (repair_status.go, restore.go) tells what this node lacks.
+//   - Checker (check.go, stripe_verify.go) inspects the pieces on any node for fsck.
 //
 // # Invariants
 //
@@ -36,8 +68,13 @@
 //
 // # Lock order
 //
-// Client.mu, then tasks.mu or cache.mu. journals.saving, then journals.mu or collector.mu. The lock
-// of the claims, then repair.mu, then collector.mu. None is held across an RPC or a sync.
+//   - reader.mu, then tasks.mu or cache.mu.
+//   - Journals.saving, then Journals.mu or collectSchedule.mu.
+//   - Ledger.lockDrops, then the lock of the claims, then repairList.mu, then collectSchedule.mu.
+//     spared.mu is also taken under the lock of the claims.
+//
+// None of these mutexes is held across an RPC or a sync. A collection holds Ledger.lockDrops, which
+// can be awaited with a context, while it syncs its releases and drops their pieces.
 //
 // # Failure
 //

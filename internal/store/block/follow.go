@@ -44,8 +44,15 @@ type Volumes interface {
 	Advance(ctx context.Context, v ids.Volume, after uint64, urgent bool) error
 }
 
-// journals is the state of the following.
-type journals struct {
+// Journals follows the volumes' block journals, and turns what they say into claims and wants.
+type Journals struct {
+	*env
+	ledger        *Ledger
+	list          *repairList
+	schedule      *collectSchedule
+	activity      *activity
+	recordWritten func(v ids.Volume, names []ids.BlockName, blocks int) // Converter.recordWritten
+
 	wake, poll chan struct{}
 	place      atomic.Pointer[placement.Map] // the positions owe all buckets that moved up to this placement
 
@@ -62,6 +69,11 @@ type journals struct {
 	retrying int                      // those of them that follow a failure
 }
 
+func newJournals(e *env, ledger *Ledger, list *repairList, schedule *collectSchedule, activity *activity, recordWritten func(ids.Volume, []ids.BlockName, int)) *Journals {
+	return &Journals{env: e, ledger: ledger, list: list, schedule: schedule, activity: activity, recordWritten: recordWritten,
+		wake: make(chan struct{}, 1), poll: make(chan struct{}, 1), volumes: map[ids.Volume]*followed{}, todo: map[ids.Volume]*followed{}}
+}
+
 // followed is one volume.
 type followed struct {
 	at claims.Position
@@ -74,13 +86,8 @@ type followed struct {
 	retryAt time.Time
 }
 
-func (j *journals) init() {
-	j.wake, j.poll = make(chan struct{}, 1), make(chan struct{}, 1)
-	j.volumes, j.todo = map[ids.Volume]*followed{}, map[ids.Volume]*followed{}
-}
-
 // volume returns a volume's state, which it creates if needed. The caller holds mu.
-func (j *journals) volume(v ids.Volume) *followed {
+func (j *Journals) volume(v ids.Volume) *followed {
 	if j.volumes[v] == nil {
 		j.volumes[v] = &followed{}
 	}
@@ -88,7 +95,7 @@ func (j *journals) volume(v ids.Volume) *followed {
 }
 
 // request has a volume read. doubt says that this node may have missed more than the latest writes. The caller holds mu.
-func (j *journals) request(v ids.Volume, doubt bool) {
+func (j *Journals) request(v ids.Volume, doubt bool) {
 	f := j.volume(v)
 	if f.asked++; doubt {
 		f.doubted = f.asked
@@ -97,8 +104,8 @@ func (j *journals) request(v ids.Volume, doubt bool) {
 	poke(j.wake)
 }
 
-// heard requests the volumes whose journals do not end at this node's cursors.
-func (j *journals) heard(heads map[ids.Volume]uint64, doubt bool) {
+// requestChanged requests the volumes whose journals do not end at this node's cursors.
+func (j *Journals) requestChanged(heads map[ids.Volume]uint64, doubt bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for v, head := range heads {
@@ -109,7 +116,7 @@ func (j *journals) heard(heads map[ids.Volume]uint64, doubt bool) {
 }
 
 // peerReturned has a peer asked for its heads, and failed reads repeated.
-func (j *journals) peerReturned(n ids.Node) {
+func (j *Journals) peerReturned(n ids.Node) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if !slices.Contains(j.returned, n) {
@@ -122,7 +129,7 @@ func (j *journals) peerReturned(n ids.Node) {
 }
 
 // lag reports whether the node may lack pieces that it does not want yet: of any age, or only of the latest writes.
-func (j *journals) lag(place *placement.Map) (old, recent bool) {
+func (j *Journals) lag(place *placement.Map) (old, recent bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if !j.listed || j.place.Load() != place {
@@ -138,7 +145,7 @@ func (j *journals) lag(place *placement.Map) (old, recent bool) {
 }
 
 // reading reports whether a volume that answers has yet to be read.
-func (j *journals) reading() bool {
+func (j *Journals) reading() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, f := range j.todo {
@@ -149,22 +156,41 @@ func (j *journals) reading() bool {
 	return false
 }
 
+// placementChanged has the new placement adopted without waiting for the next tick.
+func (j *Journals) placementChanged() { poke(j.wake) }
+
+// adopted returns the placement that adoptPlacement has last returned.
+func (j *Journals) adopted() *placement.Map { return j.place.Load() }
+
+// track includes a volume in later changes of the placement, even if it has never been read.
+func (j *Journals) track(v ids.Volume) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.volume(v)
+}
+
+// readLatest asks all nodes for their heads, and waits up to times.census until the changed volumes have been read.
+func (j *Journals) readLatest(ctx context.Context) {
+	j.requestChanged(j.heads(ctx, j.serverNodes()), false)
+	for end := time.Now().Add(j.times.census); j.reading() && time.Now().Before(end) && clock.Sleep(ctx, reclaimPoll); {
+	}
+}
+
 // Hint says where the journals of some volumes end now. It does not block.
-func (c *Client) Hint(heads map[ids.Volume]uint64) {
-	c.count.hints.Add(1)
-	c.journals.heard(heads, false)
+func (j *Journals) Hint(heads map[ids.Volume]uint64) {
+	j.activity.record()
+	j.requestChanged(heads, false)
 }
 
 // VolumeDeleted has a volume's claims released if Volumes.Deleted confirms its deletion. It does not block.
-func (c *Client) VolumeDeleted(v ids.Volume) {
-	c.journals.mu.Lock()
-	defer c.journals.mu.Unlock()
-	c.journals.request(v, false)
+func (j *Journals) VolumeDeleted(v ids.Volume) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.request(v, false)
 }
 
 // ReadJournal returns when this node knows which blocks a volume had referenced before the call.
-func (c *Client) ReadJournal(ctx context.Context, v ids.Volume) error {
-	j := &c.journals
+func (j *Journals) ReadJournal(ctx context.Context, v ids.Volume) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.request(v, false)
@@ -178,44 +204,27 @@ func (c *Client) ReadJournal(ctx context.Context, v ids.Volume) error {
 	return nil
 }
 
-// CatchUp makes a storage node read all volumes. From its return on, that node's Whole covers every reference that
-// was committed before the call.
-func (c *Client) CatchUp(ctx context.Context, node ids.Node) error {
-	ctx, cancel := context.WithTimeout(ctx, c.times.call)
+// CatchUp makes a storage node read all volumes. From its return on, that node's RepairStatus.Whole covers every
+// reference that was committed before the call.
+func (j *Journals) CatchUp(ctx context.Context, node ids.Node) error {
+	ctx, cancel := context.WithTimeout(ctx, j.times.call)
 	defer cancel()
-	_, err := c.cfg.RPC.Call(ctx, node, methodCatchUp, struct{}{}, nil, nil)
+	_, err := j.cfg.RPC.Call(ctx, node, methodCatchUp, struct{}{}, nil, nil)
 	return err
 }
 
-func (c *Client) serveCatchUp(ctx context.Context, _ ids.Node, _, _ []byte) (any, []byte, error) {
-	all, err := c.cfg.Volumes.List(ctx)
-	c.journals.mu.Lock()
-	defer c.journals.mu.Unlock()
+func (j *Journals) serveCatchUp(ctx context.Context, _ ids.Node, _, _ []byte) (any, []byte, error) {
+	all, err := j.cfg.Volumes.List(ctx)
+	j.mu.Lock()
+	defer j.mu.Unlock()
 	for _, v := range all {
-		c.journals.request(v, true)
+		j.request(v, true)
 	}
 	return nil, nil, err
 }
 
-// resume restores what an earlier process has recorded. It reads a few keys for each volume.
-func (c *Client) resume() error {
-	saved, err := c.cfg.Claims.Progress()
-	if err != nil {
-		return err
-	}
-	claimants, err := c.cfg.Claims.Volumes(claimdb.All)
-	if err != nil {
-		return err
-	}
-	queued, err := c.cfg.Claims.Volumes(claimdb.Queued)
-	if err != nil {
-		return err
-	}
-	c.inventory.resume(saved.Inventory, c.cfg.Local.Stats().Blocks)
-	for _, v := range append(queued, claims.Local) { // any collection cleans the segments
-		c.collector.hurry(v)
-	}
-	j := &c.journals
+// resume restores the saved placement and positions. claimants are those that have claims in the database.
+func (j *Journals) resume(saved claimdb.Progress, claimants []ids.Volume) {
 	if saved.Table != nil {
 		j.place.Store(placement.NewMap(*saved.Table))
 	}
@@ -231,15 +240,13 @@ func (c *Client) resume() error {
 			j.volume(v)
 		}
 	}
-	return nil
 }
 
 // adoptPlacement makes every volume owe the buckets that a new placement has moved, and returns that placement.
-func (c *Client) adoptPlacement() (*placement.Map, error) {
-	j := &c.journals
+func (j *Journals) adoptPlacement() (*placement.Map, error) {
 	j.saving.Lock()
 	defer j.saving.Unlock()
-	was, is := j.place.Load(), c.cfg.Placement()
+	was, is := j.place.Load(), j.cfg.Placement()
 	if was == is {
 		return is, nil
 	}
@@ -252,7 +259,7 @@ func (c *Client) adoptPlacement() (*placement.Map, error) {
 		}
 		classes := [2]placement.Class{was.Class(v), is.Class(v)}
 		if _, known := moved[classes]; !known {
-			moved[classes] = claims.Moved(was, is, c.cfg.Self, v)
+			moved[classes] = claims.Moved(was, is, j.cfg.Self, v)
 		}
 		if len(moved[classes]) > 0 {
 			f.at.Owe(moved[classes])
@@ -260,7 +267,7 @@ func (c *Client) adoptPlacement() (*placement.Map, error) {
 			j.request(v, true)
 		}
 	}
-	if was != nil && !same && !slices.Contains(was.Keepers(), c.cfg.Self) { // a compute-only node has had no hints
+	if was != nil && !same && !slices.Contains(was.Keepers(), j.cfg.Self) { // a compute-only node has had no hints
 		j.listed = false
 		poke(j.poll)
 	}
@@ -268,25 +275,25 @@ func (c *Client) adoptPlacement() (*placement.Map, error) {
 	j.epoch, j.held = j.epoch+1, map[placement.Class]claims.Buckets{}
 	j.mu.Unlock()
 	for v, at := range changed {
-		if err := c.cfg.Claims.SavePosition(v, &at); err != nil {
+		if err := j.cfg.Claims.SavePosition(v, &at); err != nil {
 			return nil, err
 		}
 	}
 	if same {
 		return is, nil
 	}
-	c.collector.hurryAll()
-	return is, c.cfg.Claims.SaveTable(is.Table())
+	j.schedule.hurryAll()
+	return is, j.cfg.Claims.SaveTable(is.Table())
 }
 
-// follows serves the requests until ctx ends.
-func (c *Client) follows(ctx context.Context) {
+// runReads serves the requests until ctx ends.
+func (j *Journals) runReads(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	tick := time.NewTicker(c.times.tick)
+	tick := time.NewTicker(j.times.tick)
 	defer tick.Stop()
-	for j := &c.journals; ; {
-		if _, err := c.adoptPlacement(); err != nil {
+	for {
+		if _, err := j.adoptPlacement(); err != nil {
 			return // Run reports it
 		}
 		j.mu.Lock()
@@ -302,7 +309,7 @@ func (c *Client) follows(ctx context.Context) {
 				j.retrying++
 			}
 			wg.Go(func() {
-				err := c.follow(ctx, v)
+				err := j.follow(ctx, v)
 				j.mu.Lock()
 				defer j.mu.Unlock()
 				if f.busy, j.busy = false, j.busy-1; retry {
@@ -312,8 +319,8 @@ func (c *Client) follows(ctx context.Context) {
 					f.delays = nil
 				} else {
 					if f.delays == nil {
-						c.log.Debug("cannot read a volume's block journal yet", "volume", uint64(v), "err", err)
-						f.delays = new(backoff.New(c.times.backoff, c.times.longest))
+						j.log.Debug("cannot read a volume's block journal yet", "volume", uint64(v), "err", err)
+						f.delays = new(backoff.New(j.times.backoff, j.times.longest))
 					}
 					f.retryAt = time.Now().Add(f.delays.Next())
 				}
@@ -330,19 +337,19 @@ func (c *Client) follows(ctx context.Context) {
 	}
 }
 
-// polls makes up for lost hints until ctx ends. It asks all nodes for their heads at the start and then rarely, and
+// runPolls makes up for lost hints until ctx ends. It asks all nodes for their heads at the start and then rarely, and
 // a peer when it returns.
-func (c *Client) polls(ctx context.Context) {
-	j, rarely := &c.journals, time.NewTimer(0)
+func (j *Journals) runPolls(ctx context.Context) {
+	rarely := time.NewTimer(0)
 	defer rarely.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-rarely.C:
-			for c.pollAll(ctx) != nil && clock.Sleep(ctx, c.times.tick) {
+			for j.pollAll(ctx) != nil && clock.Sleep(ctx, j.times.tick) {
 			}
-			rarely.Reset(c.times.poll)
+			rarely.Reset(j.times.poll)
 		case <-j.poll:
 			j.mu.Lock()
 			peers, listed := j.returned, j.listed
@@ -350,21 +357,20 @@ func (c *Client) polls(ctx context.Context) {
 			if j.mu.Unlock(); !listed {
 				rarely.Reset(0)
 			}
-			j.heard(c.heads(ctx, peers), true)
+			j.requestChanged(j.heads(ctx, peers), true)
 		}
 	}
 }
 
 // pollAll requests each volume that has changed, has no known leader, was deleted, or is due for a comparison.
-func (c *Client) pollAll(ctx context.Context) error {
-	limited, cancel := context.WithTimeout(ctx, c.times.call)
+func (j *Journals) pollAll(ctx context.Context) error {
+	limited, cancel := context.WithTimeout(ctx, j.times.call)
 	defer cancel()
-	all, err := c.cfg.Volumes.List(limited)
+	all, err := j.cfg.Volumes.List(limited)
 	if err != nil {
 		return err
 	}
-	heads := c.heads(ctx, c.storageNodes())
-	j := &c.journals
+	heads := j.heads(ctx, j.serverNodes())
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, v := range all {
@@ -373,10 +379,10 @@ func (c *Client) pollAll(ctx context.Context) error {
 	for v, f := range j.volumes {
 		if head, known := heads[v]; !known || head != f.at.Cursor {
 			if j.request(v, !j.listed); !known && f.delays == nil { // it must not delay the volumes that have leaders
-				f.delays = new(backoff.New(c.times.backoff, c.times.longest))
+				f.delays = new(backoff.New(j.times.backoff, j.times.longest))
 				f.retryAt = time.Now().Add(f.delays.Next())
 			}
-		} else if c.comparisonDue(f.at) {
+		} else if j.comparisonDue(f.at) {
 			j.request(v, false)
 		}
 	}
@@ -384,30 +390,30 @@ func (c *Client) pollAll(ctx context.Context) error {
 	return nil
 }
 
-// storageNodes lists the nodes that may lead a volume.
-func (c *Client) storageNodes() (nodes []ids.Node) {
-	if c.cfg.Holders != nil {
-		return c.cfg.Holders()
+// serverNodes lists the nodes that may lead a volume.
+func (j *Journals) serverNodes() (nodes []ids.Node) {
+	if j.cfg.Holders != nil {
+		return j.cfg.Holders()
 	}
-	for _, n := range c.cfg.Placement().Table().Nodes {
+	for _, n := range j.cfg.Placement().Table().Nodes {
 		nodes = append(nodes, n.ID)
 	}
 	return nodes
 }
 
 // heads returns what those of the nodes that answer say of the volumes that they lead.
-func (c *Client) heads(ctx context.Context, nodes []ids.Node) map[ids.Volume]uint64 {
-	ctx, cancel := context.WithTimeout(ctx, c.times.census)
+func (j *Journals) heads(ctx context.Context, nodes []ids.Node) map[ids.Volume]uint64 {
+	ctx, cancel := context.WithTimeout(ctx, j.times.census)
 	defer cancel()
 	all := map[ids.Volume]uint64{}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for _, n := range nodes {
-		if !c.alive(n) {
+		if !j.alive(n) {
 			continue
 		}
 		wg.Go(func() {
-			heads, _ := c.cfg.Volumes.Heads(ctx, n) // a volume without a head is asked directly
+			heads, _ := j.cfg.Volumes.Heads(ctx, n) // a volume without a head is asked directly
 			mu.Lock()
 			defer mu.Unlock()
 			maps.DeleteFunc(heads, func(v ids.Volume, head uint64) bool { return head < all[v] }) // a deposed leader's

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -13,10 +15,31 @@ import (
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
+// reader gets blocks from memory, the local store, the disk cache or the peers.
+type reader struct {
+	*env
+	local    *localStore
+	list     *repairList
+	cache    *cache
+	tasks    *tasks
+	activity *activity
+
+	cacheHits, localReads, peerReads, decoded atomic.Uint64 // blocks read, by source
+	badPeer                                   atomic.Uint64 // answers that were not the requested block
+	reading                                   atomic.Int64  // reads of the local store under way
+
+	mu      sync.Mutex
+	fetches map[ids.BlockName]*fetch
+}
+
+func newReader(e *env, local *localStore, list *repairList, cache *cache, tasks *tasks, activity *activity) *reader {
+	return &reader{env: e, local: local, list: list, cache: cache, tasks: tasks, activity: activity, fetches: map[ids.BlockName]*fetch{}}
+}
+
 // fetch is a get under way; those who want the same block share it.
 type fetch struct {
-	waiters int  // guarded by Client.mu
-	keep    bool // in the cache; guarded by Client.mu
+	waiters int  // guarded by reader.mu
+	keep    bool // in the cache; guarded by reader.mu
 	cancel  context.CancelFunc
 	done    chan struct{} // closed when data and err are final
 	data    *held         // used once for each waiter
@@ -28,19 +51,18 @@ type fetch struct {
 // fails with class Unavailable when a replica that may have the block does not
 // answer, IO when all have answered and none has a good copy, or Timeout or
 // Interrupted when ctx ends.
-func (c *Client) Get(ctx context.Context, name ids.BlockName) ([]byte, error) {
-	h, err := c.get(ctx, name, true)
+func (rd *reader) Get(ctx context.Context, name ids.BlockName) ([]byte, error) {
+	h, err := rd.get(ctx, name, true)
 	if err != nil {
 		return nil, err
 	}
 	return h.data, nil // and h is never let go
 }
 
-// Borrow is Get for who calls done when it does not need the bytes any more: their memory
-// is used again then. once says that it takes all of them and does not come back, as who
-// reads a large file: a block of the own store is not kept in memory for its sake.
-func (c *Client) Borrow(ctx context.Context, name ids.BlockName, once bool) (data []byte, done func(), err error) {
-	h, err := c.get(ctx, name, !once || c.cfg.Local == nil)
+// Borrow is Get for a caller that calls done when it no longer needs the bytes, whose memory is then reused. once says
+// that the caller will not read the block again, as when it streams a large file: a local block is then not cached.
+func (rd *reader) Borrow(ctx context.Context, name ids.BlockName, once bool) (data []byte, done func(), err error) {
+	h, err := rd.get(ctx, name, !once || rd.cfg.Local == nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -48,96 +70,83 @@ func (c *Client) Borrow(ctx context.Context, name ids.BlockName, once bool) (dat
 }
 
 // Near is Borrow for a block that this node has; it reports whether there is one.
-func (c *Client) Near(ctx context.Context, name ids.BlockName) (data []byte, done func(), ok bool) {
-	if c.cfg.Local == nil || !c.cfg.Local.Has(segment.Name(name)) {
+func (rd *reader) Near(ctx context.Context, name ids.BlockName) (data []byte, done func(), ok bool) {
+	if rd.cfg.Local == nil || !rd.cfg.Local.Has(segment.Name(name)) {
 		return nil, nil, false
 	}
-	data, done, err := c.Borrow(ctx, name, false)
+	data, done, err := rd.Borrow(ctx, name, false)
 	return data, done, err == nil
 }
 
-// get returns the block, used once for the caller. keep says that others may want it soon.
-func (c *Client) get(ctx context.Context, name ids.BlockName, keep bool) (*held, error) {
-	c.count.gets.Add(1)
-	if h := c.cache.get(name); h != nil {
-		c.count.cacheHits.Add(1)
+// get returns the block with one use, which the caller may release. keep says that the block is worth caching.
+func (rd *reader) get(ctx context.Context, name ids.BlockName, keep bool) (*held, error) {
+	rd.activity.record()
+	if h := rd.cache.get(name); h != nil {
+		rd.cacheHits.Add(1)
 		return h, nil
 	}
-	c.mu.Lock()
-	f := c.fetches[name]
+	rd.mu.Lock()
+	f := rd.fetches[name]
 	if f == nil {
-		fctx, cancel := context.WithCancel(c.base)
+		fctx, cancel := context.WithCancel(rd.tasks.ctx)
 		f = &fetch{cancel: cancel, done: make(chan struct{})}
-		if !c.tasks.goes(func() { c.fetch(fctx, name, f) }) {
-			c.mu.Unlock()
+		if !rd.tasks.start(func() { rd.runFetch(fctx, name, f) }) {
+			rd.mu.Unlock()
 			cancel()
 			return nil, errs.E(errs.Unavailable, "get block", short(name), "this node is stopping")
 		}
-		c.fetches[name] = f
+		rd.fetches[name] = f
 	}
 	f.waiters++
 	f.keep = f.keep || keep
-	c.mu.Unlock()
+	rd.mu.Unlock()
 
 	select {
 	case <-f.done:
 		return f.data, f.err
 	case <-ctx.Done():
 	}
-	c.mu.Lock()
+	rd.mu.Lock()
 	if f.waiters--; f.waiters == 0 {
 		f.cancel() // nobody wants it any more
-		if c.fetches[name] == f {
-			delete(c.fetches, name)
+		if rd.fetches[name] == f {
+			delete(rd.fetches, name)
 		}
 	}
-	c.mu.Unlock()
+	rd.mu.Unlock()
 	return nil, gaveUp(ctx, "get block", name)
 }
 
-// fetch carries a get out.
-func (c *Client) fetch(ctx context.Context, name ids.BlockName, f *fetch) {
+// runFetch finds a block and hands it to the fetch's waiters. It also stores the block if repair wants it.
+func (rd *reader) runFetch(ctx context.Context, name ids.BlockName, f *fetch) {
 	defer f.cancel()
 	var buf *[ids.MaxBlock]byte
-	if c.cfg.Local != nil {
+	if rd.cfg.Local != nil {
 		buf = spare.Get().(*[ids.MaxBlock]byte)
 	}
-	got, err := c.ask(ctx, name, buf)
+	got, err := rd.find(ctx, name, buf)
 	if f.err = err; err == nil {
 		f.data = hold(got.data, buf)
 		defer f.data.release()
 	}
-	c.mu.Lock()
+	rd.mu.Lock()
 	if err == nil {
 		f.data.uses.Add(int32(f.waiters))
 		if f.keep {
-			c.cache.put(name, f.data)
+			rd.cache.put(name, f.data)
 		}
 	}
-	if c.fetches[name] == f {
-		delete(c.fetches, name)
+	if rd.fetches[name] == f {
+		delete(rd.fetches, name)
 	}
-	c.mu.Unlock()
+	rd.mu.Unlock()
 	close(f.done)
 	if !got.bad || err != nil {
 		return
 	}
-	if of, wanted := c.repair.lists(name); wanted { // repair need not fetch it again; if this fails it does
-		_ = c.mend(of, name, f.data.data)
+	if of, wanted := rd.list.lookup(name); wanted { // repair need not fetch it again; if this fails it does
+		_ = rd.local.restoreCopy(of, name, f.data.data)
 	}
-}
-
-// mend puts a verified block into the own store, which lacked it.
-func (c *Client) mend(of ids.Volume, name ids.BlockName, data []byte) error {
-	if c.cfg.Local.Has(segment.Name(name)) {
-		return nil
-	}
-	if err := c.write(of, name, data, c.packed(of)); err != nil {
-		return err
-	}
-	c.count.repaired.Add(1)
-	c.came(name, len(data))
-	return nil
 }
 
 // found is the result of asking for a block.
@@ -147,13 +156,13 @@ type found struct {
 	bad     bool            // the own store has no good copy
 }
 
-// ask gets a block from a copy or from shards, into buf if it is local and fits. If the result is not in buf, an
+// find gets a block from a copy or from shards, into buf if it is local and fits. If the result is not in buf, an
 // abandoned local read may still write there.
-func (c *Client) ask(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte) (found, error) {
+func (rd *reader) find(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte) (found, error) {
 	shards := gathering{}
-	got, err := c.askOnce(ctx, name, buf, shards)
+	got, err := rd.findOnce(ctx, name, buf, shards)
 	if errs.Has(err, errs.IO) && len(shards) > 0 { // the block may have changed its form between two answers
-		return c.askOnce(ctx, name, buf, shards)
+		return rd.findOnce(ctx, name, buf, shards)
 	}
 	return got, err
 }
@@ -179,22 +188,22 @@ type getResult struct {
 	repeated bool // from the repeater, which reports only successes
 }
 
-// askOnce asks the nodes that may have a block in turn, including this one. It asks the next when one fails or is
+// findOnce asks the nodes that may have a block in turn, including this one. It asks the next when one fails or is
 // slow. Once a node has answered with a shard, it asks as many at a time as shards are lacking.
 //
 // Each hedge waits twice as long as the one before, and while an answer is due, only hedges go beyond the likely holders.
 // The readers of a popular block would otherwise connect to every node of the cluster as soon as its holders are busy.
-func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte, shards gathering) (got found, err error) {
-	nodes := c.order(name)
+func (rd *reader) findOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte, shards gathering) (got found, err error) {
+	nodes := rd.order(name)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan getResult, len(nodes)+repeatedHolders)
-	again := repeater{c: c, name: name, buf: buf, results: results}
+	again := repeater{rd: rd, name: name, buf: buf, results: results}
 	hedge := time.NewTimer(0) // the first at once
 	defer hedge.Stop()
 	var failures []error
 	var into []byte // buf, once this node has turned out to hold a shard
-	silent, delay, began := false, c.times.hedge, time.Now()
+	silent, delay, began := false, rd.times.hedge, time.Now()
 	for asked, left := 0, len(nodes); left > 0; {
 		more, hedged := 1, false
 		select {
@@ -209,11 +218,11 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 				got.data = r.data
 				return got, nil
 			}
-			own := r.node == c.cfg.Self
+			own := r.node == rd.cfg.Self
 			got.bad = got.bad || own
 			if r.err != nil {
 				failures = append(failures, r.err)
-				silent = silent || (!own || c.mayHave(name)) && !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt)
+				silent = silent || (!own || rd.local.mayHave(name)) && !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt)
 				if asked < len(nodes) && unanswered(r.err) {
 					again.start(ctx, r.node)
 				}
@@ -227,12 +236,12 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 			}
 			for _, s := range r.shards {
 				var ok bool
-				if got.data, got.payload, ok = c.decode(shards, name, s, into); !ok {
+				if got.data, got.payload, ok = rd.decode(shards, name, s, into); !ok {
 					continue
 				}
-				c.count.decoded.Add(1)
+				rd.decoded.Add(1)
 				if buf != nil && into == nil { // a holder's cache would take the space that stripes save
-					c.toDiskCache(name, got.data)
+					rd.toDiskCache(name, got.data)
 				}
 				return got, nil
 			}
@@ -246,15 +255,15 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 			continue
 		}
 		if hedged {
-			delay = min(2*delay, slowestHedge*c.times.hedge)
+			delay = min(2*delay, slowestHedge*rd.times.hedge)
 		}
 		for ; more > 0 && asked < len(nodes); more-- {
 			n := nodes[asked]
 			if asked++; asked == likelyHolders+1 { // a busy holder may seem dead, and then comes last
-				again.start(ctx, nodes[min(len(nodes), max(asked, 1+c.cfg.Placement().Widest())):]...)
+				again.start(ctx, nodes[min(len(nodes), max(asked, 1+rd.cfg.Placement().Widest())):]...)
 			}
-			if !c.tasks.goes(func() {
-				data, shards, err := c.getFrom(ctx, n, name, buf)
+			if !rd.tasks.start(func() {
+				data, shards, err := rd.getFrom(ctx, n, name, buf)
 				results <- getResult{node: n, data: data, shards: shards, err: err}
 			}) {
 				results <- getResult{node: n, err: errs.E(errs.Unavailable, "get block", short(name), "this node is stopping")}
@@ -272,40 +281,34 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 	return got, errs.E(errs.IO, "get block", short(name), "no replica has a good copy: %w", why)
 }
 
-// mayHave reports whether the local store has a piece of the block or cannot tell. A failed read is temporary then.
-func (c *Client) mayHave(name ids.BlockName) bool {
-	kinds, err := c.pieces(name)
-	return len(kinds) > 0 || err != nil
-}
-
-// maxReading is how many reads the own disk has in hand when it is asked last: each may
-// keep a thread for as long as it hangs.
+// maxReading is the number of unfinished local reads at which the local store is asked last. Each of them can occupy
+// a thread for as long as the disk hangs.
 const maxReading = 64
 
-// order returns those who may have a block as they are to be asked: this node, unless its
-// disk is behind, then the live ones, those first that keep it: others for each block, so that reads spread.
-func (c *Client) order(name ids.BlockName) []ids.Node {
-	all := c.cfg.Placement().Order(name)
+// order returns the nodes that may have a block, in the order in which to ask them: this node unless its disk is
+// behind, the live nodes, and then the dead ones. The placement orders them differently for each block, so reads spread.
+func (rd *reader) order(name ids.BlockName) []ids.Node {
+	all := rd.cfg.Placement().Order(name)
 	var live, dead []ids.Node
-	switch behind := c.count.reading.Load() >= maxReading; {
-	case c.cfg.Local == nil:
+	switch behind := rd.reading.Load() >= maxReading; {
+	case rd.cfg.Local == nil:
 	case behind:
-		dead = append(dead, c.cfg.Self)
+		dead = append(dead, rd.cfg.Self)
 	default:
-		live = append(live, c.cfg.Self)
+		live = append(live, rd.cfg.Self)
 	}
 	for _, n := range all {
 		switch {
-		case n == c.cfg.Self:
-		case c.cfg.Alive(n):
+		case n == rd.cfg.Self:
+		case rd.cfg.Alive(n):
 			live = append(live, n)
 		default:
 			dead = append(dead, n)
 		}
 	}
-	if c.cfg.Holders != nil {
-		for _, n := range c.cfg.Holders() {
-			if n != c.cfg.Self && !slices.Contains(all, n) && c.cfg.Alive(n) {
+	if rd.cfg.Holders != nil {
+		for _, n := range rd.cfg.Holders() {
+			if n != rd.cfg.Self && !slices.Contains(all, n) && rd.cfg.Alive(n) {
 				live = append(live, n)
 			}
 		}
@@ -315,20 +318,20 @@ func (c *Client) order(name ids.BlockName) []ids.Node {
 
 // getFrom asks one node, this one too (to buf, if it fits), and verifies what it has. Without buf, as
 // for repair, it bypasses the disk cache.
-func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, buf *[ids.MaxBlock]byte) ([]byte, []erasure.Shard, error) {
-	if n == c.cfg.Self {
-		defer c.count.reading.Add(-1)
-		c.count.reading.Add(1)
-		data, err := c.local(name, buf)
+func (rd *reader) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, buf *[ids.MaxBlock]byte) ([]byte, []erasure.Shard, error) {
+	if n == rd.cfg.Self {
+		defer rd.reading.Add(-1)
+		rd.reading.Add(1)
+		data, err := rd.local.readCopy(name, buf)
 		if err == nil {
-			c.count.localReads.Add(1)
+			rd.localReads.Add(1)
 		} else if buf != nil {
-			if data, ok := c.fromDiskCache(name, buf[:]); ok {
+			if data, ok := rd.fromDiskCache(name, buf[:]); ok {
 				return data, nil, nil
 			}
 		}
 		if err != nil {
-			if b, err := c.readShards(name); err != nil {
+			if b, err := rd.local.readShards(name); err != nil {
 				return nil, nil, err
 			} else if b != nil {
 				shards, err := erasure.Parse(name, b)
@@ -337,9 +340,9 @@ func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, bu
 		}
 		return data, nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.times.call)
+	ctx, cancel := context.WithTimeout(ctx, rd.times.call)
 	defer cancel()
-	data, err := c.cfg.RPC.Call(ctx, n, MethodGet, nameMsg{Name: name}, nil, nil)
+	data, err := rd.cfg.RPC.Call(ctx, n, MethodGet, nameMsg{Name: name}, nil, nil)
 	if err != nil {
 		return nil, nil, errs.Wrap(err, "get block from", n.String())
 	}
@@ -348,14 +351,14 @@ func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, bu
 			return nil, shards, nil
 		}
 	}
-	if NameOf(c.cfg.Key, data) != name {
-		c.count.badPeer.Add(1)
-		c.log.Warn("a peer sent data that does not match the requested block", "peer", n, "block", short(name), "bytes", len(data))
+	if NameOf(rd.cfg.Key, data) != name {
+		rd.badPeer.Add(1)
+		rd.log.Warn("a peer sent data that does not match the requested block", "peer", n, "block", short(name), "bytes", len(data))
 		return nil, nil, errs.E(errs.Corrupt, "get block from", n.String(), "the data does not match the block's hash")
 	}
-	c.count.peerReads.Add(1)
+	rd.peerReads.Add(1)
 	if buf != nil {
-		c.toDiskCache(name, data)
+		rd.toDiskCache(name, data)
 	}
 	return data, nil, nil
 }

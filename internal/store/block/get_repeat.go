@@ -21,7 +21,7 @@ const (
 // repeater keeps asking a block's unresponsive holders while a get searches the other nodes. In a large, busy cluster
 // that search takes minutes, and the holders answer much sooner.
 type repeater struct {
-	c       *Client
+	rd      *reader
 	name    ids.BlockName
 	buf     *[ids.MaxBlock]byte
 	results chan<- getResult // has room for repeatedHolders more
@@ -34,14 +34,14 @@ type repeater struct {
 func (r *repeater) start(ctx context.Context, nodes ...ids.Node) {
 	for _, n := range nodes {
 		if r.holders == nil {
-			place := r.c.cfg.Placement()
+			place := r.rd.cfg.Placement()
 			order := place.Order(r.name)
 			r.holders = order[:min(len(order), max(repeatedHolders, place.Widest()))]
 		}
 		if len(r.started) < repeatedHolders && slices.Contains(r.holders, n) && !slices.Contains(r.started, n) && r.mayBeBusy(n) {
 			r.started = append(r.started, n)
 			r.asking.Add(1)
-			if !r.c.tasks.goes(func() { defer r.asking.Add(-1); r.ask(ctx, n) }) {
+			if !r.rd.tasks.start(func() { defer r.asking.Add(-1); r.ask(ctx, n) }) {
 				r.asking.Add(-1)
 			}
 		}
@@ -49,13 +49,13 @@ func (r *repeater) start(ctx context.Context, nodes ...ids.Node) {
 }
 
 func (r *repeater) mayBeBusy(n ids.Node) bool {
-	cfg := &r.c.cfg
+	cfg := &r.rd.cfg
 	return n != cfg.Self && (cfg.DeadFor == nil || cfg.Alive(n) || cfg.DeadFor(n) < busyAtMost)
 }
 
 func (r *repeater) ask(ctx context.Context, n ids.Node) {
-	for clock.Sleep(ctx, r.c.times.backoff) {
-		data, shards, err := r.c.getFrom(ctx, n, r.name, r.buf)
+	for clock.Sleep(ctx, r.rd.times.backoff) {
+		data, shards, err := r.rd.getFrom(ctx, n, r.name, r.buf)
 		if err == nil {
 			r.results <- getResult{node: n, data: data, shards: shards, repeated: true}
 		}

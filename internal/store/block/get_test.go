@@ -14,7 +14,7 @@ func TestBusyHoldersDoNotSpreadAGet(t *testing.T) {
 		c := newCluster(t, 12)
 		c.copies, c.place = 3, nil
 		b := data(1, 1000)
-		order := c.nodes[100].order(NameOf(c.nodes[100].cfg.Key, b))
+		order := c.nodes[100].reader.order(NameOf(c.nodes[100].cfg.Key, b))
 		name := c.put(order[0], b)
 		synctest.Wait()
 		for _, n := range order[:3] {
@@ -29,8 +29,8 @@ func TestBusyHoldersDoNotSpreadAGet(t *testing.T) {
 		// Hedges still reach a copy far down the order while a holder is unresponsive.
 		far := data(2, 1000)
 		name = NameOf(c.nodes[100].cfg.Key, far)
-		order = c.nodes[100].order(name)
-		if err := c.nodes[order[5]].write(0, name, far, false); err != nil {
+		order = c.nodes[100].reader.order(name)
+		if err := c.nodes[order[5]].reader.local.writeCopy(0, name, far, false); err != nil {
 			t.Fatal(err)
 		}
 		clear(c.delay)
@@ -49,7 +49,7 @@ func TestGetAsksRecoveredHoldersAgain(t *testing.T) {
 			c := newCluster(t, 12)
 			c.copies, c.place = 3, nil
 			b := data(1, 1000)
-			order := c.nodes[100].order(NameOf(c.nodes[100].cfg.Key, b))
+			order := c.nodes[100].reader.order(NameOf(c.nodes[100].cfg.Key, b))
 			name := c.put(order[0], b)
 			synctest.Wait()
 			for _, n := range order[:3] {
@@ -73,14 +73,14 @@ func TestLargeClusterWaitsForHolders(t *testing.T) {
 		c := newCluster(t, wideSearch+1)
 		b := data(1, 1000)
 		name := NameOf(c.nodes[100].cfg.Key, b)
-		order := c.nodes[100].order(name)
-		if err := c.nodes[order[wideSearch]].write(0, name, b, false); err != nil {
+		order := c.nodes[100].reader.order(name)
+		if err := c.nodes[order[wideSearch]].reader.local.writeCopy(0, name, b, false); err != nil {
 			t.Fatal(err)
 		}
 		for i, want := range []time.Duration{0, holdersWait} {
 			set(c, c.fails, order[i], errs.Unavailable.Err())
 			start := time.Now()
-			if _, err := c.nodes[100].ask(t.Context(), name, nil); err != nil || time.Since(start) != want {
+			if _, err := c.nodes[100].reader.find(t.Context(), name, nil); err != nil || time.Since(start) != want {
 				t.Errorf("with %d unresponsive holders, the last node's copy took %v, want %v: %v", i+1, time.Since(start), want, err)
 			}
 		}
@@ -102,8 +102,8 @@ func TestLargeClusterWaitsOnlyForBusyHolders(t *testing.T) {
 			reader, b := c.nodes[100], data(1, 1000)
 			reader.cfg.DeadFor = func(ids.Node) time.Duration { return test.deadFor }
 			name := NameOf(reader.cfg.Key, b)
-			order := reader.order(name)
-			if err := c.nodes[order[wideSearch]].write(0, name, b, false); err != nil {
+			order := reader.reader.order(name)
+			if err := c.nodes[order[wideSearch]].reader.local.writeCopy(0, name, b, false); err != nil {
 				t.Fatal(err)
 			}
 			for _, n := range order[:2] {
@@ -113,7 +113,7 @@ func TestLargeClusterWaitsOnlyForBusyHolders(t *testing.T) {
 				time.AfterFunc(time.Second/2, func() { c.locked(func() { clear(c.dead) }) })
 			}
 			start := time.Now()
-			if _, err := reader.ask(t.Context(), name, nil); err != nil || time.Since(start) > test.most {
+			if _, err := reader.reader.find(t.Context(), name, nil); err != nil || time.Since(start) > test.most {
 				t.Errorf("%s: the last node's copy took %v, want at most %v: %v", what, time.Since(start), test.most, err)
 			}
 		})

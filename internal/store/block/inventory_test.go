@@ -17,7 +17,7 @@ import (
 
 // upgraded is a node with a large store and no claims, as after an upgrade. Its volume is a model's.
 type upgraded struct {
-	*Client
+	*Store
 	t     *testing.T
 	model *model
 	disk  *disk.Mem // of the store
@@ -39,9 +39,9 @@ func newUpgraded(t *testing.T, pieces int) *upgraded {
 	}
 	cfg := u.model.client.cfg
 	cfg.Local = disks.Single(store)
-	u.Client = New(cfg)
+	u.Store = New(cfg)
 	u.must(store.PutBatch(blocks))
-	u.must(u.Recheck())
+	u.must(u.Inventory.Recheck())
 	u.restart()
 	return u
 }
@@ -54,8 +54,8 @@ func (u *upgraded) must(err error) {
 }
 
 func (u *upgraded) restart() {
-	u.Client = New(u.cfg)
-	u.inventory.small = 1
+	u.Store = New(u.cfg)
+	u.Inventory.small = 1
 	u.must(u.resume())
 }
 
@@ -86,26 +86,26 @@ func TestRestartContinuesAnInventory(t *testing.T) {
 	// inventory runs processes that each read two and a half pages, and returns how many it took.
 	inventory := func() (processes int) {
 		for ; processes < 20; processes++ {
-			if at, _ := u.inventory.position(); !at.Unfinished() {
+			if at, _ := u.Inventory.position(); !at.Unfinished() {
 				break
 			}
-			_ = u.takeInventory(readLimit{context.Background(), db, db.Reads() + claims.PageSize*5/2}, false)
+			_ = u.Inventory.runOnce(readLimit{context.Background(), db, db.Reads() + claims.PageSize*5/2}, false)
 			u.restart()
 		}
 		return processes
 	}
-	if !u.inventory.pending() {
+	if !u.Inventory.pending() {
 		t.Error("a first inventory is not pending")
 	}
 	if n := inventory(); n != 2 || u.claimed(claims.Unknown) != pieces {
 		t.Errorf("%d processes have found %d of %d pieces", n, u.claimed(claims.Unknown), pieces)
 	}
-	u.must(u.Recheck())
+	u.must(u.Inventory.Recheck())
 	if n := inventory(); n < 2 || n > 4 {
 		t.Errorf("both steps took %d processes", n)
 	}
 	before := db.Reads()
-	if u.restart(); u.inventory.pending() || inventory() > 0 || db.Reads()-before > 10 {
+	if u.restart(); u.Inventory.pending() || inventory() > 0 || db.Reads()-before > 10 {
 		t.Errorf("a restart after the end has read %d keys", db.Reads()-before)
 	}
 }
@@ -114,19 +114,19 @@ func TestRestartContinuesAnInventory(t *testing.T) {
 func TestRecheckOverridesThePosition(t *testing.T) {
 	u := newUpgraded(t, 2*claims.PageSize)
 	db := u.cfg.Claims
-	_ = u.takeInventory(readLimit{context.Background(), db, db.Reads() + claims.PageSize*3/2}, false)
+	_ = u.Inventory.runOnce(readLimit{context.Background(), db, db.Reads() + claims.PageSize*3/2}, false)
 	u.restart()
-	r := inventoryRun{c: u.Client}
-	if r.at, r.asked = u.inventory.position(); !r.at.Unclaimed || u.inventory.pending() {
+	r := inventoryRun{inv: u.Inventory}
+	if r.at, r.asked = u.Inventory.position(); !r.at.Unclaimed || u.Inventory.pending() {
 		t.Fatalf("in the second step: %+v", r.at)
 	}
-	u.must(u.Recheck())
+	u.must(u.Inventory.Recheck())
 	before := db.Reads()
 	u.must(r.unclaimed(t.Context()))
 	u.must(r.save())
 	read := db.Reads() - before
 	u.restart()
-	if at, _ := u.inventory.position(); read > 0 || at != (claimdb.Inventory{}) || !u.inventory.pending() {
+	if at, _ := u.Inventory.position(); read > 0 || at != (claimdb.Inventory{}) || !u.Inventory.pending() {
 		t.Errorf("%d more keys were read, and the next process begins at %+v", read, at)
 	}
 }
@@ -145,26 +145,26 @@ func TestConversionWaitsForSpace(t *testing.T) {
 		return ino
 	}
 	u.disk.SetSize(claimRoom)
-	if err := u.takeInventory(t.Context(), false); !errs.Has(err, errs.NoSpace) || !u.ClaimsPaused() || u.claimed(claims.Unknown) != claimAllowance {
+	if err := u.Inventory.runOnce(t.Context(), false); !errs.Has(err, errs.NoSpace) || !u.Ledger.Paused() || u.claimed(claims.Unknown) != claimAllowance {
 		t.Fatalf("%d claims on a full disk: %v", u.claimed(claims.Unknown), err)
 	}
 
 	// The comparison with the volume waits too, but its journal is read, so that removing files can free space.
 	create("old", 0, 100)
-	at := &u.journals.volume(0).at
+	at := &u.Journals.volume(0).at
 	head, err := m.Read(t.Context(), 0, claims.Query{})
 	u.must(err)
 	at.Cursor = head.Cursor
 	at.Owe(claims.AllBuckets())
 	create("new", 100, 110)
-	if err := u.follow(t.Context(), 0); !errs.Has(err, errs.NoSpace) || u.claimed(0) != 10 || len(at.Owed) == 0 || at.Cursor == head.Cursor {
+	if err := u.Journals.follow(t.Context(), 0); !errs.Has(err, errs.NoSpace) || u.claimed(0) != 10 || len(at.Owed) == 0 || at.Cursor == head.Cursor {
 		t.Fatalf("the volume has %d claims, at %+v: %v", u.claimed(0), at, err)
 	}
 
 	u.disk.SetSize(1 << 30)
-	u.must(u.takeInventory(t.Context(), false))
-	u.must(u.follow(t.Context(), 0))
-	if u.ClaimsPaused() || u.claimed(claims.Unknown) != pieces || u.claimed(0) != 110 || u.cfg.Local.Stats().Blocks != pieces {
+	u.must(u.Inventory.runOnce(t.Context(), false))
+	u.must(u.Journals.follow(t.Context(), 0))
+	if u.Ledger.Paused() || u.claimed(claims.Unknown) != pieces || u.claimed(0) != 110 || u.cfg.Local.Stats().Blocks != pieces {
 		t.Errorf("with space again: %d unknown claims, and %d of the volume", u.claimed(claims.Unknown), u.claimed(0))
 	}
 }

@@ -18,47 +18,43 @@ import (
 // followPages is how many pages a node reads of one volume before other volumes get their turn.
 const followPages = 16
 
-// errEnough ends an iteration early.
-var errEnough error = errs.E(errs.Interrupted, "", "", "enough")
-
 // follow reads a volume's journal and compares the buckets that it owes. The volume stays requested if there is more
 // to do. Calls for one volume must not overlap.
-func (c *Client) follow(ctx context.Context, v ids.Volume) error {
-	j := &c.journals
+func (j *Journals) follow(ctx context.Context, v ids.Volume) error {
 	for range followPages {
-		if _, err := c.adoptPlacement(); err != nil {
+		if _, err := j.adoptPlacement(); err != nil {
 			return err
 		}
-		if c.cfg.Volumes.Deleted(v) {
-			return c.abandon(ctx, v)
+		if j.cfg.Volumes.Deleted(v) {
+			return j.abandon(ctx, v)
 		}
 		j.mu.Lock()
 		f, place, epoch := j.volume(v), j.place.Load(), j.epoch
 		at, asked := f.at, f.asked
 		held, known := j.held[place.Class(v)]
 		if !known {
-			held = claims.Held(place, c.cfg.Self, v)
+			held = claims.Held(place, j.cfg.Self, v)
 			j.held[place.Class(v)] = held
 		}
 		j.mu.Unlock()
 
 		before := at
-		if c.comparisonDue(at) {
+		if j.comparisonDue(at) {
 			routine := at.Routine || len(at.Owed) == 0
 			at.Owe(claims.AllBuckets())
 			at.Routine, at.Compared = routine, time.Now().Unix()
 		}
 		q, noSpace := at.Query(held), error(nil)
 		if len(q.List) > 0 {
-			if noSpace = c.claimSpace(); noSpace != nil { // the journal is still read, because its releases free space
+			if noSpace = j.ledger.checkSpace(); noSpace != nil { // the journal is still read, because its releases free space
 				q.List = nil
 			}
 		}
 		page, err := claims.Page{Cursor: at.Cursor}, error(nil)
 		if len(held) > 0 { // otherwise the node only has to queue its claims
-			page, err = c.read(ctx, v, q)
+			page, err = j.readVolume(ctx, v, q)
 		}
-		if errs.Has(err, errs.NotFound) && !c.cfg.Volumes.Deleted(v) { // it references nothing, but keeps its claims
+		if errs.Has(err, errs.NotFound) && !j.cfg.Volumes.Deleted(v) { // it references nothing, but keeps its claims
 			j.mu.Lock()
 			defer j.mu.Unlock()
 			if f.served = asked; f.asked == asked {
@@ -68,20 +64,20 @@ func (c *Client) follow(ctx context.Context, v ids.Volume) error {
 		} else if err != nil {
 			return err
 		}
-		if err := c.applyChanges(place, v, &page); err != nil {
+		if err := j.applyChanges(place, v, &page); err != nil {
 			return err
 		}
 		paused := noSpace != nil && page.Lists()
 		if paused {
 			page.More = true // only the cursor advances
 		} else if page.Lists() && len(at.Owed) > 0 {
-			if err := c.compare(ctx, place, v, at.Owed, q.From, &page); err != nil {
+			if err := j.compare(ctx, place, v, at.Owed, q.From, &page); err != nil {
 				return err
 			}
 		}
 		more := at.Advance(&page)
 		if at.Compared == 0 && at.Cursor != 0 { // at a random time, so that the nodes do not compare all at once
-			at.Compared = time.Now().Add(-rand.N(c.times.compare / 2)).Unix()
+			at.Compared = time.Now().Add(-rand.N(j.times.compare / 2)).Unix()
 		}
 
 		j.saving.Lock()
@@ -98,7 +94,7 @@ func (c *Client) follow(ctx context.Context, v ids.Volume) error {
 		}
 		j.mu.Unlock()
 		if current && !reflect.DeepEqual(at, before) {
-			err = c.cfg.Claims.SavePosition(v, &at)
+			err = j.cfg.Claims.SavePosition(v, &at)
 		}
 		j.saving.Unlock()
 		if err == nil && paused {
@@ -112,64 +108,59 @@ func (c *Client) follow(ctx context.Context, v ids.Volume) error {
 }
 
 // comparisonDue reports whether it is time to correct whatever the journal and the claims may have got wrong.
-func (c *Client) comparisonDue(at claims.Position) bool {
-	return at.Compared != 0 && time.Since(time.Unix(at.Compared, 0)).Abs() >= c.times.compare
-}
-
-func (c *Client) read(ctx context.Context, v ids.Volume, q claims.Query) (claims.Page, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.times.call)
-	defer cancel()
-	return c.cfg.Volumes.Read(ctx, v, q)
+func (j *Journals) comparisonDue(at claims.Position) bool {
+	return at.Compared != 0 && time.Since(time.Unix(at.Compared, 0)).Abs() >= j.times.compare
 }
 
 // applyChanges records a page of a volume's journal.
-func (c *Client) applyChanges(place *placement.Map, v ids.Volume, page *claims.Page) error {
-	added := c.assigned(place, v, page.Added)
+func (j *Journals) applyChanges(place *placement.Map, v ids.Volume, page *claims.Page) error {
+	added := j.assigned(place, v, page.Added)
 	if place.Striped(v) && (page.Written > 0 || page.Freed > 0 || page.Reset) {
-		c.convert.noteWritten(v, added, page.Written)
+		j.recordWritten(v, added, page.Written)
 	}
-	if err := c.adopt(place, v, added, true); err != nil {
+	if err := j.adopt(place, v, added, true); err != nil {
 		return err
 	}
-	if err := c.unreferenced(v, page.Released); err != nil {
+	if err := j.queueUnreferenced(v, page.Released); err != nil {
 		return err
 	}
-	c.collector.free(v, page.Freed)
+	j.schedule.recordFreed(v, page.Freed)
 	return nil
 }
 
 // assigned removes the names for which this node has no duty.
-func (c *Client) assigned(place *placement.Map, v ids.Volume, names []ids.BlockName) []ids.BlockName {
+func (j *Journals) assigned(place *placement.Map, v ids.Volume, names []ids.BlockName) []ids.BlockName {
 	return slices.DeleteFunc(names, func(name ids.BlockName) bool {
-		d := claims.DutyOf(place, c.cfg.Self, v, name)
+		d := claims.DutyOf(place, j.cfg.Self, v, name)
 		return !d.Holds && !d.Copy
 	})
 }
 
 // adopt claims the local pieces of referenced blocks, and hands the missing ones to repair. The shard of a new block
 // is left to conversion if there is a local copy.
-func (c *Client) adopt(place *placement.Map, v ids.Volume, names []ids.BlockName, fresh bool) error {
+func (j *Journals) adopt(place *placement.Map, v ids.Volume, names []ids.BlockName, fresh bool) error {
 	lacking := make([]bool, len(names))
-	err := c.update(names, func(i int, r *claims.Record, now claims.Stamp) error {
-		stored, err := c.piecesBy(c.protect, r.Name)
-		r.Referenced(v, claims.DutyOf(place, c.cfg.Self, v, r.Name), stored, now)
+	err := j.ledger.update(names, func(i int, r *claims.Record, now claims.Stamp) error {
+		stored, err := piecesBy(j.cfg.Local, j.ledger.protect, r.Name)
+		r.Referenced(v, claims.DutyOf(place, j.cfg.Self, v, r.Name), stored, now)
 		lacking[i] = slices.ContainsFunc(r.Of(v), func(cl claims.Claim) bool { return cl.Wanted }) && !(fresh && slices.Contains(stored, erasure.Kind{}))
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	due := time.Now().Add(c.times.settle)
+	due := time.Now().Add(j.times.settle)
 	for i, name := range names {
 		if lacking[i] {
-			c.list(entryFor(place, ref{v, name}, due))
+			j.list.add(entryFor(place, ref{v, name}, due))
 		}
 	}
 	return nil
 }
 
-func (c *Client) unreferenced(v ids.Volume, names []ids.BlockName) error {
-	return c.update(names, func(_ int, r *claims.Record, now claims.Stamp) error {
+// queueUnreferenced queues a volume's claims on blocks that it may no longer reference.
+func (j *Journals) queueUnreferenced(v ids.Volume, names []ids.BlockName) error {
+	return j.ledger.update(names, func(_ int, r *claims.Record, now claims.Stamp) error {
 		r.Unreferenced(v, now)
 		return nil
 	})
@@ -177,27 +168,27 @@ func (c *Client) unreferenced(v ids.Volume, names []ids.BlockName) error {
 
 // compare adopts the names that a page lists. It queues the volume's other claims in the owed buckets, from where the
 // listing began to where it ended.
-func (c *Client) compare(ctx context.Context, place *placement.Map, v ids.Volume, owed claims.Buckets, from ids.BlockName, page *claims.Page) error {
-	listed := c.assigned(place, v, page.Listed)
-	if err := c.adopt(place, v, listed, false); err != nil {
+func (j *Journals) compare(ctx context.Context, place *placement.Map, v ids.Volume, owed claims.Buckets, from ids.BlockName, page *claims.Page) error {
+	listed := j.assigned(place, v, page.Listed)
+	if err := j.adopt(place, v, listed, false); err != nil {
 		return err
 	}
 	for within := range owed.Ranges(from) {
 		if !page.Reaches(within.First) {
 			break
 		}
-		err := c.cfg.Claims.Each(claimdb.All, v, within, func(records []claims.Record) error {
+		err := j.cfg.Claims.Each(claimdb.All, v, within, func(records []claims.Record) error {
 			var others []ids.BlockName
 			for _, r := range records {
 				if _, found := slices.BinarySearchFunc(listed, r.Name, claims.Compare); !found && page.Reaches(r.Name) {
 					others = append(others, r.Name)
 				}
 			}
-			if err := c.unreferenced(v, others); err != nil {
+			if err := j.queueUnreferenced(v, others); err != nil {
 				return err
 			}
 			if len(others) > 0 {
-				c.collector.hurry(v)
+				j.schedule.hurry(v)
 			}
 			if !page.Reaches(records[len(records)-1].Name) {
 				return errEnough
@@ -209,22 +200,21 @@ func (c *Client) compare(ctx context.Context, place *placement.Map, v ids.Volume
 		}
 	}
 	if place.Striped(v) {
-		c.convert.noteWritten(v, nil, 0)
+		j.recordWritten(v, nil, 0)
 	}
 	return nil
 }
 
 // abandon queues all claims of a deleted volume, and stops following it.
-func (c *Client) abandon(ctx context.Context, v ids.Volume) error {
-	if err := c.compare(ctx, c.cfg.Placement(), v, claims.AllBuckets(), ids.BlockName{}, &claims.Page{}); err != nil {
+func (j *Journals) abandon(ctx context.Context, v ids.Volume) error {
+	if err := j.compare(ctx, j.cfg.Placement(), v, claims.AllBuckets(), ids.BlockName{}, &claims.Page{}); err != nil {
 		return err
 	}
-	j := &c.journals
 	j.saving.Lock()
 	defer j.saving.Unlock()
 	j.mu.Lock()
 	delete(j.volumes, v)
 	delete(j.todo, v)
 	j.mu.Unlock()
-	return c.cfg.Claims.SavePosition(v, nil)
+	return j.cfg.Claims.SavePosition(v, nil)
 }

@@ -89,7 +89,7 @@ type model struct {
 	faults *disk.Failing // over mem
 	disk   *disk.Failing // over faults; it only tells when something is done
 	store  *segment.Store
-	client *Client
+	client *Store
 	claims *claimdb.DB // on mem, without faults
 	after  *disk.Mem   // what the power failure has left; nil: there was none
 
@@ -158,7 +158,6 @@ func (m *model) open(d disk.FS) (*segment.Store, error) {
 // boot starts the node on what an earlier process has left on d. The power may fail meanwhile.
 func (m *model) boot(d *disk.Mem) {
 	if m.client != nil {
-		m.client.stop()
 		m.client.tasks.close()
 		m.claims.Close()
 	}
@@ -201,7 +200,7 @@ func (m *model) boot(d *disk.Mem) {
 	if err := m.client.resume(); err != nil {
 		m.fatalf("%v", err)
 	}
-	if err := m.client.takeInventory(context.Background(), false); err != nil {
+	if err := m.client.Inventory.runOnce(context.Background(), false); err != nil {
 		m.fatalf("%v", err)
 	}
 	m.keep()
@@ -409,7 +408,7 @@ func (m *model) restore() {
 }
 
 func (m *model) keep() {
-	m.kept(func(name ids.BlockName) bool { m.client.Keep([]ids.BlockName{name}); return true })
+	m.kept(func(name ids.BlockName) bool { m.client.Ledger.Keep([]ids.BlockName{name}); return true })
 }
 
 func (m *model) kept(yield func(ids.BlockName) bool) error {
@@ -666,13 +665,12 @@ func (m *model) finish() {
 	}
 	m.alone = true
 	ctx := context.Background()
-	if err := errors.Join(m.client.takeInventory(ctx, false), m.client.collectAll(ctx), m.client.collectAll(ctx)); err != nil {
+	if err := errors.Join(m.client.Inventory.runOnce(ctx, false), m.client.collectAll(ctx), m.client.collectAll(ctx)); err != nil {
 		m.fatalf("%v", err)
 	}
 	if st := m.store.Stats(); st.Blocks > 0 || st.Disk > 2*modelSegment {
 		m.fatalf("nothing is named, and there are %+v", st)
 	}
-	m.client.stop()
 	m.client.tasks.close()
 	if err := errors.Join(m.store.Close(), m.claims.Close(), m.db.Close()); err != nil {
 		m.fatalf("%v", err)
@@ -780,7 +778,7 @@ func TestFreeingReadsNoMoreInALargeCluster(t *testing.T) {
 			for i := range blocks {
 				op.Extents = append(op.Extents, meta.Extent{Off: uint64(i) * ids.MaxBlock, Len: ids.MaxBlock, Block: &blocks[i]})
 				pieces = append(pieces, segment.Block{Name: blocks[i], Data: []byte{1}})
-				if err := m.client.claim(0, blocks[i], erasure.Kind{}); err != nil {
+				if err := m.client.Ledger.claim(0, blocks[i], erasure.Kind{}); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -805,12 +803,12 @@ func TestFreeingReadsNoMoreInALargeCluster(t *testing.T) {
 
 		read, counted.asked = m.claims.Reads(), map[ids.Volume]int{}
 		m.must(meta.Op{Kind: meta.OpUnlink, Parent: ids.RootInode, Name: "large", Ino: ino})
-		if err := m.client.follow(t.Context(), 0); err != nil {
+		if err := m.client.Journals.follow(t.Context(), 0); err != nil {
 			t.Fatal(err)
 		}
 		m.client.times.collect = 0
-		for v := range m.client.takeCollections() {
-			if _, err := m.client.collect(t.Context(), v); err != nil {
+		for v := range m.client.schedule.beginDue(m.client.reader.local.scarce) {
+			if _, err := m.client.Collector.collect(t.Context(), v); err != nil {
 				t.Fatal(err)
 			}
 		}

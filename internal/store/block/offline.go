@@ -10,23 +10,22 @@ import (
 )
 
 // Offline reads blocks from the stores of stopped nodes, and combines their shards. The zero value has no store.
-type Offline struct{ nodes []*Client }
+type Offline struct{ nodes []*reader }
 
 // Add adds a store. Only Local and Key of cfg are needed.
 func (o *Offline) Add(cfg Config) {
-	c := New(Config{Key: cfg.Key, Placement: func() *placement.Map { return &placement.Map{} }})
-	c.cfg.Local = cfg.Local // after New, which would register handlers
-	o.nodes = append(o.nodes, c)
+	s := assemble(Config{Key: cfg.Key, Local: cfg.Local, Placement: func() *placement.Map { return &placement.Map{} }})
+	o.nodes = append(o.nodes, s.reader)
 }
 
 // Borrow returns a verified block, like Client.Borrow. Its errors are those of a store.
 func (o *Offline) Borrow(ctx context.Context, name ids.BlockName, _ bool) (data []byte, done func(), err error) {
 	g := gathering{}
-	for _, c := range o.nodes {
-		data, shards, failed := c.getFrom(ctx, c.cfg.Self, name, nil)
+	for _, rd := range o.nodes {
+		data, shards, failed := rd.getFrom(ctx, rd.cfg.Self, name, nil)
 		ok := failed == nil && shards == nil
 		for ; !ok && len(shards) > 0; shards = shards[1:] {
-			data, _, ok = c.decode(g, name, shards[0], nil)
+			data, _, ok = rd.decode(g, name, shards[0], nil)
 		}
 		if ok {
 			return data, func() {}, nil

@@ -128,7 +128,7 @@ func TestSurplusCopyIsCollected(t *testing.T) {
 				case "a peer's put":
 					c.put(100, b)
 				default:
-					if err := substitute.write(0, name, b, false); err != nil {
+					if err := substitute.reader.local.writeCopy(0, name, b, false); err != nil {
 						t.Fatal(err)
 					}
 					if _, err := c.nodes[100].PutAgain(t.Context(), 0, b); err != nil {
@@ -197,7 +197,7 @@ func neverFewerCopies(t *testing.T, nodes int, copies []int) {
 		n.cfg.Holders = func() []ids.Node { return c.replicas }
 		n.cfg.Votes = func() int { return min(nodes, 5) } // who needs more than there are to be gets all of those
 		n.cfg.RPC = asking{n.cfg.RPC, func() { others() }}
-		n.collector.auditors = 1 // the model runs in one goroutine at a time
+		n.Collector.auditors = 1 // the model runs in one goroutine at a time
 	}
 	c.answered = func(claims.Answer) { others() }
 	// enough is how many copies a block is to have.
@@ -277,7 +277,7 @@ func neverFewerCopies(t *testing.T, nodes int, copies []int) {
 			for _, b := range names {
 				for _, v := range of[b] {
 					if n.cfg.Placement().Keeps(id, v, b) && !n.store.Has(segment.Name(b)) {
-						if _, err := n.bring(t.Context(), v, b); err != nil {
+						if _, err := n.repairer.maker.makeCopy(t.Context(), v, b); err != nil {
 							t.Fatal(err)
 						}
 					}
@@ -358,7 +358,7 @@ func TestPacked(t *testing.T) {
 		t.Fatal(err)
 	}
 	set(c, c.dead, 3, false)
-	if _, err := c.nodes[3].bring(t.Context(), 5, name); err != nil {
+	if _, err := c.nodes[3].repairer.maker.makeCopy(t.Context(), 5, name); err != nil {
 		t.Fatal(err)
 	}
 	for _, id := range c.replicas {
@@ -387,7 +387,7 @@ func TestLastCopyIsRead(t *testing.T) {
 	if at := c.has(name); len(at) != 2 || slices.Contains(at, keeper) {
 		t.Fatalf("the block is at %v, and the copy of %v was damaged", at, keeper)
 	}
-	if _, err := c.nodes[keeper].bring(t.Context(), 5, name); err != nil {
+	if _, err := c.nodes[keeper].repairer.maker.makeCopy(t.Context(), 5, name); err != nil {
 		t.Fatal(err)
 	}
 	collect()

@@ -17,6 +17,21 @@ import (
 // brings them. It also bounds what the own disk has in hand: nobody can interrupt it.
 const maxLate = 16 << 20
 
+// writer stores blocks on their replicas.
+type writer struct {
+	*env
+	local    *localStore
+	cache    *cache // gets the new blocks if there is no local store
+	tasks    *tasks
+	activity *activity
+
+	putLatency     latency
+	puts, putBytes atomic.Uint64
+	degraded       atomic.Uint64 // puts that reached Need but not all replicas
+	late           atomic.Int64  // bytes on their way to replicas that puts did not wait for
+	writing        atomic.Int64  // bytes that puts are writing to the local store
+}
+
 // Put stores data for a volume on all live replicas and returns its name when all have synced
 // it, or Need of all have and the rest have failed or been silent for 250 ms.
 // Copies may still be on their way then: the caller must not change data any
@@ -25,24 +40,24 @@ const maxLate = 16 << 20
 // the block may be on some replicas then.
 // Who fails is replaced by the next one that the placement names. Where some refuse because they
 // leave, and Need is not reached, the placement is looked at anew, for as long as one call may take.
-func (c *Client) Put(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
-	return c.put(ctx, v, data, false)
+func (wr *writer) Put(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
+	return wr.put(ctx, v, data, false)
 }
 
 // PutAgain is Put for what was put before: a replica that still has it is not sent it once more, and
 // keeps it from the collection under way as if it were.
-func (c *Client) PutAgain(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
-	return c.put(ctx, v, data, true)
+func (wr *writer) PutAgain(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
+	return wr.put(ctx, v, data, true)
 }
 
-func (c *Client) put(ctx context.Context, v ids.Volume, data []byte, again bool) (ids.BlockName, error) {
+func (wr *writer) put(ctx context.Context, v ids.Volume, data []byte, again bool) (ids.BlockName, error) {
 	began := time.Now()
 	for {
-		name, err := c.putOnce(ctx, v, data, again)
-		if !errors.Is(err, errs.Stale.Err()) || time.Since(began) > c.times.call {
+		name, err := wr.putOnce(ctx, v, data, again)
+		if !errors.Is(err, errs.Stale.Err()) || time.Since(began) > wr.times.call {
 			return name, err
 		}
-		if !clock.Sleep(ctx, c.times.grace) { // until the change of the voters is known here
+		if !clock.Sleep(ctx, wr.times.grace) { // until the change of the voters is known here
 			return name, gaveUp(ctx, "put block", name)
 		}
 	}
@@ -50,26 +65,26 @@ func (c *Client) put(ctx context.Context, v ids.Volume, data []byte, again bool)
 
 // putOnce is Put with the placement as it is known now. An error that has class
 // Stale in it may be another's when they are asked again.
-func (c *Client) putOnce(ctx context.Context, v ids.Volume, data []byte, again bool) (ids.BlockName, error) {
+func (wr *writer) putOnce(ctx context.Context, v ids.Volume, data []byte, again bool) (ids.BlockName, error) {
 	if len(data) > ids.MaxBlock {
 		return ids.BlockName{}, errs.E(errs.TooLarge, "put block", "", "%d bytes, limit %d", len(data), ids.MaxBlock)
 	}
-	name := NameOf(c.cfg.Key, data)
-	place := c.cfg.Placement()
+	name := NameOf(wr.cfg.Key, data)
+	place := wr.cfg.Placement()
 	keep := place.Copies(v)
 	var live []ids.Node // who keeps it first, then who stands in for one that cannot
 	for _, n := range place.Order(name) {
-		if c.alive(n) {
+		if wr.alive(n) {
 			live = append(live, n)
 		}
 	}
-	need := c.need(keep, len(live))
+	need := wr.need(keep, len(live))
 	if len(live) < need {
-		return name, c.tooFew(name, need, keep, 0, nil)
+		return name, wr.quorumError(name, need, keep, 0, nil)
 	}
 
-	hedge := c.putLatency.hedgeDelay(c.times)
-	calls, cancel := context.WithTimeout(c.base, c.times.call+hedge-c.times.grace) // a later substitute has no less time
+	hedge := wr.putLatency.hedgeDelay(wr.times)
+	calls, cancel := context.WithTimeout(wr.tasks.ctx, wr.times.call+hedge-wr.times.grace) // a later substitute has no less time
 	type result struct {
 		node ids.Node
 		err  error
@@ -81,9 +96,9 @@ func (c *Client) putOnce(ctx context.Context, v ids.Volume, data []byte, again b
 		n := live[0]
 		live = live[1:]
 		left++
-		m, asked := nameMsg{Name: name, Volume: v, Held: again, Packed: c.packed(v)}, time.Now()
-		started := c.tasks.goes(func() {
-			err := c.putTo(calls, n, m, data)
+		m, asked := nameMsg{Name: name, Volume: v, Held: again, Packed: wr.packed(v)}, time.Now()
+		started := wr.tasks.start(func() {
+			err := wr.putTo(calls, n, m, data)
 			results <- result{n, err, time.Since(asked)}
 		})
 		if !started {
@@ -99,7 +114,7 @@ func (c *Client) putOnce(ctx context.Context, v ids.Volume, data []byte, again b
 		if left == 0 {
 			cancel()
 		} else {
-			c.late(int64(len(data)), left, cancel, func() { <-results })
+			wr.finishLate(int64(len(data)), left, cancel, func() { <-results })
 		}
 	}()
 	var failures []error
@@ -119,10 +134,10 @@ wait:
 				continue
 			}
 			if got++; got == need {
-				c.putLatency.add(r.took)
+				wr.putLatency.add(r.took)
 			}
 			if got == need && left > 0 {
-				t := time.NewTimer(c.times.grace)
+				t := time.NewTimer(wr.times.grace)
 				defer t.Stop()
 				grace = t.C
 			}
@@ -139,34 +154,35 @@ wait:
 	}
 	if got < need {
 		cancel()
-		return name, c.tooFew(name, need, keep, got, failures)
+		return name, wr.quorumError(name, need, keep, got, failures)
 	}
-	c.count.puts.Add(1)
-	c.count.putBytes.Add(uint64(len(data)))
+	wr.puts.Add(1)
+	wr.activity.record()
+	wr.putBytes.Add(uint64(len(data)))
 	if got < keep {
-		c.count.degraded.Add(1)
+		wr.degraded.Add(1)
 	}
-	if c.cfg.Local == nil { // what was written is often read, and there is no other copy near
-		c.cache.put(name, hold(bytes.Clone(data), nil))
+	if wr.cfg.Local == nil { // what was written is often read, and there is no other copy near
+		wr.cache.put(name, hold(bytes.Clone(data), nil))
 	}
 	return name, nil
 }
 
-// PutWhole stores data for a volume on all nodes that are to keep it, and fails if one of them does not
-// say that it is durable there: for who can wait, and has something to lose. Nothing is stored while one is dead.
-func (c *Client) PutWhole(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
-	name := NameOf(c.cfg.Key, data)
-	keepers := c.cfg.Placement().Of(v, name)
+// PutWhole stores data for a volume on all its replicas, and fails unless each confirms that its copy is durable. It
+// suits a caller that can wait and must not reduce redundancy. Nothing is stored while a replica is dead.
+func (wr *writer) PutWhole(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
+	name := NameOf(wr.cfg.Key, data)
+	keepers := wr.cfg.Placement().Of(v, name)
 	for _, n := range keepers {
-		if !c.alive(n) {
+		if !wr.alive(n) {
 			return name, errs.E(errs.Unavailable, "put block", short(name), "%v must also store it, but is not alive", n)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.times.call)
+	ctx, cancel := context.WithTimeout(ctx, wr.times.call)
 	defer cancel()
 	results := make(chan error, len(keepers))
 	for _, n := range keepers {
-		if !c.tasks.goes(func() { results <- c.putTo(ctx, n, nameMsg{Name: name, Volume: v, Packed: c.packed(v)}, data) }) {
+		if !wr.tasks.start(func() { results <- wr.putTo(ctx, n, nameMsg{Name: name, Volume: v, Packed: wr.packed(v)}, data) }) {
 			results <- errs.E(errs.Unavailable, "put block", short(name), "this node is stopping")
 		}
 	}
@@ -181,50 +197,50 @@ func (c *Client) PutWhole(ctx context.Context, v ids.Volume, data []byte) (ids.B
 }
 
 // need returns how many copies of a block have to be durable, of so many that are kept.
-func (c *Client) need(keep, live int) int {
+func (wr *writer) need(keep, live int) int {
 	votes := keep
-	if c.cfg.Votes != nil {
-		votes = c.cfg.Votes()
+	if wr.cfg.Votes != nil {
+		votes = wr.cfg.Votes()
 	}
-	return min(Need(votes, live, c.cfg.Witnessed != nil && c.cfg.Witnessed()), max(keep, 1))
+	return min(Need(votes, live, wr.cfg.Witnessed != nil && wr.cfg.Witnessed()), max(keep, 1))
 }
 
-// late lets copies under way go on, if there are not too many of them, and
-// cancels what is left of them in the end.
-func (c *Client) late(size int64, left int, cancel func(), wait func()) {
+// finishLate lets the left copies that a put did not wait for continue in the background, or cancels them if that would
+// exceed maxLate. wait returns when one of them has ended.
+func (wr *writer) finishLate(size int64, left int, cancel func(), wait func()) {
 	n := size * int64(left)
-	if c.count.late.Add(n) > maxLate {
+	if wr.late.Add(n) > maxLate {
 		cancel()
 	}
 	follow := func() {
 		for range left {
 			wait()
 		}
-		c.count.late.Add(-n)
+		wr.late.Add(-n)
 		cancel()
 	}
-	if !c.tasks.goes(follow) {
-		c.count.late.Add(-n)
+	if !wr.tasks.start(follow) {
+		wr.late.Add(-n)
 		cancel()
 	}
 }
 
 // putTo stores the block on one replica. With m.Held it first asks whether the replica still has it.
-func (c *Client) putTo(ctx context.Context, n ids.Node, m nameMsg, data []byte) error {
-	if n == c.cfg.Self && c.cfg.Local != nil {
-		defer c.count.writing.Add(-int64(len(data)))
-		if c.count.writing.Add(int64(len(data))) > maxLate {
+func (wr *writer) putTo(ctx context.Context, n ids.Node, m nameMsg, data []byte) error {
+	if n == wr.cfg.Self && wr.cfg.Local != nil {
+		defer wr.writing.Add(-int64(len(data)))
+		if wr.writing.Add(int64(len(data))) > maxLate {
 			return errs.E(errs.Busy, "put block", short(m.Name), "this node's disk is still writing earlier blocks")
 		}
-		return c.take(func() error { return c.write(m.Volume, m.Name, data, m.Packed) })
+		return wr.local.unlessLeaving(func() error { return wr.local.writeCopy(m.Volume, m.Name, data, m.Packed) })
 	}
 	if m.Held {
-		if _, err := c.cfg.RPC.Call(ctx, n, MethodPut, m, nil, nil); err == nil {
+		if _, err := wr.cfg.RPC.Call(ctx, n, MethodPut, m, nil, nil); err == nil {
 			return nil
 		}
 		m.Held = false
 	}
-	_, err := c.cfg.RPC.Call(ctx, n, MethodPut, m, data, nil)
+	_, err := wr.cfg.RPC.Call(ctx, n, MethodPut, m, data, nil)
 	return errs.Wrap(err, "put block on", n.String())
 }
 
@@ -244,8 +260,8 @@ func (l *latency) hedgeDelay(t times) time.Duration {
 	return max(t.grace, min(3*time.Duration(l.mean.Load()), t.call/3))
 }
 
-// tooFew is the error of a put that did not reach Need.
-func (c *Client) tooFew(name ids.BlockName, need, all, got int, failures []error) error {
+// quorumError is the error of a put that did not reach Need.
+func (wr *writer) quorumError(name ids.BlockName, need, all, got int, failures []error) error {
 	why := errors.Join(failures...)
 	for _, f := range failures {
 		if errs.Has(f, errs.NoSpace) {

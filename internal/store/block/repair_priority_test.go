@@ -98,7 +98,7 @@ func TestMostEndangeredFirst(t *testing.T) {
 						t.Fatalf("the copies that were left, in the order of fetching: %v", left)
 					}
 				}
-				if has := n4.store.Stats().Blocks; has != blocks || !n4.Whole() {
+				if has := n4.store.Stats().Blocks; has != blocks || !n4.Repair.Whole() {
 					t.Errorf("it has %d of %d", has, blocks)
 				}
 			})
@@ -146,44 +146,44 @@ func TestMostEndangeredOfMany(t *testing.T) {
 	}
 	walk := func() {
 		walked = 0
-		n3.walk(t.Context())
+		n3.repairer.walk(t.Context())
 	}
-	for _, w := range n3.repair.wanted {
+	for _, w := range n3.repairer.list.entries {
 		w.copies = 2
 	}
 	walk()
 	for i := range endangered {
-		if _, is := n3.repair.lists(name(safe + i)); !is {
+		if _, is := n3.repairer.list.lookup(name(safe + i)); !is {
 			t.Fatalf("block %d of those with one copy is not in the list", i)
 		}
 	}
-	if n := len(n3.repair.wanted); n != maxWanted || !n3.repair.walk || n3.Whole() {
-		t.Errorf("%d in the list; another walk: %v", n, n3.repair.walk)
+	if n := len(n3.repairer.list.entries); n != maxWanted || !n3.repairer.list.walk || n3.Repair.Whole() {
+		t.Errorf("%d in the list; another walk: %v", n, n3.repairer.list.walk)
 	}
 	if walk(); walked >= safe {
 		t.Errorf("the second walk went over %d names", walked)
 	}
-	n3.repair.uncount()
+	n3.repairer.recount()
 	if walk(); walked < safe {
 		t.Errorf("after a death it went over %d names only", walked)
 	}
 
 	// Blocks that nobody has fill the list, and wait for their next attempt. They make room.
-	r := &n3.repair
-	for _, w := range r.wanted {
+	r := n3.repairer.list
+	for _, w := range r.entries {
 		r.forget(w)
 	}
 	r.prune()
 	for i := range maxWanted {
-		w := &wanted{name: name(safe + endangered + i)}
-		r.wanted[w.name] = w
-		n3.done(w, true, errs.IO.Err())
+		w := &repairEntry{name: name(safe + endangered + i)}
+		r.entries[w.name] = w
+		n3.repairer.finish(w, true, errs.IO.Err())
 	}
-	r.uncount()
-	n3.walk(t.Context())
+	n3.repairer.recount()
+	n3.repairer.walk(t.Context())
 	for i := range endangered {
-		if _, is := r.lists(name(safe + i)); !is {
-			t.Fatalf("block %d of those with one copy is not in the list, beside %d that are lost", i, r.lost)
+		if _, is := r.lookup(name(safe + i)); !is {
+			t.Fatalf("block %d of those with one copy is not in the list, beside %d that are lost", i, r.lost.n)
 		}
 	}
 }
@@ -212,7 +212,7 @@ func TestTwoLostWhileOneRepairs(t *testing.T) {
 		defer c.run()()
 		collected := func() (bytes uint64) {
 			for _, n := range all {
-				bytes += c.nodes[n].count.collected.Load()
+				bytes += c.nodes[n].Collector.collectedBytes.Load()
 			}
 			return bytes
 		}
@@ -225,7 +225,7 @@ func TestTwoLostWhileOneRepairs(t *testing.T) {
 		}
 		until("fetched", func() bool { return c.nodes[6].store.Stats().Blocks >= 2*repairers })
 		until("given up", func() bool { return collected() > 0 })
-		if c.nodes[6].Missing() == 0 {
+		if c.nodes[6].Repair.Missing() == 0 {
 			t.Fatal("the new node has all already")
 		}
 		set(c, c.dead, 1, true)
@@ -292,7 +292,7 @@ func TestRepairYields(t *testing.T) {
 					n.cfg.Changes = func() uint64 { return uint64(time.Since(began)) }
 				}
 				defer c.run()()
-				for ; !n.Whole() && time.Since(began) < 2*beside; time.Sleep(each) {
+				for ; !n.Repair.Whole() && time.Since(began) < 2*beside; time.Sleep(each) {
 					if tt.read {
 						c.wantGet(n.id, here, data(blocks, 100))
 					}

@@ -23,31 +23,24 @@ const (
 	busyFor  = time.Second
 )
 
-// pace says when the next copy may be fetched.
-type pace struct {
+// throttle decides when the next copy may be fetched.
+type throttle struct {
+	activity *activity
+
 	mu     sync.Mutex
-	work   uint64        // as it was counted last
-	looked time.Time     // then
+	work   uint64        // activity.count at the last look
+	looked time.Time     // the last look
 	busy   time.Time     // until when programs count as working
-	took   time.Duration // by a copy, of late
+	took   time.Duration // moving average of a fetch
 	next   time.Time     // the next turn
 }
 
-// work returns a number that grows while programs use the tree.
-func (c *Client) work() uint64 {
-	n := c.count.gets.Load() + c.count.puts.Load() + c.count.peerPuts.Load() + c.count.hints.Load()
-	if c.cfg.Changes != nil {
-		n += c.cfg.Changes()
-	}
-	return n
-}
-
-// turn waits until a copy may be fetched; it reports whether ctx has not ended.
-func (c *Client) turn(ctx context.Context) bool {
-	p, now := &c.pace, time.Now()
+// awaitTurn waits until a copy may be fetched; it reports whether ctx has not ended.
+func (p *throttle) awaitTurn(ctx context.Context) bool {
+	now := time.Now()
 	p.mu.Lock()
 	if since := now.Sub(p.looked); since >= busyLook {
-		work := c.work()
+		work := p.activity.count()
 		if work != p.work && since <= busyFor { // else it may have been long ago
 			p.busy = now.Add(busyFor)
 		}
@@ -62,8 +55,8 @@ func (c *Client) turn(ctx context.Context) bool {
 	return wait == 0 || clock.Sleep(ctx, wait)
 }
 
-// note says how long a copy took.
-func (p *pace) note(took time.Duration) {
+// recordFetch records how long the fetch of a piece took.
+func (p *throttle) recordFetch(took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.took += (took - p.took) / 8

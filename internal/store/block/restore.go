@@ -3,9 +3,6 @@ package block
 import (
 	"context"
 	"time"
-
-	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/store/blockset"
 )
 
 const (
@@ -30,25 +27,17 @@ type Restore struct {
 	Restored uint64        `cbor:"8,keyasint,omitempty"` // bytes that came in it
 }
 
-// Restoring returns it, as it was a second ago at most.
-func (c *Client) Restoring() Restore {
-	if r := c.restore.Load(); r != nil {
+// Restoring returns the progress of repair. It is at most a second old.
+func (rs *RepairStatus) Restoring() Restore {
+	if r := rs.restore.Load(); r != nil {
 		return *r
 	}
 	return Restore{}
 }
 
-// came notes that a copy has come that was missing here.
-func (c *Client) came(name ids.BlockName, bytes int) {
-	c.count.repairedBytes.Add(uint64(bytes))
-	c.repair.mu.Lock()
-	defer c.repair.mu.Unlock()
-	c.repair.beyond.Drop(name)
-}
-
-// restores keeps Restoring up to date until ctx ends.
-func (c *Client) restores(ctx context.Context) {
-	tick := time.NewTicker(c.times.tick)
+// run keeps Restoring up to date until ctx ends.
+func (rs *RepairStatus) run(ctx context.Context) {
+	tick := time.NewTicker(rs.times.tick)
 	defer tick.Stop()
 	var p restoring
 	var last time.Time
@@ -59,67 +48,36 @@ func (c *Client) restores(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		left, full := c.left()
-		if full && time.Since(last) >= max(c.times.recount, walkPart*took) {
+		left, full := rs.list.remaining()
+		if full && time.Since(last) >= max(rs.times.recount, walkPart*took) {
 			began := time.Now()
-			c.countAll(ctx)
+			rs.countAll(ctx)
 			last = time.Now()
 			took = last.Sub(began)
-			left, _ = c.left()
+			left, _ = rs.list.remaining()
 		}
 		was := p.over
-		r := p.next(time.Now(), left, c.blockSize, c.count.repairedBytes.Load())
+		r := p.next(time.Now(), left, rs.local.meanBlockSize, rs.Totals().Bytes)
 		if p.over != was {
-			c.log.Info("all missing copies restored", "bytes", r.Restored, "took", r.Took)
+			rs.log.Info("all missing copies restored", "bytes", r.Restored, "took", r.Took)
 		}
-		c.restore.Store(&r)
+		rs.restore.Store(&r)
 	}
 }
 
-// left returns how many blocks are to come; full: there are more than the list has room for.
-func (c *Client) left() (blocks uint64, full bool) {
-	r := &c.repair
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if !r.walk && c.walked.Load() != nil { // all are in the list
-		r.beyond = blockset.Sample{}
-	}
-	listed, now := r.missing, time.Now()
-	for _, w := range r.due {
-		if !w.missing && w.due.Before(now) && r.wanted[w.name] == w { // else it may be on its way from who has just written it
-			listed++
-		}
-	}
-	n, _ := r.beyond.Count()
-	return max(uint64(listed), n), r.walk && len(r.wanted) >= maxWanted/2
-}
-
-// countAll counts the blocks that this node is to keep and has not, when the list is full of them.
-func (c *Client) countAll(ctx context.Context) {
-	r, place := &c.repair, c.cfg.Placement()
-	r.mu.Lock()
-	r.beyond = blockset.Sample{}
-	r.mu.Unlock()
-	err := c.eachWanted(ctx, place, false, func(b ref) bool {
-		if !place.Striped(b.of) || c.lacksShard(place, b.of, b.name) {
-			r.mu.Lock()
-			r.beyond.Add(b.name, 1)
-			r.mu.Unlock()
+// countAll counts the missing blocks from the claims, for when the list has no room for all of them.
+func (rs *RepairStatus) countAll(ctx context.Context) {
+	place := rs.cfg.Placement()
+	rs.list.resetOverflow()
+	err := rs.ledger.eachWanted(ctx, place, false, func(b ref) bool {
+		if !place.Striped(b.of) || rs.local.lacksShard(place, b.of, b.name) {
+			rs.list.addOverflow(b.name)
 		}
 		return true
 	})
 	if err != nil {
-		c.log.Warn("missing blocks not counted", "err", err)
+		rs.log.Warn("missing blocks not counted", "err", err)
 	}
-}
-
-// blockSize returns how long a block is on average. Names are hashes: those that are to come are as
-// long as those that are here.
-func (c *Client) blockSize() uint64 {
-	if st := c.cfg.Local.Stats(); st.Blocks > 0 {
-		return uint64(st.Bytes) / uint64(st.Blocks)
-	}
-	return 0
 }
 
 // restoring works out Restore from what is seen at each tick.

@@ -65,16 +65,16 @@ func TestRestore(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		synctest.Wait()
 		n3 := c.nodes[3]
-		r, has := n3.Restoring(), n3.store.Stats().Blocks
-		if r.Blocks == 0 || int(r.Blocks)+has < blocks || int(r.Blocks)+has > blocks+2*repairers || r.Bytes != r.Blocks*size || r.Rate < 2*size || r.Rate > 2*repairers*size || r.For < 10*time.Second || n3.Whole() {
+		r, has := n3.Repair.Restoring(), n3.store.Stats().Blocks
+		if r.Blocks == 0 || int(r.Blocks)+has < blocks || int(r.Blocks)+has > blocks+2*repairers || r.Bytes != r.Blocks*size || r.Rate < 2*size || r.Rate > 2*repairers*size || r.For < 10*time.Second || n3.Repair.Whole() {
 			t.Errorf("with %d blocks: %+v", has, r)
 		}
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if r := n3.Restoring(); r.Blocks != 0 || r.For != 0 || r.Ago == 0 || r.Restored != blocks*size || !n3.Whole() {
+		if r := n3.Repair.Restoring(); r.Blocks != 0 || r.For != 0 || r.Ago == 0 || r.Restored != blocks*size || !n3.Repair.Whole() {
 			t.Errorf("at the end: %+v", r)
 		}
-		if r := c.nodes[1].Restoring(); r != (Restore{}) {
+		if r := c.nodes[1].Repair.Restoring(); r != (Restore{}) {
 			t.Errorf("a node that had all: %+v", r)
 		}
 		for i := range 20 { // what comes a little later than its name is not missing
@@ -82,7 +82,7 @@ func TestRestore(t *testing.T) {
 			c.reference(0, NameOf([32]byte{42}, b))
 			time.Sleep(500 * time.Millisecond)
 			n3.store.Put(segment.Name(NameOf([32]byte{42}, b)), b)
-			if r := n3.Restoring(); r.For != 0 {
+			if r := n3.Repair.Restoring(); r.For != 0 {
 				t.Fatalf("while others write: %+v", r)
 			}
 		}
@@ -104,29 +104,29 @@ func TestRestoreOfMany(t *testing.T) {
 	if err := n1.readVolumes(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	n1.walk(t.Context())
-	if n, full := n1.left(); n != maxWanted || !full {
+	n1.repairer.walk(t.Context())
+	if n, full := n1.repairer.list.remaining(); n != maxWanted || !full {
 		t.Fatalf("in the list: %d, %v", n, full)
 	}
-	n1.countAll(t.Context())
+	n1.Repair.countAll(t.Context())
 	near := func(want int) {
 		t.Helper()
-		if n, _ := n1.left(); math.Abs(float64(n)/float64(want)-1) > 0.05 {
+		if n, _ := n1.repairer.list.remaining(); math.Abs(float64(n)/float64(want)-1) > 0.05 {
 			t.Errorf("%d are to come, want about %d", n, want)
 		}
 	}
 	near(many)
 	for _, n := range names[:many/2] {
-		n1.came(n, 1)
+		n1.repairer.list.countRepaired(n, 1)
 	}
 	near(many / 2)
-	n1.repair.mu.Lock()
-	clear(n1.repair.wanted)
-	n1.repair.due, n1.repair.walk = nil, false
-	n1.repair.mu.Unlock()
+	n1.repairer.list.mu.Lock()
+	clear(n1.repairer.list.entries)
+	n1.repairer.list.due, n1.repairer.list.walk = nil, false
+	n1.repairer.list.mu.Unlock()
 	near(many / 2) // until a walk has found that the list has all
-	n1.walked.Store(c.placement())
-	if n, full := n1.left(); n != 0 || full {
+	n1.repairer.list.walked.Store(c.placement())
+	if n, full := n1.repairer.list.remaining(); n != 0 || full {
 		t.Errorf("at the end: %d, %v", n, full)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -47,26 +48,41 @@ type scrubPosition struct {
 	Ended time.Time `json:"ended"` // when the last pass ended; zero: none has
 }
 
-// scrubber runs the scrub.
-type scrubber struct {
-	c     *Client
-	disks []disks.Disk
+// damage counts the damaged places on this node's disks that the scrub, fsck or a confirmation has found. The scrub
+// saves both numbers with its progress.
+type damage struct {
+	found  atomic.Uint64
+	mended atomic.Uint64 // replaced, or no longer needed
+}
+
+// Scrubber runs the scrub.
+type Scrubber struct {
+	*env
+	damage       *damage
+	reportDamage func(segment.Name) // Ledger.reportDamage
+
+	readBytes atomic.Uint64
+	endedAt   atomic.Int64 // when the last scrub ended, in Unix seconds; 0: none has
+	disks     []disks.Disk // set when run begins
 
 	mu    sync.Mutex
 	state scrubbed
 	saved time.Time
 }
 
-// scrubs reads all local blocks again and again until ctx ends.
-func (c *Client) scrubs(ctx context.Context) {
-	s := &scrubber{c: c, disks: c.cfg.Local.Disks()}
-	if err := json.Unmarshal(c.cfg.Local.Note(), &s.state); err != nil {
+// Pace returns the shortest time in which a node verifies all its blocks, and the most bytes that it reads in a second.
+func (s *Scrubber) Pace() (period time.Duration, speed uint64) { return s.times.scrub, scrubRate }
+
+// run reads all local blocks again and again until ctx ends.
+func (s *Scrubber) run(ctx context.Context) {
+	s.disks, s.state = s.cfg.Local.Disks(), scrubbed{}
+	if err := json.Unmarshal(s.cfg.Local.Note(), &s.state); err != nil {
 		s.state = scrubbed{} // it begins again
 	}
-	c.count.damaged.Add(s.state.Damaged)
-	c.repair.mended.Add(s.state.Mended)
+	s.damage.found.Add(s.state.Damaged)
+	s.damage.mended.Add(s.state.Mended)
 	if !s.state.Ended.IsZero() {
-		c.count.scrubbed.Store(s.state.Ended.Unix())
+		s.endedAt.Store(s.state.Ended.Unix())
 	}
 	known := s.state.Disks
 	s.state.Disks = map[string]scrubPosition{}
@@ -82,34 +98,33 @@ func (c *Client) scrubs(ctx context.Context) {
 	}
 	var wg sync.WaitGroup
 	for _, d := range s.disks {
-		wg.Go(func() { s.run(ctx, d) })
+		wg.Go(func() { s.scrubDisk(ctx, d) })
 	}
 	wg.Wait()
 	s.save()
 }
 
 // save writes the progress. The caller holds mu, or no disk is being scrubbed.
-func (s *scrubber) save() {
+func (s *Scrubber) save() {
 	s.saved = time.Now()
-	s.state.Damaged, s.state.Mended = s.c.count.damaged.Load(), s.c.repair.mended.Load()
+	s.state.Damaged, s.state.Mended = s.damage.found.Load(), s.damage.mended.Load()
 	b, err := json.Marshal(s.state)
 	if err == nil {
-		err = s.c.cfg.Local.SetNote(b)
+		err = s.cfg.Local.SetNote(b)
 	}
 	if err != nil {
-		s.c.log.Warn("cannot save the scrub position", "err", err)
+		s.log.Warn("cannot save the scrub position", "err", err)
 	}
 }
 
-// run scrubs one disk until it is taken out or ctx ends.
-func (s *scrubber) run(ctx context.Context, d disks.Disk) {
-	c := s.c
+// scrubDisk scrubs one disk until it is taken out or ctx ends.
+func (s *Scrubber) scrubDisk(ctx context.Context, d disks.Disk) {
 	s.mu.Lock()
 	at := s.state.Disks[d.Path()]
 	s.mu.Unlock()
 	for d.Working() {
 		st := d.Stats()
-		wait := time.Until(at.Read.Add(c.times.scrub / time.Duration(max(st.Files, 1))))
+		wait := time.Until(at.Read.Add(s.times.scrub / time.Duration(max(st.Files, 1))))
 		num := cmp.Or(d.Next(at.Next), d.Next(0))
 		if num == 0 {
 			wait = scrubLook
@@ -130,7 +145,7 @@ func (s *scrubber) run(ctx context.Context, d disks.Disk) {
 		}
 		s.record(d, at)
 		if err != nil {
-			c.log.Warn("blocks not verified", "disk", d.Path(), "segment", num, "err", err)
+			s.log.Warn("blocks not verified", "disk", d.Path(), "segment", num, "err", err)
 			if !clock.Sleep(ctx, scrubAgain) {
 				return
 			}
@@ -138,8 +153,8 @@ func (s *scrubber) run(ctx context.Context, d disks.Disk) {
 	}
 }
 
-// record notes a disk's progress. The node's scrub has ended when that of its slowest disk has.
-func (s *scrubber) record(d disks.Disk, at scrubPosition) {
+// record stores a disk's progress. The node's scrub has ended when that of its slowest disk has.
+func (s *Scrubber) record(d disks.Disk, at scrubPosition) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.state.Disks[d.Path()] = at
@@ -149,11 +164,11 @@ func (s *scrubber) record(d disks.Disk, at scrubPosition) {
 			ended = t
 		}
 	}
-	finished, damaged := at.Next == 0 && ended.After(s.state.Ended), s.c.count.damaged.Load()
+	finished, damaged := at.Next == 0 && ended.After(s.state.Ended), s.damage.found.Load()
 	if finished {
 		s.state.Ended = ended
-		s.c.count.scrubbed.Store(ended.Unix())
-		s.c.log.Info("scrub finished", "damaged", damaged, "mended", s.c.repair.mended.Load())
+		s.endedAt.Store(ended.Unix())
+		s.log.Info("scrub finished", "damaged", damaged, "mended", s.damage.mended.Load())
 	}
 	if finished || damaged != s.state.Damaged || time.Since(s.saved) >= scrubSave {
 		s.save()
@@ -161,10 +176,9 @@ func (s *scrubber) record(d disks.Disk, at scrubPosition) {
 }
 
 // verify reads one segment of a disk that stores size bytes, and has what is damaged fetched from other nodes.
-func (s *scrubber) verify(ctx context.Context, d disks.Disk, num uint32, size int64) error {
-	c := s.c
+func (s *Scrubber) verify(ctx context.Context, d disks.Disk, num uint32, size int64) error {
 	// Twice the mean rate leaves time to yield.
-	rate := min(max(2*float64(size)/c.times.scrub.Seconds(), scrubLeast), scrubRate)
+	rate := min(max(2*float64(size)/s.times.scrub.Seconds(), scrubLeast), scrubRate)
 	last, uses := time.Now(), d.Uses()
 	pace := func(bytes int64, err error) error {
 		took := time.Since(last)
@@ -181,9 +195,9 @@ func (s *scrubber) verify(ctx context.Context, d disks.Disk, num uint32, size in
 		last = time.Now()
 		return nil
 	}
-	v, err := d.Verify(ctx, num, segment.Verifier{Is: c.is, Lost: c.lost, Pace: pace})
-	c.count.read.Add(uint64(v.Bytes))
-	c.count.damaged.Add(uint64(v.Damaged))
-	c.repair.mended.Add(uint64(v.Mended))
+	v, err := d.Verify(ctx, num, segment.Verifier{Is: s.matchesName, Lost: s.reportDamage, Pace: pace})
+	s.readBytes.Add(uint64(v.Bytes))
+	s.damage.found.Add(uint64(v.Damaged))
+	s.damage.mended.Add(uint64(v.Mended))
 	return err
 }

@@ -37,7 +37,7 @@ func (c *cluster) reopen(n *testNode) {
 	}
 	c.t.Cleanup(func() { store.Close() })
 	n.store = store
-	n.Client = c.client(n)
+	n.Store = c.client(n)
 	n.times.scrub = 7 * time.Hour // each second costs
 }
 
@@ -57,14 +57,14 @@ func TestScrub(t *testing.T) {
 		c.spoil(1, data(12, 30_000))
 		stop := c.run()
 		time.Sleep(n.times.scrub / time.Duration(segments) / 2)
-		if read := n.count.read.Load(); read != 0 {
+		if read := n.Scrubber.readBytes.Load(); read != 0 {
 			t.Errorf("%d bytes are read at once", read)
 		}
 		time.Sleep(n.times.scrub + 10*time.Minute)
-		if d, m, at := n.count.damaged.Load(), n.repair.mended.Load(), n.count.scrubbed.Load(); d != 2 || m != 2 || at == 0 {
+		if d, m, at := n.Scrubber.damage.found.Load(), n.Scrubber.damage.mended.Load(), n.Scrubber.endedAt.Load(); d != 2 || m != 2 || at == 0 {
 			t.Errorf("damaged %d, mended %d, ended at %d", d, m, at)
 		}
-		if read := n.count.read.Load(); read < 20*30_000 || read > 21*35_000 {
+		if read := n.Scrubber.readBytes.Load(); read < 20*30_000 || read > 21*35_000 {
 			t.Errorf("%d bytes are read", read)
 		}
 		stop()
@@ -86,14 +86,14 @@ func TestScrubGoesOn(t *testing.T) {
 			c.reference(0, c.put(1, data(i, 30_000)))
 		}
 		c.spoil(1, data(19, 30_000)) // in the last segment
-		for hour := 0; n.count.scrubbed.Load() == 0; hour++ {
+		for hour := 0; n.Scrubber.endedAt.Load() == 0; hour++ {
 			if hour > 12 {
 				t.Fatalf("after %d hours: %s", hour, n.store.Note())
 			}
 			stop := c.run()
 			time.Sleep(58 * time.Minute)
 			stop()
-			if n.count.scrubbed.Load() != 0 {
+			if n.Scrubber.endedAt.Load() != 0 {
 				break
 			}
 			if err := n.store.Close(); err != nil {
@@ -171,7 +171,7 @@ func TestScrubKeepsItsPeriodAndYields(t *testing.T) {
 					}
 				}
 			})
-			n.scrubs(ctx)
+			n.Scrubber.run(ctx)
 			wg.Wait()
 			var s scrubbed
 			if err := json.Unmarshal(local.Note(), &s); err != nil {
@@ -198,15 +198,15 @@ func TestLostBlock(t *testing.T) {
 		stop := c.run()
 		defer stop()
 		time.Sleep(n.times.scrub + 10*time.Minute)
-		if lost, since := n.LostFor(); lost != 1 || since < time.Minute {
+		if lost, since := n.Repair.LostFor(); lost != 1 || since < time.Minute {
 			t.Fatalf("%d lost for %v", lost, since)
 		}
 		if err := c.nodes[ids.Node(2)].store.Put(segment.Name(name), b); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * n.times.longest)
-		if lost, _ := n.LostFor(); lost != 0 || n.repair.mended.Load() != 1 {
-			t.Fatalf("%d lost, %d mended", lost, n.repair.mended.Load())
+		if lost, _ := n.Repair.LostFor(); lost != 0 || n.Scrubber.damage.mended.Load() != 1 {
+			t.Fatalf("%d lost, %d mended", lost, n.Scrubber.damage.mended.Load())
 		}
 	})
 }
@@ -236,7 +236,7 @@ func TestScrubOnADyingDisk(t *testing.T) {
 		stop := c.run()
 		defer stop()
 		time.Sleep(10 * time.Minute)
-		if d := n.count.damaged.Load(); d < 5 || d > 20 {
+		if d := n.Scrubber.damage.found.Load(); d < 5 || d > 20 {
 			t.Fatalf("%d places are found damaged in ten minutes", d)
 		}
 	})

@@ -3,7 +3,7 @@ package block
 import (
 	"cmp"
 	"context"
-	"fmt"
+	"encoding/binary"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -19,7 +19,7 @@ const (
 	MethodGet = "block.get" // nameMsg; the answer is the block, or else the node's shards of it
 	MethodHas = "block.has" // hasMsg, and names one after the other; the answer has a bit for each, lowest first: it is to keep the block, and has it
 
-	methodCatchUp = "block.catchup" // see Client.CatchUp
+	methodCatchUp = "block.catchup" // see Journals.CatchUp
 )
 
 // maxHas bounds the names of one block.has.
@@ -41,92 +41,70 @@ type hasMsg struct {
 	Volume ids.Volume `cbor:"1,keyasint,omitempty"`
 }
 
-// short is enough of a name for a message.
-func short(n ids.BlockName) string { return fmt.Sprintf("%x", n[:8]) }
-
-// serve registers the handlers.
-func (c *Client) serve() {
-	c.cfg.RPC.Handle(MethodPut, c.servePut)
-	c.cfg.RPC.Handle(MethodGet, c.serveGet)
-	c.cfg.RPC.Handle(MethodHas, c.serveHas)
-	c.cfg.RPC.Handle(MethodSizes, c.serveSizes)
-	c.cfg.RPC.Handle(MethodCheck, c.serveCheck)
-	c.cfg.RPC.Handle(methodPieces, c.servePieces)
-	c.cfg.RPC.Handle(methodConfirm, c.serveConfirm)
-	c.cfg.RPC.Handle(methodRecompute, c.serveRecompute)
-	c.cfg.RPC.Handle(methodCatchUp, c.serveCatchUp)
+// server answers the peers' puts and gets, and their questions about the pieces on this node.
+type server struct {
+	*env
+	local    *localStore
+	ledger   *Ledger
+	activity *activity
 }
 
-func (c *Client) servePut(_ context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
+func (sv *server) servePut(_ context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
 	var m nameMsg
 	if err := wire.Unmarshal(req, &m); err != nil {
 		return nil, nil, err
 	}
-	c.count.peerPuts.Add(1)
-	return nil, nil, c.take(func() error {
+	sv.activity.record()
+	return nil, nil, sv.local.unlessLeaving(func() error {
 		if !m.Held {
-			return c.store(&m, data, from)
+			return sv.storeCopy(&m, data, from)
 		}
-		return c.putHeld(m.Volume, m.Name)
+		return sv.putHeld(m.Volume, m.Name)
 	})
 }
 
-// take stores a block, unless this node takes none any more: then the writer must
-// not count this copy. That is asked before, to write nothing, and again when it is
-// durable, for a sync takes its time.
-func (c *Client) take(store func() error) error {
-	if err := c.takes(); err != nil {
-		return err
+// putHeld is a put of a block that this node should have already.
+func (sv *server) putHeld(v ids.Volume, name ids.BlockName) error {
+	stored, err := sv.ledger.claimStored(v, []ids.BlockName{name}, erasure.Kind{})
+	if err == nil && !stored[0] {
+		return errs.E(errs.NotFound, "put block", short(name), "not in the store")
 	}
-	if err := store(); err != nil {
-		return err
-	}
-	return c.takes()
+	return err
 }
 
-// takes refuses, with class Stale, what is to be kept by a node that keeps nothing
-// any more. A writer that was held up, and knows the replicas as they were, would
-// count a copy that is gone when the block is named.
-func (c *Client) takes() error {
-	if c.cfg.Leaving != nil && c.cfg.Leaving() {
-		return errs.E(errs.Stale, "put block", "", "%v is leaving and other storage nodes have replaced it: it no longer accepts blocks", c.cfg.Self)
-	}
-	return nil
-}
-
-// store puts data, which from sent as the block of that name, into the own store.
-func (c *Client) store(m *nameMsg, data []byte, from ids.Node) error {
+// storeCopy verifies the data that a peer has sent against the block's name, and stores it.
+func (sv *server) storeCopy(m *nameMsg, data []byte, from ids.Node) error {
 	name := m.Name
 	if len(data) > ids.MaxBlock {
 		return errs.E(errs.TooLarge, "put block", short(name), "%d bytes, limit %d", len(data), ids.MaxBlock)
 	}
-	if NameOf(c.cfg.Key, data) != name {
+	if NameOf(sv.cfg.Key, data) != name {
 		return errs.E(errs.Corrupt, "put block", short(name), "the data from %v does not match the block's hash", from)
 	}
-	return c.write(m.Volume, name, data, m.Packed)
+	return sv.local.writeCopy(m.Volume, name, data, m.Packed)
 }
 
-func (c *Client) serveGet(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+func (sv *server) serveGet(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
 	var m nameMsg
 	if err := wire.Unmarshal(req, &m); err != nil {
 		return nil, nil, err
 	}
 	var copyErr error
 	if !m.Shards {
-		data, err := c.local(m.Name, nil)
+		data, err := sv.local.readCopy(m.Name, nil)
 		if err == nil {
 			return nil, data, nil
 		}
 		copyErr = err
 	}
-	shards, err := c.readShards(m.Name)
+	shards, err := sv.local.readShards(m.Name)
 	if shards == nil {
 		return nil, nil, cmp.Or(err, copyErr)
 	}
 	return nil, shards, nil
 }
 
-func (c *Client) serveHas(_ context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
+func (sv *server) serveHas(_ context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
 	var m hasMsg
 	if err := wire.Unmarshal(req, &m); err != nil {
 		return nil, nil, err
@@ -135,44 +113,65 @@ func (c *Client) serveHas(_ context.Context, _ ids.Node, req, data []byte) (any,
 	if err != nil {
 		return nil, nil, err
 	}
-	place, began := c.cfg.Placement(), time.Now()
+	place, began := sv.cfg.Placement(), time.Now()
 	var kept []int
 	for i, name := range names {
-		if !place.Striped(m.Volume) && place.Keeps(c.cfg.Self, m.Volume, name) {
+		if !place.Striped(m.Volume) && place.Keeps(sv.cfg.Self, m.Volume, name) {
 			kept = append(kept, i)
 		}
 	}
-	stored, err := c.vouch(m.Volume, pick(names, kept), erasure.Kind{})
+	stored, err := sv.ledger.claimStored(m.Volume, pick(names, kept), erasure.Kind{})
 	if err != nil {
 		return nil, nil, err
 	}
 	bits := make([]byte, (len(names)+7)/8)
 	alone := place.Copies(m.Volume) == 1 // then this copy is read, before the others are given up
 	for k, i := range kept {
-		if alone && time.Since(began) > c.times.call/2 { // who asks does so again
+		if alone && time.Since(began) > sv.times.call/2 { // who asks does so again
 			break
 		}
-		if stored[k] && (!alone || c.cfg.Local.Check(names[i], c.is) == nil) {
+		if stored[k] && (!alone || sv.cfg.Local.Check(names[i], sv.matchesName) == nil) {
 			bits[i/8] |= 1 << (i % 8)
 		}
 	}
 	return nil, bits, nil
 }
 
-// has asks a node which blocks of a volume it has and is to keep, at most 4096 at a time.
-func (c *Client) has(ctx context.Context, node ids.Node, v ids.Volume, names []ids.BlockName) ([]bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.times.call)
-	defer cancel()
-	bits, err := c.cfg.RPC.Call(ctx, node, MethodHas, hasMsg{v}, joinNames(names), nil)
+// methodConfirm is MethodHas for shards. It takes a confirmMsg and names, and answers with 8 bytes for each: zero,
+// or a number that is equal for shards that can be combined.
+const methodConfirm = "block.confirm"
+
+type confirmMsg struct {
+	Volume ids.Volume   `cbor:"1,keyasint,omitempty"`
+	Form   erasure.Form `cbor:"2,keyasint"`
+}
+
+// serveConfirm confirms the shards that this node can read from its disk and knows that it must keep.
+func (sv *server) serveConfirm(ctx context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
+	var m confirmMsg
+	if err := wire.Unmarshal(req, &m); err != nil {
+		return nil, nil, err
+	}
+	names, err := splitNames(data)
+	if err = cmp.Or(err, sv.local.checkNotLeaving()); err != nil {
+		return nil, nil, err
+	}
+	place, kind := sv.cfg.Placement(), erasure.Kind{Form: m.Form, Row: erasure.Row(sv.cfg.Self)}
+	var held []int
+	for i, name := range names {
+		if s := place.Stripe(m.Volume, name); s.Form == m.Form && s.Holds(sv.cfg.Self) {
+			held = append(held, i)
+		}
+	}
+	stored, err := sv.ledger.claimStored(m.Volume, pick(names, held), kind)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	if len(bits) != (len(names)+7)/8 {
-		return nil, errs.E(errs.Corrupt, "ask for blocks", node.String(), "a reply of %d bytes for %d names", len(bits), len(names))
+	out := make([]byte, 8*len(names))
+	for k, i := range held {
+		if stored[k] && ctx.Err() == nil {
+			binary.BigEndian.PutUint64(out[8*i:], sv.local.sourceOnDisk(names[i], kind))
+		}
 	}
-	has := make([]bool, len(names))
-	for i := range has {
-		has[i] = bits[i/8]&(1<<(i%8)) != 0
-	}
-	return has, nil
+	return nil, out, nil
 }

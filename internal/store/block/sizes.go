@@ -16,14 +16,14 @@ const MethodSizes = "block.sizes"
 
 // Sizes returns how many bytes each block takes on a disk, compressed if it is. For a block that this node lacks
 // it asks the first live node in the block's order; 0 means that this node lacks it too.
-func (c *Client) Sizes(ctx context.Context, names []ids.BlockName) ([]uint32, error) {
+func (rd *reader) Sizes(ctx context.Context, names []ids.BlockName) ([]uint32, error) {
 	sizes := make([]uint32, len(names))
 	ask := map[ids.Node][]int{}
-	place := c.cfg.Placement()
+	place := rd.cfg.Placement()
 	for i, name := range names {
-		if c.cfg.Local != nil {
+		if rd.cfg.Local != nil {
 			var err error
-			if sizes[i], err = c.knownSize(name); err != nil {
+			if sizes[i], err = rd.local.knownSize(name); err != nil {
 				return nil, err
 			}
 		}
@@ -31,7 +31,7 @@ func (c *Client) Sizes(ctx context.Context, names []ids.BlockName) ([]uint32, er
 			continue
 		}
 		for _, n := range place.Order(name) {
-			if n != c.cfg.Self && c.alive(n) {
+			if n != rd.cfg.Self && rd.alive(n) {
 				ask[n] = append(ask[n], i)
 				break
 			}
@@ -43,8 +43,8 @@ func (c *Client) Sizes(ctx context.Context, names []ids.BlockName) ([]uint32, er
 			for _, i := range some {
 				req = append(req, names[i][:]...)
 			}
-			ctx, cancel := context.WithTimeout(ctx, c.times.call)
-			got, err := c.cfg.RPC.Call(ctx, n, MethodSizes, struct{}{}, req, nil)
+			ctx, cancel := context.WithTimeout(ctx, rd.times.call)
+			got, err := rd.cfg.RPC.Call(ctx, n, MethodSizes, struct{}{}, req, nil)
 			cancel()
 			if err == nil && len(got) != 4*len(some) {
 				err = errs.E(errs.Corrupt, "", "", "a reply of %d bytes for %d names", len(got), len(some))
@@ -60,27 +60,18 @@ func (c *Client) Sizes(ctx context.Context, names []ids.BlockName) ([]uint32, er
 	return sizes, nil
 }
 
-func (c *Client) serveSizes(_ context.Context, _ ids.Node, _, data []byte) (any, []byte, error) {
+func (sv *server) serveSizes(_ context.Context, _ ids.Node, _, data []byte) (any, []byte, error) {
 	const size = len(segment.Name{})
 	if len(data)%size != 0 || len(data) > maxHas*size {
 		return nil, nil, errs.E(errs.Invalid, "ask for block sizes", "", "%d bytes of names, at most %d names", len(data), maxHas)
 	}
 	var out []byte
 	for name := range slices.Chunk(data, size) {
-		n, err := c.knownSize(ids.BlockName(name))
+		n, err := sv.local.knownSize(ids.BlockName(name))
 		if err != nil {
 			return nil, nil, err
 		}
 		out = binary.BigEndian.AppendUint32(out, n)
 	}
 	return nil, out, nil
-}
-
-// knownSize is size, but fails instead of returning 0 while the store cannot tell.
-func (c *Client) knownSize(name ids.BlockName) (uint32, error) {
-	if n := c.size(name); n > 0 {
-		return n, nil
-	}
-	_, err := c.cfg.Local.Lookup(name)
-	return 0, err
 }

@@ -24,14 +24,14 @@ type Verification struct {
 }
 
 // VerifyStripes decodes up to CheckAtOnce blocks, and compares all their shards on live nodes with the result.
-func (c *Client) VerifyStripes(ctx context.Context, names []ids.BlockName) []Verification {
-	all, _ := c.census(ctx, names)
+func (ck *Checker) VerifyStripes(ctx context.Context, names []ids.BlockName) []Verification {
+	all, _ := ck.census.ask(ctx, names)
 	out := make([]Verification, len(names))
 	var wg sync.WaitGroup
 	for first := range repairers {
 		wg.Go(func() {
 			for i := first; i < len(names); i += repairers {
-				out[i] = c.verifyStripe(ctx, names[i], all[i])
+				out[i] = ck.verifyStripe(ctx, names[i], all[i])
 			}
 		})
 	}
@@ -39,13 +39,13 @@ func (c *Client) VerifyStripes(ctx context.Context, names []ids.BlockName) []Ver
 	return out
 }
 
-func (c *Client) verifyStripe(ctx context.Context, name ids.BlockName, h holdings) (v Verification) {
+func (ck *Checker) verifyStripe(ctx context.Context, name ids.BlockName, h holdings) (v Verification) {
 	ctx, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
 	var corrected map[piece][]byte
-	corrected, v.Readable, v.Err = c.compareShards(ctx, name, h)
+	corrected, v.Readable, v.Err = ck.compareShards(ctx, name, h)
 	for p := range corrected {
-		if _, err := c.cfg.RPC.Call(ctx, p.node, methodRecompute, nameMsg{Name: name}, nil, nil); err != nil {
+		if _, err := ck.cfg.RPC.Call(ctx, p.node, methodRecompute, nameMsg{Name: name}, nil, nil); err != nil {
 			v.Err = errs.Wrap(err, "replace a wrong shard on", p.node.String())
 		} else {
 			v.Replaced = append(v.Replaced, p.node)
@@ -56,20 +56,20 @@ func (c *Client) verifyStripe(ctx context.Context, name ids.BlockName, h holding
 
 // compareShards restores a block, and returns the correct bytes of each shard that differs from them.
 // An error means that there may be more.
-func (c *Client) compareShards(ctx context.Context, name ids.BlockName, h holdings) (corrected map[piece][]byte, readable bool, err error) {
-	shards, err := c.fetchShards(ctx, name, h)
+func (ck *Checker) compareShards(ctx context.Context, name ids.BlockName, h holdings) (corrected map[piece][]byte, readable bool, err error) {
+	shards, err := ck.fetchShards(ctx, name, h)
 	var block []byte
 	g, payloads := gathering{}, map[erasure.Form]erasure.Payload{}
 	for _, s := range shards {
 		if _, decoded := payloads[s.Form]; decoded {
 			continue
 		}
-		if data, payload, ok := c.decode(g, name, s, nil); ok {
+		if data, payload, ok := ck.reader.decode(g, name, s, nil); ok {
 			block, payloads[s.Form] = data, payload
 		}
 	}
 	if len(payloads) == 0 {
-		got, failed := c.ask(ctx, name, nil)
+		got, failed := ck.reader.find(ctx, name, nil)
 		if errs.Has(failed, errs.IO) {
 			return nil, false, err
 		} else if failed != nil {
@@ -93,7 +93,7 @@ func (c *Client) compareShards(ctx context.Context, name ids.BlockName, h holdin
 }
 
 // fetchShards reads the shards that a census has found, except those that have been dropped since.
-func (c *Client) fetchShards(ctx context.Context, name ids.BlockName, h holdings) (all map[piece]erasure.Shard, failed error) {
+func (ck *Checker) fetchShards(ctx context.Context, name ids.BlockName, h holdings) (all map[piece]erasure.Shard, failed error) {
 	failed = errs.Wrap(h.doubt, "count shards", short(name))
 	all = map[piece]erasure.Shard{}
 	var asked []ids.Node
@@ -102,8 +102,8 @@ func (c *Client) fetchShards(ctx context.Context, name ids.BlockName, h holdings
 			continue
 		}
 		asked = append(asked, p.node)
-		ctx, cancel := context.WithTimeout(ctx, c.times.call)
-		b, err := c.cfg.RPC.Call(ctx, p.node, MethodGet, nameMsg{Name: name, Shards: true}, nil, nil)
+		ctx, cancel := context.WithTimeout(ctx, ck.times.call)
+		b, err := ck.cfg.RPC.Call(ctx, p.node, MethodGet, nameMsg{Name: name, Shards: true}, nil, nil)
 		cancel()
 		var shards []erasure.Shard
 		if err == nil && len(b) > 0 {
@@ -117,28 +117,28 @@ func (c *Client) fetchShards(ctx context.Context, name ids.BlockName, h holdings
 	return all, failed
 }
 
-func (c *Client) serveRecompute(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+func (ck *Checker) serveRecompute(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
 	var m nameMsg
 	if err := wire.Unmarshal(req, &m); err != nil {
 		return nil, nil, err
 	}
-	all, _ := c.census(ctx, []ids.BlockName{m.Name})
-	corrected, readable, err := c.compareShards(ctx, m.Name, all[0])
+	all, _ := ck.census.ask(ctx, []ids.BlockName{m.Name})
+	corrected, readable, err := ck.compareShards(ctx, m.Name, all[0])
 	if !readable && err == nil {
 		err = errs.E(errs.IO, "decode block", short(m.Name), "too few good shards")
 	}
 	for p, shard := range corrected {
-		if p.node != c.cfg.Self {
+		if p.node != ck.cfg.Self {
 			continue
 		}
-		c.log.Warn("replacing a shard that does not match its block", "block", short(m.Name))
-		c.count.damaged.Add(1)
+		ck.log.Warn("replacing a shard that does not match its block", "block", short(m.Name))
+		ck.damage.found.Add(1)
 		stored := p.Name(m.Name)
-		if err := c.cfg.Local.Replace(stored, shard); err != nil {
-			c.lost(stored)
+		if err := ck.cfg.Local.Replace(stored, shard); err != nil {
+			ck.ledger.reportDamage(stored)
 			return nil, nil, err
 		}
-		c.repair.mended.Add(1)
+		ck.damage.mended.Add(1)
 		err = nil // the caller must report the replacement, and compares the other shards itself
 	}
 	return nil, nil, err

@@ -54,7 +54,7 @@ func TestVerifyStripes(t *testing.T) {
 		s.converge()
 		expect := func(readable bool, replaced ...ids.Node) {
 			t.Helper()
-			v := s.nodes[100].VerifyStripes(t.Context(), []ids.BlockName{name})[0]
+			v := s.nodes[100].Checker.VerifyStripes(t.Context(), []ids.BlockName{name})[0]
 			if slices.Sort(v.Replaced); v.Err != nil || v.Readable != readable || !slices.Equal(v.Replaced, replaced) || len(s.stored(name).pieces) != 6 {
 				t.Fatalf("%+v, want %v and %v", v, readable, replaced)
 			}
@@ -83,7 +83,7 @@ func TestVerifyStripesWithUnavailableShard(t *testing.T) {
 		s.converge()
 		s.flip(1, name, true)
 		s.failOpens(2, name)
-		v := s.nodes[100].VerifyStripes(t.Context(), []ids.BlockName{name})[0]
+		v := s.nodes[100].Checker.VerifyStripes(t.Context(), []ids.BlockName{name})[0]
 		if !v.Readable || v.Err == nil || !slices.Equal(v.Replaced, []ids.Node{1}) {
 			t.Errorf("%+v, want a readable block, an error, and a replacement on node 1", v)
 		}
@@ -118,7 +118,7 @@ func TestTemporaryShardError(t *testing.T) {
 				t.Errorf("read at %v: %v", id, err)
 			}
 		}
-		if v := s.nodes[3].VerifyStripes(t.Context(), []ids.BlockName{name})[0]; v.Err == nil {
+		if v := s.nodes[3].Checker.VerifyStripes(t.Context(), []ids.BlockName{name})[0]; v.Err == nil {
 			t.Errorf("verification: %+v", v)
 		}
 		s.faults[2].Set(disk.Fault{})

@@ -60,9 +60,9 @@ func (s *striped) boot(id ids.Node, mem *disk.Mem) {
 		s.crashes++
 	}
 	n.openClaims(s.t, claimsDisk)
-	n.Client, s.nodes[id] = s.client(n), n
+	n.Store, s.nodes[id] = s.client(n), n
 	if n.store.Stats().Blocks > 0 || s.crashes > 0 {
-		if err := cmp.Or(n.resume(), n.takeInventory(s.t.Context(), false)); err != nil {
+		if err := cmp.Or(n.resume(), n.Inventory.runOnce(s.t.Context(), false)); err != nil {
 			s.t.Fatal(err)
 		}
 	}
@@ -131,7 +131,7 @@ func (s *striped) stored(name ids.BlockName) (h holdings) {
 func (s *striped) readAll(from ids.Node) {
 	s.t.Helper()
 	for name, want := range s.content {
-		if got, err := s.nodes[from].ask(s.t.Context(), name, new([ids.MaxBlock]byte)); err != nil || !bytes.Equal(got.data, want) {
+		if got, err := s.nodes[from].reader.find(s.t.Context(), name, new([ids.MaxBlock]byte)); err != nil || !bytes.Equal(got.data, want) {
 			s.t.Fatalf("read at %v: %v", from, err)
 		}
 	}
@@ -153,15 +153,15 @@ func (s *striped) build(id ids.Node) {
 	n, ctx := s.nodes[id], s.t.Context()
 	place := n.cfg.Placement()
 	n.readVolumes(ctx)
-	n.convert.age(0)
-	found, _ := n.scan(ctx, place)
-	n.convertSome(ctx, place, found.todo, time.Now().Add(time.Hour))
-	n.walk(ctx)
-	due, _ := n.repair.takeDue(time.Now().Add(time.Hour))
-	n.rank(ctx, due)
-	for w, _ := n.repair.takeReady(); w != nil; w, _ = n.repair.takeReady() {
-		none, err := n.carryOut(ctx, w)
-		n.done(w, none, err)
+	n.Converter.age(0)
+	found, _ := n.Converter.scan(ctx, place)
+	n.Converter.convertSome(ctx, place, found.todo, time.Now().Add(time.Hour))
+	n.repairer.walk(ctx)
+	due, _ := n.repairer.list.popDue(time.Now().Add(time.Hour))
+	n.repairer.rank(ctx, due)
+	for w, _ := n.repairer.list.popReady(); w != nil; w, _ = n.repairer.list.popReady() {
+		none, err := n.repairer.repairPiece(ctx, w)
+		n.repairer.finish(w, none, err)
 	}
 }
 
@@ -193,11 +193,11 @@ func TestStripesLifeCycle(t *testing.T) {
 		text := s.write(0, bytes.Repeat([]byte("text "), 4000))
 		time.Sleep(defaultTimes.cold / 2)
 		s.expect(3, 0)
-		before := s.nodes[1].Unconverted(0, fourTwo)
+		before := s.nodes[1].Converter.Unconverted(0, fourTwo)
 		time.Sleep(3 * time.Minute)
 		s.expect(0, 6)
-		if after := s.nodes[1].Unconverted(0, fourTwo); before != 1 || after != 0 || !s.nodes[1].Whole() {
-			t.Errorf("unconverted: %v, then %v; whole: %v", before, after, s.nodes[1].Whole())
+		if after := s.nodes[1].Converter.Unconverted(0, fourTwo); before != 1 || after != 0 || !s.nodes[1].Repair.Whole() {
+			t.Errorf("unconverted: %v, then %v; whole: %v", before, after, s.nodes[1].Repair.Whole())
 		}
 		s.remove(7)
 		time.Sleep(time.Minute)
@@ -229,7 +229,7 @@ func TestStripesShareBlocksAndAreCollected(t *testing.T) {
 			s.unreference(last.of, last.name)
 			synctest.Wait() // a collection before the journal is read would leave so few bytes for times.later
 			for _, id := range s.replicas {
-				s.nodes[id].collector.hurry(last.of)
+				s.nodes[id].schedule.hurry(last.of)
 			}
 		}
 		time.Sleep(time.Minute)
@@ -277,7 +277,7 @@ func TestStripesWithNodesLost(t *testing.T) {
 		s.remove(4, 5, 6)
 		s.converge()
 		_, err := s.nodes[1].Get(t.Context(), s.refs[0].name)
-		if lost, _ := s.nodes[1].LostFor(); lost != 10 || !errs.Has(err, errs.IO) || len(s.stored(s.refs[0].name).pieces) != 3 {
+		if lost, _ := s.nodes[1].Repair.LostFor(); lost != 10 || !errs.Has(err, errs.IO) || len(s.stored(s.refs[0].name).pieces) != 3 {
 			t.Errorf("with three nodes lost: %d blocks lost, %v", lost, err)
 		}
 	})
@@ -295,13 +295,13 @@ func TestStripesLoseNodesDuringRepair(t *testing.T) {
 		s.readAll(100)
 		n := s.nodes[2]
 		n.readVolumes(t.Context())
-		n.walk(t.Context())
-		due, _ := n.repair.takeDue(time.Now().Add(time.Hour))
-		n.rank(t.Context(), due)
+		n.repairer.walk(t.Context())
+		due, _ := n.repairer.list.popDue(time.Now().Add(time.Hour))
+		n.repairer.rank(t.Context(), due)
 		var left []int
-		for w, _ := n.repair.takeReady(); w != nil; w, _ = n.repair.takeReady() {
+		for w, _ := n.repairer.list.popReady(); w != nil; w, _ = n.repairer.list.popReady() {
 			left = append(left, len(s.stored(w.block()).pieces))
-			n.done(w, false, nil)
+			n.repairer.finish(w, false, nil)
 		}
 		if !slices.Equal(slices.Compact(slices.Clone(left)), []int{4, 5}) {
 			t.Errorf("repair takes stripes with %v shards", left)
@@ -342,13 +342,13 @@ func TestStripesFlippedBit(t *testing.T) {
 			good := s.flip(1, name, finder == "hash")
 			if finder == "scrub" {
 				d := n.cfg.Local.Disks()[0]
-				(&scrubber{c: n.Client}).verify(t.Context(), d, d.Stats().Segments, 0)
+				n.Scrubber.verify(t.Context(), d, d.Stats().Segments, 0)
 			} else {
 				s.readAll(1)
 			}
 			time.Sleep(time.Minute)
 			got, _ := n.store.Get(kind.Name(name), nil)
-			if finder != "hash" && !bytes.Equal(got, good) || finder == "scrub" && n.repair.mended.Load() != 1 {
+			if finder != "hash" && !bytes.Equal(got, good) || finder == "scrub" && n.Scrubber.damage.mended.Load() != 1 {
 				t.Errorf("the %s has not replaced the shard", finder)
 			}
 		})
@@ -371,7 +371,7 @@ func TestStripesFullDisk(t *testing.T) {
 		s.fill(60, 30_000)
 		leave := func(id ids.Node, free int64) {
 			s.mems[id].SetSize(1 << 30)
-			s.mems[id].SetSize(uint64(1<<30 - s.nodes[id].convertSpace() + free))
+			s.mems[id].SetSize(uint64(1<<30 - s.nodes[id].reader.local.convertSpace() + free))
 		}
 		leave(1, 200_000)
 		leave(2, 200_000)
@@ -402,8 +402,8 @@ func TestStripesChangeLayoutInRounds(t *testing.T) {
 		defer s.run()()
 		time.Sleep(6 * time.Minute)
 		for _, id := range s.replicas {
-			if n := s.nodes[id]; !n.Whole() {
-				t.Errorf("%v lacks %d shards, and has %d MiB free", id, n.Missing(), n.convertSpace()>>20)
+			if n := s.nodes[id]; !n.Repair.Whole() {
+				t.Errorf("%v lacks %d shards, and has %d MiB free", id, n.Repair.Missing(), n.reader.local.convertSpace()>>20)
 			}
 		}
 	})
@@ -458,9 +458,9 @@ func TestConversionYieldsToPrograms(t *testing.T) {
 			s.layout(fourTwo, false)
 			n := s.nodes[1]
 			n.readVolumes(t.Context())
-			n.busy()
+			n.Converter.busy()
 			time.Sleep(time.Minute)
-			n.convert.age(0)
+			n.Converter.age(0)
 			switch activity { // just before the round of conversion begins
 			case "metadata":
 				n.cfg.Changes = func() uint64 { return 1 }
@@ -470,9 +470,9 @@ func TestConversionYieldsToPrograms(t *testing.T) {
 			for _, id := range s.replicas {
 				set(s.cluster, s.delay, id, 20*time.Millisecond)
 			}
-			found, _ := n.scan(t.Context(), s.placement())
-			n.convertSome(t.Context(), s.placement(), found.todo, time.Now().Add(time.Second))
-			if made[activity] = n.count.converted.Load(); made[activity] == 0 || activity != "none" && made[activity] > made["none"]/3 {
+			found, _ := n.Converter.scan(t.Context(), s.placement())
+			n.Converter.convertSome(t.Context(), s.placement(), found.todo, time.Now().Add(time.Second))
+			if made[activity] = n.Converter.convertedBytes.Load(); made[activity] == 0 || activity != "none" && made[activity] > made["none"]/3 {
 				t.Errorf("converted bytes by activity: %v", made)
 			}
 		})
@@ -586,7 +586,7 @@ func TestStripesAndKeptBlocks(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, s *striped) {
 		s.layout(twoOne, false)
 		leased, lost, n := s.write(0, data(1, 999)), s.write(0, data(2, 999)), s.nodes[1]
-		n.Keep([]ids.BlockName{lost})
+		n.Ledger.Keep([]ids.BlockName{lost})
 		n.cfg.Kept = func(yield func(ids.BlockName) bool) error {
 			_ = yield(leased) && yield(lost)
 			return nil
@@ -611,15 +611,15 @@ func TestStripesAreRepairedDespiteOneCopy(t *testing.T) {
 		n := s.nodes[stripe.Holders[5]]
 		shard := stripe.Kind(n.id).Name(name)
 		n.store.Forget(shard)
-		n.takeInventory(t.Context(), false)
+		n.Inventory.runOnce(t.Context(), false)
 		if s.build(n.id); !n.store.Has(shard) {
-			t.Errorf("the shard was not rebuilt; whole: %v, behind: %v", n.Whole(), n.Behind())
+			t.Errorf("the shard was not rebuilt; whole: %v, behind: %v", n.Repair.Whole(), n.Repair.Behind())
 		}
 	})
 }
 
 // onTwoDisks returns a client that has the same piece in /data/blocks and on an extra disk, as after a failed disk returns.
-func onTwoDisks(t *testing.T, mem *disk.Mem, name segment.Name, piece []byte) *Client {
+func onTwoDisks(t *testing.T, mem *disk.Mem, name segment.Name, piece []byte) *Store {
 	open := func(dir string) *segment.Store {
 		store, err := segment.Open(segment.Config{Dir: dir, FS: mem, Reserve: -1})
 		if err == nil {
@@ -659,7 +659,7 @@ func TestDamagedShardLeavesItsDuplicate(t *testing.T) {
 			f.Close()
 		}
 	}
-	got, _ := c.readShard(name, kind)
+	got, _ := c.reader.local.readShard(name, kind)
 	if st := c.cfg.Local.Stats(); !bytes.Equal(got, shard) || st.Blocks != 1 || st.Damaged != 1 {
 		t.Errorf("read %d bytes; %d shards are left, and %d counted as damaged", len(got), st.Blocks, st.Damaged)
 	}

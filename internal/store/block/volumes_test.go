@@ -60,7 +60,7 @@ func (c *cluster) change(v ids.Volume, names []ids.BlockName, size int) {
 	c.mu.Unlock()
 	for id, n := range c.nodes {
 		if !dead[id] && n.store != nil {
-			n.journals.heard(map[ids.Volume]uint64{v: head}, false)
+			n.Journals.requestChanged(map[ids.Volume]uint64{v: head}, false)
 		}
 	}
 }
@@ -199,30 +199,30 @@ func (n *testNode) openClaims(t testing.TB, mem *disk.Mem) {
 }
 
 // readVolumes follows all volumes to their ends, without Run.
-func (c *Client) readVolumes(ctx context.Context) error {
+func (c *Store) readVolumes(ctx context.Context) error {
 	all, err := c.cfg.Volumes.List(ctx)
 	for _, v := range all {
-		c.journals.mu.Lock()
-		c.journals.request(v, false)
-		for c.journals.todo[v] != nil && err == nil {
-			c.journals.mu.Unlock()
-			err = c.follow(ctx, v)
-			c.journals.mu.Lock()
+		c.Journals.mu.Lock()
+		c.Journals.request(v, false)
+		for c.Journals.todo[v] != nil && err == nil {
+			c.Journals.mu.Unlock()
+			err = c.Journals.follow(ctx, v)
+			c.Journals.mu.Lock()
 		}
-		c.journals.mu.Unlock()
+		c.Journals.mu.Unlock()
 	}
 	return err
 }
 
 // collectAll reads all volumes and judges all queued claims, without Run.
-func (c *Client) collectAll(ctx context.Context) error {
+func (c *Store) collectAll(ctx context.Context) error {
 	if err := c.readVolumes(ctx); err != nil {
 		return err
 	}
 	queued, err := c.cfg.Claims.Volumes(claimdb.Queued)
 	for _, v := range append(queued, claims.Local) {
 		if err == nil {
-			_, err = c.collect(ctx, v)
+			_, err = c.Collector.collect(ctx, v)
 		}
 	}
 	return err
@@ -241,6 +241,6 @@ func (c *cluster) collect(nodes ...ids.Node) {
 func (c *cluster) restart(id ids.Node, claimsDisk *disk.Mem) *testNode {
 	n := c.nodes[id]
 	n.openClaims(c.t, claimsDisk)
-	n.Client = c.client(n)
+	n.Store = c.client(n)
 	return n
 }

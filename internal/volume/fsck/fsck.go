@@ -40,7 +40,8 @@ type Config struct {
 	Tracker  *members.Tracker
 	Callers  *access.Callers
 	Layout   *volumes.Layout
-	Blocks   *block.Client
+	Pieces   *block.Checker
+	Journals *block.Journals
 	Volumes  *volumes.Service
 }
 
@@ -97,7 +98,7 @@ func (ck *Checker) serveCurrent(ctx context.Context, _ ids.Node, req, _ []byte) 
 	if err := wire.Unmarshal(req, &q); err != nil {
 		return nil, nil, err
 	}
-	return nil, nil, ck.cfg.Blocks.ReadJournal(ctx, q.Volume)
+	return nil, nil, ck.cfg.Journals.ReadJournal(ctx, q.Volume)
 }
 
 // scanReplica runs a scan of this node's replica. tell is called with how many keys were read since.

@@ -79,7 +79,7 @@ func (c *check) ask(ctx context.Context, q block.Query, names []ids.BlockName, w
 	// A census also finds the shards of an earlier layout, which even a replicated volume may have.
 	rest := slices.DeleteFunc(slices.Clone(names), func(b ids.BlockName) bool { return out[b].copies > 0 })
 	for some := range slices.Chunk(rest, block.CheckAtOnce) {
-		readable, err := c.cfg.Blocks.Readable(ctx, q.Volume, some, c.silent)
+		readable, err := c.cfg.Pieces.Readable(ctx, q.Volume, some, c.silent)
 		for i, b := range some {
 			a := out[b]
 			if a.decodable = readable[i]; !a.decodable {
@@ -107,7 +107,7 @@ func (c *check) query(ctx context.Context, q block.Query, names []ids.BlockName,
 	var mu sync.Mutex // guards out
 	c.each(ctx, slices.Collect(maps.Keys(lists)), func(p ids.Node) error {
 		for some := range slices.Chunk(lists[p], most) {
-			got, err := c.cfg.Blocks.Check(ctx, p, q, some)
+			got, err := c.cfg.Pieces.Check(ctx, p, q, some)
 			if err != nil {
 				return err
 			}
@@ -136,7 +136,7 @@ func (c *check) decode(ctx context.Context, blocks []*suspect, got map[ids.Block
 		for _, d := range some {
 			names = append(names, d.name)
 		}
-		for i, v := range c.cfg.Blocks.VerifyStripes(ctx, names) {
+		for i, v := range c.cfg.Pieces.VerifyStripes(ctx, names) {
 			a := got[names[i]]
 			a.decodable, a.unsure, a.damaged = v.Readable, v.Err, append(a.damaged, v.Replaced...)
 			got[names[i]], some[i].decoded = a, v.Readable && v.Err == nil

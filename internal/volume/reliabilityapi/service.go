@@ -39,7 +39,8 @@ type Config struct {
 	Tracker  *members.Tracker
 	Layout   *volumes.Layout
 	Volumes  *volumes.Service
-	Blocks   *block.Client
+	Repair   *block.RepairStatus
+	Scrubber *block.Scrubber
 	Disks    *disks.Set
 }
 
@@ -72,8 +73,8 @@ type report struct {
 }
 
 func (sv *Service) serveReport(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
-	lost, _ := sv.cfg.Blocks.LostFor()
-	r := report{Placement: sv.cfg.Layout.Current().Sum, Behind: sv.cfg.Blocks.Behind(), Lost: lost > 0, Repair: *sv.measured.Load()}
+	lost, _ := sv.cfg.Repair.LostFor()
+	r := report{Placement: sv.cfg.Layout.Current().Sum, Behind: sv.cfg.Repair.Behind(), Lost: lost > 0, Repair: *sv.measured.Load()}
 	extra := sv.cfg.Disks.Extra()
 	r.Disks, r.LargestDisk = uint32(1+extra.Count), extra.Largest
 	return r, nil, nil
@@ -89,7 +90,7 @@ func (sv *Service) Facts(ctx context.Context, _ *api.ReliabilityRequest) (*api.R
 		return nil, err
 	}
 	place := sv.cfg.Layout.Current()
-	period, speed := sv.cfg.Blocks.ScrubPace()
+	period, speed := sv.cfg.Scrubber.Pace()
 	out := &api.ReliabilityFacts{Stale: stale, Placement: catalog.EncodeTable(place.Table), ScrubPeriod: durationpb.New(period), ScrubSpeed: speed,
 		Detection: durationpb.New(max(sv.cfg.Tracker.Grace, sv.cfg.Catalog.RepairDelay()) + sv.cfg.Tracker.Grace)} // the longest wait, then the new placement and the scan
 

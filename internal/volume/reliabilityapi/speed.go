@@ -85,10 +85,10 @@ func (sv *Service) load() {
 // Run measures this node's repairs until ctx ends.
 func (sv *Service) Run(ctx context.Context) error {
 	m := meter{total: *sv.measured.Load()}
-	last, before := time.Now(), sv.cfg.Blocks.RepairedBytes()
+	last, before := time.Now(), sv.cfg.Repair.Totals().Bytes
 	for clock.Sleep(ctx, sampleEvery) {
-		now, repaired := time.Now(), sv.cfg.Blocks.RepairedBytes()
-		if m.sample(now.Sub(last), repaired-before, sv.cfg.Blocks.Missing()) {
+		now, repaired := time.Now(), sv.cfg.Repair.Totals().Bytes
+		if m.sample(now.Sub(last), repaired-before, sv.cfg.Repair.Missing()) {
 			if err := sv.cfg.Dir.SaveRecord(datadir.FileRepairSpeed, m.total); err != nil {
 				sv.cfg.Log.Warn("cannot save the repair speed", "err", err)
 			}

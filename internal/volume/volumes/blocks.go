@@ -37,7 +37,7 @@ func (b LeaderBlocks) Put(ctx context.Context, data []byte) (ids.BlockName, erro
 }
 
 // Collected returns when this node's last successful collection of the volume began.
-func (b LeaderBlocks) Collected() clock.Instant { return b.Client.Collected(b.of) }
+func (b LeaderBlocks) Collected() clock.Instant { return b.space.cfg.Collector.Collected(b.of) }
 
 // Room returns the free space for the volume's files.
 func (b LeaderBlocks) Room() uint64 { return b.space.of(b.of).free - client.Reserve }

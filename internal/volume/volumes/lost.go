@@ -12,7 +12,7 @@ import (
 // LostChangesConfig holds the dependencies of LostChanges.
 type LostChangesConfig struct {
 	Log    *slog.Logger
-	Blocks *block.Client
+	Ledger *block.Ledger
 	Lost   *lostfound.Store
 	Bases  func(func(ids.BlockName) bool) error // yields the blocks that pending changes refer to
 }
@@ -28,7 +28,7 @@ func NewLostChanges(cfg LostChangesConfig) *LostChanges { return &LostChanges{cf
 // pin makes this node keep the blocks that lost changes refer to.
 func (lc *LostChanges) pin() {
 	names, err := lc.cfg.Lost.Blocks()
-	if lc.cfg.Blocks.Keep(names); err != nil {
+	if lc.cfg.Ledger.Keep(names); err != nil {
 		lc.cfg.Log.Warn("cannot read lost changes", "err", err)
 	}
 }

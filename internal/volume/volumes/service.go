@@ -32,20 +32,21 @@ import (
 
 // ServiceConfig holds the dependencies of a Service.
 type ServiceConfig struct {
-	Self     ids.Node
-	Mount    string // where the shared file system is mounted
-	Log      *slog.Logger
-	RPC      *rpc.Endpoint
-	State    *stateclient.Client
-	Catalog  *catalog.Catalog
-	Replicas *replicas.Set
-	Tracker  *members.Tracker
-	Callers  *access.Callers
-	Layout   *Layout
-	Blocks   *block.Client
-	Files    *client.Tree
-	Space    *Space
-	People   func() idmap.Map
+	Self      ids.Node
+	Mount     string // where the shared file system is mounted
+	Log       *slog.Logger
+	RPC       *rpc.Endpoint
+	State     *stateclient.Client
+	Catalog   *catalog.Catalog
+	Replicas  *replicas.Set
+	Tracker   *members.Tracker
+	Callers   *access.Callers
+	Layout    *Layout
+	Blocks    *block.Client
+	Converter *block.Converter
+	Files     *client.Tree
+	Space     *Space
+	People    func() idmap.Map
 	// WithoutRecovery runs f unless a recovery is unfinished, and interrupts it when one begins.
 	WithoutRecovery func(ctx context.Context, f func(context.Context) error) error
 }
@@ -224,7 +225,7 @@ func (sv *Service) describeRecord(v state.Volume) *api.Volume {
 		out.Created, out.Maker = timestamppb.New(time.Unix(0, v.Created)), api.Text(v.Maker.String())
 	}
 	if set.EC.Valid() {
-		out.Stripes = &api.Stripes{Data: uint32(set.EC.K), Parity: uint32(set.EC.M), Unconverted: sv.cfg.Blocks.Unconverted(v.ID, set.EC)}
+		out.Stripes = &api.Stripes{Data: uint32(set.EC.K), Parity: uint32(set.EC.M), Unconverted: sv.cfg.Converter.Unconverted(v.ID, set.EC)}
 	}
 	return out
 }

@@ -23,16 +23,18 @@ import (
 
 // SpaceConfig holds the dependencies of a Space.
 type SpaceConfig struct {
-	Self     ids.Node
-	RPC      *rpc.Endpoint
-	Catalog  *catalog.Catalog
-	Replicas *replicas.Set
-	Tracker  *members.Tracker
-	Layout   *Layout
-	Segments *disks.Set
-	Blocks   *block.Client
-	Cache    *diskcache.Cache            // its space counts as free
-	Flush    func(context.Context) error // flushes this node's pending changes
+	Self      ids.Node
+	RPC       *rpc.Endpoint
+	Catalog   *catalog.Catalog
+	Replicas  *replicas.Set
+	Tracker   *members.Tracker
+	Layout    *Layout
+	Segments  *disks.Set
+	Blocks    *block.Client
+	Collector *block.Collector
+	Converter *block.Converter
+	Cache     *diskcache.Cache            // its space counts as free
+	Flush     func(context.Context) error // flushes this node's pending changes
 }
 
 // Space estimates the cluster's free space, and reclaims the space of removed files for writes that would
@@ -232,7 +234,7 @@ func (sp *Space) serveReclaim(ctx context.Context, _ ids.Node, req, _ []byte) (a
 		_ = sp.cfg.Flush(short)
 	}
 	if !enough() {
-		sp.cfg.Blocks.Reclaim(ctx, enough)
+		sp.cfg.Collector.Reclaim(ctx, enough)
 	}
 	return free(), nil, nil
 }

@@ -49,7 +49,7 @@ func (sp *Space) overhead(v ids.Volume) float64 {
 	if !l.Valid() {
 		return copies
 	}
-	left := sp.cfg.Blocks.Unconverted(v, l)
+	left := sp.cfg.Converter.Unconverted(v, l)
 	return left*copies + (1-left)*float64(l.Width())/float64(l.K)
 }
 

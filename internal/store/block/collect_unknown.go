@@ -26,38 +26,38 @@ type audit struct {
 
 // collectUnknown has every volume claim what it references of the pieces whose claimants are unknown, and then
 // releases them.
-func (c *Client) collectUnknown(ctx context.Context, out *outcome) error {
-	a := &c.collector.audit
-	if c.inventory.running.Load() { // it may find more
+func (gc *Collector) collectUnknown(ctx context.Context, out *outcome) error {
+	a := &gc.audit
+	if gc.inventory.underWay() { // it may find more
 		out.waiting++
 		return nil
 	}
-	if c.cfg.Recovering != nil && c.cfg.Recovering() { // before List, which may else lack what the recovery adds
+	if gc.cfg.Recovering != nil && gc.cfg.Recovering() { // before List, which may else lack what the recovery adds
 		return errs.E(errs.Busy, "", "", "a recovery has not finished")
 	}
 	if a.began == 0 || a.recoveries != out.recoveries {
-		began := c.cfg.Claims.Now()
+		began := gc.cfg.Claims.Now()
 		limited, cancel := context.WithTimeout(ctx, fenceLimit)
 		defer cancel()
-		all, err := c.cfg.Volumes.List(limited) // a volume that is created later records its claims
+		all, err := gc.cfg.Volumes.List(limited) // a volume that is created later records its claims
 		if err != nil {
 			return err
 		}
 		*a = audit{began, all, out.recoveries}
 	}
-	unknown, err := c.cfg.Claims.Count(claimdb.Queued, claims.Unknown, math.MaxInt)
+	unknown, err := gc.cfg.Claims.Count(claimdb.Queued, claims.Unknown, math.MaxInt)
 	if err != nil {
 		return err
 	}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var left []ids.Volume
-	tokens := make(chan struct{}, cmp.Or(c.collector.auditors, auditors))
+	tokens := make(chan struct{}, cmp.Or(gc.auditors, auditors))
 	for _, v := range a.pending {
 		tokens <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-tokens }()
-			if failed := c.attributeAll(ctx, v, a.began, unknown); failed != nil && !c.gone(v) {
+			if failed := gc.attributeAll(ctx, v, a.began, unknown); failed != nil && !gc.gone(v) {
 				mu.Lock()
 				defer mu.Unlock()
 				left, err = append(left, v), errs.Wrap(failed, "ask", fmt.Sprint("volume ", uint64(v)))
@@ -68,38 +68,24 @@ func (c *Client) collectUnknown(ctx context.Context, out *outcome) error {
 	if a.pending = left; err != nil {
 		return err
 	}
-	err = c.judgeAll(ctx, claims.Unknown, func(names []ids.BlockName) ([]bool, func(claims.Claim) bool, error) {
+	err = gc.collectQueued(ctx, claims.Unknown, func(names []ids.BlockName) ([]bool, func(claims.Claim) bool, error) {
 		return make([]bool, len(names)), func(cl claims.Claim) bool { return cl.Used < a.began }, nil
 	}, false, out)
 	if out.waiting += out.unfenced; err == nil {
 		*a = audit{}
-		err = c.noteComplete()
+		err = gc.inventory.recordComplete()
 	}
 	return err
 }
 
-// noteComplete records that a new database has caught up with the store, once no piece has unknown claimants.
-func (c *Client) noteComplete() error {
-	if at, _ := c.inventory.position(); at.Unfinished() {
-		return nil
-	}
-	if is, err := c.cfg.Claims.Complete(); is || err != nil {
-		return err
-	}
-	if unknown, err := c.cfg.Claims.Count(claimdb.Queued, claims.Unknown, 1); unknown > 0 || err != nil {
-		return err
-	}
-	return c.cfg.Claims.SaveComplete()
-}
-
 // attributeAll fences a volume, and gives it claims on the blocks that it references among those of claims.Unknown.
 // It reads whichever is shorter: the volume's blocks or the unknown ones.
-func (c *Client) attributeAll(ctx context.Context, v ids.Volume, began claims.Stamp, unknown int) error {
-	fence, err := c.beginFence(ctx, v, began)
+func (gc *Collector) attributeAll(ctx context.Context, v ids.Volume, began claims.Stamp, unknown int) error {
+	fence, err := gc.beginFence(ctx, v, began)
 	if err == nil {
-		err = c.awaitFence(ctx, v, fence)
+		err = gc.awaitFence(ctx, v, fence)
 	}
-	if err != nil || c.gone(v) {
+	if err != nil || gc.gone(v) {
 		return err
 	}
 	attribute := func(names []ids.BlockName, collections uint64, err error) error {
@@ -107,18 +93,18 @@ func (c *Client) attributeAll(ctx context.Context, v ids.Volume, began claims.St
 			err = errs.E(errs.Stale, "", "", "a recovery has undone the fence")
 		}
 		if err == nil && len(names) > 0 {
-			err = c.claimSpace()
+			err = gc.ledger.checkSpace()
 		}
 		if err != nil {
 			return err
 		}
-		return c.update(names, func(_ int, r *claims.Record, now claims.Stamp) error {
+		return gc.ledger.update(names, func(_ int, r *claims.Record, now claims.Stamp) error {
 			r.Attribute(v, now)
 			return nil
 		})
 	}
 	for q := (claims.Query{List: claims.AllBuckets()}); unknown > claims.PageSize; {
-		page, err := c.read(ctx, v, q)
+		page, err := gc.readVolume(ctx, v, q)
 		if err := attribute(page.Listed, page.Collections, err); err != nil || page.Next == nil {
 			return err
 		}
@@ -127,12 +113,12 @@ func (c *Client) attributeAll(ctx context.Context, v ids.Volume, began claims.St
 		}
 		q.From = *page.Next
 	}
-	return c.eachQueued(ctx, claims.Unknown, func(page []claims.Record) error {
+	return gc.eachQueued(ctx, claims.Unknown, func(page []claims.Record) error {
 		names := make([]ids.BlockName, len(page))
 		for i := range page {
 			names[i] = page[i].Name
 		}
-		a, err := c.references(ctx, v, names)
+		a, err := gc.references(ctx, v, names)
 		referenced := a.Completed
 		for i := 0; err == nil && i < len(names); i++ {
 			if a.Referenced[i] {

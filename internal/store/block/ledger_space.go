@@ -20,25 +20,25 @@ type claimBudget struct {
 	paused atomic.Bool
 }
 
-// claimSpace fails with class NoSpace while inventories and comparisons must not add claims. It matters after an
+// checkSpace fails with class NoSpace while inventories and comparisons must not add claims. It matters after an
 // upgrade, when they add one for each stored piece.
-func (c *Client) claimSpace() error {
-	b := &c.claimBudget
-	if free, err := c.cfg.Local.PrimaryFree(); err != nil || free >= claimRoom {
+func (lg *Ledger) checkSpace() error {
+	b := &lg.budget
+	if free, err := lg.cfg.Local.PrimaryFree(); err != nil || free >= claimRoom {
 		b.added.Store(0)
 	}
 	if b.added.Load() < claimAllowance {
 		if b.paused.Swap(false) {
-			c.log.Info("recording the claims on stored blocks again")
+			lg.log.Info("recording the claims on stored blocks again")
 		}
 		return nil
 	}
 	err := errs.E(errs.NoSpace, "record block claims", "", "the data directory's disk is nearly full")
 	if !b.paused.Swap(true) {
-		c.log.Warn("waiting for space to record the claims on stored blocks", "err", err)
+		lg.log.Warn("waiting for space to record the claims on stored blocks", "err", err)
 	}
 	return err
 }
 
-// ClaimsPaused reports whether a full data directory keeps this node from recording which volumes need its blocks.
-func (c *Client) ClaimsPaused() bool { return c.claimBudget.paused.Load() && c.claimSpace() != nil }
+// Paused reports whether a full data directory keeps this node from recording which volumes need its blocks.
+func (lg *Ledger) Paused() bool { return lg.budget.paused.Load() && lg.checkSpace() != nil }

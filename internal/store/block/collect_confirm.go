@@ -1,0 +1,101 @@
+package block
+
+import (
+	"context"
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/placement"
+)
+
+// unconfirmed returns the blocks of a volume that not all designated nodes confirm. A node confirms a piece only if its own
+// table designates it, and does not release that claim without asking again, so two nodes never rely on each other.
+func (gc *Collector) unconfirmed(ctx context.Context, place *placement.Map, v ids.Volume, names []ids.BlockName) []ids.BlockName {
+	if place.Striped(v) {
+		return gc.unconfirmedStripes(ctx, place, v, names)
+	}
+	ask := map[ids.Node][]int{}
+	lacks := make([]bool, len(names))
+	for i, n := range names {
+		keepers := place.Of(v, n)
+		lacks[i] = len(keepers) == 0 // a placement without nodes: nobody would have it
+		for _, p := range keepers {
+			ask[p] = append(ask[p], i)
+		}
+	}
+	for p, is := range ask {
+		has, err := gc.confirmCopies(ctx, p, v, pick(names, is))
+		for k, i := range is {
+			lacks[i] = lacks[i] || err != nil || !has[k]
+		}
+	}
+	var out []ids.BlockName
+	for i, n := range names {
+		if lacks[i] {
+			out = append(out, n)
+		}
+	}
+	return out
+}
+
+// confirmCopies asks a node which of up to maxHas blocks of a volume it has and must keep.
+func (gc *Collector) confirmCopies(ctx context.Context, node ids.Node, v ids.Volume, names []ids.BlockName) ([]bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, gc.times.call)
+	defer cancel()
+	bits, err := gc.cfg.RPC.Call(ctx, node, MethodHas, hasMsg{v}, joinNames(names), nil)
+	if err != nil {
+		return nil, err
+	}
+	if len(bits) != (len(names)+7)/8 {
+		return nil, errs.E(errs.Corrupt, "ask for blocks", node.String(), "a reply of %d bytes for %d names", len(bits), len(names))
+	}
+	has := make([]bool, len(names))
+	for i := range has {
+		has[i] = bits[i/8]&(1<<(i%8)) != 0
+	}
+	return has, nil
+}
+
+// unconfirmedStripes is unconfirmed for a striped volume: it returns the blocks of which not all K+M shards are confirmed.
+func (gc *Collector) unconfirmedStripes(ctx context.Context, place *placement.Map, v ids.Volume, names []ids.BlockName) (out []ids.BlockName) {
+	ask, m := map[ids.Node][]int{}, confirmMsg{Volume: v}
+	all, _ := gc.census.ask(ctx, names) // saves reading the shards of incomplete stripes
+	for i, name := range names {
+		if s := place.Stripe(v, name); all[i].complete(s) {
+			m.Form = s.Form
+			for _, n := range s.Holders {
+				ask[n] = append(ask[n], i)
+			}
+		}
+	}
+	sources, confirmed := make([]uint64, len(names)), make([]int, len(names))
+	for _, n := range slices.Sorted(maps.Keys(ask)) {
+		for is := range slices.Chunk(ask[n], ReadAtOnce) {
+			ctx, cancel := context.WithTimeout(ctx, checkTime)
+			b, err := gc.cfg.RPC.Call(ctx, n, methodConfirm, m, joinNames(pick(names, is)), nil)
+			cancel()
+			if err != nil || len(b) != 8*len(is) {
+				break
+			}
+			for k, i := range is {
+				switch source := binary.BigEndian.Uint64(b[8*k:]); {
+				case source == 0:
+				case confirmed[i] == 0 || source == sources[i]:
+					sources[i] = source
+					confirmed[i]++
+				default:
+					gc.log.Warn("keeping a block's copies because its shards have different payloads", "block", short(names[i]), "peer", n)
+				}
+			}
+		}
+	}
+	for i, name := range names {
+		if confirmed[i] < place.Layout(v).Width() {
+			out = append(out, name)
+		}
+	}
+	return out
+}
