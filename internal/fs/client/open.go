@@ -25,7 +25,7 @@ func (c *Client) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags
 	defer cancel()
 	in := c.inodes.get(ino)
 	if req.InProcess && flags&accMode == syscall.O_RDONLY { // the reader's attributes must show writes to mappings
-		if err := c.kernel.launder(ctx, in, 0); err != nil {
+		if err := c.kernel.launder(vfs.WithAllPages(ctx), in, 0); err != nil {
 			return vfs.Opened{}, err
 		}
 	}
@@ -276,7 +276,7 @@ func (c *Client) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 		return 0, err
 	}
 	if req.InProcess && h != nil { // the kernel does this for programs
-		if err := c.kernel.launderRange(ctx, in, off, len(buf)); err != nil {
+		if err := c.kernel.launderRange(vfs.WithAllPages(ctx), in, off, len(buf)); err != nil {
 			return 0, err
 		}
 	}

@@ -139,7 +139,7 @@ func BenchmarkLatency(b *testing.B) {
 
 // mapper maps the file p and does what its standard input says: "store TEXT"
 // at the second page, "load", "sync", "write" (with write(2), to the end), "start" (a write-back, as the
-// kernel's flusher would), "fill TEXT" (in every page).
+// kernel's flusher would), "fill TEXT" (in every page), "lease" and "unlease" (F_SETLEASE).
 func mapper(p string) error {
 	f, err := os.OpenFile(p, os.O_RDWR, 0)
 	if err != nil {
@@ -165,6 +165,8 @@ func mapper(p string) error {
 			}
 		case "start":
 			err = unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE)
+		case "lease", "unlease":
+			_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, map[string]int{"lease": unix.F_WRLCK, "unlease": unix.F_UNLCK}[cmd])
 		case "load":
 			out = string(mem[4096:4102])
 		case "sync":

@@ -10,6 +10,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -117,6 +118,9 @@ func (t *writeBackTable) endMarker(number uint64) {
 //
 // While a request other than a truncation holds the inode's lock, no program can be holding copies back, and the
 // direct read is left out. That also keeps the daemon's threads from waiting for that request.
+//
+// If the direct read is impossible, only a caller with vfs.WithAllPages waits or gets an error. For the others, the program
+// that holds an F_SETLEASE may be the one that waits for them.
 func (m *Mount) AwaitWriteBacks(ctx context.Context, node ids.Inode) error {
 	if saved := m.writeBacks.saved[node]; saved != nil {
 		if err := m.awaitAll(ctx, saved); err != nil {
@@ -139,10 +143,17 @@ func (m *Mount) AwaitWriteBacks(ctx context.Context, node ids.Inode) error {
 		go m.confirmWrittenBack(node, confirmed)
 		select {
 		case err := <-confirmed:
-			if err != nil { // a copy that comes late is refused, so its program gets an error
+			switch {
+			case err == nil:
+				return nil
+			case !vfs.NeedsAllPages(ctx): // a copy that comes late is refused, so its program gets an error
 				m.log.Warn("cannot confirm that all mapped pages were written back", "inode", uint64(node), "err", err)
+				return nil
+			case err != unix.EWOULDBLOCK:
+				return errs.Wrap(err, "wait for mapped pages", m.cfg.Dir)
+			case !clock.Sleep(ctx, pause): // the kernel has told the holder of an F_SETLEASE to give the lease up
+				return m.errWriteBacks()
 			}
-			return nil
 		case <-time.After(pause):
 		case <-m.dead:
 			return nil

@@ -10,7 +10,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 func must(t testing.TB, err error) {
@@ -186,7 +188,23 @@ func TestWaitOpensNoFileThatARequestHasLocked(t *testing.T) {
 	wait(t, "end of the change", changed)
 }
 
-// AwaitWriteBacks only logs a failure of this step.
+// A program's F_SETLEASE keeps the daemon from opening the file, and so from finding pages that the kernel holds back.
+func TestReaderOfAllPagesWaitsForAProgramsLease(t *testing.T) {
+	f := newMappedFile(t)
+	if got := f.do("lease"); got != "done" {
+		t.Fatal(got)
+	}
+	must(t, f.m.AwaitWriteBacks(t.Context(), f.node))
+	brief, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	if err := f.m.AwaitWriteBacks(vfs.WithAllPages(brief), f.node); !errs.Has(err, errs.Timeout) {
+		t.Errorf("under the lease: %v", err)
+	}
+	f.do("unlease")
+	must(t, f.m.AwaitWriteBacks(vfs.WithAllPages(t.Context()), f.node))
+}
+
+// For most callers, AwaitWriteBacks only logs a failure of this step.
 func TestKernelConfirmsWriteBacks(t *testing.T) {
 	f := newMappedFile(t)
 	for _, node := range []ids.Inode{f.node, ids.RootInode, 999} {

@@ -67,7 +67,7 @@ func (t *Tree) collectPages(ctx context.Context, ino ids.Inode, off, n int64) er
 	if err := t.forget(ino, off, n); err != nil || k == nil {
 		return err
 	}
-	return (*k).AwaitWriteBacks(ctx, ino)
+	return (*k).AwaitWriteBacks(vfs.WithAllPages(ctx), ino)
 }
 
 // NameChanged makes the kernel forget a name, the listing that has it, and the attributes of the inode that it

@@ -79,6 +79,17 @@ func (r Request) Aborts(ctx context.Context) bool {
 	return r.InProcess && ctx.Value(abortableKey{}) != nil
 }
 
+type allPagesKey struct{}
+
+// WithAllPages returns a context for a caller that goes on to read a file's content itself, as a checkpoint or a gateway
+// does. A wait for the file's mapped pages then fails unless it is certain that no page is still to come.
+func WithAllPages(ctx context.Context) context.Context {
+	return context.WithValue(ctx, allPagesKey{}, true)
+}
+
+// NeedsAllPages reports whether ctx comes from WithAllPages.
+func NeedsAllPages(ctx context.Context) bool { return ctx.Value(allPagesKey{}) != nil }
+
 // Progress records how far a request has come. The Tree chooses the meaning of the words; Step is
 // never 0.
 type Progress struct {
