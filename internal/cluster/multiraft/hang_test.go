@@ -136,7 +136,7 @@ func TestLeaderDiskHangs(t *testing.T) {
 		if s := st.actors[1].group().Status(); s.Role != Leader || s.Term != term || !st.reads(1) || !st.reads(2) {
 			t.Errorf("with nothing to write: %+v", s)
 		}
-		began := st.ticks
+		began := st.now()
 		p := st.actors[1].l.s.Propose(st.actors[1].group(), []byte("under way"))
 		one := st.actors[1]
 		if !st.until("commit by the others", func() bool { s := one.group().Status(); return s.Commit > s.Applied }) {
@@ -148,7 +148,7 @@ func TestLeaderDiskHangs(t *testing.T) {
 		if !st.until("another leader", func() bool { l := st.leader(); return l != nil && l.id == 2 || l != nil && l.id == 3 }) || !st.put(3) {
 			t.Fatal(st.err)
 		}
-		if took := st.ticks - began; took < behindTicks || took > behindTicks+2*electionTicks {
+		if took := st.now() - began; took < behindTicks || took > behindTicks+2*electionTicks {
 			t.Errorf("it took %d ticks", took)
 		}
 		if _, _, ok, err := p.Poll(); !ok || !errs.Has(err, errs.Timeout) {
@@ -189,7 +189,7 @@ func TestStandstill(t *testing.T) {
 	two := st.actors[2]
 	ticks := func(n, long int) {
 		for range n {
-			st.ticks += long
+			st.ticks.Add(int64(long))
 			two.do(two.l.s.Tick)
 			two.do(two.l.s.Work)
 		}

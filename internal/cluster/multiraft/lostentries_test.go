@@ -37,11 +37,11 @@ func forgetful(t *testing.T) *stage {
 
 // pass lets ticks pass; each is told when it is over.
 func (st *stage) pass(ticks int, each func() (on bool)) {
-	for end := st.ticks + ticks; st.ticks < end; {
+	for end := st.now() + ticks; st.now() < end; {
 		if st.pump() {
 			continue
 		}
-		st.ticks++
+		st.ticks.Add(1)
 		for _, a := range st.cast() {
 			if a.l != nil {
 				a.do(a.l.s.Tick)

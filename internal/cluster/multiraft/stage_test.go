@@ -40,9 +40,9 @@ type stage struct {
 	settled bool // whoever may be lost, may be lost now
 	acked   []string
 	tried   int
-	ticks   int
-	err     error // the first thing that is not as promised
-	offErr  error // why the victim went off, unless its power failed
+	ticks   atomic.Int64 // goroutines that ask a group for its status read the clock too
+	err     error        // the first thing that is not as promised
+	offErr  error        // why the victim went off, unless its power failed
 
 	mu      sync.Mutex
 	stalled bool // no snapshot arrives
@@ -102,6 +102,9 @@ func (st *stage) wrong(format string, args ...any) {
 		st.err = fmt.Errorf(format, args...)
 	}
 }
+
+// now returns the number of ticks so far.
+func (st *stage) now() int { return int(st.ticks.Load()) }
 
 // isolate cuts a from all others, or joins it with them again.
 func (st *stage) isolate(a ids.Node, cut bool) {
@@ -196,7 +199,7 @@ func (a *actor) boot(f disk.Fault, prepare func(*Host) error) {
 		Self: a.id, Dir: "/d", Transport: l, LogBytes: 16 << 10, FS: l.fs,
 		Witness: a.id == st.witness, IsWitness: func(n ids.Node) bool { return n == st.witness },
 		Hooks: &Hooks{Fault: st.plant, Sizes: func() Sizes { return st.sizes }},
-		Now:   func() clock.Instant { return clock.Instant(1 + st.ticks*int(DefaultTick)) },
+		Now:   func() clock.Instant { return clock.Instant(1 + st.now()*int(DefaultTick)) },
 	})
 	if err != nil {
 		a.end(err)
@@ -391,11 +394,11 @@ func (st *stage) mayStick() bool { return st.watch && st.fault.Err != nil && !st
 
 // until goes on until ok; false: something is wrong, or the victim is off.
 func (st *stage) until(what string, ok func() bool) bool {
-	end := st.ticks + 500
+	end := st.now() + 500
 	if st.mayStick() {
-		end = st.ticks + 60
+		end = st.now() + 60
 	}
-	for rounds := 1; st.ticks < end; rounds++ {
+	for rounds := 1; st.now() < end; rounds++ {
 		if st.lost() {
 			return false
 		}
@@ -405,7 +408,7 @@ func (st *stage) until(what string, ok func() bool) bool {
 		if st.pump() && rounds%100 != 0 { // time passes in the end, however busy they are
 			continue
 		}
-		st.ticks++
+		st.ticks.Add(1)
 		for _, a := range st.cast() {
 			if a.l != nil {
 				a.do(a.l.s.Tick)
@@ -449,8 +452,8 @@ func (st *stage) lead(n ids.Node) bool {
 		if l != nil && l.id == n {
 			return true
 		}
-		if (asked < 0 || st.ticks > asked+2*electionTicks) && st.actors[n].l != nil {
-			asked = st.ticks
+		if (asked < 0 || st.now() > asked+2*electionTicks) && st.actors[n].l != nil {
+			asked = st.now()
 			if l != nil {
 				l.l.s.Transfer(l.group(), n)
 			} else {
@@ -480,8 +483,8 @@ func (st *stage) ask(what string, begin func(*Stepper, *Group) *Pending, done fu
 				p = nil
 			}
 		}
-		if l := st.leader(); p == nil && l != nil && st.ticks > begun {
-			at, begun = l.l, st.ticks
+		if l := st.leader(); p == nil && l != nil && st.now() > begun {
+			at, begun = l.l, st.now()
 			p = begin(at.s, l.group())
 		}
 		return false
