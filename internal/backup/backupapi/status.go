@@ -12,8 +12,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/metric"
 	"github.com/unum-os/unum/internal/base/printable"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/events"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 )
@@ -21,14 +21,11 @@ import (
 // resultsName is the name of the state.BackupObject that holds the record.
 const resultsName = "results"
 
-func (s *Server) load() (r record, mod uint64, _ error) {
-	o, err := s.cfg.State.View().Object(state.BackupObject, resultsName)
-	if errs.Has(err, errs.NotFound) {
-		return nil, 0, nil
-	} else if err == nil {
-		err = wire.Unmarshal(o.Value, &r)
-	}
-	return r, o.Mod, err
+var store = objects.Store[record]{Kind: state.BackupObject}
+
+func (s *Server) load() (record, error) {
+	r, err := store.Get(s.cfg.State.View(), resultsName)
+	return r.Value, err
 }
 
 // Report implements api.BackupsServer.
@@ -38,22 +35,20 @@ func (s *Server) Report(ctx context.Context, req *api.BackupResult) (*api.Report
 	}
 	now := s.cfg.Clock.Wall().Unix()
 	res := result{ID: state.Cut(req.Id, state.MaxText), Started: min(cmp.Or(req.Started.GetSeconds(), now), now), Ended: now, Bytes: req.Bytes, Failure: state.Cut(req.Error, maxFailure)}
-	for {
-		if err := s.admit(ctx, "record backup"); err != nil {
-			return nil, err
-		}
-		r, mod, err := s.load()
-		if err != nil {
-			return nil, err
-		}
-		o := state.Object{Kind: state.BackupObject, Name: resultsName, Mod: mod, Value: wire.MustMarshal(r.add(req.Destination, res, s.cfg.Schedules.Backups()))}
-		if _, err = s.cfg.Callers.Do(ctx, state.ObjectCommand(state.ObjectChange{Object: o, Act: "record backup"})); err == nil {
-			s.cfg.Recorder.Record(event(req.Destination, res))
-		}
-		if !errs.Has(err, errs.Stale) && !errs.Has(err, errs.Exists) {
-			return &api.ReportBackupResponse{}, err
-		}
+	const act = "record backup"
+	current := func() (state.View, error) {
+		err := s.admit(ctx, act)
+		return s.cfg.State.View(), err
 	}
+	err := store.Update(ctx, s.cfg.Callers.Do, act, resultsName, current, func(r *record) error {
+		*r = r.add(req.Destination, res, s.cfg.Schedules.Backups())
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.cfg.Recorder.Record(event(req.Destination, res))
+	return &api.ReportBackupResponse{}, nil
 }
 
 func event(to string, res result) events.Event {
@@ -67,7 +62,7 @@ func event(to string, res result) events.Event {
 
 // statuses does not wait for other nodes.
 func (s *Server) statuses() ([]status, error) {
-	r, _, err := s.load()
+	r, err := s.load()
 	return r.judge(s.cfg.Schedules.Backups(), s.cfg.Clock.Wall().Unix()), err
 }
 
@@ -115,7 +110,7 @@ func (s *Server) Collectors() []prometheus.Collector {
 		metric.Gauge("unum_backup_failed", "Destinations whose last backup has failed.", func() float64 { l, _ := s.Problems(); return float64(len(l)) }),
 		metric.Gauge("unum_backup_overdue", "Destinations whose scheduled backup is overdue.", func() float64 { _, l := s.Problems(); return float64(len(l)) }),
 		metric.Gauge("unum_backup_last_success_timestamp_seconds", "When the last successful backup ended, or 0.", func() (last float64) {
-			r, _, _ := s.load() // 0 is as alarming as an error
+			r, _ := s.load() // 0 is as alarming as an error
 			for _, d := range r {
 				last = max(last, float64(d.Success))
 			}

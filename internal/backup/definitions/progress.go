@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/archive"
@@ -32,42 +32,38 @@ const (
 type progress struct {
 	Document [sha256.Size]byte `cbor:"1,keyasint"`
 	Stage    stage             `cbor:"2,keyasint"`
-
-	mod uint64
 }
+
+var progressStore = objects.Store[progress]{Kind: state.BackupObject}
 
 func inUse(format string, args ...any) error {
 	return errs.E(errs.NotEmpty, "", "", "the cluster is in use: "+format, args...).WithRemedy("restore onto a new cluster, or restore only a volume or a path")
 }
 
-// progress returns the record of this restore, which is zero before its beginning. It fails if there has been another.
-func (r *Restore) progress() (p progress, _ error) {
-	o, err := r.View.Object(state.BackupObject, progressName)
-	if errs.Has(err, errs.NotFound) {
-		return p, nil
-	}
-	if err := cmp.Or(err, wire.Unmarshal(o.Value, &p)); err != nil {
+// progress returns the record of this restore, whose value is zero before its beginning. It fails if there has been another.
+func (r *Restore) progress() (objects.Record[progress], error) {
+	p, err := progressStore.Get(r.View, progressName)
+	switch {
+	case err != nil || p.Mod == 0:
 		return p, err
-	}
-	switch p.mod = o.Mod; {
-	case p.Stage == finished:
+	case p.Value.Stage == finished:
 		return p, inUse("a restore has already been completed here")
-	case p.Document != r.Doc.sum:
+	case p.Value.Document != r.Doc.sum:
 		return p, errs.E(errs.NotEmpty, "", "", "the cluster is in use: the restore of another backup has begun here").
 			WithRemedy("continue with that backup (--backup ID); for a different one, create the cluster again")
 	}
 	return p, nil
 }
 
-func (r *Restore) advance(ctx context.Context, p *progress, to stage, act string) error {
-	p.Document, p.Stage = r.Doc.sum, to
-	c := state.ObjectCommand(state.ObjectChange{Act: act, Object: state.Object{Kind: state.BackupObject, Name: progressName, Mod: p.mod, Value: wire.MustMarshal(p)}})
-	c.Rules = max(queuestate.RestoreRules, r.Doc.Rules) // refuses older nodes before anything has changed
-	res, err := r.AsCaller(ctx, c)
-	if errs.Has(err, errs.Stale) || errs.Has(err, errs.Exists) {
+func (r *Restore) advance(ctx context.Context, p *objects.Record[progress], to stage, act string) error {
+	propose := func(ctx context.Context, c state.Command) (*state.Result, error) {
+		c.Rules = max(queuestate.RestoreRules, r.Doc.Rules) // refuses older nodes before anything has changed
+		return r.AsCaller(ctx, c)
+	}
+	p.Value = progress{Document: r.Doc.sum, Stage: to}
+	err := progressStore.Put(ctx, propose, act, p)
+	if objects.IsConflict(err) {
 		return errs.E(errs.Busy, "", "", "another restore is running")
-	} else if err == nil {
-		p.mod = res.Mod
 	}
 	return err
 }

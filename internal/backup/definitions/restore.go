@@ -73,7 +73,7 @@ func (r *Restore) do(ctx context.Context, c state.Command) error {
 // Check refuses a cluster on which the restore can neither begin nor continue.
 func (r *Restore) Check(ctx context.Context) error {
 	p, err := r.progress()
-	if err != nil || p.Stage == finishing {
+	if err != nil || p.Value.Stage == finishing {
 		return err
 	}
 	for _, v := range r.Doc.Volumes {
@@ -81,17 +81,17 @@ func (r *Restore) Check(ctx context.Context) error {
 			return err
 		}
 	}
-	return r.checkUnused(ctx, p.Stage == receiving)
+	return r.checkUnused(ctx, p.Value.Stage == receiving)
 }
 
 // Begin restores what must precede the files. That includes the held jobs, whose stored scripts would otherwise count
 // as unused. It does nothing, and reports that the files are complete, if Finish has been called.
 func (r *Restore) Begin(ctx context.Context) (filesDone bool, _ error) {
 	p, err := r.progress()
-	if err != nil || p.Stage == finishing {
+	if err != nil || p.Value.Stage == finishing {
 		return err == nil, err
 	}
-	if err := r.checkUnused(ctx, p.Stage == receiving); err != nil {
+	if err := r.checkUnused(ctx, p.Value.Stage == receiving); err != nil {
 		return false, err
 	}
 	if err := r.advance(ctx, &p, receiving, "begin restore"); err != nil {
@@ -111,7 +111,7 @@ func (r *Restore) Finish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if p.Stage == 0 {
+	if p.Value.Stage == 0 {
 		return errs.E(errs.Invalid, "", "", "no restore has begun on this cluster")
 	}
 	if err := cmp.Or(r.survey(ctx), r.volumes(ctx)); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 )
 
@@ -35,9 +36,9 @@ type page struct {
 	Events []Event `cbor:"2,keyasint"`
 	Memo   Memo    `cbor:"3,keyasint,omitzero"`
 	Closed bool    `cbor:"4,keyasint,omitempty"`
-
-	mod uint64
 }
+
+var pageStore = objects.Store[page]{Kind: state.EventObject}
 
 // State is the cluster state.
 type State interface {
@@ -64,7 +65,7 @@ type Ring struct {
 	topic    Topic
 	writable bool   // the cluster has objects
 	revision uint64 // Counters.Objects
-	pages    [ringPages]page
+	pages    [ringPages]objects.Record[page]
 	head     uint64 // number of the newest page
 }
 
@@ -93,19 +94,18 @@ func (r *Ring) refresh(v state.View) error {
 	}
 	r.revision, r.head, r.Seq, r.Memo = info.Objects, 0, 0, Memo{}
 	for i := range r.pages {
-		p := &r.pages[i]
+		slot := &r.pages[i]
 		switch o, err := v.Object(state.EventObject, r.topic.slot(uint64(i))); {
 		case errs.Has(err, errs.NotFound):
-			*p = page{}
+			*slot = objects.Record[page]{}
 		case err != nil:
 			return err
-		case o.Mod != p.mod:
-			*p = page{mod: o.Mod}
-			if err := wire.Unmarshal(o.Value, p); err != nil {
+		case o.Mod != slot.Mod: // unchanged pages are not decoded again
+			if *slot, err = pageStore.Decode(o); err != nil {
 				return err
 			}
 		}
-		if len(p.Events) > 0 && p.Number >= r.head {
+		if p := &slot.Value; len(p.Events) > 0 && p.Number >= r.head {
 			r.head, r.Seq, r.Memo = p.Number, p.Events[len(p.Events)-1].Seq, p.Memo
 		}
 	}
@@ -115,7 +115,7 @@ func (r *Ring) refresh(v state.View) error {
 // After returns the events that were stored after a position, in that order.
 func (r *Ring) After(seq uint64) (out []Event) {
 	for i := range r.pages {
-		for _, e := range r.pages[i].Events {
+		for _, e := range r.pages[i].Value.Events {
 			if e.Seq > seq {
 				out = append(out, e)
 			}
@@ -146,9 +146,9 @@ func (l *Log) Append(ctx context.Context, r *Ring, b Batch, memo Memo) error {
 	if !r.writable {
 		return errs.E(errs.Stale, "store events", "", "not all storage nodes are upgraded")
 	}
-	p := r.pages[r.head%ringPages]
+	p, mod := r.pages[r.head%ringPages].Value, r.pages[r.head%ringPages].Mod
 	if p.Closed {
-		p = page{Number: r.head + 1, mod: r.pages[(r.head+1)%ringPages].mod}
+		p, mod = page{Number: r.head + 1}, r.pages[(r.head+1)%ringPages].Mod
 	}
 	p.Memo, p.Events = memo, slices.Clip(p.Events)
 	for i, e := range b {
@@ -158,8 +158,7 @@ func (l *Log) Append(ctx context.Context, r *Ring, b Batch, memo Memo) error {
 	p.Closed = len(wire.MustMarshal(p.Events)) >= pageBytes
 	ctx, cancel := context.WithTimeout(ctx, appendLimit)
 	defer cancel()
-	o := state.Object{Kind: state.EventObject, Name: r.topic.slot(p.Number), Mod: p.mod, Value: wire.MustMarshal(p)}
-	_, err := l.state.Do(ctx, state.ObjectCommand(state.ObjectChange{Object: o}))
+	err := pageStore.Put(ctx, l.state.Do, "", &objects.Record[page]{Name: r.topic.slot(p.Number), Mod: mod, Value: p})
 	if errs.Has(err, errs.Exists) {
 		return errs.E(errs.Stale, "store events", "", "another node has begun the page")
 	}

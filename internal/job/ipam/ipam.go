@@ -23,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/jobnet"
@@ -80,9 +81,9 @@ func (h Holder) String() string {
 type record struct {
 	Holder
 	Time int64 `cbor:"3,keyasint"` // when it was written, in Unix nanoseconds
-
-	revision uint64
 }
+
+var claimStore = objects.Store[record]{Kind: state.AddressObject}
 
 // sharedWith reports whether h may use the claim as its own. Two attempts to create a virtual machine have the same
 // name but never share a claim, because the one that fails releases its own.
@@ -95,14 +96,14 @@ type Claim struct {
 	Revision uint64       // for Release
 }
 
-func claims(v state.View) (map[netip.Addr]record, error) {
-	objects, err := v.Objects(state.AddressObject)
-	all := map[netip.Addr]record{}
-	for _, o := range objects {
-		r := record{revision: o.Mod}
-		addr, bad := ParseAddress(o.Name)
-		err = cmp.Or(err, bad, wire.Unmarshal(o.Value, &r))
-		all[addr] = r
+// claims returns the readable claims even with an error.
+func claims(v state.View) (map[netip.Addr]objects.Record[record], error) {
+	stored, err := v.Objects(state.AddressObject)
+	all := map[netip.Addr]objects.Record[record]{}
+	for _, o := range stored {
+		addr, badName := ParseAddress(o.Name)
+		r, badValue := claimStore.Decode(o)
+		all[addr], err = r, cmp.Or(err, badName, badValue)
 	}
 	return all, err
 }
@@ -134,13 +135,13 @@ func (a *Allocator) Fits(h Holder, named string) error {
 }
 
 // choices returns the addresses to try in order, and all claims.
-func (a *Allocator) choices(h Holder, named string) (addrs []netip.Addr, all map[netip.Addr]record, err error) {
+func (a *Allocator) choices(h Holder, named string) (addrs []netip.Addr, all map[netip.Addr]objects.Record[record], err error) {
 	v := a.cfg.State.View()
 	if all, err = claims(v); err != nil {
 		return nil, nil, err
 	}
 	for addr, r := range all {
-		if r.sharedWith(h) && (named == "" || named == addr.String()) {
+		if r.Value.sharedWith(h) && (named == "" || named == addr.String()) {
 			addrs = append(addrs, addr)
 		}
 	}
@@ -152,7 +153,7 @@ func (a *Allocator) choices(h Holder, named string) (addrs []netip.Addr, all map
 		first := uint64(h.Job) % uint64(len(addrs))
 		addrs = slices.Concat(addrs[first:], addrs[:first])
 	}
-	slices.SortStableFunc(addrs, func(x, y netip.Addr) int { return cmp.Compare(all[x].revision, all[y].revision) })
+	slices.SortStableFunc(addrs, func(x, y netip.Addr) int { return cmp.Compare(all[x].Mod, all[y].Mod) })
 	for i, addr := range addrs {
 		if _, err = jobnet.UplinkFor(addr); err == nil {
 			return addrs[i:], all, nil
@@ -181,9 +182,9 @@ func (a *Allocator) Claim(ctx context.Context, h Holder, named string) (Claim, e
 }
 
 // take replaces the claim was, which may be zero. Even its own holder rewrites it, so that a late Release fails.
-func (a *Allocator) take(ctx context.Context, h Holder, addr netip.Addr, was record) (Claim, error) {
+func (a *Allocator) take(ctx context.Context, h Holder, addr netip.Addr, was objects.Record[record]) (Claim, error) {
 	up, err := jobnet.UplinkFor(addr)
-	if err == nil && !was.sharedWith(h) {
+	if err == nil && !was.Value.sharedWith(h) {
 		if err = a.checkFree(ctx, addr, was); err == nil {
 			err = up.Probe(ctx, addr)
 		}
@@ -191,21 +192,21 @@ func (a *Allocator) take(ctx context.Context, h Holder, addr netip.Addr, was rec
 	if err != nil {
 		return Claim{}, err
 	}
-	o := state.Object{Kind: state.AddressObject, Name: addr.String(), Mod: was.revision, Value: wire.MustMarshal(record{Holder: h, Time: time.Now().UnixNano()})}
-	res, err := a.cfg.State.Do(ctx, state.ObjectCommand(state.ObjectChange{Object: o}))
+	r := objects.Record[record]{Name: addr.String(), Mod: was.Mod, Value: record{Holder: h, Time: time.Now().UnixNano()}}
+	err = claimStore.Put(ctx, a.cfg.State.Do, "", &r)
 	switch {
-	case errs.Has(err, errs.NotFound) && was.revision != 0: // it was just released
-		return a.take(ctx, h, addr, record{})
-	case errs.Has(err, errs.Exists), errs.Has(err, errs.Stale):
+	case errs.Has(err, errs.NotFound) && was.Mod != 0: // it was just released
+		return a.take(ctx, h, addr, objects.Record[record]{})
+	case objects.IsConflict(err):
 		return Claim{}, inUse(addr, "another job or a floating address")
 	case err != nil:
 		return Claim{}, err
 	}
-	return Claim{netip.PrefixFrom(addr, up.Own.Bits()), up.Gateway, res.Mod}, nil
+	return Claim{netip.PrefixFrom(addr, up.Own.Bits()), up.Gateway, r.Mod}, nil
 }
 
 // checkFree refuses an address that belongs to something in the cluster, even if that does not answer now.
-func (a *Allocator) checkFree(ctx context.Context, addr netip.Addr, was record) error {
+func (a *Allocator) checkFree(ctx context.Context, addr netip.Addr, was objects.Record[record]) error {
 	v := a.cfg.State.View()
 	members, err1 := v.Members()
 	shares, err2 := v.Shares()
@@ -230,11 +231,11 @@ func (a *Allocator) checkFree(ctx context.Context, addr netip.Addr, was record) 
 }
 
 // checkGone returns nil if a claim, which may be zero, has no holder any more.
-func (a *Allocator) checkGone(ctx context.Context, addr netip.Addr, r record) error {
-	if r.revision == 0 {
+func (a *Allocator) checkGone(ctx context.Context, addr netip.Addr, claim objects.Record[record]) error {
+	if claim.Mod == 0 {
 		return nil
 	}
-	v := a.cfg.State.View()
+	r, v := claim.Value, a.cfg.State.View()
 	if r.Service != "" {
 		if _, err := v.Object(state.ServiceObject, r.Service); !errs.Has(err, errs.NotFound) || time.Since(time.Unix(0, r.Time)) < creationLimit {
 			return inUse(addr, r.Holder)
@@ -278,7 +279,7 @@ func lastNode(v state.View, id ids.Job) (node ids.Node, ended bool) {
 func (a *Allocator) Claimed(h Holder, address string) (bool, error) {
 	addr, _ := netip.ParseAddr(address) // nobody has an invalid one
 	all, err := claims(a.cfg.State.View())
-	return all[addr].Holder == h, err
+	return all[addr].Value.Holder == h, err
 }
 
 // Vacate prepares addr for use as a floating address. It fails with class Exists if a job or a virtual machine has it.
@@ -287,13 +288,13 @@ func (a *Allocator) Vacate(ctx context.Context, addr netip.Addr) error {
 		return err
 	}
 	all, err := claims(a.cfg.State.View())
-	if err != nil || all[addr].revision == 0 {
+	if err != nil || all[addr].Mod == 0 {
 		return err
 	}
 	if err := a.checkGone(ctx, addr, all[addr]); err != nil {
 		return err
 	}
-	return a.Release(ctx, addr.String(), all[addr].revision)
+	return a.Release(ctx, addr.String(), all[addr].Mod)
 }
 
 // Release frees an address that its holder no longer uses, unless it has been claimed again since.
@@ -310,8 +311,8 @@ func (a *Allocator) OfService(name string) (map[string]uint64, error) {
 	all, err := claims(a.cfg.State.View())
 	own := map[string]uint64{}
 	for addr, r := range all {
-		if r.Holder == (Holder{Service: name}) {
-			own[addr.String()] = r.revision
+		if r.Value.Holder == (Holder{Service: name}) {
+			own[addr.String()] = r.Mod
 		}
 	}
 	return own, err

@@ -21,7 +21,7 @@ func Locate(v state.View) (map[netip.Addr]ids.Node, error) {
 		}
 	}
 	for addr, r := range all {
-		if node, ended := lastNode(v, r.Job); node != 0 && !ended {
+		if node, ended := lastNode(v, r.Value.Job); node != 0 && !ended {
 			nodes[addr] = node
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
@@ -77,12 +78,13 @@ func (s *Server) ChangeSite(ctx context.Context, req *api.ChangeSiteRequest) (*a
 	if err := s.cfg.RequireAdmin(ctx, "change partitions, licences or reservations"); err != nil {
 		return nil, err
 	}
-	for {
+	resp := &api.ChangeSiteResponse{}
+	return resp, objects.Retry(ctx, s.cfg.DoAsCaller, func() (*state.ObjectChange, error) {
 		if err := s.cfg.State.Sync(ctx); err != nil {
 			return nil, err
 		}
 		e := &siteEdit{op: req.Op, now: s.now()}
-		c := state.ObjectChange{Object: state.Object{Kind: state.SiteObject, Name: state.SiteName}}
+		c := &state.ObjectChange{Object: state.Object{Kind: state.SiteObject, Name: state.SiteName}}
 		err := s.cfg.State.Snapshot(func(v state.View) (err error) {
 			if current, err := v.SiteRules(); err != nil || !current {
 				return cmp.Or(err, errOlderNodes)
@@ -98,11 +100,9 @@ func (s *Server) ChangeSite(ctx context.Context, req *api.ChangeSiteRequest) (*a
 		if err != nil {
 			return nil, err
 		}
-		c.Act, c.Object.Value = e.act, wire.MustMarshal(e.site)
-		if _, err = s.cfg.DoAsCaller(ctx, state.ObjectCommand(c)); !errs.Has(err, errs.Stale) && !errs.Has(err, errs.Exists) {
-			return &api.ChangeSiteResponse{Remarks: e.remarks}, err
-		}
-	}
+		c.Act, c.Object.Value, resp.Remarks = e.act, wire.MustMarshal(e.site), e.remarks
+		return c, nil
+	})
 }
 
 // edit resolves the names in a request, and applies it.

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
@@ -56,11 +56,10 @@ func (s *Server) subjects(v state.View) (map[string]Subject, error) {
 	for _, x := range shares {
 		list = append(list, Share(x.Name, x.ID))
 	}
-	objects, err4 := v.Objects(state.EndorsementObject)
-	for _, o := range objects {
-		var e endorsement
-		if wire.Unmarshal(o.Value, &e) == nil && strings.HasPrefix(e.Subject.Name, backupPrefix) {
-			list = append(list, e.Subject)
+	stored, err4 := v.Objects(state.EndorsementObject)
+	for _, o := range stored {
+		if e, err := endorsements.Decode(o); err == nil && strings.HasPrefix(e.Value.Subject.Name, backupPrefix) {
+			list = append(list, e.Value.Subject)
 		}
 	}
 	for _, subject := range list {
@@ -110,10 +109,12 @@ func (s *Server) Endorse(ctx context.Context, req *api.Endorsement) (_ *api.Endo
 		return nil, err
 	}
 	was, _ := r.View.Object(state.EndorsementObject, e.Subject.objectName())
-	change := state.ObjectChange{Act: state.Cut(fmt.Sprintf("endorse %s as %s", e.Subject.Name, cmp.Or(e.Labels, "nothing")), state.MaxText),
-		Object: state.Object{Kind: state.EndorsementObject, Name: e.Subject.objectName(), Mod: was.Mod, Value: wire.MustMarshal(e)},
-		Delete: e.Labels == "" && e.Subject.joinedBy == nil && was.Mod != 0}
-	_, err = s.Callers.Do(ctx, state.ObjectCommand(change))
+	change := endorsements.Put
+	if e.Labels == "" && e.Subject.joinedBy == nil && was.Mod != 0 {
+		change = endorsements.Delete
+	}
+	act := state.Cut(fmt.Sprintf("endorse %s as %s", e.Subject.Name, cmp.Or(e.Labels, "nothing")), state.MaxText)
+	err = change(ctx, s.Callers.Do, act, &objects.Record[endorsement]{Name: e.Subject.objectName(), Mod: was.Mod, Value: *e})
 	return &api.Endorsement{Subject: e.Subject.Name, Labels: e.Labels}, err
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
@@ -64,6 +64,8 @@ type endorsement struct {
 	Labels  string  `cbor:"2,keyasint,omitempty"`
 }
 
+var endorsements = objects.Store[endorsement]{Kind: state.EndorsementObject}
+
 // Rules judges by a view of the cluster state.
 type Rules struct {
 	View     state.View
@@ -73,14 +75,15 @@ type Rules struct {
 func (r Rules) labels(s Subject) (string, error) {
 	e := r.proposed
 	if e.Subject.Name != s.Name {
-		e = endorsement{}
+		var stored objects.Record[endorsement]
 		o, err := r.View.Object(state.EndorsementObject, s.objectName())
 		if err == nil && o.Owner == 0 { // release 0.3 let users store objects of any kind
-			err = wire.Unmarshal(o.Value, &e)
+			stored, err = endorsements.Decode(o)
 		}
 		if err != nil && !errs.Has(err, errs.NotFound) {
 			return "", err
 		}
+		e = stored.Value
 	}
 	switch {
 	case e.Subject.Name == s.Name && e.Subject.Identity == s.Identity:

@@ -12,6 +12,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/principal"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
@@ -128,20 +129,20 @@ func (s Store) MustExist(o state.Object) error {
 
 // Change lets edit modify what Get returns, and proposes the result. It starts again after a concurrent change. The
 // verb appears in the audit log.
-func (s Store) Change(ctx context.Context, verb, user, name string, edit func(*state.ObjectChange) error) (err error) {
-	c := state.ObjectChange{Act: verb + " " + s.Kind.String()}
-	for {
+func (s Store) Change(ctx context.Context, verb, user, name string, edit func(*state.ObjectChange) error) error {
+	act := verb + " " + s.Kind.String()
+	propose := func(ctx context.Context, cmd state.Command) (*state.Result, error) {
+		res, err := s.Callers.Do(ctx, cmd)
+		return res, errs.Wrap(err, act, name)
+	}
+	return objects.Retry(ctx, propose, func() (c *state.ObjectChange, err error) {
+		c = &state.ObjectChange{Act: act}
 		if c.Object, err = s.Get(ctx, user, name); err == nil {
-			err = edit(&c)
-		}
-		if err != nil {
-			return errs.Wrap(err, c.Act, "")
+			err = edit(c)
 		}
 		if c.Delete {
 			c.Object.Value = nil
 		}
-		if _, err = s.Callers.Do(ctx, state.ObjectCommand(c)); !errs.Has(err, errs.Stale) && !errs.Has(err, errs.Exists) {
-			return errs.Wrap(err, c.Act, name)
-		}
-	}
+		return c, errs.Wrap(err, act, "")
+	})
 }

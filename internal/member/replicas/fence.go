@@ -22,10 +22,13 @@ func (rs *Set) FenceJob(ctx context.Context, who ids.Node, job ids.Job, upTo ids
 }
 
 func (rs *Set) fenceJob(ctx context.Context, f meta.FenceJob) (bool, error) {
-	if m, err := rs.missedFence(f); err == nil {
-		return m.Effective || len(rs.unfenced(ctx, f, m.Volumes)) == 0, nil
-	} else if !errs.Has(err, errs.NotFound) {
+	record, err := missedStore.Get(rs.cfg.State.View(), missedName(f))
+	if err != nil {
 		return false, err
+	}
+	m := &record.Value
+	if record.Mod != 0 {
+		return m.Effective || len(rs.unfenced(ctx, f, m.Volumes)) == 0, nil
 	}
 	// From here on, the node must hear of the fence before it uses a new session with any volume.
 	if err := rs.fence(ctx, 0, fenceRequest(f)); err != nil {
@@ -41,7 +44,7 @@ func (rs *Set) fenceJob(ctx context.Context, f meta.FenceJob) (bool, error) {
 	asking, cancel := share(ctx, queryLimit) // the rest of the time is for the record
 	defer cancel()
 	answers, _ := fenceQuery.ask(asking, rs, others, fenceRequest(f)) // the answers show which have failed
-	m := missedFence{Fence: f}
+	m.Fence = f
 	for _, v := range others {
 		if fenced, answered := answers[v]; answered && !fenced {
 			return false, nil
@@ -52,7 +55,7 @@ func (rs *Set) fenceJob(ctx context.Context, f meta.FenceJob) (bool, error) {
 	if len(m.Volumes) == 0 {
 		return true, nil
 	}
-	return false, rs.saveMissed(ctx, &m)
+	return false, rs.saveMissed(ctx, &record)
 }
 
 func fenceRequest(f meta.FenceJob) server.FenceRequest {

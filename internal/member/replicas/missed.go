@@ -14,9 +14,9 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
@@ -44,46 +44,21 @@ type missedFence struct {
 	Fence     meta.FenceJob `cbor:"1,keyasint"`
 	Volumes   []ids.Volume  `cbor:"2,keyasint"`
 	Effective bool          `cbor:"3,keyasint,omitempty"` // it has existed for missedWait
-
-	mod uint64
 }
+
+var missedStore = objects.Store[missedFence]{Kind: state.FenceObject, ReadOp: "read fence"}
 
 func missedName(f meta.FenceJob) string { return fmt.Sprintf("%v/%d/%d", f.Node, f.Job, f.UpTo) }
 
-func decodeMissed(o state.Object) (missedFence, error) {
-	m := missedFence{mod: o.Mod}
-	err := wire.Unmarshal(o.Value, &m)
-	return m, errs.Wrap(err, "read fence", o.Name)
-}
-
-// missedFence returns a fence's record in the local replica, or class NotFound.
-func (rs *Set) missedFence(f meta.FenceJob) (missedFence, error) {
-	o, err := rs.cfg.State.View().Object(state.FenceObject, missedName(f))
-	if err != nil {
-		return missedFence{}, err
-	}
-	return decodeMissed(o)
-}
-
-func (rs *Set) missedFences() ([]missedFence, error) {
-	objects, err := rs.cfg.State.View().Objects(state.FenceObject)
-	all := make([]missedFence, len(objects))
-	for i := 0; i < len(all) && err == nil; i++ {
-		all[i], err = decodeMissed(objects[i])
-	}
-	return all, err
-}
-
 // saveMissed stores a record, or deletes it if it lists no volume.
-func (rs *Set) saveMissed(ctx context.Context, m *missedFence) error {
-	o := state.Object{Kind: state.FenceObject, Name: missedName(m.Fence), Value: wire.MustMarshal(m), Mod: m.mod}
-	res, err := rs.cfg.State.Do(ctx, state.ObjectCommand(state.ObjectChange{Object: o, Delete: len(m.Volumes) == 0}))
-	if err == nil {
-		m.mod = res.Mod
+func (rs *Set) saveMissed(ctx context.Context, m *objects.Record[missedFence]) error {
+	if len(m.Value.Volumes) == 0 {
+		return missedStore.Delete(ctx, rs.cfg.State.Do, "", m)
 	}
+	err := missedStore.Put(ctx, rs.cfg.State.Do, "", m)
 	if now := clock.Now(); errs.Has(err, errs.NoSpace) && now.Sub(clock.Instant(rs.missed.warned.Load())) > settleIdle {
 		rs.missed.warned.Store(int64(now))
-		v, _ := rs.cfg.Catalog.Volume(m.Volumes[0])
+		v, _ := rs.cfg.Catalog.Volume(m.Value.Volumes[0])
 		rs.cfg.Log.Warn("jobs cannot restart until a volume has a majority again, or is deleted: it has missed too many fences", "volume", v.Name)
 	}
 	return err
@@ -196,7 +171,11 @@ func (rs *Set) serveMissed(ctx context.Context, _ ids.Node, _, _ []byte) (any, [
 	if err := rs.cfg.State.Sync(ctx); err != nil {
 		return nil, nil, err
 	}
-	all, err := rs.missedFences()
+	records, err := missedStore.List(rs.cfg.State.View())
+	all := make([]missedFence, len(records))
+	for i, r := range records {
+		all[i] = r.Value
+	}
 	return all, nil, err
 }
 
@@ -212,20 +191,20 @@ var upQuery = query[struct{}, bool]{method: "replica.up", barrier: true, patient
 
 func (s *settler) round(ctx context.Context) (leader.Pace, error) {
 	pace := leader.Pace{Rest: settlePause, Wait: settleIdle}
-	all, err := s.rs.missedFences()
+	all, err := missedStore.List(s.rs.cfg.State.View())
 	if len(all) == 0 || err != nil {
 		return pace, err
 	}
 	pace.Wait = missedLimit
 	listed, seen := map[ids.Volume]bool{}, make(map[uint64]clock.Instant, len(all))
 	for _, m := range all {
-		if seen[m.mod] = s.seen[m.mod]; seen[m.mod] == 0 {
-			seen[m.mod] = clock.Awake()
+		if seen[m.Mod] = s.seen[m.Mod]; seen[m.Mod] == 0 {
+			seen[m.Mod] = clock.Awake()
 		}
-		for _, v := range m.Volumes {
+		for _, v := range m.Value.Volumes {
 			listed[v] = true
 		}
-		if !m.Effective {
+		if !m.Value.Effective {
 			pace.Wait = settlePause
 		}
 	}
@@ -240,7 +219,8 @@ func (s *settler) round(ctx context.Context) (leader.Pace, error) {
 }
 
 // settle takes the volumes out of a record that have its fence by now.
-func (s *settler) settle(ctx context.Context, m *missedFence, up map[ids.Volume]bool) error {
+func (s *settler) settle(ctx context.Context, r *objects.Record[missedFence], up map[ids.Volume]bool) error {
+	m := &r.Value
 	var down, reachable []ids.Volume
 	for _, v := range m.Volumes {
 		if up[v] {
@@ -249,13 +229,13 @@ func (s *settler) settle(ctx context.Context, m *missedFence, up map[ids.Volume]
 			down = append(down, v)
 		}
 	}
-	since := s.seen[m.mod]
+	since := s.seen[r.Mod]
 	left, effective := append(down, s.rs.unfenced(ctx, m.Fence, reachable)...), m.Effective || clock.Awake().Sub(since) >= missedWait
 	if len(left) == len(m.Volumes) && effective == m.Effective {
 		return nil
 	}
 	m.Volumes, m.Effective = left, effective
-	err := s.rs.saveMissed(ctx, m)
-	s.seen[m.mod] = since
+	err := s.rs.saveMissed(ctx, r)
+	s.seen[r.Mod] = since
 	return err
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/member/seal"
@@ -126,15 +127,14 @@ func (s *Service) load() (set *settings, mod uint64, _ error) {
 	return set, o.Mod, err
 }
 
-type proposer func(context.Context, state.Command) (*state.Result, error)
-
 // change edits the current settings, and stores them if they differ. It drops the identities of removed users.
-func (s *Service) change(ctx context.Context, propose proposer, act string, edit func(*settings) error) (*settings, error) {
-	for {
+func (s *Service) change(ctx context.Context, propose objects.Proposer, act string, edit func(*settings) error) (set *settings, err error) {
+	err = objects.Retry(ctx, propose, func() (_ *state.ObjectChange, err error) {
 		if err := s.cfg.State.Sync(ctx); err != nil {
 			return nil, stateclient.NoResponse(err)
 		}
-		set, mod, err := s.load()
+		var mod uint64
+		set, mod, err = s.load()
 		before := wire.MustMarshal(set)
 		set.Identities = slices.DeleteFunc(set.Identities, func(id identity) bool {
 			u, err := s.cfg.State.View().User(id.User)
@@ -146,11 +146,9 @@ func (s *Service) change(ctx context.Context, propose proposer, act string, edit
 		set.Identities = slices.DeleteFunc(set.Identities, func(id identity) bool { return id.Email+id.Subject+id.Principal == "" })
 		after := wire.MustMarshal(set)
 		if err != nil || bytes.Equal(before, after) {
-			return set, err
+			return nil, err
 		}
-		o := state.Object{Kind: state.SignOnObject, Name: objectName, Mod: mod, Value: Seal(s.cfg.Key, after)}
-		if _, err = propose(ctx, state.ObjectCommand(state.ObjectChange{Object: o, Act: act})); !errs.Has(err, errs.Stale) && !errs.Has(err, errs.Exists) {
-			return set, err
-		}
-	}
+		return &state.ObjectChange{Act: act, Object: state.Object{Kind: state.SignOnObject, Name: objectName, Mod: mod, Value: Seal(s.cfg.Key, after)}}, nil
+	})
+	return set, err
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/events"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
@@ -70,29 +71,18 @@ type record struct {
 	Seq     uint64 `cbor:"2,keyasint,omitempty"` // of the last event that was delivered
 	Sent    int64  `cbor:"3,keyasint,omitempty"` // Unix seconds
 	Problem string `cbor:"4,keyasint,omitempty"`
-
-	name string
-	mod  uint64
 }
 
-func (r *record) object() state.Object {
-	return state.Object{Kind: state.AlertObject, Name: prefix + r.name, Mod: r.mod, Value: wire.MustMarshal(r)}
-}
+// alert is a record with the name and revision of its object.
+type alert = objects.Record[record]
 
-func (s *Service) records() ([]record, error) {
-	objects, err := s.cfg.State.View().Objects(state.AlertObject)
-	all := make([]record, len(objects))
-	for i, o := range objects {
-		all[i] = record{name: strings.TrimPrefix(o.Name, prefix), mod: o.Mod}
-		if err := wire.Unmarshal(o.Value, &all[i]); err != nil {
-			return nil, errs.Wrap(err, "read", o.Name)
-		}
-	}
-	return all, err
-}
+var store = objects.Store[record]{Kind: state.AlertObject, ReadOp: "read"}
+
+// nameOf returns the name by which users know an alert.
+func nameOf(a *alert) string { return strings.TrimPrefix(a.Name, prefix) }
 
 // admit returns the caller's UID and the current alerts, if the caller is an administrator.
-func (s *Service) admit(ctx context.Context) (uint32, []record, error) {
+func (s *Service) admit(ctx context.Context) (uint32, []alert, error) {
 	uid, rights, err := owned.Store{State: s.cfg.State, Callers: s.cfg.Callers}.Caller(ctx)
 	if err != nil {
 		return 0, nil, err
@@ -100,11 +90,11 @@ func (s *Service) admit(ctx context.Context) (uint32, []record, error) {
 	if !rights.Admin() {
 		return 0, nil, errs.E(errs.Permission, "", "", "only an administrator may manage alerts")
 	}
-	all, err := s.records()
+	all, err := store.List(s.cfg.State.View())
 	return uid, all, err
 }
 
-func (s *Service) find(ctx context.Context, name string) (*record, error) {
+func (s *Service) find(ctx context.Context, name string) (*alert, error) {
 	if err := owned.CheckName(name); err != nil {
 		return nil, err
 	}
@@ -113,7 +103,7 @@ func (s *Service) find(ctx context.Context, name string) (*record, error) {
 		return nil, err
 	}
 	for i := range all {
-		if all[i].name == name {
+		if nameOf(&all[i]) == name {
 			return &all[i], nil
 		}
 	}
@@ -141,8 +131,8 @@ func (s *Service) Add(ctx context.Context, req *api.AddAlertRequest) (*api.Alert
 	case len(all) >= maxAlerts:
 		return nil, errs.E(errs.NoSpace, "", "", "the cluster has %d alerts, which is the limit", len(all))
 	}
-	r := record{name: req.Name, Seq: ring.Seq, Sealed: t.seal(s.cfg.Key, req.Name)}
-	if _, err = s.cfg.Callers.Do(ctx, state.ObjectCommand(state.ObjectChange{Object: r.object(), Act: "add alert"})); errs.Has(err, errs.Exists) {
+	a := alert{Name: prefix + req.Name, Value: record{Seq: ring.Seq, Sealed: t.seal(s.cfg.Key, req.Name)}}
+	if err = store.Put(ctx, s.cfg.Callers.Do, "add alert", &a); errs.Has(err, errs.Exists) {
 		err = errs.E(errs.Exists, "", "", "alert %s exists", req.Name).WithRemedy("unum alert remove %s", req.Name)
 	}
 	return &api.AlertResponse{}, err
@@ -156,12 +146,13 @@ func (s *Service) List(ctx context.Context, _ *api.ListAlertsRequest) (*api.List
 	}
 	ring, err := s.cfg.History.Read(events.Health)
 	resp := &api.ListAlertsResponse{}
-	for _, r := range all {
-		t, err := r.target(s.cfg.Key)
+	for _, stored := range all {
+		r := stored.Value
+		t, err := targetOf(&stored, s.cfg.Key)
 		if err != nil {
 			r.Problem = errs.Line(err)
 		}
-		a := &api.Alert{Name: r.name, Host: api.Text(t.host()), Recipient: api.Text(t.User), Waiting: uint64(len(ring.After(r.Seq))), Problem: api.Text(r.Problem)}
+		a := &api.Alert{Name: nameOf(&stored), Host: api.Text(t.host()), Recipient: api.Text(t.User), Waiting: uint64(len(ring.After(r.Seq))), Problem: api.Text(r.Problem)}
 		if r.Sent != 0 {
 			a.Sent = &timestamppb.Timestamp{Seconds: r.Sent}
 		}
@@ -172,36 +163,34 @@ func (s *Service) List(ctx context.Context, _ *api.ListAlertsRequest) (*api.List
 
 // Remove implements api.AlertsServer.
 func (s *Service) Remove(ctx context.Context, req *api.AlertRequest) (*api.AlertResponse, error) {
-	for {
-		r, err := s.find(ctx, req.Name)
+	return &api.AlertResponse{}, objects.Retry(ctx, s.cfg.Callers.Do, func() (*state.ObjectChange, error) {
+		a, err := s.find(ctx, req.Name)
 		if err != nil {
 			return nil, err
 		}
-		if _, err = s.cfg.Callers.Do(ctx, state.ObjectCommand(state.ObjectChange{Object: r.object(), Delete: true, Act: "remove alert"})); !errs.Has(err, errs.Stale) {
-			return &api.AlertResponse{}, err
-		}
-	}
+		return &state.ObjectChange{Object: store.Encode(a), Delete: true, Act: "remove alert"}, nil
+	})
 }
 
 // Test implements api.AlertsServer.
 func (s *Service) Test(ctx context.Context, req *api.AlertRequest) (*api.AlertResponse, error) {
-	r, err := s.find(ctx, req.Name)
+	a, err := s.find(ctx, req.Name)
 	if err != nil {
 		return nil, err
 	}
 	var b events.Batch
-	b.Add(events.Event{Kind: "test", Time: s.cfg.Clock.Wall().UnixNano(), Node: s.cfg.Self, Text: "this is a test of the alert " + r.name})
-	return &api.AlertResponse{}, s.send(ctx, r, b)
+	b.Add(events.Event{Kind: "test", Time: s.cfg.Clock.Wall().UnixNano(), Node: s.cfg.Self, Text: "this is a test of the alert " + nameOf(a)})
+	return &api.AlertResponse{}, s.send(ctx, a, b)
 }
 
-func (s *Service) send(ctx context.Context, r *record, list []events.Event) error {
-	t, err := r.target(s.cfg.Key)
+func (s *Service) send(ctx context.Context, a *alert, list []events.Event) error {
+	t, err := targetOf(a, s.cfg.Key)
 	if err != nil {
 		return err
 	}
 	m := compose(s.cfg.Cluster, s.cfg.NodeName(s.cfg.Self), list)
 	if t.User != "" {
-		return s.cfg.Notify(ctx, t.UID, fmt.Sprintf("alert-%s-%x", r.name, sha256.Sum256(wire.MustMarshal(list))), m.plain)
+		return s.cfg.Notify(ctx, t.UID, fmt.Sprintf("alert-%s-%x", nameOf(a), sha256.Sum256(wire.MustMarshal(list))), m.plain)
 	}
 	return t.send(ctx, m)
 }

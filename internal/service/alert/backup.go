@@ -10,13 +10,13 @@ import (
 
 // Unseal returns the value of an alert's object with the plain target in place of the ciphertext, for a backup.
 func Unseal(master pki.Secret, o state.Object) ([]byte, error) {
-	r := record{name: strings.TrimPrefix(o.Name, prefix)}
-	if err := wire.Unmarshal(o.Value, &r); err != nil {
+	a := alert{Name: o.Name}
+	if err := wire.Unmarshal(o.Value, &a.Value); err != nil {
 		return nil, err
 	}
-	t, err := r.target(master)
-	r.Sealed = wire.MustMarshal(t)
-	return wire.MustMarshal(r), err
+	t, err := targetOf(&a, master)
+	a.Value.Sealed = wire.MustMarshal(t)
+	return wire.MustMarshal(a.Value), err
 }
 
 // Seal reverses Unseal. The alert sends the events that follow seq.

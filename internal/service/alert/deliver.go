@@ -30,8 +30,8 @@ func (s *Service) Run(ctx context.Context) error {
 	known := deliveries{} // outlives a term, so that a leader that is elected again repeats nothing
 	s.cfg.State.Loops().Run(ctx, leader.Loop{Name: "alerts", Begin: func(*sync.WaitGroup) leader.Round {
 		return func(ctx context.Context) (leader.Pace, error) {
-			all, err := s.records()
-			return leader.Pace{Rest: roundEvery}, errors.Join(err, known.each(all, func(r *record, d *delivery) error { return s.deliver(ctx, r, d) }))
+			all, err := store.List(s.cfg.State.View())
+			return leader.Pace{Rest: roundEvery}, errors.Join(err, known.each(all, func(a *alert, d *delivery) error { return s.deliver(ctx, a, d) }))
 		}
 	}})
 	wg.Wait()
@@ -56,11 +56,11 @@ func (d *delivery) failed() {
 type deliveries map[string]*delivery
 
 // each calls f for all alerts at once, and forgets those that were removed.
-func (ds *deliveries) each(all []record, f func(*record, *delivery) error) error {
+func (ds *deliveries) each(all []alert, f func(*alert, *delivery) error) error {
 	var wg sync.WaitGroup
 	next, failures := deliveries{}, make([]error, len(all))
 	for i := range all {
-		key := string(all[i].Sealed)
+		key := string(all[i].Value.Sealed)
 		d := cmp.Or((*ds)[key], &delivery{})
 		next[key] = d
 		wg.Go(func() { failures[i] = f(&all[i], d) })
@@ -71,17 +71,17 @@ func (ds *deliveries) each(all []record, f func(*record, *delivery) error) error
 }
 
 // deliver sends what one alert has not had yet, and stores the outcome.
-func (s *Service) deliver(ctx context.Context, r *record, d *delivery) error {
+func (s *Service) deliver(ctx context.Context, a *alert, d *delivery) error {
 	ring, err := s.cfg.History.Read(events.Health)
 	if err != nil {
 		return err
 	}
-	was := *r
+	r, was := &a.Value, a.Value
 	if from := max(r.Seq, d.seq); from < ring.Seq && d.due() {
-		if err := s.confirm(ctx, r); err != nil {
+		if err := s.confirm(ctx, a); err != nil {
 			return err
 		}
-		if err := s.send(ctx, r, ring.After(from)); err != nil {
+		if err := s.send(ctx, a, ring.After(from)); err != nil {
 			d.failed()
 			r.Problem = state.Cut(errs.Line(err), state.MaxText)
 		} else {
@@ -92,7 +92,7 @@ func (s *Service) deliver(ctx context.Context, r *record, d *delivery) error {
 		r.Seq, r.Sent, r.Problem = d.seq, s.cfg.Clock.Wall().Unix(), ""
 	}
 	if r.Seq != was.Seq || r.Problem != was.Problem {
-		_, err = s.cfg.State.Do(ctx, state.ObjectCommand(state.ObjectChange{Object: r.object()}))
+		err = store.Put(ctx, s.cfg.State.Do, "", a)
 	}
 	if r.Problem != "" || err != nil { // all users can see this text
 		return errs.E(errs.Unavailable, "", "", "a delivery is incomplete; unum alert list shows why")
@@ -100,14 +100,14 @@ func (s *Service) deliver(ctx context.Context, r *record, d *delivery) error {
 	return nil
 }
 
-// confirm fails unless this node leads and r is current. A new leader's replica may lack its predecessor's last delivery.
-func (s *Service) confirm(ctx context.Context, r *record) error {
+// confirm fails unless this node leads and the alert is current. A new leader's replica may lack its predecessor's last delivery.
+func (s *Service) confirm(ctx context.Context, a *alert) error {
 	ctx, cancel := context.WithTimeout(ctx, confirmLimit)
 	defer cancel()
 	if err := s.cfg.State.Sync(ctx); err != nil {
 		return err
 	}
-	if o, _ := s.cfg.State.View().Object(state.AlertObject, prefix+r.name); o.Mod != r.mod || !s.cfg.State.Group().IsLeader() {
+	if o, _ := s.cfg.State.View().Object(state.AlertObject, a.Name); o.Mod != a.Mod || !s.cfg.State.Group().IsLeader() {
 		return errs.E(errs.Stale, "", "", "an alert or the leader has changed")
 	}
 	return nil

@@ -47,13 +47,13 @@ func (s *Service) reportOutage(ctx context.Context) {
 }
 
 func (s *Service) sendOnce(ctx context.Context, known *deliveries, b events.Batch) {
-	all, err := s.records()
+	all, err := store.List(s.cfg.State.View())
 	if err == nil {
-		err = known.each(all, func(r *record, d *delivery) error {
+		err = known.each(all, func(a *alert, d *delivery) error {
 			if d.seq > 0 || !d.due() {
 				return nil
 			}
-			if err := s.send(ctx, r, b); err != nil {
+			if err := s.send(ctx, a, b); err != nil {
 				d.failed()
 				return err
 			}

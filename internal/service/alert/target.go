@@ -67,8 +67,9 @@ func (t target) seal(master pki.Secret, name string) []byte {
 	return cipherFor(master, name).Seal(nil, nil, wire.MustMarshal(t), nil)
 }
 
-func (r *record) target(master pki.Secret) (t target, err error) {
-	b, err := cipherFor(master, r.name).Open(nil, nil, r.Sealed, nil)
+// targetOf decrypts an alert's target.
+func targetOf(a *alert, master pki.Secret) (t target, err error) {
+	b, err := cipherFor(master, nameOf(a)).Open(nil, nil, a.Value.Sealed, nil)
 	if err != nil || wire.Unmarshal(b, &t) != nil {
 		return target{}, errs.E(errs.Corrupt, "", "", "the alert cannot be decrypted; remove it and add it again")
 	}

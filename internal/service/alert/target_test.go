@@ -40,9 +40,9 @@ func TestTargetStaysSecret(t *testing.T) {
 		if text := fmt.Sprint(err); !strings.Contains(text, want) || strings.Contains(text, "SECRET") {
 			t.Errorf("%+v: %v; want %q", to, err, want)
 		}
-		r := record{name: "a", Sealed: to.seal(pki.Secret{}, "a")}
-		if got, err := r.target(pki.Secret{}); err != nil || got != to || bytes.Contains(r.object().Value, []byte("SECRET")) {
-			t.Errorf("%+v is stored as %q: %v", to, r.Sealed, err)
+		a := &alert{Name: prefix + "a", Value: record{Sealed: to.seal(pki.Secret{}, "a")}}
+		if got, err := targetOf(a, pki.Secret{}); err != nil || got != to || bytes.Contains(store.Encode(a).Value, []byte("SECRET")) {
+			t.Errorf("%+v is stored as %q: %v", to, a.Value.Sealed, err)
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
@@ -182,7 +183,7 @@ func (s *Service) wake(ctx context.Context, uid uint32) error {
 		return err
 	}
 	_, err := s.cfg.State.Do(ctx, state.ObjectCommand(state.ObjectChange{Object: s.signal(uid)}))
-	if errs.Has(err, errs.Stale) || errs.Has(err, errs.Exists) {
+	if objects.IsConflict(err) {
 		return nil
 	}
 	return err

@@ -11,8 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
-	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/control/api"
 	rules "github.com/unum-os/unum/internal/sched/power"
 )
@@ -69,12 +68,12 @@ func (s *Service) Set(ctx context.Context, req *api.SetPowerRequest) (*api.Power
 		}
 		err := checkSettings(set)
 		if err == nil {
-			err = s.commit(ctx, state.ObjectChange{Act: act, Object: state.Object{Kind: state.PowerObject, Name: settingsName, Mod: rs.settingsMod, Value: wire.MustMarshal(set)}})
+			err = settingsStore.Put(ctx, s.propose, act, &objects.Record[rules.Settings]{Name: settingsName, Mod: rs.settingsMod, Value: set})
 		}
 		for _, r := range rs.nodes {
 			if r.Failure != "" && err == nil {
 				r.Failure = ""
-				err = s.commit(ctx, state.ObjectChange{Object: r.object()})
+				err = nodeStore.Put(ctx, s.propose, "", r.stored())
 			}
 		}
 		return err
@@ -114,7 +113,7 @@ func (s *Service) Sleep(ctx context.Context, req *api.PowerNodeRequest) (*api.Po
 			return errs.E(errs.Busy, "", "", "it is waking")
 		case r.Phase != rules.Awake:
 			r.Manual = true
-			return s.commit(ctx, state.ObjectChange{Object: r.object(), Act: act})
+			return nodeStore.Put(ctx, s.propose, act, r.stored())
 		case n.Exempt() != "":
 			return errs.E(errs.Invalid, "", "", "%s", n.Exempt())
 		case n.ID == s.cfg.Self:

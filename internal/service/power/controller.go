@@ -69,7 +69,7 @@ func (c *controller) round(ctx context.Context) error {
 	}
 	for n, r := range rs.nodes {
 		if m, known := c.cfg.Cluster.Known()[n]; known && !m.State.Belongs() {
-			err = errors.Join(err, c.commit(ctx, state.ObjectChange{Object: r.object(), Delete: true}))
+			err = errors.Join(err, nodeStore.Delete(ctx, c.propose, "", r.stored()))
 		}
 	}
 	return err

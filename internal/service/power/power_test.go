@@ -46,7 +46,7 @@ func FuzzDecode(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		rs := decode([]state.Object{{Name: settingsName, Value: b}, {Name: "n4", Value: b}})
 		r := rs.of(4)
-		if again := decode([]state.Object{r.object()}).of(4); again != r || checkSettings(rs.settings) != nil {
+		if again := decode([]state.Object{nodeStore.Encode(r.stored())}).of(4); again != r || checkSettings(rs.settings) != nil {
 			t.Errorf("%+v became %+v", rs, again)
 		}
 	})

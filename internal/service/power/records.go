@@ -5,7 +5,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	rules "github.com/unum-os/unum/internal/sched/power"
 )
@@ -15,6 +15,11 @@ const settingsName = "settings"
 
 // IsSettings reports whether a power object holds the settings, and not the state of a node.
 func IsSettings(o state.Object) bool { return o.Name == settingsName }
+
+var (
+	settingsStore = objects.Store[rules.Settings]{Kind: state.PowerObject}
+	nodeStore     = objects.Store[rules.Record]{Kind: state.PowerObject}
+)
 
 // records are all power objects.
 type records struct {
@@ -36,18 +41,18 @@ func (rs *records) of(n ids.Node) record {
 }
 
 // decode replaces what it cannot read by defaults, which suspend nothing, so that the next change repairs it.
-func decode(objects []state.Object) *records {
+func decode(stored []state.Object) *records {
 	rs := &records{settings: rules.Settings{Idle: rules.DefaultIdle, Timeout: rules.DefaultTimeout}, nodes: map[ids.Node]record{}}
-	for _, o := range objects {
+	for _, o := range stored {
 		if o.Name == settingsName {
-			var set rules.Settings
-			if rs.settingsMod = o.Mod; wire.Unmarshal(o.Value, &set) == nil && checkSettings(set) == nil {
-				rs.settings = set
+			set, err := settingsStore.Decode(o)
+			if rs.settingsMod = o.Mod; err == nil && checkSettings(set.Value) == nil {
+				rs.settings = set.Value
 			}
 		} else if n, err := ids.ParseNode(o.Name); err == nil {
 			r := record{node: n, mod: o.Mod}
-			if wire.Unmarshal(o.Value, &r.Record) != nil {
-				r.Record = rules.Record{}
+			if decoded, err := nodeStore.Decode(o); err == nil {
+				r.Record = decoded.Value
 			}
 			rs.nodes[n] = r
 		}
@@ -63,8 +68,8 @@ func checkSettings(set rules.Settings) error {
 }
 
 func read(v state.View) (*records, error) {
-	objects, err := v.Objects(state.PowerObject)
-	return decode(objects), err
+	stored, err := v.Objects(state.PowerObject)
+	return decode(stored), err
 }
 
 // readLatest reads after a barrier.
@@ -77,27 +82,26 @@ func (s *Service) readLatest(ctx context.Context) (*records, error) {
 	return read(s.cfg.State.View())
 }
 
-func (r *record) object() state.Object {
-	return state.Object{Kind: state.PowerObject, Name: r.node.String(), Mod: r.mod, Value: wire.MustMarshal(r.Record)}
+func (r *record) stored() *objects.Record[rules.Record] {
+	return &objects.Record[rules.Record]{Name: r.node.String(), Mod: r.mod, Value: r.Record}
 }
 
-// commit proposes a change: in the name of the control API's caller if it has an Act, and otherwise in the daemon's.
-func (s *Service) commit(ctx context.Context, c state.ObjectChange) error {
+// propose submits the change of an object: in the name of the control API's caller if the change has an Act, and
+// otherwise in the daemon's.
+func (s *Service) propose(ctx context.Context, cmd state.Command) (*state.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, callLimit)
 	defer cancel()
-	do := s.cfg.State.Do
-	if c.Act != "" {
-		do = s.cfg.Callers.Do
+	if cmd.Object.Act != "" {
+		return s.cfg.Callers.Do(ctx, cmd)
 	}
-	_, err := do(ctx, state.ObjectCommand(c))
-	return err
+	return s.cfg.State.Do(ctx, cmd)
 }
 
 // enter stores a record with a new phase, unless it has changed since it was read.
 func (s *Service) enter(ctx context.Context, r record, phase rules.Phase, reason, act string) error {
 	r.Phase, r.Reason, r.Since = phase, reason, s.cfg.Clock.Wall().UnixNano()
 	r.Manual = r.Manual && phase != rules.Awake
-	err := s.commit(ctx, state.ObjectChange{Object: r.object(), Act: act})
+	err := nodeStore.Put(ctx, s.propose, act, r.stored())
 	if err == nil {
 		s.cfg.Log.Info("a node's power state has changed", "member", r.node.String(), "state", phase.String(), "reason", reason)
 	}
@@ -114,7 +118,7 @@ func (s *Service) update(ctx context.Context, change func(*records) error) (err 
 		if rs, err = s.readLatest(ctx); err != nil {
 			return err
 		}
-		if err = change(rs); !errs.Has(err, errs.Stale) && !errs.Has(err, errs.Exists) {
+		if err = change(rs); !objects.IsConflict(err) {
 			break
 		}
 	}

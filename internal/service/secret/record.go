@@ -4,6 +4,8 @@ import (
 	"crypto/cipher"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/objects"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/member/seal"
 )
 
@@ -13,6 +15,9 @@ type record struct {
 	Changed int64  `cbor:"2,keyasint"`           // Unix seconds
 	User    string `cbor:"3,keyasint,omitempty"` // the owner's name, because a UID can be reused
 }
+
+// records only reads. Changes go through owned.Store, which sets the owner.
+var records = objects.Store[record]{Kind: state.SecretObject}
 
 func (r *record) seal(c cipher.AEAD, value []byte) { r.Sealed = seal.Seal(c, value, r.User) }
 

@@ -56,14 +56,11 @@ func load(v state.View, owner uint32, name string) (r record, err error) {
 	if err := owned.CheckName(name); err != nil {
 		return r, errs.Wrap(err, "find secret", "")
 	}
-	o, err := v.Object(state.SecretObject, owned.Key(owner, name))
-	if errs.Has(err, errs.NotFound) {
+	stored, err := records.Get(v, owned.Key(owner, name))
+	if err == nil && stored.Mod == 0 {
 		return r, errs.E(errs.NotFound, "", "", "the job's user has no secret %s", name).WithRemedy("unum secret set %s", name)
 	}
-	if err == nil {
-		err = wire.Unmarshal(o.Value, &r)
-	}
-	return r, err
+	return stored.Value, err
 }
 
 // Open decrypts secrets for a job of their owner. It needs no read barrier: a node learns of such a job from its
@@ -118,7 +115,7 @@ func (s *Server) Set(ctx context.Context, req *api.SetSecretRequest) (*api.SetSe
 
 // List implements api.SecretsServer.
 func (s *Server) List(ctx context.Context, _ *api.ListSecretsRequest) (*api.ListSecretsResponse, error) {
-	objects, err := s.Store.List(ctx)
+	all, err := s.Store.List(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -127,13 +124,13 @@ func (s *Server) List(ctx context.Context, _ *api.ListSecretsRequest) (*api.List
 		return nil, err
 	}
 	resp := &api.ListSecretsResponse{}
-	for _, o := range objects {
-		var r record
-		if err := wire.Unmarshal(o.Value, &r); err != nil {
+	for _, o := range all {
+		r, err := records.Decode(o)
+		if err != nil {
 			return nil, errs.Wrap(err, "read secret", o.Name)
 		}
 		resp.Secrets = append(resp.Secrets, &api.Secret{Name: owned.Name(o), User: api.Text(s.Store.Owner(o.Owner)), Uid: o.Owner,
-			Changed: &timestamppb.Timestamp{Seconds: r.Changed}, Services: used.services[o.Name], Schedules: used.schedules[o.Name]})
+			Changed: &timestamppb.Timestamp{Seconds: r.Value.Changed}, Services: used.services[o.Name], Schedules: used.schedules[o.Name]})
 	}
 	return resp, nil
 }

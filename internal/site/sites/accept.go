@@ -82,7 +82,7 @@ func (s *Service) admit(ctx context.Context, conn *tls.Conn, hello sitelink.Hell
 		return nil, s.cfg.Gate.RefuseOutsider(ctx, access.Host(conn.RemoteAddr().String()), "connect as site "+l.Name, err)
 	}
 	if invited {
-		_, err = s.cfg.State.Do(ctx, l.command("link site", false))
+		err = linkStore.Put(ctx, s.cfg.State.Do, "link site", l.record())
 	}
 	return l, err
 }

@@ -55,7 +55,11 @@ func (s *Service) rekey(ctx context.Context, act, name string, replace bool) (*L
 
 // store changes a link, and returns when the leader has ended the session if it must.
 func (s *Service) store(ctx context.Context, l *Link, act string, remove bool) error {
-	if _, err := s.cfg.Callers.Do(ctx, l.command(act, remove)); err != nil {
+	change := linkStore.Put
+	if remove {
+		change = linkStore.Delete
+	}
+	if err := change(ctx, s.cfg.Callers.Do, act, l.record()); err != nil {
 		return err
 	}
 	return s.AskLeader(ctx, methodStatus, statusRequest{}, nil)

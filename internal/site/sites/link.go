@@ -17,7 +17,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/member/datapolicy"
@@ -89,23 +89,25 @@ func (l *Link) admit(from sitelink.PublicKey, hello sitelink.Hello, now time.Tim
 	return nil
 }
 
-func (l *Link) command(act string, remove bool) state.Command {
-	o := state.Object{Kind: state.LinkObject, Name: l.Name, Mod: l.mod, Value: wire.MustMarshal(l)}
-	return state.ObjectCommand(state.ObjectChange{Object: o, Act: act, Delete: remove})
+var linkStore = objects.Store[Link]{Kind: state.LinkObject, ReadOp: "read the link to"}
+
+func (l *Link) record() *objects.Record[Link] {
+	return &objects.Record[Link]{Name: l.Name, Mod: l.mod, Value: *l}
 }
 
 // Links lists the links and invitations by name, from the local replica.
 func (s *Service) Links() (all []*Link, _ error) {
-	objects, err := s.cfg.State.View().Objects(state.LinkObject)
-	for _, o := range objects {
+	stored, err := s.cfg.State.View().Objects(state.LinkObject)
+	for _, o := range stored {
 		if o.Owner != 0 { // release 0.3 let users store objects of any kind
 			continue
 		}
-		l := &Link{Name: o.Name, mod: o.Mod}
-		if err := wire.Unmarshal(o.Value, l); err != nil {
-			return nil, errs.Wrap(err, "read the link to", o.Name)
+		r, err := linkStore.Decode(o)
+		if err != nil {
+			return nil, err
 		}
-		all = append(all, l)
+		r.Value.Name, r.Value.mod = r.Name, r.Mod
+		all = append(all, &r.Value)
 	}
 	return all, err
 }

@@ -106,7 +106,7 @@ func (p *peer) followOffers(ctx context.Context, session *sitelink.Session) {
 		o, err := p.askOffer(ctx, session)
 		if l, _ := p.s.find(p.link.continues); err == nil && l != nil && len(l.Addrs) > 0 && !slices.Equal(l.Announced, o.Addrs) {
 			l.Announced = o.Addrs
-			_, _ = p.s.cfg.State.Do(ctx, l.command("", false)) // the next round repeats it
+			_ = linkStore.Put(ctx, p.s.cfg.State.Do, "", l.record()) // the next round repeats it
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/member/owned"
@@ -33,24 +34,28 @@ func (s *Service) caller(ctx context.Context) (uid uint32, rights state.Rights, 
 
 // change proposes what edit fills in, for an administrator. It starts again after a concurrent change.
 func (s *Service) change(ctx context.Context, act string, edit func(*snapshot, *state.ObjectChange) error) error {
-	for {
+	return objects.Retry(ctx, s.proposeAndPublish, func() (*state.ObjectChange, error) {
 		_, rights, snap, err := s.caller(ctx)
 		if err != nil {
-			return err
+			return nil, err
 		} else if !rights.Admin() {
-			return errs.E(errs.Permission, "", "", "only an administrator may manage host names and certificates")
+			return nil, errs.E(errs.Permission, "", "", "only an administrator may manage host names and certificates")
 		}
-		c := state.ObjectChange{Act: act}
-		if err := edit(snap, &c); err != nil || c.Delete && c.Object.Mod == 0 {
-			return err
+		c := &state.ObjectChange{Act: act}
+		if err := edit(snap, c); err != nil || c.Delete && c.Object.Mod == 0 {
+			return nil, err
 		}
-		if _, err = s.cfg.Callers.Do(ctx, state.ObjectCommand(c)); err == nil {
-			s.publish(ctx)
-		}
-		if !errs.Has(err, errs.Stale) && !errs.Has(err, errs.Exists) {
-			return err
-		}
+		return c, nil
+	})
+}
+
+// proposeAndPublish acts in the caller's name, and waits until the live nodes serve the change.
+func (s *Service) proposeAndPublish(ctx context.Context, cmd state.Command) (*state.Result, error) {
+	res, err := s.cfg.Callers.Do(ctx, cmd)
+	if err == nil {
+		s.publish(ctx)
 	}
+	return res, err
 }
 
 // SetACME implements api.HTTPSServer.
@@ -176,7 +181,7 @@ func (s *Service) List(ctx context.Context, _ *api.ListHostsRequest) (*api.ListH
 	}
 	all, err := s.grants()
 	for _, pattern := range slices.Sorted(maps.Keys(all)) {
-		if g := all[pattern]; rights.Admin() || g.UID == uid {
+		if g := all[pattern].Value; rights.Admin() || g.UID == uid {
 			resp.Grants = append(resp.Grants, &api.HostGrant{Pattern: pattern, User: g.user()})
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/https/hostname"
@@ -19,24 +19,20 @@ import (
 type Grant struct {
 	UID  uint32 `cbor:"1,keyasint"`
 	User string `cbor:"2,keyasint,omitempty"` // because a UID can be reused
-
-	mod uint64
 }
+
+var grantStore = objects.Store[Grant]{Kind: state.HostGrantObject, ReadOp: "read the grant of"}
 
 func (g Grant) user() string { return api.Text(cmp.Or(g.User, fmt.Sprint(g.UID))) }
 
 // grants holds all grants by pattern.
-type grants map[string]Grant
+type grants map[string]objects.Record[Grant]
 
 func (s *Service) grants() (grants, error) {
-	objects, err := s.cfg.State.View().Objects(state.HostGrantObject)
+	list, err := grantStore.List(s.cfg.State.View())
 	all := grants{}
-	for _, o := range objects {
-		g := Grant{mod: o.Mod}
-		if err := wire.Unmarshal(o.Value, &g); err != nil {
-			return nil, errs.Wrap(err, "read the grant of", o.Name)
-		}
-		all[o.Name] = g
+	for _, g := range list {
+		all[g.Name] = g
 	}
 	return all, err
 }
@@ -45,7 +41,7 @@ func (s *Service) grants() (grants, error) {
 func (all grants) of(host string, uid uint32) (pattern string, granted bool) {
 	for _, p := range hostname.Patterns(host) {
 		if g, ok := all[p]; ok {
-			return p, g.UID == uid
+			return p, g.Value.UID == uid
 		}
 	}
 	return "", false
@@ -67,7 +63,7 @@ func (s *Service) MayUse(ctx context.Context, service, host string) error {
 	pattern, granted := all.of(host, uid)
 	// A wildcard does not grant a node's name, under which a service could pose as its console.
 	label, _, _ := strings.Cut(host, ".")
-	if _, err := s.cfg.Resolve(label); !granted || pattern != host && !errs.Has(err, errs.NotFound) || s.cfg.Users.CheckUser(uid, all[pattern].User) != nil {
+	if _, err := s.cfg.Resolve(label); !granted || pattern != host && !errs.Has(err, errs.NotFound) || s.cfg.Users.CheckUser(uid, all[pattern].Value.User) != nil {
 		return errs.E(errs.Permission, "", "", "you may not use the host name %s", host).
 			WithRemedy("ask an administrator to run: unum https allow %s %s", host, Grant{UID: uid, User: s.cfg.Users.UserName(uid)}.user())
 	}
@@ -86,10 +82,10 @@ func (s *Service) Allow(ctx context.Context, req *api.HostGrant) (*api.HTTPSChan
 			}
 			uid = user.UID
 		}
-		if g, ok := all[pattern]; ok && g.UID != uid {
-			return errs.E(errs.Exists, "", "", "%s is granted to user %s", pattern, g.user()).WithRemedy("unum https disallow '%s'", pattern)
+		if g, ok := all[pattern]; ok && g.Value.UID != uid {
+			return errs.E(errs.Exists, "", "", "%s is granted to user %s", pattern, g.Value.user()).WithRemedy("unum https disallow '%s'", pattern)
 		}
-		all[pattern] = Grant{UID: uid, User: s.cfg.Users.UserName(uid)}
+		all[pattern] = objects.Record[Grant]{Value: Grant{UID: uid, User: s.cfg.Users.UserName(uid)}}
 		return nil
 	})
 }
@@ -128,7 +124,8 @@ func (s *Service) changeGrant(ctx context.Context, act, text string, edit func(a
 			}
 		}
 		g, kept := after[pattern]
-		c.Object, c.Delete = state.Object{Kind: state.HostGrantObject, Name: pattern, Mod: before[pattern].mod, Value: wire.MustMarshal(g)}, !kept
+		g.Name, g.Mod = pattern, before[pattern].Mod
+		c.Object, c.Delete = grantStore.Encode(&g), !kept
 		return nil
 	})
 }
