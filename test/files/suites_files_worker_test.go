@@ -206,7 +206,7 @@ func (o *fileOp) do(fds map[int]int) (string, error) {
 				return "", err
 			}
 			// After an append the kernel takes the place for where it knew the end to
-			// be: all are told the real one (docs/guide/limitations.md).
+			// be: all are told the real one (docs/reference/files.md).
 			from := unix.SEEK_CUR
 			if flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0); err != nil {
 				return "", err
@@ -221,7 +221,7 @@ func (o *fileOp) do(fds map[int]int) (string, error) {
 	case "mapped write", "mapped read":
 		return o.mapped(fd)
 	case "copy":
-		// The kernel copies no more than it knows of, and asks nobody (docs/guide/limitations.md).
+		// The kernel copies no more than it knows of, and asks nobody (docs/reference/files.md).
 		var st unix.Stat_t
 		if err := unix.Fstat(fd, &st); err != nil {
 			return "", err

@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/test/harness"
 )
 
-// TestProcessState covers the table "Process state" in docs/guide/migration.md: what a move or a checkpoint carries,
+// TestProcessState covers the table "Process state" in docs/reference/migration.md: what a move or a checkpoint carries,
 // refuses and loses.
 func TestProcessState(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)

@@ -56,8 +56,8 @@ func TestSlurmDifferencesAreInTheGuide(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Queue)
 	t.Parallel()
 	var guide string
-	for _, page := range []string{"slurm.md", "steps.md"} {
-		text, err := os.ReadFile("../../docs/guide/" + page)
+	for _, page := range []string{"guide/slurm.md", "guide/steps.md", "reference/slurm.md"} {
+		text, err := os.ReadFile("../../docs/" + page)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -4,7 +4,7 @@
 //
 // It also records the attributes of threads and mappings that CRIU drops, and reapplies them after a
 // restore (Reinstate). Only the process itself can read some of them (Probe).
-// docs/guide/migration.md lists what is carried, refused and lost.
+// docs/reference/migration.md lists what is carried, refused and lost.
 //
 // A survey is the result of an inspection. A file's place says how it reaches the other node.
 //
