@@ -106,7 +106,7 @@ func notices(c *harness.Cluster, node, command string) (texts []string) {
 	return texts
 }
 
-// noticesLab is clientJobsLab with the accounts ana, bo and cy on the storage nodes.
+// noticesLab is harness.UpForClientJobs with the accounts ana, bo and cy on the storage nodes.
 func noticesLab(t *testing.T) (c *harness.Cluster, ana, bo, cy string) {
 	testenv.Program(t, "utmpdump")
 	c = harness.UpForClientJobs(t)

@@ -34,7 +34,7 @@ func init() { harness.Workers["look"] = lookWorker }
 type look struct {
 	What         string
 	Told         string
-	Call, Return int64 // linNow
+	Call, Return int64 // harness.MonotonicNow
 }
 
 // lookWorker looks at the files f and g of the directory args[0] again and again,

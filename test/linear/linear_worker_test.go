@@ -123,7 +123,7 @@ type linOp struct {
 	Log    []uint64         `json:"g,omitempty"` // as it was read
 	Errno  syscall.Errno    `json:"e,omitempty"`
 	At     string           `json:"s,omitempty"` // the system call that failed
-	Call   int64            `json:"t"`           // linNow
+	Call   int64            `json:"t"`           // harness.MonotonicNow
 	Return int64            `json:"u,omitempty"`
 }
 

@@ -61,7 +61,7 @@ type recOp struct {
 	Rev     uint64     `json:"r,omitempty"` // of the record, with a read or a delete
 	Class   errs.Class `json:"e,omitempty"` // of the error
 	Text    string     `json:"s,omitempty"` // of the error
-	Call    int64      `json:"t"`           // linNow
+	Call    int64      `json:"t"`           // harness.MonotonicNow
 	Return  int64      `json:"u,omitempty"`
 }
 
@@ -70,7 +70,7 @@ type recSight struct {
 	Node   uint64 `json:"n"`
 	Leader uint64 `json:"l"` // of the group, 0: it knows none
 	Term   uint64 `json:"t"`
-	Began  int64  `json:"b"` // linNow when it was asked
+	Began  int64  `json:"b"` // harness.MonotonicNow when it was asked
 }
 
 // recLine is a line of a worker's output.

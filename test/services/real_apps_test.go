@@ -66,7 +66,7 @@ func (a realApp) survives(t *testing.T, reg harness.DebianRegistry) {
 	apply := func(tag string) {
 		t.Helper()
 		unum := a.as + "/run/unum-for-all "
-		for _, image := range a.images { // each within hangLimit
+		for _, image := range a.images { // each within harness.HangLimit
 			c.OK(there+unum+"image pull -q $REGISTRY/"+image+":"+tag, "")
 		}
 		c.OK(there+"echo TAG="+tag+" > .env; "+unum+"apply compose.yaml", "")

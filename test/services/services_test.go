@@ -78,7 +78,7 @@ const (
 trap "say; say; say; exit" TERM; while :; do say; done`
 )
 
-// serviceLab is queueLab with this test binary as /run/bin/worker, and singleScript as single.sh.
+// serviceLab is harness.UpForQueue with this test binary as /run/bin/worker, and singleScript as single.sh.
 func serviceLab(t *testing.T) *harness.Cluster {
 	c := harness.UpForQueue(t)
 	self, err := os.Executable()

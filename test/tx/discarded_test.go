@@ -33,7 +33,7 @@ func TestDiscardedData(t *testing.T) {
 	t.Run("power loss", func(t *testing.T) { discardedByPowerLoss(c.In(t)) })
 }
 
-// asOwner is inTx for an unprivileged user on n1.
+// asOwner is txPrints for an unprivileged user on n1.
 func asOwner(c *harness.Cluster, script, want string) {
 	c.T.Helper()
 	txPrints(c, "n1", "cat >$flag.sh <<'END'\n"+inTx+discarding+script+"\nEND\n"+harness.AsUID(1000, "sh /dev/fd/3")+" 3<$flag.sh", want)
