@@ -34,7 +34,7 @@ A full backup is a tar archive. Without Unum, either of these extracts it, excep
   bsdtar --xattrs --acls -xpf FILE
 
 Volumes mounted inside this one are not included: each has its own backup. The command needs an
-administrator on a storage node.`,
+administrator on a server node.`,
 		Example: "  unum volume send src > src.backup\n  unum volume send src --since 2026-12-21T18:50:00 > src.2.backup\n" +
 			"  unum volume send src | ssh other sudo unum volume receive src",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -99,7 +99,7 @@ receive.
 
 The volume keeps the backup's snapshot as the base for the next incremental backup. If the backup
 is invalid or the command is interrupted, the volume is rolled back. The command needs root on a
-storage node.`,
+server node.`,
 		Example: "  sudo unum volume receive src < src.backup\n  sudo unum volume receive src < src.2.backup",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if os.Geteuid() != 0 {

@@ -36,7 +36,7 @@ moved or started with --on, or that may depend on their machine (see unum drain 
 					fmt.Println("on")
 				case err == nil && string(r.Key.Value) == policy.BalanceSubmitted, errs.Has(err, errs.NotFound):
 					fmt.Println("off")
-					fmt.Fprintln(os.Stderr, "unum: only submitted jobs are balanced; unum balance off stops that too")
+					fmt.Fprintln(os.Stderr, "unum: jobs of unum run stay where they are, but submitted jobs may move; unum balance off stops that too")
 				case err == nil:
 					fmt.Println("off")
 				default:
@@ -45,13 +45,23 @@ moved or started with --on, or that may depend on their machine (see unum drain 
 				return nil
 			})
 		}}
-	root.AddCommand(balanceSet(policy.BalanceOn, "Balance all jobs, including Slurm and PBS scripts"), balanceSet(policy.BalanceOff, "Balance no jobs, not even submitted ones"),
-		balanceSet(policy.BalanceSubmitted, "Balance only submitted jobs, which is the default"), balanceOnce())
+	root.AddCommand(
+		balanceSet(policy.BalanceOn, "Let all running jobs move to less loaded nodes",
+			`Let the balancer migrate any running job when another node is cheaper by more than the cost of
+the move. This includes jobs of unum run, and Slurm and PBS scripts, which by default stay where
+they started. unum balance --help lists the jobs that the balancer never moves.`),
+		balanceSet(policy.BalanceOff, "Stop moving running jobs to less loaded nodes",
+			`Stop the balancer, also for submitted jobs. Running jobs stay where they are, even if other nodes
+are idle. unum migrate and unum drain still move them.`),
+		balanceSet(policy.BalanceSubmitted, "Let only submitted jobs move to less loaded nodes (the default)",
+			`Let the balancer migrate only jobs of unum submit, which is the default. Slurm and PBS scripts
+move only with --movable, or in a partition with Movable=YES.`),
+		balanceOnce())
 	return root
 }
 
-func balanceSet(value, short string) *cobra.Command {
-	return &cobra.Command{Use: value, Short: short, Long: short + ". The command needs an administrator.", Args: cobra.NoArgs, Example: "  sudo unum balance " + value,
+func balanceSet(value, short, long string) *cobra.Command {
+	return &cobra.Command{Use: value, Short: short, Long: long + "\n\nThe command needs an administrator.", Args: cobra.NoArgs, Example: "  sudo unum balance " + value,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Record.Put(ctx, &api.PutRequest{Key: policy.BalanceSetting, Value: []byte(value)})

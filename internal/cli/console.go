@@ -18,7 +18,7 @@ import (
 func consoleCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "console", Short: "Print a link that logs you in to the web console", Args: cobra.NoArgs,
-		Long: `Print a link that logs you in to the web console of this storage node. The link works once and
+		Long: `Print a link that logs you in to the web console of this server node. The link works once and
 for five minutes. Whoever opens it acts with your rights, so do not pass it on.
 
 The console listens only while a link or a session exists, by default on 127.0.0.1:7404. To reach

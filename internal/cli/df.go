@@ -118,10 +118,10 @@ func showRoom(out io.Writer, r view.RoomJSON, rest uint64) error {
 	}
 	copies := "each file is stored on one node only"
 	if r.Copies > 1 {
-		copies = fmt.Sprintf("%d nodes keep a copy of each", r.Copies)
+		copies = fmt.Sprintf("%d nodes keep a copy of each file", r.Copies)
 	}
 	if slices.ContainsFunc(r.Volumes, func(v view.VolumeRoomJSON) bool { return v.EC != nil }) {
-		copies += " unless it is converted to stripes"
+		copies += " unless it is erasure-coded"
 	}
 	away := ""
 	if silent > 0 {

@@ -38,7 +38,7 @@ VOLUME  MOUNT  FILES  SIZE   QUOTA  COPIES  ON DISKS  SNAPSHOTS
 root    /unum  7      2 GiB  -      3       6 GiB     >5 MiB
 src     -      0      1 MiB  3 GiB  1       <1 MiB    0 B
 
-1 GiB free for files; 3 nodes keep a copy of each; nodes that do not answer: 1
+1 GiB free for files; 3 nodes keep a copy of each file; nodes that do not answer: 1
 `
 	if err := showRoom(&out, r, removed(r)); err != nil || out.String() != want {
 		t.Errorf("%v\n%s\nwant\n%s", err, out.String(), want)

@@ -168,7 +168,7 @@ func printFindings(fs []doctor.Finding) {
 		}
 		fmt.Printf("%-6s  %s: %s\n", f.Severity, f.Code, f.Text)
 		if f.Effect != "" {
-			fmt.Printf("        then: %s\n", f.Effect)
+			fmt.Printf("        effect: %s\n", f.Effect)
 		}
 		if f.Remedy != "" {
 			fmt.Printf("        try: %s\n", f.Remedy)

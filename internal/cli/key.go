@@ -67,7 +67,7 @@ func keyCommand() *cobra.Command {
 		Use:   "key",
 		Short: "Manage access keys for S3 and WebDAV",
 		Long: `Manage access keys. A client that presents a key acts as the key's user, in S3 and WebDAV shares.
-Users manage their own keys, and administrators everybody's. The commands need a storage node.`,
+Users manage their own keys, and administrators everybody's. The commands need a server node.`,
 		Example: "  unum key create\n  sudo unum key create ana --expires 720h\n  unum key list",
 	}
 	root.AddCommand(keyCreate(), keyList(), keyRevoke())

@@ -105,7 +105,7 @@ func changeLimit(ctx context.Context, c *api.Client, now *api.UserLimitsResponse
 		_, err := c.Record.Delete(ctx, &api.DeleteRequest{Key: l.Key, Expect: &l.Revision})
 		return err
 	case !now.Enforced:
-		return errs.E(errs.NotSupported, "", "", "limits are available once all storage nodes run this release").WithRemedy("unum nodes; upgrade or remove the others")
+		return errs.E(errs.NotSupported, "", "", "limits are available once all server nodes run this release").WithRemedy("unum nodes; upgrade or remove the others")
 	}
 	limit, err := userlimit.Change(l.Limit, changes)
 	if err != nil {

@@ -178,7 +178,7 @@ last column shows the file's current state in /unum:
 				return cmdenv.JSON(os.Stdout, list)
 			}
 			w := table.New(os.Stdout)
-			fmt.Fprintln(w, "FILE\tSIZE\tMODE\tMODIFIED\tWRITTEN\tIN THE TREE")
+			fmt.Fprintln(w, "FILE\tSIZE\tMODE\tMODIFIED\tWRITTEN\tCURRENT STATE")
 			for _, f := range list {
 				fate := f.Tree
 				if fate == "" {

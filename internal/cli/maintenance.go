@@ -20,7 +20,7 @@ func maintenanceCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "maintenance [NODE]", Short: "Let a node be off for a while without copying its data", Args: cobra.MaximumNArgs(1),
 		Long: `Mark a node (by default this one) as in maintenance. While it is off, the cluster does not copy
 its blocks to other nodes, and does not give its replicas or votes to them. Its data has one
-copy less meanwhile. The command needs root, on a storage node.
+copy less meanwhile. The command needs root, on a server node.
 
 The mark lasts for the given time, at most 168h, however often the node restarts. Repeat the
 command to change the time. If the node is still off when the mark ends, repair begins.

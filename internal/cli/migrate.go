@@ -29,7 +29,8 @@ node, but a node failure during the move can lose the job.
 unum ps shows which jobs can move, and unum why explains why one cannot.
 
 If the move may change the job's result, for example because a lock on a temporary file would no
-longer exclude other programs, the command moves the job and prints a warning.`,
+longer exclude other programs, the command moves the job and prints a warning. In a lab, every
+move warns about the device number of /unum, which differs between nodes that share a kernel.`,
 		Example: "  unum migrate 41 n3\n  unum migrate 41 --to cheapest\n  unum migrate --json 41 gamma",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 && to != "" {

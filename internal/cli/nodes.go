@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,30 +41,44 @@ func silence(j *view.NodeJSON) string {
 	return ">" + ago.String()
 }
 
-// shownGroups is how many of the groups that a node leads fit into the table. The JSON lists them all.
-const shownGroups = 8
+// leaderOf describes the Raft groups that a node leads. The JSON has their numbers.
+func leaderOf(groups []int) string {
+	var parts []string
+	volumes := len(groups)
+	if slices.Contains(groups, int(ids.RecordGroup)) {
+		parts, volumes = append(parts, "cluster"), volumes-1
+	}
+	if volumes > 0 {
+		parts = append(parts, many(volumes, "volume", "volumes"))
+	}
+	return cmp.Or(strings.Join(parts, ", "), "-")
+}
+
+// roleName is a node's kind in the manual's words. The role "store" covers both kinds of server node.
+func roleName(j *view.NodeJSON) string {
+	switch {
+	case j.Guest:
+		return "compute-only"
+	case j.Stores:
+		return "storage"
+	}
+	return j.Role
+}
 
 func printNodes(out io.Writer, st *api.StatusResponse) error {
 	w := table.New(out)
-	fmt.Fprintln(w, "NODE\tHOST\tADDRESS\tROLE\tSTATE\tALIVE\tSILENT\tTREE\tLEADS\tJOBS\tLOAD/CPU\tDISK FREE\tVERSION")
+	fmt.Fprintln(w, "NODE\tHOST\tADDRESS\tROLE\tSTATE\tALIVE\tDOWN FOR\tMOUNTED\tLEADER OF\tJOBS\tLOAD/CPU\tDISK FREE\tVERSION")
 	for i, j := range toJSON(st) {
-		leads := "-"
-		if len(j.Leads) > 0 {
-			leads = strings.Trim(fmt.Sprint(j.Leads[:min(len(j.Leads), shownGroups)]), "[]")
-		}
-		if more := len(j.Leads) - shownGroups; more > 0 {
-			leads += fmt.Sprintf(" and %d more", more)
-		}
 		yes := map[bool]string{true: "yes", false: "no"}
-		tree, jobs, load, free := "-", "-", "-", "-"
+		mounted, jobs, load, free := "-", "-", "-", "-"
 		if j.Role == "store" && j.Alive {
 			load = fmt.Sprintf("%.2f", j.Load)
 			if st.Members[i].Self != nil { // it has said so itself
-				tree, jobs, free = yes[j.Mounted], fmt.Sprint(j.Jobs), fmt.Sprintf("%.1f GiB", float64(j.Free)/(1<<30))
+				mounted, jobs, free = yes[j.Mounted], fmt.Sprint(j.Jobs), fmt.Sprintf("%.1f GiB", float64(j.Free)/(1<<30))
 			}
 		}
 		if j.Role == "client" && st.Members[i].Self != nil {
-			tree = yes[j.Mounted]
+			mounted = yes[j.Mounted]
 		}
 		if j.Drained {
 			j.State += ",drained"
@@ -77,11 +92,7 @@ func printNodes(out io.Writer, st *api.StatusResponse) error {
 		if j.Reserved {
 			j.State += ",reserved"
 		}
-		role := j.Role
-		if j.Guest {
-			role = "guest"
-		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Hostname, j.Addr, role, j.State, yes[j.Alive], silence(&j), tree, leads, jobs, load, free, cmp.Or(j.Version, "-"))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Hostname, j.Addr, roleName(&j), j.State, yes[j.Alive], silence(&j), mounted, leaderOf(j.Leads), jobs, load, free, cmp.Or(j.Version, "-"))
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -98,11 +109,26 @@ func printNodes(out io.Writer, st *api.StatusResponse) error {
 	return nil
 }
 
+// nodeColumns explains the table of printNodes in the help.
+const nodeColumns = `  ROLE       storage: holds files, mounts /unum and runs jobs
+             compute-only: mounts /unum and runs jobs, but stores no files for others
+             witness: only votes
+             client: an untrusted machine, such as a laptop, that mounts /unum for one user
+  STATE      normally member; a drained node accepts no jobs
+  DOWN FOR   how long the node has not answered; > means at least that long, because this
+             node has not heard from it since starting
+  MOUNTED    whether the node has /unum mounted
+  LEADER OF  what the node coordinates: the cluster state, and the metadata of volumes;
+             another node takes over if it fails
+  VERSION    its version of Unum, marked older or newer if that is incompatible with this node's
+
+A client that is switched off is not a fault, and is reported only in this table.`
+
 func nodesCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "nodes", Short: "List the nodes",
-		Long:    "List the nodes. ROLE is store for a storage node, which holds the cluster's data, and guest for\na compute-only node, which mounts /unum and runs jobs but stores no files for others. A witness\nonly votes, and a client is an untrusted machine without /unum. A drained node accepts no jobs.\n\nSILENT is how long a node has been unresponsive; > means at least that long, because this\nnode has not heard from it since starting. TREE shows whether the node has /unum mounted.\nA client that is switched off is not a fault, and is reported only here. VERSION is the\nnode's version of Unum; it is marked older or newer if it is incompatible with this node's.",
+		Long:    "List the nodes.\n\n" + nodeColumns,
 		Example: "  unum nodes\n  unum nodes --json", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			st, err := getStatus(cmd.Context())

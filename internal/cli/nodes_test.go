@@ -38,14 +38,24 @@ func TestNodesTable(t *testing.T) {
 	}
 }
 
-func TestNodeThatLeadsManyGroups(t *testing.T) {
-	var out strings.Builder
-	self := &api.Self{}
-	st := &api.StatusResponse{Members: []*api.Member{{Id: 1, Self: self}}}
-	for g := range uint64(1000) {
-		self.Groups = append(self.Groups, &api.Group{Id: g + 1, Role: "leader"})
+func TestRoleAndLeadership(t *testing.T) {
+	leading := func(first, last uint64) *api.Self {
+		self := &api.Self{}
+		for g := first; g <= last; g++ {
+			self.Groups = append(self.Groups, &api.Group{Id: g, Role: "leader"})
+		}
+		return self
 	}
-	if err := printNodes(&out, st); err != nil || !strings.Contains(out.String(), " 1 2 3 4 5 6 7 8 and 992 more ") {
-		t.Errorf("%s%v", out.String(), err)
+	for want, m := range map[string]*api.Member{
+		"storage no 0s - cluster, 999 volumes -": {Role: "store", Self: leading(1, 1000)},
+		"storage no 0s - 1 volume -":             {Role: "store", Self: leading(2, 2)},
+		"compute-only no 0s - cluster -":         {Role: "store", Guest: true, Self: leading(1, 1)},
+		"witness no 0s - - -":                    {Role: "witness"},
+	} {
+		var out strings.Builder
+		err := printNodes(&out, &api.StatusResponse{Members: []*api.Member{m}})
+		if got := strings.Join(strings.Fields(out.String()), " "); err != nil || !strings.Contains(got, " "+want+" ") {
+			t.Errorf("no %q in %s (%v)", want, got, err)
+		}
 	}
 }

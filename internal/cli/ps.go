@@ -41,6 +41,9 @@ A number after the state, as in running(2), counts the runs of a restarted job (
 --restart). A failed job shows its exit code or signal, as in exited:3 and exited:SIGTERM.
 Submitted jobs appear once they have been placed on a node; unum queue lists them all.
 
+NODE is where a job runs, and HOME is the node from which it was started. CPU is the processor
+time that it has used, RSS its resident memory, and MOVABLE whether unum migrate can move it.
+
 --json prints an array of objects, ordered by ID, with the keys id, parent, node, home, state,
 stopped, incarnation, user, name, command, cpu_seconds, rss_bytes, started, ended, detached,
 exit_code and past. Each restart or migration begins a new incarnation, and past says how the

@@ -18,7 +18,7 @@ func rekeyCommand() *cobra.Command {
 		Long: `Run this after unum remove, if the machine was stolen or you no longer trust it. The command replaces
 the certificate authority of shares, the console and HTTPS, and the keys behind logins, join tokens
 and port rights. It revokes all access keys and join tokens, and lists the secrets that only you can
-change. Jobs and the files on servers stay available, but users of laptops must log in again, and
+change. Jobs and the files on server nodes stay available, but users of laptops must log in again, and
 programs must open their groups and ports again. Rights in queued messages and pending calls fail too.
 
 Without --yes, it only describes the changes, and exits with status 125.`,

@@ -162,8 +162,8 @@ func unlessTerminated(err error) error {
 // founded is what a person reads when up has made a new cluster. Where there should have
 // been a node, its disk is missing.
 func founded(c node.Config) string {
-	return fmt.Sprintf(`unum: this machine was not a node: it is a new cluster of its own now, in %s
-  if it was a node, its disk is not mounted there: sudo unum down, mount it, sudo unum up -d
+	return fmt.Sprintf(`unum: created a new cluster with this machine as its only node; its data is in %s
+  if this machine was already a node, its data disk is not mounted there: sudo unum down, mount the disk, sudo unum up -d
   to join another cluster instead: sudo unum down && sudo rm -r %[1]s, then sudo unum join -d ADDR TOKEN`, c.Dir)
 }
 
@@ -173,7 +173,7 @@ func greeting(c node.Config) string {
 	case state.RoleWitness:
 		return "unum: this machine is a witness of its cluster"
 	case state.RoleClient:
-		return "unum: this machine is a client node of its cluster; its users type `unum login`"
+		return "unum: this machine is a client node of its cluster; to use the cluster, run `unum login`"
 	}
 	hides := ""
 	if see := fusefs.Hidden(c.Mount); see != "" {

@@ -39,7 +39,7 @@ func shareAdd() *cobra.Command {
 		Use: "add NAME PATH", Short: "Export a directory", Args: cobra.ExactArgs(2),
 		Long: `Export the directory PATH, wait until it is served, and print what to type on a client. NAME is
 the NFS export, the S3 bucket and the WebDAV folder. It has 3 to 63 lower-case letters, digits,
-dashes and dots. The command needs an administrator on a storage node.
+dashes and dots. The command needs an administrator on a server node.
 
 NFS believes the user IDs that a client sends, so it needs --allow. S3 and WebDAV use TLS, and
 each user needs an access key from unum key create. With --public, reading needs none.
@@ -190,7 +190,7 @@ func shareRemove() *cobra.Command {
 		Use: "remove NAME", Short: "Stop exporting a directory", Args: cobra.ExactArgs(1), ValidArgsFunction: shareNames,
 		Long: `Stop exporting a directory. Its files stay. Transfers in progress fail, and NFS clients lose their
 locks and must mount again even if you add a share with the same name. Keys that are limited to
-this share are revoked. The command needs an administrator on a storage node.`,
+this share are revoked. The command needs an administrator on a server node.`,
 		Example: "  unum share remove photos",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {

@@ -75,7 +75,7 @@ func shareSet() *cobra.Command {
 		Use: "set NAME", Short: "Change the settings of a share", Args: cobra.ExactArgs(1), ValidArgsFunction: shareNames,
 		Long: `Change the given settings of a share and keep the others. NFS mounts stay valid. A right that you
 take away ends at once, also for open files and running transfers. The command needs an
-administrator on a storage node.
+administrator on a server node.
 
 Switch a flag off as in --public=false. --allow and --cors replace the whole list. To clear a
 setting, give --allow all, --cors none or --address none.`,

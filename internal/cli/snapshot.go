@@ -32,7 +32,7 @@ belong to the volume named root.
 
 The snapshot includes everything that programs on any node wrote before it. Until it is deleted,
 it uses space for content that is later changed or removed. The command needs an administrator on
-a storage node.`,
+a server node.`,
 		Example: "  unum volume snapshot root\n  unum volume snapshot root before-upgrade\n  cp /unum/.snapshot/before-upgrade/home/ana/thesis.tex .\n" +
 			"  unum volume snapshot --delete root before-upgrade",
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -66,9 +66,10 @@ func rootVoters(st *api.StatusResponse) (up, voters int) {
 func statusCommand() *cobra.Command {
 	var asJSON, healthy bool
 	cmd := &cobra.Command{
-		Use:     "status",
-		Short:   "Show the cluster as this node sees it",
-		Long:    "Show the cluster as this node sees it.\n\nExit code: 0 if this node is healthy, 1 if it is not, 125 if it does not answer.\nWith --healthy, an unhealthy node also gives 125.",
+		Use:   "status",
+		Short: "Show the cluster as this node sees it",
+		Long: "Show the cluster as this node sees it: its nodes, and then any problems with their remedies.\n\n" + nodeColumns +
+			"\n\nExit code: 0 if this node is healthy, 1 if it is not, 125 if it does not answer.\nWith --healthy, an unhealthy node also gives 125.",
 		Example: "  unum status\n  unum status --json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -110,7 +111,7 @@ func statusCommand() *cobra.Command {
 					fmt.Printf("%s %s: %s\n  try: %s\n", c.Severity, c.Code, c.Text, c.Remedy)
 				}
 				if up, voters := rootVoters(st); st.Problem == "" && up < voters && up == voters/2+1 {
-					fmt.Printf("the shared file system works with %d of its %d voters: one more failure among them stops it\n", up, voters)
+					fmt.Printf("the shared file system needs a majority of its %d voting nodes, and %d are up: one more failure stops it\n", voters, up)
 				}
 			}
 			if st.Problem != "" {

@@ -25,7 +25,7 @@ func tokenCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "token",
 		Short:   "Print the command that joins another machine to the cluster",
-		Long:    "Print the command that joins another machine to the cluster. Without --client or --witness,\nthe token allows any role, including that of a fully trusted storage node.",
+		Long:    "Print the command that joins another machine to the cluster. Without --client or --witness,\nthe token allows any role, including that of a fully trusted server node.",
 		Example: "  unum token\n  unum token --uses 5 --expires 1h\n  unum token --client\n  unum token list\n  unum token revoke 3f9a01c2",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -78,8 +78,8 @@ func tokenList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the join tokens", Args: cobra.NoArgs,
 		Long: `List the join tokens. The cluster stores only their hashes: ID is the start of the hash, and
-also appears in the audit log. A token of role store allows any role. A token that has expired or
-has no uses left is invalid.`,
+also appears in the audit log. ROLE is the role in which a machine may join: client, witness or
+any, which is store in JSON. A token that has expired or has no uses left is invalid.`,
 		Example: "  unum token list\n  unum token list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			rows := []tokenJSON{}
@@ -96,8 +96,11 @@ has no uses left is invalid.`,
 				return cmdenv.JSON(os.Stdout, rows)
 			}
 			w := table.New(os.Stdout)
-			fmt.Fprintln(w, "ID\tROLE\tUSES LEFT\tENDS")
+			fmt.Fprintln(w, "ID\tROLE\tUSES LEFT\tEXPIRES")
 			for _, t := range rows {
+				if t.Role == "store" {
+					t.Role = "any"
+				}
 				fmt.Fprintf(w, "%s\t%s\t%d\t%s\n", t.ID, t.Role, t.Uses, t.Expires.Format(time.DateTime))
 			}
 			return w.Flush()

@@ -37,7 +37,7 @@ func topCommand() *cobra.Command {
 keys to scroll the jobs. If the output is not a terminal, it is printed once.
 
 PRICE is the estimated cost of one more job on a node, if the job gives no --cpus or --mem.
-A job goes to the cheapest node. TREE is the node's requests per second to /unum, and READ and
+A job goes to the cheapest node. FILE OPS is the node's requests per second to /unum, and READ and
 WRITTEN are its throughput there. All three exclude requests that the kernel answers from its cache.`,
 		Example: "  unum top\n  unum top | grep n2",
 		RunE: cmdenv.Run(func(cmd *cobra.Command, c *api.Client, _ []string) error {
@@ -169,9 +169,9 @@ func (t *top) page() string {
 	}
 	loads := load.FromAPI(t.now.loads.Loads)
 	dec := policy.Decide(policy.Inputs{Home: ids.Node(t.now.loads.Node), Limit: t.now.loads.Limit, Loads: loads})
-	fmt.Fprintf(&b, "cluster %s, %d nodes, %d jobs, %s\n\n", t.now.st.Cluster, len(t.now.st.Members), len(t.now.jobs), t.now.at.Format(time.TimeOnly))
+	fmt.Fprintf(&b, "cluster %s, %s, %s, %s\n\n", t.now.st.Cluster, many(len(t.now.st.Members), "node", "nodes"), many(len(t.now.jobs), "job", "jobs"), t.now.at.Format(time.TimeOnly))
 	w := table.New(&b)
-	fmt.Fprintln(w, "NODE\tHOST\tCPUS\tBUSY\tLOAD\tMEMORY\tDISK\tNETWORK\tPRICE\tJOBS\tTREE\tREAD\tWRITTEN")
+	fmt.Fprintln(w, "NODE\tHOST\tCPUS\tBUSY\tLOAD\tMEMORY\tDISK\tNETWORK\tPRICE\tJOBS\tFILE OPS\tREAD\tWRITTEN")
 	for _, m := range t.now.st.Members {
 		id := ids.Node(m.Id)
 		fmt.Fprintf(w, "%v\t%s\t", id, m.Hostname)

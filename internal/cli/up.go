@@ -43,7 +43,11 @@ func meet(ctx context.Context, addr string) error {
 	return cmdenv.Connect(ctx, func(c *api.Client) error {
 		r, err := c.Node.Meet(ctx, &api.MeetRequest{Addr: addr})
 		if err == nil {
-			fmt.Printf("unum: %v (%s) is at %s; unum status shows the state of the cluster\n", ids.Node(r.Node), r.Hostname, addr)
+			name := ids.Node(r.Node).String()
+			if r.Hostname != name {
+				name += " (" + r.Hostname + ")"
+			}
+			fmt.Printf("unum: %s is at %s; unum status shows the state of the cluster\n", name, addr)
 		}
 		return err
 	})

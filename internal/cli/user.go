@@ -40,7 +40,7 @@ func userCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "user",
 		Short: "Manage the cluster's users",
-		Long: `Manage the cluster's users. You need not add the local users of storage nodes, because the cluster
+		Long: `Manage the cluster's users. You need not add the local users of server nodes, because the cluster
 trusts those nodes and identifies their users by name (see unum user map). Client nodes are not
 trusted, so their users must run unum login with a token from unum user invite.`,
 		Example: "  unum user add ana --uid 1000\n  unum user invite ana\n  unum user list",
@@ -186,7 +186,7 @@ func userSet() *cobra.Command {
 
 func userRemove() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm NAME", Short: "Remove a user and revoke their access keys, but keep their files and their keys in the cluster state", Args: cobra.ExactArgs(1), Example: "  unum user rm ana",
+		Use: "rm NAME", Short: "Remove a user and revoke their access keys, but keep their files and their entries of unum record", Args: cobra.ExactArgs(1), Example: "  unum user rm ana",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Users.Drop(ctx, &api.DropUserRequest{Name: args[0]})
@@ -201,7 +201,7 @@ func userInvite() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "invite NAME", Short: "Print a single-use token for logging in from a client node", Args: cobra.ExactArgs(1),
 		Long: `Print a single-use token with which a cluster user (unum user add) logs in from a client
-node. On a storage node, root and administrators can invite anyone, and users can invite
+node. On a server node, root and administrators can invite anyone, and users can invite
 themselves. Send the token privately. On the client node, the user runs
 
   unum login
@@ -249,7 +249,7 @@ func loginCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "login", Short: "Log in to the cluster from this client node", Args: cobra.NoArgs,
 		Long: `Log in to the cluster from this client node, with a token that unum user invite printed on a
-storage node. The token is read from standard input, because other users can read command lines.
+server node. The token is read from standard input, because other users can read command lines.
 Your local account then acts as the cluster user. The daemon keeps the credential and renews it
 for 30 days.
 

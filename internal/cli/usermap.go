@@ -77,7 +77,7 @@ func showPeople(ctx context.Context, c *api.Client, all, groups, asJSON bool) er
 	}
 	list := []personJSON{}
 	w := table.New(os.Stdout)
-	fmt.Fprintln(w, "KIND\tNAME\tTREE\tHERE\tACCOUNTS")
+	fmt.Fprintln(w, "KIND\tNAME\tCLUSTER ID\tLOCAL ID\tACCOUNTS")
 	others := map[[2]uint64]int{} // how many have a number on a node that is not theirs in the tree
 	key := func(p *api.Person, n uint32) (k [2]uint64) {
 		if k[0] = uint64(n); p.Group {

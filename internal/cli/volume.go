@@ -43,18 +43,20 @@ VOLUME is a volume's name or the path of its root directory.`,
 func volumeList() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the volumes", Args: cobra.NoArgs, Example: "  unum volume list\n  unum volume list --json",
+		Use: "list", Short: "List the volumes", SuggestFor: []string{"show", "status"}, Args: cobra.NoArgs, Example: "  unum volume list\n  unum volume list --json",
 		Long: `List the volumes. STATE is normally mounted, or mirror. It is making or deleting if
 unum volume create or delete was interrupted; repeat that command to finish it.
+GROUP is the Raft group that replicates the volume's metadata, and LEADER is the node that leads it.
+SEMANTICS and OFFLINE are settings of unum volume set.
 
-BEARS is how many machines can be permanently lost at once without losing a file. It is the number
+SURVIVES is how many machines can be permanently lost at once without losing a file. It is the number
 of copies minus one. A majority of the metadata replicas must also survive, which limits it to
-one, or to two with five or more storage nodes. If fewer can safely be lost at the moment, BEARS
+one, or to two with five or more storage nodes. If fewer can safely be lost at the moment, SURVIVES
 adds that number, as in "2 losses, 1 now". A dead node counts as lost until it returns or is removed.
 So does the content of a node that still lacks blocks of any volume, as after a disk failure or a
 change of layout.
 
-For an erasure-coded volume, COPIES shows K+M and the progress of its conversion, and BEARS is at
+For an erasure-coded volume, COPIES shows K+M and the progress of its conversion, and SURVIVES is at
 most M.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
@@ -71,7 +73,7 @@ most M.`,
 				list := []view.VolumeJSON{}
 				yes := map[bool]string{true: "yes", false: "no"}
 				w := table.New(os.Stdout)
-				fmt.Fprintln(w, "VOLUME\tNAME\tSTATE\tMOUNT\tGROUP\tLEADER\tFILES\tSIZE\tQUOTA\tCOPIES\tCOMPRESSED\tSEMANTICS\tOFFLINE\tBEARS")
+				fmt.Fprintln(w, "ID\tNAME\tSTATE\tMOUNT\tGROUP\tLEADER\tFILES\tSIZE\tQUOTA\tCOPIES\tCOMPRESSED\tSEMANTICS\tOFFLINE\tSURVIVES")
 				for _, v := range all {
 					j := view.ToVolumeJSON(v)
 					list = append(list, j)
@@ -127,7 +129,7 @@ func countStorageNodes(ctx context.Context, c *api.Client) (n storageNodes, err 
 	return n, err
 }
 
-// losses is the column BEARS for a number of copies.
+// losses is the column SURVIVES for a number of copies.
 func losses(copies int, nodes storageNodes) string {
 	n := min(copies-1, voters.Bears(nodes.all))
 	if n < 1 {
@@ -154,7 +156,7 @@ func volumeCreate() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "create NAME", Short: "Create a volume and mount it", Args: cobra.ExactArgs(1),
 		Long: `Create a volume and mount it at /unum/NAME, or at the path given by --at. The path must not exist
-yet. You own its root directory. The command needs an administrator on a storage node and takes a
+yet. You own its root directory. The command needs an administrator on a server node and takes a
 second or two. If it is interrupted, repeat it to finish, or run unum volume delete to clean up.
 Set copies, quota and compression with unum volume set.`,
 		Example: "  unum volume create src\n  unum volume create ana --at /unum/home/ana",
@@ -316,7 +318,7 @@ func sayUnmet(req *api.SetVolumeRequest, v *api.Volume) {
 func volumeDelete() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use: "delete VOLUME", Short: "Delete a volume", Args: cobra.ExactArgs(1),
+		Use: "delete VOLUME", Short: "Delete a volume", SuggestFor: []string{"remove", "rm"}, Args: cobra.ExactArgs(1),
 		Long: `Delete a volume and its mount point. A volume that has files or snapshots is deleted only
 with --force, which destroys them. A volume that has open files or contains another volume cannot
 be deleted.`,

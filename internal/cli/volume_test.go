@@ -44,8 +44,8 @@ func TestVolumeSet(t *testing.T) {
 
 // TestVolumeList: people get sizes with units, programs get bytes.
 func TestVolumeList(t *testing.T) {
-	const want = `VOLUME  NAME  STATE    MOUNT  GROUP  LEADER  FILES  SIZE   QUOTA  COPIES  COMPRESSED  SEMANTICS  OFFLINE  BEARS
-1       src   mounted  -      3      -       7      3 MiB  2 GiB  2       no          unix       no       1 loss
+	const want = `ID  NAME  STATE    MOUNT  GROUP  LEADER  FILES  SIZE   QUOTA  COPIES  COMPRESSED  SEMANTICS  OFFLINE  SURVIVES
+1   src   mounted  -      3      -       7      3 MiB  2 GiB  2       no          unix       no       1 loss
 `
 	if out, said, _ := answered(t, pair{}, "volume list"); out != want {
 		t.Errorf("%s%swant\n%s", out, said, want)

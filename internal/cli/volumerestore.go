@@ -21,7 +21,7 @@ one by one, so nobody should use the volume meanwhile. Volumes mounted inside it
 nor are notices, forwarded SSH agents and container images that were added since the snapshot.
 If another program writes meanwhile, the command names a changed file and exits with 125; with
 --force it only warns.
-If the command is interrupted, repeat it. It needs root on a storage node.`,
+If the command is interrupted, repeat it. It needs root on a server node.`,
 		Example: "  sudo unum volume restore src 2026-12-21T18:50:00",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if os.Geteuid() != 0 {

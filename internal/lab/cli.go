@@ -205,7 +205,7 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 			if l.name != DefaultName {
 				flag = " --name " + l.name
 			}
-			fmt.Fprintf(cmd.ErrOrStderr(), "lab %s is up. Try: %s lab exec%s n1 -- ls -la /unum   Remove it with: %[2]s lab down%[3]s\n", l.name, unum, flag)
+			fmt.Fprintf(cmd.ErrOrStderr(), "lab %s is up\n  try it:    %s lab exec%s n1 -- ls -la /unum\n  remove it: %[2]s lab down%[3]s\n", l.name, unum, flag)
 			return nil
 		}),
 	}

@@ -339,7 +339,7 @@ func TestInterruptedUpCleansUp(t *testing.T) {
 			t.Fatal(err)
 		}
 		br := bufio.NewReader(r)
-		if line, err := br.ReadString('\n'); !strings.Contains(line, "have power") {
+		if line, err := br.ReadString('\n'); !strings.Contains(line, "are powered on") {
 			t.Errorf("%q, %v", line, err)
 		}
 		if err := c.Process.Signal(sig); err != nil {

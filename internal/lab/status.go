@@ -148,7 +148,13 @@ func (st *Status) Print(w io.Writer) error {
 	t := table.New(w)
 	fmt.Fprintln(t, "NODE\tKIND\tADDRESS\tPOWER\tDAEMON\tHEALTH")
 	for _, n := range st.Nodes {
-		daemon, health := n.Daemon, "-"
+		kind, daemon, health := string(n.Kind), n.Daemon, "-"
+		switch n.Kind { // as unum nodes names them
+		case Store:
+			kind = "storage"
+		case Guest:
+			kind = "compute-only"
+		}
 		if n.Exit != nil {
 			daemon = fmt.Sprintf("ended, code %d", *n.Exit)
 		}
@@ -157,7 +163,7 @@ func (st *Status) Print(w io.Writer) error {
 		} else if n.Why != "" {
 			health, _, _ = strings.Cut(n.Why, "\n")
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", n.Name, n.Kind, n.Addr, n.Power, daemon, health)
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", n.Name, kind, n.Addr, n.Power, daemon, health)
 	}
 	if err := t.Flush(); err != nil {
 		return err

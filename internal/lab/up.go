@@ -124,7 +124,7 @@ func (l *Lab) build(ctx context.Context, cfg *Config) (*state, error) {
 	if err := s.power(ctx, nodes); err != nil {
 		return s, err
 	}
-	say("%d nodes have power: network %s, disks of %d MiB", len(s.Nodes), s.Subnet, s.DiskSize>>20)
+	say("%d nodes are powered on: network %s, disks of %d MiB", len(s.Nodes), s.Subnet, s.DiskSize>>20)
 	reached("power")
 	// One after the other, so that the cluster names them as the lab does.
 	invited := map[int]Node{} // by site

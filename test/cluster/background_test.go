@@ -19,7 +19,7 @@ func (s *second) background(t *testing.T, more string) int {
 	if r.Code != 0 || m == nil {
 		t.Fatalf("up -d: %v", r)
 	}
-	if strings.Contains(r.Out, "was a node\n") == strings.Contains(r.Out, "it is a new cluster of its own now, in "+s.dir()+"\n") {
+	if strings.Contains(r.Out, "was a node\n") == strings.Contains(r.Out, "created a new cluster with this machine as its only node; its data is in "+s.dir()+"\n") {
 		t.Errorf("up -d must say that it makes a new cluster, and only then: %v", r)
 	}
 	if mode := s.c.Must(s.node, "stat -c %a "+s.run()); mode != "755\n" {

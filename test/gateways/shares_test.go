@@ -77,7 +77,7 @@ if pid := os.fork(): open("other.pid", "w").write(str(pid))
 else: time.sleep(600)' > /dev/null 2>&1`)
 	c.Q("n1", "mkdir -p tree/docs; echo hello > tree/docs/f; ln -s tree/docs link")
 	text := c.Q("n1", "unum share add docs link/../docs/ --nfs --s3 --webdav --allow 0.0.0.0/0 2>&1")
-	if !strings.Contains(text, "n1 (n1): TCP port 2049 is in use") || !strings.Contains(text, "/unum/q/tree/docs is shared as docs") {
+	if !strings.Contains(text, "n1: TCP port 2049 is in use") || !strings.Contains(text, "/unum/q/tree/docs is shared as docs") {
 		c.T.Fatal(text)
 	}
 	c.QWant("n1", "unum status --json | grep -c share-down; kill $(cat other.pid)", "1")

@@ -40,7 +40,7 @@ func TestClientJobs(t *testing.T) {
 	c.QFails("n3", "cd /etc; unum run true", 125, "cd /unum")
 	c.QFails("n3", "cd /etc; echo a | unum each true", 125, "cd /unum")
 	c.QFails("n3", "unum run --on local true", 125, "runs no jobs")
-	c.QFails("n3", "unum volume create v", 125, "storage node")
+	c.QFails("n3", "unum volume create v", 125, "server node")
 
 	s := c.OpenTerminal(t, "n3", "UNUM run ")
 	s.Begin("RUN sh -c 'stty size; exec cat'")

@@ -55,7 +55,7 @@ func TestClusterStopsGracefully(t *testing.T) {
 	c.Must("n1", `cd /unum; UNUM submit sh -c 'echo start >> job.log; until grep -q term app.log; do sleep 0.2; done'`)
 	c.Must("n1", harness.UntilThere("/unum/job.log"))
 	g.Matches("n1", "touch /run/u && mount --bind UNUM /run/u && "+harness.AsZora+"/run/u down --all", false, "sudo unum down --all")
-	g.Matches("n3", "UNUM down --all", false, "storage node")
+	g.Matches("n3", "UNUM down --all", false, "server node")
 
 	c.Must("n2", "cd /; UNUM down --all")
 	awaitEndedDaemons(c, 3)

@@ -40,7 +40,7 @@ func TestTxCommand(t *testing.T) {
 	if long {
 		var laptop string
 		c, laptop = harness.UpWithClient(t, 3)
-		if out, code := c.Sh(laptop, "UNUM tx true"); code != 125 || !strings.Contains(out, "on a storage node") {
+		if out, code := c.Sh(laptop, "UNUM tx true"); code != 125 || !strings.Contains(out, "on a server node") {
 			t.Errorf("on a client: exit code %d: %s", code, out)
 		}
 		faults = append(faults, "kill")

@@ -225,7 +225,7 @@ func VerifyJoin(chain []*x509.Certificate, fingerprint [32]byte, now time.Time) 
 	p, err := t.Verify(chain, x509.ExtKeyUsageServerAuth, now)
 	if err == nil && p.Role != RoleStore { // others are not trusted with a token's secret
 		err = errs.E(errs.Unauthorized, "verify certificate", p.Node.String(), "the server is a %s node", p.Role).
-			WithRemedy("join at the address of a storage node")
+			WithRemedy("join at the address of a server node")
 	}
 	if err != nil {
 		return nil, err

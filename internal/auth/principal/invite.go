@@ -50,7 +50,7 @@ func (v Invite) ID() [32]byte {
 func ParseInvite(s string) (v Invite, err error) {
 	b, err := pki.DecodeLine(invitePrefix, s, len(v))
 	if err != nil {
-		return v, &errs.Error{Op: "read login token", Class: errs.Invalid, Err: err, Remedy: "unum user invite, on a storage node, and copy the whole line"}
+		return v, &errs.Error{Op: "read login token", Class: errs.Invalid, Err: err, Remedy: "unum user invite, on a server node, and copy the whole line"}
 	}
 	return Invite(b), nil
 }

@@ -27,8 +27,8 @@ func Command() *cobra.Command {
 		Use: "alert", Short: "Send changes of health to a webhook, a command or a user",
 		Long: `Send a message when a warning or error of unum status has lasted 15 seconds on any node, and when
 it has ended. One node sends for the whole cluster, and retries until the message is accepted.
-After 30 seconds without a majority, one storage node of each separated group reports that.
-The commands need an administrator on a storage node.`,
+After 30 seconds without a majority, one server node of each separated group reports that.
+The commands need an administrator on a server node.`,
 		Example: "  sudo unum alert add chat --file url.txt\n  sudo unum alert test chat",
 	}
 	root.AddCommand(addCommand(), listCommand(), &cobra.Command{
@@ -42,7 +42,7 @@ The commands need an administrator on a storage node.`,
 		},
 	}, &cobra.Command{
 		Use: "test NAME", Short: "Send a test message", Args: cobra.ExactArgs(1), ValidArgsFunction: names,
-		Long: "Send a test message from this node. Any storage node may send the real ones, so test on each.", Example: "  sudo unum alert test chat",
+		Long: "Send a test message from this node. Any server node may send the real ones, so test on each.", Example: "  sudo unum alert test chat",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return cmdenv.Ask(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Alerts.Test(ctx, &api.AlertRequest{Name: api.Text(args[0])})

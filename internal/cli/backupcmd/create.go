@@ -34,7 +34,7 @@ destination store only the changes. If the command is interrupted, repeat it to 
 
 With --recipient the backup is encrypted with age, and only then includes secrets and access keys.
 The --keep flags prune the destination after a successful backup. The command needs root on a
-storage node.`,
+server node.`,
 		Example: "  sudo unum backup create /mnt/backup/unum --recipient \"$(age-keygen -y backup.key)\"\n" +
 			"  sudo unum backup create s3://backups/unum --credentials s3.env --keep-daily 7",
 	}

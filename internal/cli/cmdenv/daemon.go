@@ -72,5 +72,5 @@ func Unentitled(uid int, err error) error {
 	if uid == 0 || !errs.Has(err, errs.Permission) || !errors.As(err, &e) || strings.Contains(err.Error(), "\ntry: ") {
 		return err
 	}
-	return (&errs.Error{Class: errs.Permission, Err: err}).WithRemedy("sudo unum %s, on a storage node; or ask an administrator of the cluster", Typed(os.Args[1:]))
+	return (&errs.Error{Class: errs.Permission, Err: err}).WithRemedy("sudo unum %s, on a server node; or ask an administrator of the cluster", Typed(os.Args[1:]))
 }

@@ -168,7 +168,7 @@ func pruneCommand() *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:     "prune",
-		Short:   "Delete unused images whose tags have moved on",
+		Short:   "Delete unused images that no tag names any more",
 		Example: "  unum image prune --all",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

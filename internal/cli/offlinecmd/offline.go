@@ -91,7 +91,7 @@ func (in *invocation) listChanges([]string) error {
 	}
 	w := table.New(in.out)
 	if len(summary) == 0 {
-		printf(w, "No volume allows offline work. On a storage node, run: sudo unum volume set NAME --offline yes\n")
+		printf(w, "No volume allows offline work. On a server node, run: sudo unum volume set NAME --offline yes\n")
 	}
 	summary.Print(w)
 	for _, c := range changes {

@@ -26,7 +26,7 @@ func Command() *cobra.Command {
 	root := &cobra.Command{
 		Use: "schedule", Short: "Run jobs and take snapshots at set times",
 		Long: `Manage schedules. At each planned time, a schedule submits one job in the whole cluster, or takes a
-snapshot of a volume. Each user has separate names. The commands need a storage node.`,
+snapshot of a volume. Each user has separate names. The commands need a server node.`,
 		Example: "  unum schedule add '0 3 * * *' -- ./report.sh\n  unum schedule list",
 	}
 	root.AddCommand(addCommand(), listCommand(),

@@ -25,7 +25,7 @@ func Command() *cobra.Command {
 		Use: "secret", Short: "Manage passwords and keys for services and jobs",
 		Long: `Manage secrets. A service, schedule or queued job with --secret NAME reads the value from the file
 /run/secrets/NAME. Each user has separate names, and no command prints a value. The commands need a
-storage node.`,
+server node.`,
 		Example: "  unum secret set db-password\n  unum submit --secret db-password sh -c 'wc -c /run/secrets/db-password'",
 	}
 	for _, c := range []*cobra.Command{setCommand(), removeCommand()} {

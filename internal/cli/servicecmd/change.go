@@ -18,7 +18,7 @@ func createCommand() *cobra.Command {
 		Long: `Create a service. Its replicas run as you, in the current directory, with a small standard environment
 instead of yours. Each has a private network if the service has ports, and $PORT is the first port to
 listen on. The command must stay in the foreground. A service that fails remains, and keeps trying.` + exitCodes,
-		Example: `  unum service create web --replicas 2 --port 8080:8000 --health / --dir /unum/site -- python3 -m http.server 8000
+		Example: `  unum service create web --replicas 2 --port 8080:8000 --health / --dir /unum/www -- python3 -m http.server 8000
   sudo unum service create db --user postgres --port 5432 -- /unum/shop/start-db`}
 	replicas := cmd.Flags().Uint32("replicas", 1, "number of replicas")
 	flags := newSpecFlags(cmd, false)

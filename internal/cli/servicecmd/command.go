@@ -21,7 +21,7 @@ func Commands() []*cobra.Command {
 		Long: `A service keeps a number of replicas of a command running, spread over the nodes. It replaces those that
 crash, stay unhealthy or lose their node. Its public ports are open on every node and lead to a healthy
 replica. A service with one replica never runs twice, so it can keep a database in /unum.`,
-		Example: "  unum service create web --replicas 2 --port 8080:8000 --dir /unum/site -- python3 -m http.server 8000\n  unum service list web"}
+		Example: "  unum service create web --replicas 2 --port 8080:8000 --dir /unum/www -- python3 -m http.server 8000\n  unum service list web"}
 	cmd.AddCommand(listCommand(), logsCommand(), scaleCommand(), updateCommand(), rollbackCommand(), removeCommand())
 	for _, sub := range cmd.Commands() {
 		sub.ValidArgsFunction = names

@@ -33,7 +33,7 @@ func EndorseCommand() *cobra.Command {
 		Long: `Replace the endorsed labels of a subject, or list all. The label none removes them. The files of a
 volume with --require go only to subjects that have its labels. A subject is one of:
 
-  NODE           a server, witness or laptop
+  NODE           a server node, a witness or a client
   token:ID       the machines that join with a token of unum token list
   site:NAME      a linked site, for its mirrors, users and jobs
   share:NAME     the clients of a share

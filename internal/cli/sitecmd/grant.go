@@ -73,7 +73,7 @@ and finds the granted volumes in /unum/@/sites. The site's administrators can ac
 
 With --mirror, the site may instead copy every file of the volume, whatever its permissions. Volumes
 that are mounted inside a granted one need their own grants.`,
-		Example: "  sudo unum site grant annex --volume data --read-only --user ana=guest\n  sudo unum site grant annex --volume shop --mirror\n" +
+		Example: "  sudo unum site grant annex --volume data --read-only --user ana=visitor\n  sudo unum site grant annex --volume shop --mirror\n" +
 			"  sudo unum site grant annex --user ana --jobs 50",
 	}, &req, "let the site's user act as one of this cluster, as `THEIRS[=OURS]`", api.SitesClient.Grant)
 	cmd.Flags().BoolVar(&req.Mirror, "mirror", false, "allow unum volume mirror")

@@ -29,7 +29,7 @@ func Command() *cobra.Command {
 	root := &cobra.Command{
 		Use: "site", Short: "Link this cluster to others",
 		Long: `Link this cluster to others, which are called sites. A site can use only what you grant it. Each
-cluster chooses its own name for the other. The commands need an administrator on a storage node.`,
+cluster chooses its own name for the other. The commands need an administrator on a server node.`,
 		Example: "  sudo unum site invite annex\n  sudo unum site link main TOKEN   # at the annex\n  sudo unum site grant annex --volume shop --mirror",
 	}
 	root.AddCommand(inviteCommand(), linkCommand(), grantCommand(), revokeCommand(), listCommand(), &cobra.Command{
@@ -69,7 +69,7 @@ func inviteCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "invite NAME", Short: "Print a token with which another cluster links to this one", Args: cobra.ExactArgs(1),
 		Long: `Print a token for unum site link on another cluster. It works once. That cluster makes all
-connections, so it may be behind NAT. It must reach the port of one storage node here.`,
+connections, so it may be behind NAT. It must reach the port of one server node here.`,
 		Example: "  sudo unum site invite annex\n  sudo unum site invite annex --address gate.example.org:7400",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if life <= 0 {

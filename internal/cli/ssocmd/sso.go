@@ -24,7 +24,7 @@ func Command() *cobra.Command {
 	root := &cobra.Command{
 		Use: "sso", Short: "Let users log in through OpenID Connect or Kerberos",
 		Long: `Let the cluster's users log in through an identity provider instead of with tokens. Each must
-still be added with unum user add. The commands need an administrator on a storage node.`,
+still be added with unum user add. The commands need an administrator on a server node.`,
 		Example: "  sudo unum sso oidc https://id.example.org --client-id unum\n  sudo unum sso allow ana --email ana@example.org",
 	}
 	root.AddCommand(oidcCommand(), &cobra.Command{

@@ -80,7 +80,7 @@ named. Outside /unum, each node reads its own files, and changes are discarded.
 
 Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (see --status);
 121 if no majority agreed; 125 if Unum refused or failed; otherwise the command's own.`,
-		Example: `  unum tx -- sed -i s/alpha/beta/ /unum/site/*.conf
+		Example: `  unum tx -- sed -i s/alpha/beta/ /unum/www/*.conf
   unum tx --dry-run -- rsync -a --delete build/ /unum/www/
   unum tx --agree 3 -- make -s -C /unum/src
   unum tx --retry 5 -- sh -c 'cd /unum; echo $(($(cat count) + 1)) >count'`,

@@ -43,7 +43,7 @@ A guest with cloud-init gets its host name, the SSH keys and, with --net, its ad
 	memory := units.Size(1 << 30)
 	f.Var(&memory, "mem", "the guest's memory")
 	keyFiles := f.StringArray("ssh-key", nil, "a `FILE` of public keys for the guest's default user (repeatable)")
-	ports := f.StringArray("port", nil, "lead `PUBLIC:PORT` from every node to the guest (repeatable)")
+	ports := f.StringArray("port", nil, "forward `PUBLIC:PORT` from every node to the guest (repeatable)")
 	address := f.String("net", "", "give the guest its own `IP` address on the LAN, which keeps its connections through moves (administrators)")
 	f.Lookup("net").NoOptDefVal = fromPool
 	f.Var(units.DurationFlag(&grace, vmapi.DefaultGrace), "grace", "how long the guest may take to shut down")

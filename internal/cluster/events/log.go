@@ -144,7 +144,7 @@ func (l *Log) Append(ctx context.Context, r *Ring, b Batch, memo Memo) error {
 		return nil
 	}
 	if !r.writable {
-		return errs.E(errs.Stale, "store events", "", "not all storage nodes are upgraded")
+		return errs.E(errs.Stale, "store events", "", "not all server nodes are upgraded")
 	}
 	p, mod := r.pages[r.head%ringPages].Value, r.pages[r.head%ringPages].Mod
 	if p.Closed {

@@ -72,7 +72,7 @@ func (p *peer) setAbsent(err error) {
 func (n *lane) checkPresent() error {
 	err := n.peer.absence()
 	if err == nil && n.e.offline.Load() && !n.e.Connected(n.node) {
-		return errs.E(errs.Unavailable, "", n.node.String(), "no storage node answers")
+		return errs.E(errs.Unavailable, "", n.node.String(), "no server node answers")
 	}
 	if err != nil {
 		n.peer.lanes[laneCall].redial()

@@ -77,7 +77,7 @@ func (cl *Client) Read(ctx context.Context, q Query, proof principal.Proof) (*Re
 	if cl.gate != nil {
 		return cl.readAudited(ctx, &q, cl.ep.Self())
 	}
-	err := error(errs.E(errs.Unavailable, "read the cluster state", "", "no storage node is known"))
+	err := error(errs.E(errs.Unavailable, "read the cluster state", "", "no server node is known"))
 	for _, p := range cl.others() {
 		r := &Reply{}
 		if _, err = cl.ep.Call(ctx, p, MethodRead, q, proof, r); err == nil {

@@ -51,7 +51,7 @@ func fits(ctx context.Context) error {
 // unknown refuses a method that there is not, or not on this node.
 func unknown(ctx context.Context, method string) error {
 	if _, ok := access[method]; ok {
-		return errs.E(errs.NotSupported, "", "", "this node does not offer %s: it is not available on nodes with this role", method).WithRemedy("run the command on a storage node (unum nodes lists them)")
+		return errs.E(errs.NotSupported, "", "", "this node does not offer %s: it is not available on nodes with this role", method).WithRemedy("run the command on a server node (unum nodes lists them)")
 	}
 	e := errs.E(errs.NotSupported, "", "", "the daemon does not support %s", clip(method, 128))
 	if v := theirs(ctx); v != "" && v != version() {

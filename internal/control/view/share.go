@@ -102,7 +102,11 @@ func ShareInstructions(s *api.Share) string {
 	}
 	var hosts []string
 	for _, x := range s.Servers {
-		hosts = append(hosts, fmt.Sprintf("%s (%v)", x.Host, ids.Node(x.Node)))
+		name := x.Host
+		if id := ids.Node(x.Node).String(); id != name {
+			name += " (" + id + ")"
+		}
+		hosts = append(hosts, name)
 	}
 	fmt.Fprintf(&b, "%s is shared as %s at %s.\n", path, s.Name, strings.Join(hosts, ", "))
 

@@ -18,7 +18,7 @@ func AsUpdater(ctx context.Context) context.Context {
 	return context.WithValue(ctx, updaterKey{}, true)
 }
 
-var errMirror = errs.E(errs.Unauthorized, "", "", "the volume is a mirror, which only programs on storage nodes can read, after its first copy")
+var errMirror = errs.E(errs.Unauthorized, "", "", "the volume is a mirror, which only programs on server nodes can read, after its first copy")
 
 // hidden reports whether a request must stay out of an inode's volume.
 func (t *Tree) hidden(ctx context.Context, ino ids.Inode) bool {

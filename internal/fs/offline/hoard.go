@@ -79,7 +79,7 @@ func (t *Tree) resolve(ctx context.Context, p string) (*volume, string, error) {
 	info, v := t.cfg.Volumes()[ino.Volume()], t.of(ino)
 	if !info.Allowed {
 		return nil, "", errs.E(errs.NotSupported, "", "", "volume %s does not allow offline work", info.Name).
-			WithRemedy("sudo unum volume set %s --offline yes, on a storage node", info.Name)
+			WithRemedy("sudo unum volume set %s --offline yes, on a server node", info.Name)
 	}
 	if v == nil {
 		return nil, "", errs.E(errs.IO, "", "", "the volume's offline cache could not be opened").WithRemedy("unum status")

@@ -55,7 +55,7 @@ func (l *lane) await(ctx context.Context, ready func() bool) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return opctx.Err(ctx, "the link to the storage nodes is busy or down")
+			return opctx.Err(ctx, "the link to the server nodes is busy or down")
 		}
 		if l.steps.Load() != steps {
 			opctx.Restart(ctx)

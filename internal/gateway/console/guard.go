@@ -35,7 +35,7 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	case !s.ownHost(r):
 		writeError(t, http.StatusMisdirectedRequest, errs.E(errs.Permission, "", "", "the console does not answer to this host name").WithRemedy("use the link that unum console prints"))
 	case !ownOrigin(r):
-		writeError(t, http.StatusForbidden, errs.E(errs.Permission, "", "", "the console refuses requests from other sites"))
+		writeError(t, http.StatusForbidden, errs.E(errs.Permission, "", "", "the console refuses requests from other origins"))
 	default:
 		s.routes.ServeHTTP(t, t.Request)
 	}

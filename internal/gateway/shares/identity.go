@@ -147,7 +147,7 @@ func (s *Service) checkKey(k *state.AccessKey) error {
 	case registered:
 		k.GID, k.Groups = u.GID, u.Groups
 	case k.UID != 0 && k.User != "" && !slices.ContainsFunc(p.nodes[k.User], isMember):
-		return invalid("the user has no account on any storage node")
+		return invalid("the user has no account on any server node")
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ func CheckFromClient(a *jobapi.Ask) error {
 	switch {
 	case len(a.SSHAgent) > 0:
 		return errs.E(errs.NotSupported, "", "", "--ssh-agent is not available on a client node: jobs cannot connect to its sockets").
-			WithRemedy("ssh -A to a storage node, and run the command there")
+			WithRemedy("ssh -A to a server node, and run the command there")
 	case a.Root == jobapi.RootHome:
 		return errs.E(errs.NotSupported, "", "", "--root home is not available on a client node: jobs cannot see its files").
 			WithRemedy("--root with a directory in /unum, or an archive")

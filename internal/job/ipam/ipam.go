@@ -122,7 +122,7 @@ func (a *Allocator) Permit(ctx context.Context, uid uint32, client bool, named s
 		return cmp.Or[error](err, errs.E(errs.NotSupported, "", "", "--net needs all nodes to run this release"))
 	}
 	if r, err := v.Rights(principal.Principal{Node: a.cfg.Self, UID: uid}); named != "" && (client || err != nil || !r.Admin()) {
-		return errs.E(errs.Permission, "", "", "only an administrator on a storage node may name an address").WithRemedy("--net without an address, which takes one from the pool")
+		return errs.E(errs.Permission, "", "", "only an administrator on a server node may name an address").WithRemedy("--net without an address, which takes one from the pool")
 	}
 	_, err := candidates(v, named)
 	return err

@@ -45,7 +45,7 @@ func (s *Server) addSecrets(ctx context.Context, l *proto.Launch, names []string
 	case len(names) == 0:
 		return nil
 	case l.Client != 0:
-		return errs.E(errs.Permission, "", "", "secrets are not available from a client node").WithRemedy("submit the job on a storage node")
+		return errs.E(errs.Permission, "", "", "secrets are not available from a client node").WithRemedy("submit the job on a server node")
 	case l.Every != 0:
 		return errs.E(errs.Invalid, "", "", "a job with secrets cannot be checkpointed: that would write them to the shared file system")
 	}

@@ -191,7 +191,7 @@ func (s *Server) admit(ctx context.Context, submitted *queuestate.Submission) (r
 		return refusal == nil || !expected, nil
 	})
 	if ready, err := s.cfg.State.View().QueueRules(); refusal != nil && err == nil && !ready {
-		return errs.E(errs.NotSupported, "", "", "the queue is available once all storage nodes run this release").WithRemedy("unum nodes; upgrade or remove the others")
+		return errs.E(errs.NotSupported, "", "", "the queue is available once all server nodes run this release").WithRemedy("unum nodes; upgrade or remove the others")
 	}
 	return refusal
 }

@@ -21,7 +21,7 @@ import (
 // partitionTag has the partitions that a job names, separated by commas.
 const partitionTag = "partition"
 
-var errOlderNodes error = errs.E(errs.NotSupported, "", "", "this is available once all storage nodes run this release").
+var errOlderNodes error = errs.E(errs.NotSupported, "", "", "this is available once all server nodes run this release").
 	WithRemedy("unum nodes; upgrade or remove the others")
 
 // applySite gives a new submission its partitions, its mail and its defaults.

@@ -79,7 +79,7 @@ func (a *attached) run(ctx context.Context) (ev jobapi.Event, err error) {
 
 // waits reports whether another request follows one that has failed.
 func (a *attached) waits(err error) bool {
-	what, limit, passes := "a storage node", a.patience(), jobapi.Transient(err)
+	what, limit, passes := "a server node", a.patience(), jobapi.Transient(err)
 	if at := a.ask.Again; at != nil && limit > 0 {
 		home := ids.Node(at.Home)
 		what, limit = "node "+home.String(), jobapi.GiveUpAfter(limit)+homeLag

@@ -78,7 +78,7 @@ func (c *Client) homes(ctx context.Context) ([]ids.Node, error) {
 			return nodes[:min(len(nodes), maxHomes)], nil
 		}
 		if !clock.Sleep(ctx, pollEvery) {
-			return nil, errs.E(errs.Unavailable, "", "", "this client is not connected to any storage node").WithRemedy("unum status")
+			return nil, errs.E(errs.Unavailable, "", "", "this client is not connected to any server node").WithRemedy("unum status")
 		}
 	}
 }

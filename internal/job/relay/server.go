@@ -94,9 +94,9 @@ func (s *Server) enter(from ids.Node) error {
 	defer s.mu.Unlock()
 	switch {
 	case s.stopped.Err() != nil:
-		return errs.E(errs.Unavailable, "", "", "the storage node is stopping")
+		return errs.E(errs.Unavailable, "", "", "the server node is stopping")
 	case s.open[from] >= MaxRequests:
-		return errs.E(errs.Busy, "", "", "this client already has %d commands in progress on the storage node", MaxRequests)
+		return errs.E(errs.Busy, "", "", "this client already has %d commands in progress on the server node", MaxRequests)
 	}
 	s.open[from]++
 	return nil
@@ -107,7 +107,7 @@ func (s *Server) charge(r *request, n int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.bytes[r.from]+n > MaxBytes {
-		return errs.E(errs.Busy, "", "", "this client's commands would take more than %d MiB on the storage node", MaxBytes>>20)
+		return errs.E(errs.Busy, "", "", "this client's commands would take more than %d MiB on the server node", MaxBytes>>20)
 	}
 	s.bytes[r.from] += n
 	r.charged += n
@@ -240,7 +240,7 @@ func (s *Server) identify(ctx context.Context, r *request) error {
 	// A job has its user's rights on a storage node, which would give the client's root the whole cluster.
 	if startsJob(r.method) && (u.Admin || u.GID == 0 || slices.Contains(u.Groups, 0)) {
 		return errs.E(errs.Permission, "", "", "%s is an administrator or in group 0, and may not start jobs from a client node", u.Name).
-			WithRemedy("log in as an ordinary user, or run the command on a storage node")
+			WithRemedy("log in as an ordinary user, or run the command on a server node")
 	}
 	local := func(m idmap.Map) idmap.IDs { return m.ToLocal.IDs(idmap.IDs{UID: u.UID, GID: u.GID, Groups: u.Groups}) }
 	if r.people, err = s.cfg.People.Sure(ctx, local); err != nil {
@@ -248,7 +248,7 @@ func (s *Server) identify(ctx context.Context, r *request) error {
 	}
 	here := local(r.people)
 	if here.UID == 0 || int(here.UID) == os.Geteuid() {
-		return errs.E(errs.Permission, "", "", "%s owns the storage node's daemon, and may not use it from a client node", u.Name)
+		return errs.E(errs.Permission, "", "", "%s owns the server node's daemon, and may not use it from a client node", u.Name)
 	}
 	r.cred = socket.Cred{Client: r.who.Node, UID: here.UID, GID: here.GID, Groups: here.Groups}
 	return nil

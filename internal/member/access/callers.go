@@ -57,7 +57,7 @@ func (cs *Callers) Principal(c socket.Cred) (principal.Principal, principal.Proo
 			WithRemedy("unum login")
 	}
 	return principal.Principal{}, nil, errs.E(errs.Unauthorized, "contact the cluster", "", "this node is a witness and has no users").
-		WithRemedy("run the command on a storage node")
+		WithRemedy("run the command on a server node")
 }
 
 // LocalUID returns the UID of a local process. The daemon's own user counts as root.

@@ -204,7 +204,7 @@ func (lg *Logins) RequestProof(ctx context.Context, method string, req any, proo
 }
 
 func (lg *Logins) request(ctx context.Context, method string, req any, proof []byte) (loginReply, error) {
-	err := error(errs.E(errs.Unavailable, "", "", "no storage node is known"))
+	err := error(errs.E(errs.Unavailable, "", "", "no server node is known"))
 	for _, p := range lg.cfg.Catalog.StorageNodes() {
 		var r loginReply
 		if _, err = lg.cfg.RPC.Call(ctx, p, method, req, proof, &r); err == nil {

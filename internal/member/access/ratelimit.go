@@ -137,7 +137,7 @@ func (k *limiter) propose(peer ids.Node, size int, now time.Time) (settle func(d
 	if why != "" {
 		p.drop(now)
 		k.proposals.Add(1)
-		return nil, errs.E(errs.Busy, "propose", peer.String(), "%s", why).WithRemedy("unum audit on a storage node shows what was refused")
+		return nil, errs.E(errs.Busy, "propose", peer.String(), "%s", why).WithRemedy("unum audit on a server node shows what was refused")
 	}
 	p.refusals.left--
 	p.proposals.left -= cost

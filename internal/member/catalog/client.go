@@ -42,7 +42,7 @@ func (cat *Catalog) AwaitVolume(ctx context.Context, v ids.Volume) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return errs.E(errs.Timeout, "use volume", "", "no storage node has described volume %d", v)
+			return errs.E(errs.Timeout, "use volume", "", "no server node has described volume %d", v)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func (cat *Catalog) Restore(dir datadir.Dir) {
 		revision := cat.cfg.File.Info().Revision // node.json alone decides which lists are too old
 		cat.Set(Snapshot{Members: s.Members, Volumes: s.changes(), Patience: s.Patience, Revision: revision})
 	} else if !errors.Is(err, fs.ErrNotExist) {
-		cat.cfg.Log.Warn("the volumes are unknown until a storage node answers", "err", err)
+		cat.cfg.Log.Warn("the volumes are unknown until a server node answers", "err", err)
 	}
 }
 

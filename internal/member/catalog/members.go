@@ -15,9 +15,9 @@ import (
 // Known returns all members, including former ones.
 func (cat *Catalog) Known() map[ids.Node]state.Member { return cat.now.Load().members }
 
-// Name returns a member's ID and host name, for messages.
+// Name returns a member's ID for messages, followed by its host name if that differs.
 func (cat *Catalog) Name(p ids.Node) string {
-	if h := cat.Hostname(p); h != "" {
+	if h := cat.Hostname(p); h != "" && h != p.String() {
 		return p.String() + " (" + h + ")"
 	}
 	return p.String()

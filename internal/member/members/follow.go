@@ -95,7 +95,7 @@ func (tr *Tracker) Fetch(ctx context.Context) error {
 			answers <- a
 		}()
 	}
-	failed := error(errs.E(errs.Unavailable, "request the member list", "", "no storage node is known"))
+	failed := error(errs.E(errs.Unavailable, "request the member list", "", "no server node is known"))
 	var best catalog.Snapshot
 	taken := false
 	for range ask {
@@ -130,7 +130,7 @@ func (tr *Tracker) asked() []ids.Node {
 // Accept adopts a catalog that a storage node has sent.
 func (tr *Tracker) Accept(from ids.Node, l *catalog.Snapshot) error {
 	if m, ok := tr.cfg.Catalog.Lookup(from); !ok || !m.State.Belongs() || m.Role != state.RoleStore { // as the list in hand has it by now
-		return errs.E(errs.Unauthorized, "accept the member list from", from.String(), "the sender is not a storage node of this cluster")
+		return errs.E(errs.Unauthorized, "accept the member list from", from.String(), "the sender is not a server node of this cluster")
 	}
 	if l.Wall != 0 {
 		tr.offset.Store(l.Wall - tr.cfg.Clock.Wall().UnixNano())

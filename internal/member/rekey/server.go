@@ -99,7 +99,11 @@ func plan(view state.View, alive func(ids.Node) bool) (out *api.RekeyResponse, c
 		case m.Role == state.RoleStore && m.Rules < queuestate.SiteRules:
 			return nil, nil, errs.E(errs.Busy, "", "", "%v has not run this release yet, and would keep the old keys", m.ID).WithRemedy("upgrade or remove it")
 		default:
-			out.Nodes = append(out.Nodes, api.Text(fmt.Sprintf("%v (%s)", m.ID, m.Hostname)))
+			name := m.ID.String()
+			if m.Hostname != name {
+				name += " (" + m.Hostname + ")"
+			}
+			out.Nodes = append(out.Nodes, api.Text(name))
 			if !alive(m.ID) {
 				out.Steps = append(out.Steps, fmt.Sprintf("reconnect %v, which uses the old keys until then; if it is the stolen one, remove it and repeat this command", m.ID))
 			}

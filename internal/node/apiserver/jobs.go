@@ -45,7 +45,7 @@ func (a *nodeAPI) Balance(req *api.BalanceRequest, out grpc.ServerStreamingServe
 // runsJobs refuses a request that needs a storage node.
 func (a *nodeAPI) runsJobs() error {
 	if a.cfg.Role != state.RoleStore {
-		return errs.E(errs.NotSupported, "", "", "this node does not run or move jobs").WithRemedy("run the command on a storage node (unum nodes lists them)")
+		return errs.E(errs.NotSupported, "", "", "this node does not run or move jobs").WithRemedy("run the command on a server node (unum nodes lists them)")
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func (a *nodeAPI) Drain(req *api.DrainRequest, out grpc.ServerStreamingServer[ap
 	for _, id := range left {
 		last.Left = append(last.Left, uint64(id))
 	}
-	last.Text = fmt.Sprintf("timed out; still on %v: %s", p, strings.Trim(fmt.Sprint(last.Left), "[]"))
+	last.Text = fmt.Sprintf("timed out; jobs still on %v: %s", p, strings.Trim(fmt.Sprint(last.Left), "[]"))
 	return out.Send(last)
 }
 
@@ -121,7 +121,7 @@ func (a *nodeAPI) Undrain(ctx context.Context, req *api.UndrainRequest) (*api.Un
 
 func (a *nodeAPI) Loads(context.Context, *api.LoadsRequest) (*api.LoadsResponse, error) {
 	if a.cfg.Role != state.RoleStore {
-		return nil, errs.E(errs.NotSupported, "", "", "this node runs no jobs and has no load information").WithRemedy("run the command on a storage node (unum nodes lists them)")
+		return nil, errs.E(errs.NotSupported, "", "", "this node runs no jobs and has no load information").WithRemedy("run the command on a server node (unum nodes lists them)")
 	}
 	r := &api.LoadsResponse{Node: uint64(a.cfg.Self), Limit: a.cfg.Tracker.Loads().Limit(), Loads: load.ToAPI(a.cfg.Scheduler.OwnCandidates(clock.Now())), Policy: string(a.cfg.Catalog.Policy())}
 	for _, p := range a.cfg.Catalog.DrainedNodes() {

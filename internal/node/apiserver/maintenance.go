@@ -14,7 +14,7 @@ import (
 
 func (a *nodeAPI) Maintain(ctx context.Context, req *api.MaintainRequest) (*api.MaintainResponse, error) {
 	if a.cfg.Role != state.RoleStore {
-		return nil, errs.E(errs.NotSupported, "", "", "this node has no cluster state").WithRemedy("run the command on a storage node (unum nodes lists them)")
+		return nil, errs.E(errs.NotSupported, "", "", "this node has no cluster state").WithRemedy("run the command on a server node (unum nodes lists them)")
 	}
 	p, err := a.cfg.Catalog.ByName(req.Node)
 	if err != nil {

@@ -27,7 +27,7 @@ import (
 // roll returns the current table of accounts, including this machine's.
 func (a *usersAPI) roll(ctx context.Context) (*idmapfs.Roll, error) {
 	if a.cfg.People == nil {
-		return nil, errs.E(errs.NotSupported, "", "", "this node has no shared file system and runs no jobs").WithRemedy("run the command on a storage node")
+		return nil, errs.E(errs.NotSupported, "", "", "this node has no shared file system and runs no jobs").WithRemedy("run the command on a server node")
 	}
 	if _, err := a.cfg.People.Whole(ctx); err != nil {
 		return nil, err

@@ -96,7 +96,7 @@ func (m *Monitor) update(now clock.Instant) {
 	if reclaimed := !m.lends(now); reclaimed != m.reclaimed {
 		m.reclaimed = reclaimed
 		m.cfg.Changed(reclaimed)
-		m.cfg.Log.Info("the node's availability for guest jobs has changed", "reclaimed", reclaimed)
+		m.cfg.Log.Info("the node's availability for borrowing jobs has changed", "reclaimed", reclaimed)
 	}
 }
 

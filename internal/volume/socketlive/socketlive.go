@@ -67,6 +67,6 @@ func Ask(ep *rpc.Endpoint, tracker *members.Tracker, u *usermount.User, s *userm
 		if s.Offline.Manages(node.Volume()) { // disconnected work must go on
 			return false, nil
 		}
-		return false, errs.E(errs.Unavailable, "remove a socket", "", "no storage node says whether its server is alive")
+		return false, errs.E(errs.Unavailable, "remove a socket", "", "no server node says whether its server is alive")
 	}
 }

@@ -51,7 +51,7 @@ func (l link) Call(ctx context.Context, to ids.Node, method string, req any, dat
 		return nil, errs.E(errs.Unavailable, "", "", "waiting for a new credential: %s", errs.Line(err))
 	}
 	if method == server.UntrustedPrefix+server.MethodApply || method == server.UntrustedPrefix+server.MethodPut {
-		l.log.Warn("a storage node refused a change", "by", to.String(), "err", errs.Line(err)) // programs see only EACCES
+		l.log.Warn("a server node refused a change", "by", to.String(), "err", errs.Line(err)) // programs see only EACCES
 	}
 	return nil, err
 }

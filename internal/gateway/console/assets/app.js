@@ -53,7 +53,7 @@ function showLogin(title, reason) {
   loggedIn.abort();
   document.title = "Unum";
   const card = h("main", { class: "login card" }, logo(), h("h1", {}, title),
-    h("p", {}, `${reason} Run this command on a storage node, and open the link that it prints:`), h("code", {}, "unum console"));
+    h("p", {}, `${reason} Run this command on a server node, and open the link that it prints:`), h("code", {}, "unum console"));
   document.body.replaceChildren(card);
   api.get("sign-on").then((enabled) => enabled && card.append(button("Log in with single sign-on", () => signOn(card), "primary")), () => {});
 }

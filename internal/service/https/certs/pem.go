@@ -37,7 +37,7 @@ func parsePair(chain, key []byte, now time.Time) (*tls.Certificate, error) {
 	case err != nil && bytes.Contains(key, []byte("ENCRYPTED")):
 		return nil, invalid("the key has a passphrase").WithRemedy("openssl pkey -in KEY | unum https import NAME --cert FILE --key -")
 	case err != nil:
-		return nil, invalid("want PEM with the site's certificate first, and its private key: %v", err)
+		return nil, invalid("want PEM with the host's certificate first, and its private key: %v", err)
 	case bytes.Count(chain, []byte("-----BEGIN CERTIFICATE-----")) != len(c.Certificate):
 		return nil, invalid("a certificate of the chain is cut off or damaged")
 	}

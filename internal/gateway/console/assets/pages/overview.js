@@ -110,7 +110,7 @@ function nodeTable(members, session, refresh) {
   return table(members, (m) => m.id, [
     ["Node", (m) => [h("strong", {}, m.id), m.hostname !== m.id && ` ${m.hostname}`, h("small", {}, m.addr)]],
     ["Status", status],
-    ["Role", (m) => (m.guest ? "guest" : m.role === "store" ? "storage" : m.role), "wide"],
+    ["Role", (m) => (m.guest ? "compute-only" : m.role === "store" ? "storage" : m.role), "wide"],
     ["CPU", (m) => m.cpu_used !== undefined && meter(m.cpu_used, `${percent(m.cpu_used)} of ${count(m.cpus, "CPU")}`), "wide"],
     ["Memory", (m) => m.memory_total !== undefined && meter((m.memory_used ?? 0) / m.memory_total, `${bytes(m.memory_used ?? 0)} of ${bytes(m.memory_total)}`, true), "wide"],
     ["Load", (m) => m.alive && m.role === "store" && m.load_per_cpu.toFixed(2), "number"],
