@@ -1,5 +1,5 @@
 // Package reliability estimates how likely a volume is to lose data or to be unavailable. It does no
-// I/O and reads no clock. docs/operations/reliability.md states the assumptions.
+// I/O and reads no clock. docs/reference/storage.md states the assumptions.
 //
 // # Terms
 //
