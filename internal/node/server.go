@@ -115,7 +115,11 @@ func (s *serverParts) openEvents() {
 		Self: s.id, Log: s.log("events"), Clock: s.cfg.Clock, History: e.history, FS: s.cfg.FS, Path: s.cfg.dir().Join(datadir.FileEvents),
 	})
 	if s.state.Group().Status().Term > 0 && !s.file.Info().Founding { // a node that has just joined knows no term
-		e.recorder.Record(events.Event{Kind: events.NodeRestarted, Text: "the daemon of " + s.id.String() + " (" + s.cfg.Hostname + ") has started again"})
+		name := s.id.String()
+		if s.cfg.Hostname != name {
+			name += " (" + s.cfg.Hostname + ")"
+		}
+		e.recorder.Record(events.Event{Kind: events.NodeRestarted, Text: "the daemon of " + name + " has started again"})
 	}
 }
 

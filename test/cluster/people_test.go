@@ -34,7 +34,7 @@ func TestPeople(t *testing.T) {
 }
 
 func peopleAreSaid(c harness.UserLab) {
-	c.AwaitAs("n1", "unum status", "user or group IDs differ: on n2 (n2) user ida is 1006 (on n1: 1005), user 1003 is max (on n1: eve)")
+	c.AwaitAs("n1", "unum status", "user or group IDs differ: on n2 user ida is 1006 (on n1: 1005), user 1003 is max (on n1: eve)")
 	c.ContainsAs("n2", "unum doctor || true", "people: user or group IDs differ: on n2")
 	c.ContainsAs("bob@n2", "unum user map", "user ana 1001 1002 n1=1001 n2=1002")
 	harness.Until(c.T, "join says it", time.Minute, func() bool {

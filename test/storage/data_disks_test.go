@@ -30,7 +30,7 @@ func dataDiskFails(t *testing.T, c *harness.Cluster) {
 	c.Must("n2", writeOverDisks+" && ls /run/disks/1/unum/blocks/*.seg")
 	c.Lab("fail-disk", "n2", "1")
 	for _, n := range []string{"n1", "n2", "n4"} {
-		harness.AwaitOutput(c, n, "UNUM status", "disk /run/disks/1 of n2 (n2) has failed")
+		harness.AwaitOutput(c, n, "UNUM status", "disk /run/disks/1 of n2 has failed")
 	}
 	// No read or fsck may prompt the repair. The files are random, so they do not compress.
 	harness.Until(t, "n2's other disk has all blocks", harness.HangLimit, func() bool {

@@ -10,11 +10,11 @@ const clientClockApart = time.Minute
 
 // Client is what only a client node's conditions follow from.
 type Client struct {
-	Connected  bool          // to any storage node
+	Connected  bool          // to any server node
 	User       string        // who owns the mount; empty if nobody has logged in
 	LoginEnded bool          // that user must log in again
 	MountError error         // why the file system cannot be mounted
-	ClockAhead time.Duration // of the storage nodes'
+	ClockAhead time.Duration // of the server nodes'
 	Offline    Offline
 }
 
@@ -45,7 +45,7 @@ func (d *decision) client() {
 	}
 	d.offline(c.Offline)
 	if !c.Connected {
-		d.say(Disconnected, d.self(), "", "%v reaches no storage node", d.here())
+		d.say(Disconnected, d.self(), "", "%v reaches no server node", d.here())
 	}
 	if c.ClockAhead.Abs() > clientClockApart {
 		d.say(ClockDiffers, d.self(), "", "the clock of %s is %s that of the cluster", d.here(), ahead(c.ClockAhead.Round(time.Second)))
@@ -59,7 +59,7 @@ func (d *decision) client() {
 	case c.LoginEnded:
 		d.say(LoginEnded, c.User, "", "the login of %s has expired or was revoked", c.User)
 	case c.Connected && !in.Session:
-		d.say(NoSession, d.self(), "wait a few seconds; if it persists, run unum status and unum audit on a storage node",
+		d.say(NoSession, d.self(), "wait a few seconds; if it persists, run unum status and unum audit on a server node",
 			"%v has no session: the root volume's leader does not answer, or refuses user %s", d.here(), c.User)
 	}
 }

@@ -74,7 +74,7 @@ func TestDecide(t *testing.T) {
 	}{
 		{"all is well", none, nil},
 		{"a client is away", func(in *Input) { in.Stores, in.Session, in.Client = false, false, &Client{User: "ana"} },
-			[]string{"disconnected n1; no storage node; reconnects"}},
+			[]string{"disconnected n1; no server node; reconnects"}},
 		{"a client's login has ended", func(in *Input) { in.Client = &Client{Connected: true, User: "ana", LoginEnded: true} },
 			[]string{"login-ended ana; expired; unum login"}},
 		{"a client without FUSE", func(in *Input) { in.Client = &Client{Connected: true, User: "ana", MountError: errors.New("no FUSE")} },

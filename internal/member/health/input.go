@@ -45,7 +45,7 @@ type Member struct {
 
 // name is how people know the member.
 func (m Member) name() string {
-	if m.Host == "" {
+	if m.Host == "" || m.Host == m.ID.String() {
 		return m.ID.String()
 	}
 	return fmt.Sprintf("%v (%s)", m.ID, m.Host)
