@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
@@ -174,11 +175,10 @@ func (m *Manager) fetchConnections(ctx context.Context, cs *connections, holder 
 func (m *Manager) reset(ctx context.Context, addr netip.Addr, old []ifaddr.Connection) {
 	ctx, cancel := context.WithTimeout(ctx, resetFor)
 	defer cancel()
-	for pause := firstReset; len(old) > 0 && ctx.Err() == nil; pause = min(2*pause, resetEvery) {
+	for pauses := backoff.New(firstReset, resetEvery); len(old) > 0 && ctx.Err() == nil; pauses.Wait(ctx) {
 		if err := ifaddr.Tickle(addr, old); err != nil {
 			m.cfg.Log.Debug("cannot reset the connections to a floating address", "addr", addr, "err", err)
 			rand.Shuffle(len(old), func(i, j int) { old[i], old[j] = old[j], old[i] }) // absent clients must not always come first
 		}
-		clock.Sleep(ctx, pause)
 	}
 }

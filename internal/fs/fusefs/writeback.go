@@ -10,6 +10,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -131,7 +132,8 @@ func (m *Mount) AwaitWriteBacks(ctx context.Context, node ids.Inode) error {
 		return nil
 	}
 	confirmed := make(chan error, 1)
-	for pause := confirmAgain; ; pause = min(2*pause, confirmMost) {
+	for pauses := backoff.New(confirmAgain, confirmMost); ; {
+		pause := pauses.Next()
 		locked := callerLocksInode(ctx, node) || m.requests.locksInode(node)
 		known, overflow, err := m.drainQueue(ctx, node)
 		if err != nil || !known || locked && !overflow {

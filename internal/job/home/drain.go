@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
@@ -73,6 +74,7 @@ func administers(r *jobstate.Job) bool {
 type evacuee struct {
 	rec     jobstate.Job
 	tries   int
+	pauses  backoff.Backoff
 	next    time.Time // of the next try
 	moving  bool
 	moved   bool      // by this drain, and not seen since
@@ -183,7 +185,7 @@ func (d *draining) look(ctx context.Context) error {
 		if !known {
 			// What root starts there from now on is meant to be there.
 			roots := proto.SentByRoot(&r) && !proto.IsWorker(&r)
-			d.jobs = slices.Insert(d.jobs, i, &evacuee{spared: r.ID == d.Spare || d.looked && (roots || d.Going)})
+			d.jobs = slices.Insert(d.jobs, i, &evacuee{pauses: backoff.New(drainFirst, drainMost), spared: r.ID == d.Spare || d.looked && (roots || d.Going)})
 		}
 		e := d.jobs[i]
 		e.rec, e.present, e.moved, e.holds = r, true, false, slices.Contains(holders, r.ID)
@@ -290,7 +292,8 @@ func (d *draining) note(o outcome) {
 	e := o.e
 	e.moving = false
 	d.moves--
-	e.next = time.Now().Add(min(drainFirst<<min(e.tries, 16), drainMost))
+	pauses := e.pauses // a copy, because only a failure lengthens the next pause
+	e.next = time.Now().Add(pauses.Next())
 	if o.err == nil {
 		e.moved = true
 		line := fmt.Sprintf("%s moved to %s: it was frozen for %v", e, d.h.nodeName(o.moved.To), o.moved.Freeze.Round(time.Millisecond))
@@ -304,6 +307,7 @@ func (d *draining) note(o outcome) {
 		return
 	}
 	e.tries++
+	e.pauses = pauses
 	if errs.Has(o.err, errs.IO) || errs.Has(o.err, errs.Unavailable) {
 		e.doubt = o.err
 	}

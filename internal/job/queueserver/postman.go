@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -43,6 +44,7 @@ type letter struct {
 	queuestate.Notice
 	done     bool // only its removal is left
 	attempts int
+	pauses   backoff.Backoff
 	due      int64
 	failure  error
 }
@@ -92,7 +94,7 @@ func (p *postman) round(ctx context.Context) (_ leader.Pace, failure error) {
 		p.lost = lost
 	}
 	for _, n := range notices {
-		p.letters, p.next = append(p.letters, &letter{Notice: n}), n.Number+1
+		p.letters, p.next = append(p.letters, &letter{Notice: n, pauses: backoff.New(firstMailRetry, lastMailRetry)}), n.Number+1
 	}
 	defer func() { p.letters = slices.DeleteFunc(p.letters, func(l *letter) bool { return l == nil }) }()
 	stuck := false // a user's notice has failed, and each further one could keep the mail waiting as long
@@ -117,7 +119,7 @@ func (p *postman) round(ctx context.Context) (_ leader.Pace, failure error) {
 
 func (p *postman) attempt(ctx context.Context, l *letter) {
 	l.failure = p.send(ctx, &l.Notice, l.attempts)
-	l.due = p.now() + int64(min(firstMailRetry<<min(l.attempts, 10), lastMailRetry))
+	l.due = p.now() + int64(l.pauses.Next())
 	l.attempts++
 	hopeless := errs.Has(l.failure, errs.Invalid) || p.now()-l.Time > int64(mailLife) && ctx.Err() == nil
 	if l.done = l.failure == nil || hopeless; l.failure != nil && hopeless {

@@ -12,6 +12,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/backoff"
 )
 
 const (
@@ -129,8 +131,8 @@ func (b *board) choose(s *shape, overlap bool) ([]placement, bool) {
 func (b *board) take(s *shape, pause func(time.Duration) bool) (places []placement, ok bool) {
 	self := int32(os.Getpid())
 	retry := func(longest time.Duration, attempt func() bool) bool {
-		for d := firstPause; !attempt(); d = min(2*d, longest) {
-			if !pause(d) {
+		for pauses := backoff.New(firstPause, longest); !attempt(); {
+			if !pause(pauses.Next()) {
 				return false
 			}
 		}

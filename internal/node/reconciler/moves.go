@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
@@ -28,14 +29,17 @@ type mover struct {
 
 // attempt says when a volume is to be looked at.
 type attempt struct {
-	at    time.Time
-	pause time.Duration // before it
+	at     time.Time
+	pauses backoff.Backoff // before the attempts that follow
 }
+
+// firstAttempt returns an attempt that is due at once.
+func firstAttempt() attempt { return attempt{pauses: backoff.New(busyPause, tickEvery/2)} }
 
 // after returns the attempt that follows one that had to wait.
 func (a attempt) after() attempt {
-	pause := min(max(2*a.pause, busyPause), tickEvery/2)
-	return attempt{time.Now().Add(pause), pause}
+	a.at = time.Now().Add(a.pauses.Next())
+	return a
 }
 
 // runMoves runs the mover until ctx ends.
@@ -86,7 +90,7 @@ func (mv *mover) collect() {
 			return
 		}
 		if v, is := g.ID().Volume(); is {
-			mv.due[v] = attempt{}
+			mv.due[v] = firstAttempt()
 		}
 	}
 	cfg := &mv.rc.cfg
@@ -137,7 +141,7 @@ func (rc *Reconciler) move(ctx context.Context, g *multiraft.Group, a attempt) *
 		return nil
 	}
 	if err == nil {
-		return &attempt{}
+		return new(firstAttempt())
 	}
 	if ctx.Err() == nil {
 		rc.cfg.Log.Debug("voters not changed yet", "group", uint64(g.ID()), "err", err)

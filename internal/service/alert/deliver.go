@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/leader"
@@ -40,17 +41,18 @@ func (s *Service) Run(ctx context.Context) error {
 
 // delivery is a node's memory of one alert.
 type delivery struct {
-	seq   uint64 // of the last event that it has delivered
-	pause time.Duration
-	retry time.Time
+	seq    uint64 // of the last event that it has delivered
+	pauses backoff.Backoff
+	retry  time.Time
+}
+
+func newDelivery(seq uint64) *delivery {
+	return &delivery{seq: seq, pauses: backoff.New(firstRetry, longestRetry)}
 }
 
 func (d *delivery) due() bool { return !time.Now().Before(d.retry) }
 
-func (d *delivery) failed() {
-	d.pause = min(max(2*d.pause, firstRetry), longestRetry)
-	d.retry = time.Now().Add(d.pause)
-}
+func (d *delivery) failed() { d.retry = time.Now().Add(d.pauses.Next()) }
 
 // deliveries is keyed by the sealed target, so an alert that is added again starts afresh.
 type deliveries map[string]*delivery
@@ -61,7 +63,7 @@ func (ds *deliveries) each(all []alert, f func(*alert, *delivery) error) error {
 	next, failures := deliveries{}, make([]error, len(all))
 	for i := range all {
 		key := string(all[i].Value.Sealed)
-		d := cmp.Or((*ds)[key], &delivery{})
+		d := cmp.Or((*ds)[key], newDelivery(0))
 		next[key] = d
 		wg.Go(func() { failures[i] = f(&all[i], d) })
 	}
@@ -85,7 +87,7 @@ func (s *Service) deliver(ctx context.Context, a *alert, d *delivery) error {
 			d.failed()
 			r.Problem = state.Cut(errs.Line(err), state.MaxText)
 		} else {
-			*d = delivery{seq: ring.Seq}
+			*d = *newDelivery(ring.Seq)
 		}
 	}
 	if d.seq > r.Seq {

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -38,9 +39,10 @@ type sender struct {
 }
 
 type refusal struct {
-	why   string
-	at    time.Time
-	pause time.Duration
+	why    string
+	at     time.Time
+	pause  time.Duration   // after this refusal
+	pauses backoff.Backoff // after further ones
 }
 
 func (s *sender) run(ctx context.Context) {
@@ -60,8 +62,13 @@ func (s *sender) run(ctx context.Context) {
 func (s *sender) refuse(submission ids.Job, why string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if r := s.refused[submission]; time.Since(r.at) > r.pause {
-		s.refused[submission] = refusal{why, time.Now(), min(max(2*r.pause, refusedFor), refusedMost)}
+	r, again := s.refused[submission]
+	if !again {
+		r.pauses = backoff.New(refusedFor, refusedMost)
+	}
+	if time.Since(r.at) > r.pause {
+		r.why, r.at, r.pause = why, time.Now(), r.pauses.Next()
+		s.refused[submission] = r
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/notify"
@@ -64,7 +65,7 @@ func (u *updater) report(edit func(*status)) {
 }
 
 func (u *updater) run(ctx context.Context) {
-	for retry := minRetry; ctx.Err() == nil; {
+	for retries := backoff.New(minRetry, maxRetry); ctx.Err() == nil; {
 		began := clock.Now()
 		err := u.update(ctx)
 		if ctx.Err() != nil {
@@ -72,9 +73,9 @@ func (u *updater) run(ctx context.Context) {
 		}
 		problem, wait := "", u.settings.Every-clock.Now().Sub(began)
 		if err != nil {
-			problem, wait, retry = errs.Line(err), retry, min(2*retry, maxRetry)
+			problem, wait = errs.Line(err), retries.Next()
 		} else {
-			retry = minRetry
+			retries.Reset()
 		}
 		u.report(func(st *status) {
 			if st.Problem == "" && err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	unified "github.com/unum-os/unum/internal/sys/cgroup"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
@@ -347,7 +348,8 @@ func (g *cgroup) remove() error {
 	var problems error
 	for _, d := range slices.Concat(stepsIn(string(g.stepParent())), g.dirs, g.fences, g.ofShim().dirs) {
 		var err error
-		for wait := time.Millisecond; wait < removeLimit; wait *= 2 {
+		pauses := backoff.New(time.Millisecond, removeLimit)
+		for wait := pauses.Next(); wait < removeLimit; wait = pauses.Next() {
 			if err = os.Remove(d); err == nil || errors.Is(err, os.ErrNotExist) {
 				err = nil
 				break
