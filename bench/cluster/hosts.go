@@ -72,7 +72,7 @@ func (t *three) start() error {
 			return err
 		}
 		for name, b := range map[string][]byte{"ca.crt": ca.CertPEM(), "node.crt": cert, "node.key": key} {
-			if err := pki.Save(disk.Real, filepath.Join(dir, name), b); err != nil {
+			if err := disk.Replace(disk.Real, filepath.Join(dir, name), b); err != nil {
 				return err
 			}
 		}

@@ -76,7 +76,7 @@ func Found(cfg Config) (err error) {
 		name string
 		data []byte
 	}{{datadir.FileCA, ca.CertPEM()}, {datadir.FileCAKey, ca.KeyPEM()}, {datadir.FileKey, nodeKey}, {datadir.FileCSR, csr}, {datadir.FileCert, cert}, {datadir.FileVolumeKey, datadir.EncodeKey(key)}} {
-		if err := pki.Save(cfg.FS, cfg.dir().Join(f.name), f.data); err != nil {
+		if err := disk.Replace(cfg.FS, cfg.dir().Join(f.name), f.data); err != nil {
 			return err
 		}
 	}
@@ -146,10 +146,10 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 		if key, csr, err = pki.NewRequest(); err != nil {
 			return err
 		}
-		if err := pki.Save(cfg.FS, cfg.dir().Join(datadir.FileKey), key); err != nil {
+		if err := disk.Replace(cfg.FS, cfg.dir().Join(datadir.FileKey), key); err != nil {
 			return err
 		}
-		if err := pki.Save(cfg.FS, cfg.dir().Join(datadir.FileCSR), csr); err != nil {
+		if err := disk.Replace(cfg.FS, cfg.dir().Join(datadir.FileCSR), csr); err != nil {
 			return err
 		}
 	}
@@ -181,7 +181,7 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 		files = append(files, file{datadir.FileVolumeKey, datadir.EncodeKey(key)})
 	}
 	for _, f := range files {
-		if err := pki.Save(cfg.FS, cfg.dir().Join(f.name), f.data); err != nil {
+		if err := disk.Replace(cfg.FS, cfg.dir().Join(f.name), f.data); err != nil {
 			return err
 		}
 	}

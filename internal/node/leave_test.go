@@ -48,7 +48,7 @@ func hurt(t *testing.T, cfg Config, how string) {
 		}
 		b = ca.KeyPEM()
 	}
-	if err := pki.Save(disk.Real, cfg.dir().Join(datadir.FileCAKey), b); err != nil {
+	if err := disk.Replace(disk.Real, cfg.dir().Join(datadir.FileCAKey), b); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -80,7 +80,7 @@ func TestDamagedAuthority(t *testing.T) {
 			c := find(n1.monitor.Conditions(), health.NoAuthority, "n1")
 			return c != nil && strings.Contains(c.Text, "no other storage node")
 		})
-		if err := pki.Save(disk.Real, cfg1.dir().Join(datadir.FileCAKey), whole); err != nil {
+		if err := disk.Replace(disk.Real, cfg1.dir().Join(datadir.FileCAKey), whole); err != nil {
 			t.Fatal(err)
 		}
 		testenv.Await(t, how+": health says no more", func() bool { return find(n1.monitor.Conditions(), health.NoAuthority, "n1") == nil })

@@ -127,7 +127,7 @@ func age(t *testing.T, cfg Config, ca *pki.CA, id ids.Node, role pki.Role, then 
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := pki.Save(disk.Real, cfg.dir().Join(datadir.FileCert), cert); err != nil {
+	if err := disk.Replace(disk.Real, cfg.dir().Join(datadir.FileCert), cert); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -17,5 +17,6 @@
 // Invariants: the results of Mem and Crash depend only on the operations and the seed. Names in one
 // directory survive in order of creation; other unsynced changes are unordered.
 //
-// Lock order: Failing's mutex is never held during an operation. Mem has one mutex.
+// Lock order: Failing's mutex is never held during an operation. Mem has one mutex. Replace holds its own mutex
+// during its operations.
 package disk

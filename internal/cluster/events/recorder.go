@@ -13,7 +13,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -155,7 +154,7 @@ func (r *Recorder) save() {
 		return
 	}
 	r.saved = b
-	if err := pki.Save(r.cfg.FS, r.cfg.Path, b); err != nil {
+	if err := disk.Replace(r.cfg.FS, r.cfg.Path, b); err != nil {
 		r.cfg.Log.Warn("cannot save the unsent events", "err", err)
 	}
 }

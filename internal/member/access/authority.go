@@ -124,7 +124,7 @@ func (au *Authority) save(key []byte) error {
 	if _, err := pki.ParseCA(au.cfg.Holder.Trust().CertPEM(), key); err != nil {
 		return err
 	}
-	return pki.Save(au.cfg.Dir.FS, au.cfg.Dir.Join(datadir.FileCAKey), key)
+	return disk.Replace(au.cfg.Dir.FS, au.cfg.Dir.Join(datadir.FileCAKey), key)
 }
 
 // SendKey gives the key to a node that is about to become a voter.

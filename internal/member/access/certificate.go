@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -114,7 +115,7 @@ func (ce *Certificate) renew(ctx context.Context) error {
 	if _, err := pki.NewHolder(ce.cfg.Holder.Trust(), r.Cert, key); err != nil { // before the old one is gone
 		return err
 	}
-	if err := pki.Save(ce.cfg.Dir.FS, ce.cfg.Dir.Join(datadir.FileCert), r.Cert); err != nil {
+	if err := disk.Replace(ce.cfg.Dir.FS, ce.cfg.Dir.Join(datadir.FileCert), r.Cert); err != nil {
 		return err
 	}
 	if err := ce.cfg.Holder.Swap(r.Cert, key); err != nil {

@@ -42,7 +42,7 @@ func TestKeyIsReadWhenItChanges(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "key")
 	save := func(b []byte) {
 		t.Helper()
-		if err := pki.Save(disk.Real, path, b); err != nil {
+		if err := disk.Replace(disk.Real, path, b); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -120,7 +120,7 @@ func TestKeyIsReadWhenItChanges(t *testing.T) {
 
 	// A file system that tells nothing is read each time.
 	mem := &reads{FS: disk.NewMem()}
-	if err := pki.Save(mem, "key", ca.KeyPEM()); err != nil {
+	if err := disk.Replace(mem, "key", ca.KeyPEM()); err != nil {
 		t.Fatal(err)
 	}
 	opened := mem.n
@@ -142,7 +142,7 @@ func BenchmarkLoadAuthority(b *testing.B) {
 		b.Fatal(err)
 	}
 	path := filepath.Join(b.TempDir(), "key")
-	if err := pki.Save(disk.Real, path, ca.KeyPEM()); err != nil {
+	if err := disk.Replace(disk.Real, path, ca.KeyPEM()); err != nil {
 		b.Fatal(err)
 	}
 	for name, now := range map[string]time.Time{"read": time.Now(), "remembered": time.Now().Add(time.Hour)} {

@@ -190,7 +190,7 @@ func (lg *Logins) save(uid uint32, r loginReply, was *Login) (*Login, error) {
 	if err := lg.saveRenewal(uid, r.Renewal); err != nil { // first, because the provider may have withdrawn the previous one
 		return nil, err
 	}
-	if err := pki.Save(lg.cfg.Dir.FS, lg.path(uid), r.Proof); err != nil {
+	if err := disk.Replace(lg.cfg.Dir.FS, lg.path(uid), r.Proof); err != nil {
 		return nil, err
 	}
 	lg.set(uid, l)

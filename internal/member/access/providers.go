@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -127,7 +128,7 @@ func (lg *Logins) renew(ctx context.Context, uid uint32, l *Login) (loginReply, 
 // saveRenewal removes the file if there is no renewal.
 func (lg *Logins) saveRenewal(uid uint32, renewal []byte) error {
 	if renewal != nil {
-		return pki.Save(lg.cfg.Dir.FS, lg.path(uid)+renewalSuffix, renewal)
+		return disk.Replace(lg.cfg.Dir.FS, lg.path(uid)+renewalSuffix, renewal)
 	}
 	if err := lg.cfg.Dir.FS.Remove(lg.path(uid) + renewalSuffix); !errors.Is(err, os.ErrNotExist) {
 		return err

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -155,7 +156,7 @@ func (dir Dir) SaveInfo(d Info) error {
 	if err != nil {
 		return err
 	}
-	return pki.Save(dir.FS, dir.Join(FileNode), b)
+	return disk.Replace(dir.FS, dir.Join(FileNode), b)
 }
 
 // EncodeKey appends a checksum to the volume key. A damaged key would otherwise look valid, and no block would

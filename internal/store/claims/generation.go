@@ -2,9 +2,9 @@ package claims
 
 import (
 	"encoding/binary"
-	"hash/crc32"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/recordfile"
 )
 
 // Generation identifies a state of a node's records by its last critical change. The node writes it beside the pieces
@@ -18,24 +18,17 @@ type Generation struct {
 // what a crash may lose. Others must be discarded.
 func (g Generation) Within(changes uint64) bool { return g.Changes <= changes }
 
-const (
-	generationMagic = "UNUMGEN1"
-	generationBytes = len(generationMagic) + 8 + 8 + 4 // with the checksum
-)
+const generationFormat recordfile.Format = "UNUMGEN1"
 
 // Encode returns the stored form, which fits into one sector.
 func (g Generation) Encode() []byte {
-	b := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte(generationMagic), g.Run), g.Changes)
-	return binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
+	return generationFormat.Encode(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, g.Run), g.Changes))
 }
 
 // DecodeGeneration is the inverse of Generation.Encode. It fails with class Corrupt.
 func DecodeGeneration(b []byte) (Generation, error) {
-	if len(b) == generationBytes {
-		numbers := b[len(generationMagic):]
-		if g := (Generation{binary.BigEndian.Uint64(numbers), binary.BigEndian.Uint64(numbers[8:])}); string(g.Encode()) == string(b) {
-			return g, nil
-		}
+	if numbers, err := generationFormat.Decode(b); err == nil && len(numbers) == 8+8 {
+		return Generation{binary.BigEndian.Uint64(numbers), binary.BigEndian.Uint64(numbers[8:])}, nil
 	}
 	return Generation{}, errs.E(errs.Corrupt, "decode the generation of the claims", "", "%d bytes with a wrong length or checksum", len(b))
 }

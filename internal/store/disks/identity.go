@@ -78,7 +78,7 @@ func writeFile(d disk.FS, path string, data []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// writeJSON replaces a file atomically. pki.Save would hold a process-wide lock while a disk hangs.
+// writeJSON replaces a file atomically. disk.Replace would hold a process-wide lock while a disk hangs.
 func writeJSON(d disk.FS, path string, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {

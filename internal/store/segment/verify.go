@@ -258,5 +258,5 @@ func (s *Store) Note() []byte {
 
 // SetNote keeps a few words of who has the blocks verified.
 func (s *Store) SetNote(b []byte) error {
-	return pki.Save(s.fs, filepath.Join(s.dir, noteFile), b)
+	return disk.Replace(s.fs, filepath.Join(s.dir, noteFile), b)
 }

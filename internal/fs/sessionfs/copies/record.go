@@ -3,7 +3,6 @@ package copies
 import (
 	"bytes"
 	"encoding/binary"
-	"hash/crc32"
 	"maps"
 	"slices"
 
@@ -11,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/recordfile"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
@@ -45,25 +45,25 @@ func (r *Record) Matches(a *meta.Attr) bool {
 	return r.Attr.Ctime == a.Ctime && r.Attr.Mtime == a.Mtime && r.Attr.Size == a.Size
 }
 
-const recordMagic = "unumses1"
+const recordFormat recordfile.Format = "unumses1"
 
 func (r *Record) encode() []byte {
 	head := wire.MustMarshal(r)
-	b := append(binary.BigEndian.AppendUint32([]byte(recordMagic), uint32(len(head))), head...)
+	b := append(binary.BigEndian.AppendUint32(nil, uint32(len(head))), head...)
 	for _, i := range slices.Sorted(maps.Keys(r.Sums)) {
 		sum := r.Sums[i]
 		b = append(binary.BigEndian.AppendUint64(b, i), sum[:]...)
 	}
-	return binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
+	return recordFormat.Encode(b)
 }
 
 func decode(b []byte) (*Record, error) {
-	const start, pair = len(recordMagic) + 4, 8 + len(Sum{})
-	end := len(b) - 4
-	if end < start || !bytes.HasPrefix(b, []byte(recordMagic)) || crc32.ChecksumIEEE(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
+	const pair = 8 + len(Sum{})
+	b, err := recordFormat.Decode(b)
+	if err != nil || len(b) < 4 {
 		return nil, errs.E(errs.Corrupt, "", "", "the record has a wrong format or checksum")
 	}
-	n, body := int(binary.BigEndian.Uint32(b[start-4:])), b[start:end]
+	n, body := int(binary.BigEndian.Uint32(b)), b[4:]
 	if n > len(body) || (len(body)-n)%pair != 0 {
 		return nil, errs.E(errs.Corrupt, "", "", "the record has a wrong length")
 	}

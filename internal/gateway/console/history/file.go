@@ -8,7 +8,7 @@ import (
 	"io"
 	"io/fs"
 
-	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
 )
@@ -51,7 +51,7 @@ func (r *Recorder) save() error {
 	r.mu.Lock()
 	b := encode(r.slots)
 	r.mu.Unlock()
-	return pki.Save(r.cfg.FS, r.cfg.Path, b)
+	return disk.Replace(r.cfg.FS, r.cfg.Path, b)
 }
 
 func (r *Recorder) load() error {

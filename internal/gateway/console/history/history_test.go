@@ -13,7 +13,6 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -114,7 +113,7 @@ func TestDamagedFileIsDiscarded(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		d := disk.NewMem()
-		if err := pki.Save(d, "/history", golden[:len(golden)/2]); err != nil {
+		if err := disk.Replace(d, "/history", golden[:len(golden)/2]); err != nil {
 			t.Fatal(err)
 		}
 		r := newRecorder(d, &bubbleClock{})

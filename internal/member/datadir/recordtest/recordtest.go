@@ -9,7 +9,6 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/member/datadir"
 )
@@ -18,7 +17,7 @@ import (
 func Fuzz[T any](f *testing.F, file string, want T) {
 	dir := datadir.Dir{Path: "/", FS: disk.NewMem()}
 	load := func(t testing.TB, b []byte) (v T, _ error) {
-		if err := pki.Save(dir.FS, dir.Join("record"), b); err != nil {
+		if err := disk.Replace(dir.FS, dir.Join("record"), b); err != nil {
 			t.Fatal(err)
 		}
 		err := dir.LoadRecord("record", &v)
