@@ -70,7 +70,7 @@ func joining(as func(*starting)) *cobra.Command {
 			}
 			c.Repair = repair
 			if s.guest {
-				c.Labels = state.AsGuest(c.Labels)
+				c.Labels = state.AsComputeOnly(c.Labels)
 			}
 			token := args[1]
 			if token == "-" {

@@ -41,7 +41,7 @@ func TestGuest(t *testing.T) {
 	n1, _ := founded(t)
 	n2, _, stop2 := join(t, ctx, n1, state.RoleStore)
 	settled(t, n2, 2)
-	g, _, stop := joinWith(t, ctx, n1, state.RoleStore, state.AsGuest(nil))
+	g, _, stop := joinWith(t, ctx, n1, state.RoleStore, state.AsComputeOnly(nil))
 	settled(t, g, 3)
 	awaitVoters(t, g, 1, 2, 3)
 	put(t, ctx, g, 0, "from the guest", strings.Repeat("x", 100<<10))

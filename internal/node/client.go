@@ -173,7 +173,7 @@ func (c *clientParts) homes() []ids.Node {
 	for _, p := range c.catalog.StorageNodes() {
 		switch m, _ := c.catalog.Lookup(p); {
 		case !c.ep.Connected(p):
-		case m.State == state.Active && !m.Guest() && !c.catalog.Drained(p):
+		case m.State == state.Active && !m.ComputeOnly() && !c.catalog.Drained(p):
 			steady = append(steady, p)
 		default:
 			others = append(others, p)

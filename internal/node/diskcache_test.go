@@ -20,7 +20,7 @@ func TestDiskCacheSurvivesARestart(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, cfg, stop := joinWith(t, ctx, n1, state.RoleStore, state.AsGuest(nil))
+	n2, cfg, stop := joinWith(t, ctx, n1, state.RoleStore, state.AsComputeOnly(nil))
 	settled(t, n2, 2)
 	content := strings.Repeat("x", ids.MaxBlock)
 	put(t, ctx, n1, 0, "f", content)

@@ -26,7 +26,7 @@ func TestComputeNodeHasNoReplicas(t *testing.T) {
 	n1, ctx := f.node[1], f.ctx
 	placesVolumes(t, n1)
 	v := f.volume(1, "v")
-	n2, _, _ := joinWith(t, ctx, n1, state.RoleStore, state.AsGuest(nil))
+	n2, _, _ := joinWith(t, ctx, n1, state.RoleStore, state.AsComputeOnly(nil))
 	settled(t, n2, 2)
 	for i := range 5 { // each view must be newer than the shared one before it
 		put(t, ctx, []*Node{n1, n2}[i%2], v, fmt.Sprint(i), "content")
@@ -87,7 +87,7 @@ func TestExportFindsTheReplica(t *testing.T) {
 	placesVolumes(t, f.node[1])
 	v := f.volume(1, "v")
 	put(t, f.ctx, f.node[1], v, "the-file", "content")
-	n2, cfg, stop := joinWith(t, f.ctx, f.node[1], state.RoleStore, state.AsGuest(nil))
+	n2, cfg, stop := joinWith(t, f.ctx, f.node[1], state.RoleStore, state.AsComputeOnly(nil))
 	hasFiles(t, f.ctx, n2, v, "the-file")
 	stop()
 	f.stop(1)

@@ -29,7 +29,7 @@ import (
 
 // kinds are the kinds of objects in a document, in the order of their restoration.
 var kinds = []state.ObjectKind{state.SecretObject, state.PowerObject, state.AlertObject, state.HostGrantObject, state.CertificateObject,
-	state.SignOnObject, state.SiteObject, state.ServiceObject, state.ScheduleObject}
+	state.SignOnObject, state.QueueSettingsObject, state.ServiceObject, state.ScheduleObject}
 
 // transientKey reports whether a key describes the cluster's own nodes, or is exported in another form.
 func transientKey(key string) bool {
@@ -271,7 +271,7 @@ func describe(o state.Object) string {
 		return "grant of " + o.Name
 	case state.CertificateObject:
 		return "certificate " + o.Name
-	case state.SiteObject:
+	case state.QueueSettingsObject:
 		return "the list of partitions, licences and reservations"
 	case state.AlertObject:
 		return "alert " + owned.Name(o)

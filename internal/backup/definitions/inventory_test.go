@@ -25,7 +25,7 @@ import (
 )
 
 // storedTypes are the roots of the records whose fields the inventory lists. Types that they contain are found.
-var storedTypes = []any{Document{}, state.Info{}, state.Member{}, state.Volume{}, state.Key{}, queuestate.Task{}, queuestate.Site{}, certs.Record{}, certs.Grant{},
+var storedTypes = []any{Document{}, state.Info{}, state.Member{}, state.Volume{}, state.Key{}, queuestate.Task{}, queuestate.Settings{}, certs.Record{}, certs.Grant{},
 	servicestate.Service{}, schedulestate.Schedule{}, proto.Launch{}, vm.Machine{}}
 
 // privateTypes are more such records, by file.

@@ -59,16 +59,16 @@ func (r *Restore) adaptObject(ctx context.Context, o *state.Object) (err error) 
 		err = r.adaptService(ctx, o)
 	case state.ScheduleObject:
 		err = r.adaptSchedule(o)
-	case state.SiteObject:
-		err = r.adaptSite(o)
+	case state.QueueSettingsObject:
+		err = r.adaptQueueSettings(o)
 	}
 	return err
 }
 
-// adaptSite finds the nodes of partitions and reservations by their host names.
-func (r *Restore) adaptSite(o *state.Object) error {
-	var site queuestate.Site
-	if err := wire.Unmarshal(o.Value, &site); err != nil {
+// adaptQueueSettings finds the nodes of partitions and reservations by their host names.
+func (r *Restore) adaptQueueSettings(o *state.Object) error {
+	var settings queuestate.Settings
+	if err := wire.Unmarshal(o.Value, &settings); err != nil {
 		return err
 	}
 	adapt := func(what string, nodes *[]ids.Node) {
@@ -77,13 +77,13 @@ func (r *Restore) adaptSite(o *state.Object) error {
 			r.note("%s: this cluster has %d of its %d nodes; see scontrol update", what, len(*nodes), was)
 		}
 	}
-	for i := range site.Partitions {
-		adapt("partition "+site.Partitions[i].Name, &site.Partitions[i].Nodes)
+	for i := range settings.Partitions {
+		adapt("partition "+settings.Partitions[i].Name, &settings.Partitions[i].Nodes)
 	}
-	for i := range site.Reservations {
-		adapt("reservation "+site.Reservations[i].Name, &site.Reservations[i].Nodes)
+	for i := range settings.Reservations {
+		adapt("reservation "+settings.Reservations[i].Name, &settings.Reservations[i].Nodes)
 	}
-	o.Value = wire.MustMarshal(site)
+	o.Value = wire.MustMarshal(settings)
 	return nil
 }
 

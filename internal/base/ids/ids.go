@@ -16,7 +16,7 @@ type Node uint64
 
 // String prints n as people see and type it: n1, n2, ...
 func (n Node) String() string {
-	if l, _ := n.Guest(); l != 0 {
+	if l, _ := n.VisitingClient(); l != 0 {
 		return "a node of another site"
 	}
 	return "n" + strconv.FormatUint(uint64(n), 10)

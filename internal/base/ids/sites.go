@@ -23,21 +23,21 @@ func (i Inode) Local() Inode { return i & (1<<volumeShift - 1) }
 func (v Volume) Inode(i Inode) Inode { return Inode(v)<<volumeShift | i.Local() }
 
 const (
-	// guestBit marks the node IDs of other sites' clients, far above those of members.
-	guestBit = 1 << 62
+	// visitingBit marks the node IDs of other sites' clients, far above those of members.
+	visitingBit = 1 << 62
 	// ClientBits is the size of the number that a site gives each of its file system clients.
 	ClientBits = 40
 )
 
-// Guest returns the node ID under which a client at the other end of the link has its sessions.
-func (l Link) Guest(client uint64) Node {
-	return guestBit | Node(l)<<ClientBits | Node(client&(1<<ClientBits-1))
+// VisitingClient returns the node ID under which a client at the other end of the link has its sessions.
+func (l Link) VisitingClient(client uint64) Node {
+	return visitingBit | Node(l)<<ClientBits | Node(client&(1<<ClientBits-1))
 }
 
-// Guest is the inverse of Link.Guest. The link of a member is 0.
-func (n Node) Guest() (l Link, client uint64) {
+// VisitingClient is the inverse of Link.VisitingClient. The link of a member is 0.
+func (n Node) VisitingClient() (l Link, client uint64) {
 	if n>>62 != 1 {
 		return 0, 0
 	}
-	return Link(n &^ guestBit >> ClientBits), uint64(n) & (1<<ClientBits - 1)
+	return Link(n &^ visitingBit >> ClientBits), uint64(n) & (1<<ClientBits - 1)
 }

@@ -5,9 +5,9 @@ import "github.com/unum-os/unum/internal/base/ids"
 // Rules is the version of the cluster state's rules that a Command needs.
 const Rules = 1
 
-// SiteRules is the version that adds partitions, licences, reservations, layouts, updates, mail, interactive jobs and
+// ExtendedRules is the version that adds partitions, licences, reservations, layouts, updates, mail, interactive jobs and
 // two conditions of dependencies. From it on, the state machine also remembers failures.
-const SiteRules = 2
+const ExtendedRules = 2
 
 // Command changes the queue. Exactly one field is set. Only storage nodes send it, and they vouch for their users.
 type Command struct {
@@ -16,24 +16,24 @@ type Command struct {
 	Decision *Decision `cbor:"3,keyasint,omitempty"`
 	Capacity *Capacity `cbor:"4,keyasint,omitempty"` // of the sender
 	Restore  *Restore  `cbor:"5,keyasint,omitempty"` // needs RestoreRules
-	Update   *Update   `cbor:"6,keyasint,omitempty"` // needs SiteRules
-	Mailed   uint64    `cbor:"7,keyasint,omitempty"` // removes the Notice with this number; needs SiteRules
-	News     []News    `cbor:"8,keyasint,omitempty"` // needs SiteRules
+	Update   *Update   `cbor:"6,keyasint,omitempty"` // needs ExtendedRules
+	Mailed   uint64    `cbor:"7,keyasint,omitempty"` // removes the Notice with this number; needs ExtendedRules
+	News     []News    `cbor:"8,keyasint,omitempty"` // needs ExtendedRules
 }
 
 // Needs returns the rule version that the command needs.
 func (c *Command) Needs() uint8 {
-	if c.Restore != nil || c.siteParts(false) {
-		return SiteRules
+	if c.Restore != nil || c.extendedParts(false) {
+		return ExtendedRules
 	}
 	return Rules
 }
 
-// Downgrade removes what needs SiteRules, as a release without them does when it decodes the command.
-func (c *Command) Downgrade() { c.siteParts(true) }
+// Downgrade removes what needs ExtendedRules, as a release without them does when it decodes the command.
+func (c *Command) Downgrade() { c.extendedParts(true) }
 
-// siteParts reports whether the command has fields that need SiteRules. With remove, it clears them.
-func (c *Command) siteParts(remove bool) (found bool) {
+// extendedParts reports whether the command has fields that need ExtendedRules. With remove, it clears them.
+func (c *Command) extendedParts(remove bool) (found bool) {
 	part := func(present bool, clear func()) {
 		if found = found || present; present && remove {
 			clear()
@@ -112,7 +112,7 @@ type Decision struct {
 	Starts   []Start   `cbor:"3,keyasint,omitempty"`
 	Failures []Failure `cbor:"4,keyasint,omitempty"`
 
-	Departures []Departure `cbor:"5,keyasint,omitempty"` // needs SiteRules
+	Departures []Departure `cbor:"5,keyasint,omitempty"` // needs ExtendedRules
 }
 
 // Start places a pending task, or one that waits to run again.
@@ -124,7 +124,7 @@ type Start struct {
 	Receipt []byte     `cbor:"5,keyasint,omitempty"` // of the choice of the first node (package policy)
 
 	Partition string  `cbor:"6,keyasint,omitempty"`
-	Shares    []Share `cbor:"7,keyasint,omitempty"` // see Task; needs SiteRules
+	Shares    []Share `cbor:"7,keyasint,omitempty"` // see Task; needs ExtendedRules
 }
 
 // Order changes Task.Want of a placed task to Run, Suspend, Evict or Move. It never replaces Requeue or Stop.

@@ -9,7 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 )
 
-// What the queue learns from the ends of runs. The state machine applies this file only under SiteRules.
+// What the queue learns from the ends of runs. The state machine applies this file only under ExtendedRules.
 
 const (
 	// MaxLosses is after how many lost runs a job is held, because it may be what brings its nodes down.

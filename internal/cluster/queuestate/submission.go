@@ -82,7 +82,7 @@ type Request struct {
 	Preemptible bool   `cbor:"16,keyasint,omitempty"` // it may be killed to make room, and then runs again
 	Checkpoints bool   `cbor:"17,keyasint,omitempty"` // it can be checkpointed to make room, and then resumes
 
-	// These need SiteRules.
+	// These need ExtendedRules.
 
 	Layouts     []Layout   `cbor:"18,keyasint,omitempty"` // alternatives to Nodes and Each, with ever more nodes
 	Partitions  []string   `cbor:"19,keyasint,omitempty"` // it runs within one of them; empty: on any nodes
@@ -147,7 +147,7 @@ const (
 	AfterAny                    // any end
 	AfterNotOK                  // some task did not complete
 
-	// These need SiteRules.
+	// These need ExtendedRules.
 
 	AfterStart         // every task has been placed or dropped, Delay ago
 	AfterCorresponding // for each task, the one with the same index completed; without such a task, like AfterOK
@@ -214,7 +214,7 @@ type Submission struct {
 	Promise *Promise `cbor:"17,keyasint,omitempty"` // with Request.Deadline
 	// HeldByAdmin says that an administrator has held another user's job, so its owner cannot release it.
 	HeldByAdmin bool `cbor:"27,keyasint,omitempty"`
-	Mail        Mail `cbor:"28,keyasint,omitzero"` // needs SiteRules
+	Mail        Mail `cbor:"28,keyasint,omitzero"` // needs ExtendedRules
 
 	// The state machine maintains the rest.
 
@@ -231,7 +231,7 @@ type Submission struct {
 	Code     int32   `cbor:"25,keyasint,omitempty"`
 	End      int64   `cbor:"26,keyasint,omitempty"` // when its last task ended; 0: unfinished
 
-	// Only SiteRules maintain these.
+	// Only ExtendedRules maintain these.
 
 	HeldFor string `cbor:"29,keyasint,omitempty"` // why the state machine has held it
 	Begun   int64  `cbor:"30,keyasint,omitempty"` // when Pending became empty

@@ -34,7 +34,7 @@ type Task struct {
 	Move  *Transfer `cbor:"16,keyasint,omitempty"` // with the order Move
 	Stuck int64     `cbor:"17,keyasint,omitempty"` // when a migration last failed
 
-	// Only SiteRules maintain these.
+	// Only ExtendedRules maintain these.
 
 	Partition string     `cbor:"18,keyasint,omitempty"` // of its last placement
 	FailedOn  []ids.Node `cbor:"19,keyasint,omitempty"` // where its latest retried runs failed
@@ -61,7 +61,7 @@ type Transfer struct {
 	Receipt   []byte   `cbor:"2,keyasint,omitempty"` // of the choice of To (package policy)
 	Suspended bool     `cbor:"3,keyasint,omitempty"` // the task was suspended, and is so again if the migration fails
 	// Until, if not 0, says that the order only keeps the room: whoever asked for it begins the migration by this time.
-	// Otherwise the task's node gives the order back. It needs SiteRules.
+	// Otherwise the task's node gives the order back. It needs ExtendedRules.
 	Until int64 `cbor:"4,keyasint,omitempty"`
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 )
 
-// Notices are the mails about queued jobs that have yet to be sent. Only queuestate.SiteRules let a job ask for them.
+// Notices are the mails about queued jobs that have yet to be sent. Only queuestate.ExtendedRules let a job ask for them.
 
 // mailBegin follows the first placement of a task.
 func (t *txn) mailBegin(s *submission, job ids.Job) {

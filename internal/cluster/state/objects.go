@@ -27,16 +27,16 @@ type ObjectKind uint8
 
 // The kinds.
 const (
-	ServiceObject  ObjectKind = 1 // also a virtual machine
-	ScheduleObject ObjectKind = 2
-	SecretObject   ObjectKind = 3 // its value is encrypted
-	PowerObject    ObjectKind = 4
-	AddressObject  ObjectKind = 8 // a job's claim to the address that is its name; only daemons change it
-	EventObject    ObjectKind = 9 // a page of the history of events
-	AlertObject    ObjectKind = 10
-	BackupObject   ObjectKind = 11 // the results of backups, or the progress of a restore
-	SiteObject     ObjectKind = 12 // the queue's partitions, licences and reservations; its name is SiteName
-	FenceObject    ObjectKind = 13 // the volumes that have missed a job's fence; only daemons change it
+	ServiceObject       ObjectKind = 1 // also a virtual machine
+	ScheduleObject      ObjectKind = 2
+	SecretObject        ObjectKind = 3 // its value is encrypted
+	PowerObject         ObjectKind = 4
+	AddressObject       ObjectKind = 8 // a job's claim to the address that is its name; only daemons change it
+	EventObject         ObjectKind = 9 // a page of the history of events
+	AlertObject         ObjectKind = 10
+	BackupObject        ObjectKind = 11 // the results of backups, or the progress of a restore
+	QueueSettingsObject ObjectKind = 12 // the queue's partitions, licences and reservations; its name is QueueSettingsName
+	FenceObject         ObjectKind = 13 // the volumes that have missed a job's fence; only daemons change it
 
 	HostGrantObject   ObjectKind = 20 // who may use the host names that match its name
 	CertificateObject ObjectKind = 21 // for HTTPS, or the ACME account; its private key is encrypted

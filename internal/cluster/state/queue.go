@@ -46,8 +46,8 @@ func (f *Footprint) add(count, bytes int64) { f.Count, f.Bytes = f.Count+count, 
 // hasQueue reports whether the cluster's rule version includes the queue.
 func (t *txn) hasQueue() bool { return t.count.Rules >= queuestate.Rules }
 
-// hasSite reports whether it includes queuestate.SiteRules.
-func (t *txn) hasSite() bool { return t.count.Rules >= queuestate.SiteRules }
+// hasExtendedQueue reports whether the cluster's rule version includes queuestate.ExtendedRules.
+func (t *txn) hasExtendedQueue() bool { return t.count.Rules >= queuestate.ExtendedRules }
 
 // refusalOf converts an error of package queuestate, or nil.
 func refusalOf(err error) Refusal {
@@ -69,7 +69,7 @@ func (t *txn) queue(c *queuestate.Command) (id ids.Job, r Refusal) {
 	if t.count.Rules < queuestate.RestoreRules {
 		c.Restore = nil // as an older release does
 	}
-	if !t.hasSite() {
+	if !t.hasExtendedQueue() {
 		c.Downgrade()
 	}
 	if r := refusalOf(c.Check()); r.refused() {
@@ -275,7 +275,7 @@ func (t *txn) reportTask(a *queuestate.Active, report jobstate.Job) Refusal {
 // endRun stores a task whose run has ended, and its submission if that has changed. was is the earlier job record.
 func (t *txn) endRun(s *submission, a *queuestate.Active, was *jobstate.Job, e queuestate.Effect) {
 	held := false
-	if e.Run.Node != 0 && t.hasSite() {
+	if e.Run.Node != 0 && t.hasExtendedQueue() {
 		held = e.Record == nil && a.Remember(&s.Submission, e.Run)
 		var c queuestate.Capacity
 		if key := t.Key(tagCapacity, uint64(e.Run.Node)); t.Load(key, &c) && c.Learn(s.UID, e.Run, t.count.Time) {
@@ -408,7 +408,7 @@ func (t *txn) queueAct(c *queuestate.Command) (what, on string, admin bool) {
 	switch ch := c.Change; {
 	case ch != nil && ch.Op >= queuestate.OpHold && ch.Op <= queuestate.OpRequeue:
 		what, job, by = word(int(ch.Op), "", "hold job", "release job", "cancel job", "requeue job"), ch.Job, ch.By
-	case c.Update != nil && t.hasSite():
+	case c.Update != nil && t.hasExtendedQueue():
 		what, job, by = "update job", c.Update.Job, c.Update.By
 	default:
 		return "change queue", "", false

@@ -20,7 +20,7 @@ func (q *queued) sendAway() ids.Job {
 }
 
 func TestOnlyItsSiteEndsATaskThatIsAway(t *testing.T) {
-	q := newSited(t)
+	q := newExtendedQueued(t)
 	id := q.sendAway()
 	q.start(1, id)
 	q.decide(qs.Decision{Failures: []qs.Failure{{Job: id}}, Orders: []qs.Order{{Job: id, Lost: true}}})
@@ -36,7 +36,7 @@ func TestOnlyItsSiteEndsATaskThatIsAway(t *testing.T) {
 }
 
 func TestEndsOfAVisit(t *testing.T) {
-	q := newSited(t)
+	q := newExtendedQueued(t)
 	for end, want := range map[qs.VisitEnd]qs.Outcome{
 		{Outcome: qs.Completed, Ran: 1 << 62, Peak: -1}: qs.Completed, {Outcome: qs.Completed, Signal: 9}: qs.Failed, {Outcome: qs.Failed}: qs.Failed,
 		{Outcome: qs.Timeout}: qs.Timeout, {Outcome: 200}: qs.NodeFailed, {Code: 3}: 0,

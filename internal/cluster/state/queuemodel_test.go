@@ -45,7 +45,7 @@ func (m *queueModel) step() {
 			Orders:   []qs.Order{{Job: job(), Want: pick(rng, qs.Run, qs.Suspend, qs.Evict), Lost: rng.IntN(3) == 0}},
 			Failures: []qs.Failure{{Job: job()}}[:rng.IntN(4)/3],
 		})
-	case n == 7 && m.info().Rules >= qs.SiteRules:
+	case n == 7 && m.info().Rules >= qs.ExtendedRules:
 		m.do(m.update(qs.Update{Job: job(), Time: new(rng.Int64N(qs.Hour)), After: &qs.Waiting{After: []qs.Dependency{{Job: job()}}[:rng.IntN(2)]}}))
 	case n < 9:
 		m.do(m.change(pick(rng, qs.OpHold, qs.OpRelease, qs.OpRelease, qs.OpCancel, qs.OpRequeue, qs.OpUnsavable), job()))
@@ -119,7 +119,7 @@ func TestQueueModel(t *testing.T) {
 		t.Log("seed", seed)
 		cluster := newQueued
 		if seed == 1 {
-			cluster = newSited
+			cluster = newExtendedQueued
 		}
 		m := &queueModel{queued: cluster(t), rng: rand.New(rand.NewPCG(seed, 1)), ends: map[ids.Job]qs.Record{}}
 		for range 400 {

@@ -70,25 +70,25 @@ func (v View) QueueRules() (ok bool, err error) {
 	return v.s.counters().Rules >= queuestate.Rules, nil
 }
 
-// SiteRules reports whether it allows what queuestate.SiteRules lists.
-func (v View) SiteRules() (ok bool, err error) {
+// ExtendedQueueRules reports whether the cluster's rule version allows what queuestate.ExtendedRules lists.
+func (v View) ExtendedQueueRules() (ok bool, err error) {
 	defer kv.Catch(&err)
-	return v.s.counters().Rules >= queuestate.SiteRules, nil
+	return v.s.counters().Rules >= queuestate.ExtendedRules, nil
 }
 
-// SiteName is the name of the only object of kind SiteObject.
-const SiteName = "queue"
+// QueueSettingsName is the name of the only object of kind QueueSettingsObject.
+const QueueSettingsName = "queue"
 
-// Site returns the queue's partitions, licences and reservations, and the revision of their object, which is 0 if there
-// is none.
-func (v View) Site() (site queuestate.Site, revision uint64, err error) {
-	o, err := v.Object(SiteObject, SiteName)
+// QueueSettings returns the queue's partitions, licences and reservations, and the revision of their object, which is 0
+// if there is none.
+func (v View) QueueSettings() (settings queuestate.Settings, revision uint64, err error) {
+	o, err := v.Object(QueueSettingsObject, QueueSettingsName)
 	if err == nil {
-		err = errs.Wrap(wire.Unmarshal(o.Value, &site), "read the partitions", "")
+		err = errs.Wrap(wire.Unmarshal(o.Value, &settings), "read the partitions", "")
 	} else if errs.Has(err, errs.NotFound) {
 		err = nil
 	}
-	return site, o.Mod, err
+	return settings, o.Mod, err
 }
 
 // Queue returns everything that is not finished. It decodes all of it; use a stateclient.QueueReader to read it repeatedly.

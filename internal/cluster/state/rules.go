@@ -11,7 +11,7 @@ import (
 //
 // Version 1 adds the batch queue, usage accounts, per-user limits, shares, access keys, and Peak and Cause in job records.
 // Version 2 adds Patience and Saved in job records, changes to shares, public shares, CORS origins and limited access keys.
-// It also adds the steps in job records, settings and indexes for volumes, and what queuestate.SiteRules lists.
+// It also adds the steps in job records, settings and indexes for volumes, and what queuestate.ExtendedRules lists.
 const Rules = 2
 
 // checkRules stops the replica if the cluster uses rules that it does not implement.

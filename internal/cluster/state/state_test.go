@@ -733,7 +733,7 @@ func FuzzCommand(f *testing.F) {
 
 func FuzzQueueCommand(f *testing.F) { fuzzCommands(f, queueStory(f).replica) }
 
-func FuzzSiteCommand(f *testing.F) { fuzzCommands(f, siteStory(f).replica) }
+func FuzzExtendedQueueCommand(f *testing.F) { fuzzCommands(f, extendedQueueStory(f).replica) }
 
 func fuzzCommands(f *testing.F, r *replica) {
 	for _, cmd := range r.log {

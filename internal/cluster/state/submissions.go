@@ -191,7 +191,7 @@ func (t *txn) countOpen(uid uint32, count, bytes int64) {
 
 // saveSubmission stores a submission that was unfinished, and moves it to the history if it has finished.
 func (t *txn) saveSubmission(s *submission) {
-	if len(s.Pending) == 0 && s.Begun == 0 && t.hasSite() {
+	if len(s.Pending) == 0 && s.Begun == 0 && t.hasExtendedQueue() {
 		s.Begun = t.count.Time
 	}
 	if s.Finished() {

@@ -136,11 +136,11 @@ type Member struct {
 	Rules    uint8             `cbor:"11,keyasint,omitempty"` // the highest rule version that it has declared support for
 }
 
-// labelStore says "no" of a guest.
+// labelStore is "no" on a compute-only node.
 const labelStore = "store"
 
-// AsGuest returns the labels with which a storing node joins as a guest.
-func AsGuest(labels map[string]string) map[string]string {
+// AsComputeOnly returns the labels with which a server node joins as a compute-only node.
+func AsComputeOnly(labels map[string]string) map[string]string {
 	out := map[string]string{labelStore: "no"}
 	for k, v := range labels {
 		out[k] = v
@@ -148,12 +148,12 @@ func AsGuest(labels map[string]string) map[string]string {
 	return out
 }
 
-// Guest reports whether the member has all that a storing node has, the tree and commands too, but
-// keeps no contents of files, and votes only where a witness would.
-func (m *Member) Guest() bool { return m.Role == RoleStore && m.Labels[labelStore] == "no" }
+// ComputeOnly reports whether the member is a server node that stores no blocks. Such a node mounts the file system and
+// runs jobs, and votes only where a witness would.
+func (m *Member) ComputeOnly() bool { return m.Role == RoleStore && m.Labels[labelStore] == "no" }
 
 // Keeps reports whether the member keeps contents of files.
-func (m *Member) Keeps() bool { return m.Role == RoleStore && !m.Guest() }
+func (m *Member) Keeps() bool { return m.Role == RoleStore && !m.ComputeOnly() }
 
 // Token lets machines join.
 type Token struct {

@@ -48,7 +48,7 @@ func (ss *session) losesInPart() bool { return ss.client == nil || ss.isVisitor(
 
 // isVisitor reports whether the session's client belongs to another site.
 func (ss *session) isVisitor() bool {
-	link, _ := ss.node.Guest()
+	link, _ := ss.node.VisitingClient()
 	return link != 0
 }
 

@@ -188,8 +188,8 @@ func (r *request) receive(q *PutRequest) []byte {
 	n.mu.Lock()
 	n.stalls.uploading = clock.Now().Add(uploadGap)
 	n.mu.Unlock()
-	if link, _ := r.who.Node.Guest(); link != 0 { // a site chooses how many clients it has, so they share a limit
-		n, most = r.s.clientNode(link.Guest(0)), 16*maxUploads
+	if link, _ := r.who.Node.VisitingClient(); link != 0 { // a site chooses how many clients it has, so they share a limit
+		n, most = r.s.clientNode(link.VisitingClient(0)), 16*maxUploads
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()

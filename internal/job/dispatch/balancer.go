@@ -218,8 +218,8 @@ func ScriptsMove(v state.View, partition string) bool {
 	if partition == "" {
 		return false
 	}
-	site, _, err := v.Site()
-	p := site.Partition(partition)
+	settings, _, err := v.QueueSettings()
+	p := settings.Partition(partition)
 	return err == nil && p != nil && p.Movable
 }
 

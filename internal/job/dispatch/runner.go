@@ -70,8 +70,8 @@ func (rn *Runner) declare(ctx context.Context) time.Duration {
 	if allowed, err := v.QueueRules(); !known || !allowed || err != nil {
 		return runnerRetry
 	}
-	site, _ := v.SiteRules()
-	own.Node, own.Mail = rn.cfg.Self, rn.cfg.Mail && site
+	extended, _ := v.ExtendedQueueRules()
+	own.Node, own.Mail = rn.cfg.Self, rn.cfg.Mail && extended
 	stored, err := v.Capacities()
 	if err == nil && !slices.ContainsFunc(stored, func(c queuestate.Capacity) bool { return sameCapacity(&c, &own) }) {
 		_, err = rn.cfg.State.Do(ctx, state.QueueCommand(queuestate.Command{Capacity: &own}))

@@ -115,7 +115,7 @@ func (l *Launch) SetUser(caller idmap.IDs, m idmap.Map) {
 // TypedOn returns the node of the job's caller.
 func (l *Launch) TypedOn(home ids.Node) ids.Node {
 	if l.Visit() != nil {
-		return ids.Link(1).Guest(0) // any that is no member
+		return ids.Link(1).VisitingClient(0) // any that is no member
 	}
 	return cmp.Or(l.Client, home)
 }

@@ -39,7 +39,7 @@ func (r *reader) inputs(s *Server, v state.View) (*queue.Inputs, error) {
 	if err != nil {
 		return nil, err
 	}
-	if in.Site, _, err = v.Site(); err != nil {
+	if in.Settings, _, err = v.QueueSettings(); err != nil {
 		return nil, err
 	}
 	if r.noteReleases(in); len(q.Submissions) == 0 {

@@ -89,7 +89,7 @@ func (s *Server) NoRoom(ctx context.Context, job ids.Job) (nodes []ids.Node) {
 // KeepRoom has the queue allocate a node for a job that the caller then migrates there. The caller passes the outcome to
 // done. Class Busy: the queue has no room for it there.
 func (s *Server) KeepRoom(ctx context.Context, job ids.Job, to ids.Node) (done func(failure error), err error) {
-	if current, _ := s.cfg.State.View().SiteRules(); !current || !s.needsRoom(job) { // an older node would migrate it itself
+	if current, _ := s.cfg.State.View().ExtendedQueueRules(); !current || !s.needsRoom(job) { // an older node would migrate it itself
 		return func(error) {}, nil
 	}
 	c, cancel := context.WithTimeout(ctx, 2*proposeLimit)

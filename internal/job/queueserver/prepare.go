@@ -26,7 +26,7 @@ func (s *Server) Prepare(ctx context.Context, req *api.SubmitRequest) (*queuesta
 	if err := checkSize(cmd); err != nil {
 		return nil, err
 	}
-	if site, err := s.cfg.State.View().SiteRules(); err != nil || !site && (&queuestate.Command{Submit: cmd}).Needs() > queuestate.Rules {
+	if extended, err := s.cfg.State.View().ExtendedQueueRules(); err != nil || !extended && (&queuestate.Command{Submit: cmd}).Needs() > queuestate.Rules {
 		return nil, cmp.Or(err, errOlderNodes)
 	}
 	return cmd, s.admit(ctx, sub)

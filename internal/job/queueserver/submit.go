@@ -128,7 +128,7 @@ func (s *Server) build(ctx context.Context, req *api.SubmitRequest, remarks *[]s
 		return nil, nil, err
 	}
 	sub.UID = l.UID
-	if err := s.applySite(ctx, sub, req, remarks); err != nil {
+	if err := s.applySettings(ctx, sub, req, remarks); err != nil {
 		return nil, nil, err
 	}
 	l.Timeout = sub.Request.Time
@@ -171,7 +171,7 @@ func (s *Server) admit(ctx context.Context, submitted *queuestate.Submission) (r
 		if refusal = addQuota(&in, s.cfg.State.View(), sub.UID); refusal != nil {
 			return true, nil
 		}
-		if in.Site, _, refusal = s.cfg.State.View().Site(); refusal != nil {
+		if in.Settings, _, refusal = s.cfg.State.View().QueueSettings(); refusal != nil {
 			return true, nil
 		}
 		expected := false

@@ -24,36 +24,36 @@ const partitionTag = "partition"
 var errOlderNodes error = errs.E(errs.NotSupported, "", "", "this is available once all server nodes run this release").
 	WithRemedy("unum nodes; upgrade or remove the others")
 
-// applySite gives a new submission its partitions, its mail and its defaults.
-func (s *Server) applySite(ctx context.Context, sub *queuestate.Submission, req *api.SubmitRequest, remarks *[]string) error {
+// applySettings gives a new submission its partitions, its mail and its defaults.
+func (s *Server) applySettings(ctx context.Context, sub *queuestate.Submission, req *api.SubmitRequest, remarks *[]string) error {
 	v, q, caller := s.cfg.State.View(), &sub.Request, api.Peer(ctx)
 	if req.Tags[partitionTag] != "" || q.Reservation != "" || len(q.Licenses) > 0 {
 		s.sync(ctx) // they may have been defined just now
 	}
-	site, _, err := v.Site()
+	settings, _, err := v.QueueSettings()
 	if err != nil {
 		return err
 	}
-	if current, err := v.SiteRules(); err != nil {
+	if current, err := v.ExtendedQueueRules(); err != nil {
 		return err
 	} else if !current {
 		q.Layouts, q.Split = nil, nil // the first one is as good as it was for the older release
 	}
-	if q.Partitions, err = choosePartitions(&site, req.Tags[partitionTag], caller); err != nil {
+	if q.Partitions, err = choosePartitions(&settings, req.Tags[partitionTag], caller); err != nil {
 		return err
 	}
 	if len(q.Partitions) > 0 {
-		if first := site.Partition(q.Partitions[0]); req.Time == nil { // an explicit 0 asks for no limit
+		if first := settings.Partition(q.Partitions[0]); req.Time == nil { // an explicit 0 asks for no limit
 			q.Time = cmp.Or(first.DefaultTime, first.MaxTime)
 		}
 		sub.Tags = slices.DeleteFunc(sub.Tags, func(l jobstate.Label) bool { return l.Key == partitionTag })
 	} else if req.Tags[partitionTag] != "" {
 		*remarks = append(*remarks, "the cluster has no partitions, so --partition has no effect")
 	}
-	if err := mayReserve(&site, q.Reservation, caller); err != nil {
+	if err := mayReserve(&settings, q.Reservation, caller); err != nil {
 		return err
 	}
-	if next := nextReservation(&site, q.Reservation); next != "" && q.Time == 0 {
+	if next := nextReservation(&settings, q.Reservation); next != "" && q.Time == 0 {
 		*remarks = append(*remarks, "without --time the job cannot start on the nodes that the later reservation "+next+" has too")
 	}
 	capacities, err := v.Capacities()
@@ -69,13 +69,13 @@ func (s *Server) applySite(ctx context.Context, sub *queuestate.Submission, req 
 
 // choosePartitions returns those of a list of partitions that accept the caller's job, or the default for an empty list.
 // While the cluster has none, it accepts any list and returns nothing.
-func choosePartitions(site *queuestate.Site, list string, caller socket.Cred) (chosen []string, refusal error) {
-	if len(site.Partitions) == 0 {
+func choosePartitions(settings *queuestate.Settings, list string, caller socket.Cred) (chosen []string, refusal error) {
+	if len(settings.Partitions) == 0 {
 		return nil, nil
 	}
 	names := strings.FieldsFunc(list, func(r rune) bool { return r == ',' || r == ' ' })
 	var all []string
-	for _, p := range site.Partitions {
+	for _, p := range settings.Partitions {
 		if all = append(all, p.Name); p.Default && len(names) == 0 {
 			names = []string{p.Name}
 		}
@@ -84,7 +84,7 @@ func choosePartitions(site *queuestate.Site, list string, caller socket.Cred) (c
 		return nil, errs.E(errs.Invalid, "", "", "the job names no partition, and none is the default").WithRemedy("--partition with one of %s", strings.Join(all, ", "))
 	}
 	for _, name := range names {
-		switch p := site.Partition(name); {
+		switch p := settings.Partition(name); {
 		case p == nil:
 			return nil, errs.E(errs.Invalid, "", "", "invalid partition %.80q: the cluster has %s", name, strings.Join(all, ", ")).WithRemedy("sinfo")
 		case p.Closed:
@@ -106,8 +106,8 @@ func inGroups(groups []queuestate.Party, c socket.Cred) bool {
 }
 
 // mayReserve refuses a reservation that is not the caller's. Admit refuses one that does not exist.
-func mayReserve(site *queuestate.Site, name string, c socket.Cred) error {
-	w := site.Reservation(name)
+func mayReserve(settings *queuestate.Settings, name string, c socket.Cred) error {
+	w := settings.Reservation(name)
 	if w == nil || c.Root() || queuestate.Among(w.Users, c.UID) || queuestate.Among(w.Users, c.Also...) || inGroups(w.Groups, c) {
 		return nil
 	}
@@ -115,9 +115,9 @@ func mayReserve(site *queuestate.Site, name string, c socket.Cred) error {
 }
 
 // nextReservation returns the name of a later reservation that has a node of the named one, or "".
-func nextReservation(site *queuestate.Site, name string) string {
-	own := site.Reservation(name)
-	for _, w := range site.Reservations {
+func nextReservation(settings *queuestate.Settings, name string) string {
+	own := settings.Reservation(name)
+	for _, w := range settings.Reservations {
 		if own != nil && w.Start > own.Start && overlap(w.Nodes, own.Nodes) {
 			return w.Name
 		}

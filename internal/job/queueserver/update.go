@@ -82,7 +82,7 @@ func (s *Server) updateOf(ctx context.Context, t *target, req *api.UpdateJobRequ
 			return nil, err
 		}
 	}
-	site, _, err := v.Site()
+	settings, _, err := v.QueueSettings()
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +92,7 @@ func (s *Server) updateOf(ctx context.Context, t *target, req *api.UpdateJobRequ
 	}
 	if req.Partition != nil {
 		u.Partitions = &queuestate.Names{}
-		if u.Partitions.List, err = choosePartitions(&site, *req.Partition, caller); err != nil {
+		if u.Partitions.List, err = choosePartitions(&settings, *req.Partition, caller); err != nil {
 			return nil, err
 		}
 		tag := jobstate.Label{Key: partitionTag}
@@ -101,7 +101,7 @@ func (s *Server) updateOf(ctx context.Context, t *target, req *api.UpdateJobRequ
 		}
 		u.Tags = append(u.Tags, tag)
 	}
-	return u, mayReserve(&site, req.GetReservation(), caller)
+	return u, mayReserve(&settings, req.GetReservation(), caller)
 }
 
 // checkCycle refuses dependencies that lead back to a submission. Only an update can make a job depend on a later one.

@@ -107,7 +107,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 	var seats []voters.Member
 	for _, m := range mo.cfg.Catalog.Members() {
 		x := health.Member{ID: m.ID, Host: m.Hostname, Admitted: m.State != state.Joining, Leaving: m.State == state.Leaving,
-			Stores: m.Keeps(), ComputeOnly: m.Guest(), Witness: m.Role == state.RoleWitness, Alive: mo.cfg.Gossip == nil || mo.cfg.Tracker.Alive(m.ID)} // a client has no opinion
+			Stores: m.Keeps(), ComputeOnly: m.ComputeOnly(), Witness: m.Role == state.RoleWitness, Alive: mo.cfg.Gossip == nil || mo.cfg.Tracker.Alive(m.ID)} // a client has no opinion
 		x.Displaced, x.Successor = mo.cfg.Tracker.Displacer(m.ID), mo.cfg.Catalog.Successor(m)
 		x.Silent, x.Never = mo.cfg.Tracker.Silence(m.ID)
 		x.PowerFailure = mo.cfg.Catalog.Power(m.ID).Failure
@@ -231,7 +231,7 @@ func (mo *Monitor) wantedVoters() int {
 				able++
 			}
 		}
-		witness = witness || m.Role == state.RoleWitness || m.Guest()
+		witness = witness || m.Role == state.RoleWitness || m.ComputeOnly()
 	}
 	if able == 4 && !witness { // four voters there never are
 		storing = able

@@ -101,7 +101,7 @@ func (mo *Monitor) Status(ctx context.Context) *api.StatusResponse {
 
 // member is a member as the control API shows it, but for what addReport and judge add.
 func (mo *Monitor) member(m state.Member) *api.Member {
-	p := &api.Member{Id: uint64(m.ID), Hostname: api.Text(m.Hostname), Addr: api.Text(m.Addr), State: m.State.String(), Role: m.Role.String(), Guest: m.Guest(),
+	p := &api.Member{Id: uint64(m.ID), Hostname: api.Text(m.Hostname), Addr: api.Text(m.Addr), State: m.State.String(), Role: m.Role.String(), Guest: m.ComputeOnly(),
 		Alive: mo.cfg.Tracker.Alive(m.ID), Drained: slices.Contains(mo.cfg.Catalog.DrainedNodes(), m.ID),
 		Power: api.Text(string(mo.cfg.Catalog.Power(m.ID).Phase)), Labels: map[string]string{}}
 	for k, v := range m.Labels {

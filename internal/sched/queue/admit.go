@@ -36,7 +36,7 @@ func refuse(class errs.Class, format string, args ...any) *errs.Error {
 
 // Admit checks that a submission could ever run, and returns the promise for its deadline if it has one. The submission
 // has no ID and no Pending yet. Without a deadline, Admit reads only in.Queue.Capacities, in.Nodes, in.Quotas
-// and in.Site. Class Permission: only an administrator could get this deadline.
+// and in.Settings. Class Permission: only an administrator could get this deadline.
 func Admit(in *Inputs, s *queuestate.Submission) (*queuestate.Promise, error) {
 	q := &s.Request
 	if q.Each.CPUs < 0 || q.Each.Memory < 0 || q.Time < 0 {

@@ -229,8 +229,8 @@ func (c *cluster) apply(d qs.Decision) (words []string) {
 	c.checkRoom()
 	c.checkQuotas()
 	for _, l := range Licensed(&c.Queue) {
-		if l.Count > count(amount{Resources: c.Site.Licenses}, l.Name) {
-			c.t.Fatalf("the tasks hold %+v of %+v", l, c.Site.Licenses)
+		if l.Count > count(amount{Resources: c.Settings.Licenses}, l.Name) {
+			c.t.Fatalf("the tasks hold %+v of %+v", l, c.Settings.Licenses)
 		}
 	}
 	return words
@@ -249,7 +249,7 @@ func (c *cluster) place(start qs.Start) {
 	}
 	a := c.task(start.Job)
 	layout, allowed := s.Request.Layout(len(start.Nodes))
-	if p := c.Site.Partition(start.Partition); p != nil && (p.Down || slices.ContainsFunc(start.Nodes, func(n ids.Node) bool { return !p.Has(n) })) {
+	if p := c.Settings.Partition(start.Partition); p != nil && (p.Down || slices.ContainsFunc(start.Nodes, func(n ids.Node) bool { return !p.Has(n) })) {
 		c.t.Fatalf("start %+v in %+v", start, p)
 	}
 	if len(start.Shares) > 0 {

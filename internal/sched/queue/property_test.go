@@ -38,7 +38,7 @@ func submitAny(c *cluster, rng *rand.Rand, earlier []ids.Job) (ids.Job, error) {
 		options = append(options, depends(earlier[rng.IntN(len(earlier))], qs.AfterOK))
 	}
 	for _, o := range []option{partition("big"), partition("small", "big"), licensed(1), licensed(2), spread(3, 1)} {
-		if len(c.Site.Partitions) > 0 && rng.IntN(5) == 0 {
+		if len(c.Settings.Partitions) > 0 && rng.IntN(5) == 0 {
 			options = append(options, o)
 		}
 	}
@@ -57,7 +57,7 @@ func TestRandomWorkloads(t *testing.T) {
 			c.Quotas = map[uint32]Quota{alice: {Limit: qs.Holding{Jobs: 3, Amount: size(4, 9*gib, 0)}}}
 		}
 		if rng.IntN(2) == 0 {
-			c.Site = qs.Site{Partitions: []qs.Partition{{Name: "big", Nodes: []ids.Node{1, 2}}, {Name: "small", Nodes: []ids.Node{2, 3}}},
+			c.Settings = qs.Settings{Partitions: []qs.Partition{{Name: "big", Nodes: []ids.Node{1, 2}}, {Name: "small", Nodes: []ids.Node{2, 3}}},
 				Licenses: []qs.Resource{{Name: "matlab", Count: 2}}}
 		}
 		var jobs []ids.Job

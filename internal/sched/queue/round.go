@@ -107,7 +107,7 @@ func newNodes(in *Inputs) []*node {
 		}
 		n.Load.Node = c.Node
 		nodes = append(nodes, &node{Node: n, id: c.Node, capacity: c.Amount, processor: c.Processor})
-		nodes[len(nodes)-1].enterSite(&in.Site, in.Now)
+		nodes[len(nodes)-1].applySettings(&in.Settings, in.Now)
 	}
 	slices.SortFunc(nodes, func(a, b *node) int { return cmp.Compare(a.id, b.id) })
 	return nodes

@@ -22,7 +22,7 @@ func Schedule(in *Inputs) Plan {
 }
 
 func (r *round) run() {
-	for _, w := range r.in.Site.Reservations {
+	for _, w := range r.in.Settings.Reservations {
 		r.wake(w.Start)
 		r.wake(w.End)
 	}

@@ -19,10 +19,10 @@ type Inputs struct {
 	// Starts says when each job or array began that a dependency with AfterStart names. One that is missing has not.
 	Starts map[ids.Job]int64
 	// Arrays has each array that a dependency with AfterCorresponding names.
-	Arrays map[ids.Job]Array
-	Site   queuestate.Site
-	Usage  []queuestate.Usage // of the last UsageWindow
-	Users  map[uint32]string  // names for messages; may be incomplete
+	Arrays   map[ids.Job]Array
+	Settings queuestate.Settings
+	Usage    []queuestate.Usage // of the last UsageWindow
+	Users    map[uint32]string  // names for messages; may be incomplete
 	// Quotas has an entry for each user who has a limit and a submission, including the one that Admit is given.
 	Quotas map[uint32]Quota
 	// Privileged says that an administrator makes the submission that Admit is given.

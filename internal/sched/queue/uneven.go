@@ -62,7 +62,7 @@ func (r *round) portions(c *candidate) (all []portion) {
 	return nil
 }
 
-// startPortions starts the task, unless the site or its user's limit forbids that many nodes.
+// startPortions starts the task, unless the settings or its user's limit forbid that many nodes.
 func (r *round) startPortions(c *candidate, portions []portion) bool {
 	s, n := queuestate.Start{Job: c.job()}, int64(len(portions))
 	var sum amount

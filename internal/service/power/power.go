@@ -147,7 +147,7 @@ func (s *Service) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{metric.Gauges("unum_power_nodes", "Compute-only nodes by their power state.", "state", func(yield func(string, float64)) {
 		count := map[rules.Phase]float64{rules.Awake: 0, rules.Draining: 0, rules.Asleep: 0, rules.Waking: 0}
 		for _, m := range s.cfg.Cluster.Members() {
-			if m.Guest() {
+			if m.ComputeOnly() {
 				count[s.cfg.Cluster.Power(m.ID).Phase]++
 			}
 		}

@@ -33,17 +33,18 @@ func (g gate) IdentifyUser(ctx context.Context, from ids.Node, p principal.Proof
 	return g.Gate.IdentifyUser(ctx, from, p)
 }
 
-// User and Access never refuse a guest finally, because this replica may be behind. The holder of the link does that.
+// User and Access never refuse a visiting client finally, because this replica may be behind. The holder of the link
+// does that.
 func (g gate) User(node ids.Node, uid uint32) (meta.User, error) {
 	u, err := g.Gate.User(node, uid)
-	if link, _ := node.Guest(); link != 0 && err != nil {
+	if link, _ := node.VisitingClient(); link != 0 && err != nil {
 		return u, outage(err)
 	}
 	return u, err
 }
 
 func (g gate) Access(node ids.Node, v ids.Volume) (server.Access, error) {
-	link, _ := node.Guest()
+	link, _ := node.VisitingClient()
 	if link == 0 {
 		return g.Gate.Access(node, v)
 	}
@@ -64,8 +65,8 @@ func (g gate) link(id ids.Link) *sites.Link {
 
 // payer gives all clients of a site one share of this node's time.
 func payer(n ids.Node) ids.Node {
-	if link, _ := n.Guest(); link != 0 {
-		return link.Guest(0)
+	if link, _ := n.VisitingClient(); link != 0 {
+		return link.VisitingClient(0)
 	}
 	return n
 }
@@ -77,7 +78,7 @@ func (g gate) AdmitWork(from ids.Node, cost time.Duration, renewal bool) error {
 func (g gate) ChargeWork(from ids.Node, cost time.Duration) { g.Gate.ChargeWork(payer(from), cost) }
 
 func (g gate) Refuse(ctx context.Context, about principal.Principal, what string, from ids.Node, why error) error {
-	if link, _ := from.Guest(); link != 0 {
+	if link, _ := from.VisitingClient(); link != 0 {
 		return g.RefuseOutsider(ctx, "site "+g.link(link).Name, fmt.Sprintf("%s as UID %d", what, about.UID), why)
 	}
 	return g.Gate.Refuse(ctx, about, what, from, why)

@@ -1,6 +1,6 @@
 // Package sitefiles carries the coherence protocol over links.
 //
-// Each client at another site is an untrusted client with a node ID of its own (ids.Link.Guest). The node that holds the link checks
+// Each client at another site is an untrusted client with a node ID of its own (ids.Link.VisitingClient). The node that holds the link checks
 // the grant, and passes each request to the volume's leader, which checks it like a laptop's.
 package sitefiles
 
@@ -93,7 +93,7 @@ func (s *Service) Handle(method string, h func(ctx context.Context, from ids.Nod
 			sites.Serve(s.cfg.Sites, sitefs.MethodFlush, admit)
 		}
 		s.receive(method, func(ctx context.Context, d *delivery) sitefs.Reply {
-			return sitefs.NewReply(h(context.WithValue(ctx, userKey{}, d.Call.UID), d.From.Guest(d.Call.Client), d.Call.Body, d.Call.Envelope))
+			return sitefs.NewReply(h(context.WithValue(ctx, userKey{}, d.Call.UID), d.From.VisitingClient(d.Call.Client), d.Call.Body, d.Call.Envelope))
 		})
 	}
 }
@@ -170,7 +170,7 @@ func (s *Service) receive(method string, f func(context.Context, *delivery) site
 
 // Call makes a callback.
 func (s *Service) Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) ([]byte, error) {
-	link, client := to.Guest()
+	link, client := to.VisitingClient()
 	if link == 0 {
 		return s.cfg.RPC.Call(ctx, to, method, req, data, resp)
 	}

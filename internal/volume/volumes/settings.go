@@ -135,7 +135,7 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 }
 
 func checkRequirement(view state.View, volume, required string) error {
-	if current, err := view.SiteRules(); err != nil || !current { // an older node would not enforce it
+	if current, err := view.ExtendedQueueRules(); err != nil || !current { // an older node would not enforce it
 		return cmp.Or(err, error(errs.E(errs.NotSupported, "", "", "a requirement needs this release on all server nodes")))
 	}
 	return datapolicy.Rules{View: view}.CheckStorage(volume, required)

@@ -129,7 +129,7 @@ func TestAnotherLayoutKeepsToTheUsersLimit(t *testing.T) {
 
 func divided(t *testing.T) *cluster {
 	c := equal(t, 3, 1)
-	c.Site.Partitions = []qs.Partition{{Name: "long", Nodes: []ids.Node{2, 3}, MaxNodes: 1}, {Name: "short", Nodes: []ids.Node{1}, MaxTime: hour}}
+	c.Settings.Partitions = []qs.Partition{{Name: "long", Nodes: []ids.Node{2, 3}, MaxNodes: 1}, {Name: "short", Nodes: []ids.Node{1}, MaxTime: hour}}
 	return c
 }
 
@@ -156,7 +156,7 @@ func TestPartitions(t *testing.T) {
 func TestJobsWaitWhileTheirPartitionIsUnusable(t *testing.T) {
 	c := divided(t)
 	job := c.submit(alice, sec, partition("short"), limit(hour))
-	good := c.Site.Partitions[1]
+	good := c.Settings.Partitions[1]
 	for _, x := range []struct {
 		edit func(*qs.Partition)
 		code Code
@@ -167,10 +167,10 @@ func TestJobsWaitWhileTheirPartitionIsUnusable(t *testing.T) {
 		{func(p *qs.Partition) { p.Nodes = nil }, PartitionMissing, "needs more nodes than the 0 in partition short"},
 		{func(p *qs.Partition) { p.Name = "other" }, PartitionMissing, "asks for partition short, which no longer exists"},
 	} {
-		x.edit(&c.Site.Partitions[1])
+		x.edit(&c.Settings.Partitions[1])
 		c.expect("")
 		c.reason(job, x.code, x.text)
-		c.Site.Partitions[1] = good
+		c.Settings.Partitions[1] = good
 	}
 	c.runsOn(job, 1)
 }
@@ -178,7 +178,7 @@ func TestJobsWaitWhileTheirPartitionIsUnusable(t *testing.T) {
 func TestLicenses(t *testing.T) {
 	c := equal(t, 2, 4)
 	c.refuses(errs.Invalid, "asks for the licence matlab=1, but the cluster has 0", alice, licensed(1))
-	c.Site.Licenses = []qs.Resource{{Name: "matlab", Count: 2}}
+	c.Settings.Licenses = []qs.Resource{{Name: "matlab", Count: 2}}
 	first, large, small := c.submit(alice, 10*sec, licensed(1)), c.submit(alice, 10*sec, licensed(2)), c.submit(alice, 10*sec, licensed(1), array(5, 0))
 	plain := c.submit(alice, sec)
 	c.settle()
@@ -192,7 +192,7 @@ func TestLicenses(t *testing.T) {
 
 func TestLargeJobKeepsItsLicenses(t *testing.T) {
 	c := equal(t, 2, 2)
-	c.Site.Licenses = []qs.Resource{{Name: "matlab", Count: 2}}
+	c.Settings.Licenses = []qs.Resource{{Name: "matlab", Count: 2}}
 	c.submit(alice, 10*sec, on(1))
 	c.settle()
 	large := c.submit(alice, sec, licensed(2), cpus(2), on(1))
@@ -204,7 +204,7 @@ func TestLargeJobKeepsItsLicenses(t *testing.T) {
 
 func TestReservations(t *testing.T) {
 	c := equal(t, 1, 4)
-	c.Site.Reservations = []qs.Reservation{{Name: "course", Nodes: []ids.Node{1}, Start: epoch + hour, End: epoch + 2*hour}}
+	c.Settings.Reservations = []qs.Reservation{{Name: "course", Nodes: []ids.Node{1}, Start: epoch + hour, End: epoch + 2*hour}}
 	c.refuses(errs.Invalid, "does not exist", alice, within("other"))
 	c.refuses(errs.Unavailable, "reserved", alice, limit(sec), deadline(epoch+90*60*sec))
 	short, long, own := c.submit(alice, sec, limit(hour)), c.submit(alice, sec, limit(hour+sec)), c.submit(bob, sec, within("course"))

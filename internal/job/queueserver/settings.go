@@ -27,7 +27,7 @@ func (s *Server) Site(ctx context.Context, _ *api.SiteRequest) (*api.SiteRespons
 	s.sync(ctx)
 	resp := &api.SiteResponse{}
 	return resp, s.cfg.State.Snapshot(func(v state.View) error {
-		site, _, err := v.Site()
+		settings, _, err := v.QueueSettings()
 		if err != nil {
 			return err
 		}
@@ -41,16 +41,16 @@ func (s *Server) Site(ctx context.Context, _ *api.SiteRequest) (*api.SiteRespons
 			}
 			return names
 		}
-		for _, p := range site.Partitions {
+		for _, p := range settings.Partitions {
 			resp.Partitions = append(resp.Partitions, &api.Partition{Name: p.Name, Nodes: hosts(p.Has), AllNodes: p.AllNodes, Default: p.Default,
 				Down: p.Down, Closed: p.Closed, MaxTime: durationToAPI(p.MaxTime), DefaultTime: durationToAPI(p.DefaultTime), MaxNodes: p.MaxNodes, Groups: namesOf(p.Groups),
 				Movable: p.Movable})
 		}
 		used := countsToAPI(queue.Licensed(&q))
-		for _, l := range site.Licenses {
+		for _, l := range settings.Licenses {
 			resp.Licenses = append(resp.Licenses, &api.License{Name: l.Name, Total: l.Count, Used: used[l.Name]})
 		}
-		for _, w := range site.Reservations {
+		for _, w := range settings.Reservations {
 			r := &api.Reservation{Name: w.Name, Nodes: hosts(func(n ids.Node) bool { return slices.Contains(w.Nodes, n) }),
 				Start: timeToAPI(w.Start), Users: namesOf(w.Users), Groups: namesOf(w.Groups)}
 			if w.End != queuestate.MaxInstant {
@@ -83,13 +83,13 @@ func (s *Server) ChangeSite(ctx context.Context, req *api.ChangeSiteRequest) (*a
 		if err := s.cfg.State.Sync(ctx); err != nil {
 			return nil, err
 		}
-		e := &siteEdit{op: req.Op, now: s.now()}
-		c := &state.ObjectChange{Object: state.Object{Kind: state.SiteObject, Name: state.SiteName}}
+		e := &settingsEdit{op: req.Op, now: s.now()}
+		c := &state.ObjectChange{Object: state.Object{Kind: state.QueueSettingsObject, Name: state.QueueSettingsName}}
 		err := s.cfg.State.Snapshot(func(v state.View) (err error) {
-			if current, err := v.SiteRules(); err != nil || !current {
+			if current, err := v.ExtendedQueueRules(); err != nil || !current {
 				return cmp.Or(err, errOlderNodes)
 			}
-			if e.site, c.Object.Mod, err = v.Site(); err == nil {
+			if e.settings, c.Object.Mod, err = v.QueueSettings(); err == nil {
 				e.queue, err = s.queue.Read(v)
 			}
 			return err
@@ -100,13 +100,13 @@ func (s *Server) ChangeSite(ctx context.Context, req *api.ChangeSiteRequest) (*a
 		if err != nil {
 			return nil, err
 		}
-		c.Act, c.Object.Value, resp.Remarks = e.act, wire.MustMarshal(e.site), e.remarks
+		c.Act, c.Object.Value, resp.Remarks = e.act, wire.MustMarshal(e.settings), e.remarks
 		return c, nil
 	})
 }
 
 // edit resolves the names in a request, and applies it.
-func (s *Server) edit(e *siteEdit, req *api.ChangeSiteRequest) error {
+func (s *Server) edit(e *settingsEdit, req *api.ChangeSiteRequest) error {
 	var failed error
 	if e.op == api.ChangeSiteRequest_DELETE { // what it lists may be gone
 		req = nameOnly(req)
@@ -121,18 +121,18 @@ func (s *Server) edit(e *siteEdit, req *api.ChangeSiteRequest) error {
 		failed = cmp.Or(failed, err)
 		return list
 	}
-	e.site.Reservations = slices.DeleteFunc(e.site.Reservations, func(w queuestate.Reservation) bool { return w.End <= e.now })
+	e.settings.Reservations = slices.DeleteFunc(e.settings.Reservations, func(w queuestate.Reservation) bool { return w.End <= e.now })
 	var apply func() error
 	switch p, l, r := req.GetPartition(), req.GetLicense(), req.GetReservation(); {
 	case p != nil:
-		was := cmp.Or(e.site.Partition(p.Name), &queuestate.Partition{})
+		was := cmp.Or(e.settings.Partition(p.Name), &queuestate.Partition{})
 		item := queuestate.Partition{Name: p.Name, Nodes: nodes(p.Nodes), AllNodes: len(p.Nodes) == 0, Default: p.Default, Down: p.Down, Closed: p.Closed, Movable: p.Movable,
 			MaxTime: int64(p.MaxTime.AsDuration()), DefaultTime: int64(p.DefaultTime.AsDuration()), MaxNodes: p.MaxNodes, Groups: parties(idmap.Group, p.Groups, was.Groups)}
 		apply = func() error { return e.partition(item) }
 	case l != nil:
 		apply = func() error { return e.license(queuestate.Resource{Name: l.Name, Count: l.Total}) }
 	case r != nil:
-		was := cmp.Or(e.site.Reservation(r.Name), &queuestate.Reservation{})
+		was := cmp.Or(e.settings.Reservation(r.Name), &queuestate.Reservation{})
 		item := queuestate.Reservation{Name: r.Name, Nodes: nodes(r.Nodes), Start: cmp.Or(bound(r.Start), e.now), End: queuestate.MaxInstant,
 			Users: parties(idmap.User, r.Users, was.Users), Groups: parties(idmap.Group, r.Groups, was.Groups)}
 		if r.End != nil {
@@ -150,7 +150,7 @@ func (s *Server) edit(e *siteEdit, req *api.ChangeSiteRequest) error {
 	if failed != nil {
 		return failed
 	}
-	return cmp.Or(apply(), e.site.Check())
+	return cmp.Or(apply(), e.settings.Check())
 }
 
 func nameOnly(req *api.ChangeSiteRequest) *api.ChangeSiteRequest {
@@ -194,19 +194,19 @@ func (s *Server) parties(k idmap.Kind, names []string, known []queuestate.Party)
 	return out, nil
 }
 
-// siteEdit is one change of the site.
-type siteEdit struct {
-	op    api.ChangeSiteRequest_Op
-	now   int64
-	site  queuestate.Site
-	queue queuestate.Queue
+// settingsEdit is one change of the settings.
+type settingsEdit struct {
+	op       api.ChangeSiteRequest_Op
+	now      int64
+	settings queuestate.Settings
+	queue    queuestate.Queue
 
 	act     string // for the audit log
 	remarks []string
 }
 
 // put applies the operation to a list that is sorted by name. needs reports whether a job cannot do without the item.
-func put[T any](e *siteEdit, what string, list *[]T, item T, nameOf func(T) string, needs func(*queuestate.Request) bool) error {
+func put[T any](e *settingsEdit, what string, list *[]T, item T, nameOf func(T) string, needs func(*queuestate.Request) bool) error {
 	name := nameOf(item)
 	if err := queuestate.CheckName(what, name); err != nil {
 		return err
@@ -238,13 +238,13 @@ func put[T any](e *siteEdit, what string, list *[]T, item T, nameOf func(T) stri
 	return nil
 }
 
-func (e *siteEdit) partition(p queuestate.Partition) error {
-	all := &e.site.Partitions
+func (e *settingsEdit) partition(p queuestate.Partition) error {
+	all := &e.settings.Partitions
 	for i := range *all {
 		(*all)[i].Default = (*all)[i].Default && (!p.Default || e.op == api.ChangeSiteRequest_DELETE)
 	}
 	err := put(e, "partition", all, p, func(p queuestate.Partition) string { return p.Name }, func(q *queuestate.Request) bool {
-		other := func(name string) bool { return name != p.Name && e.site.Partition(name) != nil }
+		other := func(name string) bool { return name != p.Name && e.settings.Partition(name) != nil }
 		return slices.Contains(q.Partitions, p.Name) && !slices.ContainsFunc(q.Partitions, other)
 	})
 	if len(*all) > 0 && !slices.ContainsFunc(*all, func(p queuestate.Partition) bool { return p.Default }) {
@@ -253,25 +253,25 @@ func (e *siteEdit) partition(p queuestate.Partition) error {
 	return err
 }
 
-func (e *siteEdit) license(l queuestate.Resource) error {
-	return put(e, "licence", &e.site.Licenses, l, func(l queuestate.Resource) string { return l.Name }, func(q *queuestate.Request) bool {
+func (e *settingsEdit) license(l queuestate.Resource) error {
+	return put(e, "licence", &e.settings.Licenses, l, func(l queuestate.Resource) string { return l.Name }, func(q *queuestate.Request) bool {
 		return slices.ContainsFunc(q.Licenses, func(r queuestate.Resource) bool { return r.Name == l.Name })
 	})
 }
 
-func (e *siteEdit) reservation(w queuestate.Reservation) error {
+func (e *settingsEdit) reservation(w queuestate.Reservation) error {
 	if e.op != api.ChangeSiteRequest_DELETE {
 		if w.End <= e.now {
 			return errs.E(errs.Invalid, "", "", "the end of reservation %.80s has passed", w.Name)
 		}
 		e.warnOfOverlap(&w)
 	}
-	return put(e, "reservation", &e.site.Reservations, w, func(w queuestate.Reservation) string { return w.Name },
+	return put(e, "reservation", &e.settings.Reservations, w, func(w queuestate.Reservation) string { return w.Name },
 		func(q *queuestate.Request) bool { return q.Reservation == w.Name })
 }
 
 // warnOfOverlap remarks on other jobs that may still have the nodes when a reservation begins. None is ended for it.
-func (e *siteEdit) warnOfOverlap(w *queuestate.Reservation) {
+func (e *settingsEdit) warnOfOverlap(w *queuestate.Reservation) {
 	var jobs []ids.Job
 	for _, t := range e.queue.Tasks {
 		i, found := slices.BinarySearchFunc(e.queue.Submissions, t.Submission, func(s queuestate.Submission, id ids.Job) int { return cmp.Compare(s.ID, id) })

@@ -128,7 +128,7 @@ func TestCircularDependency(t *testing.T) {
 }
 
 func TestChoosePartitions(t *testing.T) {
-	site := &qs.Site{Partitions: []qs.Partition{{Name: "all", Default: true}, {Name: "gpu", Groups: []qs.Party{{ID: 50, Name: "ml"}}}, {Name: "old", Closed: true}}}
+	settings := &qs.Settings{Partitions: []qs.Partition{{Name: "all", Default: true}, {Name: "gpu", Groups: []qs.Party{{ID: 50, Name: "ml"}}}, {Name: "old", Closed: true}}}
 	ana, member := socket.Cred{UID: 1, GID: 1}, socket.Cred{UID: 2, GID: 2, Groups: []uint32{50}}
 	for _, c := range []struct {
 		list   string
@@ -138,21 +138,21 @@ func TestChoosePartitions(t *testing.T) {
 		{"", ana, "[all]"}, {"gpu", ana, "only for the groups ml"}, {"gpu,all,all", ana, "[all]"}, {"gpu, all", member, "[gpu all]"},
 		{"gpu", socket.Cred{}, "[gpu]"}, {"old", ana, "accepts no jobs"}, {"all,typo\n", ana, `invalid partition "typo\n": the cluster has all, gpu, old`},
 	} {
-		if chosen, err := choosePartitions(site, c.list, c.caller); !strings.Contains(fmt.Sprint(chosen, err), c.want) || (err == nil) != (chosen != nil) {
+		if chosen, err := choosePartitions(settings, c.list, c.caller); !strings.Contains(fmt.Sprint(chosen, err), c.want) || (err == nil) != (chosen != nil) {
 			t.Errorf("%q: %q and %v, want %s", c.list, chosen, err, c.want)
 		}
 	}
-	if chosen, err := choosePartitions(&qs.Site{}, "anything", ana); chosen != nil || err != nil {
+	if chosen, err := choosePartitions(&qs.Settings{}, "anything", ana); chosen != nil || err != nil {
 		t.Errorf("without partitions: %q, %v", chosen, err)
 	}
-	site.Reservations = []qs.Reservation{{Name: "course", Groups: site.Partitions[1].Groups}}
-	if mayReserve(site, "course", member) != nil || !errs.Has(mayReserve(site, "course", ana), errs.Permission) {
+	settings.Reservations = []qs.Reservation{{Name: "course", Groups: settings.Partitions[1].Groups}}
+	if mayReserve(settings, "course", member) != nil || !errs.Has(mayReserve(settings, "course", ana), errs.Permission) {
 		t.Error("the reservation is for the wrong users")
 	}
 }
 
-func TestSiteEdits(t *testing.T) {
-	e := &siteEdit{now: qs.Hour}
+func TestSettingsEdits(t *testing.T) {
+	e := &settingsEdit{now: qs.Hour}
 	const create, update, remove = api.ChangeSiteRequest_CREATE, api.ChangeSiteRequest_UPDATE, api.ChangeSiteRequest_DELETE
 	do := func(op api.ChangeSiteRequest_Op, p qs.Partition, want errs.Class) {
 		t.Helper()
@@ -166,7 +166,7 @@ func TestSiteEdits(t *testing.T) {
 	}
 	do(create, qs.Partition{Name: "b", Default: true}, 0)
 	do(create, qs.Partition{Name: "a", Default: true}, 0)
-	if p := e.site.Partitions; p[0].Name != "a" || !p[0].Default || p[1].Default {
+	if p := e.settings.Partitions; p[0].Name != "a" || !p[0].Default || p[1].Default {
 		t.Errorf("%+v", p)
 	}
 	do(create, qs.Partition{Name: "a"}, errs.Exists)
@@ -182,11 +182,11 @@ func TestSiteEdits(t *testing.T) {
 		t.Errorf("%q, %v", e.remarks, err)
 	}
 
-	e.site.Reservations = []qs.Reservation{{Name: "x", Nodes: []ids.Node{1, 2}, Start: 1, End: 5}, {Name: "y", Nodes: []ids.Node{2}, Start: 5, End: 9}}
-	if err := e.site.Check(); err != nil {
+	e.settings.Reservations = []qs.Reservation{{Name: "x", Nodes: []ids.Node{1, 2}, Start: 1, End: 5}, {Name: "y", Nodes: []ids.Node{2}, Start: 5, End: 9}}
+	if err := e.settings.Check(); err != nil {
 		t.Error(err)
 	}
-	if e.site.Reservations[1].Start--; !errs.Has(e.site.Check(), errs.Exists) {
+	if e.settings.Reservations[1].Start--; !errs.Has(e.settings.Check(), errs.Exists) {
 		t.Error("two reservations have the same node")
 	}
 }

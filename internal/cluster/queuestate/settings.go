@@ -12,15 +12,15 @@ import (
 const (
 	// MaxName bounds the name of a partition, a licence or a reservation, in bytes.
 	MaxName = 64
-	// MaxSiteItems bounds the partitions, the licences and the reservations, each. Every round visits them.
-	MaxSiteItems = 100
+	// MaxSettingsItems bounds the partitions, the licences and the reservations, each. Every round visits them.
+	MaxSettingsItems = 100
 	// MaxChoices bounds the partitions that one job names.
 	MaxChoices = 8
 )
 
-// Site is what administrators have defined for the queue. It is the value of one object of the cluster state, which the
-// state machine does not interpret. Each list is sorted by name.
-type Site struct {
+// Settings is what administrators have defined for the queue. It is the value of one object of the cluster state, which
+// the state machine does not interpret. Each list is sorted by name.
+type Settings struct {
 	Partitions   []Partition   `cbor:"1,keyasint,omitempty"`
 	Licenses     []Resource    `cbor:"2,keyasint,omitempty"`
 	Reservations []Reservation `cbor:"3,keyasint,omitempty"`
@@ -40,7 +40,7 @@ type Partition struct {
 	MaxNodes    uint32  `cbor:"9,keyasint,omitempty"`
 	Groups      []Party `cbor:"10,keyasint,omitempty"` // empty: everybody may submit
 
-	// Movable allows automatic moves of its Slurm and PBS scripts. Release 0.4 ignores it, and drops it when it changes the site.
+	// Movable allows automatic moves of its Slurm and PBS scripts. Release 0.4 ignores it, and drops it when it changes the settings.
 	Movable bool `cbor:"11,keyasint,omitempty"`
 }
 
@@ -60,16 +60,16 @@ type Reservation struct {
 	Groups []Party    `cbor:"6,keyasint,omitempty"`
 }
 
-// Partition returns nil if the site has none of that name.
-func (s *Site) Partition(name string) *Partition {
+// Partition returns nil if the settings have none of that name.
+func (s *Settings) Partition(name string) *Partition {
 	if i := slices.IndexFunc(s.Partitions, func(p Partition) bool { return p.Name == name }); i >= 0 {
 		return &s.Partitions[i]
 	}
 	return nil
 }
 
-// Reservation returns nil if the site has none of that name.
-func (s *Site) Reservation(name string) *Reservation {
+// Reservation returns nil if the settings have none of that name.
+func (s *Settings) Reservation(name string) *Reservation {
 	if i := slices.IndexFunc(s.Reservations, func(r Reservation) bool { return r.Name == name }); i >= 0 {
 		return &s.Reservations[i]
 	}
@@ -101,8 +101,8 @@ func CheckName(what, name string) error {
 	return nil
 }
 
-// Check returns an error of class Invalid, Exists or TooLarge if the site contradicts itself.
-func (s *Site) Check() error {
+// Check returns an error of class Invalid, Exists or TooLarge if the settings contradict each other.
+func (s *Settings) Check() error {
 	for _, p := range s.Partitions {
 		switch {
 		case min(p.MaxTime, p.DefaultTime) < 0 || max(p.MaxTime, p.DefaultTime) > MaxTime:
@@ -122,5 +122,5 @@ func (s *Site) Check() error {
 			}
 		}
 	}
-	return atMost(max(len(s.Partitions), len(s.Licenses), len(s.Reservations)), MaxSiteItems, "partitions, licences or reservations")
+	return atMost(max(len(s.Partitions), len(s.Licenses), len(s.Reservations)), MaxSettingsItems, "partitions, licences or reservations")
 }

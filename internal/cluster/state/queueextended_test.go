@@ -15,11 +15,11 @@ import (
 	qs "github.com/unum-os/unum/internal/cluster/queuestate"
 )
 
-// newSited is newQueued with queuestate.SiteRules, and with the capacity of n1.
-func newSited(t testing.TB) *queued {
+// newExtendedQueued is newQueued with queuestate.ExtendedRules, and with the capacity of n1.
+func newExtendedQueued(t testing.TB) *queued {
 	q := newQueued(t)
-	q.must(supports(1, qs.SiteRules))
-	q.must(supports(3, qs.SiteRules))
+	q.must(supports(1, qs.ExtendedRules))
+	q.must(supports(3, qs.ExtendedRules))
 	q.must(q.command(qs.Command{Capacity: &qs.Capacity{}}))
 	return q
 }
@@ -36,7 +36,7 @@ func (q *queued) endWith(id ids.Job, state jobstate.State, code int) {
 
 func (q *queued) update(u qs.Update) Command { return q.command(qs.Command{Update: &u}) }
 
-func TestOlderRulesIgnoreTheSite(t *testing.T) {
+func TestOlderRulesIgnoreTheQueueExtensions(t *testing.T) {
 	q := newQueued(t)
 	c := q.submission(0, func(c *qs.Submit) {
 		c.Submission.Request.Partitions, c.Submission.Request.Retries, c.Submission.Mail = []string{"p"}, 9, qs.Mail{To: "a", On: qs.OnBegin}
@@ -59,7 +59,7 @@ func TestOlderRulesIgnoreTheSite(t *testing.T) {
 }
 
 func TestJobIsHeldAfterFiveLosses(t *testing.T) {
-	q := newSited(t)
+	q := newExtendedQueued(t)
 	id := q.submit(0)
 	for range 2 {
 		q.start(1, id)
@@ -78,7 +78,7 @@ func TestJobIsHeldAfterFiveLosses(t *testing.T) {
 }
 
 func TestQuickFailuresRestANode(t *testing.T) {
-	q := newSited(t)
+	q := newExtendedQueued(t)
 	id := q.submit(20, func(c *qs.Submit) { c.Submission.Request.Retries = 1 })
 	fail := func() { id++; q.endWith(id, jobstate.Exited, 1) }
 	rest := func(want time.Duration) {
@@ -115,7 +115,7 @@ func TestQuickFailuresRestANode(t *testing.T) {
 }
 
 func TestUpdate(t *testing.T) {
-	q := newSited(t)
+	q := newExtendedQueued(t)
 	first, other := q.submit(0), q.submit(0)
 	id := q.submit(2, func(c *qs.Submit) {
 		c.Submission.Request.Time, c.Submission.Request.After = qs.Hour, []qs.Dependency{{Job: first}}
@@ -171,7 +171,7 @@ func TestUpdate(t *testing.T) {
 }
 
 func TestSharesLastForOneRun(t *testing.T) {
-	q := newSited(t)
+	q := newExtendedQueued(t)
 	even := q.submit(0)
 	id := q.submit(0, func(c *qs.Submit) {
 		r := &c.Submission.Request
@@ -192,7 +192,7 @@ func TestSharesLastForOneRun(t *testing.T) {
 }
 
 func TestLayoutPartitionAndStepsAreRecorded(t *testing.T) {
-	q := newSited(t)
+	q := newExtendedQueued(t)
 	id := q.submit(0, func(c *qs.Submit) { c.Submission.Request.Layouts = []qs.Layout{{Nodes: 2, Each: qs.Amount{CPUs: 1}}} })
 	q.decide(qs.Decision{Starts: []qs.Start{{Job: id, Nodes: []ids.Node{1, 3}, Partition: "p"}}})
 	j := sure(q.view().Job(id))
@@ -207,7 +207,7 @@ func TestLayoutPartitionAndStepsAreRecorded(t *testing.T) {
 // A job's mail and its notice to the owner are separate entries.
 func TestNoticeToOwner(t *testing.T) {
 	for to, want := range map[string]string{"": `"":true`, "ana": `"ana":false "":true`} {
-		q := newSited(t)
+		q := newExtendedQueued(t)
 		var owner uint32
 		id := q.submit(0, func(c *qs.Submit) {
 			owner, c.Submission.Mail = c.Submission.UID, qs.Mail{To: to, On: qs.OnEnd, Notify: true}
@@ -224,7 +224,7 @@ func TestNoticeToOwner(t *testing.T) {
 }
 
 func TestNotices(t *testing.T) {
-	q := newSited(t)
+	q := newExtendedQueued(t)
 	const all = qs.OnBegin | qs.OnEnd | qs.OnRequeue
 	mail := func(on qs.Events, each bool) func(*qs.Submit) {
 		return func(c *qs.Submit) { c.Submission.Mail = qs.Mail{To: "ana", On: on, EachTask: each} }
@@ -270,21 +270,21 @@ func TestNotices(t *testing.T) {
 	q.replay()
 }
 
-// siteStory sends each kind of command that queuestate.SiteRules add, and leaves what they store.
-func siteStory(t testing.TB) *queued {
-	q := newSited(t)
+// extendedQueueStory sends each kind of command that queuestate.ExtendedRules add, and leaves what they store.
+func extendedQueueStory(t testing.TB) *queued {
+	q := newExtendedQueued(t)
 	q.must(q.command(qs.Command{Capacity: &qs.Capacity{Mail: true}}))
-	site := qs.Site{Licenses: []qs.Resource{{Name: "matlab", Count: 2}},
+	settings := qs.Settings{Licenses: []qs.Resource{{Name: "matlab", Count: 2}},
 		Partitions:   []qs.Partition{{Name: "p", Nodes: []ids.Node{1, 3}, Default: true, Down: true, Closed: true, MaxTime: 2, DefaultTime: 1, MaxNodes: 3, Groups: []qs.Party{{ID: 5, Name: "g"}}}},
 		Reservations: []qs.Reservation{{Name: "r", Nodes: []ids.Node{1}, Start: 1, End: 2, Users: []qs.Party{{ID: 6, Name: "u"}}}}}
 	c := q.command(qs.Command{})
-	c.Queue, c.Object = nil, &ObjectChange{Object: Object{Kind: SiteObject, Name: SiteName, Value: wire.MustMarshal(site)}}
+	c.Queue, c.Object = nil, &ObjectChange{Object: Object{Kind: QueueSettingsObject, Name: QueueSettingsName, Value: wire.MustMarshal(settings)}}
 	q.must(c)
 	first := q.submit(0, func(c *qs.Submit) { c.Submission.Request.Interactive = true })
 	array := q.submit(4, func(c *qs.Submit) {
 		s, r := &c.Submission, &c.Submission.Request
 		s.Mail, r.Retries, r.AnyOf = qs.Mail{To: "ana", On: qs.OnBegin | qs.OnEnd, EachTask: true}, 1, true
-		r.After, r.Partitions, r.Licenses, r.Reservation = []qs.Dependency{{Job: first, When: qs.AfterStart, Delay: 5}}, []string{"p"}, site.Licenses, "r"
+		r.After, r.Partitions, r.Licenses, r.Reservation = []qs.Dependency{{Job: first, When: qs.AfterStart, Delay: 5}}, []string{"p"}, settings.Licenses, "r"
 		r.Layouts = []qs.Layout{{Nodes: 2, Each: qs.Amount{CPUs: 1}, Env: []string{"A=b"}}}
 	})
 	q.endWith(array+1, jobstate.Exited, 1)
@@ -297,8 +297,8 @@ func siteStory(t testing.TB) *queued {
 	return q
 }
 
-func TestSiteLayoutIsGolden(t *testing.T) {
-	q := siteStory(t)
+func TestExtendedQueueLayoutIsGolden(t *testing.T) {
+	q := extendedQueueStory(t)
 	got := dump(t, q.db, "abdhiklmnopqrtuvwx")
 	for _, cmd := range q.log {
 		if sure(DecodeCommand(cmd)).Queue != nil {

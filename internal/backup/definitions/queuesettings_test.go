@@ -24,10 +24,10 @@ func TestFailedTasksStayKnown(t *testing.T) {
 	same(t, "completed and dropped", []any{s.Completed, s.Indexes(s.Dropped)}, []any{1, queuestate.Ranges{{First: 2, Last: 2, Step: 1}}})
 }
 
-func TestSiteAndUpdatedDependencies(t *testing.T) {
+func TestQueueSettingsAndUpdatedDependencies(t *testing.T) {
 	old := newRig(t, "same", "ana:x:1000:")
 	old.addVolume("v")
-	old.put(state.Object{Kind: state.SiteObject, Name: state.SiteName, Value: wire.MustMarshal(queuestate.Site{
+	old.put(state.Object{Kind: state.QueueSettingsObject, Name: state.QueueSettingsName, Value: wire.MustMarshal(queuestate.Settings{
 		Partitions: []queuestate.Partition{{Name: "gpu", Nodes: []ids.Node{1, 7}, MaxTime: hour}}, Licenses: []queuestate.Resource{{Name: "matlab", Count: 2}}})})
 	early := old.queue(queuestate.Command{Submit: submission("early")})
 	late, gone := old.queue(queuestate.Command{Submit: submission("late")}), old.queue(queuestate.Command{Submit: submission("gone")})
@@ -36,8 +36,8 @@ func TestSiteAndUpdatedDependencies(t *testing.T) {
 
 	r := newRig(t, "same", "ana:x:1000:")
 	mentions(t, must(r.restore(old.export(&old.key))), "partition gpu: this cluster has 1 of its 2 nodes")
-	site, _, _ := r.view().Site()
-	same(t, "site", []any{site.Partitions[0].Nodes, site.Partitions[0].MaxTime, site.Licenses[0].Count}, []any{"[n1]", hour, 2})
+	settings, _, _ := r.view().QueueSettings()
+	same(t, "settings", []any{settings.Partitions[0].Nodes, settings.Partitions[0].MaxTime, settings.Licenses[0].Count}, []any{"[n1]", hour, 2})
 	jobs := must(r.view().Queue()).Submissions
 	same(t, "dependency on a later job", jobs[0].Request.After, []queuestate.Dependency{{Job: jobs[1].ID}})
 }

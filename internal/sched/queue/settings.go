@@ -10,15 +10,15 @@ import (
 
 // This file applies what administrators have defined. None of it fails a job, because they may change it back.
 
-func (n *node) enterSite(site *queuestate.Site, now int64) {
-	n.divided, n.now = len(site.Partitions) > 0, now
-	for i := range site.Partitions {
-		if p := &site.Partitions[i]; p.Has(n.id) {
+func (n *node) applySettings(settings *queuestate.Settings, now int64) {
+	n.divided, n.now = len(settings.Partitions) > 0, now
+	for i := range settings.Partitions {
+		if p := &settings.Partitions[i]; p.Has(n.id) {
 			n.partitions = append(n.partitions, p.Name)
 		}
 	}
-	for i := range site.Reservations {
-		if w := &site.Reservations[i]; w.End > now && slices.Contains(w.Nodes, n.id) {
+	for i := range settings.Reservations {
+		if w := &settings.Reservations[i]; w.End > now && slices.Contains(w.Nodes, n.id) {
 			n.windows = append(n.windows, w)
 		}
 	}
@@ -76,7 +76,7 @@ func inForm(s *queuestate.Submission, l queuestate.Layout, partitions []string) 
 func (r *round) asPlaced(s *queuestate.Submission, t *queuestate.Task) *queuestate.Submission {
 	var partitions []string
 	if t.Partition != "" {
-		if partitions = []string{t.Partition}; r.in.Site.Partition(t.Partition) == nil {
+		if partitions = []string{t.Partition}; r.in.Settings.Partition(t.Partition) == nil {
 			partitions = s.Request.Partitions
 		}
 	}
@@ -115,7 +115,7 @@ func (r *round) forms(s *queuestate.Submission, now bool) iter.Seq2[*queuestate.
 	}
 }
 
-// hinders returns what the site has against one form of a submission, or nil.
+// hinders returns what the settings have against one form of a submission, or nil.
 func (r *round) hinders(s *queuestate.Submission, now bool) obstacle {
 	q := &s.Request
 	if o := r.outOfReservation(q, now); o != nil {
@@ -127,8 +127,8 @@ func (r *round) hinders(s *queuestate.Submission, now bool) obstacle {
 			return Reason{Code: code, Text: fmt.Sprintf(format, args...), Advice: "see sinfo; scontrol update changes a job's partition and limit"}
 		}
 	}
-	if len(q.Partitions) > 0 && len(r.in.Site.Partitions) > 0 {
-		switch p = r.in.Site.Partition(q.Partitions[0]); {
+	if len(q.Partitions) > 0 && len(r.in.Settings.Partitions) > 0 {
+		switch p = r.in.Settings.Partition(q.Partitions[0]); {
 		case p == nil:
 			return reason(PartitionMissing, "asks for partition %s, which no longer exists", q.Partitions[0])
 		case !p.AllowsTime(q.Time) && q.Time == 0:
@@ -157,7 +157,7 @@ func (r *round) outOfReservation(q *queuestate.Request, now bool) obstacle {
 	if q.Reservation == "" {
 		return nil
 	}
-	switch w := r.in.Site.Reservation(q.Reservation); {
+	switch w := r.in.Settings.Reservation(q.Reservation); {
 	case w == nil || w.End <= r.in.Now:
 		return func() Reason {
 			return Reason{Code: Reservation, Text: "asks for reservation " + q.Reservation + ", which has ended or does not exist",
@@ -172,7 +172,7 @@ func (r *round) outOfReservation(q *queuestate.Request, now bool) obstacle {
 }
 
 // shape gives the candidate the first form that the nodes which are up could hold, or else that any could. It returns an
-// obstacle if the site allows no form.
+// obstacle if the settings allow no form.
 func (r *round) shape(c *candidate) (first obstacle) {
 	whole := c.sub
 	q := &whole.Request
@@ -224,7 +224,7 @@ func licenses(s *queuestate.Submission) amount { return amount{Resources: s.Requ
 // beyondLicenses returns which licence a submission needs more of than there is, or "".
 func (r *round) beyondLicenses(s *queuestate.Submission) string {
 	for _, l := range s.Request.Licenses {
-		if total := count(amount{Resources: r.in.Site.Licenses}, l.Name); l.Count > total {
+		if total := count(amount{Resources: r.in.Settings.Licenses}, l.Name); l.Count > total {
 			return fmt.Sprintf("asks for the licence %s, but the cluster has %d", resourceText(l), total)
 		}
 	}
@@ -243,7 +243,7 @@ func (r *round) unlicensed(c *candidate) bool {
 	taken := minus(plus(r.licensed, r.awaited), c.awaits)
 	for i, l := range c.sub.Request.Licenses {
 		need := amount{Resources: c.sub.Request.Licenses[i : i+1]}
-		if fits(need, taken, amount{Resources: r.in.Site.Licenses}) {
+		if fits(need, taken, amount{Resources: r.in.Settings.Licenses}) {
 			continue
 		}
 		if count(r.awaited, l.Name) == 0 {
