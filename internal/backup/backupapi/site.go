@@ -34,13 +34,11 @@ func (s site) Lookup(ctx context.Context, at string, direct bool) (meta.Attr, er
 	if !direct {
 		return s.cfg.Files.Walk(ctx, inproc.Who{}, at)
 	}
-	a, err := s.cfg.Files.Stat(ctx, ids.RootInode)
-	for name := range strings.SplitSeq(at, "/") {
-		if err == nil && name != "" {
-			a, err = s.cfg.Files.Lookup(ctx, a.Ino, name)
-		}
+	root, err := s.cfg.Files.Stat(ctx, ids.RootInode)
+	if err != nil {
+		return root, err
 	}
-	return a, err
+	return s.cfg.Files.Resolve(ctx, root, strings.FieldsFunc(at, func(r rune) bool { return r == '/' }), nil)
 }
 
 func (s site) SetVolume(ctx context.Context, set catalog.VolumeSettings) (string, error) {

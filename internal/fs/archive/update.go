@@ -44,7 +44,6 @@ type Update struct {
 	saved   time.Time
 	removed bool      // names have been removed since the last save
 	dirs    []openDir // from the root to the last path
-	depth   int       // of the removal in progress
 	file    *inproc.File
 	its     *File
 }
@@ -61,7 +60,7 @@ func (u *Update) Apply(ctx context.Context, r *Reader, h *Head) (err error) {
 	root, began := u.Volume.Root(), u.At
 	u.ctx, u.r, u.saved, u.dirs = ctx, r, time.Now(), []openDir{{ino: root}}
 	if h.Since == nil && u.At.Path == "" {
-		err = u.empty(root)
+		err = u.Files.Empty(ctx, root, updateRemoval)
 	}
 	for err == nil && r.open {
 		err = cmp.Or(u.next(), context.Cause(ctx))
@@ -80,7 +79,7 @@ func (u *Update) Apply(ctx context.Context, r *Reader, h *Head) (err error) {
 	}
 	if _, err = u.lookup(root, u.Aside); err == nil {
 		if err = u.save(); err == nil { // the new names must outlast those that are aside
-			err = u.remove(root, u.Aside)
+			err = u.Files.RemoveAll(u.ctx, root, u.Aside, updateRemoval)
 		}
 	}
 	return cmp.Or(unless(errs.NotFound, err), u.ascend(0))
@@ -261,7 +260,7 @@ func (u *Update) leave(s *step) error {
 		return err
 	}
 	if s.Act == actRemove {
-		return u.remove(dir, name)
+		return u.Files.RemoveAll(u.ctx, dir, name, updateRemoval)
 	}
 	a, err := u.lookup(dir, name)
 	if err != nil {

@@ -1,8 +1,6 @@
 package archive
 
 import (
-	"cmp"
-	"context"
 	"slices"
 	"strings"
 
@@ -10,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -44,20 +43,16 @@ func (u *Update) disarmExisting(a meta.Attr) error {
 
 // lookup follows no symbolic link, and stays in the volume.
 func (u *Update) lookup(dir ids.Inode, name string) (meta.Attr, error) {
-	a, err := u.Files.Lookup(u.ctx, dir, name)
-	if err == nil && a.Ino.Volume() != u.Volume {
-		return meta.Attr{}, errOther
-	}
-	return a, err
+	return u.Files.LookupInVolume(u.ctx, dir, name, errOther)
 }
 
+// walk returns the file at a path in the volume.
 func (u *Update) walk(path string) (meta.Attr, error) {
 	names, err := split(path)
-	a := meta.Attr{Ino: u.Volume.Root()}
-	for i := 0; err == nil && i < len(names); i++ {
-		a, err = u.lookup(a.Ino, names[i])
+	if err != nil {
+		return meta.Attr{}, err
 	}
-	return a, err
+	return u.Files.Resolve(u.ctx, meta.Attr{Ino: u.Volume.Root()}, names, errOther)
 }
 
 // make creates an inode unless the name already leads to one of that type.
@@ -81,30 +76,13 @@ func (u *Update) link(from string, dir ids.Inode, name string) error {
 	return unless(errs.Exists, u.Files.Link(u.ctx, a.Ino, dir, name))
 }
 
-// remove removes a name with all below it.
-func (u *Update) remove(dir ids.Inode, name string) error {
-	a, err := u.lookup(dir, name)
-	isDir := a.Mode&unix.S_IFMT == unix.S_IFDIR
-	if err == nil && isDir {
-		err = u.empty(a.Ino)
+// updateRemoval bounds the depth of a removal, because renames can build a deeper tree than any path could.
+var updateRemoval = inproc.Removal{OtherVolume: errOther, Enter: func(_ meta.Attr, depth int) (bool, error) {
+	if depth >= maxDepth {
+		return false, errs.E(errs.TooLong, "", "", "directories are nested over %d levels deep", maxDepth)
 	}
-	if err != nil {
-		return err
-	}
-	return u.Files.Unlink(u.ctx, vfs.Binding{Dir: dir, Name: name, Ino: a.Ino}, isDir)
-}
-
-func (u *Update) empty(dir ids.Inode) error {
-	if u.depth++; u.depth > maxDepth { // renames can build what no path could
-		return errs.E(errs.TooLong, "", "", "directories are nested over %d levels deep", maxDepth)
-	}
-	defer func() { u.depth-- }()
-	names, err := u.Files.List(u.ctx, dir)
-	for i := 0; err == nil && i < len(names); i++ {
-		err = cmp.Or(u.remove(dir, names[i]), context.Cause(u.ctx))
-	}
-	return err
-}
+	return true, nil
+}}
 
 // open begins the changes of a file's content, at a size.
 func (u *Update) open(a meta.Attr, f *File, size uint64) (err error) {

@@ -6,6 +6,9 @@
 //
 // Inode numbers are those of the vfs.Tree. Numbered finds an inode by the number that stat shows.
 //
+// Walk resolves a path with a user's rights; Resolve and OwnedDir do so with the daemon's. RemoveAll removes a tree.
+// None of them follows a symbolic link.
+//
 // # Invariants
 //
 //   - Only Walk and Permits check permissions. Everything else is permitted to any caller (As).

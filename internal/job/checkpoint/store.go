@@ -51,41 +51,17 @@ func (s *Store) DefaultPath(uid uint32, id ids.Job) string {
 	return fmt.Sprintf("%s/%s/%d/%d", s.Mount, dirName, uid, id)
 }
 
-// level is one directory on a way from the shelf down.
-type level struct {
-	name           string
-	mode, uid, gid uint32
+// topLevel is a directory in the tree's root, which belongs to root.
+func topLevel(name string) inproc.Level { return inproc.Level{Name: name, Mode: 0o755} }
+
+// privateLevel is a user's private directory, whose name is a number.
+func privateLevel(number uint64, uid, gid uint32) inproc.Level {
+	return inproc.Level{Name: fmt.Sprint(number), Mode: 0o700, UID: uid, GID: gid}
 }
 
-// below returns a directory below the shelf, and the one above it. With create it makes them.
-func (s *Store) below(ctx context.Context, create bool, way ...level) (above, dir ids.Inode, err error) {
-	return s.descend(ctx, create, append([]level{{name: dirName, mode: 0o755}}, way...))
-}
-
-// descend is below for a way from the tree's root.
-func (s *Store) descend(ctx context.Context, create bool, way []level) (above, dir ids.Inode, err error) {
-	dir, path := ids.RootInode, s.Mount
-	for _, l := range way {
-		a, err := s.Files.Lookup(ctx, dir, l.name)
-		if create && errs.Has(err, errs.NotFound) {
-			if a, err = s.Files.Mkdir(ctx, dir, l.name, l.mode, l.uid, l.gid); errs.Has(err, errs.Exists) {
-				a, err = s.Files.Lookup(ctx, dir, l.name)
-			}
-		}
-		if path += "/" + l.name; err == nil && (!isDir(&a) || a.Uid != l.uid) {
-			err = errs.E(errs.Permission, "", "", "the path exists and is not a directory of user %d", l.uid)
-		}
-		if err != nil {
-			return 0, 0, errs.Wrap(err, "", path)
-		}
-		above, dir = dir, a.Ino
-	}
-	return above, dir, nil
-}
-
-// defaultDir is below for the directory at DefaultPath.
+// defaultDir returns the directory at DefaultPath, and its parent. With create it makes them.
 func (s *Store) defaultDir(ctx context.Context, uid, gid uint32, id ids.Job, create bool) (above, dir ids.Inode, err error) {
-	return s.below(ctx, create, level{fmt.Sprint(uid), 0o700, uid, gid}, level{fmt.Sprint(uint64(id)), 0o700, uid, gid})
+	return s.Files.OwnedDir(ctx, s.Mount, create, topLevel(dirName), privateLevel(uint64(uid), uid, gid), privateLevel(uint64(id), uid, gid))
 }
 
 // claim is pagestore.Claim.
@@ -93,7 +69,7 @@ func (s *Store) claim(ctx context.Context, job, heir ids.Job, over func(ids.Job)
 	if job == heir {
 		return nil
 	}
-	_, dir, err := s.below(ctx, true, level{name: heirsName, mode: 0o700})
+	_, dir, err := s.Files.OwnedDir(ctx, s.Mount, true, topLevel(dirName), inproc.Level{Name: heirsName, Mode: 0o700})
 	if err != nil {
 		return err
 	}
@@ -253,6 +229,6 @@ func (s *Store) UserDir(ctx context.Context, top string, uid, gid uint32) (strin
 
 // UserDirInode is UserDir, and also returns the directory's inode.
 func (s *Store) UserDirInode(ctx context.Context, top string, uid, gid uint32) (string, ids.Inode, error) {
-	_, dir, err := s.descend(ctx, true, []level{{name: top, mode: 0o755}, {fmt.Sprint(uid), 0o700, uid, gid}})
+	_, dir, err := s.Files.OwnedDir(ctx, s.Mount, true, topLevel(top), privateLevel(uint64(uid), uid, gid))
 	return filepath.Join(s.Mount, top, fmt.Sprint(uid)), dir, err
 }

@@ -8,14 +8,13 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/rootfs/attrs"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
@@ -42,10 +41,7 @@ func (s *Server) RemoveVolumes(ctx context.Context, req *api.RemoveVolumesReques
 		return nil, err
 	}
 	r, resp := remover{s.Home.Files(), api.Peer(ctx).UID}, &api.RemoveVolumesResponse{}
-	store, err := r.Lookup(ctx, ids.RootInode, mounts.StoresName)
-	if err == nil {
-		store, err = r.Lookup(ctx, store.Ino, fmt.Sprint(r.uid))
-	}
+	store, err := r.Resolve(ctx, meta.Attr{Ino: ids.RootInode}, []string{mounts.StoresName, fmt.Sprint(r.uid)}, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -93,45 +89,27 @@ func (r remover) removeVolume(ctx context.Context, store ids.Inode, name string)
 	names = slices.DeleteFunc(names, func(n string) bool {
 		return !strings.HasPrefix(n, mounts.WorkPrefix(name)) && !strings.HasPrefix(n, mounts.WorkPrefix(mounts.LatePrefix+name))
 	})
+	removal := inproc.Removal{OtherVolume: errMountPoint, NameInErrors: true, Enter: func(dir meta.Attr, depth int) (bool, error) {
+		return depth < maxDepth && r.owns(dir.Uid), nil
+	}}
 	for _, leftover := range append(names, removedPrefix+name, mounts.LatePrefix+name, mounts.OwnersPrefix+name) {
-		if err := r.removeAll(ctx, store, leftover, 0); err != nil {
+		if err := r.RemoveAll(ctx, store, leftover, removal); err != nil {
 			return false, err
 		}
 	}
-	a, err := r.Lookup(ctx, store, name)
+	_, err = r.LookupInVolume(ctx, store, name, errMountPoint)
 	if errs.Has(err, errs.NotFound) {
 		return false, nil
-	} else if err == nil && a.Ino.Volume() != store.Volume() {
-		return false, errMountPoint
+	} else if err == errMountPoint {
+		return false, err
 	}
 	if err := r.Rename(ctx, store, name, store, removedPrefix+name); err != nil {
 		return false, err
 	}
-	return true, r.removeAll(ctx, store, removedPrefix+name, 0)
+	return true, r.RemoveAll(ctx, store, removedPrefix+name, removal)
 }
 
 var errMountPoint = errs.E(errs.Busy, "", "", "a volume of the shared file system is mounted there").WithRemedy("unum volume list")
-
-func (r remover) removeAll(ctx context.Context, dir ids.Inode, name string, depth int) error {
-	a, err := r.Lookup(ctx, dir, name)
-	switch {
-	case errs.Has(err, errs.NotFound):
-		return nil
-	case err != nil:
-		return err
-	case a.Ino.Volume() != dir.Volume():
-		return errMountPoint
-	case a.Mode&unix.S_IFMT == unix.S_IFDIR && depth < maxDepth && r.owns(a.Uid):
-		names, err := r.List(ctx, a.Ino)
-		for i := 0; err == nil && i < len(names); i++ {
-			err = r.removeAll(ctx, a.Ino, names[i], depth+1)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return errs.Wrap(r.Remove(ctx, dir, name), "", name)
-}
 
 func (r remover) owns(uid uint32) bool {
 	first, count := container.Subordinate(r.uid)
