@@ -14,6 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 // Selection is a file or directory tree in a full backup and its increments.
@@ -30,13 +31,14 @@ type Selection struct {
 // Its memory grows with the renames, removals and hard links in a chain.
 func Extract(ctx context.Context, to string, owners idmap.Way, selections ...Selection) (err error) {
 	dir, name := path.Split(to)
-	parent, err := unix.Openat2(unix.AT_FDCWD, dir, &unix.OpenHow{Flags: unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	fd, err := unix.Openat2(unix.AT_FDCWD, dir, &unix.OpenHow{Flags: unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
 	if err == unix.ELOOP { // the link's owner would choose where root writes
 		return errs.E(errs.Loop, "open", dir, "the path contains a symbolic link")
 	} else if err != nil {
 		return errs.Wrap(err, "open", dir)
 	}
-	defer unix.Close(parent)
+	parent := beneath.Handle(fd)
+	defer parent.Close()
 	if _, err := os.Lstat(to); err == nil {
 		return errs.E(errs.Exists, "", "", "%q already exists", to)
 	}
@@ -45,11 +47,11 @@ func Extract(ctx context.Context, to string, owners idmap.Way, selections ...Sel
 	if err != nil {
 		return errs.Wrap(err, "create a directory in", dir)
 	}
-	defer unix.Close(stage)
+	defer stage.Close()
 	salvaged := false
 	defer func() {
 		if !salvaged {
-			err = errors.Join(err, removeAll(parent, staging), unix.Fsync(parent))
+			err = errors.Join(err, removeAll(parent, staging), unix.Fsync(fd))
 		}
 	}()
 	for i, s := range selections {
@@ -61,29 +63,28 @@ func Extract(ctx context.Context, to string, owners idmap.Way, selections ...Sel
 			return err
 		}
 	}
-	if err := unix.Syncfs(stage); err != nil {
+	if err := unix.Syncfs(int(stage)); err != nil {
 		return errs.Wrap(err, "sync", dir)
 	}
-	err = renameAt(stage, nameFiles, parent, name)
+	err = stage.Rename(nameFiles, parent, name)
 	if _, absent := os.Lstat(to); err == unix.EINVAL && absent != nil { // NFS has no exclusive rename
-		err = unix.Renameat(stage, nameFiles, parent, name)
+		err = stage.RenameOver(nameFiles, parent, name)
 	}
 	return errs.Wrap(err, "create", strconv.Quote(to))
 }
 
 // privateDir creates and opens a directory that nobody else can enter, even if its parent is someone else's.
-func privateDir(parent int, name string) (int, error) {
-	if err := mkdirAt(parent, name, 0o700); err != nil {
+func privateDir(parent beneath.Handle, name string) (beneath.Handle, error) {
+	if err := parent.Mkdir(name, 0o700); err != nil {
 		return -1, err
 	}
-	fd, err := openAt(parent, name, unix.O_DIRECTORY, 0)
+	fd, err := parent.Open(name, unix.O_DIRECTORY, 0)
 	if err != nil {
 		return -1, err
 	}
-	var st unix.Stat_t
-	if unix.Fstat(fd, &st) != nil || int(st.Uid) != os.Geteuid() || !markMode(st.Mode) {
-		unix.Close(fd)
-		_ = unix.Unlinkat(parent, name, unix.AT_REMOVEDIR) // fails if it is another's, with files
+	if st, err := fd.Stat(); err != nil || int(st.Uid) != os.Geteuid() || !markMode(st.Mode) {
+		fd.Close()
+		_ = parent.Rmdir(name) // fails if it is another's, with files
 		return -1, errs.E(errs.Permission, "", "", "the file system does not keep owners and modes, or the directory was replaced")
 	}
 	return fd, nil
@@ -97,7 +98,7 @@ type extraction struct {
 	Selection
 	ctx    context.Context
 	owners idmap.Way
-	stage  int
+	stage  beneath.Handle
 
 	names    *history
 	out      *applier

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 // A mark is the directory that a receiver keeps in the volume's root while it works. Any user can choose
@@ -65,16 +66,13 @@ func (t *Target) isMark(name string) (bool, error) {
 	if !markName(name) {
 		return false, nil
 	}
-	var st unix.Stat_t
-	stat := func(p string) error {
-		return again(func() error { return unix.Fstatat(t.fd(), p, &st, unix.AT_SYMLINK_NOFOLLOW) })
-	}
-	err := stat(name)
-	if err == nil {
-		if int(st.Uid) != os.Geteuid() || !markMode(st.Mode) {
+	f, err := beneath.File{Handle: t.fd()}.Child(name)
+	if err = errors.Unwrap(err); err == nil {
+		defer f.Close()
+		if int(f.Uid) != os.Geteuid() || !markMode(f.Mode) {
 			return false, nil
 		}
-		err = stat(name + "/" + nameLock)
+		_, err = f.Lstat(nameLock)
 	}
 	if err == unix.ENOENT {
 		return false, nil
@@ -109,17 +107,17 @@ func (t *Target) look() error {
 
 // locked returns the lock of a mark, or an error of class Busy.
 func (t *Target) locked(name string) (*os.File, error) {
-	dir, err := into(t.fd(), name)
+	dir, err := openSubdir(t.fd(), name)
 	if err != nil {
 		return nil, errs.Wrap(err, "open", name)
 	}
-	defer unix.Close(dir)
-	fd, err := openAt(dir, nameLock, unix.O_CREAT|unix.O_RDWR, 0o600)
+	defer dir.Close()
+	fd, err := dir.Open(nameLock, unix.O_CREAT|unix.O_RDWR, 0o600)
 	if err != nil {
 		return nil, errs.Wrap(err, "open", name)
 	}
-	f := os.NewFile(uintptr(fd), nameLock)
-	if err := unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB); err != nil {
+	f := fd.OSFile(nameLock)
+	if err := unix.Flock(int(fd), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
 		if err == unix.EWOULDBLOCK {
 			err = errs.E(errs.Busy, "", "", "another backup is being received there").WithRemedy("wait for it to finish")
@@ -139,7 +137,7 @@ func (t *Target) begin() error {
 	for i := 2; slices.Contains(names, name); i++ {
 		name = fmt.Sprintf("%s-%d", Unfinished, i)
 	}
-	if err := mkdirAt(t.fd(), name, 0o700); err != nil {
+	if err := t.fd().Mkdir(name, 0o700); err != nil {
 		return errs.Wrap(err, "create", name)
 	}
 	t.name = name
@@ -150,8 +148,8 @@ func (t *Target) begin() error {
 		t.name, t.before = "", nil
 		return errors.Join(err, removeAll(t.fd(), name))
 	}
-	fd, err := openAt(t.fd(), name, unix.O_DIRECTORY, 0)
-	t.mark = os.NewFile(uintptr(fd), name)
+	fd, err := t.fd().Open(name, unix.O_DIRECTORY, 0)
+	t.mark = fd.OSFile(name)
 	return err
 }
 
@@ -161,7 +159,7 @@ func (t *Target) vacate(name string) error {
 		return nil
 	}
 	other := Unfinished + "-" + rand.Text()
-	if err := renameAt(t.fd(), name, t.fd(), other); err != nil {
+	if err := t.fd().Rename(name, t.fd(), other); err != nil {
 		return errs.Wrap(err, "rename", name)
 	}
 	t.name = other
@@ -182,17 +180,17 @@ func (t *Target) unmark(names []string) error {
 		if !is {
 			continue
 		}
-		dir, err := into(t.fd(), name)
+		dir, err := openSubdir(t.fd(), name)
 		if err != nil {
 			return err
 		}
-		inside, err := namesIn(dir)
+		inside, err := dir.Names()
 		for _, n := range inside {
 			if n != nameLock && err == nil {
 				err = removeAll(dir, n)
 			}
 		}
-		if err := errors.Join(err, unix.Close(dir)); err != nil {
+		if err := errors.Join(err, dir.Close()); err != nil {
 			return err
 		}
 		if err := removeAll(t.fd(), name); err != nil {

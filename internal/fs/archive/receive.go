@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/idmapfs"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 // anywhere stands for no volume, but any directory: in tests.
@@ -59,8 +60,8 @@ func Open(dir string, v ids.Volume) (*Target, error) {
 		return nil, err
 	}
 	t := &Target{root: root}
-	var st unix.Stat_t
-	if err := unix.Fstat(t.fd(), &st); err != nil {
+	st, err := t.fd().Stat()
+	if err != nil {
 		return nil, errors.Join(err, t.Close())
 	}
 	if v != anywhere && ids.Inode(st.Ino).Shown() != v.Root() {
@@ -94,19 +95,9 @@ func (t *Target) Wipe(others func(name string) bool) error {
 	return err
 }
 
-func (t *Target) names() ([]string, error) { return namesIn(t.fd()) }
+func (t *Target) names() ([]string, error) { return t.fd().Names() }
 
-// namesIn lists an open directory.
-func namesIn(dir int) ([]string, error) {
-	d, err := os.Open(at(dir, "."))
-	if err != nil {
-		return nil, err
-	}
-	names, err := d.Readdirnames(-1)
-	return names, errors.Join(err, d.Close())
-}
-
-func (t *Target) fd() int { return int(t.root.Fd()) }
+func (t *Target) fd() beneath.Handle { return beneath.Handle(t.root.Fd()) }
 
 // Close lets the volume go.
 func (t *Target) Close() error {
@@ -127,7 +118,7 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 	if err := t.begin(); err != nil {
 		return err
 	}
-	a := &applier{spare: t.Spare, live: t.Live, ctx: ctx, owners: t.Owners, r: r, mark: int(t.mark.Fd()), base: t.fd()}
+	a := &applier{spare: t.Spare, live: t.Live, ctx: ctx, owners: t.Owners, r: r, mark: beneath.Handle(t.mark.Fd()), base: t.fd()}
 	if t.Outline != nil {
 		a.outline = &outline{w: t.Outline, content: h.Since != nil}
 		for _, name := range t.Live {
@@ -135,14 +126,14 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 		}
 	}
 	if h.Since == nil {
-		if err := mkdirAt(a.mark, nameFiles, 0o700); err != nil {
+		if err := a.mark.Mkdir(nameFiles, 0o700); err != nil {
 			return err
 		}
-		fd, err := openAt(a.mark, nameFiles, unix.O_DIRECTORY, 0)
+		fd, err := a.mark.Open(nameFiles, unix.O_DIRECTORY, 0)
 		if err != nil {
 			return err
 		}
-		defer unix.Close(fd)
+		defer fd.Close()
 		a.base = fd
 	} else {
 		a.vacate = t.vacate
@@ -182,8 +173,8 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 }
 
 // moveUp puts a whole backup in its place.
-func (t *Target) moveUp(from int) error {
-	names, err := namesIn(from)
+func (t *Target) moveUp(from beneath.Handle) error {
+	names, err := from.Names()
 	if err != nil {
 		return err
 	}
@@ -218,8 +209,8 @@ type applier struct {
 	live  []string
 	ctx   context.Context
 	r     *Reader
-	mark  int // the directory where files are that have no name at the moment
-	base  int // the directory in which paths begin
+	mark  beneath.Handle // the directory where files are that have no name at the moment
+	base  beneath.Handle // the directory in which paths begin
 	top   *File
 	buf   []byte
 
@@ -231,7 +222,7 @@ type applier struct {
 	// The directories that lead to the last path, open, with the attributes that they get when
 	// the next path leads elsewhere: whatever is done in them changes their time.
 	names []string
-	dirs  []int
+	dirs  []beneath.Handle
 	later []*File
 
 	file *os.File // that was changed last
@@ -246,9 +237,11 @@ func (a *applier) isLive(p string) bool {
 }
 
 // keeps sets and returns a.kept for a file that the backup describes.
-func (a *applier) keeps(f *File, dir int, name string) bool {
-	var st unix.Stat_t
-	a.kept = a.isLive(f.Path) && again(func() error { return unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW) }) == nil
+func (a *applier) keeps(f *File, dir beneath.Handle, name string) bool {
+	if a.kept = a.isLive(f.Path); a.kept {
+		_, err := dir.Lstat(name)
+		a.kept = err == nil
+	}
 	return a.kept
 }
 
@@ -296,7 +289,7 @@ func (a *applier) close() error {
 		a.annex.Close()
 	}
 	for _, d := range a.dirs {
-		unix.Close(d)
+		d.Close()
 	}
 	a.file, a.dirs = nil, nil
 	return err
@@ -309,7 +302,7 @@ func (a *applier) ascend(n int) error {
 		if f := a.later[i]; f != nil {
 			err = errs.Wrap(a.set(a.dirs[i], f), "set attributes of", strconv.Quote(f.Path))
 		}
-		err = errors.Join(err, unix.Close(a.dirs[i]))
+		err = errors.Join(err, a.dirs[i].Close())
 		a.dirs, a.names, a.later = a.dirs[:i], a.names[:i], a.later[:i]
 		if err != nil {
 			return err
@@ -333,7 +326,7 @@ func split(p string) (names []string, err error) {
 }
 
 // parent returns the directory in which a path ends, open until the next path, and the last name.
-func (a *applier) parent(p string) (int, string, error) {
+func (a *applier) parent(p string) (beneath.Handle, string, error) {
 	names, err := split(p)
 	if err != nil || len(names) == 0 {
 		return 0, "", errors.Join(errBad, err)
@@ -356,7 +349,7 @@ func (a *applier) parent(p string) (int, string, error) {
 		dir = a.dirs[n-1]
 	}
 	for _, name := range names[n:last] {
-		fd, err := into(dir, name)
+		fd, err := openSubdir(dir, name)
 		if err != nil {
 			return 0, "", err
 		}
@@ -390,12 +383,12 @@ func (a *applier) put(it *item) error {
 	case f.link != "":
 		return a.link(f.link, dir, name)
 	case f.kind() == unix.S_IFDIR:
-		if err := mkdirAt(dir, name, 0o700); err != nil && err != unix.EEXIST {
+		if err := dir.Mkdir(name, 0o700); err != nil && err != unix.EEXIST {
 			return err
 		}
-		fd, err := into(dir, name)
-		if err == errOther && mkdirAt(a.mark, nameNew, 0o700) == nil && moveDir(a.mark, nameNew, dir, name) == nil { // it was the list of snapshots
-			fd, err = into(dir, name)
+		fd, err := openSubdir(dir, name)
+		if err == errOther && a.mark.Mkdir(nameNew, 0o700) == nil && moveDir(a.mark, nameNew, dir, name) == nil { // it was the list of snapshots
+			fd, err = openSubdir(dir, name)
 		}
 		if err != nil {
 			return err
@@ -405,14 +398,14 @@ func (a *applier) put(it *item) error {
 	case f.kind() != unix.S_IFREG:
 		return a.make(f, dir, name)
 	}
-	fd, err := openAt(dir, name, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY, 0o600)
+	fd, err := dir.Create(name)
 	if err == unix.EEXIST {
-		fd, err = openRegular(dir, name, unix.O_TRUNC)
+		fd, err = dir.OpenRegular(name, unix.O_TRUNC)
 	}
 	if err != nil {
 		return err
 	}
-	a.file, a.its = os.NewFile(uintptr(fd), f.Path), f
+	a.file, a.its = fd.OSFile(f.Path), f
 	end := uint64(0)
 	for _, p := range it.parts {
 		if err := a.copy(int64(p.off), int64(p.len)); err != nil {
@@ -457,12 +450,12 @@ func (a *applier) finish() error {
 	}
 	f, its := a.file, a.its
 	a.file, a.its = nil, nil
-	err := a.set(int(f.Fd()), its)
+	err := a.set(beneath.Handle(f.Fd()), its)
 	return errs.Wrap(errors.Join(err, f.Close()), "write", strconv.Quote(its.Path))
 }
 
 // link gives a file a further name.
-func (a *applier) link(from string, dir int, name string) error {
+func (a *applier) link(from string, dir beneath.Handle, name string) error {
 	names, err := split(path.Dir(from))
 	if path.Dir(from) == "." {
 		names, err = nil, nil
@@ -472,23 +465,23 @@ func (a *applier) link(from string, dir int, name string) error {
 	}
 	src := a.base
 	for _, n := range names { // mostly few, and not those that are open
-		fd, err := into(src, n)
+		fd, err := openSubdir(src, n)
 		if err != nil {
 			return err
 		}
-		defer unix.Close(fd)
+		defer fd.Close()
 		src = fd
 	}
-	return linkAt(src, path.Base(from), dir, name)
+	return src.Link(path.Base(from), dir, name)
 }
 
 // make makes what has no content.
-func (a *applier) make(f *File, dir int, name string) error {
+func (a *applier) make(f *File, dir beneath.Handle, name string) error {
 	var err error
 	if f.kind() == unix.S_IFLNK {
-		err = again(func() error { return unix.Symlinkat(f.Target, dir, name) })
+		err = dir.Symlink(f.Target, name)
 	} else {
-		err = again(func() error { return unix.Mknodat(dir, name, f.kind()|0o600, int(f.Rdev)) })
+		err = dir.Mknod(name, f.kind()|0o600, int(f.Rdev))
 	}
 	if err != nil {
 		return err
@@ -497,12 +490,12 @@ func (a *applier) make(f *File, dir int, name string) error {
 }
 
 // setAt sets the attributes of a file of whatever kind.
-func (a *applier) setAt(dir int, name string, f *File) error {
-	fd, err := openAt(dir, name, unix.O_PATH, 0)
+func (a *applier) setAt(dir beneath.Handle, name string, f *File) error {
+	fd, err := dir.Open(name, unix.O_PATH, 0)
 	if err != nil {
 		return err
 	}
-	return errors.Join(a.set(fd, f), unix.Close(fd))
+	return errors.Join(a.set(fd, f), fd.Close())
 }
 
 // local returns the file with the numbers that this machine has for users and groups.
@@ -515,54 +508,52 @@ func (f File) local(w idmap.Way) *File {
 }
 
 // set sets all attributes of an open file. Each may change those before it: so the order matters.
-func (a *applier) set(fd int, f *File) error {
-	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil {
+func (a *applier) set(fd beneath.Handle, f *File) error {
+	st, err := fd.Stat()
+	if err != nil {
 		return err
 	}
 	if st.Mode&unix.S_IFMT != f.kind() {
 		return errs.E(errs.Busy, "", "", "the file was replaced by one of another type")
 	}
-	p := strings.TrimSuffix(at(fd, ""), "/") // leads to the file itself, also to a symbolic link
 	f = f.local(a.owners)
 	own := st.Uid != f.Uid || st.Gid != f.Gid
 	if own {
-		if err := unix.Chown(p, int(f.Uid), int(f.Gid)); err != nil {
+		if err := fd.Chown(int(f.Uid), int(f.Gid)); err != nil {
 			return err
 		}
 	}
 	if f.kind() != unix.S_IFLNK && (own || st.Mode != f.Mode) {
-		if err := unix.Chmod(p, f.Mode&0o7777); err != nil {
+		if err := fd.Chmod(f.Mode & 0o7777); err != nil {
 			return err
 		}
 	}
-	if err := setXattrs(p, f.Xattrs); err != nil {
+	if err := setXattrs(fd, f.Xattrs); err != nil {
 		return err
 	}
-	ts := []unix.Timespec{unix.NsecToTimespec(f.Atime), unix.NsecToTimespec(f.Mtime)}
-	return unix.UtimesNanoAt(unix.AT_FDCWD, p, ts, 0)
+	return fd.SetTimes(unix.NsecToTimespec(f.Atime), unix.NsecToTimespec(f.Mtime))
 }
 
-func setXattrs(p string, want []Xattr) error {
-	n, err := unix.Listxattr(p, nil)
+func setXattrs(fd beneath.Handle, want []Xattr) error {
+	n, err := unix.Listxattr(fd.ProcPath(), nil)
 	if err != nil && err != unix.ENOTSUP {
 		return err
 	}
 	if n > 0 {
 		b := make([]byte, maxAttrs)
-		if n, err = unix.Listxattr(p, b); err != nil {
+		if n, err = unix.Listxattr(fd.ProcPath(), b); err != nil {
 			return err
 		}
 		for name := range strings.SplitSeq(strings.TrimSuffix(string(b[:n]), "\x00"), "\x00") {
 			if !slices.ContainsFunc(want, func(x Xattr) bool { return x.Name == name }) {
-				if err := unix.Removexattr(p, name); err != nil && err != unix.ENODATA {
+				if err := fd.RemoveXattr(name); err != nil && err != unix.ENODATA {
 					return errs.Wrap(err, "remove attribute", name)
 				}
 			}
 		}
 	}
 	for _, x := range want {
-		if err := unix.Setxattr(p, x.Name, x.Value, 0); err != nil {
+		if err := fd.SetXattr(x.Name, x.Value); err != nil {
 			return errs.Wrap(err, "set attribute", x.Name)
 		}
 	}
@@ -615,30 +606,30 @@ func (a *applier) step(s *step) error {
 		}
 		return removeAll(dir, name)
 	case actTake:
-		err := renameAt(dir, name, a.mark, number)
+		err := dir.Rename(name, a.mark, number)
 		if err == unix.EXDEV {
 			return a.takeImage(dir, name, number)
 		}
 		if err == unix.EEXIST { // by another of its names
-			err = again(func() error { return unix.Unlinkat(dir, name, 0) })
+			err = dir.Unlink(name)
 		}
 		return err
 	case actHold:
-		if err := linkAt(dir, name, a.mark, number); err != unix.EEXIST {
+		if err := dir.Link(name, a.mark, number); err != unix.EEXIST {
 			return err
 		}
 		return nil
 	case actPut:
-		var st unix.Stat_t
-		if err := again(func() error { return unix.Fstatat(a.mark, number, &st, unix.AT_SYMLINK_NOFOLLOW) }); err == unix.ENOENT && a.annex != nil {
-			return renameAt(int(a.annex.Fd()), number, dir, name)
+		st, err := a.mark.Lstat(number)
+		if err == unix.ENOENT && a.annex != nil {
+			return beneath.Handle(a.annex.Fd()).Rename(number, dir, name)
 		} else if err != nil {
 			return err
 		}
 		if st.Mode&unix.S_IFMT == unix.S_IFDIR {
 			return moveDir(a.mark, number, dir, name)
 		}
-		return linkAt(a.mark, number, dir, name)
+		return a.mark.Link(number, dir, name)
 	case actMake:
 		if s.File == nil || s.File.kind() != unix.S_IFSOCK {
 			return errBad
@@ -651,11 +642,11 @@ func (a *applier) step(s *step) error {
 		if s.File.kind() != unix.S_IFREG {
 			return a.setAt(dir, name, s.File)
 		}
-		fd, err := openRegular(dir, name, 0)
+		fd, err := dir.OpenRegular(name, 0)
 		if err != nil {
 			return err
 		}
-		a.file, a.its = os.NewFile(uintptr(fd), s.File.Path), s.File
+		a.file, a.its = fd.OSFile(s.File.Path), s.File
 		return a.file.Truncate(int64(s.File.Size))
 	}
 	return errs.E(errs.NotSupported, "", "", "the backup contains step type %d, which this version of unum does not support", s.Act).WithRemedy("upgrade unum")

@@ -2,6 +2,7 @@ package appfiles
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 func sh(t *testing.T, script string) {
@@ -98,4 +100,33 @@ func FuzzRecord(f *testing.F) {
 			}
 		}
 	})
+}
+
+// The application replaces a directory by a link while a file is being copied into it.
+func TestLinkDuringACopy(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	sh(t, "mkdir -p v/site v/data; mkfifo local")
+	top, err := os.Open("v")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer top.Close()
+	p := &plan{dir: "v", top: beneath.File{Handle: beneath.Handle(top.Fd()), Path: "v"}}
+	pipe, err := os.OpenFile("local", os.O_RDWR, 0) // the copy lasts until this is closed
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer pipe.Close()
+	done := make(chan error, 1)
+	go func() { done <- p.do(step{name: "site/f", local: "local"}) }()
+	if _, err := pipe.Write(make([]byte, 2<<20)); err != nil { // more than a pipe holds, so the copy has begun
+		t.Fatal(err)
+	}
+	sh(t, "mv v/site v/moved; ln -s data v/site")
+	pipe.Close()
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+	sh(t, "test -f v/moved/f; test ! -e v/data/f")
 }

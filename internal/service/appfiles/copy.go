@@ -16,7 +16,10 @@ import (
 	"slices"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 // The record is a file in the volume with one line for each copied name.
@@ -49,6 +52,12 @@ func update(ctx context.Context, dir string, sources map[string]*source, dryRun 
 	if dryRun {
 		return p.remarks, nil
 	}
+	top, err := p.volume.Open(".")
+	if err != nil {
+		return nil, err
+	}
+	defer top.Close()
+	p.top = beneath.File{Handle: beneath.Handle(top.Fd()), Path: dir}
 	for _, s := range p.steps {
 		if err := cmp.Or(ctx.Err(), p.do(s)); err != nil {
 			return nil, err
@@ -85,91 +94,148 @@ func (p *plan) writeRecord() error {
 	for name, s := range p.copied {
 		fmt.Fprintf(&b, recordLine, name, s.Sum, s.Size, s.Time, uint32(s.Mode))
 	}
-	return p.replace(recordName, func(tmp string) error { return p.write(tmp, &b) })
+	return p.replace(p.top, recordName, func(tmp string) error {
+		return p.write(tmp, &b, func(beneath.Handle) error { return nil })
+	})
 }
 
-// replace has create make a file, and gives it its name.
-func (p *plan) replace(name string, create func(tmp string) error) error {
+// replace has create make a file under a temporary name in the volume's root, and then moves it to a name in dir.
+func (p *plan) replace(dir beneath.File, name string, create func(tmp string) error) error {
 	tmp := recordName + "." + rand.Text()
 	err := create(tmp)
 	if err == nil {
-		err = p.volume.Rename(tmp, name)
+		err = beneath.PathError("renameat", filepath.Join(dir.Path, name), p.top.RenameOver(tmp, dir.Handle, name))
 	}
 	if err != nil {
-		_ = p.volume.Remove(tmp) // if it exists
+		_ = remove(p.top, tmp) // if it exists
 	}
 	return err
 }
 
-func (p *plan) write(name string, r io.Reader) error {
-	f, err := p.volume.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
+// remove removes a file or an empty directory.
+func remove(dir beneath.File, name string) error {
+	err := dir.Unlink(name)
+	if err == unix.EISDIR {
+		err = dir.Rmdir(name)
 	}
-	_, err = io.Copy(f, r)
+	return beneath.PathError("removeat", filepath.Join(dir.Path, name), err)
+}
+
+// write makes a regular file in the volume's root, and calls finish before it closes the file.
+func (p *plan) write(name string, r io.Reader, finish func(beneath.Handle) error) error {
+	path := filepath.Join(p.dir, name)
+	file, err := p.top.Create(name)
+	if err != nil {
+		return beneath.PathError("openat", path, err)
+	}
+	f := file.OSFile(path)
+	if _, err = io.Copy(f, r); err == nil {
+		err = beneath.PathError("set the attributes of", path, finish(file))
+	}
 	return errors.Join(err, f.Close())
 }
 
-// refuseLinks keeps one container from redirecting a copy into the files of another.
-func (p *plan) refuseLinks(name string) error {
-	for ; name != "."; name = filepath.Dir(name) {
-		if _, err := p.volume.Readlink(name); err == nil {
-			return errs.E(errs.Exists, "", "", "the application has made %s a symbolic link", filepath.Join(p.dir, name))
-		}
-	}
-	return nil
+// open opens a path in the volume. With create it makes missing directories. It refuses symbolic links, by which one
+// container could redirect a copy into the files of another.
+func (p *plan) open(path string, create bool) (beneath.File, error) {
+	return beneath.Walker{
+		Open: func(dir beneath.File, name string, _ bool) (beneath.File, error) {
+			f, err := dir.Child(name)
+			if !create || !errors.Is(err, fs.ErrNotExist) {
+				return f, err
+			}
+			if err := dir.Mkdir(name, 0o755); err != nil && err != unix.EEXIST {
+				return f, beneath.PathError("mkdirat", f.Path, err)
+			}
+			return dir.Child(name)
+		},
+		Follow: func(link beneath.File, _ string) error {
+			return errs.E(errs.Exists, "", "", "the application has made %s a symbolic link", link.Path)
+		},
+	}.Walk(p.top, path)
 }
 
+// do carries out one step.
 func (p *plan) do(s step) error {
-	if err := p.refuseLinks(filepath.Dir(s.name)); err != nil {
+	dir, err := p.open(filepath.Dir(s.name), s.local != "")
+	if err != nil {
 		return err
 	}
+	defer dir.Close()
+	name := filepath.Base(s.name)
 	if s.local == "" {
-		if err := p.volume.Remove(s.name); !errors.Is(err, syscall.ENOTEMPTY) {
+		if err := remove(dir, name); !errors.Is(err, syscall.ENOTEMPTY) {
 			return err
 		}
 		return nil
 	}
 	info, err := os.Lstat(s.local)
-	if err := cmp.Or(err, p.volume.MkdirAll(filepath.Dir(s.name), 0o755)); err != nil {
+	if err != nil {
 		return err
 	}
 	if s.modeOnly {
-		if err := p.refuseLinks(s.name); err != nil {
+		f, err := p.open(s.name, false)
+		if err != nil {
 			return err
 		}
-		return p.volume.Chmod(s.name, modeOf(info))
+		defer f.Close()
+		return beneath.PathError("chmodat", f.Path, f.Chmod(modeOf(info)))
 	}
-	return p.replace(s.name, func(tmp string) error {
-		if err := p.create(tmp, s.local, info); err != nil || os.Geteuid() != 0 {
-			return err
-		}
-		if old, err := p.volume.Lstat(s.name); err == nil { // the application may have chosen the owner
-			info = old
-		}
-		st := info.Sys().(*syscall.Stat_t)
-		return p.volume.Lchown(tmp, int(st.Uid), int(st.Gid))
+	return p.replace(dir, name, func(tmp string) error {
+		return p.create(tmp, s.local, info, func(file beneath.Handle) error {
+			if os.Geteuid() != 0 {
+				return nil
+			}
+			if old, err := dir.Lstat(name); err == nil { // the application may have chosen the owner
+				return file.Chown(int(old.Uid), int(old.Gid))
+			}
+			st := info.Sys().(*syscall.Stat_t)
+			return file.Chown(int(st.Uid), int(st.Gid))
+		})
 	})
 }
 
 // modeOf drops a program's set-ID bits, and keeps a directory open for later copies.
-func modeOf(info fs.FileInfo) fs.FileMode {
+func modeOf(info fs.FileInfo) uint32 {
 	if info.IsDir() {
-		return info.Mode() | 0o700
+		return info.Sys().(*syscall.Stat_t).Mode&0o7777 | 0o700
 	}
-	return info.Mode().Perm()
+	return uint32(info.Mode().Perm())
 }
 
-func (p *plan) create(name, local string, info fs.FileInfo) error {
+// create copies a local file to a name in the volume's root, and calls setOwner with the copy.
+func (p *plan) create(name, local string, info fs.FileInfo, setOwner func(beneath.Handle) error) error {
 	if info.IsDir() {
-		return cmp.Or(p.volume.Mkdir(name, 0o700), p.volume.Chmod(name, modeOf(info)))
+		if err := p.top.Mkdir(name, 0o700); err != nil {
+			return beneath.PathError("mkdirat", filepath.Join(p.dir, name), err)
+		}
+		return p.finishNew(name, unix.S_IFDIR, func(dir beneath.Handle) error { return cmp.Or(dir.Chmod(modeOf(info)), setOwner(dir)) })
 	} else if target, err := os.Readlink(local); err == nil {
-		return p.volume.Symlink(target, name)
+		if err := p.top.Symlink(target, name); err != nil {
+			return beneath.PathError("symlinkat", filepath.Join(p.dir, name), err)
+		}
+		return p.finishNew(name, unix.S_IFLNK, setOwner)
 	}
 	f, err := os.OpenFile(local, readFlags, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	return cmp.Or(p.write(name, f), p.volume.Chmod(name, modeOf(info)), p.volume.Chtimes(name, info.ModTime(), info.ModTime()))
+	mtime := unix.NsecToTimespec(info.ModTime().UnixNano())
+	return p.write(name, f, func(file beneath.Handle) error {
+		return cmp.Or(file.Chmod(modeOf(info)), file.SetTimes(mtime, mtime), setOwner(file))
+	})
+}
+
+// finishNew calls finish with a directory or link that has just been made, unless a file of another type has replaced it.
+func (p *plan) finishNew(name string, kind uint32, finish func(beneath.Handle) error) error {
+	f, err := p.top.Child(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if f.Kind() != kind {
+		return errs.E(errs.Busy, "", "", "%s was replaced meanwhile", f.Path)
+	}
+	return beneath.PathError("set the attributes of", f.Path, finish(f.Handle))
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 // Values of state.Sum for what has no content.
@@ -89,7 +90,8 @@ type step struct {
 // plan compares the local files, their copies, and the record of the last apply.
 type plan struct {
 	dir     string
-	volume  *os.Root // nil if it does not exist yet
+	volume  *os.Root     // for reading; nil if it does not exist yet
+	top     beneath.File // the same directory, for changes
 	sources map[string]*source
 	copied  map[string]state // by name in the volume
 	steps   []step

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 // Choice says what may be a job's.
@@ -48,7 +49,7 @@ type packer struct {
 	area  string
 	own   bool // the job has its own
 	known origins
-	root  int // a descriptor of it, or of what stands for it
+	root  beneath.Handle // a descriptor of it, or of what stands for it
 
 	searched map[string]bool // directories of a machine's area
 	examined int             // names in them
@@ -78,21 +79,21 @@ func (p *packer) all() error {
 		if own {
 			dir = p.Own.dir(p.area)
 		}
-		var err error
-		if p.root, err = unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0); err != nil {
+		fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+		if err != nil {
 			if err == unix.ENOENT && !own { // a machine need not have both
 				continue
 			}
 			return &os.PathError{Op: "open", Path: dir, Err: err}
 		}
-		p.own, p.names = own, map[uint64]string{}
+		p.root, p.own, p.names = beneath.Handle(fd), own, map[uint64]string{}
 		if own {
 			p.known = p.Own.origins(p.area)
 			err = p.add(".", true)
 		} else {
 			err = p.choose()
 		}
-		unix.Close(p.root)
+		p.root.Close()
 		if err != nil {
 			return err
 		}
@@ -101,12 +102,11 @@ func (p *packer) all() error {
 }
 
 // open opens a name of the area; it is nil where that is gone or leads elsewhere.
-func (p *packer) open(name string, flags uint64) (*os.File, error) {
-	fd, err := unix.Openat2(p.root, name, &unix.OpenHow{Flags: flags | unix.O_NOFOLLOW | unix.O_CLOEXEC,
-		Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV})
+func (p *packer) open(name string, flags int) (*os.File, error) {
+	fd, err := p.root.OpenPath(name, flags|unix.O_NOFOLLOW, beneath.SameMount)
 	switch err {
 	case nil:
-		return os.NewFile(uintptr(fd), name), nil
+		return fd.OSFile(name), nil
 	case unix.ENOENT, unix.ENOTDIR, unix.ELOOP, unix.EXDEV:
 		return nil, nil
 	}
@@ -242,12 +242,10 @@ func (o Own) Unpack(r io.Reader, held []string, group func(uint32) uint32) error
 		return err
 	}
 	for _, h := range dirs { // what was put into them has changed their times
-		if path, err := o.path(h.Name); err == nil {
-			touch(path, h.ModTime)
-		}
+		_ = o.at(h.Name, func(d destination) error { return touch(d, h.ModTime) })
 	}
 	for _, name := range held {
-		if path, err := o.path(name); name != area(name) && (err != nil || !plain(path)) {
+		if err := o.at(name, destination.checkNoLink); name != area(name) && err != nil {
 			return errs.E(errs.Busy, "", "", "%s has just been replaced", name)
 		}
 	}
@@ -275,98 +273,41 @@ func readBundle(r io.Reader, group func(uint32) uint32, place func(*tar.Header, 
 	}
 }
 
-// plain reports whether a path leads to something, and through no link.
-func plain(path string) bool {
-	fd, err := unix.Openat2(unix.AT_FDCWD, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
-	if err == nil {
-		unix.Close(fd)
-	}
-	return err == nil
-}
-
-// path returns where a path of the job lies in its own area, in a directory that is there.
-func (o Own) path(name string) (string, error) {
+// at calls f with the place of one of the job's paths in its own area. The parent directory must exist.
+func (o Own) at(name string, f func(destination) error) error {
 	a := area(name)
 	if a == "" || filepath.Clean(name) != name {
-		return "", errs.E(errs.Corrupt, "", "", "%q is not a temporary file", name)
+		return errs.E(errs.Corrupt, "", "", "%q is not a temporary file", name)
 	}
-	dir, err := o.make(a)
-	if err == nil {
-		dir, err = filepath.EvalSymlinks(dir) // the machine's area may be a link
+	top, err := o.make(a)
+	if err != nil {
+		return err
 	}
-	path := filepath.Join(dir, name[len(a):])
-	if err == nil && !plain(filepath.Dir(path)) {
-		err = errs.E(errs.Corrupt, "", "", "the parent directory of %q is missing or is a link", name)
+	fd, err := unix.Open(top, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0) // the machine's area may be a link
+	if err != nil {
+		return beneath.PathError("open", top, err)
 	}
-	return path, err
+	defer unix.Close(fd)
+	below := filepath.Join(".", name[len(a):])
+	dir, err := beneath.Handle(fd).OpenPath(filepath.Dir(below), unix.O_PATH, 0)
+	if err != nil {
+		return errs.E(errs.Corrupt, "", "", "the parent directory of %q is missing or is a link", name)
+	}
+	defer dir.Close()
+	return f(destination{dir.At(filepath.Base(below)), filepath.Join(top, below)})
 }
 
 // place makes one entry of a bundle.
 func (o Own) place(h *tar.Header, data io.Reader) error {
-	path, err := o.path(h.Name)
-	if err != nil || h.Name == area(h.Name) {
-		return err
-	}
-	if h.Typeflag != tar.TypeLink {
-		return create(path, h, data)
-	}
-	first, err := o.path(h.Linkname)
-	if err != nil {
-		return err
-	}
-	return os.Link(first, path)
-}
-
-// create makes an entry other than a hard link, at a path that is free.
-func create(path string, h *tar.Header, data io.Reader) (err error) {
-	switch h.Typeflag {
-	case tar.TypeDir:
-		err = os.Mkdir(path, 0o700)
-	case tar.TypeFifo:
-		err = unix.Mkfifo(path, 0o600)
-	case tar.TypeSymlink:
-		err = os.Symlink(h.Linkname, path)
-	case tar.TypeReg, typeSparse:
-		err = writeFile(path, os.O_CREATE|os.O_EXCL, h, data)
-	default:
-		err = errs.E(errs.Corrupt, "", "", "%q has an unknown file type", h.Name)
-	}
-	if err != nil {
-		return err
-	}
-	return setAttributes(path, h)
-}
-
-func writeFile(path string, flags int, h *tar.Header, data io.Reader) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|flags, 0o600)
-	if err != nil {
-		return err
-	}
-	if h.Typeflag == typeSparse {
-		err = unpackExtents(f, h, data)
-	} else {
-		_, err = io.Copy(f, data)
-	}
-	return errors.Join(err, f.Close())
-}
-
-func setAttributes(path string, h *tar.Header) error {
-	err := writeXattrs(path, h)
-	if err == nil {
-		err = os.Lchown(path, h.Uid, h.Gid)
-	}
-	if err == nil && h.Typeflag != tar.TypeSymlink {
-		err = unix.Chmod(path, uint32(h.Mode))
-	}
-	if err == nil {
-		touch(path, h.ModTime)
-	}
-	return err
-}
-
-func touch(path string, at time.Time) {
-	t := unix.NsecToTimespec(at.UnixNano())
-	unix.UtimesNanoAt(unix.AT_FDCWD, path, []unix.Timespec{t, t}, unix.AT_SYMLINK_NOFOLLOW)
+	return o.at(h.Name, func(d destination) error {
+		switch {
+		case h.Name == area(h.Name):
+			return nil
+		case h.Typeflag == tar.TypeLink:
+			return o.at(h.Linkname, d.linkTo)
+		}
+		return d.create(h, data)
+	})
 }
 
 // Nameless returns a new file in /tmp that has no name, with these contents, mode and owner. It

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 // Layer is the path, in /proc, of the root of a job with an image; "": the job has none. Such a job has no areas.
@@ -34,17 +35,17 @@ func LayerOf(shim int) (Layer, error) {
 }
 
 // open returns an O_PATH descriptor of a path in one of the layer's views.
-func (l Layer) open(view, path string, flags, resolve uint64) (*os.File, error) {
+func (l Layer) open(view, path string, flags int, rules beneath.Rules) (*os.File, error) {
 	dir, err := os.OpenFile(string(l)+"/"+view, unix.O_PATH|unix.O_DIRECTORY, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer dir.Close()
-	fd, err := unix.Openat2(int(dir.Fd()), path, &unix.OpenHow{Flags: flags | unix.O_PATH | unix.O_CLOEXEC, Resolve: resolve | unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_XDEV})
+	fd, err := beneath.Handle(dir.Fd()).OpenPath(path, flags|unix.O_PATH, rules|beneath.AsRoot|beneath.SameMount)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
-	return os.NewFile(uintptr(fd), path), nil
+	return fd.OSFile(path), nil
 }
 
 // Copies reports whether the file with that canonical path is in the job's bundle.
@@ -52,7 +53,7 @@ func (l Layer) Copies(path string) bool {
 	if l == "" {
 		return Has(path)
 	}
-	return l.has(path, unix.RESOLVE_NO_SYMLINKS)
+	return l.has(path, 0)
 }
 
 // CopiesSocket reports whether the directory of a socket is in the job's bundle, with all links that lead to it.
@@ -60,18 +61,18 @@ func (l Layer) CopiesSocket(name string) bool {
 	if l == "" {
 		return Has(name)
 	}
-	return filepath.IsAbs(name) && l.has(filepath.Dir(name), 0)
+	return filepath.IsAbs(name) && l.has(filepath.Dir(name), beneath.FollowLinks)
 }
 
-func (l Layer) has(path string, resolve uint64) bool {
-	f, err := l.open(jobapi.LayerUpper, path, 0, resolve)
+func (l Layer) has(path string, rules beneath.Rules) bool {
+	f, err := l.open(jobapi.LayerUpper, path, 0, rules)
 	if err != nil {
 		return false
 	}
 	defer f.Close()
 	found, err := os.Readlink(pathOf(f))
 	found, ok := strings.CutPrefix(found, "/"+jobapi.LayerUpper+"/")
-	if resolve == 0 { // other callers know the file's device
+	if rules == beneath.FollowLinks { // other callers know the file's device
 		table, err := l.mounts()
 		ok = ok && err == nil && table.shared("/"+found) == ""
 	}
@@ -87,7 +88,7 @@ func (p *packer) layer() error {
 		return err
 	}
 	defer upper.Close()
-	p.area, p.root, p.own, p.names = "/", int(upper.Fd()), true, map[uint64]string{}
+	p.area, p.root, p.own, p.names = "/", beneath.Handle(upper.Fd()), true, map[uint64]string{}
 	for _, path := range []string{"/", "/etc/hosts", "/etc/resolv.conf", jobapi.CRIUCache} { // each node provides these
 		p.done[path] = true
 	}
@@ -114,69 +115,66 @@ func (l Layer) Unpack(r io.Reader, held []string, group func(uint32) uint32) err
 		if h.Typeflag == tar.TypeDir {
 			dirs = append(dirs, h)
 		}
-		return errs.Wrap(l.at(h.Name, func(path string) error { return l.place(table, path, h, data) }), "", h.Name)
+		return errs.Wrap(l.at(h.Name, func(d destination) error { return l.place(table, d, h, data) }), "", h.Name)
 	}); err != nil {
 		return err
 	}
 	for _, h := range dirs { // their entries have changed their times
-		l.at(h.Name, func(path string) error { touch(path, h.ModTime); return nil })
+		_ = l.at(h.Name, func(d destination) error { return touch(d, h.ModTime) })
 	}
 	for _, name := range held {
-		if !l.has(name, 0) {
+		if !l.has(name, beneath.FollowLinks) {
 			return errs.E(errs.Busy, "", "", "%s has just been replaced", name)
 		}
 	}
 	return nil
 }
 
-// at calls f with a path to a name in the overlay, of which only the last element can be a link.
-func (l Layer) at(name string, f func(path string) error) error {
+// at calls f with the place of a path in the overlay. Only the last element of the path may be a link.
+func (l Layer) at(name string, f func(destination) error) error {
 	if !filepath.IsAbs(name) || name == "/" || filepath.Clean(name) != name {
 		return errs.E(errs.Corrupt, "", "", "%q is not a path in the job's root", name)
 	}
-	dir, err := l.open(jobapi.LayerMerged, filepath.Dir(name), unix.O_DIRECTORY, unix.RESOLVE_NO_SYMLINKS)
+	dir, err := l.open(jobapi.LayerMerged, filepath.Dir(name), unix.O_DIRECTORY, 0)
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
-	return f(pathOf(dir) + "/" + filepath.Base(name))
+	return f(destination{beneath.Handle(dir.Fd()).At(filepath.Base(name)), name})
 }
 
 // place applies one entry. It changes directories and top-level files in place, because mounts refer to them.
-func (l Layer) place(table mountTable, path string, h *tar.Header, data io.Reader) error {
+func (l Layer) place(table mountTable, d destination, h *tar.Header, data io.Reader) error {
 	top := filepath.Dir(h.Name) == "/"
 	if h.Typeflag == tar.TypeDir && (!top || h.Name == "/dev" || l.Copies(h.Name)) {
 		// The change of owner moves the name to the upper layer, so its type is then certain.
-		pinned := os.Lchown(path, h.Uid, h.Gid) == nil
-		if st, err := os.Lstat(path); pinned && err == nil && st.IsDir() {
-			return updateDir(table, path, h)
+		pinned := d.Chown(h.Uid, h.Gid) == nil
+		if st, err := d.Dir.Lstat(d.Base); pinned && err == nil && st.Mode&unix.S_IFMT == unix.S_IFDIR {
+			return updateDir(table, d, h)
 		}
 	}
 	switch {
 	case top && h.Typeflag == tar.TypeSymlink: // the job cannot change it
 		return nil
 	case top && (h.Typeflag == tar.TypeReg || h.Typeflag == typeSparse):
-		if err := writeFile(path, os.O_TRUNC|unix.O_NOFOLLOW|unix.O_NONBLOCK, h, data); err != nil {
-			return err
-		}
-		return setAttributes(path, h)
+		return d.overwrite(h, data)
 	case !top && table.needs(h.Name) && h.Typeflag == tar.TypeReg && h.Size == 0: // a mount point
 		return nil
 	case top, table.needs(h.Name):
 		return errs.E(errs.Busy, "", "", "the image has changed")
 	}
-	if err := os.RemoveAll(path); err != nil || h.Typeflag == tar.TypeChar {
+	if err := d.removeAll(); err != nil || h.Typeflag == tar.TypeChar {
 		return err
 	}
 	if h.Typeflag == tar.TypeLink {
-		return l.at(h.Linkname, func(first string) error { return os.Link(first, path) })
+		return l.at(h.Linkname, d.linkTo)
 	}
-	return create(path, h, data)
+	return d.create(h, data)
 }
 
-func updateDir(table mountTable, path string, h *tar.Header) (err error) {
+func updateDir(table mountTable, d destination, h *tar.Header) (err error) {
 	if h.PAXRecords[recordOpaque] != "" {
-		err = table.empty(path, h.Name)
+		err = table.empty(d, h.Name)
 	}
-	return errors.Join(err, setAttributes(path, h))
+	return errors.Join(err, d.setAttributes(d.Name, h))
 }

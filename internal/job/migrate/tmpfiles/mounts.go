@@ -2,11 +2,13 @@ package tmpfiles
 
 import (
 	"errors"
-	"os"
 	"path/filepath"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+	"github.com/unum-os/unum/internal/sys/beneath"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -32,12 +34,17 @@ func (t mountTable) needs(name string) bool {
 	return slices.ContainsFunc(t, func(m *procinfo.Mount) bool { return mounts.Within(m.Mountpoint, name) })
 }
 
-// empty removes all that no mount needs from the directory at path, which the job knows by name.
-func (t mountTable) empty(path, name string) error {
-	entries, err := os.ReadDir(path)
+// empty removes all that no mount needs from a directory, which the job knows by name.
+func (t mountTable) empty(d destination, name string) error {
+	dir, err := d.Dir.Open(d.Base, unix.O_PATH|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return beneath.PathError("open", d.path, err)
+	}
+	defer dir.Close()
+	entries, err := dir.Names()
 	for _, e := range entries {
-		if !t.needs(name + "/" + e.Name()) {
-			err = errors.Join(err, os.RemoveAll(path+"/"+e.Name()))
+		if !t.needs(name + "/" + e) {
+			err = errors.Join(err, destination{dir.At(e), d.path + "/" + e}.removeAll())
 		}
 	}
 	return err

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 const (
@@ -54,10 +55,10 @@ func readXattrs(f *os.File, h *tar.Header) error {
 }
 
 // writeXattrs gives a new file the user attributes in its header.
-func writeXattrs(path string, h *tar.Header) error {
+func writeXattrs(file beneath.Inode, h *tar.Header) error {
 	for key, value := range h.PAXRecords {
 		if strings.HasPrefix(key, xattrRecord+userXattr) {
-			if err := unix.Lsetxattr(path, key[len(xattrRecord):], []byte(value), 0); err != nil {
+			if err := file.SetXattr(key[len(xattrRecord):], []byte(value)); err != nil {
 				return errs.Wrap(err, "set the attributes of", h.Name)
 			}
 		}

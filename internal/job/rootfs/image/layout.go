@@ -20,6 +20,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 const (
@@ -167,7 +168,7 @@ func (c *catalogue) spool(ctx context.Context, name string) (*os.File, error) {
 // file returns a member's content.
 func (c *catalogue) file(name string) (*io.SectionReader, error) {
 	m, ok := c.members[path.Clean(name)]
-	for i := 0; ok && m.link != "" && i < maxLinks; i++ {
+	for i := 0; ok && m.link != "" && i < beneath.MaxLinks; i++ {
 		m, ok = c.members[m.link]
 	}
 	if !ok || m.link != "" {

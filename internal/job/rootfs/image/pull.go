@@ -225,7 +225,7 @@ func (p *pull) unpack(ctx context.Context, m *manifest, root string) ([]byte, er
 	if out.StopSignal, err = stopSignal(c.StopSignal); err != nil {
 		return nil, err
 	}
-	if out.User, out.Home, err = accounts.Read(t.fd).ForJob(c.User); err != nil {
+	if out.User, out.Home, err = accounts.Read(int(t.fd)).ForJob(c.User); err != nil {
 		return nil, err
 	}
 	b, err := wire.Marshal(out)

@@ -17,7 +17,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	fileattrs "github.com/unum-os/unum/internal/job/rootfs/attrs"
-	"github.com/unum-os/unum/internal/sys/signals"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 const (
@@ -25,8 +25,6 @@ const (
 	maxNames = 2 << 20
 	// maxNameBytes bounds the bytes of those names and of the targets of symbolic links.
 	maxNameBytes = 256 << 20
-	// maxLinks is how many symbolic links a path may lead through, as in Linux.
-	maxLinks = 40
 )
 
 const (
@@ -38,12 +36,12 @@ const (
 type tree struct {
 	ctx   context.Context
 	root  *node
-	fd    int  // of the root
-	owns  bool // owners are kept
-	layer int  // the one that is being laid, from 1
+	fd    beneath.Handle // of the root
+	owns  bool           // owners are kept
+	layer int            // the one that is being laid, from 1
 
 	last   *node // the directory that was used last
-	lastFD int
+	lastFD beneath.Handle
 
 	names, nameBytes int
 	bytes            int64
@@ -86,24 +84,24 @@ func newTree(ctx context.Context, dir string) (*tree, error) {
 	if err != nil {
 		return nil, errs.Wrap(err, "open", dir)
 	}
-	return &tree{ctx: ctx, root: &node{children: map[string]*node{}}, fd: fd, owns: os.Geteuid() == 0,
+	return &tree{ctx: ctx, root: &node{children: map[string]*node{}}, fd: beneath.Handle(fd), owns: os.Geteuid() == 0,
 		buf: make([]byte, piece), zeros: make([]byte, piece)}, nil
 }
 
 func (t *tree) close() {
 	t.forget()
-	unix.Close(t.fd)
+	t.fd.Close()
 }
 
 func (t *tree) forget() {
 	if t.last != nil {
-		unix.Close(t.lastFD)
+		t.lastFD.Close()
 		t.last = nil
 	}
 }
 
 // open returns a descriptor of a directory, which is good until the next call.
-func (t *tree) open(dir *node) (int, error) {
+func (t *tree) open(dir *node) (beneath.Handle, error) {
 	if err := t.ctx.Err(); err != nil {
 		return -1, err
 	}
@@ -111,24 +109,20 @@ func (t *tree) open(dir *node) (int, error) {
 		return t.lastFD, nil
 	}
 	t.forget()
-	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS}
-	err := signals.Retry(func() (err error) {
-		t.lastFD, err = unix.Openat2(t.fd, dir.path(), &how)
-		return err
-	})
+	fd, err := t.fd.OpenPath(dir.path(), unix.O_PATH|unix.O_DIRECTORY, 0)
 	if err == nil {
-		t.last = dir
+		t.last, t.lastFD = dir, fd
 	}
-	return t.lastFD, err
+	return fd, err
 }
 
-// at makes a system call in a directory.
-func (t *tree) at(dir *node, call func(fd int) error) error {
+// at calls a function with the descriptor of a directory.
+func (t *tree) at(dir *node, call func(fd beneath.Handle) error) error {
 	fd, err := t.open(dir)
 	if err != nil {
 		return err
 	}
-	return signals.Retry(func() error { return call(fd) })
+	return call(fd)
 }
 
 // lay puts a layer on what is there.
@@ -164,8 +158,8 @@ func (t *tree) find(p string, create bool) (*node, error) {
 		case n != nil && n.children != nil:
 			dir = n
 		case n != nil && n.link != "":
-			if links++; links > maxLinks {
-				return nil, refuse(errs.Invalid, "its path leads through more than %d symbolic links", maxLinks)
+			if links++; links > beneath.MaxLinks {
+				return nil, refuse(errs.Invalid, "its path leads through more than %d symbolic links", beneath.MaxLinks)
 			}
 			if p = n.link + "/" + p; p[0] == '/' {
 				dir = t.root
@@ -220,14 +214,10 @@ func (t *tree) mkdir(dir *node, name string, a attrs) (*node, error) {
 	if err := t.enter(dir, name, n); err != nil {
 		return nil, err
 	}
-	return n, t.at(dir, func(fd int) error { return unix.Mkdirat(fd, name, 0o700) })
+	return n, t.at(dir, func(fd beneath.Handle) error { return fd.Mkdir(name, 0o700) })
 }
 
 func (t *tree) remove(n *node) error {
-	flags := 0
-	if n.children != nil {
-		flags = unix.AT_REMOVEDIR
-	}
 	for _, c := range n.children {
 		if err := t.remove(c); err != nil {
 			return err
@@ -237,7 +227,12 @@ func (t *tree) remove(n *node) error {
 	if n.device {
 		return nil
 	}
-	return t.at(n.parent, func(fd int) error { return unix.Unlinkat(fd, n.name, flags) })
+	return t.at(n.parent, func(fd beneath.Handle) error {
+		if n.children != nil {
+			return fd.Rmdir(n.name)
+		}
+		return fd.Unlink(n.name)
+	})
 }
 
 // hide removes what lower layers have put at n. A whiteout may come after what its own layer puts there.
@@ -303,7 +298,7 @@ func (t *tree) put(p string, h *tar.Header, content io.Reader) error {
 		return err
 	}
 	n := &node{attrs: a}
-	var create func(fd int) error
+	var create func(fd beneath.Handle) error
 	switch h.Typeflag {
 	case tar.TypeDir, 'D': // of GNU tar -g
 		_, err := t.mkdir(dir, name, a)
@@ -316,33 +311,34 @@ func (t *tree) put(p string, h *tar.Header, content io.Reader) error {
 		if n.link = h.Linkname; n.link == "" {
 			return refuse(errs.Invalid, "the symbolic link has no target")
 		}
-		create = func(fd int) error { return unix.Symlinkat(n.link, fd, name) }
+		create = func(fd beneath.Handle) error { return fd.Symlink(n.link, name) }
 	case tar.TypeFifo:
-		create = func(fd int) error { return unix.Mknodat(fd, name, unix.S_IFIFO|0o600, 0) }
+		create = func(fd beneath.Handle) error { return fd.Mknod(name, unix.S_IFIFO|0o600, 0) }
 	case tar.TypeReg, tar.TypeCont, tar.TypeGNUSparse:
 		if h.Size > maxBytes-t.bytes {
 			return tooLarge()
 		}
 		t.bytes += h.Size
-		create = func(fd int) error { return t.write(fd, name, h.Size, content) }
+		create = func(fd beneath.Handle) error { return t.write(fd, n, h.Size, content) }
 	default:
 		return refuse(errs.NotSupported, "unknown entry type %q", h.Typeflag)
 	}
 	if err := t.enter(dir, name, n); err != nil {
 		return err
 	}
-	if err := t.at(dir, create); err != nil {
+	if err := t.at(dir, create); err != nil || h.Typeflag != tar.TypeSymlink && h.Typeflag != tar.TypeFifo {
 		return err
 	}
-	return t.set(n, a)
+	return t.set(n)
 }
 
-func (t *tree) write(dir int, name string, size int64, content io.Reader) (err error) {
-	fd, err := unix.Openat(dir, name, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o600)
+// write makes a regular file, with its attributes.
+func (t *tree) write(dir beneath.Handle, n *node, size int64, content io.Reader) (err error) {
+	fd, err := dir.Create(n.name)
 	if err != nil {
 		return err
 	}
-	f := os.NewFile(uintptr(fd), name)
+	f := fd.OSFile(n.name)
 	defer func() { err = errors.Join(err, f.Close()) }()
 	hole := false
 	for at := int64(0); at < size; at += piece {
@@ -360,9 +356,11 @@ func (t *tree) write(dir int, name string, size int64, content io.Reader) (err e
 		}
 	}
 	if hole {
-		return f.Truncate(size)
+		if err := f.Truncate(size); err != nil {
+			return err
+		}
 	}
-	return nil
+	return n.applyTo(fd)
 }
 
 // link makes a hard link.
@@ -390,29 +388,41 @@ func (t *tree) link(dir *node, name, target string) error {
 	if from.children[base] != old {
 		return refuse(errs.Invalid, "the entry is a hard link to %.200q, which it replaces", target)
 	}
-	return t.at(dir, func(fd int) error { return unix.Linkat(t.fd, old.path(), fd, name, 0) })
+	return t.at(dir, func(fd beneath.Handle) error {
+		source := fd
+		if from != dir {
+			if source, err = t.fd.OpenPath(from.path(), unix.O_PATH|unix.O_DIRECTORY, 0); err != nil {
+				return err
+			}
+			defer source.Close()
+		}
+		return source.Link(old.name, fd, name)
+	})
 }
 
-// set gives a name its owner, mode and time.
-func (t *tree) set(n *node, a attrs) error {
-	return t.at(n.parent, func(fd int) error {
-		if a.uid >= 0 {
-			// EINVAL: a user namespace that lacks the number.
-			if err := unix.Fchownat(fd, n.name, a.uid, a.gid, unix.AT_SYMLINK_NOFOLLOW); err != nil && err != unix.EINVAL {
-				return err
-			}
+// set gives a name that is not open its attributes. No other user can enter the root before finish.
+func (t *tree) set(n *node) error {
+	return t.at(n.parent, func(fd beneath.Handle) error { return n.applyTo(fd.At(n.name)) })
+}
+
+// applyTo gives a file the node's owner, mode and time.
+func (n *node) applyTo(file beneath.Inode) error {
+	if n.uid >= 0 {
+		// EINVAL: a user namespace that lacks the number.
+		if err := file.Chown(n.uid, n.gid); err != nil && err != unix.EINVAL {
+			return err
 		}
-		if n.link == "" {
-			if err := unix.Fchmodat(fd, n.name, a.mode, 0); err != nil {
-				return err
-			}
+	}
+	if n.link == "" {
+		if err := file.Chmod(n.mode); err != nil {
+			return err
 		}
-		if a.mtime.IsZero() {
-			return nil
-		}
-		ts := unix.Timespec{Sec: a.mtime.Unix(), Nsec: int64(a.mtime.Nanosecond())}
-		return unix.UtimesNanoAt(fd, n.name, []unix.Timespec{ts, ts}, unix.AT_SYMLINK_NOFOLLOW)
-	})
+	}
+	if n.mtime.IsZero() {
+		return nil
+	}
+	ts := unix.Timespec{Sec: n.mtime.Unix(), Nsec: int64(n.mtime.Nanosecond())}
+	return file.SetTimes(ts, ts)
 }
 
 // finish makes the files that a node covers with its own, and gives the directories their attributes.
@@ -429,7 +439,7 @@ func (t *tree) finish() error {
 	if err := t.setBelow(t.root); err != nil {
 		return err
 	}
-	return signals.Retry(func() error { return unix.Fchmod(t.fd, 0o755) })
+	return t.fd.Chmod(0o755)
 }
 
 // setBelow does the deepest first, for a mode may shut the user out.
@@ -441,7 +451,7 @@ func (t *tree) setBelow(dir *node) error {
 		if err := t.setBelow(n); err != nil {
 			return err
 		}
-		if err := t.set(n, n.attrs); err != nil {
+		if err := t.set(n); err != nil {
 			return errs.Wrap(err, "", fmt.Sprintf("%.200q", n.path()))
 		}
 	}

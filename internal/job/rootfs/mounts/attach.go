@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sys/beneath"
 	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
@@ -22,26 +23,26 @@ func (s *Set) Attach(image, root int) error {
 	}
 	var attached []string
 	return s.each(image, func(m jobstate.Mount, tree int, kind uint32) error {
-		at, err := walker{open: func(dir file, name string, last bool) (file, error) {
+		at, err := beneath.Walker{Open: func(dir beneath.File, name string, last bool) (beneath.File, error) {
 			create := uint32(unix.S_IFDIR)
 			if last {
 				create = kind
 			}
-			if !slices.ContainsFunc(attached, func(top string) bool { return Within(dir.path, top) }) {
+			if !slices.ContainsFunc(attached, func(top string) bool { return Within(dir.Path, top) }) {
 				return mountPoint(dir, name, create)
 			}
-			var f file
+			var f beneath.File
 			err := s.asOwner(func() (err error) {
 				f, err = mountPoint(dir, name, create)
 				return err
 			})
 			return f, err
-		}}.walk(file{fd: root, path: "/"}, m.Target)
+		}}.Walk(rootAt(root), m.Target)
 		if err != nil {
 			return err
 		}
-		defer at.close()
-		attached = append(attached, at.path)
+		defer at.Close()
+		attached = append(attached, at.Path)
 		if err := kernel.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSUID}); err != nil {
 			return err
 		}
@@ -49,14 +50,14 @@ func (s *Set) Attach(image, root int) error {
 	})
 }
 
-func mountAt(at file, tree int, kind uint32) error {
+func mountAt(at beneath.File, tree int, kind uint32) error {
 	switch {
-	case at.path == "/" || at.path == "/etc" || at.path == "/run":
-		return errReserved(at.path)
-	case at.isDir() != (kind == unix.S_IFDIR):
+	case at.Path == "/" || at.Path == "/etc" || at.Path == "/run":
+		return errReserved(at.Path)
+	case at.IsDir() != (kind == unix.S_IFDIR):
 		return errors.New("only one of the source and the target is a directory")
 	}
-	return unix.MoveMount(tree, "", at.fd, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
+	return unix.MoveMount(tree, "", int(at.Handle), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
 }
 
 // reserved are the node's directories in such a root, and the paths on which root's own programs rely.
@@ -67,18 +68,18 @@ func errReserved(path string) error {
 	return fmt.Errorf("%s is reserved, except in a service that runs on runc", path)
 }
 
-func mountPoint(dir file, name string, kind uint32) (file, error) {
-	f, err := dir.child(name)
-	if slices.Contains(reserved, f.path) {
+func mountPoint(dir beneath.File, name string, kind uint32) (beneath.File, error) {
+	f, err := dir.Child(name)
+	if slices.Contains(reserved, f.Path) {
 		if err == nil {
-			f.close()
+			f.Close()
 		}
-		return f, errReserved(f.path)
+		return f, errReserved(f.Path)
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return f, err
 	}
-	if err := makeMountPoint(dir.fd, name, kind); err != nil && err != unix.EEXIST {
-		return f, pathError("create", f.path, err)
+	if err := makeMountPoint(dir.Handle, name, kind); err != nil && err != unix.EEXIST {
+		return f, beneath.PathError("create", f.Path, err)
 	}
-	return dir.child(name)
+	return dir.Child(name)
 }

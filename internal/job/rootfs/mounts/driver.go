@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/sys/beneath"
 	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
@@ -39,7 +40,7 @@ func (d *Driver) attach(root int) error {
 func (d *Driver) bind(root int, f DriverFile) error {
 	tree, err := unix.OpenTree(unix.AT_FDCWD, f.Source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
 	if err != nil {
-		return pathError("open", f.Source, err)
+		return beneath.PathError("open", f.Source, err)
 	}
 	defer unix.Close(tree)
 	var st unix.Stat_t
@@ -48,22 +49,22 @@ func (d *Driver) bind(root int, f DriverFile) error {
 		return err
 	}
 	kind := st.Mode & unix.S_IFMT
-	at, err := walker{open: func(dir file, name string, last bool) (file, error) {
+	at, err := beneath.Walker{Open: func(dir beneath.File, name string, last bool) (beneath.File, error) {
 		if last {
 			return mountPoint(dir, name, kind)
 		}
-		_, missing := os.Lstat(dir.proc() + "/" + name)
+		_, missing := dir.Lstat(name)
 		f, err := mountPoint(dir, name, unix.S_IFDIR)
 		if err == nil && os.IsNotExist(missing) { // hooks put links beside the files
-			if err = unix.Fchownat(f.fd, "", int(d.User.UID), int(d.User.GID), unix.AT_EMPTY_PATH); err != nil {
-				f.close()
+			if err = f.Chown(int(d.User.UID), int(d.User.GID)); err != nil {
+				f.Close()
 			}
 		}
 		return f, err
-	}}.walk(file{fd: root, path: "/"}, f.Target)
+	}}.Walk(rootAt(root), f.Target)
 	if err != nil {
 		return err
 	}
-	defer at.close()
+	defer at.Close()
 	return mountAt(at, tree, kind)
 }

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/sys/beneath"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
 
@@ -44,10 +45,10 @@ func (d *Driver) runHooks(root int) error {
 		return errors.New("only a job's first process can run hooks")
 	}
 	move := func(to string) error {
-		return pathError("mount", to, unix.MoveMount(root, "", unix.AT_FDCWD, to, unix.MOVE_MOUNT_F_EMPTY_PATH))
+		return beneath.PathError("mount", to, unix.MoveMount(root, "", unix.AT_FDCWD, to, unix.MOVE_MOUNT_F_EMPTY_PATH))
 	}
 	if err := unix.Mount("bundle", bundle, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=1777"); err != nil {
-		return pathError("mount", bundle, err)
+		return beneath.PathError("mount", bundle, err)
 	}
 	if err := errors.Join(os.Mkdir(rootfs, 0o755), move(rootfs),
 		os.WriteFile(bundle+"/config.json", []byte(hookConfig), 0o644), os.WriteFile(bundle+"/state.json", []byte(hookState), 0o644)); err != nil {
@@ -128,7 +129,7 @@ func unlockRoot(pid, pidfd int) error {
 	if err := unix.Setns(pidfd, unix.CLONE_NEWNS); err != nil {
 		return os.NewSyscallError("setns", err)
 	}
-	return cmp.Or(pathError("mount", rootfs, unix.Mount(rootfs, rootfs, "", unix.MS_BIND|unix.MS_REC, "")),
+	return cmp.Or(beneath.PathError("mount", rootfs, unix.Mount(rootfs, rootfs, "", unix.MS_BIND|unix.MS_REC, "")),
 		os.NewSyscallError("setns", unix.Setns(int(own.Fd()), unix.CLONE_NEWNS)), os.NewSyscallError("ptrace", unix.PtraceDetach(pid)))
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
 // The shared file system translates owners by the names of each node's accounts, but root's containers use plain
@@ -37,7 +38,7 @@ var errInUse = errors.New("a replica on another node is using the volume, whose 
 
 // keepOwner restores the owner of v, which is the source of m, and keeps other nodes from changing it while the
 // replica runs.
-func (c *filler) keepOwner(store, v file, m jobstate.Mount) (err error) {
+func (c *filler) keepOwner(store, v beneath.File, m jobstate.Mount) (err error) {
 	if c.Owner.UID != 0 || c.Service == "" {
 		return nil
 	}
@@ -45,12 +46,12 @@ func (c *filler) keepOwner(store, v file, m jobstate.Mount) (err error) {
 	if err != nil {
 		return err
 	}
-	defer dir.close()
+	defer dir.Close()
 	users, err := c.beginStart(dir)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, pathError("unlock", dir.path, users.endStart())) }()
+	defer func() { err = errors.Join(err, beneath.PathError("unlock", dir.Path, users.endStart())) }()
 	part, node := path.Join("/", m.Subpath), c.Node
 	if !c.privileged { // its user is translated like the files, so even a repair on its own node could take them
 		node = 0
@@ -59,12 +60,12 @@ func (c *filler) keepOwner(store, v file, m jobstate.Mount) (err error) {
 			return err
 		}
 	}
-	return pathError("lock", dir.path, users.add(part, node))
+	return beneath.PathError("lock", dir.Path, users.add(part, node))
 }
 
 // restoreOwner gives a service's account its files in v. An interrupted call is completed by the next, on any node,
 // because the new marker is made first and the old ones are removed last.
-func (c *filler) restoreOwner(dir, v file, part string, users usage) error {
+func (c *filler) restoreOwner(dir, v beneath.File, part string, users usage) error {
 	account := c.Account
 	if account.UID == 0 && c.model != nil { // the entry point probably continues as this user
 		account = idmap.IDs{UID: c.model.Uid, GID: c.model.Gid}
@@ -73,26 +74,26 @@ func (c *filler) restoreOwner(dir, v file, part string, users usage) error {
 	// Shared files are not repaired, but many entry points run chown themselves.
 	if err == nil && !found.back.Empty() && (!found.shared || !found.current) {
 		if used, err := users.elsewhere(part, c.Node); err != nil {
-			return pathError("test the locks in", dir.path, err)
+			return beneath.PathError("test the locks in", dir.Path, err)
 		} else if used {
 			return errInUse
 		}
 	}
 	if err == nil && !found.current && !found.shared && !found.back.Empty() {
 		// This needs its own pass: after the first change, the two accounts' files look alike.
-		err = v.walk(0, func(f file) error { return checkUnused(f, found.back) })
+		err = visitTree(v, 0, func(f beneath.File) error { return checkUnused(f, found.back) })
 	}
 	if err == nil && !found.current {
 		name := c.markerPrefix(account) + rand.Text()
-		if err = unix.Symlinkat(part, dir.fd, name); err == nil {
-			err = unix.Fchownat(dir.fd, name, int(account.UID), int(account.GID), unix.AT_SYMLINK_NOFOLLOW)
+		if err = dir.Symlink(part, name); err == nil {
+			err = dir.At(name).Chown(int(account.UID), int(account.GID))
 		}
-		err = pathError("write to", dir.path, err)
+		err = beneath.PathError("write to", dir.Path, err)
 	}
 	if err != nil || found.shared || found.back.Empty() {
 		return err
 	}
-	if err := v.walk(0, func(f file) error { return renumber(f, found.back) }); err != nil {
+	if err := visitTree(v, 0, func(f beneath.File) error { return renumber(f, found.back) }); err != nil {
 		return err
 	}
 	for _, name := range found.stale {
@@ -105,19 +106,19 @@ func (s *Set) markerPrefix(account idmap.IDs) string {
 	return fmt.Sprintf("%s,%d,%d,", s.Service, account.UID, account.GID)
 }
 
-func (s *Set) readMarkers(dir file, part string, account idmap.IDs) (markers, error) {
+func (s *Set) readMarkers(dir beneath.File, part string, account idmap.IDs) (markers, error) {
 	found := markers{back: idmap.Way{{}, {}}}
 	note := func(k idmap.Kind, shown, own uint32) {
 		if shown != own && shown != 0 && own != 0 { // 0 is never translated, and an unfinished marker has it
 			found.back[k][shown] = own
 		}
 	}
-	err := dir.eachChild(func(f file) error {
-		if f.kind() != unix.S_IFLNK {
+	err := eachChild(dir, func(f beneath.File) error {
+		if f.Kind() != unix.S_IFLNK {
 			return nil
 		}
-		text, err := f.readlink()
-		switch name := path.Base(f.path); {
+		text, err := f.Readlink()
+		switch name := path.Base(f.Path); {
 		case err != nil:
 		case !strings.HasPrefix(name, s.Service+","):
 			found.shared = found.shared || Within(text, part) || Within(part, text)
@@ -135,13 +136,13 @@ func (s *Set) readMarkers(dir file, part string, account idmap.IDs) (markers, er
 }
 
 // eachChild skips the files that disappear meanwhile.
-func (dir file) eachChild(do func(file) error) error {
-	entries, err := dir.list()
+func eachChild(dir beneath.File, do func(beneath.File) error) error {
+	entries, err := readDir(dir)
 	for _, e := range entries {
-		f, err := dir.child(e.Name())
+		f, err := dir.Child(e.Name())
 		if err == nil {
 			err = do(f)
-			f.close()
+			f.Close()
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ESTALE) {
 			return err
@@ -150,20 +151,20 @@ func (dir file) eachChild(do func(file) error) error {
 	return err
 }
 
-// walk visits a tree. It follows no symbolic link.
-func (dir file) walk(depth int, do func(file) error) error {
-	if err := do(dir); err != nil || !dir.isDir() || depth == maxDepth {
+// visitTree visits a tree. It follows no symbolic link.
+func visitTree(dir beneath.File, depth int, do func(beneath.File) error) error {
+	if err := do(dir); err != nil || !dir.IsDir() || depth == maxDepth {
 		return err
 	}
-	return dir.eachChild(func(child file) error { return child.walk(depth+1, do) })
+	return eachChild(dir, func(child beneath.File) error { return visitTree(child, depth+1, do) })
 }
 
 // checkUnused refuses a file that already has a number to which w leads. Two accounts would be merged for good.
-func checkUnused(f file, w idmap.Way) error {
+func checkUnused(f beneath.File, w idmap.Way) error {
 	for kind, id := range map[idmap.Kind]uint32{idmap.User: f.Uid, idmap.Group: f.Gid} {
 		for from, to := range w[kind] {
 			if id == to {
-				return fmt.Errorf("on this node the container's ID %d appears as %d, and another ID appears as %[1]d in %[3]s; number the nodes' accounts alike", to, from, f.path)
+				return fmt.Errorf("on this node the container's ID %d appears as %d, and another ID appears as %[1]d in %[3]s; number the nodes' accounts alike", to, from, f.Path)
 			}
 		}
 	}
@@ -171,14 +172,14 @@ func checkUnused(f file, w idmap.Way) error {
 }
 
 // renumber translates a file's owner and group.
-func renumber(f file, w idmap.Way) error {
+func renumber(f beneath.File, w idmap.Way) error {
 	if uid, gid := w.Of(idmap.User, f.Uid), w.Of(idmap.Group, f.Gid); uid != f.Uid || gid != f.Gid {
-		err := unix.Fchownat(f.fd, "", int(uid), int(gid), unix.AT_EMPTY_PATH)
+		err := f.Chown(int(uid), int(gid))
 		if err == nil && f.Mode&(unix.S_ISUID|unix.S_ISGID) != 0 {
-			err = unix.Chmod(f.proc(), f.Mode&0o7777)
+			err = f.Chmod(f.Mode & 0o7777)
 		}
 		if err != nil {
-			return pathError("restore the owner of", f.path, err)
+			return beneath.PathError("restore the owner of", f.Path, err)
 		}
 	}
 	return nil

@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/rootfs/attrs"
+	"github.com/unum-os/unum/internal/sys/beneath"
 	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
@@ -42,7 +43,7 @@ func (s *Set) mapping() attrs.Mapping {
 func (s *Set) asOwner(f func() error) error { return fsuser.As(s.Owner, f) }
 
 // asOwnerIn is asOwner for a name in dir, which the owner's container may have given to one of its accounts.
-func (s *Set) asOwnerIn(dir file, f func() error) error {
+func (s *Set) asOwnerIn(dir beneath.File, f func() error) error {
 	if s.Subordinate.Has(dir.Uid) {
 		return fsuser.As(idmap.IDs{UID: dir.Uid, GID: s.Owner.GID}, f)
 	}
@@ -61,7 +62,12 @@ func (s *Set) Stage(image int, dir string) (list []Staged, _ error) {
 	err := s.each(image, func(m jobstate.Mount, tree int, kind uint32) error {
 		at := path.Join(dir, strconv.Itoa(len(list)))
 		list = append(list, Staged{at, m.Target, m.ReadOnly})
-		if err := makeMountPoint(unix.AT_FDCWD, at, kind); err != nil {
+		stage, err := os.OpenFile(dir, unix.O_PATH, 0)
+		if err != nil {
+			return err
+		}
+		defer stage.Close()
+		if err := makeMountPoint(beneath.Handle(stage.Fd()), path.Base(at), kind); err != nil {
 			return err
 		}
 		if err := unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil || kind != unix.S_IFREG {
@@ -74,11 +80,11 @@ func (s *Set) Stage(image int, dir string) (list []Staged, _ error) {
 	return list, err
 }
 
-func makeMountPoint(dir int, name string, kind uint32) error {
+func makeMountPoint(dir beneath.Handle, name string, kind uint32) error {
 	if kind == unix.S_IFDIR {
-		return unix.Mkdirat(dir, name, 0o755)
+		return dir.Mkdir(name, 0o755)
 	}
-	return unix.Mknodat(dir, name, unix.S_IFREG|0o644, 0)
+	return dir.Mknod(name, unix.S_IFREG|0o644, 0)
 }
 
 // each calls attach with a detached mount of each source and its file type, parents first.
@@ -97,7 +103,7 @@ func (s *Set) each(image int, attach func(m jobstate.Mount, tree int, kind uint3
 			if err != nil {
 				return fmt.Errorf("mount %s: %w", m.Target, err)
 			}
-			f.close()
+			f.Close()
 		}
 	}
 	for _, m := range slices.SortedFunc(slices.Values(s.List), func(a, b jobstate.Mount) int { return strings.Compare(a.Target, b.Target) }) {
@@ -145,25 +151,25 @@ func (s *Set) clone(image int, m jobstate.Mount) (tree int, kind uint32, err err
 	if err != nil {
 		return -1, 0, err
 	}
-	defer source.close()
+	defer source.Close()
 	if err := s.checkAccess(source); err != nil {
 		return -1, 0, err
 	}
-	tree, err = unix.OpenTree(source.fd, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH|unix.AT_RECURSIVE)
-	return tree, source.kind(), os.NewSyscallError("open_tree", err)
+	tree, err = unix.OpenTree(int(source.Handle), "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH|unix.AT_RECURSIVE)
+	return tree, source.Kind(), os.NewSyscallError("open_tree", err)
 }
 
 // checkAccess refuses a source that its owner cannot read. The kernel checks all later accesses.
-func (s *Set) checkAccess(f file) error {
+func (s *Set) checkAccess(f beneath.File) error {
 	var info unix.Statfs_t
-	if s.Owner.UID != 0 && !Shared(f.path) && (unix.Fstatfs(f.fd, &info) != nil || info.Type == unix.PROC_SUPER_MAGIC) {
-		return fmt.Errorf("only root can mount %s", f.path)
+	if s.Owner.UID != 0 && !Shared(f.Path) && (unix.Fstatfs(int(f.Handle), &info) != nil || info.Type == unix.PROC_SUPER_MAGIC) {
+		return fmt.Errorf("only root can mount %s", f.Path)
 	}
 	if s.mapping().Owns(f.Uid) {
 		return nil
 	}
 	return s.asOwner(func() error {
-		return pathError("read", f.path, unix.Faccessat2(f.fd, "", unix.R_OK, unix.AT_EMPTY_PATH|unix.AT_EACCESS))
+		return beneath.PathError("read", f.Path, unix.Faccessat2(int(f.Handle), "", unix.R_OK, unix.AT_EMPTY_PATH|unix.AT_EACCESS))
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/sys/beneath"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
 
@@ -22,17 +23,14 @@ const nodeBits = 24
 type usage int
 
 // beginStart waits for other starts. The file stays open until the process exits.
-func (s *Set) beginStart(dir file) (usage, error) {
-	var fd int
-	err := signals.Retry(func() (err error) {
-		fd, err = unix.Openat(dir.fd, usageName, unix.O_RDONLY|unix.O_CREAT|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o600)
-		return err
-	})
+func (s *Set) beginStart(dir beneath.File) (usage, error) {
+	lock, err := dir.Open(usageName, unix.O_RDONLY|unix.O_CREAT, 0o600)
+	fd := int(lock)
 	if err == nil {
 		s.locks = append(s.locks, fd)
 		err = signals.Retry(func() error { return unix.Flock(fd, unix.LOCK_EX) })
 	}
-	return usage(fd), pathError("lock", dir.path, err)
+	return usage(fd), beneath.PathError("lock", dir.Path, err)
 }
 
 func (u usage) endStart() error {
