@@ -1,14 +1,9 @@
 package cli
 
 import (
-	"context"
-	"errors"
-	"fmt"
-	"io"
 	"os"
 	"os/signal"
 	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
@@ -20,7 +15,7 @@ import (
 )
 
 func volumeSend() *cobra.Command {
-	var snapshot, since string
+	o := volumeio.SendOptions{Out: os.Stdout, Err: os.Stderr}
 	cmd := &cobra.Command{
 		Use: "send VOLUME", Short: "Write a backup of a volume to standard output", Args: cobra.ExactArgs(1),
 		Long: `Write a backup of a volume to standard output. Redirect it to a file, or pipe it to
@@ -42,49 +37,14 @@ administrator on a server node.`,
 				return errs.E(errs.Invalid, "send volume", args[0], "standard output is a terminal").WithRemedy("unum %s > FILE", cmdenv.Typed(os.Args[1:]))
 			}
 			signal.Ignore(syscall.SIGPIPE) // that nobody reads any more is an error like others
-			return sendVolume(cmd.Context(), args[0], snapshot, since, cmd.Flag("to").Value.String())
+			o.Volume = args[0]
+			return cmdenv.AskUntil(cmd.Context(), func(c *api.Client) error { return volumeio.Send(cmd.Context(), c, o) })
 		},
 	}
-	cmd.Flags().StringVar(&snapshot, "snapshot", "", "the snapshot to send (default: a new one)")
-	cmd.Flags().StringVar(&since, "since", "", "send only the changes since this snapshot")
-	cmd.Flags().String("to", "", "for a volume that requires labels: the `NAME` of the destination, as in unum endorse backup:NAME")
+	cmd.Flags().StringVar(&o.Snapshot, "snapshot", "", "the snapshot to send (default: a new one)")
+	cmd.Flags().StringVar(&o.Since, "since", "", "send only the changes since this snapshot")
+	cmd.Flags().StringVar(&o.Destination, "to", "", "for a volume that requires labels: the `NAME` of the destination, as in unum endorse backup:NAME")
 	return cmd
-}
-
-func sendVolume(ctx context.Context, name, snapshot, since, to string) error {
-	return cmdenv.AskUntil(ctx, func(c *api.Client) error {
-		if err := volumeio.CheckDestination(ctx, c, name, to); err != nil {
-			return errs.Wrap(err, "send volume", name)
-		}
-		made := snapshot == ""
-		if made {
-			s, err := volumeio.TakeSnapshot(ctx, c, &api.SnapshotRequest{Volume: name, Name: time.Now().Format(volumeio.SnapshotTime), Unique: true})
-			if err != nil {
-				return err
-			}
-			snapshot = s.Name
-		}
-		done := make(chan error, 1)
-		go func() { // a signal does not interrupt the writing
-			_, err := io.Copy(os.Stdout, volumeio.Open(ctx, c, &api.SendRequest{Volume: name, Snapshot: snapshot, Since: since}))
-			done <- err
-		}()
-		var err error
-		select {
-		case err = <-done:
-		case <-ctx.Done():
-			err = context.Cause(ctx)
-		}
-		if made && err != nil {
-			err = errors.Join(err, volumeio.DropSnapshot(ctx, c, name, snapshot))
-		} else if made {
-			fmt.Fprintf(os.Stderr, "unum: snapshot %s is kept; for an incremental backup, run: unum volume send %s --since %s\n", snapshot, name, snapshot)
-		}
-		if errors.Is(err, syscall.EPIPE) {
-			err = errs.E(errs.Unavailable, "send volume", name, "the reader has exited: the backup is not complete")
-		}
-		return err
-	})
 }
 
 func volumeReceive() *cobra.Command {

@@ -29,7 +29,7 @@ If the command is interrupted, repeat it. It needs root on a server node.`,
 			}
 			return errs.Wrap(cmdenv.AskUntil(cmd.Context(), func(c *api.Client) error {
 				r := volumeio.Receiver{Client: c, Volume: args[0], Force: force, Out: os.Stdout, Err: os.Stderr}
-				return r.Restore(cmd.Context(), args[1])
+				return r.RollBack(cmd.Context(), args[1])
 			}), "restore volume", args[0])
 		},
 	}

@@ -23,7 +23,7 @@ import (
 
 // pending begins the name of the snapshot that precedes a backup's changes. It has the time of the backup's snapshot,
 // which counts as unchecked for as long as both exist.
-const pending = between + "-pending"
+const pending = temporary + "-pending"
 
 // errWritten is the cause if the check of a received snapshot has failed.
 var errWritten = errors.New("another program changed the volume while the backup was being received")
@@ -37,12 +37,12 @@ func pendingFor(taken int64) func(*api.Snapshot) bool {
 // DropUnchecked deletes a snapshot that a killed receiver has taken but not checked. Receive does that too.
 func (r *Receiver) DropUnchecked(ctx context.Context) error {
 	r.ctx = ctx
-	_, snapshots, there, err := r.look()
+	_, snapshots, there, err := r.findVolume()
 	if err != nil || !there {
 		return err
 	}
 	for i, s := range snapshots {
-		if strings.HasPrefix(s.Name, between) || !slices.ContainsFunc(snapshots[:i], pendingFor(s.Taken.AsTime().UnixNano())) {
+		if strings.HasPrefix(s.Name, temporary) || !slices.ContainsFunc(snapshots[:i], pendingFor(s.Taken.AsTime().UnixNano())) {
 			continue
 		}
 		t, err := r.open() // fails while another receiver is writing
@@ -59,7 +59,7 @@ func (r *Receiver) DropUnchecked(ctx context.Context) error {
 // dropTemporary deletes what earlier receivers have left of their own snapshots.
 func (r *Receiver) dropTemporary(snapshots []*api.Snapshot) error {
 	for _, s := range snapshots {
-		if strings.HasPrefix(s.Name, between) {
+		if strings.HasPrefix(s.Name, temporary) {
 			if err := DropSnapshot(r.ctx, r.Client, r.Volume, s.Name); err != nil {
 				return err
 			}
@@ -120,8 +120,8 @@ func flushOutline(w *bufio.Writer) error {
 	return nil
 }
 
-// withdraw follows a failure of apply. It deletes the backup's snapshot if that was taken, and then any others.
-func (r *Receiver) withdraw(h *archive.Head, others ...string) error {
+// dropFailedSnapshots follows a failure of apply. It deletes the backup's snapshot if that was taken, and then any others.
+func (r *Receiver) dropFailedSnapshots(h *archive.Head, others ...string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.ctx), volumeTimeout)
 	defer cancel()
 	list, err := r.Client.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: r.Volume})
@@ -146,8 +146,8 @@ func (r *Receiver) write(h *archive.Head, outline io.Writer) error {
 	return errors.Join(cmp.Or(flushOutline(w), err), t.Close())
 }
 
-// unexplained looks for a change that the outline does not have.
-func (r *Receiver) unexplained(req *api.CompareRequest, outline io.Reader) (*api.CompareResponse, error) {
+// findForeignChange looks for a change that the outline does not have.
+func (r *Receiver) findForeignChange(req *api.CompareRequest, outline io.Reader) (*api.CompareResponse, error) {
 	stream, err := r.Client.Backups.CheckReceived(r.ctx)
 	if err != nil {
 		return nil, err
@@ -160,7 +160,7 @@ func (r *Receiver) unexplained(req *api.CompareRequest, outline io.Reader) (*api
 }
 
 func (r *Receiver) check(req *api.CompareRequest, outline io.Reader) error {
-	d, err := r.unexplained(req, outline)
+	d, err := r.findForeignChange(req, outline)
 	if err != nil || !d.Differs {
 		return err
 	}

@@ -20,11 +20,11 @@ import (
 	"github.com/unum-os/unum/internal/fs/archive"
 )
 
-// between begins the names of snapshots that are there only while a backup is received.
-const between = "unum-receive"
+// temporary begins the names of snapshots that are there only while a backup is received.
+const temporary = "unum-receive"
 
-// unmakePause is the pause before a volume is deleted again of which files are still open.
-const unmakePause = 200 * time.Millisecond
+// deletePause separates the attempts to delete a volume whose files are still open.
+const deletePause = 200 * time.Millisecond
 
 // Receiver applies backups to a volume. It needs root.
 type Receiver struct {
@@ -68,18 +68,18 @@ func (r *Receiver) Receive(ctx context.Context, stream io.Reader) error {
 		return err
 	}
 	r.in = archive.NewReader(readAhead(ctx, stream))
-	err := r.all()
+	err := r.receiveAll()
 	if err == nil && r.settings != nil {
 		err = r.setAccess(*r.settings)
 	}
 	if errs.Has(err, errs.NoSpace) || errs.Has(err, errs.Quota) {
-		return errs.E(errs.ClassOf(err), "", "", "%w", err).WithRemedy("%s", r.moreRoom(err))
+		return errs.E(errs.ClassOf(err), "", "", "%w", err).WithRemedy("%s", r.spaceRemedy(err))
 	}
 	return err
 }
 
-// moreRoom is what to do when the volume takes no more.
-func (r *Receiver) moreRoom(err error) string {
+// spaceRemedy tells the user what to do when the volume is full.
+func (r *Receiver) spaceRemedy(err error) string {
 	if errs.Has(err, errs.Quota) || r.fileQuota > 0 {
 		return fmt.Sprintf("unum df; unum volume quota %s; raise the quota with unum volume set, then repeat this command", r.Volume)
 	}
@@ -89,15 +89,15 @@ func (r *Receiver) moreRoom(err error) string {
 	return "df /unum; free some space, then repeat this command"
 }
 
-// all receives one backup after the other.
-func (r *Receiver) all() error {
+// receiveAll receives one backup after the other.
+func (r *Receiver) receiveAll() error {
 	for {
 		h, err := r.in.Next()
 		if err == io.EOF {
 			return nil
 		}
 		if err == nil {
-			err = r.one(h)
+			err = r.receiveNext(h)
 		}
 		if err != nil {
 			return err
@@ -105,8 +105,8 @@ func (r *Receiver) all() error {
 	}
 }
 
-// look finds the volume, if it is there, and returns all volumes and this one's snapshots.
-func (r *Receiver) look() (all []*api.Volume, snapshots []*api.Snapshot, there bool, err error) {
+// findVolume finds the volume, if it is there, and returns all volumes and this one's snapshots.
+func (r *Receiver) findVolume() (all []*api.Volume, snapshots []*api.Snapshot, there bool, err error) {
 	vs, err := api.AllVolumes(r.ctx, r.Client.Volumes, true)
 	if err != nil {
 		return nil, nil, false, err
@@ -126,8 +126,8 @@ func (r *Receiver) look() (all []*api.Volume, snapshots []*api.Snapshot, there b
 	return vs, l.Snapshots, true, nil
 }
 
-func (r *Receiver) one(h *archive.Head) error {
-	all, snapshots, there, err := r.look()
+func (r *Receiver) receiveNext(h *archive.Head) error {
+	all, snapshots, there, err := r.findVolume()
 	if err != nil {
 		return err
 	}
@@ -150,7 +150,7 @@ func (r *Receiver) one(h *archive.Head) error {
 			WithRemedy("unum volume snapshot --delete %s %s, or receive into another volume", r.Volume, h.Snapshot.Name)
 	}
 	if h.Since == nil {
-		return r.whole(h, all, snapshots, !there)
+		return r.receiveFull(h, all, snapshots, !there)
 	}
 	if !there {
 		return errs.E(errs.NotFound, "", "", "there is no such volume, and the backup holds only the changes since snapshot %s", h.Since.Name).
@@ -160,15 +160,15 @@ func (r *Receiver) one(h *archive.Head) error {
 		e := errs.E(errs.NotFound, "", "", "the backup holds the changes since snapshot %s of %s, which this volume does not have", h.Since.Name, time.Unix(0, h.Since.Time).Format(time.DateTime))
 		return e.WithRemedy("unum volume snapshots %s, then receive the backup that follows the last one listed", r.Volume)
 	}
-	if err := r.changes(h, snapshots); err != nil || !r.DropBase {
+	if err := r.receiveIncrement(h, snapshots); err != nil || !r.DropBase {
 		return err
 	}
 	return DropSnapshot(r.ctx, r.Client, r.Volume, h.Since.Name)
 }
 
-// whole receives all of a volume. If that fails, a new volume is deleted, unless somebody has written to it.
-func (r *Receiver) whole(h *archive.Head, all []*api.Volume, snapshots []*api.Snapshot, make bool) error {
-	if make {
+// receiveFull receives a full backup. If that fails, a new volume is deleted, unless somebody has written to it.
+func (r *Receiver) receiveFull(h *archive.Head, all []*api.Volume, snapshots []*api.Snapshot, create bool) error {
+	if create {
 		ctx, cancel := context.WithTimeout(r.ctx, volumeTimeout)
 		defer cancel()
 		v, err := r.Client.Volumes.Create(ctx, &api.CreateVolumeRequest{Name: r.Volume, At: []byte(r.At)})
@@ -194,14 +194,14 @@ func (r *Receiver) whole(h *archive.Head, all []*api.Volume, snapshots []*api.Sn
 	switch {
 	case err == nil:
 		return nil
-	case make && !errors.Is(err, errWritten):
-		return errors.Join(err, r.unmake())
-	case make && r.settings != nil: // a repetition takes the volume for the user's, and leaves its settings alone
+	case create && !errors.Is(err, errWritten):
+		return errors.Join(err, r.deleteVolume())
+	case create && r.settings != nil: // a repetition takes the volume for the user's, and leaves its settings alone
 		err = errors.Join(err, r.setAccess(*r.settings))
 	case r.ensureEmpty(all, false) == nil:
-		return errors.Join(err, r.withdraw(h, before.GetName()))
+		return errors.Join(err, r.dropFailedSnapshots(h, before.GetName()))
 	}
-	return errors.Join(err, r.withdraw(h)) // the pending snapshot stays, and lets --force empty the volume
+	return errors.Join(err, r.dropFailedSnapshots(h)) // the pending snapshot stays, and lets --force empty the volume
 }
 
 func (r *Receiver) dropDaemonDirs() error {
@@ -243,9 +243,9 @@ func (r *Receiver) ensureEmpty(all []*api.Volume, attempted bool) error {
 	return errs.E(errs.NotEmpty, "", "", "this is a full backup, and the volume has files").WithRemedy("%s", remedy)
 }
 
-// unmake deletes the volume that was made for the backup. The kernel may say a little later that
+// deleteVolume deletes the volume that was made for the backup. The kernel may say a little later that
 // its files are closed.
-func (r *Receiver) unmake() error {
+func (r *Receiver) deleteVolume() error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.ctx), volumeTimeout)
 	defer cancel()
 	for {
@@ -253,14 +253,14 @@ func (r *Receiver) unmake() error {
 		if !errs.Has(err, errs.Busy) {
 			return err
 		}
-		if !clock.Sleep(ctx, unmakePause) {
+		if !clock.Sleep(ctx, deletePause) {
 			return err
 		}
 	}
 }
 
-// changes receives what has changed.
-func (r *Receiver) changes(h *archive.Head, snapshots []*api.Snapshot) error {
+// receiveIncrement receives an incremental backup. If that fails, the volume is rolled back, unless somebody has written to it.
+func (r *Receiver) receiveIncrement(h *archive.Head, snapshots []*api.Snapshot) error {
 	t, err := r.open()
 	if err != nil {
 		return err
@@ -271,7 +271,7 @@ func (r *Receiver) changes(h *archive.Head, snapshots []*api.Snapshot) error {
 	}
 	last := ""
 	for _, s := range snapshots {
-		if !strings.HasPrefix(s.Name, between) && !strings.HasPrefix(s.Name, discarded) {
+		if !strings.HasPrefix(s.Name, temporary) && !strings.HasPrefix(s.Name, discarded) {
 			last = s.Name
 		}
 	}
@@ -284,42 +284,42 @@ func (r *Receiver) changes(h *archive.Head, snapshots []*api.Snapshot) error {
 	}
 	if cut {
 		fmt.Fprintf(r.Err, "unum: an earlier backup was cut off here: volume %s is rolled back to snapshot %s\n", r.Volume, last)
-		if err := r.discard(last); err != nil {
+		if err := r.discardChanges(last); err != nil {
 			return err
 		}
 	}
 	if err := r.followSettings(h); err != nil {
 		return err
 	}
-	before, err := r.unchanged(h, r.Force)
+	before, err := r.snapshotUnchanged(h, r.Force)
 	if err != nil {
 		return err
 	}
 	if err = r.apply(h, before); err == nil {
 		return nil
 	}
-	if err = errors.Join(err, r.withdraw(h, before)); errors.Is(err, errWritten) { // a rollback would discard those writes
+	if err = errors.Join(err, r.dropFailedSnapshots(h, before)); errors.Is(err, errWritten) { // a rollback would discard those writes
 		return err
 	}
 	fmt.Fprintf(r.Err, "unum: volume %s is rolled back to snapshot %s\n", r.Volume, h.Since.Name)
-	if berr := r.back(h.Since.Name); berr != nil {
+	if berr := r.revertTo(h.Since.Name); berr != nil {
 		berr = errs.E(errs.ClassOf(berr), "roll back", "", "%w", berr).WithRemedy("repeat this command; until then the volume matches neither its earlier state nor the backup")
 		err = errors.Join(err, berr)
 	}
 	return err
 }
 
-// now makes a snapshot for f, and deletes it. An interruption waits for the snapshot, whose name it needs.
-func (r *Receiver) now(ctx context.Context, f func(name string) error) error {
-	s, err := TakeSnapshot(context.WithoutCancel(ctx), r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: between, Unique: true})
+// withSnapshot makes a snapshot for f, and deletes it. An interruption waits for the snapshot, whose name it needs.
+func (r *Receiver) withSnapshot(ctx context.Context, f func(name string) error) error {
+	s, err := TakeSnapshot(context.WithoutCancel(ctx), r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: temporary, Unique: true})
 	if err != nil {
 		return err
 	}
 	return errors.Join(f(s.Name), DropSnapshot(ctx, r.Client, r.Volume, s.Name))
 }
 
-// unchanged takes the pending snapshot, which must equal the backup's base. With force, it rolls the volume back if need be.
-func (r *Receiver) unchanged(h *archive.Head, force bool) (name string, _ error) {
+// snapshotUnchanged takes the pending snapshot, which must equal the backup's base. With force, it rolls the volume back if need be.
+func (r *Receiver) snapshotUnchanged(h *archive.Head, force bool) (name string, _ error) {
 	s, err := r.snapshotAt(h, pending)
 	if err != nil {
 		return "", err
@@ -335,10 +335,10 @@ func (r *Receiver) unchanged(h *archive.Head, force bool) (name string, _ error)
 		return "", errs.E(errs.Busy, "", "", "the volume has been changed since snapshot %s: %s", h.Since.Name, Quote(filepath.Join(r.path, string(d.Path)))).
 			WithRemedy("unum volume receive --force %s, which discards those changes", r.Volume)
 	}
-	if err := r.discard(h.Since.Name); err != nil {
+	if err := r.discardChanges(h.Since.Name); err != nil {
 		return "", err
 	}
-	return r.unchanged(h, false)
+	return r.snapshotUnchanged(h, false)
 }
 
 // discarded begins the names of the snapshots that KeepDiscarded takes.
@@ -355,25 +355,25 @@ func (r *Receiver) keepDiscarded() error {
 	return err
 }
 
-// discard is back for changes that may be a user's.
-func (r *Receiver) discard(to string) error {
+// discardChanges is revertTo for changes that may be a user's.
+func (r *Receiver) discardChanges(to string) error {
 	if err := r.keepDiscarded(); err != nil {
 		return err
 	}
-	return r.back(to)
+	return r.revertTo(to)
 }
 
-// back makes the volume what it was in a snapshot, also when the command is told to end.
-func (r *Receiver) back(to string) error {
+// revertTo makes the volume what it was in a snapshot, also when the command is told to end.
+func (r *Receiver) revertTo(to string) error {
 	ctx := context.WithoutCancel(r.ctx)
-	return r.now(ctx, func(name string) error {
-		return r.backFrom(ctx, &api.SendRequest{Snapshot: to, Since: name}, func(*archive.Target) {})
+	return r.withSnapshot(ctx, func(name string) error {
+		return r.applyReverse(ctx, &api.SendRequest{Snapshot: to, Since: name}, func(*archive.Target) {})
 	})
 }
 
-// backFrom makes the volume, which is as it was in req.Since, what it was in the earlier req.Snapshot. begin is
+// applyReverse makes the volume, which is as it was in req.Since, what it was in the earlier req.Snapshot. begin is
 // called before anything is changed.
-func (r *Receiver) backFrom(ctx context.Context, req *api.SendRequest, begin func(*archive.Target)) error {
+func (r *Receiver) applyReverse(ctx context.Context, req *api.SendRequest, begin func(*archive.Target)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the stream, wherever it is
 	req.Volume, req.Back = r.Volume, true

@@ -1,4 +1,3 @@
-// Package volumeio sends and receives volumes for the commands, through the control API and the mount.
 package volumeio
 
 import (

@@ -1,4 +1,5 @@
-// Package backupcmd implements unum backup. It connects a repository to the cluster and to the user.
+// Package backupcmd parses the subcommands of unum backup, and prints their progress and results. The packages
+// backup/create, backup/restore and backup/repo do the work.
 package backupcmd
 
 import (

@@ -20,7 +20,7 @@ const (
 	logProgress = 10 * time.Second
 )
 
-// meter shows progress. It implements repo.Progress.
+// meter shows progress. It implements repo.Progress and create.Progress.
 type meter struct {
 	out   io.Writer
 	width int // of the terminal; 0 if there is none

@@ -1,14 +1,14 @@
-package backupcmd
+package create
 
 import (
-	"strings"
+	"reflect"
 	"testing"
 
 	"github.com/unum-os/unum/internal/backup/repo"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
-// Only a skipped volume that stays mounted is lacking, and only for the paths that reach it.
+// Only a skipped volume that stays mounted is lacking.
 func TestLostVolumes(t *testing.T) {
 	mounted := func(id uint32, at string) *api.Volume {
 		return &api.Volume{Id: id, State: "mounted", Mount: []byte(at)}
@@ -17,10 +17,8 @@ func TestLostVolumes(t *testing.T) {
 		"replaced": mounted(4, "/unum/r"), "created": {Id: 5, State: "making"}, "unclaimed-blocks": {Id: 6, State: "making"}}
 	later := map[string]*api.Volume{"lost": skipped["lost"], "nested": skipped["nested"], "replaced": mounted(7, "/unum/r"),
 		"created": mounted(5, "/unum/c"), "unclaimed-blocks": skipped["unclaimed-blocks"]}
-	b := &repo.Backup{Mount: "/unum", LostVolumes: lostVolumes(skipped, later, "/unum")}
-	for path, want := range map[string]string{"/unum": "lost nested", "/unum/a": "lost", "/unum/a/lost/f": "lost", "/unum/a/lost2": "", "/unum/d": ""} {
-		if got := strings.Join(lostAt(b, path), " "); got != want {
-			t.Errorf("%s lacks %q, want %q", path, got, want)
-		}
+	want := []repo.Volume{{Number: 1, Name: "lost", Path: []byte("a/lost")}, {Number: 2, Name: "nested", Path: []byte{}}}
+	if got := lostVolumes(skipped, later, "/unum"); !reflect.DeepEqual(got, want) {
+		t.Errorf("lost %v, want %v", got, want)
 	}
 }

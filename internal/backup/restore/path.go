@@ -1,4 +1,4 @@
-package backupcmd
+package restore
 
 import (
 	"context"
@@ -10,14 +10,13 @@ import (
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/backup/volumeio"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/archive"
 )
 
-// onePath restores a file or a directory, and returns where it is.
-func (r *restore) onePath(ctx context.Context) (string, error) {
-	from, err := filepath.Abs(r.path)
+// restorePath restores a file or a directory, and returns where it is.
+func (r *restorer) restorePath(ctx context.Context) (string, error) {
+	from, err := filepath.Abs(r.Path)
 	if err != nil {
 		return "", err
 	}
@@ -26,11 +25,11 @@ func (r *restore) onePath(ctx context.Context) (string, error) {
 		return "", err
 	}
 	to := from
-	if r.to != "" {
-		if st, err := os.Stat(r.to); err == nil && st.IsDir() || strings.HasSuffix(r.to, "/") {
-			r.to = filepath.Join(r.to, filepath.Base(from))
+	if r.To != "" {
+		if st, err := os.Stat(r.To); err == nil && st.IsDir() || strings.HasSuffix(r.To, "/") {
+			r.To = filepath.Join(r.To, filepath.Base(from))
 		}
-		if to, err = resolveParent(r.to); err != nil {
+		if to, err = resolveParent(r.To); err != nil {
 			return "", err
 		}
 	}
@@ -60,41 +59,35 @@ func resolveParent(path string) (string, error) {
 	return filepath.Join(dir, filepath.Base(path)), err
 }
 
-// below returns a clean, absolute path relative to dir, if it is dir or lies in it.
-func below(dir, path string) (string, bool) {
-	rest, ok := strings.CutPrefix(path+"/", dir+"/")
-	return strings.TrimSuffix(rest, "/"), ok
-}
-
 // selections returns a path in its volume, followed by the volumes that were mounted below it.
-func (r *restore) selections(ctx context.Context, path string) (all []archive.Selection, err error) {
-	err = errs.E(errs.Invalid, "", "", "%q is not below %s", path, volumeio.Quote(r.backup.Mount))
-	for _, v := range r.backup.Volumes {
-		s := archive.Selection{Archives: len(r.backup.Archives(v)), Open: func(i int) (io.ReadCloser, error) { return r.backup.Read(ctx, v, i) }}
-		mount := filepath.Join(r.backup.Mount, string(v.Path))
-		if rest, ok := below(mount, path); ok {
+func (r *restorer) selections(ctx context.Context, path string) (all []archive.Selection, err error) {
+	err = errs.E(errs.Invalid, "", "", "%q is not below %s", path, volumeio.Quote(r.Backup.Mount))
+	for _, v := range r.Backup.Volumes {
+		s := archive.Selection{Archives: len(r.Backup.Archives(v)), Open: func(i int) (io.ReadCloser, error) { return r.Backup.Read(ctx, v, i) }}
+		mount := filepath.Join(r.Backup.Mount, string(v.Path))
+		if rest, ok := volumeio.Below(mount, path); ok {
 			s.Path = rest
-			all, err = []archive.Selection{s}, r.backup.Has(v)
-		} else if s.At, ok = below(path, mount); ok && err == nil {
-			all, err = append(all, s), r.backup.Has(v)
+			all, err = []archive.Selection{s}, r.Backup.Has(v)
+		} else if s.At, ok = volumeio.Below(path, mount); ok && err == nil {
+			all, err = append(all, s), r.Backup.Has(v)
 		}
 	}
 	return all, err
 }
 
 // owners returns this machine's UID map. Without a daemon there is none.
-func (r *restore) owners(ctx context.Context) (way idmap.Way, err error) {
-	ctx, cancel := context.WithTimeout(ctx, queryLimit)
+func (r *restorer) owners(ctx context.Context) (way idmap.Way, err error) {
+	ctx, cancel := context.WithTimeout(ctx, volumeio.QueryLimit)
 	defer cancel()
-	err = cmdenv.AskUntil(ctx, func(c *api.Client) error {
+	err = r.Connect(ctx, func(c *api.Client) error {
 		people, err := c.Users.People(ctx, &api.PeopleRequest{})
 		way = idmap.Way{people.GetLocalUids(), people.GetLocalGids()}
 		return err
 	})
-	if err != nil && r.to == "" { // the original place would be an empty mount point
+	if err != nil && r.To == "" { // the original place would be an empty mount point
 		return way, withRemedy(err, "add --to PATH to restore without a cluster")
 	} else if err != nil {
-		r.Notef("no cluster answers here, so the files' owners are cluster UIDs")
+		r.Progress.Notef("no cluster answers here, so the files' owners are cluster UIDs")
 	}
 	return way, nil
 }

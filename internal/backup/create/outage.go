@@ -1,4 +1,4 @@
-package backupcmd
+package create
 
 import (
 	"context"
@@ -24,8 +24,8 @@ type outage struct{ error }
 
 func (o outage) Unwrap() error { return o.error }
 
-// fromCluster marks an error of the control API if it may pass. A daemon that stops interrupts its requests.
-func fromCluster(err error) error {
+// markOutage marks an error of the control API if it may pass. A daemon that stops interrupts its requests.
+func markOutage(err error) error {
 	if jobapi.Transient(err) || errs.Has(err, errs.Interrupted) {
 		return outage{err}
 	}
@@ -34,7 +34,7 @@ func fromCluster(err error) error {
 
 // retrier repeats work during outages, until it has made no progress for the patience.
 type retrier struct {
-	ask      func(context.Context, func(*api.Client) error) error
+	connect  api.Connector
 	notef    func(format string, args ...any)
 	patience time.Duration
 
@@ -48,12 +48,12 @@ func (r *retrier) do(ctx context.Context, f func(c *api.Client, last bool) error
 	r.stalled = time.Time{}
 	for pauses := backoff.New(firstResume, lastResume); ; {
 		last, connected := !r.stalled.IsZero() && time.Since(r.stalled) >= r.patience, false
-		err := r.ask(ctx, func(c *api.Client) error {
+		err := r.connect(ctx, func(c *api.Client) error {
 			r.begun, connected = true, true
 			return f(c, last)
 		})
 		if r.begun && !connected {
-			err = fromCluster(err)
+			err = markOutage(err)
 		}
 		if last || ctx.Err() != nil || !errors.As(err, new(outage)) {
 			return err
@@ -76,16 +76,16 @@ type watched struct {
 
 func (w watched) Capture(ctx context.Context, snapshot string, secrets bool) (*repo.Capture, error) {
 	c, err := w.Cluster.Capture(ctx, snapshot, secrets)
-	return c, fromCluster(err)
+	return c, markOutage(err)
 }
 
 func (w watched) Snapshots(ctx context.Context) ([]repo.Snapshot, error) {
 	all, err := w.Cluster.Snapshots(ctx)
-	return all, fromCluster(err)
+	return all, markOutage(err)
 }
 
 func (w watched) DeleteSnapshot(ctx context.Context, volume, name string) error {
-	return fromCluster(w.Cluster.DeleteSnapshot(ctx, volume, name))
+	return markOutage(w.Cluster.DeleteSnapshot(ctx, volume, name))
 }
 
 func (w watched) Send(ctx context.Context, volume, snapshot, since string, omit func(string)) io.Reader {
@@ -104,5 +104,5 @@ func (s *watchedStream) Read(b []byte) (int, error) {
 	if s.read += int64(n); s.read > s.retrier.furthest[s.key] {
 		s.retrier.furthest[s.key], s.retrier.stalled = s.read, time.Time{}
 	}
-	return n, fromCluster(err)
+	return n, markOutage(err)
 }

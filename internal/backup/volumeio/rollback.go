@@ -19,12 +19,12 @@ import (
 	"github.com/unum-os/unum/internal/fs/archive"
 )
 
-// Restore receives the way back from the volume as it is to one of its snapshots.
-func (r *Receiver) Restore(ctx context.Context, to string) error {
+// RollBack returns the volume to one of its snapshots, and keeps a snapshot of the state before.
+func (r *Receiver) RollBack(ctx context.Context, to string) error {
 	if err := r.init(ctx); err != nil {
 		return err
 	}
-	volumes, snapshots, there, err := r.look()
+	volumes, snapshots, there, err := r.findVolume()
 	i := slices.IndexFunc(snapshots, func(s *api.Snapshot) bool { return s.Name == to || string(s.Path) == filepath.Clean(to) })
 	switch {
 	case err != nil:
@@ -34,9 +34,9 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 	case i < 0:
 		return errs.E(errs.NotFound, "", "", "it has no snapshot %s", to).WithRemedy("unum volume snapshots %s", r.Volume)
 	case r.quota > 0 && snapshots[i].Bytes > r.quota:
-		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d bytes, and the quota is %s", to, snapshots[i].Bytes, units.Size(r.quota)).WithRemedy("%s", r.moreRoom(nil))
+		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d bytes, and the quota is %s", to, snapshots[i].Bytes, units.Size(r.quota)).WithRemedy("%s", r.spaceRemedy(nil))
 	case r.fileQuota > 0 && snapshots[i].Files > r.fileQuota:
-		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d files, and the file quota is %d", to, snapshots[i].Files, r.fileQuota).WithRemedy("%s", r.moreRoom(nil))
+		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d files, and the file quota is %d", to, snapshots[i].Files, r.fileQuota).WithRemedy("%s", r.spaceRemedy(nil))
 	}
 	if err := r.checkNoWriters(volumes); err != nil {
 		return err
@@ -52,7 +52,7 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 		return err
 	}
 	begun, w := false, bufio.NewWriter(outline)
-	err = r.backFrom(r.ctx, &api.SendRequest{Snapshot: to, Since: before.Name, CheckUserQuotas: true}, func(t *archive.Target) {
+	err = r.applyReverse(r.ctx, &api.SendRequest{Snapshot: to, Since: before.Name, CheckUserQuotas: true}, func(t *archive.Target) {
 		begun, t.Outline = true, w
 		if r.id == ids.RootInode.Volume() {
 			t.Spare, t.Live = newImages(string(snapshots[i].Path)), archive.DaemonDirs
@@ -70,7 +70,7 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 		return errors.Join(err, DropSnapshot(r.ctx, r.Client, r.Volume, before.Name))
 	case errs.Has(err, errs.NoSpace), errs.Has(err, errs.Quota):
 		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).
-			WithRemedy("stop the programs that write there or keep removed files open, and repeat this command; otherwise %s", r.moreRoom(err))
+			WithRemedy("stop the programs that write there or keep removed files open, and repeat this command; otherwise %s", r.spaceRemedy(err))
 	case err != nil:
 		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("stop any programs that write there, and repeat this command")
 	}
@@ -96,8 +96,8 @@ func (r *Receiver) Restore(ctx context.Context, to string) error {
 // checkRestored fails if another program has changed the volume since the snapshot before.
 func (r *Receiver) checkRestored(before string, outline io.Reader) error {
 	var d *api.CompareResponse
-	if err := r.now(r.ctx, func(name string) (err error) {
-		d, err = r.unexplained(&api.CompareRequest{Volume: r.Volume, Snapshot: name, Since: before}, outline)
+	if err := r.withSnapshot(r.ctx, func(name string) (err error) {
+		d, err = r.findForeignChange(&api.CompareRequest{Volume: r.Volume, Snapshot: name, Since: before}, outline)
 		return err
 	}); err != nil {
 		return errs.Wrap(err, "it is rolled back, but the result could not be checked", "")

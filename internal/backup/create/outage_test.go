@@ -1,4 +1,4 @@
-package backupcmd
+package create
 
 import (
 	"bytes"
@@ -34,7 +34,7 @@ func TestRetrier(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := &retrier{notef: t.Logf, patience: patience, furthest: map[[2]string]int64{}}
-			r.ask = func(_ context.Context, f func(*api.Client) error) error {
+			r.connect = func(_ context.Context, f func(*api.Client) error) error {
 				if c.dials--; c.dials < 0 {
 					return away
 				}
