@@ -19,7 +19,7 @@ var featureTrees = map[testenv.Feature][]string{
 	testenv.Files:     {"fs", "volume", "cli/findcmd"},
 	testenv.Storage:   {"store", "base/disk", "member/diskkey", "volume/fsck", "volume/reliabilityapi", "cli/reliabilitycmd"},
 	testenv.Backup:    {"backup", "fs/archive", "fs/snapshot", "cli/backupcmd"},
-	testenv.Tx:        {"fs/tx", "job/txserver", "cli/txcmd"},
+	testenv.Tx:        {"fs/tx", "job/txclient", "job/txserver"},
 	testenv.Jobs:      {"job", "sched", "exec", "cluster/jobstate", "gateway/procfs", "lab/schedsim"},
 	testenv.Images:    {"job/rootfs", "job/driver/wasm"},
 	testenv.Migration: {"job/migrate", "job/checkpoint", "job/jobnet", "job/ipam", "sched/lend", "sched/power", "service/power"},

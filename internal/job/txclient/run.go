@@ -1,4 +1,4 @@
-package txcmd
+package txclient
 
 import (
 	"bytes"
@@ -26,7 +26,7 @@ var errEnded = errors.New("the transaction has ended")
 
 // run is the command and its transaction on one node. One goroutine at a time uses it.
 type run struct {
-	report
+	Report
 	id        string
 	stream    api.Transactions_RunClient
 	responses chan *api.TransactionResponse // closed when the call has ended
@@ -39,7 +39,7 @@ type run struct {
 }
 
 // begin opens a transaction, which lasts until ctx ends. Only wait ends the request early.
-func begin(ctx, wait context.Context, c api.TransactionsClient, req *api.TransactionRequest) (*run, error) {
+func begin(ctx, wait context.Context, c api.TransactionsClient, req *api.TransactionRequest, notef func(string, ...any)) (*run, error) {
 	stream, err := c.Run(ctx)
 	if err != nil {
 		return nil, err
@@ -65,13 +65,13 @@ func begin(ctx, wait context.Context, c api.TransactionsClient, req *api.Transac
 		return nil, errs.E(errs.NotSupported, "", "", "the daemon is too old for --agree").WithRemedy("restart the daemon")
 	}
 	if r.id, r.Node = resp.Id, resp.Node; resp.Warning != "" {
-		say("%s: %s", r.Node, resp.Warning)
+		notef("%s: %s", r.Node, resp.Warning)
 	}
 	return r, nil
 }
 
-// take notes what has come from r.responses.
-func (r *run) take(resp *api.TransactionResponse) error {
+// recordResponse records a value from r.responses, and fails if the transaction or its call has ended.
+func (r *run) recordResponse(resp *api.TransactionResponse) error {
 	switch {
 	case r.last != nil:
 		return errEnded
@@ -87,7 +87,7 @@ func (r *run) take(resp *api.TransactionResponse) error {
 func (r *run) next(ctx context.Context) (*api.TransactionResponse, error) {
 	select {
 	case resp := <-r.responses:
-		return resp, r.take(resp)
+		return resp, r.recordResponse(resp)
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
@@ -106,7 +106,7 @@ func (r *run) ask(ctx context.Context, step api.TransactionRequest_Step) (*api.T
 func (r *run) isOpen() bool {
 	select {
 	case resp := <-r.responses:
-		return r.take(resp) == nil
+		return r.recordResponse(resp) == nil
 	default:
 		return r.last == nil
 	}
@@ -114,12 +114,12 @@ func (r *run) isOpen() bool {
 
 // fail withdraws the run's vote.
 func (r *run) fail(err error) {
-	r.vote, r.Result, r.Reason = nil, failed, errs.Line(err)
+	r.vote, r.Result, r.Reason = nil, Failed, errs.Line(err)
 	switch {
 	case errors.Is(err, errOvertaken), errors.Is(err, errHopeless):
-		r.Result = unfinished
+		r.Result = Unfinished
 	case r.last.GetOutcome() == api.TransactionResponse_CONFLICT:
-		r.Result, r.Reason = conflict, (&result{Path: string(r.last.Path), Reason: r.last.Reason}).conflict()
+		r.Result, r.Reason = Conflict, (&Result{Path: string(r.last.Path), Reason: r.last.Reason}).DescribeConflict()
 	case r.last.GetReason() != "":
 		r.Reason, _, _ = strings.Cut(r.last.Reason, "\n")
 	}
@@ -155,7 +155,7 @@ func (r *run) wait(ctx context.Context) (code int, err error) {
 	select {
 	case <-done:
 	case resp := <-r.responses:
-		err = cmp.Or(r.take(resp), errEnded)
+		err = cmp.Or(r.recordResponse(resp), errEnded)
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}

@@ -1,11 +1,8 @@
-package txcmd
+package txclient
 
 import (
 	"crypto/sha256"
 	"fmt"
-	"strings"
-
-	"github.com/unum-os/unum/internal/base/printable"
 )
 
 // maxDifferences is how many differing paths are named for each node.
@@ -50,16 +47,16 @@ func largestGroup(runs []*run) (largest []*run) {
 // majority returns how many of n runs must agree. Those without a result count against it.
 func majority(n int) int { return n/2 + 1 }
 
-// What has become of a run, besides conflict and failed.
+// What has become of a run, besides Conflict and Failed.
 const (
-	agreed     = "agreed"
-	differed   = "differed"
-	unfinished = "unfinished"
-	undecided  = "undecided" // it has a result that no majority shares, with which the others are compared
+	Agreed     = "agreed"
+	Differed   = "differed"
+	Unfinished = "unfinished"
+	Undecided  = "undecided" // it has a result that no majority shares, with which the others are compared
 )
 
-// report describes one run for the user.
-type report struct {
+// Report describes one run for the user.
+type Report struct {
 	Node        string   `json:"node"`
 	Result      string   `json:"result"`
 	Reason      string   `json:"reason,omitempty"`
@@ -67,25 +64,4 @@ type report struct {
 	Differences []string `json:"differences,omitempty"`
 	Omitted     int      `json:"more_differences,omitempty"`
 	Lost        uint64   `json:"lost,omitempty"` // on that node
-}
-
-func (n *report) print() {
-	switch n.Result {
-	case differed:
-		list := n.Differences
-		if n.Omitted > 0 {
-			list = append(list[:len(list):len(list)], fmt.Sprintf("%d more paths", n.Omitted))
-		}
-		for i, what := range list {
-			if i == 0 {
-				say("%s differs from %s in:", n.Node, strings.Join(n.From, ", "))
-			}
-			say("    %s", printable.String(what))
-		}
-	case conflict, failed, unfinished:
-		say("%s has no result: %s", n.Node, printable.String(n.Reason))
-	}
-	if n.Lost != 0 {
-		say("%s keeps the files that the command wrote there: unum run --on %[1]s unum lost restore %d --to DIR", n.Node, n.Lost)
-	}
 }

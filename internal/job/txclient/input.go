@@ -1,4 +1,4 @@
-package txcmd
+package txclient
 
 import (
 	"errors"

@@ -1,4 +1,4 @@
-package txcmd
+package txclient
 
 import (
 	"context"
@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// maxRuns bounds --agree. Each run takes one call of the connection to the daemon.
-	maxRuns = 15
+	// MaxRuns bounds --agree. Each run takes one call of the connection to the daemon.
+	MaxRuns = 15
 	// leastGrace is the least time that the other runs get once a majority agrees. They get as long again as that took.
 	leastGrace = 10 * time.Second
 )
@@ -38,8 +38,8 @@ func (i interruption) Error() string { return "signal: " + i.String() }
 // The transactions begin at slightly different moments. If their results differ, each therefore validates its read
 // set: those that pass have all seen the same files, and the others have no vote.
 type agreement struct {
-	*options
-	*result
+	*Options
+	*Result
 	input *input
 
 	mu       sync.Mutex
@@ -63,22 +63,22 @@ func (a *agreement) run(ctx context.Context, c api.TransactionsClient, signals <
 		winner = a.decide(ctx, group)
 	}
 	a.abortRest(calls, winner)
-	if winner != nil && a.Outcome != conflict && a.Outcome != failed {
+	if winner != nil && a.Outcome != Conflict && a.Outcome != Failed {
 		a.printOutput(ctx, winner)
 	}
 	stop()
-	if i, is := errors.AsType[interruption](context.Cause(ctx)); is && a.Outcome != committed && a.Outcome != unknown {
+	if i, is := errors.AsType[interruption](context.Cause(ctx)); is && a.Outcome != Committed && a.Outcome != Unknown {
 		a.interrupt(i.Signal)
 		a.Changes = nil
 	}
 	for _, r := range a.runs {
-		if r.close(); a.signal != 0 || r.Result == "" {
-			r.report = report{Node: r.Node, Result: undecided, Lost: r.Lost}
+		if r.close(); a.Signal != 0 || r.Result == "" {
+			r.Report = Report{Node: r.Node, Result: Undecided, Lost: r.Lost}
 		}
-		if a.Outcome == dryRun && a.isolates() && r == winner {
+		if a.Outcome == DryRun && a.Isolates() && r == winner {
 			r.Lost = 0 // as after any dry run, it is not worth a message
 		}
-		a.Nodes = append(a.Nodes, &r.report)
+		a.Nodes = append(a.Nodes, &r.Report)
 	}
 }
 
@@ -109,14 +109,14 @@ func (a *agreement) watch(ctx context.Context, signals <-chan os.Signal) (_ cont
 // open begins all transactions before any command runs.
 func (a *agreement) open(calls, ctx context.Context, c api.TransactionsClient) error {
 	var taken []string
-	for i := range a.agree {
-		req := &api.TransactionRequest{DryRun: a.dryRun, Isolate: a.isolates(), Place: true, NotOn: taken}
-		if i < len(a.on) {
-			req.On = api.Text(strings.TrimSpace(a.on[i]))
+	for i := range a.Agree {
+		req := &api.TransactionRequest{DryRun: a.DryRun, Isolate: a.Isolates(), Place: true, NotOn: taken}
+		if i < len(a.On) {
+			req.On = api.Text(strings.TrimSpace(a.On[i]))
 		}
-		r, err := begin(calls, ctx, c, req)
+		r, err := begin(calls, ctx, c, req, a.Notef)
 		if err != nil && req.On == "" && i > 0 {
-			return errs.E(errs.Busy, "", "", "--agree %d needs %[1]d nodes, but only %s can run the command: %s", a.agree, strings.Join(taken, ", "), errs.Line(err)).
+			return errs.E(errs.Busy, "", "", "--agree %d needs %[1]d nodes, but only %s can run the command: %s", a.Agree, strings.Join(taken, ", "), errs.Line(err)).
 				WithRemedy("unum nodes")
 		} else if err != nil {
 			return err
@@ -154,9 +154,9 @@ func (a *agreement) execute(ctx context.Context, command []string) (err error) {
 			e.run.fail(e.err)
 		}
 		switch best := len(largestGroup(a.runs)); {
-		case best+running < majority(a.agree):
+		case best+running < majority(a.Agree):
 			stop(errHopeless)
-		case best >= majority(a.agree) && grace == nil:
+		case best >= majority(a.Agree) && grace == nil:
 			grace = time.AfterFunc(max(leastGrace, time.Since(began)), func() { stop(errOvertaken) })
 			defer grace.Stop()
 		}
@@ -182,14 +182,14 @@ func (a *agreement) compare(ctx context.Context) []*run {
 	}
 	var names []string
 	for _, r := range group {
-		if names, r.Result = append(names, r.Node), undecided; len(group) >= majority(a.agree) {
-			r.Result = agreed
+		if names, r.Result = append(names, r.Node), Undecided; len(group) >= majority(a.Agree) {
+			r.Result = Agreed
 		}
 	}
 	for _, r := range a.runs {
 		if outside(r) {
 			from := firstOpen(group)
-			r.Result, r.From, r.Differences = differed, names, r.vote.differences(*from.vote)
+			r.Result, r.From, r.Differences = Differed, names, r.vote.differences(*from.vote)
 			if r.vote.files != from.vote.files && r.vote.code == 0 && from.vote.code == 0 {
 				r.compareFiles(ctx, from)
 			}
@@ -203,18 +203,18 @@ func firstOpen(group []*run) *run { return group[max(0, slices.IndexFunc(group, 
 
 // decide sets the outcome. With a majority, it takes the last step in one of its runs, and returns that.
 func (a *agreement) decide(ctx context.Context, group []*run) *run {
-	if len(group) < majority(a.agree) {
+	if len(group) < majority(a.Agree) {
 		a.lackMajority(len(group))
 		return nil
 	}
 	r, step := firstOpen(group), api.TransactionRequest_COMMIT
 	if a.ID, a.Code = r.id, r.vote.code; a.Code != 0 {
 		step = api.TransactionRequest_ABORT
-	} else if a.dryRun {
-		step, a.Changes = api.TransactionRequest_DRY_RUN, []change{}
+	} else if a.DryRun {
+		step, a.Changes = api.TransactionRequest_DRY_RUN, []Change{}
 	}
 	switch err := r.end(ctx, step, func(c *api.TransactionChange) {
-		a.Changes = append(a.Changes, change{c.Kind, string(c.Path), string(c.From)})
+		a.Changes = append(a.Changes, Change{c.Kind, string(c.Path), string(c.From)})
 	}); {
 	case err == nil:
 		a.conclude(r.last, step)
@@ -228,17 +228,17 @@ func (a *agreement) decide(ctx context.Context, group []*run) *run {
 
 // lackMajority explains why at most so many runs agree.
 func (a *agreement) lackMajority(most int) {
-	having := func(result string) int {
-		return slices.IndexFunc(a.runs, func(r *run) bool { return r.Result == result })
+	having := func(want string) int {
+		return slices.IndexFunc(a.runs, func(r *run) bool { return r.Result == want })
 	}
-	switch i := having(conflict); {
+	switch i := having(Conflict); {
 	case i >= 0:
 		a.conclude(a.runs[i].last, api.TransactionRequest_VALIDATE)
-	case having(differed) >= 0:
-		a.Outcome, a.Code = disagreed, codeDisagreed
-		a.Reason = fmt.Sprintf("no %d of the %d nodes have the same result", majority(a.agree), a.agree)
+	case having(Differed) >= 0:
+		a.Outcome, a.Code = Disagreed, codeDisagreed
+		a.Reason = fmt.Sprintf("no %d of the %d nodes have the same result", majority(a.Agree), a.Agree)
 	default:
-		a.fail(fmt.Sprintf("%d of the %d nodes must agree, but only %d returned a result", majority(a.agree), a.agree, most))
+		a.fail(fmt.Sprintf("%d of the %d nodes must agree, but only %d returned a result", majority(a.Agree), a.Agree, most))
 	}
 }
 
@@ -267,9 +267,9 @@ func (a *agreement) needless(winner *run) map[*run]bool {
 	}
 	for _, r := range a.runs {
 		switch {
-		case !a.isolates():
-			needless[r] = a.Outcome == committed && r.Result == agreed
-		case a.Outcome == committed:
+		case !a.Isolates():
+			needless[r] = a.Outcome == Committed && r.Result == Agreed
+		case a.Outcome == Committed:
 			needless[r] = true
 		case r.vote != nil && r.isOpen():
 			needless[r], kept[*r.vote] = kept[*r.vote], true
@@ -281,15 +281,12 @@ func (a *agreement) needless(winner *run) map[*run]bool {
 // printOutput prints the agreed output. That comes last, so that no attempt with a conflict prints any.
 func (a *agreement) printOutput(ctx context.Context, r *run) {
 	signal.Ignore(syscall.SIGPIPE)
-	for i, to := range []*os.File{os.Stdout, os.Stderr} {
-		if a.json {
-			to = os.Stderr
-		}
+	for i, to := range []*os.File{a.Stdout, os.Stderr} {
 		switch err := r.copyOutput(ctx, to, i); {
 		case err == nil, errors.Is(err, syscall.EPIPE):
-		case a.Outcome == committed: // neither 0 nor a code that says that nothing has changed
-			a.Code, a.Warning = codeUnknown, "the transaction has committed, but its output is incomplete: "+errs.Line(err)
-		case a.Outcome == dryRun:
+		case a.Outcome == Committed: // neither 0 nor a code that says that nothing has changed
+			a.Code, a.Warning = CodeUnknown, "the transaction has committed, but its output is incomplete: "+errs.Line(err)
+		case a.Outcome == DryRun:
 			a.fail("print the command's output: " + errs.Line(err))
 		}
 	}

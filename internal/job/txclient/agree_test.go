@@ -1,4 +1,4 @@
-package txcmd
+package txclient
 
 import (
 	"bytes"
@@ -81,7 +81,7 @@ func TestMajority(t *testing.T) {
 	for votes, want := range map[string]string{"00": "01", "01": "", "0-": "", "100": "12", "0-0": "02", "0--": "", "012": "", "0011": "", "1011": "023", "-0-00": "134", "--": ""} {
 		var runs []*run
 		for i, c := range votes {
-			if runs = append(runs, &run{report: report{Node: fmt.Sprint(i)}}); c != '-' {
+			if runs = append(runs, &run{Report: Report{Node: fmt.Sprint(i)}}); c != '-' {
 				runs[i].vote = &vote{code: int(c - '0')}
 			}
 		}
