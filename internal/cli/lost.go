@@ -2,8 +2,8 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -19,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/volume/lostfiles"
 )
 
 func lostCommand() *cobra.Command {
@@ -108,28 +108,6 @@ func restID(s string) (uint64, error) {
 	return n, nil
 }
 
-// readLost has visitors called with the files and pieces of what was lost.
-func readLost(ctx context.Context, id uint64, content bool, file func(*api.LostFile) error, piece func(*api.ReadLostResponse) error) error {
-	return cmdenv.Connect(ctx, func(c *api.Client) error {
-		parts, err := c.Lost.Read(ctx, &api.ReadLostRequest{Id: id, Content: content})
-		for err == nil {
-			var p *api.ReadLostResponse
-			if p, err = parts.Recv(); err != nil {
-				break
-			}
-			if p.File != nil {
-				err = file(p.File)
-			} else {
-				err = piece(p)
-			}
-		}
-		if err == io.EOF {
-			err = nil
-		}
-		return err
-	})
-}
-
 // lostFileJSON is a file of which changes were lost, as --json shows it.
 type lostFileJSON struct {
 	Path    string      `json:"path"` // in the tree, as last known
@@ -163,14 +141,18 @@ last column shows the file's current state in /unum:
 				return err
 			}
 			list := []*lostFileJSON{}
-			if err := readLost(cmd.Context(), id, false, func(f *api.LostFile) error {
+			addFile := func(f *api.LostFile) error {
 				list = append(list, &lostFileJSON{Path: string(f.Path), Inode: f.Inode, Size: f.Size, Mode: fmt.Sprintf("%04o", f.Mode&07777), UID: f.Uid, GID: f.Gid,
 					Mtime: f.Mtime.AsTime(), Changed: [][2]uint64{}, Tree: f.Fate})
 				return nil
-			}, func(p *api.ReadLostResponse) error {
+			}
+			addPiece := func(p *api.ReadLostResponse) error {
 				f := list[len(list)-1]
 				f.Changed = append(f.Changed, [2]uint64{p.Offset, p.Length})
 				return nil
+			}
+			if err := cmdenv.Connect(cmd.Context(), func(c *api.Client) error {
+				return lostfiles.Read(cmd.Context(), c, id, false, addFile, addPiece)
 			}); err != nil {
 				return err
 			}
@@ -184,24 +166,13 @@ last column shows the file's current state in /unum:
 				if fate == "" {
 					fate = "?"
 				}
-				fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\n", lostName(f.Path, f.Inode), f.Size, f.Mode, f.Mtime.Local().Format(time.DateTime), ranges(f.Changed), fate)
+				fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\n", lostfiles.Name(f.Path, f.Inode), f.Size, f.Mode, f.Mtime.Local().Format(time.DateTime), ranges(f.Changed), fate)
 			}
 			return w.Flush()
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
-}
-
-// lostName is a file's name in a line of text.
-func lostName(path string, ino uint64) string {
-	if path == "" {
-		return fmt.Sprintf("inode-%d", ino)
-	}
-	if q := strconv.Quote(path); q != `"`+path+`"` || strings.ContainsAny(path, " \t") {
-		return q
-	}
-	return path
 }
 
 // ranges says which bytes, the first few at most.
@@ -250,30 +221,15 @@ you drop them or they expire.`,
 					return err
 				}
 			}
-			return restoreLost(cmd.Context(), id, to)
+			err = lostfiles.Restore(cmd.Context(), cmdenv.Connect, id, to, os.Stdout, os.Stderr)
+			if errors.Is(err, lostfiles.ErrPartial) {
+				return cmdenv.Code(1)
+			}
+			return err
 		},
 	}
 	cmd.Flags().StringVar(&to, "to", "", "the directory to create (default: lost-NODE-ID at the top of /unum)")
 	return cmd
-}
-
-// openMade opens a directory that was just made. Who may write to the one above can put
-// another in its place, or a link, and the caller may be root. And others' files come into
-// it, without the directories that kept them private.
-func openMade(dir string) (*os.Root, error) {
-	d, err := os.OpenFile(dir, unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer d.Close()
-	var st unix.Stat_t
-	if err := unix.Fstat(int(d.Fd()), &st); err != nil {
-		return nil, err
-	}
-	if int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0 {
-		return nil, errs.E(errs.Permission, "open the directory", dir, "another process has replaced it")
-	}
-	return os.OpenRoot(fmt.Sprintf("/proc/self/fd/%d", d.Fd()))
 }
 
 func lostDrop() *cobra.Command {

@@ -25,7 +25,7 @@ var featureTrees = map[testenv.Feature][]string{
 	testenv.Migration: {"job/migrate", "job/checkpoint", "job/jobnet", "job/ipam", "sched/lend", "sched/power", "service/power"},
 	testenv.Queue:     {"sched/queue", "cluster/queuestate", "job/batch", "job/gather", "job/queueserver", "job/taskrunner", "job/step", "job/pmi", "job/slurmopt", "cli/queueview", "cli/slurm", "cli/submit"},
 	testenv.Services:  {"service", "cli/servicecmd", "cli/schedulecmd"},
-	testenv.VM:        {"job/driver/vm", "cli/vmcmd"},
+	testenv.VM:        {"job/driver/vm", "service/vnc", "cli/vmcmd"},
 	testenv.Laptop:    {"fs/offline", "volume/offlineapi", "cli/offlinecmd", "sys/logind"},
 	testenv.Gateways:  {"gateway", "cluster/vip"},
 	testenv.Sites:     {"site", "member/datapolicy"},

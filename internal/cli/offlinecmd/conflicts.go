@@ -13,8 +13,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
-	"github.com/unum-os/unum/internal/cli/offlinecmd/conflict"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/offline/conflict"
 	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 )
 

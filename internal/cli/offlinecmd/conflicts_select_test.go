@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/cli/offlinecmd/conflict"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/offline/conflict"
 )
 
 func TestSelectedConflicts(t *testing.T) {

@@ -1,4 +1,4 @@
-package cli
+package lostfiles
 
 import (
 	"errors"
@@ -9,11 +9,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
-func TestLostRestoreInventsNoContent(t *testing.T) {
+func TestRestoreInventsNoContent(t *testing.T) {
 	type parts = []*api.ReadLostResponse
 	file := func(path string, inode uint64, bare bool) *api.ReadLostResponse {
 		return &api.ReadLostResponse{File: &api.LostFile{Path: []byte(path), Inode: inode, Size: 6, Mode: 0o644, Bare: bare}}
@@ -32,22 +31,22 @@ func TestLostRestoreInventsNoContent(t *testing.T) {
 	}{
 		"sparse":      {parts: parts{file("a", 1, false), data(1, "bc")}, files: map[string]string{"a": "\x00bc\x00\x00\x00"}},
 		"overwritten": {parts: parts{file("a", 1, false), gone(0, 9), data(3, "def"), data(0, "abc"), file("a", 2, true), data(0, "ghijkl")}, files: map[string]string{"a": "abcdef", "a.inode-2": "ghijkl"}},
-		"gone": {parts: parts{file("a", 1, false), data(0, "a"), gone(1, 2), gone(3, 9), data(2, "c"), file("b", 2, false), data(0, "ghijkl")}, want: cmdenv.Code(1),
+		"gone": {parts: parts{file("a", 1, false), data(0, "a"), gone(1, 2), gone(3, 9), data(2, "c"), file("b", 2, false), data(0, "ghijkl")}, want: ErrPartial,
 			files: map[string]string{"a.incomplete": "a\x00c\x00\x00\x00", "b": "ghijkl"}, says: "a.incomplete: the earlier content of bytes 1-1,3-5 is gone"},
-		"bare": {parts: parts{file("", 1, true), data(4, "ef")}, want: cmdenv.Code(1), files: map[string]string{"inode-1.incomplete": "\x00\x00\x00\x00ef"}, says: "bytes 0-3 is"},
-		"truncated": {parts: parts{file("a", 1, false), data(0, "abcdef"), file("b", 2, false), data(0, "ghijkl")}, truncated: true, want: cmdenv.Code(1),
+		"bare": {parts: parts{file("", 1, true), data(4, "ef")}, want: ErrPartial, files: map[string]string{"inode-1.incomplete": "\x00\x00\x00\x00ef"}, says: "bytes 0-3 is"},
+		"truncated": {parts: parts{file("a", 1, false), data(0, "abcdef"), file("b", 2, false), data(0, "ghijkl")}, truncated: true, want: ErrPartial,
 			files: map[string]string{"a": "abcdef", "b.incomplete": "ghijkl"}, says: "the daemon ended"},
 		"broken": {parts: parts{file("a", 1, false), data(0, "ab")}, broken: io.ErrUnexpectedEOF, want: io.ErrUnexpectedEOF, files: map[string]string{"inode-1.incomplete": "ab"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var said strings.Builder
-			r := &lostRestorer{dir: filepath.Join(t.TempDir(), "found"), out: io.Discard, problems: &said, truncated: c.truncated}
+			r := &restorer{dir: filepath.Join(t.TempDir(), "found"), out: io.Discard, problems: &said, truncated: c.truncated}
 			for _, p := range c.parts {
 				var err error
 				if p.File != nil {
-					err = r.file(p.File)
+					err = r.beginFile(p.File)
 				} else {
-					err = r.piece(p)
+					err = r.writePiece(p)
 				}
 				if err != nil {
 					t.Fatal(err)

@@ -1,4 +1,4 @@
-package cli
+package lostfiles
 
 import (
 	"errors"
@@ -20,8 +20,8 @@ type restoredDir struct {
 	as   *api.LostFile
 }
 
-// node restores a file that is not regular.
-func (r *lostRestorer) node(x *api.LostFile) (err error) {
+// restoreSpecial restores a file that is not regular.
+func (r *restorer) restoreSpecial(x *api.LostFile) (err error) {
 	r.as = x
 	name := r.freeName("")
 	switch x.Mode & unix.S_IFMT {
@@ -45,12 +45,12 @@ func (r *lostRestorer) node(x *api.LostFile) (err error) {
 	if err != nil {
 		return errs.Wrap(err, "restore", name)
 	}
-	fmt.Fprintln(r.out, lostName(filepath.Join(r.dir, name), x.Inode))
+	fmt.Fprintln(r.out, Name(filepath.Join(r.dir, name), x.Inode))
 	return r.link(name, "")
 }
 
 // link gives the current file its further names.
-func (r *lostRestorer) link(name, suffix string) error {
+func (r *restorer) link(name, suffix string) error {
 	for _, path := range r.as.Links {
 		to := string(path) + suffix
 		if err := errors.Join(r.below.MkdirAll(filepath.Dir(to), 0o755), r.below.Link(name, to)); err != nil {
@@ -61,10 +61,10 @@ func (r *lostRestorer) link(name, suffix string) error {
 }
 
 // setAttributes sets all but the times.
-func (r *lostRestorer) setAttributes(f *os.File, as *api.LostFile) error {
+func (r *restorer) setAttributes(f *os.File, as *api.LostFile) error {
 	for name, value := range as.Xattrs {
 		if err := unix.Fsetxattr(int(f.Fd()), name, value, 0); err != nil {
-			fmt.Fprintf(r.problems, "unum: %s: cannot set the extended attribute %q: %v\n", lostName(string(as.Path), as.Inode), name, err)
+			fmt.Fprintf(r.problems, "unum: %s: cannot set the extended attribute %q: %v\n", Name(string(as.Path), as.Inode), name, err)
 		}
 	}
 	err := f.Chmod(fs.FileMode(as.Mode & 0o777))
@@ -74,7 +74,7 @@ func (r *lostRestorer) setAttributes(f *os.File, as *api.LostFile) error {
 	return err
 }
 
-func (r *lostRestorer) finishDirs() error {
+func (r *restorer) finishDirs() error {
 	for _, d := range slices.Backward(r.dirs) {
 		f, err := r.below.Open(d.name)
 		if err == nil {

@@ -1,4 +1,4 @@
-package cli
+package lostfiles
 
 import (
 	"cmp"
@@ -14,17 +14,19 @@ import (
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
 // incomplete ends the name of a restored file that lacks some of its content.
 const incomplete = ".incomplete"
 
-// restoreLost writes the files of what was lost below dir, which it makes.
-func restoreLost(ctx context.Context, id uint64, dir string) error {
-	r := &lostRestorer{dir: dir, out: os.Stdout, problems: os.Stderr}
-	err := cmdenv.Connect(ctx, func(c *api.Client) error {
+// ErrPartial says that some files or some of their content are missing. Restore has explained that in its problems.
+var ErrPartial = errors.New("the lost changes are restored only in part")
+
+// Restore creates dir, and writes the files of a loss below it. It lists the files on out, and what they lack on problems.
+func Restore(ctx context.Context, connect api.Connector, id uint64, dir string, out, problems io.Writer) error {
+	r := &restorer{dir: dir, out: out, problems: problems}
+	err := connect(ctx, func(c *api.Client) error {
 		list, err := c.Lost.List(ctx, &api.ListLostRequest{})
 		for _, x := range list.GetRests() {
 			if x.Id == id && x.Part {
@@ -34,13 +36,13 @@ func restoreLost(ctx context.Context, id uint64, dir string) error {
 		return err
 	})
 	if err == nil {
-		err = readLost(ctx, id, true, r.file, r.piece)
+		err = connect(ctx, func(c *api.Client) error { return Read(ctx, c, id, true, r.beginFile, r.writePiece) })
 	}
 	return r.end(id, err)
 }
 
-// lostRestorer writes the files of one loss. A file gets its real name only when it is known to be whole.
-type lostRestorer struct {
+// restorer writes the files of one loss. A file gets its real name only when it is known to be whole.
+type restorer struct {
 	dir           string
 	out, problems io.Writer
 	truncated     bool // the daemon ended while it saved the changes
@@ -74,7 +76,7 @@ func merged(spans []span) (out []span) {
 }
 
 // missing lists the ranges of the current file that are gone and that no change has overwritten.
-func (r *lostRestorer) missing() (list []string) {
+func (r *restorer) missing() (list []string) {
 	written := merged(r.written)
 	for _, g := range merged(r.gone) {
 		for at, end := g.from, min(g.to, r.as.Size); at < end; {
@@ -95,8 +97,8 @@ func (r *lostRestorer) missing() (list []string) {
 	return list
 }
 
-func (r *lostRestorer) file(x *api.LostFile) (err error) {
-	if err := r.finish(false); err != nil {
+func (r *restorer) beginFile(x *api.LostFile) (err error) {
+	if err := r.finishFile(false); err != nil {
 		return err
 	}
 	if r.below == nil {
@@ -108,11 +110,11 @@ func (r *lostRestorer) file(x *api.LostFile) (err error) {
 		}
 	}
 	if x.Attributes {
-		fmt.Fprintf(r.out, "%s: only mode, owner or times were changed (%04o, %d:%d); not written\n", lostName(string(x.Path), x.Inode), x.Mode&07777, x.Uid, x.Gid)
+		fmt.Fprintf(r.out, "%s: only mode, owner or times were changed (%04o, %d:%d); not written\n", Name(string(x.Path), x.Inode), x.Mode&07777, x.Uid, x.Gid)
 		return nil
 	}
 	if kind := x.Mode & syscall.S_IFMT; kind != 0 && kind != syscall.S_IFREG {
-		return r.node(x)
+		return r.restoreSpecial(x)
 	}
 	r.as, r.gone, r.written = x, nil, nil
 	if x.Bare {
@@ -123,9 +125,9 @@ func (r *lostRestorer) file(x *api.LostFile) (err error) {
 }
 
 // workName is the name of the current file while it is being written.
-func (r *lostRestorer) workName() string { return lostName("", r.as.Inode) + incomplete }
+func (r *restorer) workName() string { return Name("", r.as.Inode) + incomplete }
 
-func (r *lostRestorer) piece(p *api.ReadLostResponse) error {
+func (r *restorer) writePiece(p *api.ReadLostResponse) error {
 	if r.f == nil {
 		return nil
 	}
@@ -138,8 +140,8 @@ func (r *lostRestorer) piece(p *api.ReadLostResponse) error {
 	return err
 }
 
-// finish closes and names the current file; cut says that some of its changes may not have been saved.
-func (r *lostRestorer) finish(cut bool) error {
+// finishFile closes and names the current file; cut says that some of its changes may not have been saved.
+func (r *restorer) finishFile(cut bool) error {
 	f, as := r.f, r.as
 	if f == nil {
 		return nil
@@ -160,7 +162,7 @@ func (r *lostRestorer) finish(cut bool) error {
 	if err != nil {
 		return errs.Wrap(err, "restore", string(as.Path))
 	}
-	shown := lostName(filepath.Join(r.dir, name), as.Inode)
+	shown := Name(filepath.Join(r.dir, name), as.Inode)
 	fmt.Fprintln(r.out, shown)
 	if len(missing) > 0 {
 		r.damaged++
@@ -173,8 +175,8 @@ func (r *lostRestorer) finish(cut bool) error {
 }
 
 // freeName returns a name for the current file. Its own may be taken, because a removed file or directory had it too.
-func (r *lostRestorer) freeName(suffix string) string {
-	path, inode := string(r.as.Path), lostName("", r.as.Inode)
+func (r *restorer) freeName(suffix string) string {
+	path, inode := string(r.as.Path), Name("", r.as.Inode)
 	if path != "" && r.below.MkdirAll(filepath.Dir(path), 0o755) == nil {
 		for _, name := range []string{path + suffix, path + "." + inode + suffix} {
 			if _, err := r.below.Lstat(name); errors.Is(err, fs.ErrNotExist) {
@@ -185,10 +187,10 @@ func (r *lostRestorer) freeName(suffix string) string {
 	return inode + suffix
 }
 
-// end takes the outcome of reading the changes, and returns that of the command.
-func (r *lostRestorer) end(id uint64, err error) error {
+// end closes what is open. err is the outcome of reading the changes, and the result is that of Restore.
+func (r *restorer) end(id uint64, err error) error {
 	if err == nil {
-		err = errors.Join(r.finish(r.truncated), r.finishDirs())
+		err = errors.Join(r.finishFile(r.truncated), r.finishDirs())
 	}
 	if r.f != nil {
 		err = errors.Join(err, r.f.Close())
@@ -206,5 +208,5 @@ func (r *lostRestorer) end(id uint64, err error) error {
 		fmt.Fprintln(r.problems, "unum: the daemon ended while it saved these changes: the last file may lack some, and further files may be missing")
 	}
 	fmt.Fprintf(r.problems, "unum: lost changes %d are restored only in part, and are still kept; files whose names do not end in %s are whole\n", id, incomplete)
-	return cmdenv.Code(1)
+	return ErrPartial
 }

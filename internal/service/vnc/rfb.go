@@ -1,4 +1,4 @@
-package vmcmd
+package vnc
 
 import (
 	"crypto/des"
