@@ -113,7 +113,7 @@ func runCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, asJS
 		return fail(errOut, "checkpoint", err)
 	}
 	var c *api.CheckpointResponse
-	err = cmdenv.ConnectTo(ctx, sock, func(client *api.Client) (err error) {
+	err = api.Connect(ctx, sock, func(client *api.Client) (err error) {
 		c, err = client.Jobs.Checkpoint(ctx, &api.CheckpointRequest{Job: uint64(id), Dir: realPath(dir)})
 		return err
 	})
@@ -128,7 +128,7 @@ func runCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, asJS
 // runShowCheckpoint is `unum checkpoint show DIR|JOB`.
 func runShowCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, asJSON bool, name string) int {
 	var c *api.CheckpointResponse
-	err := cmdenv.ConnectTo(ctx, sock, func(client *api.Client) (err error) {
+	err := api.Connect(ctx, sock, func(client *api.Client) (err error) {
 		job, dir := checkpointNamed(name)
 		c, err = client.Jobs.ShowCheckpoint(ctx, &api.CheckpointRequest{Job: job, Dir: dir})
 		return err
@@ -168,7 +168,7 @@ func runShowCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, 
 // runRestore is `unum restore DIR|JOB`. It prints the new job's number, as `unum run --detach` does.
 func runRestore(ctx context.Context, sock string, out, errOut io.Writer, asJSON bool, name, on string, force bool) int {
 	var r *api.RestoreResponse
-	err := cmdenv.ConnectTo(ctx, sock, func(client *api.Client) (err error) {
+	err := api.Connect(ctx, sock, func(client *api.Client) (err error) {
 		job, dir := checkpointNamed(name)
 		r, err = client.Jobs.Restore(ctx, &api.RestoreRequest{Job: job, Dir: dir, On: on, Force: force})
 		return err

@@ -12,7 +12,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -22,9 +21,7 @@ const (
 	// askTimeout bounds the questions that are answered at once.
 	askTimeout = 15 * time.Second
 	// awayLimit is how long a waiting command tolerates an absent daemon, unless the patience is longer.
-	// It dials every awayPause.
 	awayLimit = time.Minute
-	awayPause = 100 * time.Millisecond
 )
 
 // fail prints err as the failure of verb and returns 125.
@@ -38,15 +35,15 @@ func fail(errOut io.Writer, verb string, err error) int {
 	return jobapi.CodeFailed
 }
 
-// persist is cmdenv.ConnectTo for who waits for a detached job: that outlives its daemon, and the next
-// one is asked.
+// persist is api.Connect for a command that waits for a detached job. Such a job outlives its daemon, so persist
+// repeats f with the next daemon.
 func persist(ctx context.Context, sock string, f func(c *api.Client) error) error {
 	var limit time.Duration // it never shrinks, because a detached job also outlasts a daemon that was stopped
-	for away := time.Duration(0); ; away += awayPause {
+	for away := time.Duration(0); ; away += api.ReconnectPause {
 		began := time.Now()
 		patience := socket.Patience(sock, 0)
 		limit = max(limit, patience)
-		err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
+		err := api.Connect(ctx, sock, func(c *api.Client) error {
 			limit = max(limit, awayLimit)
 			return f(c)
 		})
@@ -54,10 +51,10 @@ func persist(ctx context.Context, sock string, f func(c *api.Client) error) erro
 			if away += took; away >= patience {
 				return err
 			}
-		} else if took > awayPause { // it went away while this waited
+		} else if took > api.ReconnectPause { // it went away while this waited
 			away = 0
 		}
-		if !jobapi.Transient(err) || away >= limit || !clock.Sleep(ctx, awayPause) {
+		if !jobapi.Transient(err) || away >= limit || !clock.Sleep(ctx, api.ReconnectPause) {
 			return err
 		}
 	}
@@ -66,7 +63,7 @@ func persist(ctx context.Context, sock string, f func(c *api.Client) error) erro
 // checkHealthy returns nil if the node does all it is there for, and otherwise what is
 // wrong with it.
 func checkHealthy(ctx context.Context, sock string) error {
-	return cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
+	return api.Connect(ctx, sock, func(c *api.Client) error {
 		_, err := c.Node.Healthy(ctx, &api.HealthyRequest{})
 		return err
 	})

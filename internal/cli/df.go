@@ -168,7 +168,7 @@ func sayRoom(ctx context.Context, out io.Writer, sock string) {
 	defer cancel()
 	for ctx.Err() == nil {
 		var r *api.RoomResponse
-		if err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) (err error) {
+		if err := api.Connect(ctx, sock, func(c *api.Client) (err error) {
 			r, err = api.AllRoom(ctx, c.Volumes)
 			return err
 		}); err == nil && r.Holds > 0 && r.HoldsWithout > 0 {

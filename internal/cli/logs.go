@@ -82,7 +82,7 @@ func (p *logPrinter) ask(ctx context.Context, f func(c *api.Client) error) error
 	if p.follow {
 		return persist(ctx, p.sock, f)
 	}
-	return cmdenv.ConnectTo(ctx, p.sock, f)
+	return api.Connect(ctx, p.sock, f)
 }
 
 func (p *logPrinter) note(format string, args ...any) {

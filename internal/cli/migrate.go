@@ -74,7 +74,7 @@ func runMigrate(ctx context.Context, sock string, out, errOut io.Writer, asJSON 
 		to = ""
 	}
 	var m *api.MigrateResponse
-	err = cmdenv.ConnectTo(ctx, sock, func(c *api.Client) (err error) {
+	err = api.Connect(ctx, sock, func(c *api.Client) (err error) {
 		m, err = c.Jobs.Migrate(ctx, &api.MigrateRequest{Job: uint64(id), To: to, Method: method})
 		return err
 	})

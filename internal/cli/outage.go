@@ -10,7 +10,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
@@ -59,7 +58,7 @@ func probeJob(ctx context.Context, sock, job string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, jobapi.NoticeAfter)
 	defer cancel()
-	return cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
+	return api.Connect(ctx, sock, func(c *api.Client) error {
 		id, err := ref.Resolve(queueLister(ctx, c))
 		if err == nil {
 			_, err = c.Jobs.Kill(ctx, &api.KillRequest{Job: id})

@@ -117,7 +117,7 @@ func runPS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all 
 	var jobs []*api.Job
 	var depth []int
 	var last *api.ListJobsResponse
-	err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) (err error) {
+	err := api.Connect(ctx, sock, func(c *api.Client) (err error) {
 		jobs, depth, last, err = listJobs(ctx, c, &api.ListJobsRequest{All: all, Moves: true})
 		return err
 	})
@@ -236,7 +236,7 @@ func cpuTime(s float64) string {
 // printed is forgotten. Its code is 1 when at least one was not.
 func runForget(ctx context.Context, sock string, errOut io.Writer, jobs []string) int {
 	code := 0
-	err := cmdenv.ConnectTo(ctx, sock, func(a *api.Client) error {
+	err := api.Connect(ctx, sock, func(a *api.Client) error {
 		for _, s := range jobs {
 			id, err := parseJob(s)
 			if err == nil {

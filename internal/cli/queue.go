@@ -98,7 +98,7 @@ and labels.`,
 
 // runQueue prints the list once. If a named job is unknown, it prints the others and fails.
 func runQueue(ctx context.Context, sock string, out, errOut io.Writer, q queueQuery) (code int) {
-	err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
+	err := api.Connect(ctx, sock, func(c *api.Client) error {
 		if q.nodes {
 			return showQueueNodes(ctx, c, out, q.asJSON)
 		}

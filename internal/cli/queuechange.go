@@ -37,7 +37,7 @@ and KILL after a grace period. An ID is a job, an array, or tasks of an array as
 
 // forEachJob calls do for each named job. It returns 1 if a call failed, and 125 if a node was unavailable.
 func forEachJob(ctx context.Context, sock string, errOut io.Writer, verb string, jobs []string, do func(context.Context, *api.Client, queueview.Ref) error) (code int) {
-	err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
+	err := api.Connect(ctx, sock, func(c *api.Client) error {
 		for _, job := range jobs {
 			ref, err := parseQueueRef(job)
 			if err == nil {

@@ -105,7 +105,7 @@ func changeSnapshots(cmd *cobra.Command, volume string, change func(ctx context.
 			defer func() { again = true }()
 			return change(ctx, c, again)
 		})
-		if !jobapi.Transient(err) || time.Since(began) >= socket.Patience(socket.Path(), 0) || !clock.Sleep(cmd.Context(), awayPause) {
+		if !jobapi.Transient(err) || time.Since(began) >= socket.Patience(socket.Path(), 0) || !clock.Sleep(cmd.Context(), api.ReconnectPause) {
 			return err
 		}
 		if !told && time.Since(began) >= jobapi.NoticeAfter {

@@ -132,7 +132,7 @@ func peopleDiffer(st *api.StatusResponse, only func(subject string) bool) (out [
 func otherPeople(ctx context.Context, sock string) (lines string) {
 	ctx, cancel := context.WithTimeout(ctx, statusLimit)
 	defer cancel()
-	cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error { // unum status says it too
+	api.Connect(ctx, sock, func(c *api.Client) error { // unum status says it too
 		st, err := c.Node.Status(ctx, &api.StatusRequest{Local: true})
 		if err != nil {
 			return err

@@ -35,7 +35,7 @@ func runWhy(ctx context.Context, sock string, out, errOut io.Writer, asJSON bool
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var w *api.WhyResponse
-	if err := cmdenv.ConnectTo(ctx, sock, func(c *api.Client) error {
+	if err := api.Connect(ctx, sock, func(c *api.Client) error {
 		id, err := ref.Resolve(queueLister(ctx, c))
 		if err == nil {
 			w, err = c.Jobs.Why(ctx, &api.WhyRequest{Job: id, Json: asJSON})

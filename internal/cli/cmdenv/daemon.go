@@ -23,19 +23,9 @@ const (
 	CompleteLimit = time.Second
 )
 
-// ConnectTo calls f with a connection to the daemon at a socket.
-func ConnectTo(ctx context.Context, sock string, f func(*api.Client) error) error {
-	c, err := api.Dial(ctx, sock)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	return f(c)
-}
-
 // Connect calls f with a connection to this node's daemon.
 func Connect(ctx context.Context, f func(*api.Client) error) error {
-	return ConnectTo(ctx, socket.Path(), f)
+	return api.Connect(ctx, socket.Path(), f)
 }
 
 // Run returns the RunE of a subcommand that is connected throughout.

@@ -24,8 +24,6 @@ const (
 	attemptTimeout = 20 * time.Second
 	// leastPatience is how long requests are at least repeated after the first failure. It covers a restart of the daemon.
 	leastPatience = time.Minute
-	// retryPause separates two attempts.
-	retryPause = 100 * time.Millisecond
 	// tokenSize is the length in bytes of the token that identifies a submission.
 	tokenSize = 16
 )
@@ -51,13 +49,10 @@ func Transient(err error) bool {
 
 // once calls f on a new connection.
 func (d *daemon) once(ctx context.Context, f func(context.Context, *api.Client) error) error {
-	c, err := api.Dial(ctx, d.socket)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	d.seen = true
-	return f(ctx, c)
+	return api.Connect(ctx, d.socket, func(c *api.Client) error {
+		d.seen = true
+		return f(ctx, c)
+	})
 }
 
 // ask repeats a short request until it gets an answer or patience runs out.
@@ -80,7 +75,7 @@ func (d *daemon) ask(ctx context.Context, f func(context.Context, *api.Client) e
 			told = true
 			fmt.Fprintf(os.Stderr, "unum: waiting for the cluster: %s\n", errs.Line(err))
 		}
-		clock.Sleep(ctx, retryPause)
+		clock.Sleep(ctx, api.ReconnectPause)
 	}
 }
 
@@ -136,7 +131,7 @@ func (d *daemon) submit(ctx context.Context, req *api.SubmitRequest) (resp *api.
 // Without exited, the code is not the program's own.
 func (d *daemon) wait(ctx context.Context, id uint64, stderr io.Writer, prefix string) (code int, exited bool, err error) {
 	var resp *api.WaitResponse
-	for away := time.Duration(0); ; away += retryPause {
+	for away := time.Duration(0); ; away += api.ReconnectPause {
 		began := time.Now()
 		err := d.once(ctx, func(ctx context.Context, c *api.Client) (err error) {
 			resp, err = c.Jobs.Wait(ctx, &api.WaitRequest{Job: id})
@@ -145,14 +140,14 @@ func (d *daemon) wait(ctx context.Context, id uint64, stderr io.Writer, prefix s
 		if err == nil {
 			break
 		}
-		if time.Since(began) > retryPause { // the daemon was there, and went away meanwhile
+		if time.Since(began) > api.ReconnectPause { // the daemon was there, and went away meanwhile
 			away = 0
 		}
 		if !Transient(err) || ctx.Err() != nil || away >= d.patience {
 			return 0, false, errs.E(errs.ClassOf(err), "", "", "job %d was submitted, but waiting for it failed: %s", id, errs.Line(err)).
 				WithRemedy("unum wait %d", id)
 		}
-		clock.Sleep(ctx, retryPause)
+		clock.Sleep(ctx, api.ReconnectPause)
 	}
 	end := resp.GetJob()
 	if end.GetText() != "" {
