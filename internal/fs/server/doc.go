@@ -36,8 +36,8 @@
 //	transactions      tx.go                 the steps of transactions
 //
 // A part calls only the methods of parts above it in this list, and newLeadership shows which.
-// Three functions lead the other way: proposer.propose, sessionExpiry.takeFromAway, and
-// leadership.asClient, which gives clientGuard a user's view of the volume. The session and
+// Four functions lead the other way: proposer.propose, sessionExpiry.takeFromAway,
+// Server.clientNode, and leadership.asClient, which gives clientGuard a user's view of the volume. The session and
 // detachedSession records are shared: several parts set their flags, under tenure.mu.
 //
 // # Invariants
@@ -66,7 +66,8 @@
 // # Lock order
 //
 // One mutex, tenure.mu, guards the state of sessionTable, leaseManager, ownReach, dirHistory,
-// openFiles and lockManager. It must cover them together, because single steps span several: a
+// openFiles and lockManager, and upkeep.collected. Some request handlers take it too, to read
+// several parts at once. It must cover them together, because single steps span several: a
 // grant checks the detached sessions and enters the table, an expiry detaches a session and drops
 // its leases, and a mutation ends its claim, records its changes and grants new leases. It is never
 // held across an RPC, a proposal or a read of the state, and never together with Server.mu.

@@ -38,8 +38,8 @@ type leadership struct {
 	tx        *transactions
 }
 
-// newLeadership builds the parts from the bottom up. A part refers only to earlier ones, except through three
-// functions: propose, takeFromAway and asClient.
+// newLeadership builds the parts from the bottom up. A part refers only to earlier ones, except through four
+// functions: propose, takeFromAway, clientNode and asClient.
 func newLeadership(s *Server, term uint64) *leadership {
 	t := newTenure(&s.cfg, s.count, term)
 	l := &leadership{tenure: t, s: s, proposer: new(proposer), expiry: new(sessionExpiry)}
