@@ -45,7 +45,7 @@ var computing = []string{
 var longest = []string{"fs/client", "node", "job/agent", "lab", "cluster/multiraft", "store/block", "fs/fusefs", "lab/raftsim", "fs/meta"}
 
 // raceTrees run under the race detector in the full tier. The Makefile lists those of make test-race.
-var raceTrees = []string{"fs/client", "fs/offline", "job/agent", "gateway"}
+var raceTrees = []string{"fs/client", "fs/offline", "job/agent", "job/home", "gateway"}
 
 // makesLabs reports whether a package must stay in the host's namespaces, where labs are registered. Their nodes have their own.
 func makesLabs(dir string) bool { return within(dir, clusterTests) || short(dir) == "lab" }
