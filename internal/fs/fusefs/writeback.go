@@ -33,6 +33,9 @@ const (
 	// confirmAgain is how long a direct read may wait before another one is started; it doubles up to confirmMost.
 	// Each waiting read occupies a thread.
 	confirmAgain, confirmMost = 50 * time.Millisecond, 2 * time.Second
+	// leaseBreakLimit is how long a reader waits for a program to give up its F_SETLEASE. A job that is frozen for a
+	// checkpoint cannot, and would otherwise stay frozen until the kernel breaks the lease, 45 s by default.
+	leaseBreakLimit = 2 * time.Second
 	// confirmSpan is how many bytes of a file one direct read covers. The kernel shortens reads to below 2 GiB.
 	confirmSpan = 1 << 30
 	// confirmByReadBelow is the file size from which so many reads take longer than waiting for the inode's lock.
@@ -131,7 +134,7 @@ func (m *Mount) AwaitWriteBacks(ctx context.Context, node ids.Inode) error {
 	if !m.CopiesPages() {
 		return nil
 	}
-	confirmed := make(chan error, 1)
+	confirmed, began := make(chan error, 1), clock.Now()
 	for pauses := backoff.New(confirmAgain, confirmMost); ; {
 		pause := pauses.Next()
 		locked := callerLocksInode(ctx, node) || m.requests.locksInode(node)
@@ -153,6 +156,8 @@ func (m *Mount) AwaitWriteBacks(ctx context.Context, node ids.Inode) error {
 				return nil
 			case err != unix.EWOULDBLOCK:
 				return errs.Wrap(err, "wait for mapped pages", m.cfg.Dir)
+			case clock.Now().Sub(began) > leaseBreakLimit:
+				return errs.E(errs.Timeout, "wait for mapped pages", m.cfg.Dir, "a program keeps a write lease (F_SETLEASE) on the file")
 			case !clock.Sleep(ctx, pause): // the kernel has told the holder of an F_SETLEASE to give the lease up
 				return m.errWriteBacks()
 			}

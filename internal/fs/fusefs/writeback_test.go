@@ -195,9 +195,7 @@ func TestReaderOfAllPagesWaitsForAProgramsLease(t *testing.T) {
 		t.Fatal(got)
 	}
 	must(t, f.m.AwaitWriteBacks(t.Context(), f.node))
-	brief, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	if err := f.m.AwaitWriteBacks(vfs.WithAllPages(brief), f.node); !errs.Has(err, errs.Timeout) {
+	if err := f.m.AwaitWriteBacks(vfs.WithAllPages(t.Context()), f.node); !errs.Has(err, errs.Timeout) {
 		t.Errorf("under the lease: %v", err)
 	}
 	f.do("unlease")
