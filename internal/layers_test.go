@@ -68,6 +68,26 @@ func TestDiagram(t *testing.T) {
 	}
 }
 
+// TestPackagesAreListed checks that the architecture page names the packages of each layer in that layer's row.
+func TestPackagesAreListed(t *testing.T) {
+	page, err := os.ReadFile("../docs/internals/architecture.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, layer := range layers {
+		row := regexp.MustCompile("(?m)^\\| `" + layer + "` \\|.*").Find(page)
+		entries, err := os.ReadDir(layer)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, e := range entries {
+			if e.IsDir() && e.Name() != "testdata" && !strings.Contains(string(row), "`"+e.Name()+"`") {
+				t.Errorf("the row of %s lacks %s", layer, e.Name())
+			}
+		}
+	}
+}
+
 // TestFrontEndIsLight keeps heavy dependencies out of the program that starts for every command (decision 0008).
 func TestFrontEndIsLight(t *testing.T) {
 	out, err := exec.Command("go", "list", "-tags=embedcore", "-deps", "github.com/unum-os/unum/cmd/unum").Output()

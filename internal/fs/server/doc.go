@@ -37,8 +37,8 @@
 //
 // A part calls only the methods of parts above it in this list, and newLeadership shows which.
 // Four functions lead the other way: proposer.propose, sessionExpiry.takeFromAway,
-// Server.clientNode, and leadership.asClient, which gives clientGuard a user's view of the volume. The session and
-// detachedSession records are shared: several parts set their flags, under tenure.mu.
+// Server.clientNode, and leadership.asClient, which gives clientGuard a user's view of the volume.
+// The session and detachedSession records are shared: several parts set their flags, under tenure.mu.
 //
 // # Invariants
 //
