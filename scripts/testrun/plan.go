@@ -82,7 +82,7 @@ func inPackages(tests []test, list string) ([]test, error) {
 			}
 		}
 		if !found {
-			return nil, fmt.Errorf("no package with tests matches %q; name directories from the root of the source tree, such as internal/fs/lease or test/...", pattern)
+			return nil, fmt.Errorf("no package with tests matches %q; name directories from the root of the source tree, such as test/... or internal/fs/lease", pattern)
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(tests), func(t test) bool { return !dirs[t.dir] }), nil
