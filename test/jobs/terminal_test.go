@@ -264,8 +264,16 @@ while True: time.sleep(0.05)'`) // pause would miss a signal that arrives just b
 // job waits until the shell says that its only job is in a state, and returns that.
 func job(s *harness.Terminal, state string) string {
 	s.T.Helper()
+	listed, reached := "", false
+	defer func() {
+		if !reached {
+			s.T.Logf("the shell last listed %q", listed)
+		}
+	}()
 	harness.Until(s.T, s.Run+"the job is "+state, 10*time.Second, func() bool {
-		return strings.Contains(s.Do("jobs -l"), " "+state+"  ")
+		listed = s.Do("jobs -l")
+		reached = strings.Contains(listed, " "+state+"  ")
+		return reached
 	})
 	return state
 }
