@@ -1,6 +1,20 @@
 # make build: bin/unum. make test, make test-full: the quick and the full tier. make demo: see it work.
-# make deb: a Debian package. make torture: the long runs. make bench-economy: the
-# figures and plots of docs/internals/simulations.md. With GOARCH=arm64, build and deb are for that processor.
+# make deb: a Debian package. make release: packages and archives for both processors.
+# make torture: the long runs. make bench-economy: the figures and plots of docs/internals/simulations.md.
+# With GOARCH=arm64, build and deb are for that processor.
+# Without a recent Go on the PATH, and unless GO names one, the pinned Go is fetched.
+ifeq ($(origin GO),undefined)
+ifneq ($(MAKECMDGOALS),clean)
+TOOLCHAIN := $(shell scripts/toolchain || echo failed)
+endif
+endif
+ifeq ($(TOOLCHAIN),failed)
+$(error Go is missing)
+else ifneq ($(TOOLCHAIN),)
+GO := $(TOOLCHAIN)/go
+export PATH := $(TOOLCHAIN):$(PATH)
+unexport GOROOT
+endif
 GO ?= go
 export CGO_ENABLED = 0
 VERSION := $(shell scripts/version)
@@ -14,7 +28,7 @@ TAGS = grpcnotrace,embedcore
 # Tests and linters get the same flags, so that each package is compiled once.
 export GOFLAGS += -trimpath -tags=$(TAGS)
 
-.PHONY: limits lint build test test-full test-race test-kernels test-guests soak torture demo unit cluster deps clean check deb proto bench-economy
+.PHONY: limits lint build test test-full test-race test-kernels test-guests soak torture demo unit cluster deps clean check deb release proto bench-economy
 
 build: bin/unum
 
@@ -86,6 +100,7 @@ lint:
 	$(GO) vet -tags=grpcnotrace ./cmd/unum
 	$(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
 	shellcheck $(SCRIPTS)
+	$(GO) run github.com/rhysd/actionlint/cmd/actionlint@v1.7.7
 	/usr/bin/mypy --strict --cache-dir /dev/null examples bench/*/*.py test/testdata/oidc
 	scripts/lint-js
 
@@ -116,6 +131,9 @@ clean:
 # deb: bin/unum_VERSION_ARCH.deb
 deb: build
 	packaging/build-deb bin
+
+release:
+	@scripts/release bin/release
 
 demo: deps build
 	scripts/demo
