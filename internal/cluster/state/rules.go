@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
+	"github.com/unum-os/unum/internal/cluster/kv"
 )
 
 // Rules is the highest rule version that this release implements. Every change to what Apply does
@@ -36,4 +38,10 @@ func (t *txn) raiseRules() {
 		t.event(KindInfo, "", false)
 	}
 	t.indexVolumes()
+}
+
+// Version returns the cluster's version. A replica that lags may return an earlier one, but never a later one.
+func (v View) Version() (_ clusterversion.Version, err error) {
+	defer kv.Catch(&err)
+	return clusterversion.Version(v.s.counters().Rules), nil
 }

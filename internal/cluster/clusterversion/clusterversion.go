@@ -1,0 +1,70 @@
+// Package clusterversion lists the features that the previous release cannot live with, and the cluster version from
+// which each may be used.
+//
+// A cluster has one version, which is the rule version of its cluster state. A new binary speaks, logs and stores as the
+// release of that version does, so that this release can run beside it and be put back. Only `unum upgrade finalize`
+// raises the version, and nothing lowers it.
+//
+// A change needs a feature if the previous release would refuse, misread or erase its effect. An optional field or
+// method needs none if both sides are correct when the other ignores it.
+package clusterversion
+
+import (
+	"fmt"
+
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+// Version is a cluster version.
+type Version uint8
+
+// The versions, named by the release that introduced them.
+const (
+	Release03 Version = 1
+	Release04 Version = 2
+	Release05 Version = 3
+
+	// Automatic is the last version that a cluster reaches without `unum upgrade finalize`.
+	Automatic = Release04
+	// Newest is the highest version that this binary supports, and that of a new cluster.
+	Newest = Release05
+)
+
+// String returns the release that introduced the version. Releases 0.1 and 0.2 share version 0.
+func (v Version) String() string { return fmt.Sprintf("0.%d", int(v)+2) }
+
+// A Feature is one change that the releases before Since cannot live with.
+type Feature struct {
+	Name        string // stable, for JSON
+	Since       Version
+	Description string // a noun phrase, for messages
+}
+
+// Features lists every feature, in the order of declaration.
+var Features []Feature
+
+func declare(name string, since Version, description string) Feature {
+	f := Feature{name, since, description}
+	Features = append(Features, f)
+	return f
+}
+
+// The features. Each comment says what an earlier release would do wrong.
+var (
+	// MovableJobs: 0.4 balances such jobs regardless, and clears the setting when it changes a partition.
+	MovableJobs = declare("movable-jobs", Release05, "choosing which queued jobs the balancer may move")
+	// AnnouncedRestarts: 0.4 would start a job's successor while the job's extended lease still lets it run.
+	AnnouncedRestarts = declare("announced-restarts", Release05, "keeping services and virtual machines running through a slow restart of their daemon")
+)
+
+// Has reports whether a cluster of this version may use the feature.
+func (v Version) Has(f Feature) bool { return v >= f.Since }
+
+// Require returns an error of class NotSupported, which says how to get the feature, unless the version has it.
+func (v Version) Require(f Feature) error {
+	if v.Has(f) {
+		return nil
+	}
+	return errs.E(errs.NotSupported, "", "", "%s needs cluster version %v, and this cluster has version %v", f.Description, f.Since, v).
+		WithRemedy("upgrade every server node and witness, then run sudo unum upgrade finalize")
+}
