@@ -12,6 +12,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/lab"
+	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
 // labHooks say how a lab runs Unum.
@@ -53,6 +54,12 @@ func labHooks() lab.Hooks {
 		Healthy: func(ctx context.Context, l *lab.Lab, n lab.Node) error {
 			_, err := run(ctx, l, n.Name, "status", "--healthy")
 			return err
+		},
+		HandOver: func(ctx context.Context, l *lab.Lab, node string) error {
+			if _, err := pipe(ctx, l, node, nil, "sh", "-c", `: > "$1"`, "sh", daemon.RestartFile(pidPath())); err != nil {
+				return err
+			}
+			return l.SignalDaemon(ctx, node, daemon.SignalHandOver)
 		},
 		Token: func(ctx context.Context, l *lab.Lab, from string) (string, error) {
 			return run(ctx, l, from, "token", "--quiet", "--uses", strconv.Itoa(lab.MaxNodes), "--expires", "1h")

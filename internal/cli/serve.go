@@ -47,11 +47,18 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 			log.Warn("not all jobs have moved", "err", err)
 		}
 	}
+	restart := func() {
+		handOver(n.HandOverForRestart, 0)
+		moveJobs("the daemon of that node was restarted")
+	}
 	select {
 	case <-replace:
-		if supervised() {
+		switch {
+		case daemon.RestartPromised(pidPath()):
+			restart()
+		case supervised():
 			handOver(n.HandOver, codeKept)
-		} else {
+		default:
 			handOver(n.HandOver, 0)
 		}
 		return
@@ -72,8 +79,7 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 		moveJobs("the daemon of that node was stopped")
 		n.KillJobs("the daemon was stopped by unum down --drain, or by the removal of the package")
 	case cause == daemon.Restarted:
-		handOver(n.HandOverForRestart, 0)
-		moveJobs("the daemon of that node was restarted")
+		restart()
 	}
 }
 

@@ -152,22 +152,29 @@ network cut, or while a majority of the nodes is powered off or paused.`,
 }
 
 func restartCommand(open opener) *cobra.Command {
-	return &cobra.Command{
+	var planned bool
+	c := &cobra.Command{
 		Use: "restart NODE...", Short: "Kill and restart the daemons of nodes",
-		Long: `Kill the daemons of nodes simultaneously, as in a crash or an upgrade, and
-restart them as a supervisor would. Running jobs and programs that use /unum are
-left alone. Like start, the command waits until the nodes are healthy. It prints
-the time since the kill.`,
-		Example: "  unum lab restart n2",
+		Long: `Kill the daemons of nodes simultaneously, as in a crash, and restart them as a
+supervisor would. With --planned, the daemons hand over instead, as they do for
+systemctl restart. Running jobs and programs that use /unum are left alone. Like
+start, the command waits until the nodes are healthy. It prints the time since
+the signal.`,
+		Example: "  unum lab restart n2\n  unum lab restart --planned n2",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: verb(func(ctx context.Context, cmd *cobra.Command, args []string) error {
 			l, err := open()
 			if err != nil {
 				return err
 			}
+			if planned {
+				return l.RestartPlanned(ctx, cmd.ErrOrStderr(), names(args...)...)
+			}
 			return l.Restart(ctx, cmd.ErrOrStderr(), names(args...)...)
 		}),
 	}
+	c.Flags().BoolVar(&planned, "planned", false, "let the daemons hand over instead of killing them")
+	return c
 }
 
 func upCommand(h Hooks, name *string) *cobra.Command {

@@ -88,6 +88,8 @@ type Hooks struct {
 	SetPatience func(ctx context.Context, l *Lab, node string, p patience.Choice) error
 	// Login logs a user in on a client, with an invitation from a storage node.
 	Login func(ctx context.Context, l *Lab, from Node, client string, u User) error
+	// HandOver tells the node's daemon to end as for a planned restart. It need not wait for that.
+	HandOver func(ctx context.Context, l *Lab, node string) error
 	// Program is the path of what people call by its name in a node: `lab exec` sees
 	// to it that it is found. Empty: none. A node with a root of its own has it as
 	// /usr/local/bin/unum, which runs in place of a command that begins with this path.

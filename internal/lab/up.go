@@ -287,11 +287,26 @@ func (l *Lab) start(ctx context.Context, nodes []string, wait bool) error {
 	return l.join(ctx, nodes, wait, func(string, ...any) {})
 }
 
-// Restart kills the daemons of nodes, all at once, as a crash or an upgrade does, and
+// Restart kills the daemons of nodes, all at once, as a crash does, and
 // starts the next ones, as a supervisor does: everything else on the nodes goes on. It
 // then waits as Start does. progress, if not nil, has a line for each step, with the
 // time since the daemons were killed.
 func (l *Lab) Restart(ctx context.Context, progress io.Writer, nodes ...string) error {
+	return l.restart(ctx, progress, nodes, "its daemon is dead", func(ctx context.Context, l *Lab, node string) error {
+		return l.SignalDaemon(ctx, node, unix.SIGKILL)
+	})
+}
+
+// RestartPlanned is Restart, but the daemons hand over to the next ones, as they do for systemctl restart.
+func (l *Lab) RestartPlanned(ctx context.Context, progress io.Writer, nodes ...string) error {
+	if l.hooks.HandOver == nil {
+		return errs.E(errs.NotSupported, "lab restart", l.name, "this lab's daemons cannot hand over")
+	}
+	return l.restart(ctx, progress, nodes, "its daemon has ended", l.hooks.HandOver)
+}
+
+// restart ends the daemons of nodes with end, reports each with the words ended, and starts the next ones.
+func (l *Lab) restart(ctx context.Context, progress io.Writer, nodes []string, ended string, end func(context.Context, *Lab, string) error) error {
 	ctx, cancel := context.WithTimeout(ctx, slowdown.Timeout(defaultTimeout))
 	defer cancel()
 	if progress == nil {
@@ -319,7 +334,7 @@ func (l *Lab) Restart(ctx context.Context, progress io.Writer, nodes ...string) 
 		}
 		say = sayTo(progress, time.Now())
 		for _, n := range hit {
-			if err := l.SignalDaemon(ctx, n.Name, unix.SIGKILL); err != nil {
+			if err := end(ctx, l, n.Name); err != nil {
 				return err
 			}
 			delete(s.Paused, n.Name)
@@ -328,7 +343,7 @@ func (l *Lab) Restart(ctx context.Context, progress io.Writer, nodes ...string) 
 			if err := l.waitNoDaemon(ctx, n.Name); err != nil {
 				return err
 			}
-			say("%s: its daemon is dead", n.Name)
+			say("%s: %s", n.Name, ended)
 		}
 		wait = s.canBeHealthy()
 		return nil
@@ -339,7 +354,7 @@ func (l *Lab) Restart(ctx context.Context, progress io.Writer, nodes ...string) 
 	return l.join(ctx, nodes, wait, say)
 }
 
-// waitNoDaemon waits until node's daemon, which was killed, has ended.
+// waitNoDaemon waits until node's daemon, which was told to end, has done so.
 func (l *Lab) waitNoDaemon(ctx context.Context, node string) error {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()

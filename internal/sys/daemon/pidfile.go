@@ -58,7 +58,7 @@ func Lock(path string) (*PidFile, error) {
 		}
 		// Its last holder may have removed it after we opened it.
 		if same(f, path) {
-			if err := errors.Join(cancelDrain(path), f.Truncate(0)); err != nil {
+			if err := errors.Join(cancelRequests(path), f.Truncate(0)); err != nil {
 				return nil, errors.Join(errs.Wrap(err, "write the pid file", path), f.Close())
 			}
 			if _, err := fmt.Fprintln(f, os.Getpid()); err != nil {
@@ -89,7 +89,7 @@ func same(f *os.File, path string) bool {
 
 // Release removes the file and gives up the lock.
 func (p *PidFile) Release() error {
-	return errors.Join(cancelDrain(p.f.Name()), os.Remove(p.f.Name()), p.f.Close())
+	return errors.Join(cancelRequests(p.f.Name()), os.Remove(p.f.Name()), p.f.Close())
 }
 
 // Running returns the pid of the process that holds the pid file; 0 if it is in

@@ -35,10 +35,22 @@ func DrainRequested(path string) bool {
 	return err == nil
 }
 
-// cancelDrain removes the request, which concerns only one holder of the pid file.
-func cancelDrain(path string) error {
-	if err := os.Remove(drainFile(path)); !os.IsNotExist(err) {
-		return err
+// RestartFile returns the file with which a supervisor other than systemd promises the holder of a pid file that
+// another daemon follows its SignalHandOver at once. Release 0.4 ignores the file, and hands over all the same.
+func RestartFile(path string) string { return path + ".restart" }
+
+// RestartPromised reports whether the RestartFile of the pid file exists.
+func RestartPromised(path string) bool {
+	_, err := os.Lstat(RestartFile(path))
+	return err == nil
+}
+
+// cancelRequests removes the files above, which concern only one holder of the pid file.
+func cancelRequests(path string) error {
+	for _, file := range []string{drainFile(path), RestartFile(path)} {
+		if err := os.Remove(file); err != nil && !os.IsNotExist(err) {
+			return err
+		}
 	}
 	return nil
 }
