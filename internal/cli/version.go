@@ -36,8 +36,8 @@ func versionCommand() *cobra.Command {
 			if asJSON {
 				return cmdenv.JSON(os.Stdout, map[string]any{"version": version(), "go": runtime.Version(), "platform": platform, "formats": f})
 			}
-			fmt.Printf("unum %s\nbuilt with %s for %s\ndata directory: format %d\nbetween nodes: %s\n",
-				version(), runtime.Version(), platform, f.Data, strings.Join(f.Protocol, ", "))
+			fmt.Printf("unum %s\nbuilt with %s for %s\ndata directory: format %d (%d until an upgrade is finalized)\nbetween nodes: %s\ncluster versions: %s\n",
+				version(), runtime.Version(), platform, f.Data, f.UnfinalizedData, strings.Join(f.Protocol, ", "), strings.Join(f.Cluster, ", "))
 			return nil
 		},
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/member/access"
@@ -93,7 +94,7 @@ func Found(cfg Config) (err error) {
 	if err := host.Close(); err != nil {
 		return err
 	}
-	return cfg.dir().SaveInfo(datadir.Info{Cluster: cluster, Node: 1, Role: state.RoleStore, Addr: addr, AddrFound: cfg.findsAddr(), Founding: true})
+	return cfg.dir().SaveInfo(datadir.Info{Version: datadir.Version, Cluster: cluster, Node: 1, Role: state.RoleStore, Addr: addr, AddrFound: cfg.findsAddr(), Founding: true})
 }
 
 // Join makes this machine a node of the cluster whose node listens at addr. It
@@ -153,7 +154,7 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 			return err
 		}
 	}
-	q := access.JoinRequest{Secret: tok.Secret, CSR: csr, Hostname: cfg.Hostname, Addr: self, Role: cfg.Role, Labels: cfg.Labels}
+	q := access.JoinRequest{Secret: tok.Secret, CSR: csr, Hostname: cfg.Hostname, Addr: self, Role: cfg.Role, Labels: cfg.Labels, Newest: clusterversion.Newest}
 	b, trust, err := rpc.JoinAt(ctx, cfg.Clock, to, tok, wire.MustMarshal(q))
 	if errs.Has(err, errs.Unauthorized) {
 		return &errs.Error{Op: "join", Subject: addr, Class: errs.Unauthorized, Err: err, Remedy: "unum token on a machine of that cluster, to get a new token"}
@@ -191,6 +192,9 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 		}
 	}
 	d := datadir.Info{Cluster: trust.Cluster(), Node: r.Node, Role: r.Role, Addr: self, AddrFound: cfg.findsAddr(), Seeds: []string{to}, Peers: map[string]string{}}
+	if r.Role != state.RoleClient {
+		d.Version = datadir.FormatFor(r.Version)
+	}
 	for n, a := range r.Peers {
 		d.Peers[n.String()] = a
 	}
@@ -262,23 +266,8 @@ func Joined(cfg Config, token string) (bool, error) {
 		WithRemedy("if it was that cluster's only node and none of its files is needed: sudo rm -r %s, then join again; otherwise sudo unum up -d, to continue as that node", cfg.Dir)
 }
 
-// declareAgain is the pause after a declaration of the rule version that failed.
-const declareAgain = time.Second
-
-// declareRules tells the cluster state which rule version this release supports, retrying until ctx ends.
-func (m *memberParts) declareRules(ctx context.Context) {
-	for ctx.Err() == nil {
-		err := m.state.DeclareRules(ctx)
-		if err == nil {
-			return
-		}
-		m.cfg.Log.Debug("cannot declare the rule version yet", "err", err)
-		clock.Sleep(ctx, declareAgain)
-	}
-}
-
 // findCluster joins the gossip, completes the creation of the cluster, and then joins the members that only the cluster
-// state names. Meanwhile it tries the seed addresses, and a storage node declares its rule version.
+// state names. Meanwhile it tries the seed addresses.
 func (m *memberParts) findCluster(ctx context.Context) error {
 	if m.gossip != nil {
 		if err := m.gossip.Join(ctx); err != nil && ctx.Err() == nil {
@@ -293,9 +282,6 @@ func (m *memberParts) findCluster(ctx context.Context) error {
 			m.cfg.Log.Warn("cannot initialize the cluster state yet", "err", err)
 			clock.Sleep(ctx, 100*time.Millisecond)
 		}
-	}
-	if m.file.Role == state.RoleStore {
-		doors.Go(func() { m.declareRules(ctx) })
 	}
 	// After a crash, the latest member may be only in the log. It has not missed this node, so it does not look for it.
 	if m.file.Role == state.RoleStore {

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -120,16 +121,24 @@ func (c *Config) ready() error {
 	return err
 }
 
-// Formats are the versions of what this program keeps and speaks. A data
-// directory of another version is refused; nodes that speak another protocol do
-// not connect.
+// Formats are the versions of what this program stores and speaks. A data directory of a later format is refused, and
+// nodes that speak another protocol do not connect.
 type Formats struct {
-	Data     int      `json:"data_directory"`
+	Data     int      `json:"data_directory"` // the newest, which a new or finalized cluster has
 	Protocol []string `json:"protocol"`
+
+	UnfinalizedData int      `json:"unfinalized_data_directory"` // kept until an upgrade is finalized
+	Cluster         []string `json:"cluster_versions"`           // at which this program can run beside their release
 }
 
 // FormatVersions returns them.
-func FormatVersions() Formats { return Formats{datadir.Version, rpc.Protocols()} }
+func FormatVersions() Formats {
+	f := Formats{Data: datadir.Version, Protocol: rpc.Protocols(), UnfinalizedData: datadir.AutomaticVersion}
+	for v := clusterversion.Automatic; v <= clusterversion.Newest; v++ {
+		f.Cluster = append(f.Cluster, v.String())
+	}
+	return f
+}
 
 // dir returns the data directory.
 func (c *Config) dir() datadir.Dir { return datadir.Dir{Path: c.Dir, FS: c.FS, Log: c.Log} }

@@ -330,8 +330,8 @@ func TestFormat2IsRead(t *testing.T) {
 	if err := life(cfg, hasTokens(toks)); err != nil {
 		t.Fatal(err)
 	}
-	if d, err := datadir.DecodeInfo(then); err != nil || d.Version != datadir.Version {
-		t.Errorf("format %d when the databases are written, want %d (%v)", d.Version, datadir.Version, err)
+	if d, err := datadir.DecodeInfo(then); err != nil || d.Version != datadir.AutomaticVersion {
+		t.Errorf("format %d when the databases are written, want %d (%v)", d.Version, datadir.AutomaticVersion, err)
 	}
 }
 

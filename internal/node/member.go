@@ -24,6 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/member/datapolicy"
+	"github.com/unum-os/unum/internal/member/finalize"
 	"github.com/unum-os/unum/internal/member/members"
 	"github.com/unum-os/unum/internal/member/recovery"
 	"github.com/unum-os/unum/internal/member/rekey"
@@ -59,6 +60,8 @@ type memberParts struct {
 	shutdown *members.Shutdown
 	layout   *volumes.Layout
 	recovery *recovery.Recoverer
+
+	finalizer *finalize.Finalizer
 
 	gate      *access.Gate
 	authority *access.Authority
@@ -155,6 +158,9 @@ func (m *memberParts) openCluster(above memberHooks) (err error) {
 	})
 	m.callers = access.NewCallers(access.CallersConfig{
 		Self: m.id, Role: m.file.Role, Clock: m.cfg.Clock, Holder: m.holder, State: m.state, Gate: m.gate, Logins: m.logins, Keys: m.keys(),
+	})
+	m.finalizer = finalize.New(finalize.Config{
+		Self: m.id, Role: m.file.Role, Log: m.log("finalize"), File: m.file, RPC: m.ep, State: m.state, Catalog: m.catalog, AsCaller: m.callers.Do,
 	})
 	m.layout = volumes.NewLayout(volumes.LayoutConfig{
 		Self: m.id, Gossip: m.gossip, Catalog: m.catalog, Replicas: m.replicas, Tracker: m.tracker,

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/metric"
@@ -115,10 +116,13 @@ func (n *Node) open(undo *cleanup) error {
 	n.ballast = datadir.OpenBallast(dir, n.log("ballast"))
 	n.cache = diskcache.New(diskcache.Config{Dir: dir.Join(datadir.DirCache), FS: n.cfg.FS, Limit: n.cfg.CacheSize, Log: n.log("diskcache")})
 	save := func() error { return n.file.Update(func(*datadir.Info) {}) }
-	if d.Version < datadir.Version { // an older program must not read what this one is about to write
-		if err := save(); err != nil {
-			return err
-		}
+	if d.Version < datadir.AutomaticVersion { // an older program must not read what this one is about to write
+		err = save()
+	} else if d.Version > datadir.AutomaticVersion { // the last daemon may have been killed before the new format was durable
+		err = errs.Wrap(disk.SyncDir(dir.FS, dir.Path), "start", dir.Path)
+	}
+	if err != nil {
+		return err
 	}
 	if err := n.openCluster(n.serverParts); err != nil {
 		return err
@@ -179,6 +183,7 @@ func (n *Node) openUpkeep() {
 		Leaver: n.leaver, Reconciler: n.reconciler, Segments: n.store.segments, Repair: n.store.blocks.Repair, Ledger: n.store.blocks.Ledger, Refs: n.store.refs, Files: n.fs.tree,
 		FUSE: n.mount.fuse, Lost: n.lostStore(), Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.mount.mounted.Load,
 		UserMount: n.client.user, Clocks: n.clocks, MetricsError: func() error { return n.metrics.Err() }, Loops: n.state.Loops(), Checks: healthChecks(n.features),
+		Finalizer: n.finalizer,
 	})
 }
 
@@ -216,7 +221,7 @@ func (n *Node) newMetrics() (*metric.Server, error) {
 	reg := prometheus.NewRegistry()
 	cs := slices.Concat(n.monitor.Collectors(), n.ep.Collectors(), offlineapi.Collectors(n.client.offlineTree))
 	if n.replicas.Host() != nil {
-		cs = slices.Concat(cs, n.replicas.Host().Collectors(), n.gossip.Collectors())
+		cs = slices.Concat(cs, n.replicas.Host().Collectors(), n.gossip.Collectors(), n.finalizer.Collectors())
 	}
 	if n.file.Role == state.RoleStore {
 		cs = append(cs, n.serverCollectors()...)

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/member/catalog"
@@ -313,7 +314,7 @@ func powerFailsDuringMoves(t *testing.T, root bool) {
 	}
 }
 
-// foundWithOlderRules starts the first node of a cluster that keeps its first rules until declareRules.
+// foundWithOlderRules starts the first node of a cluster that keeps its first rules until declareVersion.
 func foundWithOlderRules(t *testing.T, ctx context.Context) *Node {
 	cfg := config(t)
 	if err := Found(cfg); err != nil {
@@ -325,7 +326,7 @@ func foundWithOlderRules(t *testing.T, ctx context.Context) *Node {
 	}
 	running, stop := context.WithCancelCause(t.Context())
 	n1.end = stop
-	omitted := []string{"mount", "manager", "idmap", "observer", "discovery"} // the last would declare the rules
+	omitted := []string{"mount", "manager", "idmap", "observer", "discovery", "finalize"} // the last would declare the rules
 	ended := make(chan error, 1)
 	go func() {
 		ended <- n1.run(running, stop, slices.DeleteFunc(n1.parts(), func(p part) bool { return slices.Contains(omitted, p.name) }))
@@ -364,7 +365,7 @@ func TestOlderVolumeShedsItsLearners(t *testing.T) {
 	if x, _ := n1.catalog.Volume(v); x.Placement.Epoch != 0 || !x.Placement.Everywhere() {
 		t.Fatalf("the volume is placed under the older rules: %+v", x.Placement)
 	}
-	n1.declareRules(ctx)
+	declareVersion(t, n1, clusterversion.Newest)
 	awaitPlaced(t, nodes, func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
 	for _, n := range nodes {
 		hasFiles(t, ctx, n, 0, "old")

@@ -85,6 +85,8 @@ type box struct {
 	disk *disk.Mem
 	cur  *current
 
+	omitted []string // more parts that boot does not start
+
 	mu    sync.Mutex
 	n     *Node // nil: it is off
 	cut   context.CancelFunc
@@ -165,7 +167,9 @@ func (b *box) boot() *Node {
 	ctx, stop := context.WithCancelCause(context.Background())
 	n.end = stop
 	cctx, cut := context.WithCancel(context.Background())
-	parts := slices.DeleteFunc(n.parts(), func(p part) bool { return p.name == "mount" || p.name == "manager" || p.name == "control" })
+	parts := slices.DeleteFunc(n.parts(), func(p part) bool {
+		return p.name == "mount" || p.name == "manager" || p.name == "control" || slices.Contains(b.omitted, p.name)
+	})
 	for i, p := range parts {
 		if p.name == "rpc" { // it may end before the others: nobody hears what they say then
 			parts[i].run = func(ctx context.Context) error {

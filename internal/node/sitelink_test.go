@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -20,7 +21,7 @@ func TestRefusedLinkKeepsTheToken(t *testing.T) {
 	if _, err := older.store.links.Link(ctx, request); !errs.Has(err, errs.NotSupported) {
 		t.Fatalf("before the upgrade: %v", err)
 	}
-	older.declareRules(ctx)
+	declareVersion(t, older, clusterversion.Newest)
 	if _, err := older.store.links.Link(ctx, request); err != nil {
 		t.Fatalf("after the upgrade: %v", err)
 	}

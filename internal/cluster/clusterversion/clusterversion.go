@@ -60,11 +60,14 @@ var (
 // Has reports whether a cluster of this version may use the feature.
 func (v Version) Has(f Feature) bool { return v >= f.Since }
 
+// RemedyFinalize says how to raise the cluster's version.
+const RemedyFinalize = "upgrade every server node and witness, then run sudo unum upgrade finalize"
+
 // Require returns an error of class NotSupported, which says how to get the feature, unless the version has it.
 func (v Version) Require(f Feature) error {
 	if v.Has(f) {
 		return nil
 	}
 	return errs.E(errs.NotSupported, "", "", "%s needs cluster version %v, and this cluster has version %v", f.Description, f.Since, v).
-		WithRemedy("upgrade every server node and witness, then run sudo unum upgrade finalize")
+		WithRemedy(RemedyFinalize)
 }

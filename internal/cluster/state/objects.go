@@ -44,6 +44,7 @@ const (
 	SignOnObject      ObjectKind = 23 // the identity providers and the identities of users; its value is encrypted
 	EndorsementObject ObjectKind = 24 // the labels that an administrator vouches for
 	KeySaltObject     ObjectKind = 25 // the random value with which unum rekey has replaced the derived keys
+	UpgradeObject     ObjectKind = 26 // the cluster version that unum upgrade finalize has asked for
 )
 
 // String returns the kind's name. The machine stores it, so naming a later kind needs a rule version.

@@ -14,7 +14,8 @@ import (
 // Version 1 adds the batch queue, usage accounts, per-user limits, shares, access keys, and Peak and Cause in job records.
 // Version 2 adds Patience and Saved in job records, changes to shares, public shares, CORS origins and limited access keys.
 // It also adds the steps in job records, settings and indexes for volumes, and what queuestate.ExtendedRules lists.
-const Rules = 2
+// Version 3 is the first that a cluster reaches only by unum upgrade finalize; package clusterversion lists its features.
+const Rules = uint8(clusterversion.Newest)
 
 // checkRules stops the replica if the cluster uses rules that it does not implement.
 func (m *Machine) checkRules(cluster uint8) {

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/rpc"
@@ -145,7 +146,7 @@ func (cl *Client) DoAs(ctx context.Context, c state.Command, proof principal.Pro
 		if err == nil && errs.Class(res.Refusal.Err) == errs.Busy { // too far ahead of the oldest: it was not done
 			err = res.Refusal.Error("", "")
 		} else if err == nil {
-			return res, res.Refusal.Error("", "")
+			return res, cl.explain(&c, res.Refusal)
 		}
 		if !Retryable(err) {
 			return nil, err
@@ -154,6 +155,21 @@ func (cl *Client) DoAs(ctx context.Context, c state.Command, proof principal.Pro
 			return nil, NoResponse(err)
 		}
 	}
+}
+
+// explain returns the error for a refusal. The state machine's texts are a format, and predate finalization, so the
+// remedy for a cluster version that is too low is added here.
+func (cl *Client) explain(c *state.Command, r state.Refusal) error {
+	needs := clusterversion.Version(c.Rules)
+	if errs.Class(r.Err) != errs.NotSupported || needs <= clusterversion.Automatic {
+		return r.Error("", "")
+	}
+	if cl.host != nil {
+		if has, err := cl.View().Version(); err != nil || has >= needs {
+			return r.Error("", "")
+		}
+	}
+	return errs.E(errs.NotSupported, "", "", "this needs cluster version %v", needs).WithRemedy(clusterversion.RemedyFinalize)
 }
 
 // Retryable reports whether a command failed for lack of an answer. Another attempt may succeed, and the command
@@ -230,16 +246,6 @@ func (cl *Client) Snapshot(fn func(state.View) error) (err error) {
 		}
 	}()
 	return fn(state.NewView(now, now.Space))
-}
-
-// DeclareRules records that this storage node supports state.Rules, unless its replica says so already.
-func (cl *Client) DeclareRules(ctx context.Context) error {
-	self := cl.ep.Self()
-	if m, err := cl.View().Member(self); err == nil && m.Rules >= state.Rules {
-		return nil
-	}
-	_, err := cl.Do(ctx, state.Command{UpdateMember: &state.UpdateMember{Node: self, Rules: state.Rules}})
-	return err
 }
 
 // Info calls Sync and returns the cluster's identity.

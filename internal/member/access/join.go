@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
@@ -14,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/member/datapolicy"
@@ -37,6 +39,8 @@ type JoinRequest struct {
 	Role     state.Role        `cbor:"5,keyasint,omitempty"` // 0: the token's
 	Labels   map[string]string `cbor:"6,keyasint,omitempty"`
 	Renew    ids.Node          `cbor:"7,keyasint,omitempty"` // a new certificate for this node; the key in CSR proves it
+
+	Newest clusterversion.Version `cbor:"8,keyasint,omitempty"` // the highest that the machine supports; release 0.4 sends none
 }
 
 // JoinReply gives a machine its identity as a node.
@@ -46,6 +50,8 @@ type JoinReply struct {
 	VolumeKey []byte              `cbor:"3,keyasint,omitempty"` // for a storage node
 	Peers     map[ids.Node]string `cbor:"4,keyasint"`           // the storage nodes
 	Role      state.Role          `cbor:"5,keyasint"`
+
+	Version clusterversion.Version `cbor:"6,keyasint,omitempty"` // decides the format of the data directory; release 0.4 sends none
 }
 
 // ServeJoin answers machines without a valid certificate. If this node cannot sign, it forwards the request.
@@ -117,6 +123,13 @@ func (au *Authority) join(ctx context.Context, q *JoinRequest) (*JoinReply, erro
 	if err := (datapolicy.Rules{View: au.cfg.State.View()}).CheckJoin(&add); err != nil {
 		return nil, err
 	}
+	role, err := au.requestedRole(&add)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := au.checkRelease(q, role); err != nil {
+		return nil, err
+	}
 	r, err := au.cfg.State.Do(ctx, state.Command{AddMember: &add})
 	if err != nil {
 		return nil, err
@@ -143,11 +156,37 @@ func (au *Authority) join(ctx context.Context, q *JoinRequest) (*JoinReply, erro
 			reply.Peers[m.ID] = m.Addr
 		}
 	}
+	// Finalization may have begun since the first check, and it waits only for the witnesses that were members by then.
+	if reply.Version, err = au.checkRelease(q, reply.Role); err != nil {
+		return nil, err
+	}
 	if reply.Role == state.RoleStore {
 		reply.VolumeKey = au.cfg.VolumeKey[:]
 	}
 	reply.Cert, err = ca.Sign(q.CSR, r.Node, pki.Role(reply.Role.String()), au.cfg.Clock.Wall())
 	return reply, err
+}
+
+// requestedRole returns the role that a machine would get, or 0 if the cluster no longer has its token.
+func (au *Authority) requestedRole(add *state.AddMember) (state.Role, error) {
+	tokens, err := au.cfg.State.View().Tokens()
+	if i := slices.IndexFunc(tokens, func(t state.Token) bool { return t.ID == add.Token }); i >= 0 {
+		return cmp.Or(add.Role, tokens[i].Role), nil
+	}
+	return 0, err
+}
+
+// checkRelease returns the cluster version that server nodes and witnesses must support, and refuses one that does not.
+func (au *Authority) checkRelease(q *JoinRequest, role state.Role) (clusterversion.Version, error) {
+	if err := au.cfg.Catalog.Refresh(); err != nil {
+		return 0, err
+	}
+	needed, supported := au.cfg.Catalog.TargetVersion(), max(q.Newest, clusterversion.Release04)
+	if supported < needed && (role == state.RoleStore || role == state.RoleWitness) {
+		return 0, errs.E(errs.NotSupported, "", "", "the cluster needs release %v or later on server nodes and witnesses, and this machine runs %v", needed, supported).
+			WithRemedy("upgrade Unum on this machine, and join again with the same token")
+	}
+	return needed, nil
 }
 
 // serveLogin spends an invitation for a user of the node that asks.

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/base/patience"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/member/datadir"
@@ -64,7 +65,8 @@ type contents struct {
 	power     map[ids.Node]power.Summary
 	placement *Placement // nil: the cluster state has no placement table
 
-	maintenance map[ids.Node]int64
+	maintenance       map[ids.Node]int64
+	version, intended clusterversion.Version
 }
 
 // Sync is Refresh after a read barrier.
@@ -177,6 +179,9 @@ func (cat *Catalog) readSnapshot(v state.View, cursor uint64, limit int) (l Snap
 	if err == nil {
 		l.Power, err = readPowerSummaries(v)
 	}
+	if err == nil {
+		l.Version, l.Intended, err = readVersions(v)
+	}
 	if err != nil {
 		return l, err
 	}
@@ -209,7 +214,8 @@ func (cat *Catalog) Set(l Snapshot) bool {
 		placed = NewPlacement(l.Blocks)
 	}
 	volumes := cat.volumes.apply(&l.Volumes, cat.now.Load().volumes)
-	cat.now.Store(&contents{members: m, volumes: volumes, policy: l.Policy, patience: l.Patience, drained: l.Drained, power: l.Power, placement: placed, maintenance: l.Maintenance})
+	cat.now.Store(&contents{members: m, volumes: volumes, policy: l.Policy, patience: l.Patience, drained: l.Drained, power: l.Power, placement: placed, maintenance: l.Maintenance,
+		version: l.Version, intended: l.Intended})
 	cat.cfg.Changed()
 	cat.changed.Notify()
 	return true
@@ -229,4 +235,7 @@ type Snapshot struct {
 
 	Power       map[ids.Node]power.Summary `cbor:"120,keyasint,omitempty"`
 	Maintenance map[ids.Node]int64         `cbor:"121,keyasint,omitempty"` // when it ends, in Unix seconds
+
+	Version  clusterversion.Version `cbor:"122,keyasint,omitempty"` // release 0.4 sends neither
+	Intended clusterversion.Version `cbor:"123,keyasint,omitempty"` // see Intent
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 )
@@ -84,11 +85,12 @@ func (r *NodeFile) Update(f func(*Info)) error {
 }
 
 const (
-	// Version is the format of the whole data directory: whatever changes in it
-	// so that an older daemon would take harm, adds one. Version 2 had no sum, version
-	// 3 no operations on access lists, access times and volumes in the logs; version 4 is
-	// that of the first release. docs/internals/formats.md has the list.
-	Version  = 7
+	// Version is the newest format of the whole data directory. docs/internals/formats.md lists them all.
+	Version = 8
+	// AutomaticVersion is the format of release 0.4, to which a node converts earlier ones when it starts. Server nodes and
+	// witnesses go beyond it only when the upgrade is finalized, and client nodes never do.
+	AutomaticVersion = 7
+
 	sumBlank = "--------"
 	sumKey   = `"sum": "`
 )
@@ -97,9 +99,26 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 func sumOf(b []byte) string { return fmt.Sprintf("%08x", crc32.Checksum(b, castagnoli)) }
 
-// Encode returns the content of the file, in the current format and with its checksum.
+// FormatFor returns the format of a server node's or witness's directory at a cluster version that this binary supports.
+// The releases that lack that version refuse the format.
+func FormatFor(v clusterversion.Version) int {
+	if v >= clusterversion.Release05 {
+		return 8
+	}
+	return AutomaticVersion
+}
+
+// ClusterVersion returns the highest cluster version that every release supports which can open the directory.
+func (d Info) ClusterVersion() clusterversion.Version {
+	if d.Version >= FormatFor(clusterversion.Release05) {
+		return clusterversion.Release05
+	}
+	return clusterversion.Automatic
+}
+
+// Encode returns the content of the file, with its checksum. It keeps the format, unless that is below AutomaticVersion.
 func (d Info) Encode() ([]byte, error) {
-	d.Version, d.Sum = Version, sumBlank
+	d.Version, d.Sum = max(d.Version, AutomaticVersion), sumBlank
 	b, err := json.MarshalIndent(d, "", "  ")
 	if err != nil {
 		return nil, err

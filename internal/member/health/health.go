@@ -70,6 +70,8 @@ const (
 	MirrorDiverged   Code = "mirror-diverged"
 	RepeatedRefusals Code = "repeated-refusals"
 
+	UpgradeUnfinished Code = "upgrade-unfinished"
+
 	HostCertificate Code = "https-certificate"
 	ShareDown       Code = "share-down"
 	ServiceDegraded Code = "service-degraded"
@@ -143,6 +145,7 @@ var table = []Kind{
 	{NamesDown, Warning, "this node cannot publish the names of services: it cannot write its hosts file, or open its DNS port", "check the settings hosts-file and dns-addr; the daemon keeps retrying"},
 	{IndexWrong, Warning, "this node's index of a volume lacks a block that a file uses, which is a bug: the index is rebuilt, and until then the volume frees no space", "wait, and then run sudo unum fsck, which names any files that have lost content; if this persists, sudo unum fsck --repair; please report it"},
 	{Indexing, Warning, "a volume's or a node's index is being built, as after an upgrade: until then its blocks are neither collected nor repaired, and user quotas count too little", "wait; if it makes no progress, check that the volume has a leader and that the data directories of its replicas have 48 MiB free"},
+	{UpgradeUnfinished, Info, "this node runs a newer release than the cluster's version: the new release's incompatible features are off, and until finalization begins any node can return to the previous release", "unum upgrade shows each node's release; when all are upgraded and you do not want to go back, run sudo unum upgrade finalize"},
 	{PeopleDiffer, Info, "a member's user or group IDs differ from those of an older member; they are translated by name", "unum user map shows the mapping"},
 	{TwoNodes, Info, "two nodes and no third voter: both must be up for anything to be changed", "run unum token --witness here, then run the command that it prints on any third machine; or add a third storage node (unum token)"},
 }

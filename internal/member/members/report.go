@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/store/block"
@@ -101,6 +102,11 @@ type Report struct {
 
 	Placement uint64 `cbor:"16,keyasint,omitempty" json:"-"` // placed.sum, by which Whole is meant
 	Behind    bool   `cbor:"18,keyasint,omitempty" json:"-"` // it may lack pieces other than those just written
+
+	// Newest is the highest cluster version that the node's binary supports, and Oldest the version that a binary must
+	// support to open the node's data directory. Release 0.4 sends neither.
+	Newest clusterversion.Version `cbor:"19,keyasint,omitempty" json:"-"`
+	Oldest clusterversion.Version `cbor:"20,keyasint,omitempty" json:"-"`
 
 	Restore *block.Restore `cbor:"17,keyasint,omitempty" json:"restore,omitempty"` // nil: it lacks no copies, and has not for long
 }

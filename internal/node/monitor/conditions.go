@@ -28,6 +28,7 @@ import (
 	"github.com/unum-os/unum/internal/member/access"
 	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/member/finalize"
 	"github.com/unum-os/unum/internal/member/health"
 	"github.com/unum-os/unum/internal/member/members"
 	"github.com/unum-os/unum/internal/member/replicas"
@@ -64,6 +65,7 @@ type Config struct {
 	Layout       *volumes.Layout
 	Leaver       *leave.Leaver
 	Reconciler   *reconciler.Reconciler
+	Finalizer    *finalize.Finalizer
 	Mounted      func() bool  // reports whether the file system is mounted
 	MetricsError func() error // returns why the metrics endpoint is not listening
 
@@ -186,7 +188,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 	in.Removed, in.Keyless = mo.cfg.Reconciler.Removed(), mo.cfg.Authority.KeyError()
 	in.Reserve, in.ReserveWhole = mo.cfg.Ballast.Size()
 	in.Files, in.MaxFiles = openFiles()
-	return health.Decide(in, mo.cfg.Checks...)
+	return health.Decide(in, append([]health.Check{mo.cfg.Finalizer.ReportHealth}, mo.cfg.Checks...)...)
 }
 
 // Healthy returns nil unless a condition has severity error.

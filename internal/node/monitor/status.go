@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
@@ -33,6 +34,7 @@ func (mo *Monitor) Member(ctx context.Context, m state.Member) *api.Member {
 // Report returns this node's status.
 func (mo *Monitor) Report() members.Report {
 	s := members.Report{Node: mo.cfg.Self, Build: mo.cfg.Build, Mounted: mo.cfg.Mounted(), UptimeNs: int64(mo.cfg.Tracker.Uptime()), WallNs: mo.cfg.Clock.Wall().UnixNano()}
+	s.Newest, s.Oldest = clusterversion.Newest, mo.cfg.File.Info().ClusterVersion()
 	for _, g := range mo.cfg.Replicas.All() { // before Whole, which is then true of what is applied
 		st := g.Status()
 		s.Groups = append(s.Groups, members.GroupStatus{Group: g.ID(), Role: st.Role.String(), Leader: st.Leader, Term: st.Term, Applied: st.Applied,
@@ -119,6 +121,8 @@ func (mo *Monitor) member(m state.Member) *api.Member {
 
 // addReport has a member that is alive say how it is, for a moment.
 func (mo *Monitor) addReport(ctx context.Context, p *api.Member) {
+	var answer *members.Report
+	defer func() { mo.cfg.Finalizer.RecordReport(ids.Node(p.Id), answer) }()
 	if !p.Alive || p.Power == string(power.Asleep) {
 		return // judge says for how long
 	}
@@ -130,7 +134,7 @@ func (mo *Monitor) addReport(ctx context.Context, p *api.Member) {
 	defer cancel()
 	var s members.Report
 	if _, err := mo.cfg.RPC.Call(ctx, ids.Node(p.Id), members.MethodReport, struct{}{}, nil, &s); err == nil {
-		p.Self, p.Version = reportToAPI(&s), api.Text(s.Build)
+		answer, p.Self, p.Version = &s, reportToAPI(&s), api.Text(s.Build)
 	}
 	if p.Role == state.RoleStore.String() && !p.Guest {
 		p.Behind = p.Self == nil || s.Behind ||
