@@ -286,7 +286,7 @@ func TestBadDocuments(t *testing.T) {
 	_, err := Decode(seal(version+1, []byte{0}))
 	same(t, "next version", err, errNewer)
 	for word, spoil := range map[string]func(*Document){
-		"newer":        func(d *Document) { d.Rules++ },
+		"newer":        func(d *Document) { d.Rules = state.Rules + 1 },
 		"release":      func(d *Document) { d.Objects[0].Kind = 99 },
 		"has the path": func(d *Document) { d.Volumes[1].Path = "/../etc" },
 		"unknown":      func(d *Document) { d.Jobs = d.Jobs[1:] },

@@ -76,6 +76,9 @@ func (r *Restore) Check(ctx context.Context) error {
 	if err != nil || p.Value.Stage == finishing {
 		return err
 	}
+	if err := r.checkVersion(); err != nil {
+		return err
+	}
 	for _, v := range r.Doc.Volumes {
 		if err := (datapolicy.Rules{View: r.View}).CheckStorage(v.Name, v.Settings.Require); err != nil {
 			return err
@@ -91,7 +94,7 @@ func (r *Restore) Begin(ctx context.Context) (filesDone bool, _ error) {
 	if err != nil || p.Value.Stage == finishing {
 		return err == nil, err
 	}
-	if err := r.checkUnused(ctx, p.Value.Stage == receiving); err != nil {
+	if err := cmp.Or(r.checkVersion(), r.checkUnused(ctx, p.Value.Stage == receiving)); err != nil {
 		return false, err
 	}
 	if err := r.advance(ctx, &p, receiving, "begin restore"); err != nil {

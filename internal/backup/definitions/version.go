@@ -1,0 +1,67 @@
+package definitions
+
+import (
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
+	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/service/schedulestate"
+)
+
+// features returns the features that the document's content uses. Every feature that leaves a trace in a document
+// belongs here, or an older cluster would restore the document without it.
+func (d *Document) features() (used []clusterversion.Feature) {
+	if slices.ContainsFunc(d.Launches, isMovableLaunch) || slices.ContainsFunc(d.Objects, allowsMoves) {
+		used = append(used, clusterversion.MovableJobs)
+	}
+	return used
+}
+
+// isMovableLaunch reports whether an encoded launch specification is marked movable. The restore reports a damaged one.
+func isMovableLaunch(encoded []byte) bool {
+	var l proto.Launch
+	return wire.Unmarshal(encoded, &l) == nil && l.Batch != nil && l.Batch.Movable
+}
+
+// allowsMoves reports whether an object has a partition or a scheduled job that is marked movable.
+func allowsMoves(o state.Object) bool {
+	switch o.Kind {
+	case state.QueueSettingsObject:
+		var s queuestate.Settings
+		return wire.Unmarshal(o.Value, &s) == nil && slices.ContainsFunc(s.Partitions, func(p queuestate.Partition) bool { return p.Movable })
+	case state.ScheduleObject:
+		var s schedulestate.Schedule
+		return wire.Unmarshal(o.Value, &s) == nil && s.Job != nil && isMovableLaunch(s.Job.Launch)
+	}
+	return false
+}
+
+// version records the cluster version that the finished document needs. Finalizing an upgrade does not raise that
+// version by itself, so a backup remains a way back to the previous release.
+func (e *exporter) version() error {
+	cluster, err := e.View.Version()
+	needed := min(cluster, clusterversion.Automatic)
+	for _, f := range e.doc.features() {
+		needed = max(needed, f.Since)
+	}
+	e.doc.Rules = uint8(needed)
+	return err
+}
+
+// checkVersion refuses a cluster whose version lacks a feature that the document uses.
+func (r *Restore) checkVersion() error {
+	cluster, err := r.View.Version()
+	if err != nil || cluster < clusterversion.Automatic { // a new cluster has yet to reach its version, and the first command waits for that
+		return err
+	}
+	for _, f := range r.Doc.features() {
+		if err := cluster.Require(f); err != nil {
+			return errs.Wrap(err, "restore the backup's definitions", "")
+		}
+	}
+	return nil
+}

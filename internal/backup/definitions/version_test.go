@@ -1,0 +1,56 @@
+package definitions
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
+	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/service/schedulestate"
+)
+
+func unfinalized(t *testing.T) *rig {
+	return newRigAt(t, clusterversion.Release04, "new", "bob:x:1000:\nana:x:1001:")
+}
+
+func TestFinalizedClusterRestoresOnUnfinalized(t *testing.T) {
+	old, r := original(t), unfinalized(t)
+	doc := old.export(&old.key)
+	same(t, "versions of the cluster and the document", []any{must(old.view().Version()), doc.Rules}, []any{clusterversion.Newest, 2})
+	must(r.restore(doc))
+	checkRestored(t, r, doc)
+}
+
+func TestNewFeatureNeedsItsVersion(t *testing.T) {
+	job := submission("job")
+	job.Launch = wire.MustMarshal(proto.Launch{Batch: &proto.Batch{Movable: true}})
+	for name, use := range map[string]func(*rig){
+		"job": func(r *rig) { r.queue(queuestate.Command{Submit: job}) },
+		"schedule": func(r *rig) {
+			r.put(state.Object{Kind: state.ScheduleObject, Name: "0/s", Value: wire.MustMarshal(schedulestate.Schedule{When: "@daily", Job: job})})
+		},
+		"partition": func(r *rig) {
+			r.put(state.Object{Kind: state.QueueSettingsObject, Name: state.QueueSettingsName,
+				Value: wire.MustMarshal(queuestate.Settings{Partitions: []queuestate.Partition{{Name: "p", Movable: true}}})})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			old, r := newRig(t, "old", "ana:x:1000:"), unfinalized(t)
+			old.addVolume("v")
+			use(old)
+			doc, before := old.export(nil), r.index
+			same(t, "version", doc.Rules, 3)
+			_, err := r.restore(doc)
+			mentions(t, fmt.Sprint(err), clusterversion.MovableJobs.Description, "unum upgrade finalize")
+			same(t, "check", r.phase(doc).Check(t.Context()), err)
+			same(t, "commands before the refusal", r.index-before, 0)
+
+			r = fresh(t)
+			must(r.restore(doc))
+			same(t, "restored features", r.export(nil).features(), doc.features())
+		})
+	}
+}
