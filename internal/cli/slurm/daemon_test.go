@@ -172,6 +172,10 @@ func (s nodeServer) Undrain(_ context.Context, req *api.UndrainRequest) (*api.Un
 	return &api.UndrainResponse{}, nil
 }
 
+func (nodeServer) Version(context.Context, *api.VersionRequest) (*api.VersionResponse, error) {
+	return &api.VersionResponse{Major: api.Major, Minor: api.Minor}, nil
+}
+
 func (nodeServer) Loads(context.Context, *api.LoadsRequest) (*api.LoadsResponse, error) {
 	return &api.LoadsResponse{Loads: []*api.Load{{Node: 3, Runnable: 2.5, MemoryTotal: 16 << 30, MemoryUsed: 6 << 30}}}, nil
 }

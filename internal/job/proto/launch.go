@@ -90,7 +90,7 @@ type Batch struct {
 
 	Visit *Visit `cbor:"10,keyasint,omitempty"` // set for another site's job
 
-	// Movable allows automatic moves although the program is a Slurm or PBS script. Release 0.4 ignores and drops it.
+	// Movable allows automatic moves although the program is a Slurm or PBS script. It needs clusterversion.MovableJobs.
 	Movable bool `cbor:"11,keyasint,omitempty"`
 
 	// Immobile says why the task must not migrate; "": it may. The task's node sets it.

@@ -1,6 +1,7 @@
 package queueserver
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/sched/queue"
@@ -139,4 +141,17 @@ func (s *Server) serveMove(ctx context.Context, _ ids.Node, b, _ []byte) (any, [
 		return nil, nil, errs.E(errs.Busy, "", "", "the queue has no room for job %d on %v", o.Job, o.Move.To)
 	}
 	return nil, nil, s.decide(ctx, &queuestate.Decision{Epoch: in.Queue.Epoch, Orders: []queuestate.Order{o}})
+}
+
+// checkMovable refuses to mark a job or a partition as movable while the cluster's version lacks that feature.
+func (s *Server) checkMovable(ctx context.Context, movable bool) error {
+	if !movable {
+		return nil
+	}
+	version, err := s.cfg.State.View().Version()
+	if err == nil && !version.Has(clusterversion.MovableJobs) {
+		s.sync(ctx) // the upgrade may just have been finalized through another node
+		version, err = s.cfg.State.View().Version()
+	}
+	return cmp.Or(err, version.Require(clusterversion.MovableJobs))
 }

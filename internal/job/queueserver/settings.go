@@ -95,6 +95,9 @@ func (s *Server) ChangeSite(ctx context.Context, req *api.ChangeSiteRequest) (*a
 			return err
 		})
 		if err == nil {
+			err = s.checkMovable(ctx, req.Op != api.ChangeSiteRequest_DELETE && req.GetPartition().GetMovable())
+		}
+		if err == nil {
 			err = s.edit(e, req)
 		}
 		if err != nil {

@@ -46,7 +46,7 @@ func (s *Server) Submit(ctx context.Context, req *api.SubmitRequest) (*api.Submi
 	if sub.Request.After, err = s.dependencies(ctx, req.After); err != nil {
 		return nil, err
 	}
-	if err := s.admit(ctx, sub); err != nil {
+	if err := cmp.Or(s.admit(ctx, sub), s.checkMovable(ctx, req.Movable)); err != nil {
 		return nil, err
 	}
 	if len(req.Script) > 0 && !req.TestOnly {
