@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"math"
@@ -213,9 +214,10 @@ func (cat *Catalog) Set(l Snapshot) bool {
 	} else if placed == nil || !reflect.DeepEqual(placed.Table, l.Blocks) {
 		placed = NewPlacement(l.Blocks)
 	}
+	version := cmp.Or(l.Version, cat.Version()) // in a mixed cluster, only some of the senders know it
 	volumes := cat.volumes.apply(&l.Volumes, cat.now.Load().volumes)
 	cat.now.Store(&contents{members: m, volumes: volumes, policy: l.Policy, patience: l.Patience, drained: l.Drained, power: l.Power, placement: placed, maintenance: l.Maintenance,
-		version: l.Version, intended: l.Intended})
+		version: version, intended: l.Intended})
 	cat.cfg.Changed()
 	cat.changed.Notify()
 	return true

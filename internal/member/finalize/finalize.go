@@ -3,6 +3,7 @@ package finalize
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -31,8 +32,9 @@ type Config struct {
 
 // Finalizer begins a finalization, and takes this node's steps in one.
 type Finalizer struct {
-	cfg     Config
-	answers answers
+	cfg      Config
+	answers  answers
+	warnOnce sync.Once
 }
 
 // New creates the Finalizer.

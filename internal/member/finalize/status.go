@@ -35,7 +35,7 @@ const (
 	reasonConverting = "has not converted its data directory yet"
 
 	remedyBlockers = "start the absent nodes and upgrade the old ones, or remove them with unum remove"
-	remedyWaiting  = remedyBlockers + "; finalization then completes by itself"
+	remedyWaiting  = remedyBlockers + "; finalization then completes by itself. If a node does not convert its directory, its log says why"
 )
 
 // unfit lists the blockers that are old or absent.

@@ -40,7 +40,9 @@ func (f *Finalizer) convertDirectory() error {
 		return nil
 	}
 	if err := f.cfg.File.Update(func(d *datadir.Info) { d.Version = datadir.FormatFor(target) }); err != nil {
-		f.cfg.Log.Warn("cannot convert the data directory for the new cluster version", "err", err)
+		f.warnOnce.Do(func() {
+			f.cfg.Log.Warn("cannot convert the data directory for the new cluster version; retrying", "err", err)
+		})
 		return err
 	}
 	f.cfg.Log.Info("the data directory is finalized; earlier releases no longer open it", "version", target.String())
