@@ -32,6 +32,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/agent"
@@ -39,6 +40,7 @@ import (
 	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/member/members"
 	"github.com/unum-os/unum/internal/service/probe"
 	"github.com/unum-os/unum/internal/service/rollout"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -55,6 +57,8 @@ type Config struct {
 	Home      *home.Home
 	Manager   *agent.Manager
 	Events    *events.Recorder
+	Tracker   *members.Tracker
+	RPC       *rpc.Endpoint
 
 	// Alive reports whether a node answers and its replicas are not frozen, so that their health means something.
 	Alive func(ids.Node) bool
@@ -98,6 +102,7 @@ func (c *Controller) Run(ctx context.Context) error {
 type term struct {
 	*Controller
 	services map[string]*tracked
+	absences map[ids.Node]absence // of all server nodes
 	retiring *sync.WaitGroup
 	wake     notify.Signal
 }
@@ -124,6 +129,8 @@ func (l *term) round(ctx context.Context) (wait time.Duration, err error) {
 	}
 	was := l.services
 	l.services, wait = map[string]*tracked{}, idleEvery
+	l.trackAbsences()
+	daemons := sync.OnceValue(func() map[ids.Node]rollout.Daemon { return l.askDaemons(ctx) })
 	peers := map[string]rollout.Peer{}
 	for _, s := range all {
 		peers[s.Name] = rollout.Peer{Service: s.Service, Replicas: s.Observed}
@@ -136,15 +143,18 @@ func (l *term) round(ctx context.Context) (wait time.Duration, err error) {
 		}
 		l.followRetirements(ctx, s, t)
 		l.planMoves(ctx, s, t)
-		if e := l.step(ctx, s, t, peers); !errs.Has(e, errs.Stale) && !errs.Has(e, errs.NotFound) && !stateclient.Retryable(e) {
+		if e := l.step(ctx, s, t, peers, daemons); !errs.Has(e, errs.Stale) && !errs.Has(e, errs.NotFound) && !stateclient.Retryable(e) {
 			err = errors.Join(err, errs.Wrap(e, "", s.Name))
 		}
 	}
 	return wait, err
 }
 
-func (l *term) step(ctx context.Context, s *Status, t *tracked, peers map[string]rollout.Peer) error {
+func (l *term) step(ctx context.Context, s *Status, t *tracked, peers map[string]rollout.Peer, daemons func() map[ids.Node]rollout.Daemon) error {
 	in := rollout.Inputs{Now: time.Duration(clock.Awake()), Wall: l.cfg.Clock.Wall().UnixNano(), Disabled: s.Disabled, Replicas: s.Observed, Peers: peers}
+	if rollout.NeedsDaemons(s.Service, in) {
+		in.Daemons = daemons()
+	}
 	plan := t.planner.Step(s.Service, in)
 	if plan.Next.Failure.Count != s.Failure.Count { // explanations are too costly for every round
 		l.Explain(ctx, s)
@@ -177,6 +187,11 @@ func (l *term) step(ctx context.Context, s *Status, t *tracked, peers map[string
 	if f := next.Failure; err == nil && f.Count != s.Failure.Count {
 		l.cfg.Log.Warn("a replica failed", "service", s.Name, "version", f.Version, "job", uint64(f.Job), "rolled_back", f.RolledBack)
 		l.cfg.Events.Record(failureEvent(next))
+	}
+	if err == nil {
+		for _, e := range plan.Excused {
+			l.cfg.Events.Record(excuseEvent(next, e))
+		}
 	}
 	return err
 }

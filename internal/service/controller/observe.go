@@ -64,7 +64,7 @@ func (c *Controller) recorded(name string) (all []*Status, err error) {
 
 // observe interprets a job's record, which is zero if the job is forgotten.
 func observe(s *servicestate.Service, r *servicestate.Replica, j *jobstate.Job) rollout.Observation {
-	o := rollout.Observation{Condition: rollout.Ended, Node: j.Node, Restarts: uint64(max(j.Runs(), 1) - 1), Past: j.Past}
+	o := rollout.Observation{Condition: rollout.Ended, Node: j.Node, Restarts: uint64(max(j.Runs(), 1) - 1), Past: j.Past, Start: j.Start, End: j.End}
 	switch v := s.VersionOf(r); {
 	case j.State == jobstate.Waiting && j.Node != 0 && len(j.Before) > 0:
 		o.Condition, o.Why = rollout.Waiting, fmt.Sprintf("it starts once it has certainly stopped on %v", j.Before[len(j.Before)-1])
@@ -83,6 +83,7 @@ func observe(s *servicestate.Service, r *servicestate.Replica, j *jobstate.Job) 
 	}
 	ours := j.Code == jobapi.CodeFailed && j.Text != "" // the node has failed, not the program
 	o.Exited = j.State == jobstate.Exited && !ours || j.State == jobstate.Killed && j.Code == jobapi.CodeSignal+int(syscall.SIGKILL)
+	o.Crashed = j.State == jobstate.Exited && !ours && !o.Clean && !stoppedByUser(j)
 	if o.Condition == rollout.Ended && j.Text != "" {
 		o.Why += ": " + j.Text
 	}

@@ -60,11 +60,14 @@ type Observation struct {
 	Why       string // it waits, is unhealthy or has ended
 	Exited    bool   // its program has ended, as opposed to its node or its start having failed
 	Clean     bool   // it has exited with code 0
+	Crashed   bool   // it has exited otherwise, and neither a user's signal nor a limit has ended it
 	Starting  bool   // it is unhealthy, but its container still has time to start
 	Move      bool   // it should leave its node, and another could take it
 
 	Restarts uint64 // of its job
 	Past     string // the cause of the latest
+
+	Start, End int64 // of its job's latest run, in Unix nanoseconds by its node's clock
 }
 
 // Inputs are the facts for one step.
@@ -73,7 +76,8 @@ type Inputs struct {
 	Wall     int64         // only recorded
 	Disabled bool          // the service's user is
 	Replicas map[ids.Job]Observation
-	Peers    map[string]Peer // by name; at least the dependencies that exist
+	Peers    map[string]Peer     // by name; at least the dependencies and the services in its networks
+	Daemons  map[ids.Node]Daemon // of all server nodes, if NeedsDaemons says so
 }
 
 // Plan is the result of a step. The caller stores Next only if the record has not changed meanwhile.
@@ -81,6 +85,8 @@ type Plan struct {
 	Next   *servicestate.Service
 	Start  bool // the caller adds a replica of the current version to Next, or sets Next.Blocked
 	Delete bool
+
+	Excused []Excuse // the replicas that Next retires because of a daemon's outage
 }
 
 // Planner holds the timers of one service. The zero value is ready.
@@ -88,6 +94,8 @@ type Planner struct {
 	replicas map[ids.Job]*timer[Condition]
 	failure  timer[uint64] // by Failure.Count
 	blocked  timer[uint64] // by the version that is blocked
+
+	awaitPeers time.Duration // until when the successor of an excused replica may wait for its peers
 }
 
 // timer measures how long a value has stayed the same.
@@ -123,7 +131,7 @@ func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 	s := step{service.Clone(), in}
 	s.noteWriter()
 	s.dropFenced()
-	stable := p.judge(s)
+	stable, excused := p.judge(s)
 	wanted := s.Needed()
 	if s.Removing || in.Disabled {
 		wanted = 0
@@ -146,11 +154,16 @@ func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 	}
 	prune(s.Service)
 	paused := p.failure.observe(s.Failure.Count, in.Now) < Pause(s.Crashes)
-	return Plan{Next: s.Service, Start: start && !paused, Delete: s.Removing && len(s.Replicas) == 0}
+	if len(excused) > 0 && s.Current.Restart.When != servicestate.Always { // the successor may get no other chance
+		p.awaitPeers = in.Now + resetWindow
+	}
+	paused = paused || in.Now < p.awaitPeers && s.peersRecover()
+	return Plan{Next: s.Service, Start: start && !paused, Delete: s.Removing && len(s.Replicas) == 0, Excused: excused}
 }
 
-// judge marks the replicas that have become ready or have failed. It reports whether all have long been healthy.
-func (p *Planner) judge(s step) (stable bool) {
+// judge marks the replicas that have become ready or have failed. It reports whether all have long been healthy,
+// and which exits it has excused.
+func (p *Planner) judge(s step) (stable bool, excused []Excuse) {
 	if p.replicas == nil {
 		p.replicas = map[ids.Job]*timer[Condition]{}
 	}
@@ -179,7 +192,11 @@ func (p *Planner) judge(s step) (stable bool) {
 		}
 		lasted := t.observe(o.Condition, s.in.Now)
 		stable = stable && lasted >= stableAfter
-		s.judgeReplica(r, o, lasted)
+		if daemon, undecided := s.findReset(r, o, lasted); daemon != 0 {
+			excused = append(excused, s.excuse(r, o, daemon))
+		} else if !undecided {
+			s.judgeReplica(r, o, lasted)
+		}
 	}
 	var blocked uint64
 	if s.Blocked != "" && s.onTrial(s.Current.Number) {
@@ -188,7 +205,7 @@ func (p *Planner) judge(s step) (stable bool) {
 	if p.blocked.observe(blocked, s.in.Now) >= s.Current.HealthTimeout && blocked != 0 {
 		s.fail(&servicestate.Replica{Version: blocked}, "could not start: "+s.Blocked)
 	}
-	return stable
+	return stable, excused
 }
 
 func (s step) judgeReplica(r *servicestate.Replica, o Observation, lasted time.Duration) {
