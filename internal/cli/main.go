@@ -38,6 +38,7 @@ import (
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/lab"
 	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/sys/fdstore"
 	"github.com/unum-os/unum/internal/sys/proctitle"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
@@ -46,6 +47,7 @@ import (
 // the unum program.
 func Main() {
 	proctitle.Set()
+	fdstore.KeeperMain()
 	fusefs.GuardMain(func(dir string) { process.KillShims(process.ShimMount, dir) })
 	lab.InitMain()
 	wasi.Main()

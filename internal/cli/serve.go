@@ -37,6 +37,7 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 			log.Warn("the next daemon cannot take over the mount", "err", err)
 			return
 		}
+		n.HandOverConnections()
 		log.Info("handed the mount and the jobs over to the next daemon")
 		time.AfterFunc(dumpLimit, func() { os.Exit(code) })
 		ptrace.Pause()

@@ -38,7 +38,7 @@ func openShares(s *serverParts) (feature, error) {
 		},
 		Self: s.id, Mount: cfg.Mount, Settings: cfg.Gateways, Secret: s.key, Certs: s.provided.tls, Log: s.log("shares"), Clock: cfg.Clock,
 		RPC: s.ep, State: s.state, Catalog: s.catalog, Tracker: s.tracker, Callers: s.callers, Accounts: s.fs.accounts, People: s.fs.people,
-		Tree: s.fs.tree, Files: s.mount.shared, Floating: s.provided.floating, Addresses: s.job.addresses,
+		Sockets: &s.sockets, Tree: s.fs.tree, Files: s.mount.shared, Floating: s.provided.floating, Addresses: s.job.addresses,
 	})
 	return feature{stage: last, parts: []part{{"shares", s.provided.shares.Run}},
 		checks: []health.Check{s.provided.shares.ReportHealth}, collectors: s.provided.shares.Collectors()}, nil

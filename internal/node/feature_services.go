@@ -67,23 +67,24 @@ func openServiceNetwork(s *serverParts) (feature, error) {
 	p := &s.provided
 	dial := s.job.manager.DialJob
 	p.endpoints = &endpoints.Watcher{State: s.state, Log: s.log("endpoints")}
+	p.endpoints.Load() // the previous daemon's clients must not meet an empty table; Run reports a failure
 	p.probe = probe.New(probe.Config{RPC: s.ep, Services: &p.endpoints.Current, Dial: dial, Listening: s.job.manager.JobListening,
 		Command: s.job.manager.ContainerHealth, Log: s.log("probe")})
 	p.proxy = proxy.New(proxy.Config{
 		RPC: s.ep, Services: &p.endpoints.Current, Sync: p.endpoints.Sync, Healthy: p.probe.Healthy, Dial: dial,
 		Running: s.tracker.Running, Down: s.tracker.Down, Majority: s.job.watchedMembers().Majority, Patience: s.catalog.Patience, Log: s.log("proxy"),
-		Router: p.router, Floating: p.floating, View: s.state.View, Vacate: s.job.addresses.Vacate, MayHold: func() bool { return mayHoldAddresses(s.memberParts) },
+		Store: &s.sockets, Router: p.router, Floating: p.floating, View: s.state.View, Vacate: s.job.addresses.Vacate, MayHold: func() bool { return mayHoldAddresses(s.memberParts) },
 	})
 	cfg := names.Config{
 		Self: s.id, Services: &p.endpoints.Current, Members: s.catalog.Members, Alive: s.tracker.Alive, Drained: s.catalog.Drained,
-		Blocked: p.proxy.Blocked, BlockedOnNodes: p.proxy.BlockedOnNodes, Log: s.log("names"),
+		Sockets: &s.sockets, Blocked: p.proxy.Blocked, BlockedOnNodes: p.proxy.BlockedOnNodes, Log: s.log("names"),
 		Tag: "unum " + s.file.Cluster[:8] + "-" + s.id.String(), HostsFile: s.cfg.Names.HostsFile, DNSAddr: s.cfg.Names.DNSAddr,
 	}
 	if s.cfg.FS == disk.Real { // jobs cannot mount a file of a simulated disk
 		cfg.ImageFile = s.cfg.dir().Join(datadir.FileHosts)
 	}
 	publisher := names.New(cfg)
-	s.job.manager.Networks().Serve(p.proxy, publisher.Resolve)
+	s.job.manager.Networks().Serve(p.proxy, publisher.Resolve, &s.sockets)
 	return feature{parts: []part{{"endpoints", p.endpoints.Run}, {"probe", p.probe.Run}, {"names", publisher.Run}, {"proxy", p.proxy.Run}},
 		checks: []health.Check{p.proxy.ReportHealth, publisher.ReportHealth}, collectors: p.proxy.Collectors()}, nil
 }

@@ -32,6 +32,7 @@ import (
 	"github.com/unum-os/unum/internal/node/observer"
 	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/diskcache"
+	"github.com/unum-os/unum/internal/sys/fdstore"
 	"github.com/unum-os/unum/internal/sys/tuning"
 	"github.com/unum-os/unum/internal/volume/volumes"
 )
@@ -49,6 +50,7 @@ type memberParts struct {
 	ctl     *socket.Server
 	calls   *api.Server
 	wake    notify.Signal // of the reconciler
+	sockets fdstore.Store // pass from one daemon to the next
 
 	state    *stateclient.Client
 	catalog  *catalog.Catalog

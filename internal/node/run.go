@@ -46,7 +46,7 @@ func (n *Node) parts() []part {
 	}
 	s, f, m, j := &n.store, &n.fs, &n.mount, &n.job
 	return slices.Concat(ps, []part{
-		{"events", n.events.recorder.Run},
+		{"inherited sockets", n.sockets.Run}, {"events", n.events.recorder.Run},
 		{"disks", s.runDisks}, {"blocks", s.blocks.Run}, {"block hints", s.refs.Run}, {"fences", n.replicas.RunFences}, {"fileserver", s.servers.Run}, {"lostfound", s.lostChanges.Run}, {"shutdown", n.shutdown.Run},
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", s.tidier.Run}, {"fsck", f.checker.Run},
 		{"transactions", s.tx.Run}, {"discovery", n.findCluster}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
@@ -66,6 +66,9 @@ func (n *Node) Run(ctx context.Context) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	n.end = stop
+	if err := n.sockets.Inherit(n.cfg.Socket); err != nil { // not in Open, so that a start that fails there resets nothing
+		n.cfg.Log.Warn("the previous daemon's connections are lost", "err", err)
+	}
 	if err := n.run(ctx, stop, n.parts()); err != nil {
 		return err
 	}

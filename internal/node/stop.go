@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 )
 
 // StopReplicas gives this node's services and virtual machines their grace period. The caller then ends Run.
@@ -45,4 +46,18 @@ func (n *Node) handOver(unflushed bool) error {
 		return errs.E(errs.NotSupported, "hand over", n.cfg.Mount, "there is nothing that the next daemon could take over")
 	}
 	return n.mount.handOver(unflushed)
+}
+
+// HandOverConnections follows a successful HandOver. It passes the listeners and the connections of services to the next
+// daemon. The process must then exit.
+func (n *Node) HandOverConnections() {
+	if n.provided.proxy == nil {
+		return
+	}
+	if lost := n.provided.proxy.HandOver(); lost > 0 {
+		n.cfg.Log.Warn("some connections to services cannot be kept for the next daemon", "connections", lost)
+	}
+	if err := n.sockets.PassOn(n.cfg.Socket, max(fusefs.KeepFor, n.catalog.Patience())); err != nil {
+		n.cfg.Log.Warn("the connections to services are reset", "err", err)
+	}
 }

@@ -21,8 +21,13 @@ tcp, udp = socket.create_server(("127.0.0.53", 53)), socket.socket(type=socket.S
 udp.bind(("127.0.0.53", 53))
 os.fork() or (os.setsid(), os.closerange(0, 3), signal.pause())'`
 
-// shopAndBlog starts the applications of testdata/network. The shop's web server is on n1, and its database is not.
-func shopAndBlog(t *testing.T) harness.ImageLab {
+// upWithPeerImage starts a lab whose registry has an image with the programs of testdata/network.
+func upWithPeerImage(t *testing.T) harness.ImageLab {
+	harness.NeedRoot(t)
+	for _, p := range []string{"runc", "busybox", "curl", "cc", "musl-gcc", "/usr/sbin/nginx"} {
+		testenv.Program(t, p)
+	}
+	t.Parallel()
 	home, err := os.MkdirTemp("/var/tmp", "unum-network")
 	if err != nil {
 		t.Fatal(err)
@@ -36,18 +41,20 @@ func shopAndBlog(t *testing.T) harness.ImageLab {
 	c.Push("app:1", v1.Config{})
 	c.Says("setsid -f docker-registry serve "+c.Reg.Config+" >/dev/null 2>&1; until curl -s --noproxy '*' http://$reg/; do sleep 0.05; done; "+stubResolver, "")
 	reachable{harness.FloatingLab{Cluster: c.Cluster}}.await("n1", "echo x | UNUM secret set first") // until all nodes have declared their rule version
-	c.Must("n1", c.Script("set -e; echo "+registrytest.Password+" | UNUM image login $reg -u ana; export IMAGE=$app FILES="+home+`
+	c.Must("n1", c.Script("echo "+registrytest.Password+" | UNUM image login $reg -u ana"))
+	return c
+}
+
+// shopAndBlog starts the applications of testdata/network. The shop's web server is on n1, and its database is not.
+func shopAndBlog(t *testing.T) harness.ImageLab {
+	c := upWithPeerImage(t)
+	c.Must("n1", c.Script("set -e; export IMAGE=$app FILES="+c.Home+`
 		cp $FILES/*.yaml .; UNUM drain n1; UNUM apply shop.yaml; UNUM undrain n1; COMPOSE_PROFILES=front UNUM apply shop.yaml; UNUM apply blog.yaml`))
 	return c
 }
 
 func TestApplicationNetworks(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
-	harness.NeedRoot(t)
-	for _, p := range []string{"runc", "busybox", "curl", "cc", "musl-gcc", "/usr/sbin/nginx"} {
-		testenv.Program(t, p)
-	}
-	t.Parallel()
 	c := shopAndBlog(t)
 	r, nodes, peer := reachable{harness.FloatingLab{Cluster: c.Cluster}}, c.LabNodes(), c.Home+"/bin/peer "
 	prints := func(node, script, want string) {

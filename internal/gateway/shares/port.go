@@ -3,6 +3,7 @@ package shares
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/fdstore"
 )
 
 const (
@@ -25,6 +27,8 @@ const (
 	maxStrangerConns = 32
 	// acceptPause is the pause after a failed accept, as when the daemon is out of descriptors.
 	acceptPause = 100 * time.Millisecond
+	// startLimit is how long the clients of the previous daemon's listener wait for their servers to start.
+	startLimit = 2 * time.Second
 )
 
 // port is the listening socket of a protocol. One socket serves all addresses, so that a node is already
@@ -34,6 +38,7 @@ type port struct {
 	table   func() *table
 	changed func() // is called when the port opens or closes
 	track   tracker
+	sockets *fdstore.Store
 	log     *slog.Logger
 	refused atomic.Uint64
 
@@ -49,8 +54,8 @@ type port struct {
 // A tracker is vip.Manager.Track.
 type tracker func(*net.TCPConn) (closed func())
 
-func newPort(p *protocol, table func() *table, changed func(), track tracker, log *slog.Logger) *port {
-	return &port{protocol: p, table: table, changed: changed, track: track, log: log.With("protocol", p.label()),
+func newPort(p *protocol, table func() *table, changed func(), track tracker, sockets *fdstore.Store, log *slog.Logger) *port {
+	return &port{protocol: p, table: table, changed: changed, track: track, sockets: sockets, log: log.With("protocol", p.label()),
 		listeners: map[netip.Addr]*listener{}, failures: map[netip.Addr]error{}, clients: map[netip.Addr]int{}}
 }
 
@@ -58,10 +63,14 @@ func newPort(p *protocol, table func() *table, changed func(), track tracker, lo
 func (p *port) run(ctx context.Context) {
 	defer p.setState(false, nil)
 	for ctx.Err() == nil {
-		l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: int(p.number)})
+		at, inherited := fmt.Sprint(":", p.number), true
+		l, err := p.sockets.Listen("share port "+at, func() (net.Listener, error) {
+			inherited = false
+			return net.Listen("tcp", at)
+		})
 		if err == nil {
 			p.setState(true, nil)
-			p.accept(ctx, l)
+			p.accept(ctx, l.(*net.TCPListener), inherited)
 			return
 		}
 		e := errs.E(errs.Unavailable, "", "", "cannot listen for %s: %w", p.name, err)
@@ -105,18 +114,32 @@ func (p *port) status(at netip.Addr) (served bool, err error) {
 	return p.listeners[at] != nil, p.failures[at]
 }
 
-func (p *port) accept(ctx context.Context, l *net.TCPListener) {
+// accept serves a listener. One that was inherited has clients in its queue before the endpoints' servers have started.
+func (p *port) accept(ctx context.Context, l *net.TCPListener, inherited bool) {
 	defer l.Close()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
-	for ctx.Err() == nil {
-		if c, err := l.AcceptTCP(); err != nil {
+	for began := time.Now(); ctx.Err() == nil; {
+		c, err := l.AcceptTCP()
+		if err != nil {
 			clock.Sleep(ctx, acceptPause)
-		} else if !p.route(c) {
+			continue
+		}
+		for inherited && time.Since(began) < startLimit && p.isStarting(c) && clock.Sleep(ctx, readyPoll) {
+		}
+		if !p.route(c) {
 			p.refused.Add(1)
 			c.SetLinger(0) // a reset leaves nothing behind, and makes the client try again sooner
 			c.Close()
 		}
 	}
+}
+
+// isStarting reports whether a connection's endpoint should have a server, and has none yet.
+func (p *port) isStarting(c *net.TCPConn) bool {
+	t := p.table()
+	at := t.endpoint(hostOf(c.LocalAddr()))
+	served, err := p.status(at)
+	return !served && err == nil && t.needs(p.protocol, at)
 }
 
 func hostOf(a net.Addr) netip.Addr { return a.(*net.TCPAddr).AddrPort().Addr().Unmap() }

@@ -50,7 +50,7 @@ func newRig(t *testing.T, shares ...share.Share) *rig {
 			}()
 		}
 	}
-	r.port = newPort(p, func() *table { return all }, func() {}, new(vip.Manager).Track, slog.New(slog.DiscardHandler))
+	r.port = newPort(p, func() *table { return all }, func() {}, new(vip.Manager).Track, nil, slog.New(slog.DiscardHandler))
 	return r
 }
 

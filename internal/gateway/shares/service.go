@@ -24,6 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/member/config"
 	"github.com/unum-os/unum/internal/member/members"
+	"github.com/unum-os/unum/internal/sys/fdstore"
 )
 
 // Config holds the dependencies of a Service.
@@ -49,6 +50,7 @@ type Config struct {
 	Files     *sharefs.Service
 	Addresses *ipam.Allocator
 	Floating  *vip.Manager
+	Sockets   *fdstore.Store
 }
 
 // Service serves the shares, and implements the Shares service of the control API.
@@ -71,7 +73,7 @@ func New(cfg Config) *Service {
 	s := &Service{cfg: cfg}
 	s.table.Store(&table{})
 	for _, p := range protocols(cfg.Settings, cfg.Certs) {
-		s.ports = append(s.ports, newPort(p, s.table.Load, s.changed.Notify, cfg.Floating.Track, cfg.Log))
+		s.ports = append(s.ports, newPort(p, s.table.Load, s.changed.Notify, cfg.Floating.Track, cfg.Sockets, cfg.Log))
 	}
 	cfg.RPC.Handle(methodReport, s.serveReport)
 	return s

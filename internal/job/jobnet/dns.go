@@ -18,21 +18,26 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/sys/fdstore"
 	"github.com/unum-os/unum/internal/sys/netns"
 )
 
 const (
 	dnsPort      = 53               // where resolvers send their queries
-	relayPort    = 65053            // where the relay listens, so that the job can serve port 53 itself
 	maxQueries   = 128              // in progress for one job; further ones are dropped
 	maxDatagram  = 8 << 10          // bytes of a query or an answer over UDP; EDNS uses at most half of it
 	queryTimeout = 10 * time.Second // for a query over UDP, or a TCP connection
 )
 
+// relayPort is where the relay listens, so that the job can serve port 53 itself. Release 0.4 uses the next port, and would
+// fail to adopt the job if the sockets that are kept for the next daemon had that one.
+const relayPort = 65052
+
 // relay answers DNS on a namespace's loopback: for the node's name servers at such addresses, like systemd-resolved,
 // or as a member's resolver.
 type relay struct {
 	ns      *netns.Namespace
+	sockets *fdstore.Store
 	ctx     context.Context
 	cancel  func()
 	wg      sync.WaitGroup
@@ -40,9 +45,9 @@ type relay struct {
 	servers []netip.Addr
 }
 
-func newRelay(ns *netns.Namespace) *relay {
+func newRelay(n *Network) *relay {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &relay{ns: ns, ctx: ctx, cancel: cancel, queries: make(chan struct{}, maxQueries)}
+	return &relay{ns: n.ns, sockets: n.host.sockets, ctx: ctx, cancel: cancel, queries: make(chan struct{}, maxQueries)}
 }
 
 func (r *relay) close() {
@@ -118,13 +123,18 @@ func (r *relay) listen(server netip.Addr, answer func(context.Context, []byte) [
 		return err
 	}
 	at := netip.AddrPortFrom(server, relayPort).String()
-	udp, err := net.ListenPacket("udp4", at)
+	ns, err := os.Readlink("/proc/thread-self/ns/net") // unique while a socket keeps the namespace
+	if err != nil {
+		return err
+	}
+	key := "resolver " + at + " in " + ns
+	udp, err := r.sockets.ListenPacket(key, func() (net.PacketConn, error) { return net.ListenPacket("udp4", at) })
 	if err != nil {
 		return err
 	}
 	var plain net.ListenConfig
 	plain.SetMultipathTCP(false)
-	tcp, err := plain.Listen(r.ctx, "tcp4", at)
+	tcp, err := r.sockets.Listen(key, func() (net.Listener, error) { return plain.Listen(r.ctx, "tcp4", at) })
 	if err != nil {
 		return errors.Join(err, udp.Close())
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/sys/fdstore"
 	"github.com/unum-os/unum/internal/sys/netns"
 )
 
@@ -28,10 +29,11 @@ type Config struct {
 
 // Host is the node's side of its jobs' networks.
 type Host struct {
-	cfg   Config
-	wake  chan struct{}
-	peers Peers
-	names Names
+	cfg     Config
+	wake    chan struct{}
+	peers   Peers
+	names   Names
+	sockets *fdstore.Store
 
 	mu       sync.Mutex // guards what follows, and is held while the node's rules change
 	networks map[*Network]bool
@@ -44,8 +46,11 @@ func NewHost(cfg Config) *Host {
 	return &Host{cfg: cfg, wake: make(chan struct{}, 1), networks: map[*Network]bool{}, routing: hasRouting()}
 }
 
-// Serve names what connects the members of applications. It must precede the first network.
-func (h *Host) Serve(peers Peers, names Names) { h.peers, h.names = peers, names }
+// Serve names what connects the members of applications. It must precede the first network. sockets keeps the
+// jobs' DNS queries waiting while the daemon restarts, and may be nil.
+func (h *Host) Serve(peers Peers, names Names, sockets *fdstore.Store) {
+	h.peers, h.names, h.sockets = peers, names, sockets
+}
 
 // gateway stands for the node inside private networks. No interface has that address.
 func (h *Host) gateway() netip.Addr { return h.cfg.Subnet.Addr().Next() }

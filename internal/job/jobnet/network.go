@@ -46,7 +46,7 @@ func (n *Network) attach() (err error) {
 	if err != nil {
 		return err
 	}
-	if n.dns = newRelay(n.ns); n.spec.Member != nil {
+	if n.dns = newRelay(n); n.spec.Member != nil {
 		return n.ns.Do(n.attachMember)
 	}
 	if err := n.dns.follow(n.host.cfg.ResolvConf); err != nil { // tend tries again

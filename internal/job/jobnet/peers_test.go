@@ -52,7 +52,7 @@ func (r *rig) member(m jobstate.Member) (machine, *Network) {
 				return nil
 			}
 			return withAddress(query, peerAddr)
-		})
+		}, nil)
 	}
 	m.Address = ownAddr
 	return r.job(jobstate.Network{Mode: jobstate.PrivateNetwork, Member: &m})

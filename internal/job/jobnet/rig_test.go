@@ -182,7 +182,7 @@ func (r *rig) restart(m machine, n *Network) *Network {
 	n.Close()
 	old := r.Host
 	r.Host = NewHost(r.cfg)
-	r.Serve(old.peers, old.names)
+	r.Serve(old.peers, old.names, nil)
 	n, err := r.Recover(n.job, m.cmd.Process.Pid, *n.Spec())
 	must(m.t, err)
 	m.t.Cleanup(n.Remove)

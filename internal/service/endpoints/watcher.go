@@ -36,7 +36,7 @@ type Watcher struct {
 func (w *Watcher) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		changed := w.State.Changed()
-		if err := w.load(); err != nil && !errs.Has(err, errs.NotFound) { // a new node has no state yet
+		if err := w.Load(); err != nil && !errs.Has(err, errs.NotFound) { // a new node has no state yet
 			w.Log.Error("cannot read the services", "err", err)
 		}
 		clock.Sleep(ctx, readPause)
@@ -53,10 +53,11 @@ func (w *Watcher) Sync(ctx context.Context) error {
 	if err := w.State.Sync(ctx); err != nil {
 		return stateclient.NoResponse(err)
 	}
-	return w.load()
+	return w.Load()
 }
 
-func (w *Watcher) load() error {
+// Load reads the table from the local replica.
+func (w *Watcher) Load() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.State.Snapshot(func(v state.View) error {

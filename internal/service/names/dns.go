@@ -32,12 +32,13 @@ func (p *Publisher) keepServing(ctx context.Context) {
 
 // serve answers over UDP and TCP until ctx ends or either fails.
 func (p *Publisher) serve(ctx context.Context) error {
-	udp, err := net.ListenPacket("udp", p.cfg.DNSAddr)
+	at := p.cfg.DNSAddr
+	udp, err := p.cfg.Sockets.ListenPacket("names "+at, func() (net.PacketConn, error) { return net.ListenPacket("udp", at) })
 	if err != nil {
 		return err
 	}
 	defer udp.Close()
-	tcp, err := net.Listen("tcp", p.cfg.DNSAddr)
+	tcp, err := p.cfg.Sockets.Listen("names "+at, func() (net.Listener, error) { return net.Listen("tcp", at) })
 	if err != nil {
 		return err
 	}

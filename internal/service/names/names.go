@@ -25,10 +25,12 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/service/endpoints"
+	"github.com/unum-os/unum/internal/sys/fdstore"
 )
 
 // Config holds the dependencies of a Publisher.
 type Config struct {
+	Sockets  *fdstore.Store // may be nil
 	Self     ids.Node
 	Services *endpoints.Current
 	Members  func() []state.Member

@@ -100,7 +100,7 @@ func (p *Proxy) serveCheck(_ context.Context, _ ids.Node, req, _ []byte) (any, [
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, port := range ports {
-		err := p.bind(port.Binding(), sockets{}, func(l io.Closer) { l.Close() })
+		err := p.bind(nil, port.Binding(), sockets{}, func(l io.Closer) { l.Close() })
 		if err != nil && !p.hasOpen(port.Binding()) { // for a service that the caller knows to be removed
 			return nil, nil, errs.E(errs.Exists, "", "", "%w", err).
 				WithRemedy("choose another public port; ss -ltunp 'sport = %d' on %v shows the program", port.Public, p.self)

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -87,6 +88,8 @@ func (l leg) hangUp() {
 	l.release(l.CloseWrite() == nil)
 }
 
+var errLeaving = errors.New("the daemon is restarting")
+
 // maxAttempts bounds the concurrent attempts of one connection.
 const maxAttempts = 3
 
@@ -109,6 +112,9 @@ func (pt *port) connect(ctx context.Context, client netip.Addr, abandoned func()
 	hedge := time.NewTimer(hedgeAfter)
 	defer hedge.Stop()
 	for began := time.Now(); pt.proxy.mayWait(began) && !pt.routes.Load().service.Stopped; hedge.Reset(hedgeAfter) {
+		if pt.proxy.leaving.Err() != nil {
+			return leg{}, errLeaving
+		}
 		if time.Since(began) >= pt.proxy.wait && abandoned() { // such requests would pile up during a long outage
 			break
 		}

@@ -14,11 +14,12 @@
 //   - A peer is identified by the namespace that it sends from, never by the source of its packets.
 //   - A session changes its leg only between two HTTP exchanges, or before the first byte.
 //   - An end of file is passed on only if the other side sent one. Any other end is a reset, also if the daemon dies.
+//   - A planned restart loses and repeats no byte: a connection continues in the next daemon, or is reset.
 //
 // # Locks
 //
-// A stream's locks precede Proxy.mu, which precedes port.mu. All others are leaves. Only a stream's are held while
-// waiting for the network.
+// A stream's locks precede Proxy.mu, which precedes port.mu. All others are leaves. Only a stream's and a
+// resumable's are held while waiting for the network.
 //
 // # Failure
 //

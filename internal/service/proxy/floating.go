@@ -88,7 +88,7 @@ func (p *Proxy) compete(ctx context.Context, service string, addr netip.Addr) {
 	if held.Load() {
 		defer p.deferConnections(service, addr)()
 		time.Sleep(handshakeWait)
-		p.finish(atAddress)
+		p.finish(atAddress, p.queued)
 	}
 	release()
 	<-released

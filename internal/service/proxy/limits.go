@@ -49,10 +49,21 @@ func (l *limits) admit(service string, client netip.Addr, ratio int) bool {
 	if l.byService[service] >= ratio*free || client.IsValid() && l.byClient[client] >= free {
 		return false
 	}
+	l.countLocked(service, client)
+	return true
+}
+
+// count enters a connection that the previous daemon has admitted.
+func (l *limits) count(service string, client netip.Addr) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.countLocked(service, client)
+}
+
+func (l *limits) countLocked(service string, client netip.Addr) {
 	l.used++
 	l.byService[service]++
 	l.byClient[client]++
-	return true
 }
 
 func (l *limits) leave(service string, client netip.Addr) {

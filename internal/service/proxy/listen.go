@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/service/servicestate"
+	"github.com/unum-os/unum/internal/sys/fdstore"
 )
 
 const (
@@ -43,7 +44,8 @@ func (s sockets) close() {
 }
 
 // bind opens the sockets that a port lacks, passes them to serve, and closes those of addresses that the node has lost.
-func (p *Proxy) bind(b servicestate.Binding, open sockets, serve func(io.Closer)) (failed error) {
+// store is nil if the sockets are only tried.
+func (p *Proxy) bind(store *fdstore.Store, b servicestate.Binding, open sockets, serve func(io.Closer)) (failed error) {
 	wanted := map[netip.Addr]bool{b.Addr: true} // false: only if it is free
 	if b.Port == dnsPort && b.Wildcard() {
 		own, err := ownAddrs()
@@ -67,7 +69,7 @@ func (p *Proxy) bind(b servicestate.Binding, open sockets, serve func(io.Closer)
 		if b.Addr = a; open[a] != nil {
 			continue
 		}
-		if l, err := p.listen(b); err == nil {
+		if l, err := p.listen(store, b); err == nil {
 			open[a] = l
 			serve(l)
 		} else if required && (failed == nil || err.Error() < failed.Error()) { // the same one in each round
@@ -78,7 +80,7 @@ func (p *Proxy) bind(b servicestate.Binding, open sockets, serve func(io.Closer)
 }
 
 // listen opens one socket. The node need not have its address, which may float or be another node's.
-func (p *Proxy) listen(b servicestate.Binding) (l io.Closer, err error) {
+func (p *Proxy) listen(store *fdstore.Store, b servicestate.Binding) (l io.Closer, err error) {
 	host, family := p.cfg.Host, ""
 	if b.Addr.Is4() {
 		host, family = b.Addr.String(), "4"
@@ -89,10 +91,11 @@ func (p *Proxy) listen(b servicestate.Binding) (l io.Closer, err error) {
 		return control(c, func(fd int) error { return setOptions(fd, network) })
 	}}
 	config.SetMultipathTCP(false) // it has no socket filters
-	if at := net.JoinHostPort(host, strconv.Itoa(int(b.Port))); b.UDP {
-		l, err = config.ListenPacket(context.Background(), "udp"+family, at)
+	at := net.JoinHostPort(host, strconv.Itoa(int(b.Port)))
+	if key := "service port" + family + " " + at; b.UDP {
+		l, err = store.ListenPacket(key, func() (net.PacketConn, error) { return config.ListenPacket(context.Background(), "udp"+family, at) })
 	} else {
-		l, err = config.Listen(context.Background(), "tcp"+family, at)
+		l, err = store.Listen(key, func() (net.Listener, error) { return config.Listen(context.Background(), "tcp"+family, at) })
 	}
 	if errors.Is(err, unix.EADDRINUSE) {
 		return nil, fmt.Errorf("port %v is in use on %v", b, p.self)

@@ -84,8 +84,13 @@ func (p *Proxy) dialLocal(ctx context.Context, req request) (_ end, err error) {
 		return nil, errs.E(errs.NotSupported, "", "", "the connection to job %d is not TCP", job)
 	}
 	tcp.SetLinger(0)
-	p.local.conns.Store(tcp, job)
-	return newSocket(tcp, func() { p.local.conns.Delete(tcp); done() }), nil
+	return p.local.newSocket(job, tcp, done), nil
+}
+
+// newSocket lets Disconnect find a connection that add has counted.
+func (l *localReplicas) newSocket(job ids.Job, c *net.TCPConn, done func()) *socket {
+	l.conns.Store(c, job)
+	return newSocket(c, func() { l.conns.Delete(c); done() })
 }
 
 // Disconnect resets the connections to a replica on this node.

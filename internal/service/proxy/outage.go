@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"context"
-	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -124,7 +123,7 @@ func (p *Proxy) disconnectLostPeers() {
 		if s := table.ByName[from.service]; ok && s != nil && p.unreachable(from.node) {
 			client := table.PeerAt(s.Member, from.client)
 			if client == nil || !slices.ContainsFunc(client.Replicas, func(r endpoints.Replica) bool { return r.Node == from.node }) {
-				c.(net.Conn).Close()
+				c.(end).Close()
 			}
 		}
 	}
@@ -151,7 +150,7 @@ func (f *floating) checkTakeovers() {
 		} else if p.unreachable(old.node) {
 			for c, from := range p.inbound.Range {
 				if from == old {
-					c.(net.Conn).Close()
+					c.(end).Close()
 				}
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -58,12 +59,15 @@ func control(c syscall.RawConn, f func(fd int) error) (err error) {
 func (pt *port) open(ctx context.Context) {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	err := pt.proxy.bind(pt.via.Public, pt.sockets, func(l io.Closer) {
+	err := pt.proxy.bind(pt.proxy.cfg.Store, pt.via.Public, pt.sockets, func(l io.Closer) {
 		if udp, ok := l.(*net.UDPConn); ok {
 			pt.proxy.wg.Go(func() { pt.receive(udp) })
-		} else {
-			pt.proxy.wg.Go(func() { pt.accept(ctx, l.(*net.TCPListener)) })
+			return
 		}
+		tcp := l.(*net.TCPListener)
+		raw, _ := tcp.SyscallConn()                                   // fails only for nil
+		control(raw, func(fd int) error { return dropSYNs(fd, nil) }) // the previous daemon may have left a filter
+		pt.proxy.wg.Go(func() { pt.accept(ctx, tcp) })
 	})
 	if err != nil && pt.err == nil {
 		pt.proxy.cfg.Log.Warn("cannot open the port of a service; retrying", "service", pt.service, "err", err)
@@ -112,7 +116,7 @@ func (pt *port) accept(ctx context.Context, l *net.TCPListener) {
 	p := pt.proxy
 	for {
 		c, err := l.AcceptTCP()
-		if errors.Is(err, net.ErrClosed) {
+		if errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded) { // see stopAccepting
 			return
 		} else if err != nil {
 			p.cfg.Log.Debug("cannot accept a connection", "service", pt.service, "err", err)
@@ -137,11 +141,16 @@ func (pt *port) serve(ctx context.Context, c *net.TCPConn, from netip.Addr, firs
 		s.client.linger() // TLS and HTTP show whether a response is complete
 		s.web = pt.proxy.cfg.Router.NewClient(c)
 	}
+	pt.start(ctx, s, first, new(relay), done)
+}
+
+// start runs a session in the background, and calls done after it.
+func (pt *port) start(ctx context.Context, s *session, first leg, r *relay, done func()) {
 	pt.mu.Lock()
 	pt.sessions[s] = true
 	pt.mu.Unlock()
 	pt.proxy.wg.Go(func() {
-		s.run(ctx, first)
+		s.run(ctx, first, r)
 		pt.mu.Lock()
 		delete(pt.sessions, s)
 		pt.mu.Unlock()

@@ -107,7 +107,7 @@ func (p *Proxy) Connect(ctx context.Context, job ids.Job, to netip.AddrPort, acc
 	l, err := pt.connect(ctx, source, func() bool { return true }) // a client that still waits repeats its SYN
 	if err != nil {
 		leave()
-		return err == notListening || ctx.Err() == nil && (peer.Stopped || !within(p.wait, p.noQuorum.Load()))
+		return err == notListening || err != errLeaving && ctx.Err() == nil && (peer.Stopped || !within(p.wait, p.noQuorum.Load()))
 	}
 	if c := accept(); c != nil {
 		pt.serve(sessions, c, source, l, leave)

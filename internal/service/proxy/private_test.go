@@ -244,7 +244,7 @@ func TestFloodEvictsItsOwnFlows(t *testing.T) {
 
 func FuzzFrame(f *testing.F) {
 	const golden = "00" + "0000000000000007" + "0002" + "0000000000000009" + "0035" + "05" + "00000000000000000000ffffac11c802" + "6869"
-	seed := frame{toReplica, 7, request{9, jobnet.Call{Port: 53, UDP: true, Client: clientAddr}, true}, []byte("hi")}.append(nil)
+	seed := frame{toReplica, 7, request{job: 9, Call: jobnet.Call{Port: 53, UDP: true, Client: clientAddr}, anyHealth: true}, []byte("hi")}.append(nil)
 	if hex.EncodeToString(seed) != golden {
 		f.Errorf("the format has changed to %x", seed)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/service/https/router"
 	"github.com/unum-os/unum/internal/service/probe"
 	"github.com/unum-os/unum/internal/service/servicestate"
+	"github.com/unum-os/unum/internal/sys/fdstore"
 )
 
 // Config holds the dependencies of a Proxy.
@@ -37,6 +38,7 @@ type Config struct {
 	Patience func() time.Duration // must be quick
 	Log      *slog.Logger
 	Router   *router.Router // only host names need it
+	Store    *fdstore.Store // passes listeners and connections from one daemon to the next
 
 	// Only floating addresses need these.
 	Floating *vip.Manager
@@ -54,9 +56,16 @@ type Proxy struct {
 	local    localReplicas
 	udp      *datagrams
 	pools    sync.Map                  // ids.Node to *pool
-	inbound  sync.Map                  // the net.Conn of a tunnel in use to its origin
+	inbound  sync.Map                  // the end of a client on another node to its origin
 	noQuorum atomic.Pointer[time.Time] // when this node last lacked one
 	wg       sync.WaitGroup
+
+	resumables sync.Map        // resumeKey to *resumable
+	backlog    atomic.Int64    // the bytes that they hold; see maxBacklog
+	adopted    atomic.Bool     // the previous daemon's are among them
+	leaving    context.Context // ends when HandOver begins to park the connections
+	leave      context.CancelFunc
+	notParked  atomic.Int64 // connections that have failed since then
 
 	accepted, refused, unserved, moved atomic.Uint64 // sessions
 	dropped                            atomic.Uint64 // datagrams
@@ -73,9 +82,11 @@ func New(cfg Config) *Proxy {
 	p := &Proxy{cfg: cfg, self: cfg.RPC.Self(), wait: replicaWait, limits: newLimits(),
 		ports: map[servicestate.Binding]*port{}, private: map[privateKey]*privatePort{}}
 	p.udp = newDatagrams(p)
+	p.leaving, p.leave = context.WithCancel(context.Background())
 	p.local.open = map[ids.Job]int{}
 	cfg.RPC.HandleTunnel(rpc.ServiceTunnel, p.serveTunnel)
 	cfg.RPC.Handle(methodDrain, p.serveDrain)
+	cfg.RPC.Handle(methodSuspend, p.serveSuspend)
 	cfg.RPC.Handle(methodCheck, p.serveCheck)
 	cfg.RPC.Handle(methodBlocked, p.serveBlocked)
 	cfg.RPC.Handle(methodHas, serveHas)
@@ -91,6 +102,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	p.mu.Lock()
 	p.ctx = sessions
 	p.mu.Unlock()
+	p.adoptConnections(sessions)
 	floating := newFloating(p)
 	for ctx.Err() == nil {
 		changed := p.cfg.Services.Changed()
@@ -117,7 +129,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	for _, pt := range p.allPorts() {
 		pt.close()
 	}
-	p.finish(func(*session) bool { return true })
+	p.finish(func(*session) bool { return true }, p.queued)
 	abort()
 	p.wg.Wait()
 	p.udp.expire(true)

@@ -94,7 +94,7 @@ func TestResetThatAWriteSawFirst(t *testing.T) {
 	peer := must(l.Accept()).(*net.TCPConn)
 	peer.SetLinger(0)
 	peer.Close()
-	testenv.Await(t, "a write fails", func() bool { return s.send(make([]byte, headroom+1)) != nil })
+	testenv.Await(t, "a write fails", func() bool { _, err := s.send(make([]byte, headroom+1)); return err != nil })
 	if _, err := s.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("read: %v", err)
 	}

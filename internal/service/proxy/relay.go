@@ -1,10 +1,12 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"io"
 	"os"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,8 +36,9 @@ type end interface {
 	CloseWrite() error
 	SetDeadline(time.Time) error
 	SetReadDeadline(time.Time) error
-	// send writes b[headroom:], and may overwrite the rest.
-	send(b []byte) error
+	SetWriteDeadline(time.Time) error
+	// send writes b[headroom:], and may overwrite the rest. It returns how many of those bytes it has written.
+	send(b []byte) (int, error)
 	// release ends the connection, with a reset unless clean. No other call may be under way.
 	release(clean bool)
 }
@@ -52,25 +55,83 @@ type relay struct {
 	// client cannot be told from a silent one.
 	clientWait time.Duration
 
+	requests, responses direction
+
 	mu         sync.Mutex // orders the changes of deadlines
 	broken     bool
+	stopping   bool // for the next daemon
+	returned   bool // from run
 	halfClosed atomic.Bool
 }
 
-// run returns when both directions have stopped, and reports whether neither failed. The observers may be nil.
-func (r *relay) run(client, replica end, requests, responses observer) (clean bool) {
+// A direction is what a relay has to know to continue another's work.
+type direction struct {
+	unsent   []byte // read from the source, and not sent yet
+	finished bool   // the source's end of file has been passed on
+}
+
+// An outcome says why a relay has stopped.
+type outcome uint8
+
+const (
+	failed  outcome = iota
+	clean           // both sides have closed, or an observer has taken the relay apart
+	stopped         // the connection is intact, and the next daemon can continue it
+)
+
+// run returns when both directions have stopped. It stops them when leaving ends. The observers may be nil.
+func (r *relay) run(leaving context.Context, client, replica end, requests, responses observer) outcome {
+	defer context.AfterFunc(leaving, func() { r.stop(client, replica) })()
+	r.halfClosed.Store(r.requests.finished || r.responses.finished)
 	var wg sync.WaitGroup
-	wg.Go(func() { r.copy(client, replica, responses, afterClientClosed, r.clientWait) })
-	r.copy(replica, client, requests, r.clientWait, afterClientClosed)
+	wg.Go(func() { r.copy(client, replica, &r.responses, responses, afterClientClosed, r.clientWait) })
+	r.copy(replica, client, &r.requests, requests, r.clientWait, afterClientClosed)
 	wg.Wait()
-	return !r.broken
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.returned = true; r.broken {
+		return failed
+	} else if r.stopping && !(r.requests.finished && r.responses.finished) {
+		return stopped
+	}
+	return clean
+}
+
+// stop interrupts both directions once nothing is under way in a tunnel. The relay fails if that cannot be arranged.
+func (r *relay) stop(a, b end) {
+	intact := true
+	for _, e := range []end{a, b} {
+		switch e := e.(type) {
+		case *tunnel: // to a node of release 0.4
+			intact = false
+		case *resumable:
+			intact = e.suspend()
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.returned {
+		r.stopping, r.broken = true, r.broken || !intact
+		a.SetDeadline(longAgo)
+		b.SetDeadline(longAgo)
+	}
+}
+
+// interrupted reports whether err is the effect of stop.
+func (r *relay) interrupted(err error) bool {
+	if err == nil || !errors.Is(err, os.ErrDeadlineExceeded) {
+		return false
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.stopping
 }
 
 // copy serves one direction. srcWait and dstWait are how long each side may be silent after the other has closed.
-func (r *relay) copy(dst, src end, observe observer, srcWait, dstWait time.Duration) {
+func (r *relay) copy(dst, src end, d *direction, observe observer, srcWait, dstWait time.Duration) {
 	buf := buffer{small: smallBuffers.Get().(*[smallBuffer]byte)}
 	defer buf.free()
-	for n := 0; ; {
+	for n := 0; !d.finished; {
 		if r.halfClosed.Load() {
 			r.expect(src, srcWait)
 		}
@@ -79,8 +140,9 @@ func (r *relay) copy(dst, src end, observe observer, srcWait, dstWait time.Durat
 		}
 		b := buf.next(n)
 		var err error
-		n, err = src.Read(b[headroom:])
-		if errors.Is(err, os.ErrDeadlineExceeded) && r.stillReceives(src) {
+		if n, err = d.read(src, b[headroom:]); n == 0 && r.interrupted(err) {
+			return
+		} else if errors.Is(err, os.ErrDeadlineExceeded) && r.stillReceives(src) {
 			continue
 		}
 		if b = b[:headroom+n]; observe != nil {
@@ -88,20 +150,46 @@ func (r *relay) copy(dst, src end, observe observer, srcWait, dstWait time.Durat
 				return
 			}
 		}
-		if n > 0 && dst.send(b) != nil || err == io.EOF && dst.CloseWrite() != nil {
+		if sendErr := d.pass(dst, b, err == io.EOF); r.interrupted(sendErr) {
+			return
+		} else if sendErr != nil {
 			r.fail(dst, src, time.Now().Add(brokenWait))
 			return
 		}
-		if err == io.EOF {
-			if !r.halfClosed.Swap(true) {
-				r.expect(dst, dstWait)
-			}
-			return
-		} else if err != nil {
+		if err != nil && err != io.EOF {
 			r.fail(dst, src, longAgo)
 			return
+		} else if d.finished && !r.halfClosed.Swap(true) {
+			r.expect(dst, dstWait)
 		}
 	}
+}
+
+// read returns the unsent bytes before those of src.
+func (d *direction) read(src end, p []byte) (int, error) {
+	if len(d.unsent) == 0 {
+		return src.Read(p)
+	}
+	n := copy(p, d.unsent)
+	if d.unsent = d.unsent[n:]; len(d.unsent) == 0 {
+		d.unsent = nil
+	}
+	return n, nil
+}
+
+// pass sends b[headroom:], and with eof an end of file. The bytes that dst has not taken become unsent.
+func (d *direction) pass(dst end, b []byte, eof bool) (err error) {
+	if len(b) > headroom {
+		var sent int
+		if sent, err = dst.send(b); err != nil {
+			d.unsent = slices.Concat(b[headroom+sent:], d.unsent)
+		}
+	}
+	if err == nil && eof {
+		err = dst.CloseWrite()
+		d.finished = err == nil
+	}
+	return err
 }
 
 // stillReceives reports whether a silent side has yet to receive the end of the other's data. The kernel may hold
@@ -116,7 +204,7 @@ func (r *relay) stillReceives(e end) bool {
 func (r *relay) expect(e end, wait time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.broken && wait > 0 {
+	if !r.broken && !r.stopping && wait > 0 {
 		e.SetReadDeadline(time.Now().Add(wait))
 	}
 }

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"io"
 	"net"
 	"testing"
@@ -31,9 +32,9 @@ func TestSlowClientGetsTheWholeResponse(t *testing.T) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		clean := (&relay{clientWait: brief / 10}).run(front, back, nil, nil)
-		front.release(clean)
-		back.release(clean)
+		result := (&relay{clientWait: brief / 10}).run(context.Background(), front, back, nil, nil)
+		front.release(result == clean)
+		back.release(result == clean)
 	}()
 	select {
 	case <-ended:

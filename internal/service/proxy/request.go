@@ -2,6 +2,8 @@ package proxy
 
 import (
 	"encoding/binary"
+	"io"
+	"net"
 	"net/netip"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -13,12 +15,16 @@ type request struct {
 	job ids.Job
 	jobnet.Call
 	anyHealth bool // the replica need not be healthy
+	resumable bool // the client's node can suspend the connection; release 0.4 ignores this
+	resume    bool // the tunnel is to continue a suspended connection, whose ID is in place of the client
 }
 
 // requestSize is the size in bytes of a request: job, port, flags and client.
 const requestSize = 8 + 2 + 1 + 16
 
-func (r *request) flags() [3]*bool { return [...]*bool{&r.UDP, &r.Peer, &r.anyHealth} }
+func (r *request) flags() [5]*bool {
+	return [...]*bool{&r.UDP, &r.Peer, &r.anyHealth, &r.resumable, &r.resume}
+}
 
 func (r request) append(b []byte) []byte {
 	var flags byte
@@ -51,7 +57,25 @@ const (
 	accepted
 	unhealthy
 	notListening
+	acceptedResumable // a resumeID follows
+	notYet            // the daemon is stopping or starting, so the connection must be resumed later
 )
+
+func reply(c net.Conn, a answer) bool {
+	_, err := c.Write([]byte{byte(a)})
+	return err == nil
+}
+
+// readAnswer turns acceptedResumable into accepted and the ID.
+func readAnswer(c io.Reader) (answer, *resumeID, error) {
+	var got [1]byte
+	if _, err := io.ReadFull(c, got[:]); err != nil || answer(got[0]) != acceptedResumable {
+		return answer(got[0]), nil, err
+	}
+	id := new(resumeID)
+	_, err := io.ReadFull(c, id[:])
+	return accepted, id, err
+}
 
 func (a answer) Error() string {
 	switch a {

@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/probe"
 	"github.com/unum-os/unum/internal/service/servicestate"
+	"github.com/unum-os/unum/internal/sys/fdstore"
 )
 
 // A rig is three nodes with real endpoints, health checks and proxies, each on its own loopback address. They have
@@ -31,11 +32,15 @@ type rig struct {
 	others  []endpoints.Service         // without ports
 	called  atomic.Pointer[jobnet.Call] // the latest
 	public  uint16
+	ca      *pki.CA
+	adjust  []func(*Proxy)
 	nodes   [4]struct {
 		*Proxy
-		prober *probe.Prober
-		stop   func()       // the proxy
-		frozen sync.RWMutex // while locked, connections to its replicas hang
+		prober  *probe.Prober
+		stop    func() // the proxy
+		stopRPC func()
+		addr    atomic.Value // of the RPC endpoint
+		frozen  sync.RWMutex // while locked, connections to its replicas hang
 	}
 }
 
@@ -49,39 +54,49 @@ func must[T any](v T, err error) T {
 func newRig(t *testing.T, adjust ...func(*Proxy)) *rig {
 	t.Parallel()
 	r := &rig{T: t, public: netip.MustParseAddrPort(testenv.Address(t)).Port()}
-	ca, log := must(pki.NewCA("test")), slog.New(slog.DiscardHandler)
-	var node *jobnet.Network
-	all := []ids.Node{1, 2, 3}
-	for _, id := range all {
-		n := &r.nodes[id]
-		key, csr, err := pki.NewRequest()
-		cert := must(ca.Sign(must(csr, err), id, pki.RoleStore, time.Now()))
-		ep := must(rpc.New(rpc.Config{Self: id, Cert: must(pki.NewHolder(ca.Trust(), cert, key)), ListenAddr: "127.0.0.1:0", Log: log,
-			Resolve: func(to ids.Node) []string { return []string{r.nodes[to].cfg.RPC.Addr().String()} }}))
-		dial := func(_ context.Context, _ ids.Job, call jobnet.Call) (net.Conn, error) {
-			n.frozen.RLock()
-			defer n.frozen.RUnlock()
-			r.called.Store(&call)
-			return node.DialFor(t.Context(), call)
-		}
-		n.prober = probe.New(probe.Config{RPC: ep, Services: &r.table, Dial: dial, Log: log,
-			Listening: func(ids.Job) (map[uint16]bool, error) { return node.Listening() }})
-		n.Proxy = New(Config{Host: loopback(id, 0).Addr().String(), RPC: ep, Services: &r.table, Healthy: n.prober.Healthy, Dial: dial, Log: log,
-			Majority: func() bool { return true }, Patience: func() time.Duration { return time.Hour },
-			Sync: func(context.Context) error { return nil }, Running: func() []ids.Node { return all }, Down: func(ids.Node) bool { return false }})
-		for _, f := range adjust {
-			f(n.Proxy)
-		}
+	r.ca, r.adjust = must(pki.NewCA("test")), adjust
+	for _, id := range allNodes {
+		r.build(id, new(fdstore.Store))
 	}
-	for _, id := range all {
-		n := &r.nodes[id]
-		r.start(n.cfg.RPC.Run)
-		r.start(n.prober.Run)
-		n.stop = r.start(n.Run)
+	for _, id := range allNodes {
+		r.boot(id)
 	}
 	r.service = endpoints.Service{Name: "web", Ports: []servicestate.Binding{{Port: r.public}}}
 	r.publish()
 	return r
+}
+
+var allNodes = []ids.Node{1, 2, 3}
+
+func (r *rig) build(id ids.Node, store *fdstore.Store) {
+	n, log := &r.nodes[id], slog.New(slog.DiscardHandler)
+	var node *jobnet.Network
+	key, csr, err := pki.NewRequest()
+	cert := must(r.ca.Sign(must(csr, err), id, pki.RoleStore, time.Now()))
+	ep := must(rpc.New(rpc.Config{Self: id, Cert: must(pki.NewHolder(r.ca.Trust(), cert, key)), ListenAddr: "127.0.0.1:0", Log: log,
+		Resolve: func(to ids.Node) []string { return []string{r.nodes[to].addr.Load().(string)} }}))
+	n.addr.Store(ep.Addr().String())
+	dial := func(_ context.Context, _ ids.Job, call jobnet.Call) (net.Conn, error) {
+		n.frozen.RLock()
+		defer n.frozen.RUnlock()
+		r.called.Store(&call)
+		return node.DialFor(r.Context(), call)
+	}
+	n.prober = probe.New(probe.Config{RPC: ep, Services: &r.table, Dial: dial, Log: log,
+		Listening: func(ids.Job) (map[uint16]bool, error) { return node.Listening() }})
+	n.Proxy = New(Config{Host: loopback(id, 0).Addr().String(), RPC: ep, Services: &r.table, Healthy: n.prober.Healthy, Dial: dial, Log: log,
+		Majority: func() bool { return true }, Patience: func() time.Duration { return time.Hour }, Store: store,
+		Sync: func(context.Context) error { return nil }, Running: func() []ids.Node { return allNodes }, Down: func(ids.Node) bool { return false }})
+	for _, f := range r.adjust {
+		f(n.Proxy)
+	}
+}
+
+func (r *rig) boot(id ids.Node) {
+	n := &r.nodes[id]
+	n.stopRPC = r.start(n.cfg.RPC.Run)
+	r.start(n.prober.Run)
+	n.stop = r.start(n.Run)
 }
 
 func loopback(n ids.Node, port uint16) netip.AddrPort {

@@ -24,7 +24,7 @@ type session struct {
 	leg      leg  // zero outside a relay
 	detached bool // the relay is stopping between two exchanges, and the client stays
 	ending   ending
-	unsent   []byte // read from the client after it was detached, with headroom
+	unsent   []byte // read from the client after it was detached
 }
 
 // ending is how urgently a session has to end.
@@ -37,29 +37,44 @@ const (
 	abort             // it is reset
 )
 
-func (s *session) run(ctx context.Context, l leg) {
+// run serves the session. l may be its first leg, and r has what is left of the previous daemon's relay.
+func (s *session) run(ctx context.Context, l leg, r *relay) {
 	defer context.AfterFunc(ctx, func() { s.end(abort) })()
 	if s.web != nil {
 		s.web.Serve(s.port.via.Public.Port == servicestate.HTTPSPort)
 		return
 	}
-	for ; ; l = (leg{}) {
+	p := s.port.proxy
+	for ; ; l, r = (leg{}), (&relay{requests: direction{unsent: r.requests.unsent}}) {
+		var err error
 		if l.end == nil {
-			l, _ = s.port.connect(ctx, s.from, s.abandoned)
+			l, err = s.port.connect(ctx, s.from, s.abandoned)
 		}
-		if l.end == nil {
-			s.port.proxy.unserved.Add(1)
+		if err == errLeaving {
+			s.park(r, l)
+			s.client.release(false)
+			return
+		} else if err != nil {
+			p.unserved.Add(1)
 			s.client.release(s.detached && s.unsent == nil) // an idle connection has lost nothing
 			return
 		}
-		clean := s.attach(l) && (&relay{clientWait: afterReplicaClosed}).run(s.client, l.end, s.request, s.response)
+		result := failed
+		if r.clientWait = afterReplicaClosed; s.attach(l, r) {
+			result = r.run(p.leaving, s.client, l.end, s.request, s.response)
+		}
 		s.mu.Lock()
 		s.leg = leg{}
 		ending := s.ending
 		s.mu.Unlock()
-		if !s.detached || !clean {
-			l.release(clean)
-			s.client.release(clean)
+		if result == stopped {
+			s.park(r, l)
+		} else if result == failed && p.leaving.Err() != nil {
+			p.notParked.Add(1)
+		}
+		if !s.detached || result != clean {
+			l.release(result == clean)
+			s.client.release(result == clean)
 			return
 		}
 		l.hangUp()
@@ -67,24 +82,21 @@ func (s *session) run(ctx context.Context, l leg) {
 			s.client.release(true)
 			return
 		}
-		s.port.proxy.moved.Add(1)
+		p.moved.Add(1)
 		s.client.SetReadDeadline(time.Time{})
 	}
 }
 
 // attach gives the session a leg, and reports whether it can be used.
-func (s *session) attach(l leg) bool {
+func (s *session) attach(l leg, r *relay) bool {
 	s.mu.Lock()
-	unsent, aborted := s.unsent, s.ending == abort
+	defer s.mu.Unlock()
+	r.requests.unsent = slices.Concat(s.unsent, r.requests.unsent)
 	s.leg, s.detached, s.unsent = l, false, nil
-	if unsent != nil {
-		s.http.Request(unsent[headroom:])
-	}
-	if l.target.gone.Load() {
+	if l.target.gone.Load() && len(r.requests.unsent) == 0 {
 		s.detachIfDue()
 	}
-	s.mu.Unlock()
-	return !aborted && (unsent == nil || l.send(unsent) == nil)
+	return s.ending != abort
 }
 
 // request observes what the client sends.
@@ -93,7 +105,7 @@ func (s *session) request(b []byte, err error) []byte {
 	defer s.mu.Unlock()
 	if s.detached {
 		if len(b) > headroom {
-			s.unsent = slices.Clone(b)
+			s.unsent = slices.Clone(b[headroom:])
 		}
 		return nil
 	}
@@ -158,12 +170,13 @@ const (
 	finishPoll = 20 * time.Millisecond
 )
 
-// finish ends the selected sessions as gently as time allows. No new ones may be arriving.
-func (p *Proxy) finish(selected func(*session) bool) {
+// finish ends the selected sessions as gently as time allows. No new ones may be arriving, but it waits for those
+// that queued reports.
+func (p *Proxy) finish(selected func(*session) bool, queued func() bool) {
 	how := askToClose
 	for began := time.Now(); ; time.Sleep(finishPoll) {
-		queued := slices.ContainsFunc(p.allPorts(), (*port).queued)
-		if found := p.endSessions(selected, how); !found && !queued || how == abort {
+		coming := queued()
+		if found := p.endSessions(selected, how); !found && !coming || how == abort {
 			return
 		}
 		if waited := time.Since(began); waited > finishLimit {
@@ -173,6 +186,9 @@ func (p *Proxy) finish(selected func(*session) bool) {
 		}
 	}
 }
+
+// queued reports whether any port has connections that it has yet to accept.
+func (p *Proxy) queued() bool { return slices.ContainsFunc(p.allPorts(), (*port).queued) }
 
 // endSessions reports whether it found any.
 func (p *Proxy) endSessions(selected func(*session) bool, how ending) (found bool) {

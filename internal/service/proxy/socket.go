@@ -76,17 +76,17 @@ func connected(fd int) error {
 	return err
 }
 
-func (s *socket) send(b []byte) error {
+func (s *socket) send(b []byte) (sent int, _ error) {
 	s.writing.Store(true)
-	for b = b[headroom:]; len(b) > 0; {
-		n, err := s.out.do(b)
+	for b = b[headroom:]; sent < len(b); {
+		n, err := s.out.do(b[sent:])
 		if err != nil {
-			return err
+			return sent, err
 		}
-		b = b[n:]
+		sent += n
 	}
 	s.writing.Store(false)
-	return nil
+	return sent, nil
 }
 
 // CloseWrite also keeps a later failure from discarding what has been sent, which is now complete.

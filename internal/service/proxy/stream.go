@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/service/endpoints"
 )
 
@@ -38,7 +39,7 @@ func (p *Proxy) DialHost(ctx context.Context, host string, client netip.Addr, re
 		leave()
 		return nil, errs.E(errs.Unavailable, "", host, "no replica accepted the connection")
 	}
-	s := &stream{Conn: l.end.(net.Conn), leg: l, retired: sync.OnceFunc(func() { go retired() })}
+	s := &stream{leg: l, self: p.self, retired: sync.OnceFunc(func() { go retired() })}
 	s.mu.Lock() // either of the following may close it at once
 	defer s.mu.Unlock()
 	stop := context.AfterFunc(sessions, s.abort)
@@ -53,8 +54,8 @@ func (p *Proxy) DialHost(ctx context.Context, host string, client netip.Addr, re
 // A stream is a leg that the daemon itself reads and writes. After Close it never touches the leg, whose tunnel may
 // carry another connection by then.
 type stream struct {
-	net.Conn
 	leg     leg
+	self    ids.Node
 	retired func()
 
 	reading, writing sync.Mutex
@@ -82,7 +83,7 @@ func (s *stream) Write(p []byte) (n int, err error) {
 		for n < len(p) {
 			b := buf.next(len(p) - n)
 			size := copy(b[headroom:], p[n:])
-			if err := s.leg.send(b[:headroom+size]); err != nil {
+			if _, err := s.leg.send(b[:headroom+size]); err != nil {
 				return err
 			}
 			n += size
@@ -105,9 +106,13 @@ func (s *stream) write(f func() error) error {
 	return err
 }
 
-func (s *stream) SetDeadline(t time.Time) error      { return s.set(s.Conn.SetDeadline, t) }
-func (s *stream) SetReadDeadline(t time.Time) error  { return s.set(s.Conn.SetReadDeadline, t) }
-func (s *stream) SetWriteDeadline(t time.Time) error { return s.set(s.Conn.SetWriteDeadline, t) }
+func (s *stream) SetDeadline(t time.Time) error      { return s.set(s.leg.SetDeadline, t) }
+func (s *stream) SetReadDeadline(t time.Time) error  { return s.set(s.leg.SetReadDeadline, t) }
+func (s *stream) SetWriteDeadline(t time.Time) error { return s.set(s.leg.SetWriteDeadline, t) }
+
+// A stream has no addresses: its tunnel may change.
+func (s *stream) LocalAddr() net.Addr  { return new(net.TCPAddr) }
+func (s *stream) RemoteAddr() net.Addr { return new(net.TCPAddr) }
 
 func (s *stream) set(deadline func(time.Time) error, t time.Time) error {
 	s.mu.Lock()
@@ -139,8 +144,8 @@ func (s *stream) close(clean bool) {
 	defer s.writing.Unlock()
 	if !clean || s.broken {
 		s.leg.release(false)
-	} else if t, ok := s.leg.end.(*tunnel); ok {
-		s.leg.release(t.finish()) // each client connection would otherwise cost a TLS handshake between the nodes
+	} else if s.leg.target.Node != s.self {
+		s.leg.release(finishTunnel(s.leg)) // each client connection would otherwise cost a TLS handshake between the nodes
 	} else {
 		s.leg.hangUp()
 	}

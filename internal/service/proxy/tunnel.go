@@ -3,9 +3,10 @@ package proxy
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"io"
+	"math"
 	"net"
-	"net/netip"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -24,20 +25,30 @@ const (
 
 // A tunnel carries one connection between two nodes. Each direction is a sequence of chunks with their lengths, and a
 // length of 0 closes it. Once both are closed, the TLS connection can carry another. Any other end is a reset.
+// A resumable connection can also end a direction with a marker.
 type tunnel struct {
 	net.Conn
-	pool *pool // nil on the replica's node
+	released func(reusable bool)
 
 	head            [headroom]byte
 	left            uint32 // bytes of the chunk that is being read
 	gotEOF, sentEOF bool
 }
 
+// marker is the length that suspends a direction.
+const marker = math.MaxUint32
+
+var errSuspended = errors.New("the connection is suspended")
+
 func (t *tunnel) Read(p []byte) (n int, err error) {
 	if t.left == 0 && !t.gotEOF {
 		if _, err = io.ReadFull(t.Conn, t.head[:]); err == nil {
 			t.left = binary.BigEndian.Uint32(t.head[:])
 			t.gotEOF = t.left == 0
+		}
+		if t.left == marker {
+			t.left = 0
+			return 0, errSuspended
 		}
 	}
 	if t.gotEOF {
@@ -53,12 +64,19 @@ func (t *tunnel) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-func (t *tunnel) send(b []byte) error {
+func (t *tunnel) send(b []byte) (int, error) {
 	if t.sentEOF { // the other node would take it for a request
-		return net.ErrClosed
+		return 0, net.ErrClosed
 	}
 	binary.BigEndian.PutUint32(b, uint32(len(b)-headroom))
-	_, err := t.Write(b)
+	if _, err := t.Write(b); err != nil { // TLS allows no further write
+		return 0, err
+	}
+	return len(b) - headroom, nil
+}
+
+func (t *tunnel) sendMarker() error {
+	_, err := t.Write(binary.BigEndian.AppendUint32(nil, marker))
 	return err
 }
 
@@ -66,26 +84,27 @@ func (t *tunnel) CloseWrite() error {
 	if t.sentEOF {
 		return nil
 	}
-	defer func() { t.sentEOF = true }()
-	return t.send(make([]byte, headroom))
+	_, err := t.send(make([]byte, headroom))
+	t.sentEOF = true
+	return err
 }
 
-// finish closes a tunnel that nobody reads any more, and reports whether the other side has closed it too.
-func (t *tunnel) finish() bool {
-	if t.SetDeadline(time.Now().Add(attemptLimit)); t.CloseWrite() != nil {
+// finishTunnel closes a connection to another node that nobody reads any more, and reports whether that node has closed it too.
+func finishTunnel(e end) bool {
+	if e.SetDeadline(time.Now().Add(attemptLimit)); e.CloseWrite() != nil {
 		return false
 	}
-	t.SetDeadline(time.Now().Add(finishWait))
-	_, err := t.Read(make([]byte, 1))
+	e.SetDeadline(time.Now().Add(finishWait))
+	_, err := e.Read(make([]byte, 1))
 	return err == io.EOF
 }
 
 func (t *tunnel) release(clean bool) {
-	if clean && t.gotEOF && t.sentEOF {
-		t.pool.put(idleTunnel{t.Conn, time.Now()})
-	} else {
+	reusable := clean && t.gotEOF && t.sentEOF
+	if !reusable {
 		t.Close()
 	}
+	t.released(reusable)
 }
 
 // A pool keeps the idle tunnels to one node, because a TLS handshake costs many times as much as a connection.
@@ -163,80 +182,50 @@ func (p *Proxy) closeIdleTunnels(all bool) {
 	}
 }
 
-// dialRemote returns a tunnel on which a replica of another node has accepted a connection. ctx has a deadline.
+// dialRemote returns a connection that a replica of another node has accepted. ctx has a deadline.
 func (p *Proxy) dialRemote(ctx context.Context, node ids.Node, req request) (end, error) {
+	req.resumable = true
+	t, id, err := p.openTunnel(ctx, node, req)
+	if err != nil {
+		return nil, err
+	} else if id == nil {
+		return t, nil
+	}
+	return p.newResumable(resumeKey{node, true, *id}, t), nil
+}
+
+// openTunnel returns a tunnel in which a node has accepted a request, with the ID of a connection that can be resumed.
+// ctx has a deadline.
+func (p *Proxy) openTunnel(ctx context.Context, node ids.Node, req request) (_ *tunnel, id *resumeID, _ error) {
 	pl, request := p.pool(node), req.append(make([]byte, 0, requestSize))
 	deadline, _ := ctx.Deadline()
 	for time.Now().Before(deadline) {
 		c, reused, err := pl.get(ctx, p.cfg.RPC, node)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		c.SetDeadline(deadline)
-		var got [1]byte
+		var a answer
 		if _, err = c.Write(request); err == nil {
-			_, err = io.ReadFull(c, got[:])
+			a, id, err = readAnswer(c)
 		}
 		if err != nil {
 			if c.Close(); reused { // the node may have restarted since
 				continue
 			}
-			return nil, err
+			return nil, nil, err
 		}
 		c.SetDeadline(time.Time{})
-		if answer(got[0]) != accepted {
-			pl.put(idleTunnel{c, time.Now()})
-			return nil, answer(got[0])
+		released := func(reusable bool) {
+			if reusable {
+				pl.put(idleTunnel{c, time.Now()})
+			}
 		}
-		return &tunnel{Conn: c, pool: pl}, nil
-	}
-	return nil, errs.E(errs.Timeout, "", node.String(), "no answer in time")
-}
-
-// serveTunnel connects another node's clients to local replicas, one after the other.
-func (p *Proxy) serveTunnel(ctx context.Context, from ids.Node, c net.Conn) {
-	var request [requestSize]byte
-	for {
-		c.SetDeadline(time.Now().Add(2 * idleTunnelLimit))
-		if _, err := io.ReadFull(c, request[:]); err != nil {
-			return
+		if a != accepted {
+			released(true)
+			return nil, nil, a
 		}
-		c.SetDeadline(time.Time{})
-		if req := parseRequest(request); req.UDP {
-			p.udp.serveLink(from, c)
-			return
-		} else if !p.serveRequest(ctx, from, c, req) {
-			return
-		}
+		return &tunnel{Conn: c, released: released}, id, nil
 	}
-}
-
-// serveRequest reports whether the tunnel can carry another connection afterwards.
-func (p *Proxy) serveRequest(ctx context.Context, from ids.Node, c net.Conn, req request) bool {
-	reply := func(a answer) bool {
-		_, err := c.Write([]byte{byte(a)})
-		return err == nil
-	}
-	r := p.cfg.Services.Table().ByJob[req.job]
-	if r == nil || !p.limits.enter(r.Service, netip.Addr{}) {
-		return reply(declined)
-	}
-	defer p.limits.leave(r.Service, netip.Addr{})
-	limited, cancel := context.WithTimeout(ctx, attemptLimit)
-	replica, err := p.dialLocal(limited, req)
-	cancel()
-	if err != nil {
-		why, _ := err.(answer) // or declined
-		return reply(why)
-	}
-	defer context.AfterFunc(ctx, func() { replica.Close() })()
-	if req.Peer {
-		p.inbound.Store(c, peerOrigin{from, r.Service, req.Client})
-	} else {
-		p.inbound.Store(c, origin{from, r.Service})
-	}
-	defer p.inbound.Delete(c)
-	clean := reply(accepted) && new(relay).run(&tunnel{Conn: c}, replica, nil, nil)
-	replica.release(clean)
-	return clean
+	return nil, nil, errs.E(errs.Timeout, "", node.String(), "no answer in time")
 }

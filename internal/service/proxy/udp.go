@@ -116,7 +116,7 @@ func (d *datagrams) forward(f *flow, data []byte) {
 		return
 	}
 	call := jobnet.Call{Port: r.Target(f.via), UDP: true, Client: f.client, Peer: f.via.Peer != 0}
-	d.post(r.Node, frame{toReplica, f.id, request{r.Job, call, anyHealth}, data})
+	d.post(r.Node, frame{toReplica, f.id, request{job: r.Job, Call: call, anyHealth: anyHealth}, data})
 }
 
 // choose returns the flow's replica. If none is left, the next call tries all again.
