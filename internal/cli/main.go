@@ -31,6 +31,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/sitecmd"
 	"github.com/unum-os/unum/internal/cli/ssocmd"
 	"github.com/unum-os/unum/internal/cli/txcmd"
+	"github.com/unum-os/unum/internal/cli/upgradecmd"
 	"github.com/unum-os/unum/internal/cli/vmcmd"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/driver/process"
@@ -92,7 +93,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		root.AddCommand(cmds...)
 	}
 	group("cluster", "Set up a cluster", upCommand(), tokenCommand(), joinCommand(), witnessCommand(), downCommand(),
-		leaveCommand(), removeCommand(), rekeyCommand(), recoverCommand(), patienceCommand(), maintenanceCommand(), diskCommand(), lab.Command(labHooks()))
+		leaveCommand(), removeCommand(), rekeyCommand(), recoverCommand(), patienceCommand(), maintenanceCommand(), upgradecmd.Command(thisMachine), diskCommand(), lab.Command(labHooks()))
 	group("jobs", "Run and control jobs", append(lightCommands(), eachCommand(), psCommand(), logsCommand(),
 		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand(), imagecmd.Command())...)
 	group("queue", "Queue jobs", slices.Concat(submitCommands(), queueCommands(), slurmCommands())...)

@@ -8,15 +8,18 @@ import (
 	"os"
 	"os/signal"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/node/upgrade"
 	"github.com/unum-os/unum/internal/sys/daemon"
 	"github.com/unum-os/unum/internal/sys/ptrace"
 	"github.com/unum-os/unum/internal/sys/signals"
@@ -29,9 +32,41 @@ const readyLimit = 30 * time.Second
 // dumpLimit is how long a daemon that hands over waits for a dump to let go of CRIU.
 const dumpLimit = 2 * time.Second
 
+// relauncher restarts the daemon for unum upgrade roll.
+type relauncher struct {
+	log   *slog.Logger
+	exe   string
+	asked notify.Signal // for a daemon that systemd does not run
+	begun atomic.Bool   // the daemon is ending for that reason
+}
+
+// ask begins the restart.
+func (r *relauncher) ask() error {
+	if unit := daemon.UnitOf(os.Getpid()); unit != "" {
+		return daemon.RestartUnit(context.Background(), unit)
+	}
+	r.asked.Notify()
+	return nil
+}
+
+// exec replaces this process with the installed program, if the daemon is ending for that reason and ctx has not ended
+// since. The process keeps its number, terminal and log, so whoever has started it notices nothing.
+func (r *relauncher) exec(ctx context.Context) {
+	if !r.begun.Load() || ctx.Err() != nil {
+		return
+	}
+	l := daemon.LaunchOf(os.Getpid())
+	r.log.Error("cannot start the next daemon", "err", daemon.Exec(r.exe, upgrade.UpArguments(l.Args), l.Env))
+	os.Exit(125)
+}
+
 // windDown waits until the daemon is told to end, and does with mount and jobs what the cause
 // calls for. It ends the process if the next daemon takes both over. run is the node's context.
-func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace <-chan os.Signal) {
+func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace <-chan os.Signal, next *relauncher) {
+	exit := func(code int) {
+		next.exec(ctx)
+		os.Exit(code)
+	}
 	handOver := func(prepare func() error, code int) {
 		if err := prepare(); err != nil {
 			log.Warn("the next daemon cannot take over the mount", "err", err)
@@ -39,9 +74,9 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 		}
 		n.HandOverConnections()
 		log.Info("handed the mount and the jobs over to the next daemon")
-		time.AfterFunc(dumpLimit, func() { os.Exit(code) })
+		time.AfterFunc(dumpLimit, func() { exit(code) })
 		ptrace.Pause()
-		os.Exit(code) // all locks go at once, and nothing is taken down
+		exit(code) // all locks go at once, and nothing is taken down
 	}
 	moveJobs := func(reason string) {
 		if err := n.ShutDown(run, reason); err != nil {
@@ -62,6 +97,10 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 		default:
 			handOver(n.HandOver, 0)
 		}
+		return
+	case <-next.asked:
+		next.begun.Store(true)
+		restart()
 		return
 	case <-ctx.Done():
 	}
@@ -87,7 +126,9 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 // serve runs the node in the foreground, and tells the supervisor, if there is
 // one. A person reads news, if there is any, when the node is healthy.
 func serve(ctx context.Context, c node.Config, super daemon.Notifier, news string) error {
-	c.JobsGroup = daemon.JobsGroup(ctx)
+	daemon.ReapInherited()
+	next := &relauncher{log: c.Log, exe: c.Exe, asked: notify.NewSignal()}
+	c.JobsGroup, c.Restart = daemon.JobsGroup(ctx), next.ask
 	n, err := node.Open(c)
 	c.DiskKey.Forget()
 	if err != nil {
@@ -104,7 +145,7 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 	defer end()
 	go func() {
 		defer end()
-		windDown(ctx, run, n, c.Log, replace)
+		windDown(ctx, run, n, c.Log, replace, next)
 		stopping, stopped := context.WithCancel(run)
 		defer stopped()
 		go func() { // a grace period may exceed the unit's TimeoutStopSec
@@ -144,6 +185,9 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 	}
 	if n.Halted() && supervised() {
 		return cmdenv.Code(codeKept)
+	}
+	if !n.Halted() {
+		next.exec(ctx) // after a stop without a hand-over
 	}
 	return unlessTerminated(context.Cause(ctx))
 }

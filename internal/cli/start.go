@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,7 @@ import (
 	"github.com/unum-os/unum/internal/member/config"
 	"github.com/unum-os/unum/internal/member/diskkey"
 	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/node/roll"
 	"github.com/unum-os/unum/internal/sys/daemon"
 	"github.com/unum-os/unum/internal/sys/kernel"
 )
@@ -34,6 +36,11 @@ const defaultLog = "/var/log/unum/unum.log"
 
 // pidPath is the daemon's pid file, beside its socket.
 func pidPath() string { return strings.TrimSuffix(socket.Path(), ".sock") + ".pid" }
+
+// thisMachine says where the daemon is. UNUM_EXE is unset if the core was started directly, as from /proc/PID/exe.
+func thisMachine() roll.Machine {
+	return roll.Machine{Socket: socket.Path(), PidFile: pidPath(), Exe: cmp.Or(os.Getenv("UNUM_EXE"), "unum")}
+}
 
 // starting is what up and join are told: the settings, and how to run.
 type starting struct {

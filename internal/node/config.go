@@ -73,6 +73,8 @@ type Config struct {
 	Power settings.Power
 	// JobsGroup is the control group (version 2) that holds the jobs' groups; empty: the root.
 	JobsGroup string
+	// Restart begins a planned restart of this process into the installed program. It may be nil.
+	Restart func() error
 	// Repair makes Join set a damaged node in Dir aside first.
 	Repair bool
 	// FS is the disk on which Dir lies, all of it but the output of jobs; nil: the

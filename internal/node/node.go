@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/metric"
 	"github.com/unum-os/unum/internal/base/notify"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/lostfound"
@@ -25,6 +26,7 @@ import (
 	"github.com/unum-os/unum/internal/node/leave"
 	"github.com/unum-os/unum/internal/node/monitor"
 	"github.com/unum-os/unum/internal/node/reconciler"
+	"github.com/unum-os/unum/internal/node/upgrade"
 	"github.com/unum-os/unum/internal/service/notice"
 	"github.com/unum-os/unum/internal/store/diskcache"
 	"github.com/unum-os/unum/internal/volume/offlineapi"
@@ -40,6 +42,7 @@ type Node struct {
 	leaver     *leave.Leaver
 	reconciler *reconciler.Reconciler
 	monitor    *monitor.Monitor
+	upgrades   *upgrade.Service
 	terminals  *notice.Terminals
 	metrics    *metric.Server
 
@@ -143,6 +146,7 @@ func (n *Node) open(undo *cleanup) error {
 	n.openUpkeep()
 	n.terminals = n.newTerminals()
 	apiserver.Register(n.calls, n.apiConfig())
+	api.RegisterUpgradesServer(n.calls, n.upgrades)
 	api.RegisterOfflineServer(n.calls, n.client.offlineAPI())
 	if d.Role == state.RoleClient {
 		n.client.openRelay()
@@ -184,6 +188,13 @@ func (n *Node) openUpkeep() {
 		FUSE: n.mount.fuse, Lost: n.lostStore(), Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.mount.mounted.Load,
 		UserMount: n.client.user, Clocks: n.clocks, MetricsError: func() error { return n.metrics.Err() }, Loops: n.state.Loops(), Checks: healthChecks(n.features),
 		Finalizer: n.finalizer,
+	})
+	n.upgrades = upgrade.New(upgrade.Config{
+		Self: n.id, Role: n.file.Role, Build: n.cfg.Build, Exe: n.cfg.Exe, Log: n.log("upgrade"), RPC: n.ep, Finalizer: n.finalizer,
+		Oldest:     func() clusterversion.Version { return max(n.file.Info().ClusterVersion(), n.catalog.Version()) },
+		Conditions: func() []*api.Condition { return monitor.ToAPI(n.monitor.Conditions()) },
+		HasInbox:   func() bool { return n.mount.mounted.Load() && n.mount.fuse.HasInbox() },
+		HandOver:   n.HandOverForRestart, Restart: n.cfg.Restart,
 	})
 }
 

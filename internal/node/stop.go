@@ -45,6 +45,9 @@ func (n *Node) handOver(unflushed bool) error {
 	if !n.mount.mounted.Load() || n.leaver.Committed() {
 		return errs.E(errs.NotSupported, "hand over", n.cfg.Mount, "there is nothing that the next daemon could take over")
 	}
+	if err := n.upgrades.CheckSuccessor(); err != nil {
+		return err
+	}
 	return n.mount.handOver(unflushed)
 }
 

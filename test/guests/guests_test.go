@@ -49,6 +49,7 @@ func TestStockDebian(t *testing.T) {
 		{"limits", w.limits, false},
 		{"compose", w.compose, false},
 		{"restart", w.restart, false},
+		{"roll", w.roll, false},
 		{"crash", w.crash, false},
 		{"one-time-flag", w.oneTimeFlag, false},
 		{"shutdown-by-hand", w.shutdownByHand, false},
@@ -275,6 +276,9 @@ func (g *guest) local(t *testing.T, script string) string {
 }
 
 func (w *world) restart(t *testing.T) { w.outlives(t, "restart", "systemctl restart unum") }
+
+// roll: the daemon has systemd restart it, also when the command runs on its own node.
+func (w *world) roll(t *testing.T) { w.outlives(t, "roll", "unum upgrade roll --force --wait 4m .") }
 
 // outlives: a job keeps its open file while a command replaces the daemon.
 func (w *world) outlives(t *testing.T, name, command string) {

@@ -43,6 +43,11 @@ var access = map[string]rule{
 	Power_Sleep_FullMethodName:  everyone,
 	Power_Wake_FullMethodName:   everyone,
 
+	Upgrades_Status_FullMethodName:   everyone,
+	Upgrades_Inspect_FullMethodName:  everyone,
+	Upgrades_Restart_FullMethodName:  admin("sudo unum upgrade roll"),
+	Upgrades_Finalize_FullMethodName: everyone, // the cluster state admits administrators
+
 	Reliability_Facts_FullMethodName: everyone,
 
 	Record_Get_FullMethodName:    everyone, // of these and of Users the record judges who may do what

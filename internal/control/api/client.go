@@ -53,6 +53,7 @@ type Client struct {
 	SignOn    SignOnClient
 	Backups   BackupsClient
 	HTTPS     HTTPSClient
+	Upgrades  UpgradesClient
 
 	Transactions TransactionsClient
 	Messages     MessagesClient
@@ -104,6 +105,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	c.Reliability = NewReliabilityClient(c.cc)
 	c.Backups = NewBackupsClient(c.cc)
 	c.HTTPS = NewHTTPSClient(c.cc)
+	c.Upgrades = NewUpgradesClient(c.cc)
 	c.Power = NewPowerClient(c.cc)
 	c.Queue, c.Services = NewQueueClient(c.cc), NewServicesClient(c.cc)
 	c.VMs = NewVMsClient(c.cc)

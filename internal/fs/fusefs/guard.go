@@ -159,7 +159,7 @@ func outlive(pid int, keep time.Duration) {
 	start := clock.Now()
 	r := rescue{pid: pid, keeps: word(headInbox) != 0, began: start, progressed: start}
 	for ; ; <-t.C {
-		gone, since := os.Getppid() != pid, clock.Now().Sub(start)
+		gone, since := departed(pid), clock.Now().Sub(start)
 		stuck := !gone && since > 2*guardBeat && inMount(pid)
 		if since > keep || stuck && r.stuckFor() > 2*dyingFor {
 			return
@@ -168,6 +168,13 @@ func outlive(pid int, keep time.Duration) {
 			r.run()
 		}
 	}
+}
+
+// departed reports whether all threads of the serving process have ended. A process that has replaced itself with the
+// next daemon keeps its number and its children, but has closed the pipe.
+func departed(pid int) bool {
+	pipe := []unix.PollFd{{Fd: 0}}
+	return os.Getppid() != pid || ready(pipe) && pipe[0].Revents&unix.POLLHUP != 0 && !ending(pid)
 }
 
 // ending reports whether a process is on its way out, though threads may be

@@ -81,7 +81,7 @@ func (r *rescue) run() {
 	} else if resend(guardFuse) != nil {
 		return
 	}
-	for end := clock.Now().Add(dyingQuiet); os.Getppid() == r.pid && clock.Now().Before(end); {
+	for end := clock.Now().Add(dyingQuiet); !departed(r.pid) && clock.Now().Before(end); {
 		var wait time.Duration
 		if r.savedBytes > saved { // an invalidation sends its next page only now
 			wait, saved = guardBeat, r.savedBytes

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +34,7 @@ const (
 type Spec struct {
 	Argv []string
 	Env  []string
+	Dir  string // its working directory; empty: the root, so that it holds no file system but its own
 	Log  string // file to which its output is appended
 	Wait time.Duration
 	// Healthy returns nil when the process does its work, or why it does not. It
@@ -53,7 +55,7 @@ func Start(ctx context.Context, s Spec) (pid int, err error) {
 	defer log.Close()
 	cmd := exec.Command(s.Argv[0], s.Argv[1:]...)
 	cmd.Env = s.Env
-	cmd.Dir = "/" // so that it holds no file system but its own
+	cmd.Dir = cmp.Or(s.Dir, "/")
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
@@ -95,14 +97,14 @@ func (s Spec) await(ctx context.Context, from int64, ended <-chan error, process
 			if !errors.Is(context.Cause(ctx), errs.Timeout.Err()) {
 				return pid, context.Cause(ctx)
 			}
-			return pid, errs.E(errs.Timeout, "start the node", "", "process %d runs but is not healthy after %v: %s%s", pid, s.Wait, w.last, tail(s.Log, from)).
+			return pid, errs.E(errs.Timeout, "start the node", "", "process %d runs but is not healthy after %v: %s%s", pid, s.Wait, w.last, LogTail(s.Log, from)).
 				WithRemedy("unum status; the log is %s", s.Log)
 		}
 	}
 }
 
 func (s Spec) endedEarly(how error, from int64) error {
-	return errs.E(errs.Unavailable, "start the node", "", "the daemon exited before it was healthy (%v)%s", how, tail(s.Log, from))
+	return errs.E(errs.Unavailable, "start the node", "", "the daemon exited before it was healthy (%v)%s", how, LogTail(s.Log, from))
 }
 
 // askLimit is how long one look waits for the daemon's answer.
@@ -133,9 +135,9 @@ func OpenLog(path string) (*os.File, int64, error) {
 	return f, fi.Size(), nil
 }
 
-// tail returns the last lines that were added to a log since it had a size, each
+// LogTail returns the last lines that were added to a log since it had a size, each
 // on a line of its own; nothing if there are none.
-func tail(path string, from int64) string {
+func LogTail(path string, from int64) string {
 	f, err := os.Open(path)
 	if err != nil {
 		return ""
