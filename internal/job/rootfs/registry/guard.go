@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"sync"
 	"time"
 
 	"github.com/google/go-containerregistry/pkg/v1/remote"
@@ -26,12 +27,14 @@ type guard struct {
 	plain bool // the registry itself may be reached without TLS
 	next  http.RoundTripper
 
-	address string // of the registry, unless it has a name
+	hostname string   // of the registry
+	address  string   // the same as in a URL, unless the registry has a name
+	aliases  sync.Map // the names that the library sees, to the addresses that they stand for
 }
 
 func newGuard(host string, o Options) *guard {
 	u := &url.URL{Host: host}
-	return &guard{o, o.PlainHTTP || isLoopback(u), remote.DefaultTransport, addressOf(u.Hostname())}
+	return &guard{Options: o, plain: o.PlainHTTP || isLoopback(u), next: remote.DefaultTransport, hostname: u.Hostname(), address: addressOf(u.Hostname())}
 }
 
 func isLoopback(u *url.URL) bool {
@@ -52,6 +55,7 @@ func (g *guard) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	g.aliasRealm(resp.Header)
+	g.aliasRedirect(b.ctx, req, resp)
 	b.body, resp.Body = resp.Body, b
 	return resp, nil
 }

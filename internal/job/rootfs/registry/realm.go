@@ -18,6 +18,7 @@ func (g *guard) aliasRealm(h http.Header) {
 	if g.address == "" {
 		return
 	}
+	g.aliases.Store(ownAlias, g.address)
 	challenges := h.Values("WWW-Authenticate")
 	for i := range challenges {
 		for _, start := range []string{`realm="http://`, `realm="https://`} {
@@ -28,11 +29,11 @@ func (g *guard) aliasRealm(h http.Header) {
 	}
 }
 
-// unalias is the reverse, for a request.
+// unalias replaces an alias in a request by its address.
 func (g *guard) unalias(req *http.Request) *http.Request {
-	if g.address != "" && req.URL.Hostname() == ownAlias {
+	if address, ok := g.aliases.Load(req.URL.Hostname()); ok {
 		req = req.Clone(req.Context())
-		req.Host, req.URL.Host = "", strings.Replace(req.URL.Host, ownAlias, g.address, 1)
+		req.Host, req.URL.Host = "", strings.Replace(req.URL.Host, req.URL.Hostname(), address.(string), 1)
 	}
 	return req
 }
