@@ -22,6 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/gpu"
 	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/imageserver"
 	"github.com/unum-os/unum/internal/job/ipam"
@@ -107,7 +108,7 @@ func (j *jobParts) open(above jobHooks) (err error) {
 	j.openHome(shelf, above)
 	j.manager.Register(j.ctl)
 	j.meter = load.New(load.Config{Node: j.id, Dir: cfg.Dir, Share: cfg.Share, Resources: cfg.Resources,
-		Jobs: filepath.Join("/", cfg.JobsGroup, group), Log: j.log("load")})
+		WholeGPUs: func() uint32 { return gpu.Find("/").Offered() }, Jobs: filepath.Join("/", cfg.JobsGroup, group), Log: j.log("load")})
 	j.lending = lend.NewMonitor(lend.Config{Rule: cfg.Lend, Dir: cfg.Dir, Jobs: group, Clock: cfg.Clock, Log: j.log("lend"),
 		Changed: func(reclaimed bool) {
 			j.manager.SetReclaimed(reclaimed)

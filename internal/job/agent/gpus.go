@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -89,6 +90,10 @@ func (g *gpuAccess) confine(spec *driver.Spec, node *gpu.Node, own []uint32) err
 	if err := node.Ignored(); err != nil && len(own) > 0 {
 		j.m.cfg.Log.Warn("ignoring a CDI specification", "job", j.l.Job, "err", err)
 	}
+	indexes := node.Indexes(own)
+	if !slices.Equal(indexes, own) { // in case the job can open all GPUs
+		gpu.Select(&spec.Program, indexes)
+	}
 	task, ok := j.task.(driver.Confinable)
 	if !ok || !node.Known() {
 		return nil
@@ -100,6 +105,6 @@ func (g *gpuAccess) confine(spec *driver.Spec, node *gpu.Node, own []uint32) err
 			return nil
 		}
 	}
-	gpu.Renumber(&spec.Program, own)
+	gpu.Renumber(&spec.Program, indexes)
 	return nil
 }

@@ -120,6 +120,21 @@ func TestOthers(t *testing.T) {
 	}
 }
 
+func TestBesideMIG(t *testing.T) {
+	driver := files{"proc/driver/nvidia/gpus/0000:01:00.0/information": "Device Minor: 0\n", "dev/nvidia0": "/dev/zero",
+		"proc/driver/nvidia/gpus/0000:02:00.0/information": "Device Minor: 1\n", "dev/nvidia1": "/dev/full"}
+	for _, first := range []string{`"0:0"`, "no-instances"} {
+		n := machine(t, driver, files{"etc/cdi/a.yaml": strings.Replace(nvidiaSpec, `"0"`, first, 1)})
+		own := []uint32{0}
+		if got := fmt.Sprint(n.Offered(), n.Indexes(own), n.Ignored(), fmt.Sprintln(n.Others(own))); got != "1 [1] <nil>[{1 5}] <nil>\n" {
+			t.Errorf("%s: %q", first, got)
+		}
+		if driver, _, err := n.ForImage(own); err != nil || len(driver.Hooks) != 2 { // the second is GPU 1's
+			t.Errorf("%s: %+v, %v", first, driver, err)
+		}
+	}
+}
+
 func TestForImage(t *testing.T) {
 	got, env, err := machine(t, files{"etc/cdi/nvidia.yaml": nvidiaSpec}).ForImage([]uint32{1})
 	const hook = "/usr/bin/nvidia-cdi-hook"

@@ -33,7 +33,7 @@ func (n *Node) ForImage(own []uint32) (*mounts.Driver, []string, error) {
 		driver, err = driverOf(&edits)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("the CDI specification %s: %w", n.specs.GetDevice(n.name(0)).GetSpec().GetPath(), err)
+		return nil, nil, fmt.Errorf("the CDI specification %s: %w", n.specPath, err)
 	}
 	return driver, edits.Process.Env, nil
 }

@@ -23,6 +23,12 @@ func Renumber(p *jobapi.Program, own []uint32) {
 	}
 }
 
+// Select sets the variables of a program that can open all GPUs, and is to use the given ones.
+func Select(p *jobapi.Program, own []uint32) {
+	Renumber(p, own)
+	Restore(p)
+}
+
 // Restore undoes Renumber for a program that has inherited such variables, but can open all GPUs.
 func Restore(p *jobapi.Program) {
 	onNode := p.Getenv(jobapi.GPUsVariable)

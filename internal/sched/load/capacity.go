@@ -85,5 +85,9 @@ func (m *Meter) gpus() uint32 {
 		_, err := strconv.ParseUint(number, 10, 32)
 		return !ok || err != nil
 	})
-	return uint32(min(len(driven), len(files)))
+	count := uint32(min(len(driven), len(files)))
+	if m.cfg.WholeGPUs != nil && count > 0 {
+		count = min(count, m.cfg.WholeGPUs())
+	}
+	return count
 }

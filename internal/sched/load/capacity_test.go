@@ -27,6 +27,7 @@ func TestCapacity(t *testing.T) {
 		"container": {Config{Jobs: "/jobs/n3"}, map[string]string{"cg/cpu.max": "50000 100000", "cg/memory.max": "4294967296"},
 			queuestate.Amount{CPUs: cpu, Memory: 4*gib - 384<<20}},
 		"GPUs":                   {Config{}, gpus, queuestate.Amount{CPUs: 100 * cpu, Memory: 31 * gib, Resources: resources{{Name: "gpu", Count: 2}}}},
+		"one in MIG mode":        {Config{WholeGPUs: func() uint32 { return 1 }}, gpus, queuestate.Amount{CPUs: 100 * cpu, Memory: 31 * gib, Resources: resources{{Name: "gpu", Count: 1}}}},
 		"devices with no driver": {Config{}, map[string]string{"dev/nvidia0": ""}, queuestate.Amount{CPUs: 100 * cpu, Memory: 31 * gib}},
 		"setting adds": {Config{Resources: queuestate.Amount{CPUs: 200 * cpu, Resources: resources{{Name: "matlab", Count: 3}}}}, gpus,
 			queuestate.Amount{CPUs: 200 * cpu, Memory: 31 * gib, Resources: resources{{Name: "gpu", Count: 2}, {Name: "matlab", Count: 3}}}},

@@ -64,6 +64,9 @@ type Usage struct {
 
 // Config sets up a Meter.
 type Config struct {
+	// WholeGPUs, if set, counts NVIDIA's GPUs without those in MIG mode.
+	WholeGPUs func() uint32
+
 	Node ids.Node
 	Dir  string // whose disk is reported: the node's data directory
 	// Share, between 0 and 1, is this node's part of a machine that several nodes
