@@ -144,8 +144,9 @@ func summarize(n *queuestate.Notice) (title, body string) {
 	return fmt.Sprintf("Unum job %s (%.60s) %s", job, name, what), b.String()
 }
 
-// permanentCodes are the exit codes with which sendmail refuses a message itself: bad data, user or host.
-var permanentCodes = []int{65, 67, 68}
+// permanentCodes are the exit codes with which sendmail refuses a message itself: bad data or an unknown user.
+// 68, an unknown host, is not among them: msmtp before 1.8.24 also returns it when DNS fails temporarily.
+var permanentCodes = []int{65, 67}
 
 // sendMail runs the mail command for a notice. Class Invalid: another attempt would fail too.
 func sendMail(ctx context.Context, command []string, n *queuestate.Notice) error {

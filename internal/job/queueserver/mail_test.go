@@ -64,7 +64,7 @@ func TestSendMail(t *testing.T) {
 	if !strings.HasPrefix(string(got), "To: ana\nSubject: Unum job 7_3 (-x $(touch ran)) ended: out of memory\n") || !strings.Contains(string(got), "Exit code: 137") || string(args) != "0\n" {
 		t.Errorf("arguments %q and message %q", args, got)
 	}
-	for code, class := range map[string]errs.Class{"75": errs.Unavailable, "67": errs.Invalid} {
+	for code, class := range map[string]errs.Class{"75": errs.Unavailable, "68": errs.Unavailable, "67": errs.Invalid} {
 		if err := sendMail(t.Context(), []string{"/bin/sh", script, code}, n); !errs.Has(err, class) || !strings.Contains(err.Error(), "busy") {
 			t.Errorf("exit code %s: %v", code, err)
 		}

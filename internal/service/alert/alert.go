@@ -188,9 +188,9 @@ func (s *Service) send(ctx context.Context, a *alert, list []events.Event) error
 	if err != nil {
 		return err
 	}
-	m := compose(s.cfg.Cluster, s.cfg.NodeName(s.cfg.Self), list)
+	sender := s.cfg.NodeName(s.cfg.Self)
 	if t.User != "" {
-		return s.cfg.Notify(ctx, t.UID, fmt.Sprintf("alert-%s-%x", nameOf(a), sha256.Sum256(wire.MustMarshal(list))), m.plain)
+		return s.cfg.Notify(ctx, t.UID, fmt.Sprintf("alert-%s-%x", nameOf(a), sha256.Sum256(wire.MustMarshal(list))), compose(s.cfg.Cluster, sender, list, maxEvents).plain)
 	}
-	return t.send(ctx, m)
+	return t.sendEvents(ctx, s.cfg.Cluster, sender, list)
 }

@@ -32,8 +32,9 @@ type message struct {
 // inert keeps a user's file name from becoming a mention or a labelled link in a chat.
 var inert = strings.NewReplacer("<", "‹", ">", "›", "@", "@\u200b", "](", "] (")
 
-func compose(cluster, sender string, list []events.Event) message {
-	m := message{Cluster: cluster, Omitted: max(len(list)-maxEvents, 0), plain: "Unum on " + printable.String(sender) + " reports:\n"}
+// compose describes the latest events, up to limit.
+func compose(cluster, sender string, list []events.Event, limit int) message {
+	m := message{Cluster: cluster, Omitted: max(len(list)-limit, 0), plain: "Unum on " + printable.String(sender) + " reports:\n"}
 	if m.Omitted > 0 {
 		m.plain += fmt.Sprintf("%d earlier changes are omitted; see unum events\n", m.Omitted)
 	}

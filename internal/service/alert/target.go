@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/sys/shell"
 )
 
@@ -76,6 +77,16 @@ func targetOf(a *alert, master pki.Secret) (t target, err error) {
 	return t, nil
 }
 
+// sendEvents halves a message that the receiver finds too large. The same message would otherwise be refused for ever, and
+// hold back all later ones.
+func (t target) sendEvents(ctx context.Context, cluster, sender string, list []events.Event) error {
+	for limit := min(len(list), maxEvents); ; limit /= 2 {
+		if err := t.send(ctx, compose(cluster, sender, list, limit)); limit <= 1 || !errs.Has(err, errs.TooLarge) {
+			return err
+		}
+	}
+}
+
 func (t target) send(ctx context.Context, m message) error {
 	body, err := json.Marshal(m)
 	if err != nil {
@@ -119,7 +130,11 @@ func (t target) post(ctx context.Context, body []byte) error {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode/100 != 2 {
-		return errs.E(errs.IO, "", "", "%s answered %d %s", t.host(), resp.StatusCode, http.StatusText(resp.StatusCode))
+		class := errs.IO
+		if resp.StatusCode == http.StatusRequestEntityTooLarge || resp.StatusCode == http.StatusBadRequest { // ntfy's answer above 4,096 bytes
+			class = errs.TooLarge
+		}
+		return errs.E(class, "", "", "%s answered %d %s", t.host(), resp.StatusCode, http.StatusText(resp.StatusCode))
 	}
 	return nil
 }

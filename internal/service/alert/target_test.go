@@ -56,14 +56,31 @@ func TestWebhook(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	if err := (target{URL: server.URL}).send(t.Context(), compose("id", "n1", []events.Event{{Code: "disk-low", Text: "n2 is full"}})); err != nil {
+	if err := (target{URL: server.URL}).sendEvents(t.Context(), "id", "n1", []events.Event{{Code: "disk-low", Text: "n2 is full"}}); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestReceiverWithASizeLimit(t *testing.T) {
+	var got message
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.ContentLength > 4096 || r.URL.Path == "/never" || json.NewDecoder(r.Body).Decode(&got) != nil {
+			w.WriteHeader(http.StatusBadRequest)
+		}
+	}))
+	defer server.Close()
+	list := slices.Repeat([]events.Event{{Code: "disk-low", Text: strings.Repeat("x", 100)}}, 40)
+	if err := (target{URL: server.URL}).sendEvents(t.Context(), "id", "n1", list); err != nil || len(got.Events) < 2 || got.Omitted+len(got.Events) != len(list) {
+		t.Errorf("%d events and %d omitted: %v", len(got.Events), got.Omitted, err)
+	}
+	if err := (target{URL: server.URL + "/never"}).sendEvents(t.Context(), "id", "n1", list); !strings.Contains(fmt.Sprint(err), "400") {
+		t.Errorf("a receiver that refuses everything: %v", err)
 	}
 }
 
 func TestTextStaysText(t *testing.T) {
 	const name = "$(exit 1) <!channel> @everyone [a](b)"
-	m := compose("id", "n1", slices.Repeat([]events.Event{{Text: name + "\n~!x"}}, 1000))
+	m := compose("id", "n1", slices.Repeat([]events.Event{{Text: name + "\n~!x"}}, 1000), maxEvents)
 	for _, active := range []string{"<!", "@e", "](", "\n~"} {
 		if strings.Contains(m.Text, active) {
 			t.Errorf("the text contains %q", active)
