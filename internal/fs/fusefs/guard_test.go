@@ -23,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
 // stuckServer serves dir and, in the same process, makes a call on it that is
@@ -52,6 +53,9 @@ func stuckServer(dir string) error {
 		}
 		if op == "lookup" && (name == "blocked" || name == "wanted") {
 			fmt.Println(m.minor)
+			if name == "wanted" && os.Getenv("FUSEFS_TEST_EXEC") != "" {
+				return daemon.Exec("/proc/self/exe", nil, append(os.Environ(), "FUSEFS_TEST_SUCCESSOR=1"))
+			}
 			select {} // as a tree that waits for another machine
 		}
 		return nil
@@ -220,6 +224,34 @@ func mountOutlivesItsServer(t *testing.T, env ...string) {
 	stop()
 	if err := <-ran; err != nil {
 		t.Error(err)
+	}
+}
+
+// successorServer takes dir over from the program that this process ran before, and serves an empty tree.
+func successorServer(dir string) error {
+	k, err := Inherit(dir, "us", slog.Default())
+	if err != nil || !k.Inherited() {
+		return fmt.Errorf("nothing to take over: %v", err)
+	}
+	return New(Config{Dir: dir, Tree: newMemTree(), Guard: true, Keep: k}).Run(context.Background())
+}
+
+// A server can execute its successor in place although one of its threads waits in the mount, and the successor answers
+// what a program had asked.
+func TestMountOutlivesAnExec(t *testing.T) {
+	for _, inbox := range []string{"", "1"} {
+		_, m, _ := newStuck(t, "FUSEFS_TEST_GUARD=keep", "FUSEFS_TEST_EXEC=1", "FUSEFS_TEST_INBOX="+inbox)
+		var out []byte
+		answered := make(chan struct{})
+		go func() {
+			defer close(answered)
+			cat := exec.Command("cat", filepath.Join(m.cfg.Dir, "wanted"))
+			cat.Env = []string{"LC_ALL=C"}
+			out, _ = cat.CombinedOutput()
+		}()
+		if wait(t, "the successor's answer", answered); !bytes.Contains(out, []byte("No such file")) {
+			t.Errorf("inbox %q: the program that waited: %s", inbox, out)
+		}
 	}
 }
 

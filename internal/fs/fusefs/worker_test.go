@@ -45,6 +45,8 @@ func TestMain(m *testing.M) {
 		serve := stuckServer
 		if os.Getenv("FUSEFS_TEST_DOOMED") != "" {
 			serve = doomedServer
+		} else if os.Getenv("FUSEFS_TEST_SUCCESSOR") != "" {
+			serve = successorServer
 		}
 		fmt.Println(serve(dir))
 		os.Exit(1)

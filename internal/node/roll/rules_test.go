@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -65,7 +66,7 @@ func TestCheckReplicas(t *testing.T) {
 	st := fitCluster()
 	applied := func(node uint64) *uint64 { return &member(st, node).Self.Groups[0].Applied }
 	*applied(1), *applied(2) = 200, 200
-	earlier := furthestReplicas(st)
+	earlier := furthestReplicas(proto.CloneOf(st))
 	wantError(t, "a lagging voter", checkReplicas(st, earlier), "n3")
 	*applied(1), *applied(3) = 300, 200
 	wantError(t, "a busy group", checkReplicas(st, earlier), "")
