@@ -88,7 +88,8 @@ flushed their writes. It cannot be cancelled. Start each node again with unum up
 
 Use --keep to replace the daemon, for example with a new version. /unum and the mounts below it
 stay, and programs that use them wait for the next daemon for the cluster's patience, and at least
-30 seconds. Other nodes may take over services and --restart jobs meanwhile.
+30 seconds. Services, virtual machines and --restart jobs keep running for 30 seconds, and other
+nodes may take them over after that.
 
 Exit code: 0 if the daemon has ended, 1 if none was running, 125 if it could not be stopped or
 did not end in time. With --all, 125 also means that some node did not stop cleanly.`,

@@ -31,7 +31,7 @@ func openShares(s *serverParts) (feature, error) {
 	short, _, _ := strings.Cut(cfg.Hostname, ".")
 	s.provided.tls = &pki.ServerCerts{CA: ca, Now: cfg.Clock.Wall, CertFile: cfg.Gateways.TLSCert, KeyFile: cfg.Gateways.TLSKey,
 		Hosts: append([]string{cfg.Hostname, short, short + ".local", short + ".unum", s.id.String() + ".unum", host, "localhost"}, cfg.Gateways.TLSNames...)}
-	s.provided.floating = vip.New(vip.Config{Self: s.id, State: s.state, RPC: s.ep, Log: s.log("vip")})
+	s.provided.floating = vip.New(vip.Config{Self: s.id, State: s.state, RPC: s.ep, Restarts: s.job.restarts, Log: s.log("vip")})
 	s.provided.shares = shares.New(shares.Config{
 		Allows: func(name string, id uint64) func(ids.Volume) error {
 			return s.dataPolicy().For(datapolicy.Share(name, id))

@@ -95,7 +95,7 @@ func openServices(s *serverParts) (feature, error) {
 	p.controller = controller.New(controller.Config{
 		Log: s.log("services"), Clock: s.cfg.Clock, State: s.state, Cluster: s.catalog, Scheduler: s.job.scheduler, Registry: s.job.registry,
 		Home: s.job.home, Manager: s.job.manager, Alive: s.job.runsReplicas, Health: p.probe.Status, Drain: p.proxy.Drain, Events: s.events.recorder,
-		Tracker: s.tracker, RPC: s.ep,
+		Tracker: s.tracker, RPC: s.ep, Restarting: s.job.restarts.Expected,
 	})
 	p.services = serviceapi.New(serviceapi.Config{
 		Self: s.id, RPC: s.ep, State: s.state, Callers: s.callers, Controller: p.controller, Home: s.job.home, Network: p.proxy, MayUseHost: p.certs.MayUse,

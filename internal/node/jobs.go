@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/cluster/restarts"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/idmapfs"
@@ -58,6 +59,7 @@ type jobParts struct {
 	lending   *lend.Monitor
 	balancer  *dispatch.Balancer
 	drainer   *dispatch.Drainer
+	restarts  *restarts.Board
 	judge     *outage.Judge
 	restarter *dispatch.Restarter
 	runner    *dispatch.Runner
@@ -86,14 +88,15 @@ func (j *jobParts) open(above jobHooks) (err error) {
 	group := filepath.Join("unum", j.file.Cluster[:8]+"-"+j.id.String())
 	j.addresses = ipam.New(ipam.Config{Self: j.id, State: j.state, RPC: j.ep, Reserved: servicestate.WithAddress,
 		Has: func(id ids.Job) bool { return j.manager == nil || j.manager.MayHave(id) }})
+	j.restarts = restarts.New(restarts.Config{Self: j.id, State: j.state, RPC: j.ep, Log: j.log("restarts")})
 	j.manager, err = agent.NewManager(agent.ManagerConfig{Self: j.id, RPC: j.ep, Registry: j.registry, Log: j.log("agent"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
 		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: above.secrets, Transactions: j.openTransactions(),
 		Accept: j.scheduler.Accept, Events: above.events, Patience: j.catalog.Patience, Drained: func() bool { return j.catalog.Drained(j.id) },
 		ScriptsMove: func(partition string) bool { return dispatch.ScriptsMove(j.state.View(), partition) },
 		GPUs:        jobGPUs{j}, SecureRemote: j.fs.remote.SecureJob,
-		Allocated: j.registry.Allocated, Fence: j.replicas.FenceJob, Members: j.catalog.StorageNodes, Files: j.files,
-		Secure: j.files.Secure, Session: f.tree.Until, Gone: j.replicas.Sessionless, Stores: j.tracker.LiveStores, Numbers: dispatch.PIDs{State: j.state, Members: j.catalog.Members},
+		Allocated: j.registry.Allocated, Fence: j.fenceJob, FenceSteps: j.replicas.FenceJob, Members: j.catalog.StorageNodes, Files: j.files,
+		Secure: j.files.Secure, Session: f.tree.Until, Gone: j.sessionless, Stores: j.tracker.LiveStores, Numbers: dispatch.PIDs{State: j.state, Members: j.catalog.Members},
 		Published:  j.files.Published,
 		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: j.mount.mounted.Load},
 		Tree:       j.files, Mount: cfg.Mount, Shelf: shelf, Views: j.mount.views, Reach: cfg.holdMigration(), People: jobPeople{f.people}})
@@ -103,7 +106,7 @@ func (j *jobParts) open(above jobHooks) (err error) {
 	f.tree.Authors().Jobs = j.manager.Authors
 	j.registry.Recorded = j.manager.Recorded
 	j.judge = &outage.Judge{Log: j.log("outage"), Clock: cfg.Clock, State: j.state, Watcher: outage.NewWatcher(j.watchedMembers()),
-		Registry: j.registry, Known: j.catalog.Known, Alive: j.tracker.Alive, Fence: j.replicas.FenceJob,
+		Registry: j.registry, Known: j.catalog.Known, Alive: j.tracker.Alive, Fence: j.fenceJob,
 		Queue: func() (*queue.Inputs, error) { return j.queue.Inputs() }}
 	j.openHome(shelf, above)
 	j.manager.Register(j.ctl)
@@ -189,7 +192,17 @@ func (j *jobParts) openTransactions() *txserver.Server {
 }
 
 func (j *jobParts) watchedMembers() outage.Members {
-	return outage.Members{Self: j.id, RPC: j.ep, State: j.state, Catalog: j.catalog, Replicas: j.replicas, Tracker: j.tracker}
+	return outage.Members{Self: j.id, RPC: j.ep, State: j.state, Catalog: j.catalog, Replicas: j.replicas, Tracker: j.tracker, Restarts: j.restarts}
+}
+
+// fenceJob reports whether a job's incarnations on a node have stopped running and can commit no more changes.
+func (j *jobParts) fenceJob(ctx context.Context, n ids.Node, job ids.Job, upTo ids.Incarnation) bool {
+	return j.restarts.Outlast(ctx, n, func() bool { return j.replicas.FenceJob(ctx, n, job, upTo) })
+}
+
+// sessionless is fenceJob for all jobs of a node.
+func (j *jobParts) sessionless(ctx context.Context, n ids.Node) bool {
+	return j.restarts.Outlast(ctx, n, func() bool { return j.replicas.Sessionless(ctx, n) })
 }
 
 func (j *jobParts) mayShowOutput(ctx context.Context, cwd func() (string, error)) error {

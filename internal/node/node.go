@@ -45,6 +45,7 @@ type Node struct {
 	upgrades   *upgrade.Service
 	terminals  *notice.Terminals
 	metrics    *metric.Server
+	restart    restartPreparation
 
 	lock io.Closer               // of the data directory
 	end  context.CancelCauseFunc // of Run

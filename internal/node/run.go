@@ -47,7 +47,7 @@ func (n *Node) parts() []part {
 	s, f, m, j := &n.store, &n.fs, &n.mount, &n.job
 	return slices.Concat(ps, []part{
 		{"inherited sockets", n.sockets.Run}, {"events", n.events.recorder.Run},
-		{"disks", s.runDisks}, {"blocks", s.blocks.Run}, {"block hints", s.refs.Run}, {"fences", n.replicas.RunFences}, {"fileserver", s.servers.Run}, {"lostfound", s.lostChanges.Run}, {"shutdown", n.shutdown.Run},
+		{"disks", s.runDisks}, {"blocks", s.blocks.Run}, {"block hints", s.refs.Run}, {"fences", n.replicas.RunFences}, {"restarts", j.restarts.Run}, {"fileserver", s.servers.Run}, {"lostfound", s.lostChanges.Run}, {"shutdown", n.shutdown.Run},
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", s.tidier.Run}, {"fsck", f.checker.Run},
 		{"transactions", s.tx.Run}, {"discovery", n.findCluster}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", j.runMeter}, {"idmap", f.people.Run}, {"sites", s.links.Run}, {"remote volumes", f.remote.Run},

@@ -33,8 +33,8 @@ func (n *Node) KillJobs(why string) {
 	}
 }
 
-// HandOver flushes all changes, including those in memory mappings. If it succeeds, the process may exit as if
-// killed, and the next daemon takes over the mount, the jobs and any later changes.
+// HandOver prepares the cluster for this node's absence, and flushes all changes, including those in memory mappings.
+// If it succeeds, the process may exit as if killed, and the next daemon takes over the mount, the jobs and any later changes.
 func (n *Node) HandOver() error { return n.handOver(false) }
 
 // HandOverForRestart is HandOver when the next daemon is certain to start. With patience, it leaves the changes
@@ -48,6 +48,7 @@ func (n *Node) handOver(unflushed bool) error {
 	if err := n.upgrades.CheckSuccessor(); err != nil {
 		return err
 	}
+	n.restart.run(n)
 	return n.mount.handOver(unflushed)
 }
 

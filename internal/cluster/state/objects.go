@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/kv"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -37,6 +38,7 @@ const (
 	BackupObject        ObjectKind = 11 // the results of backups, or the progress of a restore
 	QueueSettingsObject ObjectKind = 12 // the queue's partitions, licences and reservations; its name is QueueSettingsName
 	FenceObject         ObjectKind = 13 // the volumes that have missed a job's fence; only daemons change it
+	RestartObject       ObjectKind = 14 // the announcement that a node's daemon restarts; only daemons change it
 
 	HostGrantObject   ObjectKind = 20 // who may use the host names that match its name
 	CertificateObject ObjectKind = 21 // for HTTPS, or the ACME account; its private key is encrypted
@@ -91,6 +93,9 @@ func (r Rights) MayManage(owner uint32) bool { return r.admits() || r.is(owner) 
 
 func (t *txn) mayChangeObject(c *ObjectChange) bool {
 	if (c.Object.Kind == AddressObject || c.Object.Kind == FenceObject) && !t.rights.who.System {
+		return false
+	}
+	if c.Object.Kind == RestartObject && !t.rights.who.System && clusterversion.Version(t.count.Rules).Has(clusterversion.AnnouncedRestarts) {
 		return false
 	}
 	if slices.Contains([]ObjectKind{LinkObject, SignOnObject, EndorsementObject, KeySaltObject}, c.Object.Kind) && (c.Object.Owner != 0 || !t.rights.stores) {

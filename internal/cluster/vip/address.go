@@ -2,12 +2,13 @@ package vip
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cluster/vip/claim"
+	"github.com/unum-os/unum/internal/cluster/restarts"
 	"github.com/unum-os/unum/internal/sys/ifaddr"
 )
 
@@ -50,7 +51,19 @@ func Check(ctx context.Context, addr netip.Addr) error {
 }
 
 // Floats reports whether an address of this machine is a floating one, whichever daemon has added it.
-func Floats(a ifaddr.Addr) bool { return a.Prefix.IsSingleIP() && a.Lifetime <= claim.Lifetime }
+func Floats(a ifaddr.Addr) bool { return a.Prefix.IsSingleIP() && a.Lifetime <= restarts.Grace }
+
+// removeLeftovers takes addr off all interfaces. The previous daemon may have left it on another one than this daemon
+// has chosen, with a lifetime that a release would not wait for.
+func removeLeftovers(addr netip.Addr) error {
+	list, err := ifaddr.List()
+	for _, a := range list {
+		if Floats(a) && a.Prefix.Addr() == addr {
+			err = errors.Join(err, ifaddr.Remove(a.Index, addr))
+		}
+	}
+	return err
+}
 
 // carrier returns the interface on which this node would hold addr.
 func carrier(addr netip.Addr) (*net.Interface, error) {

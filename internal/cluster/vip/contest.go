@@ -90,7 +90,7 @@ func (c *contest) step(ctx context.Context, sent clock.Instant) error {
 		c.logged = r.Version
 		c.log.Info("the holder of a floating address is challenged", "holder", r.Holder)
 	}
-	action := c.rules.Read(r, sent, clock.Now())
+	action := c.rules.Respect(c.rules.Read(r, sent, clock.Now()), c.cfg.Restarts.Expected)
 	if action == claim.Probe {
 		held := c.Probe(ctx, r.Holder, c.addr)
 		action = c.rules.Probed(held, clock.Now())
@@ -174,6 +174,9 @@ const earlyExpiry = 100 * time.Millisecond
 // extend gives the kernel the lifetime that the claim allows. It returns until when the address is sure to stay,
 // or 0 if it has extended nothing.
 func (c *contest) extend() (clock.Instant, error) {
+	if grant := c.grant.Load(); grant != nil {
+		c.rules.Extend(grant.Committed, grant.Until)
+	}
 	now := clock.Now()
 	lifetime := c.rules.Lifetime(now)
 	if lifetime == 0 || c.tenure != nil && now.Add(lifetime-earlyExpiry) <= c.tenure.until {
@@ -204,7 +207,7 @@ func (c *contest) extend() (clock.Instant, error) {
 // vacate takes the address off the interface, and waits for the service to return.
 func (c *contest) vacate() error {
 	c.publish(c.addr, 0)
-	err := ifaddr.Remove(c.ifi.Index, c.addr)
+	err := errors.Join(ifaddr.Remove(c.ifi.Index, c.addr), removeLeftovers(c.addr))
 	if c.tenure != nil {
 		c.tenure.end(errLost)
 		c.tenure = nil

@@ -5,12 +5,14 @@ import (
 	"log/slog"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/restarts"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/cluster/vip/claim"
@@ -18,15 +20,17 @@ import (
 
 // Config holds the dependencies of a Manager.
 type Config struct {
-	Self  ids.Node
-	State *stateclient.Client // with a replica
-	RPC   *rpc.Endpoint
-	Log   *slog.Logger
+	Self     ids.Node
+	State    *stateclient.Client // with a replica
+	RPC      *rpc.Endpoint
+	Restarts *restarts.Board
+	Log      *slog.Logger
 }
 
 // A Manager competes for floating addresses on behalf of one storage node.
 type Manager struct {
-	cfg Config
+	cfg   Config
+	grant atomic.Pointer[restarts.Grant] // of the last Extend
 
 	mu    sync.Mutex
 	until map[netip.Addr]clock.Instant // for each call of Hold, when its tenure ends
@@ -88,6 +92,30 @@ func (m *Manager) Hold(ctx context.Context, addr netip.Addr, serve func(ctx cont
 		}
 	}
 	return nil
+}
+
+// extendPoll is how often Extend looks whether the contests have renewed their addresses.
+const extendPoll = 10 * time.Millisecond
+
+// Extend makes the addresses that this node holds stay on their interfaces until the end of a grant, so that they outlast
+// the daemon. It returns when the kernel has those lifetimes, or ctx ends.
+func (m *Manager) Extend(ctx context.Context, grant restarts.Grant) {
+	m.grant.Store(&grant)
+	// The kernel's lifetimes are whole seconds.
+	for m.holdsAnyBefore(grant.Until.Add(-time.Second-earlyExpiry)) && clock.Sleep(ctx, extendPoll) {
+	}
+}
+
+// holdsAnyBefore reports whether this node has an address whose tenure ends before the given time.
+func (m *Manager) holdsAnyBefore(end clock.Instant) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, until := range m.until {
+		if clock.Now() < until && until < end {
+			return true
+		}
+	}
+	return false
 }
 
 func (m *Manager) enter(addr netip.Addr) bool {

@@ -3,7 +3,10 @@ package client
 import (
 	"context"
 	"slices"
+	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
@@ -34,6 +37,21 @@ func (sw *sweeper) releaseAll(ctx context.Context) {
 		}
 		if len(given) > 0 {
 			sw.sess.Release(s, given...)
+		}
+	}
+}
+
+// leaderPoll is how often AwaitLeaders asks a leader that has yet to take a session over.
+const leaderPoll = 10 * time.Millisecond
+
+// AwaitLeaders waits until the new leaders of some volumes have renewed this node's sessions, or ctx ends. They then know
+// its leases, and need not ask for them while this node is silent.
+func (t *Tree) AwaitLeaders(ctx context.Context, volumes []ids.Volume) {
+	for _, v := range volumes {
+		for c := t.at(v.Root()); c != nil; {
+			if st, valid := c.sess.Current(); !valid || c.sess.Renew(ctx, st) == nil || !clock.Sleep(ctx, leaderPoll) {
+				break
+			}
 		}
 	}
 }

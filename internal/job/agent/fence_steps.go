@@ -46,7 +46,7 @@ func (m *Manager) fenceSteps(ctx context.Context, job ids.Job, upTo ids.Incarnat
 func (m *Manager) stepsFenced(ctx context.Context, n ids.Node, job ids.Job, upTo ids.Incarnation) bool {
 	ctx, cancel := context.WithTimeout(ctx, proto.OverTimeout)
 	defer cancel()
-	if m.cfg.Fence(ctx, n, job, upTo) {
+	if m.cfg.FenceSteps(ctx, n, job, upTo) {
 		return true
 	}
 	_, err := m.cfg.RPC.Call(ctx, n, proto.MethodOver, proto.OverReq{Job: job, Incarnation: upTo, StepsOnly: true}, nil, nil)

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -20,6 +21,8 @@ type jobLease struct {
 	j      *job
 	end    clock.Instant // 0: there is none
 	thawed clock.Instant // when it was last renewed after a lapse
+
+	renewing sync.Mutex // held by extend, and taken before j.mu
 }
 
 // required reports whether the job needs a lease to run.
@@ -71,6 +74,9 @@ func (jl *jobLease) term() time.Duration { return jobapi.Lease(jl.j.l.Patience.O
 // which is 0 if unknown. The pause does not count against the time limit.
 func (jl *jobLease) extend(last, until clock.Instant) bool {
 	j := jl.j
+	jl.renewing.Lock()
+	defer jl.renewing.Unlock()
+	until = max(until, last, jl.until()) // an adopted shim polls a file, and may not have read a longer lease there yet
 	if err := j.network.current().Renew(until); err != nil {
 		j.m.cfg.Log.Warn("cannot renew the lease of a job's address", "job", j.l.Job, "err", err)
 	}
@@ -92,6 +98,19 @@ func (jl *jobLease) extend(last, until clock.Instant) bool {
 	}
 	jl.end = max(jl.end, until)
 	return true
+}
+
+// ExtendLeases lets the restartable jobs run until the given time, with or without a daemon. The caller has announced a
+// restart, and the cluster state had that announcement before the node's session could expire (package restarts).
+func (m *Manager) ExtendLeases(until clock.Instant) {
+	for _, j := range m.liveJobs() {
+		j.mu.Lock()
+		started, last := j.started, j.lease.end
+		j.mu.Unlock()
+		if started && j.restart != never && clock.Now() < last { // after a lapse the job may have been replaced
+			j.lease.extend(last, until)
+		}
+	}
 }
 
 // followSession renews the lease of an arriving task for as long as the node keeps its session. Unlike

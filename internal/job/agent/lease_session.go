@@ -28,6 +28,9 @@ func (s sessionLease) resumed(lease clock.Instant) clock.Instant {
 	return lease
 }
 
+// adoptionPoll is how often a new daemon looks for its session while the lease of an adopted job is running out.
+const adoptionPoll = 100 * time.Millisecond
+
 // renew first asks the cluster state if the job is an earlier daemon's or its lease has lapsed, because the job
 // may have been given to another node meanwhile.
 func (s sessionLease) renew(ctx context.Context, done <-chan struct{}) {
@@ -40,8 +43,8 @@ func (s sessionLease) renew(ctx context.Context, done <-chan struct{}) {
 	}
 	steps, stepsDue := uint64(0), time.Now()
 	for frozen := false; ; {
-		until := j.m.cfg.Session() // read before the cluster state is asked
-		if clock.Now() >= last {
+		until := j.m.cfg.Session()                                  // read before the cluster state is asked
+		if last = max(last, j.lease.until()); clock.Now() >= last { // see ExtendLeases
 			if mine = false; !frozen && last != 0 && j.here() {
 				frozen = true
 				j.lease.logFreeze(last)
@@ -59,7 +62,7 @@ func (s sessionLease) renew(ctx context.Context, done <-chan struct{}) {
 				if frozen {
 					j.lease.logThaw(clock.Now().Sub(last))
 				}
-				last, frozen = until, false
+				last, frozen = max(last, until), false
 			}
 		}
 		if latest := j.record().Local.Saved; mine && latest != saved {
@@ -70,8 +73,13 @@ func (s sessionLease) renew(ctx context.Context, done <-chan struct{}) {
 			steps, stepsDue = latest, time.Now().Add(stepsReportEvery)
 			go j.reporter.reportRunning(ctx) // if it fails, a later report has the same steps
 		}
+		var sooner <-chan time.Time
+		if !mine && clock.Now() < last {
+			sooner = time.After(adoptionPoll)
+		}
 		select {
 		case <-tick.C:
+		case <-sooner:
 		case <-done:
 			return
 		case <-ctx.Done():

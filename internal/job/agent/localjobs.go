@@ -78,8 +78,8 @@ func (l localJobs) Permit(parent ids.Job) time.Duration {
 	case j == nil && (parent == 0 || l.m.strays.none()):
 		return 0
 	case j == nil: // it may yet be reattached
-	case j.restart != never:
-		until = j.lease.until()
+	case j.restart != never: // fenceSteps does not wait for the extension of a planned restart
+		until = min(j.lease.until(), l.m.cfg.Session())
 	case j.bound():
 		if a, ok := j.supervisor.(*attachment); ok {
 			a.mu.Lock()

@@ -93,6 +93,9 @@ type ManagerConfig struct {
 	Gone func(ctx context.Context, n ids.Node) bool
 	// Fence is Gone for a job's incarnations up to the given one. The node's other jobs keep their changes and locks.
 	Fence func(ctx context.Context, n ids.Node, job ids.Job, upTo ids.Incarnation) bool
+	// FenceSteps is Fence for a node that runs only steps of the job. It need not wait for that node's planned restart,
+	// which extends no step's lease. Nil: Fence.
+	FenceSteps func(ctx context.Context, n ids.Node, job ids.Job, upTo ids.Incarnation) bool
 	// Members returns the nodes that may run jobs, responsive or not. It may be nil.
 	Members func() []ids.Node
 	// Files tells which jobs a lost session has affected. Nil: all of them.
@@ -189,6 +192,9 @@ func NewManager(cfg ManagerConfig) (*Manager, error) {
 	}
 	if cfg.Patience == nil {
 		cfg.Patience = func() time.Duration { return 0 }
+	}
+	if cfg.FenceSteps == nil {
+		cfg.FenceSteps = cfg.Fence
 	}
 	m := &Manager{cfg: cfg, count: newCounts(), late: make(chan struct{}), reclaimChanged: make(chan struct{}, 1), jobs: map[ids.Job]*job{}, users: map[uint32]int{}, ended: map[ids.Job]jobstate.Job{}}
 	if err := m.newDrivers(); err != nil {

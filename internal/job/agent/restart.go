@@ -22,6 +22,7 @@ import (
 //   - The record says that an incarnation runs on a node before it does.
 //   - It lives within that node's session with the tree. When that expires the shim freezes
 //     it, whatever became of the daemon. It thaws only if the cluster state confirms it.
+//     A planned restart extends that time, and ManagerConfig.Fence waits the extension out.
 //   - The next one begins when the node of the one before has said that it is dead and
 //     its changes are in the tree, or when every volume has fenced it: what it had not
 //     flushed is then never applied.

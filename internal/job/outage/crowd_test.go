@@ -21,6 +21,7 @@ type crowd struct {
 const crowdSize = 60
 
 func (c *crowd) Majority() bool          { return true }
+func (c *crowd) Planned(ids.Node) bool   { return false }
 func (c *crowd) Patience() time.Duration { return patience.Default }
 
 func (c *crowd) Nodes() map[ids.Node]bool {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/restarts"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -24,7 +25,11 @@ type Members struct {
 	Catalog  *catalog.Catalog
 	Replicas *replicas.Set
 	Tracker  *members.Tracker
+	Restarts *restarts.Board
 }
+
+// Planned implements Cluster.
+func (c Members) Planned(n ids.Node) bool { return c.Restarts.Expected(n) }
 
 // Patience implements Cluster.
 func (c Members) Patience() time.Duration { return c.Catalog.Patience() }

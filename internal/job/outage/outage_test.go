@@ -3,6 +3,7 @@ package outage
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -62,13 +63,15 @@ type scene struct {
 
 type stage struct {
 	sync.Mutex
-	scene scene
+	scene   scene
+	planned atomic.Bool
 }
 
 func (st *stage) now() scene                            { st.Lock(); defer st.Unlock(); return st.scene }
 func (st *stage) Nodes() map[ids.Node]bool              { return map[ids.Node]bool{2: !st.now().looksDead} }
 func (st *stage) Majority() bool                        { return !st.now().minority }
 func (st *stage) Probe(context.Context, ids.Node) error { return st.now().probe }
+func (st *stage) Planned(ids.Node) bool                 { return st.planned.Load() }
 func (st *stage) Patience() time.Duration               { return patience.Default }
 
 func TestWatcher(t *testing.T) {
@@ -105,6 +108,27 @@ func TestWatcher(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestPlannedRestartDefersTheAbsence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		st := &stage{}
+		w := NewWatcher(st)
+		go w.Run(t.Context())
+		time.Sleep(s + watchEvery/2)
+		st.planned.Store(true)
+		st.Lock()
+		st.scene = scene{looksDead: true, probe: syscall.ECONNREFUSED}
+		st.Unlock()
+		time.Sleep(20 * s)
+		if got, suspect := w.Suspects()[2]; !suspect || got.For != 0 {
+			t.Errorf("during the restart: %+v, suspect: %v", got, suspect)
+		}
+		st.planned.Store(false)
+		if got := w.Suspects()[2]; got.For < 20*s {
+			t.Errorf("the waits begin again after the restart's grace: %+v", got)
+		}
+	})
 }
 
 func TestOwnStallDoesNotCount(t *testing.T) {

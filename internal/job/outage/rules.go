@@ -6,6 +6,7 @@
 //
 // Invariants:
 //   - Time counts only while this node runs and sees a majority.
+//   - No job is given up while its node's planned restart may still be under way.
 //   - With a patience above 0, a restartable job is given up only if another node can take it.
 //
 // Safety depends on none of these times: a job's next incarnation fences the previous one before it starts.

@@ -36,6 +36,8 @@ type Cluster interface {
 	// Probe fails unless the node answers that it has a session with the shared file system. Where this node cannot
 	// become the leader, it may report gossip's opinion instead.
 	Probe(context.Context, ids.Node) error
+	// Planned reports whether the node has recently said that its daemon restarts.
+	Planned(ids.Node) bool
 	Patience() time.Duration
 }
 
@@ -129,6 +131,9 @@ func (w *Watcher) Suspects() map[ids.Node]Status {
 	defer w.mu.Unlock()
 	for id, n := range w.nodes {
 		if s, suspect := n.status(patience); suspect {
+			if w.cluster.Planned(id) {
+				s.For = 0
+			}
 			all[id] = s
 		}
 	}

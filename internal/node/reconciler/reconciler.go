@@ -48,6 +48,8 @@ type Config struct {
 type Reconciler struct {
 	cfg Config
 
+	declining atomic.Int64 // the clock.Instant until which this node wants no leaderships
+
 	removed atomic.Pointer[error]
 
 	passed notify.Signal // wakes the leader's round
@@ -66,10 +68,9 @@ type Reconciler struct {
 
 // New creates the Reconciler.
 func New(cfg Config) *Reconciler {
-	cfg.RPC.Handle(methodLed, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
-		return cfg.Replicas.Led(), nil, nil
-	})
-	return &Reconciler{cfg: cfg, passed: notify.NewSignal(), plans: notify.NewSignal(), moves: notify.NewSignal(), silent: map[ids.Node]time.Time{}}
+	rc := &Reconciler{cfg: cfg, passed: notify.NewSignal(), plans: notify.NewSignal(), moves: notify.NewSignal(), silent: map[ids.Node]time.Time{}}
+	cfg.RPC.Handle(methodLed, rc.serveLed)
+	return rc
 }
 
 // Removed returns the other nodes' refusal if this node is no longer a member, and otherwise nil.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/voters"
@@ -25,6 +26,18 @@ const (
 
 // methodLed asks a node how many groups it leads: nothing -> int.
 const methodLed = "node.led"
+
+func (rc *Reconciler) serveLed(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
+	if clock.Now() < clock.Instant(rc.declining.Load()) {
+		return nil, nil, errs.E(errs.Busy, "", "", "the daemon of %v is about to restart", rc.cfg.Self)
+	}
+	return rc.cfg.Replicas.Led(), nil, nil
+}
+
+// DeclineLeaderships keeps other nodes from spreading their leaderships to this one for some time.
+func (rc *Reconciler) DeclineLeaderships(d time.Duration) {
+	rc.declining.Store(int64(clock.Now().Add(d)))
+}
 
 // spreader evens out the leaderships after a change.
 type spreader struct {

@@ -62,6 +62,8 @@ type Config struct {
 
 	// Alive reports whether a node answers and its replicas are not frozen, so that their health means something.
 	Alive func(ids.Node) bool
+	// Restarting reports whether a node has recently said that its daemon restarts.
+	Restarting func(ids.Node) bool
 	// Health returns the health of a node's replicas.
 	Health func(context.Context, ids.Node) (map[ids.Job]probe.Health, error)
 	// Drain waits until a retiring replica has no connections.

@@ -116,6 +116,9 @@ func (c *Controller) addHealth(ctx context.Context, all []*Status) {
 					o.Starting = health[job].Starting
 				}
 			}
+			if o.Condition == rollout.Unknown && c.cfg.Restarting(o.Node) { // that time must not count against a new replica
+				o.Starting, o.Why = true, fmt.Sprintf("the daemon of node %v is restarting", o.Node)
+			}
 			s.Observed[job] = o
 		}
 	}

@@ -61,7 +61,7 @@ type Observation struct {
 	Exited    bool   // its program has ended, as opposed to its node or its start having failed
 	Clean     bool   // it has exited with code 0
 	Crashed   bool   // it has exited otherwise, and neither a user's signal nor a limit has ended it
-	Starting  bool   // it is unhealthy, but its container still has time to start
+	Starting  bool   // it is unhealthy, but its container still has time to start, or its node's daemon is restarting
 	Move      bool   // it should leave its node, and another could take it
 
 	Restarts uint64 // of its job

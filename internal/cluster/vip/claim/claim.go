@@ -9,6 +9,10 @@
 // No confirmation that was requested after a challenge succeeds, unless it changes the version. A confirmation
 // keeps the address on the interface for less than Takeover after its request. So a candidate that has watched one
 // challenged version for Takeover may replace it.
+//
+// A holder whose daemon restarts keeps the address for longer (Extend), once it has confirmed its claim after announcing
+// the restart. Any challenge that could succeed is later than that confirmation, so its candidate reads the
+// announcement through the majority, and waits for it (Respect).
 package claim
 
 import (
@@ -19,7 +23,7 @@ import (
 )
 
 const (
-	// Lifetime is the longest lifetime that the kernel is given for the address. It outlasts a leader election.
+	// Lifetime is the lifetime that the kernel is given for the address, except for a planned restart. It outlasts a leader election.
 	Lifetime = 3 * time.Second
 	// Period is the time between two renewals, and between two probes of the holder.
 	Period = 250 * time.Millisecond
@@ -62,6 +66,8 @@ type Candidate struct {
 
 	own       Record        // the last record that Take wrote, until another is seen
 	confirmed clock.Instant // when the latest successful confirmation was requested; 0: never
+
+	announced, extended clock.Instant // see Extend
 
 	seen     Record        // the last record that was read
 	since    clock.Instant // when it was first read, or first after an outage
@@ -148,6 +154,24 @@ func (c *Candidate) Lifetime(now clock.Instant) time.Duration {
 	if c.confirmed == 0 {
 		return 0
 	}
-	left := c.confirmed.Add(latency + Lifetime).Sub(now)
-	return min(max(left, 0), Lifetime).Truncate(time.Second)
+	left := min(c.confirmed.Add(latency+Lifetime).Sub(now), Lifetime)
+	if c.extended != 0 && c.confirmed >= c.announced {
+		left = max(left, c.extended.Sub(now))
+	}
+	return max(left, 0).Truncate(time.Second)
+}
+
+// Extend notes that the cluster state has had the announcement of this node's restart since announced, and that the other
+// nodes respect it until the given time.
+func (c *Candidate) Extend(announced, until clock.Instant) {
+	c.announced, c.extended = announced, until
+}
+
+// Respect returns Wait in place of a Take from another node whose restart is expected. The caller calls it with the result
+// of Read, and expected looks at a state that is at least as recent as that read.
+func (c *Candidate) Respect(a Action, expected func(ids.Node) bool) Action {
+	if holder := c.seen.Holder; a == Take && holder != 0 && holder != c.self && expected(holder) {
+		return Wait
+	}
+	return a
 }

@@ -40,6 +40,8 @@ type node struct {
 	expires, gone clock.Instant // the address's lifetime ends, and the kernel removes it
 	stopped, cut  clock.Instant // until when
 	deaf          bool          // its probes fail
+
+	respected clock.Instant // until when the others wait for its restart
 }
 
 func newWorld(t *testing.T, seed uint64) *world {
@@ -141,7 +143,7 @@ func (n *node) step() {
 	}
 	act := func() {
 		r := n.history[n.replica]
-		switch n.rules.Read(r, sent, n.clock()) {
+		switch n.rules.Respect(n.rules.Read(r, sent, n.clock()), func(id ids.Node) bool { return n.now < n.nodes[id-1].respected }) {
 		case Wait:
 			next()
 		case Take:
@@ -203,14 +205,65 @@ func (n *node) release() {
 	n.start()
 }
 
+// grace and graceWait are those of package restarts.
+const grace, graceWait = 30 * time.Second, 35 * time.Second
+
+// announce records a restart, and extends the address if that succeeds.
+func (n *node) announce() {
+	requested := n.clock()
+	n.ask(func() { n.respected = n.now.Add(graceWait) }, func(ok bool) {
+		if ok {
+			n.rules.Extend(n.clock(), requested.Add(grace))
+		}
+	})
+}
+
+func TestPlannedRestartKeepsTheAddress(t *testing.T) {
+	for seed := range uint64(50) {
+		w := newWorld(t, seed)
+		h := w.holder()
+		h.announce()
+		w.run(time.Second)
+		h.stopped = w.now.Add(25 * time.Second)
+		h.start()
+		for range 400 {
+			if w.run(100 * time.Millisecond); w.now >= h.expires || w.record().Holder != h.id {
+				t.Fatalf("seed %d: the address has expired or moved: %v", seed, w.history)
+			}
+		}
+		h.announce()
+		w.run(time.Second)
+		h.stopped = w.now.Add(time.Hour)
+		if w.run(graceWait); w.holder() == nil || w.holder() == h {
+			t.Fatalf("seed %d: no successor", seed)
+		}
+	}
+}
+
+func TestOnlyALaterConfirmationExtends(t *testing.T) {
+	c, now := New(1), clock.Instant(time.Hour)
+	c.Took(7, now)
+	c.Extend(now.Add(time.Millisecond), now.Add(grace))
+	if got := c.Lifetime(now.Add(Period)); got != Lifetime {
+		t.Errorf("before a confirmation: %v", got)
+	}
+	c.Read(Record{Holder: 1, Version: 7}, now.Add(time.Second), now.Add(time.Second))
+	if got := c.Lifetime(now.Add(time.Second)); got != grace-time.Second {
+		t.Errorf("after it: %v", got)
+	}
+}
+
 func TestNeverTwoHolders(t *testing.T) {
 	changes := 0
-	for seed := range uint64(300) {
-		w := newWorld(t, seed)
+	for seed := range uint64(450) {
+		w, faults := newWorld(t, seed), 8
+		if seed >= 300 { // announcements leave few takeovers
+			faults++
+		}
 		last := w.holder()
 		for range 60 {
 			n, until := w.nodes[w.rng.IntN(len(w.nodes))], w.now.Add(w.upTo(8*time.Second))
-			switch w.rng.IntN(8) {
+			switch w.rng.IntN(faults) {
 			case 0, 1:
 				n.cut = until
 			case 2:
@@ -225,6 +278,8 @@ func TestNeverTwoHolders(t *testing.T) {
 				w.leaderless = w.now.Add(w.upTo(3 * time.Second))
 			case 7:
 				w.maxDelay = time.Millisecond << w.rng.IntN(11)
+			case 8:
+				n.announce()
 			}
 			w.run(w.upTo(3 * time.Second))
 			if h := w.holder(); h != nil && h != last {
@@ -233,7 +288,7 @@ func TestNeverTwoHolders(t *testing.T) {
 			}
 		}
 		w.maxDelay = time.Millisecond
-		if w.run(30 * time.Second); w.holder() == nil {
+		if w.run(graceWait + 30*time.Second); w.holder() == nil {
 			t.Fatalf("seed %d: nobody holds the address after the faults", seed)
 		}
 	}
