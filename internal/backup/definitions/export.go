@@ -34,7 +34,7 @@ var kinds = []state.ObjectKind{state.SecretObject, state.PowerObject, state.Aler
 // transientKey reports whether a key describes the cluster's own nodes, or is exported in another form.
 func transientKey(key string) bool {
 	return key == catalog.PlacementKey || key == state.VolumesKey || strings.HasPrefix(key, state.FloatingPrefix) || strings.HasPrefix(key, jobstate.DrainedPrefix) ||
-		strings.HasPrefix(key, catalog.MaintenancePrefix)
+		strings.HasPrefix(key, catalog.MaintenancePrefix) || key == catalog.RollKey
 }
 
 // Source is a cluster whose definitions are exported.

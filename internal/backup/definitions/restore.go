@@ -202,6 +202,9 @@ func (r *Restore) users(ctx context.Context) error {
 
 func (r *Restore) keys(ctx context.Context) error {
 	return each(ctx, r.Doc.Keys, func(k state.Put) error {
+		if transientKey(k.Key) { // release 0.4 backs up the keys that it does not know
+			return nil
+		}
 		if k.Key == ipam.PoolKey {
 			r.note("jobs take their addresses from the pool %s; if this network differs, run: unum record put %s FIRST-LAST", k.Value, k.Key)
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/service/schedulestate"
 )
 
@@ -53,4 +54,13 @@ func TestNewFeatureNeedsItsVersion(t *testing.T) {
 			same(t, "restored features", r.export(nil).features(), doc.features())
 		})
 	}
+}
+
+// A backup that release 0.4 takes during a roll has the roll's lease, which would block a roll of the new cluster.
+func TestLeaseOfRollIsNotRestored(t *testing.T) {
+	old, r := original(t), fresh(t)
+	doc := old.export(&old.key)
+	doc.Keys = append(doc.Keys, state.Put{Key: catalog.RollKey, Value: []byte("{}")})
+	must(r.restore(doc))
+	checkRestored(t, r, doc)
 }

@@ -7,6 +7,9 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 )
 
+// RollKey is the key of the cluster state that holds the lease of a running unum upgrade roll.
+const RollKey = "settings/upgrade-roll"
+
 // IntentName is the name of the only state.UpgradeObject.
 const IntentName = "finalize"
 

@@ -12,10 +12,11 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/member/catalog"
 )
 
 // lockKey is the key of the cluster state that holds a lease. Release 0.4 stores it like any other setting.
-const lockKey = "settings/upgrade-roll"
+const lockKey = catalog.RollKey
 
 // lease says which node's command is rolling.
 type lease struct {
