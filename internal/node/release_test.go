@@ -21,9 +21,11 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/member/datadir"
 )
 
 // What releases have stored opens whole in every later one. testdata has, for each release,
@@ -98,6 +100,8 @@ func opensWhole(t *testing.T, cfg Config, want []byte) (*Node, func()) {
 			t.Error(err)
 		}
 	}
+	awaitVersion(t, clusterversion.Automatic, n) // and no further, so that release 0.4 can still open the directory
+	wantFormat(t, datadir.AutomaticVersion, cfg)
 	return n, stop
 }
 
