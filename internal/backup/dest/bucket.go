@@ -84,6 +84,12 @@ func (b *Bucket) Get(ctx context.Context, name string, limit int64) ([]byte, err
 	return data, errs.Wrap(err, "read", name)
 }
 
+// GetRange implements Store.
+func (b *Bucket) GetRange(ctx context.Context, name string, off, size int64) ([]byte, error) {
+	data, err := b.do(ctx, request{method: http.MethodGet, key: b.prefix + name, ranged: true, off: off, limit: size})
+	return data, errs.Wrap(err, "read", name)
+}
+
 // Delete implements Store.
 func (b *Bucket) Delete(ctx context.Context, name string) error {
 	_, err := b.do(ctx, request{method: http.MethodDelete, key: b.prefix + name, limit: maxReply})

@@ -69,6 +69,13 @@ func TestStores(t *testing.T) {
 		if got, err := s.Get(ctx, "a/x +y", 3); string(got) != "new" {
 			t.Fatalf("%v: read %q: %v", s, got, err)
 		}
+		for off, want := range []string{"ne", "ew", "w", "", ""} {
+			if got, err := s.GetRange(ctx, "a/x +y", int64(off), 2); err != nil || string(got) != want {
+				t.Fatalf("%v: read %q at %d, want %q: %v", s, got, off, want, err)
+			}
+		}
+		_, err = s.GetRange(ctx, "a/none", 0, 1)
+		want(t, err, errs.NotFound)
 		_, err = s.Get(ctx, "a/x +y", 2)
 		want(t, err, errs.Corrupt)
 		for _, name := range []string{"a/b/empty", "a/b/", "a/x +y", "a/none"} {

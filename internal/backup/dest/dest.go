@@ -19,6 +19,8 @@ type Store interface {
 	Put(ctx context.Context, name string, data []byte) error
 	// Get returns an object. Class NotFound: there is none. Class Corrupt: it is larger than limit.
 	Get(ctx context.Context, name string, limit int64) ([]byte, error)
+	// GetRange returns size bytes of an object from off on, or fewer if it ends earlier. Class NotFound: there is none.
+	GetRange(ctx context.Context, name string, off, size int64) ([]byte, error)
 	// List returns the sizes of a directory's entries by their last names. A missing directory is empty.
 	List(ctx context.Context, dir string) (map[string]int64, error)
 	// Delete durably removes an object or an empty directory, if it exists.

@@ -102,6 +102,25 @@ func (d *Dir) Get(ctx context.Context, name string, limit int64) ([]byte, error)
 	return data, err
 }
 
+// GetRange implements Store.
+func (d *Dir) GetRange(ctx context.Context, name string, off, size int64) ([]byte, error) {
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	f, err := d.fs.Open(filepath.Join(d.root, name))
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	data := make([]byte, size)
+	n, err := f.ReadAt(data, off)
+	if err != nil && err != io.EOF {
+		return nil, err
+	}
+	disk.Uncache(f, off, size)
+	return data[:n], nil
+}
+
 // List implements Store.
 func (d *Dir) List(_ context.Context, dir string) (map[string]int64, error) {
 	names, err := d.fs.List(filepath.Join(d.root, dir))

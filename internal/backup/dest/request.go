@@ -50,6 +50,8 @@ type request struct {
 	query       url.Values
 	body        []byte
 	limit       int64 // of the reply
+	ranged      bool  // ask for limit bytes from off on
+	off         int64
 }
 
 // do sends a request, repeats it after transient failures, and returns the reply's body.
@@ -83,6 +85,9 @@ func (b *Bucket) attempt(ctx context.Context, q request) ([]byte, error) {
 		return nil, b.unreachable(errors.Unwrap(err))
 	}
 	defer reply.Body.Close()
+	if q.ranged {
+		return b.readRange(q, reply, watched{reply.Body, stalled})
+	}
 	if reply.StatusCode != http.StatusOK && reply.StatusCode != http.StatusNoContent {
 		return nil, refusal(reply)
 	}
@@ -96,6 +101,26 @@ func (b *Bucket) attempt(ctx context.Context, q request) ([]byte, error) {
 	return data, nil
 }
 
+// readRange returns the requested range of an object, also from a server that ignores Range and sends all of it.
+func (b *Bucket) readRange(q request, reply *http.Response, body io.Reader) ([]byte, error) {
+	switch reply.StatusCode {
+	case http.StatusPartialContent:
+	case http.StatusRequestedRangeNotSatisfiable: // the object ends before the range
+		return nil, nil
+	case http.StatusOK:
+		if _, err := io.CopyN(io.Discard, body, q.off); err != nil && err != io.EOF {
+			return nil, b.unreachable(err)
+		}
+	default:
+		return nil, refusal(reply)
+	}
+	data, err := io.ReadAll(io.LimitReader(body, q.limit))
+	if err != nil {
+		return nil, b.unreachable(err)
+	}
+	return data, nil
+}
+
 func (b *Bucket) signed(ctx context.Context, q request) (*http.Request, error) {
 	u := b.url
 	if q.key != "" {
@@ -105,6 +130,9 @@ func (b *Bucket) signed(ctx context.Context, q request) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, q.method, u.String(), bytes.NewReader(q.body))
 	if err != nil {
 		return nil, err
+	}
+	if q.ranged {
+		req.Header.Set("Range", fmt.Sprintf("bytes=%d-%d", q.off, q.off+q.limit-1))
 	}
 	if q.method == http.MethodPut { // buckets with Object Lock demand it
 		sum := md5.Sum(q.body)
