@@ -34,7 +34,7 @@ func TestViewsAndPairs(t *testing.T) {
 	c, laptop := harness.UpWithClient(t, 3)
 	address := func(node string) string { return strings.Fields(c.Must("n1", "getent hosts "+node))[0] }
 	scripts := t.TempDir()
-	if err := os.CopyFS(scripts, os.DirFS("testdata/nfs")); err != nil {
+	if err := os.CopyFS(scripts, os.DirFS("../testdata/nfs")); err != nil {
 		t.Fatal(err)
 	}
 	l := viewLab{c, laptop, address("n3"), filepath.Join(scripts, "guest")}

@@ -46,6 +46,8 @@ type Cluster struct {
 	T    *testing.T
 	Bin  string
 	Name string
+
+	installed string // in a lab of UpRelease, a directory with each node's own binary
 }
 
 // NeedRoot skips the test where there is no root to run a lab, for which the
@@ -97,11 +99,14 @@ func UpBinary(t *testing.T, bin string, env []string, nodes int, flags ...string
 func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, c.Bin, args...)
 	cmd.Env = os.Environ()
-	if len(args) > 1 && args[0] == "lab" && (args[1] == "exec" || args[1] == "status") && c.Bin == BuiltBinary(c.T) {
-		// Tests make thousands of these calls. Outside a node bin/unum unpacks its core for
-		// each, which costs four times as much as the call itself.
+	if len(args) < 2 || args[0] != "lab" || c.Bin != BuiltBinary(c.T) {
+		return cmd
+	}
+	// Tests make thousands of calls of exec and status. Outside a node bin/unum unpacks its core for
+	// each, which costs four times as much as the call itself. The lab runs UNUM_EXE in the node.
+	if program := c.programFor(args[1], args[2:]); program != c.Bin || args[1] == "exec" || args[1] == "status" {
 		cmd.Path = filepath.Join(c.Bin, "../../cmd/unum/core/unum-core")
-		cmd.Env = append(cmd.Env, "UNUM_EXE="+c.Bin)
+		cmd.Env = append(cmd.Env, "UNUM_EXE="+program)
 	}
 	return cmd
 }
@@ -137,7 +142,7 @@ var unumWord = regexp.MustCompile(`\bUNUM\b`)
 
 // Sh runs a shell command in a node. After a failure, the output includes the standard error.
 func (c *Cluster) Sh(node, script string) (out string, code int) {
-	o, e, code := c.Unum(HangLimit, "lab", "exec", "--name", c.Name, node, "--", "sh", "-c", unumWord.ReplaceAllLiteralString(script, c.Bin))
+	o, e, code := c.Unum(HangLimit, "lab", "exec", "--name", c.Name, node, "--", "sh", "-c", unumWord.ReplaceAllLiteralString(script, c.BinOn(node)))
 	if code != 0 {
 		o += e
 	}

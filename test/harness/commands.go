@@ -29,7 +29,7 @@ func (r Result) String() string { return fmt.Sprintf("code %d, %q, %q", r.Code, 
 
 // Run runs a command in a node and keeps its two outputs apart.
 func (c *Cluster) Run(node, script string) Result {
-	out, errOut, code := c.Unum(60*time.Second, "lab", "exec", "--name", c.Name, node, "--", "sh", "-c", strings.ReplaceAll(script, "UNUM", c.Bin))
+	out, errOut, code := c.Unum(60*time.Second, "lab", "exec", "--name", c.Name, node, "--", "sh", "-c", strings.ReplaceAll(script, "UNUM", c.BinOn(node)))
 	return Result{out, errOut, code}
 }
 
@@ -157,7 +157,7 @@ func standsStill(pid int) bool {
 
 // Step runs a subtest, and ends the test if the subtest fails.
 func (c *Cluster) Step(name string, run func(*Cluster)) {
-	if !c.T.Run(name, func(t *testing.T) { run(&Cluster{T: t, Bin: c.Bin, Name: c.Name}) }) {
+	if !c.T.Run(name, func(t *testing.T) { run(c.In(t)) }) {
 		c.T.FailNow() // the next step builds on this one
 	}
 }

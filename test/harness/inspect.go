@@ -38,9 +38,9 @@ func (c *Cluster) ListeningPorts(node string) (tcp, udp []int) {
 
 // Member is a node as `unum nodes --json` shows it.
 type Member struct {
-	ID, Hostname, State string
-	Alive               bool
-	Leads               []int
+	ID, Hostname, State, Version string
+	Alive                        bool
+	Leads                        []int
 }
 
 // Members returns the nodes as one of them lists them, or nil if that node does not answer.

@@ -30,7 +30,7 @@ const AsWorker = `env UNU""M_TEST_WORKER=`
 type MigrationLab struct{ *Cluster }
 
 // In returns the same lab for a subtest.
-func (c MigrationLab) In(t *testing.T) MigrationLab { return MigrationLab{&Cluster{t, c.Bin, c.Name}} }
+func (c MigrationLab) In(t *testing.T) MigrationLab { return MigrationLab{c.Cluster.In(t)} }
 
 // MigrationResult is what unum migrate --json prints.
 type MigrationResult struct {

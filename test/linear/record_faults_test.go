@@ -68,6 +68,8 @@ type recStorm struct {
 	volume  uint32                        // that the workers use
 	how     string                        // what was chosen of what a fault may be
 
+	awaitLeader func() (leader string, term uint64) // precedes each fault of blow; by default, calm
+
 	tried, effective map[string]int
 }
 
@@ -76,6 +78,7 @@ func newStorm(t *testing.T, c *harness.Cluster, nodes []string, seed uint64, lon
 	s := &recStorm{t: t, c: c, rec: newRecorder(t), rng: rand.New(rand.NewPCG(seed, 5)), nodes: nodes, load: map[string]*recProcess{},
 		longest: longest, tried: map[string]int{}, effective: map[string]int{}}
 	s.worker = func(node string) *recProcess { return worker(s.rec, node) }
+	s.awaitLeader = s.calm
 	s.work(nodes)
 	return s
 }
@@ -237,9 +240,8 @@ func (s *recStorm) lacks(f *recFault, victims, rest []string, leader string, ter
 // strike does one fault and mends it. It is effective if each victim answered
 // before, and then got and gave no answer, those that are a majority without it
 // went on, and another leader was chosen where the leader was hit.
-func (s *recStorm) strike(f *recFault) {
+func (s *recStorm) strike(f *recFault, leader string, term uint64) {
 	s.t.Helper()
-	leader, term := s.calm()
 	victims := s.choose(f, leader)
 	rest := s.others(victims)
 	time.Sleep(time.Duration(s.rng.Int64N(int64(200 * time.Millisecond)))) // a moment by chance
@@ -309,7 +311,8 @@ func (s *recStorm) blow(faults []recFault, run recRun) {
 		}
 		for _, i := range s.rng.Perm(len(faults)) {
 			if f := &faults[i]; s.effective[f.name] <= least() || time.Since(began) < run.length {
-				s.strike(f)
+				leader, term := s.awaitLeader()
+				s.strike(f, leader, term)
 			}
 		}
 	}

@@ -156,8 +156,10 @@ done`
 const remembers = `n=$(od -An -N8 -tx8 /dev/urandom); exec 3>>remembered; echo $n >&3; touch ready
 until [ -e resume ]; do sleep 0.2; done; echo $n >&3; exit 9`
 
+// TestUpgradeFromLatestRelease adds to TestMixedVersions a daemon that stops without keeping its mount, and commands that start
+// while daemons restart.
 func TestUpgradeFromLatestRelease(t *testing.T) {
-	testenv.Declare(t, testenv.Quick, testenv.Upgrade)
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	upgradeUnderLoad(t, latestRelease)
 }
 

@@ -1,0 +1,1 @@
+CREATE TABLE numbers (node text, number int, PRIMARY KEY (node, number));
