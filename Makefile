@@ -69,12 +69,12 @@ test-kernels: build
 	@scripts/deps kernels
 	@$(SELECT) KERNEL='$(KERNEL)' scripts/test kernels $(TESTFLAGS)
 
-# The package on two emulated machines of each Debian release. Needs root; not part of CI.
+# The package on two emulated machines of each Debian release; DEB names one that is built already. Needs root; not part of CI.
 GUESTS ?= /var/cache/unum-guests
 DEBIAN ?= 12 13
 test-guests: build
 	@scripts/deps guests
-	deb=$$(packaging/build-deb bin) && failed=0 && for release in $(DEBIAN); do \
+	deb=$(or $(abspath $(DEB)),$$(packaging/build-deb bin)) && failed=0 && for release in $(DEBIAN); do \
 	  echo "Debian $$release"; image=$(abspath $(GUESTS))/$$release; \
 	  test/guests/mkimage $$image $$release && \
 	  UNUM_TEST_REQUIRE=1 UNUM_DEB=$$deb UNUM_GUESTS=$$image UNUM_DEBIAN=$$release $(GO) test -v -count=1 -timeout 2h ./test/guests $(TESTFLAGS) || failed=1; \
