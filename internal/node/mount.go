@@ -186,9 +186,12 @@ func (t *mountParts) run(ctx context.Context) error {
 // handOverLimit bounds the flush before a daemon is replaced.
 const handOverLimit = 3 * time.Second
 
+// pauseEvents keeps the threads that raise inotify events out of the mount for long enough that the process can exit.
+func (t *mountParts) pauseEvents() { t.watch.Pause(2 * handOverLimit) }
+
 // handOver prepares the mount for the next daemon. With unflushed, it leaves that daemon the changes that cannot be flushed now.
 func (t *mountParts) handOver(unflushed bool) (err error) {
-	t.watch.Pause(2 * handOverLimit)
+	t.pauseEvents()
 	ctx, cancel := context.WithTimeout(context.Background(), handOverLimit)
 	defer cancel()
 	defer func() {

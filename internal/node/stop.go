@@ -58,6 +58,7 @@ func (n *Node) HandOverConnections() {
 	if n.provided.proxy == nil {
 		return
 	}
+	defer n.mount.pauseEvents() // the pause that HandOver began may have run out meanwhile
 	if lost := n.provided.proxy.HandOver(); lost > 0 {
 		n.cfg.Log.Warn("some connections to services cannot be kept for the next daemon", "connections", lost)
 	}
