@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"context"
-	"crypto/rand"
 	"io"
 	"net"
 	"net/netip"
@@ -58,12 +57,9 @@ func (p *Proxy) serveRequest(ctx context.Context, from ids.Node, c net.Conn, req
 	t, reusable := newServedTunnel(c)
 	var client end = t
 	if req.resumable {
-		key := resumeKey{node: from}
-		rand.Read(key.id[:])
-		conn := p.newResumable(key, nil) // without its tunnel, so that no marker can precede the answer
+		conn := p.newResumable(resumeKey{from, false, newResumeID()}, nil) // without its tunnel, so that no marker can precede the answer
 		conn.switching.Lock()
-		_, err = c.Write(append([]byte{byte(acceptedResumable)}, key.id[:]...))
-		conn.resume(t)
+		err = conn.acceptTunnel(t)
 		conn.switching.Unlock()
 		client = conn
 	} else {

@@ -272,6 +272,54 @@ func TestSuccessorWithoutTheConnection(t *testing.T) {
 	}
 }
 
+// TestLostAnswerToAResumption has the replica's node send into a tunnel that the client's node has given up. The client
+// has closed its direction, so the replica's node expects no marker there, and cannot notice the loss itself.
+func TestLostAnswerToAResumption(t *testing.T) {
+	r := newRig(t)
+	halfClosed, letters := make(chan struct{}), make(chan string, 2)
+	r.healthy(1, each(func(c *net.TCPConn) {
+		if request, _ := io.ReadAll(c); len(request) > 0 { // otherwise a health check
+			close(halfClosed)
+			for letter := range letters {
+				io.WriteString(c, letter)
+			}
+		}
+	}))
+	c := r.dial(2)
+	io.WriteString(c, "?")
+	c.CloseWrite()
+	<-halfClosed
+	next := r.exit(2)
+
+	req := request{resume: true}
+	for key := range r.nodes[1].resumables.Range {
+		req.Client = netip.AddrFrom16(key.(resumeKey).id)
+	}
+	abandoned, served := net.Pipe()
+	defer abandoned.Close()
+	go r.nodes[1].serveResume(2, served, req)
+	if a, _, err := readAnswer(abandoned); a != accepted || err != nil {
+		t.Fatalf("answer %d, %v", a, err)
+	}
+	letters <- "a"
+	r.letter(&tunnel{Conn: abandoned})
+	go io.Copy(io.Discard, abandoned)
+
+	next()
+	testenv.Await(t, "the connection is no longer suspended", func() bool {
+		for _, value := range r.nodes[2].resumables.Range {
+			tunnel, closed := value.(*resumable).state()
+			return tunnel != nil || closed
+		}
+		return true
+	})
+	letters <- "b"
+	close(letters)
+	if got, err := io.ReadAll(c); len(got) > 0 || !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the client has read %q, and then the error %v", got, err)
+	}
+}
+
 func TestParkedFormat(t *testing.T) {
 	const golden = "a6016377656202a30142686902f504500000000000000000000000000000000003a3030204500700000000000000000000000000000005f50444ac11c802050907a5011903e80240031850050106f5"
 	record := parked{Service: "web", From: clientAddr, Job: 9, Client: parkedEnd{Unsent: []byte("hi"), Finished: true},

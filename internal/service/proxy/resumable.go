@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"cmp"
+	"crypto/rand"
 	"errors"
 	"io"
 	"net"
@@ -29,8 +30,14 @@ type resumeKey struct {
 	id      resumeID
 }
 
-// resumeID is chosen at random by the replica's node.
+// resumeID is chosen at random by the replica's node, anew for each tunnel. A client's node that has missed a tunnel has
+// also missed the bytes in it, and its outdated ID keeps it from continuing after that gap.
 type resumeID [16]byte
+
+func newResumeID() (id resumeID) {
+	rand.Read(id[:])
+	return id
+}
 
 // A resumable is a connection between two nodes that can continue in another tunnel. TLS state cannot pass to the next
 // daemon, so a daemon that restarts suspends the connection: both nodes end their direction of the tunnel with a marker,
@@ -40,7 +47,7 @@ type resumeID [16]byte
 // The locks are taken in the order of the fields.
 type resumable struct {
 	proxy *Proxy
-	key   resumeKey
+	key   resumeKey // its id changes under switching
 
 	switching sync.Mutex // held while the connection gets or gives up a tunnel
 
@@ -258,6 +265,20 @@ func (r *resumable) complete() bool {
 	r.writing.Lock()
 	defer r.writing.Unlock()
 	return r.gotEOF && r.sentEOF
+}
+
+// changeID registers the connection under the ID of its next tunnel. The caller holds switching.
+func (r *resumable) changeID(id resumeID) {
+	r.proxy.resumables.CompareAndDelete(r.key, r)
+	r.key.id = id
+	r.proxy.resumables.Store(r.key, r)
+}
+
+// acceptTunnel sends the connection's ID to the client's node, and then uses t. The caller holds switching.
+func (r *resumable) acceptTunnel(t *tunnel) error {
+	_, err := t.Write(append([]byte{byte(acceptedResumable)}, r.key.id[:]...))
+	r.resume(t)
+	return err
 }
 
 // resume continues a suspended connection in t. The caller holds switching.

@@ -76,8 +76,11 @@ func (p *Proxy) tryResuming(r *resumable) bool {
 	defer cancel()
 	req := request{resume: true}
 	req.Client = netip.AddrFrom16(r.key.id)
-	t, _, err := p.openTunnel(ctx, r.key.node, req)
+	t, id, err := p.openTunnel(ctx, r.key.node, req)
 	if err == nil {
+		if id != nil {
+			r.changeID(*id)
+		}
 		r.resume(t)
 	} else if err == declined { // as release 0.4 answers too, because the request names no job
 		r.Close()
@@ -90,25 +93,27 @@ func (p *Proxy) serveResume(from ids.Node, c net.Conn, req request) bool {
 	if !p.adopted.Load() || p.leaving.Err() != nil {
 		return reply(c, notYet)
 	}
-	value, known := p.resumables.Load(resumeKey{from, false, req.Client.As16()})
+	key := resumeKey{from, false, req.Client.As16()}
+	value, known := p.resumables.Load(key)
 	r, _ := value.(*resumable)
 	if !known || !r.suspend() { // this node may not have read the marker yet
 		return reply(c, declined)
 	}
-	t, reusable := newServedTunnel(c)
 	r.switching.Lock()
 	a := accepted
-	if current, closed := r.state(); current != nil || closed {
+	if current, closed := r.state(); current != nil || closed || r.key != key {
 		a = declined
 	} else if p.leaving.Err() != nil {
 		a = notYet
 	}
-	replied := reply(c, a)
-	if a != accepted || !replied {
+	if a != accepted {
 		r.switching.Unlock()
-		return replied
+		return reply(c, a)
 	}
-	r.resume(t)
+	t, reusable := newServedTunnel(c)
+	if r.changeID(newResumeID()); r.acceptTunnel(t) != nil {
+		r.Close() // the relay then fails, and releases the tunnel
+	}
 	r.switching.Unlock()
 	return <-reusable
 }
