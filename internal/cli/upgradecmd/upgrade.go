@@ -44,7 +44,7 @@ The installed version is that of the program that a restart would run. While dae
 		}
 		return printSurvey(cmd.OutOrStdout(), toJSON(s))
 	}
-	cmd.AddCommand(rollCommand(machine), finalizeCommand(), localCommand(machine))
+	cmd.AddCommand(rollCommand(machine), finalizeCommand(machine), localCommand(machine))
 	return cmd
 }
 
@@ -152,28 +152,37 @@ func printSurvey(out io.Writer, s surveyJSON) error {
 // finalizeLimit exceeds the minute for which the daemon waits for the cluster version to rise.
 const finalizeLimit = 90 * time.Second
 
-func finalizeCommand() *cobra.Command {
+func finalizeCommand(machine func() roll.Machine) *cobra.Command {
 	return &cobra.Command{
 		Use: "finalize", Short: "Raise the cluster version, which ends the way back to the previous release", Args: cobra.NoArgs,
 		Long: `Raise the cluster version to that of the running release, and so enable the features that
 unum upgrade lists. This cannot be undone: the previous release then refuses the data directories,
 and its server nodes and witnesses cannot join. Its clients and linked sites keep working.
 
-The command refuses while a server node or witness is absent or runs the previous release, and
-names it. It needs an administrator on a server node, and can be repeated.`,
+The command refuses while a server node or witness is absent, or runs or has installed the
+previous release, and names it. It needs an administrator on a server node, and can be repeated.`,
 		Example: "  sudo unum upgrade finalize",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := context.WithTimeout(cmd.Context(), finalizeLimit)
 			defer cancel()
 			return cmdenv.AskUntil(ctx, func(c *api.Client) error {
-				if _, err := c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{}); errs.Has(err, errs.NotSupported) {
+				st, err := c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{})
+				if errs.Has(err, errs.NotSupported) {
 					return errs.E(errs.Unavailable, "finalize the upgrade", "", "this node's daemon still runs an earlier release").WithRemedy("sudo unum upgrade roll")
+				}
+				if err == nil && len(st.Blockers) == 0 { // otherwise Finalize names them
+					s, err := machine().Survey(ctx)
+					if err == nil {
+						err = s.CheckInstalled()
+					}
+					if err != nil {
+						return err
+					}
 				}
 				if _, err := c.Upgrades.Finalize(ctx, &api.FinalizeRequest{}); err != nil {
 					return err
 				}
-				st, err := c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{})
-				if err == nil {
+				if st, err = c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{}); err == nil {
 					fmt.Fprintf(cmd.OutOrStdout(), "the upgrade is finalized: the cluster version is %v\n", clusterversion.Version(st.ClusterVersion))
 				}
 				return err

@@ -36,6 +36,13 @@ func fitCluster() *api.StatusResponse {
 	return st
 }
 
+func TestCheckInstalled(t *testing.T) {
+	for installed, want := range map[string]string{"0.5.1": "", "": "", "0.4.0": "n2 has version 0.4.0 installed"} {
+		s := Survey{Nodes: []Node{{Member: &api.Member{Id: 1}}, {Member: &api.Member{Id: 2}, Info: &api.DaemonInfo{Running: "0.5.0", Installed: installed}}}}
+		wantError(t, installed, s.CheckInstalled(), want)
+	}
+}
+
 func TestCheckMembers(t *testing.T) {
 	down := func(m *api.Member) { m.Alive, m.Self = false, nil }
 	asleep := func(m *api.Member) { down(m); m.Power = "asleep" }

@@ -107,6 +107,19 @@ func (s *Survey) Waiting() []clusterversion.Feature {
 	return slices.DeleteFunc(slices.Clone(clusterversion.Features), func(f clusterversion.Feature) bool { return s.Version == 0 || s.Version.Has(f) })
 }
 
+// CheckInstalled refuses to finalize while a node runs the new release but has an earlier one installed, as when an
+// administrator has begun to go back. That node could not start again.
+func (s *Survey) CheckInstalled() error {
+	for _, n := range s.Nodes {
+		installed := upgrade.ReleaseOf(n.Info.GetInstalled())
+		if installed != 0 && installed < clusterversion.Newest && upgrade.ReleaseOf(n.Info.Running) >= clusterversion.Newest {
+			return errs.E(errs.Unavailable, "finalize the upgrade", "", "%s has version %s installed, which could not start afterwards", name(n.Member), n.Info.Installed).
+				WithRemedy("install version %s there again", n.Info.Running)
+		}
+	}
+	return nil
+}
+
 // NextStep says what the administrator should do; "" if nothing.
 func (s *Survey) NextStep() string {
 	var absent, blocked, stale, byHand, old, unknown []string

@@ -99,15 +99,18 @@ func (s *Service) Finalize(ctx context.Context, _ *api.FinalizeRequest) (*api.Fi
 
 // Inspect implements the control API.
 func (s *Service) Inspect(ctx context.Context, req *api.InspectDaemonRequest) (*api.DaemonInfo, error) {
+	info := &api.DaemonInfo{}
 	if s.isSelf(req.Node) {
-		return s.inspect(ctx), nil
-	}
-	body, err := s.call(ctx, req.Node, methodInspect, nil, nil)
-	if err != nil {
+		info = s.inspect(ctx)
+	} else if body, err := s.call(ctx, req.Node, methodInspect, nil, nil); err != nil {
+		return nil, err
+	} else if err := proto.Unmarshal(body, info); err != nil {
 		return nil, err
 	}
-	info := &api.DaemonInfo{}
-	return info, proto.Unmarshal(body, info)
+	if api.LocalPeer(ctx).UID != 0 { // the flags can contain a key command
+		info.StartCommand = ""
+	}
+	return info, nil
 }
 
 // Restart implements the control API.
