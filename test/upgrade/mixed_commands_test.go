@@ -64,11 +64,18 @@ type tour struct {
 	version  string // that the node from had
 }
 
-// runBetween makes a tour in each direction between two nodes of different versions.
-func (c *commandTours) runBetween(m *mixedLab, a, b string) {
-	both := []tour{{len(c.tours), a, b, harness.VersionOf(m.T, m.BinOn(a))}, {len(c.tours) + 1, b, a, harness.VersionOf(m.T, m.BinOn(b))}}
-	c.tours = append(c.tours, both...)
-	forEachCase(m, both, func(t tour, c commandCase) error {
+// runBetween makes a tour in each direction between a follower and a leader of different versions. The quick tier omits the
+// tour that starts on a leader with the release, in which the release does most of the work.
+func (c *commandTours) runBetween(m *mixedLab, follower, leader string) {
+	tours := []tour{
+		{len(c.tours), follower, leader, harness.VersionOf(m.T, m.BinOn(follower))},
+		{len(c.tours) + 1, leader, follower, harness.VersionOf(m.T, m.BinOn(leader))},
+	}
+	if !testenv.Runs(testenv.Full) && tours[1].version == harness.VersionOf(m.T, m.old) {
+		tours = tours[:1]
+	}
+	c.tours = append(c.tours, tours...)
+	forEachCase(m, tours, func(t tour, c commandCase) error {
 		if err := t.run(m, t.from, t.to, c.feature, c.use); err != nil {
 			return err
 		}

@@ -88,6 +88,7 @@ func (p *progress) record(line string) {
 		p.done = true
 	case strings.HasPrefix(line, remarkPrefix):
 		p.remarks = append(p.remarks, line)
+	case strings.HasPrefix(line, "unum: run: waiting for "): // a slow restart, which the next operation records as a pause
 	case len(p.failure) < 2000:
 		p.failure += "\n" + line
 	}
