@@ -126,6 +126,7 @@ processes are killed. No program receives a signal beforehand.`,
 		statusCommand(open), logsCommand(open), addCommand(open), wipeCommand(open), failDiskCommand(open), connectCommand(open), loginCommand(open),
 	)
 	root.AddCommand(faultCommands(open)...)
+	root.AddCommand(imageCommands(open)...)
 	root.AddCommand(suspendCommands(open)...)
 	return root
 }

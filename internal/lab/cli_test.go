@@ -201,7 +201,7 @@ func faultVerbs(t *testing.T, name string, do func(code int, args ...string) str
 		"cut", "cut n1 n1", "cut --one-way n1 n1", "cut n9", "cut n1,n2,n3", "cut n1 ,", "cut n1 n2 n3", "heal n9", "heal ,",
 		"pause", "pause n9", "pause n1,n9", "resume n9", "resume", "clock n1", "clock n1 later", "clock n1 99999999h", "clock n1 1e30h", "clock --boot n1 -1s",
 		"clock n9 0", "logs", "logs n9", "logs n1 n2", "add n4", "add --count 0", "add --count -1", "add --count 1000", "add --count x", "add --witness --client",
-		"add --timeout 0", "add --timeout -1s", "wipe", "wipe n9", "wipe n1,n9", "start", "start n9", "restart", "restart n9", "kill", "kill n01", "kill n0", "kill n1 n9", "exec n1", "exec n9 true",
+		"add --timeout 0", "add --timeout -1s", "wipe", "wipe n9", "wipe n1,n9", "snapshot", "snapshot n9", "rollback", "rollback n1", "clone", "clone n9", "start", "start n9", "restart", "restart n9", "kill", "kill n01", "kill n0", "kill n1 n9", "exec n1", "exec n9 true",
 		"status n1", "up", "up --nodes 0", "up --nodes 1000", "up --clients -1", "up --timeout 0", "up --disk-size 1e9", "down n1", "bogus n1",
 	} {
 		if out := do(125, strings.Fields(bad)...); !strings.Contains(out, "Error: ") {

@@ -29,13 +29,18 @@ func (l *Lab) StallDisk(ctx context.Context, node string) error {
 		if !n.On || !n.Ready || !n.Proc.alive() {
 			return errs.E(errs.Unavailable, "lab stall-disk", node, "it is powered off")
 		}
-		n.Stalled = true
-		if err := s.save(); err != nil {
-			return err
-		}
-		// EBUSY: already frozen. EIO, EROFS: FailDisk has shut it down.
-		return errs.Wrap(controlDisks(filepath.Join(s.Dir, node), freezeFS, unix.EBUSY, unix.EIO, unix.EROFS), "lab stall-disk", node)
+		return s.stall(n)
 	})
+}
+
+// stall freezes the disks of a node that has power.
+func (s *state) stall(n *nodeState) error {
+	n.Stalled = true
+	if err := s.save(); err != nil {
+		return err
+	}
+	// EBUSY: already frozen. EIO, EROFS: FailDisk has shut it down.
+	return errs.Wrap(controlDisks(filepath.Join(s.Dir, n.Name), freezeFS, unix.EBUSY, unix.EIO, unix.EROFS), "lab stall-disk", n.Name)
 }
 
 // endStall must precede the wait for a node's end: a blocked writer cannot be killed, and a frozen
