@@ -29,7 +29,10 @@ const (
 )
 
 // oneTime holds the flags of up -d that the unit must not repeat at later starts.
-type oneTime struct{ Without, Peer string }
+type oneTime struct {
+	Without, Peer string
+	Restored      bool `json:",omitempty"`
+}
 
 func oneTimePath() string { return filepath.Join(filepath.Dir(socket.DefaultPath), "start.json") }
 
@@ -116,7 +119,7 @@ func (s *starting) startUnit(ctx context.Context, c node.Config, spec daemon.Spe
 			spec.Env = append(spec.Env, name+"="+path)
 		}
 	}
-	b, err := json.Marshal(oneTime{s.lost, s.peer})
+	b, err := json.Marshal(oneTime{s.lost, s.peer, s.restored})
 	if err == nil {
 		err = os.WriteFile(oneTimePath(), b, 0o600)
 	}
@@ -139,7 +142,7 @@ func (s *starting) takeOneTime() error {
 	if err == nil {
 		err = errors.Join(json.Unmarshal(b, &flags), os.Remove(oneTimePath()))
 	}
-	s.lost, s.peer = flags.Without, flags.Peer
+	s.lost, s.peer, s.restored = flags.Without, flags.Peer, flags.Restored
 	return errs.Wrap(err, "read the flags of this start", oneTimePath())
 }
 

@@ -44,17 +44,18 @@ func thisMachine() roll.Machine {
 
 // starting is what up and join are told: the settings, and how to run.
 type starting struct {
-	file   string
-	flags  config.Flags
-	detach bool
-	log    string
-	wait   units.Duration
-	lost   string     // of up --without
-	peer   string     // of up --peer
-	role   state.Role // to become; 0: what the directory or the token says
-	guest  bool       // of join --no-store
-	env    []string   // inherited from the unit's last start
-	logTo  io.Writer  // nil: standard error
+	file     string
+	flags    config.Flags
+	detach   bool
+	log      string
+	wait     units.Duration
+	lost     string     // of up --without
+	peer     string     // of up --peer
+	restored bool       // of up --restored
+	role     state.Role // to become; 0: what the directory or the token says
+	guest    bool       // of join --no-store
+	env      []string   // inherited from the unit's last start
+	logTo    io.Writer  // nil: standard error
 }
 
 // startWait is the default of --wait of up and join: longer than an election and
@@ -136,7 +137,7 @@ func (s *starting) load() (node.Config, error) {
 			return node.Config{}, err
 		}
 	}
-	c := node.Config{Without: lost, Peer: s.peer, Role: s.role, Dir: l.Dir, Mount: l.Mount, Addr: l.Addr, Share: l.Share, Metrics: l.Metrics, Labels: l.Labels, JobOutput: int64(l.JobOutput),
+	c := node.Config{Without: lost, Restored: s.restored, Peer: s.peer, Role: s.role, Dir: l.Dir, Mount: l.Mount, Addr: l.Addr, Share: l.Share, Metrics: l.Metrics, Labels: l.Labels, JobOutput: int64(l.JobOutput),
 		CacheSize: int64(l.CacheSize), WeakLink: l.WeakLink, ConsoleAddr: l.ConsoleAddr, Gateways: l.Gateways, Names: l.Names, Disks: l.Disks,
 		JobSubnet: l.JobSubnet, Resources: l.Resources, MailCommand: l.MailCommand, Lend: l.Lend, Power: l.Power, Settings: l.Values(), Build: version(), Socket: socket.Path(), Log: logger(l.Settings, s.logTo), ClockFile: os.Getenv("UNUM_CLOCK_FILE")}
 	if c.Hostname, err = os.Hostname(); err != nil {
@@ -200,6 +201,9 @@ func (s *starting) background(ctx context.Context, c node.Config) error {
 		how = fmt.Sprintf("unum: the node runs without systemd's unit, so nothing starts it after a reboot: %v", why)
 		if s.lost != "" {
 			spec.Argv = append(spec.Argv, "--without", s.lost)
+		}
+		if s.restored {
+			spec.Argv = append(spec.Argv, "--restored")
 		}
 		if s.peer != "" {
 			spec.Argv = append(spec.Argv, "--peer", s.peer)

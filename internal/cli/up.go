@@ -57,7 +57,7 @@ func meet(ctx context.Context, addr string) error {
 func (s *starting) up(ctx context.Context) error {
 	if _, runs, err := daemon.Running(pidPath()); err != nil {
 		return err
-	} else if runs && s.peer != "" && s.lost == "" && len(s.flags.Args()) == 0 {
+	} else if runs && s.peer != "" && s.lost == "" && !s.restored && len(s.flags.Args()) == 0 {
 		return meet(ctx, s.peer)
 	}
 	var saved *daemon.Saved
@@ -115,6 +115,8 @@ func isNode(c node.Config) (bool, error) {
 		return is, err
 	case c.Peer != "":
 		return false, errs.E(errs.NotFound, "contact the peer", c.Dir, "there is no node here").WithRemedy("give its directory with --dir; unum join ADDR TOKEN joins a cluster")
+	case c.Restored:
+		return false, errs.E(errs.NotFound, "start a restored node", c.Dir, "there is no node here").WithRemedy("give its directory with --dir")
 	case c.Without != 0:
 		return false, errs.E(errs.NotFound, "continue without a node", c.Dir, "there is no node here").WithRemedy("give its directory with --dir; if there is none, omit --without to create a new cluster, or join one with unum join ADDR TOKEN")
 	}
@@ -138,6 +140,7 @@ func upCommand() *cobra.Command {
 	}
 	nodeFlags(cmd, &s)
 	cmd.Flags().StringVar(&s.lost, "without", "", "continue without this permanently lost node of a two-node cluster")
+	cmd.Flags().BoolVar(&s.restored, "restored", false, "accept old copies of the other nodes, after all machines were restored from snapshots; give it on all")
 	cmd.Flags().StringVar(&s.peer, "peer", "", "HOST or HOST:PORT of one node, if the nodes cannot find each other; use the same on all")
 	return cmd
 }

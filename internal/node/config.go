@@ -38,6 +38,7 @@ type Config struct {
 	Share    float64           // part of a machine shared with other nodes (a lab); 0: all of it
 	Role     state.Role        // what Join asks to become; 0: what the token says
 	Without  ids.Node          // the only other voter, if it is permanently lost; otherwise 0
+	Restored bool              // all nodes were restored from snapshots, so old copies of the others are accepted
 	Labels   map[string]string // recorded when the node is created
 	Exe      string            // the light binary, whose shim starts jobs
 	Metrics  string            // host:port for Prometheus; empty: none

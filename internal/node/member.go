@@ -22,6 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/member/access"
 	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/clones"
 	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/member/datapolicy"
 	"github.com/unum-os/unum/internal/member/finalize"
@@ -59,6 +60,7 @@ type memberParts struct {
 	tracker  *members.Tracker
 	addrs    *members.Addresses
 	clocks   *members.Clocks
+	guard    clones.Guard // not started on a client node
 	shutdown *members.Shutdown
 	layout   *volumes.Layout
 	recovery *recovery.Recoverer
@@ -94,7 +96,7 @@ func (m *memberParts) openEndpoints(undo *cleanup) (err error) {
 		servers = func() []ids.Node { return m.tracker.Servers() }
 	}
 	m.ep, err = rpc.New(rpc.Config{Self: m.id, Cert: m.holder, ListenAddr: members.ListenAddr(m.file.Addr()), Clock: m.cfg.Clock, Log: m.log("rpc"),
-		Servers: servers, Patience: func() time.Duration { return m.catalog.Patience() },
+		Servers: servers, Greeter: &m.guard, Patience: func() time.Duration { return m.catalog.Patience() },
 		Resolve: func(p ids.Node) []string { return m.addrs.Resolve(p) },
 		Found:   func(p ids.Node, addr string) { m.addrs.Hint(p, addr) },
 		Allowed: func(p pki.Peer) bool { return m.gate.Allow(p) },
@@ -120,9 +122,12 @@ func (m *memberParts) openCluster(above memberHooks) (err error) {
 	m.catalog = catalog.New(catalog.Config{
 		Self: m.id, Role: m.file.Role, Log: m.cfg.Log, File: m.file, State: m.state, Changed: m.wake.Notify,
 	})
+	if m.file.Role != state.RoleClient {
+		m.guard.Start(clones.Config{Log: m.log("clones"), Dir: m.cfg.dir(), File: m.file, Connected: m.ep.Connected, Catalog: m.catalog, Restored: m.cfg.Restored})
+	}
 	m.replicas = replicas.New(replicas.Config{
 		Self: m.id, Role: m.file.Role, Log: m.cfg.Log, Dir: m.cfg.dir(), RPC: m.ep, State: m.state, Catalog: m.catalog,
-		Alive: func(p ids.Node) bool { return m.tracker.Alive(p) }, Changed: m.wake.Notify,
+		Alive: func(p ids.Node) bool { return m.tracker.Alive(p) }, Dispute: m.guard.Dispute, Changed: m.wake.Notify,
 		Machine: above.volumeMachine, Added: above.replicaAdded, Dropping: above.replicaDropping, Deleted: above.volumeDeleted,
 	})
 	if m.file.Role != state.RoleClient {
@@ -193,6 +198,7 @@ func (m *memberParts) openGroups(undo *cleanup, interruptions *observer.Interrup
 		return err
 	}
 	undo.add(m.replicas.Host().Close)
+	m.guard.Attach(m.replicas)
 	m.state.Attach(m.replicas.Host(), m.log("leader"))
 	if witness { // it leads only briefly, and sends file system clients on to the next leader
 		server.Serve(m.ep, func(ids.Group) *server.Server { return nil })

@@ -188,7 +188,7 @@ func (n *Node) openUpkeep() {
 		Leaver: n.leaver, Reconciler: n.reconciler, Segments: n.store.segments, Repair: n.store.blocks.Repair, Ledger: n.store.blocks.Ledger, Refs: n.store.refs, Files: n.fs.tree,
 		FUSE: n.mount.fuse, Lost: n.lostStore(), Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.mount.mounted.Load,
 		UserMount: n.client.user, Clocks: n.clocks, MetricsError: func() error { return n.metrics.Err() }, Loops: n.state.Loops(), Checks: healthChecks(n.features),
-		Finalizer: n.finalizer,
+		Finalizer: n.finalizer, Guard: &n.guard,
 	})
 	n.upgrades = upgrade.New(upgrade.Config{
 		Self: n.id, Role: n.file.Role, Build: n.cfg.Build, Exe: n.cfg.Exe, Log: n.log("upgrade"), RPC: n.ep, Finalizer: n.finalizer,

@@ -25,7 +25,7 @@ type part struct {
 func (n *Node) parts() []part {
 	ps := []part{{"clock", n.followClock}, {"suspend watch", clock.Watch}, {"memory", tuning.TrimMemory}, {"ballast", n.ballast.Run}, {"metrics", n.metrics.Run}, {"rpc", n.ep.Run}}
 	if n.replicas.Host() != nil {
-		ps = append(ps, part{partGroups, n.replicas.Host().Run}, part{"gossip", n.gossip.Run}, part{"loads", n.tracker.Exchange().Run}, part{"clocks", n.clocks.Run},
+		ps = append(ps, part{"clones", n.guard.Run}, part{partGroups, n.replicas.Host().Run}, part{"gossip", n.gossip.Run}, part{"loads", n.tracker.Exchange().Run}, part{"clocks", n.clocks.Run},
 			part{"finalize", n.finalizer.Run})
 	}
 	ps = append(ps, part{"addresses", n.addrs.Run}, part{"unknown peers", n.gate.Identify}, part{"leave", n.leaver.RunRecord})

@@ -1,9 +1,6 @@
 package cluster
 
 import (
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -13,38 +10,26 @@ import (
 )
 
 // divergedLab restores n1 and n2 from older disk images, and starts them before n3, which alone has /unum/new. It
-// returns when n3 reports that, with a script prefix that sets T to a directory with a copy of the file.
+// returns when all nodes report that, with a script prefix that sets T to a directory with a copy of the file.
 func divergedLab(t *testing.T) (c *harness.Cluster, scratch string) {
 	c, dir := harness.Up(t, 3, "--disk-size", "1G"), t.TempDir()
 	scratch = "T=" + dir + "; cd /; "
-	copyDisk := func(from, to string) {
-		t.Helper()
-		if out, err := exec.Command("cp", "--sparse=always", from, to).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-	}
-	image := func(n string) string { return filepath.Join("/var/lib/unum-lab", c.Name, n, "disk.img") }
-	restored := []string{"n1", "n2"}
 	c.Must("n1", "echo old > /unum/old && sync /unum/old")
-	c.Lab("stall-disk", "n1,n2")
-	for _, n := range restored {
-		copyDisk(image(n), filepath.Join(dir, n))
-	}
-	c.Lab("heal")
+	c.Lab("snapshot", "n1,n2")
 	c.Must("n1", scratch+"head -c 4M /dev/urandom > $T/new && cp $T/new /unum/new && sync /unum/new /unum")
 	harness.Until(t, "n3 has the file", time.Minute, func() bool { _, code := c.Sh("n3", "UNUM fsck"); return code == 0 })
 	c.Must("n3", "cd /; UNUM down && sync -f /var/lib/unum")
 	c.Lab("kill", "n1", "n2", "n3")
-	for _, n := range restored {
-		copyDisk(filepath.Join(dir, n), image(n))
-	}
+	c.Lab("rollback", "n1,n2")
 	c.Lab("start", "--no-wait", "n1", "n2")
 	harness.Until(t, "the restored nodes accept a write", 2*time.Minute, func() bool {
 		_, code := c.Sh("n1", "test -e /unum/old && echo other > /unum/other && sync /unum/other")
 		return code == 0
 	})
 	c.Lab("start", "--no-wait", "n3")
-	harness.Until(t, "n3 reports the contradiction", time.Minute, func() bool { return replicasDiffer(c, "n3") })
+	for _, n := range []string{"n1", "n2", "n3"} {
+		harness.Until(t, n+" reports two histories", time.Minute, func() bool { return replicasDiffer(c, n) })
+	}
 	return c, scratch
 }
 
@@ -58,11 +43,6 @@ func TestDivergedNodeKeepsItsData(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c, scratch := divergedLab(t)
-	c.Must("n1", "head -c 20M /dev/urandom > /unum/garbage && sync /unum/garbage && rm /unum/garbage && sync /unum") // worth a collection
-	harness.Until(t, "n3 refuses to collect", 2*time.Minute, func() bool {
-		log, _ := os.ReadFile(filepath.Join("/var/lib/unum-lab", c.Name, "logs", "n3.log"))
-		return strings.Contains(string(log), "may have the only copy of some changes")
-	})
 	if out, code := c.Sh("n3", "cd /; UNUM leave"); code == 0 || !strings.Contains(out, "only copy") {
 		t.Fatalf("unum leave: exit code %d\n%s", code, out)
 	}

@@ -21,8 +21,8 @@ import (
 // is contradicted. It may hold the only copy of acknowledged changes, so it accepts no more entries or snapshots.
 
 // logContradicted is the kind of the log key that holds the ID of the leader that has contradicted the replica. The
-// key is stored because the evidence does not last: once that leader has truncated its log, its snapshot looks like any
-// that a lagging replica gets. Release 0.4 ignores the key.
+// key is stored because the evidence does not last: once that leader has truncated its log, its snapshot may look like
+// any that a lagging replica gets. Release 0.4 ignores the key.
 const logContradicted byte = 'C'
 
 // isContradicted is why a contradicted replica refuses a snapshot.
@@ -75,6 +75,19 @@ func (h *Host) Contradiction() error {
 	g := slices.Min(slices.Collect(maps.Keys(all)))
 	return errs.E(errs.Stale, "", "", "%v and %v have committed different entries in group %d, so this node may have the only copy of some changes", all[g].peer, h.cfg.Self, g).
 		WithRemedy("see replicas-differ in unum status")
+}
+
+// Frozen reports whether a leader has contradicted any local replica. Unlike Contradiction, it ignores what a local leader
+// has found out about a follower.
+func (h *Host) Frozen() bool {
+	h.contradictions.mu.Lock()
+	defer h.contradictions.mu.Unlock()
+	for _, c := range h.contradictions.byGroup {
+		if c.frozen {
+			return true
+		}
+	}
+	return false
 }
 
 // ClearContradictions lets replicas follow a leader again if the peers that contradicted them are gone for good.
@@ -138,14 +151,16 @@ func (g *Group) MatchLeader(ctx context.Context) error {
 
 // refusesHistory reports whether the replica must refuse an append or a snapshot because it is contradicted, by this
 // message or an earlier one. Raft would answer an append to committed entries without comparing them, and the leader
-// would count entries as stored that the replica does not have.
-func (w *worker) refusesHistory(g *Group, m *pb.Message) (bool, error) {
+// would count entries as stored that the replica does not have. terms are those that came with a snapshot.
+func (w *worker) refusesHistory(g *Group, m *pb.Message, terms termHistory) (bool, error) {
 	switch {
 	case m.GetType() != pb.MsgApp && m.GetType() != pb.MsgSnap:
 		return false, nil
 	case w.h.contradictions.get(g.id).frozen:
 		return true, nil
-	case g.parked != nil || m.GetTerm() < g.rn.BasicStatus().GetTerm() || !g.contradictedBy(m):
+	case g.parked != nil || m.GetTerm() < g.rn.BasicStatus().GetTerm():
+		return false, nil
+	case !g.contradictedBy(m) && !g.log.excludesTerms(m.GetSnapshot().GetMetadata().GetIndex(), terms):
 		return false, nil
 	}
 	w.recordContradiction(g, m, true)

@@ -2,6 +2,7 @@ package multiraft
 
 import (
 	"context"
+	"slices"
 	"testing"
 
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -63,6 +64,56 @@ func TestContradictionOutlastsRestart(t *testing.T) {
 	if one.boot(disk.Fault{}, nil); one.l.h.Contradiction() != nil {
 		t.Error("the cleared contradiction has returned")
 	}
+}
+
+// A replica that first returns after the other history's log was truncated gets only a snapshot, and keeps its state. The
+// leader knows the earlier terms also after a restart.
+func TestSnapshotOfAnotherHistoryIsRefused(t *testing.T) {
+	st := diverged(t)
+	one := st.actors[1]
+	_, _, want, err := st.history(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for last := one.group().log.last; min(st.actors[2].group().log.trunc, st.actors[3].group().log.trunc) <= last; {
+		if !st.put(1) {
+			t.Fatal(st.err)
+		}
+	}
+	for _, id := range []ids.Node{2, 3} {
+		st.actors[id].end(nil)
+		st.actors[id].boot(disk.Fault{}, nil)
+	}
+	if !st.until("another leads again", func() bool { l := st.leader(); return l != nil && l.id != 1 }) {
+		t.Fatal(st.err)
+	}
+	st.isolate(1, false)
+	if !st.until("the contradiction is found", one.l.h.Frozen) {
+		t.Fatal(st.err)
+	}
+	if _, _, got, err := st.history(1); err != nil || got != want {
+		t.Fatalf("the leader's snapshot has replaced the state (%v)", err)
+	}
+}
+
+// Release 0.4 truncates a log without updating the stored terms.
+func TestOutdatedTermsAreIgnored(t *testing.T) {
+	v := slices.Concat(encodeTrunc(9, 3), encodeTrunc(1, 1), encodeTrunc(5, 3))
+	if h := decodePast(v, 9, 3); h.at(4) != 1 || h.at(5) != 3 {
+		t.Errorf("at their own truncation point: %v", h)
+	}
+	if h := decodePast(v, 20, 4); h != nil {
+		t.Errorf("at a later one: %v", h)
+	}
+}
+
+func FuzzDecodePast(f *testing.F) {
+	f.Add(slices.Concat(encodeTrunc(9, 3), encodeTrunc(1, 1), encodeTrunc(5, 3)))
+	f.Fuzz(func(t *testing.T, v []byte) {
+		if h := decodePast(v, 9, 3).upTo(9, 3); !h.ordered() || h.at(9) != 3 {
+			t.Errorf("%x gives %v", v, h)
+		}
+	})
 }
 
 func TestContradictedBy(t *testing.T) {

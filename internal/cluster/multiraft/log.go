@@ -75,6 +75,7 @@ type groupLog struct {
 	changed      uint64 // no entry after this one changes the replicas
 	rejoin       point  // see JoinAfter
 	truncTerm    uint64
+	past         termHistory // of the entries up to trunc, as far as they are known
 	runs         []run       // terms of (trunc, last]
 	tail         []*pb.Entry // the newest entries, ending with last
 	tailSize     int
@@ -349,6 +350,7 @@ func (l *groupLog) truncate(b *pebble.Batch, index uint64) error {
 	if err != nil {
 		return err
 	}
+	terms := l.terms()
 	if err := b.Set(logKey(l.g, logTrunc), encodeTrunc(index, term), nil); err != nil {
 		return err
 	}
@@ -377,7 +379,7 @@ func (l *groupLog) truncate(b *pebble.Batch, index uint64) error {
 	// Between two steps, all entries count as equal in size.
 	l.bytes = l.bytesWritten - before.bytes - (after.bytes-before.bytes)*int64(index-before.index)/int64(max(after.index-before.index, 1))
 	l.trunc, l.truncTerm = index, term
-	return nil
+	return l.setPast(b, terms)
 }
 
 // reset replaces the whole log by a snapshot's point, in b; it also takes the
@@ -398,7 +400,7 @@ func (l *groupLog) startAt(b *pebble.Batch, p point) error {
 		return err
 	}
 	l.dropTail(0, len(l.tail))
-	l.runs, l.steps, l.bytes, l.sinceStep = nil, nil, 0, 0
+	l.past, l.runs, l.steps, l.bytes, l.sinceStep = nil, nil, nil, 0, 0
 	l.trunc, l.truncTerm, l.last, l.changed = p.index, p.term, p.index, p.index
 	return nil
 }

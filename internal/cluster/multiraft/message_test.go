@@ -112,7 +112,7 @@ func stream(t testing.TB, m *pb.Message, bare bool, keys ...string) []byte {
 		done <- buf.Bytes()
 	}()
 	s := newSnapWriter(a)
-	err = s.frame(frameBegin, wire.MustMarshal(snapBegin{tg, raw, bare}), nil)
+	err = s.frame(frameBegin, wire.MustMarshal(snapBegin{Group: tg, Msg: raw, Bare: bare}), nil)
 	for _, k := range keys {
 		if err == nil {
 			err = s.add(append([]byte{kindData}, k...), []byte("v"))

@@ -202,6 +202,10 @@ func (h *Host) loadLog(g ids.Group) (*groupLog, error) {
 		}
 		l.trunc, l.truncTerm = binary.BigEndian.Uint64(v), binary.BigEndian.Uint64(v[8:])
 	}
+	if v, err = get(h.logDB, logKey(g, logTerms), place); err != nil {
+		return nil, err
+	}
+	l.past = decodePast(v, l.trunc, l.truncTerm)
 	l.last, l.changed = l.trunc, l.trunc
 	it, err := h.logDB.NewIter(&pebble.IterOptions{LowerBound: logKey(g, logEntry), UpperBound: logKey(g, logEntry+1)})
 	if err != nil {

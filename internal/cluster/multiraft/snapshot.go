@@ -26,6 +26,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/voters"
 )
 
 // A snapshot travels as frames: one begin, chunks of keys and values, one end;
@@ -53,6 +54,8 @@ type snapBegin struct {
 	Group ids.Group `cbor:"1,keyasint"`
 	Msg   []byte    `cbor:"2,keyasint"`           // raft's MsgSnap
 	Bare  bool      `cbor:"3,keyasint,omitempty"` // for a witness: no chunk follows
+
+	Terms []voters.Run `cbor:"4,keyasint,omitempty"` // a termHistory that ends with the snapshot; release 0.4 sends none
 }
 
 type snapChunk struct {
@@ -81,6 +84,7 @@ type shipment struct {
 	hold  *hold                // nil: it did not start
 	ctx   context.Context      // ends with the hold
 	bare  *pb.SnapshotMetadata // for a witness: all that it gets
+	terms termHistory          // of the leader's log when the shipment began
 	ready *reader              // let go when the state has the configuration raft uses, which has the peer
 }
 
@@ -90,7 +94,7 @@ func (s *shipment) place() string { return fmt.Sprintf("snapshot of group %d to 
 // without the report the follower would stay paused.
 func (w *worker) startSnapshot(g *Group, m *pb.Message) {
 	g.release(m.GetTo())
-	s := &shipment{w: w, g: g, to: ids.Node(m.GetTo()), term: m.GetTerm()}
+	s := &shipment{w: w, g: g, to: ids.Node(m.GetTo()), term: m.GetTerm(), terms: g.log.terms()}
 	if w.h.witness(s.to) {
 		s.bare = m.GetSnapshot().GetMetadata()
 		g.told = max(g.told, s.bare.GetIndex())
@@ -181,7 +185,7 @@ func (s *shipment) stream(c net.Conn) error {
 		if err != nil {
 			return err
 		}
-		return errs.Wrap(sw.frame(frameBegin, wire.MustMarshal(snapBegin{s.g.id, msg, s.bare != nil}), nil), "send", place)
+		return errs.Wrap(sw.frame(frameBegin, wire.MustMarshal(snapBegin{s.g.id, msg, s.bare != nil, s.terms.upTo(md.GetIndex(), md.GetTerm())}), nil), "send", place)
 	}
 	var err error
 	if s.bare != nil {
@@ -314,6 +318,7 @@ type filling struct {
 	g     *Group
 	msg   *pb.Message
 	at    point
+	terms termHistory // up to at
 	files []string
 	over  chan string // why it was refused, or empty when installed; room for one
 }
@@ -428,7 +433,7 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 			g.id, !begin.Bare, h.cfg.Self, h.cfg.Witness)
 	}
 	md := msg.Snapshot.Metadata
-	f := &filling{h: h, g: g, msg: msg, over: make(chan string, 1),
+	f := &filling{h: h, g: g, msg: msg, over: make(chan string, 1), terms: termHistory(begin.Terms).upTo(md.GetIndex(), md.GetTerm()),
 		at: point{index: md.GetIndex(), term: md.GetTerm(), conf: md.ConfState}}
 	t := tables{h: h, f: f}
 	if err := t.begin(); err != nil {
@@ -603,7 +608,7 @@ func (t *tables) abandon() error {
 // shows in the next Ready.
 func (w *worker) offer(g *Group, f *filling) error {
 	g.dropFill("superseded by another snapshot")
-	refused, err := w.refusesHistory(g, f.msg)
+	refused, err := w.refusesHistory(g, f.msg, f.terms)
 	switch {
 	case refused:
 		f.over <- isContradicted
@@ -690,7 +695,7 @@ func (a *applier) install(g *Group, f *filling) error {
 func (w *worker) unpark(g *Group) error {
 	p := g.parked
 	g.parked = nil
-	if err := g.log.reset(w.next.b, p.fill.at); err != nil {
+	if err := errors.Join(g.log.reset(w.next.b, p.fill.at), g.log.setPast(w.next.b, p.fill.terms)); err != nil {
 		return dbErr(err, "reset log of group", fmt.Sprint(g.id))
 	}
 	w.mustSync(g)

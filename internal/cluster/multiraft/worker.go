@@ -258,7 +258,7 @@ func (w *worker) handle(e *event) (err error) {
 			return w.lost(g, e.msg)
 		}
 		var refused bool
-		if refused, err = w.refusesHistory(g, e.msg); !refused && w.acceptable(g, e.msg) && !w.yields(g, e.msg) {
+		if refused, err = w.refusesHistory(g, e.msg, nil); !refused && w.acceptable(g, e.msg) && !w.yields(g, e.msg) {
 			if w.h.cfg.Witness {
 				g.heard[ids.Node(e.msg.GetFrom())] = w.ticks
 			}

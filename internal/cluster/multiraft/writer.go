@@ -34,8 +34,14 @@ func (h *Host) write(lw *logWrite) error {
 	if err := lw.b.Commit(o); err != nil {
 		return dbErr(err, "write", "raft log")
 	}
+	if lw.sync {
+		h.syncs.Add(1)
+	}
 	return dbErr(lw.b.Close(), "write", "raft log")
 }
+
+// Syncs counts the synced writes of the log since New. While the count stands still, the host makes no new promise.
+func (h *Host) Syncs() uint64 { return h.syncs.Load() }
 
 // longWrite is how long a write may take before another goroutine does the worker's
 // steps. Shorter ones are not worth its waking.

@@ -28,6 +28,8 @@ type rawConn struct {
 	socket     syscall.RawConn // nil if Conn has none
 	collecting bool            // see beginDirect
 	collected  []byte
+
+	offersGreeting bool // of an accepted connection, once its handshake has ended
 }
 
 // base is the zero of heard: a monotonic clock, which stands still while the

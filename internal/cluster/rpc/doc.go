@@ -11,6 +11,9 @@
 // machines that have no certificate. A link is pinged only while it is in use, and its dialler closes it
 // after an idle minute.
 //
+// A link between two nodes that are not clients begins with greetings, which tell a node from a copy of its disk; see
+// greeting.go.
+//
 // A tunnel is a TLS connection that belongs to one user of the endpoint, who bounds their number. It
 // shares no queue with the lanes, and ends when its peer has had no call link for three seconds.
 //

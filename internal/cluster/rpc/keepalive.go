@@ -77,6 +77,10 @@ func (e *Endpoint) judge(l *link, nw network) {
 		l.close(errs.E(errs.Unavailable, "", l.peer.String(), "the peer's certificate for this connection expired at %s", l.shown.Until.UTC().Format(time.RFC3339)))
 		return
 	}
+	if l.closeIfSuperseded() {
+		return
+	}
+	l.sendStatus()
 	busy := l.busy()
 	if busy {
 		l.touch()

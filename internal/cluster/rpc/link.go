@@ -60,6 +60,7 @@ type link struct {
 	rtt   time.Duration // the watch's
 	made  time.Time
 
+	greeted   greeted
 	slowStart bool // the handshake took longer than dialLimit
 
 	used      atomic.Int64 // when it was last taken from its lane, or busy; see mono
@@ -175,6 +176,8 @@ func (l *link) read() error {
 		case framePing:
 			l.out.put(frame{typ: framePong}, false) // no room: what fills the queue is a sign of life too
 		case framePong:
+		case frameStatus:
+			err = l.gotStatus(f)
 		case frameReply:
 			err = l.gotReply(f)
 		case frameCall:

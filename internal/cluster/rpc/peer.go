@@ -439,29 +439,17 @@ func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind, fails int
 		defer cancel()
 		defer raw.requireAcks()()
 	}
-	conn := tls.Client(raw, e.clientTLS(to, addr, kind))
 	deadline, _ := ctx.Deadline()
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	c.SetDeadline(deadline)
-	err = conn.HandshakeContext(ctx)
-	var f wire.Frame
-	if err == nil {
-		f, err = wire.ReadFrame(conn, 4<<10)
-	}
-	var h hello
-	if err == nil {
-		err = wire.Unmarshal(f.Header, &h)
-	}
-	if err == nil && (f.Type != frameHello || to != anybody && h.Node != to) {
-		err = errs.E(errs.Corrupt, "connect", whom, "the peer's first message is not a hello")
+	conn, shown, h, err := e.handshake(ctx, raw, to, addr, kind)
+	var g greeted
+	if err == nil && e.greets(kind) {
+		g, err = e.greetListener(conn, shown, addr, h)
 	}
 	if err == nil && !stop() {
 		err = context.Cause(ctx)
-	}
-	var shown pki.Peer
-	if err == nil { // the handshake verified the chain: this reads it
-		shown, err = e.cfg.Cert.Trust().Verify(conn.ConnectionState().PeerCertificates, x509.ExtKeyUsageServerAuth, e.cfg.Clock.Wall())
 	}
 	if err != nil {
 		c.Close()
@@ -469,7 +457,7 @@ func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind, fails int
 	}
 	c.SetDeadline(time.Time{})
 	l := e.newLink(shown, kind, true, raw, conn)
-	l.addr, l.slowStart = addr, time.Since(began) > dialLimit
+	l.addr, l.greeted, l.slowStart = addr, g, time.Since(began) > dialLimit
 	if kind != laneMux {
 		return l, nil, nil
 	}
@@ -480,6 +468,26 @@ func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind, fails int
 	}
 	e.attach(l, session)
 	return l, session, nil
+}
+
+// handshake authenticates a connection that this node has made to addr, and reads the peer's hello.
+func (e *Endpoint) handshake(ctx context.Context, c net.Conn, to ids.Node, addr string, kind laneKind) (conn *tls.Conn, shown pki.Peer, h hello, err error) {
+	conn = tls.Client(c, e.clientTLS(to, addr, kind))
+	err = conn.HandshakeContext(ctx)
+	var f wire.Frame
+	if err == nil {
+		f, err = wire.ReadFrame(conn, greetingFrame)
+	}
+	if err == nil {
+		err = wire.Unmarshal(f.Header, &h)
+	}
+	if err == nil && (f.Type != frameHello || to != anybody && h.Node != to) {
+		err = errs.E(errs.Corrupt, "", "", "the peer's first message is not a hello")
+	}
+	if err == nil { // the handshake verified the chain: this reads it
+		shown, err = e.cfg.Cert.Trust().Verify(conn.ConnectionState().PeerCertificates, x509.ExtKeyUsageServerAuth, e.cfg.Clock.Wall())
+	}
+	return conn, shown, h, err
 }
 
 // OtherVersion is the error of a peer that speaks another version of the protocols.

@@ -153,7 +153,8 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 	}
 	l := e.newLink(p, kind, false, raw, conn)
 	e.adopt(l) // before the hello, so that a client's links are adopted in the order in which it made them
-	if err := wire.WriteFrame(conn, frameHello, wire.MustMarshal(hello{Node: e.cfg.Self, Version: version}), nil); err != nil {
+	if l.greeted, err = e.welcome(l); err != nil {
+		e.cfg.Log.Debug("connection not admitted", "node", p.Node, "remote", c.RemoteAddr().String(), "err", err)
 		l.close(lost(p.Node, err))
 		return
 	}
@@ -174,6 +175,24 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 	e.track(l)
 	defer e.untrack(l)
 	e.serveStreams(l, session)
+}
+
+// welcome sends the hello on an accepted link, and greets the peer if both nodes can.
+func (e *Endpoint) welcome(l *link) (greeted, error) {
+	h := hello{Node: e.cfg.Self, Version: version}
+	switch {
+	case !e.greets(l.lane) || l.roaming:
+	case l.raw.offersGreeting:
+		h.Known = new(e.cfg.Greeter.Known(l.shown))
+	default:
+		if err := e.admitSilent(l.shown, addrOf(l.conn).String()); err != nil {
+			return greeted{}, err
+		}
+	}
+	if err := wire.WriteFrame(l.conn, frameHello, wire.MustMarshal(h), nil); err != nil || h.Known == nil {
+		return greeted{}, err
+	}
+	return e.greetDialler(l.conn, l.shown, *h.Known)
 }
 
 // linksFrom counts the connections of a kind that a peer has made here.
@@ -225,6 +244,9 @@ func (e *Endpoint) serverTLS(g *gate) *tls.Config {
 			if sites := e.sites.Load(); sites != nil && slices.Contains(h.SupportedProtos, SiteProtocol) {
 				return (*sites).SiteTLS(h.ServerName)
 			}
+			if raw, ok := h.Conn.(*rawConn); ok {
+				raw.offersGreeting = slices.Contains(h.SupportedProtos, alpnGreeting)
+			}
 			return node, extendHandshake(h, g)
 		},
 	}
@@ -234,9 +256,13 @@ func (e *Endpoint) serverTLS(g *gate) *tls.Config {
 // earlier release is left before this node has shown its own certificate.
 func (e *Endpoint) clientTLS(to ids.Node, addr string, kind laneKind) *tls.Config {
 	old := earlier(alpn[kind])
+	offered := append([]string{alpn[kind]}, old...)
+	if e.greets(kind) {
+		offered = append(offered, alpnGreeting)
+	}
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
-		NextProtos:             append([]string{alpn[kind]}, old...),
+		NextProtos:             offered,
 		GetClientCertificate:   e.cfg.Cert.GetClientCertificate,
 		InsecureSkipVerify:     true, // certificates name nodes, not hosts: VerifyConnection checks them
 		SessionTicketsDisabled: true,

@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/lineage"
 )
 
 // Frame types on call, bulk and cast lanes; frameHello and frameOpen on others.
@@ -21,6 +22,9 @@ const (
 	frameHello  byte = 7 // hello: the server's first word on every link
 	frameOpen   byte = 8 // openHeader: the first word on a stream
 	frameJoin   byte = 9 // raw bytes
+
+	frameGreeting byte = 10 // greetingHeader: follows a hello that names a mark
+	frameStatus   byte = 11 // lineage.Status: only on a link that began with greetings
 )
 
 // hello tells the dialler that it has been accepted; with TLS 1.3 alone it would
@@ -28,6 +32,8 @@ const (
 type hello struct {
 	Node    ids.Node `cbor:"1,keyasint"`
 	Version uint     `cbor:"2,keyasint"`
+	// Known is set if greetings follow. It is the dialler's mark, as the listener remembers it.
+	Known *lineage.Mark `cbor:"3,keyasint,omitempty"`
 }
 
 // version is that of the protocol between nodes, told in each link's hello.

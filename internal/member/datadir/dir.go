@@ -170,7 +170,7 @@ func (dir Dir) purge() error {
 		return err
 	}
 	failed := disks.Wipe(dir.FS, dir.Path, dir.Log)
-	for _, p := range []string{DirBlocks, DirClaims, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileEvents, FileHistory, FileHosts, FileRepairSpeed, jobstate.LogCopiesDir} {
+	for _, p := range []string{DirBlocks, DirClaims, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileEvents, FileHistory, FileHosts, FileRepairSpeed, FileLineage, jobstate.LogCopiesDir} {
 		failed = errors.Join(failed, dir.FS.RemoveAll(dir.Join(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(dir.FS, dir.Path)); failed != nil {

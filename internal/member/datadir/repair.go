@@ -229,6 +229,9 @@ func (dir Dir) mayReplace(authority [32]byte) error {
 	}
 	err := dir.FindDamage()
 	switch {
+	case err == nil && dir.refused():
+		dir.Log.Warn("the node is a clone or an old copy")
+		return nil
 	case err == nil:
 		return errs.E(errs.Invalid, "repair", dir.Path, "nothing is damaged").WithRemedy("unum up")
 	case errs.Has(err, errs.Corrupt):

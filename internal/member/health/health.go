@@ -24,6 +24,8 @@ type Code string
 // The codes.
 const (
 	Removed         Code = "removed"
+	OldCopy         Code = "old-copy"
+	CopyRefused     Code = "copy-refused"
 	ReplicasDiffer  Code = "replicas-differ"
 	NoQuorum        Code = "no-quorum"
 	NotAdmitted     Code = "not-admitted"
@@ -94,6 +96,7 @@ type Kind struct {
 // table has all kinds, in the order in which conditions of one severity are shown.
 var table = []Kind{
 	{Removed, Error, "this node was removed from its cluster: the other nodes reject its requests", "unum down, then move its data directory away; to rejoin as a new node, run unum token on another node, then run the command that it prints on this one"},
+	{OldCopy, Error, "this machine is a clone or an old copy of a node, and other nodes refuse it; it keeps its data", "if the original still exists, switch this machine off. Otherwise run unum token on another node, then here unum down and unum join --repair ADDR TOKEN, which makes it a new node. If several machines were restored, first read \"Nodes that are virtual machines\" in the guide"},
 	{ReplicasDiffer, Error, "two replicas of a group have committed different entries: disks have lost writes that they had confirmed", "stop all nodes (unum down) and copy the data directories of all voters before anything else: one of them may have the only copy of changes. This node frees no space meanwhile. Then keep one history, as the recovery guide describes under \"Replicas differ\""},
 	{NotAdmitted, Error, "this node has joined, but the cluster has not admitted it yet", "wait a few seconds; if it persists, unum status on another node shows what is missing there"},
 	{NoQuorum, Error, "a group has no leader, so its data cannot be changed", "start the missing nodes (unum nodes lists them); a majority of the voters must be up. To delete a volume that is no longer needed: unum volume delete --force NAME"},
@@ -107,6 +110,7 @@ var table = []Kind{
 	{OfflineBlocked, Warning, "the cluster answers, but a volume of this client node stays disconnected, for example because a change was refused", "unum offline shows why; remove the cause, then run unum offline sync"},
 	{OfflineDamaged, Warning, "an offline cache of this client node cannot be read, and any unsent changes in it are missing", "check the disk and your recent files, move a damaged cache out of the data directory, and run unum keep again"},
 	{Conflicts, Warning, "changes that this client node made offline conflict with changes in the cluster", "unum conflicts"},
+	{CopyRefused, Warning, "a clone or an old copy of a member has tried to take part, and is refused", "switch that machine off, or make it a new node: unum status there shows how"},
 	{MemberDead, Warning, "a member does not answer, or a different node answers at its address because the machine rejoined as a new node", "start unum there, or check the network connection to it"},
 	{PowerFailed, Warning, "a node did not suspend or did not wake, and is no longer suspended automatically", "switch the machine on if it is off, and check its power settings; sudo unum power auto, or off, clears this warning"},
 	{OtherVersion, Warning, "a member runs a different version of unum and cannot communicate with this node", "upgrade the older of the two"},

@@ -1,6 +1,7 @@
 package replicas
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -8,13 +9,20 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 )
 
-// Contradiction is multiraft.Host.Contradiction. It is nil on a client node.
+// Contradiction returns an error if this node or another has found that the cluster may have two histories. The node must
+// then destroy no data. It is nil on a client node.
 func (rs *Set) Contradiction() error {
 	if rs.host == nil {
 		return nil
 	}
-	return rs.host.Contradiction()
+	return cmp.Or(rs.host.Contradiction(), rs.cfg.Dispute())
 }
+
+// Frozen is multiraft.Host.Frozen. Client nodes do not call it.
+func (rs *Set) Frozen() bool { return rs.host.Frozen() }
+
+// Syncs is multiraft.Host.Syncs. Client nodes do not call it.
+func (rs *Set) Syncs() uint64 { return rs.host.Syncs() }
 
 // MatchLeaders returns nil if the local replicas of the cluster state and of a volume share their leaders' histories,
 // and no replica is contradicted. Only then may the node destroy data on the word of that volume's leader. A node

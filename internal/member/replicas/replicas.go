@@ -31,6 +31,7 @@ type Config struct {
 	State    *stateclient.Client
 	Catalog  *catalog.Catalog
 	Alive    func(ids.Node) bool
+	Dispute  func() error                       // see Contradiction; must be quick
 	Changed  func()                             // wakes the reconciler; must not block
 	Machine  func(ids.Volume) multiraft.Machine // returns a volume's state machine; nil on a witness
 	Added    func(*multiraft.Group)             // called for each replica before All lists it

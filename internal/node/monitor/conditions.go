@@ -27,6 +27,7 @@ import (
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/member/access"
 	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/clones"
 	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/member/finalize"
 	"github.com/unum-os/unum/internal/member/health"
@@ -66,6 +67,7 @@ type Config struct {
 	Leaver       *leave.Leaver
 	Reconciler   *reconciler.Reconciler
 	Finalizer    *finalize.Finalizer
+	Guard        *clones.Guard
 	Mounted      func() bool  // reports whether the file system is mounted
 	MetricsError func() error // returns why the metrics endpoint is not listening
 
@@ -188,7 +190,11 @@ func (mo *Monitor) Conditions() []health.Condition {
 	in.Removed, in.Keyless = mo.cfg.Reconciler.Removed(), mo.cfg.Authority.KeyError()
 	in.Reserve, in.ReserveWhole = mo.cfg.Ballast.Size()
 	in.Files, in.MaxFiles = openFiles()
-	return health.Decide(in, append([]health.Check{mo.cfg.Finalizer.ReportHealth}, mo.cfg.Checks...)...)
+	checks := []health.Check{mo.cfg.Finalizer.ReportHealth}
+	if mo.cfg.Role != state.RoleClient {
+		checks = append(checks, mo.cfg.Guard.ReportHealth)
+	}
+	return health.Decide(in, append(checks, mo.cfg.Checks...)...)
 }
 
 // Healthy returns nil unless a condition has severity error.

@@ -1,0 +1,139 @@
+package clones
+
+import (
+	"log/slog"
+	"testing"
+
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
+	"github.com/unum-os/unum/internal/cluster/lineage"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/member/health/healthtest"
+)
+
+type threeVoters struct{}
+
+func (threeVoters) StateVoters() []ids.Node { return []ids.Node{1, 2, 3} }
+func (threeVoters) Syncs() uint64           { return 0 }
+func (threeVoters) Frozen() bool            { return false }
+
+// rig is the Guard of n1, in a cluster of three.
+type rig struct {
+	Guard
+	members   catalog.Snapshot
+	connected bool
+}
+
+func peer(id ids.Node) pki.Peer { return pki.Peer{Node: id, Key: [32]byte{byte(id)}} }
+
+func newRig(t *testing.T) *rig {
+	r, log := &rig{}, slog.New(slog.DiscardHandler)
+	dir := datadir.Dir{Path: t.TempDir(), FS: disk.Real, Log: log}
+	file := datadir.NewNodeFile(dir, datadir.Info{Cluster: "c", Node: 1, Role: state.RoleStore})
+	cat := catalog.New(catalog.Config{Self: 1, Role: state.RoleStore, Log: log, File: file, Changed: func() {}})
+	for id := ids.Node(1); id <= 3; id++ {
+		r.members.Members = append(r.members.Members, state.Member{ID: id, Role: state.RoleStore, State: state.Active, Joined: 1, Key: peer(id).Key})
+	}
+	cat.Set(r.members)
+	r.Start(Config{Log: log, Dir: dir, File: file, Catalog: cat, Connected: func(ids.Node) bool { return r.connected }})
+	r.Attach(threeVoters{})
+	return r
+}
+
+func (r *rig) greet(p pki.Peer, theirs lineage.Greeting) lineage.Verdict {
+	return r.Meet(p, "10.0.0.9", lineage.Greeting{Known: r.Known(p), Status: r.Status(p, theirs.Known)}, theirs, true)
+}
+
+var (
+	outdated = lineage.Greeting{Status: lineage.Status{Outdated: true}}
+	refusing = lineage.Greeting{Known: lineage.Mark{Start: 1, ID: 7}}
+	started  = lineage.Greeting{Status: lineage.Status{Mark: lineage.Mark{Start: 1, ID: 7}}}
+)
+
+func TestConditions(t *testing.T) {
+	for name, c := range map[string]struct {
+		do      func(*rig)
+		want    []string
+		dispute bool
+	}{
+		"an ordinary peer":            {func(r *rig) { r.greet(peer(2), started) }, nil, false},
+		"a clone beside its original": {func(r *rig) { r.connected = true; r.greet(peer(2), outdated) }, []string{"copy-refused n2;10.0.0.9;switch that machine off"}, false},
+		"a clone of this node": {func(r *rig) { r.connected = true; r.Hear(peer(2), lineage.Status{CopyAt: "10.0.0.9"}) },
+			[]string{"copy-refused n1;10.0.0.9"}, false},
+		"an old copy alone": {func(r *rig) { r.greet(peer(2), outdated) }, []string{"copy-refused n2;frees no space;unum remove n2"}, true},
+		"its original returns": {func(r *rig) { r.greet(peer(2), outdated); r.greet(peer(2), started) },
+			[]string{"copy-refused n2;10.0.0.9"}, false},
+		"a restored majority": {func(r *rig) { r.greet(peer(2), outdated); r.greet(peer(3), outdated) },
+			[]string{"replicas-differ cluster;most voters;n2, n3", "copy-refused n2", "copy-refused n3"}, true},
+		"this node is refused": {func(r *rig) { r.greet(peer(3), refusing) }, []string{"old-copy n1;refused by n3;join --repair"}, true},
+		"by a node that is then removed": {func(r *rig) {
+			r.greet(peer(3), refusing)
+			r.members.Members[2].State = state.Removed
+			r.cfg.Catalog.Set(r.members)
+		}, nil, false},
+		"by another machine with a member's ID": {func(r *rig) { r.greet(pki.Peer{Node: 3, Key: [32]byte{9}}, refusing) }, nil, false},
+		"a peer's replica is contradicted": {func(r *rig) { r.Hear(peer(3), lineage.Status{Differs: true}) },
+			[]string{"replicas-differ cluster;unum status on n3"}, true},
+		"a peer has heard so": {func(r *rig) { r.connected = true; r.Hear(peer(2), lineage.Status{Relayed: true}) },
+			[]string{"replicas-differ cluster;unum status on n2"}, false},
+		"and is no longer": {func(r *rig) { r.Hear(peer(3), lineage.Status{Differs: true}); r.Hear(peer(3), lineage.Status{}) }, nil, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t)
+			c.do(r)
+			healthtest.Expect(t, r.ReportHealth, c.want...)
+			if err := r.save(); err != nil {
+				t.Fatal(err)
+			}
+			r.Start(r.cfg)
+			if err := r.Dispute(); (err != nil) != c.dispute {
+				t.Errorf("after a restart, the dispute is %v", err)
+			}
+		})
+	}
+}
+
+func TestRelease04IsACopyOnlyAfterFinalization(t *testing.T) {
+	r := newRig(t)
+	r.greet(peer(2), started)
+	if !r.AdmitSilent(peer(2), "10.0.0.2") || r.greet(peer(2), started) != lineage.Admit {
+		t.Error("a node cannot go back and forward again")
+	}
+	r.members.Version = clusterversion.Release05
+	r.cfg.Catalog.Set(r.members)
+	if r.AdmitSilent(peer(2), "10.0.0.2") {
+		t.Error("a snapshot from before the upgrade is admitted")
+	}
+}
+
+// A peer must never remember a mark that a power loss can take from this node.
+func TestOnlyDurableMarksAreAnnounced(t *testing.T) {
+	r := newRig(t)
+	before, dir := r.Status(peer(2), lineage.Mark{}).Mark, r.cfg.Dir
+	r.Probed(before)
+	r.cfg.Dir.Path = dir.Join("missing")
+	if err := r.save(); err == nil || r.Status(peer(2), before).Mark != before {
+		t.Errorf("a mark is announced after a save that gave %v", err)
+	}
+	r.cfg.Dir = dir
+	if err := r.save(); err != nil || r.Status(peer(2), before).Mark.Step != before.Step+1 {
+		t.Errorf("the step is not announced after a save that gave %v", err)
+	}
+}
+
+// A node that refuses only one of two restored nodes hears of the second history from the other, and remembers it.
+func TestRelayedReportOutlastsRestart(t *testing.T) {
+	r := newRig(t)
+	r.greet(peer(2), outdated)
+	r.Hear(peer(3), lineage.Status{Relayed: true})
+	r.update(false)
+	if err := r.save(); err != nil {
+		t.Fatal(err)
+	}
+	r.Start(r.cfg)
+	healthtest.Expect(t, r.ReportHealth, "replicas-differ cluster;unum status on n2", "copy-refused n2")
+}
