@@ -46,6 +46,10 @@ func (w *world) chaos() {
 	if w.sleepy {
 		acts, pause = sleepyActs, 2500
 	}
+	if w.cfg.Clones {
+		acts = append(slices.Clone(acts), act{"copy a disk", 10, (*world).copyDisk})
+		w.at(w.while(), w.copyDisk) // whatever the weights are
+	}
 	weights, sum := make([]int, len(acts)), 0
 	for i, a := range acts {
 		weights[i] = a.weight * w.rng.IntN(4)
@@ -150,7 +154,7 @@ func (w *world) ambush(n *node, sends, syncs int) {
 
 func (w *world) blackout() {
 	w.stats.Blackouts++
-	for _, n := range w.nodes {
+	for _, n := range w.machines() {
 		n.back = w.while()
 		n.crash()
 	}
@@ -179,19 +183,19 @@ func (w *world) isolate(n *node, in, out bool) {
 }
 
 func (w *world) split() {
-	side := map[ids.Node]bool{}
-	for _, n := range w.nodes {
-		side[n.id] = w.rng.IntN(2) == 0
+	side := map[*node]bool{}
+	for _, n := range w.machines() {
+		side[n] = w.rng.IntN(2) == 0
 	}
-	w.partition(w.while(), func(a, b *node) bool { return side[a.id] != side[b.id] })
+	w.partition(w.while(), func(a, b *node) bool { return side[a] != side[b] })
 }
 
 func (w *world) partition(d time.Duration, between func(a, b *node) bool) {
 	w.stats.Partitions++
-	for _, a := range w.nodes {
-		for _, b := range w.nodes {
+	for _, a := range w.machines() {
+		for _, b := range w.machines() {
 			if a != b && between(a, b) {
-				k := [2]ids.Node{a.id, b.id}
+				k := [2]ids.Node{a.addr, b.addr}
 				w.net.cut[k]++
 				w.at(d, func() { w.net.cut[k]-- })
 			}

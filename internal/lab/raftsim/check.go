@@ -125,6 +125,9 @@ func (c *checker) applied(n *node, g ids.Group, index uint64, cmd []byte) {
 }
 
 func (c *checker) status(n *node, g *multiraft.Group, st multiraft.Status) {
+	if !n.dying() {
+		c.w.stopSoleVoter(n, g)
+	}
 	if n.dying() {
 		return
 	}

@@ -131,6 +131,9 @@ func (c *client) try() {
 	if h := w.node(c.hint); h != nil && c.data != nil && w.rng.IntN(4) > 0 {
 		n = h
 	}
+	if w.copy != nil && w.copy.id == n.id && w.rng.IntN(2) == 0 {
+		n = w.copy
+	}
 	c.hint = 0
 	if !n.up || n.pausedUntil.After(w.now) {
 		c.soon(50*time.Millisecond, c.try)

@@ -25,6 +25,9 @@
 // checks that a read barrier covers every earlier commit, and that no leader confirms anything after
 // its successor's Sole. Two seeds in five are sleepy: their groups sleep most of the time.
 //
+// A run with clones also boots machines from copies of disks, and checks that no original is ever refused. clones.go says
+// which copies it leaves out.
+//
 // # Failure
 //
 // A run stops at the first violation and returns it with the seed. A host that stops, or cannot

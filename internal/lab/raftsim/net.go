@@ -58,7 +58,11 @@ func (p port) Send(to ids.Node, msg []byte) error {
 			}
 		}
 	}
-	if w.net.isCut(n.id, to) {
+	if c := w.copy; c != nil && c.id == to && !w.net.isCut(n.addr, c.addr) { // the sender may have either address
+		m := bytes.Clone(msg)
+		w.at(w.net.way(), func() { w.deliver(p, c, m) })
+	}
+	if w.net.isCut(n.addr, to) {
 		w.stats.Dropped++
 		if w.rng.IntN(2) == 0 {
 			return errs.E(errs.Unavailable, "send", to.String(), "cut")
@@ -76,20 +80,20 @@ func (p port) Send(to ids.Node, msg []byte) error {
 	}
 	for range copies {
 		m := bytes.Clone(msg) // the receiver keeps it
-		w.at(w.net.way(), func() { w.deliver(n.id, to, m) })
+		w.at(w.net.way(), func() { w.deliver(p, w.node(to), m) })
 	}
 	return nil
 }
 
-func (w *world) deliver(from, to ids.Node, msg []byte) {
-	n := w.node(to)
-	if w.net.isCut(from, to) || n == nil || !n.up {
+func (w *world) deliver(sender port, n *node, msg []byte) {
+	if n == nil || w.net.isCut(sender.n.addr, n.addr) || !n.up {
 		w.stats.Dropped++
 		return
 	}
-	if n.putOff(func() { w.deliver(from, to, msg) }) {
+	if n.putOff(func() { w.deliver(sender, n, msg) }) || !n.connected(sender.n, sender.life) {
 		return
 	}
+	from, to := sender.n.id, n.id
 	w.tracef("%v gets %d bytes %08x from %v", to, len(msg), crc32.ChecksumIEEE(msg), from)
 	if err := n.h.Receive(from, msg); err != nil {
 		w.violated("%v refuses a message of %v: %v", to, from, err)
@@ -119,7 +123,7 @@ const (
 // Dial is part of multiraft.Transport.
 func (p port) Dial(_ context.Context, to ids.Node, _ string) (net.Conn, error) {
 	w := p.n.w
-	if w.net.isCut(p.n.id, to) || !w.node(to).up {
+	if w.net.isCut(p.n.addr, to) || !w.node(to).up {
 		return nil, errs.E(errs.Unavailable, "dial", to.String(), "cut")
 	}
 	s := &stream{w: w, from: p.n, to: w.node(to), life: p.n.life}
@@ -136,7 +140,7 @@ func (s *stream) arrive() {
 		s.state = streamDone
 		return
 	}
-	if w.net.isCut(s.from.id, s.to.id) || !s.to.up {
+	if w.net.isCut(s.from.addr, s.to.addr) || !s.to.up || !s.to.connected(s.from, s.life) {
 		s.fail("the connection is cut")
 		return
 	}
@@ -186,7 +190,7 @@ func (s *stream) answered() {
 	if s.state != streamThere {
 		return
 	}
-	if s.back.Len() == 0 || s.w.net.isCut(s.to.id, s.from.id) {
+	if s.back.Len() == 0 || s.w.net.isCut(s.to.addr, s.from.addr) {
 		s.fail("no answer came")
 		return
 	}

@@ -18,6 +18,7 @@ import (
 type node struct {
 	w       *world
 	id      ids.Node
+	addr    ids.Node   // names the machine in the network; only a copy's differs from id
 	witness bool       // it votes and keeps the log only
 	rest    *vfs.MemFS // the disk while the node is down
 	life    int
@@ -40,6 +41,8 @@ type node struct {
 	gone            bool               // for good: it was taken out of all groups
 	member, leaving bool               // for package voters
 	seen            time.Time          // last, by some leader
+
+	greeter // only in a run with clones
 }
 
 func (n *node) isWitness() bool { return n != nil && n.witness }
@@ -99,6 +102,9 @@ func (n *node) boot(prepare func(h *multiraft.Host) error) {
 	}
 	n.up = true
 	w.tracef("%v is up", n.id)
+	if w.cfg.Clones {
+		n.beginStart()
+	}
 	n.plan()
 	n.scheduleTick()
 }

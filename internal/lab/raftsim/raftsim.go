@@ -67,9 +67,10 @@ func Plants() []Plant {
 
 // Config is one run.
 type Config struct {
-	Seed  uint64
-	Plant Plant
-	Trace io.Writer // nil: the trace is only hashed
+	Seed   uint64
+	Plant  Plant
+	Clones bool      // see clones.go
+	Trace  io.Writer // nil: the trace is only hashed
 }
 
 // Stats counts what happened. CrashesSending and CrashesSyncing are power
@@ -97,6 +98,7 @@ type Result struct {
 	Seed      uint64
 	Trace     [32]byte // hash over all that happened
 	Stats     Stats
+	Clones    CloneStats
 	Violation error // nil: all promises held
 }
 
@@ -126,6 +128,10 @@ type world struct {
 	tight   bool // see multiraft.Hooks
 	lull    bool // clients only read
 	probing []*probe
+
+	copy        *node // the machine that runs from a copy of a disk; nil: none
+	uniqueAddrs int   // counts the copies
+	cloneStats  CloneStats
 
 	late    *node                  // stays down until all others are up
 	configs map[ids.Group][]config // in force, and those before it since a leader last called one done
@@ -275,10 +281,10 @@ func Run(cfg Config) Result {
 	if w.err == nil {
 		w.finish()
 	}
-	for _, n := range w.nodes {
+	for _, n := range w.machines() {
 		n.release()
 	}
-	r := Result{Seed: cfg.Seed, Stats: w.stats, Violation: w.err}
+	r := Result{Seed: cfg.Seed, Stats: w.stats, Clones: w.cloneStats, Violation: w.err}
 	r.Stats.Virtual = w.now.Sub(time.Unix(0, 0))
 	w.hash.Sum(r.Trace[:0])
 	return r
@@ -314,7 +320,7 @@ func (w *world) build() {
 	w.sizes = multiraft.Sizes{State: int64(w.cfg.Seed%3) * 4 * w.logBytes, Free: int64(w.cfg.Seed%2) << 40}
 	w.jitter = []float64{0.05, 0.2, 0.6}[w.rng.IntN(3)]
 	for id := range size {
-		w.nodes = append(w.nodes, &node{w: w, id: ids.Node(id + 1), rest: disk.CrashClone(vfs.CrashCloneCfg{}),
+		w.nodes = append(w.nodes, &node{w: w, id: ids.Node(id + 1), addr: ids.Node(id + 1), rest: disk.CrashClone(vfs.CrashCloneCfg{}),
 			rate: 1, slow: 1, had: map[ids.Group]bool{}, terms: map[ids.Group]uint64{}, seen: w.now, member: id < voters || w.rng.IntN(2) == 0})
 	}
 	if size >= 3 && w.rng.IntN(4) == 0 {
@@ -380,6 +386,10 @@ func (w *world) finish() {
 	}
 	w.late = nil
 	w.heal()
+	if w.copy != nil { // it has had its chance beside a healthy cluster too
+		w.runUntil(time.Second, nil)
+		w.removeCopy()
+	}
 	if !w.settle() || !w.asleep() {
 		return
 	}

@@ -22,6 +22,7 @@ import (
 var (
 	oneSeed  = flag.Uint64("seed", 0, "TestSeed runs this seed; with -v it prints the trace")
 	onePlant = flag.String("plant", "", "the bug planted in TestSeed, and the only one in TestPlantedBugsAreFound")
+	clones   = flag.Bool("clones", false, "TestSeed runs with clones")
 	first    = flag.Uint64("first", 1, "where TestSeeds begins")
 	many     = flag.Uint64("seeds", 0, "how many seeds TestSeeds runs; 0: some hundreds, or 10,000 in the torture tier")
 )
@@ -38,7 +39,7 @@ func TestSeed(t *testing.T) {
 	if *oneSeed == 0 {
 		t.Skip("no -seed is given")
 	}
-	cfg := Config{Seed: *oneSeed, Plant: Plant(*onePlant)}
+	cfg := Config{Seed: *oneSeed, Plant: Plant(*onePlant), Clones: *clones}
 	if testing.Verbose() {
 		cfg.Trace = os.Stdout
 	}
@@ -54,6 +55,9 @@ func repeat(r Result, p Plant) string {
 	more := ""
 	if p != "" {
 		more = fmt.Sprintf(" -plant=%q", p)
+	}
+	if r.Clones != (CloneStats{}) {
+		more += " -clones"
 	}
 	return fmt.Sprintf("seed %d: %v\nagain, with its trace: go test ./internal/lab/raftsim -run 'TestSeed$' -seed=%d%s -v", r.Seed, r.Violation, r.Seed, more)
 }
@@ -83,7 +87,7 @@ func each(first, n uint64, f func(seed uint64) bool) {
 }
 
 // add adds what b counts to a.
-func add(a *Stats, b Stats) {
+func add[S Stats | CloneStats](a *S, b S) {
 	x, y := reflect.ValueOf(a).Elem(), reflect.ValueOf(b)
 	for i := range x.NumField() {
 		x.Field(i).SetInt(x.Field(i).Int() + y.Field(i).Int())
@@ -154,7 +158,7 @@ func TestSameSeedSameBytes(t *testing.T) {
 	var once sync.Map
 	each(1, 2*seeds, func(i uint64) bool {
 		seed := 1000 + i%seeds
-		r := Run(Config{Seed: seed})
+		r := Run(Config{Seed: seed, Clones: seed%2 == 1})
 		if was, twice := once.LoadOrStore(seed, r); twice && was != r {
 			t.Errorf("seed %d: %+v, then %+v", seed, was, r)
 		}
