@@ -101,7 +101,7 @@ func TestDefinitionsAreRestored(t *testing.T) {
 	c.AddAccount("n1", "bob", 41001)
 	said := c.MustAs("n1", in+"unum backup restore b --identity key 2>&1")
 	t.Log(said)
-	for _, note := range []string{"volume cold: it keeps copies", "no node n3", "3 nodes are needed", "queued jobs (3) are held"} {
+	for _, note := range []string{"volume cold: it keeps copies", `no host named "n3"`, "3 nodes are needed", "queued jobs (3) are held"} {
 		if !strings.Contains(said, note) {
 			t.Errorf("the restore does not say %q", note)
 		}

@@ -161,7 +161,7 @@ func TestRestore(t *testing.T) {
 		notes, err := r.restore(doc)
 		if r.cutAt = 0; err == nil {
 			checkRestored(t, r, doc)
-			mentions(t, notes, "no node old, so n1", "queued jobs (2) are held", "can never be met")
+			mentions(t, notes, `no host named "old", so the host "new" takes`, "unum port grant", "queued jobs (2) are held", "can never be met")
 			same(t, "interruptions", k > 15, true)
 			return
 		}

@@ -205,7 +205,7 @@ func (r *Restore) adaptJob(what string, c *queuestate.Submit) (err error) {
 	case len(req.On) == 0 || len(on) >= int(req.Nodes):
 	case req.Nodes == 1:
 		on = []ids.Node{r.Self}
-		r.note("%s: this cluster has no node %s, so %v takes its place", what, r.Doc.Nodes[req.On[0]], r.Self)
+		r.note("%s: this cluster has no host named %q, so the host %q takes its place", what, r.Doc.Nodes[req.On[0]], r.ownHostname())
 	default:
 		on = nil
 		r.note("%s: this cluster lacks some of the chosen nodes, so any are allowed", what)
@@ -242,6 +242,16 @@ func (r *Restore) adaptLaunch(b []byte) (*proto.Launch, error) {
 		}
 	}
 	return l, nil
+}
+
+// ownHostname returns the host name of the restoring node.
+func (r *Restore) ownHostname() string {
+	for _, m := range r.nodes {
+		if m.ID == r.Self {
+			return m.Hostname
+		}
+	}
+	return r.Self.String()
 }
 
 // sameNodes returns the nodes that have the host names of some nodes of the original cluster.

@@ -129,6 +129,8 @@ func (r *Restore) Finish(ctx context.Context) error {
 	if r.Doc.Mount != r.Mount {
 		r.note("the commands of services, schedules and jobs still refer to %s, but this cluster is mounted at %s", r.Doc.Mount, r.Mount)
 	}
+	// The rights are in users' files, so the document cannot tell whether there are any.
+	r.note("rights to message groups and ports do not work for restored files; if you use any, grant them again with unum port grant")
 	for _, line := range r.Doc.Omitted {
 		r.note("not in the backup: %s", line)
 	}
