@@ -13,6 +13,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/backupcmd"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
@@ -45,6 +47,9 @@ while any user has unsent offline changes.`,
 				dir, err := dataDir(ctx, c)
 				if err != nil {
 					return err
+				}
+				if st, err := getStatus(ctx); err == nil { // otherwise Leave fails too
+					fmt.Fprint(os.Stderr, backupcmd.StrandedWarnings(ctx, c, ids.Node(st.Node)))
 				}
 				s, err := c.Node.Leave(ctx, &api.LeaveRequest{Force: force})
 				for err == nil {
@@ -180,7 +185,11 @@ A majority of the voters must be up. If the majority is lost, use unum recover.`
 					return err
 				}
 				keep := !force && term.IsTerminal(int(os.Stdin.Fd())) // scripts rely on the removal
+				stranded := backupcmd.StrandedWarnings(ctx, c, ids.Node(r.Nodes[0]))
 				done, err := c.Node.Remove(ctx, &api.RemoveRequest{Node: r.Nodes[0], Force: force, KeepContent: keep})
+				if err == nil {
+					fmt.Fprint(os.Stderr, stranded)
+				}
 				if err == nil && done.Loss != "" {
 					fmt.Fprintf(os.Stderr, "unum: warning: %s\n", done.Loss)
 				}

@@ -12,7 +12,7 @@ import (
 	"github.com/unum-os/unum/test/harness"
 )
 
-// Backups continue while a lost volume is kept, do not expire its last backup, and restore everything else.
+// While a lost volume is kept, backups are stored but fail. They do not expire its last backup, and restore everything else.
 func TestBackupWithLostVolume(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Backup)
 	t.Parallel()
@@ -58,8 +58,11 @@ func TestBackupWithLostVolume(t *testing.T) {
 	}
 	c.MustAs(survivor, "unum notify root saved")
 	for range 2 {
-		c.ContainsAs(survivor, "echo later > later; unum backup create --keep-last 1 "+dest+" 2>&1", "not in the backup: volume "+lost+": it is lost")
+		c.ContainsAs(survivor, "echo later > later; unum backup create --keep-last 1 "+dest+" 2>/run/said || echo code $?", "code 125")
+		c.ContainsAs(survivor, "cat /run/said", "not in the backup: volume "+lost+": it is lost")
 	}
+	c.ContainsAs(survivor, "unum backup status", "without lost volumes (1)")
+	c.AwaitAs(survivor, "unum status --json", "backup-failed")
 	c.PrintsAs(survivor, "unum backup verify "+dest+" | wc -l", "2")
 	c.ContainsAs(survivor, "unum backup list "+dest, "without lost volumes (1)")
 	c.ContainsAs(survivor, "unum backup restore "+dest+" --path /unum --to /run/all 2>&1 || echo code $?; cat /run/all/later", "code 125 later")

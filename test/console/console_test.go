@@ -375,3 +375,18 @@ func consoleFaults(u *harness.ConsoleUser) {
 	see(u, "The daemon on n1 does not answer")
 	inspect(u, "unreachable")
 }
+
+func TestConsoleShowsBackups(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Console)
+	t.Parallel()
+	testenv.Program(t, "chromium")
+	u, in := harness.NewConsoleUser(harness.Up(t, 1)), "cd "+t.TempDir()+" && "
+	u.Must("n1", in+`head -c 2M /dev/urandom >/unum/f && for to in good rotten; do UNUM backup create $to; done &&
+		UNUM backup schedule good && UNUM backup schedule good --verify && UNUM backup verify good &&
+		printf ROT | dd of="$(find rotten -name '*.part' -size +1M)" bs=1 seek=500000 conv=notrunc && ! UNUM backup verify rotten`)
+	u.OK(u.Browser.Open(line(u, "UNUM console 2>/dev/null")))
+	click(u, "Storage")
+	see(u, "intact", "1 damaged", "These backups cannot be restored completely")
+	seeIn(u, ".badge.error", "damaged")
+	inspect(u, "backups")
+}

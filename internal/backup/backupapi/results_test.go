@@ -12,21 +12,27 @@ import (
 	"github.com/unum-os/unum/internal/service/schedule/cron"
 )
 
-func TestJudge(t *testing.T) {
-	const hour, day = 3600, 24 * 3600
-	const start = 20000 * day
-	plan := func(when string, planned int64, problem string) []schedule.Backup {
-		expr, err := cron.Parse(when, time.UTC)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return []schedule.Backup{{Name: "s", Destination: "/b", When: expr, Created: start, Planned: start + planned, Problem: problem}}
+const (
+	hour, day = 3600, 24 * 3600
+	start     = 20000 * day // a Friday
+)
+
+// planFor returns one schedule for the destination /b.
+func planFor(when string, planned int64, problem string) []plan {
+	expr, err := cron.Parse(when, time.UTC)
+	if err != nil {
+		panic(err)
 	}
+	return []plan{{Backup: schedule.Backup{Name: "s", Destination: "/b", When: expr, Created: start, Planned: start + planned, Problem: problem}}}
+}
+
+func TestBackupStatus(t *testing.T) {
 	ok := func(at int64) result { return result{Ended: start + at} }
 	bad := func(at int64) result { return result{Ended: start + at, Failure: "full"} }
-	daily := plan("@daily", 0, "")
+	daily, stranded := planFor("@daily", 0, ""), planFor("@daily", 0, "")
+	stranded[0].stranded = true
 	for name, c := range map[string]struct {
-		plans           []schedule.Backup
+		plans           []plan
 		results         []result
 		now             int64
 		failed, overdue bool
@@ -35,20 +41,22 @@ func TestJudge(t *testing.T) {
 		"never ran":        {daily, nil, day + 12*hour, false, true},
 		"succeeded":        {daily, []result{ok(day + 60)}, 2*day + 11*hour, false, false},
 		"stopped":          {daily, []result{ok(day + 60)}, 2*day + 12*hour, false, true},
-		"hourly":           {plan("@hourly", 0, ""), []result{ok(60)}, 2 * hour, false, true},
+		"hourly":           {planFor("@hourly", 0, ""), []result{ok(60)}, 2 * hour, false, true},
 		"failed":           {daily, []result{bad(day)}, day + 1, true, false},
 		"fails for long":   {daily, []result{ok(day), bad(2 * day)}, 30 * day, true, true},
-		"killed":           {plan("@daily", day, "job 7 failed"), []result{ok(60)}, day + 60, true, false},
-		"repeated by hand": {plan("@daily", day, "job 7 failed"), []result{bad(day), ok(day + 60)}, day + 99, false, false},
+		"killed":           {planFor("@daily", day, "job 7 failed"), []result{ok(60)}, day + 60, true, false},
+		"repeated by hand": {planFor("@daily", day, "job 7 failed"), []result{bad(day), ok(day + 60)}, day + 99, false, false},
 		"mistyped":         {nil, []result{bad(1)}, 2, false, false},
 		"unscheduled":      {nil, []result{ok(1), bad(2)}, day, true, false},
+		"stranded":         {stranded, []result{ok(1)}, 2, true, false},
+		"partial at once":  {nil, []result{{ID: "a", Ended: start, Failure: "lost volumes"}}, 2, true, false},
 		"abandoned":        {nil, []result{ok(1), bad(2)}, 8 * day, false, false},
 	} {
 		var r record
 		for _, res := range c.results {
-			r = r.add("/b", res, c.plans)
+			r = r.add("/b", res, nil)
 		}
-		if got := r.judge(c.plans, start+c.now); len(got) != 1 || got[0].alarming != c.failed || got[0].overdue != c.overdue {
+		if got := r.statuses(nil, c.plans, start+c.now); len(got) != 1 || got[0].failed != c.failed || got[0].backups.overdue != c.overdue {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

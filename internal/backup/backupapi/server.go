@@ -1,5 +1,6 @@
 // Package backupapi serves the Backups service of the control API. It connects package definitions to the daemon, and
-// keeps the results of backups for health conditions, events and metrics. The commands move the data themselves.
+// keeps the results of backups and verifications for health conditions, events and metrics. The commands move the data
+// themselves.
 package backupapi
 
 import (

@@ -30,6 +30,7 @@ type Options struct {
 	Open        func() (*repo.Repository, error) // opens the destination, once for each attempt
 	Backup      repo.CreateOptions               // Run sets OmitUnreachable
 	Keep        repo.Retention                   // zero: do not prune
+	Pin         bool                             // exempt the backup from all pruning
 
 	Connect  api.Connector
 	Patience time.Duration // how long an outage may prevent all progress
@@ -39,7 +40,7 @@ type Options struct {
 }
 
 // Run takes a backup, prunes the destination, and records the result in the cluster. A backup that lacks unreadable
-// files is stored, and is an error of class Corrupt.
+// files or a lost volume is stored, and is an error of class Corrupt.
 func Run(ctx context.Context, o Options) error {
 	retry := &retrier{connect: o.Connect, notef: o.Progress.Notef, patience: o.Patience, furthest: map[[2]string]int64{}}
 	result := &api.BackupResult{Destination: o.Destination, Started: timestamppb.Now()}
@@ -77,12 +78,14 @@ func (o *Options) attempt(ctx context.Context, client *api.Client, retry *retrie
 	} else if m == nil {
 		return err
 	}
-	var partial error // pruning continues, or one lost file would fill the destination
-	if err != nil {
-		partial = errs.E(errs.Corrupt, "", "", "backup %s is %w", m.ID, err).WithRemedy("start any stopped nodes, or replace or remove those files, and repeat this command; unum fsck lists lost files")
-	}
+	partial := errIncomplete(m, err) // pruning continues, or one lost file would fill the destination
 	result.Id = m.ID
 	_, _, result.Bytes = m.Totals()
+	if o.Pin {
+		if err := r.Pin(ctx, m.ID); err != nil {
+			return errors.Join(partial, errs.Wrap(err, "backup "+m.ID+" is stored, but pinning failed", ""))
+		}
+	}
 	if err := o.Stored(m); err != nil || o.Keep == (repo.Retention{}) {
 		return errors.Join(partial, err)
 	}
@@ -92,6 +95,21 @@ func (o *Options) attempt(ctx context.Context, client *api.Client, retry *retrie
 		o.Progress.Notef("removed backup %s", id)
 	}
 	return errors.Join(partial, errs.Wrap(err, "the backup is stored, but pruning failed", ""))
+}
+
+// errIncomplete returns an error if a stored backup lacks a lost volume, or the files of which omitted tells.
+func errIncomplete(m *repo.Manifest, omitted error) error {
+	const forFiles = "start any stopped nodes, or replace or remove those files, and repeat this command; unum fsck lists lost files"
+	const forVolumes = "restore each lost volume from an earlier backup with unum backup restore DEST --backup ID --volume NAME --as OTHER, and only then run unum volume delete --force NAME"
+	switch {
+	case omitted != nil && m.Lost > 0: // one error, because the cluster records only the line before the first remedy
+		return errs.E(errs.Corrupt, "", "", "backup %s is stored without lost volumes (%d), and is %w", m.ID, m.Lost, omitted).WithRemedy(forVolumes + "; " + forFiles)
+	case omitted != nil:
+		return errs.E(errs.Corrupt, "", "", "backup %s is %w", m.ID, omitted).WithRemedy(forFiles)
+	case m.Lost > 0:
+		return errs.E(errs.Corrupt, "", "", "backup %s is stored without lost volumes (%d)", m.ID, m.Lost).WithRemedy(forVolumes)
+	}
+	return nil
 }
 
 // reportResult records the result of a backup in the cluster, even if ctx has ended.

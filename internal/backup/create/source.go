@@ -79,10 +79,10 @@ func exportDefinitions(ctx context.Context, c *api.Client, snapshot string, secr
 }
 
 // lostVolumes returns the skipped volumes that were mounted before and after the export. The others were being created
-// or deleted, or are a recovery's placeholders.
+// or deleted, or are a recovery's placeholders. A mirror is never lacking, because its source site has the files.
 func lostVolumes(skipped, later map[string]*api.Volume, mount string) (lost []repo.Volume) {
 	for _, name := range slices.Sorted(maps.Keys(skipped)) {
-		if v, l := skipped[name], later[name]; v.State == "mounted" && l.GetState() == "mounted" && l.Id == v.Id {
+		if v, l := skipped[name], later[name]; v.State == "mounted" && l.GetState() == "mounted" && l.Id == v.Id && v.MirrorOf == "" && l.MirrorOf == "" {
 			at, _ := volumeio.Below(mount, string(v.Mount))
 			lost = append(lost, repo.Volume{Number: v.Id, Name: name, Path: []byte(at)})
 		}

@@ -10,6 +10,7 @@
 //	repository.json                      the repository's ID and its cluster
 //	unfinished.json                      the manifest, so far, of an interrupted backup
 //	backups/ID.json                      a manifest
+//	pins/ID                              empty; Prune keeps that backup
 //	data/ID/ARCHIVE/index.json           ARCHIVE is contents, definitions or volume-NUMBER[-omitted]
 //	data/ID/ARCHIVE/N-SIZE-TAG-SUM.part
 //

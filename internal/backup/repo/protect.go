@@ -27,19 +27,15 @@ func (r *Repository) protect(ctx context.Context, id string) (release func(), er
 		r.progress.Notef("the backup cannot be marked as in use, so do not prune the destination meanwhile: %v", err)
 		return release, nil
 	}
-	for {
-		active, err := dest.Active(ctx, r.store, pruning)
-		if err != nil {
-			release()
-			return nil, err
-		} else if len(active) == 0 {
-			return release, nil
-		}
-		r.progress.Notef("waiting for a running prune")
+	if err := r.awaitPrune(ctx); err != nil {
+		release()
+		return nil, err
 	}
+	return release, nil
 }
 
-// inUse returns those of the backups that are being read. Class Busy: the user has asked to remove one of them.
+// inUse returns those of the backups that are being read. Class Busy: the user has asked to remove one of them,
+// or has just pinned one.
 func (r *Repository) inUse(ctx context.Context, ids, demanded []string) (used []string, err error) {
 	if used, err = dest.Active(ctx, r.store, append([]string{readingAll}, ids...)...); slices.Contains(used, readingAll) {
 		used = slices.Clone(ids)
@@ -47,6 +43,15 @@ func (r *Repository) inUse(ctx context.Context, ids, demanded []string) (used []
 	for _, id := range demanded {
 		if slices.Contains(used, id) {
 			return nil, errs.E(errs.Busy, "", "", "backup %s is being restored or verified", id).WithRemedy("wait for that command to finish")
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	pins, err := r.pins(ctx) // again, because Pin takes no lock
+	for _, id := range ids {
+		if slices.Contains(pins, id) {
+			return nil, errs.E(errs.Busy, "", "", "backup %s was pinned meanwhile", id).WithRemedy("repeat the command")
 		}
 	}
 	return used, err

@@ -14,7 +14,7 @@ import (
 // PruneOptions say what Prune removes.
 type PruneOptions struct {
 	Keep       Retention // the zero value keeps everything
-	Remove     []string  // IDs of backups to remove regardless
+	Remove     []string  // IDs of backups to remove regardless of Keep; none may be pinned
 	Unfinished bool      // discard an interrupted backup
 	DryRun     bool
 }
@@ -102,6 +102,9 @@ func (o PruneOptions) choose(all []Status) (kept []*Manifest, removed []string, 
 	var candidates, intact []Status
 	for _, b := range all {
 		if slices.Contains(o.Remove, b.ID) {
+			if b.Pinned {
+				return nil, nil, errPinned(b.ID)
+			}
 			continue
 		}
 		if b.Manifest == nil {
@@ -125,6 +128,9 @@ func (o PruneOptions) choose(all []Status) (kept []*Manifest, removed []string, 
 		if intact[i-1].Manifest.Cluster != intact[i].Manifest.Cluster {
 			keep[intact[i-1].ID] = true
 		}
+	}
+	for _, b := range candidates {
+		keep[b.ID] = keep[b.ID] || b.Pinned
 	}
 	keepSkipped(keep, candidates)
 	for _, b := range all {

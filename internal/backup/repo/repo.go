@@ -58,7 +58,7 @@ func (r *Repository) save(ctx context.Context, name string, d document, limit in
 func (r *Repository) ids(ctx context.Context, dir, suffix string) (ids []string, err error) {
 	names, err := r.store.List(ctx, dir)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		if id, ok := strings.CutSuffix(name, suffix); ok && validID(id) {
+		if id, ok := strings.CutSuffix(name, suffix); ok && validID(id) && id != pinGuardID {
 			ids = append(ids, id)
 		}
 	}
@@ -104,7 +104,7 @@ func (r *Repository) listed(ctx context.Context) ([]string, error) {
 
 // selected returns the ID of one backup, or all if id is empty. The result is not empty.
 func (r *Repository) selected(ctx context.Context, id string) ([]string, error) {
-	ids, err := r.listed(ctx)
+	ids, err := r.listedOrPinned(ctx)
 	switch {
 	case err != nil:
 		return nil, err
@@ -151,6 +151,7 @@ type Status struct {
 	ID       string
 	Manifest *Manifest // nil if it is unreadable
 	Problem  error
+	Pinned   bool
 }
 
 // isDamage tells a fault of the stored data from a failure to reach it.
@@ -169,7 +170,7 @@ func (known results) of(a Archive, check func() error) error {
 // List returns all backups, the oldest first. It finds missing and truncated parts, and the damage
 // that Verify has recorded, but reads no part.
 func (r *Repository) List(ctx context.Context) ([]Status, error) {
-	ids, err := r.listed(ctx)
+	ids, err := r.listedOrPinned(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -179,6 +180,10 @@ func (r *Repository) List(ctx context.Context) ([]Status, error) {
 
 // survey applies a check to backups. It stops at an error that says nothing about the backup.
 func (r *Repository) survey(ctx context.Context, ids []string, check func(*Manifest) error) (all []Status, err error) {
+	pins, err := r.pins(ctx)
+	if err != nil {
+		return nil, err
+	}
 	for _, id := range ids {
 		m, err := r.manifest(ctx, id)
 		if err == nil {
@@ -187,7 +192,7 @@ func (r *Repository) survey(ctx context.Context, ids []string, check func(*Manif
 		if err != nil && !isDamage(err) && !errors.Is(err, errWrongKey) {
 			return all, errs.Wrap(err, "backup", id)
 		}
-		all = append(all, Status{id, m, err})
+		all = append(all, Status{id, m, err, slices.Contains(pins, id)})
 	}
 	return all, nil
 }

@@ -23,6 +23,7 @@ AWS_SECRET_ACCESS_KEY and perhaps AWS_REGION, in the environment or in the file 
 			"  sudo unum backup restore /mnt/backup/unum --path /unum/home/ana/thesis.tex",
 	}
 	root.AddCommand(createCommand(), listCommand(), verifyCommand(), restoreCommand(), pruneCommand(), scheduleCommand(), statusCommand())
+	root.AddCommand(pinCommand(), unpinCommand())
 	return root
 }
 

@@ -18,21 +18,23 @@ func TestBadArguments(t *testing.T) {
 		t.Fatal(err)
 	}
 	for line, want := range map[string]string{
-		"create DIR --recipient KEY":           "public key",
-		"create DIR --recipient=":              "public key",
-		"create DIR --full-every 0":            "between 1 and",
-		"create host:/backups":                 "s3://BUCKET/PREFIX",
-		"list s3://id:KEY@bucket":              "s3://BUCKET/PREFIX",
-		"list s3://b --credentials /dev/null":  "AWS_ENDPOINT_URL is not set",
-		"list DIR":                             "no backup repository",
-		"verify DIR --identity KEY":            "no such file",
-		"verify DIR --identity /dev/null":      "not an age identity file",
-		"prune DIR":                            "no rule",
-		"prune DIR --keep-last 0":              "no rule",
-		"restore DIR --path=":                  "--path needs a value",
-		"restore DIR --to x":                   "--to needs",
-		"restore DIR --force":                  "need --volume",
-		"restore DIR --volume a --path /unum/": "exclude each other",
+		"create DIR --recipient KEY":            "public key",
+		"create DIR --recipient=":               "public key",
+		"create DIR --full-every 0":             "between 1 and",
+		"create host:/backups":                  "s3://BUCKET/PREFIX",
+		"list s3://id:KEY@bucket":               "s3://BUCKET/PREFIX",
+		"list s3://b --credentials /dev/null":   "AWS_ENDPOINT_URL is not set",
+		"list DIR":                              "no backup repository",
+		"verify DIR --identity KEY":             "no such file",
+		"verify DIR --identity /dev/null":       "not an age identity file",
+		"pin DIR 20270104T181949Z":              "no backup repository",
+		"schedule DIR --verify --recipient KEY": "exclude each other",
+		"prune DIR":                             "no rule",
+		"prune DIR --keep-last 0":               "no rule",
+		"restore DIR --path=":                   "--path needs a value",
+		"restore DIR --to x":                    "--to needs",
+		"restore DIR --force":                   "need --volume",
+		"restore DIR --volume a --path /unum/":  "exclude each other",
 	} {
 		t.Setenv("UNUM_SOCKET", filepath.Join(t.TempDir(), "none"))
 		cmd := Command()

@@ -19,6 +19,7 @@ type createFlags struct {
 	policy
 	options repo.CreateOptions
 	asJSON  bool
+	pin     bool
 }
 
 func createCommand() *cobra.Command {
@@ -38,6 +39,7 @@ server node.`,
 	cmd.Flags().BoolVar(&f.options.Full, "full", false, "store everything again, not only the changes")
 	cmd.Flags().BoolVar(&f.options.New, "new", false, "start a new repository although earlier backups to DEST are not there")
 	cmd.Flags().BoolVar(&f.options.Adopt, "adopt", false, "take over the repository of the cluster that this one replaces")
+	cmd.Flags().BoolVar(&f.pin, "pin", false, "keep this backup until unum backup unpin")
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print JSON")
 	return onDestination(cmd, "back up to", func(ctx context.Context, in invocation) error {
 		if err := errors.Join(f.check(), needRoot("back up the cluster"), outsideCluster(in.dest)); err != nil {
@@ -49,15 +51,17 @@ server node.`,
 		}
 		f.options.Recipients, f.options.FullEvery = recipients, f.fullEvery
 		return create.Run(ctx, create.Options{
-			Destination: in.dest, Open: in.repository, Backup: f.options, Keep: f.keep,
+			Destination: in.dest, Open: in.repository, Backup: f.options, Keep: f.keep, Pin: f.pin,
 			Connect: cmdenv.AskUntil, Patience: socket.Patience(socket.Path(), 0), Progress: in.meter,
-			Stored: func(m *repo.Manifest) error { return printStored(cmd.OutOrStdout(), m, f.asJSON) },
+			Stored: func(m *repo.Manifest) error {
+				return printStored(cmd.OutOrStdout(), repo.Status{ID: m.ID, Manifest: m, Pinned: f.pin}, f.asJSON)
+			},
 		})
 	})
 }
 
-func printStored(out io.Writer, m *repo.Manifest, asJSON bool) error {
-	b := toJSON(repo.Status{ID: m.ID, Manifest: m})
+func printStored(out io.Writer, s repo.Status, asJSON bool) error {
+	b := toJSON(s)
 	if asJSON {
 		return cmdenv.JSON(out, b)
 	}

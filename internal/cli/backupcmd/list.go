@@ -29,10 +29,11 @@ type backupJSON struct {
 	Bytes     uint64    `json:"bytes"`
 	Added     uint64    `json:"added_bytes"`
 	Problem   string    `json:"problem,omitempty"`
+	Pinned    bool      `json:"pinned,omitempty"`
 }
 
 func toJSON(s repo.Status) backupJSON {
-	b := backupJSON{ID: s.ID}
+	b := backupJSON{ID: s.ID, Pinned: s.Pinned}
 	if m := s.Manifest; m != nil {
 		b.Time, b.Cluster, b.Full, b.Encrypted, b.Volumes = m.Time, m.Cluster, m.Full(), m.Encrypted(), len(m.Chains)
 		b.Files, b.Bytes, b.Added = m.Totals()
@@ -51,6 +52,9 @@ func (b backupJSON) kind() string {
 	}
 	if b.Encrypted {
 		kind += ", encrypted"
+	}
+	if b.Pinned {
+		kind += ", pinned"
 	}
 	return kind
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -30,28 +31,38 @@ type scheduleFlags struct {
 	policy
 	spec        schedulecmd.Spec
 	replace     bool
+	verify      bool
 	credentials dest.Credentials
 }
 
 func scheduleCommand() *cobra.Command {
 	var f scheduleFlags
 	cmd := &cobra.Command{
-		Use: "schedule DEST", Short: "Back up the cluster at set times",
+		Use: "schedule DEST", Short: "Back up the cluster, or verify its backups, at set times",
 		Long: `Add a schedule that runs unum backup create as a queued job of root, by default every night at 03:00.
 A directory belongs to this node, so the job runs only here. The credentials of a bucket are stored as
 the secret NAME.credentials, and the job runs on any node. Without a --keep flag, all backups are kept.
 
-A failed or overdue backup is a health condition. unum backup status shows the results, and
+With --verify, the schedule runs unum backup verify instead. It is named backup-verify and runs on
+Sundays at 05:00 unless you say otherwise. It compares every stored byte with its checksum, which
+needs no private key.
+
+A failed or overdue run is a health condition. unum backup status shows the results, and
 unum schedule run NAME and unum schedule remove NAME work as for any schedule.`,
 		Example: "  sudo unum backup schedule /mnt/backup/unum --recipient \"$(age-keygen -y backup.key)\" --keep-daily 14\n" +
-			"  sudo unum backup schedule s3://backups/unum --credentials s3.env --name offsite --when @weekly",
+			"  sudo unum backup schedule s3://backups/unum --credentials s3.env --name offsite --when @weekly\n" +
+			"  sudo unum backup schedule /mnt/backup/unum --verify",
 	}
 	f.addFlags(cmd)
 	cmd.Flags().StringVar(&f.spec.When, "when", "0 3 * * *", "the `TIMES`: five crontab fields, or a word such as @hourly")
 	cmd.Flags().StringVar(&f.spec.TZ, "tz", "", "time `ZONE`, such as Europe/Berlin (default: this machine's)")
 	cmd.Flags().StringVar(&f.spec.Name, "name", "backup", "`NAME` of the schedule and its jobs")
 	cmd.Flags().BoolVar(&f.replace, "replace", false, "replace the schedule of that name, if there is one")
+	cmd.Flags().BoolVar(&f.verify, "verify", false, "verify the backups instead of making one")
 	return onDestination(cmd, "schedule backups to", func(ctx context.Context, in invocation) error {
+		if err := f.applyVerify(cmd); err != nil {
+			return err
+		}
 		if err := cmp.Or(f.check(), needRoot("back up the cluster"), outsideCluster(in.dest)); err != nil {
 			return err
 		}
@@ -77,6 +88,24 @@ func (f *scheduleFlags) repository(in invocation) (*repo.Repository, error) {
 	return repo.New(bucket, in.meter), err
 }
 
+// applyVerify gives a schedule of verifications its own defaults, and refuses the flags of backups.
+func (f *scheduleFlags) applyVerify(cmd *cobra.Command) error {
+	if !f.verify {
+		return nil
+	}
+	if !cmd.Flags().Changed("name") {
+		f.spec.Name = "backup-verify"
+	}
+	if !cmd.Flags().Changed("when") {
+		f.spec.When = "0 5 * * 0"
+	}
+	if args := f.args(); len(args) > 0 {
+		flag, _, _ := strings.Cut(args[0], "=")
+		return errs.E(errs.Invalid, "", "", "--verify and %s exclude each other", flag).WithRemedy("schedule the backups and their verification with one command each")
+	}
+	return nil
+}
+
 // checkDestination finds the mistakes that would otherwise show only at the first run.
 func (f *scheduleFlags) checkDestination(ctx context.Context, in invocation) error {
 	if filepath.IsAbs(in.dest) {
@@ -89,6 +118,9 @@ func (f *scheduleFlags) checkDestination(ctx context.Context, in invocation) err
 		return err
 	}
 	all, err := r.List(ctx)
+	if f.verify {
+		return err
+	}
 	if errs.Has(err, errs.NotFound) { // the first run creates the repository
 		return nil
 	}
@@ -103,6 +135,9 @@ func (f *scheduleFlags) add(ctx context.Context, in invocation, c *api.Client) e
 		return err
 	}
 	f.spec.Dir, f.spec.Command = "/", append([]string{program(), "backup", "create", in.dest}, f.args()...)
+	if f.verify { // package schedule recognizes this command
+		f.spec.Command = []string{program(), "backup", "verify", in.dest}
+	}
 	where := "any node"
 	if filepath.IsAbs(in.dest) {
 		st, err := c.Node.Status(ctx, &api.StatusRequest{})
@@ -118,7 +153,7 @@ func (f *scheduleFlags) add(ctx context.Context, in invocation, c *api.Client) e
 	if err != nil {
 		return err
 	}
-	if len(f.recipients) == 0 {
+	if len(f.recipients) == 0 && !f.verify {
 		in.Notef("without --recipient, the backups are not encrypted, and lack secrets, access keys and alerts")
 	}
 	s := view.ToScheduleJSON(added.Schedule)
@@ -140,7 +175,9 @@ func (f *scheduleFlags) submit(ctx context.Context, in invocation, c *api.Client
 	if err != nil {
 		return nil, err
 	}
-	req.Replace, req.Backup = f.replace, api.Text(in.dest)
+	if req.Replace = f.replace; !f.verify {
+		req.Backup = api.Text(in.dest)
+	}
 	return c.Schedules.Add(ctx, req)
 }
 

@@ -214,6 +214,8 @@ var access = map[string]rule{
 	Backups_Report_FullMethodName:        everyone,
 	Backups_Status_FullMethodName:        everyone,
 
+	Backups_ReportVerification_FullMethodName: everyone,
+
 	Messages_Do_FullMethodName: everyone, // with the permissions of the file, or a right
 
 	Console_Login_FullMethodName: everyone,

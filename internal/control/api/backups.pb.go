@@ -525,6 +525,82 @@ func (x *BackupResult) GetError() string {
 	return ""
 }
 
+type ReportVerificationRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Destination   string                 `protobuf:"bytes,1,opt,name=destination,proto3" json:"destination,omitempty"`
+	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`                                             // of the only backup that was read; empty: all
+	Damaged       []string               `protobuf:"bytes,3,rep,name=damaged,proto3" json:"damaged,omitempty"`                                   // IDs of the backups that cannot be restored completely
+	Error         string                 `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`                                       // why the verification did not finish; empty: it did
+	ChecksumsOnly bool                   `protobuf:"varint,5,opt,name=checksums_only,json=checksumsOnly,proto3" json:"checksums_only,omitempty"` // encrypted backups were read without their key
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportVerificationRequest) Reset() {
+	*x = ReportVerificationRequest{}
+	mi := &file_backups_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportVerificationRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportVerificationRequest) ProtoMessage() {}
+
+func (x *ReportVerificationRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backups_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportVerificationRequest.ProtoReflect.Descriptor instead.
+func (*ReportVerificationRequest) Descriptor() ([]byte, []int) {
+	return file_backups_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ReportVerificationRequest) GetDestination() string {
+	if x != nil {
+		return x.Destination
+	}
+	return ""
+}
+
+func (x *ReportVerificationRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ReportVerificationRequest) GetDamaged() []string {
+	if x != nil {
+		return x.Damaged
+	}
+	return nil
+}
+
+func (x *ReportVerificationRequest) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *ReportVerificationRequest) GetChecksumsOnly() bool {
+	if x != nil {
+		return x.ChecksumsOnly
+	}
+	return false
+}
+
 type ReportBackupResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -533,7 +609,7 @@ type ReportBackupResponse struct {
 
 func (x *ReportBackupResponse) Reset() {
 	*x = ReportBackupResponse{}
-	mi := &file_backups_proto_msgTypes[8]
+	mi := &file_backups_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -545,7 +621,7 @@ func (x *ReportBackupResponse) String() string {
 func (*ReportBackupResponse) ProtoMessage() {}
 
 func (x *ReportBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backups_proto_msgTypes[8]
+	mi := &file_backups_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -558,7 +634,7 @@ func (x *ReportBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportBackupResponse.ProtoReflect.Descriptor instead.
 func (*ReportBackupResponse) Descriptor() ([]byte, []int) {
-	return file_backups_proto_rawDescGZIP(), []int{8}
+	return file_backups_proto_rawDescGZIP(), []int{9}
 }
 
 type BackupStatusRequest struct {
@@ -569,7 +645,7 @@ type BackupStatusRequest struct {
 
 func (x *BackupStatusRequest) Reset() {
 	*x = BackupStatusRequest{}
-	mi := &file_backups_proto_msgTypes[9]
+	mi := &file_backups_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -581,7 +657,7 @@ func (x *BackupStatusRequest) String() string {
 func (*BackupStatusRequest) ProtoMessage() {}
 
 func (x *BackupStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backups_proto_msgTypes[9]
+	mi := &file_backups_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -594,7 +670,7 @@ func (x *BackupStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatusRequest.ProtoReflect.Descriptor instead.
 func (*BackupStatusRequest) Descriptor() ([]byte, []int) {
-	return file_backups_proto_rawDescGZIP(), []int{9}
+	return file_backups_proto_rawDescGZIP(), []int{10}
 }
 
 type BackupStatusResponse struct {
@@ -606,7 +682,7 @@ type BackupStatusResponse struct {
 
 func (x *BackupStatusResponse) Reset() {
 	*x = BackupStatusResponse{}
-	mi := &file_backups_proto_msgTypes[10]
+	mi := &file_backups_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -618,7 +694,7 @@ func (x *BackupStatusResponse) String() string {
 func (*BackupStatusResponse) ProtoMessage() {}
 
 func (x *BackupStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backups_proto_msgTypes[10]
+	mi := &file_backups_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -631,7 +707,7 @@ func (x *BackupStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatusResponse.ProtoReflect.Descriptor instead.
 func (*BackupStatusResponse) Descriptor() ([]byte, []int) {
-	return file_backups_proto_rawDescGZIP(), []int{10}
+	return file_backups_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BackupStatusResponse) GetDestinations() []*BackupDestination {
@@ -650,13 +726,15 @@ type BackupDestination struct {
 	Overdue       bool                   `protobuf:"varint,5,opt,name=overdue,proto3" json:"overdue,omitempty"`
 	Failure       string                 `protobuf:"bytes,6,opt,name=failure,proto3" json:"failure,omitempty"` // of the latest attempt
 	Results       []*BackupResult        `protobuf:"bytes,7,rep,name=results,proto3" json:"results,omitempty"` // oldest first
+	Verification  *BackupVerification    `protobuf:"bytes,8,opt,name=verification,proto3" json:"verification,omitempty"`
+	ScheduleNodes map[string]uint64      `protobuf:"bytes,9,rep,name=schedule_nodes,json=scheduleNodes,proto3" json:"schedule_nodes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // for each schedule of backups or verifications that only one node can run
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackupDestination) Reset() {
 	*x = BackupDestination{}
-	mi := &file_backups_proto_msgTypes[11]
+	mi := &file_backups_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +746,7 @@ func (x *BackupDestination) String() string {
 func (*BackupDestination) ProtoMessage() {}
 
 func (x *BackupDestination) ProtoReflect() protoreflect.Message {
-	mi := &file_backups_proto_msgTypes[11]
+	mi := &file_backups_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +759,7 @@ func (x *BackupDestination) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupDestination.ProtoReflect.Descriptor instead.
 func (*BackupDestination) Descriptor() ([]byte, []int) {
-	return file_backups_proto_rawDescGZIP(), []int{11}
+	return file_backups_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BackupDestination) GetDestination() string {
@@ -733,6 +811,112 @@ func (x *BackupDestination) GetResults() []*BackupResult {
 	return nil
 }
 
+func (x *BackupDestination) GetVerification() *BackupVerification {
+	if x != nil {
+		return x.Verification
+	}
+	return nil
+}
+
+func (x *BackupDestination) GetScheduleNodes() map[string]uint64 {
+	if x != nil {
+		return x.ScheduleNodes
+	}
+	return nil
+}
+
+type BackupVerification struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Schedules     []string               `protobuf:"bytes,1,rep,name=schedules,proto3" json:"schedules,omitempty"`
+	Finished      *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=finished,proto3" json:"finished,omitempty"` // the last one that read all backups, whatever it found
+	Next          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
+	Overdue       bool                   `protobuf:"varint,4,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	Failure       string                 `protobuf:"bytes,5,opt,name=failure,proto3" json:"failure,omitempty"`                                   // why the latest attempt did not finish
+	Damaged       []string               `protobuf:"bytes,6,rep,name=damaged,proto3" json:"damaged,omitempty"`                                   // IDs, oldest first; at most the latest 100
+	ChecksumsOnly bool                   `protobuf:"varint,7,opt,name=checksums_only,json=checksumsOnly,proto3" json:"checksums_only,omitempty"` // of the finished one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupVerification) Reset() {
+	*x = BackupVerification{}
+	mi := &file_backups_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupVerification) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupVerification) ProtoMessage() {}
+
+func (x *BackupVerification) ProtoReflect() protoreflect.Message {
+	mi := &file_backups_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupVerification.ProtoReflect.Descriptor instead.
+func (*BackupVerification) Descriptor() ([]byte, []int) {
+	return file_backups_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *BackupVerification) GetSchedules() []string {
+	if x != nil {
+		return x.Schedules
+	}
+	return nil
+}
+
+func (x *BackupVerification) GetFinished() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Finished
+	}
+	return nil
+}
+
+func (x *BackupVerification) GetNext() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
+func (x *BackupVerification) GetOverdue() bool {
+	if x != nil {
+		return x.Overdue
+	}
+	return false
+}
+
+func (x *BackupVerification) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *BackupVerification) GetDamaged() []string {
+	if x != nil {
+		return x.Damaged
+	}
+	return nil
+}
+
+func (x *BackupVerification) GetChecksumsOnly() bool {
+	if x != nil {
+		return x.ChecksumsOnly
+	}
+	return false
+}
+
 var File_backups_proto protoreflect.FileDescriptor
 
 const file_backups_proto_rawDesc = "" +
@@ -775,11 +959,17 @@ const file_backups_proto_rawDesc = "" +
 	"\astarted\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x120\n" +
 	"\x05ended\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x12\x14\n" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"\x16\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\xa4\x01\n" +
+	"\x19ReportVerificationRequest\x12 \n" +
+	"\vdestination\x18\x01 \x01(\tR\vdestination\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
+	"\adamaged\x18\x03 \x03(\tR\adamaged\x12\x14\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\x12%\n" +
+	"\x0echecksums_only\x18\x05 \x01(\bR\rchecksumsOnly\"\x16\n" +
 	"\x14ReportBackupResponse\"\x15\n" +
 	"\x13BackupStatusRequest\"V\n" +
 	"\x14BackupStatusResponse\x12>\n" +
-	"\fdestinations\x18\x01 \x03(\v2\x1a.unum.v1.BackupDestinationR\fdestinations\"\xa7\x02\n" +
+	"\fdestinations\x18\x01 \x03(\v2\x1a.unum.v1.BackupDestinationR\fdestinations\"\x80\x04\n" +
 	"\x11BackupDestination\x12 \n" +
 	"\vdestination\x18\x01 \x01(\tR\vdestination\x12\x1c\n" +
 	"\tschedules\x18\x02 \x03(\tR\tschedules\x12=\n" +
@@ -787,12 +977,26 @@ const file_backups_proto_rawDesc = "" +
 	"\x04next\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04next\x12\x18\n" +
 	"\aoverdue\x18\x05 \x01(\bR\aoverdue\x12\x18\n" +
 	"\afailure\x18\x06 \x01(\tR\afailure\x12/\n" +
-	"\aresults\x18\a \x03(\v2\x15.unum.v1.BackupResultR\aresults2\xec\x02\n" +
+	"\aresults\x18\a \x03(\v2\x15.unum.v1.BackupResultR\aresults\x12?\n" +
+	"\fverification\x18\b \x01(\v2\x1b.unum.v1.BackupVerificationR\fverification\x12T\n" +
+	"\x0eschedule_nodes\x18\t \x03(\v2-.unum.v1.BackupDestination.ScheduleNodesEntryR\rscheduleNodes\x1a@\n" +
+	"\x12ScheduleNodesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x8f\x02\n" +
+	"\x12BackupVerification\x12\x1c\n" +
+	"\tschedules\x18\x01 \x03(\tR\tschedules\x126\n" +
+	"\bfinished\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bfinished\x12.\n" +
+	"\x04next\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04next\x12\x18\n" +
+	"\aoverdue\x18\x04 \x01(\bR\aoverdue\x12\x18\n" +
+	"\afailure\x18\x05 \x01(\tR\afailure\x12\x18\n" +
+	"\adamaged\x18\x06 \x03(\tR\adamaged\x12%\n" +
+	"\x0echecksums_only\x18\a \x01(\bR\rchecksumsOnly2\xc5\x03\n" +
 	"\aBackups\x12Q\n" +
 	"\x06Export\x12!.unum.v1.ExportDefinitionsRequest\x1a\".unum.v1.ExportDefinitionsResponse0\x01\x12;\n" +
 	"\x06Import\x12\x16.unum.v1.ImportRequest\x1a\x17.unum.v1.ImportResponse(\x01\x12J\n" +
 	"\rCheckReceived\x12\x1d.unum.v1.CheckReceivedRequest\x1a\x18.unum.v1.CompareResponse(\x01\x12>\n" +
-	"\x06Report\x12\x15.unum.v1.BackupResult\x1a\x1d.unum.v1.ReportBackupResponse\x12E\n" +
+	"\x06Report\x12\x15.unum.v1.BackupResult\x1a\x1d.unum.v1.ReportBackupResponse\x12W\n" +
+	"\x12ReportVerification\x12\".unum.v1.ReportVerificationRequest\x1a\x1d.unum.v1.ReportBackupResponse\x12E\n" +
 	"\x06Status\x12\x1c.unum.v1.BackupStatusRequest\x1a\x1d.unum.v1.BackupStatusResponseB2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
 
 var (
@@ -807,7 +1011,7 @@ func file_backups_proto_rawDescGZIP() []byte {
 	return file_backups_proto_rawDescData
 }
 
-var file_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_backups_proto_goTypes = []any{
 	(*ExportDefinitionsRequest)(nil),  // 0: unum.v1.ExportDefinitionsRequest
 	(*ExportDefinitionsResponse)(nil), // 1: unum.v1.ExportDefinitionsResponse
@@ -817,42 +1021,51 @@ var file_backups_proto_goTypes = []any{
 	(*ImportResponse)(nil),            // 5: unum.v1.ImportResponse
 	(*CheckReceivedRequest)(nil),      // 6: unum.v1.CheckReceivedRequest
 	(*BackupResult)(nil),              // 7: unum.v1.BackupResult
-	(*ReportBackupResponse)(nil),      // 8: unum.v1.ReportBackupResponse
-	(*BackupStatusRequest)(nil),       // 9: unum.v1.BackupStatusRequest
-	(*BackupStatusResponse)(nil),      // 10: unum.v1.BackupStatusResponse
-	(*BackupDestination)(nil),         // 11: unum.v1.BackupDestination
-	(*Snapshot)(nil),                  // 12: unum.v1.Snapshot
-	(*CompareRequest)(nil),            // 13: unum.v1.CompareRequest
-	(*timestamppb.Timestamp)(nil),     // 14: google.protobuf.Timestamp
-	(*CompareResponse)(nil),           // 15: unum.v1.CompareResponse
+	(*ReportVerificationRequest)(nil), // 8: unum.v1.ReportVerificationRequest
+	(*ReportBackupResponse)(nil),      // 9: unum.v1.ReportBackupResponse
+	(*BackupStatusRequest)(nil),       // 10: unum.v1.BackupStatusRequest
+	(*BackupStatusResponse)(nil),      // 11: unum.v1.BackupStatusResponse
+	(*BackupDestination)(nil),         // 12: unum.v1.BackupDestination
+	(*BackupVerification)(nil),        // 13: unum.v1.BackupVerification
+	nil,                               // 14: unum.v1.BackupDestination.ScheduleNodesEntry
+	(*Snapshot)(nil),                  // 15: unum.v1.Snapshot
+	(*CompareRequest)(nil),            // 16: unum.v1.CompareRequest
+	(*timestamppb.Timestamp)(nil),     // 17: google.protobuf.Timestamp
+	(*CompareResponse)(nil),           // 18: unum.v1.CompareResponse
 }
 var file_backups_proto_depIdxs = []int32{
 	2,  // 0: unum.v1.ExportDefinitionsResponse.summary:type_name -> unum.v1.ExportSummary
 	3,  // 1: unum.v1.ExportSummary.volumes:type_name -> unum.v1.BackupVolume
-	12, // 2: unum.v1.BackupVolume.snapshot:type_name -> unum.v1.Snapshot
+	15, // 2: unum.v1.BackupVolume.snapshot:type_name -> unum.v1.Snapshot
 	3,  // 3: unum.v1.ImportResponse.volumes:type_name -> unum.v1.BackupVolume
-	13, // 4: unum.v1.CheckReceivedRequest.snapshots:type_name -> unum.v1.CompareRequest
-	14, // 5: unum.v1.BackupResult.started:type_name -> google.protobuf.Timestamp
-	14, // 6: unum.v1.BackupResult.ended:type_name -> google.protobuf.Timestamp
-	11, // 7: unum.v1.BackupStatusResponse.destinations:type_name -> unum.v1.BackupDestination
-	14, // 8: unum.v1.BackupDestination.last_success:type_name -> google.protobuf.Timestamp
-	14, // 9: unum.v1.BackupDestination.next:type_name -> google.protobuf.Timestamp
+	16, // 4: unum.v1.CheckReceivedRequest.snapshots:type_name -> unum.v1.CompareRequest
+	17, // 5: unum.v1.BackupResult.started:type_name -> google.protobuf.Timestamp
+	17, // 6: unum.v1.BackupResult.ended:type_name -> google.protobuf.Timestamp
+	12, // 7: unum.v1.BackupStatusResponse.destinations:type_name -> unum.v1.BackupDestination
+	17, // 8: unum.v1.BackupDestination.last_success:type_name -> google.protobuf.Timestamp
+	17, // 9: unum.v1.BackupDestination.next:type_name -> google.protobuf.Timestamp
 	7,  // 10: unum.v1.BackupDestination.results:type_name -> unum.v1.BackupResult
-	0,  // 11: unum.v1.Backups.Export:input_type -> unum.v1.ExportDefinitionsRequest
-	4,  // 12: unum.v1.Backups.Import:input_type -> unum.v1.ImportRequest
-	6,  // 13: unum.v1.Backups.CheckReceived:input_type -> unum.v1.CheckReceivedRequest
-	7,  // 14: unum.v1.Backups.Report:input_type -> unum.v1.BackupResult
-	9,  // 15: unum.v1.Backups.Status:input_type -> unum.v1.BackupStatusRequest
-	1,  // 16: unum.v1.Backups.Export:output_type -> unum.v1.ExportDefinitionsResponse
-	5,  // 17: unum.v1.Backups.Import:output_type -> unum.v1.ImportResponse
-	15, // 18: unum.v1.Backups.CheckReceived:output_type -> unum.v1.CompareResponse
-	8,  // 19: unum.v1.Backups.Report:output_type -> unum.v1.ReportBackupResponse
-	10, // 20: unum.v1.Backups.Status:output_type -> unum.v1.BackupStatusResponse
-	16, // [16:21] is the sub-list for method output_type
-	11, // [11:16] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	13, // 11: unum.v1.BackupDestination.verification:type_name -> unum.v1.BackupVerification
+	14, // 12: unum.v1.BackupDestination.schedule_nodes:type_name -> unum.v1.BackupDestination.ScheduleNodesEntry
+	17, // 13: unum.v1.BackupVerification.finished:type_name -> google.protobuf.Timestamp
+	17, // 14: unum.v1.BackupVerification.next:type_name -> google.protobuf.Timestamp
+	0,  // 15: unum.v1.Backups.Export:input_type -> unum.v1.ExportDefinitionsRequest
+	4,  // 16: unum.v1.Backups.Import:input_type -> unum.v1.ImportRequest
+	6,  // 17: unum.v1.Backups.CheckReceived:input_type -> unum.v1.CheckReceivedRequest
+	7,  // 18: unum.v1.Backups.Report:input_type -> unum.v1.BackupResult
+	8,  // 19: unum.v1.Backups.ReportVerification:input_type -> unum.v1.ReportVerificationRequest
+	10, // 20: unum.v1.Backups.Status:input_type -> unum.v1.BackupStatusRequest
+	1,  // 21: unum.v1.Backups.Export:output_type -> unum.v1.ExportDefinitionsResponse
+	5,  // 22: unum.v1.Backups.Import:output_type -> unum.v1.ImportResponse
+	18, // 23: unum.v1.Backups.CheckReceived:output_type -> unum.v1.CompareResponse
+	9,  // 24: unum.v1.Backups.Report:output_type -> unum.v1.ReportBackupResponse
+	9,  // 25: unum.v1.Backups.ReportVerification:output_type -> unum.v1.ReportBackupResponse
+	11, // 26: unum.v1.Backups.Status:output_type -> unum.v1.BackupStatusResponse
+	21, // [21:27] is the sub-list for method output_type
+	15, // [15:21] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_backups_proto_init() }
@@ -867,7 +1080,7 @@ func file_backups_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backups_proto_rawDesc), len(file_backups_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -18,11 +18,12 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Backups_Export_FullMethodName        = "/unum.v1.Backups/Export"
-	Backups_Import_FullMethodName        = "/unum.v1.Backups/Import"
-	Backups_CheckReceived_FullMethodName = "/unum.v1.Backups/CheckReceived"
-	Backups_Report_FullMethodName        = "/unum.v1.Backups/Report"
-	Backups_Status_FullMethodName        = "/unum.v1.Backups/Status"
+	Backups_Export_FullMethodName             = "/unum.v1.Backups/Export"
+	Backups_Import_FullMethodName             = "/unum.v1.Backups/Import"
+	Backups_CheckReceived_FullMethodName      = "/unum.v1.Backups/CheckReceived"
+	Backups_Report_FullMethodName             = "/unum.v1.Backups/Report"
+	Backups_ReportVerification_FullMethodName = "/unum.v1.Backups/ReportVerification"
+	Backups_Status_FullMethodName             = "/unum.v1.Backups/Status"
 )
 
 // BackupsClient is the client API for Backups service.
@@ -39,6 +40,8 @@ type BackupsClient interface {
 	CheckReceived(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[CheckReceivedRequest, CompareResponse], error)
 	// Report records the result of a backup.
 	Report(ctx context.Context, in *BackupResult, opts ...grpc.CallOption) (*ReportBackupResponse, error)
+	// ReportVerification records the result of a verification. Class NotFound: the cluster knows no such destination.
+	ReportVerification(ctx context.Context, in *ReportVerificationRequest, opts ...grpc.CallOption) (*ReportBackupResponse, error)
 	// Status returns the latest results for each destination.
 	Status(ctx context.Context, in *BackupStatusRequest, opts ...grpc.CallOption) (*BackupStatusResponse, error)
 }
@@ -106,6 +109,16 @@ func (c *backupsClient) Report(ctx context.Context, in *BackupResult, opts ...gr
 	return out, nil
 }
 
+func (c *backupsClient) ReportVerification(ctx context.Context, in *ReportVerificationRequest, opts ...grpc.CallOption) (*ReportBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportBackupResponse)
+	err := c.cc.Invoke(ctx, Backups_ReportVerification_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *backupsClient) Status(ctx context.Context, in *BackupStatusRequest, opts ...grpc.CallOption) (*BackupStatusResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BackupStatusResponse)
@@ -130,6 +143,8 @@ type BackupsServer interface {
 	CheckReceived(grpc.ClientStreamingServer[CheckReceivedRequest, CompareResponse]) error
 	// Report records the result of a backup.
 	Report(context.Context, *BackupResult) (*ReportBackupResponse, error)
+	// ReportVerification records the result of a verification. Class NotFound: the cluster knows no such destination.
+	ReportVerification(context.Context, *ReportVerificationRequest) (*ReportBackupResponse, error)
 	// Status returns the latest results for each destination.
 	Status(context.Context, *BackupStatusRequest) (*BackupStatusResponse, error)
 	mustEmbedUnimplementedBackupsServer()
@@ -153,6 +168,9 @@ func (UnimplementedBackupsServer) CheckReceived(grpc.ClientStreamingServer[Check
 }
 func (UnimplementedBackupsServer) Report(context.Context, *BackupResult) (*ReportBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Report not implemented")
+}
+func (UnimplementedBackupsServer) ReportVerification(context.Context, *ReportVerificationRequest) (*ReportBackupResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportVerification not implemented")
 }
 func (UnimplementedBackupsServer) Status(context.Context, *BackupStatusRequest) (*BackupStatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
@@ -221,6 +239,24 @@ func _Backups_Report_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backups_ReportVerification_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportVerificationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).ReportVerification(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_ReportVerification_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).ReportVerification(ctx, req.(*ReportVerificationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Backups_Status_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BackupStatusRequest)
 	if err := dec(in); err != nil {
@@ -249,6 +285,10 @@ var Backups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Report",
 			Handler:    _Backups_Report_Handler,
+		},
+		{
+			MethodName: "ReportVerification",
+			Handler:    _Backups_ReportVerification_Handler,
 		},
 		{
 			MethodName: "Status",

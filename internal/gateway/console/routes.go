@@ -88,6 +88,7 @@ func (s *Server) newRoutes() *http.ServeMux {
 		{"POST /api/schedules/{uid}/{name}/remove", changeLimit, removeSchedule},
 
 		{"GET /api/capacity", queryLimit, getCapacity},
+		{"GET /api/backups", queryLimit, listBackups},
 		{"GET /api/shares", queryLimit, listShares},
 		{"GET /api/snapshots", queryLimit, listSnapshots},
 		{"POST /api/snapshots/create", changeLimit, createSnapshot},

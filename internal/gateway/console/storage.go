@@ -105,6 +105,11 @@ func deleteSnapshot(r *request) (any, error) {
 	return outcome{Text: "the snapshot was deleted"}, err
 }
 
+func listBackups(r *request) (any, error) {
+	resp, err := r.client.Backups.Status(r.ctx, &api.BackupStatusRequest{})
+	return view.ToBackupDestinationsJSON(resp), err
+}
+
 func listShares(r *request) (any, error) {
 	resp, err := r.client.Shares.List(r.ctx, &api.ListSharesRequest{})
 	rows := []share{}

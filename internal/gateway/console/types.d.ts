@@ -21,6 +21,8 @@ interface Volume {
 }
 interface Capacity { free_bytes: number; used_bytes: number; copies: number; nodes: Disk[]; volumes: Volume[] }
 interface Snapshot { volume: string; name: string; path: string; taken: string; files: number; bytes: number }
+interface Verification { finished?: string; checksums_only?: boolean; damaged?: string[]; next?: string }
+interface BackupDestination { destination: string; state: string; last_success?: string; next?: string; verification: Verification; problems?: string[] }
 interface Share {
   name: string; path: string; protocols: string[]; read_only: boolean; public: boolean; cors?: string[]; allow?: string[]; address?: string;
   servers?: string[]; problems?: string[];

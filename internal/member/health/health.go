@@ -67,6 +67,9 @@ const (
 	BackupFailed    Code = "backup-failed"
 	BackupOverdue   Code = "backup-overdue"
 
+	BackupDamaged    Code = "backup-damaged"
+	BackupUnverified Code = "backup-unverified"
+
 	SiteUnreachable  Code = "site-unreachable"
 	MirrorBehind     Code = "mirror-behind"
 	MirrorDiverged   Code = "mirror-diverged"
@@ -137,6 +140,8 @@ var table = []Kind{
 	{LeaderFailing, Warning, "the leader of the cluster state has failed at one of its duties for 30 seconds, such as scheduling the queue or controlling the services", "see the daemon's log on that node; it keeps retrying, and another node takes over if you restart it"},
 	{BackupFailed, Warning, "the last backup to a destination failed or was skipped", "sudo unum backup status shows why; the next successful backup there clears this"},
 	{BackupOverdue, Warning, "a scheduled backup has not succeeded by its next planned time, or within 12 hours", "sudo unum backup status; unum queue shows whether its job is waiting for a node"},
+	{BackupDamaged, Warning, "a verification found backups that cannot be restored completely", "sudo unum backup status names them; make a new backup, remove them with unum backup prune --backup, and verify again"},
+	{BackupUnverified, Warning, "the last verification of a destination did not finish, or a scheduled one is overdue", "sudo unum backup status shows why; the next verification that reads all backups clears this"},
 	{SiteUnreachable, Warning, "a linked site has not been connected for a minute", "sudo unum site list, at both sites; unum site remove ends the link"},
 	{MirrorBehind, Warning, "a mirror is further behind than two intervals and 20 seconds, or has no complete copy", "sudo unum volume mirrors shows its progress or problem"},
 	{MirrorDiverged, Warning, "a promoted mirror and its former source are both writable", "at the site that is to follow: sudo unum volume mirror SITE:VOLUME --demote; or revoke the grant to keep two separate volumes"},

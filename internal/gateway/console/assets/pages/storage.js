@@ -1,9 +1,9 @@
-// Volumes, snapshots, shares and disks.
+// Volumes, snapshots, backups, shares and disks.
 
 import { post } from "../api.js";
 import { ask, encoded, field } from "../dialogs.js";
 import { h } from "../dom.js";
-import { bytes, fileName, number, time, visible } from "../format.js";
+import { bytes, fileName, number, sentence, time, visible } from "../format.js";
 import { Panel, poll, live } from "../live.js";
 import { badge, button, card, empty, heading, iconButton, meter, pager, table } from "../widgets.js";
 
@@ -36,7 +36,8 @@ export function storagePage({ session, signal }) {
     disks.fail(error);
   });
   const shares = live(signal, () => "shares", 10_000, (/** @type {Share[]} */ all) => shareTable(all, session));
-  return [heading("Storage"), card("Volumes", volumes.element), card("Snapshots", snapshots.element), card("Shares", shares.element), card("Disks", disks.element)];
+  const backups = session.admin ? [card("Backups", live(signal, () => "backups", 10_000, backupTable).element)] : [];
+  return [heading("Storage"), card("Volumes", volumes.element), card("Snapshots", snapshots.element), ...backups, card("Shares", shares.element), card("Disks", disks.element)];
 }
 
 /** Links to a directory in the file browser. The path is empty if it is unknown. @param {string} text @param {string} path */
@@ -83,6 +84,24 @@ function snapshotTable(snapshots, session, refresh) {
     ["Files", (s) => number(s.files), "number wide"],
     ["Size", (s) => bytes(s.bytes), "number"],
     ["Actions", (s) => session.admin && iconButton("remove", `Delete ${visible(s.name)}`, () => remove(s)), "buttons"],
+  ]);
+}
+
+/** @type {Record<string, Parameters<typeof badge>[1]>} */
+const backupTones = { ok: "good", planned: "neutral", failed: "error", damaged: "error" };
+
+/** @param {BackupDestination[]} destinations */
+function backupTable(destinations) {
+  if (destinations.length === 0) return empty("history", "No backups", "Back up the cluster every night with ", h("code", {}, "unum backup schedule"), ".");
+  /** @param {string | undefined} stamp */
+  const next = (stamp) => stamp && h("small", {}, `next: ${time(stamp)}`);
+  /** @param {Verification} v */
+  const result = (v) => (v.damaged ? `${number(v.damaged.length)} damaged` : v.checksums_only ? "checksums match" : "intact");
+  return table(destinations, (d) => d.destination, [
+    ["Destination", (d) => [h("strong", {}, visible(d.destination)), d.problems?.map((text) => h("p", { class: "risk" }, visible(sentence(text))))], "grow"],
+    ["Last backup", (d) => [d.last_success ? time(d.last_success) : "never", next(d.next)], "wide"],
+    ["Verified", ({ verification: v }) => [v.finished ? [time(v.finished), h("small", {}, result(v))] : "never", next(v.next)], "wide"],
+    ["State", (d) => badge(d.state, backupTones[d.state] ?? "warning")],
   ]);
 }
 
