@@ -101,6 +101,11 @@ func TestS3Clients(t *testing.T) {
 		via $n1 sync tree/ s3://data/t/; diff -r tree /unum/data/t; via $n2 cp s3://data/t/d.txt s3://data/copy; cat /unum/data/copy
 		echo program > /unum/data/t/native; mkdir back; via $n2 sync s3://data/t/ back/; diff -r /unum/data/t back; rm -r back
 		via $n1 del --recursive --force s3://data; ls -A /unum/data`, "text\n")
+	c.Must("n1", "unum share set data --public")
+	c.client(`via() { s3cmd -q --host $n1 --host-bucket $n1 --ca-certs ca.pem "$@" 2>&1; }
+		via put --acl-public tree/d.txt s3://data/public; via put --acl-private tree/d.txt s3://data/put; via put --acl-private - s3://data/piped < tree/d.txt
+		via cp --acl-private s3://data/public s3://data/copied; via cp s3://data/public s3://data/same
+		cd /unum/data; stat -c %a public put piped copied same | xargs; rm public put piped copied same`, "644 640 640 640 644\n")
 	c.client(`export RESTIC_PASSWORD=test; via() { node=$1; shift; restic -q --no-cache --cacert ca.pem -r s3:https://$node/data/r "$@" > /dev/null; }
 		via $n1 init; via $n1 backup tree; via $n2 backup tree/d.txt; via $n2 restore latest --path $PWD/tree --target back; diff -r tree back/tree
 		via $n1 forget --keep-last 1 --group-by '' --prune; via $n2 check --read-data`, "")

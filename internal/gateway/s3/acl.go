@@ -19,6 +19,18 @@ const (
 	publicACL   = "public-read"
 )
 
+// writeACL returns the canned ACL that an upload or a copy asks for, or "".
+//
+// s3cmd relies on the default of S3: it expresses --acl-private by sending no ACL. It sends no User-Agent either, and
+// labels the uploads of files with an attribute of its own. A wrong guess only keeps an object private.
+func (c *call) writeACL() string {
+	acl := c.header.Get("X-Amz-Acl")
+	if acl == "" && (c.r.UserAgent() == "" || c.header.Get("X-Amz-Meta-S3cmd-Attrs") != "") {
+		return "private"
+	}
+	return acl
+}
+
 // withACL returns a file's mode under a canned ACL, which may be empty. An ACL matters only in a public share.
 func (b bucket) withACL(mode uint32, acl string) uint32 {
 	switch {

@@ -39,6 +39,28 @@ func TestACLOfAWrite(t *testing.T) {
 	}
 }
 
+// s3cmd sends no ACL for --acl-private.
+func TestWritesOfS3cmdArePrivate(t *testing.T) {
+	f := setUp(t)
+	f.set("b", func(s *share.Share) { s.Public = true })
+	f.put("source", "x")
+	f.isPublic("source", true)
+	for _, mark := range []string{"User-Agent: ", "X-Amz-Meta-S3cmd-Attrs: mode:33188"} {
+		f.put("put", "x", mark, "X-Amz-Acl: public-read")
+		f.isPublic("put", true)
+		f.put("put", "x", mark)
+		f.put("copy", "", mark, "X-Amz-Copy-Source: b/source")
+		var upload struct{ UploadId string }
+		f.decode(f.want("200", "POST /b/parts?uploads", "", mark), &upload)
+		f.want("200", "PUT /b/parts?partNumber=1&uploadId="+upload.UploadId, "x")
+		f.want("200", "POST /b/parts?uploadId="+upload.UploadId, "<C><Part><PartNumber>1</PartNumber><ETag>"+md5ETag("x")+"</ETag></Part></C>")
+		for _, key := range []string{"put", "copy", "parts"} {
+			f.isPublic(key, false)
+			f.want("204", "DELETE /b/"+key, "")
+		}
+	}
+}
+
 func TestChangingAnACL(t *testing.T) {
 	f := setUp(t)
 	f.set("b", func(s *share.Share) { s.Public = true })

@@ -81,7 +81,7 @@ func (c *call) copyObject(ctx context.Context) error {
 	case c.key.isDir && s.Size == 0:
 		result, err = copied(record{ETag: emptyMD5, Mtime: clock.Wall().UnixNano()}), c.putDirectory(ctx, headers)
 	case target.ID == s.file.ID && target.Nlink == 1 && algorithm == "" && !c.conditional() &&
-		c.bucket.withACL(target.Mode, c.header.Get("X-Amz-Acl")) == target.Mode:
+		c.bucket.withACL(target.Mode, c.writeACL()) == target.Mode:
 		result, err = c.replaceHeaders(ctx, s.object, headers)
 	default:
 		result, err = c.copyContent(ctx, s, headers, algorithm)
@@ -106,7 +106,7 @@ func (c *call) copyContent(ctx context.Context, s source, headers map[string]str
 	if s.Size > maxObject {
 		return copyResult{}, errTooLarge
 	}
-	d, err := c.newObject(ctx, algorithm, c.header.Get("X-Amz-Acl"), s.withheld)
+	d, err := c.newObject(ctx, algorithm, c.writeACL(), s.withheld)
 	if err != nil {
 		return copyResult{}, err
 	}

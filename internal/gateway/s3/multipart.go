@@ -19,7 +19,7 @@ const maxParts = 10000
 func partName(number int) string { return fmt.Sprintf("%05d", number) }
 
 func (c *call) createUpload(ctx context.Context) (err error) {
-	m := manifest{Key: c.key.text, ACL: c.header.Get("X-Amz-Acl"), ChecksumType: c.header.Get("X-Amz-Checksum-Type")}
+	m := manifest{Key: c.key.text, ACL: c.writeACL(), ChecksumType: c.header.Get("X-Amz-Checksum-Type")}
 	if m.Headers, err = c.headersToKeep(); err != nil {
 		return err
 	}

@@ -221,7 +221,7 @@ func (c *call) putObject(ctx context.Context) error {
 		}
 		return c.acknowledge(record{ETag: emptyMD5}, c.putDirectory(ctx, headers))
 	}
-	d, err := c.newObject(ctx, p.checksum.Algorithm, c.header.Get("X-Amz-Acl"), 0)
+	d, err := c.newObject(ctx, p.checksum.Algorithm, c.writeACL(), 0)
 	if err != nil {
 		return err
 	}
