@@ -53,6 +53,7 @@ a redirection: write unum tx -- sh -c 'COMMAND >FILE'. A dry run discards the co
 changes to this node's other files too.
 
 The files of a transaction that does not commit are kept for up to a week: see unum lost.
+If the node lacks the space to keep them, the transaction fails, unless you give --accept-loss.
 
 With --agree N, the command runs on N different nodes. One result is committed and printed if
 more than half of them produce the same files, output and exit code, and the other nodes are
@@ -100,6 +101,7 @@ Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (
 	f.Uint32Var(&o.Retries, "retry", 0, "after a conflict, run the command again, up to `N` times")
 	f.BoolVar(&o.DryRun, "dry-run", false, "run the command, list its changes to /unum, and discard them")
 	f.BoolVar(&o.WriteOutside, "write-outside", false, "let a dry run or --agree really change and delete files outside /unum")
+	f.BoolVar(&o.AcceptLoss, "accept-loss", false, "continue even if an abort would lose the files that the command writes")
 	f.IntVar(&o.Agree, "agree", 0, "run the command on `N` nodes, and commit the result of a majority")
 	f.StringSliceVar(&o.On, "on", nil, "with --agree, include these `NODES`")
 	f.BoolVar(&o.json, "json", false, "print the outcome as JSON; the command's output goes to stderr")

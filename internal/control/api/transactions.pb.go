@@ -151,6 +151,7 @@ type TransactionRequest struct {
 	Place         bool     `protobuf:"varint,4,opt,name=place,proto3" json:"place,omitempty"`
 	On            string   `protobuf:"bytes,5,opt,name=on,proto3" json:"on,omitempty"`
 	NotOn         []string `protobuf:"bytes,6,rep,name=not_on,json=notOn,proto3" json:"not_on,omitempty"`
+	AcceptLoss    bool     `protobuf:"varint,7,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"` // with BEGIN: continue if the node cannot keep the changes in case of an abort
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -225,6 +226,13 @@ func (x *TransactionRequest) GetNotOn() []string {
 		return x.NotOn
 	}
 	return nil
+}
+
+func (x *TransactionRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
 }
 
 type TransactionStatusRequest struct {
@@ -467,14 +475,16 @@ var File_transactions_proto protoreflect.FileDescriptor
 
 const file_transactions_proto_rawDesc = "" +
 	"\n" +
-	"\x12transactions.proto\x12\aunum.v1\"\xa2\x02\n" +
+	"\x12transactions.proto\x12\aunum.v1\"\xc3\x02\n" +
 	"\x12TransactionRequest\x124\n" +
 	"\x04step\x18\x01 \x01(\x0e2 .unum.v1.TransactionRequest.StepR\x04step\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x18\n" +
 	"\aisolate\x18\x03 \x01(\bR\aisolate\x12\x14\n" +
 	"\x05place\x18\x04 \x01(\bR\x05place\x12\x0e\n" +
 	"\x02on\x18\x05 \x01(\tR\x02on\x12\x15\n" +
-	"\x06not_on\x18\x06 \x03(\tR\x05notOn\"f\n" +
+	"\x06not_on\x18\x06 \x03(\tR\x05notOn\x12\x1f\n" +
+	"\vaccept_loss\x18\a \x01(\bR\n" +
+	"acceptLoss\"f\n" +
 	"\x04Step\x12\t\n" +
 	"\x05BEGIN\x10\x00\x12\n" +
 	"\n" +

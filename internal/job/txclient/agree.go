@@ -110,7 +110,7 @@ func (a *agreement) watch(ctx context.Context, signals <-chan os.Signal) (_ cont
 func (a *agreement) open(calls, ctx context.Context, c api.TransactionsClient) error {
 	var taken []string
 	for i := range a.Agree {
-		req := &api.TransactionRequest{DryRun: a.DryRun, Isolate: a.Isolates(), Place: true, NotOn: taken}
+		req := &api.TransactionRequest{DryRun: a.DryRun, Isolate: a.Isolates(), AcceptLoss: a.AcceptLoss, Place: true, NotOn: taken}
 		if i < len(a.On) {
 			req.On = api.Text(strings.TrimSpace(a.On[i]))
 		}

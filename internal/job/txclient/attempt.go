@@ -70,7 +70,7 @@ func (a *attempt) step(step api.TransactionRequest_Step) (resp *api.TransactionR
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = a.stream.Send(&api.TransactionRequest{Step: step, DryRun: a.DryRun, Isolate: a.Isolates()}) // Recv reports why
+		_ = a.stream.Send(&api.TransactionRequest{Step: step, DryRun: a.DryRun, Isolate: a.Isolates(), AcceptLoss: a.AcceptLoss}) // Recv reports why
 		for {
 			if resp, err = a.stream.Recv(); len(resp.GetChanges()) == 0 {
 				return

@@ -29,6 +29,7 @@ type Options struct {
 	Retries      uint32   // further attempts after a conflict
 	DryRun       bool     // list the changes, and discard them
 	WriteOutside bool     // let a dry run or an agreement change files outside /unum
+	AcceptLoss   bool     // continue if the node cannot keep the changes in case of an abort
 	Agree        int      // the number of nodes that vote, up to MaxRuns; 0: run on this node alone
 	On           []string // nodes that must be among those that vote
 

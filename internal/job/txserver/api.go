@@ -73,6 +73,7 @@ func (s *Server) hold(stream call, owner caller, begin *api.TransactionRequest) 
 	cfg.IsOwner = func(uid uint32) bool { return uid == owner.UID || slices.Contains(owner.Also, uid) }
 	isolated := (begin.DryRun || begin.Place) && begin.Isolate
 	cfg.Journal = s.cfg.Lost.Begin(owner.UID, "transaction "+txn.ID()+": the daemon stopped", isolated)
+	cfg.AcceptLoss = begin.AcceptLoss
 	view := txfs.New(ctx, cfg)
 	mount, err := fusefs.ServeDetached(fusefs.Config{Dir: s.cfg.Mount, Tree: s.cfg.Local(view), Log: s.cfg.Log, MaxRequests: maxRequests,
 		Patience: s.cfg.View.Patience})
@@ -85,7 +86,11 @@ func (s *Server) hold(stream call, owner caller, begin *api.TransactionRequest) 
 	defer s.unmount(t)
 	begun := &api.TransactionResponse{Id: txn.ID(), Isolated: isolated}
 	if err := cfg.Journal.Check(); err != nil && !isolated {
-		begun.Warning = "an abort would lose the files that the command writes: " + api.Text(errs.Line(err))
+		begun.Warning = "an abort would lose the files that the command writes"
+		if !begin.AcceptLoss {
+			begun.Warning += ", so a change may fail the transaction"
+		}
+		begun.Warning += ": " + api.Text(errs.Line(err))
 	}
 	if err := stream.Send(begun); err != nil { // no job knows the ID, so the journal is empty
 		return nil, err

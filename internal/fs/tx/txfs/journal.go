@@ -1,8 +1,6 @@
 package txfs
 
 import (
-	"path/filepath"
-	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -11,7 +9,6 @@ import (
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
-	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // A program such as mv deletes its source once it has written the copy. The view therefore appends each change to
@@ -19,18 +16,6 @@ import (
 
 // note queues a record, which View.do appends.
 func (v *View) note(r lostfound.Record) { v.notes = append(v.notes, r) }
-
-// noteCreator remembers that a process which deletes its sources has created a file. It can block, so the caller
-// must not hold v.mu.
-func (v *View) noteCreator(pid uint32) {
-	if !v.moving.Load() && deletesSources(procinfo.Cmdline(int(pid))) {
-		v.moving.Store(true)
-	}
-}
-
-func deletesSources(argv []string) bool {
-	return len(argv) > 0 && filepath.Base(argv[0]) == "mv" || slices.Contains(argv, "--remove-source-files") || slices.Contains(argv, "--remove-files")
-}
 
 func (v *View) noteName(at place, ino ids.Inode) {
 	v.note(lostfound.Record{Kind: lostfound.Bind, Dir: at.dir, Name: []byte(at.name), Ino: ino})
@@ -69,14 +54,14 @@ func (v *View) describeContent(add func(lostfound.Record)) error {
 	return nil
 }
 
-// appendNotes dooms the view if an abort would lose moved files. Other transactions continue if the journal fails.
+// appendNotes dooms the view if an abort would lose its changes, because the program may go on to delete their source.
 func (v *View) appendNotes() error {
 	v.cfg.Journal.Append(v.notes...)
 	clear(v.notes)
 	v.notes = v.notes[:0]
-	if err := v.cfg.Journal.Err(); err != nil && v.moving.Load() {
-		return v.fatal(errs.E(errs.ClassOf(err), "", "", "cannot keep the moved files in case of an abort: %w", err).
-			WithRemedy("copy the files in the transaction, and delete the originals afterwards"))
+	if err := v.cfg.Journal.Err(); err != nil && !v.cfg.AcceptLoss {
+		return v.fatal(errs.E(errs.ClassOf(err), "", "", "cannot keep the changes in case of an abort: %w", err).
+			WithRemedy("free space with unum lost drop; or add --accept-loss if the command deletes nothing outside /unum that you need"))
 	}
 	return nil
 }

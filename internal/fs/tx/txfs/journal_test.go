@@ -3,8 +3,6 @@ package txfs
 import (
 	"bytes"
 	"math/rand/v2"
-	"os/exec"
-	"strings"
 	"syscall"
 	"testing"
 
@@ -135,29 +133,17 @@ func TestJournalOfAnotherUsersFileIsRoots(t *testing.T) {
 	}
 }
 
-// mv deletes its source if the writes succeed, so none may succeed that an abort would lose.
-func TestFullJournalFailsOnlyAMove(t *testing.T) {
-	for line, moves := range map[string]bool{"/bin/mv a b": true, "rsync --remove-source-files a b": true, "tar cf b --remove-files a": true, "cp mv b": false} {
-		words := strings.Fields(line)
-		writer := exec.CommandContext(t.Context(), "sh", append([]string{"-c", "echo; read line"}, words[1:]...)...)
-		writer.Args[0] = words[0]
-		in, err := writer.StdinPipe()
-		check(t, err)
-		out, err := writer.StdoutPipe()
-		check(t, err)
-		check(t, writer.Start())
-		_, err = out.Read(make([]byte, 1))
-		check(t, err)
-		x, req := newRig(t).begin(), root
-		req.Pid = uint32(writer.Process.Pid)
-		e, o, err := x.view.Create(t.Context(), req, ids.RootInode, "f", 0o600, syscall.O_WRONLY)
+// Any program may delete its source if the writes succeed, so none may succeed that an abort would lose.
+func TestFullJournalFailsTheTransaction(t *testing.T) {
+	for _, accepted := range []bool{false, true} {
+		x := newRig(t).begin()
+		x.view.cfg.AcceptLoss = accepted
+		e, o, err := x.view.Create(t.Context(), root, ids.RootInode, "f", 0o600, syscall.O_WRONLY)
 		check(t, err)
 		x.disk.SetSize(1)
-		_, err = x.view.Write(t.Context(), req, e.Attr.Ino, o.Handle, 0, make([]byte, 1<<16), vfs.WriteInfo{})
-		if x.view.cfg.Journal.Err() == nil || errs.Has(err, errs.NoSpace) != moves || (x.view.Err() != nil) != moves {
-			t.Errorf("%s: the write: %v; the transaction: %v", line, err, x.view.Err())
+		_, err = x.view.Write(t.Context(), root, e.Attr.Ino, o.Handle, 0, make([]byte, 1<<16), vfs.WriteInfo{})
+		if x.view.cfg.Journal.Err() == nil || errs.Has(err, errs.NoSpace) == accepted || (x.view.Err() == nil) != accepted {
+			t.Errorf("loss accepted: %v; the write: %v; the transaction: %v", accepted, err, x.view.Err())
 		}
-		in.Close()
-		_ = writer.Wait() // read fails at the end of its input
 	}
 }

@@ -62,7 +62,6 @@ func (v *View) createOpen(req vfs.Request, op meta.Op, flags uint32) (e vfs.Entr
 
 // Create creates and opens a file. The kernel knows all names, so it never asks for one that exists.
 func (v *View) Create(_ context.Context, req vfs.Request, dir ids.Inode, name string, mode, flags uint32) (vfs.Entry, vfs.Opened, error) {
-	v.noteCreator(req.Pid)
 	return v.createOpen(req, meta.Op{Parent: dir, Name: name, Mode: syscall.S_IFREG | mode}, flags)
 }
 
@@ -193,9 +192,8 @@ func (v *View) ReadDir(_ context.Context, _ vfs.Request, dir ids.Inode, fh, cook
 }
 
 // FsyncDir is Fsync.
-func (v *View) FsyncDir(context.Context, vfs.Request, ids.Inode, uint64, bool) error {
-	v.cfg.Journal.Sync()
-	return v.fatal(v.Err())
+func (v *View) FsyncDir(ctx context.Context, req vfs.Request, dir ids.Inode, fh uint64, dataOnly bool) error {
+	return v.Fsync(ctx, req, dir, fh, dataOnly)
 }
 
 // ReleaseDir ends a directory's handle.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -50,6 +49,8 @@ type Config struct {
 	Source Source
 	// Journal gets the changes, in case they are not committed.
 	Journal *lostfound.Journal
+	// AcceptLoss lets the view continue when Journal has failed. Otherwise that dooms the view.
+	AcceptLoss bool
 	// IsOwner reports whether a UID is one of the journal's owner.
 	IsOwner func(uid uint32) bool
 	// Memory is told how many bytes the view's metadata occupies. An error dooms the view.
@@ -78,7 +79,6 @@ type View struct {
 
 	origins map[ids.Inode][]place // names of the base that the journal lacks
 	notes   []lostfound.Record    // of the current request
-	moving  atomic.Bool           // the command moves files into the view
 
 	handles    map[uint64]*handle
 	lastHandle uint64
