@@ -180,6 +180,9 @@ Set copies, quota and compression with unum volume set.`,
 				if err != nil {
 					return err
 				}
+				if r.Warning != "" {
+					fmt.Fprintf(cmd.ErrOrStderr(), "unum: warning: %s\n", r.Warning)
+				}
 				if asJSON {
 					return cmdenv.JSON(os.Stdout, view.ToVolumeJSON(r.Volume))
 				}

@@ -68,7 +68,7 @@ func (f *fileParts) open(undo *cleanup, above fileHooks) (err error) {
 	f.volumes = volumes.NewService(volumes.ServiceConfig{
 		Self: f.id, Mount: cfg.Mount, Log: cfg.Log, RPC: f.ep, State: f.state, Catalog: f.catalog, Replicas: f.replicas,
 		Tracker: f.tracker, Callers: f.callers, Layout: f.layout, Blocks: s.blocks.Client, Converter: s.blocks.Converter, Files: f.tree, Space: s.space,
-		People: f.people.Map, WithoutRecovery: f.recovery.Exclude,
+		People: f.people.Map, MirroringSites: s.links.MirroringSites, WithoutRecovery: f.recovery.Exclude,
 	})
 	f.search = search.New(search.Config{Self: f.id, Mount: cfg.Mount, RPC: f.ep, Replicas: f.replicas, Patience: f.filePatience, Accounts: f.people.Map, Flush: f.tree.SettleVolume})
 	f.checker = fsck.New(fsck.Config{

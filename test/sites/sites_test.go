@@ -95,6 +95,48 @@ func TestMirrorOutlivesItsSource(t *testing.T) {
 	c.Must("n1", "UNUM volume create v && UNUM site grant b --volume v --mirror")
 	c.Prints("n2", "UNUM volume mirror a:v >/dev/null && ls /unum/v", "")
 	c.Prints("n2", "echo $(cat /unum/v/.snapshot/*/f | uniq)", "old new")
+	c.Prints("n2", "cat /unum/v/.snapshot/replaced-*/f", "new")
+	c.AwaitCondition("n2", "mirror-replaced")
+	c.Must("n2", "UNUM volume snapshot --delete v $(cd /unum/v/.snapshot; echo replaced-*)")
+	c.Prints("n2", "UNUM volume mirror a:v 2>&1 >/dev/null; UNUM status | grep -c replaced- || true", "0")
+
+	c.Must("n1", "UNUM volume snapshot v empty && echo today > /unum/v/f")
+	c.Must("n2", "UNUM volume mirror a:v")
+	c.Must("n1", "UNUM volume restore v empty")
+	c.Prints("n2", "UNUM volume mirror a:v 2>&1 | grep -q 'rolled back' && ls /unum/v && cat /unum/v/.snapshot/replaced-*/f", "today")
+	c.Must("n2", "UNUM volume snapshot --delete v $(cd /unum/v/.snapshot; echo replaced-*)")
+
+	c.Must("n1", "UNUM volume create inner --at /unum/v/inner 2>&1 | grep 'does not include volume inner'")
+	c.Must("n2", "UNUM volume mirror a:v && UNUM volume mirrors --json | grep 'does not include.*inner'")
+	c.Must("n1", "UNUM site grant b --volume inner --mirror")
+	c.Prints("n2", "UNUM volume mirror a:inner >/dev/null && UNUM volume mirrors 2>&1 >/dev/null", "")
+}
+
+// TestMirrorOmitsLostFiles damages the only copy of a file's new content at the source.
+func TestMirrorOmitsLostFiles(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Sites)
+	t.Parallel()
+	c := harness.Up(t, 1, "--sites", "2")
+	linkSites(c, "n1", "n2", "")
+	c.Must("n1", "UNUM volume create v && UNUM site grant b --volume v --mirror && echo good > /unum/v/f")
+	c.Must("n2", "UNUM volume mirror a:v --every 1h")
+	c.Must("n1", "echo 1 > /unum/v/z; sync /unum/v/z")
+	c.WriteLostFile("n1", "/unum/v/f")
+	c.AwaitSuccess("n2", `UNUM volume mirror a:v 2>&1 | grep 'lacks.*"f"'`)
+	c.Prints("n2", "cd /unum/v; echo $(ls; cat z .snapshot/before-loss-*/f)", "z 1 good")
+	c.AwaitCondition("n2", "mirror-incomplete")
+
+	// A new setting restarts the updater, and the limit lets another one interrupt the transfer.
+	c.Must("n1", "cd /unum/v; mv f renamed; echo 2 > z; head -c 8M /dev/urandom > large")
+	c.Must("n2", "UNUM volume mirror a:v --limit 256K --no-wait")
+	harness.Until(t, "the transfer is under way", harness.HangLimit, func() bool { n := received(c, "n2"); return n > 2<<20 && n < 8<<20 })
+	c.FailsWith("n2", "UNUM volume mirror a:v --limit 0", `"renamed"`)
+	c.Prints("n2", "cd /unum/v; echo $(ls; cat z .snapshot/before-loss-*/f)", "large z 2 good")
+
+	c.Must("n1", "echo repaired > /unum/v/renamed")
+	c.Must("n2", "UNUM volume mirror a:v")
+	sameTree(c, "n2", "/unum/v", treeOf(c, "n1", "/unum/v"))
+	c.Prints("n2", "cat /unum/v/.snapshot/before-loss-*/f; ls /unum/v/.snapshot | grep replaced- || true", "good")
 }
 
 // TestSiteBehindNAT drops connections to n2 and translates its source ports. The translator then forgets a connection silently.

@@ -73,6 +73,7 @@ update the mirror now. Earlier states are in the mirror's .snapshot directory.`,
 		return cmdenv.AskUntil(cmd.Context(), func(c *api.Client) error {
 			m, err := update(cmd.Context(), c, req.Volume, "the cluster keeps trying; unum volume mirrors shows its progress")
 			if err == nil {
+				printWarnings(cmd, m)
 				_, err = fmt.Fprintf(cmd.OutOrStdout(), "mirror %s has the state of %s\n", m.Volume, stateTime(m))
 			}
 			return err
@@ -87,6 +88,12 @@ func update(ctx context.Context, c *api.Client, volume, remedy string) (*api.Mir
 		err = errs.E(errs.Unavailable, "", "", "%s", errs.Line(err)).WithRemedy("%s", remedy)
 	}
 	return m, err
+}
+
+func printWarnings(cmd *cobra.Command, m *api.MirrorStatus) {
+	for _, w := range m.Warnings {
+		fmt.Fprintf(cmd.ErrOrStderr(), "unum: warning: mirror %s: %s\n", m.Volume, w)
+	}
 }
 
 func stateTime(m *api.MirrorStatus) string {
@@ -115,6 +122,9 @@ The former source stays writable until it runs unum volume mirror --demote.`,
 			}
 			m, err := c.Mirrors.Promote(cmd.Context(), &api.MirrorRequest{Volume: volume})
 			if err == nil {
+				if printWarnings(cmd, m); m.Problem != "" {
+					fmt.Fprintf(cmd.ErrOrStderr(), "unum: warning: %s\n", m.Problem)
+				}
 				_, err = fmt.Fprintf(cmd.OutOrStdout(), "volume %s is writable, with the state of %s\n", m.Volume, stateTime(m))
 			}
 			return err
@@ -134,6 +144,7 @@ type mirrorJSON struct {
 	Keep     float64   `json:"keep_seconds"`
 	Limit    uint64    `json:"limit,omitempty"`
 	Problem  string    `json:"problem,omitempty"`
+	Warnings []string  `json:"warnings,omitempty"`
 }
 
 func mirrorsCommand() *cobra.Command {
@@ -152,7 +163,7 @@ func mirrorsCommand() *cobra.Command {
 			list, w := []mirrorJSON{}, table.New(cmd.OutOrStdout())
 			fmt.Fprintln(w, "VOLUME\tSITE\tSTATE\tBEHIND\tRECEIVED\tLIMIT\tPROBLEM")
 			for _, m := range r.Mirrors {
-				j := mirrorJSON{Volume: m.Volume, Site: m.Site, State: m.State, Received: m.Received, Limit: m.Limit, Problem: m.Problem,
+				j := mirrorJSON{Volume: m.Volume, Site: m.Site, State: m.State, Received: m.Received, Limit: m.Limit, Problem: m.Problem, Warnings: m.Warnings,
 					Every: m.Every.AsDuration().Seconds(), Keep: m.Keep.AsDuration().Seconds()}
 				behind, limit := "-", "-"
 				if m.Current != nil {
@@ -167,7 +178,11 @@ func mirrorsCommand() *cobra.Command {
 			if *asJSON {
 				return cmdenv.JSON(cmd.OutOrStdout(), list)
 			}
-			return w.Flush()
+			err = w.Flush()
+			for _, m := range r.Mirrors {
+				printWarnings(cmd, m)
+			}
+			return err
 		})
 	}
 	return cmd

@@ -1045,6 +1045,7 @@ type MirrorStatus struct {
 	Every         *durationpb.Duration   `protobuf:"bytes,7,opt,name=every,proto3" json:"every,omitempty"`
 	Keep          *durationpb.Duration   `protobuf:"bytes,8,opt,name=keep,proto3" json:"keep,omitempty"`
 	Limit         uint64                 `protobuf:"varint,9,opt,name=limit,proto3" json:"limit,omitempty"`
+	Warnings      []string               `protobuf:"bytes,10,rep,name=warnings,proto3" json:"warnings,omitempty"` // about kept snapshots, and volumes that the mirror does not include
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1142,6 +1143,13 @@ func (x *MirrorStatus) GetLimit() uint64 {
 	return 0
 }
 
+func (x *MirrorStatus) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 var File_sites_proto protoreflect.FileDescriptor
 
 const file_sites_proto_rawDesc = "" +
@@ -1218,7 +1226,7 @@ const file_sites_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\"\x14\n" +
 	"\x12ListMirrorsRequest\"F\n" +
 	"\x13ListMirrorsResponse\x12/\n" +
-	"\amirrors\x18\x01 \x03(\v2\x15.unum.v1.MirrorStatusR\amirrors\"\xb2\x02\n" +
+	"\amirrors\x18\x01 \x03(\v2\x15.unum.v1.MirrorStatusR\amirrors\"\xce\x02\n" +
 	"\fMirrorStatus\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x124\n" +
@@ -1228,7 +1236,9 @@ const file_sites_proto_rawDesc = "" +
 	"\breceived\x18\x06 \x01(\x04R\breceived\x12/\n" +
 	"\x05every\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05every\x12-\n" +
 	"\x04keep\x18\b \x01(\v2\x19.google.protobuf.DurationR\x04keep\x12\x14\n" +
-	"\x05limit\x18\t \x01(\x04R\x05limit2\xf2\x02\n" +
+	"\x05limit\x18\t \x01(\x04R\x05limit\x12\x1a\n" +
+	"\bwarnings\x18\n" +
+	" \x03(\tR\bwarnings2\xf2\x02\n" +
 	"\x05Sites\x12A\n" +
 	"\x06Invite\x12\x1a.unum.v1.InviteSiteRequest\x1a\x1b.unum.v1.InviteSiteResponse\x126\n" +
 	"\x04Link\x12\x18.unum.v1.LinkSiteRequest\x1a\x14.unum.v1.SiteChanged\x128\n" +

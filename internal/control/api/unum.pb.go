@@ -10344,6 +10344,7 @@ func (x *SetVolumeResponse) GetVolume() *Volume {
 type CreateVolumeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Warning       string                 `protobuf:"bytes,2,opt,name=warning,proto3" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10383,6 +10384,13 @@ func (x *CreateVolumeResponse) GetVolume() *Volume {
 		return x.Volume
 	}
 	return nil
+}
+
+func (x *CreateVolumeResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 type DeleteVolumeRequest struct {
@@ -16513,9 +16521,10 @@ const file_unum_proto_rawDesc = "" +
 	"\n" +
 	"file_quota\x18\x06 \x01(\x04R\tfileQuota\"<\n" +
 	"\x11SetVolumeResponse\x12'\n" +
-	"\x06volume\x18\x01 \x01(\v2\x0f.unum.v1.VolumeR\x06volume\"?\n" +
+	"\x06volume\x18\x01 \x01(\v2\x0f.unum.v1.VolumeR\x06volume\"Y\n" +
 	"\x14CreateVolumeResponse\x12'\n" +
-	"\x06volume\x18\x01 \x01(\v2\x0f.unum.v1.VolumeR\x06volume\"?\n" +
+	"\x06volume\x18\x01 \x01(\v2\x0f.unum.v1.VolumeR\x06volume\x12\x18\n" +
+	"\awarning\x18\x02 \x01(\tR\awarning\"?\n" +
 	"\x13DeleteVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x16\n" +

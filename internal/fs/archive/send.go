@@ -38,6 +38,8 @@ type Source struct {
 	Omit func(path string)
 	// From, if set, makes a stream for an Update that has come so far.
 	From *Position
+	// Gaps are the files that such an Update does without.
+	Gaps Gaps
 }
 
 // Send writes a backup of a volume as it was in a snapshot: of all, or of what has changed since another one.
@@ -89,6 +91,8 @@ type sender struct {
 
 	affected map[ids.Inode]bool // see findAffected; nil: every directory is visited
 	removed  func(*meta.Attr)   // if set, leave calls it for each name of a file that is gone
+
+	inspect func(e *entry, path string) error // if set, emit calls it instead of writing
 }
 
 // look calls f with the volume as it was then and as it is now. A call that a read has failed in may be repeated, so it
@@ -189,6 +193,9 @@ func (s *sender) all() error {
 func (s *sender) compared() error {
 	return s.src.Look(func(v meta.View) (err error) {
 		s.changed, s.next, err = v.Changed(*s.since, s.now)
+		if gaps := s.src.Gaps; gaps.any() { // the walks must visit these files, even if they are unchanged
+			s.changed = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.changed, gaps.Then, gaps.Now))))
+		}
 		return err
 	})
 }
@@ -255,7 +262,7 @@ func (s *sender) leave(dir ids.Inode, path walkPath) error {
 			}
 			for _, e := range ents {
 				n := name{Dirent: e}
-				if whole && s.unchanged(e) {
+				if whole && s.unchanged(e) || s.src.Gaps.absentThen(e.Ino) {
 					continue
 				}
 				was, err := then.GetAttr(e.Ino)
@@ -272,10 +279,11 @@ func (s *sender) leave(dir ids.Inode, path walkPath) error {
 				if err != nil {
 					return err
 				}
-				if !lives && s.removed != nil {
+				omitted := s.src.Gaps.absentNow(e.Ino)
+				if lives = lives && !omitted; !lives && s.removed != nil {
 					gone = append(gone, was)
 				}
-				stays := whole
+				stays := whole && !omitted
 				if !whole && there && lives {
 					if stays, err = leads(now, dir, e.Name, e.Ino); err != nil {
 						return err
@@ -346,6 +354,9 @@ func (e *entry) was(then meta.View) error {
 
 // emit writes what is new or different about one name.
 func (s *sender) emit(e *entry, path string) error {
+	if s.inspect != nil {
+		return s.inspect(e, path)
+	}
 	if done, err := s.resumes(e, path); done {
 		return err
 	}
@@ -360,10 +371,17 @@ func (s *sender) emit(e *entry, path string) error {
 		err = s.create(e, path)
 	case e.then.Version != e.now.Version || path == "": // receiving changes the root's time
 		err = s.change(e, path)
+	case e.Mode == unix.S_IFDIR && s.src.Gaps.any(): // so does a gap that opens or closes in a directory
+		err = s.change(e, path)
 	}
+	return wrapUnread(err, path)
+}
+
+// wrapUnread adds the file's name to an error of its content.
+func wrapUnread(err error, path string) error {
 	if errors.As(err, new(unread)) {
 		failed := &errs.Error{Op: "read", Subject: strconv.Quote(path), Class: errs.ClassOf(err), Err: err}
-		if failed.Class == errs.IO || failed.Class == errs.Corrupt {
+		if IsDamage(failed) {
 			failed.Remedy = "sudo unum fsck, which lists all files whose content is lost; remove or replace them, and send a new snapshot"
 		}
 		return failed
@@ -395,7 +413,7 @@ func (s *sender) arrive(e *entry, path walkPath) error {
 			whole := e.then != nil && e.then.Version == e.now.Version
 			for _, d := range ents {
 				n := entry{Dirent: d, placed: whole}
-				if whole && s.unchanged(d) {
+				if whole && s.unchanged(d) || s.src.Gaps.absentNow(d.Ino) {
 					continue
 				}
 				if n.now, err = now.GetAttr(d.Ino); err != nil {
@@ -404,7 +422,7 @@ func (s *sender) arrive(e *entry, path walkPath) error {
 				if n.now.Volume != 0 { // another one stands there
 					continue
 				}
-				if s.since != nil {
+				if s.since != nil && !s.src.Gaps.absentThen(d.Ino) {
 					if err := n.was(then); err != nil {
 						return err
 					}

@@ -73,6 +73,8 @@ const (
 	SiteUnreachable  Code = "site-unreachable"
 	MirrorBehind     Code = "mirror-behind"
 	MirrorDiverged   Code = "mirror-diverged"
+	MirrorReplaced   Code = "mirror-replaced"
+	MirrorIncomplete Code = "mirror-incomplete"
 	RepeatedRefusals Code = "repeated-refusals"
 
 	UpgradeUnfinished Code = "upgrade-unfinished"
@@ -145,6 +147,8 @@ var table = []Kind{
 	{SiteUnreachable, Warning, "a linked site has not been connected for a minute", "sudo unum site list, at both sites; unum site remove ends the link"},
 	{MirrorBehind, Warning, "a mirror is further behind than two intervals and 20 seconds, or has no complete copy", "sudo unum volume mirrors shows its progress or problem"},
 	{MirrorDiverged, Warning, "a promoted mirror and its former source are both writable", "at the site that is to follow: sudo unum volume mirror SITE:VOLUME --demote; or revoke the grant to keep two separate volumes"},
+	{MirrorReplaced, Warning, "a mirror's source was restored, rolled back or created again, or has lost its snapshot; the mirror keeps its earlier state", "copy what the source lacks from the mirror's .snapshot directory; then sudo unum volume snapshot --delete VOLUME SNAPSHOT"},
+	{MirrorIncomplete, Warning, "a mirror lacks files whose content its source has lost", "at the source: sudo unum fsck, and restore or remove those files; the mirror's snapshots before-loss-* may have earlier versions"},
 	{RepeatedRefusals, Warning, "this node has refused many logins or requests from one machine or site", "sudo unum audit shows them; the condition ends ten minutes after the last"},
 	{HostCertificate, Warning, "the certificate of a service's host name could not be obtained or renewed, or is about to expire", "sudo unum https list shows why; then unum https renew HOST, or unum https import"},
 	{ScheduleFailing, Warning, "the last run of a schedule failed or was skipped", "unum schedule list shows why; the next successful run clears this, and unum schedule run NAME starts one"},

@@ -3,9 +3,11 @@ package mirrors
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -47,6 +49,11 @@ type status struct {
 	Problem  string        `cbor:"3,keyasint"` // why that failed
 	Copying  bool          `cbor:"4,keyasint"`
 	Received uint64        `cbor:"5,keyasint"`
+
+	Lacks      string   `cbor:"6,keyasint,omitempty"` // see gaps.describe
+	Replaced   []string `cbor:"7,keyasint,omitempty"` // the snapshots with replacedPrefix
+	BeforeLoss []string `cbor:"8,keyasint,omitempty"` // those with beforeLossPrefix
+	Nested     []string `cbor:"9,keyasint,omitempty"` // as in pullReply
 }
 
 type statusRequest struct {
@@ -196,7 +203,7 @@ func (s *Service) Set(ctx context.Context, req *api.SetMirrorRequest) (_ *api.Mi
 	}
 	var r statusReply
 	err = s.cfg.Sites.AskLeader(ctx, methodStatus, statusRequest{v.ID, was != set}, &r)
-	return describe(v, set, r.Mirrors[v.ID]), err
+	return s.describe(v, set, r.Mirrors[v.ID]), err
 }
 
 // replace changes the settings unless somebody else has.
@@ -262,7 +269,7 @@ func (s *Service) Update(ctx context.Context, req *api.MirrorRequest) (_ *api.Mi
 	if err == nil && (ended || s.cfg.Catalog.Settings(v.ID).Mirror.Promote) {
 		err = errs.E(errs.NotFound, "", "", "the volume has been promoted or deleted")
 	}
-	return describe(v, set, st), err
+	return s.describe(v, set, st), err
 }
 
 // Promote makes a mirror writable.
@@ -294,7 +301,11 @@ func (s *Service) Promote(ctx context.Context, req *api.MirrorRequest) (_ *api.M
 	if err == nil {
 		err = s.read(ctx, v.ID, look)
 	}
-	return describe(v, was, status{Current: max(m.Current, before.Mirrors[v.ID].Current)}), err
+	st := before.Mirrors[v.ID]
+	if st.Current, st.Copying, st.Problem = max(m.Current, st.Current), false, ""; st.Lacks != "" {
+		st.Problem = "the volume " + st.Lacks
+	}
+	return s.describe(v, was, st), err
 }
 
 // List lists the mirrors.
@@ -308,14 +319,40 @@ func (s *Service) List(ctx context.Context, _ *api.ListMirrorsRequest) (*api.Lis
 	}
 	out := &api.ListMirrorsResponse{}
 	for _, v := range s.wanted() {
-		out.Mirrors = append(out.Mirrors, describe(v, s.cfg.Catalog.Settings(v.ID).Mirror, r.Mirrors[v.ID]))
+		out.Mirrors = append(out.Mirrors, s.describe(v, s.cfg.Catalog.Settings(v.ID).Mirror, r.Mirrors[v.ID]))
 	}
 	return out, nil
 }
 
-func describe(v state.Volume, set catalog.MirrorSettings, st status) *api.MirrorStatus {
+// warnings lists what an administrator should know about a mirror that works.
+func (s *Service) warnings(site string, st status) (all []string) {
+	if len(st.Replaced) > 0 {
+		all = append(all, "its source was restored, rolled back or created again, or has lost its snapshot; the state before is kept in .snapshot/"+
+			listNames(st.Replaced)+"; save what you need, and delete that snapshot")
+	}
+	if len(st.BeforeLoss) > 0 {
+		all = append(all, "earlier versions of files that its source has lost may be in .snapshot/"+listNames(st.BeforeLoss)+"; save what you need, and delete that snapshot")
+	}
+	if missing := slices.DeleteFunc(slices.Clone(st.Nested), func(name string) bool {
+		v, ok := s.cfg.Catalog.VolumeNamed(name)
+		return ok && s.cfg.Catalog.Settings(v.ID).Mirror.Site == site
+	}); len(missing) > 0 {
+		all = append(all, "it does not include the volumes that are mounted inside its source: "+listNames(missing)+"; each needs its own grant and mirror")
+	}
+	return all
+}
+
+// listNames joins the first few of some names.
+func listNames(names []string) string {
+	if len(names) > maxNamed {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamed], ", "), len(names)-maxNamed)
+	}
+	return strings.Join(names, ", ")
+}
+
+func (s *Service) describe(v state.Volume, set catalog.MirrorSettings, st status) *api.MirrorStatus {
 	out := &api.MirrorStatus{Volume: v.Name, Site: api.Text(set.Site), State: "idle", Problem: api.Text(st.Problem), Received: st.Received,
-		Every: durationpb.New(set.Every), Keep: durationpb.New(set.Keep), Limit: set.Limit}
+		Every: durationpb.New(set.Every), Keep: durationpb.New(set.Keep), Limit: set.Limit, Warnings: s.warnings(set.Site, st)}
 	if st.Current != 0 {
 		out.Current = timestamppb.New(time.Unix(0, st.Current))
 	}

@@ -19,6 +19,8 @@ type problems struct {
 	unreachable map[string]string // why, by site
 	behind      map[string]string // a predicate such as "is 2m0s behind site b", by mirror
 	diverged    map[string]string // the other site, by volume
+	replaced    map[string]string // the kept snapshots, by mirror
+	incomplete  map[string]string // see gaps.describe, by mirror
 }
 
 func (s *Service) findProblems() (p problems) {
@@ -29,7 +31,14 @@ func (s *Service) findProblems() (p problems) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p.diverged, p.behind = s.diverged, map[string]string{}
+	p.replaced, p.incomplete = map[string]string{}, map[string]string{}
 	for _, u := range s.updaters {
+		if len(u.status.Replaced) > 0 {
+			p.replaced[u.volume.Name] = listNames(u.status.Replaced)
+		}
+		if u.status.Lacks != "" {
+			p.incomplete[u.volume.Name] = u.status.Lacks
+		}
 		lag := s.cfg.Clock.Wall().Sub(time.Unix(0, u.status.Current))
 		switch {
 		case time.Since(u.began) < lagGrace && u.status.Problem == "": // the stored time is older than the last update
@@ -51,5 +60,11 @@ func (p problems) report(r health.Report) {
 	}
 	for _, v := range slices.Sorted(maps.Keys(p.diverged)) {
 		r.Add(health.MirrorDiverged, "volume "+v, "volume %s is writable both here and at site %s", v, p.diverged[v])
+	}
+	for _, v := range slices.Sorted(maps.Keys(p.replaced)) {
+		r.Add(health.MirrorReplaced, "volume "+v, "the source of mirror %s has not continued from the mirror's state, whose only copy may be snapshot %s", v, p.replaced[v])
+	}
+	for _, v := range slices.Sorted(maps.Keys(p.incomplete)) {
+		r.Add(health.MirrorIncomplete, "volume "+v, "mirror %s %s", v, p.incomplete[v])
 	}
 }

@@ -3,6 +3,7 @@ package mirrors
 import (
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -15,6 +16,10 @@ const (
 	partialPrefix = "unum-mirror-partial-"
 	// unsentPrefix begins the name of the snapshot that keeps the files of a demoted volume.
 	unsentPrefix = "demoted-"
+	// sentPrefix begins the name of a source's snapshot, and of a mirror's complete copy of it.
+	sentPrefix = "mirror-"
+	// incompletePrefix takes its place if the copy has gaps.
+	incompletePrefix = "incomplete-"
 	// keepAll is how long a state stays after the next has replaced it, because programs may have its files open.
 	keepAll = time.Hour
 	// keepHourly is how long one state of each hour stays. Then one of each day does.
@@ -25,7 +30,7 @@ var sentName = regexp.MustCompile(`^mirror-[0-9T:.-]{23}Z-([a-z2-7]{8})$`)
 
 // newName names a snapshot for the link with a tag. Snapshots of the same name are equal at all sites.
 func newName(now time.Time, tag string) string {
-	return "mirror-" + now.UTC().Format(nameTime) + "-" + tag
+	return sentPrefix + now.UTC().Format(nameTime) + "-" + tag
 }
 
 // tagOf returns "" unless the name comes from newName.
@@ -35,6 +40,24 @@ func tagOf(name string) string {
 	}
 	return ""
 }
+
+// incompleteName names a copy of a source's snapshot that has gaps.
+func incompleteName(sent string) string {
+	return incompletePrefix + strings.TrimPrefix(sent, sentPrefix)
+}
+
+func isIncomplete(name string) bool { return strings.HasPrefix(name, incompletePrefix) }
+
+// sourceName returns the name that a mirror's state has at the source.
+func sourceName(name string) string {
+	if rest, ok := strings.CutPrefix(name, incompletePrefix); ok {
+		return sentPrefix + rest
+	}
+	return name
+}
+
+// isState reports whether a name is that of a transfer's result, complete or not.
+func isState(name string) bool { return tagOf(sourceName(name)) != "" }
 
 // history lists a volume's snapshots, the oldest first.
 type history []meta.Snapshot
@@ -56,10 +79,20 @@ func (h history) sent() history {
 	return slices.DeleteFunc(slices.Clone(h), func(s meta.Snapshot) bool { return tagOf(s.Name) == "" })
 }
 
+// withPrefix returns the names that begin with a prefix.
+func (h history) withPrefix(prefix string) (names []string) {
+	for _, s := range h {
+		if strings.HasPrefix(s.Name, prefix) {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
 // expired lists the snapshots that a mirror deletes. It keeps the last of each hour or day. A state ages from when the
 // next replaced it, so a source that has been quiet for long cannot erase it with one update.
 func (h history) expired(shown uint64, keep time.Duration, now time.Time) (names []string) {
-	h = h.sent()
+	h = slices.DeleteFunc(slices.Clone(h), func(s meta.Snapshot) bool { return !isState(s.Name) })
 	for i := range max(0, len(h)-1) {
 		taken, replaced := time.Unix(0, h[i].Time), time.Unix(0, h[i+1].Time)
 		age, period := now.Sub(replaced), time.Hour

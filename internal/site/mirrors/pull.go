@@ -13,10 +13,12 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/archive"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/member/datapolicy"
+	"github.com/unum-os/unum/internal/site/sitelink"
 	"github.com/unum-os/unum/internal/site/sites"
 )
 
@@ -24,7 +26,7 @@ const (
 	// freeShare is the part of the cluster's space that mirrors leave to local work: a twentieth.
 	freeShare = 20
 	// maxFruitless is after how many attempts without progress, about an hour, an increment gives way to a newer one. That
-	// may lack the file that is unreadable or too large.
+	// may lack the file that is unreachable or too large.
 	maxFruitless = 180
 	// spaceEvery is after how many bytes a transfer checks that space again.
 	spaceEvery = 4 << 20
@@ -55,11 +57,15 @@ func (u *updater) pull(ctx context.Context) (current bool, err error) {
 	call, hangUp := context.WithCancel(ctx)
 	defer hangUp()
 	asked := u.cfg.Clock.Wall().UnixNano()
-	t, body, err := u.request(call, p.Transfer)
-	resumed := t == p.Transfer
+	reply, body, err := u.request(call, p.Transfer)
+	t := reply.Transfer
+	resumed, kept := t == p.Transfer, keptName(u.shown().Name, u.lacking, &reply)
 	switch {
 	case err != nil:
 		return false, err
+	case kept != "" && u.snapshots.named(kept).ID == 0:
+		hangUp()
+		return false, u.keepShown(ctx, kept)
 	case resumed:
 	case t.Base != "" && (t.Base != u.shown().Name || len(u.mirror.Progress) > 0):
 		hangUp()
@@ -75,7 +81,16 @@ func (u *updater) pull(ctx context.Context) (current bool, err error) {
 	u.received.Store(0)
 	u.report(func(st *status) { st.Copying = true })
 	if err = u.saveProgress(ctx, &p); err == nil {
-		err = u.apply(ctx, &metered{ctx, u, body}, &p, true)
+		err = u.apply(ctx, &metered{ctx, u, body}, &p, reply.Gaps, true)
+	}
+	// After an invalid stream, what has been written cannot be trusted. After a lost file, resuming would fail again.
+	if isDamage(err) {
+		abandoned := u.saveProgress(ctx, &progress{})
+		if u.damaged || abandoned != nil {
+			return false, errors.Join(err, abandoned)
+		}
+		u.damaged = true // the next request makes the source look for lost files
+		return false, nil
 	}
 	if err == nil || p.Transfer != t || t.Base == "" {
 		u.fruitless = 0
@@ -88,38 +103,65 @@ func (u *updater) pull(ctx context.Context) (current bool, err error) {
 	// The snapshot has the time of its completion, from which the previous one ages.
 	take := &meta.TakeSnapshot{Name: t.Target, Time: u.cfg.Clock.Wall().UnixNano()}
 	err = u.commit(ctx, take, func(m *meta.Mirror) { m.Progress, m.Current = nil, p.Asked })
+	if err == nil {
+		u.damaged = false
+	}
 	return err == nil && !resumed, err
 }
 
-// request asks the source for the next transfer, and checks the answer.
-func (u *updater) request(ctx context.Context, resume transfer) (t transfer, body io.Reader, err error) {
+// isDamage reports whether a transfer has failed because it is invalid, or because the source has lost content.
+func isDamage(err error) bool {
+	remote := sitelink.RemoteClass(err)
+	return errs.Has(err, errs.Corrupt) || remote == errs.IO || remote == errs.Corrupt
+}
+
+// request asks the source for the next transfer, and checks the answer. The reply has the gaps of a resumed transfer too.
+func (u *updater) request(ctx context.Context, resume transfer) (reply pullReply, body io.Reader, err error) {
 	session, err := u.cfg.Sites.Session(ctx, u.settings.Site)
 	if err != nil {
-		return t, nil, err
+		return reply, nil, err
 	}
-	q := pullRequest{Volume: u.volume.Name, Resume: resume, Limit: u.settings.Limit}
+	var unfinished gaps
+	if isIncomplete(resume.Target) {
+		if err := u.read(ctx, u.volume.ID, func(now meta.View) (err error) {
+			unfinished, err = readGaps(now, u.volume.ID, resume.Target)
+			return err
+		}); err != nil {
+			return reply, nil, err
+		}
+	}
+	q := pullRequest{Volume: u.volume.Name, Resume: resume, Limit: u.settings.Limit, BaseGaps: u.lacking.Inodes, ResumeGaps: unfinished.Inodes,
+		Omit: u.damaged || u.lacking.State != "" || isIncomplete(resume.Target)}
+	if u.lacking.State != "" {
+		q.Have = []string{u.lacking.State}
+	}
 	for _, s := range slices.Backward(append(slices.Clone(u.snapshots), u.shown()).sent()) {
 		if len(q.Have) < maxBases {
 			q.Have = append(q.Have, s.Name)
 		}
 	}
-	var reply pullReply
 	if body, err = session.Open(ctx, methodPull, q, &reply); err == nil && reply.Require != "" {
 		err = u.cfg.Volumes.Update(ctx, u.volume.ID, func(set *catalog.VolumeSettings) { set.Require = datapolicy.Merge(set.Require, reply.Require) })
 	}
-	if t = reply.Transfer; err != nil {
-		return t, nil, err
+	if err != nil {
+		return reply, nil, err
+	}
+	t := reply.Transfer
+	if t == resume {
+		reply.Gaps = unfinished
 	}
 	links, err := u.cfg.Sites.Links()
-	if err == nil && !q.allows(t, u.snapshots, links) {
+	if err == nil && !(q.allows(t, u.snapshots, links) && reply.Gaps.validFor(t)) {
 		err = errs.E(errs.Corrupt, "", "", "the other site has offered an invalid transfer, from %.60q to %.60q", t.Base, t.Target)
 	}
-	return t, body, err
+	nested := slices.DeleteFunc(reply.Nested[:min(len(reply.Nested), maxNested)], func(name string) bool { return !state.ValidVolumeName(name) })
+	u.report(func(st *status) { st.Nested = nested })
+	return reply, body, err
 }
 
 // allows checks a source's answer. After a promotion, a site could delete a snapshot that has the tag of its link.
 func (q *pullRequest) allows(t transfer, have history, links []*sites.Link) bool {
-	tag := tagOf(t.Target)
+	tag := tagOf(sourceName(t.Target))
 	isNew := have.named(t.Target).ID == 0 && !slices.ContainsFunc(links, func(l *sites.Link) bool { return l.Tag == tag })
 	return tag != "" && (t.Base == "" || slices.Contains(q.Have, t.Base)) && (isNew || t.Target == t.Base) && (t == q.Resume || t.At == archive.Position{})
 }
@@ -129,7 +171,7 @@ func (u *updater) saveProgress(ctx context.Context, p *progress) error {
 }
 
 // apply writes a transfer to the live files, durably. One from another site is disarmed, and its progress is stored.
-func (u *updater) apply(ctx context.Context, body io.Reader, p *progress, foreign bool) error {
+func (u *updater) apply(ctx context.Context, body io.Reader, p *progress, g gaps, foreign bool) error {
 	r := archive.NewReader(body)
 	h, err := r.Next()
 	if err != nil {
@@ -147,11 +189,12 @@ func (u *updater) apply(ctx context.Context, body io.Reader, p *progress, foreig
 		p.Transfer.At = at
 		return u.saveProgress(ctx, p)
 	}}
-	if err = update.Apply(ctx, r, h); err == nil {
-		return secure()
+	// A resumed transfer needs the gaps, and the end of the stream resets the root's attributes.
+	if err = u.writeGaps(ctx, g); err == nil {
+		err = update.Apply(ctx, r, h)
 	}
-	if foreign && errs.Has(err, errs.Corrupt) { // what has been written cannot be trusted
-		return errors.Join(err, u.saveProgress(ctx, &progress{}))
+	if err == nil {
+		return cmp.Or(u.writeGaps(ctx, g), secure())
 	}
 	return err
 }

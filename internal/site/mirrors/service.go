@@ -4,7 +4,8 @@
 // the node that has last claimed it. The leader of the cluster state runs one updater for each mirror.
 //
 // Invariants: readers see a complete snapshot. A source decides what the next snapshot contains, but neither its time
-// nor which snapshots are deleted. Only a local administrator promotes or demotes a volume.
+// nor which snapshots are deleted. A state that the source cannot supply again never expires (keep.go), and a state
+// without all files never has the name of the source's snapshot (gaps.go). Only a local administrator promotes or demotes a volume.
 package mirrors
 
 import (

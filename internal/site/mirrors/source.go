@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
@@ -21,6 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/member/datapolicy"
 	"github.com/unum-os/unum/internal/site/sites"
+	"github.com/unum-os/unum/internal/volume/volumes"
 )
 
 const (
@@ -30,6 +32,8 @@ const (
 	methodOwners = "mirror.owners"
 	// maxBases bounds pullRequest.Have.
 	maxBases = 1000
+	// maxNested bounds pullReply.Nested.
+	maxNested = 1000
 	// maxOwners bounds the reply of methodOwners.
 	maxOwners = 4000
 	// snapshotRest is the least time between two snapshots for one mirror. Each makes all nodes flush.
@@ -48,11 +52,20 @@ type pullRequest struct {
 	Have   []string `cbor:"2,keyasint,omitempty"` // the mirror's snapshots, the best base first
 	Resume transfer `cbor:"3,keyasint,omitzero"`
 	Limit  uint64   `cbor:"4,keyasint,omitempty"` // bytes per second
+
+	// Release 0.4 neither sends nor reads these.
+	Omit       bool        `cbor:"5,keyasint,omitempty"` // look for lost files first, and leave them out
+	BaseGaps   []ids.Inode `cbor:"6,keyasint,omitempty"` // what the incomplete state in Have lacks
+	ResumeGaps []ids.Inode `cbor:"7,keyasint,omitempty"` // what the target of Resume lacks
 }
 
 type pullReply struct {
 	Transfer transfer `cbor:"1,keyasint"`
 	Require  string   `cbor:"2,keyasint,omitempty"` // the mirror must require these labels too
+	Gaps     gaps     `cbor:"3,keyasint,omitzero"`  // of the target, unless the transfer is resumed
+	Nested   []string `cbor:"4,keyasint,omitempty"` // some volumes that are mounted inside this one
+
+	RolledBack bool `cbor:"5,keyasint,omitempty"` // an administrator has rolled the volume back since the base
 }
 
 // granted returns a volume that a site may mirror. The refusal does not tell whether the volume exists.
@@ -109,33 +122,75 @@ func (s *Service) servePull(ctx context.Context, from *sites.Link, request []byt
 	if err != nil {
 		return nil, nil, err
 	}
-	base, target, err := s.choose(asDaemon(ctx), v, from.Tag, &q)
+	base, target, resumed, err := s.choose(asDaemon(ctx), v, from.Tag, &q)
 	rested := time.Now().Add(snapshotRest)
 	done := func() { time.AfterFunc(time.Until(rested), release) }
-	t := transfer{Base: base.Name, Target: target.Name}
+	reply := pullReply{Require: catalog.SettingsOf(v).Require, Nested: s.nestedIn(v)}
+	src := s.source(ctx, v, archive.Position{})
+	var since *meta.Snapshot
+	if base.ID != 0 {
+		since = &base
+	}
+	if isIncomplete(base.Name) {
+		src.Gaps.Then = q.BaseGaps
+	}
+	switch {
+	case resumed:
+		if src.From = &q.Resume.At; isIncomplete(target.Name) {
+			src.Gaps.Now = q.ResumeGaps
+		}
+	case err == nil && q.Omit && base != target:
+		var g gaps
+		if g, err = findGaps(ctx, src, target, since); len(g.Inodes) > 0 {
+			reply.Gaps, src.Gaps.Now, target.Name = g, g.Inodes, g.State
+		}
+	}
+	if err == nil && since != nil && base != target {
+		err = src.Look(func(now meta.View) (err error) {
+			reply.RolledBack, err = volumes.RolledBack(now, v.ID, base, target)
+			return err
+		})
+	}
+	reply.Transfer = transfer{base.Name, target.Name, *src.From}
 	if err != nil || base == target {
 		done()
-		return pullReply{t, catalog.SettingsOf(v).Require}, nil, err
+		return reply, nil, err
 	}
-	if t.Base == q.Resume.Base && t.Target == q.Resume.Target {
-		t.At = q.Resume.At
-	}
-	return pullReply{t, catalog.SettingsOf(v).Require}, func(w io.Writer) error {
+	return reply, func(w io.Writer) error {
 		defer done()
-		var since *meta.Snapshot
-		if base.ID != 0 {
-			since = &base
-		}
-		err := archive.Send(ctx, &paced{ctx: ctx, w: w, rate: q.Limit}, s.source(ctx, v, t.At), target, since)
-		if errs.Has(err, errs.Invalid) { // taken during a restore, so resuming would never succeed
-			err = errors.Join(err, s.dropSnapshot(asDaemon(ctx), v, target.Name))
+		err := archive.Send(ctx, &paced{ctx: ctx, w: w, rate: q.Limit}, src, target, since)
+		// The snapshot was taken during a restore, or has a lost file, so resuming would never succeed. A mirror of release 0.4
+		// would try regardless, and a full copy is too expensive for it to repeat.
+		if errs.Has(err, errs.Invalid) || archive.IsDamage(err) && since != nil {
+			err = errors.Join(err, s.dropSnapshot(asDaemon(ctx), v, sourceName(target.Name)))
 		}
 		return err
 	}, nil
 }
 
-// choose returns the snapshots of the next transfer, and deletes the site's others.
-func (s *Service) choose(ctx context.Context, v state.Volume, tag string, q *pullRequest) (base, target meta.Snapshot, err error) {
+// nestedIn lists the volumes that are mounted inside a volume, and are therefore no part of its transfers.
+func (s *Service) nestedIn(outer state.Volume) (names []string) {
+	for _, v := range s.cfg.Catalog.AllVolumes() {
+		if v.Dir.Volume() == outer.ID && v.State == state.VolumeMounted && len(names) < maxNested {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
+
+// namedAs finds the snapshot of which a mirror has a state, and gives it that state's name. An incomplete state is
+// of no use without its gaps.
+func (h history) namedAs(name string, lacks []ids.Inode) meta.Snapshot {
+	s := h.named(sourceName(name))
+	if s.ID == 0 || isIncomplete(name) && (len(lacks) == 0 || len(lacks) > maxGaps || !slices.IsSorted(lacks)) {
+		return meta.Snapshot{}
+	}
+	s.Name = name
+	return s
+}
+
+// choose returns the snapshots of the next transfer under the mirror's names, and deletes the site's others.
+func (s *Service) choose(ctx context.Context, v state.Volume, tag string, q *pullRequest) (base, target meta.Snapshot, resumed bool, err error) {
 	var all history
 	var changed uint64
 	var inUse bool
@@ -148,35 +203,36 @@ func (s *Service) choose(ctx context.Context, v state.Volume, tag string, q *pul
 		return errors.Join(failed[:]...)
 	}
 	if err = s.read(ctx, v.ID, look); err != nil {
-		return base, target, err
+		return base, target, false, err
 	}
-	base, target = all.named(q.Resume.Base), all.named(q.Resume.Target)
-	if base.Name == q.Resume.Base && tagOf(target.Name) == tag && base.ID < target.ID {
-		return base, target, nil
+	base, target = all.namedAs(q.Resume.Base, q.BaseGaps), all.namedAs(q.Resume.Target, q.ResumeGaps)
+	if base.Name == q.Resume.Base && tagOf(sourceName(target.Name)) == tag && base.ID < target.ID {
+		return base, target, true, nil
 	}
 	base = meta.Snapshot{}
 	for i := 0; base.ID == 0 && i < min(len(q.Have), maxBases); i++ {
-		base = all.named(q.Have[i])
+		base = all.namedAs(q.Have[i], q.BaseGaps)
 	}
 	for _, x := range all {
-		if err == nil && x != base && tagOf(x.Name) == tag {
+		if err == nil && x.ID != base.ID && tagOf(x.Name) == tag {
 			err = s.dropSnapshot(ctx, v, x.Name)
 		}
 	}
-	if err != nil || base.ID > changed && !inUse {
-		return base, base, err
+	complete := !isIncomplete(base.Name) // otherwise lost content may have returned, without a change of the volume
+	if err != nil || complete && base.ID > changed && !inUse {
+		return base, base, false, err
 	}
 	name := newName(s.cfg.Clock.Wall(), tag)
 	if _, err = s.cfg.Volumes.Snapshot(ctx, &api.SnapshotRequest{Volume: v.Name, Name: name}); err == nil {
 		err = s.read(ctx, v.ID, look)
 	}
 	if target = all.named(name); err != nil || target.ID == 0 {
-		return base, target, cmp.Or(err, error(errs.E(errs.NotFound, "", "", "snapshot %s was deleted at once", name)))
+		return base, target, false, cmp.Or(err, error(errs.E(errs.NotFound, "", "", "snapshot %s was deleted at once", name)))
 	}
-	if base.ID > changed && all.named(base.Name) == base {
-		return base, base, s.dropSnapshot(ctx, v, name)
+	if complete && base.ID > changed && all.named(base.Name) == base {
+		return base, base, false, s.dropSnapshot(ctx, v, name)
 	}
-	return base, target, nil
+	return base, target, false, nil
 }
 
 // paced limits the bytes per second, unless rate is 0.

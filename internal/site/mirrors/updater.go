@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"io"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,8 +26,11 @@ const (
 	minRetry, maxRetry = time.Second, 20 * time.Second
 	// storeEvery is how often an unchanged mirror stores that it is current. Each time wakes its volume.
 	storeEvery = 10 * time.Minute
-	// maxRequests bounds the requests of one update: after a resumed transfer or a rollback comes another.
-	maxRequests = 4
+	// maxRequests bounds the requests of one update: another follows a resumed or damaged transfer, a rollback and a kept state.
+	maxRequests = 8
+	// damagedRest is how many times its own duration an update pauses after it has failed on damaged data, because each
+	// attempt reads from the start.
+	damagedRest = 10
 	// maxPruned bounds the snapshots that one update deletes, so that a clock that is wrong for a moment costs few.
 	maxPruned = 2
 )
@@ -51,11 +53,13 @@ type updater struct {
 	received atomic.Uint64
 	status   status // Service.mu guards it
 
-	fruitless int // attempts in a row that the source has answered, and that have not advanced
+	fruitless int  // attempts in a row that the source has answered, and that have not advanced
+	damaged   bool // a transfer has met damaged data, and none has succeeded since
 
 	// These are as last read or written.
 	mirror    meta.Mirror
 	snapshots history
+	lacking   gaps // of the shown state
 }
 
 func (u *updater) report(edit func(*status)) {
@@ -74,8 +78,11 @@ func (u *updater) run(ctx context.Context) {
 		problem, wait := "", u.settings.Every-clock.Now().Sub(began)
 		if err != nil {
 			problem, wait = errs.Line(err), retries.Next()
-		} else {
-			retries.Reset()
+			if isDamage(err) {
+				wait = max(wait, damagedRest*clock.Now().Sub(began))
+			}
+		} else if retries.Reset(); u.lacking.State != "" && !u.settings.Promote {
+			problem = "the mirror " + u.lacking.describe() + "; restore or remove them there"
 		}
 		u.report(func(st *status) {
 			if st.Problem == "" && err != nil {
@@ -121,13 +128,27 @@ func (u *updater) update(ctx context.Context) error {
 
 func (u *updater) load(ctx context.Context) error {
 	err := u.read(ctx, u.volume.ID, func(now meta.View) (err error) {
-		if u.mirror, err = now.Mirror(); err == nil {
-			u.snapshots, err = now.Snapshots()
+		if u.mirror, err = now.Mirror(); err != nil {
+			return err
 		}
-		return err
+		return u.loadSnapshots(now)
 	})
 	u.report(func(st *status) { st.Current = cmp.Or(st.Current, u.mirror.Current) })
 	return err
+}
+
+// loadSnapshots reads the history, and the gaps of the state that u.mirror shows.
+func (u *updater) loadSnapshots(now meta.View) (err error) {
+	if u.snapshots, err = now.Snapshots(); err != nil {
+		return err
+	}
+	if u.lacking, err = readGaps(now.At(u.shown()), u.volume.ID, u.shown().Name); err != nil {
+		return err
+	}
+	u.report(func(st *status) {
+		st.Lacks, st.Replaced, st.BeforeLoss = u.lacking.describe(), u.snapshots.withPrefix(replacedPrefix), u.snapshots.withPrefix(beforeLossPrefix)
+	})
+	return nil
 }
 
 func (u *updater) shown() meta.Snapshot {
@@ -156,7 +177,7 @@ func (u *updater) commit(ctx context.Context, take *meta.TakeSnapshot, edit func
 	if u.mirror = m; take == nil {
 		return nil
 	}
-	return u.read(ctx, u.volume.ID, func(now meta.View) (err error) { u.snapshots, err = now.Snapshots(); return err })
+	return u.read(ctx, u.volume.ID, u.loadSnapshots)
 }
 
 // demote closes the volume to other writers. A snapshot keeps its files, if it has any.
@@ -215,7 +236,7 @@ func (u *updater) rollBack(ctx context.Context, to meta.Snapshot) error {
 	var sending sync.WaitGroup
 	from := u.snapshots.named(take.Name)
 	sending.Go(func() { w.CloseWithError(archive.Send(ctx, w, u.source(ctx, u.volume, archive.Position{}), to, &from)) })
-	err := u.apply(ctx, r, &progress{Transfer: transfer{Base: take.Name, Target: to.Name}, Aside: newAside()}, false)
+	err := u.apply(ctx, r, &progress{Transfer: transfer{Base: take.Name, Target: to.Name}, Aside: newAside()}, gaps{}, false)
 	r.Close()
 	if sending.Wait(); err == nil {
 		err = u.commit(ctx, nil, func(m *meta.Mirror) { m.Progress = nil })
@@ -226,9 +247,9 @@ func (u *updater) rollBack(ctx context.Context, to meta.Snapshot) error {
 var errNoCopy = errs.E(errs.Invalid, "", "", "the mirror has no complete copy yet")
 
 func (u *updater) dropPartial(ctx context.Context) (err error) {
-	for _, s := range u.snapshots {
-		if err == nil && strings.HasPrefix(s.Name, partialPrefix) {
-			err = u.dropSnapshot(ctx, u.volume, s.Name)
+	for _, name := range u.snapshots.withPrefix(partialPrefix) {
+		if err == nil {
+			err = u.dropSnapshot(ctx, u.volume, name)
 		}
 	}
 	return err

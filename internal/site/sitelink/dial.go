@@ -49,6 +49,23 @@ func Receive(r io.Reader, message any) error {
 	return wire.Unmarshal(body, message)
 }
 
+// remoteError is a failure as the other site has reported it.
+type remoteError struct {
+	class errs.Class
+	text  string
+}
+
+func (e remoteError) Error() string { return e.text }
+
+// RemoteClass returns the class that the other site claims for an error, or Unknown if the error is not that site's.
+func RemoteClass(err error) errs.Class {
+	var remote remoteError
+	if errors.As(err, &remote) {
+		return remote.class
+	}
+	return errs.Unknown
+}
+
 func receive(r io.Reader, limit int) (method string, body []byte, _ error) {
 	f, err := wire.ReadFrame(r, limit)
 	if err != nil {
@@ -61,10 +78,11 @@ func receive(r io.Reader, limit int) (method string, body []byte, _ error) {
 		err = wire.Unmarshal(f.Header, &h)
 	}
 	if err == nil && h.Text != "" {
+		answer := remoteError{h.Class, printable.String(h.Text[:min(len(h.Text), maxErrorText)])}
 		if h.Class != errs.Unauthorized { // any other class could pass for a local result
 			h.Class = errs.Unavailable
 		}
-		err = errs.E(h.Class, "", "", "the other site answers: %s", printable.String(h.Text[:min(len(h.Text), maxErrorText)]))
+		err = errs.E(h.Class, "", "", "the other site answers: %w", answer)
 	}
 	return h.Method, f.Body, err
 }

@@ -83,6 +83,17 @@ func (s *Service) volume(name string) (state.Volume, error) {
 	return v, err
 }
 
+// MirroringSites returns the sites that may mirror a volume. It serves warnings, so it omits links that cannot be read.
+func (s *Service) MirroringSites(v ids.Volume) (names []string) {
+	links, _ := s.Links()
+	for _, l := range links {
+		if slices.Contains(l.Mirrorable, v) {
+			names = append(names, l.Name)
+		}
+	}
+	return names
+}
+
 func validUserName(name string) bool {
 	return name != "" && len(name) <= maxUserName && printable.String(name) == name && api.Text(name) == name
 }

@@ -83,6 +83,9 @@ func (sv *Service) Send(req *api.SendRequest, out grpc.ServerStreamingServer[api
 			return err
 		}
 	}
+	if since != nil && since.ID > ss[0].ID {
+		sv.recordRollback(out.Context(), src.Volume, *since)
+	}
 	src.Settings = &archive.Settings{Copies: uint32(set.Copies), Quota: set.Quota, Compressed: set.Compressed, Offline: set.Offline, Session: set.Session,
 		FileQuota: set.FileQuota, UserQuota: set.UserQuota, UserFileQuota: set.UserFileQuota, Users: set.Users, Require: set.Require}
 	if set.EC.Valid() {

@@ -47,6 +47,8 @@ type ServiceConfig struct {
 	Files     *client.Tree
 	Space     *Space
 	People    func() idmap.Map
+	// MirroringSites returns the linked sites that may mirror a volume.
+	MirroringSites func(ids.Volume) []string
 	// WithoutRecovery runs f unless a recovery is unfinished, and interrupts it when one begins.
 	WithoutRecovery func(ctx context.Context, f func(context.Context) error) error
 }
@@ -318,7 +320,18 @@ func (sv *Service) Create(ctx context.Context, req *api.CreateVolumeRequest) (*a
 	if res, err = sv.cfg.Callers.Do(ctx, state.Command{UpdateVolume: &state.UpdateVolume{ID: v.ID, Mount: mount}}); err != nil {
 		return cut(err)
 	}
-	return &api.CreateVolumeResponse{Volume: sv.Describe(ctx, *res.Volume)}, nil
+	return &api.CreateVolumeResponse{Volume: sv.Describe(ctx, *res.Volume), Warning: sv.mirrorWarning(v.Name, dir.Volume())}, nil
+}
+
+// mirrorWarning tells the creator of a volume that the mirrors of the volume around it do not protect it, or is "".
+func (sv *Service) mirrorWarning(name string, outer ids.Volume) string {
+	sites := sv.cfg.MirroringSites(outer)
+	if len(sites) == 0 {
+		return ""
+	}
+	around, _ := sv.cfg.Catalog.Volume(outer)
+	return fmt.Sprintf("the mirror of volume %s at site %s does not include volume %s, which needs its own: unum site grant %s --volume %[3]s --mirror",
+		around.Name, strings.Join(sites, ", "), name, sites[0])
 }
 
 // Delete deletes a volume in idempotent steps. The cluster state marks it, its own log is closed to new files,

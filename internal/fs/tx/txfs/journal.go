@@ -61,7 +61,7 @@ func (v *View) appendNotes() error {
 	v.notes = v.notes[:0]
 	if err := v.cfg.Journal.Err(); err != nil && !v.cfg.AcceptLoss {
 		return v.fatal(errs.E(errs.ClassOf(err), "", "", "cannot keep the changes in case of an abort: %w", err).
-			WithRemedy("free space with unum lost drop; or add --accept-loss if the command deletes nothing outside /unum that you need"))
+			WithRemedy("--accept-loss, if the command deletes nothing outside /unum that you need"))
 	}
 	return nil
 }
