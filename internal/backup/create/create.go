@@ -65,7 +65,7 @@ func (o *Options) attempt(ctx context.Context, client *api.Client, retry *retrie
 	}
 	cluster, err := volumeio.NewCluster(ctx, client)
 	if err == nil {
-		err = volumeio.CheckDestination(ctx, client, "", o.Destination)
+		err = volumeio.CheckDestination(ctx, client, "", o.Destination, r.Endpoint())
 	}
 	if err != nil {
 		return markOutage(err)
@@ -90,7 +90,7 @@ func (o *Options) attempt(ctx context.Context, client *api.Client, retry *retrie
 		return errors.Join(partial, err)
 	}
 	o.Progress.Begin("pruning", 0)
-	removed, err := r.Prune(ctx, repo.PruneOptions{Keep: o.Keep})
+	removed, err := r.Prune(ctx, repo.PruneOptions{Keep: o.Keep, MinAge: repo.DefaultMinAge})
 	for _, id := range removed {
 		o.Progress.Notef("removed backup %s", id)
 	}

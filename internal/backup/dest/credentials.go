@@ -1,13 +1,47 @@
 package dest
 
 import (
+	"net/url"
 	"strings"
+
+	"golang.org/x/net/http/httpproxy"
 
 	"github.com/unum-os/unum/internal/base/errs"
 )
 
-// Credentials say where an S3 service is and who uses it.
-type Credentials struct{ Endpoint, Region, KeyID, Secret, Token string }
+// Credentials say where an S3 service is, how it is reached, and who uses it.
+type Credentials struct {
+	Endpoint, Region, KeyID, Secret, Token string
+	// Proxy is the URL of a proxy, which can contain a password. If it is empty, HTTPS_PROXY, HTTP_PROXY and NO_PROXY apply.
+	Proxy string
+}
+
+// proxyLine begins the line of Proxy. Release 0.4 refuses unknown variables, but skips comments.
+const proxyLine = "#unum-proxy="
+
+// proxyURL returns the proxy for the endpoint, or nil.
+func (c Credentials) proxyURL() (*url.URL, error) {
+	endpoint, err := url.Parse(c.Endpoint)
+	var proxy *url.URL
+	if err == nil && c.Proxy != "" {
+		proxy, err = url.Parse(c.Proxy)
+	} else if err == nil {
+		proxy, err = httpproxy.FromEnvironment().ProxyFunc()(endpoint)
+	}
+	if err != nil { // it quotes the URL
+		return nil, errs.E(errs.Invalid, "", "", "the address of the proxy is invalid")
+	}
+	return proxy, nil
+}
+
+// WithProxy returns credentials that use this process's proxy in any environment.
+func (c Credentials) WithProxy() (Credentials, error) {
+	proxy, err := c.proxyURL()
+	if proxy != nil {
+		c.Proxy = proxy.String()
+	}
+	return c, err
+}
 
 // variables maps the names that AWS tools use to the fields.
 func (c *Credentials) variables() map[string]*string {
@@ -27,7 +61,11 @@ func CredentialsFrom(getenv func(string) string) (c Credentials) {
 func ParseCredentials(text string) (c Credentials, err error) {
 	fields := c.variables()
 	for i, line := range strings.Split(text, "\n") {
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+		line = strings.TrimSpace(line)
+		if proxy, ok := strings.CutPrefix(line, proxyLine); ok {
+			c.Proxy = proxy
+		}
+		if line == "" || line[0] == '#' {
 			continue
 		}
 		name, value, ok := strings.Cut(strings.TrimPrefix(line, "export "), "=")

@@ -1,12 +1,16 @@
 package dest
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"io"
 	"io/fs"
 	"path/filepath"
 	"sync"
+	"syscall"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -15,6 +19,9 @@ import (
 // lockFile is locked with flock by the writer of a directory.
 const lockFile = ".lock"
 
+// tempDir holds the temporary files of Create.
+const tempDir = ".tmp/"
+
 // Dir is a Store in a directory, which only its owner can read.
 type Dir struct {
 	fs      disk.FS
@@ -22,11 +29,14 @@ type Dir struct {
 	durable sync.Map // paths of directories whose names have been synced
 }
 
-// NewDir returns the store at an absolute path. Lock creates that directory, but not its parents.
+// NewDir returns the store at an absolute path. Lock and TakeOver create that directory, but not its parents.
 func NewDir(d disk.FS, root string) *Dir { return &Dir{fs: d, root: filepath.Clean(root)} }
 
 // String implements Store.
 func (d *Dir) String() string { return d.root }
+
+// Endpoint implements Store.
+func (d *Dir) Endpoint() string { return "" }
 
 // mkdir makes a directory below the root durable. One that exists may come from a process that was killed.
 func (d *Dir) mkdir(path string) error {
@@ -52,15 +62,39 @@ func (d *Dir) mkdir(path string) error {
 
 // Put implements Store.
 func (d *Dir) Put(ctx context.Context, name string, data []byte) error {
+	path := filepath.Join(d.root, name)
+	return d.write(ctx, path, filepath.Join(filepath.Dir(path), "."+filepath.Base(path)+".tmp"), data, d.fs.Rename)
+}
+
+// Create implements Store. It links a temporary file, because a directory that forbids deletion forbids renaming too.
+func (d *Dir) Create(ctx context.Context, name string, data []byte) error {
+	if err := d.mkdir(filepath.Join(d.root, tempDir)); err != nil {
+		return err
+	}
+	return d.write(ctx, filepath.Join(d.root, name), filepath.Join(d.root, tempDir, rand.Text()), data, func(temp, path string) error {
+		err := d.fs.Link(temp, path)
+		if errors.Is(err, syscall.EPERM) || errors.Is(err, errors.ErrUnsupported) { // the file system has no hard links
+			if _, err := d.fs.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+				return cmp.Or(err, errs.Exists.Err())
+			}
+			return d.fs.Rename(temp, path)
+		}
+		if err == nil {
+			_ = d.fs.Remove(temp) // or Tidy does
+		}
+		return err
+	})
+}
+
+// write stores data in the file temp, and lets publish give it the name path.
+func (d *Dir) write(ctx context.Context, path, temp string, data []byte, publish func(temp, path string) error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	path := filepath.Join(d.root, name)
 	dir := filepath.Dir(path)
 	if err := d.mkdir(dir); err != nil {
 		return err
 	}
-	temp := filepath.Join(dir, "."+filepath.Base(path)+".tmp")
 	f, err := disk.Create(d.fs, temp)
 	if err != nil {
 		return err
@@ -70,7 +104,7 @@ func (d *Dir) Put(ctx context.Context, name string, data []byte) error {
 	}
 	disk.Uncache(f, 0, int64(len(data))) // a backup must not evict the node's cache
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = d.fs.Rename(temp, path)
+		err = publish(temp, path)
 	}
 	if err != nil {
 		_ = d.fs.Remove(temp) // frees space; readers ignore a file that remains
@@ -123,23 +157,37 @@ func (d *Dir) GetRange(ctx context.Context, name string, off, size int64) ([]byt
 
 // List implements Store.
 func (d *Dir) List(_ context.Context, dir string) (map[string]int64, error) {
+	all, err := d.entries(dir)
+	return sizesOf(all), err
+}
+
+// Times implements Store.
+func (d *Dir) Times(_ context.Context, dir string) (map[string]time.Time, error) {
+	all, err := d.entries(dir)
+	return timesOf(all), err
+}
+
+// KeepsDeleted implements Store.
+func (d *Dir) KeepsDeleted() bool { return false }
+
+func (d *Dir) entries(dir string) (map[string]entry, error) {
 	names, err := d.fs.List(filepath.Join(d.root, dir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	sizes := map[string]int64{}
+	all := map[string]entry{}
 	for _, name := range names {
 		switch st, err := d.fs.Stat(filepath.Join(d.root, dir, name)); {
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
 			return nil, err
 		case st.IsDir():
-			sizes[name+"/"] = 0
+			all[name+"/"] = entry{}
 		default:
-			sizes[name] = st.Size()
+			all[name] = entry{st.Size(), st.ModTime()}
 		}
 	}
-	return sizes, nil
+	return all, nil
 }
 
 // Delete implements Store.
@@ -157,17 +205,25 @@ func (d *Dir) Delete(ctx context.Context, name string) error {
 	return disk.SyncDir(d.fs, filepath.Dir(path))
 }
 
-// Lock implements Store.
-func (d *Dir) Lock(context.Context) (Lock, error) {
+// makeRoot creates the store's directory, but not its parents.
+func (d *Dir) makeRoot() error {
 	parent := filepath.Dir(d.root)
 	if _, err := d.fs.Stat(parent); errors.Is(err, fs.ErrNotExist) {
-		return nil, errs.E(errs.NotFound, "", "", "directory %s does not exist", parent).WithRemedy("mount the backup disk, or create that directory")
+		return errs.E(errs.NotFound, "", "", "directory %s does not exist", parent).WithRemedy("mount the backup disk, or create that directory")
 	}
 	if err := d.fs.MkdirAll(d.root, 0o700); err != nil {
-		return nil, err
+		return err
 	}
 	// The parent of a mount point may be unreadable or read-only, and then has nothing to sync.
 	if err := disk.SyncDir(d.fs, parent); err != nil && !errs.Has(err, errs.Permission) && !errs.Has(err, errs.Invalid) {
+		return err
+	}
+	return nil
+}
+
+// Lock implements Store.
+func (d *Dir) Lock(context.Context) (Lock, error) {
+	if err := d.makeRoot(); err != nil {
 		return nil, err
 	}
 	held, err := disk.Lock(d.fs, filepath.Join(d.root, lockFile))

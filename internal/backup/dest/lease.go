@@ -41,7 +41,11 @@ func acquireLease(ctx context.Context, s Store) (Lock, error) {
 		return nil, err
 	}
 	l := &lease{store: s, own: map[string]bool{}}
-	if err := l.Check(ctx); err != nil {
+	err := l.Check(ctx)
+	if err == nil {
+		err = l.Check(ctx) // deletes the first object, and so finds a key that may not
+	}
+	if err != nil {
 		l.release()
 		return nil, err
 	}
@@ -49,7 +53,9 @@ func acquireLease(ctx context.Context, s Store) (Lock, error) {
 	var renewer sync.WaitGroup
 	renewer.Go(func() {
 		for clock.Sleep(ctx, leaseRenewal) {
-			_ = l.Check(ctx) // the holder's next Check reports a lasting failure
+			renewal, cancel := context.WithTimeout(ctx, stallLimit) // the holder's own Check waits for this one
+			_ = l.Check(renewal)                                    // the holder's next Check reports a lasting failure
+			cancel()
 		}
 	})
 	l.stop = func() { cancel(); renewer.Wait() }
@@ -76,10 +82,19 @@ func expireLeases(ctx context.Context, s Store) error {
 	}
 	for name := range first {
 		if err := s.Delete(ctx, leaseDir+name); err != nil {
-			return err
+			return explainDeletion(err)
 		}
 	}
 	return nil
+}
+
+// explainDeletion adds the remedy to a refused deletion of a lock.
+func explainDeletion(err error) error {
+	if !errs.Has(err, errs.Unauthorized) {
+		return err
+	}
+	return errs.E(errs.Unauthorized, "", "", "the access key may not delete objects: %s", errs.Line(err)).
+		WithRemedy("with this key, add --append-only to unum backup create or schedule, and prune with another key")
 }
 
 // Check renews the lease.
@@ -108,8 +123,14 @@ func (l *lease) Check(ctx context.Context) error {
 	}
 	l.current = next
 	for name := range l.own {
-		if name != next && l.store.Delete(ctx, leaseDir+name) == nil {
+		if name == next {
+			continue
+		}
+		if err := l.store.Delete(ctx, leaseDir+name); err == nil {
 			delete(l.own, name)
+		} else if errs.Has(err, errs.Unauthorized) { // each renewal would add an object
+			l.lost = explainDeletion(err)
+			return l.lost
 		}
 	}
 	return nil

@@ -3,6 +3,8 @@ package dest
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -62,5 +64,63 @@ func TestLeaseHasOneHolder(t *testing.T) {
 			t.Fatalf("%d holders", len(held))
 		}
 		ok(t, (<-held).Close())
+	})
+}
+
+type undeletable struct{ Store }
+
+func (undeletable) Delete(context.Context, string) error { return errs.Unauthorized.Err() }
+
+func TestLeaseRefusesAKeyThatMayNotDelete(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := undeletable{NewDir(disk.NewMem(), "/")}
+		for range 3 {
+			_, err := acquireLease(t.Context(), store)
+			if want(t, err, errs.Unauthorized); !strings.Contains(err.Error(), "may not delete") {
+				t.Fatal(err)
+			}
+		}
+		if left, _ := store.List(t.Context(), leaseDir); len(left) > 2 {
+			t.Errorf("%v remain", left)
+		}
+	})
+}
+
+func (s slow) Create(ctx context.Context, name string, data []byte) error {
+	time.Sleep(1 + rand.N(time.Second))
+	return s.Store.Create(ctx, name, data)
+}
+
+func TestTurnHasAtMostOneHolder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, store, begun := t.Context(), slow{NewDir(disk.NewMem(), "/")}, make(chan Lock, 20)
+		var contenders sync.WaitGroup
+		for range cap(begun) {
+			contenders.Go(func() {
+				time.Sleep(rand.N(10 * time.Second))
+				if lock, err := TakeOver(ctx, store); err == nil {
+					begun <- lock
+				}
+			})
+		}
+		contenders.Wait()
+		close(begun)
+		var locks []Lock
+		for lock := range begun {
+			locks = append(locks, lock)
+		}
+		holders := func() int {
+			return len(slices.DeleteFunc(slices.Clone(locks), func(l Lock) bool { return l.Check(ctx) != nil }))
+		}
+		if holders() > 1 {
+			t.Fatalf("%d holders", holders())
+		}
+		last, err := TakeOver(ctx, store)
+		ok(t, err)
+		ok(t, Tidy(ctx, store))
+		ok(t, last.Check(ctx))
+		if left, _ := store.List(ctx, turnDir); holders() > 0 || len(left) != 1 {
+			t.Errorf("%d earlier holders, and the objects %v", holders(), left)
+		}
 	})
 }

@@ -6,39 +6,43 @@ import (
 	"context"
 	"crypto/md5"
 	"crypto/sha256"
-	"crypto/tls"
 	"encoding/base64"
-	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
-	"strings"
+	"strconv"
 	"time"
 
 	"github.com/aws/smithy-go/encoding/httpbinding"
 
 	"github.com/unum-os/unum/internal/base/backoff"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/printable"
 )
 
 const (
 	// stallLimit is how long a request to a bucket may transfer nothing.
 	stallLimit = time.Minute
-	// attempts is how often a request is sent to a bucket that is unavailable.
-	attempts = 8
-	// firstRetry and lastRetry bound the pauses between attempts.
+	// retryLimit is how long a request is repeated while a bucket is unavailable.
+	retryLimit = 15 * time.Minute
+	// firstContactLimit replaces retryLimit while a user waits for a bucket that has never answered.
+	firstContactLimit = 30 * time.Second
+	// retryNoteInterval is the shortest time between two notes about repeated requests.
+	retryNoteInterval = time.Minute
+	// firstRetry and lastRetry bound the pauses between attempts, unless the server asks for longer ones.
 	firstRetry = 250 * time.Millisecond
 	lastRetry  = 16 * time.Second
 	// idleConnections is how many connections to a bucket are kept for the next requests.
 	idleConnections = 8
 )
 
-func newClient() *http.Client {
+// newClient returns a client that uses a proxy unless that is nil.
+func newClient(proxy *url.URL) *http.Client {
 	return &http.Client{
-		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableCompression: true, MaxIdleConnsPerHost: idleConnections, IdleConnTimeout: stallLimit},
+		Transport: &http.Transport{Proxy: http.ProxyURL(proxy), OnProxyConnectResponse: proxyRefusal,
+			DisableCompression: true, MaxIdleConnsPerHost: idleConnections, IdleConnTimeout: stallLimit},
 		// Data and the session token go only to the endpoint that the user named.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
@@ -52,46 +56,99 @@ type request struct {
 	limit       int64 // of the reply
 	ranged      bool  // ask for limit bytes from off on
 	off         int64
+	ifAbsent    bool // fail with class Exists instead of replacing an object
 }
 
-// do sends a request, repeats it after transient failures, and returns the reply's body.
-func (b *Bucket) do(ctx context.Context, q request) ([]byte, error) {
-	pauses := backoff.New(firstRetry, lastRetry)
-	for attempt := 1; ; attempt++ {
-		data, err := b.attempt(ctx, q)
-		if !errs.Has(err, errs.Unavailable) || attempt == attempts {
-			return data, err
+// response is the reply to a request. One that refuses it has only the header.
+type response struct {
+	header http.Header
+	body   []byte
+}
+
+// do sends a request, and repeats it after transient failures.
+func (b *Bucket) do(ctx context.Context, q request) (response, error) {
+	limit := retryLimit
+	if !b.Unattended && !b.answered.Load() {
+		limit = firstContactLimit
+	}
+	pauses, began := backoff.New(firstRetry, lastRetry), time.Now()
+	for {
+		reply, err := b.attempt(ctx, q)
+		if err == nil || errs.Has(err, errs.NotFound) {
+			b.answered.Store(true)
 		}
-		if !pauses.Wait(ctx) {
-			return nil, context.Cause(ctx)
+		if !errs.Has(err, errs.Unavailable) {
+			return reply, err
+		}
+		asked, left := retryAfter(reply.header), limit-time.Since(began)
+		if left <= 0 {
+			return reply, err
+		} else if asked > left {
+			return reply, errs.E(errs.Unavailable, "", "", "%w, and asks to wait for %v", err, asked)
+		}
+		pause := max(pauses.Next(), asked)
+		if pause > time.Second { // single failures are normal
+			b.noteRetry(err, left)
+		}
+		if !clock.Sleep(ctx, pause) {
+			return response{}, context.Cause(ctx)
 		}
 	}
 }
 
-func (b *Bucket) attempt(ctx context.Context, q request) ([]byte, error) {
+func (b *Bucket) noteRetry(cause error, left time.Duration) {
+	last, now := b.lastNote.Load(), time.Now()
+	if b.Notef != nil && now.Sub(time.Unix(last, 0)) >= retryNoteInterval && b.lastNote.CompareAndSwap(last, now.Unix()) {
+		b.Notef("waiting up to %v for the bucket: %s", left.Round(time.Second), errs.Line(cause))
+	}
+}
+
+// retryAfter returns the pause that a reply asks for, or 0.
+func retryAfter(h http.Header) time.Duration {
+	if seconds, err := strconv.ParseUint(h.Get("Retry-After"), 10, 32); err == nil {
+		return time.Duration(seconds) * time.Second
+	}
+	until, err := http.ParseTime(h.Get("Retry-After"))
+	if err != nil {
+		return 0
+	}
+	now, err := http.ParseTime(h.Get("Date")) // the server's clock may differ from ours
+	if err != nil {
+		now = time.Now()
+	}
+	return max(0, until.Sub(now))
+}
+
+func (b *Bucket) attempt(ctx context.Context, q request) (response, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stalled := time.AfterFunc(stallLimit, func() { cancel(fmt.Errorf("no progress for %v", stallLimit)) })
 	defer stalled.Stop()
 	req, err := b.signed(ctx, q)
 	if err != nil {
-		return nil, err
+		return response{}, err
 	}
 	if len(q.body) > 0 {
 		req.Body = io.NopCloser(watched{req.Body, stalled})
 	}
 	reply, err := b.client.Do(req)
 	if err != nil {
-		return nil, b.unreachable(errors.Unwrap(err))
+		return response{}, b.unreachable(errors.Unwrap(err))
 	}
 	defer reply.Body.Close()
+	read := b.readAll
 	if q.ranged {
-		return b.readRange(q, reply, watched{reply.Body, stalled})
+		read = b.readRange
 	}
+	data, err := read(q, reply, watched{reply.Body, stalled})
+	return response{reply.Header, data}, err
+}
+
+func (b *Bucket) readAll(q request, reply *http.Response, body io.Reader) ([]byte, error) {
 	if reply.StatusCode != http.StatusOK && reply.StatusCode != http.StatusNoContent {
 		return nil, refusal(reply)
 	}
-	data, err := io.ReadAll(io.LimitReader(watched{reply.Body, stalled}, q.limit+1))
+	data, err := io.ReadAll(io.LimitReader(body, q.limit+1))
 	if err != nil {
 		return nil, b.unreachable(err)
 	}
@@ -134,6 +191,9 @@ func (b *Bucket) signed(ctx context.Context, q request) (*http.Request, error) {
 	if q.ranged {
 		req.Header.Set("Range", fmt.Sprintf("bytes=%d-%d", q.off, q.off+q.limit-1))
 	}
+	if q.ifAbsent {
+		req.Header.Set("If-None-Match", "*")
+	}
 	if q.method == http.MethodPut { // buckets with Object Lock demand it
 		sum := md5.Sum(q.body)
 		req.Header.Set("Content-MD5", base64.StdEncoding.EncodeToString(sum[:]))
@@ -141,38 +201,6 @@ func (b *Bucket) signed(ctx context.Context, q request) (*http.Request, error) {
 	sum := fmt.Sprintf("%x", sha256.Sum256(q.body))
 	req.Header.Set("X-Amz-Content-Sha256", sum)
 	return req, b.signer.SignHTTP(ctx, b.keys, req, sum, "s3", b.region, time.Now())
-}
-
-func (b *Bucket) unreachable(err error) error {
-	if errors.As(err, new(*tls.CertificateVerificationError)) {
-		return errs.E(errs.Unauthorized, "", b.url.Host, "%v", err).WithRemedy("add the server's CA certificate to this machine's trust store")
-	}
-	return errs.E(errs.Unavailable, "", b.url.Host, "%v", err)
-}
-
-// refusal classifies an error reply. It shows only the code, because messages can repeat the request's headers.
-func refusal(reply *http.Response) error {
-	var body struct{ Code string }
-	_ = xml.NewDecoder(io.LimitReader(reply.Body, maxReply)).Decode(&body) // a proxy's reply has no code
-	status, code := reply.StatusCode, body.Code
-	e := errs.E(errs.Invalid, "", "", "the server answered %d %.64s", status, printable.String(cmp.Or(code, http.StatusText(status))))
-	switch {
-	case code == "NoSuchKey":
-		e.Class = errs.NotFound
-	case code == "NoSuchBucket":
-		e.Remedy = "create the bucket first"
-	case code == "RequestTimeTooSkewed":
-		e.Remedy = "set this machine's clock"
-	case status == http.StatusInsufficientStorage || strings.Contains(code, "QuotaExceeded"):
-		e.Class = errs.NoSpace
-	case status == http.StatusForbidden || status == http.StatusUnauthorized:
-		e.Class, e.Remedy = errs.Unauthorized, "check the access key, and that it may list, read, write and delete objects"
-	case status >= http.StatusInternalServerError && status != http.StatusNotImplemented, status == http.StatusTooManyRequests, code == "RequestTimeout":
-		e.Class = errs.Unavailable
-	default:
-		e.Remedy = "check AWS_ENDPOINT_URL and AWS_REGION"
-	}
-	return e
 }
 
 // watched restarts a timer at every read.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/unum-os/unum/internal/backup/dest"
 	"github.com/unum-os/unum/internal/base/errs"
 )
 
@@ -24,7 +25,7 @@ func (c *creator) snapshotPrefix() string {
 // admit decides whether this cluster may write to the destination, and reads or prepares c.config.
 // It reports whether that must be saved.
 func (c *creator) admit(ctx context.Context) (changed bool, err error) {
-	err = c.load(ctx, configName, &c.config)
+	err = c.loadConfig(ctx)
 	switch {
 	case err == nil && c.config.Cluster == c.cluster.ID():
 		return false, nil
@@ -73,17 +74,27 @@ func (c *creator) admitUnclaimed(ctx context.Context) error {
 }
 
 // claim locks the destination and makes it this cluster's repository.
-func (c *creator) claim(ctx context.Context) error {
-	_, err := c.admit(ctx) // before Lock creates anything
-	if err != nil {
+func (c *creator) claim(ctx context.Context) (err error) {
+	if err := c.chooseMode(ctx); err != nil {
 		return err
 	}
-	if c.lock, err = c.store.Lock(ctx); err != nil {
+	if _, err := c.admit(ctx); err != nil { // before locking creates anything
+		return err
+	}
+	if c.appendOnly {
+		c.lock, err = dest.TakeOver(ctx, c.store)
+	} else {
+		c.lock, err = c.store.Lock(ctx)
+	}
+	if err != nil {
 		return err
 	}
 	changed, err := c.admit(ctx)
 	if changed {
-		err = c.save(ctx, configName, &c.config, maxManifest)
+		err = c.saveConfig(ctx)
+	}
+	if err == nil && c.appendOnly {
+		err = c.recordAppendOnly(ctx)
 	}
 	if err != nil {
 		c.lock.Close()

@@ -30,6 +30,8 @@ type CreateOptions struct {
 	New        bool // accept that the destination's earlier backups are gone
 	Adopt      bool // take over another cluster's repository
 
+	AppendOnly bool // from now on, neither replace nor delete an object
+
 	OmitUnreachable bool // treat files whose nodes are down as lost
 }
 
@@ -150,7 +152,10 @@ func (c *creator) resume(ctx context.Context) (err error) {
 	c.progress.Notef("resuming backup %s; the changes since then follow as another backup", m.ID)
 	if err = c.finish(ctx); err == nil {
 		c.Full = false
-	} else if c.pending == nil {
+	} else if c.appendOnly && errs.Has(err, errs.Exists) && c.pending != nil { // a damaged object cannot be replaced
+		c.progress.Notef("discarding the unfinished backup %s: %s", m.ID, errs.Line(err))
+		return c.discard(ctx)
+	} else if c.pending == nil && !errs.Has(err, errs.Busy) {
 		c.progress.Notef("%s", errs.Line(err))
 		return nil
 	}
@@ -178,7 +183,7 @@ func (c *creator) discard(ctx context.Context) error {
 		return err
 	}
 	c.pending = nil
-	return c.store.Delete(ctx, unfinishedName)
+	return c.removeAll(ctx, unfinishedName)
 }
 
 // finish writes the volumes of the unfinished backup, and then its manifest.
@@ -209,7 +214,9 @@ func (c *creator) finish(ctx context.Context) error {
 		return err
 	}
 	c.latest, c.pending = m, nil
-	_ = c.store.Delete(ctx, unfinishedName) // the manifest overrides it
+	if err := c.endPlan(ctx, m.ID); err != nil {
+		return err
+	}
 	for _, number := range m.Failed {
 		unread = errors.Join(unread, c.removeAll(ctx, archiveDir(m.ID, volumeName(number))))
 	}

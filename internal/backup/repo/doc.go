@@ -25,6 +25,8 @@
 //     Rearranged parts or archives are thus detected even if the public checksums were recomputed.
 //   - The cluster keeps the snapshots of a repository's latest backup and of its unfinished one. An increment
 //     is written only if that snapshot and the whole chain are present, and the chain lacks no file.
+//   - In an append-only repository, Create only adds objects, and Prune needs no lock that Create holds. The files
+//     appendonly.go and prune_appendonly.go explain how.
 //   - Writers hold the destination's lock. Readers take none, so they work on read-only media.
 //     Where they can write, they announce themselves, and Prune spares their backups.
 //

@@ -47,7 +47,7 @@ func (c *creator) sendReadable(ctx context.Context, planned *Chain) (Chain, erro
 		return chain, err
 	}
 	planned.allowOmissions() // saved first, or a resumed run would take the archive for a complete one
-	if err := c.save(ctx, unfinishedName, c.pending, maxManifest); err != nil {
+	if err := c.savePlan(ctx, c.pending); err != nil {
 		return chain, err
 	}
 	return c.sendReadable(ctx, planned)

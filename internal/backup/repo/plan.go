@@ -52,7 +52,7 @@ func (c *creator) plan(ctx context.Context) error {
 	if err := c.writeBytes(ctx, &m.Definitions, state.Definitions, maxDefinitions); err != nil {
 		return err
 	}
-	if err := c.save(ctx, unfinishedName, m, maxManifest); err != nil {
+	if err := c.savePlan(ctx, m); err != nil {
 		return err
 	}
 	c.pending = m

@@ -21,7 +21,11 @@ func (r *Repository) protect(ctx context.Context, id string) (release func(), er
 	if r.protected == id { // a restore verifies its backup
 		return func() {}, nil
 	}
-	end, err := dest.Announce(ctx, r.store, id)
+	announce := dest.Announce
+	if r.appendOnly {
+		announce = dest.Reserve
+	}
+	end, err := announce(ctx, r.store, id)
 	r.protected, release = id, func() { r.protected = ""; end() }
 	if err != nil {
 		r.progress.Notef("the backup cannot be marked as in use, so do not prune the destination meanwhile: %v", err)
@@ -37,7 +41,11 @@ func (r *Repository) protect(ctx context.Context, id string) (release func(), er
 // inUse returns those of the backups that are being read. Class Busy: the user has asked to remove one of them,
 // or has just pinned one.
 func (r *Repository) inUse(ctx context.Context, ids, demanded []string) (used []string, err error) {
-	if used, err = dest.Active(ctx, r.store, append([]string{readingAll}, ids...)...); slices.Contains(used, readingAll) {
+	active := dest.Active
+	if r.appendOnly {
+		active = dest.Reserved
+	}
+	if used, err = active(ctx, r.store, append([]string{readingAll}, ids...)...); slices.Contains(used, readingAll) {
 		used = slices.Clone(ids)
 	}
 	for _, id := range demanded {

@@ -17,6 +17,8 @@ type PruneOptions struct {
 	Remove     []string  // IDs of backups to remove regardless of Keep; none may be pinned
 	Unfinished bool      // discard an interrupted backup
 	DryRun     bool
+	// MinAge keeps the backups that an append-only repository has received within this time, unless Remove names them.
+	MinAge time.Duration
 }
 
 // Prune removes backups, and then all archives that no remaining backup needs. It returns the removed IDs.
@@ -32,11 +34,33 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 		}
 		defer lock.Close()
 	}
+	if err := r.detectMode(ctx); err != nil {
+		return nil, err
+	}
 	all, err := r.List(ctx)
 	if err != nil {
 		return nil, err
 	}
+	spareAfter := "" // later directories may belong to a running backup
+	if r.appendOnly && !o.endsTurn(all) {
+		spareAfter = latestReadable(all)
+	} else if r.appendOnly && !o.DryRun {
+		if _, _, err := o.choose(all); err != nil { // a refused command must not stop a backup
+			return nil, err
+		}
+		turn, err := dest.TakeOver(ctx, r.store)
+		if err != nil {
+			return nil, err
+		}
+		lock = bothLocks{lock, turn}
+		if all, err = r.List(ctx); err != nil {
+			return nil, err
+		}
+	}
 	kept, removed, err := o.choose(all)
+	if err == nil && r.appendOnly {
+		kept, removed, err = r.spareFromForgery(ctx, o, all, removed)
+	}
 	if err != nil || o.DryRun {
 		return removed, err
 	}
@@ -64,8 +88,9 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 	if unfinished != nil && !o.Unfinished {
 		kept = append(kept, unfinished)
 	} else if unfinished != nil {
-		garbage = append(garbage, dataDir+unfinished.ID+"/", unfinishedName)
-	} else {
+		garbage = append(garbage, backupDir(unfinished.ID))
+	}
+	if !r.appendOnly && (unfinished == nil || o.Unfinished) {
 		garbage = append(garbage, unfinishedName)
 	}
 	for _, id := range removed {
@@ -75,6 +100,11 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 	if err != nil {
 		return nil, err
 	}
+	unneeded = slices.DeleteFunc(unneeded, func(name string) bool {
+		id, rest, _ := strings.Cut(strings.TrimPrefix(name, dataDir), "/")
+		// The plan of an unfinished backup is needed to resume it, and finishedName to notice a lost manifest.
+		return spareAfter != "" && id > spareAfter || rest == finishedName || unfinished != nil && id == unfinished.ID && revisionNumber(planStem, rest) > 0
+	})
 	for i, name := range append(garbage, unneeded...) {
 		if i == len(garbage) { // the manifests are gone
 			admitReaders()
@@ -86,7 +116,13 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 			return nil, err
 		}
 	}
-	return removed, nil
+	if len(removed)+len(unneeded) > 0 && r.store.KeepsDeleted() {
+		r.progress.Notef("the bucket keeps the versions of deleted objects, so pruning frees no space unless a lifecycle rule expires noncurrent versions and delete markers")
+	}
+	if r.appendOnly {
+		err = dest.Tidy(ctx, r.store)
+	}
+	return removed, err
 }
 
 // choose divides the backups. A damaged backup never takes the place of an intact one.
@@ -223,6 +259,9 @@ func (r *Repository) removeAll(ctx context.Context, name string) error {
 func ownName(name string) bool {
 	if dir, ok := strings.CutSuffix(name, "/"); ok {
 		return dir == contentsName || dir == definitionsName || strings.HasPrefix(dir, "volume-")
+	}
+	if name == finishedName || revisionNumber(planStem, name) > 0 {
+		return true
 	}
 	name = strings.TrimSuffix(strings.TrimPrefix(name, "."), ".tmp")
 	return name == indexName || name == damagedName || new(part).UnmarshalText([]byte(name)) == nil

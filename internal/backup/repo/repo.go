@@ -24,6 +24,8 @@ type Progress interface {
 
 // Repository is one command's access to a destination with backups.
 type Repository struct {
+	appendOnly bool // see detectMode
+
 	store    dest.Store
 	progress Progress
 	partSize int64
@@ -35,6 +37,9 @@ type Repository struct {
 func New(store dest.Store, progress Progress) *Repository {
 	return &Repository{store: store, progress: progress, partSize: partSize}
 }
+
+// Endpoint returns the URL of the service that has the repository, or "" for a directory.
+func (r *Repository) Endpoint() string { return r.store.Endpoint() }
 
 // load reads a document. Class NotFound: there is none.
 func (r *Repository) load(ctx context.Context, name string, d document) error {
@@ -134,7 +139,7 @@ func (r *Repository) manifest(ctx context.Context, id string) (*Manifest, error)
 // Unfinished returns the backup that is being written or was interrupted, or nil.
 func (r *Repository) Unfinished(ctx context.Context) (*Manifest, error) {
 	m := new(Manifest)
-	if err := r.load(ctx, unfinishedName, m); errs.Has(err, errs.NotFound) || errs.Has(err, errs.Corrupt) {
+	if err := r.loadPlan(ctx, m); errs.Has(err, errs.NotFound) || errs.Has(err, errs.Corrupt) {
 		return nil, nil
 	} else if err != nil {
 		return nil, err

@@ -33,6 +33,9 @@ func (r *restorer) restorePath(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
+	if err := r.checkLabels(ctx, from, to); err != nil {
+		return "", err
+	}
 	owners, err := r.owners(ctx)
 	if err != nil {
 		return "", err

@@ -24,7 +24,7 @@ type SendOptions struct {
 // Send writes the backup of one volume. If ctx ends first, one write to Out may still be under way.
 func Send(ctx context.Context, c *api.Client, o SendOptions) error {
 	name, snapshot := o.Volume, o.Snapshot
-	if err := CheckDestination(ctx, c, name, o.Destination); err != nil {
+	if err := CheckDestination(ctx, c, name, o.Destination, ""); err != nil {
 		return errs.Wrap(err, "send volume", name)
 	}
 	made := snapshot == ""

@@ -57,10 +57,11 @@ func (r *Receiver) followSettings(h *archive.Head) error {
 }
 
 // CheckDestination refuses a destination that lacks the labels which a volume requires, or any volume for "".
-func CheckDestination(ctx context.Context, c *api.Client, volume, destination string) error {
+// endpoint is the URL of a bucket's service, or empty.
+func CheckDestination(ctx context.Context, c *api.Client, volume, destination, endpoint string) error {
 	ctx, cancel := context.WithTimeout(ctx, volumeTimeout)
 	defer cancel()
-	_, err := c.Endorsed.Check(ctx, &api.CheckDestinationRequest{Volume: api.Text(volume), Destination: api.Text(destination)})
+	_, err := c.Endorsed.Check(ctx, &api.CheckDestinationRequest{Volume: api.Text(volume), Destination: api.Text(destination), Endpoint: api.Text(endpoint)})
 	if errs.Has(err, errs.NotSupported) { // an older daemon, in whose cluster no volume has a requirement
 		return nil
 	}

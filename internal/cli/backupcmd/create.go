@@ -49,7 +49,7 @@ server node.`,
 		if err != nil {
 			return err
 		}
-		f.options.Recipients, f.options.FullEvery = recipients, f.fullEvery
+		f.options.Recipients, f.options.FullEvery, f.options.AppendOnly = recipients, f.fullEvery, f.appendOnly
 		return create.Run(ctx, create.Options{
 			Destination: in.dest, Open: in.repository, Backup: f.options, Keep: f.keep, Pin: f.pin,
 			Connect: cmdenv.AskUntil, Patience: socket.Patience(socket.Path(), 0), Progress: in.meter,

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -76,14 +77,26 @@ func (in invocation) repository() (*repo.Repository, error) {
 	if filepath.IsAbs(in.dest) {
 		return repo.New(dest.NewDir(disk.Real, in.dest), in.meter), nil
 	}
-	credentials := dest.CredentialsFrom(os.Getenv)
-	if err := readKeyFile(in.cmd, "credentials", &credentials, dest.ParseCredentials); err != nil {
-		return nil, err
-	}
-	bucket, err := dest.NewBucket(in.dest, credentials)
+	credentials, err := in.credentials()
 	if err != nil {
 		return nil, err
 	}
+	return in.bucket(credentials)
+}
+
+func (in invocation) credentials() (dest.Credentials, error) {
+	c := dest.CredentialsFrom(os.Getenv)
+	err := readKeyFile(in.cmd, "credentials", &c, dest.ParseCredentials)
+	return c, err
+}
+
+func (in invocation) bucket(c dest.Credentials) (*repo.Repository, error) {
+	bucket, err := dest.NewBucket(in.dest, c)
+	if err != nil {
+		return nil, err
+	}
+	// These commands run from schedules, where a lost uplink must not cost that night's run.
+	bucket.Notef, bucket.Unattended = in.Notef, slices.Contains([]string{"create", "verify", "prune"}, in.cmd.Name())
 	return repo.New(bucket, in.meter), nil
 }
 

@@ -1,6 +1,7 @@
 package backupcmd
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -13,12 +14,14 @@ import (
 type policy struct {
 	recipients []string
 	fullEvery  int
+	appendOnly bool
 	keep       repo.Retention
 }
 
 func (p *policy) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringArrayVar(&p.recipients, "recipient", nil, "encrypt for this age public `KEY`, and include secrets (repeatable)")
 	cmd.Flags().IntVar(&p.fullEvery, "full-every", repo.DefaultChain, "make every `N`th backup a full one")
+	cmd.Flags().BoolVar(&p.appendOnly, "append-only", false, "from now on, never replace or delete anything in DEST; prune it from elsewhere")
 	addRetentionFlags(cmd, &p.keep)
 }
 
@@ -33,6 +36,9 @@ func (p *policy) check() error {
 	if p.fullEvery < 1 || p.fullEvery > repo.MaxChain {
 		return fmt.Errorf("--full-every must be between 1 and %d", repo.MaxChain)
 	}
+	if p.appendOnly && p.keep != (repo.Retention{}) {
+		return errors.New("--append-only excludes the --keep flags; run unum backup prune elsewhere, with a key that may delete")
+	}
 	_, err := repo.ParseRecipients(p.recipients)
 	return err
 }
@@ -41,6 +47,9 @@ func (p *policy) check() error {
 func (p *policy) args() (args []string) {
 	for _, r := range p.recipients {
 		args = append(args, "--recipient="+r)
+	}
+	if p.appendOnly {
+		args = append(args, "--append-only")
 	}
 	if p.fullEvery != repo.DefaultChain {
 		args = append(args, fmt.Sprint("--full-every=", p.fullEvery))

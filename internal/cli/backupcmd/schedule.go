@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/frontend"
@@ -33,6 +34,7 @@ type scheduleFlags struct {
 	replace     bool
 	verify      bool
 	credentials dest.Credentials
+	endpoint    string // of the bucket
 }
 
 func scheduleCommand() *cobra.Command {
@@ -40,8 +42,9 @@ func scheduleCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "schedule DEST", Short: "Back up the cluster, or verify its backups, at set times",
 		Long: `Add a schedule that runs unum backup create as a queued job of root, by default every night at 03:00.
-A directory belongs to this node, so the job runs only here. The credentials of a bucket are stored as
-the secret NAME.credentials, and the job runs on any node. Without a --keep flag, all backups are kept.
+A directory belongs to this node, so the job runs only here. The credentials of a bucket and your proxy
+are stored as the secret NAME.credentials, and the job runs on any node. Without a --keep flag, all
+backups are kept.
 
 With --verify, the schedule runs unum backup verify instead. It is named backup-verify and runs on
 Sundays at 05:00 unless you say otherwise. It compares every stored byte with its checksum, which
@@ -80,12 +83,14 @@ func (f *scheduleFlags) repository(in invocation) (*repo.Repository, error) {
 	if filepath.IsAbs(in.dest) {
 		return in.repository()
 	}
-	f.credentials = dest.CredentialsFrom(os.Getenv)
-	if err := readKeyFile(in.cmd, "credentials", &f.credentials, dest.ParseCredentials); err != nil {
+	credentials, err := in.credentials()
+	if err != nil {
 		return nil, err
 	}
-	bucket, err := dest.NewBucket(in.dest, f.credentials)
-	return repo.New(bucket, in.meter), err
+	if f.credentials, err = credentials.WithProxy(); err != nil { // the job does not get this environment
+		return nil, err
+	}
+	return in.bucket(f.credentials)
 }
 
 // applyVerify gives a schedule of verifications its own defaults, and refuses the flags of backups.
@@ -117,6 +122,7 @@ func (f *scheduleFlags) checkDestination(ctx context.Context, in invocation) err
 	if err != nil {
 		return err
 	}
+	f.endpoint = r.Endpoint()
 	all, err := r.List(ctx)
 	if f.verify {
 		return err
@@ -131,7 +137,7 @@ func (f *scheduleFlags) checkDestination(ctx context.Context, in invocation) err
 }
 
 func (f *scheduleFlags) add(ctx context.Context, in invocation, c *api.Client) error {
-	if err := volumeio.CheckDestination(ctx, c, "", in.dest); err != nil {
+	if err := volumeio.CheckDestination(ctx, c, "", in.dest, f.endpoint); err != nil {
 		return err
 	}
 	f.spec.Dir, f.spec.Command = "/", append([]string{program(), "backup", "create", in.dest}, f.args()...)
@@ -183,6 +189,11 @@ func (f *scheduleFlags) submit(ctx context.Context, in invocation, c *api.Client
 
 // storeCredentials puts a bucket's credentials into a secret, and gives that to the job.
 func (f *scheduleFlags) storeCredentials(ctx context.Context, in invocation, c *api.Client) error {
+	if f.appendOnly {
+		if err := requireFeature(ctx, c, clusterversion.AppendOnlySchedules); err != nil {
+			return err
+		}
+	}
 	if _, err := f.submit(ctx, in, c, true); err != nil { // a refused schedule must not change the secret of an existing one
 		return err
 	}
@@ -195,4 +206,15 @@ func (f *scheduleFlags) storeCredentials(ctx context.Context, in invocation, c *
 	}
 	_, err := c.Secrets.Set(ctx, &api.SetSecretRequest{Name: name, Value: f.credentials.File()})
 	return err
+}
+
+// requireFeature refuses a job that a node with the previous release could not run.
+func requireFeature(ctx context.Context, c *api.Client, feature clusterversion.Feature) error {
+	status, err := c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{})
+	if errs.Has(err, errs.NotSupported) { // a daemon of release 0.4
+		return clusterversion.Release04.Require(feature)
+	} else if err != nil {
+		return err
+	}
+	return clusterversion.Version(status.ClusterVersion).Require(feature)
 }

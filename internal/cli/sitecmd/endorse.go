@@ -37,7 +37,8 @@ volume with --require go only to subjects that have its labels. A subject is one
   token:ID       the machines that join with a token of unum token list
   site:NAME      a linked site, for its mirrors, users and jobs
   share:NAME     the clients of a share
-  backup:DEST    the destination of unum backup create, or of unum volume send --to
+  backup:DEST    the destination of unum backup create, or of unum volume send --to;
+                 for a bucket, write backup:https://HOST/BUCKET/PREFIX
   console        the browsers that use the console
 
 This prevents accidents. It does not keep a user who may read a file from copying it elsewhere.`,
@@ -68,13 +69,17 @@ func listEndorsements(ctx context.Context, c *api.Client, out io.Writer, asJSON 
 		return err
 	}
 	type row struct {
-		Subject string   `json:"subject"`
-		Labels  []string `json:"labels"`
+		Subject  string   `json:"subject"`
+		Labels   []string `json:"labels"`
+		Endpoint string   `json:"endpoint,omitempty"`
 	}
 	rows, w := []row{}, table.New(out)
 	fmt.Fprintln(w, "SUBJECT\tLABELS")
 	for _, e := range r.Endorsements {
-		rows = append(rows, row{e.Subject, strings.Split(e.Labels, ",")})
+		rows = append(rows, row{e.Subject, strings.Split(e.Labels, ","), e.Endpoint})
+		if e.Endpoint != "" {
+			e.Labels += " (only at " + e.Endpoint + ")"
+		}
 		fmt.Fprintf(w, "%s\t%s\n", cell(e.Subject), cell(e.Labels))
 	}
 	if asJSON {

@@ -53,6 +53,8 @@ func declare(name string, since Version, description string) Feature {
 var (
 	// MovableJobs: 0.4 balances such jobs regardless, and clears the setting when it changes a partition.
 	MovableJobs = declare("movable-jobs", Release05, "choosing which queued jobs the balancer may move")
+	// AppendOnlySchedules: the job may run on any node, and 0.4 refuses the flag and the destination.
+	AppendOnlySchedules = declare("append-only-schedules", Release05, "scheduling backups to an append-only bucket")
 	// AnnouncedRestarts: 0.4 would start a job's successor while the job's extended lease still lets it run.
 	AnnouncedRestarts = declare("announced-restarts", Release05, "keeping services and virtual machines running through a slow restart of their daemon")
 )

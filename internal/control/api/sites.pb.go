@@ -592,8 +592,9 @@ func (x *SiteRights) GetJobs() uint32 {
 
 type Endorsement struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Subject       string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"` // NODE, token:ID, site:NAME, share:NAME, backup:DESTINATION or console
-	Labels        string                 `protobuf:"bytes,2,opt,name=labels,proto3" json:"labels,omitempty"`   // KEY=VALUE,...; they replace the earlier ones
+	Subject       string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`   // NODE, token:ID, site:NAME, share:NAME, backup:DESTINATION or console
+	Labels        string                 `protobuf:"bytes,2,opt,name=labels,proto3" json:"labels,omitempty"`     // KEY=VALUE,...; they replace the earlier ones
+	Endpoint      string                 `protobuf:"bytes,3,opt,name=endpoint,proto3" json:"endpoint,omitempty"` // only in replies, for backup:s3://...: the service to which its first use has tied the labels
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -638,6 +639,13 @@ func (x *Endorsement) GetSubject() string {
 func (x *Endorsement) GetLabels() string {
 	if x != nil {
 		return x.Labels
+	}
+	return ""
+}
+
+func (x *Endorsement) GetEndpoint() string {
+	if x != nil {
+		return x.Endpoint
 	}
 	return ""
 }
@@ -726,6 +734,7 @@ type CheckDestinationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Destination   string                 `protobuf:"bytes,1,opt,name=destination,proto3" json:"destination,omitempty"` // of a backup
 	Volume        string                 `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`           // empty: all that a backup contains
+	Endpoint      string                 `protobuf:"bytes,3,opt,name=endpoint,proto3" json:"endpoint,omitempty"`       // for s3://BUCKET/PREFIX: the URL of the service, without a final slash
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -770,6 +779,13 @@ func (x *CheckDestinationRequest) GetDestination() string {
 func (x *CheckDestinationRequest) GetVolume() string {
 	if x != nil {
 		return x.Volume
+	}
+	return ""
+}
+
+func (x *CheckDestinationRequest) GetEndpoint() string {
+	if x != nil {
+		return x.Endpoint
 	}
 	return ""
 }
@@ -1201,16 +1217,18 @@ const file_sites_proto_rawDesc = "" +
 	"\n" +
 	"UsersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"?\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"[\n" +
 	"\vEndorsement\x12\x18\n" +
 	"\asubject\x18\x01 \x01(\tR\asubject\x12\x16\n" +
-	"\x06labels\x18\x02 \x01(\tR\x06labels\"\x19\n" +
+	"\x06labels\x18\x02 \x01(\tR\x06labels\x12\x1a\n" +
+	"\bendpoint\x18\x03 \x01(\tR\bendpoint\"\x19\n" +
 	"\x17ListEndorsementsRequest\"T\n" +
 	"\x18ListEndorsementsResponse\x128\n" +
-	"\fendorsements\x18\x01 \x03(\v2\x14.unum.v1.EndorsementR\fendorsements\"S\n" +
+	"\fendorsements\x18\x01 \x03(\v2\x14.unum.v1.EndorsementR\fendorsements\"o\n" +
 	"\x17CheckDestinationRequest\x12 \n" +
 	"\vdestination\x18\x01 \x01(\tR\vdestination\x12\x16\n" +
-	"\x06volume\x18\x02 \x01(\tR\x06volume\"\x1a\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x1a\n" +
+	"\bendpoint\x18\x03 \x01(\tR\bendpoint\"\x1a\n" +
 	"\x18CheckDestinationResponse\"\x92\x02\n" +
 	"\x10SetMirrorRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x16\n" +

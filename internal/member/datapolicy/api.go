@@ -109,13 +109,16 @@ func (s *Server) Endorse(ctx context.Context, req *api.Endorsement) (_ *api.Endo
 		return nil, err
 	}
 	was, _ := r.View.Object(state.EndorsementObject, e.Subject.objectName())
+	if old, err := r.stored(e.Subject); err == nil && e.Labels != "" { // new labels do not untie a bucket from its service
+		e.Endpoint = old.Value.Endpoint
+	}
 	change := endorsements.Put
 	if e.Labels == "" && e.Subject.joinedBy == nil && was.Mod != 0 {
 		change = endorsements.Delete
 	}
 	act := state.Cut(fmt.Sprintf("endorse %s as %s", e.Subject.Name, cmp.Or(e.Labels, "nothing")), state.MaxText)
 	err = change(ctx, s.Callers.Do, act, &objects.Record[endorsement]{Name: e.Subject.objectName(), Mod: was.Mod, Value: *e})
-	return &api.Endorsement{Subject: e.Subject.Name, Labels: e.Labels}, err
+	return &api.Endorsement{Subject: e.Subject.Name, Labels: e.Labels, Endpoint: e.Endpoint}, err
 }
 
 // List returns the subjects that have labels.
@@ -130,7 +133,8 @@ func (s *Server) List(ctx context.Context, _ *api.ListEndorsementsRequest) (*api
 		if labels, err := r.labels(all[name]); err != nil {
 			return nil, err
 		} else if labels != "" {
-			out.Endorsements = append(out.Endorsements, &api.Endorsement{Subject: api.Text(name), Labels: labels})
+			stored, _ := r.stored(all[name]) // labels has read it
+			out.Endorsements = append(out.Endorsements, &api.Endorsement{Subject: api.Text(name), Labels: labels, Endpoint: stored.Value.Endpoint})
 		}
 	}
 	return out, err
@@ -142,6 +146,10 @@ func (s *Server) Check(ctx context.Context, req *api.CheckDestinationRequest) (*
 	if err != nil {
 		return nil, err
 	}
+	subject, err := s.bucketSubject(ctx, r, req.Destination, req.Endpoint)
+	if err != nil {
+		return nil, err
+	}
 	return &api.CheckDestinationResponse{}, r.eachRestricted(func(v state.Volume) error {
 		switch {
 		case req.Volume != v.Name && (req.Volume != "" && req.Volume != state.RootVolume || catalog.SettingsOf(v).Mirror.Site != ""):
@@ -150,6 +158,6 @@ func (s *Server) Check(ctx context.Context, req *api.CheckDestinationRequest) (*
 			return errs.E(errs.Unauthorized, "", "", "volume %s requires %s, and the destination is unknown", v.Name, catalog.SettingsOf(v).Require).
 				WithRemedy("add --to NAME, after sudo unum endorse backup:NAME LABELS")
 		}
-		return r.Check(backup(req.Destination), v)
+		return r.Check(subject, v)
 	})
 }

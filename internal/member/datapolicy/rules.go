@@ -62,6 +62,8 @@ func (s Subject) objectName() string {
 type endorsement struct {
 	Subject Subject `cbor:"1,keyasint"`
 	Labels  string  `cbor:"2,keyasint,omitempty"`
+	// Endpoint is the service at which a subject backup:s3://... was first used. See bucketSubject.
+	Endpoint string `cbor:"3,keyasint,omitempty"`
 }
 
 var endorsements = objects.Store[endorsement]{Kind: state.EndorsementObject}
@@ -72,15 +74,22 @@ type Rules struct {
 	proposed endorsement // counts as stored
 }
 
+// stored returns the endorsement under a subject's name, or a zero record.
+func (r Rules) stored(s Subject) (objects.Record[endorsement], error) {
+	o, err := r.View.Object(state.EndorsementObject, s.objectName())
+	if err == nil && o.Owner == 0 { // release 0.3 let users store objects of any kind
+		return endorsements.Decode(o)
+	} else if errs.Has(err, errs.NotFound) {
+		err = nil
+	}
+	return objects.Record[endorsement]{}, err
+}
+
 func (r Rules) labels(s Subject) (string, error) {
 	e := r.proposed
 	if e.Subject.Name != s.Name {
-		var stored objects.Record[endorsement]
-		o, err := r.View.Object(state.EndorsementObject, s.objectName())
-		if err == nil && o.Owner == 0 { // release 0.3 let users store objects of any kind
-			stored, err = endorsements.Decode(o)
-		}
-		if err != nil && !errs.Has(err, errs.NotFound) {
+		stored, err := r.stored(s)
+		if err != nil {
 			return "", err
 		}
 		e = stored.Value
