@@ -62,7 +62,8 @@ type Proxy struct {
 
 	resumables sync.Map        // resumeKey to *resumable
 	backlog    atomic.Int64    // the bytes that they hold; see maxBacklog
-	adopted    atomic.Bool     // the previous daemon's are among them
+	adoption   sync.Once       // of the previous daemon's connections
+	adopted    atomic.Bool     // those are among the resumables
 	leaving    context.Context // ends when HandOver begins to park the connections
 	leave      context.CancelFunc
 	notParked  atomic.Int64 // connections that have failed since then
@@ -75,6 +76,8 @@ type Proxy struct {
 	ports   map[servicestate.Binding]*port
 	private map[privateKey]*privatePort
 	closed  []*port // that may still have sessions
+
+	handingOver bool // under mu; no port is opened any more
 }
 
 // New creates a Proxy and registers its handlers.
@@ -102,7 +105,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	p.mu.Lock()
 	p.ctx = sessions
 	p.mu.Unlock()
-	p.adoptConnections(sessions)
+	p.adoption.Do(func() { p.adoptConnections(sessions) })
 	floating := newFloating(p)
 	for ctx.Err() == nil {
 		changed := p.cfg.Services.Changed()
@@ -161,7 +164,9 @@ func (p *Proxy) follow() {
 			p.ports[binding] = pt
 		}
 		pt.route(s)
-		pt.open(p.ctx)
+		if !p.handingOver {
+			pt.open(p.ctx)
+		}
 	}
 	p.followPrivate(table)
 }

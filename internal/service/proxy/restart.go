@@ -59,6 +59,13 @@ const parkLimit = suspendLimit + 500*time.Millisecond
 // HandOver leaves the connections in the store for the next daemon, and returns how many it could not keep. New
 // connections wait in the listeners' queues. The process must exit afterwards.
 func (p *Proxy) HandOver() (lost int) {
+	// A daemon that has only just started may still be taking sockets from the store. It finishes the adoption or never
+	// begins it, and opens no further port, so that each socket is either parked below or stays in the store.
+	p.adoption.Do(func() {})
+	p.mu.Lock()
+	p.handingOver = true
+	p.mu.Unlock()
+
 	// The TLS and HTTP state of the web ports cannot be passed on, so their clients are asked to reconnect.
 	p.stopAccepting((*port).isWeb)
 	p.finish(func(s *session) bool { return s.web != nil }, func() bool { return false })

@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"sync"
 	"syscall"
 	"testing"
@@ -30,6 +31,15 @@ func TestMain(m *testing.M) {
 
 // exit does to a node's proxy what a planned restart does, and returns the start of the next one.
 func (r *rig) exit(id ids.Node) (next func()) {
+	boot := r.handOver(id)
+	return func() {
+		boot()
+		testenv.Await(r, "the proxy has adopted the connections", r.nodes[id].adopted.Load)
+	}
+}
+
+// handOver is exit, except that the start of the next proxy does not wait for the adoption.
+func (r *rig) handOver(id ids.Node) (boot func()) {
 	n := &r.nodes[id]
 	dir := must(os.MkdirTemp("", "proxy")) // the path of a socket must be short
 	r.Cleanup(func() { os.RemoveAll(dir) })
@@ -55,7 +65,6 @@ func (r *rig) exit(id ids.Node) (next func()) {
 		}
 		r.build(id, store)
 		r.boot(id)
-		testenv.Await(r, "the proxy has adopted the connections", n.adopted.Load)
 	}
 }
 
@@ -203,6 +212,39 @@ func TestClientsWaitDuringARestart(t *testing.T) {
 	r.healthy(1, greeter("a"))
 	if got := r.letter(waiting) + r.letter(queued); got != "aa" {
 		t.Errorf("%q", got)
+	}
+}
+
+// TestRestartDuringAdoption ends each daemon as soon as it has adopted its first connection.
+func TestRestartDuringAdoption(t *testing.T) {
+	r := newRig(t)
+	r.healthy(1, greeter("a"))
+	clients := make([]net.Conn, 200)
+	for i := range clients {
+		clients[i] = r.dial(1)
+		r.letter(clients[i])
+	}
+	for range 5 {
+		r.handOver(1)()
+		for n := r.nodes[1].Proxy; n.limits.inUse() == 0 && !n.adopted.Load(); {
+			runtime.Gosched() // a sleep would outlast the adoption
+		}
+	}
+	r.restart(1)
+	for _, c := range clients {
+		r.echoes(c, "after the restarts")
+	}
+}
+
+// TestNoPortOpensAfterHandOver: the process exits next, and would reset whatever such a port has accepted.
+func TestNoPortOpensAfterHandOver(t *testing.T) {
+	r := newRig(t)
+	r.nodes[1].HandOver()
+	r.public = netip.MustParseAddrPort(testenv.Address(t)).Port()
+	r.service.Ports = []servicestate.Binding{{Port: r.public}}
+	r.publish()
+	if _, err := r.tryDial(1); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("a connection to the new port: %v", err)
 	}
 }
 
