@@ -244,7 +244,7 @@ func accountFlag(cmd *cobra.Command) func() (*uint32, error) {
 }
 
 func loginCommand() *cobra.Command {
-	var oidc, kerberos bool
+	var oidc, device, kerberos bool
 	var account func() (*uint32, error)
 	cmd := &cobra.Command{
 		Use: "login", Short: "Log in to the cluster from this client node", Args: cobra.NoArgs,
@@ -265,10 +265,12 @@ accounts cannot use it. Run the command without sudo, or only root is logged in.
 			switch {
 			case oidc && kerberos:
 				err = errors.New("give either --oidc or --kerberos")
+			case device && !oidc:
+				err = errors.New("--device needs --oidc")
 			case oidc:
-				r, err = ssocmd.Login(cmd, "oidc", uid)
+				r, err = ssocmd.LoginOIDC(cmd, uid, device)
 			case kerberos:
-				r, err = ssocmd.Login(cmd, "kerberos", uid)
+				r, err = ssocmd.LoginKerberos(cmd, uid)
 			default:
 				r, err = loginWithToken(cmd, uid)
 			}
@@ -289,6 +291,7 @@ accounts cannot use it. Run the command without sudo, or only root is logged in.
 	}
 	account = accountFlag(cmd)
 	cmd.Flags().BoolVar(&oidc, "oidc", false, "log in through the cluster's OpenID Connect provider, with a browser on any machine")
+	cmd.Flags().BoolVar(&device, "device", false, "with --oidc: confirm a code at the provider, even if the cluster prefers a redirect")
 	cmd.Flags().BoolVar(&kerberos, "kerberos", false, "log in with your Kerberos ticket, until it expires")
 	return cmd
 }

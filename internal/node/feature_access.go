@@ -2,13 +2,15 @@ package node
 
 import (
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/gateway/console"
 	"github.com/unum-os/unum/internal/member/rekey"
 	"github.com/unum-os/unum/internal/member/signon"
 )
 
 // openSignOn builds the logins through identity providers.
 func openSignOn(s *serverParts) (feature, error) {
-	s.provided.signOn = signon.New(signon.Config{Log: s.log("signon"), Key: s.key, Clock: s.cfg.Clock, State: s.state, Callers: s.callers})
+	s.provided.signOn = signon.New(signon.Config{Log: s.log("signon"), Key: s.key, Clock: s.cfg.Clock, State: s.state, Callers: s.callers,
+		ConsoleRedirects: func() []string { return console.Redirects(s.cfg.ConsoleAddr, s.hostname(s.id)) }})
 	s.authority.SetProviders(s.provided.signOn)
 	api.RegisterSignOnServer(s.calls, s.provided.signOn)
 	return feature{}, nil

@@ -1,10 +1,8 @@
 package laptop
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -15,34 +13,25 @@ import (
 // advance sets the clocks of a storage node and its client ahead.
 func advance(c *harness.Cluster, by string) { c.Lab("clock", "n1,n2", by) }
 
+func upWithProvider(t *testing.T) (*harness.Cluster, *harness.OIDCProvider) {
+	testenv.Program(t, "chromium")
+	harness.NeedOIDCProvider(t)
+	t.Parallel()
+	c := harness.Up(t, 1, "--clients", "1")
+	return c, c.StartOIDCProvider()
+}
+
 func TestOIDC(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Laptop)
-	testenv.Program(t, "chromium")
-	if _, err := os.Stat("/opt/unum-oidc/sum"); err != nil {
-		testenv.Missing(t, "oidc-provider: scripts/deps full")
-	}
-	t.Parallel()
-	c, dir := harness.Up(t, 1, "--clients", "1"), t.TempDir()
-	scripts, _ := filepath.Abs("../testdata/oidc")
-	c.Must("n1", "set -e; cd "+dir+`; touch ana eve; printf 'made up&secret\r\n' > secret; UNUM user add ana --uid 1000; install -d -o 1000 /unum/ana
-		openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out cert -subj /CN=test -addext subjectAltName=IP:127.0.0.1`)
-	provider := c.Spawn("n1", "env -C "+dir+" node --input-type=module -e \"$(cat "+scripts+"/provider.js)\"")
-	c.AwaitText(provider, "listening")
-	confirm := func(text, who string) {
-		t.Helper()
-		c.Must("n1", fmt.Sprintf("SSL_CERT_FILE=%s/cert python3 %s/confirm.py '%s' %s", dir, scripts, regexp.MustCompile(`https://\S+`).FindString(text), who))
-	}
+	c, p := upWithProvider(t)
 	login := func(who, want string) {
 		t.Helper()
-		out := c.Spawn("n2", "sh -c 'UNUM login --oidc 2>&1'")
-		c.AwaitText(out, "confirm the code")
-		b, _ := os.ReadFile(out)
-		confirm(string(b), who)
+		out, _ := p.LogIn(c, "UNUM login --oidc", "confirm the code", who)
 		c.AwaitText(out, want)
 	}
 
 	c.FailsWith("n2", "UNUM login --oidc", "accepts no logins")
-	enable := "cd " + dir + "; UNUM sso oidc https://127.0.0.1:9400/ --client-id unum --console"
+	enable := "cd " + p.Dir + "; UNUM sso oidc https://127.0.0.1:9400/ --client-id unum --console"
 	c.FailsWith("n1", enable, "certificate")
 	c.FailsWith("n1", enable+" --ca cert", "invalid_client")
 	c.Must("n1", enable+" --ca cert --client-secret-file secret && UNUM sso allow ana --email Ana@example.org")
@@ -57,19 +46,83 @@ func TestOIDC(t *testing.T) {
 	u.OK(u.Browser.Click("Log in with single sign-on"))
 	u.OK(u.Browser.Await(`document.querySelector(".login a") !== null`))
 	u.OK(u.Browser.Eval(`document.querySelector(".login a").href`, &link))
-	confirm(link, "ana")
+	p.Confirm(link, "ana")
 	u.OK(u.Browser.Await(`document.querySelector("aside")?.innerText.includes("Overview")`))
 	u.OK(u.Browser.Open("about:blank"))
 
 	for i, ahead := range []string{"+2h", "+4h"} { // the second needs the token that the first has got
 		advance(c, ahead)
-		c.AwaitText(provider, strings.Repeat("refreshed\n", i+1))
+		c.AwaitText(p.Output, strings.Repeat("refreshed\n", i+1))
 		c.AwaitSuccess("n2", "UNUM user list")
 		c.Lab("restart", "n2")
 	}
-	os.Remove(filepath.Join(dir, "ana"))
+	os.Remove(filepath.Join(p.Dir, "ana"))
 	advance(c, "+6h")
 	c.AwaitSuccess("n2", "UNUM user list 2>&1 | grep 'nobody has logged in'")
+}
+
+func TestOIDCCodeFlow(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	c, p := upWithProvider(t)
+	enable := "cd " + p.Dir + "; UNUM sso oidc https://127.0.0.1:9400 --client-id web --console --ca cert"
+	c.FailsWith("n1", enable, "invalid_client")
+	said := c.Must("n1", enable+" --client-secret-file secret && UNUM sso allow ana --email ana@example.org")
+	for _, want := range []string{"Logins use the authorization code flow", "http://localhost:7405/login\n", "http://127.0.0.1:7404/\n"} {
+		if !strings.Contains(said, want) {
+			t.Fatalf("no %q in:\n%s", want, said)
+		}
+	}
+	visit := func(address string) { c.Must("n2", "curl -sS --noproxy '*' '"+address+"'") }
+
+	out, eves := p.LogIn(c, "UNUM login --oidc", "paste", "eve")
+	visit(eves)
+	c.AwaitText(out, `no user of the cluster has the subject "eve"`)
+	c.AwaitSuccess("n2", "! curl -s --noproxy '*' localhost:7405")
+	out, end := p.LogIn(c, "UNUM login --oidc", "paste", "ana")
+	visit(eves)
+	visit(end)
+	c.AwaitText(out, "is mounted")
+	c.Must("n2", "echo 1 > /unum/ana/f && sync /unum/ana/f && UNUM logout")
+
+	out, _ = p.LogIn(c, "UNUM login --oidc --device", "confirm the code", "ana")
+	c.AwaitText(out, "is mounted")
+	c.Must("n2", "UNUM logout; mkfifo "+p.Dir+"/keyboard")
+	out, end = p.LogIn(c, "UNUM login --oidc <>"+p.Dir+"/keyboard", "paste", "ana")
+	c.Must("n2", "echo '"+end+"' > "+p.Dir+"/keyboard")
+	c.AwaitText(out, "is mounted")
+
+	const console = "http://127.0.0.1:7404/"
+	u := harness.NewConsoleUser(c)
+	u.OK(u.Browser.AcceptAnyCertificate())
+	// leaveBy presses a button that leaves the page. Browser.Click cannot, because it asks the page for the result.
+	leaveBy := func(label string) {
+		t.Helper()
+		button := `[...document.querySelectorAll("button")].find(b => b.textContent === "` + label + `")`
+		u.OK(u.Browser.Await(button))
+		u.OK(u.Browser.Eval("void setTimeout(() => "+button+".click())", nil))
+	}
+	toProvider := func() {
+		t.Helper()
+		leaveBy("Log in with single sign-on")
+		u.OK(u.Browser.Await(`document.querySelector("input[name=login]")`))
+	}
+	// Somebody else's response logs nobody in, whether or not the tab has begun a login.
+	foreign := p.Confirm(c.Must("n1", "curl -sS --noproxy '*' -X POST "+console+`api/sign-on/begin | python3 -c 'import json, sys; print(json.load(sys.stdin)["url"])'`), "ana")
+	u.OK(u.Browser.Open(foreign))
+	u.OK(u.Browser.Await(`location.search === "" && document.body.innerText.includes("Log in to Unum")`))
+	toProvider()
+	u.OK(u.Browser.Open(foreign))
+	u.OK(u.Browser.Await(`document.body.innerText.includes("belongs to another login")`))
+	toProvider()
+	u.OK(u.Browser.Eval(`document.querySelector("input[name=login]").value = "ana"; document.querySelector("input[name=password]").value = "any"`, nil))
+	leaveBy("Sign-in")
+	leaveBy("Continue")
+	u.OK(u.Browser.Await(`document.querySelector("aside")?.innerText.includes("Overview") && location.href === "` + console + `#/"`))
+	u.OK(u.Browser.Open("about:blank"))
+
+	advance(c, "+2h")
+	c.AwaitText(p.Output, "refreshed\n")
+	c.AwaitSuccess("n2", "UNUM user list")
 }
 
 func TestKerberos(t *testing.T) {

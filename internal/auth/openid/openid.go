@@ -1,4 +1,5 @@
-// Package openid is the client of an OpenID Connect provider: the device flow (RFC 8628), and refresh tokens.
+// Package openid is the client of an OpenID Connect provider: the authorization code flow with PKCE (RFC 7636), the device
+// flow (RFC 8628), and refresh tokens.
 //
 // Class Unauthorized means that the provider has refused the user permanently. Any other failure may pass, and must not
 // end a login.
@@ -9,15 +10,12 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"maps"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/coreos/go-oidc/v3/oidc"
@@ -27,20 +25,8 @@ import (
 	"github.com/unum-os/unum/internal/base/printable"
 )
 
-const (
-	// requestLimit bounds one request to the provider.
-	requestLimit = 8 * time.Second
-	// maxReply bounds the bytes of its replies.
-	maxReply = 1 << 20
-	// DefaultInterval is the pause between two polls if the provider names none. ErrSlowDown adds as much.
-	DefaultInterval = 5 * time.Second
-)
-
-// These errors of Poll mean that the user has not decided yet.
-var (
-	ErrPending  = errors.New("the login has not been confirmed yet")
-	ErrSlowDown = errors.New("the provider asks for fewer requests")
-)
+// requestLimit bounds one request to the provider.
+const requestLimit = 8 * time.Second
 
 // Config is a stored format.
 type Config struct {
@@ -48,6 +34,8 @@ type Config struct {
 	ClientID string `cbor:"2,keyasint"`
 	Secret   string `cbor:"3,keyasint,omitempty"`
 	CA       string `cbor:"4,keyasint,omitempty"` // PEM
+	// AuthMethod says how the token endpoint takes the secret. If it is empty or wrong, a refused request reveals it.
+	AuthMethod string `cbor:"5,keyasint,omitempty"`
 }
 
 // Client talks to one provider.
@@ -59,21 +47,13 @@ type Client struct {
 	supports struct {
 		Scopes []string `json:"scopes_supported"`
 		Auth   []string `json:"token_endpoint_auth_methods_supported"`
+		// EntraCloud is set only by Microsoft Entra.
+		EntraCloud string `json:"cloud_instance_name"`
 	}
-}
 
-// guarded allows only HTTPS, and bounds replies.
-type guarded struct{ http.RoundTripper }
-
-func (g guarded) RoundTrip(r *http.Request) (*http.Response, error) {
-	if r.URL.Scheme != "https" {
-		return nil, errors.New("the provider's addresses must begin with https://")
-	}
-	resp, err := g.RoundTripper.RoundTrip(r)
-	if err == nil {
-		resp.Body = http.MaxBytesReader(nil, resp.Body, maxReply)
-	}
-	return resp, err
+	mu            sync.Mutex
+	method        string // see AuthMethod
+	secretRefused bool   // with each method, so trying both again would only double the refusals
 }
 
 func failure(c errs.Class, format string, args ...any) error {
@@ -81,7 +61,7 @@ func failure(c errs.Class, format string, args ...any) error {
 }
 
 // Discover reads the provider's configuration.
-func Discover(ctx context.Context, cfg Config) (*Client, error) {
+func Discover(ctx context.Context, cfg Config, pauses *Pauses) (*Client, error) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	if cfg.CA != "" {
 		transport.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
@@ -89,7 +69,7 @@ func Discover(ctx context.Context, cfg Config) (*Client, error) {
 			return nil, errs.E(errs.Invalid, "", "", "the authority's file has no certificate in PEM format")
 		}
 	}
-	c := &Client{Config: cfg, http: &http.Client{Transport: guarded{transport}, Timeout: requestLimit}}
+	c := &Client{Config: cfg, method: cfg.AuthMethod, http: &http.Client{Transport: guarded{transport, pauses}, Timeout: requestLimit}}
 	var err error
 	if c.provider, err = oidc.NewProvider(oidc.ClientContext(ctx, c.http), cfg.Issuer); err == nil {
 		err = c.provider.Claims(&c.supports)
@@ -97,85 +77,24 @@ func Discover(ctx context.Context, cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, failure(errs.Unavailable, "%v", err)
 	}
-	if c.provider.Endpoint().DeviceAuthURL == "" {
-		return nil, failure(errs.NotSupported, "it does not offer the device flow")
-	}
 	c.verifier = c.provider.Verifier(&oidc.Config{ClientID: cfg.ClientID})
 	return c, nil
 }
 
-// post sends one authenticated request. Package oauth2 can neither poll once nor authenticate a device request.
-func (c *Client) post(ctx context.Context, to string, form url.Values, reply any) error {
-	// Some providers read the secret of a device request only from the form, and others allow each client one way.
-	if c.Secret != "" && slices.Contains(c.supports.Auth, "client_secret_post") {
-		if err := c.send(ctx, to, maps.Clone(form), false, reply); err != errClient {
-			return err
-		}
-	}
-	return c.send(ctx, to, form, true, reply)
-}
-
-var errClient = failure(errs.Unavailable, "it refuses the client's ID or secret (invalid_client)")
-
-func (c *Client) send(ctx context.Context, to string, form url.Values, basic bool, reply any) error {
-	form.Set("client_id", c.ClientID)
-	if c.Secret != "" && !basic {
-		form.Set("client_secret", c.Secret)
-	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, to, strings.NewReader(form.Encode()))
-	if err != nil {
-		return failure(errs.Unavailable, "%v", err)
-	}
-	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	if req.Header.Set("Accept", "application/json"); c.Secret != "" && basic {
-		req.SetBasicAuth(url.QueryEscape(c.ClientID), url.QueryEscape(c.Secret))
-	}
-	resp, err := c.http.Do(req)
-	if err != nil {
-		return failure(errs.Unavailable, "%v", err)
-	}
-	defer resp.Body.Close()
-	body, err := io.ReadAll(resp.Body)
-	var problem struct {
-		Code string `json:"error"`
-		Text string `json:"error_description"`
-	}
-	err = cmp.Or(err, json.Unmarshal(body, &problem), json.Unmarshal(body, reply))
-	switch problem.Code {
-	case "authorization_pending":
-		return ErrPending
-	case "slow_down":
-		return ErrSlowDown
-	case "invalid_client":
-		return errClient
-	case "invalid_grant", "access_denied", "expired_token", "invalid_request": // Dex answers a revoked token with the last
-		return failure(errs.Unauthorized, "%s %s", problem.Code, problem.Text)
-	}
-	if err != nil || problem.Code != "" || resp.StatusCode != http.StatusOK {
-		return failure(errs.Unavailable, "status %d: %s %s", resp.StatusCode, cmp.Or(problem.Code, "an unexpected reply"), problem.Text)
-	}
-	return nil
-}
-
-// Begin starts a device flow. The result has its Interval and VerificationURIComplete.
-func (c *Client) Begin(ctx context.Context, renewable bool) (d oauth2.DeviceAuthResponse, _ error) {
-	scope := oidc.ScopeOpenID
+// scopes returns the scopes to ask for.
+func (c *Client) scopes(renewable bool) []string {
+	scopes := []string{oidc.ScopeOpenID}
 	for _, more := range []string{"email", "profile", oidc.ScopeOfflineAccess} {
 		if (len(c.supports.Scopes) == 0 || slices.Contains(c.supports.Scopes, more)) && (renewable || more != oidc.ScopeOfflineAccess) {
-			scope += " " + more
+			scopes = append(scopes, more)
 		}
 	}
-	if err := c.post(ctx, c.provider.Endpoint().DeviceAuthURL, url.Values{"scope": {scope}}, &d); err != nil {
-		return d, err
-	}
-	d.VerificationURIComplete = cmp.Or(d.VerificationURIComplete, d.VerificationURI)
-	if shown := d.VerificationURIComplete + d.UserCode; d.DeviceCode == "" || !strings.HasPrefix(shown, "https://") || printable.String(shown) != shown {
-		return d, failure(errs.Unavailable, "its device code or address is invalid")
-	}
-	if d.Interval <= 0 || d.Interval > 60 {
-		d.Interval = int64(DefaultInterval.Seconds())
-	}
-	return d, nil
+	return scopes
+}
+
+// safeLink reports whether an address from the provider may be printed, and given to a browser.
+func safeLink(link string) bool {
+	return strings.HasPrefix(link, "https://") && printable.String(link) == link
 }
 
 // Person is who has logged in.
@@ -200,11 +119,10 @@ type tokens struct {
 	Refresh string `json:"refresh_token"`
 }
 
-// Poll asks once whether the user has confirmed a device code.
-func (c *Client) Poll(ctx context.Context, deviceCode string) (*Person, error) {
+// redeem exchanges a grant for tokens, and verifies them. The device flow has no nonce.
+func (c *Client) redeem(ctx context.Context, grant url.Values, nonce string) (*Person, error) {
 	var t tokens
-	form := url.Values{"grant_type": {"urn:ietf:params:oauth:grant-type:device_code"}, "device_code": {deviceCode}}
-	if err := c.post(ctx, c.provider.Endpoint().TokenURL, form, &t); err != nil {
+	if _, err := c.post(ctx, c.provider.Endpoint().TokenURL, grant, &t); err != nil {
 		return nil, err
 	}
 	p := &Person{Refresh: t.Refresh}
@@ -218,6 +136,9 @@ func (c *Client) Poll(ctx context.Context, deviceCode string) (*Person, error) {
 	if party := p.Claim("azp"); p.Subject == "" || party != "" && party != c.ClientID {
 		return nil, failure(errs.Unauthorized, "its ID token has no subject, or is for another client")
 	}
+	if nonce != "" && id.Nonce != nonce {
+		return nil, failure(errs.Unauthorized, "its ID token belongs to another login")
+	}
 	// Some providers give the other claims only here. Without them, a known subject still logs in.
 	info, err := c.provider.UserInfo(oidc.ClientContext(ctx, c.http), oauth2.StaticTokenSource(&oauth2.Token{AccessToken: t.Access}))
 	if err == nil && info.Subject == p.Subject {
@@ -229,10 +150,14 @@ func (c *Client) Poll(ctx context.Context, deviceCode string) (*Person, error) {
 	return p, nil
 }
 
+func refreshForm(token string) url.Values {
+	return url.Values{"grant_type": {"refresh_token"}, "refresh_token": {token}}
+}
+
 // Refresh asks whether a login is still good, and returns the token for the next time.
 func (c *Client) Refresh(ctx context.Context, token string) (string, error) {
 	var t tokens
-	err := c.post(ctx, c.provider.Endpoint().TokenURL, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {token}}, &t)
+	_, err := c.post(ctx, c.provider.Endpoint().TokenURL, refreshForm(token), &t)
 	if err == nil && t.Access == "" {
 		err = failure(errs.Unavailable, "its reply has no access token")
 	}

@@ -36,7 +36,7 @@ func TestFalseTokens(t *testing.T) {
 	}))
 	defer provider.Close()
 	cfg := Config{Issuer: provider.URL, ClientID: "unum", CA: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: provider.Certificate().Raw}))}
-	c, err := Discover(t.Context(), cfg)
+	c, err := Discover(t.Context(), cfg, &Pauses{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,13 +51,14 @@ func TestFalseTokens(t *testing.T) {
 			t.Errorf("%s: %v", claim, err)
 		}
 	}
-	for reply, want := range map[string]errs.Class{`{"error":"invalid_grant"}`: errs.Unauthorized, `{"error":"invalid_client"}`: errs.Unavailable, "<html>": errs.Unavailable, "{}": errs.Unavailable} {
+	for reply, want := range map[string]errs.Class{`{"error":"invalid_grant"}`: errs.Unauthorized, `{"error":"interaction_required"}`: errs.Unauthorized,
+		`{"error":"invalid_client"}`: errs.Unavailable, "<html>": errs.Unavailable, "{}": errs.Unavailable} {
 		if _, err := c.Refresh(t.Context(), reply); !errs.Has(err, want) {
 			t.Errorf("%s: %v, want class %v", reply, err, want)
 		}
 	}
 	for _, cfg.Issuer = range []string{provider.URL + "/other", strings.Replace(provider.URL, "https", "http", 1)} {
-		if _, err := Discover(t.Context(), cfg); err == nil {
+		if _, err := Discover(t.Context(), cfg, &Pauses{}); err == nil {
 			t.Errorf("the issuer %s was accepted", cfg.Issuer)
 		}
 	}

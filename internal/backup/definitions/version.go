@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/member/signon"
 	"github.com/unum-os/unum/internal/service/schedulestate"
 )
 
@@ -17,6 +18,9 @@ import (
 func (d *Document) features() (used []clusterversion.Feature) {
 	if slices.ContainsFunc(d.Launches, isMovableLaunch) || slices.ContainsFunc(d.Objects, allowsMoves) {
 		used = append(used, clusterversion.MovableJobs)
+	}
+	if slices.ContainsFunc(d.Objects, func(o state.Object) bool { return o.Kind == state.SignOnObject && signon.UsesCodeFlow(o.Value) }) {
+		used = append(used, clusterversion.CodeFlow)
 	}
 	return used
 }

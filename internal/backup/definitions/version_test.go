@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/member/catalog"
+	"github.com/unum-os/unum/internal/member/signon"
 	"github.com/unum-os/unum/internal/service/schedulestate"
 )
 
@@ -63,4 +64,12 @@ func TestLeaseOfRollIsNotRestored(t *testing.T) {
 	doc.Keys = append(doc.Keys, state.Put{Key: catalog.RollKey, Value: []byte("{}")})
 	must(r.restore(doc))
 	checkRestored(t, r, doc)
+}
+
+func TestCodeFlowNeedsItsVersion(t *testing.T) {
+	old := newRig(t, "old", "ana:x:1000:")
+	const codeFlowField = 6 // of the settings of package signon
+	old.put(state.Object{Kind: state.SignOnObject, Name: "sign-on", Value: signon.Seal(old.key, wire.MustMarshal(map[int]bool{codeFlowField: true}))})
+	_, err := unfinalized(t).restore(old.export(&old.key))
+	mentions(t, fmt.Sprint(err), clusterversion.CodeFlow.Description, "unum upgrade finalize")
 }

@@ -3,6 +3,7 @@ package ssocmd
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -11,27 +12,59 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/member/signon"
 )
 
-// maxFailures is how many polls in a row may fail for reasons that can pass.
-const maxFailures = 3
+const (
+	// maxFailures is how many attempts in a row may fail for reasons that can pass.
+	maxFailures = 3
+	// failurePause is what each of them adds to the shortest pause before the next.
+	failurePause = time.Second
+)
 
-// Login logs a local account in through a provider: oidc or kerberos.
-func Login(cmd *cobra.Command, provider string, account *uint32) (r *api.LoginResponse, err error) {
-	var begun *api.BeginLoginResponse
-	if err := ask(cmd, func(ctx context.Context, c *api.Client) (err error) {
-		begun, err = c.Users.BeginLogin(ctx, &api.BeginLoginRequest{Provider: provider})
-		return err
-	}); err != nil {
+// LoginOIDC logs a local account in through the OIDC provider, with the flow that the cluster prefers or with the device flow.
+func LoginOIDC(cmd *cobra.Command, account *uint32, device bool) (*api.LoginResponse, error) {
+	redirect := signon.LoginRedirect
+	if device {
+		redirect = ""
+	}
+	begun, err := begin(cmd, signon.OIDC, redirect)
+	if err != nil {
 		return nil, err
 	}
-	req := &api.LoginRequest{Provider: provider, Account: account, Evidence: begun.Challenge}
-	if begun.Service == "" {
+	req := &api.LoginRequest{Provider: signon.OIDC, Account: account, Evidence: begun.Challenge}
+	if begun.State == "" {
 		fmt.Fprintf(cmd.ErrOrStderr(), "Open %s in a browser on any machine, and confirm the code %s\n", begun.Url, begun.Code)
-	} else if req.Evidence, err = cmdenv.Interruptibly(cmd.Context(), func() ([]byte, error) { return kerberos.Request(begun.Service, begun.Challenge) }); err != nil {
+	} else if req.Response, err = awaitRedirect(cmd.Context(), begun.Url, redirect, begun.State, cmd.InOrStdin(), cmd.ErrOrStderr()); err != nil {
 		return nil, err
 	}
-	for failures := 0; clock.Sleep(cmd.Context(), begun.Interval.AsDuration()); {
+	return finish(cmd, req, begun.Interval.AsDuration())
+}
+
+// LoginKerberos logs a local account in with the caller's ticket.
+func LoginKerberos(cmd *cobra.Command, account *uint32) (*api.LoginResponse, error) {
+	begun, err := begin(cmd, signon.Kerberos, "")
+	if err != nil {
+		return nil, err
+	}
+	ticket, err := cmdenv.Interruptibly(cmd.Context(), func() ([]byte, error) { return kerberos.Request(begun.Service, begun.Challenge) })
+	if err != nil {
+		return nil, err
+	}
+	return finish(cmd, &api.LoginRequest{Provider: signon.Kerberos, Account: account, Evidence: ticket}, 0)
+}
+
+func begin(cmd *cobra.Command, provider, redirect string) (begun *api.BeginLoginResponse, err error) {
+	err = ask(cmd, func(ctx context.Context, c *api.Client) (err error) {
+		begun, err = c.Users.BeginLogin(ctx, &api.BeginLoginRequest{Provider: provider, Redirect: redirect})
+		return err
+	})
+	return begun, err
+}
+
+// finish presents the evidence after each interval, until the login is decided.
+func finish(cmd *cobra.Command, req *api.LoginRequest, interval time.Duration) (r *api.LoginResponse, err error) {
+	for failures := 0; clock.Sleep(cmd.Context(), max(interval, time.Duration(failures)*failurePause)); {
 		switch err = ask(cmd, func(ctx context.Context, c *api.Client) (err error) { r, err = c.Users.Login(ctx, req); return err }); {
 		case err == nil && r.User == nil:
 			req.Evidence, failures = r.Pending, 0

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -15,7 +16,9 @@ import (
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/member/signon"
 	"github.com/unum-os/unum/internal/service/secret"
 )
 
@@ -86,8 +89,12 @@ func oidcCommand() *cobra.Command {
 	var secretFile, caFile string
 	cmd := &cobra.Command{
 		Use: "oidc ISSUER", Short: "Accept the logins of an OpenID Connect provider", Args: cobra.ExactArgs(1),
-		Long: `Accept the logins of an OpenID Connect provider. Register a client there that may use the device
-flow and refresh tokens. Each use of this command replaces all of the provider's settings.`,
+		Long: `Accept the logins of an OpenID Connect provider. Register a client there that may use the
+authorization code flow and refresh tokens, with the redirect address ` + signon.LoginRedirect + `.
+This command prints the further addresses that the console needs. A client without a redirect
+address must be allowed the device flow instead.
+
+Each use of this command replaces the provider's settings, except that a client keeps its flow.`,
 		Example: "  sudo unum sso oidc https://id.example.org/realms/lab --client-id unum --console",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.Issuer, o.ClientId = api.Text(args[0]), api.Text(strings.TrimSpace(o.ClientId)); o.ClientId == "" {
@@ -100,7 +107,17 @@ flow and refresh tokens. Each use of this command replaces all of the provider's
 			if err != nil {
 				return err
 			}
-			return setProvider(cmd, &api.SetProviderRequest{Change: &api.SetProviderRequest_Oidc{Oidc: &o}})
+			o.Flow = api.Text(o.Flow)
+			return cmdenv.AskLong(cmd, func(ctx context.Context, c *api.Client) error {
+				r, err := c.SignOn.SetProvider(ctx, &api.SetProviderRequest{Change: &api.SetProviderRequest_Oidc{Oidc: &o}})
+				if err != nil {
+					return err
+				}
+				if o.Flow == signon.CodeFlow && r.Oidc.GetFlow() != o.Flow { // a daemon of release 0.4 ignores the field
+					return clusterversion.Release04.Require(clusterversion.CodeFlow)
+				}
+				return printRedirects(cmd.OutOrStdout(), r)
+			})
 		},
 	}
 	cmd.Flags().StringVar(&o.ClientId, "client-id", "", "the `ID` of the client that you have registered")
@@ -108,7 +125,27 @@ flow and refresh tokens. Each use of this command replaces all of the provider's
 	cmd.Flags().StringVar(&caFile, "ca", "", "trust only the certificate authority in this `FILE`")
 	cmd.Flags().StringVar(&o.UserClaim, "user-claim", "", "take this `CLAIM` for the user's name at the first login; people must be unable to change it")
 	cmd.Flags().BoolVar(&o.Console, "console", false, "also accept these logins in the web console, which then always listens")
+	cmd.Flags().StringVar(&o.Flow, "flow", "", "the `FLOW` of logins: code or device (default: code, unless the provider refuses the redirect address)")
 	return cmd
+}
+
+// printRedirects says which flow logins use, and what to register for the code flow.
+func printRedirects(out io.Writer, r *api.SignOnSettings) error {
+	if len(r.RedirectUrls) == 0 {
+		return nil
+	}
+	text := "Logins use the authorization code flow. The provider must know these redirect addresses:\n"
+	if r.Oidc.GetFlow() != signon.CodeFlow {
+		text = "Logins use the device flow. For the authorization code flow, register these redirect addresses, and repeat this command with --flow code:\n"
+	}
+	for _, address := range r.RedirectUrls {
+		text += "  " + printable.String(address) + "\n"
+	}
+	if r.Oidc.GetConsole() {
+		text += "Add every other address at which users open a console. On each node, unum sso show prints that node's.\n"
+	}
+	_, err := io.WriteString(out, text)
+	return err
 }
 
 func allowCommand() *cobra.Command {
@@ -136,6 +173,8 @@ type settingsJSON struct {
 	ClientID  string         `json:"client_id,omitempty"`
 	UserClaim string         `json:"user_claim,omitempty"`
 	Console   bool           `json:"console"`
+	Flow      string         `json:"flow,omitempty"`
+	Redirects []string       `json:"redirect_urls,omitempty"`
 	Kerberos  string         `json:"kerberos_service,omitempty"`
 	Users     []identityJSON `json:"users"`
 }
@@ -160,7 +199,7 @@ func showCommand() *cobra.Command {
 				return err
 			}
 			o, w := r.Oidc, table.New(cmd.OutOrStdout())
-			j := settingsJSON{o.GetIssuer(), o.GetClientId(), o.GetUserClaim(), o.GetConsole(), r.KerberosService, []identityJSON{}}
+			j := settingsJSON{o.GetIssuer(), o.GetClientId(), o.GetUserClaim(), o.GetConsole(), o.GetFlow(), r.RedirectUrls, r.KerberosService, []identityJSON{}}
 			for _, id := range r.Identities {
 				j.Users = append(j.Users, identityJSON{id.User, id.Email, id.Subject, id.Principal})
 			}
@@ -169,6 +208,7 @@ func showCommand() *cobra.Command {
 			}
 			cell := func(s string) string { return printable.String(cmp.Or(s, "-")) }
 			fmt.Fprintf(w, "issuer\t%s\nclient\t%s\nuser claim\t%s\nconsole\t%t\n", cell(j.Issuer), cell(j.ClientID), cell(j.UserClaim), j.Console)
+			fmt.Fprintf(w, "flow\t%s\nredirects\t%s\n", cell(j.Flow), cell(strings.Join(j.Redirects, " ")))
 			fmt.Fprintf(w, "kerberos\t%s\n\nUSER\tEMAIL\tSUBJECT\tPRINCIPAL\n", cell(j.Kerberos))
 			for _, id := range j.Users {
 				fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", id.User, cell(id.Email), cell(id.Subject), cell(id.Principal))

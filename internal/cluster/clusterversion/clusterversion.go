@@ -57,6 +57,8 @@ var (
 	AppendOnlySchedules = declare("append-only-schedules", Release05, "scheduling backups to an append-only bucket")
 	// AnnouncedRestarts: 0.4 would start a job's successor while the job's extended lease still lets it run.
 	AnnouncedRestarts = declare("announced-restarts", Release05, "keeping services and virtual machines running through a slow restart of their daemon")
+	// CodeFlow: 0.4 would erase the choice of the flow at a user's first login, and offer only the device flow.
+	CodeFlow = declare("code-flow", Release05, "single sign-on with the authorization code flow")
 )
 
 // Has reports whether a cluster of this version may use the feature.

@@ -126,6 +126,7 @@ type OidcProvider struct {
 	Ca            []byte                 `protobuf:"bytes,4,opt,name=ca,proto3" json:"ca,omitempty"`                                         // PEM; default: the machine's authorities
 	UserClaim     string                 `protobuf:"bytes,5,opt,name=user_claim,json=userClaim,proto3" json:"user_claim,omitempty"`          // a claim whose value is trusted to be a user's name
 	Console       bool                   `protobuf:"varint,6,opt,name=console,proto3" json:"console,omitempty"`                              // the web console accepts these logins, and therefore always listens
+	Flow          string                 `protobuf:"bytes,7,opt,name=flow,proto3" json:"flow,omitempty"`                                     // code or device; default: as before for the same client, or else code unless the provider refuses that
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -200,6 +201,13 @@ func (x *OidcProvider) GetConsole() bool {
 		return x.Console
 	}
 	return false
+}
+
+func (x *OidcProvider) GetFlow() string {
+	if x != nil {
+		return x.Flow
+	}
+	return ""
 }
 
 type UserIdentity struct {
@@ -311,6 +319,7 @@ type SignOnSettings struct {
 	Oidc            *OidcProvider          `protobuf:"bytes,1,opt,name=oidc,proto3" json:"oidc,omitempty"`
 	KerberosService string                 `protobuf:"bytes,2,opt,name=kerberos_service,json=kerberosService,proto3" json:"kerberos_service,omitempty"`
 	Identities      []*UserIdentity        `protobuf:"bytes,3,rep,name=identities,proto3" json:"identities,omitempty"`
+	RedirectUrls    []string               `protobuf:"bytes,4,rep,name=redirect_urls,json=redirectUrls,proto3" json:"redirect_urls,omitempty"` // what the code flow needs registered: for unum login, and for this node's console
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -366,6 +375,13 @@ func (x *SignOnSettings) GetIdentities() []*UserIdentity {
 	return nil
 }
 
+func (x *SignOnSettings) GetRedirectUrls() []string {
+	if x != nil {
+		return x.RedirectUrls
+	}
+	return nil
+}
+
 var File_signon_proto protoreflect.FileDescriptor
 
 const file_signon_proto_rawDesc = "" +
@@ -375,7 +391,7 @@ const file_signon_proto_rawDesc = "" +
 	"\x04oidc\x18\x01 \x01(\v2\x15.unum.v1.OidcProviderH\x00R\x04oidc\x12\x18\n" +
 	"\x06keytab\x18\x02 \x01(\fH\x00R\x06keytab\x12\x18\n" +
 	"\x06remove\x18\x03 \x01(\tH\x00R\x06removeB\b\n" +
-	"\x06change\"\xb1\x01\n" +
+	"\x06change\"\xc5\x01\n" +
 	"\fOidcProvider\x12\x16\n" +
 	"\x06issuer\x18\x01 \x01(\tR\x06issuer\x12\x1b\n" +
 	"\tclient_id\x18\x02 \x01(\tR\bclientId\x12#\n" +
@@ -383,19 +399,21 @@ const file_signon_proto_rawDesc = "" +
 	"\x02ca\x18\x04 \x01(\fR\x02ca\x12\x1d\n" +
 	"\n" +
 	"user_claim\x18\x05 \x01(\tR\tuserClaim\x12\x18\n" +
-	"\aconsole\x18\x06 \x01(\bR\aconsole\"p\n" +
+	"\aconsole\x18\x06 \x01(\bR\aconsole\x12\x12\n" +
+	"\x04flow\x18\a \x01(\tR\x04flow\"p\n" +
 	"\fUserIdentity\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
 	"\x05email\x18\x02 \x01(\tR\x05email\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x1c\n" +
 	"\tprincipal\x18\x04 \x01(\tR\tprincipal\"\x13\n" +
-	"\x11ShowSignOnRequest\"\x9d\x01\n" +
+	"\x11ShowSignOnRequest\"\xc2\x01\n" +
 	"\x0eSignOnSettings\x12)\n" +
 	"\x04oidc\x18\x01 \x01(\v2\x15.unum.v1.OidcProviderR\x04oidc\x12)\n" +
 	"\x10kerberos_service\x18\x02 \x01(\tR\x0fkerberosService\x125\n" +
 	"\n" +
 	"identities\x18\x03 \x03(\v2\x15.unum.v1.UserIdentityR\n" +
-	"identities2\xc9\x01\n" +
+	"identities\x12#\n" +
+	"\rredirect_urls\x18\x04 \x03(\tR\fredirectUrls2\xc9\x01\n" +
 	"\x06SignOn\x12C\n" +
 	"\vSetProvider\x12\x1b.unum.v1.SetProviderRequest\x1a\x17.unum.v1.SignOnSettings\x12=\n" +
 	"\vSetIdentity\x12\x15.unum.v1.UserIdentity\x1a\x17.unum.v1.SignOnSettings\x12;\n" +

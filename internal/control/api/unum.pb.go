@@ -6526,6 +6526,7 @@ type LoginRequest struct {
 	Account       *uint32                `protobuf:"varint,2,opt,name=account,proto3,oneof" json:"account,omitempty"` // a local UID other than the caller's; root only
 	Provider      string                 `protobuf:"bytes,3,opt,name=provider,proto3" json:"provider,omitempty"`      // instead of a token: as in BeginLoginRequest
 	Evidence      []byte                 `protobuf:"bytes,4,opt,name=evidence,proto3" json:"evidence,omitempty"`      // OIDC: the challenge; Kerberos: an AP-REQ that has the challenge as its checksum
+	Response      string                 `protobuf:"bytes,5,opt,name=response,proto3" json:"response,omitempty"`      // OIDC code flow: the query of the address that the browser has returned to
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6588,9 +6589,17 @@ func (x *LoginRequest) GetEvidence() []byte {
 	return nil
 }
 
+func (x *LoginRequest) GetResponse() string {
+	if x != nil {
+		return x.Response
+	}
+	return ""
+}
+
 type BeginLoginRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Provider      string                 `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"` // oidc or kerberos
+	Redirect      string                 `protobuf:"bytes,2,opt,name=redirect,proto3" json:"redirect,omitempty"` // OIDC: http://localhost:7405/login if the caller can use the code flow; the cluster may still choose the device flow
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6632,13 +6641,21 @@ func (x *BeginLoginRequest) GetProvider() string {
 	return ""
 }
 
+func (x *BeginLoginRequest) GetRedirect() string {
+	if x != nil {
+		return x.Redirect
+	}
+	return ""
+}
+
 type BeginLoginResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Challenge     []byte                 `protobuf:"bytes,1,opt,name=challenge,proto3" json:"challenge,omitempty"`
 	Service       string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"` // Kerberos: the principal to get a ticket for
-	Url           string                 `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`         // OIDC: where the user enters the code
+	Url           string                 `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`         // OIDC: what the user opens in a browser
 	Code          string                 `protobuf:"bytes,4,opt,name=code,proto3" json:"code,omitempty"`
 	Interval      *durationpb.Duration   `protobuf:"bytes,5,opt,name=interval,proto3" json:"interval,omitempty"` // OIDC: the pause before each call of Login
+	State         string                 `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`       // only in the OIDC code flow: the parameter that identifies the browser's return
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6706,6 +6723,13 @@ func (x *BeginLoginResponse) GetInterval() *durationpb.Duration {
 		return x.Interval
 	}
 	return nil
+}
+
+func (x *BeginLoginResponse) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
 }
 
 type LoginResponse struct {
@@ -16182,22 +16206,25 @@ const file_unum_proto_rawDesc = "" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x125\n" +
 	"\blifetime\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\blifetime\"&\n" +
 	"\x0eInviteResponse\x12\x14\n" +
-	"\x05token\x18\x01 \x01(\tR\x05token\"\x87\x01\n" +
+	"\x05token\x18\x01 \x01(\tR\x05token\"\xa3\x01\n" +
 	"\fLoginRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1d\n" +
 	"\aaccount\x18\x02 \x01(\rH\x00R\aaccount\x88\x01\x01\x12\x1a\n" +
 	"\bprovider\x18\x03 \x01(\tR\bprovider\x12\x1a\n" +
-	"\bevidence\x18\x04 \x01(\fR\bevidenceB\n" +
+	"\bevidence\x18\x04 \x01(\fR\bevidence\x12\x1a\n" +
+	"\bresponse\x18\x05 \x01(\tR\bresponseB\n" +
 	"\n" +
-	"\b_account\"/\n" +
+	"\b_account\"K\n" +
 	"\x11BeginLoginRequest\x12\x1a\n" +
-	"\bprovider\x18\x01 \x01(\tR\bprovider\"\xa9\x01\n" +
+	"\bprovider\x18\x01 \x01(\tR\bprovider\x12\x1a\n" +
+	"\bredirect\x18\x02 \x01(\tR\bredirect\"\xbf\x01\n" +
 	"\x12BeginLoginResponse\x12\x1c\n" +
 	"\tchallenge\x18\x01 \x01(\fR\tchallenge\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x10\n" +
 	"\x03url\x18\x03 \x01(\tR\x03url\x12\x12\n" +
 	"\x04code\x18\x04 \x01(\tR\x04code\x125\n" +
-	"\binterval\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\binterval\"\xc1\x01\n" +
+	"\binterval\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\binterval\x12\x14\n" +
+	"\x05state\x18\x06 \x01(\tR\x05state\"\xc1\x01\n" +
 	"\rLoginResponse\x12!\n" +
 	"\x04user\x18\x01 \x01(\v2\r.unum.v1.UserR\x04user\x128\n" +
 	"\trenewable\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\trenewable\x12\x14\n" +

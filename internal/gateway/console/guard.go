@@ -59,14 +59,18 @@ func (s *Server) ownHost(r *http.Request) bool {
 	return err == nil && (strings.EqualFold(host, s.cfg.Hostname(s.cfg.Self)) || cert.Leaf.VerifyHostname(host) == nil)
 }
 
+// originOf returns the origin that a request is addressed to.
+func originOf(r *http.Request) string {
+	if r.TLS != nil {
+		return "https://" + r.Host
+	}
+	return "http://" + r.Host
+}
+
 // ownOrigin reports whether a request comes from the console's own page or from the user. Other sites, including
 // other ports of this host, may only link to the first page.
 func ownOrigin(r *http.Request) bool {
-	scheme := "http://"
-	if r.TLS != nil {
-		scheme = "https://"
-	}
-	if origin := r.Header.Get("Origin"); origin != "" && origin != scheme+r.Host {
+	if origin := r.Header.Get("Origin"); origin != "" && origin != originOf(r) {
 		return false
 	}
 	switch r.Header.Get("Sec-Fetch-Site") {

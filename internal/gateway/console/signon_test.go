@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,7 +14,7 @@ type confirmedSignOn struct{ SignOn }
 
 func (confirmedSignOn) Enabled() bool { return true }
 
-func (confirmedSignOn) Finish(context.Context, string, []byte) (socket.Cred, []byte, error) {
+func (confirmedSignOn) Finish(context.Context, string, []byte, string) (socket.Cred, []byte, error) {
 	return socket.Cred{UID: 1000}, nil, nil
 }
 
@@ -31,5 +32,16 @@ func TestSignOnLastsAnHour(t *testing.T) {
 		r.advance(30 * time.Minute)
 		v.want(status, "GET /api/session", "")
 		local.want(200, "GET /api/session", "")
+	}
+}
+
+func TestRedirects(t *testing.T) {
+	for addr, want := range map[string]string{
+		"": "", "127.0.0.1:7404": "http://localhost:7404/ http://127.0.0.1:7404/", "localhost:80": "http://localhost/",
+		":7404": "https://alpha:7404/", "[::]:443": "https://alpha/", "Node.example.org:7404": "https://node.example.org:7404/", "[fd00::1]:1": "https://[fd00::1]:1/",
+	} {
+		if got := strings.Join(Redirects(addr, "alpha"), " "); got != want {
+			t.Errorf("%q: %q, want %q", addr, got, want)
+		}
 	}
 }

@@ -75,6 +75,7 @@ interface NoticeList { notices: Notice[]; read: number }
 interface SignOnStep {
   pending?: string;
   url?: string;
+  redirect?: boolean;
   code?: string;
   interval?: number;
   link?: string;

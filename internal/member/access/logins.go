@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -72,7 +73,8 @@ type loginReply struct {
 type Login struct {
 	Proof      principal.Proof
 	Credential *principal.Credential
-	tried      time.Time // when a newer one was last asked for
+	tried      time.Time     // when a newer one was last asked for
+	retry      time.Duration // the pause after tried
 }
 
 // Of returns a local user's login, or nil.
@@ -297,10 +299,11 @@ func (lg *Logins) Renew(ctx context.Context) {
 	early := lg.early.Swap(false)
 	for uid, l := range lg.all() {
 		left := time.Duration(l.Credential.Expires - lg.cfg.Tracker.ClusterTime().UnixNano())
-		if !early && (left > principal.Validity/2 || left > 0 && l.Credential.Expires == l.Credential.Renewable) || time.Since(l.tried) < renewRetry {
+		if !early && (left > principal.Validity/2 || left > 0 && l.Credential.Expires == l.Credential.Renewable) || time.Since(l.tried) < l.retry {
 			continue
 		}
-		trying := &Login{Proof: l.Proof, Credential: l.Credential, tried: time.Now()}
+		connected := slices.ContainsFunc(lg.cfg.Catalog.StorageNodes(), lg.cfg.RPC.Connected)
+		trying := &Login{Proof: l.Proof, Credential: l.Credential, tried: time.Now(), retry: l.nextRetry(connected)}
 		if !lg.replace(uid, l, trying) {
 			continue
 		}

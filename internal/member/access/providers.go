@@ -24,13 +24,18 @@ const MethodSignOn = "node.signon"
 // providerLimit bounds a renewal through a provider, which several storage nodes may fail to reach.
 const providerLimit = 30 * time.Second
 
+// maxProviderRetry bounds the pause between two attempts to renew a login through a provider.
+const maxProviderRetry = 5 * time.Minute
+
 // renewalSuffix names the file beside a login that has its SignedOn.Renewal.
 const renewalSuffix = ".renewal"
 
 // Providers is the cluster's single sign-on. An audience says who logs in, so that nobody else can use its messages.
 type Providers interface {
-	Begin(ctx context.Context, provider, audience string) (Challenge, error)
-	Finish(ctx context.Context, provider, audience string, evidence []byte) (SignedOn, error)
+	// Begin takes the address that a browser can return to, or "" if the caller knows only the device flow.
+	Begin(ctx context.Context, provider, audience, redirect string) (Challenge, error)
+	// Finish takes a response only in the code flow, as in api.LoginRequest.
+	Finish(ctx context.Context, provider, audience string, evidence []byte, response string) (SignedOn, error)
 	// Renew decides whether a user keeps a login, and returns its next renewal. provider is empty for a token's login.
 	Renew(ctx context.Context, provider, audience string, u state.User, renewal []byte) ([]byte, error)
 }
@@ -42,6 +47,7 @@ type Challenge struct {
 	URL      string        `cbor:"3,keyasint,omitempty"`
 	Code     string        `cbor:"4,keyasint,omitempty"`
 	Interval time.Duration `cbor:"5,keyasint,omitempty"`
+	State    string        `cbor:"6,keyasint,omitempty"`
 }
 
 // SignedOn is the result of a login.
@@ -55,6 +61,8 @@ type SignedOn struct {
 type signOnRequest struct {
 	Provider string `cbor:"1,keyasint"`
 	Evidence []byte `cbor:"2,keyasint,omitempty"` // none asks for the challenge
+	Redirect string `cbor:"3,keyasint,omitempty"`
+	Response string `cbor:"4,keyasint,omitempty"`
 }
 
 // SetProviders must be called on a storage node before it serves requests.
@@ -75,10 +83,10 @@ func (au *Authority) serveSignOn(ctx context.Context, from ids.Node, req, _ []by
 		return nil, nil, err
 	}
 	if len(q.Evidence) == 0 {
-		c, err := au.providers.Begin(ctx, q.Provider, audience(au.cfg.Holder, from))
+		c, err := au.providers.Begin(ctx, q.Provider, audience(au.cfg.Holder, from), q.Redirect)
 		return loginReply{Challenge: c}, nil, err
 	}
-	s, err := au.providers.Finish(ctx, q.Provider, audience(au.cfg.Holder, from), q.Evidence)
+	s, err := au.providers.Finish(ctx, q.Provider, audience(au.cfg.Holder, from), q.Evidence, q.Response)
 	if errs.Has(err, errs.Unauthorized) {
 		err = au.cfg.Gate.RefuseLogin(ctx, from, err)
 	}
@@ -95,11 +103,12 @@ func (au *Authority) serveSignOn(ctx context.Context, from ids.Node, req, _ []by
 }
 
 // SignOn makes one step of a login through a provider. It returns the login, or else the challenge for the next step.
-func (lg *Logins) SignOn(ctx context.Context, uid uint32, provider string, evidence []byte) (*Login, Challenge, error) {
+// See Providers for redirect and response.
+func (lg *Logins) SignOn(ctx context.Context, uid uint32, provider string, evidence []byte, redirect, response string) (*Login, Challenge, error) {
 	if err := lg.checkRole(); err != nil {
 		return nil, Challenge{}, err
 	}
-	r, err := lg.request(ctx, MethodSignOn, signOnRequest{provider, evidence}, nil)
+	r, err := lg.request(ctx, MethodSignOn, signOnRequest{provider, evidence, redirect, response}, nil)
 	if r.Challenge.Service != "" { // with a challenge of its choice, a cluster could use the user's ticket at another
 		r.Challenge.Value = []byte(audience(lg.cfg.Holder, lg.cfg.Self))
 	}
@@ -108,6 +117,15 @@ func (lg *Logins) SignOn(ctx context.Context, uid uint32, provider string, evide
 	}
 	l, err := lg.save(uid, r, nil)
 	return l, Challenge{}, err
+}
+
+// nextRetry returns the pause that follows a renewal of l if that fails. A provider counts failed requests against a
+// rate limit, so the pause doubles, but not while no storage node is connected: those attempts do not reach the provider.
+func (l *Login) nextRetry(connected bool) time.Duration {
+	if l.Credential.Provider == "" || !connected {
+		return renewRetry
+	}
+	return min(max(2*l.retry, renewRetry), maxProviderRetry)
 }
 
 // renew asks for a newer credential.

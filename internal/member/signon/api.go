@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/kerberos"
 	"github.com/unum-os/unum/internal/auth/openid"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 )
@@ -20,10 +21,9 @@ func (s *Service) SetProvider(ctx context.Context, req *api.SetProviderRequest) 
 		issuer := set.OIDC.Issuer
 		switch o := req.GetOidc(); {
 		case o != nil:
-			set.UserClaim, set.Console = o.UserClaim, o.Console
-			set.OIDC, err = tried(ctx, openid.Config{Issuer: o.Issuer, ClientID: o.ClientId, Secret: o.ClientSecret, CA: string(o.Ca)})
+			err = s.setOIDC(ctx, set, o)
 		case req.GetRemove() == OIDC:
-			set.OIDC, set.UserClaim, set.Console = openid.Config{}, "", false
+			set.OIDC, set.UserClaim, set.Console, set.CodeFlow = openid.Config{}, "", false, false
 		case req.GetRemove() == Kerberos:
 			set.Keytab = nil
 		case req.GetRemove() != "":
@@ -47,18 +47,66 @@ func (s *Service) SetProvider(ctx context.Context, req *api.SetProviderRequest) 
 	})
 }
 
-// tried returns cfg with the issuer as the provider spells it, if a login can begin.
-func tried(ctx context.Context, cfg openid.Config) (openid.Config, error) {
+// setOIDC puts a provider into the settings, if a login can begin.
+func (s *Service) setOIDC(ctx context.Context, set *settings, o *api.OidcProvider) error {
+	version, err := s.cfg.State.View().Version()
+	if err != nil {
+		return err
+	}
+	c, err := discover(ctx, openid.Config{Issuer: o.Issuer, ClientID: o.ClientId, Secret: o.ClientSecret, CA: string(o.Ca)})
+	if err != nil {
+		return err
+	}
+	code, err := set.chooseFlow(ctx, c, o.Flow, version)
+	if err == nil {
+		err = c.CheckSecret(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	if code {
+		_, _, err = c.BeginCode(LoginRedirect, true)
+	} else if _, err = c.BeginDevice(ctx, true); err != nil {
+		err = errs.E(errs.ClassOf(err), "", "", "%w", err).WithRemedy("allow the client the device flow, or register the redirect address %s and use --flow code", LoginRedirect)
+	}
+	set.OIDC, set.UserClaim, set.Console, set.CodeFlow = c.Config, o.UserClaim, o.Console, code
+	set.OIDC.AuthMethod = c.AuthMethod()
+	return err
+}
+
+// discover returns a client whose issuer is spelled as the provider spells it. The client ignores earlier pauses, because
+// the administrator may just have raised the provider's limit.
+func discover(ctx context.Context, cfg openid.Config) (*openid.Client, error) {
+	var pauses openid.Pauses
 	cfg.Issuer = strings.TrimRight(strings.TrimSuffix(strings.TrimSpace(cfg.Issuer), "/.well-known/openid-configuration"), "/")
-	c, err := openid.Discover(ctx, cfg)
+	c, err := openid.Discover(ctx, cfg, &pauses)
 	if err != nil {
 		cfg.Issuer += "/"
-		if c, _ = openid.Discover(ctx, cfg); c == nil {
-			return cfg, err
+		if c, _ = openid.Discover(ctx, cfg, &pauses); c == nil {
+			return nil, err
 		}
 	}
-	_, err = c.Begin(ctx, true)
-	return cfg, err
+	return c, nil
+}
+
+// chooseFlow reports whether logins are to use the code flow. Its default must not break a client that was registered
+// without a redirect address.
+func (set *settings) chooseFlow(ctx context.Context, c *openid.Client, asked string, version clusterversion.Version) (code bool, _ error) {
+	switch {
+	case asked == CodeFlow:
+		return true, version.Require(clusterversion.CodeFlow)
+	case asked != "" && asked != DeviceFlow:
+		return false, errs.E(errs.Invalid, "", "", "a flow is %s or %s", CodeFlow, DeviceFlow)
+	case asked == DeviceFlow, !version.Has(clusterversion.CodeFlow):
+		return false, nil
+	case set.OIDC.Issuer == c.Issuer && set.OIDC.ClientID == c.ClientID:
+		return set.CodeFlow, nil
+	}
+	refused, err := c.RefusesCode(ctx, LoginRedirect)
+	if err != nil {
+		return false, errs.E(errs.ClassOf(err), "", "", "%w", err).WithRemedy("choose the flow yourself, with --flow code or --flow device")
+	}
+	return !refused, nil
 }
 
 // SetIdentity sets or forgets a user's identity.
@@ -102,7 +150,13 @@ func (s *Service) administer(ctx context.Context, act string, edit func(*setting
 	}
 	out := &api.SignOnSettings{}
 	if o := set.OIDC; o.Issuer != "" {
-		out.Oidc = &api.OidcProvider{Issuer: o.Issuer, ClientId: o.ClientID, UserClaim: set.UserClaim, Console: set.Console}
+		out.Oidc = &api.OidcProvider{Issuer: o.Issuer, ClientId: o.ClientID, UserClaim: set.UserClaim, Console: set.Console, Flow: DeviceFlow}
+		if set.CodeFlow {
+			out.Oidc.Flow = CodeFlow
+		}
+		if out.RedirectUrls = []string{LoginRedirect}; set.Console {
+			out.RedirectUrls = append(out.RedirectUrls, s.cfg.ConsoleRedirects()...)
+		}
 	}
 	if service, err := kerberos.ParseKeytab(set.Keytab); err == nil {
 		out.KerberosService = api.Text(service.Principal())

@@ -12,10 +12,8 @@ import (
 	"github.com/unum-os/unum/internal/auth/kerberos"
 	"github.com/unum-os/unum/internal/auth/openid"
 	"github.com/unum-os/unum/internal/auth/pki"
-	"github.com/unum-os/unum/internal/auth/principal"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
@@ -24,10 +22,6 @@ import (
 )
 
 const (
-	// discoverEvery is how long a provider's configuration is cached.
-	discoverEvery = time.Hour
-	// flowLimit bounds a device flow, whatever the provider allows.
-	flowLimit = 15 * time.Minute
 	// refreshKept is how long a node remembers the result of a renewal, for a client that has missed the reply.
 	refreshKept = 7 * 24 * time.Hour
 	// refreshCounts is how long that result stands for the provider's consent.
@@ -48,6 +42,8 @@ type Config struct {
 	Clock   clock.Clock
 	State   *stateclient.Client
 	Callers *access.Callers
+	// ConsoleRedirects returns the redirect addresses of this node's console.
+	ConsoleRedirects func() []string
 }
 
 // Service implements access.Providers, and the SignOn service of the control API.
@@ -55,6 +51,7 @@ type Service struct {
 	api.UnimplementedSignOnServer
 	cfg       Config
 	refreshes sync.Map // func() (refreshed, error), by refresh token
+	pauses    openid.Pauses
 
 	mu         sync.Mutex
 	client     *openid.Client
@@ -64,14 +61,6 @@ type Service struct {
 
 // New creates the Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg, busyUntil: map[string]time.Time{}} }
-
-// flow is the state of a device flow. Times are Unix nanoseconds.
-type flow struct {
-	DeviceCode string        `cbor:"1,keyasint"`
-	Ends       int64         `cbor:"2,keyasint"`
-	Interval   time.Duration `cbor:"3,keyasint"`
-	NotBefore  int64         `cbor:"4,keyasint,omitempty"`
-}
 
 func refuse(provider, format string, args ...any) error {
 	return errs.E(errs.Unauthorized, "", "", format, args...).WithRemedy("unum login --%s", provider)
@@ -117,22 +106,8 @@ func (s *Service) settingsFor(ctx context.Context, provider, audience string) (*
 	return set, err
 }
 
-func (s *Service) connect(ctx context.Context, cfg openid.Config) (*openid.Client, error) {
-	s.mu.Lock()
-	c, age := s.client, time.Since(s.discovered)
-	s.mu.Unlock()
-	if c != nil && c.Config == cfg && age < discoverEvery {
-		return c, nil
-	}
-	c, err := openid.Discover(ctx, cfg)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.client, s.discovered = c, time.Now()
-	return c, err
-}
-
 // Begin implements access.Providers.
-func (s *Service) Begin(ctx context.Context, provider, audience string) (none access.Challenge, _ error) {
+func (s *Service) Begin(ctx context.Context, provider, audience, redirect string) (none access.Challenge, _ error) {
 	set, err := s.settingsFor(ctx, provider, audience)
 	if err != nil {
 		return none, err
@@ -148,17 +123,19 @@ func (s *Service) Begin(ctx context.Context, provider, audience string) (none ac
 	if err != nil {
 		return none, err
 	}
-	d, err := c.Begin(ctx, !strings.HasPrefix(audience, ConsoleAudience))
-	f := flow{DeviceCode: d.DeviceCode, Ends: s.cfg.Clock.Wall().Add(flowLimit).UnixNano(), Interval: time.Duration(d.Interval) * time.Second}
-	sealed := seal.Encrypt(s.cfg.Key, set.keyName("flow", audience), wire.MustMarshal(f))
-	return access.Challenge{Value: sealed, URL: d.VerificationURIComplete, Code: d.UserCode, Interval: f.Interval}, err
+	if set.CodeFlow && redirect != "" {
+		return s.beginCode(c, set, audience, redirect)
+	}
+	return s.beginDevice(ctx, c, set, audience)
 }
 
 // Finish implements access.Providers.
-func (s *Service) Finish(ctx context.Context, provider, audience string, evidence []byte) (r access.SignedOn, _ error) {
+func (s *Service) Finish(ctx context.Context, provider, audience string, evidence []byte, response string) (r access.SignedOn, _ error) {
 	set, err := s.settingsFor(ctx, provider, audience)
 	if err == nil && provider == Kerberos {
 		r, err = s.checkTicket(ctx, set, audience, evidence)
+	} else if err == nil && response != "" {
+		r, err = s.finishCode(ctx, set, audience, evidence, response)
 	} else if err == nil {
 		r, err = s.poll(ctx, set, audience, evidence)
 	}
@@ -206,50 +183,6 @@ func (s *Service) checkTicket(ctx context.Context, set *settings, audience strin
 	return r, err
 }
 
-func (s *Service) poll(ctx context.Context, set *settings, audience string, sealed []byte) (r access.SignedOn, _ error) {
-	var f flow
-	now, key := s.cfg.Clock.Wall(), set.keyName("flow", audience)
-	if b, ok := seal.Decrypt(s.cfg.Key, key, sealed); !ok || wire.Unmarshal(b, &f) != nil || now.UnixNano() >= f.Ends {
-		return r, errs.E(errs.Unauthorized, "", "", "the code has expired")
-	}
-	if now.UnixNano() < f.NotBefore {
-		return access.SignedOn{Pending: sealed}, nil
-	}
-	c, err := s.connect(ctx, set.OIDC)
-	if err != nil {
-		return r, err
-	}
-	p, err := c.Poll(ctx, f.DeviceCode)
-	switch err {
-	case nil:
-	case openid.ErrSlowDown:
-		f.Interval += openid.DefaultInterval
-		fallthrough
-	case openid.ErrPending:
-		f.NotBefore = now.Add(f.Interval).UnixNano()
-		return access.SignedOn{Pending: seal.Encrypt(s.cfg.Key, key, wire.MustMarshal(f))}, nil
-	default:
-		return r, err
-	}
-	if r.Until = now.Add(principal.Validity); p.Refresh != "" {
-		r.Until, r.Renewal = now.Add(principal.Renewal), seal.Encrypt(s.cfg.Key, set.keyName("refresh", audience, p.Subject), []byte(p.Refresh))
-	}
-	_, err = s.change(ctx, s.cfg.State.Do, "", func(set *settings) error {
-		if set.OIDC.Issuer != c.Issuer {
-			return errs.E(errs.Unauthorized, "", "", "the cluster's provider has changed")
-		}
-		name, err := set.userFor(p)
-		if err == nil {
-			r.User, err = s.enabledUser(name)
-		}
-		if err == nil {
-			set.of(r.User).Subject = p.Subject
-		}
-		return err
-	})
-	return r, err
-}
-
 // Renew implements access.Providers. The caller has passed a read barrier.
 func (s *Service) Renew(ctx context.Context, provider, audience string, u state.User, renewal []byte) ([]byte, error) {
 	set, _, err := s.load()
@@ -284,6 +217,7 @@ func (s *Service) refresh(ctx context.Context, cfg openid.Config, token string) 
 		c, err := s.connect(ctx, cfg)
 		if r.at = time.Now(); err == nil {
 			r.next, err = c.Refresh(ctx, token)
+			s.storeAuthMethod(ctx, c)
 		}
 		if _, known := s.refreshes.Load(r.next); err != nil || known {
 			s.refreshes.Delete(token)

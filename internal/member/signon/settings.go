@@ -30,6 +30,12 @@ const (
 	Kerberos = "kerberos"
 )
 
+// The flows of an OIDC login.
+const (
+	CodeFlow   = "code"
+	DeviceFlow = "device"
+)
+
 const objectName = "sign-on"
 
 // settings is the value of the state.SignOnObject.
@@ -39,6 +45,8 @@ type settings struct {
 	Console    bool          `cbor:"3,keyasint,omitempty"`
 	Keytab     []byte        `cbor:"4,keyasint,omitempty"`
 	Identities []identity    `cbor:"5,keyasint,omitempty"`
+	// CodeFlow says that the provider knows the redirect addresses. It needs clusterversion.CodeFlow.
+	CodeFlow bool `cbor:"6,keyasint,omitempty"`
 }
 
 // identity says who a user is at the providers.
@@ -110,6 +118,12 @@ func Unseal(key pki.Secret, o state.Object) ([]byte, error) {
 
 // Seal reverses Unseal.
 func Seal(key pki.Secret, value []byte) []byte { return seal.Encrypt(key, objectName, value) }
+
+// UsesCodeFlow reports whether the result of Unseal needs clusterversion.CodeFlow.
+func UsesCodeFlow(value []byte) bool {
+	var set settings
+	return wire.Unmarshal(value, &set) == nil && set.CodeFlow
+}
 
 // load reads the local replica.
 func (s *Service) load() (set *settings, mod uint64, _ error) {

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/auth/openid"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 )
 
 func TestWhoAPersonIs(t *testing.T) {
@@ -20,6 +21,26 @@ func TestWhoAPersonIs(t *testing.T) {
 		p := &openid.Person{Subject: c.subject, Claims: map[string]any{"name": c.name, "email": c.email, "email_verified": c.verified}}
 		if got, err := set.userFor(p); got != c.want || (err == nil) != (got != "") {
 			t.Errorf("%+v: %q, %v", c, got, err)
+		}
+	}
+}
+
+// The cluster tests cover a new client, for which the provider is asked.
+func TestChooseFlow(t *testing.T) {
+	client := &openid.Client{Config: openid.Config{Issuer: "https://id", ClientID: "unum"}}
+	old, current := clusterversion.Release04, clusterversion.Release05
+	for _, c := range []struct {
+		before  bool
+		asked   string
+		version clusterversion.Version
+		want    string // empty for an error
+	}{
+		{false, "", current, DeviceFlow}, {true, "", current, CodeFlow}, {true, DeviceFlow, current, DeviceFlow}, {false, CodeFlow, current, CodeFlow},
+		{false, "", old, DeviceFlow}, {false, CodeFlow, old, ""}, {false, "implicit", current, ""},
+	} {
+		set := settings{OIDC: client.Config, CodeFlow: c.before}
+		if code, err := set.chooseFlow(t.Context(), client, c.asked, c.version); (err != nil) != (c.want == "") || err == nil && code != (c.want == CodeFlow) {
+			t.Errorf("%+v: %t, %v", c, code, err)
 		}
 	}
 }

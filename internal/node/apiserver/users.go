@@ -203,7 +203,7 @@ func (a *usersAPI) Login(ctx context.Context, req *api.LoginRequest) (*api.Login
 	if req.Provider == "" {
 		l, err = a.cfg.Logins.Login(ctx, uid, req.Token)
 	} else {
-		l, next, err = a.cfg.Logins.SignOn(ctx, uid, req.Provider, req.Evidence)
+		l, next, err = a.cfg.Logins.SignOn(ctx, uid, req.Provider, req.Evidence, "", req.Response)
 	}
 	if l == nil {
 		return &api.LoginResponse{Pending: next.Value}, err
@@ -259,6 +259,6 @@ func (a *usersAPI) Whoami(ctx context.Context, _ *api.WhoamiRequest) (*api.Whoam
 
 // BeginLogin asks a storage node for a provider's challenge.
 func (a *usersAPI) BeginLogin(ctx context.Context, req *api.BeginLoginRequest) (*api.BeginLoginResponse, error) {
-	_, c, err := a.cfg.Logins.SignOn(ctx, access.LocalUID(api.Peer(ctx)), req.Provider, nil)
-	return &api.BeginLoginResponse{Challenge: c.Value, Service: api.Text(c.Service), Url: c.URL, Code: c.Code, Interval: durationpb.New(c.Interval)}, err
+	_, c, err := a.cfg.Logins.SignOn(ctx, access.LocalUID(api.Peer(ctx)), req.Provider, nil, req.Redirect, "")
+	return &api.BeginLoginResponse{Challenge: c.Value, Service: api.Text(c.Service), Url: c.URL, Code: c.Code, Interval: durationpb.New(c.Interval), State: c.State}, err
 }

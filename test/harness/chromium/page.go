@@ -14,6 +14,11 @@ const pollEvery = 20 * time.Millisecond
 // Open navigates to a URL.
 func (b *Browser) Open(url string) error { return b.call("Page.navigate", object{"url": url}, nil) }
 
+// AcceptAnyCertificate lets the browser open a test's own HTTPS servers.
+func (b *Browser) AcceptAnyCertificate() error {
+	return b.call("Security.setIgnoreCertificateErrors", object{"ignore": true}, nil)
+}
+
 // Eval evaluates an expression, awaits it, and decodes its value into result unless that is nil.
 func (b *Browser) Eval(expression string, result any) error {
 	var r struct {

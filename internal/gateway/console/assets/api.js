@@ -102,9 +102,13 @@ export async function login(linkToken) {
   localStorage.setItem(tokenKey, token);
 }
 
-/** Begins a login through the identity provider, or continues a pending one. @returns {Promise<SignOnStep>} */
-export async function signOn(pending = "") {
-  return json(await send("POST", pending ? "sign-on/finish" : "sign-on/begin", undefined, pending));
+/**
+ * Begins a login through the identity provider, or continues a pending one.
+ * @param {string} [pending] @param {string} [response] the query that the provider has sent the browser back with
+ * @returns {Promise<SignOnStep>}
+ */
+export async function signOn(pending = "", response) {
+  return json(await send("POST", pending ? "sign-on/finish" : "sign-on/begin", undefined, pending, response));
 }
 
 export function hasSession() {

@@ -39,6 +39,7 @@ const sections = [
 ];
 
 const loginPrefix = "#login=";
+const signOnKey = "unum-sign-on";
 const themeKey = "unum-theme";
 
 /** Aborts when the session ends. */
@@ -58,12 +59,17 @@ function showLogin(title, reason) {
   api.get("sign-on").then((enabled) => enabled && card.append(button("Log in with single sign-on", () => signOn(card), "primary")), () => {});
 }
 
-/** Shows the provider's code in the card, and logs in when the user has confirmed it. @param {HTMLElement} card */
+/** Goes to the provider, or shows its code in the card and logs in when the user has confirmed that. @param {HTMLElement} card */
 async function signOn(card) {
   try {
     card.replaceChildren(logo(), h("h1", {}, "Confirm your login"));
     let step = await api.signOn();
     const { url = "", code = "", interval } = step;
+    if (step.redirect) {
+      sessionStorage.setItem(signOnKey, step.pending ?? "");
+      addEventListener("pageshow", start, { once: true }); // the Back button can restore this page as it is now
+      return location.assign(url);
+    }
     card.append(h("p", {}, h("a", { href: url, target: "_blank", rel: "noreferrer" }, "Open your identity provider"), ", and confirm this code:"), h("code", {}, code));
     while (step.pending && card.isConnected) {
       await new Promise((resolve) => setTimeout(resolve, interval));
@@ -74,6 +80,19 @@ async function signOn(card) {
     if (!(error instanceof api.Failure)) throw error;
     if (card.isConnected) showLogin("The login has failed", `${sentence(error.message)}.`);
   }
+}
+
+/**
+ * Returns the token of a login link if the provider has just sent this tab back. Only the tab that began a login has its
+ * pending state, so a link from somebody else cannot log the user in to that person's account.
+ */
+async function finishSignOn() {
+  const response = location.search.slice(1);
+  if (!new URLSearchParams(response).has("state")) return undefined;
+  const pending = sessionStorage.getItem(signOnKey);
+  sessionStorage.removeItem(signOnKey);
+  history.replaceState(null, "", "/#/");
+  return pending ? (await api.signOn(pending, response)).link : undefined;
 }
 
 function toggleTheme() {
@@ -147,7 +166,14 @@ function showConsole(session) {
 async function start() {
   loggedIn.abort();
   loggedIn = new AbortController();
-  const link = location.hash.startsWith(loginPrefix) && location.hash.slice(loginPrefix.length);
+  /** @type {string | false} */
+  let link = location.hash.startsWith(loginPrefix) && location.hash.slice(loginPrefix.length);
+  try {
+    link = (await finishSignOn()) ?? link;
+  } catch (error) {
+    if (!(error instanceof api.Failure)) throw error;
+    return showLogin("The login has failed", `${sentence(error.message)}.`);
+  }
   try {
     if (link !== false) {
       history.replaceState(null, "", "#/");

@@ -70,14 +70,14 @@ func (c SignOn) audience(remote string) string {
 func (c SignOn) Enabled() bool { return c.Service.ConsoleEnabled() }
 
 // Begin implements console.SignOn.
-func (c SignOn) Begin(ctx context.Context, remote string) (console.SignOnStep, error) {
-	ch, err := c.Service.Begin(ctx, signon.OIDC, c.audience(remote))
-	return console.SignOnStep{Pending: ch.Value, URL: ch.URL, Code: ch.Code, Interval: ch.Interval.Milliseconds()}, err
+func (c SignOn) Begin(ctx context.Context, remote, redirect string) (console.SignOnStep, error) {
+	ch, err := c.Service.Begin(ctx, signon.OIDC, c.audience(remote), redirect)
+	return console.SignOnStep{Pending: ch.Value, URL: ch.URL, Redirect: ch.State != "", Code: ch.Code, Interval: ch.Interval.Milliseconds()}, err
 }
 
 // Finish implements console.SignOn.
-func (c SignOn) Finish(ctx context.Context, remote string, pending []byte) (socket.Cred, []byte, error) {
-	r, err := c.Service.Finish(ctx, signon.OIDC, c.audience(remote), pending)
+func (c SignOn) Finish(ctx context.Context, remote string, pending []byte, response string) (socket.Cred, []byte, error) {
+	r, err := c.Service.Finish(ctx, signon.OIDC, c.audience(remote), pending, response)
 	local := c.People.Map().ToLocal.IDs(idmap.IDs{UID: r.User.UID, GID: r.User.GID, Groups: r.User.Groups})
 	cred := socket.Cred{UID: local.UID, GID: local.GID, Groups: local.Groups}
 	if err == nil && r.Pending == nil && access.LocalUID(cred) == 0 {
