@@ -125,7 +125,7 @@ func UpArguments(args []string) []string {
 	up := []string{"up"}
 	for i := 0; i < len(args) && args[i] != "--"; i++ {
 		name, _, joined := strings.Cut(args[i], "=")
-		if !strings.HasPrefix(name, "--") || slices.Contains([]string{"--detach", "--client", "--no-store", "--repair"}, name) {
+		if !strings.HasPrefix(name, "--") || slices.Contains([]string{"--detach", "--client", "--no-store", "--repair", "--restored"}, name) {
 			continue // the subcommand, the address, the token, or a flag without a value
 		}
 		first := i

@@ -50,6 +50,7 @@ func TestUpArguments(t *testing.T) {
 		"up":                                "up",
 		"up --config  --dir /d --share=0.3": "up --config  --dir /d --share=0.3",
 		"up --without n2 --peer=a --dir d":  "up --dir d",
+		"up --restored --dir d":             "up --dir d",
 		"join --no-store a:7400 - --repair --labels a=b": "up --labels a=b",
 		"witness --key-command --client a:7400 -":        "up --key-command --client",
 		"join --dir /d -- --odd -":                       "up --dir /d",
