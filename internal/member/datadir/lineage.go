@@ -30,8 +30,8 @@ func (dir Dir) SaveLineage(d Info, r lineage.Record) error {
 	return dir.SaveRecord(FileLineage, lineageFile{d.Cluster, d.Node, r})
 }
 
-// refused reports whether some peer is known to refuse the node as a clone or an old copy.
-func (dir Dir) refused() bool {
+// Refused reports whether some peer is known to refuse the node as a clone or an old copy.
+func (dir Dir) Refused() bool {
 	d, err := dir.LoadInfo()
 	if err != nil {
 		return false

@@ -229,7 +229,7 @@ func (dir Dir) mayReplace(authority [32]byte) error {
 	}
 	err := dir.FindDamage()
 	switch {
-	case err == nil && dir.refused():
+	case err == nil && dir.Refused():
 		dir.Log.Warn("the node is a clone or an old copy")
 		return nil
 	case err == nil:

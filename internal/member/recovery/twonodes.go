@@ -27,6 +27,9 @@ func (rc *Recoverer) CheckWithout(h *multiraft.Host) error {
 		return refuse("a witness has no copy of the cluster state")
 	case lost == rc.cfg.Self:
 		return refuse("%v is this node", lost)
+	case !rc.cfg.File.Fenced(lost) && rc.cfg.Dir.Refused():
+		return refuse("this machine is a clone or an old copy of the node, and may lack acknowledged writes").
+			WithRemedy("start the original or %v if you can. To accept the loss: sudo unum up -d, then %s", lost, Command([]ids.Node{lost}))
 	}
 	view := state.NewView(h.State(), multiraft.NewSpace(ids.RecordGroup))
 	members, err := view.Members()
