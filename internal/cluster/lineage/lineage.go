@@ -10,8 +10,8 @@
 // Each node remembers the latest mark of each peer. In the greeting that opens a connection, both nodes name the mark that
 // they remember, and each says whether its own lineage includes that mark. A node that lacks the mark is outdated, and
 // the connection is refused. A recent copy lacks nothing and looks like a restart. So before a node accepts a peer's new
-// start, it probes for the incumbent, which is the start that it remembers. An incumbent that answers also takes a step,
-// which makes the copy outdated for good.
+// start, it probes for the incumbent, which is the start that it remembers or a later one. If the remembered start
+// answers, it also takes a step, which makes the copy outdated for good.
 //
 // # Invariants
 //

@@ -151,7 +151,7 @@ func (e *Endpoint) admitSilent(p pki.Peer, host string) error {
 func (e *Endpoint) admit(p pki.Peer, host, addr string, ours, theirs lineage.Greeting) error {
 	verdict := e.cfg.Greeter.Meet(p, host, ours, theirs, false)
 	if verdict == lineage.Probe {
-		if e.incumbentAnswers(p, ours.Known, addr) {
+		if e.incumbentAnswers(p, theirs.Status.Mark.ID, addr) {
 			e.cfg.Greeter.FoundCopy(p, host)
 			return errCopy(p, host)
 		}
@@ -174,9 +174,10 @@ func (e *Endpoint) admit(p pki.Peer, host, addr string, ours, theirs lineage.Gre
 	return nil
 }
 
-// incumbentAnswers reports whether the start of the mark known still runs at one of a peer's addresses. The new start is at
+// incumbentAnswers reports whether another start than newStart runs at one of a peer's addresses, and is not outdated. That
+// need not be the start that this node remembers, because the original may have restarted unnoticed. The new start is at
 // taken, so an ordinary restart needs no connection.
-func (e *Endpoint) incumbentAnswers(p pki.Peer, known lineage.Mark, taken string) bool {
+func (e *Endpoint) incumbentAnswers(p pki.Peer, newStart uint64, taken string) bool {
 	var answered atomic.Bool
 	var probes sync.WaitGroup
 	for _, addr := range e.cfg.Resolve(p.Node) {
@@ -184,7 +185,7 @@ func (e *Endpoint) incumbentAnswers(p pki.Peer, known lineage.Mark, taken string
 			continue
 		}
 		probes.Go(func() {
-			if e.probe(p, addr) == known.ID {
+			if s := e.probe(p, addr); s.Mark.ID != 0 && s.Mark.ID != newStart && !s.Outdated {
 				answered.Store(true)
 			}
 		})
@@ -193,21 +194,21 @@ func (e *Endpoint) incumbentAnswers(p pki.Peer, known lineage.Mark, taken string
 	return answered.Load()
 }
 
-// probe returns the ID of the start of a peer that answers at addr within probeLimit, or 0.
-func (e *Endpoint) probe(p pki.Peer, addr string) uint64 {
+// probe returns the status of a peer that answers at addr within probeLimit, or the zero Status.
+func (e *Endpoint) probe(p pki.Peer, addr string) lineage.Status {
 	deadline := time.Now().Add(probeLimit)
 	c, err := (&net.Dialer{Deadline: deadline}).DialContext(e.ctx, "tcp", addr)
 	if err != nil {
-		return 0
+		return lineage.Status{}
 	}
 	defer c.Close()
 	c.SetDeadline(deadline)
 	conn, _, h, err := e.handshake(e.ctx, c, p.Node, addr, laneCast)
 	if err != nil || h.Known == nil {
-		return 0
+		return lineage.Status{}
 	}
 	_, theirs, _ := e.exchangeGreetings(conn, p, *h.Known, true) // empty after an error
-	return theirs.Greeting.Status.Mark.ID
+	return theirs.Greeting.Status
 }
 
 // closeIfSuperseded closes a link whose peer has been replaced by a later start, and reports whether it did.
