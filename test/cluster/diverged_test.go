@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -10,15 +12,20 @@ import (
 )
 
 // divergedLab restores n1 and n2 from older disk images, and starts them before n3, which alone has /unum/new. It
-// returns when all nodes report that, with a script prefix that sets T to a directory with a copy of the file.
-func divergedLab(t *testing.T) (c *harness.Cluster, scratch string) {
+// returns when all nodes report that, with a script prefix that sets T to a directory with a copy of the file. With
+// admitCopies, n3 has lost its record of their starts, so it connects to them and only its replicas notice.
+func divergedLab(t *testing.T, admitCopies bool) (c *harness.Cluster, scratch string) {
 	c, dir := harness.Up(t, 3, "--disk-size", "1G"), t.TempDir()
 	scratch = "T=" + dir + "; cd /; "
 	c.Must("n1", "echo old > /unum/old && sync /unum/old")
 	c.Lab("snapshot", "n1,n2")
 	c.Must("n1", scratch+"head -c 4M /dev/urandom > $T/new && cp $T/new /unum/new && sync /unum/new /unum")
 	harness.Until(t, "n3 has the file", time.Minute, func() bool { _, code := c.Sh("n3", "UNUM fsck"); return code == 0 })
-	c.Must("n3", "cd /; UNUM down && sync -f /var/lib/unum")
+	c.Must("n3", "cd /; UNUM down")
+	if admitCopies {
+		c.Must("n3", "cd /; test -f /var/lib/unum/lineage && echo damaged > /var/lib/unum/lineage")
+	}
+	c.Must("n3", "cd /; sync -f /var/lib/unum")
 	c.Lab("kill", "n1", "n2", "n3")
 	c.Lab("rollback", "n1,n2")
 	c.Lab("start", "--no-wait", "n1", "n2")
@@ -42,7 +49,25 @@ func replicasDiffer(c *harness.Cluster, node string) bool {
 func TestDivergedNodeKeepsItsData(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
-	c, scratch := divergedLab(t)
+	c, scratch := divergedLab(t, false)
+	recoverDivergedNode(t, c, scratch)
+}
+
+// The same holds if the node has admitted the restored nodes. Only then can their leader tell it that its blocks are garbage.
+func TestContradictedNodeCollectsNothing(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	c, scratch := divergedLab(t, true)
+	c.Must("n1", "head -c 20M /dev/urandom > /unum/garbage && sync /unum/garbage && rm /unum/garbage && sync /unum") // worth a collection
+	harness.Until(t, "n3 refuses to collect", 2*time.Minute, func() bool {
+		log, _ := os.ReadFile(filepath.Join("/var/lib/unum-lab", c.Name, "logs", "n3.log"))
+		return strings.Contains(string(log), "may have the only copy of some changes")
+	})
+	recoverDivergedNode(t, c, scratch)
+}
+
+// recoverDivergedNode checks that n3 of a divergedLab refuses to leave, and has its file after a restart and a recovery.
+func recoverDivergedNode(t *testing.T, c *harness.Cluster, scratch string) {
 	if out, code := c.Sh("n3", "cd /; UNUM leave"); code == 0 || !strings.Contains(out, "only copy") {
 		t.Fatalf("unum leave: exit code %d\n%s", code, out)
 	}
@@ -64,7 +89,7 @@ func TestDivergedNodeKeepsItsData(t *testing.T) {
 func TestDivergedNodeIsReplaced(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
-	c, scratch := divergedLab(t)
+	c, scratch := divergedLab(t, false)
 	c.Must("n3", scratch+"UNUM down && UNUM volume export root > $T/root.backup")
 	c.Must("n1", scratch+"UNUM remove --force n3 && UNUM volume receive rescued < $T/root.backup && cmp $T/new /unum/rescued/new")
 	c.Lab("kill", "n3")
