@@ -59,10 +59,6 @@ func TestBackupCommands(t *testing.T) {
 
 	c.OK("mkdir ro; mount --bind -o ro b ro; restore ro --path /unum/home/anna/thesis --to from-ro; umount ro; cat from-ro; ! ls -A b | grep active", "do not prune.*final")
 
-	// The guide's way without Unum.
-	c.OK(`mkdir out; for p in b/data/$(ls b/data | head -1)/volume-1/*.part; do age -d -i key $p; done | tar -xpf - -C out; cmp out/large before
-		cat plain/data/*/volume-0/*.part | tar -xOf - home/ana/thesis`, "draft")
-
 	refuses(c, `printf 12345678 | dd of=$(ls b/data/*/volume-1/00000001-*) bs=1 seek=999 conv=notrunc
 		restore b --path /unum/home/src/large --to bad`, `00000001-.* is damaged`)
 	refuses(c, "test ! -e bad; unum backup verify b", "2 of 2 backups")
@@ -111,12 +107,12 @@ func TestInterruptedRestore(t *testing.T) {
 	c := harness.UpForBackups(t, t.TempDir(), 1)
 	fill(c)
 	c.OK(`create b; head -c 60M /dev/urandom > /unum/home/src/later; unum service create reader -- sh -c 'wc -c < /unum/home/src/later >> /tmp/seen; exec sleep 999'
-		create b; tree /unum > want; create b
+		create b; tree /unum > want; head -c 99K /dev/urandom > /unum/home/src/last; create b
 		printf 12345678 | dd of=$(ls b/data/*/volume-1/*.part | tail -1) bs=1 seek=999 conv=notrunc`, "")
 	c.Lab("down")
 
 	c = harness.UpForBackups(t, c.Dir, 2)
-	refuses(c, "restore b", "is damaged.*--backup")
+	refuses(c, "restore b", "damaged in the backup: /unum/home/src/last\n.*is damaged.*nothing was restored.*--no-verify.*--backup")
 	const again = "unum backup restore b --identity key --backup $(ls b/data | sed -n 2p)"
 	for _, file := range []string{"unum-receive.unfinished/files/large", "later"} {
 		c.OK(again+" & await '! kill -0 $! || test -e /unum/home/src/"+file+"'; kill -9 $!; wait $! || echo $?; unum service list --json", `137\n\[\]`)

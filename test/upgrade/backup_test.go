@@ -12,6 +12,9 @@ import (
 // needsFinalize is part of the refusal of a feature that the cluster's version lacks.
 const needsFinalize = "needs cluster version 0.5, and this cluster has version 0.4.*unum upgrade finalize"
 
+// newFormat is part of the refusal of a repository by release 0.4.
+const newFormat = "has format 2, but this version of unum supports format 1"
+
 // TestBackupsAcrossReleases takes backups at each stage of an upgrade, and restores them onto clusters of both releases.
 func TestBackupsAcrossReleases(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Upgrade)
@@ -26,13 +29,18 @@ func TestBackupsAcrossReleases(t *testing.T) {
 		for _, backup := range []string{"by-old", "by-new", "finalized"} {
 			t.Run(backup+" onto "+name, func(t *testing.T) {
 				s := backupSite{harness.UpBinary(t, bin, nil, 1), dir, "n1", bin}
-				s.restores(backup)
+				if bin == old && backup == "finalized" {
+					s.exits(125, "restore finalized", newFormat)
+				} else {
+					s.restores(backup)
+				}
 				s.ok("unum volume receive sent < sent; cat /unum/sent/f", "content\n$")
 			})
 		}
 	}
 	t.Run("with a new feature", func(t *testing.T) {
 		s := backupSite{harness.UpBinary(t, old, nil, 1), dir, "n1", old}
+		s.bin = now // the daemon is still old
 		s.exits(125, "restore movable", "come from a newer release.*upgrade Unum")
 		s.ok("restore movable --path /unum/v/f --to f; cat f", "content\n$")
 		s = s.upgraded("n1", now)
@@ -59,9 +67,21 @@ func backUpEachStage(old backupSite, now string) {
 	installed.fails(movable, needsFinalize)
 	old.ok("create by-old", "")
 	mixed.ok("create by-new", "")
+	old.ok("head -c 1M /dev/urandom > /unum/v/a; create shared", `\(full`)
+	mixed.ok("echo 1 > /unum/v/log; create shared", `\(incremental`)
+	installed.ok("echo 2 >> /unum/v/log; create shared", `\(incremental`)
+	old.ok("echo 3 >> /unum/v/log; create shared --keep-last 2; unum backup verify shared --identity key", `\(incremental.*removed.*: ok\n.*: ok\n$`)
 
 	finalized := old.upgraded("n1", now)
 	finalized.ok("unum upgrade finalize; create finalized; unum volume send v > sent", "")
+	finalized.ok("echo 4 >> /unum/v/log; create shared; ls shared/data/*/volume-1; find shared -type f | sort > objects", `\(incremental.*\.index\n`)
+	for _, command := range []string{"create shared", "unum backup prune shared --keep-last 1", "unum backup prune shared --unfinished", "unum backup verify shared"} {
+		old.exits(125, command, newFormat)
+	}
+	finalized.ok("find shared -type f | sort | diff objects -; restore shared --volume v --as whole; cmp /unum/v/a /unum/whole/a; cat /unum/whole/log", "1\n2\n3\n4\n$")
+	finalized.exits(125, `printf ROT | dd of=$(ls shared/data/*/volume-1/*.part | head -1) bs=1 seek=500000 conv=notrunc
+		restore shared --path /unum/v --to rest`, "damaged in the backup: /unum/v/a\n")
+	finalized.ok("cat rest/f rest/log; unum volume delete --force whole", "^content\n1\n2\n3\n4\n")
 	mixed.ok(movable+"; (cd /unum; sbatch --hold --movable --wrap true); create movable", "")
 }
 

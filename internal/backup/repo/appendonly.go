@@ -21,7 +21,7 @@ const (
 
 // olderReleaseGuard is the content of unfinishedName in an append-only repository. Release 0.4 reads that object before
 // it writes or prunes, and refuses this format. It would otherwise delete the data of a running backup.
-const olderReleaseGuard = `{"unum_backup": 2, "append_only": true}` + "\n"
+const olderReleaseGuard = `{"unum_backup": 3, "append_only": true}` + "\n"
 
 // detectMode finds out whether the repository is append-only.
 func (r *Repository) detectMode(ctx context.Context) error {

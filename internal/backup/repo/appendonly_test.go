@@ -147,6 +147,7 @@ func TestPruneBesideABackup(t *testing.T) {
 			defer func() { <-one }()
 			r.pruneElsewhere(keepLast)
 		}}, r)
+		r.frameSize = r.sizes[1]
 		r.nightly(3)
 		if left := must(r.backups(r.Context())); len(left) != 1 {
 			r.Errorf("%v remain", left)
@@ -162,6 +163,7 @@ func TestRemovingTheBaseFailsARunningBackup(t *testing.T) {
 				r.pruneElsewhere(PruneOptions{Remove: ids[2:], Unfinished: true})
 			}
 		}}, r)
+		r.frameSize = r.sizes[1]
 		r.refused(r.try(), errs.Busy, "taken over")
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 )
@@ -26,21 +27,21 @@ func (r *Repository) getChecked(ctx context.Context, name string, limit int64, s
 	return data, err
 }
 
-func (r *Repository) parts(ctx context.Context, a Archive) ([]part, error) {
-	var x index
+func (r *Repository) index(ctx context.Context, a Archive) (*index, error) {
+	x := new(index)
 	data, err := r.getChecked(ctx, a.Dir+indexName, maxIndex, a.Index)
 	if err == nil {
-		err = decode(a.Dir+indexName, data, &x)
+		err = decode(a.Dir+indexName, data, x)
 	}
 	if err == nil && x.Dir != a.Dir {
 		err = errDamaged(a.Dir+indexName, "it describes another archive")
 	}
-	return x.Parts, err
+	return x, err
 }
 
 // complete checks that every part of an archive exists with its size, and reports whether Verify has marked it.
 func (r *Repository) complete(ctx context.Context, a Archive) (marked bool, err error) {
-	parts, err := r.parts(ctx, a)
+	x, err := r.index(ctx, a)
 	if err != nil {
 		return false, err
 	}
@@ -48,11 +49,11 @@ func (r *Repository) complete(ctx context.Context, a Archive) (marked bool, err 
 	if err != nil {
 		return false, err
 	}
-	for _, p := range parts {
-		if size, ok := sizes[p.String()]; !ok {
-			return false, errMissing(a.Dir + p.String())
+	for _, p := range x.objects() {
+		if size, ok := sizes[p.name]; !ok {
+			return false, errMissing(a.Dir + p.name)
 		} else if size != p.size {
-			return false, errDamaged(a.Dir+p.String(), fmt.Sprintf("it has %d bytes instead of %d", size, p.size))
+			return false, errDamaged(a.Dir+p.name, fmt.Sprintf("it has %d bytes instead of %d", size, p.size))
 		}
 	}
 	_, marked = sizes[damagedName]
@@ -61,9 +62,9 @@ func (r *Repository) complete(ctx context.Context, a Archive) (marked bool, err 
 
 // archiveReader returns an archive's stream. It yields no byte of a part before checking all of that part.
 type archiveReader struct {
-	fetch   func(part) fetched
+	fetch   func(object) fetched
 	cancel  func()
-	parts   []part // not yet requested
+	parts   []object // not yet requested
 	pending []chan fetched
 	current fetched
 }
@@ -73,21 +74,46 @@ type fetched struct {
 	err  error
 }
 
-// read opens an archive. Without keys it returns the stored bytes.
+// readObjects returns the concatenation of what get returns for each object.
+func readObjects(ctx context.Context, objects []object, get func(context.Context, object) ([]byte, error)) io.ReadCloser {
+	ctx, cancel := context.WithCancel(ctx)
+	return &archiveReader{parts: objects, cancel: cancel, fetch: func(o object) fetched {
+		data, err := get(ctx, o)
+		return fetched{data, err}
+	}}
+}
+
+// read opens an archive, and stops at any damage.
 func (r *Repository) read(ctx context.Context, a Archive, keys Identities) (io.ReadCloser, error) {
-	parts, err := r.parts(ctx, a)
+	x, err := r.index(ctx, a)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	return &archiveReader{parts: parts, cancel: cancel, fetch: func(p part) fetched {
-		data, err := r.getChecked(ctx, a.Dir+p.String(), p.size, p.sum)
-		if err == nil {
-			r.progress.Advance(len(data))
-			data, err = keys.decrypt(a.Dir+p.String(), data)
-		}
-		return fetched{data, err}
-	}}, nil
+	return readObjects(ctx, (&index{Parts: x.Parts}).objects(), func(ctx context.Context, o object) ([]byte, error) {
+		return r.getPlain(ctx, a.Dir, o, keys)
+	}), nil
+}
+
+// getStored returns the stored bytes of a part or its copy.
+func (r *Repository) getStored(ctx context.Context, dir string, o object) ([]byte, error) {
+	data, err := r.getChecked(ctx, dir+o.name, o.size, o.sum)
+	r.progress.Advance(len(data))
+	return data, err
+}
+
+// getPlain returns a part or its copy, decrypted and decompressed.
+func (r *Repository) getPlain(ctx context.Context, dir string, o object, keys Identities) ([]byte, error) {
+	data, err := r.getStored(ctx, dir, o)
+	if err == nil {
+		data, err = keys.decrypt(dir+o.name, data)
+	}
+	if err != nil || o.kind == kindRaw {
+		return data, err
+	}
+	if data, ok := r.framing(dir, o.part).decompress(data); ok {
+		return data, nil
+	}
+	return nil, errDamaged(dir+o.name, "it cannot be decompressed, or belongs elsewhere")
 }
 
 func (r *archiveReader) Read(b []byte) (int, error) {
@@ -116,12 +142,29 @@ func (r *archiveReader) Close() error {
 	return nil
 }
 
-// readBytes returns a small archive.
-func (r *Repository) readBytes(ctx context.Context, a Archive, keys Identities, limit int64) ([]byte, error) {
-	in, err := r.read(ctx, a, keys)
+// readBytes returns a small archive. It needs neither the index nor both copies of a part.
+func (r *Repository) readBytes(ctx context.Context, a Archive, keys Identities, limit int64) (all []byte, _ error) {
+	x, err := r.indexOrListing(ctx, a)
 	if err != nil {
 		return nil, err
 	}
-	defer in.Close()
-	return io.ReadAll(io.LimitReader(in, limit)) // callers check a checksum, which a longer one fails
+	if len(x.Parts) == 0 || slices.Contains(x.Parts, part{}) {
+		return nil, errMissing("a part of " + a.Dir)
+	}
+	for _, p := range x.Parts {
+		data, err := r.getPlain(ctx, a.Dir, object{p.String(), p}, keys)
+		if isDamage(err) && p.kind != kindRaw {
+			if other, failed := r.getPlain(ctx, a.Dir, object{p.String() + copySuffix, p}, keys); failed == nil {
+				r.noteDamage(err, "its copy is used")
+				data, err = other, nil
+			}
+		}
+		if err != nil {
+			return nil, err
+		}
+		if all = append(all, data...); int64(len(all)) > limit {
+			return nil, errDamaged(a.Dir, "it exceeds the limits of the format")
+		}
+	}
+	return all, nil
 }

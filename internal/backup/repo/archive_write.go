@@ -2,16 +2,20 @@ package repo
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"hash"
 	"io"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/archive"
 )
 
 // transfers is how many parts are written, or read ahead, at a time.
@@ -22,65 +26,115 @@ type sourceError struct{ error }
 
 func (e sourceError) Unwrap() error { return e.error }
 
+// archiveWriter stores the objects of one archive. It keeps those parts of an interrupted run whose tags match: the
+// stream of a snapshot can change when its blocks are compacted.
+type archiveWriter struct {
+	*creator
+	index     index
+	leftovers map[string]int64 // the sizes of an interrupted run's objects
+	reusable  map[part]part    // by number, tag and kind
+}
+
+func (c *creator) newArchiveWriter(ctx context.Context, a *Archive) (*archiveWriter, error) {
+	leftovers, err := c.store.List(ctx, a.Dir)
+	w := &archiveWriter{creator: c, index: index{Dir: a.Dir}, leftovers: leftovers, reusable: map[part]part{}}
+	for name, size := range leftovers {
+		var p part
+		if p.UnmarshalText([]byte(name)) == nil && p.size == size && (p.kind != kindFileIndex || leftovers[name+copySuffix] == size) {
+			w.reusable[part{number: p.number, tag: p.tag, kind: p.kind}] = p
+		}
+	}
+	return w, err
+}
+
 // writeBytes stores a small archive. Its tags are random, so that they confirm no guess of a secret.
-func (c *creator) writeBytes(ctx context.Context, a *Archive, data []byte, limit int) error {
+func (c *creator) writeBytes(ctx context.Context, a *Archive, format int, data []byte, limit int) error {
 	if len(data) > limit {
 		return errs.E(errs.TooLarge, "write", a.Dir, "it exceeds the limits of the format")
 	}
-	tags := sha256.New()
+	w, err := c.newArchiveWriter(ctx, a)
+	if err != nil {
+		return err
+	}
+	tags, kind := sha256.New(), kindRaw
 	tags.Write([]byte(rand.Text()))
-	return c.write(ctx, a, bytes.NewReader(data), tags)
+	if format == formatIndexed {
+		kind, w.index.Copied = kindCompressed, true
+	}
+	if w.index.Parts, err = w.writeParts(ctx, bytes.NewReader(data), tags, kind); err != nil {
+		return err
+	}
+	return w.commit(ctx, a)
 }
 
-// write stores a stream as the archive a, and completes a. It keeps those parts of an interrupted run
-// whose tags match: the stream of a snapshot can change when its blocks are compacted.
-func (c *creator) write(ctx context.Context, a *Archive, stream io.Reader, tags hash.Hash) error {
-	leftovers, err := c.store.List(ctx, a.Dir)
+// write stores a volume's stream as the archive a of the unfinished backup, and completes a.
+func (c *creator) write(ctx context.Context, a *Archive, stream io.Reader) error {
+	w, err := c.newArchiveWriter(ctx, a)
+	if err == nil && c.pending.Format == formatIndexed {
+		err = w.writeIndexed(ctx, stream)
+	} else if err == nil {
+		w.index.Parts, err = w.writeParts(ctx, stream, sha256.New(), kindRaw)
+	}
 	if err != nil {
 		return err
 	}
-	stored := map[string]part{}
-	for name, size := range leftovers {
-		var p part
-		if p.UnmarshalText([]byte(name)) == nil && p.size == size {
-			stored[p.tag] = p
-		}
+	return w.commit(ctx, a)
+}
+
+// writeIndexed stores a volume's stream, and at the same time its file index.
+func (w *archiveWriter) writeIndexed(ctx context.Context, stream io.Reader) error {
+	toIndex, fromStream := io.Pipe()
+	toStore, fromIndex := io.Pipe()
+	var indexing sync.WaitGroup
+	var indexErr error
+	indexing.Go(func() {
+		err := archive.WriteIndex(fromIndex, toIndex)
+		toIndex.CloseWithError(err)
+		fromIndex.CloseWithError(err)
+	})
+	indexing.Go(func() {
+		w.index.FileIndex, indexErr = w.writeParts(ctx, toStore, sha256.New(), kindFileIndex)
+		toStore.CloseWithError(indexErr)
+	})
+	parts, err := w.writeParts(ctx, io.TeeReader(stream, fromStream), sha256.New(), kindCompressed)
+	fromStream.CloseWithError(err)
+	indexing.Wait()
+	if w.index.Parts = parts; indexErr != nil && !errors.As(indexErr, new(sourceError)) { // the destination's fault, which err may pass off as the source's
+		return indexErr
 	}
-	parts, err := c.writeParts(ctx, a.Dir, stream, tags, c.Recipients, stored)
-	if err != nil {
+	return cmp.Or(err, indexErr)
+}
+
+// commit removes the leftovers that were not reused, writes the index, and completes a.
+func (w *archiveWriter) commit(ctx context.Context, a *Archive) error {
+	if err := w.lock.Check(ctx); err != nil { // a successor may have finished this archive with other parts
 		return err
 	}
-	if err := c.lock.Check(ctx); err != nil { // a successor may have finished this archive with other parts
-		return err
+	for _, o := range w.index.objects() {
+		delete(w.leftovers, o.name)
 	}
-	x := &index{Dir: a.Dir}
-	for _, p := range parts {
-		x.Parts = append(x.Parts, *p)
-		delete(leftovers, p.String())
-	}
-	for name := range leftovers {
-		if err := c.removeAll(ctx, a.Dir+name); err != nil {
+	for name := range w.leftovers {
+		if err := w.removeAll(ctx, a.Dir+name); err != nil {
 			return err
 		}
 	}
-	a.describe(x)
-	return c.save(ctx, a.Dir+indexName, x, maxIndex)
+	a.describe(&w.index)
+	return w.save(ctx, a.Dir+indexName, &w.index, maxIndex)
 }
 
-func (r *Repository) writeParts(ctx context.Context, dir string, stream io.Reader, tags hash.Hash, to Recipients, stored map[string]part) ([]*part, error) {
+func (w *archiveWriter) writeParts(ctx context.Context, stream io.Reader, tags hash.Hash, kind partKind) (all []part, stop error) {
 	uploads, ctx := errgroup.WithContext(ctx)
 	uploads.SetLimit(transfers)
 	var parts []*part
-	var stop error
 	for {
 		if stop = context.Cause(ctx); stop != nil {
 			break
 		}
 		var plain bytes.Buffer
 		if len(parts) > 0 { // most increments are far smaller than one part
-			plain.Grow(int(r.partSize) + bytes.MinRead)
+			plain.Grow(int(w.partSize) + bytes.MinRead)
 		}
-		n, err := plain.ReadFrom(io.LimitReader(stream, r.partSize))
+		n, err := plain.ReadFrom(io.LimitReader(stream, w.partSize))
 		if err != nil {
 			stop = sourceError{err}
 			break
@@ -89,37 +143,51 @@ func (r *Repository) writeParts(ctx context.Context, dir string, stream io.Reade
 			break
 		}
 		tags.Write(plain.Bytes())
-		p := &part{number: len(parts), tag: hex.EncodeToString(tags.Sum(nil)[:sha256.Size/2])}
+		p := &part{number: len(parts), tag: hex.EncodeToString(tags.Sum(nil)[:sha256.Size/2]), kind: kind}
 		parts = append(parts, p)
-		if old, ok := stored[p.tag]; ok && old.number == p.number {
+		if old, ok := w.reusable[*p]; ok {
 			*p = old
 		} else {
-			uploads.Go(func() error { return r.writePart(ctx, dir, p, plain.Bytes(), to) })
+			uploads.Go(func() error { return w.writePart(ctx, p, plain.Bytes()) })
 		}
-		r.progress.Advance(int(n))
-		if n < r.partSize {
+		if kind != kindFileIndex {
+			w.progress.Advance(int(n))
+		}
+		if n < w.partSize {
 			break
 		}
 	}
 	if err := uploads.Wait(); err != nil {
 		return nil, err
 	}
-	return parts, stop
+	for _, p := range parts {
+		all = append(all, *p)
+	}
+	return all, stop
 }
 
-func (r *Repository) writePart(ctx context.Context, dir string, p *part, plain []byte, to Recipients) error {
-	data, err := to.encrypt(plain)
-	if err != nil {
+// writePart stores a part, and its copy if it has one.
+func (w *archiveWriter) writePart(ctx context.Context, p *part, data []byte) (err error) {
+	if p.kind != kindRaw {
+		data = w.framing(w.index.Dir, *p).compress(data)
+	}
+	if data, err = w.Recipients.encrypt(data); err != nil {
 		return err
 	}
 	p.size, p.sum = int64(len(data)), checksum(data)
-	return r.store.Put(ctx, dir+p.String(), data)
+	var puts errgroup.Group
+	for _, o := range (&index{Parts: []part{*p}, Copied: w.index.Copied}).objects() {
+		if w.leftovers[o.name] != p.size { // without encryption, an interrupted run has used the same name
+			puts.Go(func() error { return w.store.Put(ctx, w.index.Dir+o.name, data) })
+		}
+	}
+	return puts.Wait()
 }
 
 // describe fills in what follows from an archive's index.
 func (a *Archive) describe(x *index) {
 	a.Index, a.Size = checksum(encode(x)), 0
-	for _, p := range x.Parts {
+	for _, p := range x.objects() {
 		a.Size += p.size
 	}
 }

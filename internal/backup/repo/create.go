@@ -3,7 +3,6 @@ package repo
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"slices"
 	"strings"
@@ -119,13 +118,13 @@ func (c *creator) dropSnapshots(ctx context.Context) (err error) {
 
 // madeOf reports whether a backup, which may be nil, holds the state of a snapshot.
 func (m *Manifest) madeOf(s Snapshot) bool {
-	return m != nil && m.chain(s.Number) != nil && m.chain(s.Number).last().snapshot() == s.Snapshot
+	return m != nil && m.chain(s.Number) != nil && m.chain(s.Number).last().SnapshotID() == s.Snapshot
 }
 
 // volumeWith returns the name of a volume if it still has an archive's snapshot, and otherwise "".
 func (c *creator) volumeWith(number uint32, a *Archive) string {
 	for _, s := range c.snapshots {
-		if s.Number == number && s.Snapshot == a.snapshot() {
+		if s.Number == number && s.Snapshot == a.SnapshotID() {
 			return s.Volume
 		}
 	}
@@ -251,5 +250,5 @@ func (c *creator) send(ctx context.Context, chain *Chain) error {
 	if chain.Omitted != nil {
 		return c.sendOmitting(ctx, volume, chain)
 	}
-	return c.write(ctx, a, c.cluster.Send(ctx, volume, a.Snapshot, since, nil), sha256.New())
+	return c.write(ctx, a, c.cluster.Send(ctx, volume, a.Snapshot, since, nil))
 }

@@ -12,7 +12,15 @@
 //	backups/ID.json                      a manifest
 //	pins/ID                              empty; Prune keeps that backup
 //	data/ID/ARCHIVE/index.json           ARCHIVE is contents, definitions or volume-NUMBER[-omitted]
-//	data/ID/ARCHIVE/N-SIZE-TAG-SUM.part
+//	data/ID/ARCHIVE/N-SIZE-TAG-SUM.zst.part   compressed in frames (frames.go); format 1 has raw parts, named .part
+//	data/ID/ARCHIVE/N-SIZE-TAG-SUM.index      a part of a volume archive's file index (archive.WriteIndex)
+//	data/ID/ARCHIVE/PART.copy                 of each part of a file index or of a small archive
+//
+// A cluster writes format 1 until it has clusterversion.IndexedBackups. A chain can have archives of both formats.
+//
+// There are two ways to read a volume. Backup.ReadChain streams whole parts, and stops at any damage. Backup.OpenChain
+// reads single frames (stream.go, part_read.go), and loses only the damaged ones. Open and OpenChain replace a damaged
+// manifest or index with what the archives say (reconstruct.go); all other operations report it.
 //
 // # Invariants
 //

@@ -1,8 +1,11 @@
 package repo
 
 import (
+	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -10,18 +13,27 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/fs/archive"
 )
 
-// Damage to any object is named by a restore and by a verification without the key, and spares the earlier backup.
+// Damage to any object is named by a verification without the key, and spares the earlier backup. A restore by stream
+// names it too, unless it does not need the object.
 func TestEveryDamagedObjectIsNamed(t *testing.T) {
-	for _, r := range []*rig{newRig(t), newRig(t).encrypted()} {
+	testenv.Declare(t, testenv.Quick, testenv.Backup)
+	for i, r := range []*rig{newRig(t), newRig(t).encrypted(), newRig(t)} {
+		r.raw = i == 2
 		first, second, good := r.backUp(), r.backUp(), r.disk
 		for _, name := range append(r.objects(dataDir+second.ID+"/"), manifestName(second.ID)) {
 			for _, damage := range damages {
 				r.insert(good.Clone())
 				damage(r, name)
 				_, err := r.restore("")
-				r.refused(err, errs.Corrupt, name)
+				ofVolume := strings.Contains(name, "/volume-")
+				if strings.HasSuffix(name, ".part") && (ofVolume || r.raw) || ofVolume && strings.HasSuffix(name, indexName) {
+					r.refused(err, errs.Corrupt, name)
+				} else if err != nil {
+					t.Fatalf("%s: %v", name, err)
+				}
 				result := must(r.Verify(t.Context(), "", nil))
 				r.refused(result[1].Problem, errs.Corrupt, name)
 				check(result[0].Problem)
@@ -32,15 +44,38 @@ func TestEveryDamagedObjectIsNamed(t *testing.T) {
 	}
 }
 
+// A lost manifest costs neither its backup, nor lets an earlier one pass for the latest.
+func TestLostManifests(t *testing.T) {
+	r := newRig(t).encrypted()
+	first, last := r.backUp(), r.backUp()
+	r.put(manifestName(last.ID), bytes.Replace(r.object(manifestName(last.ID)), []byte("2"), []byte("3"), 1))
+	damages["missing"](r, manifestName(first.ID))
+	r.restorable(first.ID)
+	damages["missing"](r, manifestName(last.ID))
+	damages["missing"](r, last.Chains[0].last().Dir+indexName)
+	_, err := r.restore("")
+	r.refused(err, errs.Corrupt, last.ID)
+	must(r.Open(t.Context(), last.ID, r.keys)).Close()
+}
+
 // Parts that are rearranged, with all public checksums recomputed, never give a wrong result.
 func TestRearrangedParts(t *testing.T) {
+	for _, kind := range []partKind{kindRaw, kindCompressed} {
+		t.Run(string(kind), func(t *testing.T) { rearrangeParts(t, kind) })
+	}
+}
+
+func rearrangeParts(t *testing.T, kind partKind) {
 	r := newRig(t).encrypted()
+	r.raw = kind == kindRaw
+	tags := map[string]string{} // by checksum
 	for range 8 {
 		r.change()
 	}
 	first, _, last, good := r.backUp(), r.backUp(), r.backUp(), r.disk
 	contentOf := func(a Archive) (parts [][]byte) {
-		for _, p := range must(r.parts(t.Context(), a)) {
+		for _, p := range must(r.index(t.Context(), a)).Parts {
+			tags[p.sum] = p.tag
 			parts = append(parts, r.object(a.Dir+p.String()))
 		}
 		return parts
@@ -48,7 +83,7 @@ func TestRearrangedParts(t *testing.T) {
 	replace := func(a *Archive, parts ...[]byte) {
 		x := &index{Dir: a.Dir}
 		for i, data := range parts {
-			x.Parts = append(x.Parts, part{i, int64(len(data)), checksum(nil)[:32], checksum(data)})
+			x.Parts = append(x.Parts, part{i, int64(len(data)), tags[checksum(data)], checksum(data), kind})
 			r.put(a.Dir+x.Parts[i].String(), data)
 		}
 		a.describe(x)
@@ -81,10 +116,27 @@ func TestRearrangedParts(t *testing.T) {
 		if want := name != ""; errs.Has(err, errs.Corrupt) != want || errs.Has(problem, errs.Corrupt) != want {
 			t.Errorf("%q: restore: %v; verify: %v", name, err, problem)
 		}
+		if lost, err := r.findLosses(); (len(lost) > 0 || err != nil) != (name != "" && name != "old definitions" && name != "no parts") {
+			t.Errorf("%q: a restore by index loses %v: %v", name, lost, err)
+		}
 		if keyless := must(r.Verify(t.Context(), "", nil))[2].Problem; keyless == nil && (name == "swapped parts" || name == "old definitions") {
 			t.Errorf("%q: a verification without the key has cleared the mark", name)
 		}
 	}
+}
+
+// findLosses reads the first volume of the latest backup by index.
+func (r *rig) findLosses() ([]archive.Loss, error) {
+	b, err := r.Open(r.Context(), "", r.keys)
+	if err != nil {
+		return nil, err
+	}
+	defer b.Close()
+	chain, err := b.OpenChain(r.Context(), b.Volumes[0])
+	if err != nil || b.Unplaced != nil {
+		return nil, cmp.Or(err, b.Unplaced)
+	}
+	return archive.FindLosses(r.Context(), archive.Selection{Chain: chain})
 }
 
 // The disk fills up, or the power fails, at each change that a first and a later backup make.

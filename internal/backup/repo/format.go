@@ -14,8 +14,10 @@ import (
 )
 
 const (
-	// version is that of the repository's format.
-	version = 1
+	// formatRaw is the format of release 0.4, whose parts are not compressed.
+	formatRaw = 1
+	// formatIndexed adds compression, file indexes and copies of small archives.
+	formatIndexed = 2
 	// partSize is how many bytes of an archive go into one part.
 	partSize = 16 << 20
 	// maxPart bounds a stored part, in bytes. Encryption adds a header and 16 bytes per 64 KiB.
@@ -24,6 +26,8 @@ const (
 	maxManifest = 64 << 20
 	// maxIndex bounds an index, in bytes, and thereby one volume's archive to over 60 TiB.
 	maxIndex = 512 << 20
+	// maxParts bounds the parts of an archive whose index is lost. No index within maxIndex lists more.
+	maxParts = maxIndex / 100
 	// maxDefinitions bounds the cluster's definitions, in bytes.
 	maxDefinitions = 2 << 30
 	// MaxChain bounds the archives of a chain.
@@ -37,6 +41,7 @@ const (
 	manifestDir     = "backups/"
 	dataDir         = "data/"
 	indexName       = "index.json"
+	copySuffix      = ".copy"   // of the second object with a part's bytes
 	damagedName     = "damaged" // beside an index: verification has failed; not empty if it decoded the archive
 	contentsName    = "contents"
 	definitionsName = "definitions"
@@ -67,6 +72,19 @@ func errMissing(name string) error { return errs.E(errs.Corrupt, "", "", "%s is 
 // document is a JSON object of a repository.
 type document interface{ valid() bool }
 
+// formatOf returns the oldest format that has all of a document, so that earlier releases refuse only what they must.
+func formatOf(d document) int {
+	switch d := d.(type) {
+	case *Manifest:
+		return max(d.Format, formatRaw)
+	case *index:
+		if slices.ContainsFunc(d.Parts, func(p part) bool { return p.kind != kindRaw }) {
+			return formatIndexed
+		}
+	}
+	return formatRaw
+}
+
 // envelope surrounds every document.
 type envelope struct {
 	Version int             `json:"unum_backup"`
@@ -79,14 +97,14 @@ func encode(d document) []byte {
 	if err != nil {
 		panic(err)
 	}
-	return fmt.Appendf(nil, `{"unum_backup": %d, "sha256": %q, "body": %s}`+"\n", version, checksum(body), body)
+	return fmt.Appendf(nil, `{"unum_backup": %d, "sha256": %q, "body": %s}`+"\n", formatOf(d), checksum(body), body)
 }
 
 func decode(name string, data []byte, d document) error {
 	var e envelope
 	switch err := json.Unmarshal(data, &e); {
-	case e.Version > version:
-		return errs.E(errs.NotSupported, "", "", "%s has format %d, but this version of unum supports format %d", name, e.Version, version).WithRemedy("upgrade unum")
+	case e.Version > formatIndexed:
+		return errs.E(errs.NotSupported, "", "", "%s has format %d, but this version of unum supports format %d", name, e.Version, formatIndexed).WithRemedy("upgrade unum")
 	case err != nil || e.Version < 1 || e.Sum != checksum(e.Body):
 		return errDamaged(name, "its checksum does not match")
 	case json.Unmarshal(e.Body, d) != nil || !d.valid():
@@ -105,7 +123,8 @@ func (c *config) valid() bool { return c.ID != "" && c.Cluster != "" }
 
 // Manifest describes a backup. It is not encrypted.
 type Manifest struct {
-	ID          string    `json:"id"` // sorts after those of earlier backups, whatever the clock says
+	ID          string    `json:"id"`               // sorts after those of earlier backups, whatever the clock says
+	Format      int       `json:"format,omitempty"` // of the archives that this backup has written; 0 means formatRaw
 	Time        time.Time `json:"time"`
 	Cluster     string    `json:"cluster"`
 	Recipients  string    `json:"recipients,omitempty"` // a hash of the public keys, if it is encrypted
@@ -144,12 +163,13 @@ func (c *Chain) last() *Archive { return &c.Archives[len(c.Archives)-1] }
 type Archive struct {
 	Dir      string `json:"dir"`
 	Index    string `json:"index,omitempty"` // its checksum; empty while the archive is being written
-	Size     int64  `json:"size"`            // of all parts
+	Size     int64  `json:"size"`            // of all its objects but the index
 	Snapshot string `json:"snapshot,omitempty"`
 	Taken    int64  `json:"taken,omitempty"` // in nanoseconds since 1970
 }
 
-func (a *Archive) snapshot() archive.Snapshot {
+// SnapshotID identifies the snapshot that a volume's archive holds.
+func (a *Archive) SnapshotID() archive.Snapshot {
 	return archive.Snapshot{Name: a.Snapshot, Time: a.Taken}
 }
 
@@ -175,7 +195,7 @@ func (m *Manifest) valid() bool {
 		}
 		numbers[c.Number] = true
 	}
-	return validID(m.ID) && len(m.Chains) > 0 &&
+	return validID(m.ID) && m.Format <= formatIndexed && len(m.Chains) > 0 &&
 		m.Contents.Dir == archiveDir(m.ID, contentsName) && m.Definitions.Dir == archiveDir(m.ID, definitionsName)
 }
 
@@ -244,18 +264,47 @@ func (c *contents) valid() bool {
 
 // index lists the parts of an archive in order.
 type index struct {
-	Dir   string `json:"dir"`
-	Parts []part `json:"parts"`
+	Dir       string `json:"dir"`
+	Parts     []part `json:"parts"`
+	Copied    bool   `json:"copied,omitempty"`     // each of Parts has a copy
+	FileIndex []part `json:"file_index,omitempty"` // of archive.WriteIndex; each part has a copy
 }
 
 func (x *index) valid() bool {
-	for i, p := range x.Parts {
-		if p.number != i || p.sum == "" {
-			return false
+	for _, list := range [][]part{x.Parts, x.FileIndex} {
+		for i, p := range list {
+			if p.number != i || p.sum == "" {
+				return false
+			}
 		}
 	}
 	return len(x.Parts) > 0
 }
+
+// object is a part or its copy.
+type object struct {
+	name string
+	part
+}
+
+// objects returns all that the index refers to.
+func (x *index) objects() (all []object) {
+	for _, p := range slices.Concat(x.Parts, x.FileIndex) {
+		if all = append(all, object{p.String(), p}); x.Copied || p.kind == kindFileIndex {
+			all = append(all, object{p.String() + copySuffix, p})
+		}
+	}
+	return all
+}
+
+// partKind says what a part holds. It ends the part's name.
+type partKind string
+
+const (
+	kindRaw        partKind = ".part"
+	kindCompressed partKind = ".zst.part"
+	kindFileIndex  partKind = ".index" // compressed too
+)
 
 // part is described completely by its name, so a listing tells what an interrupted run has stored.
 type part struct {
@@ -263,18 +312,21 @@ type part struct {
 	size   int64
 	// tag is half the SHA-256 of the plain stream up to the part's end. It confirms a guess only to
 	// someone who knows everything before it, including file times to the nanosecond.
-	tag string
-	sum string // SHA-256 of the stored bytes
+	tag  string
+	sum  string // SHA-256 of the stored bytes
+	kind partKind
 }
 
 func (p part) String() string {
-	return fmt.Sprintf("%08d-%d-%s-%s.part", p.number, p.size, p.tag, p.sum)
+	return fmt.Sprintf("%08d-%d-%s-%s%s", p.number, p.size, p.tag, p.sum, p.kind)
 }
 
 func (p part) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
 
 func (p *part) UnmarshalText(text []byte) error {
-	if f := strings.SplitN(strings.TrimSuffix(string(text), ".part"), "-", 4); len(f) == 4 {
+	stem, suffix, _ := strings.Cut(string(text), ".")
+	p.kind = partKind("." + suffix)
+	if f := strings.SplitN(stem, "-", 4); len(f) == 4 && slices.Contains([]partKind{kindRaw, kindCompressed, kindFileIndex}, p.kind) {
 		p.number, _ = strconv.Atoi(f[0]) // a bad number does not survive the comparison below
 		p.size, _ = strconv.ParseInt(f[1], 10, 64)
 		p.tag, p.sum = f[2], f[3]

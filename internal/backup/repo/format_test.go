@@ -23,14 +23,14 @@ type sample struct {
 	Objects  map[string][]byte
 }
 
-const samplePath = "testdata/repository.1.json"
+func samplePath(format int) string { return fmt.Sprintf("testdata/repository.%d.json", format) }
 
-func readSample() (s sample) {
-	check(json.Unmarshal(must(os.ReadFile(samplePath)), &s))
+func readSample(format int) (s sample) {
+	check(json.Unmarshal(must(os.ReadFile(samplePath(format))), &s))
 	return s
 }
 
-// Every later release must read a repository of format 1.
+// Every later release must read a repository of each format.
 func TestGoldenRepository(t *testing.T) {
 	if *update {
 		r := newRig(t).encrypted()
@@ -40,15 +40,24 @@ func TestGoldenRepository(t *testing.T) {
 		for _, name := range r.objects("") {
 			s.Objects[name] = r.object(name)
 		}
-		check(os.WriteFile(samplePath, must(json.MarshalIndent(s, "", " ")), 0o644))
+		check(os.WriteFile(samplePath(formatIndexed), must(json.MarshalIndent(s, "", " ")), 0o644))
 	}
-	r, s := newRig(t), readSample()
+	for _, format := range []int{formatRaw, formatIndexed} {
+		readsSample(t, readSample(format))
+	}
+}
+
+func readsSample(t *testing.T, s sample) {
+	r := newRig(t)
 	check(r.disk.MkdirAll("/repo", 0o700))
 	for name, data := range s.Objects {
 		r.put(name, data)
 	}
 	r.keys, r.captured = must(ParseIdentities(string(s.Key))), s.Captured
 	r.restorable("")
+	if lost, err := r.findLosses(); err != nil || len(lost) > 0 || r.notes != "" {
+		t.Errorf("a restore by index loses %v: %v\n%s", lost, err, r.notes)
+	}
 	for _, b := range must(r.Verify(t.Context(), "", r.keys)) {
 		if b.Problem != nil || !bytes.Equal(encode(b.Manifest), s.Objects[manifestName(b.ID)]) {
 			t.Errorf("backup %s is damaged, or its manifest is now written differently: %v", b.ID, b.Problem)
@@ -58,7 +67,7 @@ func TestGoldenRepository(t *testing.T) {
 
 // A document that is accepted names nothing outside the repository. The input is also tried inside a valid envelope.
 func FuzzDecode(f *testing.F) {
-	for _, data := range readSample().Objects {
+	for _, data := range readSample(formatIndexed).Objects {
 		var e envelope
 		if json.Unmarshal(data, &e) == nil {
 			f.Add(data)
@@ -85,8 +94,8 @@ func FuzzDecode(f *testing.F) {
 				}
 			}
 			if x := new(index); accepts(x) {
-				for _, p := range x.Parts {
-					names = append(names, p.String())
+				for _, p := range x.objects() {
+					names = append(names, p.name)
 				}
 			}
 			if c := new(contents); accepts(c) {

@@ -2,7 +2,6 @@ package repo
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"strings"
 
@@ -75,14 +74,14 @@ func (c *creator) sendOmitting(ctx context.Context, volume string, chain *Chain)
 		c.progress.Notef("left out of volume %s: %s", volume, Abbreviate(path))
 		list.add(path)
 	})
-	if err := c.write(ctx, chain.last(), stream, sha256.New()); err != nil {
+	if err := c.write(ctx, chain.last(), stream); err != nil {
 		return err
 	}
 	if len(list) == 0 {
 		chain.Omitted = nil
 		return nil
 	}
-	return c.writeBytes(ctx, chain.Omitted, list, maxOmitted)
+	return c.writeBytes(ctx, chain.Omitted, c.pending.Format, list, maxOmitted)
 }
 
 // omissions is a list of paths, each followed by a zero byte. The empty path stands for those that did not fit.

@@ -18,8 +18,8 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-func (r *rig) Borrow(context.Context, ids.BlockName, bool) ([]byte, func(), error) {
-	return []byte("x"), func() {}, r.blockErr
+func (r *rig) Borrow(_ context.Context, name ids.BlockName, _ bool) ([]byte, func(), error) {
+	return r.blocks[name], func() {}, r.blockErr
 }
 
 // lose adds an unreadable file to the second volume. It is not among the files that a restore expects.

@@ -2,6 +2,7 @@ package repo
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -17,6 +18,8 @@ type Backup struct {
 	Mount       string   // where the cluster's file system was mounted
 	Volumes     []Volume // parents first
 	LostVolumes []Volume // as Capture.Lost
+	// Unplaced is the damage that has cost the table of contents, if any. Mount and the volumes' paths are then unknown.
+	Unplaced error
 
 	repo           *Repository
 	keys           Identities
@@ -30,11 +33,10 @@ func (b *Backup) Close() { b.release() }
 // Open returns a backup, or the latest one if id is empty. It never falls back to an earlier one.
 // The caller closes it.
 func (r *Repository) Open(ctx context.Context, id string, keys Identities) (*Backup, error) {
-	ids, err := r.selected(ctx, id)
+	id, err := r.selectedForRestore(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	id = ids[len(ids)-1]
 	release, err := r.protect(ctx, id)
 	if err != nil {
 		return nil, err
@@ -48,11 +50,42 @@ func (r *Repository) Open(ctx context.Context, id string, keys Identities) (*Bac
 	return b, nil
 }
 
+// selectedForRestore is selected for one backup. It also accepts a backup that is not listed because its manifest is lost.
+func (r *Repository) selectedForRestore(ctx context.Context, id string) (string, error) {
+	unlisted, err := r.unlistedBackup(ctx)
+	if err != nil || unlisted != "" && unlisted == id {
+		return unlisted, err
+	} else if unlisted != "" && id == "" { // or its removal was interrupted
+		return "", errs.E(errs.Corrupt, "", "", "the latest backup, %s, has lost its manifest and more", unlisted).WithRemedy("choose it or another one with --backup ID")
+	}
+	ids, err := r.selected(ctx, id)
+	if err == nil {
+		return ids[len(ids)-1], nil
+	}
+	if all, _ := r.backups(ctx); errs.Has(err, errs.NotFound) && validID(id) && len(all) > 0 && id < all[len(all)-1] {
+		if _, missing := r.get(ctx, archiveDir(id, contentsName)+indexName, maxIndex); missing == nil { // Prune removes it
+			return id, nil
+		}
+	}
+	return "", err
+}
+
 func (r *Repository) openProtected(ctx context.Context, id string, keys Identities) (*Backup, error) {
-	if _, err := r.selected(ctx, id); err != nil {
+	if _, err := r.selectedForRestore(ctx, id); err != nil {
 		return nil, err
 	}
 	m, err := r.manifest(ctx, id)
+	if errs.Has(err, errs.NotSupported) && r.hasDamagedVersion(ctx, id) {
+		err = errDamaged(manifestName(id), "its version is wrong")
+	}
+	if isDamage(err) {
+		if found, failed := r.reconstructManifest(ctx, id, keys); failed == nil && len(found.Chains) > 0 {
+			r.noteDamage(err, "the backup's archives are used instead")
+			m, err = found, nil
+		} else if failed != nil && !isDamage(failed) {
+			err = failed
+		}
+	}
 	switch {
 	case err != nil:
 		return nil, err
@@ -61,18 +94,38 @@ func (r *Repository) openProtected(ctx context.Context, id string, keys Identiti
 	case !m.Encrypted() && len(keys) > 0: // anyone who can write to the destination could have put it there
 		return nil, errs.E(errs.Unauthorized, "", "", "backup %s is not encrypted", m.ID).WithRemedy("if you expected that, omit --identity")
 	}
-	return r.open(ctx, m, keys)
+	table, damage := r.readContents(ctx, m, keys)
+	if damage == nil {
+		return r.newBackup(m, table, keys)
+	} else if !isDamage(damage) {
+		return nil, damage
+	}
+	volumes, err := r.reconstructVolumes(ctx, m, keys)
+	if err != nil || len(volumes) == 0 {
+		return nil, cmp.Or(err, damage)
+	}
+	return &Backup{Manifest: m, Volumes: volumes, Unplaced: damage, repo: r, keys: keys}, nil
 }
 
-func (r *Repository) open(ctx context.Context, m *Manifest, keys Identities) (*Backup, error) {
+func (r *Repository) readContents(ctx context.Context, m *Manifest, keys Identities) (*contents, error) {
 	data, err := r.readBytes(ctx, m.Contents, keys, maxManifest)
 	if err != nil {
 		return nil, err
 	}
-	var c contents
-	if err := decode(m.Contents.Dir, data, &c); err != nil {
+	c := new(contents)
+	return c, decode(m.Contents.Dir, data, c)
+}
+
+// open is for a backup whose manifest and table of contents must be intact.
+func (r *Repository) open(ctx context.Context, m *Manifest, keys Identities) (*Backup, error) {
+	table, err := r.readContents(ctx, m, keys)
+	if err != nil {
 		return nil, err
 	}
+	return r.newBackup(m, table, keys)
+}
+
+func (r *Repository) newBackup(m *Manifest, c *contents, keys Identities) (*Backup, error) {
 	matches := c.ID == m.ID && len(c.Volumes) == len(m.Chains)+len(m.Failed)
 	for _, v := range c.Volumes {
 		chain := m.chain(v.Number)
@@ -86,6 +139,9 @@ func (r *Repository) open(ctx context.Context, m *Manifest, keys Identities) (*B
 
 // ReadDefinitions returns the cluster's definitions.
 func (b *Backup) ReadDefinitions(ctx context.Context) ([]byte, error) {
+	if b.Unplaced != nil {
+		return nil, b.Unplaced
+	}
 	data, err := b.repo.readBytes(ctx, b.Definitions, b.keys, maxDefinitions)
 	if err == nil && checksum(data) != b.definitionsSum {
 		return nil, errDamaged(b.Definitions.Dir, "it belongs to another backup")
@@ -135,7 +191,7 @@ func (b *Backup) Read(ctx context.Context, v Volume, i int) (io.ReadCloser, erro
 	var start bytes.Buffer
 	h, err := archive.NewReader(io.TeeReader(in, &start)).Next()
 	if errs.Has(err, errs.Invalid) && start.Len() > 0 || err == nil && (h.Volume != v.Name || !follows(h, chain[:i+1])) {
-		err = errDamaged(chain[i].Dir, "it is not the archive that the manifest describes")
+		err = errOtherArchive(chain[i])
 	}
 	if err != nil {
 		in.Close()
@@ -147,13 +203,17 @@ func (b *Backup) Read(ctx context.Context, v Volume, i int) (io.ReadCloser, erro
 	}{io.MultiReader(&start, in), in}, nil
 }
 
+func errOtherArchive(a Archive) error {
+	return errDamaged(a.Dir, "it is not the archive that the manifest describes")
+}
+
 // follows reports whether h is the head of a chain's last archive.
 func follows(h *archive.Head, chain []Archive) bool {
 	last := len(chain) - 1
-	if h.Snapshot != chain[last].snapshot() || (h.Since == nil) != (last == 0) {
+	if h.Snapshot != chain[last].SnapshotID() || (h.Since == nil) != (last == 0) {
 		return false
 	}
-	return last == 0 || *h.Since == chain[last-1].snapshot()
+	return last == 0 || *h.Since == chain[last-1].SnapshotID()
 }
 
 // ReadChain returns the concatenated archives of a volume, from the i-th on. It ends with ctx.

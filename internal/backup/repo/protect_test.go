@@ -73,7 +73,9 @@ func (s slowStore) Delete(ctx context.Context, name string) error {
 func TestPruneSparesBackupsThatAreVerified(t *testing.T) {
 	withThreeBackups(t, func(r *rig, old []string) {
 		time.AfterFunc(time.Minute, func() { r.prunes() })
-		for _, s := range must(New(slowStore{r.store}, r).Verify(r.Context(), "", nil)) {
+		slow := New(slowStore{r.store}, r)
+		slow.frameSize = r.frameSize
+		for _, s := range must(slow.Verify(r.Context(), "", nil)) {
 			if s.Problem != nil {
 				r.Error(s.Problem)
 			}

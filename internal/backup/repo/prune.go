@@ -264,5 +264,5 @@ func ownName(name string) bool {
 		return true
 	}
 	name = strings.TrimSuffix(strings.TrimPrefix(name, "."), ".tmp")
-	return name == indexName || name == damagedName || new(part).UnmarshalText([]byte(name)) == nil
+	return name == indexName || name == damagedName || new(part).UnmarshalText([]byte(strings.TrimSuffix(name, copySuffix))) == nil
 }

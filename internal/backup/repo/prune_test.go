@@ -42,7 +42,7 @@ func TestPruneRefusals(t *testing.T) {
 	if removed := must(r.Prune(t.Context(), PruneOptions{Keep: one, DryRun: true})); !slices.Equal(removed, []string{first.ID}) {
 		t.Errorf("a dry run would remove %v", removed)
 	}
-	r.put(manifestName(first.ID), []byte(`{"unum_backup": 2}`))
+	r.put(manifestName(first.ID), []byte(`{"unum_backup": 3}`))
 	r.refused(prune(PruneOptions{Keep: one}), errs.NotSupported, "upgrade unum")
 	r.put(manifestName(first.ID), nil)
 	r.refused(prune(PruneOptions{Keep: one}), errs.Corrupt, "--backup "+first.ID)

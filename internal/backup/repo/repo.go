@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/backup/dest"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/archive"
 )
 
 // Progress tells the user about long work. Its methods may be called concurrently.
@@ -26,16 +27,20 @@ type Progress interface {
 type Repository struct {
 	appendOnly bool // see detectMode
 
-	store    dest.Store
-	progress Progress
-	partSize int64
+	store     dest.Store
+	progress  Progress
+	partSize  int64
+	frameSize int
 
 	protected string // what protect has announced
+	opened    openedChains
+	noted     map[string]bool // see noteDamage
 }
 
 // New returns the repository in a store, without reading it.
 func New(store dest.Store, progress Progress) *Repository {
-	return &Repository{store: store, progress: progress, partSize: partSize}
+	return &Repository{store: store, progress: progress, partSize: partSize, frameSize: frameSize, noted: map[string]bool{},
+		opened: openedChains{volumes: map[uint32]map[Archive]*archive.Stored{}}}
 }
 
 // Endpoint returns the URL of the service that has the repository, or "" for a directory.
@@ -106,6 +111,9 @@ func (r *Repository) listed(ctx context.Context) ([]string, error) {
 	}
 	return ids, err
 }
+
+// IDs returns the IDs of all backups, the oldest first. Class NotFound: there is none.
+func (r *Repository) IDs(ctx context.Context) ([]string, error) { return r.selected(ctx, "") }
 
 // selected returns the ID of one backup, or all if id is empty. The result is not empty.
 func (r *Repository) selected(ctx context.Context, id string) ([]string, error) {

@@ -71,6 +71,8 @@ type rig struct {
 	options CreateOptions
 	keys    Identities
 	notes   string
+	raw     bool   // the cluster lacks clusterversion.IndexedBackups
+	sizes   [2]int // of parts and frames
 
 	id       string
 	volumes  map[string]*volume
@@ -79,12 +81,14 @@ type rig struct {
 	skipped  []uint32
 	clock    int64
 	sent     int
+	blocks   map[ids.BlockName][]byte
 	blockErr error // of every read of a block
 	tamper   func(volume string, archive []byte) io.Reader
 }
 
 func newRig(t *testing.T) *rig {
-	r := &rig{T: t, id: "one", volumes: map[string]*volume{}, captured: map[string][]string{}}
+	r := &rig{T: t, id: "one", volumes: map[string]*volume{}, captured: map[string][]string{},
+		blocks: map[ids.BlockName][]byte{{1}: []byte("x")}, sizes: [2]int{4096, 1024}}
 	r.insert(disk.NewMem())
 	r.addVolume("root", 0)
 	r.addVolume("private", 3)
@@ -103,7 +107,7 @@ func (r *rig) insert(d *disk.Mem) { r.disk = d; r.use(d, "/repo") }
 
 func (r *rig) use(d disk.FS, dir string) {
 	r.Repository = New(dest.NewDir(d, dir), r)
-	r.partSize = 4096
+	r.partSize, r.frameSize = int64(r.sizes[0]), r.sizes[1]
 }
 
 func (r *rig) addVolume(name string, id ids.Volume) {
@@ -140,7 +144,7 @@ func (r *rig) Capture(ctx context.Context, name string, secrets bool) (*Capture,
 		}
 	}
 	r.captured[name] = slices.Clone(r.files)
-	return &Capture{Mount: "/unum", Skipped: r.skipped, Paths: map[uint32]string{3: "private"}, Definitions: fmt.Append(nil, "private ", name, secrets),
+	return &Capture{Mount: "/unum", Indexed: !r.raw, Skipped: r.skipped, Paths: map[uint32]string{3: "private"}, Definitions: fmt.Append(nil, "private ", name, secrets),
 		Snapshots: slices.DeleteFunc(must(r.Snapshots(ctx)), func(s Snapshot) bool { return s.Name != name })}, nil
 }
 
@@ -290,4 +294,10 @@ var damages = map[string]func(r *rig, name string){
 		b[len(b)/2] ^= 1
 		r.put(name, b)
 	},
+}
+
+// The shared codecs have channels, which must not be created inside a synctest bubble.
+func init() {
+	f := framing{frameSize: frameSize}
+	f.decompress(f.compress([]byte{0}))
 }

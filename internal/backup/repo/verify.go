@@ -83,13 +83,7 @@ func (v verifier) stored(ctx context.Context, archives []Archive) (damage error)
 	for _, a := range archives {
 		err := v.archive(ctx, a, markStored, func() error {
 			v.progress.Begin(a.Dir, uint64(a.Size))
-			in, err := v.read(ctx, a, nil)
-			if err != nil {
-				return err
-			}
-			defer in.Close()
-			_, err = io.Copy(io.Discard, in)
-			return err
+			return v.readEach(ctx, a, func(ctx context.Context, o object) ([]byte, error) { return v.getStored(ctx, a.Dir, o) })
 		})
 		if err != nil && !isDamage(err) {
 			return err
@@ -97,6 +91,28 @@ func (v verifier) stored(ctx context.Context, archives []Archive) (damage error)
 		damage = errors.Join(damage, err)
 	}
 	return damage
+}
+
+// readEach calls get for all objects of an archive, several at a time.
+func (v verifier) readEach(ctx context.Context, a Archive, get func(context.Context, object) ([]byte, error)) error {
+	x, err := v.index(ctx, a)
+	if err != nil {
+		return err
+	}
+	in := readObjects(ctx, x.objects(), get)
+	defer in.Close()
+	_, err = io.Copy(io.Discard, in)
+	return err
+}
+
+// fileIndex decodes both copies of an archive's file index.
+func (v verifier) fileIndex(ctx context.Context, a Archive, keys Identities) error {
+	return v.readEach(ctx, a, func(ctx context.Context, o object) ([]byte, error) {
+		if o.kind != kindFileIndex {
+			return nil, nil
+		}
+		return v.getPlain(ctx, a.Dir, o, keys)
+	})
 }
 
 // decoded reads a backup as a restore would.
@@ -113,15 +129,21 @@ func (v verifier) decoded(ctx context.Context, m *Manifest, keys Identities) err
 	}
 	var damage error
 	for _, volume := range b.Volumes {
-		if _, err := b.Omitted(ctx, volume); isDamage(err) {
+		_, err := b.Omitted(ctx, volume)
+		if err == nil && b.omits(volume.Number) { // reading the list needs only one of its copies
+			err = v.stored(ctx, []Archive{*b.chain(volume.Number).Omitted})
+		}
+		if isDamage(err) {
 			damage = errors.Join(damage, err)
 		} else if err != nil {
 			return err
 		}
 		for i, a := range b.Archives(volume) {
 			err := v.archive(ctx, a, markDecoded, func() (err error) {
-				v.heads[a], err = b.scan(ctx, volume, i)
-				return err
+				if v.heads[a], err = b.scan(ctx, volume, i); err != nil {
+					return err
+				}
+				return v.fileIndex(ctx, a, keys)
 			})
 			if h := v.heads[a]; err == nil && h == nil { // only its checksums were compared so far
 				v.heads[a], err = b.scan(ctx, volume, i)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"os"
 	"path/filepath"
 
 	"github.com/unum-os/unum/internal/backup/repo"
@@ -16,7 +17,9 @@ import (
 func (r *restorer) restoreCluster(ctx context.Context) error {
 	client := r.cluster.Client
 	definitions, err := r.Backup.ReadDefinitions(ctx)
-	if err != nil {
+	if errs.Has(err, errs.Corrupt) {
+		return errs.E(errs.Corrupt, "", "", "%s; its volumes can still be restored one by one with --volume", errs.Line(err))
+	} else if err != nil {
 		return err
 	}
 	if _, err := importDefinitions(ctx, client, definitions, &api.ImportRequest{Check: true}); err != nil {
@@ -32,9 +35,17 @@ func (r *restorer) restoreCluster(ctx context.Context) error {
 	r.printNotes(begun.Notes)
 	for _, v := range r.Backup.Volumes {
 		if begun.FilesDone {
-			break
+			if err := r.recallLosses(ctx, v); err != nil {
+				return err
+			}
+			continue
 		}
 		to := &volumeio.Receiver{Volume: v.Name, At: filepath.Join(r.cluster.Mount, string(v.Path)), Force: true, KeepDiscarded: true, NewCluster: true}
+		if r.damage.losses > 0 { // the directory may be among the losses
+			if err := os.MkdirAll(filepath.Dir(to.At), 0o700); err != nil {
+				return errs.Wrap(err, "volume", v.Name)
+			}
+		}
 		if err := r.receive(ctx, v, to); err != nil {
 			return errs.Wrap(err, "volume", v.Name)
 		}
@@ -58,17 +69,58 @@ func (r *restorer) printNotes(lines []string) {
 	}
 }
 
-// verify finds damage while the cluster can still take another backup instead.
+// verify finds damage while the cluster can still take another backup instead. It refuses the backup only if files are
+// lost and there is such a choice, because services would start without those files.
 func (r *restorer) verify(ctx context.Context) error {
-	if err := r.Backup.Complete(ctx, r.Backup.Volumes...); err != nil || r.NoVerify {
-		return err
+	for _, v := range r.Backup.Volumes {
+		if err := r.Backup.Has(v); err != nil {
+			return err
+		}
+	}
+	if r.NoVerify {
+		return nil
 	}
 	r.Progress.Notef("verifying backup %s before restoring it", r.Backup.ID)
 	result, err := r.Repository.Verify(ctx, r.Backup.ID, r.Keys)
-	if err != nil || errors.Is(result[0].Problem, repo.ErrOmitted) {
+	if errs.Has(err, errs.NotFound) { // only its manifest is missing, or Open would have failed
+		return nil
+	} else if err != nil || result[0].Problem == nil || errors.Is(result[0].Problem, repo.ErrOmitted) {
 		return err
 	}
-	return result[0].Problem
+	other, err := r.earlierBackup(ctx)
+	if err != nil || other == "" {
+		return err
+	}
+	for _, v := range r.Backup.Volumes {
+		if err := r.findLosses(ctx, v); err != nil {
+			return err
+		}
+	}
+	if r.damage.first == nil {
+		return nil
+	}
+	return errs.E(errs.Corrupt, "", "", "%s; nothing was restored, because backup %s shows no damage; to restore the intact files of this one instead, add --no-verify",
+		errs.Line(r.damage.err()), other)
+}
+
+// earlierBackup returns the latest backup of the same cluster before this one in which no damage is known, or "".
+func (r *restorer) earlierBackup(ctx context.Context) (id string, _ error) {
+	all, err := r.Repository.List(ctx)
+	for _, s := range all {
+		if s.ID < r.Backup.ID && s.Problem == nil && s.Manifest.Cluster == r.Backup.Cluster {
+			id = s.ID
+		}
+	}
+	return id, err
+}
+
+// recallLosses names again what an interrupted restore has lost of a volume.
+func (r *restorer) recallLosses(ctx context.Context, v repo.Volume) error {
+	salvaged, err := r.received(ctx, []repo.Archive{r.salvageSnapshot(v)}, v.Name)
+	if err != nil || len(salvaged) == 0 {
+		return err
+	}
+	return r.findLosses(ctx, v)
 }
 
 // importDefinitions sends the definitions to the daemon for one phase. With Check, the daemon only says whether it would

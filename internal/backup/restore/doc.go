@@ -15,5 +15,8 @@
 //
 // One file or directory (path.go) is extracted by fs/archive, which needs no cluster.
 //
+// A volume whose chain is damaged is emptied again, and gets the files that are intact (damage.go). [Lister] shows what
+// a backup has (list.go).
+//
 // In each case Run then names the requested files that the backup lacks (omitted.go).
 package restore

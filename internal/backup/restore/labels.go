@@ -10,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/backup/volumeio"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/fs/archive"
 )
 
 // checkLabels refuses to put files of a volume that requires labels into a volume that requires fewer. A restored volume
@@ -45,15 +44,14 @@ func (r *restorer) checkLabels(ctx context.Context, from, to string) error {
 
 // requiredLabels returns the requirement of a volume in the latest of its archives whose head can be read.
 func (r *restorer) requiredLabels(ctx context.Context, v repo.Volume) (string, error) {
-	for i := range slices.Backward(r.Backup.Archives(v)) {
-		var head *archive.Head
-		in, err := r.Backup.Read(ctx, v, i)
-		if err == nil {
-			head, err = archive.NewReader(in).Next()
-			in.Close()
-		}
+	chain, err := r.Backup.OpenChain(ctx, v)
+	if err != nil {
+		return "", err
+	}
+	for _, a := range slices.Backward(chain) {
+		head, err := a.Head(ctx)
 		switch {
-		case errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO):
+		case errs.Has(err, errs.Corrupt) || err == nil && head == nil:
 			continue
 		case err != nil || head.Settings == nil:
 			return "", err

@@ -34,7 +34,7 @@ func (r *restorer) reportOmitted(ctx context.Context) (lacking error) {
 		for _, p := range paths {
 			path := filepath.Join(r.Backup.Mount, string(v.Path), p)
 			_, inside := volumeio.Below(wanted, path)
-			if _, above := volumeio.Below(path, wanted); !inside && !above {
+			if _, above := volumeio.Below(path, wanted); !inside && !above && r.Backup.Unplaced == nil {
 				continue
 			}
 			if p == "" {

@@ -33,16 +33,18 @@ type Options struct {
 // Result describes a finished restore.
 type Result struct {
 	What    string // for people: "the cluster", "volume NAME" or a path
-	Lacking error  // set if the backup lacks some of the requested files, or if that could not be checked
+	Lacking error  // set if the backup lacks, or damage has cost, some of the requested files, or if that could not be checked
 }
 
 // restorer is one call of Run.
 type restorer struct {
 	Options
 	cluster *volumeio.Cluster // nil when a path is restored
+	damage  damageReport
 }
 
-// Run restores the whole cluster, a volume or a path. Class Corrupt: the backup is damaged.
+// Run restores the whole cluster, a volume or a path. Class Corrupt: the backup is so damaged that it has restored nothing,
+// or not all volumes.
 func Run(ctx context.Context, o Options) (result Result, err error) {
 	r := &restorer{Options: o}
 	switch {
@@ -54,7 +56,7 @@ func Run(ctx context.Context, o Options) (result Result, err error) {
 		result.What, err = "the cluster", r.withCluster(ctx, r.restoreCluster)
 	}
 	if err == nil || r.Path != "" && errs.Has(err, errs.NotFound) { // an omission may be why the path was not found
-		result.Lacking = r.reportOmitted(ctx)
+		result.Lacking = cmp.Or(r.damage.err(), r.reportOmitted(ctx))
 	}
 	return result, err
 }

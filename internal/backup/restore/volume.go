@@ -26,7 +26,7 @@ func (r *restorer) restoreVolume(ctx context.Context) error {
 	v := r.Backup.Volumes[i]
 	to, err := r.receiverFor(ctx, v)
 	if err == nil {
-		err = r.Backup.Complete(ctx, v)
+		err = r.Backup.Has(v)
 	}
 	if err == nil {
 		err = r.receive(ctx, v, to)
@@ -49,7 +49,7 @@ func (r *restorer) receiverFor(ctx context.Context, v repo.Volume) (to *volumeio
 		if to.At, err = resolveParent(r.To); err != nil {
 			return to, err
 		}
-	} else if r.As == "" {
+	} else if r.As == "" && r.Backup.Unplaced == nil {
 		to.At = filepath.Join(r.cluster.Mount, string(v.Path))
 	}
 	volumes, err := r.cluster.Volumes(ctx)
@@ -61,10 +61,10 @@ func (r *restorer) receiverFor(ctx context.Context, v repo.Volume) (to *volumeio
 	return to, err
 }
 
-// received returns the positions in v's chain whose snapshots a volume has, in order.
-func (r *restorer) received(ctx context.Context, v repo.Volume, volume string) (positions []int, err error) {
+// received returns the positions of the archives whose snapshots a volume has, in order.
+func (r *restorer) received(ctx context.Context, archives []repo.Archive, volume string) (positions []int, err error) {
 	snapshots, err := r.cluster.Snapshots(ctx)
-	for i, a := range r.Backup.Archives(v) {
+	for i, a := range archives {
 		if slices.ContainsFunc(snapshots, func(s volumeio.Snapshot) bool {
 			return s.Volume == volume && s.Name == a.Snapshot && s.Taken.AsTime().UnixNano() == a.Taken
 		}) {
@@ -80,24 +80,45 @@ func (r *restorer) receive(ctx context.Context, v repo.Volume, to *volumeio.Rece
 	if err := to.DropUnchecked(ctx); err != nil {
 		return err
 	}
-	done, err := r.received(ctx, v, to.Volume)
+	archives := r.Backup.Archives(v)
+	done, err := r.received(ctx, r.progressSnapshots(v), to.Volume)
 	next := slices.Max(append(done, -1)) + 1
-	if err != nil || next == len(r.Backup.Archives(v)) {
-		if err == nil && r.Volume != "" { // it may have changed since, or lack its settings
-			err = errs.NotEmpty.Err()
-		}
+	switch {
+	case err != nil:
 		return err
+	case next >= len(archives) && r.Volume != "": // it may have changed since, or lack its settings
+		return errs.NotEmpty.Err()
+	case next > len(archives):
+		return r.findLosses(ctx, v)
+	case next == len(archives):
+		return nil
 	}
+	if err = r.Backup.Complete(ctx, v); err == nil {
+		err = r.receiveChain(ctx, v, to, next)
+	}
+	if errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO) {
+		return r.salvage(ctx, v, to, err)
+	}
+	return err
+}
+
+func (r *restorer) receiveChain(ctx context.Context, v repo.Volume, to *volumeio.Receiver, first int) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	return to.Receive(ctx, r.Backup.ReadChain(ctx, v, next))
+	return to.Receive(ctx, r.Backup.ReadChain(ctx, v, first))
+}
+
+// progressSnapshots returns the snapshots that can record the progress of a volume, in the order of that progress.
+func (r *restorer) progressSnapshots(v repo.Volume) []repo.Archive {
+	return append(slices.Clone(r.Backup.Archives(v)), r.salvageSnapshot(v))
 }
 
 // dropSnapshots deletes the snapshots that recorded the progress. They would hold space for ever.
 func (r *restorer) dropSnapshots(ctx context.Context, v repo.Volume, volume string) {
-	done, err := r.received(ctx, v, volume)
+	snapshots := r.progressSnapshots(v)
+	done, err := r.received(ctx, snapshots, volume)
 	for _, i := range done {
-		err = errors.Join(err, volumeio.DropSnapshot(ctx, r.cluster.Client, volume, r.Backup.Archives(v)[i].Snapshot))
+		err = errors.Join(err, volumeio.DropSnapshot(ctx, r.cluster.Client, volume, snapshots[i].Snapshot))
 	}
 	if err != nil {
 		r.Progress.Notef("volume %s keeps a snapshot that you can delete: %s", volume, errs.Line(err))

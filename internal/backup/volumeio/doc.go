@@ -14,6 +14,8 @@
 // After a failure, Receive deletes a volume that it has created, and rolls an incremental archive back to its base.
 // It does neither if another program has written to the volume meanwhile, because that would discard those writes.
 //
+// [Receiver.Salvage] restores a damaged chain of a repository, which it reads by index instead of as a stream.
+//
 // [Receiver.RollBack] is unum volume restore. It takes a snapshot of the present state, and applies the archive that
 // leads from there back to an earlier snapshot.
 package volumeio

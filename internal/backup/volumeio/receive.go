@@ -150,7 +150,7 @@ func (r *Receiver) receiveNext(h *archive.Head) error {
 			WithRemedy("unum volume snapshot --delete %s %s, or receive into another volume", r.Volume, h.Snapshot.Name)
 	}
 	if h.Since == nil {
-		return r.receiveFull(h, all, snapshots, !there)
+		return r.receiveFull(h, all, snapshots, !there, func(before string) error { return r.apply(h, before) })
 	}
 	if !there {
 		return errs.E(errs.NotFound, "", "", "there is no such volume, and the backup holds only the changes since snapshot %s", h.Since.Name).
@@ -167,7 +167,8 @@ func (r *Receiver) receiveNext(h *archive.Head) error {
 }
 
 // receiveFull receives a full backup. If that fails, a new volume is deleted, unless somebody has written to it.
-func (r *Receiver) receiveFull(h *archive.Head, all []*api.Volume, snapshots []*api.Snapshot, create bool) error {
+// fill writes the files, and replaces the pending snapshot, whose name it gets, with that of h.
+func (r *Receiver) receiveFull(h *archive.Head, all []*api.Volume, snapshots []*api.Snapshot, create bool, fill func(pending string) error) error {
 	if create {
 		ctx, cancel := context.WithTimeout(r.ctx, volumeTimeout)
 		defer cancel()
@@ -175,6 +176,7 @@ func (r *Receiver) receiveFull(h *archive.Head, all []*api.Volume, snapshots []*
 		if err != nil {
 			return err
 		}
+		r.settings = nil // an earlier volume may have had them
 		r.path, r.id, r.Settings = string(v.Volume.Mount), ids.Volume(v.Volume.Id), true
 	}
 	if err := r.dropDaemonDirs(); err != nil {
@@ -189,7 +191,7 @@ func (r *Receiver) receiveFull(h *archive.Head, all []*api.Volume, snapshots []*
 		before, err = r.snapshotAt(h, pending)
 	}
 	if err == nil {
-		err = r.apply(h, before.Name)
+		err = fill(before.Name)
 	}
 	switch {
 	case err == nil:
@@ -215,6 +217,13 @@ func (r *Receiver) dropDaemonDirs() error {
 	return errors.Join(t.Wipe(func(name string) bool { return !slices.Contains(archive.DaemonDirs, name) }), t.Close())
 }
 
+// isMountPoint returns a test for names in the volume's root at which another volume is mounted.
+func (r *Receiver) isMountPoint(all []*api.Volume) func(name string) bool {
+	return func(name string) bool {
+		return slices.ContainsFunc(all, func(v *api.Volume) bool { return string(v.Mount) == filepath.Join(r.path, name) })
+	}
+}
+
 // ensureEmpty refuses a volume with files. If it was empty before an earlier attempt, Force removes them.
 func (r *Receiver) ensureEmpty(all []*api.Volume, attempted bool) error {
 	t, err := r.open()
@@ -222,9 +231,7 @@ func (r *Receiver) ensureEmpty(all []*api.Volume, attempted bool) error {
 		return err
 	}
 	defer t.Close()
-	mounted := func(name string) bool {
-		return slices.ContainsFunc(all, func(v *api.Volume) bool { return string(v.Mount) == filepath.Join(r.path, name) })
-	}
+	mounted := r.isMountPoint(all)
 	remedy := "receive it into a new volume"
 	switch empty, err := t.Empty(mounted); {
 	case err != nil || empty:

@@ -22,7 +22,7 @@ AWS_SECRET_ACCESS_KEY and perhaps AWS_REGION, in the environment or in the file 
 		Example: "  sudo unum backup create /mnt/backup/unum\n  sudo unum backup list /mnt/backup/unum\n" +
 			"  sudo unum backup restore /mnt/backup/unum --path /unum/home/ana/thesis.tex",
 	}
-	root.AddCommand(createCommand(), listCommand(), verifyCommand(), restoreCommand(), pruneCommand(), scheduleCommand(), statusCommand())
+	root.AddCommand(createCommand(), listCommand(), lsCommand(), verifyCommand(), restoreCommand(), pruneCommand(), scheduleCommand(), statusCommand())
 	root.AddCommand(pinCommand(), unpinCommand())
 	return root
 }

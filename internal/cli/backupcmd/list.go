@@ -61,46 +61,48 @@ func (b backupJSON) kind() string {
 
 func listCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list DEST", Aliases: []string{"ls"}, Short: "List the backups in a destination",
+		Use: "list DEST", Short: "List the backups in a destination",
 		Long: `List the backups in a destination, the oldest first, and show which of them lack a part. The command
 needs neither a cluster nor the private key.`,
 		Example: "  sudo unum backup list /mnt/backup/unum",
 	}
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
-	return onDestination(cmd, "list backups in", func(ctx context.Context, in invocation) error {
-		r, err := in.repository()
-		if err != nil {
-			return err
+	return onDestination(cmd, "list backups in", func(ctx context.Context, in invocation) error { return listBackups(ctx, in, *asJSON) })
+}
+
+func listBackups(ctx context.Context, in invocation, asJSON bool) error {
+	r, err := in.repository()
+	if err != nil {
+		return err
+	}
+	all, err := r.List(ctx)
+	if err != nil {
+		return err
+	}
+	if m, err := r.Unfinished(ctx); err != nil {
+		return err
+	} else if m != nil {
+		in.Notef("backup %s is unfinished; unless it is still running, unum backup create resumes it", m.ID)
+	}
+	rows := []backupJSON{}
+	for _, s := range all {
+		rows = append(rows, toJSON(s))
+	}
+	if asJSON {
+		return cmdenv.JSON(in.cmd.OutOrStdout(), rows)
+	}
+	w := table.New(in.cmd.OutOrStdout())
+	fmt.Fprintln(w, "ID\tTIME\tKIND\tVOLUMES\tFILES\tSIZE\tADDED\tSTATE")
+	for _, b := range rows {
+		details := "-\t-\t-\t-\t-\t-"
+		if !b.Time.IsZero() {
+			details = fmt.Sprintf("%s\t%s\t%d\t%d\t%s\t%s", b.Time.Local().Format(time.DateTime), b.kind(), b.Volumes, b.Files, units.Bytes(b.Bytes), units.Bytes(b.Added))
 		}
-		all, err := r.List(ctx)
-		if err != nil {
-			return err
+		state := "complete"
+		if b.Skipped > 0 {
+			state = fmt.Sprintf("without lost volumes (%d)", b.Skipped)
 		}
-		if m, err := r.Unfinished(ctx); err != nil {
-			return err
-		} else if m != nil {
-			in.Notef("backup %s is unfinished; unless it is still running, unum backup create resumes it", m.ID)
-		}
-		rows := []backupJSON{}
-		for _, s := range all {
-			rows = append(rows, toJSON(s))
-		}
-		if *asJSON {
-			return cmdenv.JSON(cmd.OutOrStdout(), rows)
-		}
-		w := table.New(cmd.OutOrStdout())
-		fmt.Fprintln(w, "ID\tTIME\tKIND\tVOLUMES\tFILES\tSIZE\tADDED\tSTATE")
-		for _, b := range rows {
-			details := "-\t-\t-\t-\t-\t-"
-			if !b.Time.IsZero() {
-				details = fmt.Sprintf("%s\t%s\t%d\t%d\t%s\t%s", b.Time.Local().Format(time.DateTime), b.kind(), b.Volumes, b.Files, units.Bytes(b.Bytes), units.Bytes(b.Added))
-			}
-			state := "complete"
-			if b.Skipped > 0 {
-				state = fmt.Sprintf("without lost volumes (%d)", b.Skipped)
-			}
-			fmt.Fprintf(w, "%s\t%s\t%s\n", b.ID, details, cmp.Or(b.Problem, state))
-		}
-		return w.Flush()
-	})
+		fmt.Fprintf(w, "%s\t%s\t%s\n", b.ID, details, cmp.Or(b.Problem, state))
+	}
+	return w.Flush()
 }

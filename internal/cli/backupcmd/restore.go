@@ -23,7 +23,8 @@ func restoreCommand() *cobra.Command {
 that uses them. A cluster that is in use is refused. With --volume, restore one volume as a new
 volume. With --path, restore one file or directory, which also works without a cluster.
 
-The command needs root and overwrites nothing. If it is interrupted, repeat it.`,
+The command needs root and overwrites nothing. If it is interrupted, repeat it. From a damaged
+backup it restores the files that are intact, names the others, and fails.`,
 		Example: "  sudo unum backup restore /mnt/backup/unum --identity backup.key\n" +
 			"  sudo unum backup restore /mnt/backup/unum --volume src --as src-old\n" +
 			"  sudo unum backup restore /mnt/backup/unum --path /unum/home/ana/thesis.tex --to /tmp",
@@ -35,7 +36,7 @@ The command needs root and overwrites nothing. If it is interrupted, repeat it.`
 	cmd.Flags().StringVar(&o.Path, "path", "", "restore only the file or directory at this `PATH`")
 	cmd.Flags().StringVar(&o.To, "to", "", "put the file, directory or volume at this `PATH` (default: where it was)")
 	cmd.Flags().BoolVar(&o.Force, "force", false, "continue an interrupted --volume, discarding changes made to it since")
-	cmd.Flags().BoolVar(&o.NoVerify, "no-verify", false, "do not read the whole backup before changing the new cluster")
+	cmd.Flags().BoolVar(&o.NoVerify, "no-verify", false, "do not look for damage before changing the new cluster")
 	return onDestination(cmd, "restore from", func(ctx context.Context, in invocation) error {
 		if err := cmp.Or(checkRestoreFlags(o), needRoot("restore the owners of files")); err != nil {
 			return err

@@ -59,6 +59,8 @@ var (
 	AnnouncedRestarts = declare("announced-restarts", Release05, "keeping services and virtual machines running through a slow restart of their daemon")
 	// CodeFlow: 0.4 would erase the choice of the flow at a user's first login, and offer only the device flow.
 	CodeFlow = declare("code-flow", Release05, "single sign-on with the authorization code flow")
+	// IndexedBackups: 0.4 refuses to restore such a backup, and to continue or prune its repository.
+	IndexedBackups = declare("indexed-backups", Release05, "compressing and indexing backups")
 )
 
 // Has reports whether a cluster of this version may use the feature.

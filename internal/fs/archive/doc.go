@@ -37,6 +37,13 @@
 // with their new paths, and files that were set aside are moved back. Renames therefore cost
 // nothing, and each end needs to know only its current path.
 //
+// # Reading by index
+//
+// Extract, List and Salvage read a chain of Stored archives at any offset. They take names and attributes from each
+// archive's index (index.go), follow renames and links through the chain (extract_names.go), and read only the content
+// that they need (replay.go). Damaged content thus costs only its file. For an archive without a readable index, they
+// first build one from the data (stored_scan.go).
+//
 // # Invariants
 //
 //   - The sender reads what has changed. It searches the names only for files changed in place,

@@ -1,10 +1,12 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"io"
+	"maps"
 	"os"
 	"path"
 	"slices"
@@ -17,60 +19,126 @@ import (
 	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
-// Selection is a file or directory tree in a full backup and its increments.
-type Selection struct {
-	Archives int
-	Open     func(i int) (io.ReadCloser, error) // may be called several times for each
-	Path     string                             // in the last archive's snapshot
-	At       string                             // its place within the result; "" for the first selection
-}
-
 // Extract restores selections as the new file or directory to, an absolute path without symbolic links.
-// It writes only what is selected, and the result appears only when every checksum has matched.
-// After damage it keeps what it has read under another name, because there may be no other copy.
-// Its memory grows with the renames, removals and hard links in a chain.
-func Extract(ctx context.Context, to string, owners idmap.Way, selections ...Selection) (err error) {
+// It reads and writes only what is selected, and the result appears only when it is finished. The result lacks the
+// files that damage has touched, which Extract returns. Its memory grows with the renames, removals and hard links in a chain.
+func Extract(ctx context.Context, to string, owners idmap.Way, selections ...Selection) (lost []Loss, err error) {
 	dir, name := path.Split(to)
-	fd, err := unix.Openat2(unix.AT_FDCWD, dir, &unix.OpenHow{Flags: unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
-	if err == unix.ELOOP { // the link's owner would choose where root writes
-		return errs.E(errs.Loop, "open", dir, "the path contains a symbolic link")
-	} else if err != nil {
-		return errs.Wrap(err, "open", dir)
+	parent, err := openWithoutLinks(dir)
+	if err != nil {
+		return nil, err
 	}
-	parent := beneath.Handle(fd)
 	defer parent.Close()
 	if _, err := os.Lstat(to); err == nil {
-		return errs.E(errs.Exists, "", "", "%q already exists", to)
+		return nil, errs.E(errs.Exists, "", "", "%q already exists", to)
 	}
 	staging := "unum-restore.unfinished-" + rand.Text()[:8]
 	stage, err := privateDir(parent, staging)
 	if err != nil {
-		return errs.Wrap(err, "create a directory in", dir)
+		return nil, errs.Wrap(err, "create a directory in", dir)
 	}
 	defer stage.Close()
-	salvaged := false
-	defer func() {
-		if !salvaged {
-			err = errors.Join(err, removeAll(parent, staging), unix.Fsync(fd))
-		}
-	}()
-	for i, s := range selections {
-		x := extraction{Selection: s, ctx: ctx, owners: owners, stage: stage}
-		err := x.run()
-		if salvaged = (x.found || i > 0) && (errs.Has(err, errs.Corrupt) || errs.Has(err, errs.NotSupported)); salvaged {
-			return errs.E(errs.ClassOf(err), "", "", "%s; what was read until then, perhaps incomplete or outdated, is in %q", errs.Line(err), path.Join(dir, staging, nameFiles))
-		} else if err != nil {
-			return err
-		}
+	defer func() { err = errors.Join(err, removeAll(parent, staging), unix.Fsync(int(parent))) }()
+	if lost, err = extractAll(ctx, stage, owners, selections); err != nil {
+		return nil, err
+	}
+	if _, err := stage.Lstat(nameFiles); err == unix.ENOENT && len(lost) > 0 {
+		return lost, nil
 	}
 	if err := unix.Syncfs(int(stage)); err != nil {
-		return errs.Wrap(err, "sync", dir)
+		return nil, errs.Wrap(err, "sync", dir)
 	}
 	err = stage.Rename(nameFiles, parent, name)
 	if _, absent := os.Lstat(to); err == unix.EINVAL && absent != nil { // NFS has no exclusive rename
 		err = stage.RenameOver(nameFiles, parent, name)
 	}
-	return errs.Wrap(err, "create", strconv.Quote(to))
+	return lost, errs.Wrap(err, "create", strconv.Quote(to))
+}
+
+// openWithoutLinks opens a directory, and refuses symbolic links, whose owner would choose where root writes.
+func openWithoutLinks(dir string) (beneath.Handle, error) {
+	fd, err := unix.Openat2(unix.AT_FDCWD, dir, &unix.OpenHow{Flags: unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	if err == unix.ELOOP {
+		return -1, errs.E(errs.Loop, "open", dir, "the path contains a symbolic link")
+	}
+	return beneath.Handle(fd), errs.Wrap(err, "open", dir)
+}
+
+// MakeDirectory creates a directory at an absolute path without symbolic links. It gets the attributes of like, or is
+// private if that is nil.
+func MakeDirectory(at string, owners idmap.Way, like *File) error {
+	parent, err := openWithoutLinks(path.Dir(at))
+	if err != nil {
+		return err
+	}
+	defer parent.Close()
+	dir, err := privateDir(parent, path.Base(at))
+	if err != nil {
+		return errs.Wrap(err, "create", strconv.Quote(at))
+	}
+	defer dir.Close()
+	if like != nil {
+		err = (&applier{owners: owners}).set(dir, like)
+	}
+	return errs.Wrap(cmp.Or(err, unix.Fsync(int(parent))), "create", strconv.Quote(at))
+}
+
+// Salvage makes an empty volume what the last archive of a chain says, without the files that damage has touched, which
+// it returns. As with a whole backup in Apply, the files appear only at the end.
+func (t *Target) Salvage(ctx context.Context, chain []*Stored) ([]Loss, error) {
+	if err := t.begin(); err != nil {
+		return nil, err
+	}
+	x := newExtraction(ctx, beneath.Handle(t.mark.Fd()), t.Owners, Selection{Chain: chain})
+	if err := x.extract(); err != nil {
+		return nil, err
+	}
+	if err := x.stage.Mkdir(nameFiles, 0o700); err != nil && err != unix.EEXIST { // everything may be lost
+		return nil, err
+	}
+	files, err := x.stage.Open(nameFiles, unix.O_DIRECTORY, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer files.Close()
+	if err := t.moveUp(files); err != nil {
+		return nil, err
+	}
+	if err := t.end(); err != nil {
+		return nil, err
+	}
+	if root := x.nodes[0].attrs; root != nil {
+		err = errs.Wrap(x.out.set(t.fd(), root), "set attributes of", t.root.Name())
+	}
+	return x.losses(nameFiles), err
+}
+
+// FindLosses returns what Extract would return for a selection. It reads as much, but writes nothing.
+func FindLosses(ctx context.Context, s Selection) ([]Loss, error) {
+	p := &replay{Selection: s, ctx: ctx, top: nameFiles}
+	if err := p.run(contentReader{s.Chain}, false); err != nil {
+		return nil, err
+	}
+	return p.losses(nameFiles), nil
+}
+
+// contentReader reads the content of entries and drops it.
+type contentReader struct{ chain []*Stored }
+
+func (contentReader) begin() error      { return nil }
+func (contentReader) endArchive() error { return nil }
+
+func (c contentReader) entry(archive int, r *indexRecord) error {
+	var size uint64
+	if r.Step.Act == actData {
+		size = r.Step.Len
+	} else if r.Step.Act == 0 {
+		for _, p := range r.parts() {
+			size += p.len
+		}
+	}
+	_, err := io.CopyN(io.Discard, &cursorAt{c.chain[archive].Data, r.At}, int64(size))
+	return err
 }
 
 // privateDir creates and opens a directory that nobody else can enter, even if its parent is someone else's.
@@ -90,172 +158,136 @@ func privateDir(parent beneath.Handle, name string) (beneath.Handle, error) {
 	return fd, nil
 }
 
-// errLinked says that a wanted file has several names in the full archive.
-var errLinked = errors.New("hard link")
+// extractAll writes the selections below stage, as nameFiles.
+func extractAll(ctx context.Context, stage beneath.Handle, owners idmap.Way, selections []Selection) (lost []Loss, _ error) {
+	for _, s := range selections {
+		x := newExtraction(ctx, stage, owners, s)
+		if err := x.makeParents(); err != nil {
+			return nil, err
+		}
+		if err := x.extract(); err != nil {
+			return nil, err
+		}
+		lost = append(lost, x.losses(nameFiles)...)
+	}
+	return lost, nil
+}
 
-// extraction restores one selection below the staging directory.
+// extraction restores one selection below the staging directory. It is the consumer of its replay.
 type extraction struct {
-	Selection
-	ctx    context.Context
-	owners idmap.Way
-	stage  beneath.Handle
-
-	names    *history
-	out      *applier
-	found    bool
-	skipping bool // the pieces that follow belong to a file that is not wanted
+	replay
+	stage beneath.Handle
+	out   *applier
+	begun bool
 }
 
-// run first assumes that no hard link of the full archive matters, which saves reading it twice.
-func (x *extraction) run() error {
-	top := path.Join(nameFiles, x.At)
-	x.out = &applier{ctx: x.ctx, owners: x.owners, mark: x.stage, base: x.stage}
+func newExtraction(ctx context.Context, stage beneath.Handle, owners idmap.Way, s Selection) *extraction {
+	return &extraction{replay: replay{Selection: s, ctx: ctx, top: path.Join(nameFiles, s.At)}, stage: stage,
+		out: &applier{ctx: ctx, owners: owners, mark: stage, base: stage}}
+}
+
+// makeParents creates the directories above a nested volume, which damage may have cost the volume above it.
+func (x *extraction) makeParents() error {
+	for i, c := range []byte(x.top) {
+		if c != '/' {
+			continue
+		}
+		dir, name, err := x.out.parent(x.top[:i])
+		if err == nil {
+			err = dir.Mkdir(name, 0o700)
+		}
+		if err != nil && err != unix.EEXIST {
+			return errors.Join(err, x.out.close())
+		}
+	}
+	return nil
+}
+
+func (x *extraction) extract() error {
 	defer x.out.close()
-	if err := x.attempt(top, 1); !errors.Is(err, errLinked) {
+	if err := x.run(x, false); err != nil {
 		return err
 	}
-	if err := x.out.step(&step{Act: actRemove, Path: top}); err != nil {
-		return err
-	}
-	return x.attempt(top, 0)
+	return x.complete()
 }
 
-// attempt records the history of the archives from first on, and then extracts from all of them.
-func (x *extraction) attempt(top string, first int) error {
-	x.names, x.found = new(history), false
-	for i := first; i < x.Archives; i++ {
-		x.names.held = map[uint64]*node{}
-		if err := x.each(i, x.names.record); err != nil {
+func (x *extraction) begin() error {
+	if x.begun {
+		if err := x.out.step(&step{Act: actRemove, Path: x.top}); err != nil {
 			return err
 		}
 	}
-	wanted, err := x.names.at(x.Path).want(top, nil)
-	if err != nil {
-		return err
-	}
-	x.names.rewind()
-	for _, n := range wanted { // a file may be older than the directory in which it ends up
+	x.begun = true
+	for _, n := range x.nodes { // a file may be older than the directory in which it ends up
 		if len(n.children) > 0 {
-			f := &File{Path: n.paths[0], Mode: unix.S_IFDIR | 0o700}
-			if err := x.out.put(&item{file: f}); err != nil {
+			if err := x.out.put(&item{file: &File{Path: n.paths[0], Mode: unix.S_IFDIR | 0o700}}); err != nil {
 				return err
 			}
 		}
 	}
-	for i := range x.Archives {
-		if err := x.each(i, func(it *item) error { return x.apply(it, i >= first) }); err != nil {
-			return err
-		}
-		if err := errors.Join(x.out.finish(), x.out.ascend(0)); err != nil {
-			return err
-		}
-	}
-	if !x.found {
-		return errs.E(errs.NotFound, "", "", "the backup has no such file")
-	}
-	return x.complete(wanted)
-}
-
-// each calls f with the items of an archive.
-func (x *extraction) each(i int, f func(*item) error) error {
-	in, err := x.Open(i)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	r := NewReader(in)
-	x.out.r = r
-	_, err = r.Next()
-	for err == nil && r.open {
-		if x.ctx.Err() != nil {
-			return context.Cause(x.ctx)
-		}
-		var it item
-		if it, err = r.next(); err == nil {
-			err = f(&it)
-		}
-	}
-	return err
-}
-
-// apply writes what is wanted of an item. recorded says whether the history has its moves.
-func (x *extraction) apply(it *item, recorded bool) error {
-	switch f := it.file; {
-	case f == nil:
-	case f.link != "":
-		return x.move(recorded, f.Path, f.link)
-	default:
-		if name := f.Path; x.redirect(f) {
-			return errs.Wrap(x.out.put(it), "restore", strconv.Quote(path.Base(name)))
-		}
-	}
-	for _, s := range it.note.Steps {
-		var err error
-		switch s.Act {
-		case actHold:
-			if !recorded {
-				err = x.move(false, s.Path)
-			}
-		case actRemove, actTake, actPut:
-			err = x.move(recorded, s.Path)
-		default:
-			if s.Act != actData && s.Act != actHole {
-				x.skipping = s.File != nil && !x.redirect(s.File)
-			}
-			if !x.skipping {
-				err = x.out.step(&s)
-			}
-		}
-		if err != nil {
-			return err
-		}
-	}
 	return nil
 }
 
-// move follows a change of names. One that was not recorded must not involve a wanted file.
-func (x *extraction) move(recorded bool, paths ...string) error {
-	if recorded {
-		return x.names.advance()
-	}
-	for _, p := range paths {
-		if final, _ := x.names.final(p); final != "" {
-			return errLinked
+func (x *extraction) entry(archive int, r *indexRecord) error {
+	content, s := &cursorAt{x.Chain[archive].Data, r.At}, &r.Step
+	switch s.Act {
+	case 0:
+		x.out.content = content
+		return errs.Wrap(x.out.put(&item{file: s.File, parts: r.parts()}), "restore", strconv.Quote(path.Base(s.File.Path)))
+	case actData:
+		s.Data = make([]byte, s.Len)
+		if _, err := io.ReadFull(content, s.Data); err != nil {
+			return err
 		}
 	}
-	return nil
+	return x.out.step(s)
 }
 
-// redirect gives a file its final path, and reports whether to write it.
-func (x *extraction) redirect(f *File) bool {
-	final, n := x.names.final(f.Path)
-	if final == "" {
-		return false
-	}
-	separator := f.Path == "" && n.attrs != nil // the root is repeated between the pieces of a file
-	if f.Path, x.found = final, true; n != nil && f.kind() == unix.S_IFDIR {
-		n.attrs = f
-	}
-	return !separator
-}
+func (x *extraction) endArchive() error { return errors.Join(x.out.finish(), x.out.ascend(0)) }
 
-// complete adds further names of files, and then sets the attributes of directories that were written out of order.
-func (x *extraction) complete(wanted []*node) error {
+// complete removes the lost files and adds further names of the others. It then sets the attributes of directories
+// that were written out of order.
+func (x *extraction) complete() error {
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(x.lost))) {
+		if err := x.removeLost(name); err != nil {
+			return errs.Wrap(err, "remove the damaged", strconv.Quote(path.Base(name)))
+		}
+	}
 	var files []*File
-	for _, n := range wanted {
+	for _, n := range x.nodes {
 		for _, p := range n.paths[1:] {
-			files = append(files, &File{Path: p, link: n.paths[0]})
+			if x.lost[n.paths[0]] == nil {
+				files = append(files, &File{Path: p, link: n.paths[0]})
+			}
 		}
 	}
-	for _, n := range slices.Backward(wanted) {
+	for _, n := range slices.Backward(x.nodes) {
 		if n.attrs != nil {
 			files = append(files, n.attrs)
 		}
 	}
-	for _, f := range files {
+	for _, f := range append(files, slices.Collect(maps.Values(x.dirs))...) {
 		if err := x.out.put(&item{file: f}); err != nil {
 			return errs.Wrap(err, "write", strconv.Quote(path.Base(f.Path)))
 		}
 	}
 	return x.out.ascend(0)
+}
+
+// removeLost removes what was written of a lost file, if anything, and keeps the times of its directory.
+func (x *extraction) removeLost(lost string) error {
+	dir, name, err := x.out.parent(lost)
+	if err == unix.ENOENT {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	st, err := dir.Stat()
+	if err == nil {
+		err = removeAll(dir, name)
+	}
+	if err != nil && !errs.Has(err, errs.NotFound) {
+		return err
+	}
+	return dir.SetTimes(st.Atim, st.Mtim)
 }

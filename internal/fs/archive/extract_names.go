@@ -21,6 +21,8 @@ type history struct {
 	root  node
 	held  map[uint64]*node // files that the current archive has set aside
 	moves []move
+	// baseless says that the current archive has a gap, so it may put a file that nobody has seen taken.
+	baseless bool
 }
 
 // node is a file.
@@ -28,6 +30,9 @@ type node struct {
 	children map[string]*node
 	paths    []string // where it is extracted; none if it is not wanted
 	attrs    *File    // of a directory: the latest
+
+	origin string // its path when the history began
+	moved  bool   // it has lost or gained a name
 }
 
 // move changes one name. It exchanges the name's file with other, so applying it again undoes it.
@@ -49,7 +54,7 @@ func (h *history) at(path string) *node {
 	n := &h.root
 	for name := range strings.FieldsFuncSeq(path, func(r rune) bool { return r == '/' }) {
 		if n.children[name] == nil {
-			(&move{n, name, new(node)}).apply()
+			(&move{n, name, &node{origin: join(n.origin, name)}}).apply()
 		}
 		n = n.children[name]
 	}
@@ -64,26 +69,27 @@ func (h *history) set(path string, to *node) {
 	h.moves = append(h.moves, m)
 }
 
-// record adds the moves of an item: one for each link entry, and for each step that moves a name.
-func (h *history) record(it *item) error {
-	if f := it.file; f != nil && f.link != "" {
-		h.set(f.Path, h.at(f.link))
-	}
-	for _, s := range it.note.Steps {
-		switch s.Act {
-		case actHold, actTake, actRemove:
-			n := h.at(s.Path) // a removed file needs a node too, or it would count as its successor
-			if s.Act != actRemove && h.held[s.Number] == nil {
-				h.held[s.Number] = n
-			}
-			if s.Act != actHold {
-				h.set(s.Path, nil)
-			}
-		case actPut:
-			if h.held[s.Number] == nil {
-				return errBad
-			}
-			h.set(s.Path, h.held[s.Number])
+// record adds a move of an archive.
+func (h *history) record(r *indexRecord) error {
+	switch s := &r.Step; {
+	case r.Link != "":
+		n := h.at(r.Link)
+		n.moved = true
+		h.set(s.Path, n)
+	case s.Act == actPut:
+		if h.held[s.Number] == nil && !h.baseless {
+			return errBad
+		} else if h.held[s.Number] == nil {
+			h.held[s.Number] = &node{origin: s.Path, moved: true}
+		}
+		h.set(s.Path, h.held[s.Number])
+	default:
+		n := h.at(s.Path) // a removed file needs a node too, or it would count as its successor
+		if s.Act != actRemove && h.held[s.Number] == nil {
+			h.held[s.Number] = n
+		}
+		if n.moved = true; s.Act != actHold {
+			h.set(s.Path, nil)
 		}
 	}
 	return nil
@@ -116,14 +122,48 @@ func (h *history) rewind() {
 	}
 }
 
-// advance repeats the next recorded move.
-func (h *history) advance() error {
-	if len(h.moves) == 0 {
-		return errBad
+// advance repeats the next n recorded moves.
+func (h *history) advance(n int) {
+	for i := range h.moves[:n] {
+		h.moves[i].apply()
 	}
-	h.moves[0].apply()
-	h.moves = h.moves[1:]
-	return nil
+	h.moves = h.moves[n:]
+}
+
+// wantedTrees returns, in walk order, the present paths below which all wanted files lie. With topOnly, it returns the
+// paths of the file whose final path is top.
+func (h *history) wantedTrees(topOnly bool, top string) (trees []string) {
+	seen := map[*node]bool{} // a forged chain can have a cycle
+	var visit func(n *node, path string)
+	visit = func(n *node, path string) {
+		if len(n.paths) > 0 && (!topOnly || n.paths[0] == top) {
+			trees = append(trees, path)
+		} else if len(n.children) > 0 && !seen[n] {
+			seen[n] = true
+			for name, child := range n.children {
+				if child != nil {
+					visit(child, join(path, name))
+				}
+			}
+		}
+	}
+	visit(&h.root, "")
+	slices.SortFunc(trees, walkOrder)
+	return trees
+}
+
+// origin returns the first path of the file that now has a path, and whether it or a directory above it is ever moved.
+func (h *history) origin(path string) (origin string, moved bool) {
+	n := &h.root
+	for path != "" {
+		name, rest, _ := strings.Cut(path, "/")
+		if n.children[name] == nil {
+			return join(n.origin, path), moved
+		}
+		n, path = n.children[name], rest
+		moved = moved || n.moved
+	}
+	return n.origin, moved
 }
 
 // final returns where the file that now has a path is extracted, or "", and its node if it has one.

@@ -3,7 +3,6 @@ package archive
 import (
 	"bytes"
 	"fmt"
-	"io"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -20,10 +19,6 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
-
-func selection(path string, chain ...[]byte) Selection {
-	return Selection{Archives: len(chain), Path: path, Open: func(i int) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(chain[i])), nil }}
-}
 
 // subtree returns the files at and below a path, as if nothing else existed.
 func subtree(all map[string]seen, top string) map[string]seen {
@@ -98,14 +93,20 @@ func TestExtractAgainstSnapshots(t *testing.T) {
 				maps.Copy(paths, w.wanted(s))
 			}
 			all := w.wanted(*last)
+			s := selection("", chain...)
+			if seed%2 == 0 {
+				indexed(t, s)
+			}
 			for i, p := range slices.Sorted(maps.Keys(paths)) {
+				s.Path = p
 				to := filepath.Join(dir, fmt.Sprint(i))
-				err := Extract(t.Context(), to, idmap.Way{}, selection(p, chain...))
+				lost, err := Extract(t.Context(), to, idmap.Way{}, s)
 				if _, exists := all[p]; !exists && errs.Has(err, errs.NotFound) {
 					continue
-				} else if err != nil {
-					t.Fatalf("%q: %v", p, err)
+				} else if err != nil || len(lost) > 0 {
+					t.Fatalf("%q: lost %v: %v", p, lost, err)
 				}
+				w.lists(s, all)
 				w.same(fmt.Sprintf("below %q", p), subtree(all, p), subtree(found(t, to), ""))
 			}
 		})
@@ -130,16 +131,8 @@ func TestExtractFailures(t *testing.T) {
 		{"link/new", selection("home", full), errs.Loop},
 		{"new", selection("home/none", full), errs.NotFound},
 		{"new", selection("home", bytes.Replace(full, []byte("second"), []byte("Second"), 1)), errs.Corrupt},
-		{"new", selection("home", full[:len(full)-4096]), errs.Corrupt},
 	} {
-		err := Extract(t.Context(), filepath.Join(dir, c.to), idmap.Way{}, c.from)
-		if c.want == errs.Corrupt {
-			kept, _ := filepath.Glob(dir + "/unum-restore.unfinished-*/files/file")
-			if len(kept) != 1 || !strings.Contains(fmt.Sprint(err), filepath.Dir(kept[0])) {
-				t.Fatalf("%v; salvaged %v", err, kept)
-			}
-			os.RemoveAll(filepath.Join(kept[0], "../.."))
-		}
+		_, err := Extract(t.Context(), filepath.Join(dir, c.to), idmap.Way{}, c.from)
 		if left, _ := os.ReadDir(dir); !errs.Has(err, c.want) || len(left) != 1 {
 			t.Errorf("%s: %v, leaving %v; want %v", c.to, err, left, c.want)
 		}
@@ -185,7 +178,7 @@ func TestSpecialFilesAreNotOpened(t *testing.T) {
 		second(w)
 		w.end()
 		// Opening the FIFO would fail with ENXIO.
-		if err := Extract(t.Context(), plain(t)+"/x", idmap.Way{}, selection("x", archive.Bytes())); !errs.Has(err, errs.Exists) {
+		if _, err := Extract(t.Context(), plain(t)+"/x", idmap.Way{}, selection("x", archive.Bytes())); !errs.Has(err, errs.Exists) {
 			t.Error(err)
 		}
 	}

@@ -118,7 +118,7 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 	if err := t.begin(); err != nil {
 		return err
 	}
-	a := &applier{spare: t.Spare, live: t.Live, ctx: ctx, owners: t.Owners, r: r, mark: beneath.Handle(t.mark.Fd()), base: t.fd()}
+	a := &applier{spare: t.Spare, live: t.Live, ctx: ctx, owners: t.Owners, r: r, content: r, mark: beneath.Handle(t.mark.Fd()), base: t.fd()}
 	if t.Outline != nil {
 		a.outline = &outline{w: t.Outline, content: h.Since != nil}
 		for _, name := range t.Live {
@@ -156,11 +156,7 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 			return err
 		}
 	}
-	if err := errors.Join(t.lock.Close(), t.mark.Close()); err != nil {
-		return err
-	}
-	t.lock, t.mark = nil, nil
-	if err := t.Clear(); err != nil {
+	if err := t.end(); err != nil {
 		return err
 	}
 	if a.top == nil {
@@ -170,6 +166,15 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 		return a.outline.err
 	}
 	return errs.Wrap(a.set(t.fd(), a.top), "set attributes of", t.root.Name())
+}
+
+// end removes the marks, because the volume is no longer being changed.
+func (t *Target) end() error {
+	if err := errors.Join(t.lock.Close(), t.mark.Close()); err != nil {
+		return err
+	}
+	t.lock, t.mark = nil, nil
+	return t.Clear()
 }
 
 // moveUp puts a whole backup in its place.
@@ -205,14 +210,15 @@ func (t *Target) moveUp(from beneath.Handle) error {
 
 // applier does what a backup says.
 type applier struct {
-	spare func(path string) bool
-	live  []string
-	ctx   context.Context
-	r     *Reader
-	mark  beneath.Handle // the directory where files are that have no name at the moment
-	base  beneath.Handle // the directory in which paths begin
-	top   *File
-	buf   []byte
+	spare   func(path string) bool
+	live    []string
+	ctx     context.Context
+	r       *Reader
+	content io.Reader      // of the file that put is given
+	mark    beneath.Handle // the directory where files are that have no name at the moment
+	base    beneath.Handle // the directory in which paths begin
+	top     *File
+	buf     []byte
 
 	outline *outline
 	annex   *os.File // see images.go
@@ -431,7 +437,7 @@ func (a *applier) copy(off, n int64) error {
 			return context.Cause(a.ctx)
 		}
 		b := a.buf[:min(n, copySize)]
-		if _, err := io.ReadFull(a.r, b); err != nil {
+		if _, err := io.ReadFull(a.content, b); err != nil {
 			return err
 		}
 		if _, err := a.file.WriteAt(b, off); err != nil {

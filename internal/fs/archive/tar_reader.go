@@ -27,6 +27,9 @@ type Reader struct {
 	open bool  // a backup has begun and not ended
 
 	left, pad uint64 // of the content of the last file, and behind it
+
+	partial bool  // it has begun within a backup, whose checksum it therefore cannot compare
+	itemAt  int64 // for Stored.walk: the offset of the last item
 }
 
 // NewReader returns a reader of what r has.
@@ -39,6 +42,9 @@ type item struct {
 	note  note
 	file  *File
 	parts []part
+
+	body   []byte // of a note, as it is stored
+	bodyAt int64
 }
 
 // damaged says where something is not as it was written.
@@ -105,13 +111,20 @@ func (r *Reader) Next() (*Head, error) {
 		return nil, err
 	}
 	h := it.note.Head
-	switch {
-	case h == nil || h.Version < 1:
+	if h == nil || h.Version < 1 {
 		return nil, r.damaged()
-	case h.Version > version:
-		return nil, errs.E(errs.NotSupported, "", "", "the backup has format %d, but this version of unum supports format %d", h.Version, version).WithRemedy("upgrade unum")
+	}
+	if err := h.supported(); err != nil {
+		return nil, err
 	}
 	return h, nil
+}
+
+func (h *Head) supported() error {
+	if h.Version > version {
+		return errs.E(errs.NotSupported, "", "", "the backup has format %d, but this version of unum supports format %d", h.Version, version).WithRemedy("upgrade unum")
+	}
+	return nil
 }
 
 // next returns the next item. Once the end has been read, or what comes next cannot be, r.open is false.
@@ -123,17 +136,25 @@ func (r *Reader) next() (item, error) {
 	return it, err
 }
 
-func (r *Reader) item() (item, error) {
-	if _, err := io.Copy(io.Discard, r); err != nil { // what nobody has read
-		return item{}, err
+// skipContent reads what nobody has read of the last file, and its padding.
+func (r *Reader) skipContent() error {
+	if _, err := io.Copy(io.Discard, r); err != nil {
+		return err
 	}
-	var h [unit]byte
-	pad := h[:r.pad]
+	pad := make([]byte, r.pad)
 	if err := r.full(pad); err != nil {
-		return item{}, err
+		return err
 	}
 	r.sum.Write(pad)
 	r.pad = 0
+	return nil
+}
+
+func (r *Reader) item() (item, error) {
+	if err := r.skipContent(); err != nil {
+		return item{}, err
+	}
+	var h [unit]byte
 	recs, all := map[string]string{}, uint64(0)
 	for {
 		if err := r.full(h[:]); err != nil {
@@ -168,7 +189,7 @@ func (r *Reader) item() (item, error) {
 			return item{}, r.damaged()
 		}
 		if h[inType.from] == typeNote {
-			var it item
+			it := item{body: body, bodyAt: r.at - int64(len(body))}
 			if err := wire.Unmarshal([]byte(recs[recComment]), &it.note); err != nil {
 				return item{}, r.damaged()
 			}
@@ -176,7 +197,7 @@ func (r *Reader) item() (item, error) {
 				if !r.open {
 					return item{}, r.damaged()
 				}
-				if !bytes.Equal(it.note.Sum, before) {
+				if !r.partial && !bytes.Equal(it.note.Sum, before) {
 					return item{}, errs.E(errs.Corrupt, "", "", "the backup is damaged: its checksum does not match its content").
 						WithRemedy("use another copy of the backup, or make a new one: unum volume send VOLUME")
 				}
