@@ -35,6 +35,7 @@ func (r *rig) prunableByRelease04() bool {
 
 func TestPinnedBackupsStay(t *testing.T) {
 	r, ctx := newRig(t), t.Context()
+	r.raw = true // release 0.4 refuses format 2 even without pins
 	prunes := func(want ...string) {
 		t.Helper()
 		if removed := must(r.Prune(ctx, PruneOptions{Keep: Retention{Last: 1}})); !slices.Equal(removed, want) {
@@ -70,7 +71,7 @@ func TestPinnedBackupsStay(t *testing.T) {
 		check(r.Unpin(ctx, id))
 		prunes(id)
 	}
-	if left := r.objects(manifestDir); !slices.Equal(left, []string{manifestName(latest.ID)}) {
+	if left := r.objects(manifestDir); !slices.Equal(left, []string{manifestName(latest.ID)}) || !r.prunableByRelease04() {
 		t.Errorf("without pins, %v remain", left)
 	}
 }
@@ -114,4 +115,28 @@ func TestPinRacesWithPrune(t *testing.T) {
 
 	check(r.Unpin(ctx, old.ID))
 	r.refused(New(&beforePutStore{r.store, func() { must(r.Prune(ctx, o)) }}, r).Pin(ctx, old.ID), errs.NotFound, "has been removed")
+}
+
+// A pin keeps a compressed chain in an append-only repository, and nothing of it remains afterwards.
+func TestPinInAppendOnlyRepository(t *testing.T) {
+	withAppendOnly(t, func(r *rig) {
+		r.encrypted()
+		ids := r.nightly(2)
+		check(New(dest.NewDir(addOnlyDisk{r.disk}, "/repo"), r).Pin(r.Context(), ids[1]))
+		ids = append(ids, r.nightly(3)...)
+		if removed, want := r.pruneElsewhere(keepLast), []string{ids[0], ids[2], ids[3]}; !slices.Equal(removed, want) {
+			r.Fatalf("removed %v, want %v", removed, want)
+		}
+		r.restorable(ids[1], ids[4])
+		for _, s := range must(r.Verify(r.Context(), "", nil)) {
+			check(s.Problem)
+		}
+		check(New(dest.NewDir(r.disk, "/repo"), r).Unpin(r.Context(), ids[1]))
+		r.pruneElsewhere(keepLast)
+		for _, name := range slices.Concat(r.objects(dataDir), r.objects(manifestDir), r.objects(pinDir)) {
+			if !strings.Contains(name, ids[4]) {
+				r.Errorf("%s remains", name)
+			}
+		}
+	})
 }
