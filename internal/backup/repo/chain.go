@@ -49,7 +49,8 @@ func (r *Repository) openStored(ctx context.Context, a Archive, keys Identities)
 		return nil, err
 	}
 	s := &archive.Stored{Data: &stream{ctx, r, keys, a.Dir, x.Parts, &r.opened.data}}
-	if len(x.FileIndex) > 0 {
+	// Only frames are tied to their place. Without a key, anyone can declare any object to be a raw part of this archive.
+	if len(x.FileIndex) > 0 && allOfKind(x.FileIndex, kindFileIndex) && allOfKind(x.Parts, kindCompressed) {
 		s.Index = &stream{ctx, r, keys, a.Dir, x.FileIndex, &r.opened.fileIndex}
 	}
 	s.Scanning = func(cause error) {
@@ -65,10 +66,14 @@ func (r *Repository) openStored(ctx context.Context, a Archive, keys Identities)
 // final checksum of an archive of format 1 reveals that, and damage keeps it from being compared.
 func (b *Backup) CheckAuthentic(v Volume, chain []*archive.Stored) error {
 	for i, s := range chain {
-		raw := slices.ContainsFunc(s.Data.(*stream).parts, func(p part) bool { return p.sum != "" && p.kind == kindRaw })
-		if raw && b.Encrypted() && s.Unchecked() {
+		if !allOfKind(s.Data.(*stream).parts, kindCompressed) && b.Encrypted() && s.Unchecked() {
 			return errs.E(errs.Corrupt, "", "", "%s is damaged, so the order of its parts could not be authenticated", b.Archives(v)[i].Dir)
 		}
 	}
 	return nil
+}
+
+// allOfKind ignores missing parts.
+func allOfKind(parts []part, kind partKind) bool {
+	return !slices.ContainsFunc(parts, func(p part) bool { return p.sum != "" && p.kind != kind })
 }

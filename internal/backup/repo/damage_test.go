@@ -15,6 +15,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/iotest"
 
 	"golang.org/x/sys/unix"
 
@@ -384,4 +385,57 @@ func FuzzFrames(f *testing.F) {
 			t.Fatal("a part of another place was accepted")
 		}
 	})
+}
+
+// withLargeFile returns a tree whose only file fills several parts.
+func withLargeFile(r *rig) *tree {
+	t := newTree(r, 0)
+	t.write("large", 0, 5*r.sizes[0])
+	return t
+}
+
+// refusesLargeFile checks that a restore neither returns that file nor keeps quiet about it.
+func (t *tree) refusesLargeFile() {
+	t.Helper()
+	t.insert(t.disk)
+	if files, lost, err := t.extract("large"); len(files) > 0 || len(lost) == 0 && !errs.Has(err, errs.Corrupt) {
+		t.Errorf("restored %d files (correctly: %v), and lost %v: %v", len(files), bytes.Equal(files[""], t.paths["large"].content), lost, err)
+	}
+}
+
+// Only frames are tied to their place. Someone without a key must not evade that by declaring a part to be of another kind.
+func TestFileIndexRefusesPartsOfOtherKinds(t *testing.T) {
+	r := withLargeFile(newRig(t).encrypted())
+	a := *must(r.Create(t.Context(), r.rig, r.options)).chain(0).last()
+	p := must(r.index(t.Context(), a)).Parts[3]
+	forged := p
+	forged.kind = kindRaw
+	r.put(a.Dir+forged.String(), r.object(a.Dir+p.String()))
+	damages["missing"](r.rig, a.Dir+p.String())
+	damages["missing"](r.rig, a.Dir+indexName)
+	r.refusesLargeFile()
+}
+
+// An append-only repository keeps the parts of an interrupted run, which may have had another stream.
+func TestLeftoverDoesNotReplaceALostPart(t *testing.T) {
+	r := withLargeFile(newRig(t))
+	r.options.AppendOnly = true
+	r.tamper = func(_ string, stream []byte) io.Reader {
+		stream[3*r.sizes[0]+100] ^= 1
+		return io.MultiReader(bytes.NewReader(stream[:4*r.sizes[0]]), iotest.ErrReader(errs.Unavailable.Err()))
+	}
+	r.refused(r.try(), errs.Unavailable, "")
+	r.tamper = nil
+	m := must(r.Create(t.Context(), r.rig, r.options))
+	resumed := m.chain(0).Archives[0]
+	r.insert(r.disk)
+	damages["missing"](r.rig, manifestName(m.ID))
+	if files, lost, err := r.extract("large"); !bytes.Equal(files[""], r.paths["large"].content) {
+		t.Fatalf("without the manifest, lost %v: %v", lost, err)
+	}
+	r.insert(r.disk)
+	r.put(manifestName(m.ID), encode(m))
+	damages["missing"](r.rig, resumed.Dir+must(r.index(t.Context(), resumed)).Parts[3].String())
+	damages["missing"](r.rig, resumed.Dir+indexName)
+	r.refusesLargeFile()
 }

@@ -27,6 +27,11 @@ func (r *Repository) noteDamage(damage error, workaround string) {
 // indexOrListing returns an archive's index, or else what the names of its parts say. A part that is missing, or whose
 // number two parts have, then has no checksum.
 func (r *Repository) indexOrListing(ctx context.Context, a Archive) (*index, error) {
+	if r.appendOnly && a.Index == "" { // the manifest is lost, and only the index tells parts from leftovers
+		if _, err := r.finished(ctx, &a); err != nil {
+			return nil, err
+		}
+	}
 	x, damage := r.index(ctx, a)
 	if !isDamage(damage) {
 		return x, damage
@@ -55,7 +60,9 @@ func (r *Repository) indexOrListing(ctx context.Context, a Archive) (*index, err
 		}
 		(*list)[slot.number] = p
 	}
-	if slices.Contains(x.FileIndex, part{}) {
+	// In an append-only repository, a leftover of an interrupted run can stand in for a lost part. A file index would
+	// then lead to wrong bytes, whereas reading the whole archive checks its headers and its final checksum.
+	if slices.Contains(x.FileIndex, part{}) || r.appendOnly && checksum(encode(x)) != a.Index {
 		x.FileIndex = nil
 	}
 	return x, nil
