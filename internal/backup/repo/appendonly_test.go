@@ -236,3 +236,15 @@ func FuzzRevisionNumber(f *testing.F) {
 		}
 	})
 }
+
+// The first append-only backup does not wait for the lock of a prune, which has not listed that backup.
+func TestPruneStopsWhenTheModeChanges(t *testing.T) {
+	r := newRig(t)
+	r.backUp()
+	r.backUp()
+	r.options.AppendOnly = true
+	pruner := New(&beforePutStore{r.store, func() { must(r.Create(t.Context(), r, r.options)) }}, r)
+	_, err := pruner.Prune(t.Context(), keepLast)
+	r.restorable()
+	r.refused(err, errs.Busy, "append-only")
+}

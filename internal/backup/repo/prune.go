@@ -41,6 +41,7 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 	if err != nil {
 		return nil, err
 	}
+	wasAppendOnly := r.appendOnly
 	spareAfter := "" // later directories may belong to a running backup
 	if r.appendOnly && !o.endsTurn(all) {
 		spareAfter = latestReadable(all)
@@ -99,6 +100,11 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 	unneeded, err := r.unneeded(ctx, kept)
 	if err != nil {
 		return nil, err
+	}
+	if err := r.detectMode(ctx); err != nil {
+		return nil, err
+	} else if r.appendOnly != wasAppendOnly { // the backup that changed the mode has ignored the lock, and may be among unneeded
+		return nil, errs.E(errs.Busy, "", "", "the repository has become append-only meanwhile").WithRemedy("repeat the command")
 	}
 	unneeded = slices.DeleteFunc(unneeded, func(name string) bool {
 		id, rest, _ := strings.Cut(strings.TrimPrefix(name, dataDir), "/")
