@@ -308,7 +308,8 @@ func stranger(t *testing.T, c *harness.Cluster) {
 // says hello to those it takes.
 func probeWorker(args []string) int {
 	addr, proto, who := args[0], args[1], args[2]
-	conf := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{proto}}
+	// Without the offer of a greeting, even a member's key would be refused, as that of an old copy of the node.
+	conf := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{proto, "unum-greeting/1"}}
 	cert, err := tls.LoadX509KeyPair("/var/lib/unum/identity/node.pem", "/var/lib/unum/identity/node.key")
 	if err != nil {
 		fmt.Println(err)
