@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/servicestate"
 	"github.com/unum-os/unum/internal/sys/fdstore"
 )
@@ -255,6 +256,11 @@ func TestPeersAndHostsOutlastARestart(t *testing.T) {
 	replica := &r.service.Replicas[in.Job-1]
 	port := replica.Ports[0].Target
 	replica.AnyPort, replica.Hosts, r.service.Hosts = true, []servicestate.Host{{Name: "web.example", Port: port}}, []string{"web.example"}
+	for i := range r.others { // a peer on an unreachable node is disconnected unless it still has a replica there
+		if r.others[i].Name == fmt.Sprint("s", inside) {
+			r.others[i].Replicas = []endpoints.Replica{{Instance: endpoints.Instance{Job: inside, Node: 2}, Service: r.others[i].Name}}
+		}
+	}
 	r.table.Set(append(r.others, r.service)...)
 	testenv.Await(t, "the host has a service", func() bool { return r.table.Table().ByHost["web.example"] != nil })
 	host := must(r.nodes[3].DialHost(t.Context(), "web.example", netip.MustParseAddr("192.0.2.1"), func() {}))
@@ -264,7 +270,14 @@ func TestPeersAndHostsOutlastARestart(t *testing.T) {
 		r.letter(c)
 	}
 	for _, n := range []ids.Node{1, 2} {
-		r.restart(n)
+		next := r.exit(n)
+		other := r.nodes[3-n].Proxy
+		testenv.Await(t, "the other node misses the daemon", func() bool {
+			other.cfg.RPC.Call(t.Context(), n, methodBlocked, nil, nil, nil)
+			return other.unreachable(n)
+		})
+		other.checkOutages()
+		next()
 		for what, c := range all {
 			r.echoes(c, what)
 		}
