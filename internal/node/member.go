@@ -123,7 +123,11 @@ func (m *memberParts) openCluster(above memberHooks) (err error) {
 		Self: m.id, Role: m.file.Role, Log: m.cfg.Log, File: m.file, State: m.state, Changed: m.wake.Notify,
 	})
 	if m.file.Role != state.RoleClient {
-		m.guard.Start(clones.Config{Log: m.log("clones"), Dir: m.cfg.dir(), File: m.file, Connected: m.ep.Connected, Catalog: m.catalog, Restored: m.cfg.Restored})
+		err = m.guard.Start(clones.Config{Log: m.log("clones"), Dir: m.cfg.dir(), File: m.file, Connected: m.ep.Connected, Catalog: m.catalog,
+			MakeRoom: m.ballast.Release, Restored: m.cfg.Restored})
+		if err != nil {
+			return err
+		}
 	}
 	m.replicas = replicas.New(replicas.Config{
 		Self: m.id, Role: m.file.Role, Log: m.cfg.Log, Dir: m.cfg.dir(), RPC: m.ep, State: m.state, Catalog: m.catalog,

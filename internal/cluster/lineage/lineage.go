@@ -17,6 +17,7 @@
 //
 //   - A node announces a mark only after the mark is durable. The data directory of a node therefore includes every mark
 //     that any peer remembers, whenever the power fails.
+//   - A node that has no durable start is admitted by no peer.
 //   - A peer's answer counts only for the mark that it was asked about.
 //   - What a node cannot know counts in the peer's favour.
 //

@@ -105,6 +105,17 @@ func TestNewStartNeedsProbe(t *testing.T) {
 	}
 }
 
+func TestPeerWithoutStartIsNotAdmitted(t *testing.T) {
+	n1, n2, _ := acquainted(t)
+	ours, theirs := n1.greeting(n2), n2.greeting(n1)
+	theirs.Status.Mark = Mark{}
+	for _, probed := range []bool{false, true} {
+		if v := n1.Meet(2, ours, theirs, probed); v != Retry || n1.Peers[2].Mark != n2.Own.Last() {
+			t.Errorf("verdict %d, remembered %+v", v, n1.Peers[2])
+		}
+	}
+}
+
 func TestMajorityOfRefusalsWarnsOtherPeers(t *testing.T) {
 	n1, n2, n3 := acquainted(t)
 	clone, newcomer := n2.boot(), machine{id: 4}.boot()

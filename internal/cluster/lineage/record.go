@@ -28,7 +28,7 @@ type Peer struct {
 
 // Status is what a node says about itself to one peer, in the greeting and after each change.
 type Status struct {
-	Mark     Mark `cbor:"1,keyasint"`           // zero until the start is durable
+	Mark     Mark `cbor:"1,keyasint"`           // the latest that is durable
 	Outdated bool `cbor:"2,keyasint,omitempty"` // the peer must refuse this node
 	Differs  bool `cbor:"3,keyasint,omitempty"` // the node has found that the cluster has two histories
 	// CopyAt is the host from which this node has recently refused a copy of the peer.
@@ -92,7 +92,7 @@ type Verdict uint8
 const (
 	Admit        Verdict = iota
 	Probe                // the peer has a new start: call Meet again if the incumbent does not answer
-	Retry                // this node has heard from another start of the peer during the greeting
+	Retry                // the peer names no start, or this node has heard from another start of the peer during the greeting
 	PeerOutdated         // the peer is a clone or an old copy
 	SelfOutdated         // this node is
 )
@@ -113,7 +113,9 @@ func (r *Record) Meet(peer ids.Node, ours, theirs Greeting, probed bool) Verdict
 	switch mark := theirs.Status.Mark; {
 	case ours.Status.Outdated:
 		return SelfOutdated
-	case mark.ID == 0 || mark.ID == p.Mark.ID:
+	case mark.ID == 0: // nothing would tell this peer from its original
+		return Retry
+	case mark.ID == p.Mark.ID:
 	case p.Mark != ours.Known:
 		return Retry
 	case p.Mark.ID != 0 && !probed:
@@ -130,7 +132,7 @@ func (r *Record) Meet(peer ids.Node, ours, theirs Greeting, probed bool) Verdict
 // Hear records the status that an admitted peer has sent, unless a later start has replaced the sender.
 func (r *Record) Hear(peer ids.Node, s Status) {
 	p := r.Peers[peer]
-	if s.Mark.ID != 0 && s.Mark.ID != p.Mark.ID {
+	if s.Mark.ID != p.Mark.ID {
 		return
 	}
 	p.Mark.Step, p.Differs = max(p.Mark.Step, s.Mark.Step), s.Differs

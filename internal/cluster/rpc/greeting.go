@@ -62,7 +62,7 @@ type greetingHeader struct {
 // greeted is the outcome of a link's greeting. Its zero value stands for none.
 type greeted struct {
 	done  bool
-	start uint64         // the ID of the peer's start; 0 if it has none yet
+	start uint64         // the ID of the peer's start
 	known lineage.Mark   // what the peer remembered of this node
 	told  lineage.Status // the latest that was sent; the watch's
 }

@@ -2,10 +2,12 @@ package clones
 
 import (
 	"log/slog"
+	"syscall"
 	"testing"
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/lineage"
@@ -39,9 +41,18 @@ func newRig(t *testing.T) *rig {
 		r.members.Members = append(r.members.Members, state.Member{ID: id, Role: state.RoleStore, State: state.Active, Joined: 1, Key: peer(id).Key})
 	}
 	cat.Set(r.members)
-	r.Start(Config{Log: log, Dir: dir, File: file, Catalog: cat, Connected: func(ids.Node) bool { return r.connected }})
-	r.Attach(threeVoters{})
+	r.cfg = Config{Log: log, Dir: dir, File: file, Catalog: cat, Connected: func(ids.Node) bool { return r.connected }}
+	r.restart(t)
 	return r
+}
+
+// restart begins a new start from what the Guard has saved.
+func (r *rig) restart(t *testing.T) {
+	t.Helper()
+	if err := r.Start(r.cfg); err != nil {
+		t.Fatal(err)
+	}
+	r.Attach(threeVoters{})
 }
 
 func (r *rig) greet(p pki.Peer, theirs lineage.Greeting) lineage.Verdict {
@@ -89,7 +100,7 @@ func TestConditions(t *testing.T) {
 			if err := r.save(); err != nil {
 				t.Fatal(err)
 			}
-			r.Start(r.cfg)
+			r.restart(t)
 			if err := r.Dispute(); (err != nil) != c.dispute {
 				t.Errorf("after a restart, the dispute is %v", err)
 			}
@@ -125,6 +136,22 @@ func TestOnlyDurableMarksAreAnnounced(t *testing.T) {
 	}
 }
 
+// Peers search for the original only when they meet a new start, so a node must not run without one.
+func TestStartOnFullDisk(t *testing.T) {
+	r := newRig(t)
+	full := disk.NewFailing(disk.Real, disk.Fault{At: 1, Err: syscall.ENOSPC})
+	r.cfg.Dir.FS, r.cfg.MakeRoom = full, func() {}
+	if err := r.Start(r.cfg); !errs.Has(err, errs.NoSpace) {
+		t.Errorf("a start that cannot be saved gives %v", err)
+	}
+	r.cfg.MakeRoom = func() { full.Set(disk.Fault{}) }
+	r.restart(t)
+	saved, err := r.cfg.Dir.LoadLineage(r.cfg.File.Info())
+	if mark := r.Status(peer(2), lineage.Mark{}).Mark; err != nil || mark.Start != 2 || mark != saved.Own.Last() {
+		t.Errorf("the node announces %+v, and has saved %+v: %v", mark, saved.Own, err)
+	}
+}
+
 // A node that refuses only one of two restored nodes hears of the second history from the other, and remembers it.
 func TestRelayedReportOutlastsRestart(t *testing.T) {
 	r := newRig(t)
@@ -134,6 +161,6 @@ func TestRelayedReportOutlastsRestart(t *testing.T) {
 	if err := r.save(); err != nil {
 		t.Fatal(err)
 	}
-	r.Start(r.cfg)
+	r.restart(t)
 	healthtest.Expect(t, r.ReportHealth, "replicas-differ cluster;unum status on n2", "copy-refused n2")
 }

@@ -2,7 +2,8 @@
 //
 // A Guard applies the rules of package lineage to the greetings of package rpc, and stores the node's lineage.Record.
 // It announces a mark only after saving it. What it learns of peers is saved a moment later, so that no connection waits
-// for the disk. A node that cannot save the record keeps running, and announces no new mark.
+// for the disk. A node that cannot save its start does not run. If a later save fails, the node keeps running, and announces
+// no new mark.
 //
 // Guard.mu is a leaf.
 package clones
@@ -43,6 +44,7 @@ type Config struct {
 	File      *datadir.NodeFile
 	Connected func(ids.Node) bool // see rpc.Endpoint.Connected
 	Catalog   *catalog.Catalog
+	MakeRoom  func() // see datadir.Ballast.Release
 	// Restored makes the node forget its peers' marks, so that it accepts their old copies.
 	Restored bool
 }
@@ -78,8 +80,9 @@ type sighting struct {
 	at   time.Time
 }
 
-// Start loads the node's record, and adds a start to it.
-func (g *Guard) Start(cfg Config) {
+// Start loads the node's record, and durably adds a start to it. After an error the node must not run, because its peers
+// could not tell it from its original.
+func (g *Guard) Start(cfg Config) error {
 	*g = Guard{cfg: cfg, wake: notify.NewSignal(), unsaved: true, relaying: map[ids.Node]bool{}, copies: map[ids.Node]sighting{}, ownCopies: map[ids.Node]string{}}
 	var err error
 	if g.record, err = cfg.Dir.LoadLineage(cfg.File.Info()); err != nil && !errs.Has(err, errs.NotFound) {
@@ -94,9 +97,14 @@ func (g *Guard) Start(cfg Config) {
 	var random [8]byte
 	rand.Read(random[:])
 	g.record.Own.Begin(binary.BigEndian.Uint64(random[:]))
-	if err := g.save(); err != nil {
-		cfg.Log.Warn("cannot record this start yet", "err", err)
+	if err = g.save(); errs.Has(err, errs.NoSpace) {
+		cfg.MakeRoom()
+		err = g.save()
 	}
+	if errs.Has(err, errs.NoSpace) {
+		return errs.E(errs.NoSpace, "record this start", "", "%w", err).WithRemedy("free some space on that disk, outside the data directory")
+	}
+	return errs.Wrap(err, "record this start", "")
 }
 
 // Attach tells the Guard of the replicas, once they are open.
