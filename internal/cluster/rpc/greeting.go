@@ -39,12 +39,12 @@ type Greeter interface {
 	Known(pki.Peer) lineage.Mark
 	// Status returns what to tell a peer that remembers the mark known.
 	Status(peer pki.Peer, known lineage.Mark) lineage.Status
-	// Meet is lineage.Record.Meet, for a peer on the given host.
-	Meet(peer pki.Peer, host string, ours, theirs lineage.Greeting, probed bool) lineage.Verdict
+	// Meet is lineage.Record.Meet.
+	Meet(peer pki.Peer, ours, theirs lineage.Greeting, probed bool) lineage.Verdict
 	// AdmitSilent reports whether a peer that does not greet may connect.
-	AdmitSilent(peer pki.Peer, host string) bool
-	// FoundCopy is told that a peer's incumbent has answered a probe, so the new start on that host is a copy.
-	FoundCopy(peer pki.Peer, host string)
+	AdmitSilent(pki.Peer) bool
+	// FoundCopy is told of each refused copy of a peer. alone says that the original is not connected, and has not answered a probe.
+	FoundCopy(peer pki.Peer, host string, alone bool)
 	// Probed is told that a peer which remembers the mark known has met a new start of this node.
 	Probed(known lineage.Mark)
 	// Hear receives the status of an admitted peer.
@@ -104,7 +104,7 @@ func (e *Endpoint) exchangeGreetings(conn net.Conn, p pki.Peer, known lineage.Ma
 func (e *Endpoint) greetListener(conn net.Conn, p pki.Peer, addr string, h hello) (greeted, error) {
 	host := addrOf(conn).String()
 	if h.Known == nil {
-		return greeted{}, e.admitSilent(p, host)
+		return greeted{}, e.admitSilent(p, host, addr)
 	}
 	ours, theirs, err := e.exchangeGreetings(conn, p, *h.Known, false)
 	if err != nil {
@@ -139,9 +139,17 @@ func errCopy(p pki.Peer, host string) error {
 	return errs.E(errs.Unavailable, "", "", "the machine at %s is a clone or an old copy of %v", host, p.Node)
 }
 
-func (e *Endpoint) admitSilent(p pki.Peer, host string) error {
-	if !e.cfg.Greeter.AdmitSilent(p, host) {
-		return errCopy(p, host)
+// refuseOutdated tells the Greeter of an outdated copy that runs on host and listens at addr, and returns the refusal. Idle
+// links are closed, so only a probe can show that the original is away.
+func (e *Endpoint) refuseOutdated(p pki.Peer, host, addr string) error {
+	e.cfg.Greeter.FoundCopy(p, host, !e.Connected(p.Node) && !e.incumbentAnswers(p, 0, addr))
+	return errCopy(p, host)
+}
+
+// admitSilent returns why a peer that does not greet must be refused. addr is where the peer listens, or "" if that is unknown.
+func (e *Endpoint) admitSilent(p pki.Peer, host, addr string) error {
+	if !e.cfg.Greeter.AdmitSilent(p) {
+		return e.refuseOutdated(p, host, addr)
 	}
 	return nil
 }
@@ -149,17 +157,17 @@ func (e *Endpoint) admitSilent(p pki.Peer, host string) error {
 // admit returns why a peer that runs on host and listens at addr must be refused. Otherwise it closes the links with the
 // peer's earlier starts.
 func (e *Endpoint) admit(p pki.Peer, host, addr string, ours, theirs lineage.Greeting) error {
-	verdict := e.cfg.Greeter.Meet(p, host, ours, theirs, false)
+	verdict := e.cfg.Greeter.Meet(p, ours, theirs, false)
 	if verdict == lineage.Probe {
 		if e.incumbentAnswers(p, theirs.Status.Mark.ID, addr) {
-			e.cfg.Greeter.FoundCopy(p, host)
+			e.cfg.Greeter.FoundCopy(p, host, false)
 			return errCopy(p, host)
 		}
-		verdict = e.cfg.Greeter.Meet(p, host, ours, theirs, true)
+		verdict = e.cfg.Greeter.Meet(p, ours, theirs, true)
 	}
 	switch verdict {
 	case lineage.PeerOutdated:
-		return errCopy(p, host)
+		return e.refuseOutdated(p, host, addr)
 	case lineage.SelfOutdated:
 		return errs.E(errs.Unavailable, "", "", "this machine is a clone or an old copy of %v", e.cfg.Self)
 	case lineage.Retry:
@@ -176,7 +184,7 @@ func (e *Endpoint) admit(p pki.Peer, host, addr string, ours, theirs lineage.Gre
 
 // incumbentAnswers reports whether another start than newStart runs at one of a peer's addresses, and is not outdated. That
 // need not be the start that this node remembers, because the original may have restarted unnoticed. The new start is at
-// taken, so an ordinary restart needs no connection.
+// taken, so an ordinary restart needs no connection. If newStart is 0, any start counts.
 func (e *Endpoint) incumbentAnswers(p pki.Peer, newStart uint64, taken string) bool {
 	var answered atomic.Bool
 	var probes sync.WaitGroup

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 type memoryGreeter struct {
 	mu     sync.Mutex
 	record lineage.Record
+	alone  []bool // of each call of FoundCopy
 }
 
 func (g *memoryGreeter) Known(p pki.Peer) lineage.Mark {
@@ -27,16 +29,21 @@ func (g *memoryGreeter) Status(p pki.Peer, known lineage.Mark) lineage.Status {
 	return lineage.Status{Mark: g.record.Own.Last(), Outdated: g.record.Outdated(p.Node, known, nil)}
 }
 
-func (g *memoryGreeter) Meet(p pki.Peer, _ string, ours, theirs lineage.Greeting, probed bool) lineage.Verdict {
+func (g *memoryGreeter) Meet(p pki.Peer, ours, theirs lineage.Greeting, probed bool) lineage.Verdict {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.record.Meet(p.Node, ours, theirs, probed)
 }
 
-func (*memoryGreeter) AdmitSilent(pki.Peer, string) bool { return false }
-func (*memoryGreeter) FoundCopy(pki.Peer, string)        {}
-func (*memoryGreeter) Probed(lineage.Mark)               {}
-func (*memoryGreeter) Hear(pki.Peer, lineage.Status)     {}
+func (g *memoryGreeter) FoundCopy(_ pki.Peer, _ string, alone bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.alone = append(g.alone, alone)
+}
+
+func (*memoryGreeter) AdmitSilent(pki.Peer) bool     { return false }
+func (*memoryGreeter) Probed(lineage.Mark)           {}
+func (*memoryGreeter) Hear(pki.Peer, lineage.Status) {}
 
 // A new start of n2 dials n1 from a new address, while some start of n2 answers at the address that n1 knows.
 func TestProbeForIncumbent(t *testing.T) {
@@ -70,6 +77,48 @@ func TestProbeForIncumbent(t *testing.T) {
 
 			if _, err := dialler.Call(within(t, 20*time.Second), 1, "echo", nil, nil, nil); (err == nil) != c.admitted {
 				t.Errorf("the call gives %v", err)
+			}
+		})
+	}
+}
+
+// An outdated copy of n2 dials n1, which has no link with n2.
+func TestProbeBeforeCopyCountsAsAlone(t *testing.T) {
+	remembered := lineage.Mark{Start: 1, ID: 10, Step: 5}
+	original, old := lineage.Lineage{remembered}, lineage.Lineage{{Start: 1, ID: 10, Step: 4}}
+	greeter := func(l lineage.Lineage) Greeter { return &memoryGreeter{record: lineage.Record{Own: l}} }
+	for name, c := range map[string]struct {
+		dialler, atKnownAddress Greeter
+		alone                   bool
+	}{
+		"the original answers":          {greeter(old), greeter(original), false},
+		"the copy is of release 0.4":    {nil, greeter(original), false},
+		"only another old copy answers": {greeter(old), greeter(old), true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := newLAN(t)
+			greetWith := func(g Greeter) func(*Endpoint) {
+				return func(e *Endpoint) { e.cfg.Greeter = g; echo(e) }
+			}
+			n1 := &memoryGreeter{record: lineage.Record{Own: lineage.Lineage{{Start: 1, ID: 1}}}}
+			n1.record.Set(2, lineage.Peer{Mark: remembered})
+			n.start(1, nil, greetWith(n1))
+
+			cert := holder(t, n.ca, 2, time.Now())
+			dialler := n.start(2, cert, greetWith(c.dialler))
+			t.Cleanup(dialler.stop)
+			n.mu.Lock()
+			delete(n.at, 2) // the next start gets another address, and n1 knows only that one
+			n.mu.Unlock()
+			n.start(2, cert, greetWith(c.atKnownAddress))
+
+			if _, err := dialler.Call(within(t, 20*time.Second), 1, "echo", nil, nil, nil); err == nil {
+				t.Error("the copy is admitted")
+			}
+			n1.mu.Lock()
+			defer n1.mu.Unlock()
+			if !slices.Contains(n1.alone, c.alone) || slices.Contains(n1.alone, !c.alone) {
+				t.Errorf("the copy was found alone: %v, want %v", n1.alone, c.alone)
 			}
 		})
 	}

@@ -185,7 +185,7 @@ func (e *Endpoint) welcome(l *link) (greeted, error) {
 	case l.raw.offersGreeting:
 		h.Known = new(e.cfg.Greeter.Known(l.shown))
 	default:
-		if err := e.admitSilent(l.shown, addrOf(l.conn).String()); err != nil {
+		if err := e.admitSilent(l.shown, addrOf(l.conn).String(), ""); err != nil {
 			return greeted{}, err
 		}
 	}

@@ -55,8 +55,13 @@ func (r *rig) restart(t *testing.T) {
 	r.Attach(threeVoters{})
 }
 
+// greet acts like package rpc while no incumbent answers a probe.
 func (r *rig) greet(p pki.Peer, theirs lineage.Greeting) lineage.Verdict {
-	return r.Meet(p, "10.0.0.9", lineage.Greeting{Known: r.Known(p), Status: r.Status(p, theirs.Known)}, theirs, true)
+	verdict := r.Meet(p, lineage.Greeting{Known: r.Known(p), Status: r.Status(p, theirs.Known)}, theirs, true)
+	if verdict == lineage.PeerOutdated {
+		r.FoundCopy(p, "10.0.0.9", !r.connected)
+	}
+	return verdict
 }
 
 var (
@@ -78,8 +83,10 @@ func TestConditions(t *testing.T) {
 		"an old copy alone": {func(r *rig) { r.greet(peer(2), outdated) }, []string{"copy-refused n2;frees no space;unum remove n2"}, true},
 		"its original returns": {func(r *rig) { r.greet(peer(2), outdated); r.greet(peer(2), started) },
 			[]string{"copy-refused n2;10.0.0.9"}, false},
+		"its original answers a probe": {func(r *rig) { r.greet(peer(2), outdated); r.FoundCopy(peer(2), "10.0.0.9", false) },
+			[]string{"copy-refused n2;10.0.0.9;switch that machine off"}, false},
 		"a restored majority": {func(r *rig) { r.greet(peer(2), outdated); r.greet(peer(3), outdated) },
-			[]string{"replicas-differ cluster;most voters;n2, n3", "copy-refused n2", "copy-refused n3"}, true},
+			[]string{"replicas-differ cluster;most voters;n2, n3", "copy-refused n2;remove no node", "copy-refused n3;remove no node"}, true},
 		"this node is refused": {func(r *rig) { r.greet(peer(3), refusing) }, []string{"old-copy n1;refused by n3;join --repair"}, true},
 		"by a node that is then removed": {func(r *rig) {
 			r.greet(peer(3), refusing)
@@ -111,12 +118,12 @@ func TestConditions(t *testing.T) {
 func TestRelease04IsACopyOnlyAfterFinalization(t *testing.T) {
 	r := newRig(t)
 	r.greet(peer(2), started)
-	if !r.AdmitSilent(peer(2), "10.0.0.2") || r.greet(peer(2), started) != lineage.Admit {
+	if !r.AdmitSilent(peer(2)) || r.greet(peer(2), started) != lineage.Admit {
 		t.Error("a node cannot go back and forward again")
 	}
 	r.members.Version = clusterversion.Release05
 	r.cfg.Catalog.Set(r.members)
-	if r.AdmitSilent(peer(2), "10.0.0.2") {
+	if r.AdmitSilent(peer(2)) {
 		t.Error("a snapshot from before the upgrade is admitted")
 	}
 }
@@ -162,5 +169,5 @@ func TestRelayedReportOutlastsRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.restart(t)
-	healthtest.Expect(t, r.ReportHealth, "replicas-differ cluster;unum status on n2", "copy-refused n2")
+	healthtest.Expect(t, r.ReportHealth, "replicas-differ cluster;unum status on n2", "copy-refused n2;remove no node")
 }

@@ -257,7 +257,7 @@ func (s sighting) recentHost() string {
 }
 
 // Meet implements rpc.Greeter.
-func (g *Guard) Meet(peer pki.Peer, host string, ours, theirs lineage.Greeting, probed bool) (verdict lineage.Verdict) {
+func (g *Guard) Meet(peer pki.Peer, ours, theirs lineage.Greeting, probed bool) (verdict lineage.Verdict) {
 	newlyRefused := false
 	g.change(peer, func() {
 		was := g.record.Peers[peer.Node].Lacked
@@ -267,19 +267,15 @@ func (g *Guard) Meet(peer pki.Peer, host string, ours, theirs lineage.Greeting, 
 	if newlyRefused {
 		g.cfg.Log.Error("a member refuses this machine as a clone or an old copy; see unum status", "member", peer.Node.String())
 	}
-	switch verdict {
-	case lineage.PeerOutdated:
-		g.refuse(peer, host, !g.cfg.Connected(peer.Node))
-	case lineage.Admit:
+	if verdict == lineage.Admit {
 		g.Hear(peer, theirs.Status)
 	}
 	return verdict
 }
 
 // AdmitSilent implements rpc.Greeter. Until the upgrade is finalized, a node may go back to release 0.4, which does not greet.
-func (g *Guard) AdmitSilent(peer pki.Peer, host string) bool {
+func (g *Guard) AdmitSilent(peer pki.Peer) bool {
 	if g.cfg.Catalog.Version() >= clusterversion.Release05 && g.Known(peer).ID != 0 {
-		g.refuse(peer, host, !g.cfg.Connected(peer.Node))
 		return false
 	}
 	g.change(peer, func() {
@@ -292,16 +288,13 @@ func (g *Guard) AdmitSilent(peer pki.Peer, host string) bool {
 }
 
 // FoundCopy implements rpc.Greeter.
-func (g *Guard) FoundCopy(peer pki.Peer, host string) { g.refuse(peer, host, false) }
-
-// refuse records that a copy of a peer was refused. alone says that the original is not in touch.
-func (g *Guard) refuse(peer pki.Peer, host string, alone bool) {
+func (g *Guard) FoundCopy(peer pki.Peer, host string, alone bool) {
 	news := false
 	g.change(peer, func() {
 		news = g.copies[peer.Node].recentHost() == ""
 		g.copies[peer.Node] = sighting{host, time.Now()}
 		p := g.record.Peers[peer.Node]
-		p.Outdated = p.Outdated || alone
+		p.Outdated = alone
 		g.record.Set(peer.Node, p)
 	})
 	if news {
