@@ -229,3 +229,21 @@ func TestDamagedLineageIsNoCopy(t *testing.T) {
 	n2.boot()
 	awaitUnity(n1, n2, n3)
 }
+
+// The guide's way out for an original whose record was deleted: the other nodes restart with --restored, one at a time.
+func TestDeletedLineageIsForgiven(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	n1, n2, n3 := threeMachines(t)
+	n2.stop()
+	if err := os.Remove(filepath.Join(n2.cfg.Dir, datadir.FileLineage)); err != nil {
+		t.Fatal(err)
+	}
+	n2.boot()
+	awaitReport(health.OldCopy, n2)
+	for _, vm := range []*virtualMachine{n1, n3} {
+		vm.stop()
+		vm.cfg.Restored = true
+		vm.boot()
+	}
+	awaitUnity(n1, n2, n3)
+}

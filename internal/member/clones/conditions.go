@@ -8,6 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/lineage"
+	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/member/health"
 )
 
@@ -16,6 +17,8 @@ type findings struct {
 	refusing  []ids.Node // they refuse this node
 	outdated  []ids.Node // only their copies are in touch
 	differing []ids.Node // they report two histories
+	// metRefusing says that the record has a mark of some refusing member. A record that was deleted and begun again has none.
+	metRefusing bool
 }
 
 func (g *Guard) findings() (f findings) {
@@ -34,6 +37,7 @@ func (g *Guard) findings() (f findings) {
 		}
 		if p.Lacked != (lineage.Mark{}) {
 			f.refusing = append(f.refusing, id)
+			f.metRefusing = f.metRefusing || p.Mark != lineage.Mark{}
 		}
 		if p.Outdated {
 			f.outdated = append(f.outdated, id)
@@ -43,6 +47,13 @@ func (g *Guard) findings() (f findings) {
 		}
 	}
 	return f
+}
+
+// excluded reports whether members refuse this node, and the other voters are no majority. Fewer refusals do not show
+// that this node is the copy, because the refusing members may have followed one.
+func (f findings) excluded(voters []ids.Node) bool {
+	others := slices.DeleteFunc(slices.Clone(voters), func(v ids.Node) bool { return slices.Contains(f.refusing, v) })
+	return len(f.refusing) > 0 && 2*len(others) <= len(voters)
 }
 
 // Dispute returns an error of class Stale while some member may have another history than this node. The node must then
@@ -62,18 +73,29 @@ func (g *Guard) ReportHealth(r health.Report) {
 	f, self := g.findings(), g.cfg.File.Node
 	g.mu.Lock()
 	outlasted, copies, ownCopies := g.record.Outlasted(g.voters), maps.Clone(g.copies), maps.Clone(g.ownCopies)
+	excluded := f.excluded(g.voters)
 	relaying := slices.Sorted(maps.Keys(g.relaying))
 	g.mu.Unlock()
 
 	if len(f.differing) == 0 { // a peer that is not connected could not have withdrawn its report
 		f.differing = slices.DeleteFunc(relaying, func(id ids.Node) bool { return !g.cfg.Connected(id) })
 	}
-	if len(f.refusing) > 0 {
-		r.Add(health.OldCopy, self.String(), "this machine is a clone or an old copy of %v, and is refused by %s", self, g.names(f.refusing))
+	lostFile := ""
+	if !f.metRefusing {
+		lostFile = ". If this machine is the original, its file " + g.cfg.Dir.Join(datadir.FileLineage) +
+			" may have been deleted: see \"The original is refused\" in the guide"
+	}
+	if excluded {
+		r.Add(health.OldCopy, self.String(), "this machine is a clone or an old copy of %v, and is refused by %s%s", self, g.names(f.refusing), lostFile)
 	}
 	switch {
 	case outlasted:
 		r.Add(health.ReplicasDiffer, "cluster", "most voters run from old copies of their disks (%s), and may lack changes that %s has", g.names(f.outdated), r.Node())
+	case len(f.refusing) > 0 && !excluded:
+		r.AddWithRemedy(health.ReplicasDiffer, "cluster", "do not repair this machine yet. Start all voters: if they refuse it too, it reports old-copy. "+
+			"Otherwise keep one history, as the recovery guide describes under \"Replicas differ\"",
+			"this machine is refused by %s, but not by most voters: either it is an old copy of %v, or the refusing nodes have followed a copy%s",
+			g.names(f.refusing), self, lostFile)
 	case len(f.differing) > 0:
 		r.Add(health.ReplicasDiffer, "cluster", "the members have different histories; unum status on %s has the details", g.names(f.differing))
 	}

@@ -2,6 +2,9 @@ package clones
 
 import (
 	"log/slog"
+	"os"
+	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -14,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/member/health"
 	"github.com/unum-os/unum/internal/member/health/healthtest"
 )
 
@@ -23,7 +27,7 @@ func (threeVoters) StateVoters() []ids.Node { return []ids.Node{1, 2, 3} }
 func (threeVoters) Syncs() uint64           { return 0 }
 func (threeVoters) Frozen() bool            { return false }
 
-// rig is the Guard of n1, in a cluster of three.
+// rig is the Guard of n1, in a cluster of three voters and n4.
 type rig struct {
 	Guard
 	members   catalog.Snapshot
@@ -37,7 +41,7 @@ func newRig(t *testing.T) *rig {
 	dir := datadir.Dir{Path: t.TempDir(), FS: disk.Real, Log: log}
 	file := datadir.NewNodeFile(dir, datadir.Info{Cluster: "c", Node: 1, Role: state.RoleStore})
 	cat := catalog.New(catalog.Config{Self: 1, Role: state.RoleStore, Log: log, File: file, Changed: func() {}})
-	for id := ids.Node(1); id <= 3; id++ {
+	for id := ids.Node(1); id <= 4; id++ {
 		r.members.Members = append(r.members.Members, state.Member{ID: id, Role: state.RoleStore, State: state.Active, Joined: 1, Key: peer(id).Key})
 	}
 	cat.Set(r.members)
@@ -87,7 +91,11 @@ func TestConditions(t *testing.T) {
 			[]string{"copy-refused n2;10.0.0.9;switch that machine off"}, false},
 		"a restored majority": {func(r *rig) { r.greet(peer(2), outdated); r.greet(peer(3), outdated) },
 			[]string{"replicas-differ cluster;most voters;n2, n3", "copy-refused n2;remove no node", "copy-refused n3;remove no node"}, true},
-		"this node is refused": {func(r *rig) { r.greet(peer(3), refusing) }, []string{"old-copy n1;refused by n3;join --repair"}, true},
+		"this node is refused": {func(r *rig) { r.greet(peer(2), refusing); r.greet(peer(3), refusing) },
+			[]string{"old-copy n1;refused by n2, n3;join --repair"}, true},
+		"by a node without a vote": {func(r *rig) { r.greet(peer(4), refusing) }, []string{"replicas-differ cluster;refused by n4;do not repair"}, true},
+		"by a minority of the voters": {func(r *rig) { r.greet(peer(3), refusing); r.greet(peer(4), refusing) },
+			[]string{"replicas-differ cluster;refused by n3, n4;do not repair"}, true},
 		"by a node that is then removed": {func(r *rig) {
 			r.greet(peer(3), refusing)
 			r.members.Members[2].State = state.Removed
@@ -156,6 +164,30 @@ func TestStartOnFullDisk(t *testing.T) {
 	saved, err := r.cfg.Dir.LoadLineage(r.cfg.File.Info())
 	if mark := r.Status(peer(2), lineage.Mark{}).Mark; err != nil || mark.Start != 2 || mark != saved.Own.Last() {
 		t.Errorf("the node announces %+v, and has saved %+v: %v", mark, saved.Own, err)
+	}
+}
+
+// A data directory without the file looks like a snapshot from before the file existed, so only the report can differ.
+func TestRefusalNamesDeletedRecord(t *testing.T) {
+	for _, deleted := range []bool{false, true} {
+		r := newRig(t)
+		r.greet(peer(2), started)
+		path := r.cfg.Dir.Join(datadir.FileLineage)
+		err := r.save()
+		if err == nil && deleted {
+			err = os.Remove(path)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.restart(t)
+		r.greet(peer(2), refusing)
+		r.greet(peer(3), refusing)
+		got := health.Decide(health.Input{Self: 1}, r.ReportHealth)
+		i := slices.IndexFunc(got, func(c health.Condition) bool { return c.Code == health.OldCopy })
+		if i < 0 || strings.Contains(got[i].Text, path) != deleted {
+			t.Errorf("deleted: %v; the conditions are %+v", deleted, got)
+		}
 	}
 }
 
