@@ -35,6 +35,17 @@ func (j *job) killed() *proto.Ending {
 	return j.why
 }
 
+// whyStreamsClosed says what may have kept a job's output from its home, or "" if that is unknown. The job's record does
+// not say it if the program had exited by itself just before the kill.
+func (j *job) whyStreamsClosed() string {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.why != nil {
+		return j.why.Text
+	}
+	return j.lease.expired()
+}
+
 // killAndWait kills the job, and waits up to proto.KillTimeout for the manager to release it.
 func (j *job) killAndWait(why string) {
 	j.kill(j.m.killed(why))

@@ -117,6 +117,37 @@ func TestExitBeatsLoss(t *testing.T) {
 	}
 }
 
+// TestHomeIsNotBlamed: a job's end names the home only if the lease has expired.
+func TestHomeIsNotBlamed(t *testing.T) {
+	for want, end := range map[string]func(*job, io.Closer){
+		"its transaction was aborted": func(j *job, input io.Closer) { // the program exits before that kill takes effect
+			j.mu.Lock()
+			j.why = j.m.killed("its transaction was aborted")
+			j.mu.Unlock()
+			input.Close()
+		},
+		"the job was killed on node n2": func(j *job, _ io.Closer) { j.kill(nil) },
+	} {
+		t.Run(want, func(t *testing.T) {
+			r := newRig(t)
+			c := r.cmd("run", "sh", "-c", "echo up; cat")
+			input, _ := c.StdinPipe()
+			out, _ := c.StdoutPipe()
+			if err := c.Start(); err != nil {
+				t.Fatal(err)
+			}
+			io.ReadFull(out, make([]byte, 3))
+			j := r.only()
+			end(j, input)
+			c.Wait()
+			<-j.left
+			if _, err := j.m.attached(j.home, j.l.Job, j.l.Incarnation); err == nil || !strings.HasSuffix(err.Error(), want) {
+				t.Errorf("a home that asks again hears: %v", err)
+			}
+		})
+	}
+}
+
 // only returns the one job of n2.
 func (r *rig) only() *job {
 	r.t.Helper()

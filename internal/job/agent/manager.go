@@ -1,8 +1,8 @@
 package agent
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"os"
@@ -177,10 +177,11 @@ type Manager struct {
 	jobs       map[ids.Job]*job
 	users      map[uint32]int // the number of jobs of each user
 	ended      map[ids.Job]jobstate.Job
-	last       [2][]ids.Job    // the keys of ended, oldest first: attached jobs, and detached ones
-	base       context.Context // of Run; nil before and after
-	recovered  bool            // Run has taken over the jobs of the previous daemon
-	evicted    clock.Instant   // of the last Evict, which also kills older jobs that are recovered later
+	whyClosed  map[ids.Job]string // for some of ended: see job.whyStreamsClosed
+	last       [2][]ids.Job       // the keys of ended, oldest first: attached jobs, and detached ones
+	base       context.Context    // of Run; nil before and after
+	recovered  bool               // Run has taken over the jobs of the previous daemon
+	evicted    clock.Instant      // of the last Evict, which also kills older jobs that are recovered later
 	evictedWhy string
 	wg         sync.WaitGroup // jobs, migrations and checkpoints; Add under mu, while base is set
 }
@@ -196,7 +197,8 @@ func NewManager(cfg ManagerConfig) (*Manager, error) {
 	if cfg.FenceSteps == nil {
 		cfg.FenceSteps = cfg.Fence
 	}
-	m := &Manager{cfg: cfg, count: newCounts(), late: make(chan struct{}), reclaimChanged: make(chan struct{}, 1), jobs: map[ids.Job]*job{}, users: map[uint32]int{}, ended: map[ids.Job]jobstate.Job{}}
+	m := &Manager{cfg: cfg, count: newCounts(), late: make(chan struct{}), reclaimChanged: make(chan struct{}, 1), jobs: map[ids.Job]*job{}, users: map[uint32]int{}, ended: map[ids.Job]jobstate.Job{},
+		whyClosed: map[ids.Job]string{}}
 	if err := m.newDrivers(); err != nil {
 		return nil, err
 	}
@@ -411,11 +413,14 @@ func (m *Manager) admitLocked(j *job) (leave func(), err error) {
 	runHooks(j.hooks.admitted)
 	return func() {
 		runHooks(j.hooks.released)
-		r := j.record()
+		r, whyClosed := j.record(), j.whyStreamsClosed()
 		if r.State.Finished() && !j.declined() || r.Node != m.cfg.Self {
 			m.remember(r)
 		}
 		m.mu.Lock()
+		if _, remembered := m.ended[r.ID]; remembered {
+			m.whyClosed[r.ID] = whyClosed
+		}
 		if m.jobs[r.ID] == j {
 			delete(m.jobs, r.ID)
 		}
@@ -449,6 +454,7 @@ func (m *Manager) remember(r jobstate.Job) {
 	if len(*last) > keepEnded {
 		old, *last = (*last)[0], (*last)[1:]
 		delete(m.ended, old)
+		delete(m.whyClosed, old)
 	}
 	gone := old != 0 && r.Spec.Detached && m.jobs[old] == nil // else it runs here again
 	m.mu.Unlock()
@@ -516,10 +522,9 @@ func (m *Manager) attached(from ids.Node, id ids.Job, inc ids.Incarnation) (*att
 	case known && j == nil && rec.Node != m.cfg.Self:
 		return nil, errMoved(&rec)
 	case known && j == nil && rec.Home == from && rec.Incarnation >= inc:
-		why := rec.Text
-		if why == "" {
-			why = fmt.Sprintf("its home node was unresponsive for %v", jobapi.Lease(rec.Spec.Patience.Or(0)))
-		}
+		m.mu.Lock()
+		why := cmp.Or(rec.Text, m.whyClosed[id], "some of its output may be lost")
+		m.mu.Unlock()
 		return nil, errs.E(errs.NotFound, "", "", "job %d has ended (%v) and its streams are closed: %s", id, rec.State, why)
 	case final && !known:
 		return nil, errs.E(errs.NotFound, "", "", "node %v was unresponsive and no longer has job %d: whether the command ended there is unknown", m.cfg.Self, id)

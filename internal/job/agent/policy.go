@@ -64,7 +64,7 @@ type leasePolicy interface {
 	resumed(lease clock.Instant) clock.Instant
 	// renew keeps renewing the lease until ctx ends or done is closed, if that is this node's task.
 	renew(ctx context.Context, done <-chan struct{})
-	// expired explains the death of a task that has not reported an exit; "" if there is no explanation.
+	// expired explains the death of a task that has not reported an exit; "" if the lease has not expired. j.mu is held.
 	expired() string
 }
 
@@ -93,6 +93,9 @@ func (h homeLease) resumed(clock.Instant) clock.Instant {
 	return clock.Now().Add(max(arrivalLease, h.j.lease.term()))
 }
 func (h homeLease) expired() string {
+	if clock.Now() < h.j.lease.end {
+		return ""
+	}
 	return fmt.Sprintf("its home node was unresponsive for %v", h.j.lease.term())
 }
 
