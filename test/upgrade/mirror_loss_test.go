@@ -38,3 +38,24 @@ func TestMirrorKeepsStatesBesideTheRelease(t *testing.T) {
 	c.AwaitSuccess(mirror, "UNUM volume mirror a:v && test $(ls /unum/v/.snapshot | grep -c ^mirror-) = 1")
 	c.Prints(mirror, "cd /unum/v/.snapshot; echo $(cat replaced-*/today before-loss-*/second)", "precious good")
 }
+
+// TestSourceProtectsAMirrorOfTheRelease has the source lose the state that a mirror of the latest release shows.
+func TestSourceProtectsAMirrorOfTheRelease(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
+	old := harness.Release(t, harness.LatestRelease)
+	testenv.ParallelAfterSetup(t)
+	c := harness.UpRelease(t, old, 1, "--sites", "2")
+	const source, mirror, create = "n1", "n2", "UNUM volume create v && UNUM site grant b --volume v --mirror"
+	c.Must(mirror, "UNUM site link a "+c.Must(source, "UNUM site invite b"))
+	c.Replace(source, c.Bin)
+	c.Must(source, create)
+	c.AwaitSuccess(mirror, "UNUM volume mirror a:v --every 1h --keep 1h")
+	c.Must(source, "echo precious > /unum/v/today")
+	c.Prints(mirror, "UNUM volume mirror a:v >/dev/null && ls /unum/v", "today")
+
+	c.Must(source, "UNUM volume delete --force v && "+create+" && echo new > /unum/v/other")
+	c.AwaitSuccess(mirror, "UNUM volume mirror a:v 2>&1 | grep 'would not keep'")
+	c.Prints(mirror, "ls /unum/v", "today")
+	c.Must(mirror, "UNUM volume promote v --force && UNUM volume mirror a:v --demote")
+	c.Prints(mirror, "cd /unum/v; echo $(cat other .snapshot/demoted-*/today)", "new precious")
+}

@@ -63,3 +63,26 @@ func TestDamageIsRecognizedAcrossTheLink(t *testing.T) {
 		}
 	}
 }
+
+// The requests without Keeps list their snapshots as release 0.4 does.
+func TestSourceProtectsAMirrorThatKeepsNoState(t *testing.T) {
+	old, shown := newName(time.Unix(1, 0), "aaaaaaaa"), newName(time.Unix(2, 0), "aaaaaaaa")
+	following := []string{shown, shown, old}
+	for _, c := range []struct {
+		what, base string
+		q          pullRequest
+		refused    bool
+	}{
+		{what: "the first copy"},
+		{what: "an increment", base: shown, q: pullRequest{Have: following}},
+		{what: "a source that was created again", q: pullRequest{Have: following}, refused: true},
+		{what: "a source that went back in time", base: old, q: pullRequest{Have: following}, refused: true},
+		{what: "a mirror that keeps its state", q: pullRequest{Have: following, Keeps: true}},
+		{what: "a demoted volume", base: old, q: pullRequest{Have: []string{shown, old}}},
+		{what: "that volume after its rollback", base: old, q: pullRequest{Have: []string{old, shown, old}}},
+	} {
+		if err := c.q.checkSafe(c.base); (err != nil) != c.refused {
+			t.Errorf("%s: %v", c.what, err)
+		}
+	}
+}

@@ -131,7 +131,7 @@ func (u *updater) request(ctx context.Context, resume transfer) (reply pullReply
 		}
 	}
 	q := pullRequest{Volume: u.volume.Name, Resume: resume, Limit: u.settings.Limit, BaseGaps: u.lacking.Inodes, ResumeGaps: unfinished.Inodes,
-		Omit: u.damaged || u.lacking.State != "" || isIncomplete(resume.Target)}
+		Omit: u.damaged || u.lacking.State != "" || isIncomplete(resume.Target), Keeps: true}
 	if u.lacking.State != "" {
 		q.Have = []string{u.lacking.State}
 	}

@@ -57,6 +57,7 @@ type pullRequest struct {
 	Omit       bool        `cbor:"5,keyasint,omitempty"` // look for lost files first, and leave them out
 	BaseGaps   []ids.Inode `cbor:"6,keyasint,omitempty"` // what the incomplete state in Have lacks
 	ResumeGaps []ids.Inode `cbor:"7,keyasint,omitempty"` // what the target of Resume lacks
+	Keeps      bool        `cbor:"8,keyasint,omitempty"` // the mirror keeps a state that a transfer does not continue from
 }
 
 type pullReply struct {
@@ -212,6 +213,9 @@ func (s *Service) choose(ctx context.Context, v state.Volume, tag string, q *pul
 	base = meta.Snapshot{}
 	for i := 0; base.ID == 0 && i < min(len(q.Have), maxBases); i++ {
 		base = all.namedAs(q.Have[i], q.BaseGaps)
+	}
+	if err := q.checkSafe(base.Name); err != nil {
+		return base, target, false, err
 	}
 	for _, x := range all {
 		if err == nil && x.ID != base.ID && tagOf(x.Name) == tag {
