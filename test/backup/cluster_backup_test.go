@@ -85,6 +85,10 @@ func TestPartialBackup(t *testing.T) {
 	c = harness.UpForBackups(t, c.Dir, 1)
 	refuses(c, "restore b", "not in the backup: /unum/deep/0.*restored the cluster.*is partial")
 	c.OK("cat /unum/file", "saved")
+
+	c.OK("rm -r b/backups/* b/data/*/volume-0-omitted; restore b --path /unum/file --to again; cat again", "saved")
+	refuses(c, "restore b --volume root --as copy", "files of volume root may be missing.*restored volume copy.*their list is lost")
+	c.OK("cat /unum/copy/file", "saved")
 }
 
 // A backup to a bucket, here one that the cluster serves itself, is read back and pruned.

@@ -110,7 +110,7 @@ func (r *Repository) getPlain(ctx context.Context, dir string, o object, keys Id
 	if err != nil || o.kind == kindRaw {
 		return data, err
 	}
-	if data, ok := r.framing(dir, o.part).decompress(data); ok {
+	if data, ok := r.framing(dir, o.part, "").decompress(data); ok {
 		return data, nil
 	}
 	return nil, errDamaged(dir+o.name, "it cannot be decompressed, or belongs elsewhere")
@@ -143,18 +143,23 @@ func (r *archiveReader) Close() error {
 }
 
 // readBytes returns a small archive. It needs neither the index nor both copies of a part.
-func (r *Repository) readBytes(ctx context.Context, a Archive, keys Identities, limit int64) (all []byte, _ error) {
+func (r *Repository) readBytes(ctx context.Context, a Archive, keys Identities, limit int64) ([]byte, error) {
 	x, err := r.indexOrListing(ctx, a)
 	if err != nil {
 		return nil, err
 	}
-	if len(x.Parts) == 0 || slices.Contains(x.Parts, part{}) {
-		return nil, errMissing("a part of " + a.Dir)
+	return r.readCopied(ctx, a.Dir, x.Parts, keys, limit)
+}
+
+// readCopied returns the plain bytes of parts that have copies, unless they are of format 1.
+func (r *Repository) readCopied(ctx context.Context, dir string, parts []part, keys Identities, limit int64) (all []byte, _ error) {
+	if len(parts) == 0 || slices.Contains(parts, part{}) {
+		return nil, errMissing("a part of " + dir)
 	}
-	for _, p := range x.Parts {
-		data, err := r.getPlain(ctx, a.Dir, object{p.String(), p}, keys)
+	for _, p := range parts {
+		data, err := r.getPlain(ctx, dir, object{p.String(), p}, keys)
 		if isDamage(err) && p.kind != kindRaw {
-			if other, failed := r.getPlain(ctx, a.Dir, object{p.String() + copySuffix, p}, keys); failed == nil {
+			if other, failed := r.getPlain(ctx, dir, object{p.String() + copySuffix, p}, keys); failed == nil {
 				r.noteDamage(err, "its copy is used")
 				data, err = other, nil
 			}
@@ -163,7 +168,7 @@ func (r *Repository) readBytes(ctx context.Context, a Archive, keys Identities, 
 			return nil, err
 		}
 		if all = append(all, data...); int64(len(all)) > limit {
-			return nil, errDamaged(a.Dir, "it exceeds the limits of the format")
+			return nil, errDamaged(dir, "it exceeds the limits of the format")
 		}
 	}
 	return all, nil

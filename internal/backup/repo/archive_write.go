@@ -32,7 +32,7 @@ type archiveWriter struct {
 	*creator
 	index     index
 	leftovers map[string]int64 // the sizes of an interrupted run's objects
-	reusable  map[part]part    // by number, tag and kind
+	reusable  map[part]part    // by part.content
 }
 
 func (c *creator) newArchiveWriter(ctx context.Context, a *Archive) (*archiveWriter, error) {
@@ -40,8 +40,8 @@ func (c *creator) newArchiveWriter(ctx context.Context, a *Archive) (*archiveWri
 	w := &archiveWriter{creator: c, index: index{Dir: a.Dir}, leftovers: leftovers, reusable: map[part]part{}}
 	for name, size := range leftovers {
 		var p part
-		if p.UnmarshalText([]byte(name)) == nil && p.size == size && (p.kind != kindFileIndex || leftovers[name+copySuffix] == size) {
-			w.reusable[part{number: p.number, tag: p.tag, kind: p.kind}] = p
+		if p.UnmarshalText([]byte(name)) == nil && p.size == size && (!p.kind.describesArchive() || leftovers[name+copySuffix] == size) {
+			w.reusable[p.content()] = p
 		}
 	}
 	return w, err
@@ -67,11 +67,14 @@ func (c *creator) writeBytes(ctx context.Context, a *Archive, format int, data [
 	return w.commit(ctx, a)
 }
 
-// write stores a volume's stream as the archive a of the unfinished backup, and completes a.
-func (c *creator) write(ctx context.Context, a *Archive, stream io.Reader) error {
+// write stores a volume's stream as the archive a of the unfinished backup, and completes a. By the stream's end,
+// omitted has the paths that the stream lacks.
+func (c *creator) write(ctx context.Context, a *Archive, stream io.Reader, omitted *omissions) error {
 	w, err := c.newArchiveWriter(ctx, a)
 	if err == nil && c.pending.Format == formatIndexed {
-		err = w.writeIndexed(ctx, stream)
+		if err = w.writeIndexed(ctx, stream); err == nil {
+			err = w.writeSeal(ctx, len(*omitted) > 0)
+		}
 	} else if err == nil {
 		w.index.Parts, err = w.writeParts(ctx, stream, sha256.New(), kindRaw)
 	}
@@ -143,14 +146,18 @@ func (w *archiveWriter) writeParts(ctx context.Context, stream io.Reader, tags h
 			break
 		}
 		tags.Write(plain.Bytes())
-		p := &part{number: len(parts), tag: hex.EncodeToString(tags.Sum(nil)[:sha256.Size/2]), kind: kind}
+		p := &part{number: len(parts), tag: hex.EncodeToString(tags.Sum(nil)[:tagSize]), kind: kind}
+		previous := ""
+		if len(parts) > 0 {
+			previous = parts[len(parts)-1].tag
+		}
 		parts = append(parts, p)
 		if old, ok := w.reusable[*p]; ok {
 			*p = old
 		} else {
-			uploads.Go(func() error { return w.writePart(ctx, p, plain.Bytes()) })
+			uploads.Go(func() error { return w.writePart(ctx, p, previous, plain.Bytes()) })
 		}
-		if kind != kindFileIndex {
+		if !kind.describesArchive() {
 			w.progress.Advance(int(n))
 		}
 		if n < w.partSize {
@@ -166,10 +173,10 @@ func (w *archiveWriter) writeParts(ctx context.Context, stream io.Reader, tags h
 	return all, stop
 }
 
-// writePart stores a part, and its copy if it has one.
-func (w *archiveWriter) writePart(ctx context.Context, p *part, data []byte) (err error) {
+// writePart stores a part, and its copy if it has one. previous is the tag of the part before it.
+func (w *archiveWriter) writePart(ctx context.Context, p *part, previous string, data []byte) (err error) {
 	if p.kind != kindRaw {
-		data = w.framing(w.index.Dir, *p).compress(data)
+		data = w.framing(w.index.Dir, *p, previous).compress(data)
 	}
 	if data, err = w.Recipients.encrypt(data); err != nil {
 		return err

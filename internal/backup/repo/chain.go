@@ -44,14 +44,13 @@ func (b *Backup) OpenChain(ctx context.Context, v Volume) (chain []*archive.Stor
 
 // openStored opens a volume's archive for reading at any offset.
 func (r *Repository) openStored(ctx context.Context, a Archive, keys Identities) (*archive.Stored, error) {
-	x, err := r.indexOrListing(ctx, a)
+	x, sealed, err := r.trustedParts(ctx, a, keys)
 	if err != nil {
 		return nil, err
 	}
-	s := &archive.Stored{Data: &stream{ctx, r, keys, a.Dir, x.Parts, &r.opened.data}}
-	// Only frames are tied to their place. Without a key, anyone can declare any object to be a raw part of this archive.
-	if len(x.FileIndex) > 0 && allOfKind(x.FileIndex, kindFileIndex) && allOfKind(x.Parts, kindCompressed) {
-		s.Index = &stream{ctx, r, keys, a.Dir, x.FileIndex, &r.opened.fileIndex}
+	s := &archive.Stored{Data: &stream{ctx, r, keys, a.Dir, x.Parts, &r.opened.data, sealed}}
+	if len(x.FileIndex) > 0 {
+		s.Index = &stream{ctx, r, keys, a.Dir, x.FileIndex, &r.opened.fileIndex, sealed}
 	}
 	s.Scanning = func(cause error) {
 		if cause != nil {
@@ -62,11 +61,11 @@ func (r *Repository) openStored(ctx context.Context, a Archive, keys Identities)
 	return s, nil
 }
 
-// CheckAuthentic is an error if a chain that has been read could have had its parts rearranged unnoticed. Only the
-// final checksum of an archive of format 1 reveals that, and damage keeps it from being compared.
+// CheckAuthentic is an error if a chain that has been read could have had its parts rearranged unnoticed. Without a
+// seal, only the final checksum of an archive reveals that, and damage keeps it from being compared.
 func (b *Backup) CheckAuthentic(v Volume, chain []*archive.Stored) error {
 	for i, s := range chain {
-		if !allOfKind(s.Data.(*stream).parts, kindCompressed) && b.Encrypted() && s.Unchecked() {
+		if !s.Data.(*stream).sealed && b.Encrypted() && s.Unchecked() {
 			return errs.E(errs.Corrupt, "", "", "%s is damaged, so the order of its parts could not be authenticated", b.Archives(v)[i].Dir)
 		}
 	}

@@ -250,5 +250,5 @@ func (c *creator) send(ctx context.Context, chain *Chain) error {
 	if chain.Omitted != nil {
 		return c.sendOmitting(ctx, volume, chain)
 	}
-	return c.write(ctx, a, c.cluster.Send(ctx, volume, a.Snapshot, since, nil))
+	return c.write(ctx, a, c.cluster.Send(ctx, volume, a.Snapshot, since, nil), new(omissions))
 }

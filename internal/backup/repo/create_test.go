@@ -100,7 +100,7 @@ func TestChainsAcrossFormats(t *testing.T) {
 	m := r.backUp()
 	for _, name := range r.objects("") {
 		isNew := !strings.HasSuffix(name, ".json") && new(part).UnmarshalText([]byte(path.Base(name))) != nil ||
-			strings.HasSuffix(name, string(kindCompressed)) || strings.HasSuffix(name, string(kindFileIndex)) || bytes.HasPrefix(r.object(name), []byte(`{"unum_backup": 2`))
+			strings.HasSuffix(name, string(kindCompressed)) || partKind(path.Ext(name)).describesArchive() || bytes.HasPrefix(r.object(name), []byte(`{"unum_backup": 2`))
 		if isNew != strings.Contains(name, m.ID) && !strings.HasPrefix(name, ".") {
 			t.Errorf("%s has format 2: %v", name, isNew)
 		}
@@ -116,10 +116,10 @@ func TestResumeWithAnotherStream(t *testing.T) {
 	r.backUp()
 	c := creator{Repository: r.Repository, CreateOptions: r.options, lock: must(r.store.Lock(t.Context())), pending: new(Manifest)}
 	a, stream := Archive{Dir: "data/x/"}, bytes.Repeat([]byte("a"), 20000)
-	check(c.write(t.Context(), &a, bytes.NewReader(stream)))
+	check(c.write(t.Context(), &a, bytes.NewReader(stream), new(omissions)))
 	damages["truncated"](r, r.objects(a.Dir)[0])
 	stream[9000], stream = 'b', stream[:4*4096]
-	check(c.write(t.Context(), &a, bytes.NewReader(stream)))
+	check(c.write(t.Context(), &a, bytes.NewReader(stream), new(omissions)))
 	if !bytes.Equal(must(r.readBytes(t.Context(), a, r.keys, maxPart)), stream) || len(r.objects(a.Dir)) != 5 {
 		t.Errorf("the archive has parts of the earlier stream: %v", r.objects(a.Dir))
 	}

@@ -184,7 +184,7 @@ func (t *tree) damage(name string, h *harm) {
 	h.objects[name] = true
 	dir, base := path.Split(name)
 	var p part
-	if p.UnmarshalText([]byte(base)) != nil || p.kind == kindFileIndex {
+	if p.UnmarshalText([]byte(base)) != nil || p.kind.describesArchive() {
 		return
 	}
 	start := p.number * int(t.partSize)
@@ -220,12 +220,12 @@ func (h *harm) touches(f *modelFile, streams map[string][]byte) bool {
 	return false
 }
 
-// namesSurvive reports whether the damage has left a record of all names: each archive's file index or its data, and
-// enough of the small objects. Otherwise a restore cannot know which files the damage has touched.
+// namesSurvive reports whether the damage has left a record of all names: each archive's file index and seal or its data,
+// and enough of the small objects. Otherwise a restore cannot know which files the damage has touched.
 func (h *harm) namesSurvive(m *Manifest, indexed map[string]bool) bool {
 	for name := range h.objects {
 		dir, _ := path.Split(name)
-		lostIndex := !indexed[dir] || strings.HasSuffix(name, string(kindFileIndex)) && h.objects[name+copySuffix]
+		lostIndex := !indexed[dir] || partKind(path.Ext(name)).describesArchive() && h.objects[name+copySuffix]
 		if len(h.streams[dir]) > 0 && lostIndex && dir != m.Contents.Dir || name == manifestName(m.ID) && len(h.objects) > 1 {
 			return false
 		}
@@ -365,7 +365,7 @@ func TestOneFileReadsLittle(t *testing.T) {
 
 // A part that is accepted expands to no more than the format allows. The input is also tried with valid checksums.
 func FuzzFrames(f *testing.F) {
-	framing := framing{"place", 1024}
+	framing := framing{place: "place", frameSize: 1024}
 	f.Add(framing.compress(bytes.Repeat([]byte("some text "), 300)), uint32(3000))
 	f.Add(encoder().EncodeAll(make([]byte, 4*frameSize), nil), uint32(10))
 	f.Fuzz(func(t *testing.T, data []byte, size uint32) {
@@ -381,7 +381,7 @@ func FuzzFrames(f *testing.F) {
 		}
 		r, p := New(dest.NewDir(disk.NewMem(), "/"), new(rig)), part{size: int64(len(data)), sum: checksum(data), kind: kindCompressed}
 		check(r.store.Put(t.Context(), p.String(), data))
-		if n, _ := (&stream{t.Context(), r, nil, "", []part{p}, new(streamCache)}).ReadAt(make([]byte, 100), int64(size)); n > 0 {
+		if n, _ := (&stream{t.Context(), r, nil, "", []part{p}, new(streamCache), false}).ReadAt(make([]byte, 100), int64(size)); n > 0 {
 			t.Fatal("a part of another place was accepted")
 		}
 	})

@@ -14,7 +14,8 @@
 //	data/ID/ARCHIVE/index.json           ARCHIVE is contents, definitions or volume-NUMBER[-omitted]
 //	data/ID/ARCHIVE/N-SIZE-TAG-SUM.zst.part   compressed in frames (frames.go); format 1 has raw parts, named .part
 //	data/ID/ARCHIVE/N-SIZE-TAG-SUM.index      a part of a volume archive's file index (archive.WriteIndex)
-//	data/ID/ARCHIVE/PART.copy                 of each part of a file index or of a small archive
+//	data/ID/ARCHIVE/N-SIZE-TAG-SUM.seal       a part of a volume archive's seal (seal.go)
+//	data/ID/ARCHIVE/PART.copy                 of each part of a file index, a seal or a small archive
 //
 // A cluster writes format 1 until it has clusterversion.IndexedBackups. A chain can have archives of both formats.
 //
@@ -30,7 +31,8 @@
 //     listing and pruning therefore decrypt nothing.
 //   - Those checksums are public. The encrypted contents name the backup, the definitions' checksum and
 //     each volume's snapshot. Each volume archive names its volume and base, and ends with its own checksum.
-//     Rearranged parts or archives are thus detected even if the public checksums were recomputed.
+//     Rearranged parts or archives are thus detected even if the public checksums were recomputed. A reader of
+//     single frames cannot compare that checksum, and takes only the parts that the encrypted seal names.
 //   - The cluster keeps the snapshots of a repository's latest backup and of its unfinished one. An increment
 //     is written only if that snapshot and the whole chain are present, and the chain lacks no file.
 //   - In an append-only repository, Create only adds objects, and Prune needs no lock that Create holds. The files

@@ -16,7 +16,7 @@ import (
 const (
 	// formatRaw is the format of release 0.4, whose parts are not compressed.
 	formatRaw = 1
-	// formatIndexed adds compression, file indexes and copies of small archives.
+	// formatIndexed adds compression, file indexes, seals and copies of small archives.
 	formatIndexed = 2
 	// partSize is how many bytes of an archive go into one part.
 	partSize = 16 << 20
@@ -77,6 +77,8 @@ func formatOf(d document) int {
 	switch d := d.(type) {
 	case *Manifest:
 		return max(d.Format, formatRaw)
+	case *seal:
+		return formatIndexed
 	case *index:
 		if slices.ContainsFunc(d.Parts, func(p part) bool { return p.kind != kindRaw }) {
 			return formatIndexed
@@ -268,10 +270,11 @@ type index struct {
 	Parts     []part `json:"parts"`
 	Copied    bool   `json:"copied,omitempty"`     // each of Parts has a copy
 	FileIndex []part `json:"file_index,omitempty"` // of archive.WriteIndex; each part has a copy
+	Seal      []part `json:"seal,omitempty"`       // each part has a copy
 }
 
 func (x *index) valid() bool {
-	for _, list := range [][]part{x.Parts, x.FileIndex} {
+	for _, list := range [][]part{x.Parts, x.FileIndex, x.Seal} {
 		for i, p := range list {
 			if p.number != i || p.sum == "" {
 				return false
@@ -289,8 +292,8 @@ type object struct {
 
 // objects returns all that the index refers to.
 func (x *index) objects() (all []object) {
-	for _, p := range slices.Concat(x.Parts, x.FileIndex) {
-		if all = append(all, object{p.String(), p}); x.Copied || p.kind == kindFileIndex {
+	for _, p := range slices.Concat(x.Parts, x.FileIndex, x.Seal) {
+		if all = append(all, object{p.String(), p}); x.Copied || p.kind.describesArchive() {
 			all = append(all, object{p.String() + copySuffix, p})
 		}
 	}
@@ -304,7 +307,11 @@ const (
 	kindRaw        partKind = ".part"
 	kindCompressed partKind = ".zst.part"
 	kindFileIndex  partKind = ".index" // compressed too
+	kindSeal       partKind = ".seal"  // compressed too
 )
+
+// describesArchive reports whether such a part is about a volume's archive rather than a piece of it, and so has a copy.
+func (k partKind) describesArchive() bool { return k == kindFileIndex || k == kindSeal }
 
 // part is described completely by its name, so a listing tells what an interrupted run has stored.
 type part struct {
@@ -317,6 +324,9 @@ type part struct {
 	kind partKind
 }
 
+// content identifies a part's plain bytes and their place. Encrypting those again gives another size and checksum.
+func (p part) content() part { return part{number: p.number, tag: p.tag, kind: p.kind} }
+
 func (p part) String() string {
 	return fmt.Sprintf("%08d-%d-%s-%s%s", p.number, p.size, p.tag, p.sum, p.kind)
 }
@@ -326,11 +336,11 @@ func (p part) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
 func (p *part) UnmarshalText(text []byte) error {
 	stem, suffix, _ := strings.Cut(string(text), ".")
 	p.kind = partKind("." + suffix)
-	if f := strings.SplitN(stem, "-", 4); len(f) == 4 && slices.Contains([]partKind{kindRaw, kindCompressed, kindFileIndex}, p.kind) {
+	if f := strings.SplitN(stem, "-", 4); len(f) == 4 && slices.Contains([]partKind{kindRaw, kindCompressed, kindFileIndex, kindSeal}, p.kind) {
 		p.number, _ = strconv.Atoi(f[0]) // a bad number does not survive the comparison below
 		p.size, _ = strconv.ParseInt(f[1], 10, 64)
 		p.tag, p.sum = f[2], f[3]
-		if p.String() == string(text) && p.size <= maxPart && isHex(p.tag, sha256.Size/2) && isHex(p.sum, sha256.Size) {
+		if p.String() == string(text) && p.size <= maxPart && isHex(p.tag, tagSize) && isHex(p.sum, sha256.Size) {
 			return nil
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
+	"encoding/hex"
 	"fmt"
 	"slices"
 	"sync"
@@ -18,6 +19,9 @@ import (
 //	header, frame   repeated; the header is a skippable frame
 //
 // The table only saves reading: a reader trusts nothing but a header's checksum, and can search for the headers.
+//
+// Each header also names the part before its own, so that a reader without the archive's seal never joins the parts
+// of two streams.
 
 const (
 	// frameSize is how many bytes of an archive go into one frame.
@@ -28,9 +32,11 @@ const (
 	skippableSize = 8
 	// frameSumSize is how many bytes of a SHA-256 a frame's header has.
 	frameSumSize = 16
+	// tagSize is the size of a part's tag in bytes.
+	tagSize = sha256.Size / 2
 	// frameHeaderSize is the size of a frame's header in bytes. It has the checksum, and then the frame's number, its
-	// compressed size and the plain size of the whole part.
-	frameHeaderSize = skippableSize + frameSumSize + 3*4
+	// compressed size, the plain size of the whole part, and the tag of the previous part.
+	frameHeaderSize = skippableSize + frameSumSize + 3*4 + tagSize
 )
 
 // Magic numbers of skippable zstd frames.
@@ -63,10 +69,12 @@ var (
 type framing struct {
 	place     string // enters each checksum, so that a frame is valid only in its own archive and part
 	frameSize int
+	previous  []byte // the tag of the part before; empty if there is none, or if the reader does not know it
 }
 
-func (r *Repository) framing(dir string, p part) framing {
-	f := framing{fmt.Sprint(dir, p.number, p.tag, p.kind), r.frameSize}
+func (r *Repository) framing(dir string, p part, previous string) framing {
+	f := framing{place: fmt.Sprint(dir, p.number, p.tag, p.kind), frameSize: r.frameSize}
+	f.previous, _ = hex.DecodeString(previous) // part.UnmarshalText has checked it
 	if p.kind == kindFileIndex {
 		f.frameSize = min(f.frameSize, indexFrameSize)
 	}
@@ -100,6 +108,7 @@ func (f framing) compress(plain []byte) []byte {
 		le.PutUint32(covered, uint32(n))
 		le.PutUint32(covered[4:], uint32(len(header)-frameHeaderSize))
 		le.PutUint32(covered[8:], uint32(len(plain)))
+		copy(covered[12:][:tagSize], f.previous)
 		copy(header[skippableSize:], f.sum(covered))
 	}
 	le.PutUint32(out[skippableSize+4*frames:], uint32(len(out)))
@@ -124,7 +133,7 @@ func (f framing) parse(b []byte) (frame, bool) {
 		return frame{}, false
 	}
 	x := frame{int(le.Uint32(covered)), int(le.Uint32(covered[8:])), b[frameHeaderSize:][:size]}
-	return x, x.partSize <= partSize && x.number < f.frames(x.partSize) &&
+	return x, x.partSize <= partSize && x.number < f.frames(x.partSize) && bytes.HasPrefix(covered[12:], f.previous) &&
 		bytes.Equal(b[skippableSize:][:frameSumSize], f.sum(b[skippableSize+frameSumSize:frameHeaderSize+size]))
 }
 

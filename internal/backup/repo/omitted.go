@@ -74,7 +74,7 @@ func (c *creator) sendOmitting(ctx context.Context, volume string, chain *Chain)
 		c.progress.Notef("left out of volume %s: %s", volume, Abbreviate(path))
 		list.add(path)
 	})
-	if err := c.write(ctx, chain.last(), stream); err != nil {
+	if err := c.write(ctx, chain.last(), stream, &list); err != nil {
 		return err
 	}
 	if len(list) == 0 {
@@ -106,13 +106,35 @@ func Abbreviate(path string) string {
 }
 
 // Omitted returns the files and trees of a volume that the backup lacks. A final "" means that there are more.
+// Class Corrupt: damage has cost the list, or the proof that the backup has all files.
 func (b *Backup) Omitted(ctx context.Context, v Volume) ([]string, error) {
 	if !b.omits(v.Number) {
-		return nil, nil
+		return nil, b.proveWhole(ctx, v)
 	}
 	list, err := b.repo.readBytes(ctx, *b.chain(v.Number).Omitted, b.keys, maxOmitted)
 	if err != nil {
 		return nil, err
 	}
 	return strings.Split(strings.TrimSuffix(string(list), "\x00"), "\x00"), nil
+}
+
+// proveWhole is an error if a volume for which the backup has no list of omitted files lacks files, or might.
+func (b *Backup) proveWhole(ctx context.Context, v Volume) error {
+	chain := b.Archives(v)
+	if len(chain) != 1 { // no increment builds on an archive that lacks files, and Has reports a missing chain
+		return nil
+	}
+	x, err := b.repo.indexOrListing(ctx, chain[0])
+	if err != nil {
+		return err
+	}
+	switch s, err := b.repo.readSeal(ctx, x, b.keys); {
+	case err != nil:
+		return err
+	case s != nil && s.Omits:
+		return errs.E(errs.Corrupt, "", "", "backup %s lacks files of volume %s, and their list is lost", b.ID, v.Name)
+	case s == nil && b.manifestLost:
+		return errs.E(errs.Corrupt, "", "", "backup %s has lost its manifest, so whether it has all files of volume %s is unknown", b.ID, v.Name)
+	}
+	return nil
 }

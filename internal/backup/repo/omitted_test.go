@@ -120,3 +120,39 @@ func TestListOfOmissionsIsBounded(t *testing.T) {
 		t.Errorf("%.20q", list)
 	}
 }
+
+// omitted returns what the latest backup says that a volume lacks.
+func (r *rig) omitted(volume int) ([]string, error) {
+	b := must(r.Open(r.Context(), "", r.keys))
+	defer b.Close()
+	return b.Omitted(r.Context(), b.Volumes[volume])
+}
+
+// A backup without its manifest passes for complete only if its archives prove that.
+func TestPartialBackupNeverPassesForComplete(t *testing.T) {
+	for _, raw := range []bool{false, true} {
+		r := newRig(t).encrypted()
+		r.raw = raw
+		r.backUp()
+		r.lose(errs.IO)
+		m, _ := r.Create(t.Context(), r, r.options)
+		check(r.Repository.removeAll(t.Context(), m.chain(3).Omitted.Dir))
+		damages["missing"](r, manifestName(m.ID))
+		_, err := r.omitted(1)
+		r.refused(err, errs.Corrupt, map[bool]string{false: "lacks files of volume private", true: "is unknown"}[raw])
+		if _, err := r.omitted(0); err != nil {
+			t.Errorf("a volume with an increment: %v", err)
+		}
+		r.remove(m.chain(3).last().Dir, string(kindSeal))
+		_, err = r.omitted(1)
+		r.refused(err, errs.Corrupt, "is unknown")
+	}
+}
+
+func TestSealProvesAFullBackupComplete(t *testing.T) {
+	r := newRig(t).encrypted()
+	damages["missing"](r, manifestName(r.backUp().ID))
+	if paths, err := r.omitted(1); len(paths) > 0 || err != nil {
+		t.Errorf("it lacks %q: %v", paths, err)
+	}
+}

@@ -24,6 +24,7 @@ type Backup struct {
 	repo           *Repository
 	keys           Identities
 	definitionsSum string
+	manifestLost   bool // Manifest was reconstructed
 	release        func()
 }
 
@@ -78,7 +79,8 @@ func (r *Repository) openProtected(ctx context.Context, id string, keys Identiti
 	if errs.Has(err, errs.NotSupported) && r.hasDamagedVersion(ctx, id) {
 		err = errDamaged(manifestName(id), "its version is wrong")
 	}
-	if isDamage(err) {
+	manifestLost := isDamage(err)
+	if manifestLost {
 		if found, failed := r.reconstructManifest(ctx, id, keys); failed == nil && len(found.Chains) > 0 {
 			r.noteDamage(err, "the backup's archives are used instead")
 			m, err = found, nil
@@ -94,6 +96,16 @@ func (r *Repository) openProtected(ctx context.Context, id string, keys Identiti
 	case !m.Encrypted() && len(keys) > 0: // anyone who can write to the destination could have put it there
 		return nil, errs.E(errs.Unauthorized, "", "", "backup %s is not encrypted", m.ID).WithRemedy("if you expected that, omit --identity")
 	}
+	b, err := r.openDespiteDamage(ctx, m, keys)
+	if err != nil {
+		return nil, err
+	}
+	b.manifestLost = manifestLost
+	return b, nil
+}
+
+// openDespiteDamage is open for a backup that may have lost its table of contents.
+func (r *Repository) openDespiteDamage(ctx context.Context, m *Manifest, keys Identities) (*Backup, error) {
 	table, damage := r.readContents(ctx, m, keys)
 	if damage == nil {
 		return r.newBackup(m, table, keys)

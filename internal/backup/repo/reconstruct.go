@@ -36,7 +36,7 @@ func (r *Repository) indexOrListing(ctx context.Context, a Archive) (*index, err
 	if !isDamage(damage) {
 		return x, damage
 	}
-	names, err := r.store.List(ctx, a.Dir)
+	stored, err := r.listParts(ctx, a.Dir)
 	if err != nil {
 		return nil, err
 	}
@@ -45,14 +45,13 @@ func (r *Repository) indexOrListing(ctx context.Context, a Archive) (*index, err
 	}
 	x = &index{Dir: a.Dir}
 	ambiguous := map[part]bool{}
-	for name := range names {
-		var p part
-		if p.UnmarshalText([]byte(strings.TrimSuffix(name, copySuffix))) != nil || p.number < 0 || p.number >= maxParts {
-			continue
-		}
+	for _, p := range stored {
 		list, slot := &x.Parts, part{number: p.number}
-		if p.kind == kindFileIndex {
+		switch p.kind {
+		case kindFileIndex:
 			list, slot.kind = &x.FileIndex, p.kind
+		case kindSeal:
+			list, slot.kind = &x.Seal, p.kind
 		}
 		*list = append(*list, make([]part, max(0, p.number+1-len(*list)))...)
 		if other := (*list)[p.number]; ambiguous[slot] || other.sum != "" && other.tag != p.tag {
@@ -60,12 +59,19 @@ func (r *Repository) indexOrListing(ctx context.Context, a Archive) (*index, err
 		}
 		(*list)[slot.number] = p
 	}
-	// In an append-only repository, a leftover of an interrupted run can stand in for a lost part. A file index would
-	// then lead to wrong bytes, whereas reading the whole archive checks its headers and its final checksum.
-	if slices.Contains(x.FileIndex, part{}) || r.appendOnly && checksum(encode(x)) != a.Index {
-		x.FileIndex = nil
-	}
 	return x, nil
+}
+
+// listParts returns the parts of which an archive's directory has the original or the copy, in no order.
+func (r *Repository) listParts(ctx context.Context, dir string) (parts []part, _ error) {
+	names, err := r.store.List(ctx, dir)
+	for name := range names {
+		var p part
+		if p.UnmarshalText([]byte(strings.TrimSuffix(name, copySuffix))) == nil && p.number >= 0 && p.number < maxParts {
+			parts = append(parts, p)
+		}
+	}
+	return parts, err
 }
 
 // head returns the head of a volume's archive.

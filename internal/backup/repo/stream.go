@@ -17,6 +17,8 @@ type stream struct {
 	dir   string
 	parts []part // by number; one without a checksum is missing
 	cache *streamCache
+
+	sealed bool // the archive's seal has confirmed the parts
 }
 
 // streamCache is what a stream has read last. The streams of a chain share one, so that a long chain needs no more
@@ -33,9 +35,12 @@ type streamCache struct {
 func (s *stream) open(number int) []*partReader {
 	c := s.cache
 	if c.owner != s || c.number != number {
-		p := s.parts[number]
+		p, previous := s.parts[number], ""
+		if number > 0 {
+			previous = s.parts[number-1].tag
+		}
 		next := streamCache{owner: s, number: number}
-		next.original = &partReader{ctx: s.ctx, repo: s.repo, keys: s.keys, name: s.dir + p.String(), part: p, framing: s.repo.framing(s.dir, p)}
+		next.original = &partReader{ctx: s.ctx, repo: s.repo, keys: s.keys, name: s.dir + p.String(), part: p, framing: s.repo.framing(s.dir, p, previous)}
 		if p.kind == kindFileIndex {
 			next.copy = new(*next.original)
 			next.copy.name += copySuffix

@@ -105,14 +105,26 @@ func (v verifier) readEach(ctx context.Context, a Archive, get func(context.Cont
 	return err
 }
 
-// fileIndex decodes both copies of an archive's file index.
-func (v verifier) fileIndex(ctx context.Context, a Archive, keys Identities) error {
-	return v.readEach(ctx, a, func(ctx context.Context, o object) ([]byte, error) {
-		if o.kind != kindFileIndex {
+// fileIndexAndSeal decodes both copies of an archive's file index and seal, and compares the seal with the index.
+func (v verifier) fileIndexAndSeal(ctx context.Context, a Archive, keys Identities) error {
+	err := v.readEach(ctx, a, func(ctx context.Context, o object) ([]byte, error) {
+		if !o.kind.describesArchive() {
 			return nil, nil
 		}
 		return v.getPlain(ctx, a.Dir, o, keys)
 	})
+	if err != nil {
+		return err
+	}
+	x, err := v.index(ctx, a)
+	if err != nil {
+		return err
+	}
+	s, err := v.readSeal(ctx, x, keys)
+	if s != nil && !s.matches(x) {
+		return errForeignParts(a)
+	}
+	return err
 }
 
 // decoded reads a backup as a restore would.
@@ -143,7 +155,7 @@ func (v verifier) decoded(ctx context.Context, m *Manifest, keys Identities) err
 				if v.heads[a], err = b.scan(ctx, volume, i); err != nil {
 					return err
 				}
-				return v.fileIndex(ctx, a, keys)
+				return v.fileIndexAndSeal(ctx, a, keys)
 			})
 			if h := v.heads[a]; err == nil && h == nil { // only its checksums were compared so far
 				v.heads[a], err = b.scan(ctx, volume, i)

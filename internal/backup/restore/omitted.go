@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/unum-os/unum/internal/backup/repo"
@@ -11,8 +12,11 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 )
 
-// reportOmitted names the requested files that the backup lacks, and is an error if there are any.
+// reportOmitted names the requested files that the backup lacks, and is an error if there are any, or might be.
 func (r *restorer) reportOmitted(ctx context.Context) (lacking error) {
+	if r.gotFile {
+		return nil
+	}
 	wanted, err := filepath.Abs(cmp.Or(r.Path, r.Backup.Mount))
 	if err != nil {
 		return err
@@ -23,12 +27,12 @@ func (r *restorer) reportOmitted(ctx context.Context) (lacking error) {
 		lacking = errs.E(errs.Corrupt, "", "", "backup %s lacks volumes that were lost then: %s", r.Backup.ID, lost).
 			WithRemedy("restore each from an earlier backup with --backup ID --volume NAME")
 	}
-	for _, v := range r.Backup.Volumes {
-		if r.Volume != "" && r.Volume != v.Name {
-			continue
-		}
+	for _, v := range r.requestedVolumes(wanted) {
 		paths, err := r.Backup.Omitted(ctx, v)
-		if err != nil {
+		if errs.Has(err, errs.Corrupt) {
+			r.Progress.Notef("files of volume %s may be missing: %s", v.Name, errs.Line(err))
+			lacking = withRemedy(err, "compare the restored files with another backup: unum backup ls DEST PATH --backup ID")
+		} else if err != nil {
 			return err
 		}
 		for _, p := range paths {
@@ -45,6 +49,18 @@ func (r *restorer) reportOmitted(ctx context.Context) (lacking error) {
 		}
 	}
 	return lacking
+}
+
+// requestedVolumes returns the volumes that have the requested files.
+func (r *restorer) requestedVolumes(wanted string) (volumes []repo.Volume) {
+	if r.Path == "" {
+		return slices.DeleteFunc(slices.Clone(r.Backup.Volumes), func(v repo.Volume) bool { return r.Volume != "" && r.Volume != v.Name })
+	}
+	places, _ := r.places(wanted) // restorePath has reported the error
+	for _, p := range places {
+		volumes = append(volumes, p.volume)
+	}
+	return volumes
 }
 
 // lostAt names the lost volumes that were mounted at, above or below a path.

@@ -61,7 +61,9 @@ func (r *restorer) restorePath(ctx context.Context) (string, error) {
 	for i, p := range places {
 		r.checkAuthentic(p.volume, selections[i].Chain)
 	}
-	if _, absent := os.Lstat(to); absent != nil {
+	if st, absent := os.Lstat(to); absent == nil {
+		r.gotFile = err == nil && !st.IsDir()
+	} else {
 		for _, dir := range slices.Backward(created) {
 			_ = os.Remove(dir) // fails if somebody has used it meanwhile
 		}

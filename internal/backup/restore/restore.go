@@ -41,6 +41,7 @@ type restorer struct {
 	Options
 	cluster *volumeio.Cluster // nil when a path is restored
 	damage  damageReport
+	gotFile bool // the requested path is no directory and has been restored, so nothing of it was omitted
 }
 
 // Run restores the whole cluster, a volume or a path. Class Corrupt: the backup is so damaged that it has restored nothing,
