@@ -14,6 +14,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 )
 
+const googleIssuer = "https://accounts.google.com"
+
 // CodeRequest is what one authorization code flow must remember until the browser returns. Verifier is secret.
 type CodeRequest struct {
 	Redirect string `cbor:"1,keyasint"`
@@ -34,6 +36,10 @@ func (c *Client) BeginCode(redirect string, renewable bool) (link string, _ Code
 	// it ignores an administrator's consent, which locks out users who may not consent themselves.
 	if slices.Contains(cfg.Scopes, oidc.ScopeOfflineAccess) && c.supports.EntraCloud == "" {
 		options = append(options, oauth2.SetAuthURLParam("prompt", "consent"))
+	}
+	// Google lacks that scope and has a parameter instead. Without the prompt, only a user's first login is renewable.
+	if renewable && c.Issuer == googleIssuer {
+		options = append(options, oauth2.AccessTypeOffline, oauth2.ApprovalForce)
 	}
 	return cfg.AuthCodeURL(r.State, options...), r, nil
 }

@@ -54,6 +54,22 @@ func TestConsentIsRequestedOnlyWhereNeeded(t *testing.T) {
 	}
 }
 
+func TestGoogleIsAskedForARefreshToken(t *testing.T) {
+	p := newStrictProvider(t, secretPost)
+	p.set(func() { p.discovery = `"scopes_supported":["openid","email","profile"],` })
+	c := p.client(nil)
+	for _, want := range []struct {
+		issuer    string
+		renewable bool
+		options   string
+	}{{c.Issuer, true, " "}, {googleIssuer, false, " "}, {googleIssuer, true, "offline consent"}} {
+		c.Issuer = want.issuer
+		if _, q := beginCode(t, c, want.renewable); q.Get("access_type")+" "+q.Get("prompt") != want.options || q.Get("scope") != "openid email profile" {
+			t.Errorf("%+v: %v", want, q)
+		}
+	}
+}
+
 func TestRefusesCode(t *testing.T) {
 	p := newStrictProvider(t, secretPost)
 	for _, c := range []struct {
