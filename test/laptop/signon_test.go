@@ -84,6 +84,12 @@ func TestOIDCCodeFlow(t *testing.T) {
 	c.AwaitText(out, "is mounted")
 	c.Must("n2", "echo 1 > /unum/ana/f && sync /unum/ana/f && UNUM logout")
 
+	// timeout puts the command into the background of its terminal.
+	out, end = p.LogIn(c, `script -qfc "timeout 5m UNUM login --oidc; true" /dev/null`, "paste", "ana")
+	visit(end)
+	c.AwaitText(out, "is mounted")
+	c.Must("n2", "UNUM logout")
+
 	out, _ = p.LogIn(c, "UNUM login --oidc --device", "confirm the code", "ana")
 	c.AwaitText(out, "is mounted")
 	c.Must("n2", "UNUM logout; mkfifo "+p.Dir+"/keyboard")
@@ -114,10 +120,14 @@ func TestOIDCCodeFlow(t *testing.T) {
 	u.OK(u.Browser.Open(foreign))
 	u.OK(u.Browser.Await(`document.body.innerText.includes("belongs to another login")`))
 	toProvider()
+	u.OK(u.Browser.Eval("void setTimeout(() => history.back())", nil)) // the page must offer the login again
+	toProvider()
 	u.OK(u.Browser.Eval(`document.querySelector("input[name=login]").value = "ana"; document.querySelector("input[name=password]").value = "any"`, nil))
 	leaveBy("Sign-in")
 	leaveBy("Continue")
 	u.OK(u.Browser.Await(`document.querySelector("aside")?.innerText.includes("Overview") && location.href === "` + console + `#/"`))
+	u.OK(u.Browser.Open(foreign)) // a stale response does not end the session
+	u.OK(u.Browser.Await(`location.search === "" && document.querySelector("aside")?.innerText.includes("Overview")`))
 	u.OK(u.Browser.Open("about:blank"))
 
 	advance(c, "+2h")

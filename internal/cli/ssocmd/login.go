@@ -62,19 +62,30 @@ func begin(cmd *cobra.Command, provider, redirect string) (begun *api.BeginLogin
 	return begun, err
 }
 
-// finish presents the evidence after each interval, until the login is decided.
-func finish(cmd *cobra.Command, req *api.LoginRequest, interval time.Duration) (r *api.LoginResponse, err error) {
-	for failures := 0; clock.Sleep(cmd.Context(), max(interval, time.Duration(failures)*failurePause)); {
-		switch err = ask(cmd, func(ctx context.Context, c *api.Client) (err error) { r, err = c.Users.Login(ctx, req); return err }); {
+// finish presents the evidence to the daemon.
+func finish(cmd *cobra.Command, req *api.LoginRequest, interval time.Duration) (*api.LoginResponse, error) {
+	return presentUntilDecided(cmd.Context(), req, interval, func() (r *api.LoginResponse, err error) {
+		err = ask(cmd, func(ctx context.Context, c *api.Client) (err error) { r, err = c.Users.Login(ctx, req); return err })
+		return r, err
+	})
+}
+
+// presentUntilDecided calls present after each interval, and keeps the evidence in req current.
+func presentUntilDecided(ctx context.Context, req *api.LoginRequest, interval time.Duration, present func() (*api.LoginResponse, error)) (*api.LoginResponse, error) {
+	var failures []error
+	for clock.Sleep(ctx, max(interval, time.Duration(len(failures))*failurePause)) {
+		switch r, err := present(); {
 		case err == nil && r.User == nil:
-			req.Evidence, failures = r.Pending, 0
-		case (errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Busy) || errs.Has(err, errs.Timeout)) && failures < maxFailures:
-			failures++
+			req.Evidence, failures = r.Pending, nil
+		case (errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Busy) || errs.Has(err, errs.Timeout)) && len(failures) < maxFailures:
+			failures = append(failures, err)
+		case errs.Has(err, errs.Unauthorized) && len(failures) > 0: // a code works once, so the failed attempt may be the cause
+			return nil, errs.E(errs.Unauthorized, "", "", "%s; the next attempt was refused: %w", errs.Line(failures[0]), err)
 		default:
 			return r, err
 		}
 	}
-	return nil, context.Cause(cmd.Context())
+	return nil, context.Cause(ctx)
 }
 
 // ask is cmdenv.AskLong without the advice to use sudo, which would log root in.

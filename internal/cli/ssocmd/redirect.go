@@ -11,10 +11,12 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"os/signal"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/member/signon"
@@ -25,6 +27,8 @@ const (
 	browserLimit = 10 * time.Second
 	// replyLimit is how long the reply to the browser may delay the login.
 	replyLimit = time.Second
+	// foregroundEvery is how often a command in the background tries to read its terminal.
+	foregroundEvery = 200 * time.Millisecond
 )
 
 // receiver waits for the provider's response in an authorization code flow. It ignores the responses of other logins,
@@ -63,6 +67,21 @@ func (rc *receiver) readPasted(in io.Reader, out io.Writer) {
 			return
 		} else if text != "" {
 			fmt.Fprintln(out, "That is not the address at which this login ended. Paste all of it, from http:// to its end:")
+		}
+	}
+}
+
+// foregroundReader waits while the input is a terminal that the command cannot read, because it runs in the background,
+// as under timeout(1). SIGTTIN must be ignored, or the read stops the command and with it the listener.
+type foregroundReader struct {
+	ctx context.Context
+	in  io.Reader
+}
+
+func (r foregroundReader) Read(p []byte) (int, error) {
+	for {
+		if n, err := r.in.Read(p); !errors.Is(err, syscall.EIO) || !clock.Sleep(r.ctx, foregroundEvery) {
+			return n, err
 		}
 	}
 }
@@ -110,8 +129,9 @@ func awaitRedirect(ctx context.Context, link, redirect, state string, in io.Read
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	signal.Ignore(syscall.SIGTTIN) // only now, because the browser would inherit that
 	go func() {
-		if rc.readPasted(in, out); listenErr != nil {
+		if rc.readPasted(foregroundReader{ctx, in}, out); listenErr != nil {
 			cancel(errs.E(errs.Unavailable, "log in", "", "no address was pasted, and %w", listenErr).WithRemedy("free port %s, or add --device", address.Port()))
 		}
 	}()

@@ -4,7 +4,9 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os/signal"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -61,5 +63,30 @@ func TestPastingWorksWithoutThePort(t *testing.T) {
 	}
 	if _, err := awaitRedirect(t.Context(), "link", redirect, "mine", strings.NewReader(wrong), io.Discard); !errs.Has(err, errs.Unavailable) {
 		t.Errorf("with neither the port nor an address: %v", err)
+	}
+}
+
+// backgroundTerminal fails its first read, as a terminal does while the reader is in the background and ignores SIGTTIN.
+type backgroundTerminal struct {
+	io.Reader
+	foreground bool
+}
+
+func (b *backgroundTerminal) Read(p []byte) (int, error) {
+	if !signal.Ignored(syscall.SIGTTIN) {
+		return 0, io.EOF // a real terminal would stop the process
+	}
+	if !b.foreground {
+		b.foreground = true
+		return 0, syscall.EIO
+	}
+	return b.Reader.Read(p)
+}
+
+func TestLoginInTheBackground(t *testing.T) {
+	_, redirect := occupy(t)
+	in := &backgroundTerminal{Reader: strings.NewReader(redirect + "?code=1&state=mine\n")}
+	if got, err := awaitRedirect(t.Context(), "link", redirect, "mine", in, io.Discard); got != "code=1&state=mine" || err != nil {
+		t.Errorf("response %q, %v", got, err)
 	}
 }
