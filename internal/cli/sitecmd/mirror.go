@@ -37,7 +37,7 @@ update the mirror now. Earlier states are in the mirror's .snapshot directory.`,
 	}
 	cmd.Flags().StringVar(&at, "at", "", "mount a new mirror at this `PATH` (default /unum/VOLUME)")
 	cmd.Flags().Var(units.DurationFlag(&every, 0), "every", "the interval between updates (at first 20s)")
-	cmd.Flags().Var(units.DurationFlag(&keep, 0), "keep", "how long earlier states are kept (at first 30d)")
+	cmd.Flags().Var(units.DurationFlag(&keep, 0), "keep", "how long earlier states are kept (at first 720h)")
 	cmd.Flags().Var(&limit, "limit", "the most bytes per second, such as 5M; 0 for no limit")
 	cmd.Flags().BoolVar(&req.Demote, "demote", false, "make an existing volume the mirror, and keep its present files in a snapshot")
 	cmd.Flags().BoolVar(&req.NumericOwners, "numeric-owners", false, "accept UIDs that belong to other users here than at the source")
