@@ -63,7 +63,7 @@ func (r *Repository) selectedForRestore(ctx context.Context, id string) (string,
 	if err == nil {
 		return ids[len(ids)-1], nil
 	}
-	if all, _ := r.backups(ctx); errs.Has(err, errs.NotFound) && validID(id) && len(all) > 0 && id < all[len(all)-1] {
+	if all, _ := r.listed(ctx); errs.Has(err, errs.NotFound) && validID(id) && len(all) > 0 && id < all[len(all)-1] {
 		if _, missing := r.get(ctx, archiveDir(id, contentsName)+indexName, maxIndex); missing == nil { // Prune removes it
 			return id, nil
 		}

@@ -19,6 +19,8 @@ type PruneOptions struct {
 	DryRun     bool
 	// MinAge keeps the backups that an append-only repository has received within this time, unless Remove names them.
 	MinAge time.Duration
+	// NeedsMinAge refuses a repository that is not append-only, where MinAge has no effect.
+	NeedsMinAge bool
 }
 
 // Prune removes backups, and then all archives that no remaining backup needs. It returns the removed IDs.
@@ -37,7 +39,10 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 	if err := r.detectMode(ctx); err != nil {
 		return nil, err
 	}
-	all, err := r.List(ctx)
+	if o.NeedsMinAge && !r.appendOnly {
+		return nil, errs.E(errs.Invalid, "", "", "it is not append-only, so --min-age would keep nothing").WithRemedy("select the backups with --keep flags alone")
+	}
+	all, err := r.listForPrune(ctx, o)
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +59,7 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 			return nil, err
 		}
 		lock = bothLocks{lock, turn}
-		if all, err = r.List(ctx); err != nil {
+		if all, err = r.listForPrune(ctx, o); err != nil {
 			return nil, err
 		}
 	}

@@ -73,7 +73,7 @@ func (r *restorer) restorePath(ctx context.Context) (string, error) {
 	case errs.Exists, errs.Loop, errs.NotSupported:
 		err = withRemedy(err, "choose another place with --to PATH")
 	case errs.NotFound:
-		err = withRemedy(err, "check the path, or choose another backup with --backup ID")
+		err = withRemedy(err, "find a backup that has it with unum backup ls DEST PATH, and add --backup ID")
 	}
 	return volumeio.Quote(to), errs.Wrap(err, "", volumeio.Quote(from))
 }

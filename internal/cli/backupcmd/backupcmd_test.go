@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"filippo.io/age"
+
+	"github.com/unum-os/unum/internal/backup/restore"
 )
 
 // Bad arguments are refused before the daemon is asked, and no message repeats a key.
@@ -45,6 +47,14 @@ func TestBadArguments(t *testing.T) {
 		if err := cmd.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), key.String()) {
 			t.Errorf("%s: %v; want %q", line, err, want)
 		}
+	}
+}
+
+func TestJSONKeepsNamesThatAreNotUTF8(t *testing.T) {
+	var e restore.Entry
+	e.Path, e.Target = "/a\xff", "b\xfe"
+	if f := toFileJSON(e); string(f.PathBytes) != e.Path || string(f.TargetBytes) != e.Target {
+		t.Errorf("got %+v", f)
 	}
 }
 

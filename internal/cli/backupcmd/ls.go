@@ -30,6 +30,7 @@ type fileJSON struct {
 	Size        uint64    `json:"size"`
 	Modified    time.Time `json:"modified"`
 	Target      string    `json:"target,omitempty"`
+	TargetBytes []byte    `json:"target_base64,omitempty"` // likewise
 	FirstBackup string    `json:"first_backup"`
 	LastBackup  string    `json:"last_backup"`
 }
@@ -42,6 +43,9 @@ func toFileJSON(e restore.Entry) fileJSON {
 		Size: e.Size, Modified: time.Unix(0, e.Mtime), Target: e.Target, FirstBackup: e.First, LastBackup: e.Last}
 	if !utf8.ValidString(e.Path) {
 		f.PathBytes = []byte(e.Path)
+	}
+	if !utf8.ValidString(e.Target) {
+		f.TargetBytes = []byte(e.Target)
 	}
 	return f
 }

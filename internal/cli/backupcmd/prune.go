@@ -36,6 +36,7 @@ and keeps all that arrived within --min-age.`,
 		if err != nil {
 			return err
 		}
+		o.NeedsMinAge = cmd.Flags().Changed("min-age") && o.MinAge > 0
 		in.Begin("pruning", 0)
 		removed, err := r.Prune(ctx, o)
 		in.End()
