@@ -99,8 +99,8 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 	if !r.appendOnly && (unfinished == nil || o.Unfinished) {
 		garbage = append(garbage, unfinishedName)
 	}
-	for _, id := range removed {
-		garbage = append(garbage, manifestName(id))
+	for _, id := range removed { // while that index exists, Open takes the backup for one whose manifest is lost
+		garbage = append(garbage, manifestName(id), archiveDir(id, contentsName)+indexName)
 	}
 	unneeded, err := r.unneeded(ctx, kept)
 	if err != nil {
