@@ -26,7 +26,7 @@ func (r *Repository) Verify(ctx context.Context, id string, keys Identities) ([]
 	}
 	v := verifier{r, results{}, map[Archive]*archive.Head{}}
 	marks := results{}
-	return r.survey(ctx, ids, func(m *Manifest) error {
+	all, err := r.survey(ctx, ids, func(m *Manifest) error {
 		switch {
 		case !m.Encrypted():
 			return v.decoded(ctx, m, nil)
@@ -38,6 +38,10 @@ func (r *Repository) Verify(ctx context.Context, id string, keys Identities) ([]
 		}
 		return r.intact(ctx, marks, m.archives())
 	})
+	if err != nil || id != "" {
+		return all, err
+	}
+	return r.withUnlisted(ctx, all)
 }
 
 type verifier struct {

@@ -8,7 +8,20 @@ import (
 )
 
 // An earlier backup whose manifest is lost is not listed, but can still be restored. Its directory looks like one that
-// an interrupted Prune has left. The retention rules tell them apart: that Prune has removed only what they do not select.
+// a Prune has left which was interrupted just after deleting the manifest. Only the retention rules tell them apart: that
+// Prune has removed only what they do not select.
+
+func byID(a, b Status) int { return strings.Compare(a.ID, b.ID) }
+
+// withUnlisted adds the unlisted backups to the listed ones, as damaged. listed is not empty, and no Prune may be running.
+func (r *Repository) withUnlisted(ctx context.Context, listed []Status) ([]Status, error) {
+	unlisted, err := r.unlistedAmong(ctx, listed)
+	for _, id := range unlisted {
+		listed = append(listed, Status{ID: id, Problem: errMissing(manifestName(id))})
+	}
+	slices.SortFunc(listed, byID)
+	return listed, err
+}
 
 // listForPrune adds to List the unlisted backups that the options keep or name, so that they count as damaged ones.
 func (r *Repository) listForPrune(ctx context.Context, o PruneOptions) ([]Status, error) {
@@ -20,7 +33,6 @@ func (r *Repository) listForPrune(ctx context.Context, o PruneOptions) ([]Status
 	if err != nil {
 		return nil, err
 	}
-	byID := func(a, b Status) int { return strings.Compare(a.ID, b.ID) }
 	dated := slices.DeleteFunc(slices.Clone(all), func(b Status) bool { return b.Problem != nil || slices.Contains(o.Remove, b.ID) })
 	for _, id := range unlisted {
 		if t, _ := time.Parse(idLayout, id); !slices.Contains(o.Remove, id) { // ids returns only valid ones

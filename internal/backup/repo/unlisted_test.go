@@ -41,3 +41,14 @@ func TestMinAgeIsNotIgnored(t *testing.T) {
 	r.refused(err, errs.Invalid, "not append-only")
 	r.restorable(first.ID)
 }
+
+func TestVerifyReportsAnEarlierBackupWithoutManifest(t *testing.T) {
+	r := newRig(t)
+	pruned, lost, _ := r.backUp(), r.backUp(), r.backUp() // increments, so the first one's archives outlive it
+	must(r.Prune(t.Context(), PruneOptions{Remove: []string{pruned.ID}}))
+	damages["missing"](r, manifestName(lost.ID))
+	all := must(r.Verify(t.Context(), "", nil))
+	if len(all) != 2 || all[0].ID != lost.ID || !errs.Has(all[0].Problem, errs.Corrupt) || all[1].Problem != nil {
+		t.Errorf("got %+v", all)
+	}
+}
