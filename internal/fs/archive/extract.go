@@ -233,7 +233,7 @@ func (x *extraction) entry(archive int, r *indexRecord) error {
 	switch s.Act {
 	case 0:
 		x.out.content = content
-		return errs.Wrap(x.out.put(&item{file: s.File, parts: r.parts()}), "restore", strconv.Quote(path.Base(s.File.Path)))
+		return errs.Wrap(x.out.put(&item{file: s.File, parts: r.parts()}), "restore", stagedName(s.File.Path))
 	case actData:
 		s.Data = make([]byte, s.Len)
 		if _, err := io.ReadFull(content, s.Data); err != nil {
@@ -243,6 +243,14 @@ func (x *extraction) entry(archive int, r *indexRecord) error {
 	return x.out.step(s)
 }
 
+// stagedName names a path below the staging directory for a message. The top has no name, because nameFiles means nothing to the user.
+func stagedName(p string) string {
+	if p == nameFiles {
+		return ""
+	}
+	return strconv.Quote(path.Base(p))
+}
+
 func (x *extraction) endArchive() error { return errors.Join(x.out.finish(), x.out.ascend(0)) }
 
 // complete removes the lost files and adds further names of the others. It then sets the attributes of directories
@@ -250,7 +258,7 @@ func (x *extraction) endArchive() error { return errors.Join(x.out.finish(), x.o
 func (x *extraction) complete() error {
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(x.lost))) {
 		if err := x.removeLost(name); err != nil {
-			return errs.Wrap(err, "remove the damaged", strconv.Quote(path.Base(name)))
+			return errs.Wrap(err, "remove the damaged", stagedName(name))
 		}
 	}
 	var files []*File
@@ -268,7 +276,7 @@ func (x *extraction) complete() error {
 	}
 	for _, f := range append(files, slices.Collect(maps.Values(x.dirs))...) {
 		if err := x.out.put(&item{file: f}); err != nil {
-			return errs.Wrap(err, "write", strconv.Quote(path.Base(f.Path)))
+			return errs.Wrap(err, "write", stagedName(f.Path))
 		}
 	}
 	return x.out.ascend(0)
