@@ -185,8 +185,7 @@ func TestJobAddresses(t *testing.T) {
 
 // interruptMove injects a fault into a move from n2 to n3.
 func (c lanLab) interruptMove(job string, k moveCase) {
-	at := moveSteps[slices.IndexFunc(moveSteps, func(s [2]string) bool { return s[0] == k.step })]
-	said, release := c.HoldMigration(at[1], k.step, k.method(), job, "n3")
+	said, release := c.HoldMigration(holderOf(k.step), k.step, k.method(), job, "n3")
 	mend := c.Inject(k.MigrationFault, false)
 	release()
 	c.T.Log(<-said)

@@ -15,6 +15,10 @@ import (
 var moveSteps = [][2]string{{"fits", "n3"}, {"offered", "n2"}, {"frozen", "n2"}, {"dumped", "n2"}, {"received", "n3"}, {"restored", "n3"},
 	{"yielded", "n2"}, {"yours", "n3"}, {"taken", "n3"}, {"complete", "n3"}, {"runs", "n3"}}
 
+func holderOf(step string) string {
+	return moveSteps[slices.IndexFunc(moveSteps, func(p [2]string) bool { return p[0] == step })][1]
+}
+
 var moveFaults = []harness.MigrationFault{{What: "criu", Node: "n2"}, {What: "criu", Node: "n3"}, {What: "daemon", Node: "n2"}, {What: "daemon", Node: "n3"}, {What: "cut", Node: "n2"}, {What: "cut", Node: "n3"}, {What: "power", Node: "n2"}, {What: "power", Node: "n3"}, {What: "memory", Node: "n3"}}
 
 // moveCase is a fault at a step. A lazy move is of an attached job, a straight one of a detached.
@@ -41,9 +45,9 @@ func (k moveCase) mayCost() bool {
 	case k.What == "criu":
 		return false
 	case k.What == "memory":
-		return k.lazy || k.from("complete")
-	case k.Node == "n3": // it is the job's node by then, or may be
-		return k.from("taken") || k.from("yours") && k.What == "cut"
+		return k.lazy || k.from("runs")
+	case k.Node == "n3": // the job may have run there by then
+		return k.from("complete")
 	case k.lazy: // its lease is short, and its memory there
 		return true
 	}
@@ -62,6 +66,7 @@ func TestMovesUnderFaults(t *testing.T) {
 		{"yielded", harness.MigrationFault{What: "daemon", Node: "n2"}, false}, {"yours", harness.MigrationFault{What: "daemon", Node: "n3"}, false}, {"taken", harness.MigrationFault{What: "power", Node: "n2"}, false},
 		{"runs", harness.MigrationFault{What: "power", Node: "n2"}, true}, {"restored", harness.MigrationFault{What: "daemon", Node: "n3"}, true},
 		{"received", harness.MigrationFault{What: "memory", Node: "n3"}, false}, {"restored", harness.MigrationFault{What: "memory", Node: "n3"}, false}, {"runs", harness.MigrationFault{What: "memory", Node: "n3"}, true},
+		{"taken", harness.MigrationFault{What: "power", Node: "n3"}, false}, {"taken", harness.MigrationFault{What: "daemon", Node: "n3"}, false}, {"complete", harness.MigrationFault{What: "memory", Node: "n3"}, false},
 	}
 	if testenv.Runs(testenv.Torture) {
 		cases = nil
@@ -107,8 +112,7 @@ func fault(c harness.MigrationLab, k moveCase) {
 		job = begin(c, dir, "RUN"+counter)
 	}
 
-	holder := moveSteps[slices.IndexFunc(moveSteps, func(p [2]string) bool { return p[0] == k.step })][1]
-	said, release := c.HoldMigration(holder, k.step, k.method(), job, "n3")
+	said, release := c.HoldMigration(holderOf(k.step), k.step, k.method(), job, "n3")
 	mend := c.Inject(k.MigrationFault, !k.lazy && k.from("restored"))
 	release()
 	migrate := <-said

@@ -180,6 +180,9 @@ type arrival struct {
 func (a arrival) MakeDir() error { return a.j.meta.makeDir() }
 func (a arrival) Leave()         { a.leave() }
 
+func (a arrival) Lapsed() bool            { return a.j.lease.lapsed() }
+func (a arrival) Patience() time.Duration { return a.j.patience() }
+
 func (a arrival) Lease() error {
 	j := a.j
 	lease, err := j.lease.arriving()

@@ -311,6 +311,10 @@ func (r *registry) Get(_ context.Context, id ids.Job) (jobstate.Job, error) {
 	return j, nil
 }
 
+func (r *registry) GetWithOffer(ctx context.Context, id ids.Job) (jobstate.Job, error) {
+	return r.Get(ctx, id)
+}
+
 func (r *registry) List(context.Context) ([]jobstate.Job, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

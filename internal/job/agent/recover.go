@@ -95,6 +95,8 @@ func (m *Manager) recover(ctx context.Context, mt jobdir.Meta) error {
 			done := make(chan struct{})
 			defer close(done)
 			go j.lease.renew(ctx, done)
+		} else {
+			m.moves.AwaitReturn(ctx, &mt.Record)
 		}
 		exit, err := j.task.Wait(ctx, nil)
 		if alive {
@@ -187,6 +189,7 @@ func (m *Manager) orphans(ctx context.Context, began int64) {
 					}
 					continue
 				}
+				m.moves.AwaitReturn(ctx, &r)
 				r.State, r.End = jobstate.Lost, m.cfg.Clock.Wall().UnixNano()
 				r.Text = fmt.Sprintf("the daemon of node %v was restarted", m.cfg.Self)
 				m.cfg.Registry.Put(r)

@@ -117,6 +117,13 @@ func (g *Registry) Forget(ctx context.Context, id ids.Job) error {
 
 // Get returns a job's record.
 func (g *Registry) Get(ctx context.Context, id ids.Job) (jobstate.Job, error) {
+	j, err := g.GetWithOffer(ctx, id)
+	j.Offer = nil // a caller that reports the job again must not renew the offer
+	return j, err
+}
+
+// GetWithOffer returns a job's record with its standing offer.
+func (g *Registry) GetWithOffer(ctx context.Context, id ids.Job) (jobstate.Job, error) {
 	if r, ok := g.Outbox.Get(id); ok && !r.Spec.Restart {
 		return r, nil
 	}
@@ -124,9 +131,7 @@ func (g *Registry) Get(ctx context.Context, id ids.Job) (jobstate.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, freshLimit)
 	defer cancel()
 	g.state.Sync(ctx)
-	j, err := g.state.View().Job(id)
-	j.Offer = nil // a caller that reports the job again must not renew the offer
-	return j, err
+	return g.state.View().Job(id)
 }
 
 // List returns all recorded jobs, updated with the queued reports.

@@ -41,6 +41,7 @@ type frozen struct {
 	queued  []jobapi.Tell
 	doubt   bool          // the job may run elsewhere
 	said    bool          // and the target may have been told so
+	started bool          // and that it may start the job
 	settled chan struct{} // closed when the job stays or is gone
 }
 
@@ -155,11 +156,11 @@ func (h *Handover) yield() error {
 	return errs.E(errs.NotFound, "", "", "the job is exiting")
 }
 
-// said notes that the target is about to be told.
-func (h *Handover) said() {
+// updateFrozen changes the state of a frozen job.
+func (h *Handover) updateFrozen(change func(*frozen)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.frozen.said = true
+	change(h.frozen)
 }
 
 // state returns the job's frozen state, or the zero value if it is not frozen.
@@ -278,7 +279,7 @@ func (h *Handover) Recover(ctx context.Context) {
 		return
 	}
 	h.mu.Lock()
-	h.status, h.frozen = "its node's daemon died during the move", &frozen{doubt: true, said: true, settled: make(chan struct{})}
+	h.status, h.frozen = "its node's daemon died during the move", &frozen{doubt: true, said: true, started: true, settled: make(chan struct{})}
 	h.mu.Unlock()
 	defer h.SetStatus("")
 	if now, _ := h.resolve(ctx, door, 1, false); now != nil {
@@ -342,7 +343,8 @@ func (in input) Write(b []byte) (int, error) {
 const resolveAgain = 100 * time.Millisecond
 
 // resolve asks the cluster state until it knows which node owns a job in doubt. It resumes the job here or returns
-// where it went. With unspent, the target has said that the job never ran there.
+// where it went. It keeps the frozen copy for as long as the target may return the job. With unspent, the target has
+// said that the job never ran there.
 func (h *Handover) resolve(ctx context.Context, door *shim.Door, move uint64, unspent bool) (*jobstate.Job, error) {
 	j := h.j
 	for {
@@ -350,14 +352,14 @@ func (h *Handover) resolve(ctx context.Context, door *shim.Door, move uint64, un
 		err := j.Offer(ctx, jobstate.Offer{Move: move})
 		var now jobstate.Job
 		if errs.Has(err, errs.Stale) {
-			now, err = h.m.cfg.Registry.Get(ctx, mine.ID)
+			now, err = h.m.cfg.Registry.GetWithOffer(ctx, mine.ID)
 		} else if err == nil || mine.State.Finished() {
 			h.stay(door)
 			return nil, nil
 		}
-		later := now.Incarnation > mine.Incarnation
+		later, pause := now.Incarnation > mine.Incarnation, resolveAgain
 		switch {
-		case errs.Has(err, errs.NotFound), later && now.Moves == mine.Moves: // it has ended long ago, or runs again from its beginning
+		case errs.Has(err, errs.NotFound), later && now.Runs() > mine.Runs(): // it has ended long ago, or runs again from its beginning
 			j.Kill(&proto.Ending{State: jobstate.Killed, Signal: int(unix.SIGKILL), Text: "the job was declared lost"})
 			<-taskOf(j).Done()
 			h.stay(door)
@@ -372,18 +374,19 @@ func (h *Handover) resolve(ctx context.Context, door *shim.Door, move uint64, un
 			j.Save()
 			h.stay(door)
 			return nil, nil
-		case later && now.State == jobstate.Running && unspent && now.Move == move:
-			mine.Incarnation, mine.Move = now.Incarnation+1, move
-			c, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
-			err := h.m.cfg.Registry.Commit(c, mine)
-			if cancel(); err == nil {
+		case later && h.mayTakeBack(&now, move, unspent):
+			mine.Incarnation, mine.Move = now.Incarnation+1, now.Offer.Move
+			if h.m.commit(ctx, mine) == nil {
 				continue
 			}
+		case later && claimPending.statedIn(&now, mine.Node) && h.m.hasJob(ctx, now.Node, mine.ID) != nil:
+			pause = claimPoll
 		case later:
+			now.Offer = nil
 			h.settle(&now)
 			return &now, nil
 		}
-		if !clock.Sleep(ctx, resolveAgain) { // the shim keeps it still for the next daemon
+		if !clock.Sleep(ctx, pause) { // the shim keeps it still for the next daemon
 			return nil, ctx.Err()
 		}
 	}

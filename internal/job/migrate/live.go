@@ -115,12 +115,7 @@ func (d *departure) handOverLive(ctx context.Context, p *Proposal) error {
 	if err := h.yield(); err != nil {
 		return err
 	}
-	m.Reach(StepYielded)
-	h.said()
-	if err := d.out.t.Send(toTarget{Yours: true}); err != nil {
-		return err
-	}
-	_, err = d.expect(ctx, limit, func(m *toSource) bool { return m.Runs })
+	err = d.transferOwnership(ctx, limit)
 	d.result.Freeze = time.Since(stopped)
 	return err
 }
@@ -167,7 +162,7 @@ func (h *Handover) settleLive(ctx context.Context, live driver.Live) bool {
 		return err == nil
 	}
 	h.mu.Lock()
-	h.frozen = &frozen{doubt: true, said: true, settled: make(chan struct{})}
+	h.frozen = &frozen{doubt: true, said: true, started: true, settled: make(chan struct{})}
 	h.mu.Unlock()
 	if now, _ := h.resolve(ctx, nil, 1, false); now != nil {
 		h.bury(nil)
@@ -195,8 +190,9 @@ func (a *arrival) serveLive() {
 	}
 	a.guest.Run()
 	m.Reach(StepRuns)
-	a.j.Handover().SetStatus("")
 	a.t.Send(toSource{Runs: true})
+	a.withdrawOffer(ctx)
+	a.j.Handover().SetStatus("")
 	a.t.Send(toSource{Whole: true})
 }
 
@@ -246,7 +242,7 @@ func (a *arrival) arriveLive(ctx context.Context) error {
 	if err := a.t.Send(toSource{Ready: true}); err != nil {
 		return err
 	}
-	if err := a.take(ctx); err != nil {
+	if err := a.recordClaim(ctx); err != nil {
 		return err
 	}
 	if err := live.Claim(time.Duration(a.pack.CPU)); err != nil {

@@ -23,10 +23,10 @@ func TestChooseMethod(t *testing.T) {
 		memory
 	}{
 		"small":                      {"", Straight, of(8, 0, true)},
-		"large":                      {"", Lazy, of(500, 10, true)},
+		"large":                      {"", Straight, of(500, 10, true)},
 		"forked":                     {"", Straight, of(500, 3500, true)},
 		"forked, lazy on request":    {Lazy, Lazy, of(500, 3500, true)},
-		"forked, no room for images": {"", Lazy, of(2000, 2000, true)},
+		"forked, no room for images": {"", Straight, of(2000, 2000, true)},
 		"closed pages":               {"", Straight, of(500, 0, false)},
 		"closed pages, lazy asked":   {Lazy, Straight, of(8, 0, false)},
 	} {
@@ -38,10 +38,10 @@ func TestChooseMethod(t *testing.T) {
 		asked, want Method
 		memory
 	}{
-		"few copies":                   {"", Lazy, of(500, 1, true)},
+		"few copies":                   {"", Straight, of(500, 1, true)},
 		"copies would use up its room": {"", Straight, of(500, 50, true)},
 		"they fit, lazy on request":    {Lazy, Lazy, of(500, 50, true)},
-		"far from it":                  {"", Lazy, of(300, 50, true)},
+		"far from it":                  {"", Straight, of(300, 50, true)},
 		"they exceed it":               {Lazy, Straight, of(500, 101, true)},
 	} {
 		if got, why := choose(c.asked, c.memory, 1000*mib, 600*mib, true); got != c.want {

@@ -21,8 +21,11 @@ import (
 
 // The source (source.go) and the target (target.go) exchange these messages on one stream:
 //
-//	source: Proposal   pieces … [the job is frozen] pieces … Packed        Yours
-//	target:         Fits                                            Ready        [cluster state] Runs  Whole
+//	source: Proposal   pieces … [the job is frozen] pieces … Packed      Yours                        Start
+//	target:         Fits                                            Ready     [cluster state] Claimed     Runs Whole
+
+// targetMessages is how many messages the target sends in a move that succeeds.
+const targetMessages = 5
 
 // Streams and methods of the endpoint.
 const (
@@ -128,6 +131,7 @@ type toTarget struct {
 	Packed   *Packed   `cbor:"3,keyasint,omitempty"`
 	State    bool      `cbor:"90,keyasint,omitempty"` // the frame's body continues the state of a live task
 	Yours    bool      `cbor:"4,keyasint,omitempty"`
+	Start    bool      `cbor:"110,keyasint,omitempty"` // the source no longer takes the job back on its own
 }
 
 // Proposal describes a job to a target while the job still runs.
@@ -144,6 +148,9 @@ type Proposal struct {
 	Live   *LiveProposal  `cbor:"90,keyasint,omitempty"`
 	Wears  []usedID       `cbor:"20,keyasint,omitempty"`
 	Batch  *proto.Batch   `cbor:"40,keyasint,omitempty"`
+
+	// KeepsCopy says that the source follows the rules in claim.go, which release 0.4 does not.
+	KeepsCopy bool `cbor:"110,keyasint,omitempty"`
 }
 
 // Packed follows the last piece, and holds the state that is not in the images.
@@ -170,6 +177,8 @@ type toSource struct {
 	Refused *proto.Refusal `cbor:"6,keyasint,omitempty"` // nothing is left of it here
 	Spent   bool           `cbor:"7,keyasint,omitempty"` // with Refused: it may have run here, or its locks are gone
 	Needs   ids.Node       `cbor:"8,keyasint,omitempty"` // with Fits: see Moved
+
+	Claimed bool `cbor:"110,keyasint,omitempty"` // the record says that the job is the target's; only with Proposal.KeepsCopy
 }
 
 // criuWork returns the time that a job adds to the limit of a step that handles that many bytes of its memory.

@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -45,7 +44,10 @@ type Restore struct {
 	drop   func(context.Context) error // the old node's locks
 	forget func()
 	watch  func() // says that its inotify watches exist
-	spent  bool   // it may have run here, or has taken its locks from the old node
+
+	restored map[int]int // the living processes' numbers on this node, by those in the job
+	held     bool        // CRIU has reached Complete
+	spent    bool        // it may have run here, or has taken its locks from the old node
 }
 
 // fit is how a job goes on at this node.
@@ -188,7 +190,7 @@ func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) e
 	s.job.OwnAddress = s.j.Record().Local.Net.OnLAN()
 	holds, err := inspect.Take(s.job, true)
 	if err == nil {
-		err = holds.Same(&p.Holds)
+		s.restored, err = living(holds.Here), holds.Same(&p.Holds)
 	}
 	if err == nil && s.j.Record().Local.Limits.Bind {
 		err = p.Holds.Repin(s.job.Shim)
@@ -335,52 +337,6 @@ func (s *Restore) beside(name string, read func(io.Reader) error) error {
 		return err
 	}
 	return errors.Join(read(f), f.Close(), os.Remove(f.Name()))
-}
-
-// resume has the processes run.
-func (s *Restore) resume(ctx context.Context) error {
-	j, m, p := s.j, s.m, s.pack
-	ctx, cancel := criuTime(ctx, criuWork(&p.Holds, 0))
-	defer cancel()
-	if !s.worker.Waits() {
-		return criu.ErrDied
-	}
-	if s.pages != nil {
-		var stop func() bool
-		ctx, stop = s.pages.Guard(ctx)
-		defer stop()
-	}
-	if err := s.worker.Until(ctx, criu.Complete); err != nil {
-		s.spent = err == criu.ErrDied // else it has killed them, or holds them until they are
-		return err
-	}
-	if err := s.restoreWaits(); err != nil { // CRIU has rewound the calls: at worst they take longer
-		m.cfg.Log.Warn("the timeouts of a restored job restart from the beginning", "job", s.id, "err", err)
-	}
-	if s.watch != nil {
-		s.watch()
-	}
-	m.Reach(StepComplete)
-	s.spent = true
-	if s.drop != nil {
-		if err := s.drop(ctx); err != nil {
-			return errs.Wrap(err, "take over the job's locks", "")
-		}
-	}
-	lease := j.Resuming(time.Duration(p.Left))
-	j.OpenNetwork()
-	j.Update(func(r *jobstate.Job) { r.Local.CPUBefore = p.CPU })
-	s.task.Restored(s.job.Program, time.Duration(p.CPU))
-	if err := s.task.Resume(s.door, p.Streams, lease, j.Note()); err != nil {
-		return err
-	}
-	if err := s.worker.Until(ctx, criu.End); err != nil && err != criu.ErrDied { // to die is to let them go, too
-		return err
-	}
-	if s.pages != nil {
-		return nil
-	}
-	return s.whole()
 }
 
 // whole tells the shim that the job needs the daemon no more than any other.

@@ -12,9 +12,9 @@
 //
 // Lock order: Handover.mu comes before the agent's lock of the job.
 //
-// Failures: before the handover, the job resumes on the source. After it, the source withdraws its offer or
-// learns from the cluster state that the target has the job. The shim keeps the job frozen meanwhile, even
-// across a restart of the daemon.
+// Failures: before the handover, the job resumes on the source. After it, the source keeps its frozen copy
+// until the job runs on the target, and takes the job back if it has certainly not run there (claim.go). The shim
+// keeps the job frozen meanwhile, even across a restart of the daemon.
 package migrate
 
 import (
@@ -126,6 +126,12 @@ type Arrival interface {
 	MakeDir() error
 	// Lease obtains the lease that the job needs in order to be recorded on this node.
 	Lease() error
+	// Lapsed reports whether that lease has ended, so that the job may have been restarted elsewhere.
+	Lapsed() bool
+	// Patience returns how long the job waits for an unreachable node.
+	Patience() time.Duration
+	// Offer is that of Source.
+	Offer(context.Context, jobstate.Offer) error
 	// StartIncoming replaces Create and Expect for a driver.Live task. It renews the task's lease until stop is
 	// called, which the caller does even after an error.
 	StartIncoming(ctx context.Context, incoming []byte) (stop func(), err error)

@@ -67,7 +67,7 @@ func (m *Service) Move(r Request) (Moved, error) {
 	base, cancel := m.lingering()
 	defer cancel()
 	j.Handover().AwaitCheckpoint(base)
-	d := &departure{Dump: m.NewDump(j, nil), req: r, move: rand.Uint64() | 1, heard: make(chan toSource, 4), result: Moved{From: m.cfg.Self, To: r.To}}
+	d := &departure{Dump: m.NewDump(j, nil), req: r, move: rand.Uint64() | 1, heard: make(chan toSource, targetMessages), result: Moved{From: m.cfg.Self, To: r.To}}
 	d.lends = !r.Unasked && !r.Drains
 	began := time.Now()
 	err = d.run(base)
@@ -185,6 +185,7 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 		d.result.Warnings = append(d.result.Warnings, "it is a Slurm or PBS script, and may miss its files on the old node")
 	}
 	r := &p.Record
+	p.KeepsCopy = true
 	if d.req.Drains && r.Local.Root != nil && r.Local.Root.Node == d.m.cfg.Self {
 		return nil, errs.E(errs.NotSupported, "", "", "it uses this node's files wherever it runs")
 	}
@@ -203,21 +204,17 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 
 // choose says how the memory moves, and why. limit is the job's memory limit, or 0.
 func choose(asked Method, m memory, free, limit int64, can bool) (Method, string) {
-	switch lazy := asked == Lazy || asked == "" && m.sum >= lazyFrom; {
+	switch lazy := asked == Lazy; {
 	case lazy && !m.readable:
 		return Straight, "it has protected pages, which this kernel lets only CRIU read"
 	case lazy && copiesExceed(m.Usage, limit):
 		return Straight, "its processes share memory through fork, and would exceed its memory limit after a post-copy move"
-	case lazy && asked == "" && (m.forked() && m.Own <= free || m.Copies > fewCopies && copiesExceed(m.Usage, limit/4*3) && m.images() <= free):
-		return Straight, fmt.Sprintf("its processes share memory through fork, and would need %d MiB more after a post-copy move", m.Copies>>20)
 	case lazy && !can:
 		return Straight, "the destination's kernel does not support post-copy"
 	case asked != "":
 		return asked, "this method was requested"
-	case lazy:
-		return Lazy, fmt.Sprintf("stop-and-copy would freeze it while %d MiB are copied; post-copy is used from %d MiB", m.sum>>20, lazyFrom>>20)
 	}
-	return Straight, fmt.Sprintf("it has less than %d MiB of memory", lazyFrom>>20)
+	return Straight, "post-copy was not requested"
 }
 
 // handOver returns when the job runs at the new node.
@@ -294,12 +291,7 @@ func (d *departure) handOver(ctx context.Context, p *Proposal) error {
 	if _, err := d.door.Do(shim.Order{Yield: true}); err != nil {
 		return err
 	}
-	m.Reach(StepYielded)
-	h.said()
-	if err := d.out.t.Send(toTarget{Yours: true}); err != nil {
-		return err
-	}
-	_, err = d.expect(ctx, limit, func(m *toSource) bool { return m.Runs })
+	err = d.transferOwnership(ctx, limit)
 	d.result.Freeze = time.Since(froze)
 	return err
 }
@@ -351,9 +343,7 @@ func (d *departure) fail(base, ctx context.Context, why error) error {
 		return why
 	}
 	h.bury(d.holds.PIDs)
-	ask, cancel := context.WithTimeout(base, proto.AskTimeout)
-	defer cancel()
-	if _, silent := d.m.cfg.RPC.Call(ask, d.req.To, proto.MethodKill, proto.KillReq{Job: d.id}, nil, nil); silent != nil || now.State != jobstate.Running || d.layout != nil {
+	if d.m.hasJob(base, d.req.To, d.id) != nil || now.State != jobstate.Running || d.layout != nil {
 		return errs.E(errs.IO, "", "", "the job has left node %v, and may be lost: %s", d.m.cfg.Self, why.Error()).WithRemedy("unum wait %d", d.id)
 	}
 	d.result.Incarnation, d.result.Bytes = now.Incarnation, d.out.bytes

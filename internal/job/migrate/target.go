@@ -32,6 +32,8 @@ type arrival struct {
 	guest Arrival // the same as j
 	dir   string  // the job's, if it is detached
 	asked bool    // the record may say that the job is this node's
+
+	offer *jobstate.Offer // of the job back to its source; nil: there is none yet, or it was withdrawn
 }
 
 // hear returns the next message of the old node, with its bytes.
@@ -40,6 +42,10 @@ func (a *arrival) hear() (m toTarget, body []byte, err error) {
 	if a.p != nil {
 		limit += criuWork(&a.p.Holds, a.p.Holds.Memory)
 	}
+	return a.hearWithin(limit)
+}
+
+func (a *arrival) hearWithin(limit time.Duration) (m toTarget, body []byte, err error) {
 	a.t.SetReadDeadline(time.Now().Add(limit))
 	f, err := wire.ReadFrame(a.t.Conn, proto.MaxMessage)
 	if err != nil {
@@ -91,7 +97,8 @@ func (a *arrival) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	a.m.Reach(StepFits)
-	return a.t.Send(toSource{Fits: true, Lazy: a.can.Lazy, Needs: a.p.Record.Lender()})
+	// A source of release 0.4 would choose post-copy unasked.
+	return a.t.Send(toSource{Fits: true, Lazy: a.can.Lazy && a.p.KeepsCopy, Needs: a.p.Record.Lender()})
 }
 
 // receive takes the pieces.
@@ -160,33 +167,9 @@ func (a *arrival) fetch(ctx context.Context) error {
 	return nil
 }
 
-// take has the record say that the job is this node's.
-func (a *arrival) take(ctx context.Context) error {
-	j, m := a.j, a.m
-	if said, _, err := a.hear(); err != nil {
-		return err
-	} else if !said.Yours {
-		return errs.E(errs.Invalid, "", "", "node %v sent migration messages out of order", a.from)
-	}
-	m.Reach(StepYours)
-	r := j.Record()
-	if err := a.guest.Lease(); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
-	defer cancel()
-	a.asked, r.Offer = true, &jobstate.Offer{To: a.from, Move: r.Move} // if it does not begin here after all
-	if err := m.cfg.Registry.Commit(ctx, r); err != nil {
-		return errs.Wrap(err, "update the cluster state", "")
-	}
-	m.Reach(StepTaken)
-	return nil
-}
-
-// complete returns when the job needs nothing more of its old node, or is dead.
-func (a *arrival) complete(ctx context.Context) error {
+// awaitMemory returns when the job has all its memory, or is dead.
+func (a *arrival) awaitMemory(ctx context.Context) error {
 	j := a.j
-	defer j.Handover().SetStatus("")
 	if a.pages == nil {
 		return nil
 	}
@@ -207,6 +190,7 @@ func (a *arrival) complete(ctx context.Context) error {
 func (a *arrival) fail(ctx context.Context, why error) {
 	j, m := a.j, a.m
 	m.cfg.Log.Info("incoming migration failed", "job", a.id, "from", a.from, "err", why)
+	a.discardHeld()
 	j.Destroy()
 	a.Close()
 	r := j.Record()
@@ -227,10 +211,12 @@ func (a *arrival) fail(ctx context.Context, why error) {
 		a.t.SetReadDeadline(time.Now().Add(proto.CommitTimeout))
 		io.Copy(io.Discard, a.t.Conn)
 	}
+	if a.asked && !a.spent && a.returnJob(ctx) {
+		return
+	}
 	for a.asked && ctx.Err() == nil { // else the next daemon finds it gone
-		c, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
-		err := m.cfg.Registry.Commit(c, r)
-		if cancel(); err == nil {
+		err := m.commit(ctx, r)
+		if err == nil {
 			m.cfg.Node.Remember(r)
 		}
 		if err == nil || errs.Has(err, errs.Stale) { // it is not this node's
@@ -264,19 +250,11 @@ func (m *Service) serveMove(ctx context.Context, from ids.Node, conn net.Conn) {
 		conn.SetReadDeadline(time.Unix(1, 0))
 		conn.Close()
 	})()
-	for _, step := range []func(context.Context) error{a.prepare, a.receive, a.ready, a.take, a.resume} {
+	for _, step := range []func(context.Context) error{a.prepare, a.receive, a.ready, a.recordClaim, a.becomeOwner} {
 		if err := step(ctx); err != nil {
 			a.fail(base, err)
 			return
 		}
 	}
-	a.task.Running()
-	a.guest.Run()
-	m.Reach(StepRuns)
-	a.t.Send(toSource{Runs: true})
-	if err = a.complete(ctx); err != nil {
-		a.t.Send(toSource{Refused: proto.Refuse(err), Spent: true})
-		return
-	}
-	a.t.Send(toSource{Whole: true})
+	a.run(base, ctx)
 }

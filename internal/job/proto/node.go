@@ -35,6 +35,8 @@ type Registry interface {
 	// Get and List say of a job with Restart only what the record has.
 	Get(ctx context.Context, id ids.Job) (jobstate.Job, error) // class NotFound
 	List(ctx context.Context) ([]jobstate.Job, error)
+	// GetWithOffer is Get with the standing offer, which Get and List leave out.
+	GetWithOffer(ctx context.Context, id ids.Job) (jobstate.Job, error)
 }
 
 // People translates the numbers of users and groups (idmapfs.Ledger).

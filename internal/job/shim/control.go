@@ -1,10 +1,12 @@
 package shim
 
 import (
+	"context"
 	"errors"
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -117,6 +119,8 @@ type Door struct {
 	Greeting
 	conn *net.UnixConn
 	mu   sync.Mutex // one frame at a time
+
+	patient atomic.Bool // see WaitUntil
 }
 
 // NewDoor returns the descriptors of a door, for a shim that is started.
@@ -190,10 +194,23 @@ func unheard(err error) error {
 	return errEnded
 }
 
+// WaitUntil lifts the time limit of later orders, for a job that a failed order would lose. It closes the door when ctx ends.
+func (d *Door) WaitUntil(ctx context.Context) {
+	d.patient.Store(true)
+	context.AfterFunc(ctx, d.Close)
+}
+
+func (d *Door) deadline() time.Time {
+	if d.patient.Load() {
+		return time.Time{}
+	}
+	return time.Now().Add(answerLimit)
+}
+
 func (d *Door) send(o Order, files ...*os.File) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.conn.SetWriteDeadline(time.Now().Add(answerLimit))
+	d.conn.SetWriteDeadline(d.deadline())
 	if Write(&giver{d.conn, files}, o) != nil {
 		return errEnded
 	}
@@ -205,7 +222,7 @@ func (d *Door) Do(o Order, files ...*os.File) (a Answer, err error) {
 	if err := d.send(o, files...); err != nil {
 		return a, err
 	}
-	d.conn.SetReadDeadline(time.Now().Add(answerLimit))
+	d.conn.SetReadDeadline(d.deadline())
 	switch err := Read(d.conn, &a); {
 	case err != nil:
 		return a, unheard(err)

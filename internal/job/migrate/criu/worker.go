@@ -72,6 +72,9 @@ func (w *Worker) Socket() *os.File { return w.sock }
 // PID returns the worker's number on the node, once it has reached a stage.
 func (w *Worker) PID() int { return w.pid }
 
+// Kill kills a worker that has reached a stage and has not ended.
+func (w *Worker) Kill() { unix.Kill(w.pid, unix.SIGKILL) }
+
 // Close closes this end.
 func (w *Worker) Close() { w.sock.Close() }
 
