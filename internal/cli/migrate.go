@@ -24,8 +24,8 @@ func migrateCommand() *cobra.Command {
 	var to, method string
 	cmd := &cobra.Command{Use: "migrate ID [NODE]", Short: "Move a running job to another node", Args: cobra.RangeArgs(1, 2),
 		Long: `Move a running job to another node, with all its processes, open files, locks and streams.
-The job pauses briefly and then continues. If the move fails, it normally continues on its old
-node, but a node failure during the move can lose the job.
+The job pauses briefly and then continues. If the new node fails before it starts the job, the
+job continues on its old node.
 unum ps shows which jobs can move, and unum why explains why one cannot.
 
 If the move may change the job's result, for example because a lock on a temporary file would no
@@ -45,7 +45,7 @@ move warns about the device number of /unum, which differs between nodes that sh
 			return cmdenv.Exit(runMigrate(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], to, method))
 		}}
 	cmd.Flags().StringVar(&to, "to", "", "the destination node, or cheapest for the cheapest other node")
-	cmd.Flags().StringVar(&method, "method", "", "straight (stop-and-copy) copies memory while the job is paused; lazy (post-copy) copies it after the job resumes (default: chosen by size)")
+	cmd.Flags().StringVar(&method, "method", "", "precopy copies most memory while the job runs; straight (stop-and-copy) copies it while the job is paused; lazy (post-copy) copies it after the job resumes, and a failure then loses the job (default: precopy or straight, by size)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
 }

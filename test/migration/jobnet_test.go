@@ -169,10 +169,10 @@ func TestJobAddresses(t *testing.T) {
 	}
 
 	for i := range harness.Hops(2, 30) {
-		c.Migrate(job, []string{"n3", "n2"}[i%2], "--method", []string{"straight", "lazy", "straight"}[i%3])
+		c.Migrate(job, []string{"n3", "n2"}[i%2], "--method", []string{"straight", "lazy", "precopy"}[i%3])
 		alive()
 	}
-	c.interruptMove(job, moveCase{step: "dumped", MigrationFault: harness.MigrationFault{What: "daemon", Node: "n2"}})
+	c.interruptMove(job, moveCase{step: "dumped", MigrationFault: harness.MigrationFault{What: "daemon", Node: "n2"}, method: "straight"})
 	alive()
 	c.talk(addr, harness.ThreeNodes...)()
 
@@ -185,7 +185,7 @@ func TestJobAddresses(t *testing.T) {
 
 // interruptMove injects a fault into a move from n2 to n3.
 func (c lanLab) interruptMove(job string, k moveCase) {
-	said, release := c.HoldMigration(holderOf(k.step), k.step, k.method(), job, "n3")
+	said, release := c.HoldMigration(holderOf(k.step), k.step, k.method, job, "n3")
 	mend := c.Inject(k.MigrationFault, false)
 	release()
 	c.T.Log(<-said)
@@ -199,7 +199,7 @@ func TestAddressSurvivesFailedMoves(t *testing.T) {
 	lab := upLAN(t)
 	for _, step := range testenv.Sample(t, 1, moveSteps) {
 		for _, f := range moveFaults {
-			if k := (moveCase{step[0], f, false}); !k.mayCost() && f.What != "memory" {
+			if k := (moveCase{step[0], f, "straight"}); !k.mayCost() && f.What != "memory" {
 				t.Run(k.String(), func(t *testing.T) {
 					c := lanLab{lab.In(t)}
 					job := c.serve("n1", "--on n2 --net="+c.host(220))

@@ -15,27 +15,30 @@ import (
 var moveSteps = [][2]string{{"fits", "n3"}, {"offered", "n2"}, {"frozen", "n2"}, {"dumped", "n2"}, {"received", "n3"}, {"restored", "n3"},
 	{"yielded", "n2"}, {"yours", "n3"}, {"taken", "n3"}, {"complete", "n3"}, {"runs", "n3"}}
 
+// precopySteps adds the one that only pre-copy has.
+var precopySteps = slices.Insert(slices.Clone(moveSteps), 1, [2]string{"copying", "n3"})
+
 func holderOf(step string) string {
-	return moveSteps[slices.IndexFunc(moveSteps, func(p [2]string) bool { return p[0] == step })][1]
+	return precopySteps[slices.IndexFunc(precopySteps, func(p [2]string) bool { return p[0] == step })][1]
 }
 
 var moveFaults = []harness.MigrationFault{{What: "criu", Node: "n2"}, {What: "criu", Node: "n3"}, {What: "daemon", Node: "n2"}, {What: "daemon", Node: "n3"}, {What: "cut", Node: "n2"}, {What: "cut", Node: "n3"}, {What: "power", Node: "n2"}, {What: "power", Node: "n3"}, {What: "memory", Node: "n3"}}
 
-// moveCase is a fault at a step. A lazy move is of an attached job, a straight one of a detached.
+// moveCase is a fault at a step. A lazy move is of an attached job, any other of a detached.
 type moveCase struct {
 	step string
 	harness.MigrationFault
-	lazy bool
+	method string
 }
 
 func (k moveCase) String() string {
-	return fmt.Sprintf("%s-%s-at-%s-%s", k.What, k.Node, k.step, k.method())
+	return fmt.Sprintf("%s-%s-at-%s-%s", k.What, k.Node, k.step, k.method)
 }
 
-func (k moveCase) method() string { return map[bool]string{false: "straight", true: "lazy"}[k.lazy] }
+func (k moveCase) lazy() bool { return k.method == "lazy" }
 
 func (k moveCase) from(step string) bool {
-	at := func(s string) int { return slices.IndexFunc(moveSteps, func(p [2]string) bool { return p[0] == s }) }
+	at := func(s string) int { return slices.IndexFunc(precopySteps, func(p [2]string) bool { return p[0] == s }) }
 	return at(k.step) >= at(step)
 }
 
@@ -45,10 +48,10 @@ func (k moveCase) mayCost() bool {
 	case k.What == "criu":
 		return false
 	case k.What == "memory":
-		return k.lazy || k.from("runs")
+		return k.lazy() || k.from("runs")
 	case k.Node == "n3": // the job may have run there by then
 		return k.from("complete")
-	case k.lazy: // its lease is short, and its memory there
+	case k.lazy(): // its lease is short, and its memory there
 		return true
 	}
 	return k.What != "daemon" && !k.from("yours") // it is the job's node still
@@ -62,17 +65,20 @@ func TestMovesUnderFaults(t *testing.T) {
 	c := upForMoves(t)
 	c.Must("n1", "UNUM patience 0")
 	cases := []moveCase{
-		{"frozen", harness.MigrationFault{What: "criu", Node: "n2"}, true}, {"yielded", harness.MigrationFault{What: "criu", Node: "n2"}, true}, {"taken", harness.MigrationFault{What: "criu", Node: "n3"}, true},
-		{"yielded", harness.MigrationFault{What: "daemon", Node: "n2"}, false}, {"yours", harness.MigrationFault{What: "daemon", Node: "n3"}, false}, {"taken", harness.MigrationFault{What: "power", Node: "n2"}, false},
-		{"runs", harness.MigrationFault{What: "power", Node: "n2"}, true}, {"restored", harness.MigrationFault{What: "daemon", Node: "n3"}, true},
-		{"received", harness.MigrationFault{What: "memory", Node: "n3"}, false}, {"restored", harness.MigrationFault{What: "memory", Node: "n3"}, false}, {"runs", harness.MigrationFault{What: "memory", Node: "n3"}, true},
-		{"taken", harness.MigrationFault{What: "power", Node: "n3"}, false}, {"taken", harness.MigrationFault{What: "daemon", Node: "n3"}, false}, {"complete", harness.MigrationFault{What: "memory", Node: "n3"}, false},
+		{"frozen", harness.MigrationFault{What: "criu", Node: "n2"}, "lazy"}, {"yielded", harness.MigrationFault{What: "criu", Node: "n2"}, "lazy"}, {"taken", harness.MigrationFault{What: "criu", Node: "n3"}, "lazy"},
+		{"yielded", harness.MigrationFault{What: "daemon", Node: "n2"}, "straight"}, {"yours", harness.MigrationFault{What: "daemon", Node: "n3"}, "straight"}, {"taken", harness.MigrationFault{What: "power", Node: "n2"}, "straight"},
+		{"runs", harness.MigrationFault{What: "power", Node: "n2"}, "lazy"}, {"restored", harness.MigrationFault{What: "daemon", Node: "n3"}, "lazy"},
+		{"received", harness.MigrationFault{What: "memory", Node: "n3"}, "straight"}, {"restored", harness.MigrationFault{What: "memory", Node: "n3"}, "straight"}, {"runs", harness.MigrationFault{What: "memory", Node: "n3"}, "lazy"},
+		{"taken", harness.MigrationFault{What: "power", Node: "n3"}, "precopy"}, {"taken", harness.MigrationFault{What: "daemon", Node: "n3"}, "straight"}, {"complete", harness.MigrationFault{What: "memory", Node: "n3"}, "precopy"},
+		{"copying", harness.MigrationFault{What: "power", Node: "n3"}, "precopy"}, {"copying", harness.MigrationFault{What: "memory", Node: "n3"}, "precopy"}, {"dumped", harness.MigrationFault{What: "criu", Node: "n2"}, "precopy"},
 	}
 	if testenv.Runs(testenv.Torture) {
 		cases = nil
-		for _, s := range moveSteps { // and so a node boots before its daemon has died ten times in a row, which is its mount's limit
+		for _, s := range precopySteps { // and so a node boots before its daemon has died ten times in a row, which is its mount's limit
 			for _, f := range moveFaults {
-				cases = append(cases, moveCase{s[0], f, false}, moveCase{s[0], f, true})
+				if cases = append(cases, moveCase{s[0], f, "precopy"}); s[0] != "copying" {
+					cases = append(cases, moveCase{s[0], f, "straight"}, moveCase{s[0], f, "lazy"})
+				}
 			}
 		}
 	}
@@ -95,7 +101,7 @@ func fault(c harness.MigrationLab, k moveCase) {
 	counter := fmt.Sprintf(" sh -c 'exec 8>/tmp/%s 9>/dev/shm/%[1]s /unum/bin/counter ready %d'", dir, mib)
 	var job string
 	var attached func() (string, int)
-	if k.lazy {
+	if k.lazy() {
 		cmd, _, out, errOut := c.StartCaller(fmt.Sprintf("mkdir /unum/%s && cd /unum/%[1]s && exec UNUM run --name %[1]s --on n2%s", dir, counter))
 		read := make(chan []byte)
 		go func() { b, _ := io.ReadAll(out); read <- b }()
@@ -112,8 +118,8 @@ func fault(c harness.MigrationLab, k moveCase) {
 		job = begin(c, dir, "RUN"+counter)
 	}
 
-	said, release := c.HoldMigration(holderOf(k.step), k.step, k.method(), job, "n3")
-	mend := c.Inject(k.MigrationFault, !k.lazy && k.from("restored"))
+	said, release := c.HoldMigration(holderOf(k.step), k.step, k.method, job, "n3")
+	mend := c.Inject(k.MigrationFault, !k.lazy() && k.from("restored"))
 	release()
 	migrate := <-said
 	mend()
@@ -125,7 +131,7 @@ func fault(c harness.MigrationLab, k moveCase) {
 		_, code = c.Sh("n1", "UNUM wait "+job)
 		return code != 125 || k.mayCost()
 	})
-	if k.lazy {
+	if k.lazy() {
 		out, code = attached()
 	} else {
 		harness.Until(t, "its node is reached again", harness.MigrationLimit, func() bool {
@@ -146,7 +152,7 @@ func fault(c harness.MigrationLab, k moveCase) {
 		t.Errorf("it has ended with %d", code)
 	case code != 7 && migrate.Code == 1 && k.Node == "n3":
 		t.Errorf("it was said to be as before")
-	case k.lazy && !strings.HasPrefix(string(harness.Seq(1, strings.Count(out, "\n")+1)), out):
+	case k.lazy() && !strings.HasPrefix(string(harness.Seq(1, strings.Count(out, "\n")+1)), out):
 		t.Errorf("its output is %q", out)
 	}
 }

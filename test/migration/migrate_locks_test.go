@@ -111,7 +111,7 @@ func TestLocksMove(t *testing.T) {
 		defer rivals.Wait()
 		defer c.Sh("n1", "touch /unum/locks/rivals-stop")
 		for i := range harness.Hops(9, 300) {
-			c.Migrate(job, harness.ThreeNodes[(i+2)%3], "--method", []string{"straight", "lazy"}[i%2])
+			c.Migrate(job, harness.ThreeNodes[(i+2)%3], "--method", []string{"straight", "lazy", "precopy"}[(i+i/3)%3])
 		}
 	}()
 	holder, ended := strings.CutSuffix(end(c, "locks", job), "code 7\n")

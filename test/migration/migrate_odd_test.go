@@ -91,7 +91,7 @@ func counted(c harness.MigrationLab, dir, job string) {
 
 // movesCross has two jobs change places, both standing still at once. Meanwhile neither can be sent elsewhere.
 func movesCross(c harness.MigrationLab) {
-	for _, method := range []string{"straight", "lazy"} {
+	for _, method := range []string{"straight", "lazy", "precopy"} {
 		dirs := []string{"hither-" + method, "thither-" + method}
 		a, b := begin(c, dirs[0], "RUN /unum/bin/counter ready 1"), begin(c, dirs[1], "UNUM run --detach --on n3 /unum/bin/counter ready 1")
 		saidA, releaseA := c.HoldMigration("n2", "dumped", method, a, "n3")

@@ -13,8 +13,8 @@ import (
 // untilStop is the shell's way to tell that it is ready, and to wait for the test.
 const untilStop = "touch ready; until [ -e stop ]; do sleep 0.1; done"
 
-// TestOrphansAndTerminalsMove moves jobs that have orphaned processes or pseudo-terminals of their own, by both
-// methods, and then restores them from a checkpoint. The nodes share /dev/pts, so at the destination the numbers
+// TestOrphansAndTerminalsMove moves jobs that have orphaned processes or pseudo-terminals of their own, by each
+// method, and then restores them from a checkpoint. The nodes share /dev/pts, so at the destination the numbers
 // of a job's terminals are in use. Torture tier: R and mpirun too.
 func TestOrphansAndTerminalsMove(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
@@ -54,6 +54,8 @@ func TestOrphansAndTerminalsMove(t *testing.T) {
 				t.Fatal(why)
 			}
 			c.Migrate(job, "n1", "--method straight")
+			c.Migrate(job, "n2", "--method precopy")
+			c.Migrate(job, "n1", "--method precopy")
 			c.Migrate(job, "n2", "--method lazy")
 			checkpoint(c, job)
 			kill(c, job)

@@ -1,7 +1,6 @@
 package migration
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -28,22 +27,15 @@ func TestStalledTargetLosesNoJob(t *testing.T) {
 			during(c)
 			t.Log(<-said)
 			c.AwaitHealthy(t, "after the stall", harness.ThreeNodes...)
-			out := end(c, dir, job)
-			file := c.Must("n1", "cat /unum/"+dir+"/ready")
-			if want := string(harness.Seq(1, strings.Count(file, "\n"))); file != want || out != want+"code 7\n" {
-				t.Errorf("it has not counted once; its file has %d lines, and its output ends with %q", strings.Count(file, "\n"), out[max(0, len(out)-300):])
-			}
+			counted(c, dir, job)
 			nothingLeft(c)
 		})
 	}
-	for _, s := range moveSteps {
+	for _, s := range precopySteps {
 		if testenv.Runs(testenv.Torture) || s[0] == "taken" || s[0] == "complete" {
 			stall("daemon", s[0], "", func(c harness.MigrationLab) {
-				harness.Until(c.T, "n2 takes n3 for dead", harness.MigrationLimit, func() bool {
-					_, code := c.Sh("n2", "UNUM nodes | grep -w n3 | grep -qw down")
-					return code == 0
-				})
-				c.Lab("resume", "n3")
+				defer c.Lab("resume", "n3")
+				c.AwaitCondition("n2", "member-dead")
 			})
 		}
 	}

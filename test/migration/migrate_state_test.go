@@ -53,7 +53,7 @@ func rows(c harness.MigrationLab, dir, job string, want func(row string) string,
 	}
 }
 
-// stateIsCarried moves a job twice and restores it from a checkpoint. CRIU treats a job's first process unlike the others.
+// stateIsCarried moves a job by each method and restores it from a checkpoint. CRIU treats a job's first process unlike the others.
 func stateIsCarried(c harness.MigrationLab) {
 	for dir, v := range map[string]struct {
 		command string
@@ -67,6 +67,8 @@ func stateIsCarried(c harness.MigrationLab) {
 	} {
 		job := begin(c, dir, v.command)
 		c.Migrate(job, "n1", "--method lazy")
+		c.Migrate(job, "n2", "--method precopy")
+		c.Migrate(job, "n1", "--method precopy")
 		c.Migrate(job, "n2")
 		checkpoint(c, job)
 		kill(c, job)

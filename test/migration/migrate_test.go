@@ -110,7 +110,7 @@ var richPrograms = []struct{ name, command, want string }{
 }
 
 // TestJobsMove has programs that are rich in state go round three nodes, and end as if they had not.
-// Torture tier: 30 times each.
+// They move by each method. Torture tier: 50 times each.
 func TestJobsMove(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
@@ -131,6 +131,8 @@ func TestJobsMove(t *testing.T) {
 			}
 			job := begin(c, p.name, p.command)
 			round(c, job, harness.Hops(3, 90))
+			round(c, job, harness.Hops(3, 30), "--method precopy")
+			round(c, job, harness.Hops(1, 30), "--method lazy")
 			if got := end(c, p.name, job); got != want {
 				t.Errorf("%q, want %q", got, want)
 			}
@@ -380,7 +382,7 @@ func movesAreRefused(c harness.MigrationLab) {
 		"UNUM migrate 99999 n3":                  "no job 99999",
 		"UNUM migrate " + job + " n9":            "n9",
 		"UNUM migrate " + job:                    "--to cheapest",
-		"UNUM migrate --method x " + job + " n3": "want straight or lazy",
+		"UNUM migrate --method x " + job + " n3": "want precopy, straight or lazy",
 		"exec 9<UNUM; setpriv --reuid 1234 /proc/self/fd/9 migrate " + job + " n3": "another user",
 	} {
 		if out, code := c.Sh("n1", script); code == 0 || !strings.Contains(out, says) {
@@ -470,10 +472,10 @@ func tempFilesMove(c harness.MigrationLab) {
 
 // endsWhileMoved has commands end at all moments of a move: each has its output and its code.
 func endsWhileMoved(c harness.MigrationLab) {
-	for i := range harness.Hops(6, 60) {
+	for i := range harness.Hops(9, 90) {
 		name, after := fmt.Sprint("ending", i), float64(i%6)*0.04
 		cmd, _, out, errOut := c.StartCaller(fmt.Sprintf(`cd /unum && exec UNUM run --name %s --on n2 sh -c 'until [ -e %[1]s ]; do sleep 0.01; done; sleep %v; echo last; exit 7'`, name, after))
-		said, code := c.Sh("n1", fmt.Sprintf("touch /unum/%s; UNUM migrate --method %s %s n3", name, []string{"straight", "lazy"}[i/3%2], named(c, name)))
+		said, code := c.Sh("n1", fmt.Sprintf("touch /unum/%s; UNUM migrate --method %s %s n3", name, []string{"straight", "lazy", "precopy"}[i/3%3], named(c, name)))
 		got, _ := io.ReadAll(out)
 		if cmd.Wait(); string(got) != "last\n" || errOut.Len() > 0 || cmd.ProcessState.ExitCode() != 7 || code > 1 {
 			c.T.Errorf("after %v s: %q, %q, %v; migrate ends with %d: %s", after, got, errOut, cmd.ProcessState, code, said)

@@ -102,8 +102,8 @@ func (a *jobsAPI) Migrate(ctx context.Context, req *api.MigrateRequest) (*api.Mi
 	if w.Reason = fmt.Sprintf("requested by user %d", w.UID); w.UID == 0 {
 		w.Reason = "requested by root"
 	}
-	if w.Method != "" && w.Method != migrate.Straight && w.Method != migrate.Lazy {
-		return nil, errs.E(errs.Invalid, "", "", "method %q: want %s or %s", req.Method[:min(len(req.Method), 32)], migrate.Straight, migrate.Lazy)
+	if w.Method != "" && w.Method != migrate.Straight && w.Method != migrate.PreCopy && w.Method != migrate.Lazy {
+		return nil, errs.E(errs.Invalid, "", "", "method %q: want %s, %s or %s", req.Method[:min(len(req.Method), 32)], migrate.PreCopy, migrate.Straight, migrate.Lazy)
 	}
 	var err error
 	if req.To != "" {

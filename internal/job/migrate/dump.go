@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 	"github.com/unum-os/unum/internal/job/migrate/inspect"
 	"github.com/unum-os/unum/internal/job/migrate/postcopy"
+	"github.com/unum-os/unum/internal/job/migrate/precopy"
 	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
 	"github.com/unum-os/unum/internal/job/migrate/waits"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -66,6 +67,7 @@ type Dump struct {
 	memory memory           // likewise
 	holds  *inspect.Survey  // taken while it is frozen
 	layout *postcopy.Layout // of the memory that follows the job; nil: none does
+	pages  *precopy.Sender  // of the memory that goes ahead of the job; nil: none does
 	copied map[int]bool     // its files in the shared file system that are copied nevertheless
 
 	orphans *fostering
@@ -113,17 +115,27 @@ func (d *Dump) Reserve(ctx context.Context) error {
 		if err := d.reserveMeasured(ctx); err != nil || time.Since(began) < staleAfter {
 			return err
 		}
-		resume := d.task.Waits().Pause()
-		holds, err := d.survey(false)
-		resume()
-		if err != nil {
+		if err := d.remeasure(); err != nil {
 			return err
 		}
-		if d.before, d.memory = holds, measure(holds); d.memory.images() <= was.images() && d.memory.forked() == was.forked() {
+		if d.memory.images() <= was.images() && d.memory.forked() == was.forked() {
 			return nil
 		}
 		d.release()
 	}
+}
+
+// remeasure surveys the running job again.
+func (d *Dump) remeasure() error {
+	resume := d.task.Waits().Pause()
+	holds, err := d.survey(false)
+	if resume(); err != nil {
+		return err
+	}
+	if d.before, d.memory = holds, measure(holds); d.pages != nil {
+		d.memory.precopied = precopy.Size(holds.Here)
+	}
+	return nil
 }
 
 // reserveMeasured is one round of reserve.
@@ -208,7 +220,7 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 	j, m := d.j, d.m
 	ctx, cancel := criuTime(ctx, criuWork(d.before, d.memory.sum))
 	defer cancel()
-	reads := lazy || d.memory.forked() // the daemon reads the memory, not CRIU
+	reads := lazy || d.pages != nil || d.memory.forked() // the daemon reads the memory, not CRIU
 	can, err := m.criu.Abilities(ctx)
 	if err != nil {
 		return nil, err
@@ -308,13 +320,16 @@ func (d *Dump) complete(frozen *waits.Freeze) error {
 	return errors.Join(err, d.saveWaits(frozen)) // a job that goes on here needs that too
 }
 
-// takeMemory finds the memory that CRIU has left out. Unless it is to follow the job, it completes the images.
+// takeMemory finds the memory that CRIU has left out. Unless that travels apart from the images, it completes them.
 func (d *Dump) takeMemory(ctx context.Context, lazy bool) error {
 	if !postcopy.Readable(d.holds.Here) {
 		return errs.E(errs.Busy, "", "", "it has just made some of its memory unreadable; try again")
 	}
-	if limit := d.j.Record().Local.Limits.Memory; lazy && limit > 0 && len(d.holds.Here) > 1 && copiesExceed(postcopy.Measure(d.holds.Here), limit) {
-		return errs.E(errs.Busy, "", "", "it has just forked, and would exceed its memory limit after a post-copy move; try again")
+	if limit := d.j.Record().Local.Limits.Memory; (lazy || d.pages != nil) && limit > 0 && len(d.holds.Here) > 1 && copiesExceed(postcopy.Measure(d.holds.Here), limit) {
+		return errs.E(errs.Busy, "", "", "it has just forked, and would exceed its memory limit after the move; try again")
+	}
+	if d.pages != nil {
+		return nil
 	}
 	layout, err := postcopy.NewLayout(d.images, d.holds.PIDs)
 	if err != nil {
@@ -324,7 +339,7 @@ func (d *Dump) takeMemory(ctx context.Context, lazy bool) error {
 		d.layout = layout
 		return nil
 	}
-	return layout.Complete(ctx, d.images, d.holds.Here, max(freeMemory(), lazyFrom))
+	return layout.Complete(ctx, d.images, d.holds.Here, max(freeMemory(), largeJob))
 }
 
 // nameless is the function of that name, after it has been decided which files are copied: for a checkpoint those of

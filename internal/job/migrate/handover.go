@@ -153,8 +153,10 @@ func (h *Handover) yield() error {
 			return nil
 		}
 	}
-	return errs.E(errs.NotFound, "", "", "the job is exiting")
+	return errExiting
 }
+
+var errExiting = errs.E(errs.NotFound, "", "", "the job is exiting")
 
 // updateFrozen changes the state of a frozen job.
 func (h *Handover) updateFrozen(change func(*frozen)) {

@@ -19,9 +19,6 @@ import (
 // A driver.Live task replaces the dump and the restore with its own stream. The offer, the handover and the handling
 // of failures are those of any job.
 
-// PreCopy is the method of such a task: its memory moves while it runs.
-const PreCopy Method = "precopy"
-
 // liveLimit bounds the wait for the target while the task is paused.
 const liveLimit = 40 * time.Second
 

@@ -22,6 +22,8 @@ type memory struct {
 	postcopy.Usage
 	sum      int64 // over its processes, which bounds CRIU's time
 	readable bool  // the daemon can read all of it
+
+	precopied int64 // the part that pre-copy keeps out of the images
 }
 
 func measure(holds *inspect.Survey) memory {
@@ -33,7 +35,9 @@ func measure(holds *inspect.Survey) memory {
 }
 
 // forked reports whether its processes share so much that the images hold those pages once.
-func (m memory) forked() bool { return m.readable && m.Copies >= max(lazyFrom, m.Own/4) }
+func (m memory) forked() bool {
+	return m.readable && m.precopied == 0 && m.Copies >= max(largeJob, m.Own/4)
+}
 
 // fewCopies is how many bytes a post-copy move may add to a job near its memory limit. The limit of a restored job is
 // higher by more than that.
@@ -44,12 +48,12 @@ func copiesExceed(u postcopy.Usage, limit int64) bool {
 	return limit > 0 && u.Copies > 0 && u.Own+u.Copies > limit
 }
 
-// images returns how much its complete images take at least.
+// images returns how much its images take at least.
 func (m memory) images() int64 {
 	if m.forked() {
 		return m.Own
 	}
-	return m.Own + m.Copies
+	return max(m.Own+m.Copies-m.precopied, 0)
 }
 
 // freeMemory returns how many bytes the machine can spare.
@@ -61,7 +65,7 @@ func freeMemory() int64 {
 // roomFor returns an error if the machine cannot spare so many bytes beyond those promised. A small amount never fails:
 // the spare covers it.
 func (m *Service) roomFor(size, promised int64, what string) error {
-	if free := max(freeMemory()-promised, 0); size > max(free, lazyFrom) {
+	if free := max(freeMemory()-promised, 0); size > max(free, largeJob) {
 		return errs.E(errs.NoSpace, "", "", "node %v has %d MiB of memory to spare, and %s needs %d MiB", m.cfg.Self, free>>20, what, size>>20)
 	}
 	return nil
@@ -83,7 +87,7 @@ func (m *Service) reserveImages(ctx context.Context, size, buffers int64, groups
 		for _, dir := range groups {
 			if room := max(groupRoom(dir)-promised[dir], 0); size+criuMemory > room {
 				return errs.E(errs.NoSpace, "", "", "the memory limit of %s leaves %d MiB, and a copy of the job's memory needs %d MiB", dir, room>>20, (size+criuMemory)>>20).
-					WithRemedy("raise that limit; a move with --method lazy needs no copy")
+					WithRemedy("raise that limit; a move with --method precopy copies only shared and locked memory there")
 			}
 		}
 		return nil

@@ -16,21 +16,23 @@ import (
 func TestChooseMethod(t *testing.T) {
 	const mib = 1 << 20
 	of := func(own, copies int64, readable bool) memory {
-		return memory{postcopy.Usage{Own: own * mib, Copies: copies * mib}, (own + copies) * mib, readable}
+		return memory{Usage: postcopy.Usage{Own: own * mib, Copies: copies * mib}, sum: (own + copies) * mib, readable: readable}
 	}
+	can := &toSource{Lazy: true, PreCopy: true}
 	for name, c := range map[string]struct {
 		asked, want Method
 		memory
 	}{
 		"small":                      {"", Straight, of(8, 0, true)},
-		"large":                      {"", Straight, of(500, 10, true)},
+		"large":                      {"", PreCopy, of(500, 10, true)},
+		"small, pre-copy on request": {PreCopy, PreCopy, of(8, 0, true)},
 		"forked":                     {"", Straight, of(500, 3500, true)},
 		"forked, lazy on request":    {Lazy, Lazy, of(500, 3500, true)},
-		"forked, no room for images": {"", Straight, of(2000, 2000, true)},
+		"forked, no room for images": {"", PreCopy, of(2000, 2000, true)},
 		"closed pages":               {"", Straight, of(500, 0, false)},
 		"closed pages, lazy asked":   {Lazy, Straight, of(8, 0, false)},
 	} {
-		if got, why := choose(c.asked, c.memory, 1000*mib, 0, true); got != c.want {
+		if got, why := choose(c.asked, c.memory, 1000*mib, 0, can); got != c.want {
 			t.Errorf("%s: %s, because %s", name, got, why)
 		}
 	}
@@ -38,14 +40,19 @@ func TestChooseMethod(t *testing.T) {
 		asked, want Method
 		memory
 	}{
-		"few copies":                   {"", Straight, of(500, 1, true)},
+		"few copies":                   {"", PreCopy, of(500, 1, true)},
 		"copies would use up its room": {"", Straight, of(500, 50, true)},
 		"they fit, lazy on request":    {Lazy, Lazy, of(500, 50, true)},
-		"far from it":                  {"", Straight, of(300, 50, true)},
+		"far from it":                  {"", PreCopy, of(300, 50, true)},
 		"they exceed it":               {Lazy, Straight, of(500, 101, true)},
 	} {
-		if got, why := choose(c.asked, c.memory, 1000*mib, 600*mib, true); got != c.want {
+		if got, why := choose(c.asked, c.memory, 1000*mib, 600*mib, can); got != c.want {
 			t.Errorf("with a limit, %s: %s, because %s", name, got, why)
+		}
+	}
+	for _, asked := range []Method{"", PreCopy} {
+		if got, why := choose(asked, of(500, 0, true), 1000*mib, 0, &toSource{Lazy: true}); got != Straight {
+			t.Errorf("to release 0.4, with method %q: %s, because %s", asked, got, why)
 		}
 	}
 }
@@ -55,14 +62,14 @@ func TestImagesNeedFreeMemory(t *testing.T) {
 	if err := m.roomFor(1<<50, 0, "it"); !errs.Has(err, errs.NoSpace) {
 		t.Error(err)
 	}
-	if err := m.roomFor(2*lazyFrom, 0, "it"); err != nil {
+	if err := m.roomFor(2*largeJob, 0, "it"); err != nil {
 		t.Error(err)
 	}
-	if _, err := m.reserveImages(t.Context(), 2*lazyFrom, 1<<50, nil); !errs.Has(err, errs.NoSpace) {
+	if _, err := m.reserveImages(t.Context(), 2*largeJob, 1<<50, nil); !errs.Has(err, errs.NoSpace) {
 		t.Errorf("without room for the daemon's buffers: %v", err)
 	}
 	m.reserved.reserve(t.Context(), 1<<50, []string{wholeMachine}, func(map[string]int64) error { return nil })
-	if _, err := m.reserveImages(cancelled(), 2*lazyFrom, 0, nil); !errs.Has(err, errs.NoSpace) {
+	if _, err := m.reserveImages(cancelled(), 2*largeJob, 0, nil); !errs.Has(err, errs.NoSpace) {
 		t.Errorf("while another dump has all memory: %v", err)
 	}
 }

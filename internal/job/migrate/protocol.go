@@ -15,13 +15,14 @@ import (
 	"github.com/unum-os/unum/internal/fs/change"
 	"github.com/unum-os/unum/internal/fs/handoff"
 	"github.com/unum-os/unum/internal/job/migrate/inspect"
+	"github.com/unum-os/unum/internal/job/migrate/precopy"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/shim"
 )
 
 // The source (source.go) and the target (target.go) exchange these messages on one stream:
 //
-//	source: Proposal   pieces … [the job is frozen] pieces … Packed      Yours                        Start
+//	source: Proposal   Pages, pieces … [frozen] the rest … Packed        Yours                        Start
 //	target:         Fits                                            Ready     [cluster state] Claimed     Runs Whole
 
 // targetMessages is how many messages the target sends in a move that succeeds.
@@ -46,9 +47,9 @@ const (
 	// waits for a processor each time. A descriptor in the shared file system costs several requests.
 	criuPerThread     = 100 * time.Millisecond
 	criuPerDescriptor = 10 * time.Millisecond
-	// lazyFrom is from how much memory on, in bytes, it follows the job. Below, to stand still for
-	// it costs about as much as the rest of a move, and nothing depends on the old node afterwards.
-	lazyFrom = 32 << 20
+	// largeJob is the size of a job's memory, in bytes, from which pre-copy is the default. Copying less takes about
+	// as long as the rest of the freeze.
+	largeJob = 32 << 20
 )
 
 // Method is how a job's memory moves.
@@ -57,6 +58,7 @@ type Method string
 // The methods. The empty one leaves the choice to the old node.
 const (
 	Straight Method = "straight" // while the job stands still
+	PreCopy  Method = "precopy"  // mostly while it still runs; the only method of a live task
 	Lazy     Method = "lazy"     // after it runs again
 	Unmoved  Method = "none"     // it was there already
 )
@@ -104,6 +106,8 @@ type Moved struct {
 	Bytes       int64           `cbor:"8,keyasint"`
 	Needs       ids.Node        `cbor:"9,keyasint,omitempty"`  // another node, whose files it has
 	Warnings    []string        `cbor:"10,keyasint,omitempty"` // how the move may change the job's result
+
+	Rounds int `cbor:"110,keyasint,omitempty"` // of pre-copy, before the processes were frozen
 }
 
 // Response is the answer to a Request.
@@ -132,6 +136,8 @@ type toTarget struct {
 	State    bool      `cbor:"90,keyasint,omitempty"` // the frame's body continues the state of a live task
 	Yours    bool      `cbor:"4,keyasint,omitempty"`
 	Start    bool      `cbor:"110,keyasint,omitempty"` // the source no longer takes the job back on its own
+
+	Pages *precopy.Update `cbor:"111,keyasint,omitempty"` // with their contents as the frame's body
 }
 
 // Proposal describes a job to a target while the job still runs.
@@ -165,9 +171,11 @@ type Packed struct {
 	CPU     int64          `cbor:"8,keyasint,omitempty"` // that it has used, in nanoseconds
 	Logs    []ids.Inode    `cbor:"9,keyasint,omitempty"` // of its checkpoints
 	Stays   []change.Stay  `cbor:"10,keyasint,omitempty"`
+
+	PreCopied bool `cbor:"110,keyasint,omitempty"` // the images lack the memory that has come as Pages
 }
 
-// toSource is a message of the target. One field is set, except for Lazy, Needs and Spent.
+// toSource is a message of the target. One field is set, except for those that accompany another.
 type toSource struct {
 	Fits    bool           `cbor:"1,keyasint,omitempty"`
 	Lazy    bool           `cbor:"2,keyasint,omitempty"` // with Fits: memory can follow
@@ -179,6 +187,7 @@ type toSource struct {
 	Needs   ids.Node       `cbor:"8,keyasint,omitempty"` // with Fits: see Moved
 
 	Claimed bool `cbor:"110,keyasint,omitempty"` // the record says that the job is the target's; only with Proposal.KeepsCopy
+	PreCopy bool `cbor:"111,keyasint,omitempty"` // with Fits: memory can go ahead
 }
 
 // criuWork returns the time that a job adds to the limit of a step that handles that many bytes of its memory.
@@ -209,7 +218,7 @@ const (
 	StepComplete Step = "complete" // new: the processes are about to run
 	StepRuns     Step = "runs"     // new: they do, and their memory may be still to come
 
-	// A live task has this step after offered, and lacks frozen and received.
+	// Pre-copy has this step before offered. A live task has it after offered, and lacks frozen and received.
 	StepCopying Step = "copying" // new: the first memory has arrived
 
 	// Of a checkpoint, beside frozen and dumped; and of its restore, beside restored and complete.

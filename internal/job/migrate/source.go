@@ -28,6 +28,8 @@ type departure struct {
 
 	device uint64 // of the new node's mount
 
+	precopied atomic.Int64 // bytes
+
 	heard   chan toSource
 	refusal atomic.Pointer[toSource] // the new node's, when ctx has ended by it
 
@@ -71,7 +73,7 @@ func (m *Service) Move(r Request) (Moved, error) {
 	d.lends = !r.Unasked && !r.Drains
 	began := time.Now()
 	err = d.run(base)
-	d.result.Total = time.Since(began)
+	d.result.Total, d.result.Bytes = time.Since(began), d.result.Bytes+d.precopied.Load()
 	if err != nil {
 		m.failures.Add(1)
 		m.cfg.Log.Info("outgoing migration failed", "job", r.Job, "to", r.To, "err", err)
@@ -202,21 +204,6 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 	return p, nil
 }
 
-// choose says how the memory moves, and why. limit is the job's memory limit, or 0.
-func choose(asked Method, m memory, free, limit int64, can bool) (Method, string) {
-	switch lazy := asked == Lazy; {
-	case lazy && !m.readable:
-		return Straight, "it has protected pages, which this kernel lets only CRIU read"
-	case lazy && copiesExceed(m.Usage, limit):
-		return Straight, "its processes share memory through fork, and would exceed its memory limit after a post-copy move"
-	case lazy && !can:
-		return Straight, "the destination's kernel does not support post-copy"
-	case asked != "":
-		return asked, "this method was requested"
-	}
-	return Straight, "post-copy was not requested"
-}
-
 // handOver returns when the job runs at the new node.
 func (d *departure) handOver(ctx context.Context, p *Proposal) error {
 	if p.Live != nil {
@@ -224,7 +211,7 @@ func (d *departure) handOver(ctx context.Context, p *Proposal) error {
 	}
 	j, h, m, free := d.j, d.j.Handover(), d.m, freeMemory()
 	memoryLimit := p.Record.Local.Limits.Memory
-	if method, _ := choose(d.req.Method, d.memory, free, memoryLimit, true); method == Straight && d.memory.forked() {
+	if method, _ := choose(d.req.Method, d.memory, free, memoryLimit, &toSource{Lazy: true, PreCopy: true}); method == Straight && d.memory.forked() {
 		p.Holds.Memory = d.memory.Own // the restore shares those pages again
 	}
 	if err := d.out.t.SendWith(toTarget{Proposal: p}, nil); err != nil {
@@ -234,15 +221,20 @@ func (d *departure) handOver(ctx context.Context, p *Proposal) error {
 	if err != nil {
 		return err
 	}
-	d.result.Method, d.result.Why = choose(d.req.Method, d.memory, free, memoryLimit, fits.Lazy)
+	d.result.Method, d.result.Why = choose(d.req.Method, d.memory, free, memoryLimit, &fits)
 	d.result.Needs = fits.Needs
-	if d.result.Method != Lazy {
-		if err := d.Reserve(ctx); err != nil {
+	if p.Record.Spec.Detached { // first, because the job changes its memory meanwhile
+		if _, err := d.out.output(ctx, jobdir.Path(m.cfg.Dir, d.id)); err != nil {
 			return err
 		}
 	}
-	if p.Record.Spec.Detached {
-		if _, err := d.out.output(ctx, jobdir.Path(m.cfg.Dir, d.id)); err != nil {
+	if d.result.Method == PreCopy {
+		if err := d.copyAhead(ctx, &fits); err != nil {
+			return err
+		}
+	}
+	if d.result.Method != Lazy {
+		if err := d.Reserve(ctx); err != nil {
 			return err
 		}
 	}
@@ -266,6 +258,11 @@ func (d *departure) handOver(ctx context.Context, p *Proposal) error {
 		h.mu.Unlock()
 	}
 	m.Reach(StepDumped)
+	if pack.PreCopied = d.pages != nil; pack.PreCopied {
+		if err := d.sendChanges(ctx); err != nil {
+			return err
+		}
+	}
 	if err := d.out.images(ctx, d.images); err != nil {
 		return err
 	}

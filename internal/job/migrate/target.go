@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/job/jobdir"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 	"github.com/unum-os/unum/internal/job/migrate/postcopy"
+	"github.com/unum-os/unum/internal/job/migrate/precopy"
 	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sys/procinfo"
@@ -32,6 +33,9 @@ type arrival struct {
 	guest Arrival // the same as j
 	dir   string  // the job's, if it is detached
 	asked bool    // the record may say that the job is this node's
+
+	store   *precopy.Store // memory that has come ahead of the job
+	copying bool           // some has
 
 	offer *jobstate.Offer // of the job back to its source; nil: there is none yet, or it was withdrawn
 }
@@ -98,7 +102,7 @@ func (a *arrival) prepare(ctx context.Context) (err error) {
 	}
 	a.m.Reach(StepFits)
 	// A source of release 0.4 would choose post-copy unasked.
-	return a.t.Send(toSource{Fits: true, Lazy: a.can.Lazy && a.p.KeepsCopy, Needs: a.p.Record.Lender()})
+	return a.t.Send(toSource{Fits: true, Lazy: a.can.Lazy && a.p.KeepsCopy, PreCopy: true, Needs: a.p.Record.Lender()})
 }
 
 // receive takes the pieces.
@@ -107,6 +111,8 @@ func (a *arrival) receive(context.Context) error {
 		m, body, err := a.hear()
 		if err == nil && m.Piece != nil {
 			err = m.Piece.put(a.images, a.dir, body)
+		} else if err == nil && m.Pages != nil {
+			err = a.storePages(m.Pages, body)
 		}
 		if a.pack = m.Packed; err != nil {
 			return err
@@ -123,17 +129,31 @@ func (a *arrival) receive(context.Context) error {
 }
 
 // ready makes the processes, and says so.
-func (a *arrival) ready(ctx context.Context) error {
-	if !a.pack.Lazy { // the proposal had only an estimate
-		size, err := a.images.Footprint()
-		if err = errors.Join(err, a.m.roomFor(size, 0, "the job")); err != nil {
-			return err
-		}
+func (a *arrival) ready(ctx context.Context) (err error) {
+	if a.pack.PreCopied {
+		err = a.makeFromStore(ctx)
+	} else if err = a.checkRoom(); err == nil {
+		err = a.make(ctx, a.fetch)
 	}
-	if err := a.make(ctx, a.fetch); err != nil {
+	if err != nil {
 		return err
 	}
 	return a.t.Send(toSource{Ready: true})
+}
+
+// checkRoom refuses a job whose images do not fit into free memory once more. The proposal had only an estimate.
+func (a *arrival) checkRoom() error {
+	if a.pack.Lazy {
+		return nil
+	}
+	size, err := a.images.Footprint()
+	return errors.Join(err, a.m.roomFor(size, 0, "the job"))
+}
+
+// Close releases the arrival's resources.
+func (a *arrival) Close() {
+	a.store.Close()
+	a.Restore.Close()
 }
 
 // fetch begins to bring the memory that the images lack.
@@ -230,6 +250,7 @@ func (a *arrival) fail(ctx context.Context, why error) {
 func (m *Service) serveMove(ctx context.Context, from ids.Node, conn net.Conn) {
 	defer conn.Close()
 	a := &arrival{Restore: Restore{m: m, began: clock.Now()}, from: from, t: &proto.Conn{Conn: conn}}
+	a.store = precopy.NewStore(func(size int64) error { return m.roomFor(size, 0, "the next part of the job") })
 	first, _, err := a.hear()
 	if a.p = first.Proposal; err != nil || a.p == nil {
 		return

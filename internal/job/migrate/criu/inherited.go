@@ -1,7 +1,6 @@
 package criu
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -138,41 +137,18 @@ type completion struct {
 
 // complete replaces the page map and the pages of one process. Its parent's are complete.
 func (c *completion) complete(ctx context.Context, m *member) error {
-	path := c.Path(m.pagesName())
-	old, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer old.Close()
-	if err := os.Remove(path); err != nil {
-		return err
-	}
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	pages, dumped := bufio.NewWriterSize(f, compareSize), m.entries
-	m.entries = nil
-	for _, e := range dumped {
-		if e.flags&pagePresent != 0 {
-			m.add(e.Addr, e.Size, pagePresent)
-			if _, err := io.CopyN(pages, old, int64(e.Size)); err != nil {
-				return err
-			}
-			continue
-		}
-		for at := uint64(0); at < e.Size; at += compareSize {
-			if err := errors.Join(context.Cause(ctx), c.add(m, pages, Run{e.Addr + at, min(compareSize, e.Size-at)})); err != nil {
+	err := c.rewritePages(m.pid, m.pageMap, func(pages io.Writer, omitted Run) error {
+		for at := uint64(0); at < omitted.Size; at += compareSize {
+			if err := errors.Join(context.Cause(ctx), c.add(m, pages, Run{omitted.Addr + at, min(compareSize, omitted.Size-at)})); err != nil {
 				return err
 			}
 		}
-	}
+		return nil
+	})
 	if m.inherits() {
 		m.generations = m.parent.generations + 1
 	}
-	image, err := m.encode()
-	return errors.Join(err, pages.Flush(), os.WriteFile(c.Path(pageMapName(m.pid)), image, 0o600))
+	return err
 }
 
 // add adds up to compareSize bytes of a process.
