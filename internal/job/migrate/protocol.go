@@ -188,6 +188,8 @@ type toSource struct {
 
 	Claimed bool `cbor:"110,keyasint,omitempty"` // the record says that the job is the target's; only with Proposal.KeepsCopy
 	PreCopy bool `cbor:"111,keyasint,omitempty"` // with Fits: memory can go ahead
+
+	Delay time.Duration `cbor:"112,keyasint,omitempty"` // with Whole: for how long after Runs a slow CRIU held the job
 }
 
 // criuWork returns the time that a job adds to the limit of a step that handles that many bytes of its memory.

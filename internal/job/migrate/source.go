@@ -304,7 +304,9 @@ func (d *departure) finish(ctx context.Context, r *jobstate.Job) error {
 	}
 	h.settle(r)
 	if d.result.Bytes = d.out.bytes; err == nil {
-		_, err = d.expect(ctx, nil, func(m *toSource) bool { return m.Whole })
+		var whole toSource
+		whole, err = d.expect(ctx, nil, func(m *toSource) bool { return m.Whole })
+		d.result.Freeze += whole.Delay
 	}
 	h.bury(d.holds.PIDs)
 	if err != nil && d.layout != nil {

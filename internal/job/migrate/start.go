@@ -155,6 +155,7 @@ func (a *arrival) limitWhileReturnable(ctx context.Context) (context.Context, co
 // source, and tells the source each step.
 func (a *arrival) run(base, ctx context.Context) {
 	var err error
+	var slow bool
 	released := make(chan struct{})
 	go func() {
 		defer close(released)
@@ -167,12 +168,18 @@ func (a *arrival) run(base, ctx context.Context) {
 			return
 		}
 	case <-time.After(proto.LeaseBeat): // the job's lease is renewed only from now on, and its lapse would stop CRIU too
+		slow = true
 	}
 	a.task.Running()
 	a.guest.Run()
 	a.m.Reach(StepRuns)
 	a.t.Send(toSource{Runs: true})
-	if <-released; err != nil {
+	var delay time.Duration
+	if told := time.Now(); slow {
+		<-released
+		delay = time.Since(told)
+	}
+	if err != nil {
 		a.j.Kill(proto.KilledOn(a.m.cfg.Self, "it had just moved there, and did not start: "+errs.Line(err)))
 	} else {
 		err = a.awaitMemory(ctx)
@@ -182,5 +189,5 @@ func (a *arrival) run(base, ctx context.Context) {
 		a.t.Send(toSource{Refused: proto.Refuse(err), Spent: true})
 		return
 	}
-	a.t.Send(toSource{Whole: true})
+	a.t.Send(toSource{Whole: true, Delay: delay})
 }

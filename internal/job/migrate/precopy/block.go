@@ -37,8 +37,8 @@ type Update struct {
 	Pages pageSet `cbor:"2,keyasint"` // none: the block is no longer needed
 }
 
-// pageSet has a bit for each page of a block. No page is smaller than 4 KiB.
-type pageSet [blockSize / 4096 / 64]uint64
+// pageSet has a bit for each page of a block, of which there are at most 512.
+type pageSet [8]uint64
 
 func (s *pageSet) add(page int)      { s[page/64] |= 1 << (page % 64) }
 func (s *pageSet) has(page int) bool { return s[page/64]&(1<<(page%64)) != 0 }
