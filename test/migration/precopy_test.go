@@ -29,8 +29,26 @@ func TestPreCopy(t *testing.T) {
 		})
 	}
 	t.Run("large", func(t *testing.T) { largeJobIsCopiedOnce(lab.In(t)) })
+	t.Run("cancelled", func(t *testing.T) { cancellingEndsTheCopy(lab.In(t)) })
 	if !t.Failed() {
 		nothingLeft(lab)
+	}
+}
+
+// cancellingEndsTheCopy cancels a queued job whose memory would need minutes.
+func cancellingEndsTheCopy(c harness.MigrationLab) {
+	job := begin(c, "cancelled", "UNUM submit --not-on n1 --out out /unum/bin/counter ready 256")
+	to := map[string]string{"n2": "n3", "n3": "n2"}[strings.TrimSpace(c.Must("n1", "UNUM ps | awk '$1 == "+job+" { print $2 }'"))]
+	c.Lab("rate", to, "10mbit")
+	defer c.Lab("heal")
+	said, release := c.HoldMigration(to, "copying", "precopy", job, to)
+	release()
+	c.Must("n1", "UNUM kill "+job)
+	if answer := <-said; answer.Code != 1 || !strings.Contains(answer.Text, "cancelled") {
+		c.T.Errorf("%+v", answer)
+	}
+	if out, code := c.Sh("n1", "UNUM wait "+job); code != 143 {
+		c.T.Errorf("it ends with %d: %s", code, out)
 	}
 }
 

@@ -63,6 +63,9 @@ func endingFor(t *queuestate.Task) *proto.Ending {
 // follow has the job follow its task's Want in the background.
 func (o *queueOrders) follow(t queuestate.Task, src *TaskSource) {
 	j := o.j
+	if t.Want == queuestate.Stop || t.Want == queuestate.Requeue { // the order waits for the end of a migration
+		j.move.StopCopying(endingFor(&t).Text)
+	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if o.task = &t; o.pending() && !o.working && j.why == nil {

@@ -162,12 +162,14 @@ func (a *arrival) withdrawOffer(ctx context.Context) {
 }
 
 // returnJob offers a job that has not run here to its source, and waits until the job is no longer this node's. It
-// returns false if the source has lost its copy, or is unreachable for the job's patience.
+// returns false if the source has lost its copy, or is unreachable for the job's patience. A source of release 0.4
+// would take the offer for a final claim.
 func (a *arrival) returnJob(ctx context.Context) bool {
-	r := a.j.Record()
-	if r.Offer = a.offer; a.p.KeepsCopy {
-		r.Offer = claimReturned.offer(a.from, r.Move)
+	if !a.p.KeepsCopy {
+		return false
 	}
+	r := a.j.Record()
+	r.Offer = claimReturned.offer(a.from, r.Move)
 	for heard := time.Now(); !errs.Has(a.m.commit(ctx, r), errs.Stale); {
 		switch err := a.m.hasJob(ctx, a.from, a.id); {
 		case err == nil:

@@ -34,6 +34,8 @@ type Handover struct {
 	status    string     // see Status
 	frozen    *frozen    // nil unless the job is being dumped or is in doubt
 	departure *departure // set while the target may fetch memory
+
+	stopRounds context.CancelCauseFunc // of the current or last migration's pre-copy; nil: there has been none
 }
 
 // frozen holds what waits until it is known where a job continues.
@@ -107,8 +109,17 @@ func (h *Handover) AwaitCheckpoint(ctx context.Context) bool {
 	return end != nil
 }
 
-// claim reserves the job for one migration, until done is called.
-func (h *Handover) claim(status string) (done func(), err error) {
+// StopCopying fails a migration that still copies the memory of the running job, which may take many minutes.
+func (h *Handover) StopCopying(why string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.stopRounds != nil {
+		h.stopRounds(errs.E(errs.Busy, "", "", "%s", why))
+	}
+}
+
+// claim reserves the job for one migration, until done is called. StopCopying calls stopRounds.
+func (h *Handover) claim(status string, stopRounds context.CancelCauseFunc) (done func(), err error) {
 	_, release, ok := h.j.Hold()
 	if !ok {
 		return nil, errs.E(errs.Unavailable, "", "", "node %v is not ready for jobs", h.m.cfg.Self)
@@ -127,7 +138,7 @@ func (h *Handover) claim(status string) (done func(), err error) {
 		release()
 		return nil, err
 	}
-	h.status = status
+	h.status, h.stopRounds = status, stopRounds
 	return func() {
 		h.SetStatus("")
 		release()

@@ -189,7 +189,9 @@ func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) e
 	s.job.Shares = s.j.Record().Local.Root != nil
 	s.job.OwnAddress = s.j.Record().Local.Net.OnLAN()
 	holds, err := inspect.Take(s.job, true)
-	if err == nil {
+	if errs.Has(err, errs.NotFound) {
+		return errKilledEarly
+	} else if err == nil {
 		s.restored, err = living(holds.Here), holds.Same(&p.Holds)
 	}
 	if err == nil && s.j.Record().Local.Limits.Bind {

@@ -34,6 +34,9 @@ func choose(asked Method, m memory, free, limit int64, can *toSource) (Method, s
 // copyAhead sends the memory of a job that still runs. The job changes meanwhile, so the method is chosen again afterwards.
 func (d *departure) copyAhead(ctx context.Context, can *toSource) error {
 	pages, err := precopy.NewSender(func(u *precopy.Update, contents []byte) error {
+		if err := context.Cause(d.rounds); err != nil {
+			return err
+		}
 		d.precopied.Add(int64(len(contents)))
 		if err := d.out.t.SendWith(toTarget{Pages: u}, contents); err != nil {
 			return TargetError{errs.Wrap(err, "send the job's memory", "")}

@@ -28,7 +28,8 @@ type departure struct {
 
 	device uint64 // of the new node's mount
 
-	precopied atomic.Int64 // bytes
+	rounds    context.Context // ends if pre-copy is to be given up
+	precopied atomic.Int64    // bytes
 
 	heard   chan toSource
 	refusal atomic.Pointer[toSource] // the new node's, when ctx has ended by it
@@ -61,7 +62,9 @@ func (m *Service) Move(r Request) (Moved, error) {
 	if r.To == m.cfg.Self {
 		return Moved{From: r.To, To: r.To, Incarnation: j.Record().Incarnation, Method: Unmoved, Why: "it already runs there"}, nil
 	}
-	done, err := j.Handover().claim(fmt.Sprintf("it is moving to %v", r.To))
+	rounds, stopRounds := context.WithCancelCause(context.Background())
+	defer stopRounds(nil)
+	done, err := j.Handover().claim(fmt.Sprintf("it is moving to %v", r.To), stopRounds)
 	if err != nil {
 		return Moved{}, err
 	}
@@ -71,6 +74,7 @@ func (m *Service) Move(r Request) (Moved, error) {
 	j.Handover().AwaitCheckpoint(base)
 	d := &departure{Dump: m.NewDump(j, nil), req: r, move: rand.Uint64() | 1, heard: make(chan toSource, targetMessages), result: Moved{From: m.cfg.Self, To: r.To}}
 	d.lends = !r.Unasked && !r.Drains
+	d.rounds = rounds
 	began := time.Now()
 	err = d.run(base)
 	d.result.Total, d.result.Bytes = time.Since(began), d.result.Bytes+d.precopied.Load()

@@ -75,11 +75,13 @@ func (s *Restore) discardHeld() {
 	s.spent = !s.worker.Waits()
 }
 
+var errKilledEarly = errs.E(errs.Busy, "", "", "a restored process was killed before it ran, probably for lack of memory")
+
 // takeOver gives the processes the job's locks, network and streams.
 func (s *Restore) takeOver(ctx context.Context) error {
 	j, p := s.j, s.pack
 	if len(living(s.restored)) < len(s.restored) && s.worker.Waits() {
-		return errs.E(errs.Busy, "", "", "a restored process was killed before it ran, probably for lack of memory")
+		return errKilledEarly
 	}
 	s.spent = true
 	for s.drop != nil {

@@ -1,0 +1,36 @@
+package migration
+
+import (
+	"path/filepath"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
+	"github.com/unum-os/unum/test/harness"
+)
+
+// TestMovesBesideRelease04 moves a large job between that release on n2 and this one on n1. Release 0.4 would
+// choose post-copy, and knows no pre-copy.
+func TestMovesBesideRelease04(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	testenv.CRIU(t, criu.Find)
+	old := harness.Release(t, "ddcf60e5")
+	testenv.ParallelAfterSetup(t)
+	c := harness.MigrationLab{Cluster: harness.UpRelease(t, old, 2)}
+	c.Replace("n1", c.Bin)
+	src, err := filepath.Abs("testdata/migrate/counter.c")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Must("n1", "gcc -O1 -o /unum/counter "+src)
+	job := begin(c, "mixed", "RUN flock lock /unum/counter ready 48")
+	for _, move := range []struct{ to, asked, want string }{
+		{"n1", "''", "straight"}, {"n2", "''", "straight"},
+		{"n1", "precopy", "straight"}, {"n2", "lazy", "lazy"},
+	} {
+		if m := c.Migrate(job, move.to, "--method", move.asked); m.Method != move.want {
+			t.Errorf("%+v: %+v", move, m)
+		}
+	}
+	counted(c, "mixed", job)
+}
