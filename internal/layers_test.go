@@ -14,7 +14,7 @@ import (
 var layers = []string{"base", "sys", "auth", "cluster", "store", "fs", "control", "sched", "member", "volume", "job", "service", "gateway", "site", "backup", "node", "lab", "cli"}
 
 // pure are the packages of rules, which the daemon and the simulators share.
-var pure = []string{"fs/lease", "fs/change", "fs/client/inodestate", "fs/journal", "fs/offline/repo", "fs/offline/gitmerge", "sched/policy", "sched/queue", "sched/power", "cluster/clusterversion", "cluster/lineage", "cluster/queuestate", "cluster/voters", "cluster/vip/claim", "cluster/jobstate", "store/placement", "store/claims", "store/reliability", "service/rollout", "service/schedule/cron", "service/schedulestate", "auth/idmap", "gateway/messages/msglog"}
+var pure = []string{"fs/lease", "fs/change", "fs/client/inodestate", "fs/journal", "fs/offline/repo", "fs/offline/gitmerge", "sched/consent", "sched/policy", "sched/queue", "sched/power", "cluster/clusterversion", "cluster/lineage", "cluster/queuestate", "cluster/voters", "cluster/vip/claim", "cluster/jobstate", "store/placement", "store/claims", "store/reliability", "service/rollout", "service/schedule/cron", "service/schedulestate", "auth/idmap", "gateway/messages/msglog"}
 
 // TestLayers checks that no directory imports one above it, and that the rules do no I/O.
 func TestLayers(t *testing.T) {

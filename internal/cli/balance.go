@@ -16,14 +16,13 @@ import (
 
 func balanceCommand() *cobra.Command {
 	root := &cobra.Command{Use: "balance", Short: "Show or set whether running jobs move to cheaper nodes",
-		Long: `Show whether the balancer moves jobs of unum run to cheaper nodes. By default it is off for them
-and moves only submitted jobs. unum balance on includes all jobs, unum balance off stops all
-balancing, and unum balance submitted restores the default.
+		Long: `Show whether the balancer moves all jobs to cheaper nodes. A move restarts a job's CPU clocks, so by
+default the balancer moves only jobs that were started with --movable or in a partition with
+Movable=YES. unum balance submitted adds the jobs of unum submit, and unum balance on all jobs.
+unum balance off stops all balancing, and unum balance movable restores the default. A job that was
+started with --movable=no stays, whatever the setting.
 
-Slurm and PBS scripts move automatically only with --movable, in a partition with Movable=YES, or
-after unum balance on. A move hides their files outside /unum, and resets their CPU clocks.
-
-Each node prices its running jobs every two seconds, as unum run prices a new job, and moves one
+Each node prices its running jobs every second, as unum run prices a new job, and moves one
 if the gain outweighs the cost of moving. A job that waits for another node's disk is cheaper on
 that node. unum why shows the prices. The balancer does not move jobs that are new, idle, recently
 moved or started with --on, or that may depend on their machine (see unum drain --help).`,
@@ -34,7 +33,10 @@ moved or started with --on, or that may depend on their machine (see unum drain 
 				switch {
 				case err == nil && string(r.Key.Value) == policy.BalanceOn:
 					fmt.Println("on")
-				case err == nil && string(r.Key.Value) == policy.BalanceSubmitted, errs.Has(err, errs.NotFound):
+				case err == nil && string(r.Key.Value) == policy.BalanceMovable, errs.Has(err, errs.NotFound):
+					fmt.Println("off")
+					fmt.Fprintln(os.Stderr, "unum: only jobs that are marked movable may move; see unum balance --help")
+				case err == nil && string(r.Key.Value) == policy.BalanceSubmitted:
 					fmt.Println("off")
 					fmt.Fprintln(os.Stderr, "unum: jobs of unum run stay where they are, but submitted jobs may move; unum balance off stops that too")
 				case err == nil:
@@ -48,14 +50,17 @@ moved or started with --on, or that may depend on their machine (see unum drain 
 	root.AddCommand(
 		balanceSet(policy.BalanceOn, "Let all running jobs move to less loaded nodes",
 			`Let the balancer migrate any running job when another node is cheaper by more than the cost of
-the move. This includes jobs of unum run, and Slurm and PBS scripts, which by default stay where
-they started. unum balance --help lists the jobs that the balancer never moves.`),
+the move. This includes jobs of unum run, and Slurm and PBS scripts. Users who measure CPU time must
+then give --movable=no. unum balance --help lists the jobs that the balancer never moves.`),
 		balanceSet(policy.BalanceOff, "Stop moving running jobs to less loaded nodes",
-			`Stop the balancer, also for submitted jobs. Running jobs stay where they are, even if other nodes
-are idle. unum migrate and unum drain still move them.`),
-		balanceSet(policy.BalanceSubmitted, "Let only submitted jobs move to less loaded nodes (the default)",
-			`Let the balancer migrate only jobs of unum submit, which is the default. Slurm and PBS scripts
-move only with --movable, or in a partition with Movable=YES.`),
+			`Stop the balancer, also for jobs that are marked movable. Running jobs stay where they are, even
+if other nodes are idle. unum migrate and unum drain still move them.`),
+		balanceSet(policy.BalanceSubmitted, "Let submitted jobs move to less loaded nodes too",
+			`Let the balancer and the queue migrate the jobs of unum submit, besides those that are marked
+movable. Slurm and PBS scripts still need --movable, or a partition with Movable=YES.`),
+		balanceSet(policy.BalanceMovable, "Let only jobs that are marked movable move (the default)",
+			`Let the balancer and the queue migrate only jobs that were started with --movable, or in a
+partition with Movable=YES. This is the default.`),
 		balanceOnce())
 	return root
 }
@@ -73,9 +78,9 @@ func balanceSet(value, short, long string) *cobra.Command {
 func balanceOnce() *cobra.Command {
 	var dry bool
 	cmd := &cobra.Command{Use: "once", Short: "Move at most one job from each node now", Args: cobra.NoArgs,
-		Long: `Each node in turn moves the job that gains most from moving, if there is one. This considers
-all jobs, whatever the setting, and needs root. The exit code is 1 if a move failed or a node
-did not answer.`,
+		Long: `Each node in turn moves the job that gains most from moving, if there is one. This also
+considers jobs that are not marked movable, except Slurm and PBS scripts and jobs with --movable=no.
+It needs root. The exit code is 1 if a move failed or a node did not answer.`,
 		Example: "  sudo unum balance once --dry-run\n  sudo unum balance once",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			failed := false

@@ -32,6 +32,7 @@ import (
 	"github.com/unum-os/unum/internal/job/queueserver"
 	"github.com/unum-os/unum/internal/job/relay"
 	"github.com/unum-os/unum/internal/job/txserver"
+	"github.com/unum-os/unum/internal/sched/consent"
 	"github.com/unum-os/unum/internal/sched/lend"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
@@ -93,8 +94,8 @@ func (j *jobParts) open(above jobHooks) (err error) {
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
 		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: above.secrets, Transactions: j.openTransactions(),
 		Accept: j.scheduler.Accept, Events: above.events, Patience: j.catalog.Patience, Drained: func() bool { return j.catalog.Drained(j.id) },
-		ScriptsMove: func(partition string) bool { return dispatch.ScriptsMove(j.state.View(), partition) },
-		GPUs:        jobGPUs{j}, SecureRemote: j.fs.remote.SecureJob,
+		MoveSettings: j.moveSettings,
+		GPUs:         jobGPUs{j}, SecureRemote: j.fs.remote.SecureJob,
 		Allocated: j.registry.Allocated, Fence: j.fenceJob, FenceSteps: j.replicas.FenceJob, Members: j.catalog.StorageNodes, Files: j.files,
 		Secure: j.files.Secure, Session: f.tree.Until, Gone: j.sessionless, Stores: j.tracker.LiveStores, Numbers: dispatch.PIDs{State: j.state, Members: j.catalog.Members},
 		Published:  j.files.Published,
@@ -137,12 +138,16 @@ func (j *jobParts) open(above jobHooks) (err error) {
 	j.balancer = dispatch.NewBalancer(dispatch.BalancerConfig{
 		Self: j.id, Started: j.tracker.Started, Log: j.cfg.Log, RPC: j.ep, State: j.state, Cluster: j.catalog,
 		Loads: j.tracker.Loads(), Manager: j.manager, Home: j.home, Scheduler: j.scheduler,
-		Queue: j.queue, Reads: j.mount.disks.Reads(), Leases: &j.fs.contention, Leaving: above.leaving,
+		Settings: j.moveSettings, Queue: j.queue, Reads: j.mount.disks.Reads(), Leases: &j.fs.contention, Leaving: above.leaving,
 	})
 	j.abroad = jobs.New(jobs.Config{Log: j.log("flock"), Mount: cfg.Mount, RPC: j.ep, State: j.state, Catalog: j.catalog, Sites: f.store.links,
 		Queue: j.queue, Home: j.home, Files: f.tree, UserName: f.siteUsers().Name})
 	j.queue.SetSites(j.abroad)
 	return nil
+}
+
+func (j *jobParts) moveSettings() consent.Settings {
+	return queueserver.MoveSettings(j.state.View())
 }
 
 // openHome builds the part that starts this node's users' jobs.
@@ -155,8 +160,9 @@ func (j *jobParts) openHome(shelf *checkpoint.Store, above jobHooks) {
 		KeepRoom: func(ctx context.Context, job ids.Job, to ids.Node) (func(error), error) {
 			return j.queue.KeepRoom(ctx, job, to)
 		},
-		NoRoom:   func(ctx context.Context, job ids.Job) []ids.Node { return j.queue.NoRoom(ctx, job) },
-		RunsJobs: func(p ids.Node) bool { return p == j.id || j.catalog.Known()[p].Role == state.RoleStore }})
+		CheckMovable: func(ctx context.Context) error { return j.queue.CheckMovable(ctx, true) },
+		NoRoom:       func(ctx context.Context, job ids.Job) []ids.Node { return j.queue.NoRoom(ctx, job) },
+		RunsJobs:     func(p ids.Node) bool { return p == j.id || j.catalog.Known()[p].Role == state.RoleStore }})
 	j.judge.Home = j.home
 	j.home.Register(j.ctl)
 }

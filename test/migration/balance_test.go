@@ -97,8 +97,8 @@ func TestBalanceJoinsJobsThatTalk(t *testing.T) {
 	c.Must("n1", "touch /unum/enough && UNUM wait "+client)
 }
 
-// TestBalanceSubmitted crowds n1 with two submitted jobs. One moves without unum balance on. Slurm scripts need
-// somebody's permission, and unum why says so until they have it.
+// TestBalanceSubmitted crowds n1 with two submitted jobs. One moves as soon as somebody allows that, and unum why says
+// how until then. The move stays on record after the job has ended.
 func TestBalanceSubmitted(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
@@ -106,22 +106,44 @@ func TestBalanceSubmitted(t *testing.T) {
 	c.Q("n1", "unum drain n3; scontrol create PartitionName=all Nodes=ALL Default=YES")
 	const script = ` 'until [ -e enough ]; do i=0; while [ $((i+=1)) -lt 10000 ]; do :; done; done; hostname'`
 	for _, way := range []struct{ submit, allow, undo string }{
-		{submit: "unum submit --out slurm-%j.out sh -c"},
+		{"unum submit --out slurm-%j.out sh -c", "unum balance submitted", "unum balance movable"},
 		{submit: "sbatch --parsable --movable --wrap"},
 		{"sbatch --parsable --wrap", "scontrol update PartitionName=all Movable=YES", "scontrol update PartitionName=all Movable=NO"},
-		{"sbatch --parsable --wrap", "unum balance on", "unum balance submitted"},
+		{"sbatch --parsable --wrap", "unum balance on", "unum balance movable"},
 	} {
 		c.Q("n1", "unum drain n2; rm -f enough slurm-*.out")
 		jobs := []string{c.Q("n1", way.submit+script), c.Q("n1", way.submit+script)}
 		c.QUntil("n1", "echo $(squeue -h -t R -o %N)", "n1 n1")
 		c.Q("n1", "unum undrain n2")
 		if way.allow != "" {
-			c.QUntil("n1", "unum why "+jobs[0]+" | grep -c 'only on request.*sbatch --movable'", "1")
+			c.QUntil("n1", "unum why "+jobs[0]+" | grep -c 'leaves it alone.*--movable'", "1")
 			c.Q("n1", way.allow)
 		}
 		c.QUntil("n1", "echo $(squeue -h -o %N | sort)", "n1 n2")
-		wantWhy(c, c.Q("n1", "squeue -h -w n2 -o %i"), "the balancer found it cheaper")
+		moved := c.Q("n1", "squeue -h -w n2 -o %i")
+		wantWhy(c, moved, "the balancer found it cheaper")
 		c.QWant("n1", "touch enough; unum wait "+jobs[0]+"; unum wait "+jobs[1]+"; echo $(cat slurm-*.out | sort); "+way.undo, "n1 n2")
+		wantWhy(c, moved, "has ended", "has moved to n2", "came from node n1: the balancer found it cheaper")
+		c.QWant("n1", "sacct -nXP -o Moves,SystemComment -j "+moved+" | grep -c '^1|.* moved from n1 to n2 (the balancer'", "1")
+		c.QUntil("n1", "unum events --json | grep job-moved | grep the.balancer | grep -cF '\"jobs\":["+moved+"]'", "1")
+	}
+}
+
+// TestJobAsksToStay has a drain meet jobs with --movable=no, which only unum migrate moves.
+func TestJobAsksToStay(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
+	c := balanceLab(t)
+	c.Q("n1", `unum drain n2; unum drain n3; unum balance on; printf '#!/bin/sh\n#SBATCH --movable=no\nexec sleep 3600\n' > stay.sh`)
+	jobs := []string{c.Q("n1", "unum run -d --movable=no sleep 3600"), c.Q("n1", "sbatch --parsable -o /dev/null stay.sh")}
+	c.QUntil("n1", "squeue -h -t R -o %N", "n1")
+	c.Q("n1", "unum undrain n2")
+	c.QWant("n1", "unum drain n1 --timeout 5s 2>&1 | grep -c 'stays: .*--movable=no'", "2")
+	for _, job := range jobs {
+		wantWhy(c, job, "--movable=no")
+		c.Q("n1", "unum migrate "+job+" n2 2>&1")
+		wantWhy(c, job, "--movable=no", "came from node n1: requested by root")
+		c.QWant("n1", "unum why --json "+job+` | grep -c '"from": "n1"'`, "1")
 	}
 }
 
@@ -131,7 +153,7 @@ func TestQueueMovesTaskToMakeRoom(t *testing.T) {
 	t.Parallel()
 	c := balanceLab(t)
 	c.Q("n1", "unum balance off; unum drain n2; unum drain n3")
-	counter := c.Q("n1", `unum submit --out count sh -c 'i=0; until [ -e enough ]; do echo $((i+=1)); sleep 0.05; done; hostname > where'`)
+	counter := c.Q("n1", `unum submit --movable --out count sh -c 'i=0; until [ -e enough ]; do echo $((i+=1)); sleep 0.05; done; hostname > where'`)
 	c.QUntil("n1", "sed -n 3p count", "3")
 	c.Q("n1", "unum undrain n2")
 	c.QUntil("n1", harness.CountStates(c.Q("n1", "unum submit --on n2 sleep 3600")), "1 R")

@@ -25,10 +25,10 @@ func (d *Document) features() (used []clusterversion.Feature) {
 	return used
 }
 
-// isMovableLaunch reports whether an encoded launch specification is marked movable. The restore reports a damaged one.
+// isMovableLaunch reports whether an encoded launch specification uses --movable, with any value. The restore reports a damaged one.
 func isMovableLaunch(encoded []byte) bool {
 	var l proto.Launch
-	return wire.Unmarshal(encoded, &l) == nil && l.Batch != nil && l.Batch.Movable
+	return wire.Unmarshal(encoded, &l) == nil && l.Movable != 0
 }
 
 // allowsMoves reports whether an object has a partition or a scheduled job that is marked movable.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/clusterversion"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -28,7 +29,7 @@ func TestFinalizedClusterRestoresOnUnfinalized(t *testing.T) {
 
 func TestNewFeatureNeedsItsVersion(t *testing.T) {
 	job := submission("job")
-	job.Launch = wire.MustMarshal(proto.Launch{Batch: &proto.Batch{Movable: true}})
+	job.Launch = wire.MustMarshal(proto.Launch{Movable: jobstate.MovableNo})
 	for name, use := range map[string]func(*rig){
 		"job": func(r *rig) { r.queue(queuestate.Command{Submit: job}) },
 		"schedule": func(r *rig) {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 type amountJSON struct {
@@ -65,6 +66,8 @@ type entryJSON struct {
 	Elapsed     float64 `json:"elapsed_seconds"`
 	Starts      uint32  `json:"starts"`
 
+	Moves []view.MigrationJSON `json:"moves,omitempty"`
+
 	Reason string `json:"reason,omitempty"`
 	Text   string `json:"text,omitempty"`
 	Advice string `json:"advice,omitempty"`
@@ -93,7 +96,7 @@ func JSON(out io.Writer, entries []*api.QueueEntry, zone *time.Location, command
 			Priority: e.Priority, Deadline: stamp(e.Deadline), Submitted: stamp(e.Submitted), Started: stamp(e.Start), Ended: stamp(e.End),
 			Elapsed: e.Elapsed.AsDuration().Seconds(), Starts: e.Starts, Reason: e.Reason, Text: e.Text, Advice: e.Advice, AtRisk: e.AtRisk,
 			AfterAnyOf: e.AfterAnyOf, Licenses: e.Licenses, Reservation: e.Reservation,
-			Signal: e.Signal, CPU: e.Cpu.AsDuration().Seconds(), Peak: e.PeakBytes,
+			Signal: e.Signal, CPU: e.Cpu.AsDuration().Seconds(), Peak: e.PeakBytes, Moves: migrationsJSON(e, zone),
 		}
 		if e.Index != nil || len(e.Indexes) > 0 {
 			r.Array = e.Submission
@@ -110,6 +113,13 @@ func JSON(out io.Writer, entries []*api.QueueEntry, zone *time.Location, command
 		rows[i] = r
 	}
 	return writeJSON(out, rows)
+}
+
+func migrationsJSON(e *api.QueueEntry, zone *time.Location) (out []view.MigrationJSON) {
+	for _, m := range e.Migrations {
+		out = append(out, view.MigrationJSON{Number: m.Number, From: m.From, To: m.To, Time: m.Time.AsTime().In(zone).Format(time.RFC3339Nano), Reason: m.Reason})
+	}
+	return out
 }
 
 // NodeJSON writes the nodes as an array of objects.

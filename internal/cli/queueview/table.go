@@ -159,6 +159,9 @@ func detail(e *api.QueueEntry, now time.Time) string {
 	if len(e.Nodes) > 0 {
 		parts = append(parts, strings.Join(e.Nodes, ","))
 	}
+	if n := MoveCount(e); n > 0 {
+		parts = append(parts, plural(n, "move"))
+	}
 	if e.Text != "" {
 		parts = append(parts, e.Text)
 	}
@@ -169,6 +172,14 @@ func detail(e *api.QueueEntry, now time.Time) string {
 		parts = append(parts, "deadline "+moment(e.Deadline.AsTime(), now))
 	}
 	return strings.Join(parts, "; ")
+}
+
+// MoveCount returns how often a job has migrated. That can exceed the number of moves that its entry lists.
+func MoveCount(e *api.QueueEntry) uint64 {
+	if len(e.Migrations) == 0 {
+		return 0
+	}
+	return e.Migrations[len(e.Migrations)-1].Number
 }
 
 // moment prints t with its date, unless that is today.

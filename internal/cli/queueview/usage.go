@@ -14,6 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/view"
 )
 
 // secondsPerHour converts the seconds of accounts to the hours of rates and tables.
@@ -64,6 +65,7 @@ type Report struct {
 type reportRow struct {
 	keys []string // one for each column
 	usage
+	moves []view.MigrationJSON // of a job
 }
 
 // Sum adds up the accounts of a period of whole hours by "user", "day" or "month".
@@ -86,7 +88,7 @@ func Sum(accounts []*api.Account, by string, p Period) *Report {
 	}
 	r := &Report{period: p, columns: []string{by}}
 	for _, key := range slices.Sorted(maps.Keys(sums)) {
-		r.rows = append(r.rows, reportRow{[]string{key}, sums[key]})
+		r.rows = append(r.rows, reportRow{[]string{key}, sums[key], nil})
 	}
 	return r
 }
@@ -105,7 +107,7 @@ func ByJob(entries []*api.QueueEntry, p Period) *Report {
 		case ended(e):
 			u.jobs = 1
 		}
-		r.rows = append(r.rows, reportRow{[]string{Label(e), e.User, Name(e), state(e)}, u})
+		r.rows = append(r.rows, reportRow{[]string{Label(e), e.User, Name(e), state(e)}, u, migrationsJSON(e, p.Since.Location())})
 	}
 	return r
 }
@@ -162,6 +164,9 @@ func (r *Report) JSON(out io.Writer) error {
 		}
 		for k, x := range r.figures(row.usage) {
 			o[figureNames[k]] = x
+		}
+		if len(row.moves) > 0 {
+			o["moves"] = row.moves
 		}
 		objects[i] = o
 	}

@@ -302,6 +302,17 @@ func (j job) dependencies() string {
 func (j job) licenses() string    { return countsText(j.Licenses, "(null)") }
 func (j job) reservation() string { return cmp.Or(j.Reservation, "(null)") }
 
+func (j job) moveCount() string { return number(queueview.MoveCount(j.QueueEntry)) }
+
+// moves lists the job's migrations with their reasons.
+func (j job) moves() string {
+	var items []string
+	for _, m := range j.Migrations {
+		items = append(items, fmt.Sprintf("%s moved from %s to %s (%s)", timeText(m.Time, "Unknown"), m.From, m.To, m.Reason))
+	}
+	return strings.Join(items, "; ")
+}
+
 // tag returns a field's function for a tag of the submission.
 func tag(name, missing string) func(job) string {
 	return func(j job) string { return cmp.Or(j.Tags[name], missing) }

@@ -78,6 +78,7 @@ var sacctFields = fields[job]{
 	unmeasured("MaxDiskRead", 12), unmeasured("MaxDiskWrite", 12),
 	accounted("MaxRSS", 10, maxRSS),
 	unmeasured("MaxVMSize", 10),
+	ofJob(accounted("Moves", 5, job.moveCount)), // Unum's own
 	accounted("NCPUS", 10, func(j job) string { return number(j.cpus()) }),
 	accounted("NNodes", 8, func(j job) string { return number(j.nodes()) }),
 	accounted("NodeList", 15, func(j job) string { return cmp.Or(j.hosts(), "None assigned") }),
@@ -95,6 +96,7 @@ var sacctFields = fields[job]{
 	accounted("State", 10, job.state),
 	accounted("Submit", 19, func(j job) string { return timeText(j.Submitted, "Unknown") }),
 	ofJob(accountedText("SubmitLine", 20, tag(submit.LineTag, ""))),
+	ofJob(accountedText("SystemComment", 15, job.moves)),
 	unmeasured("SystemCPU", 10),
 	ofJob(accounted("Timelimit", 10, func(j job) string { return j.limit(0, longDuration) })),
 	ofJob(accounted("TimelimitRaw", 10, limitMinutes)),

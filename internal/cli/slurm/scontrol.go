@@ -221,6 +221,9 @@ func jobLines(j job) []string {
 		"StdIn=" + j.file([]byte(tag("input", os.DevNull)(j))),
 		"StdOut=" + j.stdout(),
 	}
+	if len(j.Migrations) > 0 {
+		lines = append(lines, "SystemComment="+j.moves())
+	}
 	if j.Mail != nil {
 		lines = append(lines, "MailUser="+cmp.Or(j.Mail.To, j.User)+" MailType="+cmp.Or(submit.MailEvents(j.Mail), "NONE"))
 	}

@@ -122,7 +122,7 @@ func (j *job) setFlag(value jobopt.Value) (err error) {
 	case "preemptible":
 		r.Preemptible = value.On
 	case "movable":
-		r.Movable = value.On
+		r.Movable = &value.On
 	case "sites":
 		if r.Sites = strings.Fields(strings.ReplaceAll(api.Text(v), ",", " ")); len(r.Sites) == 0 {
 			return errors.New("needs the names of sites, or any")

@@ -37,6 +37,8 @@ func TestSbatchOptions(t *testing.T) {
 		"-o none -i NONE":                        {"output: /dev/null", "input: /dev/null"},
 		"--gres=gpu:v100:2,fpga --mem-per-gpu=1": {"1 CPU, 2 MiB, fpga=1, gpu=2", "type v100 is ignored"},
 		"--gpus-per-node=1 --gres=fpga":          {"fpga=1, gpu=1", "SLURM_GPUS_PER_NODE=1\n"},
+		"--movable":                              {"movable: yes"},
+		"--movable --movable=no":                 {"movable: no"},
 		"--mem=0":                                {"needs: 1 CPU, exclusive"},
 		"-C attic&x86_64,owner=ana":              {"labels: owner=ana, place=attic, processor=amd64"},
 		"-a 9,0-4:2,2%3":                         {"array: 0-4:2,9%3", "slurm-%A_%a.out"},

@@ -38,7 +38,7 @@ override SBATCH_ variables, which override the script's #SBATCH or #PBS lines.
       --requeue              --no-requeue              --signal=[B:]SIGNAL[@SECONDS]
       --mail-user=ADDRESS    --mail-type=BEGIN,END,FAIL,REQUEUE,TIME_LIMIT,ARRAY_TASKS|ALL|NONE
       --comment=TEXT         --wckey=TEXT              --ignore-pbs
-      --movable              let Unum migrate the running job automatically (not in Slurm)
+      --movable[=no]         allow or forbid automatic moves of the running job (not in Slurm)
       --wrap=COMMAND         submit a shell command instead of a script
       --parsable             print only the job ID
   -W, --wait                 wait for the job, and exit with its code
@@ -191,7 +191,7 @@ func (j *job) applyInputVariables() {
 	for _, suffix := range slices.Sorted(maps.Keys(inputVariables)) {
 		j.at = origin{source: "SBATCH_" + suffix}
 		name, value := inputVariables[suffix], os.Getenv(j.at.source)
-		if value == "" || (value == "0" || value == "no") && slices.Contains([]string{"exclusive", "movable", "requeue", "no-requeue", "wait"}, name) {
+		if value == "" || (value == "0" || value == "no") && slices.Contains([]string{"exclusive", "requeue", "no-requeue", "wait"}, name) {
 			continue
 		}
 		if name == "exclusive" {

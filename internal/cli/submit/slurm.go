@@ -15,6 +15,7 @@ import (
 
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/jobopt"
 	"github.com/unum-os/unum/internal/job/slurmopt"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
@@ -32,7 +33,7 @@ const (
 const (
 	slurmHonoured = `a,array= b,begin= D,chdir= comment= C,constraint= cpus-per-gpu= c,cpus-per-task= deadline= d,dependency=
 		e,error= x,exclude= exclusive? export= G,gpus= gpus-per-node= gpus-per-task= gres= H,hold i,input= J,job-name=
-		kill-on-invalid-dep= L,licenses= mail-type= mail-user= mem= mem-per-cpu= mem-per-gpu= mincpus= movable nice? no-requeue w,nodelist= N,nodes= n,ntasks=
+		kill-on-invalid-dep= L,licenses= mail-type= mail-user= mem= mem-per-cpu= mem-per-gpu= mincpus= movable? nice? no-requeue w,nodelist= N,nodes= n,ntasks=
 		ntasks-per-gpu= ntasks-per-node= tasks-per-node= open-mode= o,output= parsable priority= Q,quiet requeue signal= test-only t,time=
 		p,partition= reservation= W,wait wckey= workdir=`
 	slurmCommandLine = `h,help ignore-pbs usage V,version wrap=`
@@ -182,7 +183,9 @@ func (j *job) setSlurm(name, v string) (err error) {
 	case "hold":
 		r.Held = true
 	case "movable": // Unum's own
-		r.Movable = true
+		value, err := jobopt.Find(name).Parse(jobopt.Submit, cmp.Or(v, "yes"))
+		r.Movable = &value.On
+		return err
 	case "requeue", "no-requeue":
 		r.NoRestart = name == "no-requeue"
 	case "signal":

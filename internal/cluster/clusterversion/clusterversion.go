@@ -52,7 +52,9 @@ func declare(name string, since Version, description string) Feature {
 // The features. Each comment says what an earlier release would do wrong.
 var (
 	// MovableJobs: 0.4 balances such jobs regardless, and clears the setting when it changes a partition.
-	MovableJobs = declare("movable-jobs", Release05, "choosing which queued jobs the balancer may move")
+	MovableJobs = declare("movable-jobs", Release05, "choosing which jobs Unum may move automatically")
+	// MoveHistory: a replica of 0.4 would store a job's record without its moves, and so differ from the others.
+	MoveHistory = declare("move-history", Release05, "keeping every move of a job in its record")
 	// AppendOnlySchedules: the job may run on any node, and 0.4 refuses the flag and the destination.
 	AppendOnlySchedules = declare("append-only-schedules", Release05, "scheduling backups to an append-only bucket")
 	// AnnouncedRestarts: 0.4 would start a job's successor while the job's extended lease still lets it run.

@@ -35,6 +35,7 @@ const (
 	JobThawed        Kind = "job-thawed"
 	JobRestarted     Kind = "job-restarted"
 	JobLost          Kind = "job-lost"
+	JobMoved         Kind = "job-moved"
 	Failover         Kind = "failover"
 	ReplicaFailed    Kind = "replica-failed"
 	BlocksRepaired   Kind = "blocks-repaired"
@@ -56,6 +57,7 @@ const (
 	Outages  Topic = "outages"
 	Freezes  Topic = "freezes"
 	Restarts Topic = "restarts"
+	Moves    Topic = "moves"
 	Replicas Topic = "replicas"
 	Repairs  Topic = "repairs"
 	Backups  Topic = "backups"
@@ -64,7 +66,7 @@ const (
 )
 
 // Topics lists all topics.
-var Topics = []Topic{Outages, Health, Freezes, Restarts, Replicas, Repairs, Backups, HTTPS}
+var Topics = []Topic{Outages, Health, Freezes, Restarts, Moves, Replicas, Repairs, Backups, HTTPS}
 
 // Topic returns where events of this kind are kept.
 func (k Kind) Topic() Topic {
@@ -73,6 +75,8 @@ func (k Kind) Topic() Topic {
 		return Freezes
 	case JobRestarted, JobLost, Failover:
 		return Restarts
+	case JobMoved:
+		return Moves
 	case ReplicaFailed:
 		return Replicas
 	case BlocksRepaired:

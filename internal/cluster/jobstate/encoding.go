@@ -68,6 +68,8 @@ type stored struct {
 	Patience patience.Choice `cbor:"32,keyasint,omitempty"`
 	Saved    int64           `cbor:"33,keyasint,omitempty"`
 	Steps    []Step          `cbor:"34,keyasint,omitempty"`
+
+	Migrations []Migration `cbor:"40,keyasint,omitempty"`
 }
 
 // storedStates lists the states by their stored numbers. Higher numbers are the same in both encodings.
@@ -84,7 +86,7 @@ func (j *Job) stored() stored {
 		State: state, Start: j.Start, End: j.End, Code: int32(j.Code), Signal: uint32(j.Signal), CPU: j.CPU, Text: j.Text, FinishedAt: j.FinishedAt,
 		Receipt: j.Receipt, Declined: j.Declined, Differs: j.Differs, Past: j.Past, Before: j.Before,
 		Move: j.Move, Moves: j.Moves, Offer: j.Offer, Came: j.Came, Peak: j.Peak, Cause: j.Cause, Patience: s.Patience, Saved: j.Local.Saved,
-		Steps: storedSteps(j.Steps),
+		Steps: storedSteps(j.Steps), Migrations: j.Migrations,
 	}
 }
 
@@ -99,7 +101,7 @@ func (s *stored) job() Job {
 		State: state, Start: s.Start, End: s.End, Code: int(s.Code), Signal: int(s.Signal), CPU: s.CPU, Text: s.Text, FinishedAt: s.FinishedAt,
 		Receipt: s.Receipt, Declined: s.Declined, Differs: s.Differs, Past: s.Past, Before: s.Before,
 		Move: s.Move, Moves: s.Moves, Offer: s.Offer, Came: s.Came, Peak: s.Peak, Cause: s.Cause, Local: Local{Saved: s.Saved},
-		Steps: storedSteps(s.Steps),
+		Steps: storedSteps(s.Steps), Migrations: s.Migrations,
 	}
 }
 

@@ -59,7 +59,10 @@ type Job struct {
 	Move  uint64 `cbor:"25,keyasint,omitempty"` // the offer that brought this incarnation to Node; 0: it started there
 	Moves uint64 `cbor:"26,keyasint,omitempty"` // incarnations that began with a migration; Apply sets it
 	Offer *Offer `cbor:"27,keyasint,omitempty"`
-	Came  string `cbor:"28,keyasint,omitempty"` // where it came from, how and why
+	Came  string `cbor:"28,keyasint,omitempty"` // "it came from node N: REASON", and "; warning: TEXT" for each warning
+
+	// Migrations are the latest moves, of all runs. Only the cluster state has them, and it never changes the array.
+	Migrations []Migration `cbor:"-"`
 }
 
 // Cause classifies the end of an incarnation.
@@ -108,6 +111,8 @@ type Local struct {
 	CPUBefore int64   `cbor:"32,keyasint,omitempty"` // nanoseconds used on other nodes
 	Root      *Root   `cbor:"38,keyasint,omitempty"` // nil: the files of whichever node runs it
 	View      string  `cbor:"39,keyasint,omitempty"` // where another node's files are mounted for it
+
+	Movable Movable `cbor:"210,keyasint,omitempty"`
 
 	Limits Limits `cbor:"62,keyasint,omitzero"`
 	Queued bool   `cbor:"63,keyasint,omitempty"` // it is a task of the batch queue

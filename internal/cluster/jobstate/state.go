@@ -126,7 +126,7 @@ func (j *Job) migrate(was *Job, from ids.Node) (accepts bool, no *Refusal) {
 	if withdraws || j.State != Running || j.Node != from {
 		j.Offer = nil
 	}
-	j.Moves = was.Moves
+	j.Moves, j.Migrations = was.Moves, was.Migrations
 	switch same := j.Incarnation == was.Incarnation; {
 	case j.Move == 0 && same: // the reporter does not know how the job reached its node
 		j.Move, j.Came = was.Move, was.Came

@@ -95,6 +95,8 @@ type Request struct {
 
 	Sites   []string `cbor:"25,keyasint,omitempty"` // where it may run if it finds no room; see AnySite
 	Visitor *Visitor `cbor:"26,keyasint,omitempty"` // it is another site's job
+
+	Movable jobstate.Movable `cbor:"27,keyasint,omitempty"` // as in the launch specification, which the scheduler does not read
 }
 
 // Split says that a task consists of equal processes, which Slurm calls tasks. They may be spread unevenly, over at least as

@@ -117,6 +117,8 @@ type Record struct {
 	Partition string          `cbor:"15,keyasint,omitempty"`
 	Steps     []jobstate.Step `cbor:"16,keyasint,omitempty"` // of its last run
 	Away      *Away           `cbor:"17,keyasint,omitempty"` // likewise
+
+	Migrations []jobstate.Migration `cbor:"18,keyasint,omitempty"` // of all runs
 }
 
 // Usage is what one user's jobs used in one hour. A task is charged for its allocation whenever a run of it ends or is

@@ -261,7 +261,7 @@ func (a *Active) finish(s *Submission, end jobstate.Job, outcome Outcome, now in
 	e.Record = &Record{
 		Job: a.Job, Submission: s.ID, Outcome: outcome, Code: int32(end.Code), Signal: int32(end.Signal), Text: end.Text,
 		Nodes: nodes, Each: a.Each, Start: a.Start, End: max(now, a.Start), Ran: addTimes(a.Earlier, a.Ran),
-		CPU: end.CPU, Peak: end.Peak, Starts: a.Starts, Partition: a.Partition, Steps: endedSteps(a.Record.Steps, end.End),
+		CPU: end.CPU, Peak: end.Peak, Starts: a.Starts, Partition: a.Partition, Steps: endedSteps(a.Record.Steps, end.End), Migrations: a.Record.Migrations,
 	}
 	s.Active--
 	if outcome == Completed {

@@ -3,10 +3,12 @@ package state
 import (
 	"slices"
 	"strconv"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
@@ -26,16 +28,17 @@ func Report(jobs ...jobstate.Job) Command {
 		j := &jobs[i]
 		j.Spec.Argv = jobstate.CutArgv(j.Spec.Argv, ReportedArgv)
 		j.Spec.Cwd = Cut(j.Spec.Cwd, MaxPath)
-		for _, text := range []*string{&j.Spec.Name, &j.Text, &j.Differs, &j.Declined, &j.Came} {
+		for _, text := range []*string{&j.Spec.Name, &j.Text, &j.Differs, &j.Declined} {
 			*text = Cut(*text, MaxText)
 		}
+		j.Came = cutClauses(j.Came, MaxText)
 		if len(j.Receipt) > MaxReceipt { // a partial receipt is useless
 			j.Receipt = nil
 		}
 		if j.Local.Queued { // its submission has the launch specification
 			j.Spec.Again = nil
 		}
-		j.Past, j.Before, j.Moves, j.FinishedAt = "", nil, 0, 0 // the state machine sets these
+		j.Past, j.Before, j.Moves, j.Migrations, j.FinishedAt = "", nil, 0, nil, 0 // the state machine sets these
 	}
 	return Command{PutJobs: jobs}
 }
@@ -49,6 +52,20 @@ func Cut[T string | []byte](s T, n int) T {
 		n--
 	}
 	return s[:n]
+}
+
+// cutClauses shortens a text to n bytes, including a mark that says so. It keeps whole clauses, unless that would drop
+// more than two thirds.
+func cutClauses(s string, n int) string {
+	const mark = " [...]"
+	if len(s) <= n {
+		return s
+	}
+	s = Cut(s, n-len(mark))
+	if end := max(strings.LastIndex(s, "; "), strings.LastIndex(s, ": ")); end > n/3 {
+		s = s[:end]
+	}
+	return s + mark
 }
 
 func (t *txn) grantJobs(n uint32) (ids.Job, Refusal) {
@@ -142,6 +159,9 @@ func (t *txn) storeJob(j, was *jobstate.Job) {
 	}
 	t.count.Revision++
 	t.noteInterruption(j, was, j.State == jobstate.Lost)
+	if t.hasFeature(clusterversion.MoveHistory) {
+		j.RecordMigration(was, t.count.Time)
+	}
 	j.FinishedAt = 0
 	if j.State.Finished() {
 		j.FinishedAt = t.count.Revision

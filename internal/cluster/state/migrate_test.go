@@ -2,6 +2,7 @@ package state
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -97,6 +98,47 @@ func TestMove(t *testing.T) {
 		}
 		r.replay()
 	}
+}
+
+func TestMovesAreKept(t *testing.T) {
+	r := movers(t, true)
+	defer r.close()
+	j := running(1, 2, 0)
+	move := func(why string, offer uint64) []jobstate.Migration {
+		t.Helper()
+		next := running(j.Incarnation+1, 5-j.Node, offer)
+		next.Came = "it came from node " + j.Node.String() + ": " + why
+		if a, b := r.report(j.Node, offered(j, next.Node, next.Move)), r.report(next.Node, Report(next).PutJobs[0]); a != 0 || b != 0 {
+			t.Fatal(a, b)
+		}
+		j = running(next.Incarnation, next.Node, next.Move)
+		return sure(r.view().Job(1)).Migrations
+	}
+	for _, rules := range []uint8{Rules - 1, Rules} {
+		for n := range ids.Node(4) {
+			r.must(supports(n+1, rules))
+		}
+		if got := move("why", j.Move+100); (len(got) == 1) != (rules == Rules) { // a replica of release 0.4 keeps none
+			t.Fatalf("rule version %d: %v", rules, got)
+		}
+	}
+	for range jobstate.MaxMigrations - 1 {
+		move("again", j.Move+100)
+	}
+	if got := move("stale", j.Move^4); got[len(got)-1].Why != "the job could not resume there" {
+		t.Errorf("a return is recorded as %+v", got[len(got)-1])
+	}
+	clause := "last; warning: " + strings.Repeat("x", 100)
+	move(clause+": "+strings.Repeat("y ", 100), j.Move+100)
+	if class := r.report(j.Node, inState(j, jobstate.Lost)); class != 0 { // the next run keeps them
+		t.Fatal(class)
+	}
+	got := sure(r.view().Job(1)).Migrations
+	last := got[len(got)-1]
+	if want := (jobstate.Migration{Number: jobstate.MaxMigrations + 3, From: 5 - j.Node, To: j.Node, Time: last.Time, Why: clause + " [...]"}); len(got) != jobstate.MaxMigrations || last != want {
+		t.Errorf("%d moves, the last is %+v", len(got), last)
+	}
+	r.replay()
 }
 
 // TestOneOwner has offers, their taking and taking back, losses and ends come in any order, late and

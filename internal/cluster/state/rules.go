@@ -41,6 +41,11 @@ func (t *txn) raiseRules() {
 	t.indexVolumes()
 }
 
+// hasFeature reports whether the cluster's version includes a feature.
+func (t *txn) hasFeature(f clusterversion.Feature) bool {
+	return clusterversion.Version(t.count.Rules).Has(f)
+}
+
 // Version returns the cluster's version. A replica that lags may return an earlier one, but never a later one.
 func (v View) Version() (_ clusterversion.Version, err error) {
 	defer kv.Catch(&err)

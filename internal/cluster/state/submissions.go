@@ -8,6 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/kv"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -63,6 +64,9 @@ func (s *store) repeatKey(sub *queuestate.Submission) []byte {
 
 func (t *txn) submit(c *queuestate.Submit, restored bool) (id ids.Job, r Refusal) {
 	s := &submission{Submission: c.Submission, Launch: sha256.Sum256(c.Launch)}
+	if !t.hasFeature(clusterversion.MovableJobs) {
+		s.Request.Movable = 0 // release 0.4 does not decode it
+	}
 	repeat := t.repeatKey(&s.Submission)
 	if repeat != nil && t.Load(repeat, &id) {
 		return id, done

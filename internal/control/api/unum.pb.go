@@ -383,7 +383,7 @@ func (x Step_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Step_State.Descriptor instead.
 func (Step_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166, 0}
+	return file_unum_proto_rawDescGZIP(), []int{167, 0}
 }
 
 type ChangeSiteRequest_Op int32
@@ -435,7 +435,7 @@ func (x ChangeSiteRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeSiteRequest_Op.Descriptor instead.
 func (ChangeSiteRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174, 0}
+	return file_unum_proto_rawDescGZIP(), []int{175, 0}
 }
 
 type ChangeQueueRequest_Op int32
@@ -490,7 +490,7 @@ func (x ChangeQueueRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueueRequest_Op.Descriptor instead.
 func (ChangeQueueRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176, 0}
+	return file_unum_proto_rawDescGZIP(), []int{177, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -10970,7 +10970,7 @@ type SubmitRequest struct {
 	Retries          uint32               `protobuf:"varint,40,opt,name=retries,proto3" json:"retries,omitempty"`
 	NoRestart        bool                 `protobuf:"varint,41,opt,name=no_restart,json=noRestart,proto3" json:"no_restart,omitempty"` // fail instead of running again if a node is lost
 	Preemptible      bool                 `protobuf:"varint,42,opt,name=preemptible,proto3" json:"preemptible,omitempty"`              // it may be killed to make room, and then runs again
-	Movable          bool                 `protobuf:"varint,52,opt,name=movable,proto3" json:"movable,omitempty"`                      // Unum may migrate it unasked, although it is a Slurm or PBS script
+	Movable          *bool                `protobuf:"varint,52,opt,name=movable,proto3,oneof" json:"movable,omitempty"`                // whether Unum may migrate it automatically; unset: the cluster's settings decide
 	CheckpointEvery  *durationpb.Duration `protobuf:"bytes,43,opt,name=checkpoint_every,json=checkpointEvery,proto3" json:"checkpoint_every,omitempty"`
 	Signal           int32                `protobuf:"varint,44,opt,name=signal,proto3" json:"signal,omitempty"` // sent signal_before ahead of the time limit
 	SignalBefore     *durationpb.Duration `protobuf:"bytes,45,opt,name=signal_before,json=signalBefore,proto3" json:"signal_before,omitempty"`
@@ -11317,8 +11317,8 @@ func (x *SubmitRequest) GetPreemptible() bool {
 }
 
 func (x *SubmitRequest) GetMovable() bool {
-	if x != nil {
-		return x.Movable
+	if x != nil && x.Movable != nil {
+		return *x.Movable
 	}
 	return false
 }
@@ -11608,7 +11608,8 @@ type QueueEntry struct {
 	Signal        int32                `protobuf:"varint,51,opt,name=signal,proto3" json:"signal,omitempty"`
 	Cpu           *durationpb.Duration `protobuf:"bytes,52,opt,name=cpu,proto3" json:"cpu,omitempty"`
 	PeakBytes     int64                `protobuf:"varint,53,opt,name=peak_bytes,json=peakBytes,proto3" json:"peak_bytes,omitempty"`
-	Site          string               `protobuf:"bytes,66,opt,name=site,proto3" json:"site,omitempty"` // where it runs or ran, if that is another site
+	Site          string               `protobuf:"bytes,66,opt,name=site,proto3" json:"site,omitempty"`             // where it runs or ran, if that is another site
+	Migrations    []*Migration         `protobuf:"bytes,70,rep,name=migrations,proto3" json:"migrations,omitempty"` // the latest 32, of all runs
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11951,6 +11952,90 @@ func (x *QueueEntry) GetSite() string {
 	return ""
 }
 
+func (x *QueueEntry) GetMigrations() []*Migration {
+	if x != nil {
+		return x.Migrations
+	}
+	return nil
+}
+
+// Migration is one move of a job.
+type Migration struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"` // among all moves of the job, from 1
+	From          string                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`      // host names
+	To            string                 `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
+	Time          *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=time,proto3" json:"time,omitempty"`
+	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"` // followed by any warnings
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Migration) Reset() {
+	*x = Migration{}
+	mi := &file_unum_proto_msgTypes[166]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Migration) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Migration) ProtoMessage() {}
+
+func (x *Migration) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[166]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Migration.ProtoReflect.Descriptor instead.
+func (*Migration) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{166}
+}
+
+func (x *Migration) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Migration) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *Migration) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *Migration) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *Migration) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // Step is one call of srun in a job.
 type Step struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -11973,7 +12058,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11985,7 +12070,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11998,7 +12083,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166}
+	return file_unum_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *Step) GetNumber() uint32 {
@@ -12114,7 +12199,7 @@ type UpdateJobRequest struct {
 
 func (x *UpdateJobRequest) Reset() {
 	*x = UpdateJobRequest{}
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12126,7 +12211,7 @@ func (x *UpdateJobRequest) String() string {
 func (*UpdateJobRequest) ProtoMessage() {}
 
 func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12139,7 +12224,7 @@ func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167}
+	return file_unum_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *UpdateJobRequest) GetJob() uint64 {
@@ -12235,7 +12320,7 @@ type UpdateJobResponse struct {
 
 func (x *UpdateJobResponse) Reset() {
 	*x = UpdateJobResponse{}
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12247,7 +12332,7 @@ func (x *UpdateJobResponse) String() string {
 func (*UpdateJobResponse) ProtoMessage() {}
 
 func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12260,7 +12345,7 @@ func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168}
+	return file_unum_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *UpdateJobResponse) GetRemarks() []string {
@@ -12283,14 +12368,14 @@ type Partition struct {
 	DefaultTime   *durationpb.Duration   `protobuf:"bytes,8,opt,name=default_time,json=defaultTime,proto3" json:"default_time,omitempty"` // 0: max_time
 	MaxNodes      uint32                 `protobuf:"varint,9,opt,name=max_nodes,json=maxNodes,proto3" json:"max_nodes,omitempty"`         // of one job
 	Groups        []string               `protobuf:"bytes,10,rep,name=groups,proto3" json:"groups,omitempty"`                             // names or GIDs of those who may submit, besides root; empty: all
-	Movable       bool                   `protobuf:"varint,11,opt,name=movable,proto3" json:"movable,omitempty"`                          // Unum may migrate its Slurm and PBS scripts unasked
+	Movable       bool                   `protobuf:"varint,11,opt,name=movable,proto3" json:"movable,omitempty"`                          // Unum may migrate its jobs automatically, unless they ask to stay
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Partition) Reset() {
 	*x = Partition{}
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12302,7 +12387,7 @@ func (x *Partition) String() string {
 func (*Partition) ProtoMessage() {}
 
 func (x *Partition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12315,7 +12400,7 @@ func (x *Partition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Partition.ProtoReflect.Descriptor instead.
 func (*Partition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{169}
+	return file_unum_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *Partition) GetName() string {
@@ -12407,7 +12492,7 @@ type License struct {
 
 func (x *License) Reset() {
 	*x = License{}
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12419,7 +12504,7 @@ func (x *License) String() string {
 func (*License) ProtoMessage() {}
 
 func (x *License) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12432,7 +12517,7 @@ func (x *License) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use License.ProtoReflect.Descriptor instead.
 func (*License) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170}
+	return file_unum_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *License) GetName() string {
@@ -12471,7 +12556,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12483,7 +12568,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12496,7 +12581,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{171}
+	return file_unum_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *Reservation) GetName() string {
@@ -12549,7 +12634,7 @@ type SiteRequest struct {
 
 func (x *SiteRequest) Reset() {
 	*x = SiteRequest{}
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12561,7 +12646,7 @@ func (x *SiteRequest) String() string {
 func (*SiteRequest) ProtoMessage() {}
 
 func (x *SiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12574,7 +12659,7 @@ func (x *SiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRequest.ProtoReflect.Descriptor instead.
 func (*SiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172}
+	return file_unum_proto_rawDescGZIP(), []int{173}
 }
 
 // SiteResponse has each list in order of name. Without partitions, a job may name any, to no effect.
@@ -12590,7 +12675,7 @@ type SiteResponse struct {
 
 func (x *SiteResponse) Reset() {
 	*x = SiteResponse{}
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12602,7 +12687,7 @@ func (x *SiteResponse) String() string {
 func (*SiteResponse) ProtoMessage() {}
 
 func (x *SiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12615,7 +12700,7 @@ func (x *SiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteResponse.ProtoReflect.Descriptor instead.
 func (*SiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{173}
+	return file_unum_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *SiteResponse) GetPartitions() []*Partition {
@@ -12661,7 +12746,7 @@ type ChangeSiteRequest struct {
 
 func (x *ChangeSiteRequest) Reset() {
 	*x = ChangeSiteRequest{}
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12673,7 +12758,7 @@ func (x *ChangeSiteRequest) String() string {
 func (*ChangeSiteRequest) ProtoMessage() {}
 
 func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12686,7 +12771,7 @@ func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174}
+	return file_unum_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *ChangeSiteRequest) GetOp() ChangeSiteRequest_Op {
@@ -12761,7 +12846,7 @@ type ChangeSiteResponse struct {
 
 func (x *ChangeSiteResponse) Reset() {
 	*x = ChangeSiteResponse{}
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12773,7 +12858,7 @@ func (x *ChangeSiteResponse) String() string {
 func (*ChangeSiteResponse) ProtoMessage() {}
 
 func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12786,7 +12871,7 @@ func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175}
+	return file_unum_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *ChangeSiteResponse) GetRemarks() []string {
@@ -12807,7 +12892,7 @@ type ChangeQueueRequest struct {
 
 func (x *ChangeQueueRequest) Reset() {
 	*x = ChangeQueueRequest{}
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12819,7 +12904,7 @@ func (x *ChangeQueueRequest) String() string {
 func (*ChangeQueueRequest) ProtoMessage() {}
 
 func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12832,7 +12917,7 @@ func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ChangeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176}
+	return file_unum_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *ChangeQueueRequest) GetOp() ChangeQueueRequest_Op {
@@ -12864,7 +12949,7 @@ type ChangeQueueResponse struct {
 
 func (x *ChangeQueueResponse) Reset() {
 	*x = ChangeQueueResponse{}
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12876,7 +12961,7 @@ func (x *ChangeQueueResponse) String() string {
 func (*ChangeQueueResponse) ProtoMessage() {}
 
 func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12889,7 +12974,7 @@ func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ChangeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177}
+	return file_unum_proto_rawDescGZIP(), []int{178}
 }
 
 type QueueNodesRequest struct {
@@ -12900,7 +12985,7 @@ type QueueNodesRequest struct {
 
 func (x *QueueNodesRequest) Reset() {
 	*x = QueueNodesRequest{}
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12912,7 +12997,7 @@ func (x *QueueNodesRequest) String() string {
 func (*QueueNodesRequest) ProtoMessage() {}
 
 func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12925,7 +13010,7 @@ func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesRequest.ProtoReflect.Descriptor instead.
 func (*QueueNodesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{178}
+	return file_unum_proto_rawDescGZIP(), []int{179}
 }
 
 type QueueNodesResponse struct {
@@ -12937,7 +13022,7 @@ type QueueNodesResponse struct {
 
 func (x *QueueNodesResponse) Reset() {
 	*x = QueueNodesResponse{}
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12949,7 +13034,7 @@ func (x *QueueNodesResponse) String() string {
 func (*QueueNodesResponse) ProtoMessage() {}
 
 func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12962,7 +13047,7 @@ func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesResponse.ProtoReflect.Descriptor instead.
 func (*QueueNodesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{179}
+	return file_unum_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *QueueNodesResponse) GetNodes() []*QueueNode {
@@ -12987,7 +13072,7 @@ type QueueNode struct {
 
 func (x *QueueNode) Reset() {
 	*x = QueueNode{}
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12999,7 +13084,7 @@ func (x *QueueNode) String() string {
 func (*QueueNode) ProtoMessage() {}
 
 func (x *QueueNode) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13012,7 +13097,7 @@ func (x *QueueNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNode.ProtoReflect.Descriptor instead.
 func (*QueueNode) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{180}
+	return file_unum_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *QueueNode) GetNode() uint64 {
@@ -13075,7 +13160,7 @@ type UserLimitsRequest struct {
 
 func (x *UserLimitsRequest) Reset() {
 	*x = UserLimitsRequest{}
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13087,7 +13172,7 @@ func (x *UserLimitsRequest) String() string {
 func (*UserLimitsRequest) ProtoMessage() {}
 
 func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13100,7 +13185,7 @@ func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsRequest.ProtoReflect.Descriptor instead.
 func (*UserLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{181}
+	return file_unum_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *UserLimitsRequest) GetUid() uint32 {
@@ -13127,7 +13212,7 @@ type UserLimitsResponse struct {
 
 func (x *UserLimitsResponse) Reset() {
 	*x = UserLimitsResponse{}
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13139,7 +13224,7 @@ func (x *UserLimitsResponse) String() string {
 func (*UserLimitsResponse) ProtoMessage() {}
 
 func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13152,7 +13237,7 @@ func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsResponse.ProtoReflect.Descriptor instead.
 func (*UserLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{182}
+	return file_unum_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *UserLimitsResponse) GetLimits() []*UserLimit {
@@ -13185,7 +13270,7 @@ type UserLimit struct {
 
 func (x *UserLimit) Reset() {
 	*x = UserLimit{}
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13197,7 +13282,7 @@ func (x *UserLimit) String() string {
 func (*UserLimit) ProtoMessage() {}
 
 func (x *UserLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13210,7 +13295,7 @@ func (x *UserLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimit.ProtoReflect.Descriptor instead.
 func (*UserLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{183}
+	return file_unum_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *UserLimit) GetUid() uint32 {
@@ -13273,7 +13358,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13285,7 +13370,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13298,7 +13383,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{184}
+	return file_unum_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *Holding) GetJobs() uint32 {
@@ -13325,7 +13410,7 @@ type AccountsRequest struct {
 
 func (x *AccountsRequest) Reset() {
 	*x = AccountsRequest{}
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13337,7 +13422,7 @@ func (x *AccountsRequest) String() string {
 func (*AccountsRequest) ProtoMessage() {}
 
 func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13350,7 +13435,7 @@ func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsRequest.ProtoReflect.Descriptor instead.
 func (*AccountsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{185}
+	return file_unum_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *AccountsRequest) GetSince() *timestamppb.Timestamp {
@@ -13376,7 +13461,7 @@ type AccountsResponse struct {
 
 func (x *AccountsResponse) Reset() {
 	*x = AccountsResponse{}
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13388,7 +13473,7 @@ func (x *AccountsResponse) String() string {
 func (*AccountsResponse) ProtoMessage() {}
 
 func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13401,7 +13486,7 @@ func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsResponse.ProtoReflect.Descriptor instead.
 func (*AccountsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{186}
+	return file_unum_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *AccountsResponse) GetAccounts() []*Account {
@@ -13428,7 +13513,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13440,7 +13525,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13453,7 +13538,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{187}
+	return file_unum_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *Account) GetHour() *timestamppb.Timestamp {
@@ -13529,7 +13614,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13541,7 +13626,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13554,7 +13639,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{188}
+	return file_unum_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *Share) GetName() string {
@@ -13677,7 +13762,7 @@ type ShareServer struct {
 
 func (x *ShareServer) Reset() {
 	*x = ShareServer{}
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13689,7 +13774,7 @@ func (x *ShareServer) String() string {
 func (*ShareServer) ProtoMessage() {}
 
 func (x *ShareServer) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13702,7 +13787,7 @@ func (x *ShareServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareServer.ProtoReflect.Descriptor instead.
 func (*ShareServer) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{189}
+	return file_unum_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *ShareServer) GetNode() uint64 {
@@ -13756,7 +13841,7 @@ type AddShareRequest struct {
 
 func (x *AddShareRequest) Reset() {
 	*x = AddShareRequest{}
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13768,7 +13853,7 @@ func (x *AddShareRequest) String() string {
 func (*AddShareRequest) ProtoMessage() {}
 
 func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13781,7 +13866,7 @@ func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareRequest.ProtoReflect.Descriptor instead.
 func (*AddShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{190}
+	return file_unum_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *AddShareRequest) GetShare() *Share {
@@ -13800,7 +13885,7 @@ type AddShareResponse struct {
 
 func (x *AddShareResponse) Reset() {
 	*x = AddShareResponse{}
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13812,7 +13897,7 @@ func (x *AddShareResponse) String() string {
 func (*AddShareResponse) ProtoMessage() {}
 
 func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13825,7 +13910,7 @@ func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareResponse.ProtoReflect.Descriptor instead.
 func (*AddShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{191}
+	return file_unum_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *AddShareResponse) GetShare() *Share {
@@ -13845,7 +13930,7 @@ type SetShareRequest struct {
 
 func (x *SetShareRequest) Reset() {
 	*x = SetShareRequest{}
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13857,7 +13942,7 @@ func (x *SetShareRequest) String() string {
 func (*SetShareRequest) ProtoMessage() {}
 
 func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13870,7 +13955,7 @@ func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareRequest.ProtoReflect.Descriptor instead.
 func (*SetShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{192}
+	return file_unum_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *SetShareRequest) GetShare() *Share {
@@ -13896,7 +13981,7 @@ type SetShareResponse struct {
 
 func (x *SetShareResponse) Reset() {
 	*x = SetShareResponse{}
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13908,7 +13993,7 @@ func (x *SetShareResponse) String() string {
 func (*SetShareResponse) ProtoMessage() {}
 
 func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13921,7 +14006,7 @@ func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareResponse.ProtoReflect.Descriptor instead.
 func (*SetShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{193}
+	return file_unum_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *SetShareResponse) GetShare() *Share {
@@ -13939,7 +14024,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13951,7 +14036,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13964,7 +14049,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{194}
+	return file_unum_proto_rawDescGZIP(), []int{195}
 }
 
 type ListSharesResponse struct {
@@ -13976,7 +14061,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13988,7 +14073,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14001,7 +14086,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{195}
+	return file_unum_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -14020,7 +14105,7 @@ type RemoveShareRequest struct {
 
 func (x *RemoveShareRequest) Reset() {
 	*x = RemoveShareRequest{}
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14032,7 +14117,7 @@ func (x *RemoveShareRequest) String() string {
 func (*RemoveShareRequest) ProtoMessage() {}
 
 func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14045,7 +14130,7 @@ func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{196}
+	return file_unum_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *RemoveShareRequest) GetName() string {
@@ -14063,7 +14148,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14075,7 +14160,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14088,7 +14173,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{197}
+	return file_unum_proto_rawDescGZIP(), []int{198}
 }
 
 // AccessKey lets S3 and WebDAV clients act as a user.
@@ -14110,7 +14195,7 @@ type AccessKey struct {
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14122,7 +14207,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14135,7 +14220,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{198}
+	return file_unum_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *AccessKey) GetId() string {
@@ -14221,7 +14306,7 @@ type CreateAccessKeyRequest struct {
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14233,7 +14318,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14246,7 +14331,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{199}
+	return file_unum_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *CreateAccessKeyRequest) GetUser() string {
@@ -14287,7 +14372,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14299,7 +14384,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14312,7 +14397,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{200}
+	return file_unum_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() *AccessKey {
@@ -14337,7 +14422,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14349,7 +14434,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14362,7 +14447,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{201}
+	return file_unum_proto_rawDescGZIP(), []int{202}
 }
 
 type ListAccessKeysResponse struct {
@@ -14374,7 +14459,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14386,7 +14471,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14399,7 +14484,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{202}
+	return file_unum_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -14418,7 +14503,7 @@ type RevokeAccessKeyRequest struct {
 
 func (x *RevokeAccessKeyRequest) Reset() {
 	*x = RevokeAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14430,7 +14515,7 @@ func (x *RevokeAccessKeyRequest) String() string {
 func (*RevokeAccessKeyRequest) ProtoMessage() {}
 
 func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14443,7 +14528,7 @@ func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{203}
+	return file_unum_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *RevokeAccessKeyRequest) GetId() string {
@@ -14461,7 +14546,7 @@ type RevokeAccessKeyResponse struct {
 
 func (x *RevokeAccessKeyResponse) Reset() {
 	*x = RevokeAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14473,7 +14558,7 @@ func (x *RevokeAccessKeyResponse) String() string {
 func (*RevokeAccessKeyResponse) ProtoMessage() {}
 
 func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14486,7 +14571,7 @@ func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{204}
+	return file_unum_proto_rawDescGZIP(), []int{205}
 }
 
 type ShareCertificateRequest struct {
@@ -14497,7 +14582,7 @@ type ShareCertificateRequest struct {
 
 func (x *ShareCertificateRequest) Reset() {
 	*x = ShareCertificateRequest{}
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14509,7 +14594,7 @@ func (x *ShareCertificateRequest) String() string {
 func (*ShareCertificateRequest) ProtoMessage() {}
 
 func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14522,7 +14607,7 @@ func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ShareCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{205}
+	return file_unum_proto_rawDescGZIP(), []int{206}
 }
 
 type ShareCertificateResponse struct {
@@ -14534,7 +14619,7 @@ type ShareCertificateResponse struct {
 
 func (x *ShareCertificateResponse) Reset() {
 	*x = ShareCertificateResponse{}
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14546,7 +14631,7 @@ func (x *ShareCertificateResponse) String() string {
 func (*ShareCertificateResponse) ProtoMessage() {}
 
 func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14559,7 +14644,7 @@ func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ShareCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{206}
+	return file_unum_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *ShareCertificateResponse) GetPem() string {
@@ -14577,7 +14662,7 @@ type ConsoleLoginRequest struct {
 
 func (x *ConsoleLoginRequest) Reset() {
 	*x = ConsoleLoginRequest{}
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14589,7 +14674,7 @@ func (x *ConsoleLoginRequest) String() string {
 func (*ConsoleLoginRequest) ProtoMessage() {}
 
 func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14602,7 +14687,7 @@ func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{207}
+	return file_unum_proto_rawDescGZIP(), []int{208}
 }
 
 type ConsoleLoginResponse struct {
@@ -14615,7 +14700,7 @@ type ConsoleLoginResponse struct {
 
 func (x *ConsoleLoginResponse) Reset() {
 	*x = ConsoleLoginResponse{}
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14627,7 +14712,7 @@ func (x *ConsoleLoginResponse) String() string {
 func (*ConsoleLoginResponse) ProtoMessage() {}
 
 func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14640,7 +14725,7 @@ func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{208}
+	return file_unum_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *ConsoleLoginResponse) GetUrl() string {
@@ -14665,7 +14750,7 @@ type OfflineRequest struct {
 
 func (x *OfflineRequest) Reset() {
 	*x = OfflineRequest{}
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14677,7 +14762,7 @@ func (x *OfflineRequest) String() string {
 func (*OfflineRequest) ProtoMessage() {}
 
 func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14690,7 +14775,7 @@ func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
 func (*OfflineRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{209}
+	return file_unum_proto_rawDescGZIP(), []int{210}
 }
 
 type OfflineResponse struct {
@@ -14701,7 +14786,7 @@ type OfflineResponse struct {
 
 func (x *OfflineResponse) Reset() {
 	*x = OfflineResponse{}
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14713,7 +14798,7 @@ func (x *OfflineResponse) String() string {
 func (*OfflineResponse) ProtoMessage() {}
 
 func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14726,7 +14811,7 @@ func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
 func (*OfflineResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{210}
+	return file_unum_proto_rawDescGZIP(), []int{211}
 }
 
 type OfflineData struct {
@@ -14738,7 +14823,7 @@ type OfflineData struct {
 
 func (x *OfflineData) Reset() {
 	*x = OfflineData{}
-	mi := &file_unum_proto_msgTypes[211]
+	mi := &file_unum_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14750,7 +14835,7 @@ func (x *OfflineData) String() string {
 func (*OfflineData) ProtoMessage() {}
 
 func (x *OfflineData) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[211]
+	mi := &file_unum_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14763,7 +14848,7 @@ func (x *OfflineData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
 func (*OfflineData) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{211}
+	return file_unum_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *OfflineData) GetData() []byte {
@@ -14784,7 +14869,7 @@ type OfflineVolumesResponse struct {
 
 func (x *OfflineVolumesResponse) Reset() {
 	*x = OfflineVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[212]
+	mi := &file_unum_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14796,7 +14881,7 @@ func (x *OfflineVolumesResponse) String() string {
 func (*OfflineVolumesResponse) ProtoMessage() {}
 
 func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[212]
+	mi := &file_unum_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14809,7 +14894,7 @@ func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
 func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{212}
+	return file_unum_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *OfflineVolumesResponse) GetMount() []byte {
@@ -14850,7 +14935,7 @@ type OfflineVolume struct {
 
 func (x *OfflineVolume) Reset() {
 	*x = OfflineVolume{}
-	mi := &file_unum_proto_msgTypes[213]
+	mi := &file_unum_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14862,7 +14947,7 @@ func (x *OfflineVolume) String() string {
 func (*OfflineVolume) ProtoMessage() {}
 
 func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[213]
+	mi := &file_unum_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14875,7 +14960,7 @@ func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
 func (*OfflineVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{213}
+	return file_unum_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *OfflineVolume) GetId() uint32 {
@@ -14954,7 +15039,7 @@ type OfflineChange struct {
 
 func (x *OfflineChange) Reset() {
 	*x = OfflineChange{}
-	mi := &file_unum_proto_msgTypes[214]
+	mi := &file_unum_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14966,7 +15051,7 @@ func (x *OfflineChange) String() string {
 func (*OfflineChange) ProtoMessage() {}
 
 func (x *OfflineChange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[214]
+	mi := &file_unum_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14979,7 +15064,7 @@ func (x *OfflineChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
 func (*OfflineChange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{214}
+	return file_unum_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *OfflineChange) GetAction() string {
@@ -15026,7 +15111,7 @@ type DiscardRequest struct {
 
 func (x *DiscardRequest) Reset() {
 	*x = DiscardRequest{}
-	mi := &file_unum_proto_msgTypes[215]
+	mi := &file_unum_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15038,7 +15123,7 @@ func (x *DiscardRequest) String() string {
 func (*DiscardRequest) ProtoMessage() {}
 
 func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[215]
+	mi := &file_unum_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15051,7 +15136,7 @@ func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
 func (*DiscardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{215}
+	return file_unum_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *DiscardRequest) GetVolume() uint32 {
@@ -15071,7 +15156,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_unum_proto_msgTypes[216]
+	mi := &file_unum_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15083,7 +15168,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[216]
+	mi := &file_unum_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15096,7 +15181,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{216}
+	return file_unum_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *KeepRequest) GetPath() []byte {
@@ -15125,7 +15210,7 @@ type KeepOpenedResponse struct {
 
 func (x *KeepOpenedResponse) Reset() {
 	*x = KeepOpenedResponse{}
-	mi := &file_unum_proto_msgTypes[217]
+	mi := &file_unum_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15137,7 +15222,7 @@ func (x *KeepOpenedResponse) String() string {
 func (*KeepOpenedResponse) ProtoMessage() {}
 
 func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[217]
+	mi := &file_unum_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15150,7 +15235,7 @@ func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
 func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{217}
+	return file_unum_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *KeepOpenedResponse) GetPath() []byte {
@@ -15183,7 +15268,7 @@ type UnkeepRequest struct {
 
 func (x *UnkeepRequest) Reset() {
 	*x = UnkeepRequest{}
-	mi := &file_unum_proto_msgTypes[218]
+	mi := &file_unum_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15195,7 +15280,7 @@ func (x *UnkeepRequest) String() string {
 func (*UnkeepRequest) ProtoMessage() {}
 
 func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[218]
+	mi := &file_unum_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15208,7 +15293,7 @@ func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
 func (*UnkeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{218}
+	return file_unum_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *UnkeepRequest) GetPath() []byte {
@@ -15227,7 +15312,7 @@ type UnkeepResponse struct {
 
 func (x *UnkeepResponse) Reset() {
 	*x = UnkeepResponse{}
-	mi := &file_unum_proto_msgTypes[219]
+	mi := &file_unum_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15239,7 +15324,7 @@ func (x *UnkeepResponse) String() string {
 func (*UnkeepResponse) ProtoMessage() {}
 
 func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[219]
+	mi := &file_unum_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15252,7 +15337,7 @@ func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
 func (*UnkeepResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{219}
+	return file_unum_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *UnkeepResponse) GetRemoved() int64 {
@@ -15271,7 +15356,7 @@ type HoardRequest struct {
 
 func (x *HoardRequest) Reset() {
 	*x = HoardRequest{}
-	mi := &file_unum_proto_msgTypes[220]
+	mi := &file_unum_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15283,7 +15368,7 @@ func (x *HoardRequest) String() string {
 func (*HoardRequest) ProtoMessage() {}
 
 func (x *HoardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[220]
+	mi := &file_unum_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15296,7 +15381,7 @@ func (x *HoardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
 func (*HoardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{220}
+	return file_unum_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *HoardRequest) GetFetch() bool {
@@ -15322,7 +15407,7 @@ type KeptPath struct {
 
 func (x *KeptPath) Reset() {
 	*x = KeptPath{}
-	mi := &file_unum_proto_msgTypes[221]
+	mi := &file_unum_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15334,7 +15419,7 @@ func (x *KeptPath) String() string {
 func (*KeptPath) ProtoMessage() {}
 
 func (x *KeptPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[221]
+	mi := &file_unum_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15347,7 +15432,7 @@ func (x *KeptPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
 func (*KeptPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{221}
+	return file_unum_proto_rawDescGZIP(), []int{222}
 }
 
 func (x *KeptPath) GetPath() []byte {
@@ -15416,7 +15501,7 @@ type MissingPath struct {
 
 func (x *MissingPath) Reset() {
 	*x = MissingPath{}
-	mi := &file_unum_proto_msgTypes[222]
+	mi := &file_unum_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15428,7 +15513,7 @@ func (x *MissingPath) String() string {
 func (*MissingPath) ProtoMessage() {}
 
 func (x *MissingPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[222]
+	mi := &file_unum_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15441,7 +15526,7 @@ func (x *MissingPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
 func (*MissingPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{222}
+	return file_unum_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *MissingPath) GetPath() []byte {
@@ -15468,7 +15553,7 @@ type ConflictRequest struct {
 
 func (x *ConflictRequest) Reset() {
 	*x = ConflictRequest{}
-	mi := &file_unum_proto_msgTypes[223]
+	mi := &file_unum_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15480,7 +15565,7 @@ func (x *ConflictRequest) String() string {
 func (*ConflictRequest) ProtoMessage() {}
 
 func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[223]
+	mi := &file_unum_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15493,7 +15578,7 @@ func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
 func (*ConflictRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{223}
+	return file_unum_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *ConflictRequest) GetVolume() uint32 {
@@ -15527,7 +15612,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_unum_proto_msgTypes[224]
+	mi := &file_unum_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15539,7 +15624,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[224]
+	mi := &file_unum_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15552,7 +15637,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{224}
+	return file_unum_proto_rawDescGZIP(), []int{225}
 }
 
 func (x *Conflict) GetVolume() uint32 {
@@ -15630,7 +15715,7 @@ type UserQuotas_Exception struct {
 
 func (x *UserQuotas_Exception) Reset() {
 	*x = UserQuotas_Exception{}
-	mi := &file_unum_proto_msgTypes[230]
+	mi := &file_unum_proto_msgTypes[231]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15642,7 +15727,7 @@ func (x *UserQuotas_Exception) String() string {
 func (*UserQuotas_Exception) ProtoMessage() {}
 
 func (x *UserQuotas_Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[230]
+	mi := &file_unum_proto_msgTypes[231]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15690,7 +15775,7 @@ type UpdateJobRequest_Dependencies struct {
 
 func (x *UpdateJobRequest_Dependencies) Reset() {
 	*x = UpdateJobRequest_Dependencies{}
-	mi := &file_unum_proto_msgTypes[238]
+	mi := &file_unum_proto_msgTypes[239]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15702,7 +15787,7 @@ func (x *UpdateJobRequest_Dependencies) String() string {
 func (*UpdateJobRequest_Dependencies) ProtoMessage() {}
 
 func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[238]
+	mi := &file_unum_proto_msgTypes[239]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15715,7 +15800,7 @@ func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest_Dependencies.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest_Dependencies) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167, 1}
+	return file_unum_proto_rawDescGZIP(), []int{168, 1}
 }
 
 func (x *UpdateJobRequest_Dependencies) GetAfter() []*Dependency {
@@ -16600,7 +16685,7 @@ const file_unum_proto_rawDesc = "" +
 	"\rResourceLimit\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\x05R\bresource\x12\x12\n" +
 	"\x04soft\x18\x02 \x01(\x04R\x04soft\x12\x12\n" +
-	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xfc\x0f\n" +
+	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\x8d\x10\n" +
 	"\rSubmitRequest\x12\x17\n" +
 	"\x06mounts\x18\x8c\x01 \x03(\tR\x06mounts\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x12\n" +
@@ -16651,8 +16736,8 @@ const file_unum_proto_rawDesc = "" +
 	"\aretries\x18( \x01(\rR\aretries\x12\x1d\n" +
 	"\n" +
 	"no_restart\x18) \x01(\bR\tnoRestart\x12 \n" +
-	"\vpreemptible\x18* \x01(\bR\vpreemptible\x12\x18\n" +
-	"\amovable\x184 \x01(\bR\amovable\x12D\n" +
+	"\vpreemptible\x18* \x01(\bR\vpreemptible\x12\x1d\n" +
+	"\amovable\x184 \x01(\bH\x00R\amovable\x88\x01\x01\x12D\n" +
 	"\x10checkpoint_every\x18+ \x01(\v2\x19.google.protobuf.DurationR\x0fcheckpointEvery\x12\x16\n" +
 	"\x06signal\x18, \x01(\x05R\x06signal\x12>\n" +
 	"\rsignal_before\x18- \x01(\v2\x19.google.protobuf.DurationR\fsignalBefore\x12,\n" +
@@ -16671,7 +16756,9 @@ const file_unum_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rLicensesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"<\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01B\n" +
+	"\n" +
+	"\b_movable\"<\n" +
 	"\x0eSubmitResponse\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x18\n" +
 	"\aremarks\x18\x02 \x03(\tR\aremarks\"\x82\x01\n" +
@@ -16681,7 +16768,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x04uids\x18\x03 \x03(\rR\x04uids\x12\x14\n" +
 	"\x05steps\x18\x04 \x01(\bR\x05steps\"B\n" +
 	"\x11ListQueueResponse\x12-\n" +
-	"\aentries\x18\x01 \x03(\v2\x13.unum.v1.QueueEntryR\aentries\"\x83\x0e\n" +
+	"\aentries\x18\x01 \x03(\v2\x13.unum.v1.QueueEntryR\aentries\"\xb7\x0e\n" +
 	"\n" +
 	"QueueEntry\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x1e\n" +
@@ -16736,7 +16823,10 @@ const file_unum_proto_rawDesc = "" +
 	"\x03cpu\x184 \x01(\v2\x19.google.protobuf.DurationR\x03cpu\x12\x1d\n" +
 	"\n" +
 	"peak_bytes\x185 \x01(\x03R\tpeakBytes\x12\x12\n" +
-	"\x04site\x18B \x01(\tR\x04site\x1a7\n" +
+	"\x04site\x18B \x01(\tR\x04site\x122\n" +
+	"\n" +
+	"migrations\x18F \x03(\v2\x12.unum.v1.MigrationR\n" +
+	"migrations\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
@@ -16758,7 +16848,13 @@ const file_unum_proto_rawDesc = "" +
 	"\rOUT_OF_MEMORY\x10\t\x12\x0f\n" +
 	"\vNODE_FAILED\x10\n" +
 	"B\b\n" +
-	"\x06_index\"\x81\x04\n" +
+	"\x06_index\"\x8f\x01\n" +
+	"\tMigration\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\tR\x02to\x12.\n" +
+	"\x04time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"\x81\x04\n" +
 	"\x04Step\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12)\n" +
@@ -17192,7 +17288,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 240)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 241)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                             // 0: unum.v1.Role
 	(Job_State)(0),                        // 1: unum.v1.Job.State
@@ -17368,143 +17464,144 @@ var file_unum_proto_goTypes = []any{
 	(*ListQueueRequest)(nil),              // 171: unum.v1.ListQueueRequest
 	(*ListQueueResponse)(nil),             // 172: unum.v1.ListQueueResponse
 	(*QueueEntry)(nil),                    // 173: unum.v1.QueueEntry
-	(*Step)(nil),                          // 174: unum.v1.Step
-	(*UpdateJobRequest)(nil),              // 175: unum.v1.UpdateJobRequest
-	(*UpdateJobResponse)(nil),             // 176: unum.v1.UpdateJobResponse
-	(*Partition)(nil),                     // 177: unum.v1.Partition
-	(*License)(nil),                       // 178: unum.v1.License
-	(*Reservation)(nil),                   // 179: unum.v1.Reservation
-	(*SiteRequest)(nil),                   // 180: unum.v1.SiteRequest
-	(*SiteResponse)(nil),                  // 181: unum.v1.SiteResponse
-	(*ChangeSiteRequest)(nil),             // 182: unum.v1.ChangeSiteRequest
-	(*ChangeSiteResponse)(nil),            // 183: unum.v1.ChangeSiteResponse
-	(*ChangeQueueRequest)(nil),            // 184: unum.v1.ChangeQueueRequest
-	(*ChangeQueueResponse)(nil),           // 185: unum.v1.ChangeQueueResponse
-	(*QueueNodesRequest)(nil),             // 186: unum.v1.QueueNodesRequest
-	(*QueueNodesResponse)(nil),            // 187: unum.v1.QueueNodesResponse
-	(*QueueNode)(nil),                     // 188: unum.v1.QueueNode
-	(*UserLimitsRequest)(nil),             // 189: unum.v1.UserLimitsRequest
-	(*UserLimitsResponse)(nil),            // 190: unum.v1.UserLimitsResponse
-	(*UserLimit)(nil),                     // 191: unum.v1.UserLimit
-	(*Holding)(nil),                       // 192: unum.v1.Holding
-	(*AccountsRequest)(nil),               // 193: unum.v1.AccountsRequest
-	(*AccountsResponse)(nil),              // 194: unum.v1.AccountsResponse
-	(*Account)(nil),                       // 195: unum.v1.Account
-	(*Share)(nil),                         // 196: unum.v1.Share
-	(*ShareServer)(nil),                   // 197: unum.v1.ShareServer
-	(*AddShareRequest)(nil),               // 198: unum.v1.AddShareRequest
-	(*AddShareResponse)(nil),              // 199: unum.v1.AddShareResponse
-	(*SetShareRequest)(nil),               // 200: unum.v1.SetShareRequest
-	(*SetShareResponse)(nil),              // 201: unum.v1.SetShareResponse
-	(*ListSharesRequest)(nil),             // 202: unum.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),            // 203: unum.v1.ListSharesResponse
-	(*RemoveShareRequest)(nil),            // 204: unum.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),           // 205: unum.v1.RemoveShareResponse
-	(*AccessKey)(nil),                     // 206: unum.v1.AccessKey
-	(*CreateAccessKeyRequest)(nil),        // 207: unum.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil),       // 208: unum.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),         // 209: unum.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),        // 210: unum.v1.ListAccessKeysResponse
-	(*RevokeAccessKeyRequest)(nil),        // 211: unum.v1.RevokeAccessKeyRequest
-	(*RevokeAccessKeyResponse)(nil),       // 212: unum.v1.RevokeAccessKeyResponse
-	(*ShareCertificateRequest)(nil),       // 213: unum.v1.ShareCertificateRequest
-	(*ShareCertificateResponse)(nil),      // 214: unum.v1.ShareCertificateResponse
-	(*ConsoleLoginRequest)(nil),           // 215: unum.v1.ConsoleLoginRequest
-	(*ConsoleLoginResponse)(nil),          // 216: unum.v1.ConsoleLoginResponse
-	(*OfflineRequest)(nil),                // 217: unum.v1.OfflineRequest
-	(*OfflineResponse)(nil),               // 218: unum.v1.OfflineResponse
-	(*OfflineData)(nil),                   // 219: unum.v1.OfflineData
-	(*OfflineVolumesResponse)(nil),        // 220: unum.v1.OfflineVolumesResponse
-	(*OfflineVolume)(nil),                 // 221: unum.v1.OfflineVolume
-	(*OfflineChange)(nil),                 // 222: unum.v1.OfflineChange
-	(*DiscardRequest)(nil),                // 223: unum.v1.DiscardRequest
-	(*KeepRequest)(nil),                   // 224: unum.v1.KeepRequest
-	(*KeepOpenedResponse)(nil),            // 225: unum.v1.KeepOpenedResponse
-	(*UnkeepRequest)(nil),                 // 226: unum.v1.UnkeepRequest
-	(*UnkeepResponse)(nil),                // 227: unum.v1.UnkeepResponse
-	(*HoardRequest)(nil),                  // 228: unum.v1.HoardRequest
-	(*KeptPath)(nil),                      // 229: unum.v1.KeptPath
-	(*MissingPath)(nil),                   // 230: unum.v1.MissingPath
-	(*ConflictRequest)(nil),               // 231: unum.v1.ConflictRequest
-	(*Conflict)(nil),                      // 232: unum.v1.Conflict
-	nil,                                   // 233: unum.v1.Member.LabelsEntry
-	nil,                                   // 234: unum.v1.Person.AccountsEntry
-	nil,                                   // 235: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                                   // 236: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                                   // 237: unum.v1.LostFile.XattrsEntry
-	(*UserQuotas_Exception)(nil),          // 238: unum.v1.UserQuotas.Exception
-	nil,                                   // 239: unum.v1.Amount.ResourcesEntry
-	nil,                                   // 240: unum.v1.SubmitRequest.TagsEntry
-	nil,                                   // 241: unum.v1.SubmitRequest.LabelsEntry
-	nil,                                   // 242: unum.v1.SubmitRequest.LicensesEntry
-	nil,                                   // 243: unum.v1.QueueEntry.TagsEntry
-	nil,                                   // 244: unum.v1.QueueEntry.LicensesEntry
-	nil,                                   // 245: unum.v1.UpdateJobRequest.TagsEntry
-	(*UpdateJobRequest_Dependencies)(nil), // 246: unum.v1.UpdateJobRequest.Dependencies
-	nil,                                   // 247: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),           // 248: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),         // 249: google.protobuf.Timestamp
+	(*Migration)(nil),                     // 174: unum.v1.Migration
+	(*Step)(nil),                          // 175: unum.v1.Step
+	(*UpdateJobRequest)(nil),              // 176: unum.v1.UpdateJobRequest
+	(*UpdateJobResponse)(nil),             // 177: unum.v1.UpdateJobResponse
+	(*Partition)(nil),                     // 178: unum.v1.Partition
+	(*License)(nil),                       // 179: unum.v1.License
+	(*Reservation)(nil),                   // 180: unum.v1.Reservation
+	(*SiteRequest)(nil),                   // 181: unum.v1.SiteRequest
+	(*SiteResponse)(nil),                  // 182: unum.v1.SiteResponse
+	(*ChangeSiteRequest)(nil),             // 183: unum.v1.ChangeSiteRequest
+	(*ChangeSiteResponse)(nil),            // 184: unum.v1.ChangeSiteResponse
+	(*ChangeQueueRequest)(nil),            // 185: unum.v1.ChangeQueueRequest
+	(*ChangeQueueResponse)(nil),           // 186: unum.v1.ChangeQueueResponse
+	(*QueueNodesRequest)(nil),             // 187: unum.v1.QueueNodesRequest
+	(*QueueNodesResponse)(nil),            // 188: unum.v1.QueueNodesResponse
+	(*QueueNode)(nil),                     // 189: unum.v1.QueueNode
+	(*UserLimitsRequest)(nil),             // 190: unum.v1.UserLimitsRequest
+	(*UserLimitsResponse)(nil),            // 191: unum.v1.UserLimitsResponse
+	(*UserLimit)(nil),                     // 192: unum.v1.UserLimit
+	(*Holding)(nil),                       // 193: unum.v1.Holding
+	(*AccountsRequest)(nil),               // 194: unum.v1.AccountsRequest
+	(*AccountsResponse)(nil),              // 195: unum.v1.AccountsResponse
+	(*Account)(nil),                       // 196: unum.v1.Account
+	(*Share)(nil),                         // 197: unum.v1.Share
+	(*ShareServer)(nil),                   // 198: unum.v1.ShareServer
+	(*AddShareRequest)(nil),               // 199: unum.v1.AddShareRequest
+	(*AddShareResponse)(nil),              // 200: unum.v1.AddShareResponse
+	(*SetShareRequest)(nil),               // 201: unum.v1.SetShareRequest
+	(*SetShareResponse)(nil),              // 202: unum.v1.SetShareResponse
+	(*ListSharesRequest)(nil),             // 203: unum.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),            // 204: unum.v1.ListSharesResponse
+	(*RemoveShareRequest)(nil),            // 205: unum.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),           // 206: unum.v1.RemoveShareResponse
+	(*AccessKey)(nil),                     // 207: unum.v1.AccessKey
+	(*CreateAccessKeyRequest)(nil),        // 208: unum.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil),       // 209: unum.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),         // 210: unum.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),        // 211: unum.v1.ListAccessKeysResponse
+	(*RevokeAccessKeyRequest)(nil),        // 212: unum.v1.RevokeAccessKeyRequest
+	(*RevokeAccessKeyResponse)(nil),       // 213: unum.v1.RevokeAccessKeyResponse
+	(*ShareCertificateRequest)(nil),       // 214: unum.v1.ShareCertificateRequest
+	(*ShareCertificateResponse)(nil),      // 215: unum.v1.ShareCertificateResponse
+	(*ConsoleLoginRequest)(nil),           // 216: unum.v1.ConsoleLoginRequest
+	(*ConsoleLoginResponse)(nil),          // 217: unum.v1.ConsoleLoginResponse
+	(*OfflineRequest)(nil),                // 218: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),               // 219: unum.v1.OfflineResponse
+	(*OfflineData)(nil),                   // 220: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),        // 221: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),                 // 222: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),                 // 223: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),                // 224: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),                   // 225: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),            // 226: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),                 // 227: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),                // 228: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),                  // 229: unum.v1.HoardRequest
+	(*KeptPath)(nil),                      // 230: unum.v1.KeptPath
+	(*MissingPath)(nil),                   // 231: unum.v1.MissingPath
+	(*ConflictRequest)(nil),               // 232: unum.v1.ConflictRequest
+	(*Conflict)(nil),                      // 233: unum.v1.Conflict
+	nil,                                   // 234: unum.v1.Member.LabelsEntry
+	nil,                                   // 235: unum.v1.Person.AccountsEntry
+	nil,                                   // 236: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                                   // 237: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                                   // 238: unum.v1.LostFile.XattrsEntry
+	(*UserQuotas_Exception)(nil),          // 239: unum.v1.UserQuotas.Exception
+	nil,                                   // 240: unum.v1.Amount.ResourcesEntry
+	nil,                                   // 241: unum.v1.SubmitRequest.TagsEntry
+	nil,                                   // 242: unum.v1.SubmitRequest.LabelsEntry
+	nil,                                   // 243: unum.v1.SubmitRequest.LicensesEntry
+	nil,                                   // 244: unum.v1.QueueEntry.TagsEntry
+	nil,                                   // 245: unum.v1.QueueEntry.LicensesEntry
+	nil,                                   // 246: unum.v1.UpdateJobRequest.TagsEntry
+	(*UpdateJobRequest_Dependencies)(nil), // 247: unum.v1.UpdateJobRequest.Dependencies
+	nil,                                   // 248: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),           // 249: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),         // 250: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	248, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
-	248, // 1: unum.v1.MaintainRequest.duration:type_name -> google.protobuf.Duration
-	249, // 2: unum.v1.MaintainResponse.until:type_name -> google.protobuf.Timestamp
+	249, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	249, // 1: unum.v1.MaintainRequest.duration:type_name -> google.protobuf.Duration
+	250, // 2: unum.v1.MaintainResponse.until:type_name -> google.protobuf.Timestamp
 	33,  // 3: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	248, // 4: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	249, // 4: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	39,  // 5: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	38,  // 6: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	40,  // 7: unum.v1.Member.self:type_name -> unum.v1.Self
-	248, // 8: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	233, // 9: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
-	249, // 10: unum.v1.Member.maintenance_until:type_name -> google.protobuf.Timestamp
+	249, // 8: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	234, // 9: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	250, // 10: unum.v1.Member.maintenance_until:type_name -> google.protobuf.Timestamp
 	42,  // 11: unum.v1.Self.groups:type_name -> unum.v1.Group
-	248, // 12: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	249, // 13: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	249, // 12: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	250, // 13: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	41,  // 14: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	248, // 15: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	248, // 16: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	248, // 17: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	248, // 18: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	249, // 15: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	249, // 16: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	249, // 17: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	249, // 18: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 19: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	49,  // 20: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 21: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	249, // 22: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	250, // 22: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	56,  // 23: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 24: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	249, // 25: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	249, // 26: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	248, // 27: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	250, // 25: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	250, // 26: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	249, // 27: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	57,  // 28: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
 	2,   // 29: unum.v1.KillRequest.target:type_name -> unum.v1.KillRequest.Target
-	248, // 30: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	248, // 31: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	249, // 32: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	248, // 33: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	249, // 30: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	249, // 31: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	250, // 32: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	249, // 33: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
 	57,  // 34: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
 	76,  // 35: unum.v1.GetResponse.key:type_name -> unum.v1.Key
 	76,  // 36: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
 	87,  // 37: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
 	90,  // 38: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	249, // 39: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	234, // 40: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	250, // 39: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	235, // 40: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
 	91,  // 41: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	235, // 42: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	236, // 43: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	236, // 42: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	237, // 43: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
 	96,  // 44: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
 	96,  // 45: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	248, // 46: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	248, // 47: unum.v1.BeginLoginResponse.interval:type_name -> google.protobuf.Duration
+	249, // 46: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	249, // 47: unum.v1.BeginLoginResponse.interval:type_name -> google.protobuf.Duration
 	96,  // 48: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	249, // 49: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	250, // 49: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
 	96,  // 50: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	249, // 51: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	250, // 51: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
 	115, // 52: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	249, // 53: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	249, // 54: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
+	250, // 53: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	250, // 54: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
 	118, // 55: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	249, // 56: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	249, // 57: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	237, // 58: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
+	250, // 56: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	250, // 57: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	238, // 58: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
 	123, // 59: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
 	124, // 60: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
 	127, // 61: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
@@ -17518,299 +17615,301 @@ var file_unum_proto_depIdxs = []int32{
 	134, // 69: unum.v1.FindRequest.changed:type_name -> unum.v1.FindRange
 	136, // 70: unum.v1.FindResponse.details:type_name -> unum.v1.FindDetails
 	137, // 71: unum.v1.FindResponse.problems:type_name -> unum.v1.FindProblem
-	249, // 72: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	249, // 73: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	250, // 72: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	250, // 73: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
 	138, // 74: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
 	138, // 75: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	249, // 76: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	250, // 76: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
 	150, // 77: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
 	149, // 78: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
 	155, // 79: unum.v1.SetVolumeRequest.users:type_name -> unum.v1.UserQuotas
-	238, // 80: unum.v1.UserQuotas.list:type_name -> unum.v1.UserQuotas.Exception
+	239, // 80: unum.v1.UserQuotas.list:type_name -> unum.v1.UserQuotas.Exception
 	149, // 81: unum.v1.QuotaResponse.volume:type_name -> unum.v1.Volume
 	158, // 82: unum.v1.QuotaResponse.users:type_name -> unum.v1.UserUsage
 	149, // 83: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
 	149, // 84: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	239, // 85: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	240, // 85: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
 	3,   // 86: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
-	248, // 87: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
+	249, // 87: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
 	163, // 88: unum.v1.Layout.each:type_name -> unum.v1.Amount
 	168, // 89: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	240, // 90: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	241, // 90: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
 	163, // 91: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	248, // 92: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	241, // 93: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	249, // 92: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	242, // 93: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
 	166, // 94: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
 	163, // 95: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
-	242, // 96: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
+	243, // 96: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
 	164, // 97: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
 	165, // 98: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	249, // 99: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	249, // 100: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	248, // 101: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	248, // 102: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	248, // 103: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	250, // 99: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	250, // 100: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	249, // 101: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	249, // 102: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	249, // 103: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
 	167, // 104: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
-	249, // 105: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	250, // 105: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
 	173, // 106: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
 	164, // 107: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
 	4,   // 108: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	243, // 109: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	244, // 109: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
 	163, // 110: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	248, // 111: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	249, // 111: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
 	165, // 112: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	249, // 113: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	249, // 114: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
-	244, // 115: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
+	250, // 113: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	250, // 114: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
+	245, // 115: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
 	167, // 116: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
-	174, // 117: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
-	249, // 118: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	249, // 119: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	249, // 120: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	248, // 121: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	248, // 122: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	5,   // 123: unum.v1.Step.state:type_name -> unum.v1.Step.State
-	249, // 124: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
-	249, // 125: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
-	248, // 126: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
-	245, // 127: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
-	248, // 128: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
-	167, // 129: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
-	249, // 130: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
-	246, // 131: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
-	248, // 132: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
-	248, // 133: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
-	249, // 134: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
-	249, // 135: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
-	177, // 136: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
-	178, // 137: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
-	179, // 138: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
-	6,   // 139: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
-	177, // 140: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
-	178, // 141: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
-	179, // 142: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
-	7,   // 143: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	164, // 144: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	188, // 145: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	163, // 146: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	163, // 147: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	247, // 148: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	191, // 149: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	192, // 150: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	192, // 151: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	163, // 152: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	249, // 153: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	249, // 154: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	195, // 155: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	249, // 156: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	249, // 157: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	197, // 158: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	196, // 159: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	196, // 160: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	196, // 161: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
-	196, // 162: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
-	196, // 163: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	249, // 164: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	249, // 165: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	248, // 166: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	206, // 167: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	206, // 168: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	249, // 169: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	221, // 170: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	230, // 171: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	249, // 172: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	165, // 173: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
-	36,  // 174: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	43,  // 175: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	45,  // 176: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	47,  // 177: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	50,  // 178: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	52,  // 179: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	54,  // 180: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	17,  // 181: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	19,  // 182: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	20,  // 183: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	23,  // 184: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	25,  // 185: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	27,  // 186: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	29,  // 187: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	31,  // 188: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	34,  // 189: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	9,   // 190: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	11,  // 191: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	13,  // 192: unum.v1.Node.Maintain:input_type -> unum.v1.MaintainRequest
-	15,  // 193: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	58,  // 194: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	60,  // 195: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	68,  // 196: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	70,  // 197: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	72,  // 198: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	74,  // 199: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	62,  // 200: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	64,  // 201: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	64,  // 202: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	66,  // 203: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	77,  // 204: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	79,  // 205: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	81,  // 206: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	83,  // 207: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	85,  // 208: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	88,  // 209: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	97,  // 210: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	99,  // 211: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	101, // 212: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	103, // 213: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	105, // 214: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	106, // 215: unum.v1.Users.BeginLogin:input_type -> unum.v1.BeginLoginRequest
-	109, // 216: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	111, // 217: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	92,  // 218: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	94,  // 219: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	113, // 220: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	116, // 221: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	119, // 222: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	151, // 223: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	153, // 224: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	161, // 225: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	154, // 226: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	156, // 227: unum.v1.Volumes.Quota:input_type -> unum.v1.QuotaRequest
-	139, // 228: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	141, // 229: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	143, // 230: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	121, // 231: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	125, // 232: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	129, // 233: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	132, // 234: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
-	145, // 235: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	147, // 236: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	169, // 237: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	171, // 238: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	184, // 239: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	186, // 240: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	193, // 241: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	189, // 242: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	175, // 243: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
-	180, // 244: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
-	182, // 245: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
-	198, // 246: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	200, // 247: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
-	202, // 248: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	204, // 249: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	207, // 250: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	209, // 251: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	211, // 252: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	213, // 253: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	215, // 254: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	217, // 255: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	217, // 256: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	217, // 257: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	217, // 258: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	223, // 259: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	224, // 260: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	217, // 261: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	226, // 262: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	228, // 263: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	217, // 264: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	231, // 265: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	231, // 266: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	37,  // 267: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	44,  // 268: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	46,  // 269: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	48,  // 270: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	51,  // 271: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	53,  // 272: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	55,  // 273: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	18,  // 274: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	22,  // 275: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	21,  // 276: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	24,  // 277: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	26,  // 278: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	28,  // 279: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	30,  // 280: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	32,  // 281: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	35,  // 282: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	10,  // 283: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	12,  // 284: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	14,  // 285: unum.v1.Node.Maintain:output_type -> unum.v1.MaintainResponse
-	16,  // 286: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	59,  // 287: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	61,  // 288: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	69,  // 289: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	71,  // 290: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	73,  // 291: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	75,  // 292: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	63,  // 293: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	65,  // 294: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	65,  // 295: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	67,  // 296: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	78,  // 297: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	80,  // 298: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	82,  // 299: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	84,  // 300: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	86,  // 301: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	89,  // 302: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	98,  // 303: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	100, // 304: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	102, // 305: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	104, // 306: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	108, // 307: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	107, // 308: unum.v1.Users.BeginLogin:output_type -> unum.v1.BeginLoginResponse
-	110, // 309: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	112, // 310: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	93,  // 311: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	95,  // 312: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	114, // 313: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	117, // 314: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	120, // 315: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	152, // 316: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	160, // 317: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	162, // 318: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	159, // 319: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	157, // 320: unum.v1.Volumes.Quota:output_type -> unum.v1.QuotaResponse
-	140, // 321: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	142, // 322: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	144, // 323: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	122, // 324: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	126, // 325: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	130, // 326: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	135, // 327: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
-	146, // 328: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	148, // 329: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	170, // 330: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	172, // 331: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	185, // 332: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	187, // 333: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	194, // 334: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	190, // 335: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	176, // 336: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
-	181, // 337: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
-	183, // 338: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
-	199, // 339: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	201, // 340: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
-	203, // 341: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	205, // 342: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	208, // 343: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	210, // 344: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	212, // 345: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	214, // 346: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	216, // 347: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	220, // 348: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	222, // 349: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	218, // 350: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	219, // 351: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	218, // 352: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	218, // 353: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	225, // 354: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	227, // 355: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	229, // 356: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	232, // 357: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	219, // 358: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	218, // 359: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	267, // [267:360] is the sub-list for method output_type
-	174, // [174:267] is the sub-list for method input_type
-	174, // [174:174] is the sub-list for extension type_name
-	174, // [174:174] is the sub-list for extension extendee
-	0,   // [0:174] is the sub-list for field type_name
+	175, // 117: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
+	250, // 118: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	250, // 119: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	250, // 120: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	249, // 121: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	249, // 122: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	174, // 123: unum.v1.QueueEntry.migrations:type_name -> unum.v1.Migration
+	250, // 124: unum.v1.Migration.time:type_name -> google.protobuf.Timestamp
+	5,   // 125: unum.v1.Step.state:type_name -> unum.v1.Step.State
+	250, // 126: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
+	250, // 127: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
+	249, // 128: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
+	246, // 129: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
+	249, // 130: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
+	167, // 131: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
+	250, // 132: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
+	247, // 133: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
+	249, // 134: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
+	249, // 135: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
+	250, // 136: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
+	250, // 137: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
+	178, // 138: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
+	179, // 139: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
+	180, // 140: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
+	6,   // 141: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
+	178, // 142: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
+	179, // 143: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
+	180, // 144: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
+	7,   // 145: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
+	164, // 146: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	189, // 147: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	163, // 148: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	163, // 149: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	248, // 150: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	192, // 151: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	193, // 152: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	193, // 153: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	163, // 154: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	250, // 155: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	250, // 156: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	196, // 157: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	250, // 158: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	250, // 159: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	198, // 160: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	197, // 161: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	197, // 162: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	197, // 163: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
+	197, // 164: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
+	197, // 165: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	250, // 166: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	250, // 167: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	249, // 168: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	207, // 169: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	207, // 170: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	250, // 171: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	222, // 172: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	231, // 173: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	250, // 174: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	165, // 175: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
+	36,  // 176: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	43,  // 177: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	45,  // 178: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	47,  // 179: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	50,  // 180: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	52,  // 181: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	54,  // 182: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	17,  // 183: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	19,  // 184: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	20,  // 185: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	23,  // 186: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	25,  // 187: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	27,  // 188: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	29,  // 189: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	31,  // 190: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	34,  // 191: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	9,   // 192: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	11,  // 193: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	13,  // 194: unum.v1.Node.Maintain:input_type -> unum.v1.MaintainRequest
+	15,  // 195: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	58,  // 196: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	60,  // 197: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	68,  // 198: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	70,  // 199: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	72,  // 200: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	74,  // 201: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	62,  // 202: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	64,  // 203: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	64,  // 204: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	66,  // 205: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	77,  // 206: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	79,  // 207: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	81,  // 208: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	83,  // 209: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	85,  // 210: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	88,  // 211: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	97,  // 212: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	99,  // 213: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	101, // 214: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	103, // 215: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	105, // 216: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	106, // 217: unum.v1.Users.BeginLogin:input_type -> unum.v1.BeginLoginRequest
+	109, // 218: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	111, // 219: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	92,  // 220: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	94,  // 221: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	113, // 222: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	116, // 223: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	119, // 224: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	151, // 225: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	153, // 226: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	161, // 227: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	154, // 228: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	156, // 229: unum.v1.Volumes.Quota:input_type -> unum.v1.QuotaRequest
+	139, // 230: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	141, // 231: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	143, // 232: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	121, // 233: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	125, // 234: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	129, // 235: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	132, // 236: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
+	145, // 237: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	147, // 238: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	169, // 239: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	171, // 240: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	185, // 241: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	187, // 242: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	194, // 243: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	190, // 244: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	176, // 245: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
+	181, // 246: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
+	183, // 247: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
+	199, // 248: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	201, // 249: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
+	203, // 250: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	205, // 251: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	208, // 252: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	210, // 253: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	212, // 254: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	214, // 255: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	216, // 256: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	218, // 257: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	218, // 258: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	218, // 259: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	218, // 260: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	224, // 261: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	225, // 262: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	218, // 263: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	227, // 264: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	229, // 265: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	218, // 266: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	232, // 267: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	232, // 268: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	37,  // 269: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	44,  // 270: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	46,  // 271: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	48,  // 272: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	51,  // 273: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	53,  // 274: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	55,  // 275: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	18,  // 276: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	22,  // 277: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	21,  // 278: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	24,  // 279: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	26,  // 280: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	28,  // 281: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	30,  // 282: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	32,  // 283: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	35,  // 284: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	10,  // 285: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	12,  // 286: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	14,  // 287: unum.v1.Node.Maintain:output_type -> unum.v1.MaintainResponse
+	16,  // 288: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	59,  // 289: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	61,  // 290: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	69,  // 291: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	71,  // 292: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	73,  // 293: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	75,  // 294: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	63,  // 295: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	65,  // 296: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	65,  // 297: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	67,  // 298: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	78,  // 299: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	80,  // 300: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	82,  // 301: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	84,  // 302: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	86,  // 303: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	89,  // 304: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	98,  // 305: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	100, // 306: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	102, // 307: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	104, // 308: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	108, // 309: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	107, // 310: unum.v1.Users.BeginLogin:output_type -> unum.v1.BeginLoginResponse
+	110, // 311: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	112, // 312: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	93,  // 313: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	95,  // 314: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	114, // 315: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	117, // 316: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	120, // 317: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	152, // 318: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	160, // 319: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	162, // 320: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	159, // 321: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	157, // 322: unum.v1.Volumes.Quota:output_type -> unum.v1.QuotaResponse
+	140, // 323: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	142, // 324: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	144, // 325: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	122, // 326: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	126, // 327: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	130, // 328: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	135, // 329: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
+	146, // 330: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	148, // 331: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	170, // 332: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	172, // 333: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	186, // 334: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	188, // 335: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	195, // 336: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	191, // 337: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	177, // 338: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
+	182, // 339: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
+	184, // 340: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
+	200, // 341: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	202, // 342: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
+	204, // 343: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	206, // 344: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	209, // 345: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	211, // 346: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	213, // 347: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	215, // 348: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	217, // 349: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	221, // 350: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	223, // 351: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	219, // 352: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	220, // 353: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	219, // 354: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	219, // 355: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	226, // 356: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	228, // 357: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	230, // 358: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	233, // 359: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	220, // 360: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	219, // 361: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	269, // [269:362] is the sub-list for method output_type
+	176, // [176:269] is the sub-list for method input_type
+	176, // [176:176] is the sub-list for extension type_name
+	176, // [176:176] is the sub-list for extension extendee
+	0,   // [0:176] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -17829,23 +17928,24 @@ func file_unum_proto_init() {
 	file_unum_proto_msgTypes[146].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[148].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[157].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[161].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[165].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[167].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[174].OneofWrappers = []any{
+	file_unum_proto_msgTypes[168].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[175].OneofWrappers = []any{
 		(*ChangeSiteRequest_Partition)(nil),
 		(*ChangeSiteRequest_License)(nil),
 		(*ChangeSiteRequest_Reservation)(nil),
 	}
-	file_unum_proto_msgTypes[181].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[183].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[215].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[182].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[184].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[216].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   240,
+			NumMessages:   241,
 			NumExtensions: 0,
 			NumServices:   10,
 		},

@@ -250,3 +250,12 @@ type UsageJSON struct {
 	Compressed bool   `json:"compressed,omitempty"` // some are in a volume that is: they take Disk at most
 	Problem    string `json:"problem,omitempty"`
 }
+
+// MigrationJSON is one move of a job.
+type MigrationJSON struct {
+	Number uint64 `json:"number"`
+	From   string `json:"from"`
+	To     string `json:"to"`
+	Time   string `json:"time"`
+	Reason string `json:"reason"`
+}

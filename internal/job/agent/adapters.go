@@ -3,11 +3,13 @@ package agent
 import (
 	"cmp"
 	"context"
+	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/job/checkpoint"
@@ -197,6 +199,9 @@ func (a arrival) Run() {
 	a.j.mu.Lock()
 	a.j.arriving = false
 	a.j.mu.Unlock()
+	r := a.j.record()
+	public, _, _ := strings.Cut(r.Came, "; warning: ") // warnings name the job's files
+	a.j.m.cfg.Events.Record(events.Event{Kind: events.JobMoved, Jobs: []ids.Job{r.ID}, Text: public})
 	go func() {
 		defer a.leave()
 		a.j.supervisor.supervise(a.base)

@@ -107,7 +107,7 @@ func (m *Manager) newJob(l proto.Launch, home ids.Node) *job {
 	j := m.jobOf(l, jobstate.Job{
 		ID: l.Job, Incarnation: l.Incarnation, Home: home, Node: m.cfg.Self, Receipt: l.Receipt, Start: m.cfg.Clock.Wall().UnixNano(), Declined: l.Declined,
 		Spec:  jobstate.Spec{UID: l.UID, Argv: l.Program.Argv, Cwd: l.Program.Cwd, Detached: l.Detach, Name: l.Name, Restart: l.Restart != nil, Patience: l.Patience},
-		Local: jobstate.Local{Net: l.Net, Parent: l.Parent, Caller: l.Caller, As: l.As, Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every, Limits: l.Limits, Replica: l.Replica, Allocation: l.Allocation},
+		Local: jobstate.Local{Net: l.Net, Parent: l.Parent, Caller: l.Caller, As: l.As, Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every, Movable: l.Movable, Limits: l.Limits, Replica: l.Replica, Allocation: l.Allocation},
 	})
 	j.task = m.drivers[l.Driver].NewTask(l.Job, j.dir)
 	j.rec.Local.HasSecrets, j.rec.Local.InTransaction = len(l.Secrets) > 0, l.Transaction != ""

@@ -35,6 +35,7 @@ import (
 	"github.com/unum-os/unum/internal/job/migrate"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/shim"
+	"github.com/unum-os/unum/internal/sched/consent"
 )
 
 // ManagerConfig is what NewManager needs.
@@ -66,8 +67,8 @@ type ManagerConfig struct {
 	Accept func(jobstate.Demand) error
 	// Drained reports whether this node starts only what root names it for. Nil: it never is.
 	Drained func() bool
-	// ScriptsMove reports whether an administrator allows automatic moves of a partition's Slurm and PBS scripts. Nil: none does.
-	ScriptsMove func(partition string) bool
+	// MoveSettings returns what administrators have said about automatic moves. Nil: they allow none.
+	MoveSettings func() consent.Settings
 	// Allocated reports whether a user's queued job has an allocation on a node. Nil: none has.
 	Allocated func(job ids.Job, uid uint32, n ids.Node) bool
 	// GPUs knows the queue's GPUs on this node. Nil: it has none.

@@ -4,8 +4,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/sched/consent"
 )
 
 // refusal waits for the node to refuse an order, and returns the reason.
@@ -54,27 +56,29 @@ func TestTaskMoveFails(t *testing.T) {
 func TestScriptMovesOnlyIfAllowed(t *testing.T) {
 	for what, c := range map[string]struct {
 		batch     proto.Batch
+		choice    jobstate.Movable
 		partition string
 		stays     bool
 	}{
 		"a plain job":         {},
 		"a Slurm script":      {batch: proto.Batch{Slurm: true}, partition: "fixed", stays: true},
 		"a PBS script":        {batch: proto.Batch{PBS: true}, stays: true},
-		"a movable script":    {batch: proto.Batch{Slurm: true, Movable: true}},
+		"a movable script":    {batch: proto.Batch{Slurm: true}, choice: jobstate.MovableYes},
+		"a job that stays":    {choice: jobstate.MovableNo, partition: "movable", stays: true},
 		"a movable partition": {batch: proto.Batch{Slurm: true}, partition: "movable"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			q := newQueuedTask(t, idleScript)
 			m := q.mgrs[2]
-			m.cfg.ScriptsMove = func(partition string) bool { return partition == "movable" }
-			q.launch.Batch, q.Partition = &c.batch, c.partition
+			m.cfg.MoveSettings = func() consent.Settings { return consent.Settings{Partitions: []string{"movable"}} }
+			q.launch.Batch, q.launch.Movable, q.Partition = &c.batch, c.choice, c.partition
 			q.start()
-			if got := m.Hindrance(t.Context(), q.Job, 1); (got == scriptStays) != c.stays || m.StaysUnasked(q.Job) != c.stays {
+			if got := m.Hindrance(t.Context(), q.Job, 1); strings.Contains(got, "--movable") != c.stays {
 				t.Errorf("the hindrance is %q", got)
 			}
 			q.Move = &queuestate.Transfer{To: 9}
 			q.follow(queuestate.Move)
-			if why := q.refusal(); strings.Contains(why, scriptStays) != c.stays { // the others fail because n9 does not exist
+			if why := q.refusal(); strings.Contains(why, "--movable") != c.stays { // the others fail because n9 does not exist
 				t.Error(why)
 			}
 			q.follow(queuestate.Stop)

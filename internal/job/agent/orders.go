@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/migrate"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/sched/consent"
 )
 
 const (
@@ -194,8 +195,8 @@ func (o *queueOrders) migrate(ctx context.Context, t *queuestate.Task, src *Task
 		err = errs.E(errs.Timeout, "", "", "the requested migration has not taken place")
 	} else if b := (movable{j}).Batch(); b != nil && b.Immobile != "" {
 		err = errs.E(errs.NotSupported, "", "", "%s", b.Immobile)
-	} else if o.pinsScript() {
-		err = errs.E(errs.NotSupported, "", "", "%s", scriptStays)
+	} else if why := j.m.moveSettings().WhyNotEvacuate(o.mobility()); why != "" { // whoever orders a move for less has checked more
+		err = errs.E(errs.NotSupported, "", "", "%s", why)
 	} else if err = j.suspension.resume(); errs.Has(err, errs.Stale) {
 		return err
 	} else if err == nil {
@@ -219,14 +220,14 @@ func (o *queueOrders) migrate(ctx context.Context, t *queuestate.Task, src *Task
 	return errNotNow
 }
 
-// pinsScript reports whether the job is a Slurm or PBS script whose automatic moves nobody has allowed.
-func (o *queueOrders) pinsScript() bool {
+// mobility returns what decides whether the job may be moved automatically.
+func (o *queueOrders) mobility() consent.Job {
 	j := o.j
 	j.mu.Lock()
-	script, partition := j.l.Batch.ExpectsOneNode(), ""
-	if t := o.task; t != nil {
-		partition = t.Partition
+	defer j.mu.Unlock()
+	m := consent.Job{Choice: j.rec.Local.Movable, Queued: j.queued, Script: j.l.Batch.IsScript()}
+	if o.task != nil {
+		m.Partition = o.task.Partition
 	}
-	j.mu.Unlock()
-	return script && (j.m.cfg.ScriptsMove == nil || !j.m.cfg.ScriptsMove(partition))
+	return m
 }

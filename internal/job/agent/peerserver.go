@@ -140,11 +140,8 @@ func (s peerServer) obstacles(ctx context.Context, js []proto.JobInfo, walk bool
 		if j, _, _ := s.m.find(info.Record.ID); j != nil && info.Record.State == jobstate.Running && ctx.Err() == nil {
 			why, holds := s.m.moves.Obstacle(movable{j}, walk)
 			tied := holds.Tied
-			if tied == "" && why == "" && j.orders.pinsScript() {
-				tied = scriptStays
-			}
 			if len(js) == 1 { // a list must stay small
-				info.Risks = &holds.Risks
+				info.Risks, info.Stays = &holds.Risks, s.m.moveSettings().WhyNotBalance(j.orders.mobility())
 			}
 			info.Movable, info.Obstacle, info.Tied = why == "", why[:min(len(why), proto.MaxReason)], tied[:min(len(tied), proto.MaxReason)]
 		}

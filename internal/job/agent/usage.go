@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/migrate"
 	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/sched/consent"
 )
 
 // Used returns the jobs that run here with only their CPU time measured, which costs far less than Jobs. It also
@@ -39,8 +40,8 @@ func (m *Manager) Hindrance(ctx context.Context, id ids.Job, to ids.Node) string
 	if j == nil {
 		return "the job is not running on this node"
 	}
-	if j.orders.pinsScript() {
-		return scriptStays
+	if why := m.moveSettings().WhyNotEvacuate(j.orders.mobility()); why != "" {
+		return why
 	}
 	why, holds := m.moves.Obstacle(movable{j}, false)
 	if why = cmp.Or(why, holds.Tied); why != "" {
@@ -52,12 +53,18 @@ func (m *Manager) Hindrance(ctx context.Context, id ids.Job, to ids.Node) string
 	return ""
 }
 
-// scriptStays is the reason for queueOrders.pinsScript.
-const scriptStays = "it is a Slurm or PBS script; to allow automatic moves, use sbatch --movable, Movable=YES on its partition, or unum balance on"
+// Mobility returns what decides whether a job of this node may be moved automatically. Unlike Hindrance, it does not
+// inspect the job's processes.
+func (m *Manager) Mobility(id ids.Job) consent.Job {
+	if j, _, _ := m.find(id); j != nil {
+		return j.orders.mobility()
+	}
+	return consent.Job{}
+}
 
-// StaysUnasked reports whether a job of this node is a Slurm or PBS script whose automatic moves nobody has allowed.
-// Unlike Hindrance, it does not inspect the job's processes.
-func (m *Manager) StaysUnasked(id ids.Job) bool {
-	j, _, _ := m.find(id)
-	return j != nil && j.orders.pinsScript()
+func (m *Manager) moveSettings() *consent.Settings {
+	if m.cfg.MoveSettings == nil {
+		return &consent.Settings{}
+	}
+	return new(m.cfg.MoveSettings())
 }

@@ -14,11 +14,11 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/rpc"
-	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/fs/waits"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/home"
+	"github.com/unum-os/unum/internal/sched/consent"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -46,7 +46,8 @@ type BalancerConfig struct {
 	Queue     TaskMover
 	Reads     *waits.Counter // of nodes' own disks
 	Leases    *waits.Counter // that other nodes hold
-	Leaving   func() bool    // reports whether this node is leaving the cluster
+	Settings  func() consent.Settings
+	Leaving   func() bool // reports whether this node is leaving the cluster
 }
 
 // Balancer measures this node's jobs and migrates those that package policy finds cheaper elsewhere.
@@ -132,21 +133,24 @@ type move struct {
 	policy.Decision
 }
 
-// bestMove returns the move that gains most, among submitted jobs or all. The caller holds looking.
-func (bl *Balancer) bestMove(ctx context.Context, all bool) move {
+// bestMove returns the move that gains most. A round that an administrator has requested considers the jobs that the
+// settings leave alone too. The caller holds looking.
+func (bl *Balancer) bestMove(ctx context.Context, requested bool) move {
 	u, now := bl.used.Load(), clock.Now()
-	if u == nil || !u.busy || !all && !u.submitted || bl.cfg.Leaving() {
+	if u == nil || !u.busy || !requested && !u.balanced || bl.cfg.Leaving() {
 		return move{}
 	}
 	in := policy.Inputs{Policy: bl.cfg.Cluster.Policy(), Home: bl.cfg.Self, At: bl.cfg.Self, Seed: uint64(now), Limit: bl.cfg.Loads.Limit(), Loads: bl.cfg.Scheduler.Candidates(now)}
-	known := bl.cfg.Cluster.Known()
+	known, settings := bl.cfg.Cluster.Known(), bl.cfg.Settings()
+	whyNot := settings.WhyNotBalance
+	if requested {
+		whyNot = settings.WhyNotEvacuate
+	}
 	var jobs []policy.Running
 	var tasks []ids.Job
 	for _, info := range bl.cfg.Manager.Jobs() {
 		j := u.running(&info)
-		if !info.Record.Local.Queued {
-			j.Fixed = j.Fixed || !all
-		} else if j.Fixed = j.Fixed || bl.cfg.Manager.StaysUnasked(j.Job); !j.Fixed {
+		if j.Fixed = j.Fixed || whyNot(bl.cfg.Manager.Mobility(j.Job)) != ""; !j.Fixed && info.Record.Local.Queued {
 			tasks = append(tasks, j.Job)
 		}
 		if w := info.Record.Local.Wants; w != nil {
@@ -200,29 +204,6 @@ func (bl *Balancer) confine(jobs []policy.Running, tasks []ids.Job, loads []poli
 	}
 }
 
-// setting returns the value of policy.BalanceSetting, or "" if it cannot be read.
-func (bl *Balancer) setting() string {
-	k, err := bl.cfg.State.View().Get(policy.BalanceSetting)
-	if errs.Has(err, errs.NotFound) {
-		return policy.BalanceSubmitted
-	}
-	return string(k.Value)
-}
-
-// ScriptsMove reports whether an administrator has allowed automatic moves of the Slurm and PBS scripts in a partition,
-// or of all jobs. A setting that cannot be read allows nothing.
-func ScriptsMove(v state.View, partition string) bool {
-	if k, err := v.Get(policy.BalanceSetting); err == nil && string(k.Value) == policy.BalanceOn {
-		return true
-	}
-	if partition == "" {
-		return false
-	}
-	settings, _, err := v.QueueSettings()
-	p := settings.Partition(partition)
-	return err == nil && p != nil && p.Movable
-}
-
 // balanceIfDue is one periodic round.
 func (bl *Balancer) balanceIfDue(ctx context.Context) {
 	if !bl.looking.TryLock() {
@@ -233,8 +214,8 @@ func (bl *Balancer) balanceIfDue(ctx context.Context) {
 		return
 	}
 	var m move
-	if setting := bl.setting(); setting == policy.BalanceOn || setting == policy.BalanceSubmitted {
-		m = bl.bestMove(ctx, setting == policy.BalanceOn)
+	if settings := bl.cfg.Settings(); settings.Balances() {
+		m = bl.bestMove(ctx, false)
 	}
 	if bl.rules.Due(time.Since(bl.cfg.Started), m.job != 0) {
 		text, err := bl.rebalance(ctx, m)
@@ -261,7 +242,7 @@ func (bl *Balancer) rebalance(ctx context.Context, m move) (string, error) {
 		return fmt.Sprintf("job %d stays for now: a job is coming from %v", job, d.Chosen), nil
 	}
 	bl.cfg.Loads.Placed(clock.Now(), d.Chosen, d.Inputs.Demand)
-	why := fmt.Sprintf("the balancer found it cheaper here by %.2f", d.Gain())
+	why := fmt.Sprintf("the balancer found it cheaper on %v by %.2f", d.Chosen, d.Gain())
 	text := fmt.Sprintf("job %d moved to %v, where it is cheaper by %.2f", job, d.Chosen, d.Gain())
 	began := time.Now()
 	var err error

@@ -23,7 +23,7 @@ type measurement struct {
 	jobs        map[ids.Job]jobUse
 	ages, ended policy.Ages
 	busy        bool // a job computes or waits for another node
-	submitted   bool // a job is a task of the queue
+	balanced    bool // the settings let the balancer move a job
 }
 
 type jobUse struct {
@@ -56,7 +56,7 @@ func (bl *Balancer) measure() {
 		nodes, _ := ipam.Locate(bl.cfg.State.View()) // without them, connections are not priced
 		return nodes
 	})
-	balanced := bl.setting()
+	settings := bl.cfg.Settings()
 	var origins []ids.Node // of jobs that have come to their partners
 	var all []policy.Running
 	for i := range jobs {
@@ -74,8 +74,10 @@ func (bl *Balancer) measure() {
 			j.use = float64(cpu-j.cpu) / float64(elapsed)
 		}
 		j.cpu, j.reads = cpu, reads[r.ID]
+		balanced := settings.Balances() && settings.WhyNotBalance(bl.cfg.Manager.Mobility(r.ID)) == ""
+		u.balanced = u.balanced || balanced
 		var flows map[[2]uint32]jobnet.Flow
-		if r.Local.Net.OnLAN() && !u.running(&jobs[i]).Fixed && (balanced == policy.BalanceOn || balanced == policy.BalanceSubmitted && r.Local.Queued) {
+		if r.Local.Net.OnLAN() && !u.running(&jobs[i]).Fixed && balanced {
 			flows, _ = bl.cfg.Manager.JobFlows(r.ID) // it fails while the job starts, moves or ends
 		}
 		j.measure(leases[r.ID], flows, nodes, elapsed)
@@ -89,7 +91,7 @@ func (bl *Balancer) measure() {
 		}
 		j.waited += running.Waiting() * elapsed.Seconds()
 		u.jobs[r.ID] = j
-		u.busy, u.submitted = u.busy || running.Waiting() > 0, u.submitted || r.Local.Queued
+		u.busy = u.busy || running.Waiting() > 0
 		all = append(all, running)
 	}
 	u.ages = policy.CountAges(all, &l)

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobopt"
 )
@@ -156,6 +157,8 @@ func (o *options) set(v jobopt.Value) error {
 		a.Restart = v.On || a.Every > 0
 	case "checkpoint-every":
 		a.Detach, a.Restart, a.Every = true, true, int64(v.Duration)
+	case "movable":
+		a.Movable = jobstate.MovableIf(v.On)
 	case "patience":
 		a.Patience = v.Patience
 	case "root":

@@ -64,6 +64,8 @@ type Config struct {
 	// the nodes for which it would fail. Both may be nil.
 	KeepRoom func(ctx context.Context, job ids.Job, to ids.Node) (done func(failure error), err error)
 	NoRoom   func(context.Context, ids.Job) []ids.Node
+	// CheckMovable refuses the option --movable while some node could ignore it. It may be nil.
+	CheckMovable func(context.Context) error
 	// Admit applies the limits of users. Nil: there are none.
 	Admit AdmitFunc
 	// Crowding returns Candidate.Crowding for a replica of a service.
@@ -170,7 +172,7 @@ func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ri
 func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok bool) {
 	h, a := r.h, r.ask
 	r.l = proto.Launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
-		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Every: a.Every, Patience: a.Patience, Limits: a.Limits(), Allocation: allocationOf(a)}
+		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Every: a.Every, Patience: a.Patience, Movable: a.Movable, Limits: a.Limits(), Allocation: allocationOf(a)}
 	if peer.Client != 0 {
 		r.l.Client, r.l.Guest = peer.Client, true
 	} else {
@@ -194,6 +196,8 @@ func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok
 	} else if err != nil {
 		return r.hindered(err, aMajority), false
 	} else if err := r.pinTransaction(); err != nil {
+		return failed(err), false
+	} else if err := r.checkMovable(ctx); err != nil {
 		return failed(err), false
 	} else if err := r.chooseRoot(); err != nil {
 		return failed(err), false

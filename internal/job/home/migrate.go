@@ -2,6 +2,7 @@ package home
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/migrate"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -172,4 +174,25 @@ func (r *run) found(ctx context.Context) bool {
 func (h *Home) MoveAway(ctx context.Context, job ids.Job, reason string) error {
 	_, err := h.Migrate(ctx, Wish{Job: job, Reason: reason, Unasked: true})
 	return err
+}
+
+// AddMigrationsToJSON adds the key "moves" to an answer of unum why --json, if the job has moved.
+func AddMigrationsToJSON(answer string, moves []jobstate.Migration) (string, error) {
+	if len(moves) == 0 {
+		return answer, nil
+	}
+	var list []view.MigrationJSON
+	for _, m := range moves {
+		list = append(list, view.MigrationJSON{Number: m.Number, From: m.From.String(), To: m.To.String(), Time: view.Stamp(m.Time), Reason: m.Why})
+	}
+	var object map[string]json.RawMessage
+	err := json.Unmarshal([]byte(answer), &object)
+	if err == nil {
+		object["moves"], err = json.Marshal(list)
+	}
+	if err != nil {
+		return "", err
+	}
+	b, err := json.MarshalIndent(object, "", "  ")
+	return string(b) + "\n", err
 }

@@ -26,6 +26,14 @@ func (r *run) pinTransaction() error {
 	return nil
 }
 
+// checkMovable refuses a choice about automatic moves that the cluster cannot honour yet.
+func (r *run) checkMovable(ctx context.Context) error {
+	if r.ask.Movable == 0 || r.h.cfg.CheckMovable == nil {
+		return nil
+	}
+	return r.h.cfg.CheckMovable(ctx)
+}
+
 // chooseNetwork checks the caller's request for an address.
 func (r *run) chooseNetwork(ctx context.Context, peer socket.Cred) error {
 	switch {
@@ -47,7 +55,7 @@ func (h *Home) Prepare(ctx context.Context, peer socket.Cred, a *jobapi.Ask) (*p
 		return nil, err
 	}
 	r := &run{h: h, ask: a, l: proto.Launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
-		Detach: true, Name: a.Name, Timeout: a.Timeout, Every: a.Every, Patience: a.Patience, Client: peer.Client}}
+		Detach: true, Name: a.Name, Timeout: a.Timeout, Every: a.Every, Patience: a.Patience, Movable: a.Movable, Client: peer.Client}}
 	if err := h.vouch(ctx, &r.l); err != nil {
 		return nil, err
 	}

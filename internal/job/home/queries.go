@@ -498,13 +498,22 @@ func (h *Home) logs(ctx context.Context, rec *jobstate.Job, req proto.LogsReq, h
 	}
 }
 
-// Why explains the placement of a job.
+// Why explains the placement of a job, and its moves.
 func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error) {
 	rec, err := h.locate(ctx, id)
 	if err != nil {
 		return "", err
 	}
-	again := ""
+	text, err := h.explain(ctx, rec, asJSON)
+	if err != nil || !asJSON {
+		return text, err
+	}
+	return AddMigrationsToJSON(text, rec.Migrations)
+}
+
+// explain is Why, but its JSON lacks the moves.
+func (h *Home) explain(ctx context.Context, rec jobstate.Job, asJSON bool) (string, error) {
+	id, again := rec.ID, ""
 	if rec.Past != "" && !asJSON {
 		again = fmt.Sprintf("job %d is in incarnation %d: %s.\n", id, rec.Incarnation, rec.Past)
 		if rec.Moves > 0 {
@@ -523,6 +532,13 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 			again += fmt.Sprintf("cannot move %d: %s.\n", id, now.Obstacle)
 		} else if now.Tied != "" {
 			again += fmt.Sprintf("job %d can move, but may depend on its machine, so it moves only on request: %s.\n", id, now.Tied)
+		} else if now.Stays != "" {
+			again += fmt.Sprintf("job %d can move, but the balancer leaves it alone: %s.\n", id, now.Stays)
+		}
+		if last := len(rec.Migrations) - 1; last >= 0 && rec.Migrations[last].Why == rec.WhyMoved() && len(now.Record.Came) > len(rec.Came) &&
+			now.Record.Incarnation == rec.Incarnation {
+			rec.Migrations = slices.Clone(rec.Migrations)
+			rec.Migrations[last].Why = now.Record.WhyMoved() // the cluster state has shortened it
 		}
 		again += h.explainRisks(ctx, &now)
 	}
@@ -530,7 +546,9 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 		now := h.told(ctx, rec)
 		again += h.saves(&now.Record)
 	}
-	if rec.Came != "" && !asJSON {
+	if len(rec.Migrations) > 0 && !asJSON {
+		again += jobstate.DescribeMigrations(fmt.Sprint(id), rec.Migrations)
+	} else if rec.Came != "" && !asJSON { // the cluster lacks clusterversion.MoveHistory
 		again += fmt.Sprintf("job %d has moved to %s; %s.\n", id, h.nodeName(rec.Node), rec.Came)
 	}
 	if rec.Differs != "" && !asJSON {

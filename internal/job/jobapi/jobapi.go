@@ -203,6 +203,8 @@ type Ask struct {
 	Every int64 `cbor:"12,keyasint,omitempty"`
 	// Patience overrides the cluster's for this job.
 	Patience patience.Choice `cbor:"130,keyasint,omitempty"`
+	// Movable says whether Unum may migrate the command automatically.
+	Movable jobstate.Movable `cbor:"210,keyasint,omitempty"`
 	// Root says whose files it sees: RootHere, RootHome, or a directory in the tree. With "" that is chosen by Like.
 	Root  string    `cbor:"13,keyasint,omitempty"`
 	Fixed bool      `cbor:"14,keyasint,omitempty"` // that directory is an image's, which nobody is to change

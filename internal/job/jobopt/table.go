@@ -136,8 +136,9 @@ var Options = []Option{
 	{Name: "sites", Value: "NAMES", refusals: onlyQueued,
 		help: []text{{queued, "if the job finds no room here, it may run at these linked sites, or at any"}}},
 	{Name: "preemptible", refusals: onlyQueued, help: []text{{queued, "allow the job to be killed to make room; it then runs again"}}},
-	{Name: "movable", help: []text{{queued, "let Unum migrate a Slurm or PBS script automatically, as it does other submitted jobs"}},
-		refusals: []text{{all, "it concerns only the Slurm and PBS scripts of the queue; see unum balance"}}},
+	{Name: "movable",
+		help:     []text{{Run | queued, "let Unum migrate the job automatically, which restarts its CPU clocks; --movable=no keeps it on its node (default: see unum balance)"}},
+		refusals: []text{{Each, "its commands never move"}, {Service, "a replica never moves; it is replaced"}}},
 	{Name: "checkpoint-every", Value: "TIME", kind: duration,
 		help: []text{{Run, "detach, and checkpoint at this interval, such as 10m. If its node fails, the job resumes from the last checkpoint, " +
 			"unless another process has already read its later writes (unum checkpoint --help)"},

@@ -176,6 +176,9 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 	if err := immobile(d.j); err != nil {
 		return nil, err
 	}
+	if d.req.Unasked && d.j.Record().Local.Movable == jobstate.MovableNo {
+		return nil, errs.E(errs.NotSupported, "", "", "%s", jobstate.AskedToStay)
+	}
 	p, err := d.describe(ctx)
 	if err != nil {
 		return nil, err
@@ -187,7 +190,7 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 	if err := d.weigh(&p.Holds.Risks); err != nil {
 		return nil, err
 	}
-	if d.req.Drains && p.Batch.ExpectsOneNode() {
+	if d.req.Drains && p.Batch.IsScript() && p.Record.Local.Movable != jobstate.MovableYes {
 		d.result.Warnings = append(d.result.Warnings, "it is a Slurm or PBS script, and may miss its files on the old node")
 	}
 	r := &p.Record

@@ -45,6 +45,8 @@ type Launch struct {
 	Patience patience.Choice  `cbor:"130,keyasint,omitempty"` // as in jobstate.Spec
 	Caller   *jobstate.Caller `cbor:"160,keyasint,omitempty"` // if set, the job starts only after the home's first Echo
 
+	Movable jobstate.Movable `cbor:"210,keyasint,omitempty"`
+
 	Driver  string `cbor:"50,keyasint,omitempty"` // that executes it; "": Linux processes
 	Options []byte `cbor:"90,keyasint,omitempty"` // in the driver's own format
 
@@ -90,17 +92,12 @@ type Batch struct {
 
 	Visit *Visit `cbor:"10,keyasint,omitempty"` // set for another site's job
 
-	// Movable allows automatic moves although the program is a Slurm or PBS script. It needs clusterversion.MovableJobs.
-	Movable bool `cbor:"11,keyasint,omitempty"`
-
 	// Immobile says why the task must not migrate; "": it may. The task's node sets it.
 	Immobile string `cbor:"20,keyasint,omitempty"`
 }
 
-// ExpectsOneNode reports whether the program was written for a queue that never moves jobs, and its user has not said
-// that it bears a move. Such a script may keep files on its node without having them open, or time itself by CPU clocks,
-// and no inspection can show either. b may be nil.
-func (b *Batch) ExpectsOneNode() bool { return b != nil && (b.Slurm || b.PBS) && !b.Movable }
+// IsScript reports whether the program was written for Slurm or PBS, which never move a job. b may be nil.
+func (b *Batch) IsScript() bool { return b != nil && (b.Slurm || b.PBS) }
 
 // SetUser makes the job belong to a caller with those local IDs, given the ID map of the caller's node.
 func (l *Launch) SetUser(caller idmap.IDs, m idmap.Map) {

@@ -150,6 +150,7 @@ type JobInfo struct {
 
 	Moving string `cbor:"5,keyasint,omitempty"` // how far a move has come; "": it is in none
 	// If that was asked for: whether it can move, else why not; and why it should not unasked.
+	Stays    string         `cbor:"20,keyasint,omitempty"` // why the balancer lacks consent to move it; only in the answer about one job
 	Movable  bool           `cbor:"6,keyasint,omitempty"`
 	Obstacle string         `cbor:"7,keyasint,omitempty"`
 	Tied     string         `cbor:"8,keyasint,omitempty"`

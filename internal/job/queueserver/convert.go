@@ -25,7 +25,7 @@ func (s *Server) request(req *api.SubmitRequest) (r queuestate.Request, err erro
 	r = queuestate.Request{
 		Each: amountOf(req.Each), Nodes: max(req.Nodes, 1), Exclusive: req.Exclusive, Time: int64(req.Time.AsDuration()), Labels: labels(req.Labels),
 		Singleton: req.Singleton, Priority: req.Priority, Retries: req.Retries, NoRestart: req.NoRestart || req.Interactive, Preemptible: req.Preemptible,
-		Checkpoints: req.CheckpointEvery.AsDuration() != 0, Interactive: req.Interactive,
+		Checkpoints: req.CheckpointEvery.AsDuration() != 0, Interactive: req.Interactive, Movable: movableOf(req),
 		Licenses: counts(req.Licenses), Reservation: req.Reservation, AnyOf: req.AfterAnyOf && len(req.After) > 0,
 	}
 	r.Processor = cmp.Or(jobapi.ProcessorOf(r.Labels), s.cfg.Scheduler.Processor)
@@ -124,7 +124,7 @@ func checkFiles(req *api.SubmitRequest) error {
 func ask(req *api.SubmitRequest) *jobapi.Ask {
 	patience, _ := api.ToPatience(req.Patience) // request has checked it
 	a := &jobapi.Ask{Program: jobapi.Program{Argv: req.Argv, Env: req.Env, Cwd: req.Cwd, Umask: int(req.Umask)},
-		Detach: true, Restart: true, Patience: patience, Name: req.Name, Timeout: int64(req.Time.AsDuration()), Every: int64(req.CheckpointEvery.AsDuration()),
+		Detach: true, Restart: true, Patience: patience, Movable: movableOf(req), Name: req.Name, Timeout: int64(req.Time.AsDuration()), Every: int64(req.CheckpointEvery.AsDuration()),
 		Root: cmp.Or(req.Root, jobapi.RootHere), Fixed: req.RootIsImage}
 	for _, l := range req.Rlimits {
 		a.Program.Rlimits = append(a.Program.Rlimits, jobapi.Rlimit{Resource: int(l.Resource), Cur: l.Soft, Max: l.Hard})

@@ -45,6 +45,7 @@ func (r *reader) inputs(s *Server, v state.View) (*queue.Inputs, error) {
 	if r.noteReleases(in); len(q.Submissions) == 0 {
 		return in, nil
 	}
+	in.Moves = new(MoveSettings(v))
 	if now := clock.Now(); r.usageAt == 0 || now.Sub(r.usageAt) > usageAge {
 		if r.usage, err = v.Usage(in.Now-int64(queue.UsageWindow), in.Now+int64(time.Hour)); err != nil {
 			return nil, err

@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/home"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
@@ -223,11 +224,12 @@ func (j *jobs) Why(ctx context.Context, req *api.WhyRequest) (*api.WhyResponse, 
 	if req.Json {
 		withPlacement = e.State != api.QueueEntry_SUSPENDED
 	}
+	moves := t.migrations()
 	if !t.array && len(e.Nodes) > 0 && e.Site == "" && withPlacement {
 		if placed, err := j.JobsServer.Why(ctx, req); err == nil && req.Json {
 			return placed, nil
 		} else if err == nil {
-			text += placed.Text
+			text, moves = text+placed.Text, nil // that lists them
 		}
 	}
 	if req.Json {
@@ -236,9 +238,23 @@ func (j *jobs) Why(ctx context.Context, req *api.WhyRequest) (*api.WhyResponse, 
 			w.Start = new(e.Start.AsTime())
 		}
 		b, err := json.Marshal(w)
-		return &api.WhyResponse{Text: string(b) + "\n"}, err
+		if err == nil {
+			text, err = home.AddMigrationsToJSON(string(b)+"\n", moves)
+		}
+		return &api.WhyResponse{Text: text}, err
 	}
-	return &api.WhyResponse{Text: api.Text(text)}, nil
+	return &api.WhyResponse{Text: api.Text(text + jobstate.DescribeMigrations(t.name(), moves))}, nil
+}
+
+// migrations returns the moves of a task, and none for an array.
+func (t *target) migrations() []jobstate.Migration {
+	switch {
+	case t.active != nil:
+		return t.active.Record.Migrations
+	case t.record != nil:
+		return t.record.Migrations
+	}
+	return nil
 }
 
 // dominant returns the entry that explains a job. For an array it is that of the pending tasks, else of an active one, else a summary.

@@ -267,7 +267,7 @@ func (l *lister) dropped(sub *queuestate.Submission, job ids.Job) *api.QueueEntr
 func (l *lister) active(sub *queuestate.Submission, a *queuestate.Active) *api.QueueEntry {
 	e, why := l.entry(sub, a.Job), l.reasons[a.Job]
 	explain(e, why)
-	if e.Starts = a.Starts; a.Away != nil {
+	if e.Starts, e.Migrations = a.Starts, l.migrations(a.Record.Migrations); a.Away != nil {
 		return l.away(e, a)
 	} else if len(a.Nodes) == 0 {
 		e.State, e.Start = api.QueueEntry_PENDING, timeToAPI(why.Start)
@@ -299,7 +299,7 @@ var finalStates = map[queuestate.Outcome]api.QueueEntry_State{
 
 func (l *lister) finished(sub *queuestate.Submission, r *queuestate.Record) *api.QueueEntry {
 	e := l.entry(sub, r.Job)
-	if r.Away != nil {
+	if e.Migrations = l.migrations(r.Migrations); r.Away != nil {
 		atSite(e, r.Away)
 	} else if len(r.Nodes) > 0 {
 		l.placed(e, r.Nodes, r.Each, r.Partition, r.Steps)
@@ -307,6 +307,13 @@ func (l *lister) finished(sub *queuestate.Submission, r *queuestate.Record) *api
 	e.State, e.Text, e.Code, e.Signal, e.Starts = finalStates[r.Outcome], api.Text(r.Text), r.Code, r.Signal, r.Starts
 	e.Start, e.End, e.Elapsed, e.Cpu, e.PeakBytes = timeToAPI(r.Start), timeToAPI(r.End), durationToAPI(r.Ran), durationToAPI(r.CPU), r.Peak
 	return e
+}
+
+func (l *lister) migrations(moves []jobstate.Migration) (out []*api.Migration) {
+	for _, m := range moves {
+		out = append(out, &api.Migration{Number: m.Number, From: api.Text(l.s.host(m.From)), To: api.Text(l.s.host(m.To)), Time: timeToAPI(m.Time), Reason: api.Text(m.Why)})
+	}
+	return out
 }
 
 func (l *lister) hosts(nodes []ids.Node) (names []string) {

@@ -11,8 +11,12 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/clusterversion"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/sched/consent"
+	"github.com/unum-os/unum/internal/sched/policy"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
 
@@ -143,9 +147,33 @@ func (s *Server) serveMove(ctx context.Context, _ ids.Node, b, _ []byte) (any, [
 	return nil, nil, s.decide(ctx, &queuestate.Decision{Epoch: in.Queue.Epoch, Orders: []queuestate.Order{o}})
 }
 
-// checkMovable refuses to mark a job or a partition as movable while the cluster's version lacks that feature.
-func (s *Server) checkMovable(ctx context.Context, movable bool) error {
-	if !movable {
+// MoveSettings returns what administrators have said about automatic moves. A setting that cannot be read allows nothing.
+func MoveSettings(v state.View) (m consent.Settings) {
+	k, err := v.Get(policy.BalanceSetting)
+	if m.Balance = string(k.Value); errs.Has(err, errs.NotFound) {
+		m.Balance = policy.BalanceMovable
+	}
+	if settings, _, err := v.QueueSettings(); err == nil {
+		for _, p := range settings.Partitions {
+			if p.Movable {
+				m.Partitions = append(m.Partitions, p.Name)
+			}
+		}
+	}
+	return m
+}
+
+// movableOf returns a submission's choice about automatic moves.
+func movableOf(req *api.SubmitRequest) jobstate.Movable {
+	if req.Movable == nil {
+		return 0
+	}
+	return jobstate.MovableIf(*req.Movable)
+}
+
+// CheckMovable refuses a job or a partition that uses the option Movable while the cluster's version lacks that feature.
+func (s *Server) CheckMovable(ctx context.Context, used bool) error {
+	if !used {
 		return nil
 	}
 	version, err := s.cfg.State.View().Version()

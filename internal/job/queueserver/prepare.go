@@ -29,7 +29,7 @@ func (s *Server) Prepare(ctx context.Context, req *api.SubmitRequest) (*queuesta
 	if extended, err := s.cfg.State.View().ExtendedQueueRules(); err != nil || !extended && (&queuestate.Command{Submit: cmd}).Needs() > queuestate.Rules {
 		return nil, cmp.Or(err, errOlderNodes)
 	}
-	return cmd, cmp.Or(s.admit(ctx, sub), s.checkMovable(ctx, req.Movable))
+	return cmd, cmp.Or(s.admit(ctx, sub), s.CheckMovable(ctx, req.Movable != nil))
 }
 
 func checkSize(c *queuestate.Submit) error {

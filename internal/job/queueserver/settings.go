@@ -95,7 +95,7 @@ func (s *Server) ChangeSite(ctx context.Context, req *api.ChangeSiteRequest) (*a
 			return err
 		})
 		if err == nil {
-			err = s.checkMovable(ctx, req.Op != api.ChangeSiteRequest_DELETE && req.GetPartition().GetMovable())
+			err = s.CheckMovable(ctx, req.Op != api.ChangeSiteRequest_DELETE && req.GetPartition().GetMovable())
 		}
 		if err == nil {
 			err = s.edit(e, req)

@@ -46,7 +46,7 @@ func (s *Server) Submit(ctx context.Context, req *api.SubmitRequest) (*api.Submi
 	if sub.Request.After, err = s.dependencies(ctx, req.After); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(s.admit(ctx, sub), s.checkMovable(ctx, req.Movable)); err != nil {
+	if err := cmp.Or(s.admit(ctx, sub), s.CheckMovable(ctx, req.Movable != nil)); err != nil {
 		return nil, err
 	}
 	if len(req.Script) > 0 && !req.TestOnly {
@@ -135,7 +135,7 @@ func (s *Server) build(ctx context.Context, req *api.SubmitRequest, remarks *[]s
 	l.Restart = &jobstate.Demand{Labels: sub.Request.Labels, NotOn: sub.Request.NotOn, Memory: uint64(sub.Request.Each.Memory)}
 	l.Wants = l.Restart
 	l.Batch = &proto.Batch{Output: sub.Output, Input: req.Stdin, Append: req.Append, Slurm: req.SlurmVariables, PBS: req.PbsVariables,
-		Signal: int(req.Signal), Before: int64(req.SignalBefore.AsDuration()), ScriptOnly: req.SignalScriptOnly, Interactive: req.Interactive, Movable: req.Movable}
+		Signal: int(req.Signal), Before: int64(req.SignalBefore.AsDuration()), ScriptOnly: req.SignalScriptOnly, Interactive: req.Interactive}
 	if l.Root != nil && l.Root.Processor != "" {
 		sub.Request.Processor = l.Root.Processor
 	} else if l.Program.IsWasm() {

@@ -50,7 +50,7 @@ const maxVisitorScripts = 2000
 // SubmitVisitor queues the held copy of another site's job. It is confined like a job from a laptop.
 func (s *Server) SubmitVisitor(ctx context.Context, as state.User, req *api.SubmitRequest, from queuestate.Visitor, visit *proto.Visit) (ids.Job, error) {
 	local := s.cfg.People().ToLocal.IDs(idmap.IDs{UID: as.UID, GID: as.GID, Groups: as.Groups})
-	req.Held, req.Preemptible = true, true
+	req.Held, req.Preemptible, req.Movable = true, true, nil // a visitor never moves
 	sub, l, err := s.build(api.WithPeer(ctx, socket.Cred{UID: local.UID, GID: local.GID, Groups: local.Groups, Client: from.Link.VisitingClient(0)}), req, new([]string))
 	if err != nil {
 		return 0, err

@@ -11,12 +11,12 @@ import (
 // The daemon and the simulator both move jobs through Balancer and Gate. Loads are noisy, migrations take time and
 // may fail, and several nodes see the same idle node, so the rules here damp what the prices suggest.
 
-// BalanceSetting is the key of the cluster's record that says which jobs nodes move by themselves. If it is unset
-// they move submitted jobs.
+// BalanceSetting is the key of the cluster's record that says which jobs the balancer moves. Package consent applies it.
 const (
 	BalanceSetting   = "settings/balance"
 	BalanceOn        = "on"        // all jobs
-	BalanceSubmitted = "submitted" // only tasks of the queue
+	BalanceSubmitted = "submitted" // tasks of the queue other than Slurm and PBS scripts, and the jobs of BalanceMovable
+	BalanceMovable   = "movable"   // jobs that are marked movable, or whose partition is; the default
 	BalanceOff       = "off"       // none, as with any unknown value
 )
 

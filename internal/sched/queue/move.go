@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/sched/consent"
 )
 
 const (
@@ -21,7 +23,8 @@ const (
 // movable reports whether a task may be ordered to migrate. Its node may still find that it cannot.
 func (r *round) movable(t *task) bool {
 	q := &t.sub.Request
-	if !t.running() || t.Want > queuestate.Suspend || q.Exclusive || q.Interactive || q.Visitor != nil || len(q.On) > 0 || len(t.Each.Resources) > 0 {
+	if !t.running() || t.Want > queuestate.Suspend || q.Exclusive || q.Interactive || q.Visitor != nil || len(q.On) > 0 || len(t.Each.Resources) > 0 ||
+		q.Movable == jobstate.MovableNo {
 		return false
 	}
 	n := r.node(t.Nodes[0])
@@ -32,6 +35,13 @@ func (r *round) movable(t *task) bool {
 		return false
 	}
 	return n.Status == Reclaimed || !firm(t.sub) && r.reached(t.Changed+int64(worthMoving)) && t.expiry(q.Time) > r.now+int64(worthMoving)
+}
+
+// consents reports whether somebody has allowed the scheduler to migrate a task. Only the task's node knows whether it is a
+// Slurm script, and refuses the order then.
+func (r *round) consents(t *task) bool {
+	return r.in.Moves == nil || r.reclaimed(t) != 0 ||
+		r.in.Moves.WhyNotBalance(consent.Job{Choice: t.sub.Request.Movable, Queued: true, Partition: t.Partition}) == ""
 }
 
 // reached reports whether a time has come, and otherwise asks for a round then.
@@ -87,7 +97,7 @@ func (r *round) transfer(t *task, from *node) {
 
 // resumeElsewhere migrates a suspended task to a node with free room, and reports whether it did.
 func (r *round) resumeElsewhere(c *candidate) bool {
-	if !c.suspended() || len(r.open) == 0 || !r.movable(c.task) {
+	if !c.suspended() || len(r.open) == 0 || !r.consents(c.task) || !r.movable(c.task) {
 		return false
 	}
 	m := r.mover(c.task)
@@ -154,7 +164,7 @@ func (r *round) makeRoomByMoving(c *candidate) bool {
 // move fastest.
 func (r *round) relocations(c *candidate, n *node) (plan []relocation) {
 	need, used := c.need(n), n.afterEvictions()
-	tasks := slices.DeleteFunc(slices.Clone(n.tasks), func(t *task) bool { return t.Want != queuestate.Run || !r.movable(t) })
+	tasks := slices.DeleteFunc(slices.Clone(n.tasks), func(t *task) bool { return t.Want != queuestate.Run || !r.consents(t) || !r.movable(t) })
 	slices.SortStableFunc(tasks, func(a, b *task) int { return cmp.Compare(a.Each.Memory, b.Each.Memory) })
 	freed := int64(0)
 	for _, t := range tasks {

@@ -6,7 +6,10 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	qs "github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/sched/consent"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 // scattered returns two nodes of two CPUs with one long task on each: jobs 2 and 3.
@@ -33,6 +36,21 @@ func TestMigrationMakesRoom(t *testing.T) {
 	c.reason(large, Resources, "waits for other jobs to leave n1")
 	if got := Allocated(&c.Queue); got[1].CPUs != qs.CPU || got[2].CPUs != 2*qs.CPU {
 		t.Errorf("allocated: %v", got)
+	}
+}
+
+func TestMigrationNeedsConsent(t *testing.T) {
+	for _, x := range []struct {
+		setting string
+		choice  jobstate.Movable
+		moves   int
+	}{{policy.BalanceMovable, 0, 0}, {policy.BalanceMovable, jobstate.MovableYes, 1}, {policy.BalanceSubmitted, 0, 1}, {policy.BalanceOn, jobstate.MovableNo, 0}} {
+		c := scattered(t, func(s *qs.Submission) { s.Request.Movable = x.choice })
+		c.Moves = &consent.Settings{Balance: x.setting}
+		c.submit(alice, hour, cpus(2))
+		if c.pass(60 * sec); c.orders[qs.Move] != x.moves {
+			t.Errorf("%+v: orders %v", x, c.orders)
+		}
 	}
 }
 

@@ -3,6 +3,7 @@ package queue
 import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/sched/consent"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
 
@@ -25,6 +26,8 @@ type Inputs struct {
 	Users    map[uint32]string  // names for messages; may be incomplete
 	// Quotas has an entry for each user who has a limit and a submission, including the one that Admit is given.
 	Quotas map[uint32]Quota
+	// Moves limits the tasks that migrate to make room or to resume sooner. Nil, as in a simulation, allows that for all.
+	Moves *consent.Settings
 	// Privileged says that an administrator makes the submission that Admit is given.
 	Privileged bool
 }
