@@ -87,6 +87,35 @@ func (j *Running) wants(l *Load) float64 {
 	return cpus
 }
 
+// widths returns for how many CPUs each job of a node with that load is priced. The rest of the load counts as that of
+// others, so a job that underestimated its width would flee from itself, on every node.
+//
+// What a job wants is too low if it gets less than the node's CPUs, as under a quota or a cpuset. Each job therefore
+// owns at least the part of the runnable threads that it has of the CPU time. The threads and the CPU time are sampled at
+// different instants, so a job also owns the load that no job explains, up to half of its width.
+func widths(jobs []Running, l *Load) []float64 {
+	threads, delivered := l.Jobs()-l.PendingJobs, 0.0
+	for k := range jobs {
+		delivered += amount(jobs[k].Use)
+	}
+	delivered = max(delivered, l.Used*l.CPUs, leastCPUs)
+	all, unexplained := make([]float64, len(jobs)), math.Round(threads)
+	for k := range jobs {
+		j := &jobs[k]
+		if wants := j.wants(l); wants >= idleCPUs {
+			all[k] = max(math.Ceil(wants-idleCPUs), math.Round(threads*amount(j.Use)/delivered), 1)
+			unexplained -= all[k]
+		}
+	}
+	for k, width := range all {
+		if unexplained > 0 && unexplained <= width/2 {
+			width += unexplained
+		}
+		all[k] = max(width, 1)
+	}
+	return all
+}
+
 // young reports whether a job that wants so many CPUs is too young to move.
 func (j *Running) young(wants float64) bool {
 	age := j.Age
@@ -142,7 +171,7 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 	in.Loads = idealized(&in, measured, &Demand{})
 	in.Demand, in.NotOn, in.NoRoom = Demand{Processor: here.Runs()}, nil, nil
 	// Most jobs can go to the same nodes and see the same loads there, so they share one market.
-	common := openFor(in)
+	common, width := openFor(in), widths(jobs, &here)
 	var chosen Inputs
 	gain := 0.0
 	for k := range jobs {
@@ -152,8 +181,7 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 			j.settling(overhead+here.transfer(j.Memory)) {
 			continue
 		}
-		// Rounded up: a job must not take a part of its own load for that of others.
-		m, d := common, Demand{CPUs: max(math.Ceil(wants-idleCPUs), 1), Memory: j.Memory, Age: amount(j.Age), Processor: here.Runs(),
+		m, d := common, Demand{CPUs: width[k], Memory: j.Memory, Age: amount(j.Age), Processor: here.Runs(),
 			Reads: j.reads(), Talk: j.talk(measured), Overhead: overhead}
 		if len(d.Reads)+len(j.NotOn)+len(j.NoRoom) > 0 || j.Waiting() > 0 {
 			in.Loads, in.NotOn, in.NoRoom = idealized(&in, measured, &d), j.NotOn, j.NoRoom

@@ -65,6 +65,34 @@ func TestBalancerChooses(t *testing.T) {
 	}
 }
 
+// A job with six busy processes has three equal nodes to itself, and in some cases shares its own with other programs.
+func TestJobDoesNotFleeFromItsOwnLoad(t *testing.T) {
+	for _, c := range []struct {
+		name               string
+		cpus, job, all, on float64 // the node's CPUs, those that the job and all processes get, and the runnable threads
+		moves              bool
+	}{
+		{"a whole CPU", 1, 1, 1, 6, false},
+		{"a quota of a quarter", 0.25, 0.24, 0.25, 6, false},
+		{"a cpuset of one CPU in four", 4, 1, 1.02, 6, false},
+		{"a machine that other nodes keep busy", 0.67, 0.3, 0.4, 6, false},
+		{"a command that runs for a moment", 2, 1.7, 2, 7, false},
+		{"six other busy processes", 2, 1, 2, 12, true},
+		{"the same under a quota", 0.5, 0.25, 0.5, 12, true},
+	} {
+		for _, p := range []Policy{Unum, EMosix, Mosix} {
+			in, jobs := crowd(1)
+			for i := range in.Loads {
+				in.Loads[i].CPUs = c.cpus
+			}
+			in.Policy, in.Loads[0].Runnable, in.Loads[0].Used, jobs[0].Use = p, c.on, c.all/c.cpus, c.job
+			if which, d := new(Balancer).Best(0, in, jobs); (which >= 0) != c.moves {
+				t.Errorf("%s, %s: the job goes to %v with a demand of %g CPUs", c.name, p, d.Chosen, d.Inputs.Demand.CPUs)
+			}
+		}
+	}
+}
+
 // The balancer chooses the job for which Decide finds the largest gain.
 func TestBalancerIsDecide(t *testing.T) {
 	r, moves := rand.New(rand.NewPCG(1, 2)), 0
