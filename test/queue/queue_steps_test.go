@@ -2,6 +2,7 @@ package queue
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -62,7 +63,7 @@ func TestSteps(t *testing.T) {
 	t.Run("a step moves with its job", func(t *testing.T) {
 		testenv.CRIU(t, criu.Find)
 		c := c.In(t)
-		id := c.Q("n1", `sbatch --parsable -n2 --wrap 'srun sh -c "exec ./task m\$SLURM_PROCID"; srun true'`)
+		id := c.Q("n1", `sbatch --parsable -n2 --wrap 'srun sh -c "exec ./task m\$SLURM_PROCID"; srun -w $(hostname) test $(scontrol show hostnames $SLURM_JOB_NODELIST) = $(hostname)'`)
 		c.QUntil("n1", "ls upm*", "upm0\nupm1")
 		c.Q("n1", "unum migrate "+id+" --to $(echo n1 n2 | sed \"s/$(squeue -h -j "+id+" -o %N)//\" | awk '{print $1}'); scancel -s USR1 "+id)
 		c.QUntil("n1", "cat heardm*", "USR1\nUSR1")
@@ -137,6 +138,20 @@ func TestMPIUnderSrun(t *testing.T) {
 	c := harness.UpForQueue(t)
 	dir, _ := filepath.Abs("testdata/drivers")
 	const hostsInOrder = ` | sort | awk '!($(NF-1) in seen) { seen[$(NF-1)] = ++n } { $(NF-1) = "host" seen[$(NF-1)]; print }'`
+	t.Run("mpi4py", func(t *testing.T) {
+		const python = "/usr/bin/python3" // Debian's package uses Open MPI
+		if exec.Command(python, "-c", "import mpi4py").Run() != nil {
+			testenv.Program(t, "python3-mpi4py") // reports it as missing
+		}
+		c := c.In(t)
+		c.Q("n1", `printf '#!`+python+`\nfrom mpi4py import MPI\nprint(MPI.COMM_WORLD.allreduce(1))\n' >count.py; chmod +x count.py`)
+		c.QWant("n1", "srun -Q -N2 "+python+" count.py </dev/null | xargs; srun -Q -N2 ./count.py </dev/null | xargs", "2 2\n2 2")
+		const hidden = "srun -Q -N2 env ./count.py </dev/null"
+		c.QWant("n1", "{ "+hidden+" || true; } 2>&1 | tail -1", "try: srun --mpi=pmix")
+		c.Q("n1", "unum record put settings/mpi-default pmix")
+		defer c.Q("n1", "unum record delete settings/mpi-default")
+		c.QWant("n1", "scontrol show config | grep -c 'MpiDefault *= pmix'; "+hidden+" | xargs", "1\n2 2")
+	})
 	for _, mpi := range []string{"openmpi", "mpich"} {
 		t.Run(mpi, func(t *testing.T) {
 			testenv.Program(t, "mpicc."+mpi)

@@ -53,6 +53,9 @@ func sortedOptions(lists ...[]option) []option {
 }
 
 func salloc(ctx context.Context, c *call) error {
+	if err := c.applySallocVariables(); err != nil {
+		return err
+	}
 	command, options := c.operands, slices.DeleteFunc(slices.Clone(c.options), func(o slurmopt.Found) bool { return o.Name == "immediate" })
 	if len(command) == 0 {
 		command, options = []string{cmp.Or(os.Getenv("SHELL"), "/bin/sh")}, slices.Insert(options, 0, slurmopt.Found{Name: "job-name", Value: "interactive"})

@@ -18,7 +18,9 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/batch"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/slurmopt"
+	"github.com/unum-os/unum/internal/job/step"
 )
 
 const scontrolCommands = "requeue ID, hold ID, release ID, update JobId=ID KEY=VALUE..., ping, version,\n" +
@@ -70,9 +72,9 @@ func scontrol(ctx context.Context, c *call) error {
 	case "show partitions", "show reservations", "show licenses":
 		return c.showSite(ctx, strings.TrimPrefix(verb, "show "), argument)
 	case "show config":
-		return c.showConfig()
+		return c.showConfig(ctx)
 	case "show hostname", "show hostnames":
-		hosts, err := slurmopt.ParseHosts(cmp.Or(argument, os.Getenv("SLURM_JOB_NODELIST")))
+		hosts, err := step.ExpandHosts(argument)
 		if err == nil {
 			_, err = fmt.Fprintln(c.out, strings.Join(hosts, "\n"))
 		}
@@ -290,14 +292,31 @@ func (c *call) showNodes(ctx context.Context, names string) error {
 	return err
 }
 
-func (c *call) showConfig() error {
+// mpiDefault returns the cluster's default of srun --mpi, and warns if it is invalid.
+func (c *call) mpiDefault(ctx context.Context) string {
+	var resp *api.GetResponse
+	if c.ask(ctx, func(ctx context.Context) (err error) {
+		resp, err = c.client.Record.Get(ctx, &api.GetRequest{Key: jobapi.MPIDefaultSetting, Stale: true})
+		return err
+	}) != nil { // it is unset, or the daemon is down; tools read the other settings in any case
+		return "none"
+	}
+	value := strings.TrimSpace(string(resp.Key.GetValue()))
+	if _, err := parseMPI(value); err != nil {
+		c.warn(fmt.Sprintf("%s is ignored: %v", jobapi.MPIDefaultSetting, err))
+		return "none"
+	}
+	return value
+}
+
+func (c *call) showConfig(ctx context.Context) error {
 	text := "Configuration data as of " + time.Now().Format(timeLayout) + "\n"
 	for _, setting := range [][2]string{
 		{"ClusterName", cluster},
 		{"MaxArraySize", number(queuestate.MaxArray)},
 		{"MaxJobCount", number(queuestate.MaxSubmissions)},
 		{"MinJobAge", number(int(finishedShown.Seconds())) + " sec"},
-		{"MpiDefault", "none"},
+		{"MpiDefault", c.mpiDefault(ctx)},
 		{"SLURM_VERSION", slurmopt.Version},
 	} {
 		text += fmt.Sprintf("%-23s = %s\n", setting[0], setting[1])

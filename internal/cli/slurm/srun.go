@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/slurmopt"
 	"github.com/unum-os/unum/internal/job/step"
 	"github.com/unum-os/unum/internal/sys/signals"
@@ -85,9 +86,6 @@ var (
 
 var mpiKinds = map[string]step.MPI{"none": step.NoMPI, "pmi2": step.PMI, "pmix": step.OpenMPI}
 
-// stepVariables give the defaults of options.
-var stepVariables = map[string]string{"SLURM_KILL_BAD_EXIT": "kill-on-bad-exit", "SLURM_WAIT": "wait", "SLURM_MPI_TYPE": "mpi"}
-
 func among(options []option, name string) bool {
 	return slices.ContainsFunc(options, func(o option) bool { return o.name == name })
 }
@@ -99,12 +97,9 @@ func srun(ctx context.Context, c *call) error {
 	}
 	var r step.Request
 	r.Append = os.Getenv("SLURM_OPEN_MODE") == "a" || os.Getenv("SLURM_RESTART_COUNT") != ""
-	for variable, name := range stepVariables {
-		if value := os.Getenv(variable); value != "" && !c.has(name) {
-			if _, err := setStep(&r, slurmopt.Found{Name: name, Value: value}); err != nil {
-				return fmt.Errorf("%s: %w", variable, err)
-			}
-		}
+	r.DefaultMPI, _ = parseMPI(os.Getenv(jobapi.MPIDefaultVariable)) // scontrol show config reveals a wrong setting
+	if err := c.applySrunVariables(a != nil); err != nil {
+		return err
 	}
 	var remarks []string
 	for _, o := range c.options {
@@ -263,15 +258,20 @@ func setStep(r *step.Request, o slurmopt.Found) (remark string, err error) {
 			remark = "has no effect: tasks are not bound"
 		}
 	case "mpi":
-		kind, _, _ := strings.Cut(strings.ToLower(v), "_v") // as in pmix_v4
-		if r.MPI = mpiKinds[kind]; r.MPI == step.AnyMPI {
-			err = fmt.Errorf("%q is not supported: want none, pmi2 or pmix", v)
-		}
+		r.MPI, err = parseMPI(v)
 	case "chdir", "jobid", "multi-prog", "pty": // srun deals with them
 	default:
 		remark = "has no effect inside a job"
 	}
 	return remark, err
+}
+
+func parseMPI(text string) (step.MPI, error) {
+	kind, _, _ := strings.Cut(strings.ToLower(text), "_v") // as in pmix_v4
+	if mpiKinds[kind] == step.AnyMPI {
+		return step.AnyMPI, fmt.Errorf("%q is not supported: want none, pmi2 or pmix", text)
+	}
+	return mpiKinds[kind], nil
 }
 
 // parseHostsOrFile reads a host list or, if text has a slash, the one in that file.

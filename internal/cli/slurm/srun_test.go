@@ -266,6 +266,38 @@ func TestInteractiveJobs(t *testing.T) {
 	j.expectFile("runs", "--on a --env UNUM_ALLOCATION=7; --on a --no-tty --env UNUM_ALLOCATION=7")
 }
 
+func TestInputVariables(t *testing.T) {
+	d := serve(t, &api.QueueEntry{Job: 7, Submission: 7, State: api.QueueEntry_RUNNING, Starts: 1, Nodes: []string{"a"}})
+	j := newTestJob(t)
+	outside := &testJob{T: t, dir: "/", env: []string{"UNUM_RUNS=" + j.dir + "/runs", "SALLOC_PARTITION=long", "SALLOC_TIMELIMIT=50", "SALLOC_BELL=1",
+		"SLURM_PARTITION=short", "SLURM_TIMELIMIT=5", "SLURM_LABELIO=1", "SLURM_EXCLUSIVE=0",
+		"UNUM_SESSION=SLURM_JOB_ID=" + number(j.id) + " SLURM_JOB_NODELIST=a SLURM_CPUS_ON_NODE=2"}}
+	for _, c := range []struct{ line, said, submitted string }{
+		{"salloc", "5; salloc: Granted job allocation 7; salloc: warning: SALLOC_BELL has no effect", "long 50m0s false"},
+		{"salloc -Q -p other", "5", "other 50m0s false"},
+		{"srun", "0: none", "short 5m0s false"},
+		{"srun -t 9", "0: none", "short 9m0s false"},
+	} {
+		outside.expect(outside.command(c.line+" /bin/sh -c 'echo ${SLURM_TIMELIMIT-none}'", ""), 0, c.said)
+		d.locked(func() {
+			if got := fmt.Sprint(d.submitted.Tags["partition"], " ", d.submitted.Time.AsDuration(), " ", d.submitted.Exclusive); got != c.submitted {
+				t.Errorf("%s has submitted %s", c.line, got)
+			}
+		})
+	}
+	j = newTestJob(t, "SLURM_PARTITION=short", "SLURM_LABELIO=1")
+	j.expect(j.command("srun -n1", "echo in a job"), 0, "0: in a job")
+	j.env = append(j.env, "SLURM_MPI_TYPE=cray")
+	j.expect(j.command("srun", "true"), 1, `srun: error: SLURM_MPI_TYPE: "cray" is not supported: want none, pmi2 or pmix`)
+}
+
+func TestSrunAdvisesPMIx(t *testing.T) {
+	j := newTestJob(t)
+	const said = "but OMPI was not built with SLURM's PMI support"
+	j.expect(j.command("srun -n2", `[ $SLURM_PROCID = 1 ] || { echo "`+said+`" >&2; exit 1; }`), 1,
+		said+"; srun: error: a: task 0: Exited with exit code 1; srun: error: the tasks use Open MPI, which needs no rebuild here; try: srun --mpi=pmix")
+}
+
 func TestImmediate(t *testing.T) {
 	d := serve(t, &api.QueueEntry{Job: 7, Submission: 7, State: api.QueueEntry_PENDING})
 	outside := &testJob{T: t, dir: "/"}

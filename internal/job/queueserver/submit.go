@@ -1,6 +1,7 @@
 package queueserver
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -17,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sched/queue"
 )
@@ -131,7 +133,7 @@ func (s *Server) build(ctx context.Context, req *api.SubmitRequest, remarks *[]s
 	if err := s.applySettings(ctx, sub, req, remarks); err != nil {
 		return nil, nil, err
 	}
-	l.Timeout = sub.Request.Time
+	l.Timeout, l.Program.Env = sub.Request.Time, s.withMPIDefault(l.Program.Env)
 	l.Restart = &jobstate.Demand{Labels: sub.Request.Labels, NotOn: sub.Request.NotOn, Memory: uint64(sub.Request.Each.Memory)}
 	l.Wants = l.Restart
 	l.Batch = &proto.Batch{Output: sub.Output, Input: req.Stdin, Append: req.Append, Slurm: req.SlurmVariables, PBS: req.PbsVariables,
@@ -142,6 +144,16 @@ func (s *Server) build(ctx context.Context, req *api.SubmitRequest, remarks *[]s
 		sub.Request.Processor = "" // only a label restricts it
 	}
 	return sub, l, cmp.Or(s.addSites(ctx, sub, l, req.Sites), sub.Check())
+}
+
+// withMPIDefault returns an environment with the cluster's default of srun --mpi, in place of an inherited one.
+func (s *Server) withMPIDefault(env [][]byte) [][]byte {
+	prefix := []byte(jobapi.MPIDefaultVariable + "=")
+	env = slices.DeleteFunc(slices.Clone(env), func(e []byte) bool { return bytes.HasPrefix(e, prefix) })
+	if k, err := s.cfg.State.View().Get(jobapi.MPIDefaultSetting); err == nil && !slices.Contains(k.Value, 0) {
+		env = append(env, append(prefix, bytes.TrimSpace(k.Value)...))
+	}
+	return env
 }
 
 // programOf identifies a program across submissions. The arguments count up to the first that is no option, because the

@@ -22,6 +22,7 @@ type Allocation struct {
 	Job    uint64
 	Hosts  []string
 	own    int        // the caller's place in Hosts
+	former string     // the host that the job's variables name, if the job has moved away from it
 	cpus   int        // on each node
 	memory int64      // bytes on each node; 0: no limit
 	gpus   [][]string // for each node
@@ -50,6 +51,9 @@ func Current() (*Allocation, error) {
 	if a.Hosts, err = slurmopt.ParseHosts(os.Getenv(hosts)); err != nil {
 		return nil, fmt.Errorf("%s is set, but %s does not name the job's nodes: %w", job, hosts, err)
 	}
+	if host := movedTo(os.Getenv(job), a.Hosts); host != "" {
+		a.former, a.Hosts[0] = a.Hosts[0], host
+	}
 	if a.cpus, err = ParseCount(os.Getenv(cpus)); err != nil {
 		return nil, fmt.Errorf("%s %w", cpus, err)
 	}
@@ -67,6 +71,28 @@ func Current() (*Allocation, error) {
 	return &a, nil
 }
 
+// movedTo returns this host's name if the caller belongs to a job that began on another, and otherwise "". The variables
+// of a process cannot follow a migration. Only a job with one node can move.
+func movedTo(job string, hosts []string) string {
+	host, err := os.Hostname()
+	if err != nil || len(hosts) != 1 || hosts[0] == host || job != os.Getenv("UNUM_JOB") { // a nested unum run inherits the variables
+		return ""
+	}
+	return host
+}
+
+// ExpandHosts returns the hosts of a list. The list of the caller's own job, which is the default, gives its present nodes.
+func ExpandHosts(list string) ([]string, error) {
+	own := os.Getenv("SLURM_JOB_NODELIST")
+	hosts, err := slurmopt.ParseHosts(cmp.Or(list, own))
+	if job := os.Getenv("SLURM_JOB_ID"); job != "" && cmp.Or(list, own) == own {
+		if host := movedTo(job, hosts); host != "" {
+			hosts[0] = host
+		}
+	}
+	return hosts, err
+}
+
 // ParseCount reads a number of tasks, nodes, CPUs or GPUs.
 func ParseCount(text string) (int, error) {
 	n, err := strconv.Atoi(text)
@@ -80,6 +106,9 @@ func ParseCount(text string) (int, error) {
 func (a *Allocation) find(host string) int {
 	if i := slices.Index(a.Hosts, host); i >= 0 {
 		return i
+	}
+	if a.former != "" && strings.HasPrefix(a.former+".", host+".") {
+		return 0
 	}
 	return slices.IndexFunc(a.Hosts, func(h string) bool { return strings.HasPrefix(h, host+".") })
 }

@@ -29,6 +29,8 @@ type group struct {
 	remote  bool   // srun is on another node
 	aborts  chan abort
 
+	lacksPMIx atomic.Bool // a task has printed openMPIComplaint
+
 	forward func(syscall.Signal) bool // if set, it is asked to pass a signal on in place of the members
 }
 
@@ -56,7 +58,7 @@ func (g *group) add(m *member, stdout, stderr *os.File, label string) {
 		if m.terminal || label == "" && (g.tasks == 1 || g.Unbuffered || f != g.stdout && f != g.stderr) {
 			return f
 		}
-		m.lines = append(m.lines, &lineWriter{mu: &g.writing, file: f, label: label})
+		m.lines = append(m.lines, &lineWriter{mu: &g.writing, file: f, label: label, lacksPMIx: &g.lacksPMIx})
 		return m.lines[len(m.lines)-1]
 	}
 	m.cmd.Stdout = writer(stdout)

@@ -23,10 +23,18 @@ import (
 // rankVariable describes the step to serveRank. mpirun would interpret some arguments, such as a colon.
 const rankVariable = "UNUM_STEP"
 
+// openMPIComplaint is what Open MPI 4 prints in a task that mpirun has not started. It goes on to advise a rebuild.
+const openMPIComplaint = "OMPI was not built with SLURM's PMI support"
+
 // linkedMPI returns the way that a program's MPI library needs, or AnyMPI if it links none that is known.
 func linkedMPI(name string) MPI {
 	program, _ := findProgram(name)
-	f, err := elf.Open(program)
+	return importedMPI(program)
+}
+
+// importedMPI is linkedMPI for the path of a program or a shared library.
+func importedMPI(path string) MPI {
+	f, err := elf.Open(path)
 	if err != nil {
 		return AnyMPI
 	}
@@ -71,7 +79,7 @@ func (a *Allocation) addMpirun(g *group, s *shape, parts []*part, command []stri
 	var hosts []string
 	for _, p := range parts {
 		host := p.Host
-		if first.NodeGPUs[host] = p.GPUs; a.find(host) == a.own { // the name is out of date after a migration
+		if first.NodeGPUs[host] = p.GPUs; a.find(host) == a.own { // the name goes out of date if the job migrates
 			host = "localhost"
 		}
 		hosts = append(hosts, fmt.Sprintf("%s:%d", host, p.Tasks))

@@ -1,6 +1,7 @@
 package step
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -44,8 +45,10 @@ func (a *Allocation) Run(r Request, command []string, signals <-chan os.Signal) 
 		return 0, err
 	case linked != AnyMPI: // under the other library's launcher, each task would run alone and succeed
 		r.MPI = linked
-	case r.MPI == AnyMPI && s.tasks > 1:
+	case r.MPI == AnyMPI && s.tasks > 1 && r.Terminal:
 		r.MPI = PMI
+	case r.MPI == AnyMPI && s.tasks > 1:
+		r.MPI = cmp.Or(mpi4pyMPI(commands[0]), r.DefaultMPI, PMI)
 	}
 	if r.MPI == OpenMPI && r.Terminal {
 		return 0, errors.New("--pty: the tasks of an Open MPI program cannot have a terminal")
@@ -85,7 +88,9 @@ func (a *Allocation) Run(r Request, command []string, signals <-chan os.Signal) 
 	if err != nil {
 		return 0, err
 	}
-	result = g.run(signals, r.Time)
+	if result = g.run(signals, r.Time); result.code != 0 && r.MPI != OpenMPI && g.lacksPMIx.Load() {
+		fmt.Fprintln(os.Stderr, "srun: error: the tasks use Open MPI, which needs no rebuild here\ntry: srun --mpi=pmix")
+	}
 	return result.code, nil
 }
 
@@ -139,6 +144,9 @@ func (a *Allocation) parts(s *shape, places []placement, o Options, step int) []
 		"SLURM_STEP_TASKS_PER_NODE=" + strings.Join(counts, ","),
 		"SLURM_STEP_NUM_NODES=" + strconv.Itoa(len(hosts)),
 		"SLURM_NNODES=" + strconv.Itoa(len(hosts)),
+	}
+	if a.former != "" && os.Getenv("SLURM_JOB_NODELIST") != "" {
+		shared = append(shared, "SLURM_JOB_NODELIST="+a.Hosts[0], "SLURM_NODELIST="+a.Hosts[0])
 	}
 	if s.cpusPerTask > 1 || os.Getenv("SLURM_CPUS_PER_TASK") != "" {
 		shared = append(shared, "SLURM_CPUS_PER_TASK="+strconv.Itoa(s.cpusPerTask))

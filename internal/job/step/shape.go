@@ -22,6 +22,7 @@ type Request struct {
 	Overlap    bool // it takes no slots and waits for none
 	Overcommit bool // a node may have more tasks than CPUs
 	MPI        MPI
+	DefaultMPI MPI // the cluster's, for several tasks whose library is unknown
 	Time       time.Duration
 
 	Distribution Distribution

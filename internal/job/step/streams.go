@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 )
@@ -68,6 +69,8 @@ type lineWriter struct {
 	label  string
 	rest   []byte // of an unfinished line
 	within bool   // the beginning of that line has been written
+
+	lacksPMIx *atomic.Bool // is set at a line with openMPIComplaint; may be nil
 }
 
 func (w *lineWriter) Write(data []byte) (int, error) {
@@ -100,6 +103,9 @@ func (w *lineWriter) emit(n int) error {
 			out = append(out, w.label...)
 		}
 		out, w.within = append(out, line...), line[len(line)-1] != '\n'
+	}
+	if w.lacksPMIx != nil && bytes.Contains(out, []byte(openMPIComplaint)) {
+		w.lacksPMIx.Store(true)
 	}
 	w.rest = slices.Delete(w.rest, 0, n)
 	w.mu.Lock()
