@@ -186,10 +186,7 @@ func (j *jobParts) openTransactions() *txserver.Server {
 	f := j.fs
 	s := txserver.New(txserver.Config{Engine: f.store.tx, Lost: f.store.lost, Mount: j.cfg.Mount, Log: j.log("tx"),
 		Self: j.id, RPC: j.ep, Resolve: j.catalog.ByName,
-		Place: func(ctx context.Context, uid uint32, notOn []ids.Node) (ids.Node, error) {
-			node, _, err := j.scheduler.Place(ctx, jobstate.Demand{UID: uid, NotOn: notOn})
-			return node, err
-		},
+		Place: j.scheduler.PlaceApart,
 		View:  txfs.Config{Used: f.rollback.Used, StatFS: f.tree.StatFS, Patience: j.filePatience},
 		Local: func(view vfs.Tree) vfs.Tree { return f.people.Local(sockets.Guard(view, j.mount.sockets.Live)) }})
 	api.RegisterTransactionsServer(j.calls, s)

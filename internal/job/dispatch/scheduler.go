@@ -159,8 +159,19 @@ func (sc *Scheduler) processorFor(d jobstate.Demand) string {
 
 // Place chooses a node for a job, and returns it with the receipt of the decision.
 func (sc *Scheduler) Place(ctx context.Context, d jobstate.Demand) (ids.Node, []byte, error) {
+	return sc.place(d, nil)
+}
+
+// PlaceApart chooses a node for one of a user's commands that must all run on different nodes.
+func (sc *Scheduler) PlaceApart(_ context.Context, uid uint32, taken []ids.Node) (ids.Node, error) {
+	node, _, err := sc.place(jobstate.Demand{UID: uid}, taken)
+	return node, err
+}
+
+// place is Place among the nodes that are not taken. Its refusal does not list those.
+func (sc *Scheduler) place(d jobstate.Demand, taken []ids.Node) (ids.Node, []byte, error) {
 	now := clock.Now()
-	loads := sc.OwnCandidates(now)
+	loads := slices.DeleteFunc(sc.OwnCandidates(now), func(l policy.Load) bool { return slices.Contains(taken, l.Node) })
 	if d.Only != 0 {
 		if loads = slices.DeleteFunc(loads, func(l policy.Load) bool { return l.Node != d.Only }); len(loads) == 0 {
 			return 0, nil, errs.E(errs.Busy, "place the command", "", "it mounts a path of node %v, which is unavailable", d.Only)
@@ -189,6 +200,9 @@ func (sc *Scheduler) Place(ctx context.Context, d jobstate.Demand) (ids.Node, []
 			} else if m.ID != sc.cfg.Self && sc.Reclaimed(m.ID) {
 				why = append(why, fmt.Sprintf("%v: it is reserved for its owner", m.ID))
 			}
+		}
+		if len(taken) > 0 {
+			return 0, nil, errs.E(errs.Busy, "", "", "%s", cmp.Or(strings.Join(why, "; "), "no other node is available"))
 		}
 		if len(why) == 0 {
 			why = append(why, "no node's load is known yet")

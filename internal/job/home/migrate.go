@@ -98,7 +98,9 @@ func (h *Home) migrateWithRoom(ctx context.Context, r *jobstate.Job, w Wish) (mi
 		return h.migrate(ctx, r.Node, w)
 	}
 	done, err := h.cfg.KeepRoom(ctx, w.Job, w.To)
-	if err != nil {
+	if errs.Has(err, errs.Exists) { // no other target would do better
+		return migrate.Moved{}, errs.E(errs.Busy, "", "", "%s", errs.Line(err))
+	} else if err != nil {
 		return migrate.Moved{}, migrate.TargetError{Err: err}
 	}
 	moved, err := h.migrate(ctx, r.Node, w)

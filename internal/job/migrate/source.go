@@ -64,7 +64,7 @@ func (m *Service) Move(r Request) (Moved, error) {
 	}
 	rounds, stopRounds := context.WithCancelCause(context.Background())
 	defer stopRounds(nil)
-	done, err := j.Handover().claim(fmt.Sprintf("it is moving to %v", r.To), stopRounds)
+	done, err := j.Handover().claim(fmt.Sprintf("it is moving to %v (%s)", r.To, r.Reason), stopRounds)
 	if err != nil {
 		return Moved{}, err
 	}

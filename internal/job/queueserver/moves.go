@@ -93,14 +93,16 @@ func (s *Server) NoRoom(ctx context.Context, job ids.Job) (nodes []ids.Node) {
 }
 
 // KeepRoom has the queue allocate a node for a job that the caller then migrates there. The caller passes the outcome to
-// done. Class Busy: the queue has no room for it there.
+// done. Class Busy: the queue has no room for it there. Class Exists: another move of the job is under way.
 func (s *Server) KeepRoom(ctx context.Context, job ids.Job, to ids.Node) (done func(failure error), err error) {
 	if current, _ := s.cfg.State.View().ExtendedQueueRules(); !current || !s.needsRoom(job) { // an older node would migrate it itself
 		return func(error) {}, nil
 	}
 	c, cancel := context.WithTimeout(ctx, 2*proposeLimit)
 	defer cancel()
-	if err := s.orderMove(c, job, queuestate.Transfer{To: to, Until: s.now() + int64(keepRoomFor)}, "it was asked to move"); err != nil {
+	if err := s.orderMove(c, job, queuestate.Transfer{To: to, Until: s.now() + int64(keepRoomFor)}, "it was asked to move"); errs.Has(err, errs.Exists) {
+		return nil, err
+	} else if err != nil {
 		return nil, errs.E(errs.Busy, "", "", "%s", errs.Line(err)) // the job has certainly stayed
 	}
 	return func(failure error) {
@@ -137,12 +139,12 @@ func (s *Server) serveMove(ctx context.Context, _ ids.Node, b, _ []byte) (any, [
 	if o.Move.Until == 0 {
 		room = queue.Destinations(in, []ids.Job{o.Job})[o.Job]
 	} else if a, err := s.cfg.State.View().Task(o.Job); err == nil && a.Want == queuestate.Move {
-		return nil, nil, errs.E(errs.Busy, "", "", "it is moving to %v", a.Move.To)
+		return nil, nil, errs.E(errs.Exists, "", "", "it is moving to %v already: %s", a.Move.To, a.Why)
 	} else {
 		room = queue.Room(in, o.Job)
 	}
 	if !slices.Contains(room, o.Move.To) {
-		return nil, nil, errs.E(errs.Busy, "", "", "the queue has no room for job %d on %v", o.Job, o.Move.To)
+		return nil, nil, errs.E(errs.Busy, "", "", "%s", queue.WhyNoRoom(in, o.Job, o.Move.To))
 	}
 	return nil, nil, s.decide(ctx, &queuestate.Decision{Epoch: in.Queue.Epoch, Orders: []queuestate.Order{o}})
 }

@@ -224,3 +224,22 @@ func Room(in *Inputs, job ids.Job) (nodes []ids.Node) {
 	}
 	return nodes
 }
+
+// WhyNoRoom says why Room or Destinations omits a node for a task.
+func WhyNoRoom(in *Inputs, job ids.Job, to ids.Node) string {
+	r := newRound(in)
+	if i, ok := slices.BinarySearchFunc(r.tasks, job, func(t task, job ids.Job) int { return cmp.Compare(t.Job, job) }); ok {
+		t, n := &r.tasks[i], r.node(to)
+		switch p := in.Settings.Partition(t.Partition); {
+		case p != nil && !p.Has(to):
+			return fmt.Sprintf("%v is not in partition %s, in which job %d runs", to, p.Name, job)
+		case n == nil || n.Status != Up:
+			return fmt.Sprintf("%v takes no queued jobs now", to)
+		case !n.suits(&t.sub.Request):
+			return fmt.Sprintf("job %d was not submitted for %v: it excludes that node, or needs a label, processor or resource that the node lacks", job, to)
+		case n.reservedAgainst(r.mover(t)) != nil:
+			return fmt.Sprintf("a reservation keeps job %d off %v", job, to)
+		}
+	}
+	return fmt.Sprintf("the queue has no room for job %d on %v", job, to)
+}

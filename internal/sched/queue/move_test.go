@@ -146,3 +146,18 @@ func TestOneMigrationIsEnough(t *testing.T) {
 		t.Errorf("started %v after the orders %v", c.started, c.orders)
 	}
 }
+
+func TestWhyNoRoom(t *testing.T) {
+	c := equal(t, 4, 1)
+	c.Settings.Partitions = []qs.Partition{{Name: "small", Nodes: []ids.Node{1, 2, 3}}}
+	c.status(3, Drained)
+	for range 2 {
+		c.submit(alice, hour, func(s *qs.Submission) { s.Request.Partitions = []string{"small"} })
+	}
+	c.settle()
+	for to, want := range map[ids.Node]string{2: "no room", 3: "n3 takes no queued jobs", 4: "n4 is not in partition small"} {
+		if got := WhyNoRoom(&c.Inputs, c.taskOn(1), to); !strings.Contains(got, want) {
+			t.Errorf("%v: %s", to, got)
+		}
+	}
+}
