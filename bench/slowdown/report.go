@@ -16,17 +16,19 @@ import (
 // tolerance is the part by which a result may differ from its prediction.
 const tolerance = 0.2
 
-// result is one workload under one way.
+// result is one scenario under one way.
 type result struct {
+	Workload string  `json:"workload"`
 	Way      string  `json:"way"`
 	Seed     uint64  `json:"seed"`
 	Scale    float64 `json:"scale"`
 	Slowdown float64 `json:"slowdown"`
 	Moves    float64 `json:"moves"`
+	Kills    float64 `json:"kills"` // of jobs, for lack of memory
 }
 
-// readResults returns the results of one scale in a file, which need not exist.
-func readResults(path string, scale float64) (all []result) {
+// readResults returns the results of one workload and scale in a file, which need not exist.
+func readResults(path string, work workload) (all []result) {
 	lines, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -34,7 +36,7 @@ func readResults(path string, scale float64) (all []result) {
 	for line := range bytes.Lines(must(lines, err)) {
 		var r result
 		must(0, json.Unmarshal(line, &r))
-		if r.Scale == scale {
+		if r.Workload == work.name && r.Scale == work.scale {
 			all = append(all, r)
 		}
 	}
@@ -83,21 +85,21 @@ func (s sample) String() string {
 
 // row is all runs of one way.
 type row struct {
-	name                                       string
-	slowdown, predicted, moves, predictedMoves sample
-	ratio                                      sample // to placement, on the same workload
+	name                                              string
+	slowdown, predicted, moves, predictedMoves, kills sample
+	ratio                                             sample // to placement, in the same scenario
 }
 
-func rows(results []result, lab calibration) (all []row) {
+func rows(results []result, work workload, lab calibration) (all []row) {
 	for _, w := range ways {
 		o := row{name: w.name}
 		for _, r := range results {
 			if r.Way != w.name {
 				continue
 			}
-			o.slowdown, o.moves = append(o.slowdown, r.Slowdown), append(o.moves, r.Moves)
-			if w.policy != "" {
-				slowdown, moves := lab.predict(workload(r.Seed, r.Scale), w)
+			o.slowdown, o.moves, o.kills = append(o.slowdown, r.Slowdown), append(o.moves, r.Moves), append(o.kills, r.Kills)
+			if work.predictable(w) {
+				slowdown, moves := lab.predict(work.scenario(r.Seed), w)
 				o.predicted, o.predictedMoves = append(o.predicted, slowdown), append(o.predictedMoves, moves)
 			}
 			if i := slices.IndexFunc(results, func(p result) bool { return p.Way == "placement" && p.Seed == r.Seed }); i >= 0 && w.name != "placement" {
@@ -113,8 +115,8 @@ func rows(results []result, lab calibration) (all []row) {
 
 // report prints the results, and reports whether they agree with the simulator.
 func report(all []row) bool {
-	const format = "%-12s %5v %14v %18v %10v %6v %10v\n"
-	fmt.Printf(format, "", "runs", "mean slowdown", "against placement", "simulated", "moves", "simulated")
+	const format = "%-12s %5v %14v %18v %10v %6v %10v %6v\n"
+	fmt.Printf(format, "", "runs", "mean slowdown", "against placement", "simulated", "moves", "simulated", "kills")
 	near := true
 	for _, o := range all {
 		predicted, moves := "-", "-"
@@ -122,9 +124,11 @@ func report(all []row) bool {
 			predicted, moves = fmt.Sprintf("%.2f", o.predicted.mean()), fmt.Sprintf("%.0f", o.predictedMoves.mean())
 			near = near && math.Abs(o.slowdown.mean()/o.predicted.mean()-1) <= tolerance
 		}
-		fmt.Printf(format, o.name, len(o.slowdown), o.slowdown, o.ratio, predicted, math.Round(o.moves.mean()), moves)
+		fmt.Printf(format, o.name, len(o.slowdown), o.slowdown, o.ratio, predicted, math.Round(o.moves.mean()), moves, fmt.Sprintf("%.1f", o.kills.mean()))
 	}
-	fmt.Printf("each within %g%% of the simulator: %v\n", 100*tolerance, near)
+	if slices.ContainsFunc(all, func(o row) bool { return len(o.predicted) > 0 }) {
+		fmt.Printf("each within %g%% of the simulator: %v\n", 100*tolerance, near)
+	}
 	return near
 }
 

@@ -139,10 +139,8 @@ func New(cfg Config) *Meter {
 	}
 	m := &Meter{cfg: cfg, cpus: float64(runtime.NumCPU()), warned: map[string]bool{}}
 	m.proc = procinfo.NewMachine(cfg.proc, m.warn)
-	if cfg.Share == 0 {
-		m.group = findCgroup(cfg.proc)
-	}
-	if g := m.group; g != nil && g.v2 && cfg.Jobs != "" {
+	m.group = findCgroup(cfg.proc)
+	if g := m.group; g != nil && g.v2 && cfg.Jobs != "" && cfg.Share == 0 {
 		g.cpu.rel, g.cpuacct.rel, g.memory.rel = cfg.Jobs, cfg.Jobs, cfg.Jobs
 	}
 	m.Sample(clock.Now())
@@ -261,6 +259,9 @@ func (m *Meter) slow() {
 	m.netMax = netSpeed(m.cfg.nets, m.cards)
 	if m.group != nil {
 		m.cpuLimit, m.memLimit = m.group.limits()
+	}
+	if m.cfg.Share > 0 { // the share stands for the CPU quota, but a lower memory limit still counts
+		m.cpuLimit = limit{}
 	}
 	m.measureCapacity()
 }

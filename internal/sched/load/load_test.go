@@ -209,6 +209,18 @@ func TestSampleOfTheJobsGroup(t *testing.T) {
 	}
 }
 
+func TestShareHasItsMemoryLimit(t *testing.T) {
+	f, cg := machine(t), fakeProc{t, t.TempDir()}
+	f.put("self/mountinfo", "30 25 0:26 / %s rw shared:4 - cgroup2 cgroup2 rw\n", cg.dir)
+	f.put("self/cgroup", "0::/\n")
+	cg.put("cpu.max", "10000 100000\n")
+	cg.put("memory.max", "%d\n", 300<<10)
+	cg.put("memory.current", "%d\n", 100<<10)
+	if l := meter(f, Config{Share: 0.5}, 4).Sample(at(1000)); l.CPUs != 2 || l.MemTotal != 300<<10 || l.MemUsed != 100<<10 {
+		t.Errorf("%+v", l)
+	}
+}
+
 func TestAMountOfASubtree(t *testing.T) {
 	g := parseCgroup("1 1 0:1 /docker/x /sys/fs/cgroup ro - cgroup2 cgroup2 rw\n", "0::/docker/x/y\n")
 	if g == nil || !g.v2 || g.cpu != (place{"/sys/fs/cgroup", "/y"}) {

@@ -56,7 +56,7 @@ func (t *Table) Put(now clock.Instant, l policy.Load) {
 		dt = max(now.Sub(t.lastAt), 0)
 	}
 	t.lastAt = max(t.lastAt, now)
-	t.limit.Observe(l.PerCPU(), dt)
+	t.limit.Observe(l.Sharers(), dt)
 	e := t.entry(l.Node)
 	e.load, e.at, e.known = l, now, true
 	e.pending = slices.DeleteFunc(e.pending, func(p *placement) bool { return now.Sub(p.at) >= settle })

@@ -216,3 +216,18 @@ func TestCountAges(t *testing.T) {
 		t.Errorf("%v: the idle one does not count, the one that is kept waiting does", got)
 	}
 }
+
+// The paper's policies count jobs and ignore speed, so a quota of a part of a CPU must not change their prices.
+func TestPartOfACPUIsOneSlowCPU(t *testing.T) {
+	whole, _ := crowd(1)
+	parts, _ := crowd(1)
+	for i, cpus := range []float64{0.8, 0.4, 0.25} {
+		whole.Loads[i].Speed, parts.Loads[i].CPUs = cpus, cpus
+	}
+	for _, p := range []Policy{EPVM, DPVM, EMosix} {
+		whole.At, whole.Policy, parts.At, parts.Policy = 0, p, 0, p
+		if a, b := Decide(whole), Decide(parts); !same(a, b) {
+			t.Errorf("%s\n%s", Explain(a), Explain(b))
+		}
+	}
+}

@@ -131,7 +131,7 @@ func sane(in Inputs) Inputs {
 	if in.Limit = amount(in.Limit); in.Limit == 0 {
 		var l Limit
 		for _, x := range in.Loads {
-			l.Observe(x.PerCPU(), 0)
+			l.Observe(x.Sharers(), 0)
 		}
 		in.Limit = l.Value()
 	}

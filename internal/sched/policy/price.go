@@ -89,8 +89,9 @@ func (m *market) mosix(l *Load, load float64, full bool, add func(string, float6
 // marginal prices a place by what the job adds to the cost of the node: the sum of
 // n^(used/available) over its resources. The CPU's use is jobs, of which the limit
 // says how many there are to be at most; their speed does not count, as in the paper.
+// A fraction of a CPU is therefore one slow CPU.
 func (m *market) marginal(l *Load, d *Demand, add func(string, float64)) {
-	add(CPU, m.cost(l.Jobs(), d.CPUs, nominalCPUs, l.CPUs*m.in.Limit))
+	add(CPU, m.cost(l.Jobs(), d.CPUs, nominalCPUs, max(l.CPUs, 1)*m.in.Limit))
 	if l.MemTotal > 0 {
 		add(Memory, m.memory(l, d))
 	}

@@ -121,7 +121,10 @@ type Count struct {
 // and the average use is greater, and what is on its way there.
 func (l *Load) Jobs() float64 { return max(l.Runnable, l.Used*l.CPUs) + l.PendingJobs }
 
-// PerCPU is Jobs for each CPU: what Limit observes.
+// Sharers is the number of jobs that share each CPU, which Limit observes. A fraction of a CPU counts as one slow CPU.
+func (l *Load) Sharers() float64 { return min(l.Jobs(), l.PerCPU()) }
+
+// PerCPU is Jobs for each CPU.
 func (l *Load) PerCPU() float64 {
 	if l.CPUs <= 0 {
 		return 0
