@@ -63,7 +63,7 @@ func main() {
 		}
 		chosen = append(chosen, ways[i])
 	}
-	fmt.Printf("%d jobs of %g to %g CPU seconds and %d to %d MiB in %g s, on nodes of %v CPUs\n",
+	fmt.Printf("%d jobs of %.4g to %.4g CPU seconds and %d to %d MiB in %.4g s, on nodes of %v CPUs\n",
 		jobs, work.scale*shortest, work.scale*longest, work.smallest>>20, work.largest>>20, work.scale*window, speeds)
 	if *name == "" {
 		var results []result

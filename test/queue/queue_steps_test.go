@@ -141,7 +141,7 @@ func TestMPIUnderSrun(t *testing.T) {
 	t.Run("mpi4py", func(t *testing.T) {
 		const python = "/usr/bin/python3" // Debian's package uses Open MPI
 		if exec.Command(python, "-c", "import mpi4py").Run() != nil {
-			testenv.Program(t, "python3-mpi4py") // reports it as missing
+			testenv.Missing(t, "needs the package python3-mpi4py")
 		}
 		c := c.In(t)
 		c.Q("n1", `printf '#!`+python+`\nfrom mpi4py import MPI\nprint(MPI.COMM_WORLD.allreduce(1))\n' >count.py; chmod +x count.py`)
@@ -149,7 +149,7 @@ func TestMPIUnderSrun(t *testing.T) {
 		const hidden = "srun -Q -N2 env ./count.py </dev/null"
 		c.QWant("n1", "{ "+hidden+" || true; } 2>&1 | tail -1", "try: srun --mpi=pmix")
 		c.Q("n1", "unum record put settings/mpi-default pmix")
-		defer c.Q("n1", "unum record delete settings/mpi-default")
+		defer c.Q("n1", "unum record rm settings/mpi-default")
 		c.QWant("n1", "scontrol show config | grep -c 'MpiDefault *= pmix'; "+hidden+" | xargs", "1\n2 2")
 	})
 	for _, mpi := range []string{"openmpi", "mpich"} {
