@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/shim"
+	"github.com/unum-os/unum/internal/job/spread"
 	"github.com/unum-os/unum/internal/job/taskrunner"
 	"github.com/unum-os/unum/internal/sys/proctitle"
 )
@@ -32,6 +33,10 @@ func main() {
 		case os.Args[0] == monitor.Name:
 			proctitle.Set()
 			os.Exit(monitor.Main())
+		case os.Args[0] == spread.StandInName:
+			os.Exit(frontend.StandIn())
+		case os.Args[0] == spread.WatcherName:
+			os.Exit(spread.Watch())
 		case os.Args[0] == batch.Name:
 			os.Exit(batch.Launch())
 		case os.Args[0] == jobapi.WasmName:

@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/restarts"
@@ -157,6 +158,10 @@ func (j *jobParts) openHome(shelf *checkpoint.Store, above jobHooks) {
 		Resolve: j.catalog.ByName, Members: j.tracker.Running, Host: j.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf, Sockets: j.mount.sockets,
 		Here: j.manager.LocalJobs(), Outages: j.judge, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: j.catalog.Patience, Degraded: j.lacksLoads,
 		Crowding: above.crowding,
+		Version: func() clusterversion.Version {
+			version, _ := j.state.View().Version() // after an error it has no features
+			return version
+		},
 		KeepRoom: func(ctx context.Context, job ids.Job, to ids.Node) (func(error), error) {
 			return j.queue.KeepRoom(ctx, job, to)
 		},

@@ -123,6 +123,8 @@ func (j *job) setFlag(value jobopt.Value) (err error) {
 		r.Preemptible = value.On
 	case "movable":
 		r.Movable = &value.On
+	case "spread":
+		r.Spread = append(r.Spread, strings.Split(api.Text(v), ",")...)
 	case "sites":
 		if r.Sites = strings.Fields(strings.ReplaceAll(api.Text(v), ",", " ")); len(r.Sites) == 0 {
 			return errors.New("needs the names of sites, or any")

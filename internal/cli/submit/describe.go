@@ -90,6 +90,7 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 	row(len(r.Sites) > 0, "sites", strings.Join(r.Sites, ", "))
 	row(r.Preemptible, "preemptible", "yes")
 	row(r.Movable != nil, "movable", map[bool]string{true: "yes", false: "no"}[r.GetMovable()])
+	row(len(r.Spread) > 0, "spread", strings.Join(r.Spread, ","))
 	row(r.Patience != nil, "patience", r.Patience.AsDuration().String())
 	row(r.CheckpointEvery != nil, "checkpoint", "every "+r.CheckpointEvery.AsDuration().String())
 	target := "the script's processes"

@@ -63,6 +63,8 @@ var (
 	CodeFlow = declare("code-flow", Release05, "single sign-on with the authorization code flow")
 	// IndexedBackups: 0.4 refuses to restore such a backup, and to continue or prune its repository.
 	IndexedBackups = declare("indexed-backups", Release05, "compressing and indexing backups")
+	// SpreadChildren: 0.4 would run such a child with its own /tmp, and without its input file and its pipes.
+	SpreadChildren = declare("spread-children", Release05, "running the programs of --spread on other nodes")
 )
 
 // Has reports whether a cluster of this version may use the feature.

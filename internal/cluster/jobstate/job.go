@@ -121,6 +121,11 @@ type Local struct {
 	Session    ids.Job `cbor:"172,keyasint,omitempty"` // of an interactive job: the attached job that does its work
 	Parts      Parts   `cbor:"173,keyasint,omitzero"`
 
+	Spreads  bool          `cbor:"200,keyasint,omitempty"` // it has spread programs
+	Spread   []SpreadCount `cbor:"201,keyasint,omitempty"` // where those have run; copies of a Job share the array
+	Child    bool          `cbor:"202,keyasint,omitempty"` // it is an invocation of one of Parent's spread programs
+	Immobile string        `cbor:"203,keyasint,omitempty"` // why it can neither migrate nor have a checkpoint
+
 	Replica *Replica `cbor:"70,keyasint,omitempty"`
 
 	Net        *Network `cbor:"80,keyasint,omitempty"` // nil: it uses its node's network

@@ -10977,6 +10977,7 @@ type SubmitRequest struct {
 	SignalScriptOnly bool                 `protobuf:"varint,46,opt,name=signal_script_only,json=signalScriptOnly,proto3" json:"signal_script_only,omitempty"`
 	Patience         *durationpb.Duration `protobuf:"bytes,47,opt,name=patience,proto3" json:"patience,omitempty"` // the longest wait for an unresponsive node; unset: the cluster's
 	Secrets          []string             `protobuf:"bytes,110,rep,name=secrets,proto3" json:"secrets,omitempty"`  // names of the caller's secrets, which the job finds in /run/secrets
+	Spread           []string             `protobuf:"bytes,60,rep,name=spread,proto3" json:"spread,omitempty"`     // programs whose invocations may run on the job's other nodes
 	Mail             *Mail                `protobuf:"bytes,48,opt,name=mail,proto3" json:"mail,omitempty"`
 	Interactive      bool                 `protobuf:"varint,49,opt,name=interactive,proto3" json:"interactive,omitempty"`           // it holds an allocation for a terminal; implies no_restart
 	TestOnly         bool                 `protobuf:"varint,50,opt,name=test_only,json=testOnly,proto3" json:"test_only,omitempty"` // check the request, and store nothing
@@ -11361,6 +11362,13 @@ func (x *SubmitRequest) GetPatience() *durationpb.Duration {
 func (x *SubmitRequest) GetSecrets() []string {
 	if x != nil {
 		return x.Secrets
+	}
+	return nil
+}
+
+func (x *SubmitRequest) GetSpread() []string {
+	if x != nil {
+		return x.Spread
 	}
 	return nil
 }
@@ -16685,7 +16693,7 @@ const file_unum_proto_rawDesc = "" +
 	"\rResourceLimit\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\x05R\bresource\x12\x12\n" +
 	"\x04soft\x18\x02 \x01(\x04R\x04soft\x12\x12\n" +
-	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\x8d\x10\n" +
+	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xa5\x10\n" +
 	"\rSubmitRequest\x12\x17\n" +
 	"\x06mounts\x18\x8c\x01 \x03(\tR\x06mounts\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x12\n" +
@@ -16743,7 +16751,8 @@ const file_unum_proto_rawDesc = "" +
 	"\rsignal_before\x18- \x01(\v2\x19.google.protobuf.DurationR\fsignalBefore\x12,\n" +
 	"\x12signal_script_only\x18. \x01(\bR\x10signalScriptOnly\x125\n" +
 	"\bpatience\x18/ \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12\x18\n" +
-	"\asecrets\x18n \x03(\tR\asecrets\x12!\n" +
+	"\asecrets\x18n \x03(\tR\asecrets\x12\x16\n" +
+	"\x06spread\x18< \x03(\tR\x06spread\x12!\n" +
 	"\x04mail\x180 \x01(\v2\r.unum.v1.MailR\x04mail\x12 \n" +
 	"\vinteractive\x181 \x01(\bR\vinteractive\x12\x1b\n" +
 	"\ttest_only\x182 \x01(\bR\btestOnly\x12\x14\n" +

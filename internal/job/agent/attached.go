@@ -258,7 +258,7 @@ func (a *attachment) flow(ctx context.Context, stream uint8, since int64, conn n
 		<-before.done
 	}
 	if stream == 0 {
-		if proto.ReceiveRing(ctx, set.Rings[0], a.j.move.Input(ctx, conn)) == ringbuf.ErrGone {
+		if proto.ReceiveRing(ctx, set.Rings[0], a.j.move.Input(ctx, a.j.afterFiles(ctx, conn))) == ringbuf.ErrGone {
 			<-ctx.Done() // the home hears of it by the control stream
 		}
 		return

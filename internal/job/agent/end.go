@@ -91,6 +91,8 @@ func (j *job) classifyExit(x *exitState) *proto.Ending {
 		e = j.memory.exceeded(x.Exit)
 	case x.unlaunched != nil:
 		e = x.unlaunched
+	case status != nil && status.Stragglers && j.rec.Local.Child:
+		e = proto.Killed("the program left background processes running on another node, whose work may be incomplete; do not spread it")
 	case status != nil && status.Stragglers:
 		e = proto.Killed("the command left background processes running, whose work may be incomplete")
 	case status != nil:
@@ -216,7 +218,7 @@ func (j *job) reap() {
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if cpu > 0 && j.rec.CPU == 0 {
+	if cpu > 0 && j.rec.CPU == 0 && !(j.rec.Local.Child && closed(j.over)) {
 		j.rec.CPU = int64(cpu)
 	}
 }

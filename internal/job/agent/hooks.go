@@ -46,11 +46,13 @@ func hooksOf(j *job) hooks {
 			j.network.connect,
 			j.transaction.enter,
 			j.completeSpec, // the environment names the network's address
+			j.pipes.create,
 			j.root.choose,
 			j.gpus.assign, // adds the GPU driver's files to the root
 		},
 		afterStart: []func(bool){
 			j.transaction.releaseView,
+			j.pipes.offer,
 		},
 		running: []func(){
 			j.limit.arm,

@@ -74,6 +74,7 @@ type features struct {
 	mount       sharedMount
 	network     jobNetwork
 	orders      queueOrders
+	pipes       forwardedPipes
 	processes   processList
 	published   publishedFiles
 	reporter    reporter
@@ -94,7 +95,7 @@ func (j *job) assemble() *job {
 		mount: sharedMount{j}, network: jobNetwork{j: j}, orders: queueOrders{j: j}, processes: newProcessList(j),
 		published: publishedFiles{j: j}, reporter: reporter{j: j}, root: rootFiles{j: j}, scratch: scratchDir{j},
 		secrets: secretAccess{j}, session: interactiveSession{j: j}, steps: stepTable{j: j}, suspension: suspension{j: j},
-		transaction: transaction{j: j},
+		transaction: transaction{j: j}, pipes: forwardedPipes{j: j},
 	}
 	j.choosePolicies()
 	j.hooks = hooksOf(j)
@@ -111,6 +112,7 @@ func (m *Manager) newJob(l proto.Launch, home ids.Node) *job {
 	})
 	j.task = m.drivers[l.Driver].NewTask(l.Job, j.dir)
 	j.rec.Local.HasSecrets, j.rec.Local.InTransaction = len(l.Secrets) > 0, l.Transaction != ""
+	j.rec.Local.Spreads, j.rec.Local.Child, j.rec.Local.Immobile = len(l.Program.Spread) > 0, l.Program.Child != nil, immobility(&l)
 	return j
 }
 
@@ -144,7 +146,7 @@ func (j *job) info() proto.JobInfo {
 	i := proto.JobInfo{Record: j.record(), Moving: j.move.Status()}
 	i.CPU = i.Record.CPU
 	if j.task.PID() != 0 && !i.Record.State.Finished() {
-		i.CPU = int64(j.task.CPU())
+		i.CPU = int64(j.task.CPU()) + i.Record.Local.Parts.CPU
 		i.RSS, i.Stopped = j.task.Usage()
 		i.Frozen = j.suspension.frozenWhy()
 		i.Stopped = i.Stopped || i.Frozen != ""

@@ -167,6 +167,7 @@ type Manager struct {
 	networks    *jobnet.Host
 	strays      strays
 	meetings    gather.Table
+	pipes       waitingPipes
 
 	late chan struct{} // closed proto.KillTimeout after Run was told to end
 

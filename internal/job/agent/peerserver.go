@@ -34,6 +34,7 @@ type peerServer struct{ m *Manager }
 func (s peerServer) register(rpc proto.RPC) {
 	rpc.HandleStream(proto.StreamJob, s.serveJob)
 	rpc.HandleStream(proto.StreamIO, s.serveIO)
+	rpc.HandleStream(proto.StreamPipe, s.servePipe)
 	rpc.HandleStream(proto.StreamLogs, s.serveLogs)
 	rpc.Handle(proto.MethodList, s.handleList)
 	rpc.Handle(proto.MethodKill, s.handleKill)
@@ -159,7 +160,7 @@ func (s peerServer) handleList(ctx context.Context, from ids.Node, req, data []b
 	if r.Job == 0 {
 		js = s.m.Jobs()
 		for i := range js {
-			js[i].Record.Receipt = nil
+			js[i].Record.Receipt, js[i].Record.Local.Spread = nil, nil
 		}
 	} else if j, ended, known := s.m.find(r.Job); j != nil && j.here() {
 		js = append(js, j.info())

@@ -95,7 +95,9 @@ func (rf *rootFiles) setUp(spec *driver.Spec, root *jobstate.Root, unlike string
 		return nil
 	}
 	j.rec.Differs = fmt.Sprintf("the files of job %d are %s, except for /%s, which are node %v's", j.l.Job, whose, strings.Join(jobapi.Own, ", /"), j.m.cfg.Self)
-	if root.Layered() {
+	if j.rec.Local.Child {
+		j.rec.Differs = fmt.Sprintf("the files of job %d are %s, including /tmp", j.l.Job, whose)
+	} else if root.Layered() {
 		j.rec.Differs = fmt.Sprintf("job %d runs the image %s", j.l.Job, jobstate.ImageDigest(root.Dir))
 	}
 	if unlike != "" {

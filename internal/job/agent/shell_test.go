@@ -167,9 +167,9 @@ func TestOutputFillsDisk(t *testing.T) {
 	}
 }
 
-func TestFourthDescriptorIsNamed(t *testing.T) {
+func TestFourthDescriptorIsForwardedOrNamed(t *testing.T) {
 	r := newRig(t)
-	if got := r.shell(`"$U" run cat <(echo x)`); got.code != 1 || !strings.Contains(got.err, "will not find /dev/fd/63") {
+	if got := r.shell(`"$U" run cat <(echo x)`); got.code != 0 || got.out != "x\n" || got.err != "" {
 		t.Errorf("%+v", got)
 	}
 	if got := r.shell(`"$U" run sh -c 'echo x >&3' 3> /dev/null`); !strings.Contains(got.err, "will not find descriptor 3") {

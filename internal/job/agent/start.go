@@ -91,7 +91,7 @@ func (j *job) startFailed(err error) *proto.Ending {
 	if refused, ok := errors.AsType[*driver.StartError](err); ok {
 		j.reap()
 		e := j.m.explain(&j.l, j.home, refused)
-		lacks := e.Lacks && !j.l.Pinned && !j.l.Blind || j.l.Visit() != nil // its own site may do better
+		lacks := e.Lacks && !j.l.Pinned && !j.l.Blind || j.l.Visit() != nil || j.l.Program.Child != nil // its own site or node may do better
 		if lacks && j.queued {
 			if refused.Code != jobapi.CodeFailed { // a shell's words, which name no node
 				e.Text += fmt.Sprintf(" on node %v", j.m.cfg.Self)
@@ -199,6 +199,9 @@ func (j *job) environment() [][]byte {
 			out = append(out, e)
 		}
 	}
+	if j.l.Program.Child != nil {
+		return append(out, j.childVariables()...)
+	}
 	id := j.l.Job
 	if v := j.l.Visit(); v != nil {
 		id = v.Job
@@ -228,5 +231,5 @@ func (j *job) notStarted(text string) *proto.Ending {
 // begunAs tells the home of the job's start, or of the end that it has found instead.
 func (j *job) begunAs(e *proto.Ending) proto.ToHome {
 	r := j.record()
-	return proto.ToHome{Started: e == nil, End: e, Differs: r.Differs, Borrows: r.Lender()}
+	return proto.ToHome{Started: e == nil, End: e, Differs: r.Differs, Borrows: r.Lender(), Pipes: len(j.l.Program.Pipes) > 0}
 }

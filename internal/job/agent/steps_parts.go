@@ -17,7 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
-// part is an attached job that a job has started within its allocation, for srun or an MPI launcher. The job's node is
+// part is an attached job that a job has started for srun, an MPI launcher or a spread program. The job's node is
 // the part's home, and so learns how it ends.
 type part struct {
 	of     *job
@@ -26,8 +26,11 @@ type part struct {
 	caller int  // its front end
 	srun   int  // of the step that has started it, or 0
 	relays bool // of that step
+	child  bool // it is an invocation of a spread program, and belongs to no step
 
-	abandoned bool // its caller has gone, and its node is killing it; guarded by of.steps.mu
+	// of.steps.mu guards what follows.
+	abandoned bool // its caller has gone, and its node is killing it
+	ended     bool
 }
 
 // immobilePart is proto.Batch.Immobile of a part or a session.
@@ -75,6 +78,7 @@ func (p *part) Ended(e *proto.Ending) {
 	t.addUsage(jobstate.Parts{CPU: e.CPU, Peak: e.Peak, Starved: starved})
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	p.ended = true
 	t.updateRunning(func(s *jobstate.Step) {
 		if live := t.live[s.Number]; live != nil && live.srun == p.srun {
 			if s.CPU, s.Peak = s.CPU+e.CPU, max(s.Peak, e.Peak); e.Starved {
@@ -108,6 +112,9 @@ func (t *stepTable) includeParts(e *proto.Ending) *proto.Ending {
 	}
 	if sum.CPU = j.rec.CPU; j.rec.Local.Allocation != 0 {
 		sum.Peak = j.rec.Peak
+	}
+	if j.rec.Local.Child { // its parent's record gets the time, and the user must not be charged twice
+		j.rec.CPU = 0
 	}
 	return &sum
 }

@@ -403,6 +403,8 @@ func (m *Service) beginSave(wait context.Context, j Job) (ctx context.Context, d
 		err = migrate.ErrTransaction
 	case r.Local.HasSecrets:
 		err = migrate.ErrSecrets
+	case r.Local.Immobile != "":
+		err = errs.E(errs.NotSupported, "", "", "%s", r.Local.Immobile)
 	case !r.Spec.Detached:
 		err = errs.E(errs.NotSupported, "", "", "it is not detached, so its input and output could not be restored").WithRemedy("unum run --detach")
 	case !serving:

@@ -95,7 +95,7 @@ type Spec struct {
 
 	Options  []byte     // proto.Launch.Options
 	Incoming []byte     // from Live.Describe: the task does not run, but waits for Receive
-	Files    []*os.File // a process inherits them, from shim.FirstFile on; the caller closes them
+	Files    []*os.File // a process inherits them, as Program.Pipes says or else from shim.FirstFile on; the caller closes them
 
 	// View is a detached mount that replaces the one at its Name for the task; the caller closes it.
 	View *os.File
@@ -169,7 +169,7 @@ type Status struct {
 	CPU          int64  // nanoseconds
 	Peak         int64  // bytes of memory
 	Taken        *int64 // bytes of input read, if known
-	Stragglers   bool   // it had a Spec.View and succeeded, but other processes had to be killed
+	Stragglers   bool   // it had a Spec.View or was a jobapi.Child, and succeeded, but other processes had to be killed
 }
 
 // Handle identifies a task across daemon restarts. The agent stores it with the job. Start times are in

@@ -37,6 +37,7 @@ Exit code: the command's own; 128+n if signal n killed it; 124 after --timeout;
 
 Examples:
   unum run make -j8
+  unum run --spread gcc,g++ -- ninja -j32
   unum run --on n2 hostname
   id=$(unum run --detach ./simulate); unum logs -f $id
 `
@@ -148,6 +149,8 @@ func (o *options) set(v jobopt.Value) error {
 		a.On = v.Text
 	case "not-on":
 		a.NotOn = append(a.NotOn, v.Items...)
+	case "spread":
+		a.Program.Spread = append(a.Program.Spread, v.Items...)
 	case "label":
 		for _, item := range v.Items {
 			key, value, _ := strings.Cut(item, "=")

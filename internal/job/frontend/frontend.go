@@ -19,7 +19,9 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/pipes"
 	"github.com/unum-os/unum/internal/job/ringbuf"
+	"github.com/unum-os/unum/internal/job/spread"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 	"github.com/unum-os/unum/internal/sys/rlimit"
 )
@@ -48,8 +50,9 @@ func Sh(shell string, args []string) int {
 		return 0
 	}
 	command := append([]string{"/bin/" + shell}, args...)
-	if jobserver(os.Getenv("MAKEFLAGS")) {
-		return fail(stay(command))
+	if pipes.HasJobServer(os.Getenv("MAKEFLAGS")) {
+		// The command is a make itself. Its recipes go through unum sh again, each with its place in the count.
+		return fail(syscall.Exec(command[0], command, os.Environ()))
 	}
 	return execute(&options{command: command, shell: true})
 }
@@ -65,7 +68,11 @@ type session struct {
 	typed *typed    // nil unless it has none and our input is one
 	file  *rewinder // nil unless our input is one
 	pipe  *peeker   // nil unless our input is one, or a socket
+	extra extraPipes
 	call  *Call
+
+	child *spread.Invocation // nil unless this process is a stand-in
+	stays bool               // no node has started the child
 
 	readTTY sync.Once
 	outs    sync.WaitGroup
@@ -108,14 +115,11 @@ func execute(o *options) int {
 	if err := Inherit(p, a.SetEnv); err != nil {
 		return fail(err)
 	}
-	for _, path := range leftBehind(o.command[min(1, len(o.command)):]) {
-		fmt.Fprintf(os.Stderr, "unum: run: the command will not find %s: only descriptors 0, 1 and 2 are forwarded. Put <(...) inside the command, as in unum run bash -c '...', or use a file in /unum\n", path)
-	}
 	if a.Image.Ref == "" {
 		p.Size = size(p)
 	}
 	s := &session{o: o, begun: make(chan struct{}), stops: make(chan *jobapi.Stopped)}
-	if a.Detach {
+	if s.choosePipes(); a.Detach {
 		p.Stdio = [3]uint8{jobapi.Null, jobapi.Null, jobapi.Null}
 	} else {
 		p.Stdio, a.Stops = kinds(o.tty), true
@@ -271,10 +275,15 @@ func (in input) Read(p []byte) (int, error) {
 
 func (s *session) noteInput(err error) {
 	if err != nil && err != io.EOF && err != ringbuf.ErrGone {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.problem = fmt.Sprintf("cannot read stdin: %v", err)
+		s.noteProblem(fmt.Sprintf("cannot read stdin: %v", err))
 	}
+}
+
+// noteProblem makes the command fail, whatever its exit code is.
+func (s *session) noteProblem(text string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.problem = text
 }
 
 // More implements ringbuf.PartReader.
@@ -310,9 +319,7 @@ func (s *session) output(fd int) {
 		err = cmp.Or(err, unix.Close(1))
 	}
 	if err != nil && err != unix.EPIPE && !(err == unix.EIO && s.term != nil) {
-		s.mu.Lock()
-		s.problem = fmt.Sprintf("cannot write to %s: %v", [3]string{"", "stdout", "stderr"}[fd], err)
-		s.mu.Unlock()
+		s.noteProblem(fmt.Sprintf("cannot write to %s: %v", [3]string{"", "stdout", "stderr"}[fd], err))
 	}
 }
 
@@ -339,6 +346,9 @@ const unknown = "it is unknown whether the command was started; see unum ps"
 // The daemon gives up what has no caller.
 func (s *session) alone(sig syscall.Signal) {
 	switch {
+	case s.child != nil && s.child.Ignores(sig):
+	case s.child != nil:
+		dieAs(sig)
 	case sig == unix.SIGTSTP:
 		Raise(sig, false)
 	case sig != unix.SIGCONT && sig != unix.SIGWINCH:
@@ -385,8 +395,10 @@ func (s *session) pass(signals <-chan os.Signal) {
 		}
 		select {
 		case <-begun:
-		case sig := <-signals:
+		case sig, open := <-signals:
 			switch {
+			case !open:
+				return
 			case !s.running():
 				continued = continued || sig == unix.SIGCONT
 				s.alone(sig.(syscall.Signal))
@@ -469,6 +481,7 @@ func (s *session) conclude() int {
 				s.pipe = nil
 			}
 			s.flow()
+			s.extra.start(&ev, s.noteProblem)
 		}
 		if st := ev.Stopped; st != nil {
 			go func() {
@@ -478,11 +491,15 @@ func (s *session) conclude() int {
 		}
 		ev, err = s.call.Next()
 	}
+	if s.stays = ev.Stays || s.child != nil && s.call.certainlyUnstarted(err); s.stays {
+		return 0
+	}
 	if s.file != nil && ev.Taken != nil {
 		s.file.rewind(*ev.Taken)
 	}
 	s.pipe.end()
 	s.outs.Wait()
+	s.extra.finish(err != nil || ev.Code == jobapi.CodeFailed && ev.Text != "")
 	if s.term != nil {
 		s.term.close()
 	}
@@ -490,7 +507,9 @@ func (s *session) conclude() int {
 		err = fmt.Errorf("%w: %s", err, unknown)
 	}
 	if stop, ok := errors.AsType[interruption](err); ok {
-		fail(err)
+		if fail(err); s.child != nil {
+			dieAs(stop.signal)
+		}
 		if stop.signal != unix.SIGTERM { // as if the signal had ended the command; see below
 			Raise(stop.signal, s.term != nil)
 		}
@@ -516,6 +535,9 @@ func (s *session) conclude() int {
 	if s.problem != "" {
 		fmt.Fprintf(os.Stderr, "unum: run: %s\n", s.problem)
 		return jobapi.CodeFailed
+	}
+	if s.child != nil {
+		endAsChild(&ev, s.o.ask.Program.Child.Input)
 	}
 	switch sig := syscall.Signal(ev.Signal); sig {
 	case 0, unix.SIGPIPE: // of which a shell says nothing either

@@ -22,6 +22,8 @@ type peeker struct {
 	descriptor
 	socket bool
 	ring   *ringbuf.Ring
+	// onShared, if set, replaces the warning that another reader has got the same bytes as the command.
+	onShared func(text string)
 
 	mu    sync.Mutex // guards what follows; nothing waits under it
 	own   []int      // a pipe by way of which another is looked at
@@ -170,7 +172,12 @@ func (k *peeker) takeUsed() {
 	k.seen, k.taken = k.seen[len(want):], k.taken+uint64(len(want))
 	if !bytes.Equal(got[:n], want) {
 		k.seen, k.owed, k.plain = nil, got[:n], true
-		fmt.Fprintf(os.Stderr, "unum: run: another reader of the command's input received up to %d bytes that the command also received\n", len(want))
+		text := fmt.Sprintf("another reader of the command's input received up to %d bytes that the command also received", len(want))
+		if k.onShared != nil {
+			k.onShared(text)
+		} else {
+			fmt.Fprintf(os.Stderr, "unum: run: %s\n", text)
+		}
 	}
 	if k.plain = k.plain || used == ringbuf.Uncounted; len(want) > 0 && len(k.seen) == 0 {
 		k.endTurn()

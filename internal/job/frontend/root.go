@@ -31,7 +31,9 @@ var Program string
 // an archive in the tree, and then sets a.Fixed and adds the image's variables to a.Program.Env, below a.SetEnv.
 // It also pulls a.Image and recognizes a WebAssembly module; both change a.Program.
 func ResolveRoot(ctx context.Context, a *jobapi.Ask) error {
-	if a.Image != (jobapi.Image{}) {
+	if a.Program.Child != nil {
+		return nil
+	} else if a.Image != (jobapi.Image{}) {
 		return resolveImage(ctx, a)
 	} else if len(a.Mounts) > 0 && !a.Fixed {
 		return errs.E(errs.Invalid, "", "", "--mount needs --image")

@@ -2,8 +2,6 @@ package frontend
 
 import (
 	"io"
-	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -30,32 +28,6 @@ func kindOf(fd int) (kind uint8, st unix.Stat_t) {
 		}
 	}
 	return jobapi.Pipe, st
-}
-
-// leftBehind returns the words of a command that name a descriptor of the caller's which the command does not get, as a
-// shell puts them in the place of <(...), and the descriptors that a script among them uses and does not open.
-func leftBehind(command []string) (words []string) {
-	open := func(number string) bool {
-		fd, err := strconv.Atoi(number)
-		flags, closed := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0)
-		return err == nil && fd > 2 && closed == nil && flags&unix.FD_CLOEXEC == 0 // else it is our own
-	}
-	for _, word := range command {
-		path := word[strings.IndexByte(word, '=')+1:]
-		for _, dir := range []string{"/dev/fd/", "/proc/self/fd/"} {
-			if number, is := strings.CutPrefix(path, dir); is && open(number) {
-				words = append(words, path)
-			}
-		}
-		for n := '3'; n <= '9'; n++ {
-			fd := string(n)
-			uses := strings.Contains(word, ">&"+fd) || strings.Contains(word, "<&"+fd)
-			if uses && !strings.Contains(word, fd+">") && !strings.Contains(word, fd+"<") && open(fd) {
-				words = append(words, "descriptor "+fd)
-			}
-		}
-	}
-	return words
 }
 
 // is reports whether a descriptor is of a type of file.

@@ -26,9 +26,6 @@ type AdmitFunc func(ctx context.Context, a Admission) (release func(started bool
 
 // start admits a new job that states some CPUs and memory, and places it.
 func (r *run) start(ctx context.Context, cpus float64, memory uint64) jobapi.Event {
-	if r.h.cfg.Admit == nil {
-		return r.place(ctx)
-	}
 	a := Admission{Job: r.l.Job, UID: r.l.UID, Memory: cmp.Or(int64(min(memory, math.MaxInt64)), r.l.Limits.Memory), MilliCPUs: cmp.Or(r.l.Limits.MilliCPUs, 1000)}
 	if cpus > 0 {
 		a.MilliCPUs = max(int64(math.Round(min(cpus, jobapi.MaxCPUs)*1000)), 1)
@@ -37,12 +34,20 @@ func (r *run) start(ctx context.Context, cpus float64, memory uint64) jobapi.Eve
 		a.Parent = cmp.Or(r.l.Allocation, r.l.Parent)
 		a.Node, _ = r.h.cfg.Resolve(r.ask.On) // place reports an unknown node
 	}
+	return r.admit(ctx, a, func(err error) jobapi.Event { return r.hindered(err, aMajority) }, func() jobapi.Event { return r.place(ctx) })
+}
+
+// admit returns the result of run if the job fits within its user's limit, and otherwise that of refused.
+func (r *run) admit(ctx context.Context, a Admission, refused func(error) jobapi.Event, run func() jobapi.Event) jobapi.Event {
+	if r.h.cfg.Admit == nil {
+		return run()
+	}
 	release, err := r.h.cfg.Admit(ctx, a)
 	if err != nil {
-		return r.hindered(err, aMajority)
+		return refused(err)
 	}
 	r.release = release
-	ev := r.place(ctx)
+	ev := run()
 	// ctx also ends with the daemon, which detached and started jobs survive.
 	if ev.Ended && (ctx.Err() == nil || !r.begun && !r.ask.Detach && !(r.committed && r.callerAway(ctx))) {
 		r.free()

@@ -109,7 +109,8 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 				started = true
 				if !r.begun {
 					r.begun = true
-					r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Text: r.remark(&m), Peeks: p.Peeks})
+					r.countStart()
+					r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Text: r.remark(&m), Peeks: p.Peeks, Pipes: m.Pipes})
 				}
 			case m.Stopped != nil && r.launcher.Hears(m.Stopped):
 				r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Stopped: m.Stopped})

@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/patience"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/checkpoint"
@@ -74,6 +75,8 @@ type Config struct {
 	Patience func() time.Duration
 	// Degraded reports whether Place may lack a node because of an outage. Nil: never.
 	Degraded func() bool
+	// Version returns the cluster's version. Nil: it has no features.
+	Version func() clusterversion.Version
 }
 
 const (
@@ -152,9 +155,15 @@ func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ri
 				notice.End() // waking a node is no outage
 			}
 			attempt, leave = h.callers.attend(ctx, r)
-			leavePart := r.joinAllocation(attempt, peer)
-			ev = r.attempt(attempt)
-			leavePart()
+			if a.Program.Child != nil {
+				ev = r.runChild(attempt, peer)
+			} else {
+				leavePart := r.joinAllocation(attempt, peer)
+				ev = r.attempt(attempt)
+				leavePart()
+			}
+		} else if a.Program.Child != nil && again == nil {
+			ev = r.stay(jobstate.StayRefused, ev.Text)
 		}
 		waited := clock.Awake().Sub(began)
 		if r.awaits == "" || waited >= limit || attempt.Err() != nil {
@@ -174,9 +183,9 @@ func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok
 	r.l = proto.Launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
 		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Every: a.Every, Patience: a.Patience, Movable: a.Movable, Limits: a.Limits(), Allocation: allocationOf(a)}
 	if peer.Client != 0 {
-		r.l.Client, r.l.Guest = peer.Client, true
+		r.l.Client, r.l.Guest, r.l.Program.Pipes = peer.Client, true, nil
 	} else {
-		r.l.Parent, r.l.Guest, r.launcher = parent(a.Program.Env), h.cfg.Here.InBorrowingJob(peer.PID), NewLauncher(a, peer)
+		r.l.Parent, r.l.Guest, r.launcher = h.parentOf(a, peer.PID), h.cfg.Here.InBorrowingJob(peer.PID), NewLauncher(a, peer)
 	}
 	if !a.Detach {
 		r.l.Patience = patience.Of(r.patience)

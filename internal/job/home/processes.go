@@ -107,6 +107,29 @@ func (h *Home) allProcesses(ctx context.Context, pid uint32) []jobProcesses {
 	})
 }
 
+// childProcesses asks about the children that a job with spread programs has on other nodes.
+func (h *Home) childProcesses(ctx context.Context, req proto.ProcessesReq) []jobProcesses {
+	if parent, err := h.Job(ctx, req.Job); err != nil || !parent.Record.Local.Spreads {
+		return nil
+	}
+	now := h.PS(ctx, false)
+	children := slices.DeleteFunc(now.Jobs, func(j proto.JobInfo) bool { return !j.Record.Local.Child || j.Record.Local.Parent != req.Job })
+	all := make([]jobProcesses, len(children))
+	var asking errgroup.Group
+	asking.SetLimit(askedAtOnce)
+	for i := range children {
+		asking.Go(func() error {
+			all[i] = h.processesOf(ctx, proto.ProcessesReq{Job: children[i].Record.ID, UID: req.UID}, &children[i].Record)
+			return nil
+		})
+	}
+	asking.Wait() // the errors are in all
+	for _, n := range now.Silent {
+		all = append(all, jobProcesses{node: n, err: h.errUnresponsive(n)})
+	}
+	return slices.DeleteFunc(all, func(a jobProcesses) bool { return errs.Has(a.err, errs.NotFound) }) // it has ended
+}
+
 func (p *processesAPI) request(ctx context.Context, job ids.Job) proto.ProcessesReq {
 	caller := api.Peer(ctx)
 	return proto.ProcessesReq{Job: job, UID: p.h.actingOn(ctx, job, caller.UID, caller.Also)}
@@ -118,6 +141,8 @@ func (p *processesAPI) List(req *api.ListProcessesRequest, out grpc.ServerStream
 		all = p.h.allProcesses(ctx, 0)
 	} else if all = append(all, p.h.processesOf(ctx, p.request(ctx, ids.Job(req.Job)), nil)); all[0].err != nil {
 		return all[0].err
+	} else {
+		all = append(all, p.h.childProcesses(ctx, p.request(ctx, ids.Job(req.Job)))...)
 	}
 	for _, a := range all {
 		m := &api.JobProcesses{Job: uint64(a.job), Node: uint64(a.node)}
@@ -146,7 +171,16 @@ func (p *processesAPI) Kill(ctx context.Context, req *api.KillProcessRequest) (_
 	}
 	r := p.request(ctx, job)
 	r.PID, r.Signal = req.Pid, new(int(req.Signal))
-	return &api.KillProcessResponse{Job: uint64(job)}, p.h.processesOf(ctx, r, nil).err
+	if err = p.h.processesOf(ctx, r, nil).err; !errs.Has(err, errs.NotFound) {
+		return &api.KillProcessResponse{Job: uint64(job)}, err
+	}
+	for _, child := range p.h.childProcesses(ctx, p.request(ctx, job)) { // unum ps lists those with the job
+		if slices.ContainsFunc(child.list, func(x proto.Process) bool { return x.PID == req.Pid }) {
+			r.Job = child.job
+			return &api.KillProcessResponse{Job: uint64(child.job)}, p.h.processesOf(ctx, r, nil).err
+		}
+	}
+	return &api.KillProcessResponse{Job: uint64(job)}, err
 }
 
 // jobWithPID returns the only job that has a PID. PIDs repeat in containers, and after a restore from a checkpoint.

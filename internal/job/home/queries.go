@@ -551,6 +551,12 @@ func (h *Home) explain(ctx context.Context, rec jobstate.Job, asJSON bool) (stri
 	} else if rec.Came != "" && !asJSON { // the cluster lacks clusterversion.MoveHistory
 		again += fmt.Sprintf("job %d has moved to %s; %s.\n", id, h.nodeName(rec.Node), rec.Came)
 	}
+	spreads := false
+	if !asJSON && outage == "" {
+		var text string
+		text, spreads = h.ExplainSpread(ctx, id, rec.Node)
+		again += text
+	}
 	if rec.Differs != "" && !asJSON {
 		again += rec.Differs + ".\n"
 	}
@@ -576,6 +582,8 @@ func (h *Home) explain(ctx context.Context, rec jobstate.Job, asJSON bool) (stri
 		return again + fmt.Sprintf("job %d was tried on %s: no node seemed to have what it needs.\n", id, h.nodeName(rec.Node)), nil
 	case asJSON:
 		return fmt.Sprintf("{\"job\": %d, \"chosen\": %q, \"reason\": \"named by its user\"}\n", id, rec.Node), nil
+	case spreads && rec.Node == rec.Home:
+		return again + fmt.Sprintf("job %d itself runs on %s, where it was started.\n", id, h.nodeName(rec.Node)), nil
 	}
 	return again + fmt.Sprintf("job %d was placed on %s because its user named that node.\n", id, h.nodeName(rec.Node)), nil
 }

@@ -18,6 +18,7 @@ import (
 
 // chooseRoot says in the launch whose files the command is to see.
 func (r *run) chooseRoot() error {
+	r.keepSpreaderHere()
 	a, l, h := r.ask, &r.l, r.h
 	home := &jobstate.Root{Node: h.cfg.Self, As: l.As.Home, Tree: l.As.Tree, Processor: runtime.GOARCH}
 	if l.Program.IsWasm() { // each node brings its own runtime

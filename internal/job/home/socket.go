@@ -18,6 +18,9 @@ func (h *Home) Register(s *socket.Server) {
 	run := RunHandler(Confine, h.Run)
 	s.Handle(jobapi.Verb, run)
 	s.Handle(jobapi.VerbLimited, run)
+	s.Handle(jobapi.VerbChild, run)
+	s.Handle(jobapi.VerbStayed, h.serveStayed)
+	s.Handle(jobapi.VerbPipe, h.servePipe)
 	s.Handle(jobapi.VerbStep, h.serveStep)
 	s.Handle(jobapi.VerbGather, h.serveGather)
 	s.Handle(jobapi.VerbImages, h.serveImages)
@@ -128,7 +131,7 @@ func check(a *jobapi.Ask) error {
 	case a.Restart && (!a.Detach || a.On != "" && a.Every == 0):
 		return errs.E(errs.Invalid, "", "", "--restart is for detached commands that may run on more than one node: use it with --detach and without --on")
 	}
-	return nil
+	return checkSpread(a)
 }
 
 // EndStreams tells the keeper of set, which may be nil, that no more input is taken and no more output comes.

@@ -95,6 +95,11 @@ func (r *run) joinAllocation(ctx context.Context, peer socket.Cred) (leave func(
 	if p == nil {
 		return func() {}
 	}
+	return r.join(ctx, p)
+}
+
+// join has the command's end count for the job of which it is a part, until leave is called.
+func (r *run) join(ctx context.Context, p proto.Part) (leave func()) {
 	r.part = p
 	return func() {
 		if ctx.Err() == nil || !r.committed || r.part == nil {

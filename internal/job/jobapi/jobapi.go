@@ -97,6 +97,13 @@ type Program struct {
 
 	// Peeks says that its caller takes out of its own input only what the program has read (ringbuf.Use).
 	Peeks bool `cbor:"40,keyasint,omitempty"`
+
+	// Spread names the programs whose invocations may run on other nodes (package spread).
+	Spread []string `cbor:"50,keyasint,omitempty"`
+	// Child is set if the program is such an invocation.
+	Child *Child `cbor:"51,keyasint,omitempty"`
+	// Pipes are further descriptors of an attached command.
+	Pipes []Forwarded `cbor:"52,keyasint,omitempty"`
 }
 
 // NeedsTTY reports whether one of the descriptors is the job's terminal.
@@ -303,6 +310,9 @@ type Event struct {
 	Cause string `cbor:"9,keyasint,omitempty"` // with Signal: what a person at a terminal is told
 
 	Peeks bool `cbor:"40,keyasint,omitempty"` // at its start: Program.Peeks is heeded, which an older daemon does not
+
+	Pipes bool `cbor:"50,keyasint,omitempty"` // at its start: Program.Pipes is heeded, and each waits for VerbPipe
+	Stays bool `cbor:"51,keyasint,omitempty"` // at its end: it is a Child that no node has started, so the caller runs it
 
 	// Status makes the other fields void. It is also set in the message that carries the streams, if Ask.Patient is heeded.
 	Status *Status `cbor:"41,keyasint,omitempty"`

@@ -99,6 +99,11 @@ var Options = []Option{
 	{Name: "label", Value: "KEY=VALUE", kind: pairs, cleared: Service,
 		help:     []text{{all &^ Each, "run only on nodes with this label (unum up --labels); processor=arm64 or processor=amd64 selects the architecture; repeatable"}},
 		refusals: []text{{Each, "it chooses nodes by their load alone; name them with --on, or use unum submit --array"}}},
+	{Name: "spread", Value: "PROGRAMS", kind: list,
+		help: []text{{Run, "whenever the command or a descendant executes one of these programs, such as gcc,g++, run that on the cheapest node; " +
+			"auto stands for the programs that took long in your earlier runs with auto"},
+			{queued, "whenever the job executes one of these programs, such as gcc,g++, run that on a free CPU of its other nodes; see --nodes"}},
+		refusals: []text{{Each, "it already runs each command on the cheapest node"}, {Service, "a replica stays on one node; use --replicas"}}},
 	{Name: "nodes", Value: "N", refusals: onlyQueued,
 		help: []text{{queued, "allocate N nodes; the command runs on the first, and uses the others with srun or mpirun"}}},
 	{Name: "resource", Value: "NAME=N", refusals: onlyQueued,

@@ -240,6 +240,9 @@ func immobile(j Source) error {
 	if j.Record().Local.InTransaction {
 		return ErrTransaction
 	}
+	if why := j.Record().Local.Immobile; why != "" {
+		return errs.E(errs.NotSupported, "", "", "%s", why)
+	}
 	if err := checkMounts(j.Record().Local.Root); err != nil {
 		return err
 	}

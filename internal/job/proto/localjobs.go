@@ -31,6 +31,11 @@ type LocalJobs interface {
 	CommandLost(LostCommand)
 	// AddPart makes a command a part of the job in whose allocation it runs. It returns nil if there is no such job.
 	AddPart(PartRequest) Part
+	// PlaceChild makes an invocation of a spread program a part of its parent job, or says why it stays on this node.
+	// If the request has no node, one of the job's allocation is chosen, or else what cheapest returns; 0 is none.
+	PlaceChild(r PartRequest, cheapest func(jobstate.Demand) ids.Node) (ChildPlace, jobstate.StayReason)
+	// CountChild adds an invocation to its parent's jobstate.Local.Spread.
+	CountChild(parent ids.Job, c jobstate.SpreadCount)
 	// ReportStep applies the report of an srun with the given PID and local UID. resolve finds a node by its name.
 	ReportStep(pid int, uid uint32, r *jobapi.StepReport, resolve func(string) (ids.Node, error)) error
 	// PermitAddress refuses a user who may not have the given address on the LAN, or any if that is "".
@@ -58,7 +63,15 @@ type PartRequest struct {
 	Caller             int      // the PID of its front end
 }
 
-// Part is a command within the allocation of a job on this node, for srun or an MPI launcher.
+// ChildPlace is where an invocation of a spread program is to run.
+type ChildPlace struct {
+	Part       Part
+	Node       ids.Node
+	Allocation ids.Job         // the parent, if that is queued
+	Limits     jobstate.Limits // its share of that allocation
+}
+
+// Part is a command that belongs to a job on this node: a child, or one of srun or an MPI launcher within the job's allocation.
 type Part interface {
 	// Ended adds the command's usage to the job.
 	Ended(*Ending)

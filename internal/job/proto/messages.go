@@ -19,6 +19,7 @@ import (
 const (
 	StreamJob  = "job"      // control stream of one job
 	StreamIO   = "job.io"   // one of its inputs or outputs
+	StreamPipe = "job.pipe" // one of its further pipes
 	StreamLogs = "job.logs" // output of a detached job
 	MethodList = "job.list"
 	MethodKill = "job.kill"
@@ -69,7 +70,7 @@ type Fin struct {
 	Length uint64 `cbor:"2,keyasint"`
 }
 
-// ToHome is a message of the manager. One field is set, but for Differs, Borrows and Used.
+// ToHome is a message of the manager. One field is set, but for Differs, Borrows, Pipes and Used.
 type ToHome struct {
 	Refused *Refusal `cbor:"1,keyasint,omitempty"`
 	Started bool     `cbor:"2,keyasint,omitempty"`
@@ -79,6 +80,8 @@ type ToHome struct {
 	Fin     *Fin     `cbor:"6,keyasint,omitempty"`
 	Differs string   `cbor:"8,keyasint,omitempty"`  // with Started: as in jobstate.Job
 	Borrows ids.Node `cbor:"30,keyasint,omitempty"` // with Started: the other node whose files it has
+
+	Pipes bool `cbor:"50,keyasint,omitempty"` // with Started: as in jobapi.Event
 
 	Stopped *jobapi.Stopped `cbor:"7,keyasint,omitempty"`
 
@@ -135,6 +138,13 @@ type IOHello struct {
 	Incarnation ids.Incarnation `cbor:"2,keyasint"`
 	Stream      uint8           `cbor:"3,keyasint"`           // descriptor 0, 1 or 2; a terminal is 0 and 1
 	Since       int64           `cbor:"4,keyasint,omitempty"` // the first ToHome.Time of its control stream, which orders the streams
+}
+
+// PipeHello is the first message of StreamPipe. Package pipes has the others.
+type PipeHello struct {
+	Job   ids.Job `cbor:"1,keyasint"`
+	UID   uint32  `cbor:"2,keyasint"`           // whose it must be
+	Index int     `cbor:"3,keyasint,omitempty"` // in jobapi.Program.Pipes
 }
 
 // CopyBuf is the size of one read of a file of output.

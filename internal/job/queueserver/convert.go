@@ -123,7 +123,7 @@ func checkFiles(req *api.SubmitRequest) error {
 // ask returns the request of unum run that starts the same program.
 func ask(req *api.SubmitRequest) *jobapi.Ask {
 	patience, _ := api.ToPatience(req.Patience) // request has checked it
-	a := &jobapi.Ask{Program: jobapi.Program{Argv: req.Argv, Env: req.Env, Cwd: req.Cwd, Umask: int(req.Umask)},
+	a := &jobapi.Ask{Program: jobapi.Program{Argv: req.Argv, Env: req.Env, Cwd: req.Cwd, Umask: int(req.Umask), Spread: req.Spread},
 		Detach: true, Restart: true, Patience: patience, Movable: movableOf(req), Name: req.Name, Timeout: int64(req.Time.AsDuration()), Every: int64(req.CheckpointEvery.AsDuration()),
 		Root: cmp.Or(req.Root, jobapi.RootHere), Fixed: req.RootIsImage}
 	for _, l := range req.Rlimits {

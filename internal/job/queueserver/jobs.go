@@ -231,6 +231,9 @@ func (j *jobs) Why(ctx context.Context, req *api.WhyRequest) (*api.WhyResponse, 
 		} else if err == nil {
 			text, moves = text+placed.Text, nil // that lists them
 		}
+	} else if r := t.record; r != nil && !t.array && len(r.Nodes) > 0 && e.Site == "" {
+		children, _ := j.s.cfg.Home.ExplainSpread(ctx, r.Job, r.Nodes[0])
+		text += children
 	}
 	if req.Json {
 		w := whyJSON{Job: t.id, State: strings.ToLower(e.State.String()), Code: e.Reason, Reason: e.Text, Advice: e.Advice, AtRisk: e.AtRisk}

@@ -7,7 +7,7 @@
 // The program is the shim's child and has its own process group, which receives the job's signals. The
 // shim acts as its shell: it owns the session, gives the program the terminal, takes it back when the
 // program stops, and reports the stop of an attached job to the manager. The program starts with only
-// descriptors 0, 1 and 2, an empty signal mask and default signal actions. The exceptions are HUP and
+// descriptors 0, 1 and 2 and its forwarded pipes, an empty signal mask and default signal actions. The exceptions are HUP and
 // INT, which stay ignored if the caller ignored them; the front end's runtime cannot detect others.
 // When the program exits, all other processes in the namespace are killed. Only if the job has steps, or the daemon
 // terminates it, do they get time to end by themselves (linger.go).

@@ -4,6 +4,8 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
 // FirstFile is the program's descriptor for the first of Spec.Files. It is far above those that the shim uses.
@@ -24,9 +26,44 @@ func passFiles(fds []int, n int) ([]int, error) {
 	return fds[:rest], nil
 }
 
+// redirection makes one of the shim's descriptors the program's, under another number.
+type redirection struct{ from, to int }
+
+// takeFiles prepares the last Spec.Files descriptors for the program, and returns the others.
+func (s *shim) takeFiles(fds []int) ([]int, error) {
+	if len(s.spec.Program.Pipes) == 0 {
+		return passFiles(fds, s.spec.Files)
+	}
+	var numbers []int
+	for _, f := range s.spec.Program.Pipes {
+		numbers = append(numbers, f.Descriptors()...)
+	}
+	rest := len(fds) - len(numbers)
+	if rest < 0 {
+		return nil, fmt.Errorf("%d of %d pipes arrived", len(fds), len(numbers))
+	}
+	for i, fd := range fds[rest:] {
+		from, err := abovePipes(fd)
+		if err != nil {
+			return nil, err
+		}
+		s.pipes = append(s.pipes, redirection{from, numbers[i]})
+	}
+	return fds[:rest], nil
+}
+
+// abovePipes moves a descriptor to where no redirection overwrites it.
+func abovePipes(fd int) (int, error) {
+	defer unix.Close(fd)
+	return unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, jobapi.MaxPipeFD+1)
+}
+
 // closeFiles closes the shim's copies after the start.
-func closeFiles(n int) {
-	for i := range n {
+func (s *shim) closeFiles() {
+	for _, r := range s.pipes {
+		unix.Close(r.from)
+	}
+	for i := range s.spec.Files - len(s.pipes) {
 		unix.Close(FirstFile + i)
 	}
 }

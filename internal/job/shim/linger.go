@@ -2,6 +2,7 @@ package shim
 
 import (
 	"os"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -20,10 +21,10 @@ func (s *shim) linger() {
 	limit, told := s.lingerLimit(), map[int]bool{}
 	for end := time.Now().Add(limit.Abs()); time.Now().Before(end); {
 		pid, err := syscall.Wait4(-1, nil, unix.WNOHANG, nil)
-		if err == unix.ECHILD {
-			return
-		} else if pid > 0 {
+		if pid > 0 {
 			continue
+		} else if err == unix.ECHILD || s.watcher != nil && slices.Equal(procinfo.Children(os.Getpid()), []int{s.watcher.PID}) {
+			return
 		}
 		if limit < 0 {
 			terminateOrphans(told)

@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/ringbuf"
+	"github.com/unum-os/unum/internal/job/spread"
 	"github.com/unum-os/unum/internal/sys/kernel"
 	"github.com/unum-os/unum/internal/sys/proctitle"
 )
@@ -72,6 +73,10 @@ type shim struct {
 	nums  *numbers
 	next  chan []*os.File // the streams of the next job
 
+	pipes   []redirection   // until the start
+	child   childFiles      // if the program is a spread one
+	watcher *spread.Watcher // nil unless the job has spread programs
+
 	thread int               // that has the job's mounts
 	own    map[string]string // Tool.Mounts of its restore
 	pts    devpts            // of a job that arrives, until it runs
@@ -120,6 +125,9 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		err = s.spec.confine()
 	}
 	if err == nil {
+		err = s.child.createSpool(&s.spec)
+	}
+	if err == nil {
 		if err := s.spec.enter(); err != nil {
 			s.fail(&Failed{Step: StepRoot, Errno: int(errno(err)), Text: err.Error()})
 		}
@@ -138,7 +146,7 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		Write(s.link, FromShim{Ready: true})
 		os.Exit(0)
 	}
-	if r.fds, err = passFiles(r.fds, s.spec.Files); err != nil {
+	if r.fds, err = s.takeFiles(r.fds); err != nil {
 		s.fail(&Failed{Step: StepSetup, Text: err.Error()})
 	}
 	s.dir = -1
@@ -147,8 +155,8 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 	}
 	if s.spec.Arrives {
 		err = s.layArriving()
-	} else {
-		err = s.ends.lay(&s.spec, s.set.Rings[0])
+	} else if err = s.ends.lay(&s.spec, s.set.Rings[0]); err == nil {
+		err = s.child.lay(&s.spec)
 	}
 	if err != nil {
 		s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: err.Error()})
@@ -473,13 +481,14 @@ func (s *shim) run() {
 	if !s.spec.Arrives {
 		var failed *Failed
 		s.forking.Store(true)
-		if pid, size, failed = start(&s.spec, s.share); failed != nil {
+		s.watchPrograms()
+		if pid, size, failed = start(&s.spec, s.share, s.pipes); failed != nil {
 			s.mu.Unlock()
 			s.fail(failed)
 		}
 	}
 	s.forking.Store(false)
-	closeFiles(s.spec.Files)
+	s.closeFiles()
 	s.program, s.pgid, s.size = pid, pid, size
 	Write(s.link, FromShim{Started: pid, Size: size, Crowded: s.nums.crowded()})
 	debug.SetGCPercent(100)
@@ -545,7 +554,11 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 		e.Stragglers = s.interruption.signal() == 0 && !awaitStragglers()
 		e.Signal = s.interruption.signal()
 	}
+	if s.spec.Program.Child != nil && ws == 0 {
+		e.Stragglers = !awaitStragglers()
+	}
 	s.linger()
+	s.watcher.Stop()
 	// What the program leaves behind ends with it, before anybody hears of its end.
 	unix.Kill(-1, unix.SIGKILL)
 	for {
@@ -555,6 +568,7 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 	}
 	s.nums.close()
 	e.Taken = s.ends.intake.end()
+	s.child.end(&e)
 	s.ends.meter.end()
 	s.ends.close()
 	if s.dir >= 0 {

@@ -30,6 +30,8 @@ type meter struct {
 	held context.Context // ends when the streams are held
 	over atomic.Bool     // the job has ended
 
+	exact bool // it counts beyond mostMetered, because the program's user expects no difference from a local one
+
 	mu  sync.Mutex // held over a write
 	fed uint64
 }
@@ -68,7 +70,7 @@ func (m *meter) Write(p []byte) (int, error) {
 				err = m.held.Err()
 			}
 		}
-		if used := m.fed - min(left(), m.fed); used < mostMetered || err != nil {
+		if used := m.fed - min(left(), m.fed); used < mostMetered || m.exact || err != nil {
 			m.ring.Use(used)
 		} else {
 			m.ring.Use(ringbuf.Uncounted)

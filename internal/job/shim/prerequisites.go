@@ -25,7 +25,7 @@ func (sp *Spec) look() *Failed {
 	}
 	var lack *deps.Lack
 	err := fsuser.As(sp.Who(), func() error {
-		if sp.Away {
+		if sp.Away && sp.Program.Child == nil { // a child has its parent's directories
 			leaveTemp(&sp.Program)
 		}
 		if sp.Look {

@@ -64,6 +64,8 @@ func (sp *Spec) enter() error {
 	own := jobapi.Own
 	if r.Layered {
 		own = besideLayer
+	} else if sp.Program.Child != nil { // its parent may have given it files there
+		own = slices.DeleteFunc(slices.Clone(own), func(name string) bool { return name == "tmp" })
 	}
 	for _, name := range own {
 		if err := graft(top, name, unix.AT_FDCWD, "/"+name, unix.AT_RECURSIVE, 0); err != nil && err != unix.ENOENT {

@@ -21,6 +21,7 @@ const usualSlack = 50_000
 type child struct {
 	tty     int // descriptor of the terminal that the program has at its start, or -1
 	closed  [3]bool
+	pipes   []redirection
 	ignored [64]bool
 	limits  []limit
 	nice    int
@@ -61,7 +62,7 @@ func shares() uintptr {
 
 // start starts the program and returns its pid and the size of its file, 0 if that is not
 // known.
-func start(sp *Spec, share uintptr) (pid int, size int64, failed *Failed) {
+func start(sp *Spec, share uintptr, pipes []redirection) (pid int, size int64, failed *Failed) {
 	p := &sp.Program
 	bad := func(step Step, err error) (int, int64, *Failed) {
 		f := &Failed{Step: step, Errno: int(errno(err))}
@@ -70,7 +71,7 @@ func start(sp *Spec, share uintptr) (pid int, size int64, failed *Failed) {
 		}
 		return 0, 0, f
 	}
-	c := &child{share: share, keyring: keyringTag(), look: share != 0 && p.Size != 0, tty: -1, nice: p.Nice, umask: p.Umask & 0o777, groups: sp.Groups, uid: int(sp.UID), gid: int(sp.GID)}
+	c := &child{share: share, pipes: pipes, keyring: keyringTag(), look: share != 0 && p.Size != 0, tty: -1, nice: p.Nice, umask: p.Umask & 0o777, groups: sp.Groups, uid: int(sp.UID), gid: int(sp.GID)}
 	for fd, kind := range p.Stdio {
 		c.closed[fd] = kind == jobapi.Closed
 		if kind == jobapi.TTY && c.tty < 0 && !p.Back {
@@ -139,6 +140,11 @@ func start(sp *Spec, share uintptr) (pid int, size int64, failed *Failed) {
 		return bad(StepSetup, err)
 	}
 	defer unix.Close(pipe[0])
+	if len(pipes) > 0 {
+		if pipe[1], err = abovePipes(pipe[1]); err != nil {
+			return bad(StepSetup, err)
+		}
+	}
 	c.report = pipe[1]
 
 	pid, err = fork(c)
@@ -286,6 +292,11 @@ func become(c *child) {
 		}
 	}
 	step = StepIdentity
+	for i = range c.pipes {
+		if _, _, en = syscall.RawSyscall(syscall.SYS_DUP3, uintptr(c.pipes[i].from), uintptr(c.pipes[i].to), 0); en != 0 {
+			goto failed
+		}
+	}
 	for i = range c.limits {
 		if _, _, en = syscall.RawSyscall6(syscall.SYS_PRLIMIT64, 0, uintptr(c.limits[i].resource), uintptr(unsafe.Pointer(&c.limits[i].want)), 0, 0, 0); en != 0 {
 			syscall.RawSyscall6(syscall.SYS_PRLIMIT64, 0, uintptr(c.limits[i].resource), uintptr(unsafe.Pointer(&c.limits[i].less)), 0, 0, 0)

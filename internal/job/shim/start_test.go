@@ -26,7 +26,7 @@ func run(t *testing.T, p jobapi.Program) (code int, taken uint64) {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // fork says why
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	pid, _, failed := start(&Spec{Program: p}, shares())
+	pid, _, failed := start(&Spec{Program: p}, shares(), nil)
 	runtime.ReadMemStats(&after)
 	if failed != nil {
 		t.Fatalf("%+v", failed)
@@ -94,7 +94,7 @@ func TestGoneIsNobodys(t *testing.T) {
 			return
 		}
 		test := []byte("[ $(stat -c %u .) = 1234 ] && ! ls -d /tmp/* 2>/dev/null")
-		pid, _, failed := start(&Spec{UID: 1234, GID: 1234, Program: jobapi.Program{Argv: [][]byte{[]byte("sh"), []byte("-c"), test}, CwdGone: true}}, shares())
+		pid, _, failed := start(&Spec{UID: 1234, GID: 1234, Program: jobapi.Program{Argv: [][]byte{[]byte("sh"), []byte("-c"), test}, CwdGone: true}}, shares(), nil)
 		if failed != nil {
 			t.Errorf("%+v", failed)
 			return

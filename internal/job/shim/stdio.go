@@ -109,7 +109,7 @@ func (e *ends) lay(sp *Spec, in *ringbuf.Ring) error {
 			if e.files[fd], e.pipes[fd] = mine, st.Ino; fd > 0 {
 				e.outlets[fd] = &outlet{f: mine, dead: e.dead}
 			} else if p.Peeks {
-				e.meter = &meter{pipe: mine, ring: in}
+				e.meter = &meter{pipe: mine, ring: in, exact: p.Child != nil}
 			}
 		}
 	}

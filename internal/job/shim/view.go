@@ -17,7 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
-// stragglerGrace is how long the background processes of a transaction may outlive its command.
+// stragglerGrace is how long the background processes of a transaction or a spread program may outlive its command.
 const stragglerGrace = 5 * time.Second
 
 // awaitStragglers reports whether all remaining processes end by themselves. Killing one could leave its work half done.

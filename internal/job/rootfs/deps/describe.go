@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 const (
@@ -86,7 +87,7 @@ func (d *describer) add(path string, deep bool) {
 	}
 	if clean := filepath.Clean(path); !jobapi.IsOwn(clean) {
 		d.Files = append(d.Files, jobapi.Stamp{Path: path, Size: st.Size, Time: st.Mtim.Sec})
-		if !lent(path, &st) {
+		if !Lent(path, &st) {
 			real, _ := filepath.EvalSymlinks(path) // a link may lead into the tree
 			d.served = d.served || !jobapi.IsOwn(real)
 		}
@@ -166,16 +167,21 @@ var keeping = []uint32{unix.BTRFS_SUPER_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, unix.
 
 const zfsMagic, ubifsMagic = 0x2fc12fc1, 0x24051905
 
-// lent reports whether a node passes a file on: it does not if another machine or a daemon keeps it.
-func lent(path string, st *unix.Stat_t) bool {
+// Lent reports whether a node passes a file on: it does not if another machine or a daemon keeps it.
+func Lent(path string, st *unix.Stat_t) bool {
 	var fs unix.Statfs_t
 	return unix.Statfs(path, &fs) == nil && (slices.Contains(keeping, uint32(fs.Type)) || unix.Major(st.Dev) != 0 && fs.Type != unix.FUSE_SUPER_MAGIC)
+}
+
+// LentMount is Lent for a whole mount. It does not touch the file system, whose server may be down.
+func LentMount(m *procinfo.Mount) bool {
+	return slices.Contains([]string{"btrfs", "overlay", "tmpfs", "ramfs", "zfs", "ubifs"}, m.FSType) || m.Major != 0 && !strings.HasPrefix(m.FSType, "fuse")
 }
 
 // directory returns what tells a directory from all others, also from those of a cloned machine; "" if it is not lent or not there.
 func directory(path string) string {
 	var st unix.Stat_t
-	if unix.Stat(path, &st) != nil || !lent(path, &st) {
+	if unix.Stat(path, &st) != nil || !Lent(path, &st) {
 		return ""
 	}
 	return fmt.Sprint(clock.BootID(), " ", st.Dev, " ", st.Ino)

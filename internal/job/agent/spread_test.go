@@ -1,0 +1,32 @@
+package agent
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// TestChildrenStayBeforeTheUpgradeIsFinalized also covers the watcher and the stand-in: a child that stays has passed both.
+// The rig's home has no cluster version.
+func TestChildrenStayBeforeTheUpgradeIsFinalized(t *testing.T) {
+	r := newRigAt(t, 2)
+	for _, user := range []string{"", "setpriv --reuid 65534 --regid 65534 --clear-groups"} {
+		got := r.shell(`cd /; ` + user + ` env -i PATH=/usr/bin:/bin UNUM_SOCKET="$UNUM_SOCKET" "$U" run --spread readlink,grep,missing -- sh -c '
+			echo $UNUM_JOB; readlink /proc/self/exe; missing 2>/dev/null; echo $?
+			trap "" TERM; grep -c "SigIgn:.*4000$" /proc/self/status; (exec 0<&-; readlink /proc/self/fd/0)'`)
+		job, out, _ := strings.Cut(got.out, "\n")
+		if got.code != 1 || got.err != "" || !strings.HasSuffix(out, "bin/readlink\n127\n1\n") {
+			t.Fatalf("%q: %+v", user, got)
+		}
+		id, _ := strconv.ParseUint(job, 10, 64)
+		why, err := r.home.Why(t.Context(), ids.Job(id), false)
+		for _, program := range []string{"readlink", "grep"} {
+			if want := fmt.Sprintf(" 1 %s on n2, because the cluster's upgrade is not finalized", program); !strings.Contains(why, want) {
+				t.Errorf("%q: %v, and no %q in:\n%s", user, err, want, why)
+			}
+		}
+	}
+}
