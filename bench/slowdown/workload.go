@@ -37,7 +37,7 @@ type workload struct {
 var workloads = []workload{
 	{name: "short", scale: 1, smallest: 2 << 20, largest: 36 << 20},
 	{name: "long", scale: 10, smallest: 2 << 20, largest: 36 << 20},
-	{name: "memory", scale: 10, smallest: 96 << 20, largest: 512 << 20, limits: []uint64{1280 << 20, 1024 << 20, 768 << 20}},
+	{name: "memory", scale: 10, smallest: 160 << 20, largest: 640 << 20, limits: []uint64{1280 << 20, 1024 << 20, 768 << 20}},
 }
 
 // share returns the part of the machine that a node has.
