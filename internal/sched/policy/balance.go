@@ -90,8 +90,8 @@ func (j *Running) wants(l *Load) float64 {
 // widths returns for how many CPUs each job of a node with that load is priced. The rest of the load counts as that of
 // others, so a job that underestimated its width would flee from itself, on every node.
 //
-// What a job wants is too low if it gets less than the node's CPUs, as under a quota or a cpuset. Each job therefore
-// owns at least the part of the runnable threads that it has of the CPU time. The threads and the CPU time are sampled at
+// The jobs can get less than the node's CPUs, as under a cpuset, or more, as on a node with a share of an idle machine.
+// Each job therefore owns the part of the runnable threads that it has of the CPU time. The two are sampled at
 // different instants, so a job also owns the load that no job explains, up to half of its width.
 func widths(jobs []Running, l *Load) []float64 {
 	threads, delivered := l.Jobs()-l.PendingJobs, 0.0
@@ -102,8 +102,8 @@ func widths(jobs []Running, l *Load) []float64 {
 	all, unexplained := make([]float64, len(jobs)), math.Round(threads)
 	for k := range jobs {
 		j := &jobs[k]
-		if wants := j.wants(l); wants >= idleCPUs {
-			all[k] = max(math.Ceil(wants-idleCPUs), math.Round(threads*amount(j.Use)/delivered), 1)
+		if j.wants(l) >= idleCPUs {
+			all[k] = max(math.Ceil(amount(j.Use)-idleCPUs), math.Round(threads*amount(j.Use)/delivered), 1)
 			unexplained -= all[k]
 		}
 	}

@@ -93,6 +93,18 @@ func TestJobDoesNotFleeFromItsOwnLoad(t *testing.T) {
 	}
 }
 
+// A node with a share of an idle machine gives its jobs more CPUs than it reports. Neither job may take the other's load for its own.
+func TestJobsThatGetMoreThanTheShareSpread(t *testing.T) {
+	in, jobs := crowd(2)
+	for i := range in.Loads {
+		in.Loads[i].CPUs = 0.67
+	}
+	in.Loads[0].Used, jobs[0].Use, jobs[1].Use = 1, 0.9, 0.9
+	if which, _ := new(Balancer).Best(0, in, jobs); which < 0 {
+		t.Error("both jobs stay")
+	}
+}
+
 // The balancer chooses the job for which Decide finds the largest gain.
 func TestBalancerIsDecide(t *testing.T) {
 	r, moves := rand.New(rand.NewPCG(1, 2)), 0
