@@ -51,13 +51,16 @@ run commands there with unum run --on. The command needs root.
 If a job stays on the node, the command prints the reason and waits for it to end. These jobs stay:
 
   - Jobs that cannot migrate.
-  - Jobs that may depend on their machine, because they listen on a port, write a local file or
-    have a local working directory other than /. unum migrate and --kill move them anyway.
+  - Jobs that depend on the node's files: they have written a local file outside /tmp and
+    /dev/shm, have opened one on a separate disk, or have a local working directory other than /.
+    Slurm and PBS scripts count as such unless they have --movable. Only unum migrate moves them.
+  - Jobs that may be waiting for clients on a port. unum migrate and --kill move them anyway.
   - Jobs that root started with --on from a directory outside /unum. Only unum migrate moves them.
   - Jobs whose result a move may change (see unum why), even with --kill.
 
-The command also waits for detached jobs on other nodes that use this node's files (--root home).
-A moved job can fail if it later opens a file that exists only on the drained node.
+The command also names and waits for the jobs on other nodes that use this node's files, after an
+automatic move or with --root home. A job that the command moves sees its new node's files, and can
+fail if it later opens one that exists only on the drained node.
 
 With --kill, the remaining jobs get TERM, and KILL ten seconds later. This happens when --timeout
 expires or, by default, once all movable jobs have moved. Jobs started with --restart and

@@ -15,6 +15,7 @@ func openPower(s *serverParts) (feature, error) {
 		Machine: power.Machine(s.cfg.Power), Self: s.id, Log: s.log("power"), Clock: s.cfg.Clock, RPC: s.ep, State: s.state,
 		Cluster: s.catalog, Peers: s.tracker, Callers: s.callers, Manager: s.job.manager, Home: s.job.home, Drainer: s.job.drainer, Queue: s.job.queue,
 		Files: s.fs.tree, Remote: s.fs.remote, Voters: func() []ids.Node { return allVoters(s.replicas) }, Secure: s.job.files.Secure,
+		Borrowers: s.job.mount.borrowers,
 	})
 	s.job.home.SetSleepers(service)
 	s.job.queue.SetSleepers(service)

@@ -101,7 +101,7 @@ func (j *jobParts) open(above jobHooks) (err error) {
 		Secure: j.files.Secure, Session: f.tree.Until, Gone: j.sessionless, Stores: j.tracker.LiveStores, Numbers: dispatch.PIDs{State: j.state, Members: j.catalog.Members},
 		Published:  j.files.Published,
 		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: j.mount.mounted.Load},
-		Tree:       j.files, Mount: cfg.Mount, Shelf: shelf, Views: j.mount.views, Reach: cfg.holdMigration(), People: jobPeople{f.people}})
+		Tree:       j.files, Mount: cfg.Mount, Shelf: shelf, Views: j.mount.views, Version: j.catalog.Version, Reach: cfg.holdMigration(), People: jobPeople{f.people}})
 	if err != nil {
 		return err
 	}
@@ -268,6 +268,9 @@ func (j *jobParts) inhibitSleep(ctx context.Context) error {
 		Busy: func() string {
 			if j.manager.HasBorrowingJobs() {
 				return "Jobs of the cluster are running"
+			}
+			if len(j.mount.borrowers()) > 0 {
+				return "Jobs on other nodes are using this machine's files"
 			}
 			return ""
 		},

@@ -68,6 +68,9 @@ func (t *mountParts) openForJobs() {
 	socketlive.Serve(t.ep, t.gate, t.sockets.Live)
 }
 
+// borrowers lists the nodes whose jobs have been moved away from this node's files.
+func (t *mountParts) borrowers() []ids.Node { return t.exports.Borrowers() }
+
 func (t *mountParts) committedAttr(ctx context.Context, ino ids.Inode) (a meta.Attr, err error) {
 	if v := ino.Volume(); v != 0 {
 		err = t.catalog.FindVolume(ctx, v)

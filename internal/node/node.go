@@ -175,6 +175,7 @@ func (n *Node) openUpkeep() {
 		Tracker: n.tracker, Addresses: n.addrs, Authority: n.authority, Certificate: n.cert, Callers: n.callers,
 		Layout: n.layout, Journals: n.store.blocks.Journals, Files: n.fs.tree, Registry: n.job.registry, Manager: n.job.manager, Home: n.job.home,
 		Drainer: n.job.drainer, Stop: func(cause error) { n.end(cause) }, CheckSent: n.checkSent, FlushRemote: n.fs.remote.Flush,
+		Borrowers: func() []ids.Node { return n.job.mount.borrowers() },
 	})
 	n.reconciler = reconciler.New(reconciler.Config{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, Dir: n.cfg.dir(), RPC: n.ep, State: n.state, Catalog: n.catalog,

@@ -83,7 +83,7 @@ func TestConsolidationFaults(t *testing.T) {
 		"obstacles": powerLab.obstacles, "packing": powerLab.packing, "demand": powerLab.demand, "failures": powerLab.failures,
 		"command": powerLab.wakeCommand, "replicas": powerLab.replicas,
 	} {
-		if name == "demand" || testenv.Runs(testenv.Torture) {
+		if name == "demand" || name == "packing" || testenv.Runs(testenv.Torture) {
 			t.Run(name, func(t *testing.T) { test(upPowerLab(t)) })
 		}
 	}
@@ -122,17 +122,21 @@ func (c powerLab) obstacles() {
 }
 
 func (c powerLab) packing() {
-	job := c.Q("n1", "unum run --detach --on n1 sleep 3600")
-	c.Q("n1", "unum migrate "+job+" n4")
-	c.Q("n1", "for n in 1 2 3; do unum drain n$n; done")
-	task := c.Q("n1", "unum submit sleep 3600")
+	c.Q("n1", "for n in 1 2 3 5; do unum drain n$n; done")
+	task := c.Q("n1", "unum submit --movable sleep 3600")
 	c.QUntil("n1", harness.CountStates(task), "1 R")
-	c.Q("n1", "for n in 1 2 3; do unum undrain n$n; done; unum power auto --idle 2s")
+	c.Q("n1", "unum undrain n5")
+	c.QFails("n1", "unum power sleep n4", 125, "it would go on using this node's files")
+
+	// The queue moves the task to n5. That node can be emptied, but n4 stays awake for the task's files.
+	c.Q("n1", "unum wait $(unum submit --on n4 true)")
+	c.QFails("n1", "unum power sleep n4", 125, "job "+task+" uses its files")
+	c.Q("n1", "for n in 1 2 3; do unum undrain n$n; done; unum power sleep n5")
+	c.await("n5")
+	c.QFails("n1", "unum why "+task, 0, "save power")
+	c.QFails("n1", "unum kill "+task+"; unum wait "+task, 143)
+	c.Q("n1", "unum power wake n5; unum power auto --idle 2s")
 	c.await("n4 n5")
-	for _, id := range []string{job, task} {
-		c.QFails("n1", "unum why "+id, 0, "save power")
-		c.QFails("n1", "unum kill "+id+"; unum wait "+id, 143)
-	}
 	c.Q("n1", "unum power off")
 	c.await("")
 }

@@ -38,9 +38,9 @@ administrators.`,
 		}),
 	}, &cobra.Command{
 		Use: "sleep NODE", Short: "Move a node's jobs away and suspend it", Args: cobra.ExactArgs(1), ValidArgsFunction: cmdenv.Nodes,
-		Long: `Move a node's jobs away, suspend it, and wait until it is silent. If a job cannot move,
-the node stays awake and the command fails. In automatic mode, work wakes the node again
-unless it is drained. Ctrl-C ends only the waiting.`,
+		Long: `Move a node's jobs away, suspend it, and wait until it is silent. If a job cannot move or
+uses the node's files, the node stays awake and the command fails. In automatic mode, work wakes
+the node again unless it is drained. Ctrl-C ends only the waiting.`,
 		Example: "  sudo unum power sleep n4",
 		RunE: run(func(cmd *cobra.Command, c api.PowerClient, args []string) error {
 			_, err := c.Sleep(cmd.Context(), &api.PowerNodeRequest{Node: api.Text(args[0])})

@@ -65,6 +65,8 @@ var (
 	IndexedBackups = declare("indexed-backups", Release05, "compressing and indexing backups")
 	// SpreadChildren: 0.4 would run such a child with its own /tmp, and without its input file and its pipes.
 	SpreadChildren = declare("spread-children", Release05, "running the programs of --spread on other nodes")
+	// KeptFiles: 0.4 would give such a job its own /tmp, and let the job outlive a reboot of its first node.
+	KeptFiles = declare("kept-files", Release05, "keeping a job's local files through an automatic move")
 )
 
 // Has reports whether a cluster of this version may use the feature.

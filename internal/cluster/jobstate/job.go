@@ -105,12 +105,13 @@ type Spec struct {
 type Local struct {
 	Parent    ids.Job `cbor:"18,keyasint,omitempty"` // the job that started it, according to its environment
 	Wants     *Demand `cbor:"29,keyasint,omitempty"`
-	Named     bool    `cbor:"30,keyasint,omitempty"` // the user chose the node on which it started
-	Scratch   string  `cbor:"31,keyasint,omitempty"` // name of its private temporary directories (tmpfiles.Own)
-	As        *Person `cbor:"50,keyasint,omitempty"` // read it with Job.Person
-	CPUBefore int64   `cbor:"32,keyasint,omitempty"` // nanoseconds used on other nodes
-	Root      *Root   `cbor:"38,keyasint,omitempty"` // nil: the files of whichever node runs it
-	View      string  `cbor:"39,keyasint,omitempty"` // where another node's files are mounted for it
+	Named     bool    `cbor:"30,keyasint,omitempty"`  // the user chose the node on which it started
+	Scratch   string  `cbor:"31,keyasint,omitempty"`  // name of its private temporary directories (tmpfiles.Own)
+	As        *Person `cbor:"50,keyasint,omitempty"`  // read it with Job.Person
+	CPUBefore int64   `cbor:"32,keyasint,omitempty"`  // nanoseconds used on other nodes
+	Root      *Root   `cbor:"38,keyasint,omitempty"`  // nil: the files of whichever node runs it
+	View      string  `cbor:"39,keyasint,omitempty"`  // where another node's files are mounted for it
+	Returned  bool    `cbor:"220,keyasint,omitempty"` // its last move has brought it back to the node whose files it had kept
 
 	Movable Movable `cbor:"210,keyasint,omitempty"`
 
@@ -242,6 +243,8 @@ type Root struct {
 
 	Mounts []Mount  `cbor:"40,keyasint,omitempty"`
 	Host   ids.Node `cbor:"41,keyasint,omitempty"` // the node whose own paths are among Mounts, or 0
+
+	Kept *Kept `cbor:"50,keyasint,omitempty"`
 }
 
 // Resumed identifies the checkpoint from which a job resumed.

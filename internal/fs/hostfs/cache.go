@@ -170,7 +170,7 @@ func (v *view) take(since moment, a *answer) (o outdated, anew bool) {
 			}
 			k.target = ""
 			v.unkeep(k)
-			o.inodes[ino] = !v.retired(ino)
+			o.inodes[ino] = !v.retired(ino) && !v.writesByMapping(ino)
 		}
 		v.now.Count++
 	}
@@ -226,7 +226,7 @@ func (v *view) afterLock(abandoned func() bool) error {
 		}
 		select {
 		case <-time.After(askAgain):
-		case <-v.lost:
+		case <-v.ended:
 			return err
 		}
 	}
@@ -251,7 +251,7 @@ func (v *view) sync(ctx context.Context) error {
 // pullInodes is pull but for names, which it leaves in v.stale: so it waits for no directory that the kernel has locked.
 func (v *view) pullInodes(ctx context.Context, wait bool) error {
 	v.mu.Lock()
-	q := request{Op: opChanges, Since: v.now, Wait: wait}
+	q := request{Op: opChanges, Since: v.now, Wait: wait, Handle: v.presence}
 	v.mu.Unlock()
 	a, _, err := v.try(ctx, q, nil)
 	if err != nil {

@@ -12,6 +12,7 @@
 //   - A disk's access says who may enter it besides root.
 //   - A view is one disk as one user sees it. The server watches what it has reported to a view.
 //     Watches belong to an epoch, which ends when the server loses track of changes.
+//   - A strict view belongs to one job and to one boot of its node (strict.go).
 //
 // # Invariants
 //
@@ -28,7 +29,7 @@
 //
 // # Lock order
 //
-// Views.mu, view.applying, view.mu, locks.mu, Tree.mu. Server.mu, watcher.mu and
+// Views.mu, view.applying, view.reopening, view.mu, locks.mu, Tree.mu. Server.mu, watcher.mu and
 // mounts.mu are leaves. held.mu is held across calls on its file; view.applying or view.naming across kernel
 // notifications.
 //
@@ -38,4 +39,5 @@
 // and complete later. A node that is down gives EHOSTDOWN, immediately if that is known. Files that
 // were open when the connection broke are stale. A change that failed with EIO may or may not have
 // taken effect. A view instead waits for the patience, and keeps its open files and locks (outage.go).
+// A strict view is lost at the first error that a local disk would not have reported.
 package hostfs

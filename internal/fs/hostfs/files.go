@@ -26,15 +26,16 @@ const forExec = 0x20
 
 // file is a handle of a view. Those who only read share one.
 type file struct {
-	ino   ids.Inode
-	flags uint32
-	users int
-	runs  bool          // one of them may execute it
-	kept  bool          // it stays open when they have gone
-	at    moment        // at which it was opened
-	mtime int64         // that it had then
-	used  clock.Instant // when a program has closed it last
-	slot  *fusefs.Slot
+	ino    ids.Inode
+	flags  uint32
+	users  int
+	runs   bool          // one of them may execute it
+	mapped bool          // a mapping has been written back through it
+	kept   bool          // it stays open when they have gone
+	at     moment        // at which it was opened
+	mtime  int64         // that it had then
+	used   clock.Instant // when a program has closed it last
+	slot   *fusefs.Slot
 }
 
 // newFile notes a handle, which has one user. The caller holds v.mu.
@@ -174,6 +175,9 @@ func (v *view) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 			return 0, err
 		}
 	}
+	if w.FromCache {
+		v.markMapped(fh)
+	}
 	n, err := v.Tree.Write(ctx, req, ino, fh, off, data, w)
 	v.mu.Lock()
 	if k := v.known[ino]; k != nil {
@@ -186,6 +190,14 @@ func (v *view) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 		_, err = v.kernel.InvalidateInode(ino, int64(off), int64(n))
 	}
 	return n, err
+}
+
+func (v *view) markMapped(fh uint64) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if f := v.files[fh]; f != nil {
+		f.mapped = true
+	}
 }
 
 // unkeep has the handle that is kept for an inode end with its users. The caller holds v.mu.

@@ -83,6 +83,9 @@ func (t *Tree) use(ctx context.Context, fh uint64, q request, data []byte) (a an
 	stale := h == nil || h.in != nil && h.in.retired
 	t.mu.Unlock()
 	if stale {
+		if q.Op != opClose {
+			t.view.failIfStrict(ctx, errFileLost)
+		}
 		return a, nil, errs.E(errs.Stale, "", "", "the file was opened before the daemon was killed, or was modified while it was being executed")
 	}
 	q.Handle = fh

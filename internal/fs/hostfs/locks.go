@@ -50,6 +50,13 @@ func (v *view) locked(ino ids.Inode) bool {
 	return len(v.locks.of[ino]) > 0
 }
 
+// any reports whether somebody may have a lock of any inode.
+func (ls *locks) any() bool {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	return len(ls.of) > 0
+}
+
 // locker returns the handle that has an owner's locks; 0 if he has none, and via is 0 too.
 func (v *view) locker(ctx context.Context, ino ids.Inode, key lockKey, via uint64) (uint64, error) {
 	v.locks.mu.Lock()

@@ -95,8 +95,12 @@ func (m *mounts) close() error {
 func parseMounts(table []byte) map[string]mount {
 	at := map[string]mount{}
 	for _, m := range procinfo.ParseMounts(table) {
-		device := m.Major != 0 && !strings.HasPrefix(m.FSType, "fuse")
-		at[m.Mountpoint] = mount{uint64(m.ID), device || slices.Contains(keeping, m.FSType)}
+		at[m.Mountpoint] = mount{uint64(m.ID), IsLocal(m)}
 	}
 	return at
+}
+
+// IsLocal reports whether a mount belongs to the node's disk, so that other nodes can see its files.
+func IsLocal(m *procinfo.Mount) bool {
+	return m.Major != 0 && !strings.HasPrefix(m.FSType, "fuse") || slices.Contains(keeping, m.FSType)
 }

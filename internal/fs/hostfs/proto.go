@@ -131,6 +131,8 @@ type request struct {
 	Lock  *meta.Lock `cbor:"19,keyasint,omitempty"`
 	Now   bool       `cbor:"20,keyasint,omitempty"` // the times of Set are about the present, which who may write may set
 	Seq   sequence   `cbor:"21,keyasint,omitzero"`
+	// Boot is set by a strict view; a node in another boot does nothing for it. Its opChanges has the view's own Handle.
+	Boot uint64 `cbor:"22,keyasint,omitempty"`
 }
 
 type answer struct {
@@ -150,6 +152,7 @@ type answer struct {
 	Space    *vfs.StatFS `cbor:"12,keyasint,omitempty"`
 	Lock     *meta.Lock  `cbor:"13,keyasint,omitempty"`
 	Session  uint64      `cbor:"14,keyasint,omitempty"` // changes when the server has forgotten the guest
+	Rebooted bool        `cbor:"15,keyasint,omitempty"` // the node's boot is not request.Boot
 }
 
 type entry struct {

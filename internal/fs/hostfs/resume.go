@@ -32,6 +32,7 @@ const logSlack = 4 << 20
 type memo struct {
 	Node   ids.Node `cbor:"1,keyasint,omitempty"`
 	Person *Person  `cbor:"2,keyasint,omitempty"`
+	Boot   uint64   `cbor:"8,keyasint,omitempty"` // of a strict view
 
 	Ino     ids.Inode `cbor:"3,keyasint,omitempty"`
 	Is      identity  `cbor:"4,keyasint,omitzero"`
@@ -95,7 +96,9 @@ func inheritView(disks *Tree, memory *fusefs.Memory) (v *view, o outdated, err e
 		if m.Person == nil {
 			last[m.Ino], o.names[dirName{max(m.Parent, ids.RootInode), m.Name}] = m, true
 		} else if v == nil {
-			v = newView(disks, m.Node, *m.Person, memory, log)
+			if v = newView(disks, m.Node, *m.Person, memory, log); m.Boot != 0 {
+				v.makeStrict(m.Boot)
+			}
 		}
 	}
 	if v == nil {
@@ -125,6 +128,9 @@ func inheritView(disks *Tree, memory *fusefs.Memory) (v *view, o outdated, err e
 		case slotLocker: // his locks are gone: the file is stale until he has closed it
 			v.locks.put(ids.Inode(w(1)), lockKey{w(2), w(3) != 0}, locker{v.hold(&handle{node: v.node}), w(4), s})
 		}
+	}
+	if v.boot != 0 && v.locks.any() {
+		v.loss.record(errLocksLost)
 	}
 	return v, o, nil
 }

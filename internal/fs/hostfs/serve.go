@@ -71,6 +71,7 @@ type guest struct {
 	slots   map[uint32]*execution // guarded by Server.mu
 	absent  *time.Timer           // runs while it is disconnected; guarded by Server.mu
 	views   atomic.Bool           // it has a view
+	strict  map[uint64]bool       // the handles of its strict views; guarded by Server.mu
 
 	contents atomic.Int32 // reads and writes in hand
 }
@@ -143,7 +144,7 @@ func (s *Server) guest(n ids.Node, id uint64) *guest {
 		if g != nil {
 			s.leave(g)
 		}
-		g = &guest{id: id, held: map[uint64]*held{}, session: rand.Uint64() | 1, slots: map[uint32]*execution{}}
+		g = &guest{id: id, held: map[uint64]*held{}, session: rand.Uint64() | 1, slots: map[uint32]*execution{}, strict: map[uint64]bool{}}
 		s.guests[n] = g
 	}
 	g.present()
@@ -172,6 +173,7 @@ func (s *Server) take(g *guest, handle uint64) *held {
 	defer s.mu.Unlock()
 	h := g.held[handle]
 	delete(g.held, handle)
+	delete(g.strict, handle)
 	return h
 }
 
@@ -323,6 +325,9 @@ func (s *Server) serve(ctx context.Context, from ids.Node, req, data []byte) (an
 	if q.Seq.Number != 0 || q.As != nil {
 		g.views.Store(true)
 	}
+	if q.Boot != 0 && q.Boot != Boot() {
+		return answer{Errno: uint32(unix.EHOSTDOWN), Rebooted: true, Session: g.session}, nil, nil
+	}
 	if n := s.hung.Load(); n >= maxHung && q.Op != opClose {
 		return nil, nil, errs.E(errs.Busy, "", "", "%d requests are unanswered: a disk is unresponsive", n)
 	}
@@ -372,6 +377,9 @@ func (s *Server) serve(ctx context.Context, from ids.Node, req, data []byte) (an
 // answer carries out one request, with the rights that it names.
 func (s *Server) answer(ctx context.Context, g *guest, q *request, data []byte) (a answer, out []byte, err error) {
 	if q.Op == opChanges {
+		if q.Handle != 0 {
+			s.notePresence(ctx, g, q.Handle)
+		}
 		mounts, err := s.mounts.state()
 		return s.watcher.since(ctx, q.Since, mounts, q.Wait), nil, err
 	}
@@ -424,7 +432,9 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 			a.DirWatch = watch
 			return err
 		})
-		if errors.Is(err, errForeign) {
+		if errors.Is(err, errForeign) && q.Boot != 0 && path.Join(q.At.Path, q.Name) == sharedMemory {
+			a, err = s.lookupSharedMemory(q)
+		} else if errors.Is(err, errForeign) {
 			err = unix.ENOENT
 		}
 	case opSetAttr:

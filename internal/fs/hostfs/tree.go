@@ -210,6 +210,7 @@ func (t *Tree) once(ctx context.Context, req vfs.Request) error {
 		return err
 	}
 	if _, again := req.ID(); again {
+		t.view.failIfStrict(ctx, errUnknown)
 		return errs.E(errs.IO, "", "", "the daemon was killed during the operation, which may or may not have taken effect")
 	}
 	return nil

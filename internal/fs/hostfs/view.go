@@ -33,7 +33,11 @@ type view struct {
 	kernel kernel
 	memory *fusefs.Memory
 	diary  diary
-	lost   chan struct{} // closed when the node has been given up
+	loss   loss
+	ended  chan struct{} // closed after the loss, when requests stop waiting for the node
+
+	boot     uint64 // of its node, if it is strict (strict.go); else 0
+	presence uint64 // if it is strict, the handle by which its node knows of it
 
 	answered atomic.Bool // since guard has looked
 	down     atomic.Bool // the last question had no answer
@@ -42,9 +46,10 @@ type view struct {
 	session   atomic.Uint64              // of the last answer
 	space     atomic.Pointer[vfs.StatFS] // the root's last
 
-	locks    locks
-	applying chan struct{} // a lock, held from when changes are known until the kernel is rid of the inodes that they outdate
-	naming   chan struct{} // the same for names; never taken with applying held
+	locks     locks
+	applying  chan struct{} // a lock, held from when changes are known until the kernel is rid of the inodes that they outdate
+	naming    chan struct{} // the same for names; never taken with applying held
+	reopening chan struct{} // a lock, held while a lost handle is opened again
 
 	mu      sync.Mutex // guards what follows
 	now     moment     // all changes before it are known
@@ -69,8 +74,8 @@ type kernel interface {
 func newView(disks *Tree, node ids.Node, p Person, memory *fusefs.Memory, log *fusefs.Log) *view {
 	cfg := disks.cfg
 	cfg.First = ids.RootInode - ids.Inode(node)
-	v := &view{Tree: newTree(cfg, disks.guest, disks.places, disks.readers), sequencer: &disks.changes, node: node, as: p.There, owners: p.owners(), lost: make(chan struct{}),
-		applying: make(chan struct{}, 1), naming: make(chan struct{}, 1), stale: map[dirName]bool{},
+	v := &view{Tree: newTree(cfg, disks.guest, disks.places, disks.readers), sequencer: &disks.changes, node: node, as: p.There, owners: p.owners(), loss: loss{done: make(chan struct{})}, ended: make(chan struct{}),
+		applying: make(chan struct{}, 1), naming: make(chan struct{}, 1), reopening: make(chan struct{}, 1), stale: map[dirName]bool{},
 		known: map[ids.Inode]*known{}, watches: map[int32][]ids.Inode{}, files: map[uint64]*file{}}
 	v.memory, v.diary = memory, diary{log: log, first: memo{Node: node, Person: &p}, most: 2*log.Size() + logSlack}
 	v.Tree.view, v.locks.of = v, map[ids.Inode]map[lockKey]locker{}
@@ -87,10 +92,28 @@ func (v *view) ask(ctx context.Context, q request, data []byte) (a answer, out [
 		set.Uid, set.Gid = v.owners.users.toThere(set.Uid), v.owners.groups.toThere(set.Gid)
 		q.Set = &set
 	}
-	if a, out, err = v.deliver(ctx, q, data); err == syscall.ESTALE && q.onHandle() && v.reopen(ctx, q.Handle) {
-		a, out, err = v.deliver(ctx, q, data)
+	if a, out, err = v.deliver(ctx, q, data); err == syscall.ESTALE && q.onHandle() {
+		a, out, err = v.deliverReopening(ctx, q, data)
+	}
+	if fault := networkFault(ctx, &q, err); fault != nil {
+		v.failIfStrict(ctx, fault)
 	}
 	v.owners.show(&a.Attr)
+	return a, out, err
+}
+
+// deliverReopening is deliver for a request whose handle the other node has lost. Such requests take turns, and each
+// first tries the handle again: a second reopen would close the file under the request that follows the first.
+func (v *view) deliverReopening(ctx context.Context, q request, data []byte) (a answer, out []byte, err error) {
+	select {
+	case v.reopening <- struct{}{}:
+		defer func() { <-v.reopening }()
+	case <-ctx.Done():
+		return a, nil, ctx.Err()
+	}
+	if a, out, err = v.deliver(ctx, q, data); err == syscall.ESTALE && v.reopen(ctx, q.Handle) {
+		return v.deliver(ctx, q, data)
+	}
 	return a, out, err
 }
 
@@ -114,7 +137,7 @@ func (v *view) deliver(ctx context.Context, q request, data []byte) (a answer, o
 		}
 		select {
 		case <-time.After(askAgain):
-		case <-v.lost:
+		case <-v.ended:
 			return a, nil, err
 		case <-ctx.Done():
 			if q.Seq.Resent != 0 && !q.repeatable() && q.Op != opLock { // after EINTR the program would repeat it
@@ -127,9 +150,10 @@ func (v *view) deliver(ctx context.Context, q request, data []byte) (a answer, o
 
 // try asks once, and notes whether the node is there.
 func (v *view) try(ctx context.Context, q request, data []byte) (a answer, out []byte, err error) {
+	q.Boot = v.boot
 	a, out, err = v.call(ctx, v.node, q, data)
 	if a.Session != 0 {
-		v.session.Store(a.Session)
+		v.checkAnswer(&a, v.session.Swap(a.Session))
 	}
 	if _, said := err.(syscall.Errno); said || err == nil {
 		if v.down.Store(err == syscall.EHOSTDOWN); err != syscall.EHOSTDOWN {
@@ -158,7 +182,7 @@ func (v *view) guard(ctx context.Context) error {
 			go v.try(ctx, request{Op: opChanges}, nil)
 		}
 	}
-	return errs.E(errs.Unavailable, "", "", "the node has been unresponsive for %v", max(giveUpAfter, v.cfg.Patience()))
+	return errs.E(errs.Unavailable, "", "", "which became unresponsive for %v", max(giveUpAfter, v.cfg.Patience()))
 }
 
 // creator returns as whom something is made. Only root's processes can be somebody else: what they make is that one's.

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -111,7 +112,12 @@ func (vs *Views) Again(dir string) (v *View, release func()) {
 // Get returns a person's view of a node, in which all is seen that was done there before the call. It
 // stays mounted until release, or until it is lost.
 func (vs *Views) Get(ctx context.Context, node ids.Node, p Person) (v *View, release func(), err error) {
-	if v, release, err = vs.use(node, p); err != nil {
+	return vs.get(ctx, node, p, 0)
+}
+
+// get is Get, or with a boot GetStrict.
+func (vs *Views) get(ctx context.Context, node ids.Node, p Person, boot uint64) (v *View, release func(), err error) {
+	if v, release, err = vs.use(node, p, boot); err != nil {
 		return nil, nil, err
 	}
 	select {
@@ -130,8 +136,11 @@ func (vs *Views) Get(ctx context.Context, node ids.Node, p Person) (v *View, rel
 }
 
 // use counts a user of a view, which it has mounted if there is none.
-func (vs *Views) use(node ids.Node, p Person) (*View, func(), error) {
-	key := fmt.Sprint(node, p)
+func (vs *Views) use(node ids.Node, p Person, boot uint64) (*View, func(), error) {
+	key, dir := fmt.Sprint(node, p), filepath.Join(vs.dir, strconv.FormatUint(rand.Uint64(), 36))
+	if boot != 0 { // no other job shares it
+		key = dir
+	}
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 	if vs.ctx == nil {
@@ -147,12 +156,14 @@ func (vs *Views) use(node ids.Node, p Person) (*View, func(), error) {
 		if len(vs.all) >= maxViews {
 			return nil, nil, errs.E(errs.Busy, "", "", "this node has reached its limit of %d per-user mounts of other nodes' files", maxViews)
 		}
-		dir := filepath.Join(vs.dir, strconv.FormatUint(rand.Uint64(), 36))
 		keep, err := fusefs.Inherit(dir, vs.owner, vs.log) // of nothing
 		if err != nil {
 			return nil, nil, err
 		}
 		fresh := newView(vs.disks, node, p, keep.Memory, keep.Memory.Log(0))
+		if boot != 0 {
+			fresh.makeStrict(boot)
+		}
 		fresh.diary.add(fresh.diary.first)
 		v = vs.mount(key, dir, fresh, keep, outdated{})
 	}
@@ -165,7 +176,9 @@ func (vs *Views) hold(v *View) (release func()) {
 	return sync.OnceFunc(func() {
 		vs.mu.Lock()
 		defer vs.mu.Unlock()
-		v.users--
+		if v.users--; v.view.boot != 0 {
+			vs.retire(v.Dir, v)
+		}
 		v.idle.Reset(keepView)
 	})
 }
@@ -192,7 +205,8 @@ func (vs *Views) mount(key, dir string, view *view, keep *fusefs.Keep, cached ou
 func (vs *Views) retire(key string, v *View) {
 	if vs.all[key] == v {
 		delete(vs.all, key)
-		close(v.view.lost)
+		v.view.loss.record(errUnmounted)
+		close(v.view.ended)
 		v.end()
 	}
 }
@@ -209,9 +223,21 @@ func (vs *Views) serve(ctx context.Context, key string, v *View, mount *fusefs.M
 	}
 	var follows sync.WaitGroup
 	follows.Go(func() {
+		if <-v.Lost(); v.view.boot != 0 {
+			clock.Sleep(ctx, killGrace)
+		}
+		if ctx.Err() == nil {
+			over(v.Err())
+		}
+	})
+	follows.Go(func() {
 		select {
 		case <-mount.Ready():
-			follows.Go(func() { over(v.view.guard(ctx)) })
+			follows.Go(func() {
+				if err := v.view.guard(ctx); err != nil {
+					v.view.loss.record(err)
+				}
+			})
 			if err := v.view.expire(cached, true); err != nil {
 				over(err)
 			}
@@ -228,8 +254,12 @@ func (vs *Views) serve(ctx context.Context, key string, v *View, mount *fusefs.M
 	v.view.memory.Close()
 }
 
-// Lost is closed when the view is of no use any more: its node is silent, or this daemon stops.
-func (v *View) Lost() <-chan struct{} { return v.view.lost }
+// Lost is closed when the view is of no use any more: its node is silent, this daemon stops, or a strict view has
+// met an error.
+func (v *View) Lost() <-chan struct{} { return v.view.loss.done }
+
+// Err completes the sentence "it used the files of node n1, " after Lost is closed.
+func (v *View) Err() error { return v.view.loss.cause }
 
 // Sync returns when all is seen in the view that was done at its node before the call.
 func (v *View) Sync(ctx context.Context) error { return v.view.sync(ctx) }

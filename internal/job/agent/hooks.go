@@ -69,6 +69,7 @@ func hooksOf(j *job) hooks {
 			j.steps.cancelRunning,
 			j.scratch.moveOut,
 			j.network.disconnect,
+			j.root.verify,
 			j.published.check,
 			j.author.flushAtExit,
 			j.transaction.checkInput,
@@ -87,6 +88,7 @@ func hooksOf(j *job) hooks {
 			j.scratch.moveOut,
 		},
 		recoveredReaped: []func(*exitState){
+			j.root.verify,
 			j.author.flushAtExit,
 			j.log.complete,
 			j.published.check,

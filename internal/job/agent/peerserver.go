@@ -141,6 +141,9 @@ func (s peerServer) obstacles(ctx context.Context, js []proto.JobInfo, walk bool
 		if j, _, _ := s.m.find(info.Record.ID); j != nil && info.Record.State == jobstate.Running && ctx.Err() == nil {
 			why, holds := s.m.moves.Obstacle(movable{j}, walk)
 			tied := holds.Tied
+			if len(js) == 1 { // for unum why
+				why, tied, holds = j.explainAutomaticMoves(why, holds)
+			}
 			if len(js) == 1 { // a list must stay small
 				info.Risks, info.Stays = &holds.Risks, s.m.moveSettings().WhyNotBalance(j.orders.mobility())
 			}

@@ -3,8 +3,10 @@ package agent
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"runtime"
 	"strings"
+	"time"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -15,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+	"github.com/unum-os/unum/internal/job/shim"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
 
@@ -23,6 +26,8 @@ import (
 type rootFiles struct {
 	j    *job
 	view *hostfs.View // nil unless the root is another node's; guarded by j.mu
+
+	reopened chan struct{} // of a job whose view an earlier daemon has mounted; closed when view is set or gone
 }
 
 // choose sets up the root of a job that starts. If the job needs its home's files only where this node's differ, the
@@ -39,6 +44,7 @@ func (rf *rootFiles) choose(spec *driver.Spec) error {
 // recover reopens the view that a job had under an earlier daemon.
 func (rf *rootFiles) recover() {
 	if j := rf.j; j.rec.Local.View != "" && j.rec.Local.Root != nil && j.m.cfg.Views != nil {
+		rf.reopened = make(chan struct{})
 		go rf.reopenView()
 	}
 }
@@ -82,12 +88,15 @@ func (rf *rootFiles) setUp(spec *driver.Spec, root *jobstate.Root, unlike string
 	default:
 		ps := proto.OrSameIDs(m.cfg.People)
 		way := ps.Map().From(ps.Of(root.Node))
-		view, err := rf.openView(root.Node, hostfs.Person{There: root.As, Here: spec.User,
+		view, err := rf.openView(root, hostfs.Person{There: root.As, Here: spec.User,
 			Users: way[idmap.User], Groups: way[idmap.Group]})
 		if err != nil {
 			return err
 		}
 		spec.Root, whose = &driver.Root{Dir: view.Dir, Users: way[idmap.User], Groups: way[idmap.Group]}, "those of node "+root.Node.String()
+		if spec.Grafts, err = graftsOf(root.Kept, view); err != nil {
+			return err
+		}
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -100,25 +109,54 @@ func (rf *rootFiles) setUp(spec *driver.Spec, root *jobstate.Root, unlike string
 	} else if root.Layered() {
 		j.rec.Differs = fmt.Sprintf("job %d runs the image %s", j.l.Job, jobstate.ImageDigest(root.Dir))
 	}
+	if root.Kept != nil {
+		j.rec.Differs = fmt.Sprintf("job %d still uses the files of node %v over the network, and cannot finish without that node", j.l.Job, root.Node)
+	}
 	if unlike != "" {
 		j.rec.Differs += fmt.Sprintf(": %q is not the same on both", unlike[:min(len(unlike), proto.MaxName)])
 	}
 	return nil
 }
 
+// sssdDirs hold the sockets and caches through which programs look up users. Only this node's work here.
+var sssdDirs = []string{"/var/lib/sss/pipes", "/var/lib/sss/mc"}
+
+// graftsOf returns what is mounted into the root of a job that keeps its first node's files. kept may be nil.
+func graftsOf(kept *jobstate.Kept, view *hostfs.View) (grafts []shim.Graft, err error) {
+	if kept == nil {
+		return nil, nil
+	}
+	dir, err := filepath.EvalSymlinks(view.Dir) // the shim follows no link
+	for _, area := range kept.Areas {
+		grafts = append(grafts, shim.Graft{From: filepath.Join(dir, area), At: area})
+	}
+	for _, m := range kept.Mounts {
+		grafts = append(grafts, shim.Graft{From: m.At, At: m.At})
+	}
+	for _, path := range sssdDirs {
+		grafts = append(grafts, shim.Graft{From: path, At: path, Optional: true})
+	}
+	return grafts, err
+}
+
 // openView returns a view of another node's files, with which the job lives and ends.
-func (rf *rootFiles) openView(n ids.Node, p hostfs.Person) (*hostfs.View, error) {
+func (rf *rootFiles) openView(root *jobstate.Root, p hostfs.Person) (view *hostfs.View, err error) {
 	j := rf.j
 	ctx, cancel := context.WithTimeout(context.Background(), proto.DialTimeout)
 	defer cancel()
-	view, release, err := j.m.cfg.Views.Get(ctx, n, p)
+	var release func()
+	if root.Kept != nil {
+		view, release, err = j.m.cfg.Views.GetStrict(ctx, root.Node, p, root.Kept.Boot)
+	} else {
+		view, release, err = j.m.cfg.Views.Get(ctx, root.Node, p)
+	}
 	if err != nil {
 		return nil, err
 	}
 	j.mu.Lock()
 	rf.view, j.rec.Local.View = view, view.Dir
 	j.mu.Unlock()
-	go rf.watchView(view, release, n)
+	go rf.watchView(view, release, root.Node)
 	return view, nil
 }
 
@@ -128,8 +166,38 @@ func (rf *rootFiles) watchView(view *hostfs.View, release func(), n ids.Node) {
 	defer release()
 	select {
 	case <-view.Lost():
-		j.kill(j.m.killed(fmt.Sprintf("it used the files of node %v, which became unresponsive", n)))
+		rf.fail(n, errs.Line(view.Err()))
+		<-j.left // the release of a strict view would let its errors reach the program
 	case <-j.left:
+	}
+}
+
+// fail ends a job that has lost the files of node n. The job fails even if its program ignores the errors and exits.
+func (rf *rootFiles) fail(n ids.Node, how string) {
+	why := rf.j.m.killed(fmt.Sprintf("it used the files of node %v, %s", n, how))
+	rf.j.overrule(why)
+	rf.j.kill(why)
+}
+
+// verifyRetry is the pause before the first node of a job that has exited is asked again.
+const verifyRetry = 200 * time.Millisecond
+
+// verify fails a job that has exited, if it has lost its view meanwhile. A job that has been moved away from its files
+// succeeds only once their node has answered: a node that has died may have taken the job's results with it.
+func (rf *rootFiles) verify(x *exitState) {
+	j := rf.j
+	if rf.reopened != nil {
+		<-rf.reopened
+	}
+	view, root := rf.currentView(), j.record().Local.Root
+	if view == nil || !x.exited || x.Status.Signal != 0 { // a job that its user has killed must not run again
+		return
+	}
+	for root.Kept != nil && x.code == 0 && !closed(view.Lost()) && !closed(j.doomed) && view.Sync(context.Background()) != nil {
+		time.Sleep(verifyRetry)
+	}
+	if closed(view.Lost()) {
+		rf.fail(root.Node, errs.Line(view.Err()))
 	}
 }
 
@@ -139,12 +207,14 @@ func (rf *rootFiles) reopenView() {
 	r := j.record()
 	view, release := j.m.cfg.Views.Again(r.Local.View)
 	if view == nil {
-		j.kill(j.m.killed(fmt.Sprintf("it used the files of node %v, and lost them when the daemon ended", r.Local.Root.Node)))
+		rf.fail(r.Local.Root.Node, "and lost them when the daemon ended")
+		close(rf.reopened)
 		return
 	}
 	j.mu.Lock()
 	rf.view = view
 	j.mu.Unlock()
+	close(rf.reopened)
 	rf.watchView(view, release, r.Local.Root.Node)
 }
 

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -73,6 +74,13 @@ func (m *Manager) KillJobs(why string) {
 		wg.Go(func() { j.killAndWait(why) })
 	}
 	wg.Wait()
+}
+
+// YieldJob kills one job that then runs again, because it uses the files of a node that is being drained.
+func (m *Manager) YieldJob(id ids.Job, drained ids.Node) {
+	if j, _, _ := m.find(id); j != nil && j.restart != never {
+		j.kill(m.killed(fmt.Sprintf("it used the files of node %v, which was drained", drained)))
+	}
 }
 
 // ErrDrained is the refusal of a node that is drained.

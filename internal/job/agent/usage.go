@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/migrate"
+	"github.com/unum-os/unum/internal/job/migrate/inspect"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sched/consent"
 )
@@ -34,6 +34,19 @@ func (m *Manager) Used() (running []proto.JobInfo, ended []time.Duration) {
 	return running, ended
 }
 
+// explainAutomaticMoves adds what holds for automatic moves to the result of migrate.Service.Obstacle. They keep the
+// job's files, so they have other obstacles than unum migrate. tied is as in proto.JobInfo.
+func (j *job) explainAutomaticMoves(obstacle string, holds inspect.Survey) (_, tied string, _ inspect.Survey) {
+	tied, automatic := j.m.moves.Hindrance(movable{j})
+	if obstacle != "" && tied == "" {
+		obstacle += "; an automatic move is still possible, because it keeps the job's files where they are"
+	}
+	if len(automatic.PIDs) > 0 {
+		holds = automatic
+	}
+	return obstacle, tied, holds
+}
+
 // Hindrance says why a job that runs here must not move to a node automatically, or returns "".
 func (m *Manager) Hindrance(ctx context.Context, id ids.Job, to ids.Node) string {
 	j, _, _ := m.find(id)
@@ -43,8 +56,8 @@ func (m *Manager) Hindrance(ctx context.Context, id ids.Job, to ids.Node) string
 	if why := m.moveSettings().WhyNotEvacuate(j.orders.mobility()); why != "" {
 		return why
 	}
-	why, holds := m.moves.Obstacle(movable{j}, false)
-	if why = cmp.Or(why, holds.Tied); why != "" {
+	why, holds := m.moves.Hindrance(movable{j})
+	if why != "" {
 		return why
 	}
 	if warnings, safe := holds.Risks.At(migrate.DeviceAt(ctx, m.cfg.RPC, to)); !safe {

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/rpc"
@@ -48,6 +49,7 @@ func NewDrainer(cfg DrainerConfig) *Drainer {
 	dr := &Drainer{cfg: cfg}
 	cfg.RPC.Handle(methodHeed, dr.serveHeed)
 	cfg.RPC.Handle(methodYield, dr.serveYield)
+	cfg.RPC.Handle(methodYieldJob, dr.serveYieldJob)
 	return dr
 }
 
@@ -67,6 +69,14 @@ const (
 	methodYield = "node.yield" // it kills the jobs that then run again elsewhere
 )
 
+// methodYieldJob is methodYield for one job that uses the files of a drained node: yieldRequest -> nothing.
+const methodYieldJob = "node.yield-job"
+
+type yieldRequest struct {
+	Job     ids.Job  `cbor:"1,keyasint"`
+	Drained ids.Node `cbor:"2,keyasint"`
+}
+
 const (
 	// MarkLimit bounds the command that sets or removes a drain mark. It exceeds an election, but does not hold up a
 	// machine that shuts down after all others.
@@ -84,6 +94,15 @@ func (dr *Drainer) serveHeed(ctx context.Context, _ ids.Node, _, _ []byte) (any,
 
 func (dr *Drainer) serveYield(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
 	dr.cfg.Manager.Yield("it is drained")
+	return nil, nil, nil
+}
+
+func (dr *Drainer) serveYieldJob(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+	var r yieldRequest
+	if err := wire.Unmarshal(req, &r); err != nil {
+		return nil, nil, err
+	}
+	dr.cfg.Manager.YieldJob(r.Job, r.Drained)
 	return nil, nil, nil
 }
 
@@ -123,6 +142,12 @@ func (dr *Drainer) Drain(ctx context.Context, d home.Drain) (left []ids.Job, err
 		ctx, cancel := context.WithTimeout(ctx, callLimit)
 		defer cancel()
 		_, err := dr.cfg.RPC.Call(ctx, d.Node, methodYield, nil, nil, nil)
+		return err
+	}
+	d.YieldJob = func(ctx context.Context, job *jobstate.Job) error {
+		ctx, cancel := context.WithTimeout(ctx, callLimit)
+		defer cancel()
+		_, err := dr.cfg.RPC.Call(ctx, job.Node, methodYieldJob, yieldRequest{job.ID, d.Node}, nil, nil)
 		return err
 	}
 	d.Allocations, d.Release = func() ([]jobstate.Job, error) { return dr.allocations(d.Node) }, dr.release
@@ -168,6 +193,7 @@ func (dr *Drainer) canEvacuate() bool {
 // minute at most.
 func (dr *Drainer) ShutDown(ctx context.Context, reason string) error {
 	if !dr.canEvacuate() {
+		dr.logRootUsers(ctx)
 		return nil
 	}
 	dr.going.Add(1)
@@ -179,6 +205,15 @@ func (dr *Drainer) ShutDown(ctx context.Context, reason string) error {
 	_, err := dr.cfg.Home.Drain(ctx, home.Drain{Node: dr.cfg.Self, Reason: reason, Going: true, Tied: true,
 		Say: func(line string) { dr.cfg.Log.Info("moving jobs before the daemon stops", "drain", line) }})
 	return err
+}
+
+// logRootUsers names the jobs on other nodes that a shutdown of this one will stall, and a reboot will end.
+func (dr *Drainer) logRootUsers(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, callLimit)
+	defer cancel()
+	for _, j := range dr.cfg.Home.RootUsers(ctx, dr.cfg.Self) {
+		dr.cfg.Log.Warn("a job on another node uses this node's files, and cannot finish without them", "job", j.Record.ID, "node", j.Record.Node.String())
+	}
 }
 
 // markGoing marks this node as drained for as long as dr.going is positive.

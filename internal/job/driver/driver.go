@@ -87,8 +87,9 @@ type Task interface {
 // Spec says what to start, and as whom.
 type Spec struct {
 	Program jobapi.Program
-	User    idmap.IDs // this node's IDs
-	Root    *Root     // nil: the node's files
+	User    idmap.IDs    // this node's IDs
+	Root    *Root        // nil: the node's files
+	Grafts  []shim.Graft // mounted into Root
 	Limits  jobstate.Limits
 	Network *jobstate.Network // nil: the node's
 	Server  bool              // it is a replica of a service

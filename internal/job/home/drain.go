@@ -52,10 +52,13 @@ type Drain struct {
 	// Going says that the node is about to go. Nobody waits for what cannot move or comes later,
 	// and what was typed there and is attached stays: it would end with its home.
 	Going bool
-	// Tied has jobs move too that may miss their machine: it is that or their end.
+	// Tied has jobs move too that may miss their machine: it is that or their end. Jobs that depend on its files still stay,
+	// because a job that has lost them may succeed with a wrong result.
 	Tied bool
 	// Yield has the node kill the jobs that then run again elsewhere; for Kill.
 	Yield func(context.Context) error
+	// YieldJob does that for one job, which runs on another node with this one's files.
+	YieldJob func(context.Context, *jobstate.Job) error
 	// Allocations returns the queued jobs that have an allocation on the node, and Release ends the run of one, for Kill.
 	// Both may be nil.
 	Allocations func() ([]jobstate.Job, error)
@@ -159,6 +162,10 @@ func (d *draining) look(ctx context.Context) error {
 	}
 	if !d.Going {
 		list.Jobs = append(list.Jobs, d.h.RootUsers(ctx, d.Node)...)
+	} else if !d.looked {
+		for _, j := range d.h.RootUsers(ctx, d.Node) {
+			d.Say(fmt.Sprintf("%s stays: %s", &evacuee{rec: j.Record}, d.usesFiles(&j.Record)))
+		}
 	}
 	var allocations []jobstate.Job
 	if d.Allocations != nil {
@@ -199,7 +206,7 @@ func (d *draining) look(ctx context.Context) error {
 		case r.Local.Allocation != 0:
 			d.stay(e, fmt.Sprintf("it is part of job %d", r.Local.Allocation))
 		case r.Node != d.Node:
-			d.stay(e, fmt.Sprintf("it runs on %v with the files of %v, and would end without them", r.Node, d.Node))
+			d.stay(e, d.usesFiles(&r))
 		case r.Local.Replica.Replaced():
 			d.awaitReplacement(e)
 		case known:
@@ -225,6 +232,11 @@ func (d *draining) look(ctx context.Context) error {
 		return gone
 	})
 	return nil
+}
+
+// usesFiles says why a job that runs on another node needs the drained one.
+func (d *draining) usesFiles(r *jobstate.Job) string {
+	return fmt.Sprintf("it runs on %v with the files of %v, and would end without them", r.Node, d.Node)
 }
 
 // awaitReplacement leaves a replica to its service, which replaces those on drained nodes.
@@ -297,6 +309,9 @@ func (d *draining) note(o outcome) {
 	if o.err == nil {
 		e.moved = true
 		line := fmt.Sprintf("%s moved to %s: it was frozen for %v", e, d.h.nodeName(o.moved.To), o.moved.Freeze.Round(time.Millisecond))
+		if o.moved.Needs != 0 {
+			line += fmt.Sprintf("; it still uses the files of %v", o.moved.Needs)
+		}
 		if d.bound(e) {
 			line += fmt.Sprintf("; it was submitted on %v, and still ends if that node goes down", d.Node)
 		}
@@ -335,6 +350,8 @@ func (d *draining) end(ctx context.Context) {
 		switch {
 		case e.holds:
 			err, line = d.Release(ctx, e.rec.ID), fmt.Sprintf("%s is ended, and runs again if it allows that", e)
+		case e.rec.Spec.Restart && e.rec.Node != d.Node:
+			err, line = d.YieldJob(ctx, &e.rec), fmt.Sprintf("%s is killed, and restarts on another node", e)
 		case e.rec.Spec.Restart && d.moves > 0:
 			continue // Yield is for all of them
 		case e.rec.Spec.Restart:

@@ -26,8 +26,8 @@ type Wish struct {
 	Method  migrate.Method
 	Reason  string // for unum why: "root asked for it"
 	Receipt []byte // by which To was chosen, if it was
-	// Unasked says that nobody has named this job. Then it stays if anything shows that it may
-	// miss its machine (JobInfo.Tied).
+	// Unasked says that nobody has named this job. Then it keeps its node's files, unless Drains is set, and stays if
+	// anything shows that it may miss its machine (JobInfo.Tied).
 	Unasked bool
 	// Drains says that it is to need nothing of its node afterwards, not its files either.
 	Drains bool

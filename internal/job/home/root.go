@@ -84,9 +84,16 @@ func (h *Home) ImagesDir(ctx context.Context, peer socket.Cred) (string, error) 
 	return h.cfg.Shelf.UserDir(ctx, imagesName, who.UID, who.GID)
 }
 
-// RootUsers returns the jobs on other nodes that have the files of a node as their root, and so end without it. It
-// omits attached jobs that were submitted there, which do anyway, and the jobs of nodes that do not answer.
-func (h *Home) RootUsers(ctx context.Context, of ids.Node) (jobs []proto.JobInfo) {
+// RootUsers returns the jobs on other nodes that use the files of a node, and so end without it. It omits the jobs of
+// nodes that do not answer, and attached jobs that have used those files from their start, which end with their home anyway.
+func (h *Home) RootUsers(ctx context.Context, of ids.Node) []proto.JobInfo {
+	if jobs := h.listRootUsers(ctx, of); len(jobs) > 0 {
+		return jobs
+	}
+	return h.listRootUsers(ctx, of) // a job may have moved from a node that answered late to one that answered early
+}
+
+func (h *Home) listRootUsers(ctx context.Context, of ids.Node) (jobs []proto.JobInfo) {
 	var mu sync.Mutex
 	h.askAll(ctx, func(ctx context.Context, n ids.Node) {
 		var list proto.ListResp
@@ -96,7 +103,7 @@ func (h *Home) RootUsers(ctx context.Context, of ids.Node) (jobs []proto.JobInfo
 		mu.Lock()
 		defer mu.Unlock()
 		for _, j := range list.Jobs {
-			if r := &j.Record; r.Lender() == of && (r.Spec.Detached || r.Home != of) {
+			if r := &j.Record; r.Lender() == of && (r.Spec.Detached || r.Home != of || r.Local.Root.Kept != nil) {
 				jobs = append(jobs, j)
 			}
 		}

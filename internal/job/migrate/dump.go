@@ -57,10 +57,12 @@ type Dump struct {
 	id   ids.Job
 	task driver.Migratable
 
-	copyFile CopyFunc // set if the images are to outlive the job
-	lends    bool     // the job may continue with this node's files
-	user     string   // see shim.Tool
-	starved  bool     // the proposed record says that the job has run out of memory
+	copyFile CopyFunc  // set if the images are to outlive the job
+	lends    bool      // the job may continue with this node's files
+	keeps    bool      // it must continue with them (kept.go)
+	keptAs   idmap.IDs // the IDs with which it does
+	user     string    // see shim.Tool
+	starved  bool      // the proposed record says that the job has run out of memory
 
 	workspace
 	before *inspect.Survey  // taken while the job runs
@@ -210,7 +212,11 @@ func (d *Dump) scratch(holds *inspect.Survey) tmpfiles.Choice {
 	}
 	who := r.Person().Here
 	began, _, _ := d.j.Times()
-	return tmpfiles.Choice{Own: tmpfiles.Own(r.Local.Scratch), Layer: d.job.Layer, Held: holds.Scratch(), Temp: temp, UID: who.UID, Groups: append([]uint32{who.GID}, who.Groups...),
+	var kept []string
+	if holds.Kept != nil {
+		kept = holds.Kept.Areas
+	}
+	return tmpfiles.Choice{Kept: kept, Own: tmpfiles.Own(r.Local.Scratch), Layer: d.job.Layer, Held: holds.Scratch(), Temp: temp, UID: who.UID, Groups: append([]uint32{who.GID}, who.Groups...),
 		Since: time.Now().Add(-clock.Now().Sub(began) - coarse)}
 }
 
@@ -436,6 +442,8 @@ func (d *Dump) rootGoes(root *jobstate.Root) error {
 		return cmp.Or(checkMounts(root), checkImageTool())
 	case root.Dir != "": // CRIU would be root among a user's libraries and settings
 		return errs.E(errs.NotSupported, "", "", "it uses %s as its root", root.Dir)
+	case d.copyFile != nil && root.Kept != nil:
+		return errs.E(errs.NotSupported, "", "", "it has been moved, and still uses the files of node %v", root.Node).WithRemedy("unum migrate %d %v", d.id, root.Node)
 	case d.copyFile != nil:
 		return errs.E(errs.NotSupported, "", "", "it uses the files of node %v, and cannot continue without that node", root.Node).WithRemedy("unum run --root here")
 	}
@@ -449,7 +457,10 @@ func (d *Dump) survey(still bool) (*inspect.Survey, error) {
 	if err := d.rootGoes(root); err != nil {
 		return nil, err
 	}
-	d.job.Shares, d.job.Rooted = root != nil || d.lends && !restart, root != nil
+	if err := d.planKeeping(&r); err != nil {
+		return nil, err
+	}
+	d.job.Shares, d.job.Rooted = root != nil || d.lends && !restart, root != nil && d.job.Kept == nil
 	d.job.OwnAddress = r.Local.Net.OnLAN()
 	if err := d.findLayer(root); err != nil {
 		return nil, err
@@ -460,17 +471,17 @@ func (d *Dump) survey(still bool) (*inspect.Survey, error) {
 			who = whoIs(holds.Here[holds.PIDs[0]])
 			d.user = fmt.Sprintf("%d:%d", who.UID, who.GID)
 		}
-		err = cmp.Or(holds.CheckUsers(who.UID, who.GID), d.m.checkLocalFiles(holds))
+		err = cmp.Or(holds.CheckUsers(who.UID, who.GID), d.m.checkLocalFiles(holds), d.checkKept(&r, holds, still))
 	}
 	if err != nil {
 		return nil, err
 	}
-	holds.Tied = cmp.Or(holds.Tied, holds.Risks.Copied)
+	holds.Tied = cmp.Or(holds.Tied, holds.LocalUse, holds.Risks.Copied)
 	if d.m.noteLocks(holds); root == nil {
 		return holds, nil
 	}
 	for _, f := range holds.Files {
-		if view != nil && f.Place != inspect.Tree && view.Locked(f.Ino) {
+		if view != nil && f.Place != inspect.Tree && !f.IsJVMCounters() && view.Locked(f.Ino) {
 			return nil, errs.E(errs.NotSupported, "", "", "it has %s of node %v open, which is locked", f.Path, root.Node)
 		}
 	}

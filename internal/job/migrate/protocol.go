@@ -90,7 +90,7 @@ type Request struct {
 	Method  Method   `cbor:"4,keyasint,omitempty"`
 	Receipt []byte   `cbor:"5,keyasint,omitempty"` // by which To was chosen
 	Reason  string   `cbor:"6,keyasint"`
-	Unasked bool     `cbor:"7,keyasint,omitempty"`  // nobody has named this job: it stays if it may miss its machine
+	Unasked bool     `cbor:"7,keyasint,omitempty"`  // nobody has named this job: unless Drains is set, it keeps its files or stays
 	Drains  bool     `cbor:"30,keyasint,omitempty"` // it is to need nothing of this node afterwards
 }
 

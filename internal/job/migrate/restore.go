@@ -73,6 +73,9 @@ func (m *Service) check(ctx context.Context, p *Proposal, prudent bool) (f fit, 
 	if err := p.Holds.Fits(p.Record.Local.Limits.Bind); err != nil {
 		return f, err
 	}
+	if err := m.checkSharedMounts(p.Record.Local.Root); err != nil {
+		return f, err
+	}
 	if f.groups, err = m.checkIDs(ctx, p); err != nil {
 		return f, err
 	}
@@ -186,7 +189,7 @@ func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) e
 	if s.job.Images, err = s.images.Device(); err != nil {
 		return err
 	}
-	s.job.Shares = s.j.Record().Local.Root != nil
+	s.job.Shares, s.job.Kept = s.j.Record().Local.Root != nil, p.Holds.Kept
 	s.job.OwnAddress = s.j.Record().Local.Net.OnLAN()
 	holds, err := inspect.Take(s.job, true)
 	if errs.Has(err, errs.NotFound) {

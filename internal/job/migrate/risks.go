@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -72,10 +73,35 @@ func (m *Service) checkLocalFiles(holds *inspect.Survey) error {
 // automatic reports whether nobody has requested the move of this very job.
 func (r *Request) automatic() bool { return r.Unasked || r.Drains }
 
+// checkTies refuses an automatic move of a job that would miss its node. It goes by the latest survey, of which a
+// driver.Live task has none.
+func (d *departure) checkTies() error {
+	holds := cmp.Or(d.holds, d.before)
+	if holds == nil {
+		return nil
+	}
+	if d.req.Drains {
+		warning, err := d.checkDrain(holds)
+		if err != nil {
+			return err
+		} else if warning != "" {
+			d.result.Warnings = append(d.result.Warnings, warning)
+		}
+	}
+	if d.req.Unasked && holds.Tied != "" {
+		return stays("%s", holds.Tied)
+	}
+	return nil
+}
+
 // weigh refuses an automatic move that may change the job's result, and notes the warnings of any other.
 func (d *departure) weigh(risks *inspect.Risks) error {
 	var safe bool
-	if d.result.Warnings, safe = risks.At(d.device); safe || !d.req.automatic() {
+	d.result.Warnings, safe = risks.At(d.device)
+	if err := d.checkTies(); err != nil {
+		return err
+	}
+	if safe || !d.req.automatic() {
 		return nil
 	}
 	if len(risks.Always) > 0 {

@@ -30,6 +30,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/metric"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/job/driver"
@@ -164,6 +165,9 @@ type Config struct {
 	Mount string // its mount point
 	Undo  UndoLogs
 
+	ViewsDir string                        // where other nodes' files are mounted
+	Version  func() clusterversion.Version // of the cluster; nil: the newest
+
 	Accept     func(jobstate.Demand) error // admission by load; nil accepts every job
 	OtherRoots bool                        // jobs here can use the files of other nodes
 	ScratchTag string                      // distinguishes this node's temporary files from those of nodes with the same /tmp
@@ -261,7 +265,11 @@ func immobile(j Source) error {
 // Obstacle says why a job cannot move to any node, or returns "". The survey is empty if none was taken. Only
 // with walk does it look through the temporary files, which is slow and visible to a job that watches them.
 func (m *Service) Obstacle(j Source, walk bool) (why string, _ inspect.Survey) {
-	d := m.NewDump(j, nil)
+	return m.obstacle(m.NewDump(j, nil), walk)
+}
+
+func (m *Service) obstacle(d *Dump, walk bool) (why string, _ inspect.Survey) {
+	j := d.j
 	if taskOf(j) == nil {
 		return errs.Line(ErrDriver), inspect.Survey{}
 	}

@@ -73,7 +73,7 @@ func (m *Service) Move(r Request) (Moved, error) {
 	defer cancel()
 	j.Handover().AwaitCheckpoint(base)
 	d := &departure{Dump: m.NewDump(j, nil), req: r, move: rand.Uint64() | 1, heard: make(chan toSource, targetMessages), result: Moved{From: m.cfg.Self, To: r.To}}
-	d.lends = !r.Unasked && !r.Drains
+	d.lends, d.keeps = !r.Unasked && !r.Drains, r.keepsFiles()
 	d.rounds = rounds
 	began := time.Now()
 	err = d.run(base)
@@ -183,15 +183,9 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 	if err != nil {
 		return nil, err
 	}
-	if d.req.Unasked && p.Holds.Tied != "" {
-		return nil, errs.E(errs.NotSupported, "", "", "%s", p.Holds.Tied)
-	}
 	d.device = DeviceAt(ctx, d.m.cfg.RPC, d.req.To)
 	if err := d.weigh(&p.Holds.Risks); err != nil {
 		return nil, err
-	}
-	if d.req.Drains && p.Batch.IsScript() && p.Record.Local.Movable != jobstate.MovableYes {
-		d.result.Warnings = append(d.result.Warnings, "it is a Slurm or PBS script, and may miss its files on the old node")
 	}
 	r := &p.Record
 	p.KeepsCopy = true
@@ -203,6 +197,7 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 			p.Lends = &jobstate.Root{Node: d.m.cfg.Self, As: who, Tree: proto.OrSameIDs(d.m.cfg.People).Map().ToTree.IDs(who)}
 		}
 	}
+	d.chooseRoot(r)
 	r.Incarnation, r.Moves, r.Move, r.Node, r.Receipt = r.Incarnation+1, r.Moves+1, d.move, d.req.To, d.req.Receipt
 	r.Came, r.Differs, r.Declined, r.Local.View = fmt.Sprintf("it came from node %v: %s", d.m.cfg.Self, d.req.Reason), "", "", ""
 	for _, w := range d.result.Warnings {

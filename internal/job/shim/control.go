@@ -41,6 +41,8 @@ type Order struct {
 
 	Drain []jobapi.Pty `cbor:"11,keyasint,omitempty"` // after Dump, when the processes are frozen: put what is queued in these beside the images
 
+	LocalUse bool `cbor:"160,keyasint,omitempty"` // at any time; a shim of release 0.4 refuses it
+
 	// Where it arrives.
 	Restore *Tool `cbor:"6,keyasint,omitempty"`
 	Keep    int   `cbor:"7,keyasint,omitempty"`  // keep the descriptor that comes with it open, by this number
@@ -108,6 +110,8 @@ type Answer struct {
 	Problem string  `cbor:"1,keyasint,omitempty"`
 	Tool    int     `cbor:"2,keyasint,omitempty"` // CRIU's pid
 	Streams Streams `cbor:"3,keyasint"`           // to Pack
+
+	LocalUse LocalUse `cbor:"160,keyasint,omitzero"`
 }
 
 // answerLimit bounds the wait for an answer. The longest is that to Stay, for which CRIU has to

@@ -88,6 +88,7 @@ type shim struct {
 	lingers atomic.Int64 // see ToShim.Linger
 
 	interruption interruption
+	use          useWatcher
 
 	mu      sync.Mutex // guards what follows, and writes on link
 	program int        // its pid
@@ -128,7 +129,7 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		err = s.child.createSpool(&s.spec)
 	}
 	if err == nil {
-		if err := s.spec.enter(); err != nil {
+		if err := s.spec.enterWithGrafts(); err != nil {
 			s.fail(&Failed{Step: StepRoot, Errno: int(errno(err)), Text: err.Error()})
 		}
 		s.procs, err = openProcs()
@@ -148,6 +149,9 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 	}
 	if r.fds, err = s.takeFiles(r.fds); err != nil {
 		s.fail(&Failed{Step: StepSetup, Text: err.Error()})
+	}
+	if s.spec.Root == nil && s.spec.View == "" {
+		s.use.start()
 	}
 	s.dir = -1
 	if len(r.fds) == 1 {
@@ -186,6 +190,7 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		permit.await()
 	}
 	s.run()
+	s.use.stop()
 	streams = <-s.next  // the streams are kept until the manager has no more need of them, or the lease ends
 	if streams == nil { // the next daemon waits for the shim's end, and reads the exit file
 		os.Exit(0)

@@ -79,6 +79,9 @@ func (s *shim) leave(o *Order, files []*os.File, a *Answer) (err error) {
 			a.Tool = l.tool.pid
 		}
 		return err
+	case o.LocalUse:
+		a.LocalUse = s.use.localUse()
+		return nil
 	case o.Stay != nil:
 		s.stay(o.Stay.Note)
 		return nil

@@ -93,7 +93,8 @@ type Spec struct {
 	Arrives  bool   `cbor:"14,keyasint,omitempty"` // from another node, by the door: of Program only Argv, Env and Stdio count
 	Terminal int    `cbor:"17,keyasint,omitempty"` // with Arrives: the number of its terminal, if it has one
 
-	Root *Root `cbor:"15,keyasint,omitempty"` // nil: the node's
+	Root   *Root   `cbor:"15,keyasint,omitempty"` // nil: the node's
+	Grafts []Graft `cbor:"160,keyasint,omitempty"`
 	// Like, without Root: if the node's files are not so, the shim says that and waits for another Spec.
 	Like *jobapi.Likeness `cbor:"16,keyasint,omitempty"`
 }

@@ -102,6 +102,9 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 		r := &jobs[0].Record
 		return fmt.Sprintf("for job %d, which runs on %v with this node's files (unum kill ends it)", r.ID, r.Node), nil
 	}
+	if nodes := lv.cfg.Borrowers(); len(nodes) > 0 { // such a node may not have answered
+		return fmt.Sprintf("for a job that runs on %v with this node's files", nodes[0]), nil
+	}
 	if !*unseated {
 		// What this node had taken and is named up to here, others have before it goes.
 		// What a writer that was held up names later is on a majority of the voters that

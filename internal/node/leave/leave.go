@@ -54,6 +54,7 @@ type Config struct {
 	Drainer  *dispatch.Drainer
 
 	FlushRemote func(context.Context) error // for the volumes of other sites
+	Borrowers   func() []ids.Node           // see hostfs.Server.Borrowers
 }
 
 // Leaver takes this node out of the cluster, and removes other nodes.

@@ -86,6 +86,8 @@ type Config struct {
 
 	// Voters lists the nodes that vote in any group.
 	Voters func() []ids.Node
+	// Borrowers is hostfs.Server.Borrowers.
+	Borrowers func() []ids.Node
 	// Secure makes this node's writes durable.
 	Secure func(ctx context.Context, since clock.Instant) error
 }

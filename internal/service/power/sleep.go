@@ -108,6 +108,12 @@ func (s *Service) obstacle(ctx context.Context) string {
 	if why := cmp.Or(s.duty(ctx), s.booking()); why != "" {
 		return why
 	}
+	jobs := s.cfg.Manager.Jobs()
+	for i := range jobs {
+		if why := s.stays(ctx, &jobs[i].Record); why != "" {
+			return fmt.Sprintf("job %d stays: %s", jobs[i].Record.ID, why)
+		}
+	}
 	tasks, err := s.tasks()
 	if err != nil {
 		return errs.Line(err)
@@ -118,14 +124,8 @@ func (s *Service) obstacle(ctx context.Context) string {
 			return fmt.Sprintf("the queue cannot move job %d", tasks[i])
 		}
 	}
-	jobs := s.cfg.Manager.Jobs()
 	if len(jobs) == 0 {
 		return s.localUse()
-	}
-	for i := range jobs {
-		if why := s.stays(ctx, &jobs[i].Record); why != "" {
-			return fmt.Sprintf("job %d stays: %s", jobs[i].Record.ID, why)
-		}
 	}
 	return ""
 }
@@ -139,6 +139,8 @@ func (s *Service) stays(ctx context.Context, j *jobstate.Job) string {
 		return "it is a worker of unum each"
 	case j.Local.Replica.Replaced(): // a drain would stop it and start another
 		return "it is a replica of service " + j.Local.Replica.Service
+	case j.Local.Replica == nil && !j.Local.Root.Layered() && j.Local.Root.FirstNode() == 0:
+		return "it would go on using this node's files after a move"
 	}
 	leader, _ := s.cfg.State.Group().Leader() // stands for the target, which the migration checks again
 	return s.cfg.Manager.Hindrance(ctx, j.ID, leader)
@@ -179,6 +181,9 @@ func (s *Service) duty(ctx context.Context) string {
 	}
 	if jobs := s.cfg.Home.RootUsers(ctx, s.cfg.Self); len(jobs) > 0 {
 		return fmt.Sprintf("job %d uses its files", jobs[0].Record.ID)
+	}
+	if nodes := s.cfg.Borrowers(); len(nodes) > 0 { // such a node may not have answered
+		return fmt.Sprintf("a job on %v uses its files", nodes[0])
 	}
 	if s.cfg.Home.Attending() {
 		return "it is the home of an attached job"

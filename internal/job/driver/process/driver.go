@@ -227,7 +227,7 @@ func (d *Driver) startDeadline() time.Time {
 
 func shimSpec(s *driver.Spec) *shim.Spec {
 	return &shim.Spec{Program: s.Program, UID: s.User.UID, GID: s.User.GID, Groups: s.User.Groups, Root: (*shim.Root)(s.Root),
-		Note: s.Note, Secrets: s.Secrets, Server: s.Server, Away: s.Remote, Look: s.Check, Like: s.Like, Binds: s.Binds}
+		Note: s.Note, Secrets: s.Secrets, Server: s.Server, Away: s.Remote, Look: s.Check, Like: s.Like, Binds: s.Binds, Grafts: s.Grafts}
 }
 
 // explain says why a program did not start, in a shell's words where a shell has any.

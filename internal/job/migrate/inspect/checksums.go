@@ -95,7 +95,7 @@ func pinAt(dir int, path string, resolve uint64) (int, *unix.Statx_t, error) {
 
 // compared reports whether the contents of a file must be equal on both machines.
 func (f *File) compared() bool {
-	return f.Place == Machine && !f.Write && f.Mode&unix.S_IFMT == unix.S_IFREG
+	return f.Place == Machine && !f.Kept && !f.Write && f.Mode&unix.S_IFMT == unix.S_IFREG
 }
 
 // Add gives the machine's own files of a survey their sums. A file that has changed or whose
@@ -142,7 +142,11 @@ func (c *Sums) alike(s *Survey, dir int, root string, still bool) error {
 		}
 		path := string(f.Path)
 		shared := dir != unix.AT_FDCWD || root != "" && !jobapi.IsOwn(path)
-		if shared {
+		if f.Kept && s.Kept != nil {
+			if shared = true; !s.Kept.InMount(path) {
+				path = filepath.Join(root, path)
+			}
+		} else if shared {
 			path = filepath.Join(root, path)
 		} else if f.Write {
 			return cannot("it writes to %s, which is local to its machine", f.Path)
@@ -155,6 +159,8 @@ func (c *Sums) alike(s *Survey, dir int, root string, still bool) error {
 		same := uint32(st.Mode) == f.Mode && (shared || st.Uid == f.UID && st.Gid == f.GID) || string(f.Path) == "/"
 		switch {
 		case !same || f.Mode&unix.S_IFMT != unix.S_IFREG:
+		case f.Kept:
+			same = !still || f.isUnchanged(st)
 		case f.Write:
 			same = !still || int64(st.Size) == f.Size
 		default:

@@ -77,7 +77,9 @@ func (s *surveyor) relink(p *process, f *File, has func(string) string) error {
 	}
 	name := s.links.find(p, filepath.Dir(path), f)
 	if name != "" {
-		f.Path, f.Nameless, f.Relinked = []byte(name), false, true
+		if f.Path, f.Nameless, f.Relinked = []byte(name), false, true; s.keeps(name) {
+			f.Place, f.Kept = Machine, true
+		}
 		return nil
 	}
 	if st, err := look(f.Via); err != nil || st.Nlink == 0 { // the job has just removed that name too
@@ -125,13 +127,18 @@ func (f *File) reopen() (*os.File, error) {
 // firstScriptFD is the lowest descriptor on which a shell keeps its script.
 const firstScriptFD = 10
 
-func (p *process) isShell() bool {
+// program returns the name of the file that the process executes.
+func (p *process) program() string {
 	exe, _ := os.Readlink(p.path("exe"))
-	return slices.Contains([]string{"sh", "bash", "dash", "zsh", "ksh"}, filepath.Base(exe))
+	return filepath.Base(exe)
 }
 
-// isJVMCounters reports whether it is the file of performance counters that a JVM locks, and no other process wants.
-func (f *File) isJVMCounters() bool {
+func (p *process) isShell() bool {
+	return slices.Contains([]string{"sh", "bash", "dash", "zsh", "ksh"}, p.program())
+}
+
+// IsJVMCounters reports whether it is the file of performance counters that a JVM locks, and no other process wants.
+func (f *File) IsJVMCounters() bool {
 	return strings.HasPrefix(filepath.Base(filepath.Dir(string(f.Path))), "hsperfdata_")
 }
 
@@ -140,12 +147,28 @@ func (s *surveyor) copied(p *process, fd int, f *File, has string) error {
 	switch {
 	case f.Write && f.isDatabase():
 		return cannot("%s, an SQLite database, and SQLite refuses to write to a copy; keep it in the shared file system", has)
-	case s.layer == "" && locks(p, fd) && !f.isJVMCounters():
+	case s.layer == "" && locks(p, fd) && !f.IsJVMCounters():
 		s.Risks.Add(has + " and locked, and a lock on the copy does not exclude programs that use the original")
 	case f.Read && !f.Write && fd != 0 && (fd < firstScriptFD || !p.isShell()):
-		s.Risks.Copied = clip(has + " for reading, and programs such as tar and tail -F take the copy for a replaced file")
+		s.readers = append(s.readers, reader{fileKey{string(f.Path), f.Mount, f.Ino}, has})
 	}
 	return nil
+}
+
+// reader is a descriptor through which the job reads a file that is copied.
+type reader struct {
+	file fileKey
+	has  string
+}
+
+// judgeCopies warns of a reader that may take the copy for another file. A program that has mapped the file, as NumPy
+// does with an array, only keeps the descriptor along with the mapping.
+func (s *surveyor) judgeCopies() {
+	for _, r := range s.readers {
+		if i, ok := s.seen[r.file]; ok && !s.Files[i].Mapped {
+			s.Risks.Copied = clip(r.has + " for reading; on the new node it reads an identical copy, but a few programs, such as tar and tail -F, take the copy for a replaced file")
+		}
+	}
 }
 
 // listing judges a descriptor of a directory outside the shared file system. A position in it means

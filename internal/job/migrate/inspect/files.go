@@ -174,8 +174,12 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 			f.Overwrites = f.Write && !appends(p, fd)
 			s.Open = append(s.Open, handoff.Descriptor{PID: p.pid, FD: fd, Ino: ids.Inode(f.Ino)})
 		}
-	case !f.Nameless && f.isSSSDCache():
+	case !f.Nameless && (f.isSSSDCache() || s.keeps(path) && format == unix.S_IFREG && f.IsJVMCounters()):
 		f.Place, f.Nameless, st.Nlink = Copied, true, 0
+	case !f.Nameless && !inTree && s.keeps(path):
+		if err := s.kept(p, fd, &f, has(path)); err != nil {
+			return err
+		}
 	case f.Nameless, !inTree && s.layer.Copies(path):
 		f.Place = Copied
 	case format == unix.S_IFIFO:
@@ -187,10 +191,10 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	default:
 		f.Place = Machine
 		if f.Write {
-			s.Tied = has(path) + " for writing, and that file is local to this machine"
+			s.LocalUse = has(path) + " for writing, and that file is local to this machine"
 		}
 		if link == "cwd" && path != "/" {
-			s.Tied = has(path) + ", which is local to this machine"
+			s.LocalUse = has(path) + ", which is local to this machine"
 		}
 	}
 	if s.images == 0 && (f.Place == Copied || f.Place == Machine) {

@@ -69,6 +69,19 @@ func act(role string, words []string) error {
 			err = keep(unix.Open(arg, map[string]int{"write": unix.O_WRONLY, "both": unix.O_RDWR, "name": unix.O_PATH}[verb]|unix.O_NOCTTY, 0))
 		case "lock":
 			err = unix.Flock(next-1, unix.LOCK_EX)
+		case "map": // shared, and writable if the last descriptor is
+			if _, err = unix.Mmap(next-1, 0, 1, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED); err == unix.EACCES {
+				_, err = unix.Mmap(next-1, 0, 1, unix.PROT_READ, unix.MAP_SHARED)
+			}
+		case "library":
+			if err = keep(unix.Open(arg, unix.O_RDONLY|unix.O_CREAT, 0o644)); err == nil {
+				_, err = unix.Mmap(next-1, 0, 1, unix.PROT_READ, unix.MAP_PRIVATE)
+			}
+		case "pair": // a listener with a client in the job
+			var l net.Listener
+			if l, err = net.Listen("tcp4", arg); err == nil {
+				err = errors.Join(socket(net.Dial("tcp", l.Addr().String())), socket(l.Accept()), socket(l, nil))
+			}
 		case "remove":
 			err = os.Remove(arg)
 		case "cd":
@@ -224,7 +237,7 @@ func TestSurvey(t *testing.T) {
 			t.Errorf("%s is not as it should be in %+v", path, s.Files)
 		}
 	}
-	if !slices.Equal(s.PIDs, []int{j.Program}) || s.Memory == 0 || s.Tied != "" || !slices.Equal(s.Scratch(), []string{dir + "/tmp/a", dir + "/tmp/b", dir + "/tmp"}) {
+	if !slices.Equal(s.PIDs, []int{j.Program}) || s.Memory == 0 || s.Tied+s.LocalUse != "" || !slices.Equal(s.Scratch(), []string{dir + "/tmp/a", dir + "/tmp/b", dir + "/tmp"}) {
 		t.Errorf("%v, %d bytes, %q, %v", s.PIDs, s.Memory, s.Tied, s.Scratch())
 	}
 	if s.Threads < 1 || s.Descriptors < 3 {
@@ -236,7 +249,7 @@ func TestSurvey(t *testing.T) {
 	}
 	for words, want := range map[string]string{"child cd=@/d": "it works in " + dir + "/d", "child serve-tcp=127.0.0.1:0": "it listens on port"} {
 		s, err := Take(start(t, dir, words), false)
-		if must(t, err); !strings.HasPrefix(s.Tied, want) || len(s.PIDs) != 2 || len(s.Here) != 2 {
+		if must(t, err); !strings.HasPrefix(s.Tied+s.LocalUse, want) || len(s.PIDs) != 2 || len(s.Here) != 2 {
 			t.Errorf("%s: %q, %v", words, s.Tied, s.Here)
 		}
 	}

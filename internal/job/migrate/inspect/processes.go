@@ -76,9 +76,9 @@ func Take(j Job, still bool) (*Survey, error) {
 	if len(ps) == 0 {
 		return nil, errs.E(errs.NotFound, "", "", "the job is exiting")
 	}
-	s := &surveyor{still: still, images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}, twoWay: map[string]bool{}}
+	s := &surveyor{still: still, images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}, Kept: j.Kept}, seen: map[fileKey]int{}, twoWay: map[string]bool{}}
 	s.sockets.ownAddress, s.sockets.still = j.OwnAddress, still
-	s.layer, s.sockets.layer = j.Layer, j.Layer
+	s.layer, s.sockets.layer, s.sockets.keeps = j.Layer, j.Layer, s.keeps
 	if err := s.surroundings(j, ps[0]); err != nil {
 		return nil, err
 	}
@@ -96,7 +96,13 @@ func Take(j Job, still bool) (*Survey, error) {
 		ps = append(ps, children(p.pid)...)
 	}
 	if j.Rooted {
-		s.Tied = ""
+		s.LocalUse = ""
+	}
+	s.judgeCopies()
+	if j.Departs && !still {
+		if err := s.checkSharedMemory(); err != nil {
+			return nil, err
+		}
 	}
 	if err := s.states(j); err != nil {
 		return nil, err

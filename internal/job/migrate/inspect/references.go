@@ -40,6 +40,9 @@ func (s *surveyor) inotify(p *process, fd int, has string) error {
 		return cannot("%s with events that it has not read", has)
 	}
 	watches := parseWatches(p.read(fmt.Sprint("fdinfo/", fd)))
+	if s.Kept != nil {
+		return s.checkWatches(watches, has)
+	}
 	for _, area := range tmpfiles.Areas {
 		for _, path := range watchedIn(p.path("root"+area), watches) {
 			path, removed := strings.CutSuffix(path, " (deleted)")

@@ -23,7 +23,7 @@ type Risks struct {
 	Always []string `cbor:"1,keyasint,omitempty"`
 	// Device is the device number of the shared file system as the job knows it; 0: unknown.
 	Device uint64 `cbor:"2,keyasint,omitempty"`
-	// OnOtherDevice is a reason that applies where that number differs: a lock or a shared mapping.
+	// OnOtherDevice is a reason that applies where that number differs: a lock or a writable shared mapping.
 	OnOtherDevice string `cbor:"3,keyasint,omitempty"`
 	// Copied is a reason why the job may notice that a temporary file has become a copy. Few programs do, so
 	// the job only counts as tied to its machine: it still moves rather than being killed.
@@ -60,7 +60,7 @@ func (r *Risks) At(device uint64) (warnings []string, safe bool) {
 	if r.OnOtherDevice == "" {
 		return append(warnings, differs+": programs that compare device numbers, such as tar, find and SQLite, may mistake its files for other ones"), safe
 	}
-	return append(warnings, r.OnOtherDevice+", and "+differs+": a database such as SQLite may lose committed data"), false
+	return append(warnings, r.OnOtherDevice+", and "+differs+": if that file belongs to an SQLite database, the job may lose committed data"), false
 }
 
 func deviceName(device uint64) string {
@@ -79,17 +79,18 @@ func DeviceOf(path string) uint64 {
 	return device(st)
 }
 
-// sharedMappings notes whether a process has a shared mapping of a file in the shared file system.
+// sharedMappings notes those of a process. One that cannot be written, as of a database that is only searched, loses
+// nothing if the device number changes.
 func (s *surveyor) sharedMappings(p *process) error {
-	if s.Risks.Device = s.tree; s.tree == 0 || s.Risks.OnOtherDevice != "" {
-		return nil
-	}
+	s.Risks.Device = s.tree
 	maps, err := os.ReadFile(p.path("maps"))
 	dev := fmt.Sprintf("%02x:%02x", unix.Major(s.tree), unix.Minor(s.tree))
-	for line := range strings.Lines(string(maps)) {
-		if f := strings.SplitN(line, " ", 6); len(f) == 6 && f[3] == dev && strings.HasSuffix(f[1], "s") {
-			s.Risks.NeedsDevice("it has a shared mapping of " + strings.TrimSpace(f[5]))
-			break
+	for _, m := range parseSharedMappings(string(maps)) {
+		switch inTree := s.tree != 0 && m.device == dev; {
+		case inTree && m.writable:
+			s.Risks.NeedsDevice("it has a shared mapping of " + m.path + " for writing")
+		case !inTree && s.keeps(m.path) && m.mayShareMemory():
+			s.mappings = append(s.mappings, m)
 		}
 	}
 	return err

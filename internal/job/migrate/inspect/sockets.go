@@ -16,7 +16,7 @@ import (
 type sockets struct {
 	ends      []end
 	paths     [][]byte
-	tied      string
+	listeners []listener
 	multipath bool
 	reset     []uint64
 	still     bool
@@ -24,6 +24,7 @@ type sockets struct {
 	ownAddress bool // see Job
 	external   [][2]int
 	layer      tmpfiles.Layer
+	keeps      func(path string) bool // see Survey.keeps
 }
 
 // end is a socket of IP that has a peer.
@@ -80,6 +81,8 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 		}
 		switch {
 		case name.Name == "", strings.HasPrefix(name.Name, "@"):
+		case ss.keeps(name.Name):
+			return cannot("it listens on %s, and a socket in a local directory cannot move %s", name.Name, who)
 		case ss.layer.CopiesSocket(name.Name) && !strings.Contains(name.Name, "/../"):
 			ss.paths = append(ss.paths, []byte(name.Name))
 		default:
@@ -111,7 +114,7 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 	case !ss.ownAddress && lasts(ss.still, func() bool { return unaccepted(sock) }):
 		return cannot("it has not accepted a connection to port %d %s", self.Port(), who)
 	case !other.IsValid() && self.Port() != 0:
-		ss.tied = fmt.Sprintf("it listens on port %d %s, and its clients would not find it", self.Port(), who)
+		ss.listeners = append(ss.listeners, listener{self, p.pid, who})
 	}
 	return nil
 }
@@ -131,18 +134,22 @@ func peerClosed(sock int) bool {
 // judge says whether each connection has both ends in the job.
 func (ss *sockets) judge(s *Survey, still bool) error {
 	s.Sockets, s.Multipath, s.external, s.Reset = ss.paths, ss.multipath, ss.external, ss.reset
-	if ss.tied != "" {
-		s.Tied = ss.tied
-	}
 	has := map[[2]netip.AddrPort]bool{}
 	for _, e := range ss.ends {
 		has[[2]netip.AddrPort{e.self, e.peer}] = true
 	}
+	hasOutsider := false
 	for _, e := range ss.ends {
+		if e.who == "" || has[[2]netip.AddrPort{e.peer, e.self}] {
+			continue
+		}
 		// Of a job that runs and serves, the other end may have come since it was looked for.
-		if e.who != "" && !has[[2]netip.AddrPort{e.peer, e.self}] && (still || ss.tied == "" && !ss.ownAddress) {
+		if hasOutsider = true; still || len(ss.listeners) == 0 && !ss.ownAddress {
 			return cannot("it is connected to %v, which is not in the job %s", e.peer, e.who)
 		}
+	}
+	if l := ss.publicListener(hasOutsider); l != nil {
+		s.Tied = fmt.Sprintf("it listens on port %d %s; if it is waiting for clients outside the job, they would not find it after a move", l.at.Port(), l.who)
 	}
 	return nil
 }

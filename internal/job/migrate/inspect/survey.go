@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/handoff"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
@@ -45,6 +46,9 @@ type File struct {
 
 	Overwrites bool `cbor:"18,keyasint,omitempty"` // a descriptor writes to it without O_APPEND; only for a Tree's file
 
+	Kept     bool  `cbor:"19,keyasint,omitempty"` // it is a Machine's, and the job reopens the same file on its first node
+	Modified int64 `cbor:"20,keyasint,omitempty"` // of such a file, in Unix nanoseconds, after Survey.Settle
+
 	Via     string `cbor:"-"` // a link in /proc that leads to it
 	version version
 }
@@ -76,6 +80,8 @@ type Survey struct {
 	Watched [][]byte `cbor:"33,keyasint,omitempty"` // the paths in /tmp and the like that it watches by inotify
 	Reset   []uint64 `cbor:"36,keyasint,omitempty"` // the inodes of sockets that are restored as reset by their peers
 
+	Kept *jobstate.Kept `cbor:"160,keyasint,omitempty"` // as in Job
+
 	// What means something on this node only.
 	Multipath   bool                 `cbor:"-"` // it listens with Multipath TCP
 	Here        map[int]int          `cbor:"-"` // the processes' numbers on the node, by PIDs
@@ -84,6 +90,8 @@ type Survey struct {
 	Aliases     []Alias              `cbor:"-"` // its descriptors of /dev/tty
 	// Tied says why the job may miss this machine although it can move; "": nothing shows that.
 	Tied string `cbor:"-"`
+	// LocalUse says which file of this machine the job would lose by a move; "": it holds none.
+	LocalUse string `cbor:"-"`
 
 	external [][2]int // PID and descriptor of the TCP sockets that move with its address
 }
@@ -98,6 +106,9 @@ type Job struct {
 	Shares bool
 	// Rooted says that it has them wherever it runs: they do not tie it.
 	Rooted bool
+	// Kept is set if it keeps its first node's files, and Departs if it is still on that node.
+	Kept    *jobstate.Kept
+	Departs bool
 	// OwnAddress says that its address moves with it, and so do its connections.
 	OwnAddress bool
 	// Layer is set if it has an image.
@@ -125,6 +136,8 @@ type surveyor struct {
 	spaces    map[string]string          // the namespaces that each process is to be in
 	seen      map[fileKey]int            // in Files
 	twoWay    map[string]bool            // pipes, by their inodes
+	mappings  []mapping                  // of kept files, for which mayShareMemory holds
+	readers   []reader
 	still     bool
 	links     links
 	datagrams datagrams

@@ -18,6 +18,14 @@ func (s *Survey) CheckUsers(uid, gid uint32) error {
 }
 
 func (s *Survey) onlyUser(uid, gid uint32) error {
+	if p, kind, id := s.otherUser(uid, gid); p != nil {
+		return cannot("a process runs as %s %s, not as the job's, and CRIU cannot dump it because the daemon lacks CAP_SYS_RESOURCE (%v)", kind, id, p)
+	}
+	return nil
+}
+
+// otherUser returns a process that has another ID, with the kind and the value of that ID; nil if there is none.
+func (s *Survey) otherUser(uid, gid uint32) (_ *process, kind, id string) {
 	for _, pid := range s.PIDs {
 		p := processOf(s.Here[pid])
 		for _, want := range []struct {
@@ -27,9 +35,9 @@ func (s *Survey) onlyUser(uid, gid uint32) error {
 			ids := p.status.Words(want.field)
 			ids = ids[:min(len(ids), 3)] // real, effective and saved
 			if i := slices.IndexFunc(ids, func(id string) bool { return id != strconv.Itoa(int(want.id)) }); i >= 0 && !p.zombie() {
-				return cannot("a process runs as %s %s, not as the job's, and CRIU cannot dump it because the daemon lacks CAP_SYS_RESOURCE (%v)", want.kind, ids[i], p)
+				return p, want.kind, ids[i]
 			}
 		}
 	}
-	return nil
+	return nil, "", ""
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -20,6 +21,7 @@ import (
 type Choice struct {
 	Own    Own
 	Layer  Layer     // replaces the areas
+	Kept   []string  // areas that are not copied, because the job goes on using them
 	Held   []string  // paths of what it has open, or works in
 	Temp   string    // its TMPDIR, which is looked through as the areas are
 	UID    uint32    // its user
@@ -75,6 +77,9 @@ func (p *packer) all() error {
 		return p.layer()
 	}
 	for _, p.area = range Areas {
+		if slices.Contains(p.Kept, p.area) {
+			continue
+		}
 		dir, own := p.area, p.Own.has(p.area)
 		if own {
 			dir = p.Own.dir(p.area)

@@ -1,0 +1,154 @@
+package hostfs
+
+import (
+	"context"
+	"hash/fnv"
+	"slices"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/sys/procinfo"
+)
+
+// A strict view serves one job that was written for local files and has been moved away from them. Such a job may
+// ignore an I/O error that a local disk would never report. So a strict view is lost as a whole at the first such
+// error, and holds the error back until the job's node has had time to kill the job.
+
+// killGrace is how long a strict view stays mounted after it is lost.
+const killGrace = 2 * time.Second
+
+// sharedMemory is the only local mount below a foreign one that can be looked up, and only by a strict view.
+const sharedMemory = "dev/shm"
+
+// Boot identifies this boot of the machine, or of the container that the daemon runs in. It is never 0.
+var Boot = sync.OnceValue(func() uint64 {
+	h := fnv.New64a()
+	h.Write(strconv.AppendUint([]byte(clock.BootID()), procinfo.StatOf(1).Born, 10))
+	return h.Sum64() | 1
+})
+
+// The reasons for which a view is lost. Each completes the sentence "it used the files of node n1, ".
+var (
+	errRebooted  = errs.E(errs.Stale, "", "", "which has been rebooted")
+	errLocksLost = errs.E(errs.Stale, "", "", "and lost its locks there when a daemon restarted")
+	errFileLost  = errs.E(errs.Stale, "", "", "and lost a file that it had open there")
+	errUnknown   = errs.E(errs.IO, "", "", "and the outcome of one of its operations there is unknown")
+	errUnmounted = errs.E(errs.Unavailable, "", "", "and their mount has ended")
+)
+
+// loss records why a view is of no use any more.
+type loss struct {
+	once  sync.Once
+	done  chan struct{}
+	cause error // set before done is closed
+}
+
+func (l *loss) record(cause error) {
+	l.once.Do(func() {
+		l.cause = cause
+		close(l.done)
+	})
+}
+
+// makeStrict ties the view to one boot of its node.
+func (v *view) makeStrict(boot uint64) {
+	v.boot, v.diary.first.Boot = boot, boot
+	v.presence = v.hold(&handle{node: v.node})
+}
+
+// failIfStrict gives a strict view up, and returns when the caller may report the error to its program. v may be nil.
+func (v *view) failIfStrict(ctx context.Context, cause error) {
+	if v == nil || v.boot == 0 {
+		return
+	}
+	v.loss.record(cause)
+	select {
+	case <-v.ended:
+	case <-ctx.Done():
+	}
+}
+
+// networkFault returns why a request's error is one that a local disk would not have reported, or nil.
+func networkFault(ctx context.Context, q *request, err error) error {
+	_, answered := err.(syscall.Errno)
+	switch {
+	case err == nil, q.Op == opClose:
+		return nil
+	case ctx.Err() != nil && (q.repeatable() || q.Op == opLock || err != syscall.EHOSTDOWN): // the program has been interrupted
+		return nil
+	case err == syscall.ESTALE && (q.onHandle() || q.Op == opLock):
+		return errFileLost
+	case err == syscall.EHOSTDOWN, !answered:
+		return errUnknown
+	}
+	return nil
+}
+
+// checkAnswer gives a strict view up if an answer shows that its node has forgotten what the job relies on.
+func (v *view) checkAnswer(a *answer, lastSession uint64) {
+	switch {
+	case v.boot == 0:
+	case a.Rebooted:
+		v.loss.record(errRebooted)
+	case lastSession != 0 && lastSession != a.Session && v.locks.any():
+		v.loss.record(errLocksLost)
+	}
+}
+
+// writesByMapping reports whether the job of a strict view has written to an inode through a mapping, and still has it
+// open. Each write-back comes back as a change. If that dropped the pages, the dirty ones would be written back again,
+// and a program that keeps its shared memory there would do little else. The caller holds v.mu.
+func (v *view) writesByMapping(ino ids.Inode) bool {
+	return v.boot != 0 && slices.ContainsFunc(v.handlesOf(ino), func(fh uint64) bool { return v.files[fh] != nil && v.files[fh].mapped })
+}
+
+// GetStrict mounts a strict view of the given boot of a node. It ends with release.
+func (vs *Views) GetStrict(ctx context.Context, node ids.Node, p Person, boot uint64) (v *View, release func(), err error) {
+	return vs.get(ctx, node, p, boot)
+}
+
+// Dir returns the directory below which the views are mounted; "" if vs is nil.
+func (vs *Views) Dir() string {
+	if vs == nil {
+		return ""
+	}
+	return vs.dir
+}
+
+// notePresence records that a guest has a strict view, until it closes the handle.
+func (s *Server) notePresence(ctx context.Context, g *guest, handle uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ctx.Err() == nil && len(g.strict) < maxHeld { // else the close may have overtaken this request
+		g.strict[handle] = true
+	}
+}
+
+// Borrowers lists the nodes that run a job with a strict view of this node. A node that has become unresponsive stays
+// in the list for as long as its jobs wait for this one.
+func (s *Server) Borrowers() (nodes []ids.Node) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for n, g := range s.guests {
+		if len(g.strict) > 0 {
+			nodes = append(nodes, n)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
+}
+
+// lookupSharedMemory describes /dev/shm, if it is a local mount.
+func (s *Server) lookupSharedMemory(q *request) (answer, error) {
+	fd, _, err := s.find(place{Path: sharedMemory})
+	if err != nil || fd < 0 {
+		return answer{}, syscall.ENOENT
+	}
+	defer syscall.Close(fd)
+	return s.describe(q, fd)
+}
