@@ -51,6 +51,7 @@ func TestWordsThatKeepAChild(t *testing.T) {
 		os.WriteFile("plain", []byte("-O2 a.c\n"), 0o600), os.WriteFile("inner", []byte(`"-I/run/x"`), 0o600), os.WriteFile("outer", []byte("-c @inner\n"), 0o600),
 		os.WriteFile("circle", []byte("@circle"), 0o600), os.WriteFile("script", []byte("#!/bin/sh\ndate >/dev/shm/x\n"), 0o700))
 	defer l.Close()
+	must(t, os.WriteFile("wal.db", []byte("SQLite format 3\x00\x10\x00\x02\x02"), 0o600), os.WriteFile("journal.db", []byte("SQLite format 3\x00\x10\x00\x01\x01"), 0o600))
 	for _, c := range []struct {
 		args, env []string
 		want      jobstate.StayReason
@@ -69,6 +70,8 @@ func TestWordsThatKeepAChild(t *testing.T) {
 		{args: []string{"/"}, want: jobstate.StayLocalPath},
 		{args: []string{"named pipe"}, want: jobstate.StayLocalPath},
 		{args: []string{"unix:socket"}, want: jobstate.StayLocalPath},
+		{args: []string{"journal.db"}},
+		{args: []string{"--db=wal.db"}, want: jobstate.StayLocalPath},
 		{args: []string{"@outer"}, want: jobstate.StayLocalPath},
 		{args: []string{"-Wl,@outer"}, want: jobstate.StayLocalPath},
 		{env: []string{"TMPDIR=/dev/shm"}, want: jobstate.StayLocalPath},

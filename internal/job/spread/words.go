@@ -136,8 +136,17 @@ func (c *wordCheck) checkPath(path, source string) {
 	default:
 		if c.seen[path] = true; !isShared(path) {
 			c.object(jobstate.StayLocalPath, source, path)
+		} else if isLocalWALDatabase(path) {
+			c.object(jobstate.StayLocalPath, source, path+", an SQLite database in WAL mode")
 		}
 	}
+}
+
+// isLocalWALDatabase reports whether a file is a database that only one node at a time can have open.
+func isLocalWALDatabase(path string) bool {
+	const magic, versionAt, wal = "SQLite format 3\x00", 18, 2
+	head := readStart(path, versionAt+1)
+	return len(head) > versionAt && string(head[:len(magic)]) == magic && head[versionAt] == wal && !strings.HasPrefix(realPath(path), jobapi.Tree)
 }
 
 // checkMountsBelow objects to a directory that a program may walk, if other nodes see a part of it as empty.
