@@ -91,8 +91,10 @@ func (v *view) Open(ctx context.Context, _ vfs.Request, ino ids.Inode, flags uin
 
 // bypasses reports whether a handle with these flags writes past the page cache. A cached write keeps its page locked until
 // it is answered. If the daemon is killed while it invalidates that page, it cannot exit, and the guard aborts the mount.
+// Appends always bypass it: a cached one is split at the end of a page, and another node's could come between the parts.
 func (v *view) bypasses(flags uint32) bool {
-	return flags&unix.O_ACCMODE == unix.O_WRONLY && v.kernel.MapsDirect()
+	mode := flags & unix.O_ACCMODE
+	return mode != unix.O_RDONLY && flags&unix.O_APPEND != 0 || mode == unix.O_WRONLY && v.kernel.MapsDirect()
 }
 
 // share returns the handle that is kept for those who read an inode; 0 if there is none, or it does not do.
@@ -184,7 +186,7 @@ func (v *view) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 		v.unkeep(k) // the next exec needs a handle from after this change
 	}
 	f := v.files[fh]
-	stale := f != nil && v.bypasses(f.flags) && v.kernel.StalePages()
+	stale := f != nil && !w.FromCache && v.bypasses(f.flags) && v.kernel.StalePages()
 	v.mu.Unlock()
 	if stale && err == nil {
 		_, err = v.kernel.InvalidateInode(ino, int64(off), int64(n))

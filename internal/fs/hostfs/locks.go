@@ -106,14 +106,21 @@ func (ls *locks) put(ino ids.Inode, key lockKey, l locker) {
 func (v *view) unlock(req vfs.Request, ino ids.Inode, is func(key *lockKey, via uint64) bool) {
 	var handles []uint64
 	v.locks.mu.Lock()
-	for key, l := range v.locks.of[ino] {
-		if is(&key, l.via) {
-			handles = append(handles, l.handle)
-			v.memory.Free(l.slot)
-			delete(v.locks.of[ino], key)
+	owners := v.locks.of[ino]
+	end := func(key lockKey) {
+		handles = append(handles, owners[key].handle)
+		v.memory.Free(owners[key].slot)
+		delete(owners, key)
+	}
+	for key, l := range owners {
+		if key != wholeView && is(&key, l.via) {
+			end(key)
 		}
 	}
-	if len(v.locks.of[ino]) == 0 {
+	if _, has := owners[wholeView]; has && len(owners) == 1 {
+		end(wholeView)
+	}
+	if len(owners) == 0 {
 		delete(v.locks.of, ino)
 	}
 	v.locks.mu.Unlock()
@@ -137,8 +144,15 @@ func (v *view) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, via 
 		via = 0
 	}
 	fh, err := v.locker(ctx, ino, lockKey{l.Owner, l.Kind == meta.LockFlock}, via)
+	claims := v.moveIndexLock(ino, &l) && l.Type != unix.F_UNLCK
 	for fh != 0 {
-		if _, _, err = v.use(ctx, fh, request{Op: opLock, Lock: &l}, nil); err != syscall.EAGAIN || !wait {
+		if err = nil; claims {
+			err = v.claimIndex(ctx, ino, via)
+		}
+		if err == nil {
+			_, _, err = v.use(ctx, fh, request{Op: opLock, Lock: &l}, nil)
+		}
+		if err != syscall.EAGAIN || !wait {
 			break
 		}
 		if !clock.Sleep(ctx, lockAgain) {
@@ -154,9 +168,13 @@ func (v *view) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, via 
 // GetLock returns the first lock in the way of l.
 func (v *view) GetLock(ctx context.Context, req vfs.Request, ino ids.Inode, through uint64, l meta.Lock) (meta.Lock, error) {
 	fh, _ := v.locker(ctx, ino, lockKey{owner: l.Owner}, 0)
+	moved := v.moveIndexLock(ino, &l)
 	a, _, err := v.use(ctx, cmp.Or(fh, through), request{Op: opTestLock, Lock: &l}, nil)
 	if err != nil || a.Lock == nil {
 		return meta.Lock{}, err
+	}
+	if moved {
+		a.Lock.Start, a.Lock.End = indexInUse, indexInUse
 	}
 	return *a.Lock, nil
 }

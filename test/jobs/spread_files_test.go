@@ -1,0 +1,44 @@
+package jobs
+
+import (
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// together runs a Python program on n1, n2 and n3 at once, with the files of n1. Each waits for the others before it begins.
+func together(program string) string {
+	return `rm -rf /tmp/together; mkdir /tmp/together; cd /tmp/together; cat > work.py <<'PY'
+import os, sqlite3, time
+node = os.uname()[1]
+open("ready." + node, "w").close()
+while not all(os.path.exists("ready." + n) for n in ("n1", "n2", "n3")): time.sleep(0.005)
+` + program + `
+PY
+printf '%s\n' n2,n3 n1,n3 n1,n2 | xargs -P3 -I{} unum run --on n1 --not-on {} --spread python3 -- sh -c 'python3 work.py && :'
+`
+}
+
+func TestSpreadChildrenShareALocalFile(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
+	testenv.Program(t, "/usr/bin/python3")
+	t.Parallel()
+	c := upForSpread(t)
+	c.want(together(`
+for mode in "a", "a+":
+    with open("log", mode, buffering=1) as f:
+        for _ in range(200): f.write(node * 500 + "\n")`)+`sort log | uniq -c | awk '{ print $1, length($2) }'`, "400 1000\n400 1000\n400 1000")
+	c.want(together(`
+done = 0
+while done < 100:
+    db = sqlite3.connect("db", isolation_level=None)
+    try:
+        for statement in "pragma journal_mode=wal", "pragma synchronous=off", "create table if not exists t(x)": db.execute(statement)
+        for _ in range(min(20, 100 - done)):
+            db.execute("insert into t values(1)")
+            done += 1
+            time.sleep(0.005)
+    except sqlite3.OperationalError as e:
+        if "lock" not in str(e): raise
+    db.close()`)+`python3 -c 'import sqlite3; print(*sqlite3.connect("db").execute("select count(*) from t").fetchone())'`, "300")
+}
