@@ -154,7 +154,7 @@ func (f *TaskFollower) awaitPredecessor(ctx context.Context, r *jobstate.Job) bo
 		last = old.record()
 	}
 	switch {
-	case last.Incarnation >= r.Incarnation && last.Node == f.m.cfg.Self:
+	case last.Runs() >= r.Runs() && last.Node == f.m.cfg.Self: // a move that never arrived here may have had this incarnation's number
 		if old == nil {
 			f.m.cfg.Registry.Put(last) // an earlier daemon may have had no time for that
 		}

@@ -149,6 +149,21 @@ func TestTaskRunsOnce(t *testing.T) {
 	stale("after a restart of the daemon")
 }
 
+// A daemon that dies while a job moves to its node leaves a record of an incarnation that has never begun. The job's next
+// run gets the same number.
+func TestTaskStartsWhereItFailedToArrive(t *testing.T) {
+	q := newQueuedTask(t, "exit 3")
+	q.mgrs[2].remember(jobstate.Job{ID: q.Job, Incarnation: 2, Moves: 1, Move: 0x71, Node: 2, State: jobstate.Lost, Spec: q.Record.Spec})
+	q.Record.Incarnation = 2
+	q.reg.mu.Lock()
+	q.reg.jobs[q.Job] = q.Record
+	q.reg.mu.Unlock()
+	q.show(q.Active)
+	if r := q.end(); r.State != jobstate.Exited || r.Code != 3 {
+		t.Errorf("%+v", r)
+	}
+}
+
 func TestTaskCannotStart(t *testing.T) {
 	output := func(q *queuedTask, name string) { q.launch.Batch.Output[0] = []byte(name) }
 	for want, c := range map[string]struct {
