@@ -29,25 +29,60 @@ func TestPreCopy(t *testing.T) {
 		})
 	}
 	t.Run("large", func(t *testing.T) { largeJobIsCopiedOnce(lab.In(t)) })
-	t.Run("cancelled", func(t *testing.T) { cancellingEndsTheCopy(lab.In(t)) })
+	t.Run("forked", func(t *testing.T) { readingAddsNoMemory(lab.In(t)) })
+	t.Run("urgent", func(t *testing.T) { urgentOrdersEndTheCopy(lab.In(t)) })
 	if !t.Failed() {
 		nothingLeft(lab)
 	}
 }
 
-// cancellingEndsTheCopy cancels a queued job whose memory would need minutes.
-func cancellingEndsTheCopy(c harness.MigrationLab) {
-	job := begin(c, "cancelled", "UNUM submit --not-on n1 --out out /unum/bin/counter ready 256")
-	to := map[string]string{"n2": "n3", "n3": "n2"}[strings.TrimSpace(c.Must("n1", "UNUM ps | awk '$1 == "+job+" { print $2 }'"))]
-	c.Lab("rate", to, "10mbit")
+// otherNode returns the one of n2 and n3 on which a job does not run.
+func otherNode(c harness.MigrationLab, job string) string {
+	return map[string]string{"n2": "n3", "n3": "n2"}[strings.TrimSpace(c.Must("n1", "UNUM ps | awk '$1 == "+job+" { print $2 }'"))]
+}
+
+// urgentOrdersEndTheCopy has things happen to a queued job that must not wait for the minute that its memory would need.
+func urgentOrdersEndTheCopy(c harness.MigrationLab) {
+	job := begin(c, "urgent", "UNUM slurm sbatch --parsable -x n1 -t 60 --signal B:WINCH@3580 -o out --wrap 'exec /unum/bin/counter ready 256'")
+	to := otherNode(c, job)
+	c.Lab("rate", to, "30mbit")
 	defer c.Lab("heal")
-	said, release := c.HoldMigration(to, "copying", "precopy", job, to)
-	release()
-	c.Must("n1", "UNUM kill "+job)
-	if answer := <-said; answer.Code != 1 || !strings.Contains(answer.Text, "cancelled") {
-		c.T.Errorf("%+v", answer)
+	for _, order := range []struct{ command, says string }{
+		{"true", "its time limit is near"}, {"UNUM slurm scontrol update TimeLimit=600 JobId=" + job, "its time limit was changed"},
+		{"UNUM slurm scancel -b -s WINCH " + job, "it was sent a signal"}, {"UNUM kill " + job, "cancelled"},
+	} {
+		said, release := c.HoldMigration(to, "copying", "precopy", job, to)
+		release()
+		c.Must("n1", order.command)
+		if answer := <-said; answer.Code != 1 || !strings.Contains(answer.Text, order.says) {
+			c.T.Fatalf("%s: %+v", order.command, answer)
+		}
+		harness.Until(c.T, "the target has given up", harness.MigrationLimit, func() bool {
+			_, code := c.Sh(to, "test -e /var/lib/unum/jobs/"+job)
+			return code != 0
+		})
 	}
 	if out, code := c.Sh("n1", "UNUM wait "+job); code != 143 {
+		c.T.Errorf("it ends with %d: %s", code, out)
+	}
+}
+
+// readingAddsNoMemory moves a job that has just forked, and whose memory limit has no room for a copy of its pages.
+func readingAddsNoMemory(c harness.MigrationLab) {
+	if _, code := c.Sh("n3", "[ $(wc -l < /proc/swaps) = 1 ]"); code != 0 || c.JobsMemory() == nil {
+		testenv.Missing(c.T, "needs the memory controller of control groups, and no swap")
+	}
+	job := begin(c, "forked", "UNUM submit --not-on n1 --mem 192M --out out /unum/bin/forkonce 128")
+	for _, method := range []string{"precopy", "lazy"} {
+		to := otherNode(c, job)
+		said, release := c.HoldMigration(map[string]string{"n2": "n3", "n3": "n2"}[to], "offered", method, job, to)
+		c.Must("n1", "cd /unum/forked && touch fork && while [ -e fork ]; do sleep 0.1; done")
+		release()
+		if answer := <-said; answer.Code != 0 {
+			c.T.Fatalf("%s: %+v", method, answer)
+		}
+	}
+	if out, code := c.Sh("n1", "touch /unum/forked/stop; UNUM wait "+job); code != 7 {
 		c.T.Errorf("it ends with %d: %s", code, out)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/unum-os/unum/test/harness"
 )
 
-// TestJobsOnTwoNodes migrates SQLite with its locks and its shared mapping, and keeps a container through a restart of the daemon.
+// TestJobsOnTwoNodes migrates SQLite with its locks and its shared mapping by both safe methods, and keeps a container through a restart of the daemon.
 func TestJobsOnTwoNodes(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
@@ -30,7 +30,9 @@ func TestJobsOnTwoNodes(t *testing.T) {
 		c.Must("n1", "cp "+rows+" /unum")
 		job := begin(c, "sqlite", "RUN bash /unum/rows.sh")
 		c.Migrate(job, "n1")
-		c.Migrate(job, "n2")
+		if m := c.Migrate(job, "n2", "--method precopy"); m.Method != "precopy" {
+			t.Errorf("%+v", m)
+		}
 		if got, want := end(c, "sqlite", job), "wal\n1\nok\ncode 7\n"; got != want {
 			t.Errorf("%q, want %q", got, want)
 		}

@@ -32,6 +32,9 @@ func (s peerServer) handleSignal(_ context.Context, _ ids.Node, req, _ []byte) (
 	case r.Signal < 0 || r.Signal > proto.MaxSignal || r.Target < proto.ToSteps || r.Target > proto.ToRanks:
 		return nil, nil, errs.E(errs.Invalid, "", "", "invalid signal %d or target %d", r.Signal, r.Target)
 	case j.move.Busy(), !j.hasStarted():
+		if r.Signal != 0 { // the caller repeats its request only for a few seconds
+			j.move.StopCopying("it was sent a signal")
+		}
 		return nil, nil, errs.E(errs.Stale, "", "", "job %d is starting, moving or being checkpointed", r.Job)
 	case j.queued && j.suspension.active():
 		return nil, nil, errs.E(errs.Busy, "", "", "job %d is suspended", r.Job)

@@ -105,7 +105,7 @@ func (tl *timeLimit) batch() *proto.Batch {
 	return &b
 }
 
-// warn sends Batch.Signal once. If the job migrates instead, its next node does that.
+// warn sends Batch.Signal once. If the job is frozen for a migration instead, its next node does that.
 func (tl *timeLimit) warn() {
 	j := tl.j
 	moving, lapsed := j.move.Busy(), j.lease.lapsed()
@@ -118,6 +118,9 @@ func (tl *timeLimit) warn() {
 		tl.warned = true
 	}
 	j.mu.Unlock()
+	if due && moving {
+		j.move.StopCopying("its time limit is near")
+	}
 	if !due || moving {
 		return
 	}
@@ -168,7 +171,9 @@ func (tl *timeLimit) update(t *queuestate.Task) bool {
 	j.mu.Lock()
 	limit := max(t.Limit, 0)
 	if same := limit == j.l.Timeout; same || moving || !j.started {
-		j.mu.Unlock()
+		if j.mu.Unlock(); !same {
+			j.move.StopCopying("its time limit was changed") // the old one might end it meanwhile
+		}
 		return same
 	}
 	var left time.Duration

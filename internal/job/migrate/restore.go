@@ -45,6 +45,7 @@ type Restore struct {
 	forget func()
 	watch  func() // says that its inotify watches exist
 
+	pidSpace string      // the job's PID namespace
 	restored map[int]int // the living processes' numbers on this node, by those in the job
 	held     bool        // CRIU has reached Complete
 	spent    bool        // it may have run here, or has taken its locks from the old node
@@ -130,6 +131,11 @@ func (s *Restore) alike(ctx context.Context, holds *inspect.Survey, still bool) 
 	return s.m.sums.Alike(holds, dir, still)
 }
 
+// inJob reports whether a thread of this node belongs to the job.
+func (s *Restore) inJob(pid int) bool {
+	return s.pidSpace != "" && procinfo.Namespace(pid, "pid") == s.pidSpace
+}
+
 // make makes the processes, which do not run yet. fetch begins to bring their memory, if the images lack it.
 func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) error {
 	m, p := s.m, s.pack
@@ -145,16 +151,15 @@ func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) e
 	if err != nil {
 		return err
 	}
-	pids := procinfo.Namespace(s.job.Shim, "pid")
-	inJob := func(pid int) bool { return pids != "" && procinfo.Namespace(pid, "pid") == pids }
+	s.pidSpace = procinfo.Namespace(s.job.Shim, "pid")
 	if m.cfg.Tree != nil {
-		s.watch = m.cfg.Tree.Arriving(s.id, s.began, p.Stays, inJob)
+		s.watch = m.cfg.Tree.Arriving(s.id, s.began, p.Stays, s.inJob)
 	}
 	if len(p.Locks) > 0 {
 		if m.cfg.Tree == nil {
 			return errs.E(errs.NotSupported, "", "", "the shared file system is not available")
 		}
-		s.drop, s.forget = m.cfg.Tree.Inherit(p.Locks, func(thread uint32) bool { return inJob(int(thread)) })
+		s.drop, s.forget = m.cfg.Tree.Inherit(p.Locks, func(thread uint32) bool { return s.inJob(int(thread)) })
 		if err := s.images.AddLocks(p.Locks); err != nil {
 			return err
 		}

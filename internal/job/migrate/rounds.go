@@ -61,8 +61,8 @@ func (d *departure) copyAhead(ctx context.Context, can *toSource) error {
 	if err := d.remeasure(); err != nil {
 		return err
 	}
-	if d.req.Unasked && d.before.Tied != "" {
-		return errs.E(errs.NotSupported, "", "", "%s", d.before.Tied)
+	if err := d.weigh(&d.before.Risks); err != nil {
+		return err
 	}
 	if method, why := choose(d.req.Method, d.memory, freeMemory(), d.j.Record().Local.Limits.Memory, can); method == Straight {
 		d.result.Method, d.result.Why = method, why
@@ -102,5 +102,5 @@ func (a *arrival) makeFromStore(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return a.store.Fill(ctx, a.restored, deferred)
+	return a.store.Fill(ctx, a.restored, a.inJob, deferred)
 }

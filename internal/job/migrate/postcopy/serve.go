@@ -8,8 +8,6 @@ import (
 	"io"
 	"os"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
@@ -58,16 +56,12 @@ func (l *Layout) Complete(ctx context.Context, im *criu.Images, here map[int]int
 	return im.Complete(ctx, r.Read, room)
 }
 
-// reader reads the memory of stopped processes.
-type reader struct {
-	here   map[int]int
-	mems   map[int]*os.File
-	shares map[int]bool // the process has pages in common with others
-}
+// reader reads the memory of stopped processes, by their numbers in the job.
+type reader map[int]*os.File
 
 // open returns one for the processes that have memory in the layout.
-func (l *Layout) open(here map[int]int) (*reader, error) {
-	r := &reader{here, map[int]*os.File{}, map[int]bool{}}
+func (l *Layout) open(here map[int]int) (reader, error) {
+	r := reader{}
 	for _, p := range l.procs {
 		if p.size == 0 {
 			continue
@@ -77,29 +71,21 @@ func (l *Layout) open(here map[int]int) (*reader, error) {
 			r.Close()
 			return nil, err
 		}
-		r.mems[p.pid], r.shares[p.pid] = mem, len(here) > 1 && Measure(map[int]int{p.pid: here[p.pid]}).Copies > 0
+		r[p.pid] = mem
 	}
 	return r, nil
 }
 
 // Close closes its files.
-func (r *reader) Close() {
-	for _, mem := range r.mems {
+func (r reader) Close() {
+	for _, mem := range r {
 		mem.Close()
 	}
 }
 
-// Read is a criu.Memory. The file in /proc is slower than the system call, but may have what the process itself
-// cannot read (see Readable). And the call pins the pages, which gives the process its own copy of each shared one.
-// Those copies count against the job's memory limit.
-func (r *reader) Read(inner int, addr uint64, b []byte) error {
-	if !r.shares[inner] {
-		to := unix.Iovec{Base: &b[0]}
-		to.SetLen(len(b))
-		if n, _ := unix.ProcessVMReadv(r.here[inner], []unix.Iovec{to}, []unix.RemoteIovec{{Base: uintptr(addr), Len: len(b)}}, 0); n == len(b) {
-			b = b[:1] // the number may be another's by now; the file is the process's for good
-		}
-	}
-	_, err := r.mems[inner].ReadAt(b, int64(addr))
+// Read is a criu.Memory. process_vm_readv would be faster, but it pins the pages. That copies each one that has not been
+// written since a fork, and the copies count against the job's memory limit.
+func (r reader) Read(inner int, addr uint64, b []byte) error {
+	_, err := r[inner].ReadAt(b, int64(addr))
 	return err
 }

@@ -19,6 +19,7 @@ import (
 )
 
 func anyRoom(int64) error { return nil }
+func anyProcess(int) bool { return true }
 
 // link connects a Sender to a Store, and counts the pages that pass.
 type link struct {
@@ -105,7 +106,7 @@ func TestFilledMemoryEqualsFrozenMemory(t *testing.T) {
 		t.Errorf("two pages of different blocks are read wrongly: %v", err)
 	}
 	unix.Madvise(r.mem, unix.MADV_DONTNEED)
-	if err := l.store.Fill(t.Context(), r.here, r.runs); err != nil || !bytes.Equal(r.mem, want) {
+	if err := l.store.Fill(t.Context(), r.here, anyProcess, r.runs); err != nil || !bytes.Equal(r.mem, want) {
 		t.Errorf("the memory differs: %v", err)
 	}
 }
@@ -134,15 +135,18 @@ func TestUnmappedBlocksAreFreedAndSentAgain(t *testing.T) {
 func TestFillRefusesWhatWouldBeWrong(t *testing.T) {
 	l, r := newLink(t), newRegion(t, 1)
 	l.round(t, r)
-	if err := l.store.Fill(t.Context(), r.here, r.runs); !errs.Has(err, errs.NotSupported) {
+	if err := l.store.Fill(t.Context(), r.here, anyProcess, r.runs); !errs.Has(err, errs.NotSupported) {
 		t.Errorf("over memory that the restore has written: %v", err)
 	}
 	l = newLink(t)
 	unix.Madvise(r.mem[:pageSize], unix.MADV_DONTNEED)
 	l.round(t, r)
 	unix.Madvise(r.mem, unix.MADV_DONTNEED)
-	if err := l.store.Fill(t.Context(), r.here, r.runs); !errs.Has(err, errs.Corrupt) {
+	if err := l.store.Fill(t.Context(), r.here, anyProcess, r.runs); !errs.Has(err, errs.Corrupt) {
 		t.Errorf("with a page that has not arrived: %v", err)
+	}
+	if err := l.store.Fill(t.Context(), r.here, func(int) bool { return false }, r.runs); err != errKilled {
+		t.Errorf("into a process outside the job: %v", err)
 	}
 }
 
@@ -156,6 +160,17 @@ func TestStoreAsksForRoom(t *testing.T) {
 	s := NewStore(func(int64) error { return errs.NoSpace.Err() })
 	if err := s.Apply(&Update{Pages: pageSet{1}}, make([]byte, pageSize)); !errs.Has(err, errs.NoSpace) {
 		t.Error(err)
+	}
+}
+
+func TestReadAsksForRoom(t *testing.T) {
+	l, r := newLink(t), newRegion(t, 1)
+	l.round(t, r)
+	l.store.room = func(int64) error { return errs.NoSpace.Err() }
+	for n := range arenaSize/blockSize + 1 {
+		if err := l.store.Read(1, r.runs[1][0].Addr, r.mem); errs.Has(err, errs.NoSpace) != (n == arenaSize/blockSize) {
+			t.Fatalf("block %d: %v", n, err)
+		}
 	}
 }
 

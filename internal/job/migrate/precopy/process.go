@@ -8,14 +8,11 @@ import (
 	"strconv"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // process gives access to the memory of one. Its files keep referring to that memory if the PID is reused.
 type process struct {
-	pid          int // on this node
 	mem, pagemap *os.File
 }
 
@@ -29,7 +26,7 @@ func openProcess(pid, flag int) (*process, error) {
 		mem.Close()
 		return nil, err
 	}
-	return &process{pid, mem, pagemap}, nil
+	return &process{mem, pagemap}, nil
 }
 
 // processes has open ones by their PIDs in the job.
@@ -69,16 +66,9 @@ func (p *process) pages(addr uint64) (used, own pageSet, err error) {
 	return used, own, nil
 }
 
-// read fills b. The system call is faster than the file, but it would give the process its own copy of each shared
-// page, at the expense of the job's memory limit. So own must say that there is none.
-func (p *process) read(addr uint64, b []byte, own bool) error {
-	if own {
-		to := unix.Iovec{Base: &b[0]}
-		to.SetLen(len(b))
-		if n, _ := unix.ProcessVMReadv(p.pid, []unix.Iovec{to}, []unix.RemoteIovec{{Base: uintptr(addr), Len: len(b)}}, 0); n == len(b) {
-			b = b[:1] // this fails if the PID has been reused
-		}
-	}
+// read fills b. process_vm_readv would be faster, but it pins the pages. That copies each one that has not been written since
+// a fork, and the copies count against the job's memory limit.
+func (p *process) read(addr uint64, b []byte) error {
 	_, err := p.mem.ReadAt(b, int64(addr))
 	return err
 }

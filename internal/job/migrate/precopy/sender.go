@@ -154,11 +154,11 @@ func (s *Sender) sendBlocks(ctx context.Context, open processes, blocks map[Bloc
 }
 
 // readChanges puts into buf those of the wanted pages that the Store lacks, and counts them as sent. Of a running
-// process it skips what is shared, swapped out or unreadable.
+// process it skips what is unreadable, swapped out or shared: most children that share pages are gone before the freeze.
 func (s *Sender) readChanges(p *process, b Block, wanted pageSet, frozen bool, buf []byte) (changed pageSet, err error) {
-	_, own, _ := p.pages(b.Addr) // after an error, none is its own
-	if own = own.and(wanted); !frozen {
-		if wanted = own; own.count() < fewestPages {
+	if !frozen {
+		_, own, _ := p.pages(b.Addr) // after an error, none is its own
+		if wanted = own.and(wanted); wanted.count() < fewestPages {
 			return changed, nil
 		}
 	}
@@ -167,7 +167,7 @@ func (s *Sender) readChanges(p *process, b Block, wanted pageSet, frozen bool, b
 	var sum hash
 	for first, n := range wanted.runs(max(readSize/pageSize, 1)) {
 		read := buf[:n*pageSize]
-		if err := p.read(b.Addr+uint64(first*pageSize), read, own == wanted); err != nil && frozen {
+		if err := p.read(b.Addr+uint64(first*pageSize), read); err != nil && frozen {
 			return changed, err
 		} else if err != nil {
 			continue

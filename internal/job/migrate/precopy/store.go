@@ -22,6 +22,7 @@ type Store struct {
 	blocks map[Block]*storedBlock
 	arenas [][]byte
 	free   map[bool][][]byte // the memory of unused blocks, by storedBlock.huge
+	spare  int64             // bytes that Read may still copy before it asks room
 }
 
 type storedBlock struct {
@@ -32,7 +33,7 @@ type storedBlock struct {
 
 // NewStore returns an empty one, which must be closed. It asks room before it grows.
 func NewStore(room func(size int64) error) *Store {
-	return &Store{room: room, blocks: map[Block]*storedBlock{}, free: map[bool][][]byte{}}
+	return &Store{room: room, blocks: map[Block]*storedBlock{}, free: map[bool][][]byte{}, spare: arenaSize}
 }
 
 // Close frees all memory.
@@ -123,8 +124,13 @@ func (s *Store) find(name Block, pages pageSet) (*storedBlock, error) {
 	return b, nil
 }
 
-// Read is a criu.Memory for whole pages.
+// Read is a criu.Memory for whole pages. It asks for room, because the images keep their copy in memory too.
 func (s *Store) Read(pid int, addr uint64, to []byte) error {
+	for s.spare -= int64(len(to)); s.spare < 0; s.spare += arenaSize {
+		if err := s.room(arenaSize); err != nil {
+			return err
+		}
+	}
 	for name, pages := range blocksOf(map[int][]criu.Run{pid: {{Addr: addr, Size: uint64(len(to))}}}) {
 		b, err := s.find(name, pages)
 		if err != nil {
@@ -136,8 +142,11 @@ func (s *Store) Read(pid int, addr uint64, to []byte) error {
 	return nil
 }
 
+var errKilled = errs.E(errs.Busy, "", "", "a process was killed, probably for lack of memory")
+
 // Fill writes memory into restored processes that have not run, and closes the Store. here has their PIDs on this node.
-func (s *Store) Fill(ctx context.Context, here map[int]int, memory map[int][]criu.Run) error {
+// inJob tells them from a process that has reused the PID of a killed one.
+func (s *Store) Fill(ctx context.Context, here map[int]int, inJob func(pid int) bool, memory map[int][]criu.Run) error {
 	defer s.Close()
 	open := processes{}
 	defer open.close()
@@ -146,7 +155,9 @@ func (s *Store) Fill(ctx context.Context, here map[int]int, memory map[int][]cri
 		if err != nil {
 			return errs.Wrap(err, "restore the memory of", fmt.Sprint("process ", inner))
 		}
-		open[inner] = p
+		if open[inner] = p; !inJob(here[inner]) {
+			return errKilled
+		}
 	}
 	blocks := blocksOf(memory)
 	return inParallel(ctx, allWorkers(), sorted(blocks), func(name Block, buf []byte) error {
@@ -164,11 +175,11 @@ func (s *Store) Fill(ctx context.Context, here map[int]int, memory map[int][]cri
 func (p *process) fill(addr uint64, pages pageSet, mem, buf []byte) error {
 	used, _, err := p.pages(addr)
 	if err != nil {
-		return errs.E(errs.Busy, "", "", "the process was killed, probably for lack of memory")
+		return errKilled
 	}
 	for first, n := range used.and(pages).runs(blockPages) { // mostly the rest of a huge page
 		at, found := addr+uint64(first*pageSize), buf[:n*pageSize]
-		if err := p.read(at, found, false); err != nil {
+		if err := p.read(at, found); err != nil {
 			return err
 		}
 		if i := slices.IndexFunc(found, func(b byte) bool { return b != 0 }); i >= 0 {
