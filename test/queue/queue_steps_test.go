@@ -145,6 +145,7 @@ func TestMPIUnderSrun(t *testing.T) {
 		}
 		c := c.In(t)
 		c.Q("n1", `printf '#!`+python+`\nfrom mpi4py import MPI\nprint(MPI.COMM_WORLD.allreduce(1))\n' >count.py; chmod +x count.py`)
+		c.QWant("n1", "mkdir planted && cd planted && echo 'open(\"ran\", \"w\")' >importlib.py && srun -Q -N2 ../count.py </dev/null | xargs; ls", "2 2\nimportlib.py")
 		c.QWant("n1", "srun -Q -N2 "+python+" count.py </dev/null | xargs; srun -Q -N2 ./count.py </dev/null | xargs", "2 2\n2 2")
 		const hidden = "srun -Q -N2 env ./count.py </dev/null"
 		c.QWant("n1", "{ "+hidden+" || true; } 2>&1 | tail -1", "try: srun --mpi=pmix")

@@ -36,7 +36,7 @@ func TestTxAgree(t *testing.T) {
 	})
 	t.Run("refusals", func(t *testing.T) {
 		c := c.In(t)
-		txPrints(c, "n1", `UNUM tx --agree 4 --write-outside touch /run/ran || echo $?; test ! -e /run/ran`, changedNothing+"--agree 4 needs 4 nodes, but only ... 125")
+		txPrints(c, "n1", `UNUM tx --agree 4 --write-outside touch /run/ran || echo $?; test ! -e /run/ran`, changedNothing+"--agree 4 needs 4 nodes, but only ... can run the command: no other node is available ... 125")
 		txPrints(c, "n1", `UNUM tx --agree 2 --on n2,n2 true || echo $?; UNUM tx --agree 1 true || echo refused`, "...n2 is named twice 125 ...from 2 to 15... refused")
 		txPrints(c, "n1", `UNUM tx --agree 2 sh -c 'cat >never' </ || echo $?; test ! -e never`, "..."+changedNothing+"...standard input... 125")
 	})

@@ -19,8 +19,9 @@ const (
 	pythonLimit = 30 * time.Second
 )
 
-// findMpi4py is a Python program that prints the package's directory. It does not import the package.
-const findMpi4py = `import importlib.util as u; print(u.find_spec("mpi4py").submodule_search_locations[0])`
+// findMpi4py is a Python program that prints the package's directory. It imports neither the package nor
+// anything from the working directory, which others may be able to write.
+const findMpi4py = `import sys; sys.path = list(filter(None, sys.path)); import importlib.util as u; print(u.find_spec("mpi4py").submodule_search_locations[0])`
 
 // mpi4pyMPI returns the way that mpi4py needs, if a command runs Python code that names that package. Otherwise, and if
 // the package has modules for several libraries, it returns AnyMPI.
