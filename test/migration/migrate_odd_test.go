@@ -42,6 +42,18 @@ func sleeperStays(c harness.MigrationLab) {
 	}
 }
 
+// mutexHolderStays moves a job only once it has released its robust mutex in a file.
+func mutexHolderStays(c harness.MigrationLab) {
+	job := begin(c, "robust", "RUN /unum/bin/robust")
+	stays(c, job, "robust mutex in /unum/robust/mutex", "the job continues on n2")
+	c.Must("n1", "touch /unum/robust/unlock")
+	c.AwaitFile("robust/unlocked")
+	c.Migrate(job, "n1")
+	if got := end(c, "robust", job); got != "code 7\n" {
+		c.T.Errorf("%q", got)
+	}
+}
+
 // frozenStays has somebody freeze a job's control group: first one with its program alone, then that with its shim too.
 func frozenStays(c harness.MigrationLab) {
 	if !testenv.Runs(testenv.Torture) {
@@ -97,7 +109,7 @@ func movesCross(c harness.MigrationLab) {
 		saidA, releaseA := c.HoldMigration("n2", "dumped", method, a, "n3")
 		saidB, releaseB := c.HoldMigration("n3", "dumped", method, b, "n2")
 		for job, to := range map[string]string{a: "n3", b: "n2"} {
-			if out, code := c.Sh("n1", "UNUM migrate "+job+" n1"); code != 1 || !strings.Contains(out, "it is moving to "+to) {
+			if out, code := c.Sh("n1", "UNUM migrate "+job+" n1"); code != 1 || !strings.Contains(out, "it is moving to "+to+" (requested by root)") {
 				c.T.Errorf("a second move: code %d: %s", code, out)
 			}
 		}

@@ -139,7 +139,7 @@ func TestJobsMove(t *testing.T) {
 		})
 	}
 	for name, f := range map[string]func(harness.MigrationLab){"streams": streamsMove, "unread": unreadMoves, "terminal": terminalMoves, "vi": viMoves, "refusals": movesAreRefused, "limits": limitsMove, "crowd": crowdMoves,
-		"temp": tempFilesMove, "ending": endsWhileMoved, "no-criu": nodesLackCRIU, "processor": processorsDiffer, "asleep": sleeperStays, "frozen": frozenStays, "cross": movesCross, "people": peopleMove} {
+		"temp": tempFilesMove, "ending": endsWhileMoved, "no-criu": nodesLackCRIU, "processor": processorsDiffer, "asleep": sleeperStays, "frozen": frozenStays, "robust": mutexHolderStays, "cross": movesCross, "people": peopleMove} {
 		t.Run(name, func(t *testing.T) { f(c.In(t)) })
 	}
 	if !t.Failed() {

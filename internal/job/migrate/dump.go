@@ -266,6 +266,11 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 	if d.holds, err = d.survey(true); err != nil {
 		return nil, err
 	}
+	if d.copyFile == nil { // a restore from a checkpoint rolls the file back
+		if err := d.holds.CheckRobustMutexes(); err != nil {
+			return nil, err
+		}
+	}
 	terminals, err := d.prepareTerminals()
 	if err != nil {
 		return nil, err
