@@ -342,8 +342,13 @@ func guards(minor uint32) (pids []int) {
 	if err := unix.Fstat(abort, &own); err != nil {
 		return nil
 	}
-	here := procinfo.Namespace(os.Getpid(), "pid")
+	here, depth := procinfo.Namespace(os.Getpid(), "pid"), len(procinfo.StatusOf(os.Getpid()).Words("NSpid"))
 	for _, pid := range all {
+		// The command line of a process that waits in a mount can be unreadable until that mount is served again. Jobs
+		// have their own PID namespaces, and their status can always be read.
+		if st := procinfo.StatusOf(pid); len(st.Words("NSpid")) != depth || st.Number("Uid", 1) != os.Geteuid() {
+			continue
+		}
 		f := procinfo.Cmdline(pid)
 		if len(f) < 3 || f[0] != guardName || f[1] != fmt.Sprint(minor) {
 			continue

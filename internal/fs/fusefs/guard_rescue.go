@@ -135,6 +135,9 @@ func (r *rescue) answer(request []byte, c *cell) {
 		if h.op == opLookup { // after any other error, the kernel drops the name and the mounts on it
 			errno = syscall.ENOMEM
 		}
+		if !own {
+			_, _ = unix.Pwrite(guardMemory, binary.NativeEndian.AppendUint64(nil, 1), headFailed*8) // the page is in use already
+		}
 	case failsReads && h.op == opLookup && !r.repeated[h.pid]: // a second ESTALE would reach the program
 		r.repeated[h.pid], errno = true, syscall.ESTALE
 	default:
@@ -143,6 +146,9 @@ func (r *rescue) answer(request []byte, c *cell) {
 	out := failure(h.unique, errno)
 	_, _ = unix.Write(guardFuse, out[:]) // fails if the caller or the connection is gone
 }
+
+// FailedCalls reports whether a guard has ever failed a program's call, to let a killed process end. m may be nil.
+func (m *Memory) FailedCalls() bool { return m != nil && m.head[headFailed].Load() != 0 }
 
 // savePages leaves a write-back to the next process, and tells the kernel that it is done.
 func (r *rescue) savePages(h head, request []byte, c *cell) {

@@ -72,6 +72,7 @@ const (
 	headOwner  = 6 // a hash of whose mount it is
 	headInit   = 7 // what was said at INIT: its length, then its bytes
 
+	headFailed   = pageSize/8 - 4 // 1: a guard has failed a program's call; earlier releases leave it 0
 	headInbox    = pageSize/8 - 3 // 1: the inbox has all unanswered requests; earlier releases leave it 0
 	headReplays  = pageSize/8 - 2 // how many threads are in Mount.Replay
 	headPatience = pageSize/8 - 1 // in nanoseconds; earlier releases leave it 0
@@ -273,7 +274,7 @@ func (m *Memory) Slots() iter.Seq[*Slot] {
 
 // saveInit keeps the kernel's INIT request, and what it was answered.
 func (m *Memory) saveInit(request, answer []byte) {
-	b := m.b[(headInit+1)*8 : headInbox*8]
+	b := m.b[(headInit+1)*8 : headFailed*8]
 	binary.NativeEndian.PutUint64(b, uint64(len(request)))
 	n := copy(b[8:], request)
 	n += copy(b[8+n:], answer)
@@ -282,7 +283,7 @@ func (m *Memory) saveInit(request, answer []byte) {
 
 // init returns what saveInit has kept; nothing if that cannot be.
 func (m *Memory) init() (request, answer []byte) {
-	b := m.b[(headInit+1)*8 : headInbox*8]
+	b := m.b[(headInit+1)*8 : headFailed*8]
 	n := m.head[headInit].Load()
 	if n < 8 || n > uint64(len(b)) || binary.NativeEndian.Uint64(b) > n-8 {
 		return nil, nil

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -43,7 +44,8 @@ func (successorTree) Release(ids.Inode, uint64, uint64, bool) {}
 func (successorTree) ReleaseDir(ids.Inode, uint64)            {}
 
 // doomedServer serves treeWithFile. It prints a line when it is ready, and one for each write or lock, which it never
-// answers. A lookup of "invalidate" makes it invalidate the file.
+// answers. A lookup of "invalidate" makes it invalidate the file. After one of "stall", it does that in a read, which
+// it treats like a write.
 func doomedServer(dir string) error {
 	ignoreResend = os.Getenv("FUSEFS_TEST_DOOMED") == "inbox"
 	keep, err := Inherit(dir, "us", slog.Default())
@@ -52,15 +54,26 @@ func doomedServer(dir string) error {
 	}
 	tree := treeWithFile()
 	m := New(Config{Dir: dir, Tree: tree, Guard: true, Keep: keep})
+	var stalls atomic.Bool
 	tree.hook = func(ctx context.Context, op, name string, _ ids.Inode) error {
 		if name == "invalidate" {
 			go m.InvalidateInode(keptFile, 0, 0)
+		}
+		if name == "stall" {
+			stalls.Store(true)
+		}
+		stalled := op == "read" && stalls.Load()
+		if stalled { // the kernel has locked the pages for it
+			go m.InvalidateInode(keptFile, 0, 0)
+			for !waitsForPage() {
+				time.Sleep(time.Millisecond)
+			}
 		}
 		if op == "setlk" {
 			fmt.Println(op)
 			<-ctx.Done() // the INTERRUPT has been read
 		}
-		if op == "write" || op == "setlk" {
+		if op == "write" || op == "setlk" || stalled {
 			fmt.Println(op)
 			select {}
 		}
@@ -77,6 +90,15 @@ func doomedServer(dir string) error {
 		fmt.Println(m.minor)
 	}()
 	return m.Run(context.Background())
+}
+
+// waitsForPage reports whether a thread of this process is in the invalidation of a file.
+func waitsForPage() bool {
+	stacks, _ := filepath.Glob("/proc/self/task/*/stack")
+	return slices.ContainsFunc(stacks, func(path string) bool {
+		stack, _ := os.ReadFile(path)
+		return bytes.Contains(stack, []byte("fuse_reverse_inval_inode"))
+	})
 }
 
 // doomed is a running doomedServer.
@@ -148,13 +170,31 @@ func TestSuccessorAnswersAWriteOnce(t *testing.T) {
 			written := background(t, "dd", "if="+source, "of="+d.dir+"/f", "bs=1M", "conv=notrunc", "status=none")
 			d.awaitLine()
 			tree := treeWithFile()
-			d.replace(resendChecker{successorTree{tree}})
+			if d.replace(resendChecker{successorTree{tree}}).memory().FailedCalls() {
+				t.Error("a call counts as failed")
+			}
 			wait(t, "end of the write", written)
 			if got := fileOf(tree); !bytes.HasPrefix(got, data) || len(tree.writes) != 2 {
 				t.Errorf("%d of %d bytes arrived, in %d writes", bytes.Count(got, []byte("w")), size, len(tree.writes)-1)
 			}
 		})
 	}
+}
+
+func TestSuccessorLearnsOfAFailedCall(t *testing.T) {
+	inBothModes(t, func(t *testing.T, d *doomed) {
+		_, _ = os.Lstat(d.dir + "/stall")
+		read := make(chan struct{})
+		go func() {
+			defer close(read)
+			_ = exec.Command("head", "-c1", d.dir+"/f").Run() // it succeeds if the kernel asks again late enough
+		}()
+		d.awaitLine()
+		m := d.replace(successorTree{treeWithFile()})
+		if wait(t, "end of the read", read); !m.memory().FailedCalls() {
+			t.Error("the guard has not noted the failed read")
+		}
+	})
 }
 
 // lockWaiter blocks every lock until its program is interrupted.
