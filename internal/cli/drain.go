@@ -51,9 +51,9 @@ run commands there with unum run --on. The command needs root.
 If a job stays on the node, the command prints the reason and waits for it to end. These jobs stay:
 
   - Jobs that cannot migrate.
-  - Jobs that depend on the node's files: they have written a local file outside /tmp and
-    /dev/shm, have opened one on a separate disk, or have a local working directory other than /.
-    Slurm and PBS scripts count as such unless they have --movable. Only unum migrate moves them.
+  - Jobs that depend on the node's files: they have used a local file other than software and
+    their own temporary files, or have a local working directory other than /. Without --movable,
+    so do Slurm and PBS scripts, and jobs whose user owns local files. Only unum migrate moves them.
   - Jobs that may be waiting for clients on a port. unum migrate and --kill move them anyway.
   - Jobs that root started with --on from a directory outside /unum. Only unum migrate moves them.
   - Jobs whose result a move may change (see unum why), even with --kill.

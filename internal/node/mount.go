@@ -192,16 +192,26 @@ const handOverLimit = 3 * time.Second
 // pauseEvents keeps the threads that raise inotify events out of the mount for long enough that the process can exit.
 func (t *mountParts) pauseEvents() { t.watch.Pause(2 * handOverLimit) }
 
+// pauseViews finishes the changes that moved jobs are making to their first nodes' files, from here and on this node.
+func (t *mountParts) pauseViews() (resume func()) {
+	ctx, cancel := context.WithTimeout(context.Background(), handOverLimit)
+	defer cancel()
+	views, exports := t.views.Pause(ctx), t.exports.Pause(ctx)
+	return func() { views(); exports() }
+}
+
 // handOver prepares the mount for the next daemon. With unflushed, it leaves that daemon the changes that cannot be flushed now.
 func (t *mountParts) handOver(unflushed bool) (err error) {
+	resumeViews := t.pauseViews()
 	t.pauseEvents()
 	ctx, cancel := context.WithTimeout(context.Background(), handOverLimit)
 	defer cancel()
+	resume := func() { t.sockets.Resume(); resumeViews() }
 	defer func() {
 		if err != nil {
-			t.sockets.Resume()
+			resume()
 		} else { // in case whoever asked never ends this process
-			time.AfterFunc(fusefs.KeepFor, t.sockets.Resume)
+			time.AfterFunc(fusefs.KeepFor, resume)
 		}
 	}()
 	if err := t.sockets.Pause(ctx); err != nil {

@@ -50,7 +50,9 @@ func (c scratchLab) equip(node string) {
 
 // in returns the lab for a subtest, whose jobs end with it.
 func (c scratchLab) in(t *testing.T) scratchLab {
-	t.Cleanup(func() { c.Sh("n1", harness.InQueue+"for job in $(unum ps | awk 'NR > 1 {print $1}'); do unum kill $job; done") })
+	t.Cleanup(func() {
+		c.Sh("n1", harness.InQueue+"for job in $(unum ps | awk 'NR > 1 {print $1}'); do unum kill $job; done")
+	})
 	return scratchLab{c.In(t), c.cpus}
 }
 
@@ -106,6 +108,8 @@ func TestAutomaticMovesKeepFiles(t *testing.T) {
 	c := upScratchLab(t, 2)
 	t.Run("away", func(t *testing.T) { c.in(t).filesFollowAway() })
 	t.Run("back", func(t *testing.T) { c.in(t).filesAreLocalAgain() })
+	t.Run("steps", func(t *testing.T) { c.in(t).stepsShareTheFiles() })
+	t.Run("fails", func(t *testing.T) { c.in(t).whatCannotWorkFails() })
 	t.Run("stays", func(t *testing.T) { c.in(t).whatCannotBeKeptStays() })
 	t.Run("drain", func(t *testing.T) { c.in(t).drainKeepsDependents() })
 	t.Run("kill", func(t *testing.T) { c.in(t).drainRestartsBorrower() })
@@ -143,6 +147,32 @@ func (c scratchLab) filesAreLocalAgain() {
 	c.QWant("n1", "touch back.stop; unum wait "+job+"; unum logs "+job+"; cat back.runs", allParts+"\ntmpfs\ntmpfs\nrun")
 }
 
+// moved starts a Slurm script on n2 that runs a command when it has been moved to n3 and the file NAME.go exists.
+func (c scratchLab) moved(name, command string) (job string) {
+	c.T.Helper()
+	job = c.submit("n2", "sbatch --parsable --movable --no-requeue -o "+name+".out --wrap 'until [ -e "+name+".go ]; do sleep 0.1; done; "+command+"'")
+	c.displace(job, "n2", "n3")
+	return job
+}
+
+func (c scratchLab) stepsShareTheFiles() {
+	job := c.moved("steps", `echo a > /srv/a; echo b > /tmp/b; srun sh -c "cat /srv/a /tmp/b > /dev/shm/ab; hostname"; cat /dev/shm/ab`)
+	c.QWant("n1", "touch steps.go; unum wait "+job+"; cat steps.out", "n3\na\nb")
+}
+
+// whatCannotWorkFails has scripts that ignore errors.
+func (c scratchLab) whatCannotWorkFails() {
+	c.Q("n2", "install -m 4755 /usr/bin/id /srv/id; mkdir /srv/later /unum/q/data; echo input > /unum/q/data/input")
+	job := c.moved("setid", "/srv/id -u; exit 0")
+	c.QFails("n1", "touch setid.go; unum wait "+job, 125, `the set-ID program "/srv/id"`)
+
+	job = c.moved("mount", "ls /srv/later; touch mount.ready; until ls /srv/later | grep input; do sleep 0.1; done")
+	c.QUntil("n1", "touch mount.go; ls mount.ready", "mount.ready")
+	c.Q("n2", "mount --bind /unum/q/data /srv/later")
+	defer c.Q("n2", "umount /srv/later")
+	c.QFails("n1", "unum wait "+job, 125, `cannot serve the mount at "/srv/later"`)
+}
+
 func (c scratchLab) whatCannotBeKeptStays() {
 	c.Q("n2", "mkdir -m 1777 /run/spool")
 	const listens = `python3 -c 'import os, socket; s = socket.create_server(("", 0)); s.set_inheritable(True); os.execvp("sleep", ["sleep", "1000"])'`
@@ -164,14 +194,17 @@ func (c scratchLab) whatCannotBeKeptStays() {
 // drainKeepsDependents has jobs whose local files are closed.
 func (c scratchLab) drainKeepsDependents() {
 	const idle = " > $0.ready; exec sleep 1000' "
-	c.Q("n2", "echo input > /srv/input")
+	c.Q("n2", "echo input | tee /srv/input > /tmp/input; "+scratchUser+"cp /srv/input /srv/owned")
+	newcomer := harness.AsUser(4002) + "env -u TMPDIR " // who has no local file
 	reasons := map[string]string{
 		c.Q("n1", scratchUser+"unum run -d --on n2 sh -c 'echo 1 > /srv/closed; :"+idle+"writer"): "it depends on this node's files: it has used /srv/closed",
 		c.Q("n1", scratchUser+"unum run -d --on n2 sh -c 'cat /srv/input"+idle+"reader"):          "it depends on this node's files: it has used /srv/input",
+		c.Q("n1", newcomer+"unum run -d --on n2 sh -c 'cat /tmp/input"+idle+"early"):              "it depends on this node's files: it has used /tmp/input",
+		c.Q("n1", scratchUser+"unum run -d --on n2 sleep 1000"):                                   "because its user owns /",
 		c.submit("n2", "sbatch --parsable --wrap 'exec sleep 1000'"):                              "Slurm or PBS script",
 	}
-	free := c.Q("n1", scratchUser+"unum run -d --on n2 sh -c 'echo 1 > /tmp/copied; :"+idle+"free")
-	c.QUntil("n1", "ls writer.ready reader.ready free.ready | wc -l", "3")
+	free := c.Q("n1", newcomer+"unum run -d --on n2 sh -c 'echo 1 > /tmp/copied; :"+idle+"free")
+	c.QUntil("n1", "ls writer.ready reader.ready early.ready free.ready | wc -l", "4")
 	c.openOnly(harness.ThreeNodes...)
 	// With --kill, a drain moves as many jobs as a shutdown does.
 	said := c.Q("n1", "unum drain n2 --kill; unum undrain n2")
@@ -271,4 +304,25 @@ func TestMovedJobSurvivesDaemonRestarts(t *testing.T) {
 	}
 	c.QWant("n1", "touch go3; unum wait "+job+"; unum logs "+job, "1\n2\n3")
 	c.QWant("n3", "ls /tmp/log 2>/dev/null || echo none", "none")
+}
+
+// TestBusyMovedJobSurvivesPlannedRestarts has a job that is nearly always in the middle of a change.
+func TestBusyMovedJobSurvivesPlannedRestarts(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
+	c := upScratchLab(t, 2)
+	c.Q("n1", `cat > busy.py <<'END'
+import os
+log, n = os.open("/tmp/log", os.O_RDWR | os.O_APPEND | os.O_CREAT), 0
+open("busy.ready", "w").close()
+while not os.path.exists("busy.stop"):
+    os.mkdir("/srv/d"); os.write(log, b"x"); os.rmdir("/srv/d"); n += 1
+print(os.stat("/tmp/log").st_size - n)
+END`)
+	job := c.moved("busy", "python3 busy.py")
+	c.QUntil("n1", "touch busy.go; ls busy.ready", "busy.ready")
+	for _, node := range []string{"n2", "n3", "n2", "n3"} {
+		c.Lab("restart", "--planned", node)
+	}
+	c.QWant("n1", "touch busy.stop; unum wait "+job+"; cat busy.out", "0")
 }

@@ -26,6 +26,8 @@ type SharedMount struct {
 	Type   string `cbor:"2,keyasint"`
 	Source string `cbor:"3,keyasint,omitempty"`
 	Root   string `cbor:"4,keyasint"` // the directory of the file system that is mounted
+
+	ReadOnly bool `cbor:"5,keyasint,omitempty"`
 }
 
 // InArea reports whether a clean, absolute path lies in one of the areas.

@@ -268,12 +268,20 @@ func (v *view) pullInodes(ctx context.Context, wait bool) error {
 		v.rewatch(ctx, o)
 	}
 	if len(o.inodes) > 0 { // once more for answers that were on their way to the kernel
-		time.AfterFunc(fusefs.Slack, func() { v.expire(o, false) })
+		time.AfterFunc(fusefs.Slack, func() {
+			v.expire(outdated{inodes: o.inodes}, false)
+			v.markStale(o.names)
+			v.expireStale(context.Background())
+		})
 	}
-	v.mu.Lock()
-	maps.Copy(v.stale, o.names)
-	v.mu.Unlock()
+	v.markStale(o.names)
 	return v.expire(outdated{inodes: o.inodes}, true)
+}
+
+func (v *view) markStale(names map[dirName]bool) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	maps.Copy(v.stale, names)
 }
 
 // follow takes back what changes at the other node, until ctx ends.

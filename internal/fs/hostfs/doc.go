@@ -30,7 +30,7 @@
 //
 // # Lock order
 //
-// Views.mu, view.applying, view.reopening, view.mu, locks.mu, Tree.mu. Server.mu, watcher.mu and
+// Views.mu, view.naming (with view.applying only in a pause), view.applying, view.reopening, view.mu, locks.mu, Tree.mu. Server.mu, watcher.mu and
 // mounts.mu are leaves. held.mu is held across calls on its file; view.applying or view.naming across kernel
 // notifications.
 //
@@ -40,5 +40,6 @@
 // and complete later. A node that is down gives EHOSTDOWN, immediately if that is known. Files that
 // were open when the connection broke are stale. A change that failed with EIO may or may not have
 // taken effect. A view instead waits for the patience, and keeps its open files and locks (outage.go).
-// A strict view is lost at the first error that a local disk would not have reported.
+// A strict view is lost at the first error that a local disk would not have reported. A planned restart
+// of either daemon causes none, unless the job has locks or deleted files there (handover.go).
 package hostfs

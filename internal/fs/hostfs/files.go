@@ -1,6 +1,7 @@
 package hostfs
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -61,7 +63,7 @@ func (v *view) closeFile(fh uint64) {
 }
 
 // Open opens a file.
-func (v *view) Open(ctx context.Context, _ vfs.Request, ino ids.Inode, flags uint32, killPriv bool) (vfs.Opened, error) {
+func (v *view) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32, killPriv bool) (vfs.Opened, error) {
 	reads := flags&(unix.O_ACCMODE|unix.O_TRUNC) == unix.O_RDONLY
 	if fh := v.share(ino, flags, reads); fh != 0 {
 		return vfs.Opened{Handle: fh, KeepCache: true}, nil
@@ -70,6 +72,11 @@ func (v *view) Open(ctx context.Context, _ vfs.Request, ino ids.Inode, flags uin
 	if err == unix.ENFILE {
 		v.closeSpare(0)
 		fh, a, err = v.open(ctx, ino, flags, killPriv)
+	}
+	if err == nil && flags&forExec != 0 {
+		if err = v.checkPrivileges(ctx, req, ino, &a.Attr); err != nil {
+			v.drop(fh)
+		}
 	}
 	if err != nil {
 		return vfs.Opened{}, err
@@ -81,7 +88,7 @@ func (v *view) Open(ctx context.Context, _ vfs.Request, ino ids.Inode, flags uin
 	if k == nil {
 		return vfs.Opened{Handle: fh, Direct: true}, nil
 	}
-	if reads && sure && k.kept == 0 {
+	if reads && sure && k.kept == 0 && !isSetID(&a.Attr) { // each start of such a program is checked
 		k.kept, f.kept = fh, true
 	}
 	o := vfs.Opened{Handle: fh, KeepCache: k.cached, Direct: v.bypasses(flags)}
@@ -181,6 +188,9 @@ func (v *view) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 		v.markMapped(fh)
 	}
 	n, err := v.Tree.Write(ctx, req, ino, fh, off, data, w)
+	if w.FromCache && n < len(data) { // no call of the program would report it
+		v.failIfStrict(ctx, errs.E(errs.IO, "", "", "and could not write its changes to a mapped file there: %v", cmp.Or(err, error(unix.ENOSPC))))
+	}
 	v.mu.Lock()
 	if k := v.known[ino]; k != nil {
 		v.unkeep(k) // the next exec needs a handle from after this change

@@ -1,6 +1,7 @@
 package hostfs
 
 import (
+	"fmt"
 	"hash/maphash"
 	"os"
 	"path"
@@ -18,10 +19,18 @@ import (
 // device of their own. Package deps has them by number.
 var keeping = []string{"btrfs", "zfs", "ubifs", "overlay", "tmpfs", "ramfs"}
 
+// kernelTypes are the file systems that hold no user's files.
+var kernelTypes = []string{"proc", "sysfs", "devtmpfs", "devpts", "cgroup", "cgroup2", "nsfs", "mqueue", "rpc_pipefs", "nfsd",
+	"binfmt_misc", "bpf", "debugfs", "tracefs", "securityfs", "configfs", "fusectl", "fuse.lxcfs"}
+
+// bootMounts are mounted on demand by systemd. No job keeps files there.
+var bootMounts = []string{"/boot", "/boot/efi", "/efi"}
+
 // mount is what is mounted at a directory.
 type mount struct {
 	id   uint64
-	disk bool // it belongs to the disk
+	disk bool            // it belongs to the disk
+	line *procinfo.Mount // nil if the table has none
 }
 
 // mounts knows what is mounted where. What is foreign is found out by its name alone: to
@@ -65,7 +74,7 @@ func (m *mounts) over(p string) (x mount, root bool, err error) {
 	}
 }
 
-// state returns a number that is another when other file systems belong to the disk.
+// state returns a number that changes when a file system that may hold files is mounted or unmounted.
 func (m *mounts) state() (sum uint64, err error) {
 	if _, _, err := m.over(top); err != nil {
 		return 0, err
@@ -73,7 +82,7 @@ func (m *mounts) state() (sum uint64, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for at, x := range m.at {
-		if x.disk && !strings.HasPrefix(at, "/run/") { // each login mounts there, and a job has its node's
+		if (x.disk || !slices.Contains(kernelTypes, x.line.FSType)) && !strings.HasPrefix(at, "/run/") { // each login mounts there, and a job has its node's
 			sum += maphash.Comparable(seed, at) * (2*x.id + 1)
 		}
 	}
@@ -95,7 +104,7 @@ func (m *mounts) close() error {
 func parseMounts(table []byte) map[string]mount {
 	at := map[string]mount{}
 	for _, m := range procinfo.ParseMounts(table) {
-		at[m.Mountpoint] = mount{uint64(m.ID), IsLocal(m)}
+		at[m.Mountpoint] = mount{uint64(m.ID), IsLocal(m), m}
 	}
 	return at
 }
@@ -103,4 +112,12 @@ func parseMounts(table []byte) map[string]mount {
 // IsLocal reports whether a mount belongs to the node's disk, so that other nodes can see its files.
 func IsLocal(m *procinfo.Mount) bool {
 	return m.Major != 0 && !strings.HasPrefix(m.FSType, "fuse") || slices.Contains(keeping, m.FSType)
+}
+
+// HoldsNoFilesOf reports whether a user can have no files in a mount: it is the kernel's, the boot loader's, or a FUSE
+// mount that keeps the user out.
+func HoldsNoFilesOf(m *procinfo.Mount, uid uint32) bool {
+	options := strings.Split(m.VFSOptions, ",")
+	return slices.Contains(kernelTypes, m.FSType) || slices.Contains(bootMounts, m.Mountpoint) ||
+		strings.HasPrefix(m.FSType, "fuse") && !slices.Contains(options, "allow_other") && !slices.Contains(options, fmt.Sprint("user_id=", uid))
 }

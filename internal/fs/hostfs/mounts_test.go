@@ -15,8 +15,8 @@ func TestParseMounts(t *testing.T) {
 27 25 0:24 / /run rw - autofs systemd-1 rw
 half a line
 `))
-	want := map[string]mount{"/": {21, true}, "/proc": {22, false}, "/home/a b": {23, true}, "/net": {24, false}, "/run": {27, false}, "/usb": {26, false}}
-	if !maps.Equal(got, want) {
+	want := map[string]mount{"/": {id: 21, disk: true}, "/proc": {id: 22}, "/home/a b": {id: 23, disk: true}, "/net": {id: 24}, "/run": {id: 27}, "/usb": {id: 26}}
+	if !maps.EqualFunc(got, want, func(a, b mount) bool { return a.id == b.id && a.disk == b.disk }) {
 		t.Errorf("%v, want %v", got, want)
 	}
 }

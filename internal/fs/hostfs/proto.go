@@ -153,6 +153,8 @@ type answer struct {
 	Lock     *meta.Lock  `cbor:"13,keyasint,omitempty"`
 	Session  uint64      `cbor:"14,keyasint,omitempty"` // changes when the server has forgotten the guest
 	Rebooted bool        `cbor:"15,keyasint,omitempty"` // the node's boot is not request.Boot
+	Paused   bool        `cbor:"16,keyasint,omitempty"` // the daemon is about to be replaced, and has done nothing for the strict view
+	Unserved string      `cbor:"17,keyasint,omitempty"` // the foreign mount in which a strict view has looked for files
 }
 
 type entry struct {

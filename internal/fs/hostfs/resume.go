@@ -131,6 +131,8 @@ func inheritView(disks *Tree, memory *fusefs.Memory) (v *view, o outdated, err e
 	}
 	if v.boot != 0 && v.locks.any() {
 		v.loss.record(errLocksLost)
+	} else if v.boot != 0 && memory.FailedCalls() {
+		v.loss.record(errUnknown)
 	}
 	return v, o, nil
 }

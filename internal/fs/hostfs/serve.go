@@ -57,6 +57,8 @@ type Server struct {
 	watcher watcher
 	hung    atomic.Int32 // see maxHung
 
+	changing gate // of strict views
+
 	mu     sync.Mutex // guards what follows
 	guests map[ids.Node]*guest
 }
@@ -327,6 +329,18 @@ func (s *Server) serve(ctx context.Context, from ids.Node, req, data []byte) (an
 	}
 	if q.Boot != 0 && q.Boot != Boot() {
 		return answer{Errno: uint32(unix.EHOSTDOWN), Rebooted: true, Session: g.session}, nil, nil
+	}
+	if q.Boot != 0 {
+		if !s.changing.enter() {
+			return answer{Errno: uint32(unix.EHOSTDOWN), Paused: true}, nil, nil
+		} else if q.changes() {
+			defer s.changing.leave()
+		} else {
+			s.changing.leave()
+		}
+		if at := s.unserved(&q); at != "" {
+			return answer{Errno: uint32(unix.EIO), Unserved: strings.ToValidUTF8(at, "?"), Session: g.session}, nil, nil
+		}
 	}
 	if n := s.hung.Load(); n >= maxHung && q.Op != opClose {
 		return nil, nil, errs.E(errs.Busy, "", "", "%d requests are unanswered: a disk is unresponsive", n)

@@ -5,6 +5,7 @@ import (
 	"hash/fnv"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -12,10 +13,12 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
-// A strict view serves one job that was written for local files and has been moved away from them. Such a job may
+// A strict view serves one job, with its steps, that was written for local files and has been moved away from them. Such a job may
 // ignore an I/O error that a local disk would never report. So a strict view is lost as a whole at the first such
 // error, and holds the error back until the job's node has had time to kill the job.
 
@@ -38,6 +41,7 @@ var (
 	errLocksLost = errs.E(errs.Stale, "", "", "and lost its locks there when a daemon restarted")
 	errFileLost  = errs.E(errs.Stale, "", "", "and lost a file that it had open there")
 	errUnknown   = errs.E(errs.IO, "", "", "and the outcome of one of its operations there is unknown")
+	errReplaced  = errs.E(errs.Stale, "", "", "where a top-level directory that it uses has been replaced or mounted over")
 	errUnmounted = errs.E(errs.Unavailable, "", "", "and their mount has ended")
 )
 
@@ -74,7 +78,7 @@ func (v *view) failIfStrict(ctx context.Context, cause error) {
 }
 
 // networkFault returns why a request's error is one that a local disk would not have reported, or nil.
-func networkFault(ctx context.Context, q *request, err error) error {
+func networkFault(ctx context.Context, q *request, a *answer, err error) error {
 	_, answered := err.(syscall.Errno)
 	switch {
 	case err == nil, q.Op == opClose:
@@ -83,10 +87,46 @@ func networkFault(ctx context.Context, q *request, err error) error {
 		return nil
 	case err == syscall.ESTALE && (q.onHandle() || q.Op == opLock):
 		return errFileLost
-	case err == syscall.EHOSTDOWN, !answered:
+	case err == syscall.ESTALE && q.looksAtTopDirectory():
+		return errReplaced
+	case err == syscall.EHOSTDOWN, !answered, a.Unserved != "": // of which checkAnswer has recorded the cause
 		return errUnknown
 	}
 	return nil
+}
+
+// looksAtTopDirectory reports whether a request reads a directory in the root. Each is a mount in the job's root, so
+// the kernel cannot look it up again if it is stale.
+func (q *request) looksAtTopDirectory() bool {
+	return (q.Op == opStat || q.Op == opLookup || q.Op == opList) && q.At.Is.Type == syscall.S_IFDIR && q.At.Path != top && !strings.Contains(q.At.Path, "/")
+}
+
+// unserved returns the foreign mount in which a request looks for its user's files, or "". It would appear empty.
+func (s *Server) unserved(q *request) string {
+	if q.Op != opLookup && q.Op != opList || q.As == nil {
+		return ""
+	}
+	if m, _, err := s.mounts.over(q.At.Path); err == nil && !m.disk && !HoldsNoFilesOf(m.line, q.As.UID) {
+		return m.line.Mountpoint
+	}
+	return ""
+}
+
+// isSetID reports whether a program's mode gives it another user or group.
+func isSetID(a *meta.Attr) bool {
+	return a.Mode&syscall.S_ISUID != 0 || a.Mode&(syscall.S_ISGID|syscall.S_IXGRP) == syscall.S_ISGID|syscall.S_IXGRP
+}
+
+// checkPrivileges gives a strict view up if a caller starts a program that would have had other IDs on its own node.
+// Here it would run without them, and a script may not notice that it has failed.
+func (v *view) checkPrivileges(ctx context.Context, caller vfs.Request, ino ids.Inode, a *meta.Attr) error {
+	gains := a.Mode&syscall.S_ISUID != 0 && a.Uid != caller.Uid || a.Mode&syscall.S_ISGID != 0 && a.Gid != caller.Gid
+	if v.boot == 0 || caller.Uid == 0 || !isSetID(a) || !gains {
+		return nil
+	}
+	_, p, _ := v.at(ino)
+	v.failIfStrict(ctx, errs.E(errs.Permission, "", "", "and has started the set-ID program %q, which works only there; give such a job --movable=no", "/"+p.Path))
+	return syscall.EACCES
 }
 
 // checkAnswer gives a strict view up if an answer shows that its node has forgotten what the job relies on.
@@ -95,6 +135,8 @@ func (v *view) checkAnswer(a *answer, lastSession uint64) {
 	case v.boot == 0:
 	case a.Rebooted:
 		v.loss.record(errRebooted)
+	case a.Unserved != "":
+		v.loss.record(errs.E(errs.NotSupported, "", "", "which cannot serve the mount at %q that it has gained since the move", a.Unserved))
 	case lastSession != 0 && lastSession != a.Session && v.locks.any():
 		v.loss.record(errLocksLost)
 	}

@@ -209,8 +209,10 @@ func (t *Tree) once(ctx context.Context, req vfs.Request) error {
 	if err := t.root(req); err != nil {
 		return err
 	}
+	if t.view != nil && t.view.boot != 0 {
+		return t.view.begin(ctx, req)
+	}
 	if _, again := req.ID(); again {
-		t.view.failIfStrict(ctx, errUnknown)
 		return errs.E(errs.IO, "", "", "the daemon was killed during the operation, which may or may not have taken effect")
 	}
 	return nil

@@ -38,6 +38,7 @@ type view struct {
 
 	boot     uint64 // of its node, if it is strict (strict.go); else 0
 	presence uint64 // if it is strict, the handle by which its node knows of it
+	changing gate   // if it is strict (handover.go)
 
 	answered atomic.Bool // since guard has looked
 	down     atomic.Bool // the last question had no answer
@@ -48,7 +49,7 @@ type view struct {
 
 	locks     locks
 	applying  chan struct{} // a lock, held from when changes are known until the kernel is rid of the inodes that they outdate
-	naming    chan struct{} // the same for names; never taken with applying held
+	naming    chan struct{} // the same for names; never taken while applying is held
 	reopening chan struct{} // a lock, held while a lost handle is opened again
 
 	mu      sync.Mutex // guards what follows
@@ -87,6 +88,9 @@ func (v *view) ask(ctx context.Context, q request, data []byte) (a answer, out [
 	if q.As == nil {
 		q.As = &v.as
 	}
+	if caller, ok := ctx.Value(vfs.OriginKey{}).(vfs.Origin); ok && v.boot != 0 {
+		caller.Killable() // a local disk never reports EINTR
+	}
 	if q.Set != nil {
 		set := *q.Set
 		set.Uid, set.Gid = v.owners.users.toThere(set.Uid), v.owners.groups.toThere(set.Gid)
@@ -95,7 +99,7 @@ func (v *view) ask(ctx context.Context, q request, data []byte) (a answer, out [
 	if a, out, err = v.deliver(ctx, q, data); err == syscall.ESTALE && q.onHandle() {
 		a, out, err = v.deliverReopening(ctx, q, data)
 	}
-	if fault := networkFault(ctx, &q, err); fault != nil {
+	if fault := networkFault(ctx, &q, &a, err); fault != nil {
 		v.failIfStrict(ctx, fault)
 	}
 	v.owners.show(&a.Attr)
@@ -120,18 +124,19 @@ func (v *view) deliverReopening(ctx context.Context, q request, data []byte) (a 
 // deliver sends a request until it is answered, if that is safe.
 func (v *view) deliver(ctx context.Context, q request, data []byte) (a answer, out []byte, err error) {
 	patience, began := v.cfg.Patience(), clock.Awake()
-	if patience > 0 && q.changes() {
+	strict := v.boot != 0 // it waits for a slow disk as a local program does, while guard hears from the node
+	if (strict || patience > 0) && q.changes() {
 		q.Seq = v.sequencer.take()
 		defer v.sequencer.put(q.Seq)
 	}
 	for {
-		if err = syscall.EHOSTDOWN; q.repeatable() || q.Seq.Resent != 0 || !v.down.Load() && !v.cfg.Down(v.node) { // else it is not sent in vain
+		if err = syscall.EHOSTDOWN; q.repeatable() || q.Seq.Resent != 0 || v.reachable(ctx) { // else it is not sent in vain
 			session := v.session.Load()
-			if a, out, err = v.try(ctx, q, data); q.Seq.Number != 0 {
+			if a, out, err = v.try(ctx, q, data); q.Seq.Number != 0 && !a.Paused {
 				q.Seq.Resent = cmp.Or(q.Seq.Resent, session)
 			}
-			unanswered := err == syscall.EHOSTDOWN && a.Session == 0 || slow(err) && clock.Awake().Sub(began) < patience
-			if !unanswered || !q.repeatable() && q.Seq.Resent == 0 {
+			unanswered := err == syscall.EHOSTDOWN && a.Session == 0 || slow(err) && (strict || clock.Awake().Sub(began) < patience)
+			if !unanswered || !q.repeatable() && q.Seq.Resent == 0 && !a.Paused {
 				return a, out, err
 			}
 		}
@@ -148,6 +153,17 @@ func (v *view) deliver(ctx context.Context, q request, data []byte) (a answer, o
 	}
 }
 
+// reachable reports whether a change that cannot be repeated is likely to be answered. To be sent again, it needs a
+// session, which a view that has just been taken over lacks.
+func (v *view) reachable(ctx context.Context) bool {
+	if v.boot != 0 && v.session.Load() == 0 {
+		if a, _, _ := v.try(ctx, request{Op: opStatFS, At: place{Path: top}, As: &v.as}, nil); a.Session == 0 {
+			return false
+		}
+	}
+	return !v.down.Load() && !v.cfg.Down(v.node)
+}
+
 // try asks once, and notes whether the node is there.
 func (v *view) try(ctx context.Context, q request, data []byte) (a answer, out []byte, err error) {
 	q.Boot = v.boot
@@ -156,7 +172,7 @@ func (v *view) try(ctx context.Context, q request, data []byte) (a answer, out [
 		v.checkAnswer(&a, v.session.Swap(a.Session))
 	}
 	if _, said := err.(syscall.Errno); said || err == nil {
-		if v.down.Store(err == syscall.EHOSTDOWN); err != syscall.EHOSTDOWN {
+		if v.down.Store(err == syscall.EHOSTDOWN); err != syscall.EHOSTDOWN || a.Paused {
 			v.answered.Store(true)
 		}
 	}

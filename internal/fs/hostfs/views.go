@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -21,7 +22,8 @@ import (
 )
 
 const (
-	// maxViews bounds those of a node: each is a mount, with threads and a process that guards it.
+	// maxViews bounds those of a node: each is a mount, with threads and a process that guards it. Strict views count
+	// separately, so that moved jobs leave room for the commands that users start.
 	maxViews = 64
 	// keepView is how long one stays, with its caches, when no job uses it.
 	keepView = 5 * time.Minute
@@ -96,7 +98,7 @@ func (vs *Views) inherit(dir string) error {
 	return nil
 }
 
-// Again is Get for a job that has had the view at dir from an earlier daemon; nil: it is gone.
+// Again counts another user of the view at dir, which an earlier daemon may have mounted; nil: it is gone.
 func (vs *Views) Again(dir string) (v *View, release func()) {
 	<-vs.begun
 	vs.mu.Lock()
@@ -148,12 +150,15 @@ func (vs *Views) use(node ids.Node, p Person, boot uint64) (*View, func(), error
 	}
 	v := vs.all[key]
 	if v == nil {
-		for other, o := range vs.all {
-			if len(vs.all) >= maxViews && o.users == 0 {
+		alike := maps.Clone(vs.all)
+		maps.DeleteFunc(alike, func(_ string, o *View) bool { return (o.view.boot != 0) != (boot != 0) })
+		for other, o := range alike {
+			if len(alike) >= maxViews && o.users == 0 {
 				vs.retire(other, o)
+				delete(alike, other)
 			}
 		}
-		if len(vs.all) >= maxViews {
+		if len(alike) >= maxViews {
 			return nil, nil, errs.E(errs.Busy, "", "", "this node has reached its limit of %d per-user mounts of other nodes' files", maxViews)
 		}
 		keep, err := fusefs.Inherit(dir, vs.owner, vs.log) // of nothing
@@ -176,7 +181,7 @@ func (vs *Views) hold(v *View) (release func()) {
 	return sync.OnceFunc(func() {
 		vs.mu.Lock()
 		defer vs.mu.Unlock()
-		if v.users--; v.view.boot != 0 {
+		if v.users--; v.users == 0 && v.view.boot != 0 {
 			vs.retire(v.Dir, v)
 		}
 		v.idle.Reset(keepView)

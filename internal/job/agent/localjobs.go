@@ -47,7 +47,7 @@ func (l localJobs) RootOf(parent ids.Job, uid uint32) *jobstate.Root {
 		return nil
 	}
 	if r := j.record(); r.Spec.UID == uid && r.Local.Root != nil && r.Local.Root.Node != l.m.cfg.Self {
-		return r.Local.Root.WithoutKept()
+		return r.Local.Root
 	}
 	return nil
 }

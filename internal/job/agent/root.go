@@ -145,10 +145,10 @@ func (rf *rootFiles) openView(root *jobstate.Root, p hostfs.Person) (view *hostf
 	ctx, cancel := context.WithTimeout(context.Background(), proto.DialTimeout)
 	defer cancel()
 	var release func()
-	if root.Kept != nil {
-		view, release, err = j.m.cfg.Views.GetStrict(ctx, root.Node, p, root.Kept.Boot)
-	} else {
+	if root.Kept == nil {
 		view, release, err = j.m.cfg.Views.Get(ctx, root.Node, p)
+	} else if view, release = rf.shareParentsView(root); view == nil {
+		view, release, err = j.m.cfg.Views.GetStrict(ctx, root.Node, p, root.Kept.Boot)
 	}
 	if err != nil {
 		return nil, err
@@ -158,6 +158,19 @@ func (rf *rootFiles) openView(root *jobstate.Root, p hostfs.Person) (view *hostf
 	j.mu.Unlock()
 	go rf.watchView(view, release, root.Node)
 	return view, nil
+}
+
+// shareParentsView returns the view of the moved job that has started this one with its own files, or nil. Through one
+// mount, the two share pages, pipes and sockets as they would on their first node.
+func (rf *rootFiles) shareParentsView(root *jobstate.Root) (view *hostfs.View, release func()) {
+	parent := rf.j.m.parent(rf.j.l.Parent)
+	if parent == nil {
+		return nil, nil
+	}
+	if r := parent.record(); r.Spec.UID == rf.j.l.UID && r.Local.Root.FirstNode() == root.Node {
+		return rf.j.m.cfg.Views.Again(r.Local.View)
+	}
+	return nil, nil
 }
 
 // watchView kills the job when its view of node n is lost, and releases the view in the end.

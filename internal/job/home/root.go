@@ -26,11 +26,13 @@ func (r *run) chooseRoot() error {
 	}
 	within := h.cfg.Here.RootOf(l.Parent, l.UID) // those are the files that its caller sees
 	switch {
+	case within.FirstNode() != 0 && r.staysWithCaller():
+		l.Root = within
 	case a.Like != nil && len(a.Like.Files) > jobapi.MaxStamps:
 		return errs.E(errs.TooLarge, "", "", "the command needs %d files; the limit is %d", len(a.Like.Files), jobapi.MaxStamps)
 	case a.Root == jobapi.RootHere, a.Root == "" && a.Like == nil && (within == nil || a.On != "" || a.Restart && within.Dir == ""):
 	case within != nil && (a.Root == "" || a.Root == jobapi.RootHome):
-		l.Root = within
+		l.Root = within.WithoutKept()
 	case a.Root == "":
 		l.Root, l.Like = home, a.Like
 	case a.Root == jobapi.RootHome:
@@ -58,6 +60,16 @@ func (r *run) chooseRoot() error {
 		return errs.E(errs.Invalid, "", "", "a job with --restart must survive the loss of any machine, but one with --root home ends with its home node").WithRemedy("--root with a directory in /unum, or an archive")
 	}
 	return nil
+}
+
+// staysWithCaller reports whether the command names its caller's node and no root, as a step of srun does. If the caller
+// has been moved here automatically, the command would have had the caller's files but for that move.
+func (r *run) staysWithCaller() bool {
+	if a := r.ask; a.On == "" || a.Root != "" || a.Restart || a.Every > 0 {
+		return false
+	}
+	node, err := r.h.cfg.Resolve(r.ask.On)
+	return err == nil && node == r.h.cfg.Self
 }
 
 // imagesName is the directory in the tree's root in which each user has one for images. It is meta.ImagesName.

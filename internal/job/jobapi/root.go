@@ -26,6 +26,14 @@ func IsOwn(path string) bool {
 	return slices.Contains(Own, top)
 }
 
+// Software are the directories with programs and their settings, which every job reads and other nodes have too.
+var Software = []string{"/bin", "/boot", "/etc", "/lib", "/lib32", "/lib64", "/nix", "/opt", "/sbin", "/snap", "/usr", "/var/cache", "/var/lib"}
+
+// Below reports whether a clean, absolute path is one of dirs, or lies in one.
+func Below(path string, dirs []string) bool {
+	return slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(path+"/", dir+"/") })
+}
+
 // Likeness describes what a command needs as it is where it was typed: see package deps.
 type Likeness struct {
 	Files []Stamp `cbor:"1,keyasint"`

@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"bytes"
 	"cmp"
 	"runtime"
 	"slices"
@@ -139,29 +140,44 @@ func (m *Service) checkSharedMounts(root *jobstate.Root) error {
 	return inspect.CheckShared(table, inspect.DeviceOf(m.cfg.Mount), root.Kept.Mounts)
 }
 
-// checkDrain refuses to take a job away from files that it depends on. The warning is for a job of which that is unknown.
+// checkDrain refuses to take a job away from files that it has used. A job that may use some moves only if it has
+// --movable itself, and then with a warning if its past is unknown.
 func (d *departure) checkDrain(holds *inspect.Survey) (warning string, _ error) {
-	const depends = "it depends on this node's files: "
+	const depends, mayDepend = "it depends on this node's files: ", "it may depend on this node's files, "
 	r := d.j.Record()
 	if r.Local.Root != nil { // it has the same files everywhere
 		return "", nil
 	}
 	answer, err := d.door.Do(shim.Order{LocalUse: true})
-	switch use := answer.LocalUse; {
+	use, movable := answer.LocalUse, r.Local.Movable == jobstate.MovableYes
+	closed := slices.DeleteFunc(use.Inputs, func(path []byte) bool { // the move copies or compares the others
+		return slices.ContainsFunc(holds.Files, func(f inspect.File) bool { return bytes.Equal(f.Path, path) })
+	})
+	switch unknown := err != nil || !use.Watched; {
 	case len(use.Path) > 0:
 		return "", stays(depends+"it has used %s", use.Path)
+	case len(closed) > 0:
+		return "", stays(depends+"it has used %s", closed[0])
 	case holds.LocalUse != "":
 		return "", stays(depends+"%s", holds.LocalUse)
 	case r.Local.Returned:
-		return "", stays("it may depend on this node's files, which it has also used from another node")
-	case d.j.Batch().IsScript() && r.Local.Movable != jobstate.MovableYes:
-		return "", stays("it may depend on this node's files, because it is a Slurm or PBS script without --movable")
-	case err != nil || !use.Watched:
+		return "", stays(mayDepend + "which it has also used from another node")
+	case d.j.Batch().IsScript() && !movable:
+		return "", stays(mayDepend + "because it is a Slurm or PBS script without --movable")
+	case unknown && !movable:
+		return "", stays(mayDepend + "whose use was not watched; the sysctl fs.fanotify.max_user_groups limits how many jobs are")
+	case unknown:
 		warning = "it is unknown whether it has used the old node's files, which it no longer sees"
 	}
-	if d.holds == nil { // not again while the job is frozen
-		_, err = d.checkRunDir(&r)
+	if d.holds != nil { // no search while the job is frozen
+		return warning, nil
+	}
+	mounts, err := d.checkRunDir(&r)
+	if err != nil || movable {
 		return warning, err
 	}
-	return warning, nil
+	if path := mounts.FindOwned(d.scratch(holds).Since, "/", "/dev/shm"); path != "" {
+		return "", stays(mayDepend+"because its user owns %s and it has no --movable", path)
+	}
+	return "", nil
 }

@@ -1,6 +1,8 @@
 package shim
 
 import (
+	"bytes"
+	"cmp"
 	"errors"
 	"os"
 	"runtime"
@@ -27,7 +29,7 @@ func useOf(t *testing.T, dir string, act func() error) (use LocalUse) {
 			err = errors.Join(unix.Mount("disk", dir+"/disk", "tmpfs", 0, ""), os.WriteFile(dir+"/disk/input", nil, 0o600))
 		}
 		if err == nil {
-			w.start()
+			w.start(7)
 			err = act()
 			use = w.localUse()
 		}
@@ -49,6 +51,19 @@ func TestLocalUse(t *testing.T) {
 	if err := os.Mkdir(dir+"/disk", 0o700); err != nil {
 		t.Fatal(err)
 	}
+	old, err := os.CreateTemp("/tmp", "test-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer os.Remove(old.Name())
+	defer os.Remove(old.Name() + ".new")
+	if err := errors.Join(old.Close(), os.WriteFile(dir+"/input", nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	ownTemporary := func() error {
+		path := old.Name() + ".new"
+		return errors.Join(unix.Mknod(path, unix.S_IFREG|0o600, 0), os.Chown(path, 7, 7), os.WriteFile(path, nil, 0o600))
+	}
 	write := func(path string) func() error { return func() error { return os.WriteFile(path, nil, 0o600) } }
 	read := func(path string) func() error {
 		return func() error { _, err := os.ReadFile(path); return err }
@@ -64,6 +79,9 @@ func TestLocalUse(t *testing.T) {
 	}{
 		"a write":                 {write(dir + "/result"), dir + "/result"},
 		"an input on a disk":      {read(dir + "/disk/input"), dir + "/disk/input"},
+		"an input in the root":    {read(dir + "/input"), dir + "/input"},
+		"an input in /tmp":        {read(old.Name()), old.Name()},
+		"its own file in /tmp":    {ownTemporary, ""},
 		"a file of the system":    {read("/etc/passwd"), ""},
 		"another program's write": {byOthers, ""},
 	} {
@@ -71,8 +89,8 @@ func TestLocalUse(t *testing.T) {
 		if !use.Watched {
 			t.Skip("the kernel refuses fanotify")
 		}
-		if string(use.Path) != c.want {
-			t.Errorf("%s: %q", name, use.Path)
+		if got := cmp.Or(string(use.Path), string(bytes.Join(use.Inputs, []byte{' '}))); got != c.want {
+			t.Errorf("%s: %q", name, got)
 		}
 	}
 }

@@ -151,7 +151,7 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		s.fail(&Failed{Step: StepSetup, Text: err.Error()})
 	}
 	if s.spec.Root == nil && s.spec.View == "" {
-		s.use.start()
+		s.use.start(s.spec.UID)
 	}
 	s.dir = -1
 	if len(r.fds) == 1 {

@@ -8,10 +8,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
@@ -146,7 +148,7 @@ func TestSharedMounts(t *testing.T) {
 	if must(t, err, CheckShared(first, tree, list)); len(list) != 2 {
 		t.Fatal(list)
 	}
-	for _, other := range [][]*procinfo.Mount{mountTableOf(), mountTableOf(strings.Replace(nfs, "server", "other", 1))} {
+	for _, other := range [][]*procinfo.Mount{mountTableOf(), mountTableOf(strings.Replace(nfs, "server", "other", 1)), mountTableOf(strings.Replace(nfs, "rw", "ro", 1))} {
 		if CheckShared(other, tree, list[:1]) == nil {
 			t.Errorf("%s stands for the first node's /home", other[len(other)-1].Source)
 		}
@@ -162,6 +164,32 @@ func TestFilesInRun(t *testing.T) {
 	for uid, path := range map[uint32]string{7: "/a", 0: "/tmp/a"} {
 		if err := (Mounts{UID: uid}).CheckRun(dir); err == nil || !strings.Contains(err.Error(), dir+path) {
 			t.Errorf("user %d: %v", uid, err)
+		}
+	}
+}
+
+func TestFindOwned(t *testing.T) {
+	for name, c := range map[string]struct {
+		file  string
+		age   time.Duration // of the job
+		found bool
+	}{
+		"an older input":   {"d/input", -time.Hour, true},
+		"its own file":     {"d/input", time.Hour, false},
+		"a user's setting": {".profile", -time.Hour, false},
+	} {
+		dir, err := os.MkdirTemp("/dev/shm", "test-")
+		must(t, err)
+		defer os.RemoveAll(dir)
+		path := filepath.Join(dir, c.file)
+		testenv.Root(t, "to give a file away")
+		must(t, os.Mkdir(dir+"/d", 0o755), os.WriteFile(path, []byte("text"), 0o644), os.Chown(path, 7, 7))
+		began := time.Now().Add(-c.age)
+		if got := (Mounts{UID: 7}).FindOwned(began, dir); (got == path) != c.found {
+			t.Errorf("%s: %q", name, got)
+		}
+		if got := (Mounts{UID: 8}).FindOwned(began, dir); got != "" {
+			t.Errorf("%s: another user has %q", name, got)
 		}
 	}
 }

@@ -1,13 +1,14 @@
 package inspect
 
 import (
-	"fmt"
 	"io/fs"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -23,13 +25,6 @@ import (
 
 // networkTypes are the file systems in which equal sources mean equal files.
 var networkTypes = []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "fuse.glusterfs"}
-
-// kernelTypes are the file systems that hold no user's files.
-var kernelTypes = []string{"proc", "sysfs", "devtmpfs", "devpts", "cgroup", "cgroup2", "nsfs", "mqueue", "rpc_pipefs", "nfsd",
-	"binfmt_misc", "bpf", "debugfs", "tracefs", "securityfs", "configfs", "fusectl", "fuse.lxcfs"}
-
-// bootMounts are mounted on demand by systemd. No job keeps files there.
-var bootMounts = []string{"/boot", "/boot/efi", "/efi"}
 
 // treeType is the SharedMount.Type of a directory of the shared file system that is mounted at a second path.
 const treeType = "unum"
@@ -57,11 +52,12 @@ func (t mountTable) over(path string) *procinfo.Mount {
 
 // sharedMount describes a mount that other nodes can have too. tree is the device of the shared file system.
 func sharedMount(m *procinfo.Mount, tree uint64) (_ jobstate.SharedMount, ok bool) {
+	readOnly := strings.HasPrefix(m.Options, "ro")
 	if tree != 0 && unix.Mkdev(uint32(m.Major), uint32(m.Minor)) == tree {
-		return jobstate.SharedMount{At: m.Mountpoint, Type: treeType, Root: m.Root}, true
+		return jobstate.SharedMount{At: m.Mountpoint, Type: treeType, Root: m.Root, ReadOnly: readOnly}, true
 	}
 	loopback := hasPrefix(strings.TrimPrefix(m.Source, "//"), "localhost", "127.", "[::1]")
-	return jobstate.SharedMount{At: m.Mountpoint, Type: m.FSType, Source: m.Source, Root: m.Root}, slices.Contains(networkTypes, m.FSType) && !loopback
+	return jobstate.SharedMount{At: m.Mountpoint, Type: m.FSType, Source: m.Source, Root: m.Root, ReadOnly: readOnly}, slices.Contains(networkTypes, m.FSType) && !loopback
 }
 
 // Mounts describes a job's first node, for SharedMounts.
@@ -104,7 +100,7 @@ func (ms Mounts) Shared(areas []string) ([]jobstate.SharedMount, error) {
 		case strings.HasPrefix(path, "/run/media/"):
 			return nil, cannot("%s is mounted below /run, and each node has its own /run", path)
 		case jobapi.IsOwn(path) && !kept.InArea(path), strings.HasPrefix(path, ms.Views+"/") && ms.Views != "":
-		case slices.Contains(kernelTypes, m.FSType), slices.Contains(bootMounts, path), isOthersFUSE(m, ms.UID):
+		case hostfs.HoldsNoFilesOf(m, ms.UID):
 		case isShared:
 			kept.Mounts = append(kept.Mounts, shared)
 		case !hostfs.IsLocal(m), kept.InMount(path):
@@ -117,12 +113,6 @@ func (ms Mounts) Shared(areas []string) ([]jobstate.SharedMount, error) {
 		return nil, cannot("this node has more than %d network mounts", maxSharedMounts)
 	}
 	return kept.Mounts, nil
-}
-
-// isOthersFUSE reports whether the kernel keeps a user out of a mount.
-func isOthersFUSE(m *procinfo.Mount, uid uint32) bool {
-	options := strings.Split(m.VFSOptions, ",")
-	return strings.HasPrefix(m.FSType, "fuse") && !slices.Contains(options, "allow_other") && !slices.Contains(options, fmt.Sprint("user_id=", uid))
 }
 
 // CheckShared returns nil if a mount table has all of the wanted mounts. tree is the device of the shared file system.
@@ -175,4 +165,56 @@ func (ms Mounts) CheckRun(dir string) error {
 		}
 		return nil
 	})
+}
+
+const (
+	// maxOwnedDepth bounds the search for a user's files, in levels. It reaches /scratch/USER/PROJECT/FILE.
+	maxOwnedDepth = 4
+	// maxOwnedEntries bounds the names in that search, so that it takes a fraction of a second.
+	maxOwnedEntries = 50_000
+)
+
+// FindOwned returns a local file of the job's user in or near one of the directories, or "". The job may have yet to
+// open it. It omits software, names that begin with a dot, and the temporary files that have changed since the job
+// began, which a move copies. Root owns too much for that to be a sign.
+func (ms Mounts) FindOwned(began time.Time, dirs ...string) string {
+	node, entries := newMountTable(ms.Node), 0
+	for depth := 0; depth < maxOwnedDepth && ms.UID != 0; depth++ {
+		var deeper []string
+		for _, dir := range dirs {
+			for _, name := range firstNames(dir, maxOwnedEntries-entries) {
+				entries++
+				path := filepath.Join(dir, name)
+				temporary := jobapi.Below(path, tmpfiles.Areas)
+				if m := node[path]; name[0] == '.' || m != nil && !hostfs.IsLocal(m) || jobapi.Below(path, jobapi.Software) || jobapi.IsOwn(path) && !temporary {
+					continue
+				}
+				var st unix.Stat_t
+				switch err := unix.Lstat(path, &st); {
+				case err != nil: // it has just been removed
+				case st.Mode&unix.S_IFMT == unix.S_IFDIR && (st.Uid == ms.UID || st.Mode&0o011 != 0):
+					deeper = append(deeper, path)
+				case st.Mode&unix.S_IFMT == unix.S_IFREG && st.Uid == ms.UID && st.Size > 0 && (!temporary || st.Ctim.Nano() < began.UnixNano()):
+					return path
+				}
+			}
+		}
+		dirs = deeper
+	}
+	return ""
+}
+
+// firstNames lists up to n names of a directory. It follows no link, because a user may have replaced the directory.
+func firstNames(dir string, n int) []string {
+	if n <= 0 {
+		return nil
+	}
+	fd, err := unix.Openat2(unix.AT_FDCWD, dir, &unix.OpenHow{Flags: unix.O_RDONLY | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	if err != nil {
+		return nil
+	}
+	f := os.NewFile(uintptr(fd), dir)
+	defer f.Close()
+	names, _ := f.Readdirnames(n) // those before an error count
+	return names
 }
