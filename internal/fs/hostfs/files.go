@@ -81,6 +81,9 @@ func (v *view) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 	if err != nil {
 		return vfs.Opened{}, err
 	}
+	if !reads {
+		v.openers.add(fh, req)
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	f := v.newFile(fh, ino, flags, &a)
@@ -124,6 +127,7 @@ func (v *view) share(ino ids.Inode, flags uint32, reads bool) uint64 {
 func (v *view) Create(ctx context.Context, req vfs.Request, dir ids.Inode, name string, mode, flags uint32) (vfs.Entry, vfs.Opened, error) {
 	e, o, a, err := v.create(ctx, req, dir, name, mode, flags)
 	if err == nil {
+		v.openers.add(o.Handle, req)
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		v.newFile(o.Handle, e.Attr.Ino, flags, &a)

@@ -58,7 +58,7 @@ func (ls *locks) any() bool {
 }
 
 // locker returns the handle that has an owner's locks; 0 if he has none, and via is 0 too.
-func (v *view) locker(ctx context.Context, ino ids.Inode, key lockKey, via uint64) (uint64, error) {
+func (v *view) locker(ctx context.Context, req vfs.Request, ino ids.Inode, key lockKey, via uint64) (uint64, error) {
 	v.locks.mu.Lock()
 	l := v.locks.of[ino][key]
 	v.locks.mu.Unlock()
@@ -80,6 +80,7 @@ func (v *view) locker(ctx context.Context, ino ids.Inode, key lockKey, via uint6
 	if err != nil {
 		return 0, err
 	}
+	v.openers.add(fh, req)
 	v.locks.mu.Lock()
 	defer v.locks.mu.Unlock()
 	if l = v.locks.of[ino][key]; l.handle != 0 { // of another thread of his
@@ -143,7 +144,7 @@ func (v *view) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, via 
 	if l.Type == unix.F_UNLCK {
 		via = 0
 	}
-	fh, err := v.locker(ctx, ino, lockKey{l.Owner, l.Kind == meta.LockFlock}, via)
+	fh, err := v.locker(ctx, req, ino, lockKey{l.Owner, l.Kind == meta.LockFlock}, via)
 	claims := v.moveIndexLock(ino, &l) && l.Type != unix.F_UNLCK
 	for fh != 0 {
 		if err = nil; claims {
@@ -167,7 +168,7 @@ func (v *view) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, via 
 
 // GetLock returns the first lock in the way of l.
 func (v *view) GetLock(ctx context.Context, req vfs.Request, ino ids.Inode, through uint64, l meta.Lock) (meta.Lock, error) {
-	fh, _ := v.locker(ctx, ino, lockKey{owner: l.Owner}, 0)
+	fh, _ := v.locker(ctx, req, ino, lockKey{owner: l.Owner}, 0)
 	moved := v.moveIndexLock(ino, &l)
 	a, _, err := v.use(ctx, cmp.Or(fh, through), request{Op: opTestLock, Lock: &l}, nil)
 	if err != nil || a.Lock == nil {

@@ -68,6 +68,7 @@ func slow(err error) bool {
 
 // closeThere closes a handle at its node, and keeps trying for as long as that node may hold it.
 func (t *Tree) closeThere(n ids.Node, fh uint64) {
+	defer t.openers.remove(fh)
 	for end := time.Now().Add(giveUpAfter + t.cfg.Patience()); time.Now().Before(end); time.Sleep(closeAgain) {
 		if _, _, err := t.call(context.Background(), n, request{Op: opClose, Handle: fh}, nil); err != syscall.EHOSTDOWN && !slow(err) {
 			return

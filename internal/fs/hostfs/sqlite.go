@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // The users of an SQLite database in WAL mode share an index by mapping the file NAME-shm. A view's mappings are not
@@ -45,7 +46,7 @@ func (v *view) moveIndexLock(ino ids.Inode, l *meta.Lock) bool {
 
 // claimIndex gives the view the sole use of an index, or fails with EAGAIN. The caller is an owner of that file already.
 func (v *view) claimIndex(ctx context.Context, ino ids.Inode, via uint64) error {
-	fh, err := v.locker(ctx, ino, wholeView, via)
+	fh, err := v.locker(ctx, vfs.Request{}, ino, wholeView, via) // it belongs to no one job
 	if err == nil {
 		_, _, err = v.use(ctx, fh, request{Op: opLock, Lock: &meta.Lock{Kind: meta.LockPosix, Type: unix.F_WRLCK, Start: indexInUse, End: indexInUse}}, nil)
 	}

@@ -49,6 +49,7 @@ type Tree struct {
 	places  *sync.Map      // of each node a channel, with a token for each read and write in hand
 	readers *waits.Counter // of a Tree and of its views
 	changes sequencer      // of all the guest's views
+	openers openers        // of a view
 
 	mu      sync.Mutex // guards what follows, and the fields of inodes
 	inodes  map[ids.Inode]*inode
