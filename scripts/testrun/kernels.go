@@ -28,6 +28,7 @@ var kernelSuites = []kernelSuite{
 	{"test/migration", testenv.Full, []string{"TestJobsOnTwoNodes"}},
 	{"test/linear", testenv.Full, []string{"TestLinearizableOnTwoNodes"}},
 	{"internal/fs/fusefs", testenv.Quick, nil},
+	{"test/jobs", testenv.Full, []string{"TestSpreadOnTwoNodes"}},
 }
 
 // kernelSkips lists the tests that need a feature which some kernels lack, with those kernels. Any other skip in a guest
@@ -45,6 +46,8 @@ var kernelSkips = map[string][]string{
 	"TestMappedWriteComesFromCache/direct=true": {"5.10", "6.1"},
 	// mount_setattr, and checkpoints of restartable sequences.
 	"TestJobsOnTwoNodes": {"5.10"},
+	// mount_setattr.
+	"TestSpreadOnTwoNodes": {"5.10"},
 	// FUSE_TMPFILE.
 	"TestPosix/Tmpfile":             {"5.10"},
 	"TestFilesOnTwoNodes/O_TMPFILE": {"5.10"},

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/sys/kernel"
 	"github.com/unum-os/unum/test/harness"
 )
 
@@ -16,14 +17,18 @@ const away = "unum run --on n1 --not-on n1 --spread "
 // spreadLab is a lab whose scripts run on n1 as an ordinary user, with bash and a small environment.
 type spreadLab struct{ *harness.Cluster }
 
-func upForSpread(t *testing.T, flags ...string) spreadLab {
+func upForSpread(t *testing.T, nodes int) spreadLab {
 	t.Helper()
-	c := harness.Up(t, 3, append([]string{"--resources", "cpus=2,mem=2GiB"}, flags...)...)
-	for _, n := range []string{"n1", "n2", "n3"} {
-		c.InstallCommands(n)
+	c := harness.Up(t, nodes, "--resources", "cpus=2,mem=2GiB")
+	for n := 1; n <= nodes; n++ {
+		c.InstallCommands(fmt.Sprint("n", n))
 	}
 	c.Must("n1", "mkdir -m 1777 /unum/q /unum/term /tmp/home; touch /tmp/home/unum; mount --bind UNUM /tmp/home/unum") // a variable that names /run would keep all children
-	c.QUntil("n1", "unum run --on n2 unum run --not-on n2,n3 true && unum run --not-on n1,n2 true && unum run --not-on n1,n3 echo ready", "ready")
+	ready := "unum run --not-on n1 echo ready"
+	if nodes == 3 {
+		ready = "unum run --on n2 unum run --not-on n2,n3 true && unum run --not-on n1,n2 true && unum run --not-on n1,n3 echo ready"
+	}
+	c.QUntil("n1", ready, "ready")
 	return spreadLab{c}
 }
 
@@ -85,12 +90,24 @@ func (c spreadLab) likeLocal(programs, script string) {
 	}
 }
 
+// TestSpreadOnTwoNodes is short enough for emulated kernels. It uses the filter, the replacement of a program, the job's files,
+// the spool and a further pipe.
+func TestSpreadOnTwoNodes(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
+	t.Parallel()
+	if !kernel.HasMountSetattr() {
+		t.Skip("before Linux 5.12, a job cannot have another node's files")
+	}
+	upForSpread(t, 2).likeLocal("sh", `cd /tmp; for i in 1 2; do echo $i > in; sh -c 'cat; rm in; cp /bin/echo new' < in > out; ./new $(cat out); done
+		seq 3 | sh -c 'paste - $0; exit 7' <(seq 4 6) || echo $?`)
+}
+
 func TestSpreadChildIsOrdinary(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	testenv.Program(t, "/usr/bin/python3")
 	testenv.Program(t, "make")
 	t.Parallel()
-	lab := upForSpread(t)
+	lab := upForSpread(t, 3)
 	lab.bash(`ln -s /usr/bin/uname /tmp/alias; printf '#!/bin/sh -e\necho "$0" "$@"\n' > /tmp/tool; chmod +x /tmp/tool; seq 400000 > /tmp/numbers`)
 	for _, x := range []struct{ name, programs, script string }{
 		{"any path", "uname", `uname; /bin/uname; (cd /usr/bin; ./uname); /tmp/alias; env -i /usr/lib/../bin/uname`},
@@ -98,10 +115,28 @@ func TestSpreadChildIsOrdinary(t *testing.T) {
 		{"script", "tool", `/tmp/tool a 'b c' ''; cd /tmp; ./tool /tmp/tool`},
 		{"own names", "python3", `(exec -a other python3 -c 'import os; print(os.readlink("/proc/self/exe"), open("/proc/self/cmdline").read()[:5])')`},
 		{"surroundings", "sh", `umask 027; ulimit -n 300 -s 4000; trap '' PIPE USR1; cd /tmp/home
-			nice -n 3 sh -c 'umask; ulimit -n; ulimit -s; nice; id -u; pwd; grep SigIgn /proc/self/status'; env -i A=$'\xff' /bin/sh -c env | od -c`},
+			nice -n 3 sh -c 'umask; ulimit -n; ulimit -s; nice; id -u; pwd; grep SigIgn /proc/self/status | tail -c 8'; env -i A=$'\xff' /bin/sh -c env | od -c`}, // make leaves signal 32 ignored for the test, but not for a job
 		{"files of the job's node", "sh", `cd /tmp; for i in 1 2 3; do echo $i > in; sh -c 'cat in > out; rm in'; cat out; ls in 2>&1 || true; done`},
 		{"input follows files", "sh", `cd /tmp; coproc sh -c 'while read name; do read text < $name; echo $text; done'
 			for i in $(seq 100); do echo $i > in; echo in >&${COPROC[1]}; read text <&${COPROC[0]}; echo $text; done`},
+		{"the end of input follows files", "sh", `cd /tmp; for i in $(seq 40); do echo old > in; rm -f go; mkfifo go
+			{ read < go; echo $i > in; } | sh -c 'read a < in; echo; read a; read a < in; echo $a' | { read; echo > go; cat; }; done`},
+		{"a written program is closed", "cp,flock", `cd /tmp; cp /usr/bin/flock locker; for i in $(seq 20); do cp /bin/echo new; ./new $i; flock new true; /tmp/locker -n new true; done`},
+		{"stop and continue", "sh", `python3 -c '
+import os, signal, subprocess
+p = subprocess.Popen(["sh", "-c", "echo; read a; echo $a"], stdin=subprocess.PIPE, stdout=subprocess.PIPE); p.stdout.readline()
+for s in signal.SIGTSTP, signal.SIGSTOP:
+    p.send_signal(s); print(os.WSTOPSIG(os.waitpid(p.pid, os.WUNTRACED)[1])); p.send_signal(signal.SIGCONT)
+print(p.communicate(b"on\n"), p.returncode)'`},
+		{"a signal ends a child whose output nobody reads", "seq", `python3 -c '
+import subprocess
+for last in "70000", "1000000000":
+    p = subprocess.Popen(["seq", last], stdout=subprocess.PIPE)
+    p.stdout.readline(); p.terminate(); print(p.wait(60))'`},
+		{"two descriptors of one pipe", "sh", `seq 4 | sh -c 'for i in $(seq 300); do echo a; echo b >&3; echo c >&4; done; read x; read y <&5; echo $x $y' 3>&1 4>&1 5<&0 | cksum
+			{ sh -c 'for i in $(seq 300); do echo a >&3; echo b >&4; done' > /dev/null; } 3>&1 4>&1 | cksum`},
+		{"position in an output file", "python3", `{ echo head; python3 -c 'import os; print(os.lseek(1, 0, 1), os.fstat(1).st_size, flush=True); os.pwrite(1, b"x", 6)'; } > /tmp/out; cat /tmp/out`},
+		{"failure with background work", "sh", `sh -c '{ while kill -0 $$; do :; done 2> /dev/null; sleep 0.2; echo late; } & exit 1' | cat || echo $?`},
 		{"exit status", "sh", `python3 -c '
 import subprocess
 for s in "exit 7", "exit 139", "kill -SEGV $$", "kill -TERM $$", "kill -KILL $$": print(subprocess.call(["sh", "-c", s]))'`},
@@ -135,6 +170,7 @@ for s in signal.SIGTERM, signal.SIGUSR1, signal.SIGALRM, signal.SIGRTMIN + 3:
 			{`sh -c "$N" -march=native`, "network or processor"},
 			{`sh -c "$N" 7< /tmp/numbers`, "7, which is /tmp/numbers"},
 			{`echo > /tmp/short; { rm /tmp/short; sh -c "$N"; } < /tmp/short`, "0, which is /tmp/short (deleted)"},
+			{`sh -c "$N" /tmp/own > /tmp/own; cat /tmp/own`, "their own output (/tmp/own)"},
 			{`sh -c "$N" <&-`, "descriptor 0 is closed"},
 			{`ulimit -v 100000; sh -c "$N"`, "ulimit -v"},
 			{`setpriv --no-new-privs sh -c "$N"`, "sandbox (no_new_privs)"},
@@ -158,6 +194,18 @@ for s in signal.SIGTERM, signal.SIGUSR1, signal.SIGALRM, signal.SIGRTMIN + 3:
 		}
 	})
 
+	t.Run("what cannot be the same is no success", func(t *testing.T) {
+		for _, x := range [][2]string{
+			{`{ echo head; python3 -c 'import os; os.pwrite(1, b"x", 0)'; } 2>&1 > /tmp/out || echo $?`, "earlier part of its output file"},
+			{`cd /tmp; rm -f begun go; exec < numbers; sh -c 'read a; touch begun; until [ -e go ]; do sleep 0.05; done' <&0 2>&1 &
+				until [ -e begun ]; do sleep 0.05; done; read a; touch go; wait $! || echo $?`, "another process has read"},
+		} {
+			if out, _ := lab.in(t).spread(away+"sh,python3", x[0]); !strings.Contains(out, x[1]) || !strings.HasSuffix(out, "125") {
+				t.Errorf("%s prints %q", x[0], out)
+			}
+		}
+	})
+
 	t.Run("job server", func(t *testing.T) {
 		c := lab.in(t)
 		// The two targets wait for each other, so the inner make needs a token of the outer one, which warns if it loses one.
@@ -172,6 +220,7 @@ for s in signal.SIGTERM, signal.SIGUSR1, signal.SIGALRM, signal.SIGRTMIN + 3:
 		c.want(`unum run --on n2 cmp <(seq 300000) <(seq 300000) && echo same`, "same")
 		c.want(`unum run --on n2 head -1 <(yes)`, "y")
 		c.want(`unum run --on n2 sh -c 'seq 300000 >&3' 3>&1 | wc -l`, "300000")
+		c.want(`unum run --on n2 sh -c 'seq 300000 >&3' 3>&1 > /dev/null | wc -l`, "300000")
 	})
 
 	t.Run("auto", func(t *testing.T) {
@@ -192,7 +241,7 @@ func TestSpreadChildrenBelongToTheirJob(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	testenv.Program(t, "/usr/bin/python3")
 	t.Parallel()
-	lab := upForSpread(t)
+	lab := upForSpread(t, 3)
 	const sleepers = "unum ps --processes | grep -c ' n[23] .*sleep 60[0-9]$'"
 
 	lab.Step("ps and kill", func(c *harness.Cluster) {
@@ -269,7 +318,7 @@ unum submit --wait --spread uname --out nodes -- sh -c 'printenv UNU''M_NODES; u
 
 func TestSpreadFiveHundredChildren(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
-	c := upForSpread(t)
+	c := upForSpread(t, 3)
 	// No child can end before the gate opens, which it does when all have begun.
 	id := c.bash(`mkdir begun; ` + away + `dash --detach -- bash -c 'exec 3< <(until [ -e open ]; do sleep 0.2; done)
 		for i in $(seq 500); do dash -c ": > begun/$i; read end; echo $i" <&3 3<&- & pids="$pids $!"; done
@@ -305,7 +354,7 @@ func TestSpreadBuildsAndPipelines(t *testing.T) {
 	for _, program := range []string{"gcc", "make", "ninja", "/usr/bin/cargo", "parallel", "/usr/bin/python3"} {
 		testenv.Program(t, program)
 	}
-	lab := upForSpread(t)
+	lab := upForSpread(t, 3)
 	// Under the default policy, other work on this machine decides which node is the cheapest.
 	lab.Q("n1", "unum policy set round-robin")
 	lab.bash("mkdir sources; cd sources\n" + sources)

@@ -28,6 +28,7 @@ const (
 	StayTooMany
 	StayRefused
 	StayOldCluster
+	StayOwnOutput
 )
 
 var stayReasons = [...]string{
@@ -47,6 +48,7 @@ var stayReasons = [...]string{
 	StayTooMany:        "the job had reached its limit of children on other nodes",
 	StayRefused:        "no other node could start them",
 	StayOldCluster:     "the cluster's upgrade is not finalized; see unum upgrade",
+	StayOwnOutput:      "they name the file that receives their own output",
 }
 
 // String returns a clause about several invocations.

@@ -397,7 +397,7 @@ func (a *attachment) obey(msg proto.ToNode) {
 	case msg.Gone == 1 || msg.Gone == 2:
 		a.streams(func(s *ringbuf.Set) { s.Rings[msg.Gone].Refuse() })
 	case msg.Fin != nil && msg.Fin.Stream == 0:
-		a.streams(func(s *ringbuf.Set) { s.Rings[0].End(msg.Fin.Length) })
+		a.j.endInput(func() { a.streams(func(s *ringbuf.Set) { s.Rings[0].End(msg.Fin.Length) }) })
 	case msg.Done:
 		if !closed(a.j.over) {
 			a.j.kill(proto.Killed("the job's caller disconnected"))

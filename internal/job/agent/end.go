@@ -91,6 +91,8 @@ func (j *job) classifyExit(x *exitState) *proto.Ending {
 		e = j.memory.exceeded(x.Exit)
 	case x.unlaunched != nil:
 		e = x.unlaunched
+	case status != nil && status.Problem != "":
+		e = proto.Killed(status.Problem)
 	case status != nil && status.Stragglers && j.rec.Local.Child:
 		e = proto.Killed("the program left background processes running on another node, whose work may be incomplete; do not spread it")
 	case status != nil && status.Stragglers:

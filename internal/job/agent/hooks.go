@@ -69,6 +69,7 @@ func hooksOf(j *job) hooks {
 			j.steps.cancelRunning,
 			j.scratch.moveOut,
 			j.network.disconnect,
+			j.awaitClosedFiles,
 			j.root.verify,
 			j.published.check,
 			j.author.flushAtExit,

@@ -24,7 +24,7 @@ const immobilePipes = "it has pipes of its caller besides its standard streams"
 // forwardedPipes gives a job the pipes of jobapi.Program.Pipes.
 type forwardedPipes struct {
 	j    *job
-	ends []*pipes.End // for the goroutine that starts the job
+	ends map[int]*pipes.End // by index, for the goroutine that starts the job
 }
 
 // waitingPipes has the pipes whose callers have not connected yet. A short job ends before that, with its output in them.
@@ -46,15 +46,18 @@ type waitingPipe struct {
 
 // create adds the program's ends to spec.
 func (fp *forwardedPipes) create(spec *driver.Spec) error {
-	for _, f := range spec.Program.Pipes {
-		if !f.Valid() || len(fp.ends) == jobapi.MaxPipes {
+	fp.ends = map[int]*pipes.End{}
+	for i, f := range spec.Program.Pipes {
+		if !f.Valid() || i == jobapi.MaxPipes {
 			return errs.E(errs.Invalid, "", "", "descriptor %d cannot be forwarded", f.FD)
+		} else if f.Kind == jobapi.PipeAlias {
+			continue
 		}
 		end, err := pipes.NewEnd(f.Kind, spec.User.UID, spec.User.GID)
 		if err != nil {
 			return err
 		}
-		fp.ends, spec.Files = append(fp.ends, end), append(spec.Files, end.Theirs()...)
+		fp.ends[i], spec.Files = end, append(spec.Files, end.Theirs()...)
 	}
 	return nil
 }

@@ -6,7 +6,9 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -67,12 +69,49 @@ type refreshingConn struct {
 
 func (c refreshingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if view := c.j.root.currentView(); n > 0 && view != nil {
-		if err := view.Sync(c.ctx); err != nil {
-			return 0, err
-		}
+	if n > 0 && !c.j.refreshFiles(c.ctx) {
+		return 0, c.ctx.Err()
 	}
 	return n, err
+}
+
+// endInput calls end, which ends a job's input. For a child, that is a piece like those of afterFiles.
+func (j *job) endInput(end func()) {
+	if !j.record().Local.Child {
+		end()
+		return
+	}
+	go func() { // the messages that renew the lease must not wait
+		j.refreshFiles(context.Background())
+		end()
+	}()
+}
+
+// refreshRetry is the pause before the node of a child's files is asked again.
+const refreshRetry = 100 * time.Millisecond
+
+// refreshFiles waits until a child sees all earlier changes to its parent's files, or has ended. It reports false if ctx ends first.
+func (j *job) refreshFiles(ctx context.Context) bool {
+	if j.root.reopened != nil {
+		<-j.root.reopened
+	}
+	for view := j.root.currentView(); view != nil && !closed(j.task.Done()) && !closed(j.left) && view.Sync(ctx) != nil; {
+		if !clock.Sleep(ctx, refreshRetry) {
+			return false
+		}
+	}
+	return true
+}
+
+// awaitClosedFiles lets the caller of a job with another node's files execute or lock them as soon as it learns of the job's end.
+func (j *job) awaitClosedFiles(x *exitState) {
+	view := j.root.currentView()
+	if view == nil || x.Draining == nil { // only then does the sandbox still exist
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), proto.KillTimeout)
+	defer cancel()
+	view.AwaitClosed(ctx, procinfo.Namespace(x.sandbox(), "pid"))
 }
 
 func (l localJobs) CountChild(parent ids.Job, c jobstate.SpreadCount) {

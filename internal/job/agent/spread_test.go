@@ -30,3 +30,12 @@ func TestChildrenStayBeforeTheUpgradeIsFinalized(t *testing.T) {
 		}
 	}
 }
+
+func TestJobWithoutItsWatcherFails(t *testing.T) {
+	got := newRigAt(t, 2).shell(`"$U" run --spread compiler -- sh -c '
+		for p in /proc/[0-9]*; do read name < $p/comm; [ $name != unum-watcher ] || watcher=${p#/proc/}; done
+		grep -c compiler /proc/$watcher/cmdline; kill -9 $watcher; while kill -0 $watcher; do :; done; exit 0'`)
+	if got.code != 125 || got.out != "0\n" || !strings.Contains(got.err, "unum-watcher was killed") {
+		t.Errorf("%+v", got)
+	}
+}

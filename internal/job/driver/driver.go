@@ -170,7 +170,8 @@ type Status struct {
 	CPU          int64  // nanoseconds
 	Peak         int64  // bytes of memory
 	Taken        *int64 // bytes of input read, if known
-	Stragglers   bool   // it had a Spec.View or was a jobapi.Child, and succeeded, but other processes had to be killed
+	Stragglers   bool   // it succeeded with a Spec.View, or exited as a jobapi.Child, but other processes had to be killed
+	Problem      string // why it has failed, whatever Code is
 }
 
 // Handle identifies a task across daemon restarts. The agent stores it with the job. Start times are in

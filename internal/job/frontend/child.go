@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -116,13 +117,42 @@ func byteStrings(list []string) [][]byte {
 	return out
 }
 
-// endAsChild leaves the input and the exit status as the program would have.
-func endAsChild(ev *jobapi.Event, input *jobapi.InputFile) {
-	if input != nil && ev.Taken != nil && *ev.Taken != 0 {
-		unix.Seek(0, input.Offset+*ev.Taken, io.SeekStart) // the program has been there
+// advanceInput moves the offset of an input file as far as the program has moved that of its copy.
+func (s *session) advanceInput(taken int64) {
+	input := s.o.ask.Program.Child.Input
+	if input == nil || taken == 0 {
+		return
 	}
-	if ev.Signal != 0 {
-		dieAs(syscall.Signal(ev.Signal))
+	// The kernel makes a relative seek atomic, so of two children that have read the same bytes, one finds out.
+	if at, err := unix.Seek(0, taken, io.SeekCurrent); err != nil || at != input.Offset+taken {
+		s.noteProblem("another process has read from the program's input file at the same time, so both may have got the same bytes")
+	}
+}
+
+// stallGrace is how long the output of a program that was asked to end, and has ended, waits for its reader.
+const stallGrace = time.Second
+
+// noteSignal lets a signal end a child even if nobody reads its output. On this node, the program would have been blocked
+// in a write and have died there, so its parent may wait for it without reading.
+func (s *session) noteSignal(sig syscall.Signal) {
+	if s.child != nil && !s.child.Ignores(sig) && (EndsWait(sig) || sig == unix.SIGHUP) {
+		s.interrupted.Do(func() { go s.endIfStalled(sig) })
+	}
+}
+
+func (s *session) endIfStalled(sig syscall.Signal) {
+	outputs := []unix.PollFd{{Fd: 1, Events: unix.POLLOUT}, {Fd: 2, Events: unix.POLLOUT}}
+	for _, f := range s.extra.set.List {
+		if f.Kind == jobapi.PipeOut {
+			outputs = append(outputs, unix.PollFd{Fd: int32(f.FD), Events: unix.POLLOUT})
+		}
+	}
+	for {
+		exited := s.exited.Load()
+		time.Sleep(stallGrace)
+		if ready, err := unix.Poll(outputs, 0); exited && err == nil && ready < len(outputs) { // a closed one counts as ready
+			dieAs(sig)
+		}
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -73,6 +74,9 @@ type session struct {
 
 	child *spread.Invocation // nil unless this process is a stand-in
 	stays bool               // no node has started the child
+
+	exited      atomic.Bool // the program is gone, although its output may not have passed yet
+	interrupted sync.Once   // starts endIfStalled
 
 	readTTY sync.Once
 	outs    sync.WaitGroup
@@ -410,6 +414,7 @@ func (s *session) pass(signals <-chan os.Signal) {
 				s.call.Tell(jobapi.Tell{Window: s.term.window()})
 			default:
 				s.call.Tell(jobapi.Tell{Signal: int(sig.(syscall.Signal))})
+				s.noteSignal(sig.(syscall.Signal))
 			}
 		case st := <-s.stops:
 			s.stop(st)
@@ -483,6 +488,9 @@ func (s *session) conclude() int {
 			s.flow()
 			s.extra.start(&ev, s.noteProblem)
 		}
+		if ev.Exited {
+			s.exited.Store(true)
+		}
 		if st := ev.Stopped; st != nil {
 			go func() {
 				s.shown.await(st.Shown)
@@ -494,8 +502,11 @@ func (s *session) conclude() int {
 	if s.stays = ev.Stays || s.child != nil && s.call.certainlyUnstarted(err); s.stays {
 		return 0
 	}
+	s.exited.Store(true)
 	if s.file != nil && ev.Taken != nil {
 		s.file.rewind(*ev.Taken)
+	} else if s.child != nil && ev.Taken != nil {
+		s.advanceInput(*ev.Taken)
 	}
 	s.pipe.end()
 	s.outs.Wait()
@@ -536,8 +547,8 @@ func (s *session) conclude() int {
 		fmt.Fprintf(os.Stderr, "unum: run: %s\n", s.problem)
 		return jobapi.CodeFailed
 	}
-	if s.child != nil {
-		endAsChild(&ev, s.o.ask.Program.Child.Input)
+	if s.child != nil && ev.Signal != 0 {
+		dieAs(syscall.Signal(ev.Signal))
 	}
 	switch sig := syscall.Signal(ev.Signal); sig {
 	case 0, unix.SIGPIPE: // of which a shell says nothing either

@@ -69,12 +69,13 @@ func warnLeftBehind(fd int, why string) {
 // extraPipes carries the pipes of a command.
 type extraPipes struct {
 	set      *pipes.Set
-	cuts     []context.CancelFunc // by index; each ends a pipe's connection
+	cuts     map[int]context.CancelFunc // by index; each ends a pipe's connection
 	carrying sync.WaitGroup
 }
 
 // start connects the pipes of a command that has started.
 func (x *extraPipes) start(started *jobapi.Event, problem func(string)) {
+	x.cuts = map[int]context.CancelFunc{}
 	for i, f := range x.set.List {
 		data := f.Kind != jobapi.PipeTokens // without tokens, a command is only slower
 		if !started.Pipes {
@@ -83,9 +84,13 @@ func (x *extraPipes) start(started *jobapi.Event, problem func(string)) {
 			}
 			continue
 		}
+		if f.Kind == jobapi.PipeAlias { // the end of the other descriptor must be the pipe's
+			unix.Close(f.FD)
+			continue
+		}
 		ctx, cut := context.WithCancel(context.Background())
 		req := jobapi.PipeRequest{Job: started.Job, Node: started.Node, Index: i}
-		x.cuts = append(x.cuts, cut)
+		x.cuts[i] = cut
 		x.carrying.Go(func() {
 			defer cut()
 			if err := x.carry(ctx, req); err != nil && data {

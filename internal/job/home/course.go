@@ -129,7 +129,9 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 				return jobapi.Event{}, lacking(c.event(m.End).Text)
 			case m.End != nil:
 				end = m.End
-				r.partEnded(end)
+				if r.partEnded(end); p.Child != nil && started && !r.whole() {
+					r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Exited: true})
+				}
 			}
 		case e := <-c.ended:
 			over[e.stream], torn[e.stream] = true, e.err != nil && e.err != io.EOF

@@ -68,7 +68,7 @@ func (r *run) keepSpreaderHere() {
 // stay counts a child that no node has started, and tells its stand-in to run it.
 func (r *run) stay(reason jobstate.StayReason, example string) jobapi.Event {
 	r.awaits = ""
-	r.h.cfg.Here.CountChild(r.l.Parent, jobstate.SpreadCount{Program: r.l.Program.Child.Program, Node: r.h.cfg.Self, Reason: reason, Example: strings.ToValidUTF8(example, "?")})
+	r.h.cfg.Here.CountChild(r.l.Parent, jobstate.SpreadCount{Program: r.l.Program.Child.Program, Node: r.h.cfg.Self, Reason: reason, Example: example})
 	return jobapi.Event{Ended: true, Code: jobapi.CodeFailed, Stays: true}
 }
 

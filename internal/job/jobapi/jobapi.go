@@ -311,8 +311,9 @@ type Event struct {
 
 	Peeks bool `cbor:"40,keyasint,omitempty"` // at its start: Program.Peeks is heeded, which an older daemon does not
 
-	Pipes bool `cbor:"50,keyasint,omitempty"` // at its start: Program.Pipes is heeded, and each waits for VerbPipe
-	Stays bool `cbor:"51,keyasint,omitempty"` // at its end: it is a Child that no node has started, so the caller runs it
+	Pipes  bool `cbor:"50,keyasint,omitempty"` // at its start: Program.Pipes is heeded, and each waits for VerbPipe
+	Stays  bool `cbor:"51,keyasint,omitempty"` // at its end: it is a Child that no node has started, so the caller runs it
+	Exited bool `cbor:"52,keyasint,omitempty"` // before its end: the program of a Child is gone, and only its output is left
 
 	// Status makes the other fields void. It is also set in the message that carries the streams, if Ask.Patient is heeded.
 	Status *Status `cbor:"41,keyasint,omitempty"`

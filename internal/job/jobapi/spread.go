@@ -28,6 +28,8 @@ type Child struct {
 	Input   *InputFile `cbor:"2,keyasint,omitempty"` // replaces Stdio[0]
 	// Spool gives the program a regular file as its output, in which it can seek. Stream 1 carries that after its end.
 	Spool bool `cbor:"3,keyasint,omitempty"`
+	// SpoolAt is the position of the real file, at which the program's output and stream 1 begin.
+	SpoolAt int64 `cbor:"4,keyasint,omitempty"`
 }
 
 // InputFile is a regular file that a child's node opens again. Event.Taken says how far the program has moved the offset.
@@ -55,6 +57,7 @@ const (
 	PipeIn     uint8 = 1 // the program reads it
 	PipeOut    uint8 = 2 // the program writes to it
 	PipeTokens uint8 = 3 // make's job server
+	PipeAlias  uint8 = 4 // it is the same pipe as another descriptor, and needs no connection
 )
 
 const (
@@ -68,7 +71,7 @@ const (
 type Forwarded struct {
 	Kind uint8 `cbor:"1,keyasint"`
 	FD   int   `cbor:"2,keyasint"`
-	Back int   `cbor:"3,keyasint,omitempty"` // with PipeTokens: the descriptor through which tokens return
+	Back int   `cbor:"3,keyasint,omitempty"` // with PipeTokens: the descriptor through which tokens return; with PipeAlias: the other one
 }
 
 // Descriptors returns the program's descriptors for the pipe.
@@ -86,5 +89,5 @@ func (f Forwarded) Valid() bool {
 			return false
 		}
 	}
-	return PipeIn <= f.Kind && f.Kind <= PipeTokens
+	return PipeIn <= f.Kind && f.Kind <= PipeAlias
 }

@@ -166,20 +166,23 @@ func (e *End) offerTokens(conn io.ReadWriter, ended <-chan struct{}) {
 		}
 	}
 	buf, pauses := make([]byte, 256), backoff.New(tokenOffer, tokenPause)
-	for {
+	for borrowed := 0; ; {
 		_, err := conn.Write([]byte{borrow})
 		if _, failed := io.ReadFull(conn, buf[:1]); errors.Join(err, failed) != nil {
 			return
 		}
 		got := buf[0] == 1
 		if got {
+			borrowed++
 			unix.Write(fd, []byte{'+'}) // only a program that has filled the pipe loses it, until its end
 			if !sleep(tokenOffer) {
 				return
 			}
 		}
-		unused, _ := unix.Read(fd, buf)
+		// A program may put the token of its own slot there for a while. That one stays, because none may be idle later.
+		unused, _ := unix.Read(fd, buf[:min(borrowed, len(buf))])
 		if unused > 0 {
+			borrowed -= unused
 			conn.Write(bytes.Repeat([]byte{giveBack}, unused)) // the next request notices a failure
 		}
 		if got && unused <= 0 {

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"net"
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -113,6 +115,27 @@ func TestTokensReturnWhenTheNodeIsLost(t *testing.T) {
 	}
 }
 
+func TestProgramGetsItsOwnTokenBack(t *testing.T) {
+	end, err := NewEnd(jobapi.PipeTokens, uint32(os.Getuid()), uint32(os.Getgid()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer end.Close()
+	end.w.WriteString("+")
+	node, server := net.Pipe()
+	defer server.Close()
+	go end.Serve(node, nil)
+	for b, round := make([]byte, 1), 0; round < 3; round++ { // no token is idle
+		if server.Read(b); b[0] != borrow {
+			t.Fatal("the node gives back a token that it has not borrowed")
+		}
+		server.Write([]byte{0})
+	}
+	if left, _ := unix.IoctlGetInt(int(end.r.Fd()), unix.TIOCINQ); left != 1 {
+		t.Errorf("the program's job server has %d tokens", left)
+	}
+}
+
 func TestNamedJobServerBecomesDescriptors(t *testing.T) {
 	path := t.TempDir() + "/fifo"
 	if err := unix.Mkfifo(path, 0o600); err != nil {
@@ -128,16 +151,33 @@ func TestNamedJobServerBecomesDescriptors(t *testing.T) {
 	}
 }
 
-func TestOneEndOfASocketPairIsNoLeak(t *testing.T) {
+func TestOnlyBothEndsOfASocketPairAreALeak(t *testing.T) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer unix.Close(pair[0])
 	defer unix.Close(pair[1])
+	if NewSet(nil).AddLeakedPair(pair[0], pair[:]) {
+		t.Error("a pair that blocks, and that the command may thus read, is forwarded as an output")
+	}
+	unix.SetNonblock(pair[0], true)
+	unix.SetNonblock(pair[1], true)
 	if unix.CloseOnExec(pair[1]); unnamedSocket(pair[0]) == 0 || NewSet(nil).AddLeakedPair(pair[0], pair[:]) {
 		t.Error("a socket that the command may read is not recognized, or is forwarded as an output")
 	}
+}
+
+func FuzzJobServer(f *testing.F) {
+	f.Add("-j2 --jobserver-fds=3,4 --jobserver-auth=fifo:/dev/null -- --jobserver-auth=5,6")
+	f.Add("--jobserver-auth=-1,99999999999999999999")
+	f.Fuzz(func(t *testing.T, flags string) {
+		s := NewSet([]string{"MAKEFLAGS=" + flags})
+		s.AddJobServer()
+		if server := jobServerIn(flags); !strings.Contains(flags, server) || len(s.List) > 0 && (server == "" || !s.List[0].Valid()) {
+			t.Errorf("%q names %q, and adds %v", flags, server, s.List)
+		}
+	})
 }
 
 func FuzzChunk(f *testing.F) {

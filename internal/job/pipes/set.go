@@ -54,14 +54,36 @@ func (s *Set) Add(fd int) bool {
 		return true
 	case !isPipe(fd) || mode == unix.O_RDWR:
 		return false
+	case s.original(fd) >= 0: // two connections would lose the order of the bytes
+		return s.add(jobapi.Forwarded{Kind: jobapi.PipeAlias, FD: fd, Back: s.original(fd)})
 	case mode == unix.O_RDONLY:
 		return s.add(jobapi.Forwarded{Kind: jobapi.PipeIn, FD: fd})
 	}
 	return s.add(jobapi.Forwarded{Kind: jobapi.PipeOut, FD: fd})
 }
 
+// original returns the standard or forwarded descriptor that is the same end of the same pipe as fd, or -1.
+func (s *Set) original(fd int) int {
+	identify := func(fd int) [3]uint64 {
+		var st unix.Stat_t
+		unix.Fstat(fd, &st) // one that is closed equals no pipe
+		flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+		return [3]uint64{st.Dev, st.Ino, uint64(flags & unix.O_ACCMODE)}
+	}
+	others := []int{0, 1, 2}
+	for _, f := range s.List {
+		if f.Kind == jobapi.PipeIn || f.Kind == jobapi.PipeOut {
+			others = append(others, f.FD)
+		}
+	}
+	if i := slices.IndexFunc(others, func(other int) bool { return identify(other) == identify(fd) }); i >= 0 {
+		return others[i]
+	}
+	return -1
+}
+
 // AddLeakedPair is Add for a socket whose peer is inherited too, which is how libcurl leaks its own to Cargo's children.
-// A process that is meant to use a socket gets only one end. The command can still write to each, and a read fails.
+// A process that is meant to use a socket gets only one end, or one that blocks. The command can still write to each, and a read fails.
 func (s *Set) AddLeakedPair(fd int, inherited []int) bool {
 	own := unnamedSocket(fd)
 	isPeer := func(other int) bool { // the kernel numbers the two in sequence
@@ -71,7 +93,7 @@ func (s *Set) AddLeakedPair(fd int, inherited []int) bool {
 	return own != 0 && slices.ContainsFunc(inherited, isPeer) && s.add(jobapi.Forwarded{Kind: jobapi.PipeOut, FD: fd})
 }
 
-// unnamedSocket returns the inode of an inherited stream socket that comes from socketpair, and otherwise 0.
+// unnamedSocket returns the inode of an inherited stream socket that comes from socketpair and does not block, and otherwise 0.
 func unnamedSocket(fd int) uint64 {
 	var st unix.Stat_t
 	kind, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
@@ -81,7 +103,8 @@ func unnamedSocket(fd int) uint64 {
 			return 0
 		}
 	}
-	if !Inherited(fd) || kind != unix.SOCK_STREAM || unix.Fstat(fd, &st) != nil {
+	flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+	if !Inherited(fd) || kind != unix.SOCK_STREAM || flags&unix.O_NONBLOCK == 0 || unix.Fstat(fd, &st) != nil {
 		return 0
 	}
 	return st.Ino

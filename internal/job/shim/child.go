@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -21,20 +22,23 @@ type childFiles struct {
 	input  *os.File
 	offset int64    // of input, at the start
 	spool  *os.File // the program's output
+	begin  int64    // of the program's part of spool
 	stream *os.File // the pipe that would have been its output
 }
 
 // createSpool precedes the change of the root, because the spool belongs on this node.
 func (c *childFiles) createSpool(sp *Spec) error {
-	if child := sp.Program.Child; child == nil || !child.Spool || sp.Program.Stdio[1] != jobapi.Pipe {
+	child := sp.Program.Child
+	if child == nil || !child.Spool || sp.Program.Stdio[1] != jobapi.Pipe {
 		return nil
 	}
 	fd, err := unix.Open(spoolDir, unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return &os.PathError{Op: "create a file in", Path: spoolDir, Err: err}
 	}
-	c.spool = os.NewFile(uintptr(fd), "spool")
-	return c.spool.Chown(int(sp.UID), int(sp.GID))
+	c.spool, c.begin = os.NewFile(uintptr(fd), "spool"), child.SpoolAt
+	_, err = c.spool.Seek(c.begin, io.SeekStart) // archives record their positions
+	return errors.Join(err, c.spool.Chown(int(sp.UID), int(sp.GID)), c.spool.Truncate(c.begin))
 }
 
 // lay follows ends.lay, and replaces what that has put at descriptors 0 and 1.
@@ -93,10 +97,36 @@ func (c *childFiles) end(e *Exited) {
 	}
 	defer c.spool.Close()
 	defer c.stream.Close()
-	// The caller knows of a broken pipe, because its own write has failed.
-	if _, err := io.Copy(c.stream, io.NewSectionReader(c.spool, 0, 1<<62)); err != nil && !errors.Is(err, unix.EPIPE) {
-		e.Code, e.Signal = jobapi.CodeFailed, 0
+	if err := c.sendSpool(); err != nil {
+		e.Problem = err.Error()
 	}
+}
+
+var errEarlierOutput = errors.New("the program has changed an earlier part of its output file, which is not possible on another node; do not spread it")
+
+func (c *childFiles) sendSpool() error {
+	size, err := c.spool.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	} else if size < c.begin {
+		return errEarlierOutput
+	}
+	at, err := c.spool.Seek(0, unix.SEEK_DATA)
+	if errors.Is(err, unix.ENXIO) { // it is all a hole
+		at = c.begin
+	}
+	for buf := make([]byte, min(c.begin, copyBuf)); at < c.begin; at += int64(len(buf)) {
+		n, err := c.spool.ReadAt(buf[:min(c.begin-at, copyBuf)], at)
+		if err != nil {
+			return err
+		} else if bytes.Count(buf[:n], []byte{0}) < n {
+			return errEarlierOutput
+		}
+	}
+	if _, err = io.Copy(c.stream, io.NewSectionReader(c.spool, c.begin, size-c.begin)); errors.Is(err, unix.EPIPE) {
+		return nil // the caller knows, because its own write has failed
+	}
+	return err
 }
 
 // watchPrograms starts the watcher of a job with spread programs. Without one, the job has the same result, so a failure

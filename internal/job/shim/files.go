@@ -2,6 +2,7 @@ package shim
 
 import (
 	"fmt"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -35,8 +36,16 @@ func (s *shim) takeFiles(fds []int) ([]int, error) {
 		return passFiles(fds, s.spec.Files)
 	}
 	var numbers []int
+	var aliases []redirection
 	for _, f := range s.spec.Program.Pipes {
-		numbers = append(numbers, f.Descriptors()...)
+		switch {
+		case f.Kind != jobapi.PipeAlias:
+			numbers = append(numbers, f.Descriptors()...)
+		case 0 <= f.Back && f.Back <= 2, slices.Contains(numbers, f.Back):
+			aliases = append(aliases, redirection{f.Back, f.FD})
+		default: // it would be one of the shim's own
+			return nil, fmt.Errorf("the program has no descriptor %d", f.Back)
+		}
 	}
 	rest := len(fds) - len(numbers)
 	if rest < 0 {
@@ -49,6 +58,7 @@ func (s *shim) takeFiles(fds []int) ([]int, error) {
 		}
 		s.pipes = append(s.pipes, redirection{from, numbers[i]})
 	}
+	s.pipes = append(s.pipes, aliases...)
 	return fds[:rest], nil
 }
 
@@ -61,7 +71,9 @@ func abovePipes(fd int) (int, error) {
 // closeFiles closes the shim's copies after the start.
 func (s *shim) closeFiles() {
 	for _, r := range s.pipes {
-		unix.Close(r.from)
+		if r.from > jobapi.MaxPipeFD { // else it is an alias
+			unix.Close(r.from)
+		}
 	}
 	for i := range s.spec.Files - len(s.pipes) {
 		unix.Close(FirstFile + i)

@@ -73,9 +73,10 @@ type shim struct {
 	nums  *numbers
 	next  chan []*os.File // the streams of the next job
 
-	pipes   []redirection   // until the start
-	child   childFiles      // if the program is a spread one
-	watcher *spread.Watcher // nil unless the job has spread programs
+	pipes     []redirection   // until the start
+	child     childFiles      // if the program is a spread one
+	watcher   *spread.Watcher // nil unless the job has spread programs
+	unwatched bool            // the watcher has ended before the program
 
 	thread int               // that has the job's mounts
 	own    map[string]string // Tool.Mounts of its restore
@@ -522,6 +523,7 @@ func (s *shim) run() {
 			frozen := s.frozen.Load()
 			switch p, err = syscall.Wait4(-1, &ws, unix.WNOHANG|unix.WUNTRACED, &ru); {
 			case p != pid:
+				s.unwatched = s.unwatched || s.watcher != nil && p == s.watcher.PID && !ws.Stopped()
 			case !ws.Stopped():
 				s.ending = true
 			case s.dir >= 0 || frozen || s.frozen.Load():
@@ -552,6 +554,9 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 	} else {
 		e.Code = ws.ExitStatus()
 	}
+	if s.unwatched && ws == 0 { // a script may have ignored that
+		e.Code, e.Problem = jobapi.CodeFailed, "the job's process "+spread.WatcherName+" was killed, after which the job could not execute programs"
+	}
 	if s.dir >= 0 {
 		leave(s.dir, e)
 	}
@@ -559,7 +564,7 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 		e.Stragglers = s.interruption.signal() == 0 && !awaitStragglers()
 		e.Signal = s.interruption.signal()
 	}
-	if s.spec.Program.Child != nil && ws == 0 {
+	if s.spec.Program.Child != nil && ws.Exited() { // the code 1 of grep or diff is a result too
 		e.Stragglers = !awaitStragglers()
 	}
 	s.linger()

@@ -161,6 +161,8 @@ type Exited struct {
 	Peak   int64  `cbor:"6,keyasint,omitempty"` // bytes of memory that it has had at most
 
 	Stragglers bool `cbor:"7,keyasint,omitempty"` // see awaitStragglers
+
+	Problem string `cbor:"200,keyasint,omitempty"` // why a job with spread programs, or a child, has failed whatever its program says
 }
 
 // Write sends one message on the link.

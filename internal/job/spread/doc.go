@@ -12,8 +12,9 @@
 //   - A process is placed at most once, and a child on another node has no watcher. A program that starts itself again
 //     therefore cannot cause a loop.
 //   - A child stays only if no node can have started it.
-//   - The watcher runs as the job's user, with CAP_SYS_PTRACE. It changes only processes with that user's identity.
+//   - The watcher runs as the job's user, with CAP_SYS_PTRACE. It changes only processes with that user's identity, and
+//     follows the user's paths without that capability.
 //
 // Failures: if the filter cannot be installed, the job runs without it and says so. If the watcher is killed, every
-// later execve in the job fails with ENOSYS. If the daemon does not answer, children stay.
+// later execve in the job fails with ENOSYS, and the job cannot succeed. If the daemon does not answer, children stay.
 package spread

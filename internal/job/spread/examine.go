@@ -20,7 +20,7 @@ type Plan struct {
 
 // Examine returns the plan for the calling process's invocation, or why that might have another result on another node.
 func (v *Invocation) Examine() (*Plan, *jobapi.Stayed) {
-	plan := &Plan{Child: jobapi.Child{Program: printableText(v.Name)}, Pipes: pipes.NewSet(v.Env)}
+	plan := &Plan{Child: jobapi.Child{Program: v.Name}, Pipes: pipes.NewSet(v.Env)}
 	stay := plan.examineStandard()
 	if stay == nil {
 		stay = plan.examineInherited()
@@ -77,7 +77,9 @@ func (p *Plan) examineStandard() *jobapi.Stayed {
 				ok = p.Child.Input != nil && flags&unix.O_ACCMODE == unix.O_RDONLY
 			} else {
 				// A program may seek in its output, but not in a log, which should also grow while the program runs.
-				p.Child.Spool = p.Child.Spool || fd == 1 && !appends && !same(1, 2)
+				if fd == 1 && !appends && !same(1, 2) {
+					p.Child.Spool, p.Child.SpoolAt = true, offset
+				}
 				ok = !wrongWay && (appends || offset >= st[fd].Size)
 			}
 		}

@@ -101,7 +101,9 @@ type sample struct {
 }
 
 func newMeter(path string) *meter {
-	return &meter{path: path, past: parseHistory(string(readStart(path, maxHistory))), running: map[int]*sample{}, totals: map[string]*total{}}
+	m := &meter{path: path, running: map[int]*sample{}, totals: map[string]*total{}}
+	unprivileged(func() { m.past = parseHistory(string(readStart(path, maxHistory))) })
+	return m
 }
 
 // cpuTime returns what the threads of a process have used.
@@ -156,9 +158,12 @@ func (m *meter) run() {
 
 // save adds the job's measurements to the history. A failure only leaves the next job to measure again.
 func (m *meter) save() {
-	if m == nil || m.path == "" {
-		return
+	if m != nil && m.path != "" {
+		unprivileged(m.write)
 	}
+}
+
+func (m *meter) write() {
 	h := parseHistory(string(readStart(m.path, maxHistory))) // another job may have added to it
 	m.mu.Lock()
 	for name, t := range m.totals {

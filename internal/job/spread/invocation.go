@@ -101,13 +101,6 @@ func Report(s *jobapi.Stayed) {
 	defer cancel()
 	if c, err := socket.Dial(ctx, socket.Path()); err == nil {
 		defer c.Close()
-		s.Program, s.Example = printableText(s.Program), printableText(s.Example)
 		c.Call(ctx, jobapi.VerbStayed, wire.MustMarshal(s))
 	}
-}
-
-// printableText escapes what is no text, which a message to the daemon cannot hold.
-func printableText(s string) string {
-	quoted := strconv.Quote(s)
-	return quoted[1 : len(quoted)-1]
 }

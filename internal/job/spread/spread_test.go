@@ -3,14 +3,17 @@ package spread
 import (
 	"net"
 	"os"
+	"os/exec"
 	"reflect"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 )
 
@@ -126,6 +129,34 @@ func TestHistoryKeepsWhatJobsRepeat(t *testing.T) {
 	if got := job(map[string]*total{"cc1": {3, time.Millisecond}}); !slices.Equal(got, []string{"rustc"}) {
 		t.Errorf("a program that has become quick leaves %q", got)
 	}
+}
+
+func TestHistoryStaysOutOfOtherProcesses(t *testing.T) {
+	testenv.Root(t, "for CAP_SYS_PTRACE and a process of another user")
+	other := exec.Command("sleep", "600")
+	other.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	must(t, other.Start())
+	defer other.Wait()
+	defer other.Process.Kill()
+	file := t.TempDir() + "/spread"
+	through := procPath(other.Process.Pid, "root"+file)
+	must(t, os.WriteFile(through, []byte("secret 1s\n"), 0o600))
+	m := newMeter(through)
+	m.totals["cc1"] = &total{3, time.Minute}
+	m.save()
+	if text, err := os.ReadFile(through); err != nil || len(m.past) > 0 || string(text) != "secret 1s\n" {
+		t.Errorf("the watcher has read %v, and left %q, %v", m.past, text, err)
+	}
+}
+
+func FuzzInvocation(f *testing.F) {
+	f.Add("unum-child\x00/s\x001000\x00true\x00tool\x00./tool\x00/bin/sh\x00./tool")
+	f.Add("unum-child\x00\x000\x00true\x00\x00")
+	f.Fuzz(func(t *testing.T, args string) {
+		if v, err := Parse(strings.Split(args, "\x00"), nil); err == nil && len(v.Argv) == 0 {
+			t.Errorf("%q leaves the program without argv[0]", args)
+		}
+	})
 }
 
 func FuzzHistory(f *testing.F) {

@@ -3,6 +3,7 @@ package spread
 import (
 	"fmt"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -13,11 +14,14 @@ import (
 	"github.com/unum-os/unum/internal/sys/signals"
 )
 
-// WatcherName is the argv[0] that makes the light binary a job's watcher. The spread programs follow it.
+// WatcherName is the argv[0] that makes the light binary a job's watcher.
 const WatcherName = "unum-watcher"
 
 // The watcher's environment, besides the job's PATH and PWD, and UNUM_SOCKET.
-const historyVariable = "UNUM_HISTORY"
+const (
+	historyVariable  = "UNUM_HISTORY"
+	programsVariable = "UNUM_SPREAD" // separated by commas; as arguments, they would make pkill -f find the watcher
+)
 
 // linkFD is the watcher's socket to the shim. The filter's descriptor arrives there, and its end tells the watcher to exit.
 const linkFD = 3
@@ -45,9 +49,10 @@ func Start(p *jobapi.Program, user idmap.IDs, socket string, null int) (*Watcher
 	if user.UID != 0 { // Yama would refuse to attach, and a traced set-ID program would lose its privileges
 		attr.AmbientCaps = []uintptr{unix.CAP_SYS_PTRACE}
 	}
-	env := []string{"GOMAXPROCS=4", "UNUM_SOCKET=" + socket, "PATH=" + p.Getenv("PATH"), "PWD=" + string(p.Cwd), historyVariable + "=" + historyPath(p)}
+	env := []string{"GOMAXPROCS=4", "UNUM_SOCKET=" + socket, "PATH=" + p.Getenv("PATH"), "PWD=" + string(p.Cwd),
+		historyVariable + "=" + historyPath(p), programsVariable + "=" + strings.Join(p.Spread, ",")}
 	w := &Watcher{link: pair[0]}
-	w.PID, err = syscall.ForkExec("/proc/self/exe", append([]string{WatcherName}, p.Spread...),
+	w.PID, err = syscall.ForkExec("/proc/self/exe", []string{WatcherName},
 		&syscall.ProcAttr{Dir: "/", Env: env, Files: []uintptr{uintptr(null), uintptr(null), 2, uintptr(pair[1])}, Sys: attr})
 	var l listener
 	if err == nil {

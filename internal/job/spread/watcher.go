@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -50,7 +51,7 @@ func Watch() int {
 		}
 	}
 	proctitle.Set()
-	w, err := newWatcher(os.Args[1:])
+	w, err := newWatcher(strings.Split(os.Getenv(programsVariable), ","))
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "unum: --spread: %v\n", err)
 		return jobapi.CodeFailed
@@ -88,7 +89,10 @@ func newWatcher(names []string) (w *watcher, err error) {
 		names = slices.Concat(names[:i], names[i+1:], chosen)
 		go w.meter.run()
 	}
-	w.programs = newPrograms(names, os.Getenv("PATH"), os.Getenv("PWD"))
+	unprivileged(func() { w.programs = newPrograms(names, os.Getenv("PATH"), os.Getenv("PWD")) })
+	if w.programs == nil {
+		return nil, errors.New("the watcher cannot lower its privileges")
+	}
 	return w, nil
 }
 
@@ -119,11 +123,16 @@ func (w *watcher) answer(c execCall) {
 		return
 	}
 	path, err := ptrace.Memory(thread).ReadPath(c.path)
-	if err != nil || path == "" || !isExecutable(seenBy(thread, path)) { // most fail, in a search of PATH
+	name, exists := "", false
+	unprivileged(func() {
+		if exists = err == nil && path != "" && isExecutable(seenBy(thread, path)); exists {
+			name = w.programs.match(thread, path)
+		}
+	})
+	if !exists { // most fail, in a search of PATH
 		release()
 		return
 	}
-	name := w.programs.match(thread, path)
 	if name == "" || w.isUnum(thread) || w.wasPlaced(thread) {
 		w.meter.begin(thread, filepath.Base(path))
 		release()

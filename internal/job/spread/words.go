@@ -116,10 +116,11 @@ func candidates(text string) (paths []string) {
 
 // wordCheck looks through the texts of one invocation, and keeps the first reason to stay.
 type wordCheck struct {
-	seen   map[string]bool // paths
-	read   map[string]bool // response files
-	mounts func() []*procinfo.Mount
-	stay   *jobapi.Stayed
+	seen    map[string]bool // paths
+	read    map[string]bool // response files
+	mounts  func() []*procinfo.Mount
+	outputs []os.FileInfo // the regular files among the standard output and error
+	stay    *jobapi.Stayed
 }
 
 func (c *wordCheck) object(reason jobstate.StayReason, source, example string) {
@@ -138,6 +139,8 @@ func (c *wordCheck) checkPath(path, source string) {
 			c.object(jobstate.StayLocalPath, source, path)
 		} else if isLocalWALDatabase(path) {
 			c.object(jobstate.StayLocalPath, source, path+", an SQLite database in WAL mode")
+		} else if c.isOutput(path) {
+			c.object(jobstate.StayOwnOutput, source, path)
 		}
 	}
 }
@@ -147,6 +150,15 @@ func isLocalWALDatabase(path string) bool {
 	const magic, versionAt, wal = "SQLite format 3\x00", 18, 2
 	head := readStart(path, versionAt+1)
 	return len(head) > versionAt && string(head[:len(magic)]) == magic && head[versionAt] == wal && !strings.HasPrefix(realPath(path), jobapi.Tree)
+}
+
+// isOutput reports whether a path names one of c.outputs, in which a program on another node would not find what it has just written.
+func (c *wordCheck) isOutput(path string) bool {
+	if len(c.outputs) == 0 || isBelow(path, portablePaths) {
+		return false
+	}
+	st, err := os.Stat(path)
+	return err == nil && slices.ContainsFunc(c.outputs, func(out os.FileInfo) bool { return os.SameFile(st, out) })
 }
 
 // checkMountsBelow objects to a directory that a program may walk, if other nodes see a part of it as empty.
@@ -209,6 +221,11 @@ func (v *Invocation) examineWords(env []string) *jobapi.Stayed {
 		}
 		return mounts
 	})
+	for _, f := range []*os.File{os.Stdout, os.Stderr} {
+		if st, err := f.Stat(); err == nil && st.Mode().IsRegular() {
+			c.outputs = append(c.outputs, st)
+		}
+	}
 	cwd, err := unix.Getwd()
 	if err != nil || !sameFile(cwd, ".") {
 		return &jobapi.Stayed{Reason: jobstate.StayLocalPath, Example: "a removed working directory"}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/job/shim"
+	"github.com/unum-os/unum/internal/job/spread"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -79,11 +80,11 @@ func isShim(pid int) bool {
 func born(pid int) uint64 { return procinfo.StatOf(pid).Born }
 
 // eldest returns the process that started first; 0 if there is none. Of the
-// shim's children it is the program: others were left to it later.
+// shim's children it is the program: others were left to it later. Only the watcher of spread programs precedes it, and is left out.
 func eldest(pids []int) int {
 	best, since := 0, uint64(0)
 	for _, pid := range pids {
-		if b := born(pid); b != 0 && (best == 0 || b < since) {
+		if b := born(pid); b != 0 && (best == 0 || b < since) && !slices.Equal(procinfo.StatusOf(pid).Words("Name"), []string{spread.WatcherName}) {
 			best, since = pid, b
 		}
 	}
