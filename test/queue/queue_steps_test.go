@@ -144,7 +144,7 @@ func TestMPIUnderSrun(t *testing.T) {
 			testenv.Missing(t, "needs the package python3-mpi4py")
 		}
 		c := c.In(t)
-		c.Q("n1", `printf '#!`+python+`\nfrom mpi4py import MPI\nprint(MPI.COMM_WORLD.allreduce(1))\n' >count.py; chmod +x count.py`)
+		c.Q("n1", `printf '#!`+python+`\nfrom mpi4py import MPI\nprint(str(MPI.COMM_WORLD.allreduce(1)) + chr(10), end="")\n' >count.py; chmod +x count.py`)
 		c.QWant("n1", "mkdir planted && cd planted && echo 'open(\"ran\", \"w\")' >importlib.py && srun -Q -N2 ../count.py </dev/null | xargs; ls", "2 2\nimportlib.py")
 		c.QWant("n1", "srun -Q -N2 "+python+" count.py </dev/null | xargs; srun -Q -N2 ./count.py </dev/null | xargs", "2 2\n2 2")
 		const hidden = "srun -Q -N2 env ./count.py </dev/null"
