@@ -23,11 +23,23 @@ func TestSpreadChildrenShareALocalFile(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	testenv.Program(t, "/usr/bin/python3")
 	t.Parallel()
-	c := upForSpread(t)
+	c := upForSpread(t, 3)
 	c.want(together(`
 for mode in "a", "a+":
     with open("log", mode, buffering=1) as f:
         for _ in range(200): f.write(node * 500 + "\n")`)+`sort log | uniq -c | awk '{ print $1, length($2) }'`, "400 1000\n400 1000\n400 1000")
+	// Each changes one byte of a page that all have read, so a write-back is likely to undo another node's change.
+	c.want("if { "+together(`
+import mmap
+with open("array", "ab") as f: f.truncate(4096)
+with open("array", "r+b") as f, mmap.mmap(f.fileno(), 0) as m:
+    m[0]
+    open("read." + node, "w").close()
+    while not all(os.path.exists("read." + n) for n in ("n1", "n2", "n3")): time.sleep(0.005)
+    m[int(node[1])] = 1`)+`} > /tmp/said 2>&1
+then test "$(od -An -N4 -tu1 /tmp/together/array | tr -d ' ')" = 0111
+else grep -q 'has overwritten the changes' /tmp/said
+fi && echo complete or failed`, "complete or failed")
 	c.want(together(`
 done = 0
 while done < 100:

@@ -23,6 +23,7 @@
 //   - /unum/@ caches nothing. A view caches only what was watched before it was read. After Get,
 //     Sync or acquiring a lock, a view holds nothing that was stale before.
 //   - An SQLite database in WAL mode is in use by one view, or by its node's own programs (sqlite.go).
+//   - A write-back of a shared mapping that undoes a change from another node is noticed (mappings.go).
 //   - Every request of a view runs with its user's permissions.
 //   - Only root can change files through /unum/@. As for volumes, the requesting node's kernel
 //     checks read permission by owner and mode, so only fully trusted nodes may send requests.

@@ -32,6 +32,7 @@ type file struct {
 	flags  uint32
 	users  int
 	runs   bool          // one of them may execute it
+	cached bool          // its reads fill the kernel's page cache
 	mapped bool          // a mapping has been written back through it
 	kept   bool          // it stays open when they have gone
 	at     moment        // at which it was opened
@@ -57,8 +58,10 @@ func (f *file) setRuns(is bool) {
 
 // closeFile ends a handle that has none. The caller holds v.mu.
 func (v *view) closeFile(fh uint64) {
-	v.memory.Free(v.files[fh].slot)
+	f := v.files[fh]
+	v.memory.Free(f.slot)
 	delete(v.files, fh)
+	v.stopSums(f.ino)
 	v.drop(fh)
 }
 
@@ -87,6 +90,7 @@ func (v *view) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	f := v.newFile(fh, ino, flags, &a)
+	unchecked := v.startSums(ino, flags)
 	k, sure := v.watched(ino, a.Watch, a.At)
 	if k == nil {
 		return vfs.Opened{Handle: fh, Direct: true}, nil
@@ -94,8 +98,8 @@ func (v *view) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 	if reads && sure && k.kept == 0 && !isSetID(&a.Attr) { // each start of such a program is checked
 		k.kept, f.kept = fh, true
 	}
-	o := vfs.Opened{Handle: fh, KeepCache: k.cached, Direct: v.bypasses(flags)}
-	k.cached = true
+	o := vfs.Opened{Handle: fh, KeepCache: k.cached && !unchecked, Direct: v.bypasses(flags)}
+	k.cached, f.cached = true, !o.Direct
 	return o, nil
 }
 
@@ -130,9 +134,11 @@ func (v *view) Create(ctx context.Context, req vfs.Request, dir ids.Inode, name 
 		v.openers.add(o.Handle, req)
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		v.newFile(o.Handle, e.Attr.Ino, flags, &a)
+		f := v.newFile(o.Handle, e.Attr.Ino, flags, &a)
+		v.startSums(e.Attr.Ino, flags)
 		k, _ := v.watched(e.Attr.Ino, a.Watch, a.At)
 		o.Direct = k == nil || v.bypasses(flags)
+		f.cached = !o.Direct
 	}
 	return e, o, err
 }
@@ -191,7 +197,7 @@ func (v *view) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 	if w.FromCache {
 		v.markMapped(fh)
 	}
-	n, err := v.Tree.Write(ctx, req, ino, fh, off, data, w)
+	n, err := v.writeChecked(ctx, req, ino, fh, off, data, w)
 	if w.FromCache && n < len(data) { // no call of the program would report it
 		v.failIfStrict(ctx, errs.E(errs.IO, "", "", "and could not write its changes to a mapped file there: %v", cmp.Or(err, error(unix.ENOSPC))))
 	}

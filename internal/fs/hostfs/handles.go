@@ -107,7 +107,13 @@ func (t *Tree) Read(ctx context.Context, req vfs.Request, _ ids.Inode, fh, off u
 
 // Write changes content.
 func (t *Tree) Write(ctx context.Context, req vfs.Request, _ ids.Inode, fh, off uint64, data []byte, w vfs.WriteInfo) (int, error) {
-	q := request{Op: opWrite, Off: off, Kill: w.KillPriv}
+	a, err := t.write(ctx, fh, request{Off: off}, data, w)
+	return int(a.N), err
+}
+
+// write completes a request to write, and sends it.
+func (t *Tree) write(ctx context.Context, fh uint64, q request, data []byte, w vfs.WriteInfo) (answer, error) {
+	q.Op, q.Kill = opWrite, w.KillPriv
 	if w.Append {
 		q.Flags = unix.O_APPEND
 	}
@@ -116,9 +122,9 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, _ ids.Inode, fh, off 
 		_, _, err = t.use(ctx, fh, request{Op: opSync}, nil)
 	}
 	if err != nil {
-		return 0, err
+		a.N = 0
 	}
-	return int(a.N), nil
+	return a, err
 }
 
 // Flush is close: what was written is with the other node.

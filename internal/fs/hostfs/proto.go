@@ -133,6 +133,8 @@ type request struct {
 	Seq   sequence   `cbor:"21,keyasint,omitzero"`
 	// Boot is set by a strict view; a node in another boot does nothing for it. Its opChanges has the view's own Handle.
 	Boot uint64 `cbor:"22,keyasint,omitempty"`
+	// Sums has the checksums that the blocks of a write-back had when the view last read or wrote them (mappings.go).
+	Sums []uint32 `cbor:"23,keyasint,omitempty"`
 }
 
 type answer struct {
@@ -155,6 +157,8 @@ type answer struct {
 	Rebooted bool        `cbor:"15,keyasint,omitempty"` // the node's boot is not request.Boot
 	Paused   bool        `cbor:"16,keyasint,omitempty"` // the daemon is about to be replaced, and has done nothing for the strict view
 	Unserved string      `cbor:"17,keyasint,omitempty"` // the foreign mount in which a strict view has looked for files
+
+	Overwrote bool `cbor:"18,keyasint,omitempty"` // a block did not match request.Sums
 }
 
 type entry struct {

@@ -57,6 +57,8 @@ type Server struct {
 	watcher watcher
 	hung    atomic.Int32 // see maxHung
 
+	writeBacks [64]sync.Mutex // by inode number; held across a write-back (mappings.go)
+
 	changing gate // of strict views
 
 	mu     sync.Mutex // guards what follows
@@ -542,7 +544,13 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 					return err
 				}
 			}
-			n, err := write(fd, data, q)
+			var n int
+			var err error
+			if len(q.Sums) > 0 {
+				n, a.Overwrote, err = s.writeBack(fd, data, q)
+			} else {
+				n, err = write(fd, data, q)
+			}
 			a.N = uint64(n)
 			return err
 		})

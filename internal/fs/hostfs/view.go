@@ -43,6 +43,8 @@ type view struct {
 	answered atomic.Bool // since guard has looked
 	down     atomic.Bool // the last question had no answer
 
+	overwrites atomic.Uint64 // see View.Overwrites
+
 	sequencer *sequencer
 	session   atomic.Uint64              // of the last answer
 	space     atomic.Pointer[vfs.StatFS] // the root's last
@@ -55,10 +57,11 @@ type view struct {
 	mu      sync.Mutex // guards what follows
 	now     moment     // all changes before it are known
 	known   map[ids.Inode]*known
-	watches map[int32][]ids.Inode // a file that is mounted twice has two numbers
-	files   map[uint64]*file      // by handle
-	spare   int                   // of them that no program has open
-	stale   map[dirName]bool      // names that the kernel has yet to forget
+	watches map[int32][]ids.Inode   // a file that is mounted twice has two numbers
+	files   map[uint64]*file        // by handle
+	sums    map[ids.Inode]blockSums // of the files that a program may have mapped for writing
+	spare   int                     // of them that no program has open
+	stale   map[dirName]bool        // names that the kernel has yet to forget
 }
 
 // kernel is fusefs.Mount.
@@ -77,7 +80,7 @@ func newView(disks *Tree, node ids.Node, p Person, memory *fusefs.Memory, log *f
 	cfg.First = ids.RootInode - ids.Inode(node)
 	v := &view{Tree: newTree(cfg, disks.guest, disks.places, disks.readers), sequencer: &disks.changes, node: node, as: p.There, owners: p.owners(), loss: loss{done: make(chan struct{})}, ended: make(chan struct{}),
 		applying: make(chan struct{}, 1), naming: make(chan struct{}, 1), reopening: make(chan struct{}, 1), stale: map[dirName]bool{},
-		known: map[ids.Inode]*known{}, watches: map[int32][]ids.Inode{}, files: map[uint64]*file{}}
+		known: map[ids.Inode]*known{}, watches: map[int32][]ids.Inode{}, files: map[uint64]*file{}, sums: map[ids.Inode]blockSums{}}
 	v.memory, v.diary = memory, diary{log: log, first: memo{Node: node, Person: &p}, most: 2*log.Size() + logSlack}
 	v.Tree.view, v.locks.of = v, map[ids.Inode]map[lockKey]locker{}
 	return v

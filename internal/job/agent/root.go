@@ -27,6 +27,8 @@ type rootFiles struct {
 	j    *job
 	view *hostfs.View // nil unless the root is another node's; guarded by j.mu
 
+	overwrites uint64 // the view's count when the job got it; guarded by j.mu
+
 	reopened chan struct{} // of a job whose view an earlier daemon has mounted; closed when view is set or gone
 }
 
@@ -154,7 +156,7 @@ func (rf *rootFiles) openView(root *jobstate.Root, p hostfs.Person) (view *hostf
 		return nil, err
 	}
 	j.mu.Lock()
-	rf.view, j.rec.Local.View = view, view.Dir
+	rf.view, rf.overwrites, j.rec.Local.View = view, view.Overwrites(), view.Dir
 	j.mu.Unlock()
 	go rf.watchView(view, release, root.Node)
 	return view, nil
@@ -211,7 +213,17 @@ func (rf *rootFiles) verify(x *exitState) {
 	}
 	if closed(view.Lost()) {
 		rf.fail(root.Node, errs.Line(view.Err()))
+	} else if rf.childMayHaveOverwritten() {
+		rf.fail(root.Node, "and a shared mapping of one of them on this node has overwritten the changes of another node; keep such a file in /unum")
 	}
+}
+
+// childMayHaveOverwritten reports whether the job is a spread child, and a mapping of its view has undone another
+// node's changes since it started. The children of one user share their view and its pages, so all of them count.
+func (rf *rootFiles) childMayHaveOverwritten() bool {
+	rf.j.mu.Lock()
+	defer rf.j.mu.Unlock()
+	return rf.j.rec.Local.Child && rf.view.Overwrites() != rf.overwrites
 }
 
 // reopenView is openView for a job of an earlier daemon.
