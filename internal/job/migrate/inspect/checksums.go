@@ -152,7 +152,9 @@ func (c *Sums) alike(s *Survey, dir int, root string, still bool) error {
 			return cannot("it writes to %s, which is local to its machine", f.Path)
 		}
 		at, st, err := pinAt(dir, path, unix.RESOLVE_NO_SYMLINKS)
-		if err != nil {
+		if err == unix.ENOENT && f.Kept && !still { // the job still runs, and may have deleted the file by now
+			continue
+		} else if err != nil {
 			return cannot("it needs %s, which is missing on the destination", f.Path)
 		}
 		f.version = versionOf(st)

@@ -202,3 +202,12 @@ func FuzzParseSharedMappings(f *testing.F) {
 		}
 	})
 }
+
+func TestKeptFileMayVanishBeforeTheFreeze(t *testing.T) {
+	s := &Survey{Kept: &jobstate.Kept{}, Files: []File{{Path: []byte("/tmp/sortAbc123"), Place: Machine, Kept: true, Mode: unix.S_IFREG | 0o600}}}
+	for still, fits := range map[bool]bool{false: true, true: false} {
+		if err := new(Sums).Alike(s, t.TempDir(), still); (err == nil) != fits {
+			t.Errorf("frozen %v: %v", still, err)
+		}
+	}
+}
