@@ -141,7 +141,7 @@ func (m *Service) checkSharedMounts(root *jobstate.Root) error {
 }
 
 // checkDrain refuses to take a job away from files that it has used. A job that may use some moves only if it has
-// --movable itself, and then with a warning if its past is unknown.
+// --movable itself, or with a warning if it would otherwise be killed: a guess does not justify the loss of its work.
 func (d *departure) checkDrain(holds *inspect.Survey) (warning string, _ error) {
 	const depends, mayDepend = "it depends on this node's files: ", "it may depend on this node's files, "
 	r := d.j.Record()
@@ -150,6 +150,7 @@ func (d *departure) checkDrain(holds *inspect.Survey) (warning string, _ error) 
 	}
 	answer, err := d.door.Do(shim.Order{LocalUse: true})
 	use, movable := answer.LocalUse, r.Local.Movable == jobstate.MovableYes
+	lastResort := !d.req.Unasked
 	closed := slices.DeleteFunc(use.Inputs, func(path []byte) bool { // the move copies or compares the others
 		return slices.ContainsFunc(holds.Files, func(f inspect.File) bool { return bytes.Equal(f.Path, path) })
 	})
@@ -164,20 +165,25 @@ func (d *departure) checkDrain(holds *inspect.Survey) (warning string, _ error) 
 		return "", stays(mayDepend + "which it has also used from another node")
 	case d.j.Batch().IsScript() && !movable:
 		return "", stays(mayDepend + "because it is a Slurm or PBS script without --movable")
-	case unknown && !movable:
+	case unknown && !movable && !lastResort:
 		return "", stays(mayDepend + "whose use was not watched; the sysctl fs.fanotify.max_user_groups limits how many jobs are")
 	case unknown:
 		warning = "it is unknown whether it has used the old node's files, which it no longer sees"
 	}
-	if d.holds != nil { // no search while the job is frozen
+	if d.holds == nil { // no search while the job is frozen
+		mounts, err := d.checkRunDir(&r)
+		if err != nil {
+			return "", err
+		}
+		if !movable {
+			d.owned = mounts.FindOwned(d.scratch(holds).Since, "/", "/dev/shm")
+		}
+	}
+	switch {
+	case d.owned == "":
 		return warning, nil
+	case lastResort:
+		return cmp.Or(warning, "it no longer sees its user's files on the old node, such as "+d.owned), nil
 	}
-	mounts, err := d.checkRunDir(&r)
-	if err != nil || movable {
-		return warning, err
-	}
-	if path := mounts.FindOwned(d.scratch(holds).Since, "/", "/dev/shm"); path != "" {
-		return "", stays(mayDepend+"because its user owns %s and it has no --movable", path)
-	}
-	return "", nil
+	return "", stays(mayDepend+"because its user owns %s and it has no --movable", d.owned)
 }

@@ -27,6 +27,7 @@ type departure struct {
 	out  sender
 
 	device uint64 // of the new node's mount
+	owned  string // in a drain, a local file of the job's user, if the search has found one
 
 	rounds    context.Context // ends if pre-copy is to be given up
 	precopied atomic.Int64    // bytes
