@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -198,6 +199,16 @@ func (t *mountParts) pauseViews() (resume func()) {
 	defer cancel()
 	views, exports := t.views.Pause(ctx), t.exports.Pause(ctx)
 	return func() { views(); exports() }
+}
+
+// checkRestart returns an error if a restart of the daemon would end a moved job, here or on another node.
+func (t *mountParts) checkRestart() error {
+	if !t.mounted.Load() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), handOverLimit)
+	defer cancel()
+	return cmp.Or(t.views.CheckRestart(ctx), t.exports.CheckRestart())
 }
 
 // handOver prepares the mount for the next daemon. With unflushed, it leaves that daemon the changes that cannot be flushed now.

@@ -196,7 +196,7 @@ func (n *Node) openUpkeep() {
 		Oldest:     func() clusterversion.Version { return max(n.file.Info().ClusterVersion(), n.catalog.Version()) },
 		Conditions: func() []*api.Condition { return monitor.ToAPI(n.monitor.Conditions()) },
 		HasInbox:   func() bool { return n.mount.mounted.Load() && n.mount.fuse.HasInbox() },
-		HandOver:   n.HandOverForRestart, Restart: n.cfg.Restart,
+		HandOver:   n.unlessJobsEnd(n.HandOverForRestart), Restart: n.cfg.Restart,
 	})
 }
 
@@ -206,7 +206,7 @@ func (n *Node) apiConfig() apiserver.Config {
 		State: n.state, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs, Logins: n.logins,
 		Callers: n.callers, Recoverer: n.recovery, Leaver: n.leaver, Monitor: n.monitor, Blocks: n.store.blocks.Client, Files: n.fs.tree,
 		Lost: n.lostStore(), People: n.fs.people, Accounts: n.fs.accounts, Volumes: n.fs.volumes, Checker: n.fs.checker,
-		Home: n.job.home, Scheduler: n.job.scheduler, Balancer: n.job.balancer, Drainer: n.job.drainer, HandOver: n.HandOver, Halter: n.halter,
+		Home: n.job.home, Scheduler: n.job.scheduler, Balancer: n.job.balancer, Drainer: n.job.drainer, HandOver: n.unlessJobsEnd(n.HandOver), Halter: n.halter,
 		Search: n.fs.search, Shares: n.provided.shares, ConsoleLogin: n.provided.consoleLogin, UserMount: n.client.user,
 	}
 }

@@ -41,6 +41,16 @@ func (n *Node) HandOver() error { return n.handOver(false) }
 // that cannot be flushed now to that daemon.
 func (n *Node) HandOverForRestart() error { return n.handOver(n.catalog.Patience() > 0) }
 
+// unlessJobsEnd wraps a hand-over for callers that leave the daemon running if it fails. It refuses one that would end a moved job.
+func (n *Node) unlessJobsEnd(handOver func() error) func() error {
+	return func() error {
+		if err := n.mount.checkRestart(); err != nil {
+			return err
+		}
+		return handOver()
+	}
+}
+
 func (n *Node) handOver(unflushed bool) error {
 	if !n.mount.mounted.Load() || n.leaver.Committed() {
 		return errs.E(errs.NotSupported, "hand over", n.cfg.Mount, "there is nothing that the next daemon could take over")

@@ -200,23 +200,27 @@ func (c scratchLab) drainKeepsDependents() {
 		c.Q("n1", scratchUser+"unum run -d --on n2 sh -c 'echo 1 > /srv/closed; :"+idle+"writer"): "it depends on this node's files: it has used /srv/closed",
 		c.Q("n1", scratchUser+"unum run -d --on n2 sh -c 'cat /srv/input"+idle+"reader"):          "it depends on this node's files: it has used /srv/input",
 		c.Q("n1", newcomer+"unum run -d --on n2 sh -c 'cat /tmp/input"+idle+"early"):              "it depends on this node's files: it has used /tmp/input",
-		c.Q("n1", scratchUser+"unum run -d --on n2 sleep 1000"):                                   "because its user owns /",
 		c.submit("n2", "sbatch --parsable --wrap 'exec sleep 1000'"):                              "Slurm or PBS script",
 	}
+	owner := c.Q("n1", scratchUser+"unum run -d --on n2 sleep 1000")
 	free := c.Q("n1", newcomer+"unum run -d --on n2 sh -c 'echo 1 > /tmp/copied; :"+idle+"free")
 	c.QUntil("n1", "ls writer.ready reader.ready early.ready free.ready | wc -l", "4")
 	c.openOnly(harness.ThreeNodes...)
+	c.Q("n1", "unum drain n2 > gentle 2>&1 & echo $! > gentle.pid")
+	c.QUntil("n1", "grep -c 'job "+owner+" .* stays: .*because its user owns /' gentle", "1")
+	c.QUntil("n1", "grep -c 'job "+free+" (sh) moved to' gentle", "1")
 	// With --kill, a drain moves as many jobs as a shutdown does.
-	said := c.Q("n1", "unum drain n2 --kill; unum undrain n2")
+	said := c.Q("n1", "kill $(cat gentle.pid); unum drain n2 --kill; unum undrain n2")
 	for job, reason := range reasons {
 		_, line, _ := strings.Cut(said, "job "+job+" (")
 		if line, _, _ = strings.Cut(line, "\n"); !strings.Contains(line, "stays: ") || !strings.Contains(line, reason) {
 			c.T.Errorf("job %s: no %q in:\n%s", job, reason, said)
 		}
 	}
-	if !strings.Contains(said, "job "+free+" (sh) moved to") {
-		c.T.Errorf("job %s has not moved:\n%s", free, said)
+	if !strings.Contains(said, "job "+owner+" (sleep) moved to") {
+		c.T.Errorf("job %s has not moved:\n%s", owner, said)
 	}
+	c.QWant("n1", "unum why "+owner+" | grep -q 'no longer sees its user' && echo warned; unum kill "+owner, "warned")
 }
 
 // drainRestartsBorrower has a job that runs elsewhere with the files of the drained node.
@@ -325,4 +329,25 @@ END`)
 		c.Lab("restart", "--planned", node)
 	}
 	c.QWant("n1", "touch busy.stop; unum wait "+job+"; cat busy.out", "0")
+}
+
+// A restart of either daemon would release the lock, or destroy the deleted file.
+func TestRestartThatWouldEndAMovedJobIsRefused(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
+	c := upScratchLab(t, 2)
+	c.Q("n1", `cat > fragile.sh <<'END'
+await() { touch $1.ready; until [ -e $1.stop ]; do sleep 0.1; done; }
+exec 3> /tmp/lock; flock 3; await locked; exec 3>&-
+exec 3> /tmp/gone 4< /tmp/gone; rm /tmp/gone; echo kept >&3; await deleted; cat <&4
+END`)
+	job := c.moved("fragile", "sh fragile.sh")
+	for _, state := range []string{"locked", "deleted"} {
+		c.QUntil("n1", "touch fragile.go; ls "+state+".ready", state+".ready")
+		for _, node := range []string{"n2", "n3"} {
+			c.QWant(node, "unum down --keep 2>&1 | grep -c 'a restart would end'", "1")
+		}
+		c.Q("n1", "touch "+state+".stop")
+	}
+	c.QWant("n1", "unum wait "+job+"; cat fragile.out", "kept")
 }

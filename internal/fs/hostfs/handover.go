@@ -1,14 +1,21 @@
 package hostfs
 
 import (
+	"bytes"
 	"context"
+	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -118,4 +125,76 @@ func (v *view) begin(ctx context.Context, req vfs.Request) error {
 	req.AfterReply(v.changing.leave)
 	req.Record(vfs.Progress{Step: stepSent})
 	return nil
+}
+
+// A restart at either end closes a view's files, which releases their locks and destroys the deleted ones. That fails the
+// job of a strict view, so whoever can put a restart off asks first.
+
+func errRestartEndsJob(job string) error {
+	return errs.E(errs.Busy, "", "", "a restart would end %s, because the job has locked one of those files, or has a deleted one open", job).
+		WithRemedy("try again later, or end the job; unum ps lists the jobs")
+}
+
+// CheckRestart returns an error if a node with a strict view has a lock or a deleted file here.
+func (s *Server) CheckRestart() error {
+	for _, n := range s.Borrowers() {
+		s.mu.Lock()
+		g := s.guests[n]
+		var handles []uint64
+		if g != nil {
+			handles = slices.Collect(maps.Keys(g.held))
+		}
+		s.mu.Unlock()
+		for _, handle := range handles {
+			fragile := false
+			s.use(g, handle, func(f *os.File) error { // fails if the file has been closed meanwhile
+				fragile = isLockedOrDeleted(int(f.Fd()))
+				return nil
+			})
+			if fragile {
+				return errRestartEndsJob(fmt.Sprintf("a job that has moved to node %v and uses this daemon's files", n))
+			}
+		}
+	}
+	return nil
+}
+
+func isLockedOrDeleted(fd int) bool {
+	var st unix.Stat_t
+	if unix.Fstat(fd, &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFREG && st.Nlink == 0 {
+		return true
+	}
+	info, _ := os.ReadFile(fmt.Sprint("/proc/self/fdinfo/", fd))
+	return bytes.Contains(info, []byte("\nlock:"))
+}
+
+// CheckRestart returns an error if a strict view has a lock or a deleted file. A node that does not answer before ctx
+// ends is taken to have no deleted file.
+func (vs *Views) CheckRestart(ctx context.Context) error {
+	vs.mu.Lock()
+	all := slices.Collect(maps.Values(vs.all))
+	vs.mu.Unlock()
+	for _, v := range all {
+		if v := v.view; v.boot != 0 && (v.locks.any() || v.usesDeletedFile(ctx)) {
+			return errRestartEndsJob(fmt.Sprintf("a moved job that uses the files of node %v", v.node))
+		}
+	}
+	return nil
+}
+
+func (v *view) usesDeletedFile(ctx context.Context) bool {
+	inUse := map[ids.Inode]bool{}
+	v.mu.Lock()
+	for _, f := range v.files {
+		if f.users > 0 {
+			inUse[f.ino] = true
+		}
+	}
+	v.mu.Unlock()
+	for ino := range inUse {
+		if e, err := v.Tree.GetAttr(ctx, vfs.Request{}, ino); err == nil && e.Attr.Nlink == 0 {
+			return true
+		}
+	}
+	return false
 }
