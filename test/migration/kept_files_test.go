@@ -177,7 +177,7 @@ func (c scratchLab) whatCannotBeKeptStays() {
 	c.Q("n2", "mkdir -m 1777 /run/spool")
 	const listens = `python3 -c 'import os, socket; s = socket.create_server(("", 0)); s.set_inheritable(True); os.execvp("sleep", ["sleep", "1000"])'`
 	for command, reason := range map[string]string{
-		"flock /srv/lock sleep 1000":                       "a lock on a local file cannot move",
+		"flock /srv/lock sleep 1000":                       "a lock on a local file would be lost",
 		"--checkpoint-every 1h sleep 1000":                 "it has automatic checkpoints",
 		"sh -c 'echo x > /run/spool/x; exec sleep 1000'":   "it may use /run/spool/x",
 		"sh -c 'touch /srv/log; exec tail -f /srv/log'":    "inotify does not work between nodes",

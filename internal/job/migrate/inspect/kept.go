@@ -37,7 +37,7 @@ func (s *surveyor) kept(p *process, fd int, f *File, has string) error {
 	case format == unix.S_IFIFO && filepath.Base(string(f.Path)) != debuggerPipe:
 		return cannot("%s, a named pipe, which does not work between nodes", has)
 	case fd >= 0 && locks(p, fd):
-		return cannot("%s and locked, and a lock on a local file cannot move", has)
+		return cannot("%s and locked, and a lock on a local file would be lost", has)
 	case format == unix.S_IFREG && f.Write && f.isDatabase():
 		return cannot("%s, an SQLite database, and SQLite stops writing to a file whose inode number has changed; keep it in the shared file system", has)
 	case format == unix.S_IFDIR && fd >= 0:

@@ -50,7 +50,7 @@ func TestWhatCannotBeKept(t *testing.T) {
 	must(t, os.WriteFile(dir+"/db", []byte(sqliteMagic), 0o644))
 	start(t, dir, "both=@/tmp/b map") // another job
 	for words, want := range map[string]string{
-		"both=@/tmp/a lock":  "a lock on a local file cannot move",
+		"both=@/tmp/a lock":  "a lock on a local file would be lost",
 		"both=@/fifo":        "a named pipe",
 		"both=@/db":          "an SQLite database",
 		"watch=@/a":          "inotify does not work between nodes",

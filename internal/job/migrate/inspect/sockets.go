@@ -82,7 +82,7 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 		switch {
 		case name.Name == "", strings.HasPrefix(name.Name, "@"):
 		case ss.keeps(name.Name):
-			return cannot("it listens on %s, and a socket in a local directory cannot move %s", name.Name, who)
+			return cannot("it listens on %s, and a socket in a local directory works only on its own node %s", name.Name, who)
 		case ss.layer.CopiesSocket(name.Name) && !strings.Contains(name.Name, "/../"):
 			ss.paths = append(ss.paths, []byte(name.Name))
 		default:
