@@ -29,7 +29,7 @@ func TestSmallAddressSpace(t *testing.T) {
 			loaded += p.Memsz
 		}
 	}
-	const least = 864 << 10 // KiB, as documented
+	const least = 896 << 10 // KiB, as documented
 	// Only about one start in thirty needs a second heap arena, and one in ten of the core's.
 	for _, tc := range []struct {
 		limit        uint64

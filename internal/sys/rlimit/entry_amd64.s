@@ -9,10 +9,10 @@
 
 // The Go runtime reserves about 675 MiB beside the program's segments, and crashes if it cannot. Some starts
 // need 64 MiB more, because the heap begins at a random address. TestSmallAddressSpace fails when the program outgrows this.
-#define LEAST (864*1024*1024)
+#define LEAST (896*1024*1024)
 
 DATA sentence<>+0(SB)/64, $"unum: the limit of address space is too small for Unum itself, w"
-DATA sentence<>+64(SB)/48, $"hich needs 864 MiB (ulimit -v 884736) at least.\n"
+DATA sentence<>+64(SB)/48, $"hich needs 896 MiB (ulimit -v 917504) at least.\n"
 GLOBL sentence<>(SB), RODATA, $112
 
 // unum_entry is where the program begins, if it is linked with -E unum_entry.
