@@ -199,6 +199,7 @@ type Demand struct {
 	Processor string `cbor:"9,keyasint,omitempty"` // architecture, once the job has started
 
 	Crowded []ids.Node `cbor:"-"` // nodes that are left out to spread a service's replicas
+	Child   bool       `cbor:"-"` // it is an invocation of a spread program
 }
 
 // Label is one label of a node.

@@ -140,7 +140,7 @@ func (l localJobs) PlaceChild(r proto.PartRequest, cheapest func(jobstate.Demand
 	if j.queued {
 		return j.steps.addChildInAllocation(p)
 	}
-	var wants jobstate.Demand
+	wants := jobstate.Demand{Child: true}
 	if w := j.record().Local.Wants; w != nil {
 		wants.NotOn, wants.Labels = w.NotOn, w.Labels
 	}

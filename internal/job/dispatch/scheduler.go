@@ -183,7 +183,7 @@ func (sc *Scheduler) place(d jobstate.Demand, taken []ids.Node) (ids.Node, []byt
 			return 0, nil, errs.E(errs.Busy, "place the command", "", "no node that runs commands has these labels").WithRemedy("unum nodes --json")
 		}
 	}
-	demand := policy.Demand{CPUs: d.CPUs, Memory: d.Memory, Fits: d.Memory > 0, Processor: sc.processorFor(d)}
+	demand := policy.Demand{CPUs: d.CPUs, Memory: d.Memory, Fits: d.Memory > 0, Processor: sc.processorFor(d), Child: d.Child}
 	turn := sc.turn.Add(1)
 	dec := policy.Decide(policy.Inputs{Policy: sc.cfg.Cluster.Policy(), Home: sc.cfg.Self, Seed: uint64(now) ^ turn<<32, Turn: turn,
 		Limit: sc.cfg.Loads.Limit(), Loads: loads, Exclude: d.Not, NotOn: d.NotOn, Crowded: d.Crowded, Demand: demand})

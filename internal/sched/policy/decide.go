@@ -83,7 +83,7 @@ func (m *market) choose() (at int, saves float64) {
 }
 
 // pick returns the index of the one to take by the prices of all loads but skip,
-// or -1: the nearest of those that cost the same as the least.
+// or -1: the first by breakTie of those that cost the same as the least.
 func (m *market) pick(totals []float64, skip int) int {
 	least, best := math.Inf(1), -1
 	for i, t := range totals {
@@ -95,11 +95,21 @@ func (m *market) pick(totals []float64, skip int) int {
 		least += Tie
 	}
 	for i, t := range totals {
-		if i != skip && t <= least && (best < 0 || m.nearer(m.loads[i].Node, m.loads[best].Node) < 0) {
+		if i != skip && t <= least && (best < 0 || m.breakTie(&m.loads[i], &m.loads[best]) < 0) {
 			best = i
 		}
 	}
 	return best
+}
+
+// breakTie orders two nodes that cost the same.
+func (m *market) breakTie(a, b *Load) int {
+	if m.in.Demand.Child && m.in.Policy == Unum {
+		if c := cmp.Compare(math.Round(a.Jobs())/a.CPUs, math.Round(b.Jobs())/b.CPUs); c != 0 { // rounded, to ignore the daemons' work
+			return c
+		}
+	}
+	return m.nearer(a.Node, b.Node)
 }
 
 // sane returns in with its slices copied, ordered and without doubles, nonsense

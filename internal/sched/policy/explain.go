@@ -238,6 +238,9 @@ func reasons(d Decision) []string {
 		case d.Inputs.Home:
 			why = "it is the home node"
 		}
+		if d.Inputs.Demand.Child && d.Policy == Unum {
+			why = "it has no more jobs for each CPU"
+		}
 		out = append(out, fmt.Sprintf("%s and the runner-up %s cost about the same; %s was taken because %s.",
 			name(d.Chosen), name(d.RunnerUp), name(d.Chosen), why))
 	default:

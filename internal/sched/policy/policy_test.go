@@ -605,3 +605,19 @@ func TestMemoryFits(t *testing.T) {
 		t.Error("used: taken all the same")
 	}
 }
+
+// The prices of overloaded nodes differ by less than Tie, so a build's compilers would all run at home.
+func TestChildGoesToTheLeastOverloadedNode(t *testing.T) {
+	for _, c := range []struct {
+		runnable [3]float64
+		want     ids.Node
+	}{{[3]float64{7, 3, 2}, 3}, {[3]float64{3, 3, 3}, 1}, {[3]float64{0, 0, 0}, 1}} {
+		in := Inputs{Policy: Unum, Home: 1, Demand: Demand{Child: true}}
+		for i, n := range c.runnable {
+			in.Loads = append(in.Loads, Load{Node: ids.Node(i + 1), CPUs: 0.68, Speed: 1, Runnable: n, Used: min(n, 1), MemTotal: 8 * gib})
+		}
+		if got := Decide(in).Chosen; got != c.want {
+			t.Errorf("loads %v: %v, want %v", c.runnable, got, c.want)
+		}
+	}
+}

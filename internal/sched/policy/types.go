@@ -163,6 +163,10 @@ type Demand struct {
 
 	// Overhead is the seconds that moving the job takes besides copying its memory, as its node has measured them.
 	Overhead float64 `cbor:"10,keyasint,omitempty" json:"move_overhead_seconds,omitempty"`
+
+	// Child marks an invocation of a spread program. Its parent starts a fixed number of them, and the prices of all
+	// overloaded nodes are nearly equal. So a tie goes to the least loaded node, or they would all queue up at home.
+	Child bool `cbor:"11,keyasint,omitempty" json:"child,omitempty"`
 }
 
 // Bytes are bytes that lie on a node.
