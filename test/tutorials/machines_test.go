@@ -25,7 +25,6 @@ type machines struct {
 	names   []string // the host names of the lab's n1, n2 and so on
 	network string   // takes the place of pageNetwork
 	shells  map[string]*shell
-	homes   string // the directory of the home directories, of which each machine has its own
 }
 
 // prepareMachine gives a machine its own copy of each directory that a reader changes, and a host name. The settings make
@@ -39,16 +38,17 @@ const prepareMachine = `set -e; umask 022; PATH=$PATH:/usr/sbin
 	mkdir -p /etc/unum; printf 'share = %s\nresources = ["cpus=2", "mem=2GiB"]\n' $share > /etc/unum/unum.toml`
 
 // addAccount adds a user who may use sudo. The pages assume the UID 1000, which a new installation gives its first user.
+// The home is in /tmp, of which each machine has its own. A file in /run would keep the user's jobs on their node.
 const addAccount = `set -e; PATH=$PATH:/usr/sbin
 	for f in passwd group; do sed -i "/^$user:/d; /^[^:]*:[^:]*:1000:/d" /etc/$f; done; sed -i "/^$user:/d" /etc/shadow /etc/gshadow
-	useradd --uid 1000 --user-group --create-home --base-dir $homes --shell /bin/bash $user
+	useradd --uid 1000 --user-group --create-home --base-dir /tmp --shell /bin/bash $user
 	echo "$user ALL=(ALL) NOPASSWD: ALL" > /etc/sudoers.d/$user`
 
 // powerOn makes the machines and accounts that the steps name.
 func powerOn(t *testing.T, steps []step) *machines {
 	t.Helper()
 	testenv.Program(t, "sudo")
-	m := &machines{Cluster: harness.Up(t, 1), shells: map[string]*shell{}, homes: "/run"}
+	m := &machines{Cluster: harness.Up(t, 1), shells: map[string]*shell{}}
 	for _, s := range steps {
 		if !s.skip && !slices.Contains(m.names, s.machine) {
 			m.names = append(m.names, s.machine)
@@ -78,7 +78,7 @@ func (m *machines) node(name string) string {
 func (m *machines) run(user, machine, command, input string) (printed string, ok bool) {
 	who := user + "@" + machine
 	if m.shells[who] == nil {
-		m.Must(m.node(machine), "user="+user+"; homes="+m.homes+"; "+addAccount)
+		m.Must(m.node(machine), "user="+user+"; "+addAccount)
 		m.shells[who] = m.logIn(user, machine)
 	}
 	printed, status, err := m.shells[who].run(strings.ReplaceAll(command, pageNetwork, m.network), input)

@@ -47,9 +47,7 @@ func TestBuildFarmTutorial(t *testing.T) {
 		testenv.Missing(t, "the package googletest: %v", err)
 	}
 	_, steps := readPage(t, buildFarm)
-	m := powerOn(t, steps)
-	m.homes = "/tmp" // a child stays on its node if $HOME is in /run
-	m.follow(steps)
+	powerOn(t, steps).follow(steps)
 }
 
 func TestLaptopTutorial(t *testing.T) {
