@@ -73,11 +73,11 @@ func (m *Service) checkLocalFiles(holds *inspect.Survey) error {
 // automatic reports whether nobody has requested the move of this very job.
 func (r *Request) automatic() bool { return r.Unasked || r.Drains }
 
-// checkTies refuses an automatic move of a job that would miss its node. It goes by the latest survey, of which a
-// driver.Live task has none.
+// checkTies refuses an automatic move of a job that would miss its node. It goes by the latest survey and by the shim,
+// which a driver.Live task such as a virtual machine lacks.
 func (d *departure) checkTies() error {
 	holds := cmp.Or(d.holds, d.before)
-	if holds == nil {
+	if holds == nil || d.door == nil {
 		return nil
 	}
 	if d.req.Drains {
