@@ -111,35 +111,9 @@ func (cc *contentCache) fetchExtents(ctx context.Context, ino ids.Inode, epoch u
 	}
 }
 
-// piece is a part of an answer that comes from a block.
-type piece struct {
-	name ids.BlockName
-	from uint32
-	dst  []byte
-	at   Place
-}
-
 // blockHas reports whether the extent is a block's and covers [lo, hi).
 func blockHas(e *meta.Extent, lo, hi uint64) bool {
 	return e.Block != nil && e.Off <= lo && hi <= e.End()
-}
-
-// lender is an optional interface of Blocks. The borrower reports when it is done with a block, and whether it
-// reads the whole block only once.
-type lender interface {
-	Borrow(ctx context.Context, name ids.BlockName, once bool) (data []byte, done func(), err error)
-}
-
-// borrow gets the block that a piece comes from.
-func (cc *contentCache) borrow(ctx context.Context, p *piece) (data []byte, done func(), err error) {
-	if cc.cfg.User != nil {
-		ctx = At(ctx, p.at)
-	}
-	if l, ok := cc.cfg.Blocks.(lender); ok {
-		return l.Borrow(ctx, p.name, len(p.dst) == ids.MaxBlock)
-	}
-	data, err = cc.cfg.Blocks.Get(ctx, p.name)
-	return data, func() {}, err
 }
 
 // yieldAfter is how long a read that waits for a block may delay a recall. A longer delay could cost the session.
@@ -217,28 +191,14 @@ func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, 
 		ctx, cancel = cc.sess.WithEpoch(ctx, epoch)
 		defer cancel()
 	}
-	for _, p := range pieces { // blocks never change
-		b, done, err := cc.borrow(ctx, &p)
-		if err != nil && cc.sess.Epoch() != epoch {
+	if failed, err := cc.readPieces(ctx, req, pieces, buf, len(over) == 0); err != nil {
+		if cc.sess.Epoch() != epoch {
 			return 0, session.LostError()
 		}
-		if err != nil && cc.relocated(ctx, in, p.name, p.at.Off, p.at.Off+uint64(len(p.dst))) {
+		if cc.relocated(ctx, in, failed.name, failed.at.Off, failed.at.Off+uint64(len(failed.dst))) {
 			return cc.readAt(ctx, req, in, off, buf)
 		}
-		if err != nil {
-			return 0, err
-		}
-		if int(p.from)+len(p.dst) > len(b) {
-			done()
-			return 0, errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, but the metadata refers to %d", p.name[:4], len(b), int(p.from)+len(p.dst))
-		}
-		b = b[p.from:][:len(p.dst)]
-		if len(b) == len(buf) && len(over) == 0 && req.Lend(buf, b) {
-			req.AfterReply(done)
-			break
-		}
-		copy(p.dst, b)
-		done()
+		return 0, err
 	}
 	for _, p := range over {
 		copy(buf[p.Off-off:], p.Data)
