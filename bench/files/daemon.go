@@ -4,13 +4,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
+	"syscall"
 )
+
+const metricsURL = "http://127.0.0.1:7401/metrics"
 
 // number returns the number after a label at the start of a line.
 func (b *bench) number(text []byte, label string) float64 {
@@ -27,7 +31,7 @@ func (b *bench) number(text []byte, label string) float64 {
 // metric returns a metric of this lab node's daemon.
 func (b *bench) metric(name string) float64 {
 	var text []byte
-	r, err := http.Get("http://127.0.0.1:7401/metrics")
+	r, err := http.Get(metricsURL)
 	if err == nil {
 		defer r.Body.Close()
 		text, err = io.ReadAll(r.Body)
@@ -50,13 +54,19 @@ func (b *bench) peakMiB() (peak float64) {
 	return peak
 }
 
-// requests counts the FUSE requests of a repeated stat.
+// requests counts the FUSE requests of a repeated stat, by root and by an ordinary user.
 func (b *bench) requests() {
+	b.countRequests("requests")
+	b.untimed(func(string) error { return syscall.Seteuid(nobodyID) })
+	b.countRequests("requests-user")
+}
+
+func (b *bench) countRequests(workload string) {
 	const total = "unum_fusefs_requests_total"
 	b.untimed(in("listed", statAll))
 	before := b.metric(total)
 	b.untimed(in("listed", statAll))
-	b.report("requests", (b.metric(total)-before)/files)
+	b.report(workload, (b.metric(total)-before)/files)
 }
 
 // grow creates files under a new daemon, and reports its memory and how its CPU time grows.
@@ -82,4 +92,24 @@ func (b *bench) grow(total int) {
 			b.report("memory-million", b.peakMiB())
 		}
 	}
+}
+
+// largestSince returns an upper bound of what a histogram has observed between two metrics pages: the lowest bucket that
+// has grown as much as the last one. Without observations it returns +Inf, which meets no goal.
+func largestSince(before, after []byte, histogram string) float64 {
+	bucket := regexp.MustCompile(`(?m)^` + histogram + `_bucket\{le="(\S+)"\} (\S+)`)
+	growth := map[float64]float64{}
+	for sign, page := range map[float64][]byte{-1: before, 1: after} {
+		for _, m := range bucket.FindAllStringSubmatch(string(page), -1) {
+			pair := numbers(m[1] + " " + m[2])
+			growth[pair[0]] += sign * pair[1]
+		}
+	}
+	largest := math.Inf(1)
+	for bound, n := range growth {
+		if n > 0 && n == growth[math.Inf(1)] {
+			largest = min(largest, bound)
+		}
+	}
+	return largest
 }

@@ -2,6 +2,7 @@
 //
 //	files input INPUT               creates a source tree, its archive and its repository
 //	files GROUP INPUT SIDE DIR      runs one group of workloads in DIR; see groups
+//	files GROUP UNUM LAB SIDE DIR   runs one of clusterGroups from the host, in a lab of the binary UNUM
 //	files table                     compares /unum with the other file systems
 //	files compare                   compares a client with a storage node
 //
@@ -35,6 +36,10 @@ func run(args []string) error {
 		b.untimed(func(dir string) error { return os.MkdirAll(dir, 0o755) })
 		groups[args[0]](&b)
 		return b.err
+	case len(args) == 5 && clusterGroups[args[0]] != nil:
+		c := openCluster(args[1], args[2], args[3], args[4])
+		clusterGroups[args[0]](c)
+		return c.err
 	case len(args) == 1 && args[0] == "compare":
 		return compare(os.Stdin, os.Stdout)
 	case len(args) == 1 && args[0] == "table":

@@ -16,8 +16,11 @@ import (
 
 const (
 	pgTransactions = 400
-	nobody         = "65534" // PostgreSQL refuses to run as root
+	pgClients      = 8     // also the database's scale, so that the clients rarely wait for each other's rows
+	nobodyID       = 65534 // PostgreSQL refuses to run as root
 )
+
+var nobody = strconv.Itoa(nobodyID)
 
 // postgres runs Debian's PostgreSQL on the database in dir/data.
 type postgres struct {
@@ -80,13 +83,13 @@ func (b *bench) makeDatabase(dir string) error {
 		p.run("initdb", "--no-sync", "-U", "bench")
 		p.serve(func() {
 			p.run("psql", "-c", "update pg_database set datistemplate = false", "-c", "drop database template0", "-c", "drop database template1")
-			p.run("pgbench", "--initialize")
+			p.run("pgbench", "--initialize", "--scale", strconv.Itoa(pgClients))
 		})
 		p.run("tar", "cf", "data.tar", "data")
 	})
 }
 
-// pgbench times the standard transaction with one client. All turns share a database, which the first unpacks.
+// pgbench times the standard transaction with one client and with eight. All turns share a database, which the first unpacks.
 func (b *bench) pgbench() {
 	template := filepath.Join(b.input, "postgres")
 	if _, err := os.Stat(template); err != nil {
@@ -95,20 +98,28 @@ func (b *bench) pgbench() {
 	if b.dir = filepath.Join(filepath.Dir(b.dir), "postgres"); os.Mkdir(b.dir, 0o755) == nil {
 		b.untimed(b.sh("tar", "xf", filepath.Join(template, "data.tar"), "--numeric-owner"))
 	}
-	var out string
+	var one, eight string
 	b.untimed(func(dir string) error {
 		return withPostgres(dir, func(p *postgres) {
 			p.serve(func() {
 				b.rest()
-				out = p.run("pgbench", "--no-vacuum", "--transactions", strconv.Itoa(pgTransactions))
+				one = p.run("pgbench", "--no-vacuum", "--transactions", strconv.Itoa(pgTransactions))
+				b.rest()
+				eight = p.run("pgbench", "--no-vacuum", "--transactions", strconv.Itoa(pgTransactions), "--client", strconv.Itoa(pgClients))
 				p.err = errors.Join(p.err, b.err)
 			})
 		})
 	})
+	b.reportRate("pgbench", one)
+	b.reportRate("pgbench-clients", eight)
+}
+
+// reportRate reports the time for one transaction, from the output of pgbench.
+func (b *bench) reportRate(workload, out string) {
 	if m := regexp.MustCompile(`(?m)^tps = (\S+)`).FindStringSubmatch(out); m != nil {
 		rate, err := strconv.ParseFloat(m[1], 64)
 		b.err = errors.Join(b.err, err)
-		b.report("pgbench", 1/rate)
+		b.report(workload, 1/rate)
 	} else if b.err == nil {
 		b.err = fmt.Errorf("pgbench reports no rate: %s", out)
 	}

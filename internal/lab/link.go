@@ -326,12 +326,20 @@ type heldFrame struct {
 	data []byte
 }
 
+// sleepUntil blocks in the kernel, because time.Sleep would stretch a LAN's delay to a millisecond.
+func sleepUntil(due time.Time) {
+	for left := time.Until(due); left > 0; left = time.Until(due) {
+		ts := unix.NsecToTimespec(left.Nanoseconds())
+		_ = unix.Nanosleep(&ts, nil) // the loop continues after a signal
+	}
+}
+
 // carry moves frames from one descriptor to the other, in order.
 func (p *pipe) carry(from, to int) error {
 	held := make(chan heldFrame, relayHold)
 	go func() {
 		for f := range held {
-			time.Sleep(time.Until(f.due))
+			sleepUntil(f.due)
 			_, _ = unix.Write(to, f.data) // an interface that is down loses frames
 			p.room.Add(-int64(len(f.data)))
 		}
