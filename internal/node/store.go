@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/client"
@@ -84,13 +85,15 @@ func (s *storeParts) open(undo *cleanup, above storeHooks) (err error) {
 // does so while the node runs.
 func (s *storeParts) openDisks() (*disks.Set, error) {
 	cfg, dir, log := s.cfg, s.cfg.dir(), s.log("segment")
-	primary, err := segment.Start(segment.Config{Dir: dir.Join(datadir.DirBlocks), FS: cfg.FS, Log: log})
+	// The directory's format is raised by finalization, and is known before the cluster state is.
+	paged := func() bool { return s.file.Info().ClusterVersion().Has(clusterversion.PageChecksums) }
+	primary, err := segment.Start(segment.Config{Dir: dir.Join(datadir.DirBlocks), FS: cfg.FS, Log: log, Paged: paged})
 	if err != nil {
 		return nil, dir.DamagedBlocks(err)
 	}
 	return disks.Open(primary, disks.Config{Dir: cfg.Dir, Mount: cfg.Mount, Owner: disks.Owner{Cluster: s.file.Cluster, Node: s.id},
 		Add: cfg.Disks.Add, Retire: cfg.Disks.Retire, ExtraOnly: cfg.Disks.ExtraOnly, Reserve: client.Reserve, FS: cfg.FS, Log: log,
-		Protect: cfg.DiskKey.Protect, Complete: cfg.Without != 0, Explain: dir.DamagedBlocks}) // unum up --without checks for every block
+		Paged: paged, Protect: cfg.DiskKey.Protect, Complete: cfg.Without != 0, Explain: dir.DamagedBlocks}) // unum up --without checks for every block
 }
 
 // openBlocks builds the replicated block store on this node's disks.

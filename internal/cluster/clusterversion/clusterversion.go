@@ -67,6 +67,8 @@ var (
 	SpreadChildren = declare("spread-children", Release05, "running the programs of --spread on other nodes")
 	// KeptFiles: 0.4 would give such a job its own /tmp, and let the job outlive a reboot of its first node.
 	KeptFiles = declare("kept-files", Release05, "keeping a job's local files through an automatic move")
+	// PageChecksums: 0.4 refuses the segments whose records have them.
+	PageChecksums = declare("page-checksums", Release05, "storing a checksum for each page of a block")
 )
 
 // Has reports whether a cluster of this version may use the feature.

@@ -319,6 +319,7 @@ func (s *Store) puts() uint64 {
 func (s *Store) putCopies(copies []*pending) (written int64, err error) {
 	u := newUnit()
 	for _, r := range copies {
+		s.addTableToCopy(r)
 		r.hint = s.peek(r.Name)
 	}
 	s.mu.Lock()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/store/blockrange"
 )
 
 const (
@@ -44,6 +45,7 @@ type pending struct {
 	Block  // Data is the payload
 	packed bool
 	crc    uint32
+	table  blockrange.Table // nil unless the record is paged
 	hint   hint
 	from   entry // where it lies already, if this is a copy that Clean makes
 	at     entry
@@ -52,7 +54,7 @@ type pending struct {
 
 func (p *pending) isCopy() bool { return p.from != entry{} }
 
-func (p *pending) span() int64 { return recordSize + padded(int64(len(p.Data))) }
+func (p *pending) span() int64 { return recordSize + padded(int64(len(p.Data)+len(p.table))) }
 
 // active is the segment being appended to.
 type active struct {
@@ -63,9 +65,10 @@ type active struct {
 	recs    []placed
 	damaged bool // no index file: the damage is to be seen at the next open too
 	plain   bool // the file system cannot allocate
+	paged   bool // its version allows paged records
 }
 
-var writeBuffers = sync.Pool{New: func() any { b := make([]byte, 0, writeSize+recordSize+MaxData); return &b }}
+var writeBuffers = sync.Pool{New: func() any { b := make([]byte, 0, writeSize+(MaxData|pagedBit).span()); return &b }}
 
 // Put stores a block; when it returns nil the block is durable. data must not
 // change until then. A block that is there already is read, and written again only
@@ -113,6 +116,7 @@ func (s *Store) put(blocks []Block, packed bool) (err error) {
 		}
 		for _, r := range missing {
 			r.packed, r.crc = packed, checksum(r.Data)
+			s.addTable(r)
 		}
 		if err := s.store(missing); err != nil {
 			return err
@@ -319,9 +323,9 @@ func (s *Store) commit(batch []*unit) (syncs uint64) {
 	return syncs
 }
 
-// fits reports whether r may go to off of a segment: any record may be the first.
+// fits reports whether r may go to off of the active segment. A record of any size may be the first.
 func (s *Store) fits(off int64, r *pending) bool {
-	return off+r.span() <= s.size || off == headerSize
+	return (off+r.span() <= s.size || off == headerSize) && (r.table == nil || s.active.paged)
 }
 
 // reserveFor returns how much of the file system r must leave free. Copies may use
@@ -350,11 +354,14 @@ func (s *Store) write(a *active, run []*pending, end int64) error {
 		h := record{name: r.Name, length: uint32(len(r.Data)), crc: r.crc, durable: uint32(a.size)}
 		if r.packed {
 			h.flags = flagPacked
+		} else if r.table != nil {
+			h.flags = flagPaged
 		}
 		r.at = entry{segment: a.num, off: uint32(at), len: h.payload(), crc: r.crc}
 		buf = appendRecord(buf, &h, s.id, a.num, at)
 		buf = append(buf, r.Data...)
-		buf = append(buf, zeros[:padded(int64(len(r.Data)))-int64(len(r.Data))]...)
+		buf = append(buf, r.table...)
+		buf = append(buf, zeros[:r.span()-recordSize-r.at.len.body()]...)
 		if len(buf) < writeSize && i < len(run)-1 {
 			continue
 		}
@@ -468,7 +475,11 @@ func (s *Store) create(n, reserve int64) error {
 	if err != nil {
 		return s.uncreated(path, nil, err)
 	}
-	h := appendSegmentHeader(make([]byte, 0, headerSize), segmentHeader{store: s.id, number: num, prev: s.last, prevLen: s.lastLen})
+	version := uint32(versionPacked)
+	if s.paged() {
+		version = versionPaged
+	}
+	h := appendSegmentHeader(make([]byte, 0, headerSize), segmentHeader{store: s.id, version: version, number: num, prev: s.last, prevLen: s.lastLen})
 	page := make([]byte, headerSize)
 	copy(page, h)
 	copy(page[headerCopy:], h)
@@ -481,7 +492,7 @@ func (s *Store) create(n, reserve int64) error {
 	if err := disk.SyncDir(s.fs, s.dir); err != nil {
 		return s.uncreated(path, f, err)
 	}
-	s.active = &active{num: num, file: f, size: headerSize, alloc: headerSize}
+	s.active = &active{num: num, file: f, size: headerSize, alloc: headerSize, paged: version == versionPaged}
 	s.last = num
 	s.grown(s.active)
 	s.files.pin(num, f)

@@ -22,7 +22,7 @@ import (
 var errPower = errors.New("the power is off")
 
 // story is what a crash test does to a store. It returns what was acknowledged and
-// must be there.
+// must be there. Its second life has page checksums.
 type story func(disk.FS) (acked []Block, err error)
 
 func eachStory(t *testing.T, test func(*testing.T, story)) {
@@ -45,7 +45,7 @@ func cleaning(m disk.FS) ([]Block, error) {
 	var err error
 	acked := map[int]Block{}
 	for life := range 2 {
-		s, oerr := Open(Config{Dir: "/s", SegmentSize: minSegment, FS: m})
+		s, oerr := Open(Config{Dir: "/s", SegmentSize: minSegment, FS: m, Paged: func() bool { return life > 0 }})
 		if oerr != nil {
 			err = errors.Join(err, oerr)
 			continue
@@ -90,7 +90,7 @@ func puts(m disk.FS) (acked []Block, err error) {
 	i := 0
 	next := func(size int) Block { i++; return block(i, size) }
 	for life := range 2 {
-		s, oerr := Open(Config{Dir: "/s", SegmentSize: minSegment, FS: m})
+		s, oerr := Open(Config{Dir: "/s", SegmentSize: minSegment, FS: m, Paged: func() bool { return life > 0 }})
 		if oerr != nil {
 			err = errors.Join(err, oerr)
 			continue
@@ -129,6 +129,9 @@ func holds(t *testing.T, m disk.FS, acked []Block, what string) (all []Block) {
 		if got, err := s.Get(block(i, 0).Name, nil); err == nil {
 			if want := block(i, len(got)); !bytes.Equal(got, want.Data) {
 				t.Fatalf("%s: wrong bytes in block %d", what, i)
+			}
+			if s.at(block(i, 0).Name).len.paged() {
+				wantRange(t, s, block(i, len(got)), 0, len(got))
 			}
 			all = append(all, block(i, len(got)))
 		} else if !errs.Has(err, errs.NotFound) {

@@ -4,7 +4,7 @@
 //
 //   - A block is a 32-byte name and at most MaxData bytes. The name identifies the content, so a
 //     second put writes nothing unless the stored copy is damaged.
-//   - A record is a block on disk: header, payload and padding.
+//   - A record is a block on disk: header, payload, page checksums if it is "paged", and padding.
 //   - A segment is a file of records. It is active while it is appended to, and sealed afterwards.
 //   - An index file lists a segment's records. Without it, the segment is scanned.
 //   - The index maps names to records. It is a database, plus the changes since the last checkpoint
@@ -25,6 +25,7 @@
 //	scrub.json             verification progress; dispensable
 //
 // A put may ask for a compressed ("packed") payload. The record marks it, and reads decompress it.
+// Other records are paged once Config.Paged allows it, so that ReadRange can verify a part of them.
 // A record's header is bound to its position by a checksum salted with the store, segment and
 // offset, and says how much of the segment was durable when it was written. A segment's header
 // gives the final length of the previous segment.
@@ -35,7 +36,7 @@
 //     whoever wrote it.
 //   - A segment is created only when the previous one is fully durable.
 //   - Nothing below a segment's durable length is rewritten.
-//   - Get returns what was put, or an error.
+//   - Get and ReadRange return what was put, or an error.
 //   - A sweep does not forget a block whose put returned during that sweep.
 //   - The last record of a name wins, both in the index and after a crash.
 //   - A segment is removed only when nothing in it is live and its formerly live blocks are durable
@@ -56,8 +57,8 @@
 // A forgotten block may reappear after Open, unless a checkpoint has followed.
 //
 // Verify scans a segment for latent damage. Damaged blocks must be fetched from other nodes. Index
-// files are rebuilt from the index, and damaged headers are repaired by moving the blocks to another
-// segment, as Clean does.
+// files are rebuilt from the index, and damaged headers and page checksums are repaired by moving the blocks to
+// another segment, as Clean does.
 //
 // # Lock order
 //

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"encoding/binary"
 	"hash/crc32"
+	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/store/blockrange"
 )
 
 // Name names a block; the store takes it as given.
@@ -28,7 +30,9 @@ func After(name Name) (Name, bool) {
 const MaxData = 1 << 20
 
 const (
-	version     = 2    // format of segments and their indexes; in version 1 no payload is packed
+	versionPacked = 2 // format of segments and their indexes from which a payload may be packed
+	versionPaged  = 3 // and from which it may be paged; the newest
+
 	recordVer   = 1    // format of a record's header
 	headerSize  = 4096 // bytes of a segment's header: a page, so that records begin on one
 	headerCopy  = 2048 // where the header's second copy lies; a sector can be lost
@@ -45,6 +49,7 @@ const (
 
 	flagPad    = 1 // no block: a piece torn by a crash, to be passed over
 	flagPacked = 2 // the payload is the block, packed (pack.go)
+	flagPaged  = 4 // the payload is the block, and its page checksums follow it (pages.go)
 
 	indexHeader = 48      // bytes of an index file before its entries
 	indexEntry  = 32 + 12 // bytes of each: a block's name, and where it is
@@ -62,7 +67,7 @@ type storeID [16]byte
 // segmentHeader is the start of a segment file.
 type segmentHeader struct {
 	store   storeID
-	version uint32 // of its format; appendSegmentHeader writes the newest
+	version uint32 // of its format
 	number  uint32
 	prev    uint32 // the segment before; 0: none
 	prevLen uint32 // its final length
@@ -72,7 +77,7 @@ type segmentHeader struct {
 func appendSegmentHeader(b []byte, h segmentHeader) []byte {
 	at := len(b)
 	b = append(b, segmentMagic...)
-	b = binary.LittleEndian.AppendUint32(b, version)
+	b = binary.LittleEndian.AppendUint32(b, h.version)
 	b = binary.LittleEndian.AppendUint32(b, headerSize)
 	b = append(b, h.store[:]...)
 	b = binary.LittleEndian.AppendUint64(b, uint64(h.number))
@@ -94,8 +99,8 @@ func decodeSegmentHeader(b []byte) (segmentHeader, error) {
 		return h, errs.E(errs.Corrupt, "read segment header", "", "checksum %08x, want %08x", got, want)
 	}
 	v := binary.LittleEndian.Uint32(b[8:])
-	if v == 0 || v > version {
-		return h, errs.E(errs.NotSupported, "read segment header", "", "format version %d, this program supports %d", v, version)
+	if v == 0 || v > versionPaged {
+		return h, errs.E(errs.NotSupported, "read segment header", "", "format version %d, this program supports %d", v, versionPaged)
 	}
 	number, prev := binary.LittleEndian.Uint64(b[32:]), binary.LittleEndian.Uint64(b[40:])
 	if binary.LittleEndian.Uint32(b[12:]) != headerSize || number == 0 || number > 1<<32-1 || prev >= number {
@@ -111,13 +116,13 @@ func decodeSegmentHeader(b []byte) (segmentHeader, error) {
 type record struct {
 	flags   uint8
 	name    Name
-	length  uint32 // bytes of payload; in flags is whether it is packed
+	length  uint32 // bytes of payload; in flags is whether it is packed or paged
 	crc     uint32 // of the payload
 	durable uint32 // bytes of the segment known durable when this was written
 }
 
 // span is the bytes the record takes in its segment.
-func (r *record) span() int64 { return recordSize + padded(int64(r.length)) }
+func (r *record) span() int64 { return r.payload().span() }
 
 // salt is the start of the checksum of a record's header: the same bytes at
 // another place, in another segment or inside a payload are no record.
@@ -158,7 +163,7 @@ func decodeRecord(b []byte, id storeID, segment uint32, off int64) (record, bool
 	r.crc = binary.LittleEndian.Uint32(b[44:])
 	r.durable = binary.LittleEndian.Uint32(b[48:])
 	switch {
-	case r.flags&^flagPacked == 0 && r.length <= MaxData:
+	case (r.flags == 0 || r.flags == flagPacked || r.flags == flagPaged) && r.length <= MaxData:
 	case r.flags == flagPad && r.length < maxSegment:
 	default:
 		return r, false
@@ -177,24 +182,52 @@ type placed struct {
 // in returns the record's entry, given its segment.
 func (r placed) in(segment uint32) entry { return entry{segment, r.off, r.len, r.crc} }
 
-// payload is how many bytes of payload a record has. The highest bit says that they are packed.
+// payload is how many bytes of payload a record has. The highest bits say that they are packed or paged.
 type payload uint32
 
-const packedBit payload = 1 << 31
+const (
+	packedBit payload = 1 << 31
+	pagedBit  payload = 1 << 30
+)
 
-func (p payload) bytes() uint32 { return uint32(p &^ packedBit) }
+func (p payload) bytes() uint32 { return uint32(p &^ (packedBit | pagedBit)) }
 func (p payload) packed() bool  { return p&packedBit != 0 }
+func (p payload) paged() bool   { return p&pagedBit != 0 }
+
+// valid reports whether a block can have this payload.
+func (p payload) valid() bool { return p.bytes() <= MaxData && !(p.packed() && p.paged()) }
+
+// tableSize is the bytes of page checksums that follow the payload.
+func (p payload) tableSize() int {
+	if !p.paged() {
+		return 0
+	}
+	return blockrange.TableSize(int(p.bytes()))
+}
+
+// body is the bytes between a record's header and its padding.
+func (p payload) body() int64 { return int64(p.bytes()) + int64(p.tableSize()) }
+
+// span is the bytes that the record takes in its segment.
+func (p payload) span() int64 { return recordSize + padded(p.body()) }
 
 // payload returns the record's.
 func (r *record) payload() payload {
-	if r.flags&flagPacked != 0 {
+	switch r.flags {
+	case flagPacked:
 		return payload(r.length) | packedBit
+	case flagPaged:
+		return payload(r.length) | pagedBit
 	}
 	return payload(r.length)
 }
 
 // encodeIndex is the index file of a segment: all records below covered.
 func encodeIndex(id storeID, segment uint32, covered int64, recs []placed) []byte {
+	version := uint32(versionPacked)
+	if slices.ContainsFunc(recs, func(r placed) bool { return r.len.paged() }) {
+		version = versionPaged
+	}
 	b := make([]byte, 0, indexHeader+len(recs)*indexEntry+4)
 	b = append(b, indexMagic...)
 	b = binary.LittleEndian.AppendUint32(b, version)
@@ -214,7 +247,7 @@ func encodeIndex(id storeID, segment uint32, covered int64, recs []placed) []byt
 
 // decodeIndex reads an index file; anything wrong in it makes it worthless.
 func decodeIndex(b []byte) (id storeID, segment uint32, covered int64, recs []placed, ok bool) {
-	if len(b) < indexHeader+4 || string(b[:8]) != indexMagic || binary.LittleEndian.Uint32(b[8:]) > version {
+	if len(b) < indexHeader+4 || string(b[:8]) != indexMagic || binary.LittleEndian.Uint32(b[8:]) > versionPaged {
 		return
 	}
 	body := b[:len(b)-4]
@@ -235,7 +268,7 @@ func decodeIndex(b []byte) (id storeID, segment uint32, covered int64, recs []pl
 		r.off = binary.LittleEndian.Uint32(e[32:])
 		r.len = payload(binary.LittleEndian.Uint32(e[36:]))
 		r.crc = binary.LittleEndian.Uint32(e[40:])
-		if r.len.bytes() > MaxData || r.off < headerSize || uint64(r.off)+recordSize+uint64(r.len.bytes()) > cov {
+		if !r.len.valid() || r.off < headerSize || uint64(r.off)+recordSize+uint64(r.len.body()) > cov {
 			return id, 0, 0, nil, false
 		}
 	}

@@ -32,7 +32,7 @@ type entry struct {
 func (e entry) exists() bool { return e.segment != 0 }
 
 // span is the bytes that the block takes in its segment.
-func (e entry) span() int64 { return recordSize + padded(int64(e.len.bytes())) }
+func (e entry) span() int64 { return e.len.span() }
 
 // position orders records by the time of their writing.
 func (e entry) position() uint64 { return uint64(e.segment)<<32 | uint64(e.off) }
@@ -50,7 +50,7 @@ func decodeEntry(b []byte) (entry, bool) {
 	}
 	le := binary.LittleEndian
 	e := entry{le.Uint32(b), le.Uint32(b[4:]), payload(le.Uint32(b[8:])), le.Uint32(b[12:])}
-	return e, e.exists() && e.len.bytes() <= MaxData
+	return e, e.exists() && e.len.valid()
 }
 
 // place is a block and where it lies.

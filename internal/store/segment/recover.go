@@ -277,7 +277,15 @@ func (s *Store) recoverTail(f *found, take func(uint32, []placed) error) error {
 	sc := s.scan(f, covered, f.size, true)
 	recs = append(recs, sc.recs...)
 	a := &active{num: f.num, file: f.file, size: sc.end, alloc: f.size, recs: recs, damaged: f.err != nil || sc.unreadable}
+	a.paged = f.header.version >= versionPaged
 	s.last = f.num
+	for _, r := range sc.badTables {
+		if r.off >= sc.durable && !sc.unreadable { // otherwise it is damage, which a read or the scrub mends
+			if err := rewriteTable(f.file, r.name, r.in(f.num)); err != nil {
+				return errs.Wrap(err, "complete", s.segmentPath(f.num))
+			}
+		}
+	}
 	for _, g := range sc.gaps {
 		if g.from < int64(sc.durable) || sc.unreadable {
 			a.damaged = true
@@ -318,7 +326,7 @@ func (s *Store) recoverTail(f *found, take func(uint32, []placed) error) error {
 		s.note(f.num, f.size, errs.E(errs.Corrupt, "read segment", s.segmentPath(f.num), "the segment is truncated"))
 		a.damaged = true
 	}
-	if f.err != nil || sc.unreadable || short || f.header.version < version {
+	if f.err != nil || sc.unreadable || short || f.header.version < versionPacked {
 		s.close(a)
 	}
 	return nil

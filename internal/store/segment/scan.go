@@ -14,12 +14,13 @@ type gap struct{ from, to int64 }
 // scanned is what scan found.
 type scanned struct {
 	recs       []placed
-	end        int64  // of the last record, or where it began
-	gaps       []gap  // before end
-	durable    uint32 // greatest durable length a record tells
-	zeros      bool   // nothing but zeros from end on
-	unreadable bool   // the disk failed to give some bytes
-	err        error  // its error
+	badTables  []placed // those of recs whose page checksums were read and do not match
+	end        int64    // of the last record, or where it began
+	gaps       []gap    // before end
+	durable    uint32   // greatest durable length a record tells
+	zeros      bool     // nothing but zeros from end on
+	unreadable bool     // the disk failed to give some bytes
+	err        error    // its error
 }
 
 // scan reads the records of f from from to to. With verify it reads payloads
@@ -33,8 +34,11 @@ func (s *Store) scan(f *found, from, to int64, verify bool) scanned {
 		r, ok := decodeRecord(w.at(off, recordSize), s.id, f.num, off)
 		ok = ok && off+r.span() <= to
 		if ok && (verify || bad >= 0) && r.flags&flagPad == 0 {
-			p := w.at(off+recordSize, int64(r.length))
-			ok = int64(len(p)) == int64(r.length) && checksum(p) == r.crc
+			body := w.at(off+recordSize, r.payload().body())
+			ok = len(body) >= int(r.length) && checksum(body[:r.length]) == r.crc
+			if ok && !tableMatches(r.name, r.payload(), body) {
+				sc.badTables = append(sc.badTables, placed{r.name, uint32(off), r.payload(), r.crc})
+			}
 		}
 		if !ok {
 			if bad < 0 {

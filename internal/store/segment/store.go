@@ -9,11 +9,13 @@ import (
 	"log/slog"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/store/blockrange"
 	"github.com/unum-os/unum/internal/store/erasure"
 )
 
@@ -29,6 +31,9 @@ type Config struct {
 
 	IndexDir   string // of the index's database, whose parent must exist; "index" in Dir
 	IndexCache int64  // bytes of memory for the database; 32 MiB
+
+	// Paged reports whether records may have page checksums, which release 0.4 cannot read. Nil: they may not.
+	Paged func() bool
 
 	// Tests replace the constants of these names.
 	checkpointBytes   int64
@@ -47,6 +52,8 @@ type Store struct {
 	id         storeID
 	identified bool // a load has ended, so id is final
 	files      *files
+	pagedSeen  atomic.Bool       // see paged
+	tables     blockrange.Tables // of blocks whose records have no valid page checksums
 
 	// The leader's: only the put that leads, or Open, or Close when nobody
 	// leads, touches them.
@@ -341,7 +348,7 @@ func (s *Store) readAt(name Name, e entry, buf []byte, verify bool) (data []byte
 	s.files.put(h)
 	switch {
 	case n < len(buf) && (errors.Is(err, io.EOF) || err == nil):
-		return nil, true, errs.E(errs.Corrupt, "get block", short(name), "the segment ends at byte %d of %d", n, e.len)
+		return nil, true, errs.E(errs.Corrupt, "get block", short(name), "the segment ends at byte %d of %d", n, size)
 	case n < len(buf):
 		return nil, true, &errs.Error{Op: "get block", Subject: short(name), Class: errs.IO, Err: err}
 	}

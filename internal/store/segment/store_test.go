@@ -177,7 +177,7 @@ func TestPutGetReopen(t *testing.T) {
 // TestGolden: the bytes of the newest format are as they were, and those of the first are read still.
 func TestGolden(t *testing.T) {
 	id := storeID{1, 2, 3}
-	h := appendSegmentHeader(nil, segmentHeader{store: id, number: 7, prev: 6, prevLen: 4096 + 64})
+	h := appendSegmentHeader(nil, segmentHeader{store: id, version: versionPacked, number: 7, prev: 6, prevLen: 4096 + 64})
 	sum := checksum([]byte("hello"))
 	r := appendRecord(nil, &record{name: Name{9}, length: 5, crc: sum, durable: 4096}, id, 7, 4160)
 	p := appendRecord(nil, &record{flags: flagPacked, name: Name{8}, length: 5, crc: sum, durable: 4096}, id, 7, 4288)
@@ -240,7 +240,7 @@ func TestLaterVersionIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	b := appendSegmentHeader(nil, segmentHeader{store: s.id, number: 1})
-	b[8] = version + 1
+	b[8] = versionPaged + 1
 	binary.LittleEndian.PutUint32(b[60:], checksum(b[:60]))
 	f.WriteAt(b, 0)
 	f.Close()
@@ -545,7 +545,9 @@ func (lyingFree) GetDiskUsage(string) (vfs.DiskUsage, error) {
 func FuzzDecode(f *testing.F) {
 	id := storeID{1}
 	f.Add(appendRecord(nil, &record{name: Name{9}, length: 5}, id, 7, 4096))
-	f.Add(appendSegmentHeader(nil, segmentHeader{store: id, number: 7}))
+	f.Add(appendSegmentHeader(nil, segmentHeader{store: id, version: versionPaged, number: 7}))
+	f.Add(appendRecord(nil, &record{flags: flagPaged, name: Name{9}, length: 5}, id, 7, 4096))
+	f.Add(encodeIndex(id, 7, 8192, []placed{{Name{9}, 4160, 5 | pagedBit, 1}}))
 	f.Add(encodeIndex(id, 7, 8192, []placed{{Name{9}, 4160, 5, 1}}))
 	f.Add((&checkpoint{head: 7, kinds: []erasure.Kind{{Form: 4, Row: 1}}}).encode())
 	f.Add(encodePage([]usage{{num: 3, size: 8192, live: 64, keep: true}}))

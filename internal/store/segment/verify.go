@@ -43,7 +43,7 @@ func (s *Store) Next(from uint32) uint32 {
 
 // Verify reads the blocks of a segment from the disk, not from what the kernel remembers of it, and
 // what else is needed to find them when the store is opened again. A damaged index file is written
-// anew. Where a header is damaged all blocks are moved to another segment, and this one is removed.
+// anew. Where a header or page checksums are damaged all blocks are moved to another segment, and this one is removed.
 // It fails if that cannot be, or the store is closed, or with v.Pace's error; what it returns counts
 // all the same. A segment that is gone has no damage.
 func (s *Store) Verify(ctx context.Context, num uint32, v Verifier) (r Verified, err error) {
@@ -119,8 +119,8 @@ func (s *Store) verifyHeader(num uint32, r *Verified, v Verifier) (torn int, err
 	return torn, v.Pace(headerSize, err)
 }
 
-// verifyBlock reads a block with the header of its record, to buf, which has room for two. whole: that
-// is good, too. What seems damaged is read twice: it may have been on its way from the disk.
+// verifyBlock reads a block with the rest of its record, to buf, which has room for two. whole: the header and the page
+// checksums are good, too. What seems damaged is read twice: it may have been on its way from the disk.
 func (s *Store) verifyBlock(p place, buf []byte, is func(Name, []byte) bool) (whole, damaged bool, err error) {
 	if whole, damaged, err = s.verifyOnce(p, buf, is); damaged {
 		whole, damaged, err = s.verifyOnce(p, buf, is)
@@ -137,15 +137,16 @@ func (s *Store) verifyOnce(p place, buf []byte, is func(Name, []byte) bool) (who
 	}
 	defer s.files.put(h)
 	size := int(p.at.len.bytes())
-	buf, spare := buf[:recordSize+size], buf[recordSize+size:]
+	buf, spare := buf[:recordSize+p.at.len.body()], buf[recordSize+p.at.len.body():]
 	off := int64(p.at.off)
 	disk.Uncache(h.file, off, int64(len(buf)))
 	n, err := h.file.ReadAt(buf, off)
 	disk.Uncache(h.file, off, int64(len(buf))) // nobody asked for it
-	if n < len(buf) && err != nil && !errors.Is(err, io.EOF) {
+	if n < recordSize+size && err != nil && !errors.Is(err, io.EOF) {
 		return false, true, &errs.Error{Op: "verify block", Subject: short(p.name), Class: errs.IO, Err: err}
 	}
-	data := buf[min(recordSize, n):n]
+	body := buf[min(recordSize, n):n]
+	data := body[:min(size, len(body))]
 	good := len(data) == size && checksum(data) == p.at.crc
 	if good && p.at.len.packed() {
 		data, err = unpack(data, spare)
@@ -155,7 +156,7 @@ func (s *Store) verifyOnce(p place, buf []byte, is func(Name, []byte) bool) (who
 		return false, true, errs.E(errs.Corrupt, "verify block", short(p.name), "the %d bytes on disk do not match the block's hash", size)
 	}
 	r, ok := decodeRecord(buf, s.id, p.at.segment, off)
-	return ok && r.name == p.name && r.payload() == p.at.len && r.crc == p.at.crc, false, nil
+	return ok && r.name == p.name && r.payload() == p.at.len && r.crc == p.at.crc && tableMatches(p.name, p.at.len, body), false, nil
 }
 
 // Check reads one block from the disk, as Verify does. It fails with class NotFound if it is not there,
