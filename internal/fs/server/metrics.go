@@ -21,6 +21,7 @@ type counts struct {
 	folded  atomic.Uint64 // bytes
 	folds   atomic.Uint64
 	recalls prometheus.Histogram
+	commits commitCounts
 
 	compactions atomic.Uint64
 	compacted   atomic.Uint64 // bytes

@@ -33,7 +33,10 @@ func (p *proposer) propose(ctx context.Context, c *meta.Command) (*meta.Results,
 	}
 	var client *clientNode
 	if c.Rules, c.Era = meta.Rules, uint32(voters.Era(p.term)); c.Session != 0 {
-		c.User, client = p.userOf(c.Session)
+		var node ids.Node
+		if node, c.User, client = p.senderOf(c.Session); c.Seq != 0 {
+			p.count.commits.add(p.cfg.Group, node)
+		}
 	}
 	if client != nil {
 		return client.paced(func() (*meta.Results, error) { return p.replicate(ctx, c) })
@@ -77,13 +80,17 @@ func (p *proposer) replicate(ctx context.Context, c *meta.Command) (*meta.Result
 	}
 }
 
-// userOf returns the user whose rights limit a session's operations and its node, or nil for a trusted node.
+// senderOf returns a session's node. Unless that is trusted, it also returns the user whose rights limit the operations.
 // The log refuses operations of a client node's session that have no user.
-func (p *proposer) userOf(id ids.Session) (*meta.User, *clientNode) {
+func (p *proposer) senderOf(id ids.Session) (ids.Node, *meta.User, *clientNode) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if ss := p.sessions.get(id); ss != nil && ss.client != nil {
-		return ss.client.user, p.clientNode(ss.node)
+	switch ss := p.sessions.get(id); {
+	case ss == nil:
+		return 0, nil, nil
+	case ss.client == nil:
+		return ss.node, nil, nil
+	default:
+		return ss.node, ss.client.user, p.clientNode(ss.node)
 	}
-	return nil, nil
 }
