@@ -18,7 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// contentCache reads files. It caches their committed extents in each inode's contentState, and lays the
+// contentCache reads files. It caches ranges of their committed extents in each inode's contentState, and lays the
 // pending changes over them.
 type contentCache struct {
 	cfg    *Config
@@ -26,94 +26,8 @@ type contentCache struct {
 	inodes *inodeTable
 
 	readingAhead atomic.Int32 // blocks that readAhead is fetching
-}
-
-// load makes the file's committed extents known. On success it returns with in.mu held. The caller is
-// admitted, so the lease lasts as long as the session.
-func (cc *contentCache) load(ctx context.Context, in *inode) error {
-	return cc.loadUntil(ctx, in, func(bool) bool { return in.content.loaded })
-}
-
-// loadUntil is load that fetches the extents until done, which runs under in.mu, returns true.
-func (cc *contentCache) loadUntil(ctx context.Context, in *inode, done func(fetched bool) bool) (err error) {
-	in.mu.Lock()
-	epoch := cc.sess.Epoch()
-	for fetched := false; err == nil && !done(fetched); {
-		if in.content.loading {
-			err = in.wait(ctx)
-		} else {
-			fetched, err = cc.refresh(ctx, in, epoch)
-		}
-	}
-	if err != nil {
-		in.mu.Unlock()
-	}
-	return err
-}
-
-// refresh replaces the cached extents with the leader's, unless those are outdated when they arrive. The
-// caller has checked that no load is in progress and holds in.mu, which is released meanwhile.
-func (cc *contentCache) refresh(ctx context.Context, in *inode, epoch uint64) (fetched bool, err error) {
-	in.content.loading = true
-	gen := in.generation
-	in.mu.Unlock()
-	base, err := cc.fetchExtents(session.UnlessRefused(ctx, in.purging), in.ino, epoch)
-	in.mu.Lock()
-	base = base.After(in.content.during) // applying them twice is harmless
-	in.content.loading, in.content.during = false, nil
-	in.changed()
-	if err != nil {
-		return false, err
-	}
-	if cc.sess.Epoch() != epoch || in.hold.Purging() {
-		return false, session.LostError()
-	}
-	if in.generation != gen {
-		return false, nil
-	}
-	in.content.extents, in.content.loaded = base, true
-	return true, nil
-}
-
-// fetchExtents asks the leader for all extents. It fails when the session is lost, because the purge may be
-// waiting for this request.
-func (cc *contentCache) fetchExtents(ctx context.Context, ino ids.Inode, epoch uint64) (journal.Extents, error) {
-	ctx, cancel := cc.sess.WithEpoch(ctx, epoch)
-	defer cancel()
-	var base journal.Extents
-	size := 0
-	for from := uint64(0); ; {
-		if cc.sess.Epoch() != epoch {
-			return nil, session.LostError()
-		}
-		r, s, err := session.Ask[server.ExtentsReply](ctx, cc.sess, server.MethodExtents, func(k server.Caller) any {
-			return server.ExtentsRequest{Caller: k, Ino: ino, From: from}
-		})
-		if cc.sess.Epoch() != epoch || err == nil && s.Epoch != epoch {
-			return nil, session.LostError()
-		}
-		if err != nil {
-			return nil, err
-		}
-		if len(r.Extents) > 0 && r.Extents[0].Off < from { // since the last page, the leader has merged it with the preceding extent
-			r.Extents[0] = r.Extents[0].Part(from, journal.Uncut)
-		}
-		base = append(base, r.Extents...)
-		if !r.More || len(r.Extents) == 0 {
-			return base, nil
-		}
-		for _, e := range r.Extents {
-			from, size = e.Off+uint64(e.Len), size+entryBytes+len(e.Data)
-		}
-		if err := cc.cfg.checkPaged(size); err != nil {
-			return nil, err
-		}
-	}
-}
-
-// blockHas reports whether the extent is a block's and covers [lo, hi).
-func blockHas(e *meta.Extent, lo, hi uint64) bool {
-	return e.Block != nil && e.Off <= lo && hi <= e.End()
+	incomplete   inodeSet     // files that completeExtents has to look at
+	trimAt       int          // tests set it to replace fileExtentsUpTo
 }
 
 // yieldAfter is how long a read that waits for a block may delay a recall. A longer delay could cost the session.
@@ -147,7 +61,7 @@ func (cc *contentCache) awaitRead(ctx context.Context, req vfs.Request, in *inod
 
 // readAt fills buf from off up to the file's end, or lends the data to the request. The caller is admitted.
 func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, off uint64, buf []byte) (int, error) {
-	if err := cc.load(ctx, in); err != nil {
+	if err := cc.load(ctx, in, off, off+uint64(len(buf))); err != nil {
 		return 0, err
 	}
 	if in.hold.Purging() {
@@ -170,21 +84,19 @@ func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, 
 		in.saveBypasses(cc.cfg.Memory)
 	}
 	below, over := journal.Over(in.changes.Flushing, in.changes.Pending, off, end)
-	i := in.content.extents.From(off)
-	if below < end || i == len(in.content.extents) || !blockHas(&in.content.extents[i], off, end) {
-		clear(buf)
-	} // else one block fills it
 	var pieces []piece
-	for ; off < below && i < len(in.content.extents) && in.content.extents[i].Off < below; i++ {
-		e := in.content.extents[i].Part(off, below)
+	filled := uint64(0) // of buf
+	for whole := range in.content.extents.Range(off, below) {
+		e := whole.Part(off, below)
+		clear(buf[filled : e.Off-off])
 		dst := buf[e.Off-off:][:e.Len]
-		switch {
-		case e.Data != nil:
-			copy(dst, e.Data)
-		case e.Block != nil:
-			pieces = append(pieces, piece{*e.Block, e.From, dst, Place{in.ino, e.Off, in.content.extents[i].Len}})
+		if filled = e.End() - off; e.Block != nil {
+			pieces = append(pieces, piece{*e.Block, e.From, dst, Place{in.ino, e.Off, whole.Len}})
+		} else {
+			clear(dst[copy(dst, e.Data):])
 		}
 	}
+	clear(buf[filled:])
 	in.mu.Unlock()
 	if len(pieces) > 0 { // purge waits for this request
 		var cancel context.CancelFunc
@@ -225,45 +137,39 @@ func (c *Client) Seek(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 
 // seek is Seek for a caller that is admitted.
 func (cc *contentCache) seek(ctx context.Context, in *inode, off uint64, whence uint32) (uint64, error) {
-	const seekData, seekHole = 3, 4
-	if err := cc.load(ctx, in); err != nil {
-		return 0, err
-	}
+	const seekHole = 4
+	hole := whence == seekHole
+	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.hold.Mode() == server.None {
-		return 0, errLeaseLapsed
-	}
-	size := in.attr.Size
-	if off >= size {
-		return 0, syscall.ENXIO
-	}
-	if in.changes.Dirty() { // changed again, so treat the whole file as data
-		if whence == seekData {
-			return off, nil
-		}
-		return size, nil
-	}
-	at := off
-	for i := in.content.extents.From(off); i < len(in.content.extents); i++ {
-		e := &in.content.extents[i]
-		if e.Off > at { // a hole at at
-			if whence == seekHole {
-				return at, nil
+	for at, generation := off, in.generation; ; {
+		size := in.attr.Size
+		switch {
+		case in.hold.Purging():
+			return 0, session.LostError()
+		case in.hold.Mode() == server.None:
+			return 0, errLeaseLapsed
+		case off >= size:
+			return 0, syscall.ENXIO
+		case in.changes.Dirty(), // changed again, so treat the whole file as data
+			in.attr.Alloc == size && !in.content.extents.Empty() && !in.content.extents.Complete(): // no further page has a hole
+			if hole {
+				return size, nil
 			}
-			at = e.Off
+			return off, nil
+		case in.generation != generation: // the earlier pages may be of another version
+			at, generation = off, in.generation
 		}
-		if whence == seekData && !e.Hole() {
+		var found bool
+		switch at, found = in.content.extents.Find(at, hole); {
+		case at >= size && !hole:
+			return 0, syscall.ENXIO
+		case at >= size || found:
 			return min(at, size), nil
 		}
-		if whence == seekHole && e.Hole() {
-			return at, nil
+		if err := cc.loadLocked(ctx, in, at, at+1); err != nil {
+			return 0, err
 		}
-		at = e.Off + uint64(e.Len)
 	}
-	if whence == seekData {
-		return 0, syscall.ENXIO
-	}
-	return min(at, size), nil
 }
 
 // Fallocate grows the file, or makes a hole in it.
@@ -354,7 +260,8 @@ func (c *Client) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, 
 			return err
 		}
 	}
-	r, _, _, err := c.sess.Apply(ctx, req, s, []meta.Op{{Kind: meta.OpPunch, Ino: ino, Off: off, Len: length, Time: now()}}, session.Options{Record: true, Resent: once})
+	ops := []meta.Op{{Kind: meta.OpPunch, Ino: ino, Off: off, Len: length, Time: now()}}
+	r, _, _, err := c.sess.Apply(ctx, req, s, ops, session.Options{Record: true, Resent: once})
 	if err != nil {
 		return err
 	}
@@ -363,11 +270,10 @@ func (c *Client) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, 
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.generation++
 	if once.Seq != 0 { // others may have written there since it was made
-		in.content.extents, in.content.loaded = nil, false
-	} else if in.content.loaded {
-		in.content.extents = in.content.extents.Without(off, end)
+		in.dropContent()
+	} else {
+		in.content.apply(ops)
 	}
 	if a := r.Results[0].AttrOf(ino); a != nil && a.Version > in.attr.Version {
 		in.attr.Ctime, in.attr.Alloc, in.attr.Version = max(in.attr.Ctime, a.Ctime), a.Alloc, a.Version

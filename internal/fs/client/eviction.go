@@ -26,13 +26,15 @@ type sweeper struct {
 
 	// Used only by run.
 	cached, names, contents share     // inodes, directory entries and bytes of inline content at the last sweep
+	extents                 share     // bytes of trees of extents, likewise
 	pruned                  []newFile // see evictNew
 }
 
 func newSweeper(c *Client) *sweeper {
 	t := c.cfg.totals
 	return &sweeper{sess: c.sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel, leases: c.leases,
-		done: make(chan struct{}, 1), cached: share{total: &t.inodes}, names: share{total: &t.names}, contents: share{total: &t.contents}}
+		done: make(chan struct{}, 1), cached: share{total: &t.inodes}, names: share{total: &t.names}, contents: share{total: &t.contents},
+		extents: share{total: &t.extents}}
 }
 
 // The limits apply to all volumes together.
@@ -49,6 +51,8 @@ const (
 	// which they stay. The kernel has its own pages of what was read.
 	contentsUpTo = 16 << 20
 	contentIdle  = 10 * time.Second
+	// extentsUpTo is how many bytes the trees of extents may take after a sweep.
+	extentsUpTo = 2 * fileExtentsUpTo
 	// keepNames is how many directory entries the cache keeps. Above it, directories are released after namesIdle.
 	keepNames = 150_000
 	namesIdle = 10 * time.Second
@@ -65,7 +69,7 @@ const (
 func (sw *sweeper) run(ctx context.Context, stop context.CancelCauseFunc) {
 	timer := time.NewTimer(sweepEvery)
 	defer timer.Stop()
-	defer func() { sw.cached.set(0); sw.names.set(0); sw.contents.set(0) }()
+	defer func() { sw.cached.set(0); sw.names.set(0); sw.contents.set(0); sw.extents.set(0) }()
 	for {
 		select {
 		case <-ctx.Done():
@@ -96,6 +100,7 @@ func (sw *sweeper) sweepAll(ctx context.Context, mostNames int) {
 		names += in.cachedNames()
 	}
 	sw.contents.set(contents)
+	sw.shedExtents(all, extentsUpTo)
 	names = sw.names.set(names)
 	for _, in := range all {
 		if ctx.Err() != nil {
@@ -173,14 +178,42 @@ func (e *evictions) finish() {
 func (in *inode) thin(much bool) (left int) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	for i := range in.content.extents {
-		left += len(in.content.extents[i].Data)
-	}
-	if left == 0 || !much || in.open.count > 0 || in.hold.InUse() || in.content.loading || in.changes.Pending != nil || in.changes.Flushing != nil || clock.Now().Sub(in.used) < contentIdle {
+	left = in.content.extents.InlineBytes()
+	if left == 0 || !much || in.open.count > 0 || in.hold.InUse() || in.content.loading() || in.changes.Pending != nil || in.changes.Flushing != nil || clock.Now().Sub(in.used) < contentIdle {
 		return left
 	}
 	in.dropContent()
 	return 0
+}
+
+// shedExtents drops the trees of extents while the node has more than most bytes of them, first those of files that
+// are not open. It spares a file whose extents would be saved with its uncommitted changes.
+func (sw *sweeper) shedExtents(all []*inode, most int) {
+	var large []*inode
+	own := 0
+	for _, in := range all {
+		in.mu.Lock()
+		if n := in.content.extents.Memory(); n > 0 {
+			large, own = append(large, in), own+n
+		}
+		in.mu.Unlock()
+	}
+	for _, open := range []bool{false, true} {
+		for _, in := range large {
+			if sw.extents.set(own) <= most {
+				return
+			}
+			in.mu.Lock()
+			c := &in.content
+			needed := (in.changes.Dirty() || in.hold.Pages.Mapped()) && c.extents.Complete() && c.extents.Len() <= maxWhole
+			if (in.open.count > 0) == open && !needed {
+				own = max(0, own-c.extents.Memory())
+				c.forget()
+			}
+			in.mu.Unlock()
+		}
+	}
+	sw.extents.set(own)
 }
 
 // sweep revokes the lease of an idle inode. It reports whether the inode may be dropped once the leader has

@@ -28,13 +28,12 @@ func (fl *flusher) fold(ctx context.Context, from *batch, files []*journal.File)
 			continue
 		}
 		in.content.foldIn = fl.foldAt // after a failure, wait for as much new data
-		if err := fl.content.load(ctx, in); err != nil {
+		inline, err := fl.content.inlineExtents(ctx, in, fl.foldAt)
+		if err != nil {
 			fl.cfg.Log.Debug("cannot move inline data to blocks", "inode", uint64(in.ino), "err", err)
 			continue
 		}
-		inside := in.content.extents.Below(f.Cut).Inside()
-		in.mu.Unlock()
-		op, b, n := journal.Fold(in.ino, inside, fl.foldAt)
+		op, b, n := journal.Fold(in.ino, inline.Below(f.Cut), fl.foldAt)
 		if in.content.foldIn -= n; b == nil {
 			continue
 		}

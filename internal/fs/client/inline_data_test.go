@@ -80,7 +80,7 @@ func TestGrownFileIsFolded(t *testing.T) {
 				want = append(append(want, b...), 0) // a hole
 				in := a.inodes.get(ino)
 				in.mu.Lock()
-				seen, held := in.attr, carried(in.content.extents)
+				seen, held := in.attr, in.content.extents.InlineBytes()
 				in.mu.Unlock()
 				if n := w.inside(ino); max(n, held) > bound+2*piece {
 					t.Fatalf("of %d bytes %d lie in the metadata, %d in memory", len(want), n, held)

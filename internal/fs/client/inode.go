@@ -82,25 +82,6 @@ type xattrState struct {
 // set replaces the cached attributes; nil means that they are unknown.
 func (x *xattrState) set(names []string, values map[string][]byte) { x.names, x.values = names, values }
 
-// contentState is a file's cached committed extents.
-type contentState struct {
-	extents journal.Extents
-	loaded  bool      // extents is known
-	loading bool      // a request for it is in progress
-	during  []meta.Op // committed since that request began, which may have seen any part of them
-	foldIn  int       // inline bytes until fold looks at the file again; guarded by backlog.turn
-}
-
-// apply updates the extents for committed operations.
-func (c *contentState) apply(ops []meta.Op) {
-	if c.loading {
-		c.during = append(c.during, ops...)
-	}
-	if c.loaded {
-		c.extents = c.extents.After(ops)
-	}
-}
-
 // dirState is a directory's cached names.
 type dirState struct {
 	entries  map[string]dentry // inode 0 means that the name is missing
@@ -150,12 +131,6 @@ func (in *inode) awaitClosed(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// dropContent forgets the cached extents. The caller holds in.mu.
-func (in *inode) dropContent() {
-	in.content.extents, in.content.loaded = nil, false
-	in.generation++
 }
 
 // noXattrs is shared by all inodes that are known to have no extended attributes. It is never modified.

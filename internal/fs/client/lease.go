@@ -112,7 +112,7 @@ func (lh *leaseHolder) installWith(in *inode, g server.Grant, attr *meta.Attr, c
 	held := in.hold.Has(server.Read)
 	ok := lh.install(in, g, attr, s)
 	if ok && !held && content != nil && in.hold.Seq() == g.Seq {
-		in.content.extents, in.content.loaded = content.Extents, true
+		in.content.extents.Set(content.Extents)
 	}
 	return ok
 }

@@ -214,7 +214,8 @@ func (ns *namespace) createLocal(ctx context.Context, req vfs.Request, d *inode,
 		}
 		child.attr, child.names.alone = a, child.used
 		child.hold.Made(d.hold.Epoch())
-		child.content.loaded, child.target, child.xattr.values = true, op.Target, noXattrs
+		child.content.extents.Set(nil)
+		child.target, child.xattr.values = op.Target, noXattrs
 		child.names.entries, child.names.complete = nil, child.isDir()
 		child.parent, child.name = op.Parent, op.Name
 		d.entriesChanged(op.Time, 1, child.subdirs())

@@ -45,7 +45,7 @@ func (b *LostBase) Read(ctx context.Context, e meta.Extent, emit func(part meta.
 
 // readMoved is Read for an extent whose block is gone.
 func (b *LostBase) readMoved(ctx context.Context, e meta.Extent, emit func(meta.Extent, []byte) error) error {
-	named := func() bool { return namesBlock(b.current, *e.Block, e.Off, e.End()) }
+	named := func() bool { return namesBlock(b.current.Range(e.Off, e.End()), *e.Block) }
 	if !b.changed && (!b.fetched || named() && !b.missing[*e.Block]) {
 		f := b.File
 		f.Known = false

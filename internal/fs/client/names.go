@@ -69,7 +69,9 @@ func (ns *namespace) create(ctx context.Context, req vfs.Request, op meta.Op, op
 		}
 		for i, g := range r.Grants {
 			if g.Ino == res.Ino && i < len(r.Attrs) && ns.leases.install(in, g, &r.Attrs[i], s) {
-				in.content.extents, in.content.loaded = nil, r.Attrs[i].Size == 0
+				if in.content.forget(); r.Attrs[i].Size == 0 {
+					in.content.extents.Set(nil)
+				}
 				a = in.attr
 			}
 		}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/quota"
@@ -14,8 +13,11 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// errHoles says that a change fits into the quota only if it overwrites data, and the file's extents are not known.
-var errHoles = errs.E(errs.NoSpace, "write", "", "the quota is used up, and the file may have a hole here")
+// unknownHoles says that a change fits into the quota only if it overwrites data, and the extents of its range are
+// not known.
+type unknownHoles journal.Range
+
+func (unknownHoles) Error() string { return "the quota is used up, and the file may have a hole here" }
 
 // checkQuota counts new content against the quotas; overwriting is always allowed. p is the file's pending changes.
 // The caller holds in.mu, and runs in withinQuota.
@@ -34,8 +36,8 @@ func (fw *fileWriter) checkQuota(in *inode, p *journal.Pending, off, n uint64) e
 	if miss, _ := err.(*quotaMiss); miss == nil || miss.refusal == nil {
 		return err
 	}
-	if !in.content.loaded {
-		return errHoles
+	if !in.knowsExtents(off, off+n) {
+		return unknownHoles{off, off + n}
 	}
 	return admit(n - in.committed(p, off, off+n))
 }
@@ -74,8 +76,8 @@ func (in *inode) committed(p *journal.Pending, off, end uint64) (n uint64) {
 	if end = min(end, p.Cut); in.changes.Flushing != nil {
 		end = min(end, in.changes.Flushing.Cut)
 	}
-	for i := in.content.extents.From(off); off < end && i < len(in.content.extents) && in.content.extents[i].Off < end; i++ {
-		n += uint64(in.content.extents[i].Part(off, end).Len)
+	for e := range in.content.extents.Range(off, end) {
+		n += uint64(e.Part(off, end).Len)
 	}
 	return n
 }
@@ -102,9 +104,9 @@ func (fw *fileWriter) withinQuota(ctx context.Context, req vfs.Request, in *inod
 	for {
 		err := attempt()
 		miss, _ := err.(*quotaMiss)
-		switch {
-		case err == errHoles:
-			if err := fw.loadExtents(ctx, in); err != nil {
+		switch r, unknown := err.(unknownHoles); {
+		case unknown:
+			if err := fw.loadExtents(ctx, in, r.Lo, r.Hi); err != nil {
 				return err
 			}
 			continue
@@ -130,12 +132,12 @@ func (fw *fileWriter) withinQuota(ctx context.Context, req vfs.Request, in *inod
 	}
 }
 
-func (fw *fileWriter) loadExtents(ctx context.Context, in *inode) error {
+func (fw *fileWriter) loadExtents(ctx context.Context, in *inode, off, end uint64) error {
 	if _, err := fw.leases.ensure(ctx, in, need{mode: server.Write, content: true}, nil); err != nil {
 		return err
 	}
 	defer in.done()
-	err := fw.content.load(ctx, in)
+	err := fw.content.load(ctx, in, off, end)
 	if err == nil {
 		in.mu.Unlock()
 	}

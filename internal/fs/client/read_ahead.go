@@ -5,6 +5,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
+	"github.com/unum-os/unum/internal/fs/server"
 )
 
 const (
@@ -42,16 +43,44 @@ func (cc *contentCache) readAhead(h *handle, off uint64, n int) {
 	h.mu.Unlock()
 	h.in.mu.Lock()
 	defer h.in.mu.Unlock()
-	es := h.in.content.extents
-	for i := es.From(from); i < len(es) && es[i].Off < to; i++ {
-		if es[i].Block == nil || es[i].Off < from { // an earlier call or the reader has asked for it
+	if h.in.knowsExtents(from, to) {
+		cc.fetchBlocksAhead(h.in, from, to)
+	} else if cc.reserveAhead() {
+		go cc.loadAhead(h.in, from, to)
+	}
+}
+
+// reserveAhead counts a fetch in readingAhead, unless there are too many.
+func (cc *contentCache) reserveAhead() bool {
+	if cc.readingAhead.Add(1) > blocksAhead {
+		cc.readingAhead.Add(-1)
+		return false
+	}
+	return true
+}
+
+// loadAhead is fetchBlocksAhead for a range whose extents are not loaded yet.
+func (cc *contentCache) loadAhead(in *inode, from, to uint64) {
+	defer cc.readingAhead.Add(-1)
+	ctx, cancel := opctx.Bounded(context.Background())
+	defer cancel()
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.hold.Mode() != server.None && cc.loadLocked(ctx, in, from, to) == nil { // otherwise the reader gets the error
+		cc.fetchBlocksAhead(in, from, to)
+	}
+}
+
+// fetchBlocksAhead starts to fetch the blocks that begin in [from, to). The caller holds in.mu.
+func (cc *contentCache) fetchBlocksAhead(in *inode, from, to uint64) {
+	for e := range in.content.extents.Range(from, to) {
+		if e.Block == nil || e.Off < from { // an earlier call or the reader has asked for it
 			continue
 		}
-		if cc.readingAhead.Add(1) > blocksAhead {
-			cc.readingAhead.Add(-1)
+		if !cc.reserveAhead() {
 			return
 		}
-		go cc.fetchAhead(&piece{name: *es[i].Block, at: Place{h.in.ino, es[i].Off, es[i].Len}})
+		go cc.fetchAhead(&piece{name: *e.Block, at: Place{in.ino, e.Off, e.Len}})
 	}
 }
 

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -161,7 +160,10 @@ func (r *remains) copyParts() {
 }
 
 func (in *inode) remains(flushing, pending *journal.Pending) *remains {
-	r := &remains{in: in, file: lostfound.File{Attr: in.attr, Known: in.content.loaded, Committed: in.content.extents}}
+	r := &remains{in: in, file: lostfound.File{Attr: in.attr, Known: in.content.extents.Complete()}}
+	if r.file.Known {
+		r.file.Committed = in.content.extents.All()
+	}
 	if !flushing.Empty() {
 		r.parts, r.file.Shipped = append(r.parts, flushing), flushing.Mtime
 	}
@@ -353,14 +355,15 @@ func (c *Client) Committed(ctx context.Context, f *lostfound.File) (es []meta.Ex
 		return nil, false, err
 	}
 	defer in.done()
-	if err := c.content.reload(ctx, in); err != nil { // cached extents may predate a compaction
+	all, err := c.content.reload(ctx, in) // cached extents may predate a compaction
+	if err != nil {
 		return nil, false, err
 	}
 	defer in.mu.Unlock()
 	if x := fate(f, &in.attr); x == Changed || x == Removed {
 		return nil, false, nil
 	}
-	return slices.Clone(in.content.extents.Below(f.Cut)), true, nil
+	return all.Below(f.Cut), true, nil
 }
 
 // dropAllPages invalidates the kernel's pages of all inodes when the session falls into doubt.

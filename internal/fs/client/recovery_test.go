@@ -88,7 +88,7 @@ func TestLostChangesAreSetAside(t *testing.T) {
 	w.write(a, taken, fh4, 0, []byte("t"))
 	for _, in := range []ids.Inode{one, two} {
 		a.inodes.get(in).mu.Lock()
-		a.inodes.get(in).content.extents, a.inodes.get(in).content.loaded = nil, false // as of a file that was not read here
+		a.inodes.get(in).content.forget() // as of a file that was not read here
 		a.inodes.get(in).mu.Unlock()
 	}
 	inFlight := a.backlog.takeBatch() // the start of a flush

@@ -244,7 +244,7 @@ func TestCompactionIsInvisible(t *testing.T) {
 		in := writer.inodes.get(inos[0])
 		in.mu.Lock()
 		defer in.mu.Unlock()
-		return in.content.loaded && !slices.ContainsFunc(in.content.extents, func(e meta.Extent) bool { _, _, there := w.b.Near(w.ctx, *e.Block); return !there })
+		return in.content.extents.Complete() && !slices.ContainsFunc(in.content.extents.All(), func(e meta.Extent) bool { _, _, there := w.b.Near(w.ctx, *e.Block); return !there })
 	})
 	w.same(writer, inos[0], models[0])
 	if after := attrs(); !slices.Equal(after, before) || w.hub.calls(server.MethodRecall).Load() != recalls {

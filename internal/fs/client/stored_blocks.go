@@ -52,13 +52,12 @@ func (t *Tree) Bases(yield func(ids.BlockName) bool) error {
 		ins := c.inodes.all()
 		for _, in := range ins {
 			in.mu.Lock()
-			var base journal.Extents
-			if in.hold.Mode() == server.Write || !in.changes.Pending.Empty() || !in.changes.Flushing.Empty() || in.changes.Late != nil {
-				base = in.content.extents
-			}
-			for i := range base {
-				if base[i].Block != nil && !yield(*base[i].Block) {
-					break
+			changing := in.hold.Mode() == server.Write || !in.changes.Pending.Empty() || !in.changes.Flushing.Empty() || in.changes.Late != nil
+			if changing && in.content.protected() {
+				for e := range in.content.extents.Range(0, journal.Uncut) {
+					if e.Block != nil && !yield(*e.Block) {
+						break
+					}
 				}
 			}
 			in.mu.Unlock()

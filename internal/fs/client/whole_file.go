@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -28,7 +27,8 @@ func (t *Tree) Version(ctx context.Context, ino ids.Inode) (a meta.Attr, es []me
 // committedContent commits a file's pending changes and returns its attributes and extents. The caller is admitted.
 func (c *Client) committedContent(ctx context.Context, in *inode) (meta.Attr, []meta.Extent, error) {
 	for range ownTries {
-		if err := c.content.reload(ctx, in); err != nil { // the caller keeps the names, so they must be current
+		all, err := c.content.reload(ctx, in) // the caller keeps the names, so they must be current
+		if err != nil {
 			return meta.Attr{}, nil, err
 		}
 		if in.hold.Mode() == server.None {
@@ -36,7 +36,7 @@ func (c *Client) committedContent(ctx context.Context, in *inode) (meta.Attr, []
 			return meta.Attr{}, nil, errLeaseLapsed
 		}
 		settled := !in.changes.Dirty()
-		a, es := in.attr, slices.Clone(in.content.extents.Below(in.attr.Size))
+		a, es := in.attr, all.Below(in.attr.Size)
 		in.mu.Unlock()
 		if settled {
 			return a, es, nil

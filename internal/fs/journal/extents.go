@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"iter"
 	"sort"
 
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -13,6 +14,14 @@ type Extents []meta.Extent
 // From returns the index of the first extent that ends after off.
 func (x Extents) From(off uint64) int {
 	return sort.Search(len(x), func(i int) bool { return x[i].Off+uint64(x[i].Len) > off })
+}
+
+// Range yields the extents that reach into [lo, hi), uncut and in order.
+func (x Extents) Range(lo, hi uint64) iter.Seq[meta.Extent] {
+	return func(yield func(meta.Extent) bool) {
+		for i := x.From(lo); lo < hi && i < len(x) && x[i].Off < hi && yield(x[i]); i++ {
+		}
+	}
 }
 
 // Without returns x with [lo, hi) removed.
@@ -68,11 +77,19 @@ func (x Extents) Inside() (out Extents) {
 	return out
 }
 
+// cleared returns the range that a truncation or a punch turns into a hole.
+func cleared(op *meta.Op) (Range, bool) {
+	if op.Kind == meta.OpPunch {
+		return Range{op.Off, op.Off + op.Len}, true
+	}
+	return Range{op.Size, Uncut}, op.Kind == meta.OpSetAttr && op.Mask&meta.SetSize != 0
+}
+
 // After returns x as it is when the operations of a file have been committed.
 func (x Extents) After(ops []meta.Op) Extents {
 	for i := range ops {
-		if op := &ops[i]; op.Kind == meta.OpSetAttr && op.Mask&meta.SetSize != 0 {
-			x = x.Below(op.Size)
+		if r, ok := cleared(&ops[i]); ok {
+			x = x.Without(r.Lo, r.Hi)
 		}
 		for _, e := range ops[i].Extents {
 			x = x.with(e)

@@ -267,9 +267,10 @@ type extents struct {
 // extentsFrom returns the extents of ino that have a byte in [off, end), in
 // order. It must be closed.
 func (s *store) extentsFrom(ino ids.Inode, off, end uint64) *extents {
-	lo, hi := s.Key(tagExtent, uint64(ino)), s.Key(tagExtent, uint64(ino), end)
-	if s.Overlay != nil { // no extent is longer than a block
-		it := s.Overlay.Iter(s.Key(tagExtent, uint64(ino), off-min(off, ids.MaxBlock)), hi)
+	// No extent is longer than a block. The bound also keeps the search out of the tombstones of a long hole.
+	lo, hi := s.Key(tagExtent, uint64(ino), off-min(off, ids.MaxBlock)), s.Key(tagExtent, uint64(ino), end)
+	if s.Overlay != nil {
+		it := s.Overlay.Iter(lo, hi)
 		return &extents{s: s, it: it, off: off, valid: it.First()}
 	}
 	it := s.Present(lo, hi)

@@ -112,26 +112,30 @@ func (v View) ReadDir(dir ids.Inode, after string, limit int) (ents []Dirent, er
 // holes are what lies between them. It stops when they carry size bytes
 // themselves. Unless more, that is all. The next page begins at the last one's End.
 func (v View) Extents(ino ids.Inode, off uint64, limit, size int) (out []Extent, more bool, err error) {
+	err = v.WalkExtents(ino, off, func(e Extent) bool {
+		out, size = append(out, e), size-len(e.Data)
+		more = len(out) >= limit || size <= 0
+		return !more
+	})
+	return out, more, err
+}
+
+// WalkExtents calls yield with the extents of ino that reach beyond off, in order, until it returns false.
+func (v View) WalkExtents(ino ids.Inode, off uint64, yield func(Extent) bool) (err error) {
 	defer kv.Catch(&err)
 	if off >= MaxFile {
-		return nil, false, nil
+		return nil
 	}
 	if v.s.Overlay != nil { // it may keep something of inodes that it does not have
 		if _, ok := v.s.inode(ino); !ok {
-			return nil, false, nil
+			return nil
 		}
 	}
 	it := v.s.extentsFrom(ino, off, MaxFile)
 	defer it.close()
-	for len(out) < limit && size > 0 {
-		e, ok := it.next()
-		if !ok {
-			return out, false, nil
-		}
-		out = append(out, e)
-		size -= len(e.Data)
+	for e, ok := it.next(); ok && yield(e); e, ok = it.next() {
 	}
-	return out, true, nil
+	return nil
 }
 
 // Readlink returns the target of a symbolic link.

@@ -244,11 +244,14 @@ type Found struct {
 	Content *Content  `cbor:"3,keyasint,omitempty"`
 }
 
-// ExtentsRequest asks for a file's extents from an offset on.
+// ExtentsRequest asks for a file's extents from an offset on. With a Size, the reply may end once it reaches To and has
+// that many bytes: ExtentSize for each extent, and the inline data. A leader may ignore both, and has its own limits.
 type ExtentsRequest struct {
 	Caller
 	Ino  ids.Inode `cbor:"3,keyasint"`
 	From uint64    `cbor:"4,keyasint,omitempty"`
+	To   uint64    `cbor:"5,keyasint,omitempty"`
+	Size uint32    `cbor:"6,keyasint,omitempty"`
 }
 
 // ExtentsReply gives them, or a symbolic link's target.

@@ -214,7 +214,7 @@ func (s *Server) extents(ctx context.Context, from ids.Node, q *ExtentsRequest) 
 		t, err := s.cfg.State.readlink(q.Ino)
 		return ExtentsReply{Target: t}, err
 	}
-	return s.cfg.State.extents(q.Ino, q.From, maxExtents)
+	return read(s.cfg.State, func(v meta.View) (ExtentsReply, error) { return q.page(v, extentPage) })
 }
 
 func (s *Server) xattrs(ctx context.Context, from ids.Node, q *XattrsRequest) (XattrsReply, error) {

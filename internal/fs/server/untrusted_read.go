@@ -173,7 +173,7 @@ func (r *request) extents(ctx context.Context, q *ExtentsRequest) (reply Extents
 		case a.Mode&syscall.S_IFMT == syscall.S_IFLNK:
 			reply.Target, err = v.Readlink(q.Ino)
 		default:
-			reply.Extents, reply.More, err = v.Extents(q.Ino, q.From, maxExtents, clientExtentPage)
+			reply, err = q.page(v.View, clientExtentPage)
 		}
 		return err
 	})
