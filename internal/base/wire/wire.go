@@ -163,7 +163,11 @@ func WriteFrame(w io.Writer, typ byte, header, body []byte) error {
 
 // ReadFrame reads one frame of at most max bytes. io.EOF means the connection
 // ended between frames.
-func ReadFrame(r io.Reader, max int) (Frame, error) {
+func ReadFrame(r io.Reader, max int) (Frame, error) { return ReadFrameInto(r, max, nil) }
+
+// ReadFrameInto is ReadFrame that asks memory for the n bytes of the body. If memory is nil or returns nil, the body
+// is allocated.
+func ReadFrameInto(r io.Reader, max int, memory func(typ byte, n int) []byte) (Frame, error) {
 	var p [prefix]byte
 	if _, err := io.ReadFull(r, p[:1]); err != nil {
 		return Frame{}, err
@@ -175,11 +179,22 @@ func ReadFrame(r io.Reader, max int) (Frame, error) {
 	if n < 5 || uint64(n) > uint64(max) || h > n-5 {
 		return Frame{}, errs.E(errs.Corrupt, "read frame", "", "length %d, header %d, limit %d", n, h, max)
 	}
-	b := make([]byte, n-5)
-	if _, err := io.ReadFull(r, b); err != nil {
-		return Frame{}, cut(err)
+	f := Frame{Type: p[4]}
+	if memory != nil {
+		f.Body = memory(f.Type, int(n-5-h))
 	}
-	return Frame{Type: p[4], Header: b[:h:h], Body: b[h:]}, nil
+	if f.Body != nil {
+		f.Header = make([]byte, h)
+	} else {
+		b := make([]byte, n-5)
+		f.Header, f.Body = b[:h:h], b[h:]
+	}
+	for _, part := range [][]byte{f.Header, f.Body} {
+		if _, err := io.ReadFull(r, part); err != nil {
+			return Frame{}, cut(err)
+		}
+	}
+	return f, nil
 }
 
 func cut(err error) error {

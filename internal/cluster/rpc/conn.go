@@ -73,6 +73,13 @@ func (c *rawConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
+// readAhead enlarges the buffer for reading, unless it holds bytes. Nobody may be reading.
+func (c *rawConn) readAhead(buffer int) {
+	if c.r.Size() < buffer && c.r.Buffered() == 0 {
+		c.r = bufio.NewReaderSize(c.Conn, buffer)
+	}
+}
+
 // hold makes writes wait for flush, or until there are so many bytes.
 func (c *rawConn) hold(buffer int) {
 	c.mu.Lock()

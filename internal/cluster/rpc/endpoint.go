@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -74,6 +75,10 @@ type Config struct {
 // run concurrently.
 type Handler func(ctx context.Context, from ids.Node, req, data []byte) (resp any, respData []byte, err error)
 
+// BorrowingHandler is a Handler that only borrows data: its memory is reused when the handler returns, unless the handler
+// has retained it. respData must not refer to it.
+type BorrowingHandler = func(ctx context.Context, from ids.Node, req []byte, data *buffer.Buffer) (resp any, respData []byte, err error)
+
 // CastHandler takes casts, those of one peer one at a time. It runs on the link's reader, so it must
 // not block. It owns req and data.
 type CastHandler func(from ids.Node, req, data []byte)
@@ -100,7 +105,7 @@ type Endpoint struct {
 	sites   atomic.Pointer[SiteHandler]
 
 	hmu     sync.RWMutex
-	calls   map[string]Handler
+	calls   map[string]BorrowingHandler
 	bulk    map[string]bool
 	casts   map[string]CastHandler
 	streams map[string]StreamHandler
@@ -154,7 +159,7 @@ func New(cfg Config) (*Endpoint, error) {
 	}
 	e := &Endpoint{
 		cfg: cfg, lis: lis, self: newQueue(castLimit), stir: make(chan struct{}, 1),
-		calls: make(map[string]Handler), bulk: make(map[string]bool), casts: make(map[string]CastHandler), streams: make(map[string]StreamHandler),
+		calls: make(map[string]BorrowingHandler), bulk: make(map[string]bool), casts: make(map[string]CastHandler), streams: make(map[string]StreamHandler),
 		peers: make(map[ids.Node]*peer), links: make(map[*link]struct{}), live: make(map[ids.Node][]*link), dirty: make(map[ids.Node]struct{}),
 		proven: make(map[ids.Node]proof), renewed: renewedWithin, idle: idleAfter,
 	}
@@ -170,6 +175,14 @@ func (e *Endpoint) Self() ids.Node { return e.cfg.Self }
 
 // Handle makes h answer the calls of a method. A later one replaces an earlier.
 func (e *Endpoint) Handle(method string, h func(ctx context.Context, from ids.Node, req, data []byte) (resp any, respData []byte, err error)) {
+	e.HandleBorrowing(method, func(ctx context.Context, from ids.Node, req []byte, data *buffer.Buffer) (any, []byte, error) {
+		data.Retain() // for good, because h owns the bytes
+		return h(ctx, from, req, data.Data)
+	})
+}
+
+// HandleBorrowing is Handle for a method whose calls carry blocks.
+func (e *Endpoint) HandleBorrowing(method string, h BorrowingHandler) {
 	e.hmu.Lock()
 	e.calls[method] = h
 	e.hmu.Unlock()
@@ -245,6 +258,23 @@ func (e *Endpoint) Reached(n ids.Node) (addr string, when time.Time) {
 	return addr, when
 }
 
+// Delivered returns a count of the bytes that n's kernel has acknowledged on the bulk lane. While it grows, a large call
+// that takes long is waiting for the network, and not for n. It starts again at 0 with each connection.
+func (e *Endpoint) Delivered(n ids.Node) uint64 {
+	ln := e.peer(n).lanes[laneBulk]
+	ln.mu.Lock()
+	l := ln.link
+	ln.mu.Unlock()
+	if l == nil {
+		return 0
+	}
+	info := l.raw.info()
+	if info == nil {
+		return 0
+	}
+	return info.Bytes_acked + uint64(info.Sacked)*uint64(info.Snd_mss) // the first stands still while a loss is repaired
+}
+
 // Call sends a request to a node and waits for the answer, which is decoded
 // into resp unless that is nil. req is encoded by package wire (nil sends
 // nothing), data goes as it is, at most MaxData bytes; it must not be changed
@@ -302,7 +332,7 @@ func (e *Endpoint) callSelf(ctx context.Context, method string, req, data []byte
 	serving, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(e.ctx, cancel)()
-	resp, data, err := e.handle(serving, e.cfg.Self, method, req, slices.Clone(data))
+	resp, data, err := e.handle(serving, e.cfg.Self, method, req, buffer.Of(slices.Clone(data)))
 	if err != nil {
 		if ctx.Err() != nil {
 			err = ctxError(ctx, method, e.cfg.Self.String())
@@ -346,14 +376,14 @@ func (e *Endpoint) callPeer(ctx context.Context, to ids.Node, method string, req
 }
 
 // handle runs the handler of a method and encodes its answer.
-func (e *Endpoint) handle(ctx context.Context, from ids.Node, method string, req, data []byte) ([]byte, []byte, error) {
+func (e *Endpoint) handle(ctx context.Context, from ids.Node, method string, req []byte, body *buffer.Buffer) ([]byte, []byte, error) {
 	e.hmu.RLock()
 	h := e.calls[method]
 	e.hmu.RUnlock()
 	if h == nil {
 		return nil, nil, errs.E(errs.NotSupported, method, e.cfg.Self.String(), "no such method")
 	}
-	resp, data, err := h(ctx, from, req, data)
+	resp, data, err := h(ctx, from, req, body)
 	tally(&e.count.served, method, err)
 	if err != nil {
 		return nil, nil, err

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -167,8 +168,17 @@ func (l *link) write() {
 // read handles frames as they come until the connection ends. It waits for
 // nothing but the connection.
 func (l *link) read() error {
+	var body *buffer.Buffer // of the frame, if that is a call
+	memory := func(typ byte, n int) []byte {
+		if typ != frameCall || l.lane != laneBulk || l.roaming { // a client's calls are accounted by their length
+			return nil
+		}
+		body = buffer.New(n)
+		return body.Data
+	}
 	for {
-		f, err := wire.ReadFrame(l.conn, wire.MaxFrame)
+		body = nil
+		f, err := wire.ReadFrameInto(l.conn, wire.MaxFrame, memory)
 		if err != nil {
 			return lost(l.peer, err)
 		}
@@ -181,7 +191,10 @@ func (l *link) read() error {
 		case frameReply:
 			err = l.gotReply(f)
 		case frameCall:
-			err = l.gotCall(f)
+			if body == nil {
+				body = buffer.Of(f.Body)
+			}
+			err = l.gotCall(f, body)
 		case frameCancel:
 			err = l.gotCancel(f)
 		case frameCast:
@@ -260,7 +273,8 @@ func (l *link) servesCalls() bool {
 	return l.lane == laneCall || l.lane == laneBulk
 }
 
-func (l *link) gotCall(f wire.Frame) error {
+// gotCall starts a call's handler, and releases body, which holds f.Body, when that has returned.
+func (l *link) gotCall(f wire.Frame, body *buffer.Buffer) error {
 	var h callHeader
 	if err := wire.Unmarshal(f.Header, &h); err != nil {
 		return err
@@ -302,8 +316,9 @@ func (l *link) gotCall(f wire.Frame) error {
 		var resp, data []byte
 		err := refused
 		if err == nil {
-			resp, data, err = l.e.handle(ctx, l.peer, h.Method, h.Req, f.Body)
+			resp, data, err = l.e.handle(ctx, l.peer, h.Method, h.Req, body)
 		}
+		body.Release()
 		done()
 		replied := int64(len(resp) + len(data))
 		if l.bytes.Add(replied) > clientReplyBytes && l.roaming && !l.dialled {

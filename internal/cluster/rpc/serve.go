@@ -151,6 +151,7 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 		e.cfg.Log.Warn("connection refused: the peer has too many connections", "node", p.Node, "lane", alpn[kind], "links", n)
 		return
 	}
+	raw.readAhead(kind.buffer()) // the dialler sends nothing before the hello
 	l := e.newLink(p, kind, false, raw, conn)
 	e.adopt(l) // before the hello, so that a client's links are adopted in the order in which it made them
 	if l.greeted, err = e.welcome(l); err != nil {

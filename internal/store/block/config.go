@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/claims"
 	"github.com/unum-os/unum/internal/store/claims/claimdb"
@@ -20,6 +21,10 @@ import (
 type RPC interface {
 	Handle(method string, h func(ctx context.Context, from ids.Node, req []byte, data []byte) (resp any, respData []byte, err error))
 	Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) (respData []byte, err error)
+	// HandleBorrowing is Handle for a handler that retains data if it needs it after it has returned.
+	HandleBorrowing(method string, h func(ctx context.Context, from ids.Node, req []byte, data *buffer.Buffer) (resp any, respData []byte, err error))
+	// Delivered returns a count that grows by the bytes of large calls as they reach a node.
+	Delivered(to ids.Node) uint64
 }
 
 // Config describes the node that a Store runs on. A zero CacheBytes takes the default.

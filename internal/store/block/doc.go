@@ -30,11 +30,13 @@
 //
 //   - Ledger (ledger.go) makes every change to the claims, and updates those two accordingly.
 //   - localStore (local.go) writes and reads pieces, and has damaged ones replaced.
-//   - server (serve.go) answers the peers' puts, gets and requests for confirmation.
+//   - server (serve.go) answers the peers' gets and requests for confirmation.
+//   - receiver (serve_put.go) stores the peers' puts, and forwards large blocks to the next holder.
 //
 // The cluster's pieces:
 //
-//   - Client is a reader (get.go) and a writer (put.go), which share a cache.
+//   - Client is a reader (get.go) and a writer (put.go), which share a cache. The writer
+//     sends large blocks along chains of their holders (chain.go, route.go).
 //   - census (census.go) asks the live nodes which pieces they have.
 //   - pieceMaker (piece_maker.go) produces a local copy or shard from the pieces elsewhere.
 //
@@ -63,12 +65,13 @@
 //     theirs: TestNeverFewerCopies, TestStripesKeepRedundancy.
 //   - A piece is claimed before it is written or confirmed, and dropped only after the release of
 //     its last claim is durable.
-//   - Memory is bounded: the cache and the copies in flight to slow replicas by bytes, and repair
-//     by the number of names.
+//   - Memory is bounded: the cache and the copies in flight to slow replicas or to the next
+//     holder by bytes, and repair by the number of names.
 //
 // # Lock order
 //
 //   - reader.mu, then tasks.mu or cache.mu.
+//   - chains.mu and receiver.mu are taken alone.
 //   - Journals.saving, then Journals.mu or collectSchedule.mu.
 //   - Ledger.lockDrops, then the lock of the claims, then repairList.mu, then collectSchedule.mu.
 //     spared.mu is also taken under the lock of the claims.

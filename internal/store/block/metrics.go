@@ -14,7 +14,7 @@ func (s *Store) Collectors() []prometheus.Collector {
 		yield("store", float64(s.Ledger.damagedPieces()))
 		yield("peer", float64(s.reader.badPeer.Load()))
 	})
-	return slices.Concat([]prometheus.Collector{bad}, s.reader.metrics(), s.reader.cache.metrics(), s.writer.metrics(), s.Repair.metrics(),
+	return slices.Concat([]prometheus.Collector{bad}, s.reader.metrics(), s.reader.cache.metrics(), s.writer.metrics(), s.receiver.metrics(), s.Repair.metrics(),
 		s.repairer.list.metrics(), s.Collector.metrics(), s.Converter.metrics(), s.Scrubber.metrics())
 }
 
@@ -34,6 +34,13 @@ func (wr *writer) metrics() []prometheus.Collector {
 		metric.Counter("unum_block_written_total", "Blocks made durable on enough replicas.", &wr.puts),
 		metric.Counter("unum_block_written_bytes_total", "Bytes of blocks made durable on enough replicas.", &wr.putBytes),
 		metric.Counter("unum_block_degraded_total", "Blocks that reached enough replicas, but not all of them at once.", &wr.degraded),
+		metric.Counter("unum_block_resent_bytes_total", "Bytes of copies that this node sent itself because their forwarding failed or stalled.", &wr.chains.resentBytes),
+	}
+}
+
+func (rc *receiver) metrics() []prometheus.Collector {
+	return []prometheus.Collector{
+		metric.Counter("unum_block_forwarded_bytes_total", "Bytes of other nodes' blocks that this node forwarded to the next holder.", &rc.forwardedBytes),
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -24,6 +25,7 @@ type writer struct {
 	cache    *cache // gets the new blocks if there is no local store
 	tasks    *tasks
 	activity *activity
+	chains   *chains
 
 	putLatency     latency
 	puts, putBytes atomic.Uint64
@@ -40,20 +42,26 @@ type writer struct {
 // the block may be on some replicas then.
 // Who fails is replaced by the next one that the placement names. Where some refuse because they
 // leave, and Need is not reached, the placement is looked at anew, for as long as one call may take.
+// A large block is sent once, and its replicas forward it to each other; see chain.go.
 func (wr *writer) Put(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
-	return wr.put(ctx, v, data, false)
+	return wr.put(ctx, v, buffer.Of(data), false)
+}
+
+// PutBuffer is Put for a caller that wants to reuse the memory, and may release its reference when PutBuffer has returned.
+func (wr *writer) PutBuffer(ctx context.Context, v ids.Volume, block *buffer.Buffer) (ids.BlockName, error) {
+	return wr.put(ctx, v, block, false)
 }
 
 // PutAgain is Put for what was put before: a replica that still has it is not sent it once more, and
 // keeps it from the collection under way as if it were.
 func (wr *writer) PutAgain(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
-	return wr.put(ctx, v, data, true)
+	return wr.put(ctx, v, buffer.Of(data), true)
 }
 
-func (wr *writer) put(ctx context.Context, v ids.Volume, data []byte, again bool) (ids.BlockName, error) {
+func (wr *writer) put(ctx context.Context, v ids.Volume, block *buffer.Buffer, again bool) (ids.BlockName, error) {
 	began := time.Now()
 	for {
-		name, err := wr.putOnce(ctx, v, data, again)
+		name, err := wr.putOnce(ctx, v, block, again)
 		if !errors.Is(err, errs.Stale.Err()) || time.Since(began) > wr.times.call {
 			return name, err
 		}
@@ -65,7 +73,8 @@ func (wr *writer) put(ctx context.Context, v ids.Volume, data []byte, again bool
 
 // putOnce is Put with the placement as it is known now. An error that has class
 // Stale in it may be another's when they are asked again.
-func (wr *writer) putOnce(ctx context.Context, v ids.Volume, data []byte, again bool) (ids.BlockName, error) {
+func (wr *writer) putOnce(ctx context.Context, v ids.Volume, block *buffer.Buffer, again bool) (ids.BlockName, error) {
+	data := block.Data
 	if len(data) > ids.MaxBlock {
 		return ids.BlockName{}, errs.E(errs.TooLarge, "put block", "", "%d bytes, limit %d", len(data), ids.MaxBlock)
 	}
@@ -84,26 +93,15 @@ func (wr *writer) putOnce(ctx context.Context, v ids.Volume, data []byte, again 
 	}
 
 	hedge := wr.putLatency.hedgeDelay(wr.times)
-	calls, cancel := context.WithTimeout(wr.tasks.ctx, wr.times.call+hedge-wr.times.grace) // a later substitute has no less time
-	type result struct {
-		node ids.Node
-		err  error
-		took time.Duration
-	}
-	results := make(chan result, len(live))
+	m := nameMsg{Name: name, Volume: v, Held: again, Packed: wr.packed(v)}
+	route := wr.chains.plan(m, block, live[:min(keep, len(live))], hedge)
+	calls, cancel := context.WithTimeout(wr.tasks.ctx, route.limit()+hedge-wr.times.grace) // a later substitute has no less time
+	results := make(chan putResult, len(live))
 	left := 0
 	ask := func() { // the next one
-		n := live[0]
+		wr.startCopy(calls, route, live[0], results)
 		live = live[1:]
 		left++
-		m, asked := nameMsg{Name: name, Volume: v, Held: again, Packed: wr.packed(v)}, time.Now()
-		started := wr.tasks.start(func() {
-			err := wr.putTo(calls, n, m, data)
-			results <- result{n, err, time.Since(asked)}
-		})
-		if !started {
-			results <- result{node: n, err: errs.E(errs.Unavailable, "put block", short(name), "this node is stopping")}
-		}
 	}
 	for left < keep && len(live) > 0 {
 		ask()
@@ -142,7 +140,7 @@ wait:
 				grace = t.C
 			}
 		case <-slow.C:
-			if got < need && len(live) > 0 { // somebody may be dead, and nobody knows yet
+			if got < need && len(live) > 0 && !route.moving() { // somebody may be dead, and nobody knows yet
 				ask()
 			}
 		case <-grace:
@@ -156,6 +154,7 @@ wait:
 		cancel()
 		return name, wr.quorumError(name, need, keep, got, failures)
 	}
+	route.recordSuccess()
 	wr.puts.Add(1)
 	wr.activity.record()
 	wr.putBytes.Add(uint64(len(data)))
@@ -178,17 +177,16 @@ func (wr *writer) PutWhole(ctx context.Context, v ids.Volume, data []byte) (ids.
 			return name, errs.E(errs.Unavailable, "put block", short(name), "%v must also store it, but is not alive", n)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, wr.times.call)
+	route := wr.chains.plan(nameMsg{Name: name, Volume: v, Packed: wr.packed(v)}, buffer.Of(data), keepers, wr.putLatency.hedgeDelay(wr.times))
+	ctx, cancel := context.WithTimeout(ctx, route.limit())
 	defer cancel()
-	results := make(chan error, len(keepers))
+	results := make(chan putResult, len(keepers))
 	for _, n := range keepers {
-		if !wr.tasks.start(func() { results <- wr.putTo(ctx, n, nameMsg{Name: name, Volume: v, Packed: wr.packed(v)}, data) }) {
-			results <- errs.E(errs.Unavailable, "put block", short(name), "this node is stopping")
-		}
+		wr.startCopy(ctx, route, n, results)
 	}
 	var failed error
 	for range keepers {
-		failed = errors.Join(failed, <-results)
+		failed = errors.Join(failed, (<-results).err)
 	}
 	if failed == nil && len(keepers) == 0 {
 		failed = errs.E(errs.Unavailable, "put block", short(name), "the placement assigns it to no node")
@@ -225,9 +223,41 @@ func (wr *writer) finishLate(size int64, left int, cancel func(), wait func()) {
 	}
 }
 
+// putResult says whether one node has the block durably.
+type putResult struct {
+	err  error
+	took time.Duration
+}
+
+// startCopy has n store the route's block in the background, and sends exactly one result.
+func (wr *writer) startCopy(ctx context.Context, r *route, n ids.Node, results chan<- putResult) {
+	asked := time.Now()
+	r.block.Retain()
+	started := wr.tasks.start(func() {
+		defer r.block.Release()
+		if h := r.hopTo(n); h != nil {
+			results <- r.deliver(ctx, h)
+			return
+		}
+		err := wr.putTo(ctx, n, r.msg, r.block)
+		results <- putResult{err, time.Since(asked)}
+	})
+	if !started {
+		err := errStopping(r.msg.Name)
+		if h := r.hopTo(n); h != nil {
+			r.end(h, err)
+		}
+		results <- putResult{err: err}
+	}
+}
+
+func errStopping(name ids.BlockName) error {
+	return errs.E(errs.Unavailable, "put block", short(name), "this node is stopping")
+}
+
 // putTo stores the block on one replica. With m.Held it first asks whether the replica still has it.
-func (wr *writer) putTo(ctx context.Context, n ids.Node, m nameMsg, data []byte) error {
-	if n == wr.cfg.Self && wr.cfg.Local != nil {
+func (wr *writer) putTo(ctx context.Context, n ids.Node, m nameMsg, block *buffer.Buffer) error {
+	if data := block.Data; n == wr.cfg.Self && wr.cfg.Local != nil {
 		defer wr.writing.Add(-int64(len(data)))
 		if wr.writing.Add(int64(len(data))) > maxLate {
 			return errs.E(errs.Busy, "put block", short(m.Name), "this node's disk is still writing earlier blocks")
@@ -240,8 +270,19 @@ func (wr *writer) putTo(ctx context.Context, n ids.Node, m nameMsg, data []byte)
 		}
 		m.Held = false
 	}
-	_, err := wr.cfg.RPC.Call(ctx, n, MethodPut, m, data, nil)
-	return errs.Wrap(err, "put block on", n.String())
+	_, err := wr.sendBlock(ctx, n, putMsg{nameMsg: m}, block)
+	return err
+}
+
+// sendBlock sends a put with its data to a peer, and reports whether the peer forwards it along m.Chain.
+func (e *env) sendBlock(ctx context.Context, n ids.Node, m putMsg, block *buffer.Buffer) (forwards bool, err error) {
+	block.Retain()
+	answer, err := e.cfg.RPC.Call(ctx, n, MethodPut, m, block.Data, nil)
+	if err != nil { // the connection may still be reading the block, so this reference is never released
+		return false, errs.Wrap(err, "put block on", n.String())
+	}
+	block.Release()
+	return len(answer) > 0, nil
 }
 
 // latency is a moving average of the calls that completed a put's quorum. One slow replica does not

@@ -30,6 +30,7 @@ type Store struct {
 	repairer *repairer
 	census   *census
 	server   *server
+	receiver *receiver
 }
 
 // Client reads and writes the blocks of all volumes.
@@ -38,11 +39,13 @@ type Client struct {
 	*writer
 }
 
-// New makes a store, and registers its handlers if Config.Local is set. It starts nothing.
+// New makes a store, and registers its handlers. It starts nothing.
 func New(cfg Config) *Store {
 	s := assemble(cfg)
+	cfg.RPC.Handle(methodForwarded, s.writer.chains.serveForwarded)
 	if cfg.Local != nil {
-		cfg.RPC.Handle(MethodPut, s.server.servePut)
+		cfg.RPC.HandleBorrowing(MethodPut, s.receiver.servePut)
+		cfg.RPC.Handle(methodAwait, s.receiver.serveAwait)
 		cfg.RPC.Handle(MethodGet, s.server.serveGet)
 		cfg.RPC.Handle(MethodHas, s.server.serveHas)
 		cfg.RPC.Handle(MethodSizes, s.server.serveSizes)
@@ -73,7 +76,7 @@ func assemble(cfg Config) *Store {
 	local := &localStore{env: e, ledger: ledger, list: list, damage: damage}
 
 	reader := newReader(e, local, list, cache, tasks, activity)
-	writer := &writer{env: e, local: local, cache: cache, tasks: tasks, activity: activity}
+	writer := &writer{env: e, local: local, cache: cache, tasks: tasks, activity: activity, chains: newChains(e, tasks)}
 	census := &census{env: e, local: local, ledger: ledger, order: reader.order}
 	maker := &pieceMaker{env: e, local: local, find: reader.find}
 
@@ -97,8 +100,9 @@ func assemble(cfg Config) *Store {
 		schedule: schedule,
 		repairer: &repairer{env: e, local: local, ledger: ledger, list: list, schedule: schedule, census: census, maker: maker,
 			journals: journals, throttle: &throttle{activity: activity}},
-		census: census,
-		server: &server{env: e, local: local, ledger: ledger, activity: activity},
+		census:   census,
+		server:   &server{env: e, local: local, ledger: ledger, activity: activity},
+		receiver: newReceiver(e, local, ledger, tasks, activity),
 	}
 }
 

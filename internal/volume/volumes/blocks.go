@@ -3,6 +3,7 @@ package volumes
 import (
 	"context"
 
+	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
@@ -50,6 +51,10 @@ type volumeBlocks struct {
 
 func (b volumeBlocks) Put(ctx context.Context, data []byte) (ids.BlockName, error) {
 	return b.Client.Put(ctx, b.of, data)
+}
+
+func (b volumeBlocks) PutBuffer(ctx context.Context, block *buffer.Buffer) (ids.BlockName, error) {
+	return b.Client.PutBuffer(ctx, b.of, block)
 }
 
 func (b volumeBlocks) PutAgain(ctx context.Context, data []byte) (ids.BlockName, error) {
