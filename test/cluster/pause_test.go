@@ -111,7 +111,7 @@ func TestProgramsGoOnBeforeTheDaemon(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := harness.Up(t, 3)
-	c.Must("n1", "mkdir /unum/d && echo old > /unum/d/f && touch /unum/d/g && sync /unum/d/f")
+	c.Must("n1", "mkdir /unum/d && echo old > /unum/d/f && touch /unum/d/g && sync /unum/d")
 	mark := "mark-" + c.Name
 	cmd := c.Worker("n1", "look", "-dir", "/unum/d", "-mark", mark)
 	pipe, err := cmd.StdoutPipe()
@@ -158,7 +158,7 @@ func TestProgramsGoOnBeforeTheDaemon(t *testing.T) {
 	harness.SignalMarked(t, mark, unix.SIGSTOP) // first, so that they do not wait for the daemon already
 	c.Lab("pause", "n1")
 	// It takes until the session of n1 has ended.
-	c.Must("n2", "echo new > /unum/d/f && rm /unum/d/g && sync /unum/d/f")
+	c.Must("n2", "echo new > /unum/d/f && rm /unum/d/g && sync /unum/d")
 	changed := harness.MonotonicNow()
 	harness.SignalMarked(t, mark, unix.SIGCONT)
 	all(changed, true)

@@ -175,7 +175,7 @@ func answerLost(c *harness.Cluster, t *testing.T, nodes []string) {
 	lead := c.RootLeader("n1")
 	rest := others(nodes, lead)
 	caller, third := rest[0], rest[1]
-	c.Must(caller, "mkdir /unum/answer && cd /unum/answer && echo 1 > a && echo 2 > b && sync a")
+	c.Must(caller, "mkdir /unum/answer && cd /unum/answer && echo 1 > a && echo 2 > b && sync .")
 	c.Must(third, "ls -l /unum/answer") // nobody has a directory on the way for itself
 	h := startHand(c, t, caller)
 	h.do(handCall{Verb: "chdir", Name: "/unum/answer"}) // others may just have changed what is above it

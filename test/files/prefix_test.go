@@ -134,6 +134,7 @@ func sequenceWorker(args []string) int {
 		return 2
 	}
 	s, open := newSequence(seed), map[string]*os.File{}
+	written := "" // by the previous operation
 	for k := 1; ; k++ {
 		st := s.next()
 		path, ack := filepath.Join(args[0], st.name), ""
@@ -161,6 +162,13 @@ func sequenceWorker(args []string) int {
 			delete(open, st.name)
 		case "sync":
 			err, ack = f.Sync(), "+"
+			if written != st.name { // the file may be durable already, and its sync then covers no other
+				dir, openErr := os.Open(args[0])
+				err = errors.Join(err, openErr, dir.Sync(), dir.Close())
+			}
+		}
+		if written = ""; st.verb == "write" && len(st.data) > 0 {
+			written = st.name
 		}
 		if err != nil {
 			fmt.Fprintln(os.Stderr, k, st.verb, err)

@@ -2,6 +2,7 @@ package client
 
 import (
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -53,6 +54,10 @@ type backlog struct {
 	limit atomic.Int64 // of bytes, above which writers flush
 	cost  atomic.Int64 // the size of the pending changes in a log entry, without content
 
+	uncut    atomic.Int64 // by how much bytes has grown since the last cut
+	reserved atomic.Int64 // what the writes in progress may add to that; see fileWriter.paced
+	room     broadcast    // wakes the writers that are held back
+
 	// namesDue asks for the flush of the oldest pending name change. With a timer for each batch, those of flushed
 	// batches would cut the later ones ever smaller.
 	namesDue *time.Timer
@@ -82,6 +87,9 @@ func newBacklog(cfg *Config, sess *session.Session, inodes *inodeTable) *backlog
 type batch struct {
 	journal.Batch
 	inodes map[ids.Inode]*inode
+
+	awaited bool      // by a program's sync
+	began   time.Time // when the storing of its content did
 }
 
 // eachNamed calls f under the inode's lock, once for each of the name changes that affect it.
@@ -113,7 +121,7 @@ func (bl *backlog) clean() bool {
 	return bl.journal.Empty() && len(bl.turn) == 0
 }
 
-// pace adjusts the limit to the speed of a flush, unless that was too small to tell.
+// pace adjusts the limit to the speed at which a batch was stored and committed, unless that was too small to tell.
 func (bl *backlog) pace(bytes int, took time.Duration) {
 	if 2*int64(bytes) >= bl.limit.Load() {
 		bl.limit.Store(int64(min(max(float64(bytes)*flushWithin.Seconds()/took.Seconds(), float64(bl.cfg.minBacklog())), maxDirty)))
@@ -154,6 +162,9 @@ func (bl *backlog) addName(req vfs.Request, author *authors.Author, op *meta.Op,
 		}
 	}
 	first := bl.journal.AddName(op)
+	if op.Kind == meta.OpRename && slices.ContainsFunc(ins, func(in *inode) bool { return in.ino == op.Ino && in.isDir() }) {
+		bl.journal.NoteDirectoryRename()
+	}
 	bl.cost.Add(int64(journal.Cost(op)))
 	for _, in := range ins {
 		in.changes.AddName(op)
@@ -165,6 +176,13 @@ func (bl *backlog) addName(req vfs.Request, author *authors.Author, op *meta.Op,
 		bl.namesDue.Reset(flushNamesAfter)
 	}
 	return true
+}
+
+// movesDirectory reports whether the renaming of a directory may be uncommitted.
+func (bl *backlog) movesDirectory() bool {
+	bl.mu.Lock()
+	defer bl.mu.Unlock()
+	return bl.journal.RenamesDirectory() || bl.sess.Replaying()
 }
 
 // hurry asks for a flush soon.
@@ -201,6 +219,7 @@ func (bl *backlog) changeFile(req vfs.Request, author *authors.Author, in *inode
 		bl.logChange(req, in, p, &e)
 	}
 	bl.bytes.Add(int64(p.Bytes() - bytes))
+	bl.uncut.Add(int64(p.Bytes() - bytes))
 	bl.cost.Add(int64(p.Cost() - cost))
 	if !p.Empty() && in.changes.Pending == nil {
 		in.changes.Pending = p
@@ -246,7 +265,9 @@ func (bl *backlog) logChange(req vfs.Request, in *inode, p *journal.Pending, e *
 func (bl *backlog) takeBatch() (b batch) {
 	bl.cut.Lock()
 	defer bl.cut.Unlock()
-	b.End = bl.log.Cut()
+	b.End, b.began = bl.log.Cut(), time.Now()
+	bl.uncut.Store(0)
+	bl.room.signal()
 	bl.ledger.Cut()
 	bl.mu.Lock()
 	names, files := bl.journal.Cut()
@@ -337,7 +358,7 @@ func (bl *backlog) withdrawNames(losses *lossTime) batch {
 		losses.mark()
 	}
 	bl.mu.Unlock()
-	return batch{journal.Batch{Names: names}, bl.inodes.resolve(names, nil)}
+	return batch{Batch: journal.Batch{Names: names}, inodes: bl.inodes.resolve(names, nil)}
 }
 
 // withdrawFile removes and returns an inode's changes. The caller holds bl.cut and in.mu.

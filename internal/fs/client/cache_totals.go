@@ -7,6 +7,9 @@ type cacheTotals struct {
 	inodes, names, contents, extents atomic.Int64 // as of each client's last sweep
 	dirty                            atomic.Int64
 	storing                          atomic.Int64 // blocks, by flushes
+
+	syncers recentSyncs
+	order   volumeOrder
 }
 
 // share is one client's part of a total.

@@ -188,6 +188,7 @@ func New(config Config) *Client {
 	c.kernel = &kernelCache{cfg: cfg, sess: sess, inodes: c.inodes}
 	c.content = &contentCache{cfg: cfg, sess: sess, inodes: c.inodes}
 	c.flusher = &flusher{cfg: cfg, count: c.count, sess: sess, inodes: c.inodes, backlog: c.backlog, kernel: c.kernel, content: c.content, foldAt: foldAt}
+	c.flusher.slots.init(cfg)
 	c.leases = &leaseHolder{cfg: cfg, count: c.count, sess: sess, inodes: c.inodes, handles: c.handles, kernel: c.kernel, flusher: c.flusher}
 	c.names = &nameCache{count: c.count, sess: sess, inodes: c.inodes, kernel: c.kernel, leases: c.leases}
 	c.recovery = &lossRecovery{cfg: cfg, count: c.count, sess: sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel,

@@ -42,7 +42,7 @@
 //
 // # Lock order
 //
-// backlog.turn, backlog.cut, handle.mu, inode.mu in ascending order of inodes, the session's mutex,
+// volumeOrder.mu or backlog.turn, backlog.cut, handle.mu, inode.mu in ascending order of inodes, the session's mutex,
 // backlog.mu, then the leaves: inodeTable.mu, handleTable.mu and the others. No inode's lock, and none
 // after it, is held across an RPC, a block transfer or a kernel notification.
 //

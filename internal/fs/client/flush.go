@@ -26,11 +26,8 @@ const (
 	flushEvery = 2 * time.Second
 	// lastFlush bounds the flush when the daemon stops.
 	lastFlush = 3 * time.Second
-	// blocksAtOnce is how many blocks every flush may store concurrently.
-	blocksAtOnce = 4
-	// nodeBlocksAtOnce is the node's total below which a flush stores more, because the blocks that reach a disk during
-	// one sync share the next. A link and the local disk accept 16.
-	nodeBlocksAtOnce = 12
+	// stillFlushing explains the timeout of a wait for a flush.
+	stillFlushing = "earlier changes of this node are still being written"
 )
 
 // flusher writes the backlog back to the volume.
@@ -51,9 +48,15 @@ type flusher struct {
 	foldAt   int            // tests lower it
 	manual   atomic.Bool    // tests set it to stop background flushes
 
+	syncs       syncQueue
+	slots       storeSlots
+	queuedAhead atomic.Int64  // uploads that wait for a slot
+	flushed     atomic.Uint64 // the bytes that flushes have waited for
+
 	// Guarded by backlog.turn.
+	refusal    error // of an operation in the current batch
 	unanswered *nameFlush
-	packed     map[ids.BlockName][]byte // the blocks of the current batch, in case they must be stored again
+	packed     map[ids.BlockName]*journal.Block // the blocks of the current batch, in case they must be stored again
 }
 
 // flush makes all pending changes durable: it stores the blocks, then commits one log entry that names them.
@@ -76,11 +79,19 @@ func (fl *flusher) flushIn(ctx context.Context, req vfs.Request, first session.S
 // flushWith is flushIn with an operation for the leader, last, at the end of the log entry. It passes that
 // entry to send, and reports whether last was executed or failed. It was not if nothing was pending, if names
 // had changed locally, or if leases conflicted with it, whose holders may be waiting for this flush.
-func (fl *flusher) flushWith(ctx context.Context, req vfs.Request, first session.State, last *meta.Op, send func(context.Context, session.State, []meta.Op) ([]meta.Result, error)) (sent bool, err error) {
+func (fl *flusher) flushWith(ctx context.Context, req vfs.Request, first session.State, last *meta.Op, send sendFunc) (sent bool, err error) {
 	defer fl.progress.Extend(ctx)()
-	if err := fl.sess.Acquire(ctx, fl.backlog.turn, "earlier changes of this node are still being written"); err != nil {
+	if err := fl.sess.Acquire(ctx, fl.backlog.turn, stillFlushing); err != nil {
 		return false, err
 	}
+	return fl.flushTurn(ctx, req, first, last, send)
+}
+
+// sendFunc sends the log entry that ends with a caller's operation.
+type sendFunc func(context.Context, session.State, []meta.Op) ([]meta.Result, error)
+
+// flushTurn is flushWith for a caller that holds backlog.turn, which it releases. It serves the syncs that wait.
+func (fl *flusher) flushTurn(ctx context.Context, req vfs.Request, first session.State, last *meta.Op, send sendFunc) (sent bool, err error) {
 	defer func() {
 		if fl.unanswered == nil {
 			fl.packed = nil
@@ -90,7 +101,24 @@ func (fl *flusher) flushWith(ctx context.Context, req vfs.Request, first session
 	if err := fl.resend(ctx, req, first); err != nil {
 		return false, err
 	}
+	order := &fl.cfg.totals.order.first
+	barrier, g, began := order.Load(), fl.syncs.take(), time.Now()
 	b := fl.backlog.takeBatch()
+	b.awaited, fl.refusal = g != nil, nil
+	fl.awaitBarrier(ctx)
+	sent, err = fl.flushBatch(ctx, req, first, b, last, send)
+	if err == nil && barrier != nil && barrier.flusher == fl {
+		order.CompareAndSwap(barrier, nil)
+	}
+	if g != nil {
+		g.committed, g.refusal, g.flushed = err == nil || fl.refusal != nil, fl.refusal, fl.flushed.Load()
+		fl.syncs.finish(g, time.Since(began))
+	}
+	return sent, err
+}
+
+// flushBatch commits a batch that was just cut. The caller holds backlog.turn.
+func (fl *flusher) flushBatch(ctx context.Context, req vfs.Request, first session.State, b batch, last *meta.Op, send sendFunc) (sent bool, err error) {
 	s, err := fl.sess.AwaitSame(ctx, first) // proves that no change was lost just before the cut
 	if err != nil {
 		fl.backlog.requeue(&b)
@@ -103,7 +131,6 @@ func (fl *flusher) flushWith(ctx context.Context, req vfs.Request, first session
 		fl.backlog.commit(s, &b, nil)
 		return false, nil
 	}
-	began := time.Now()
 	defer prometheus.NewTimer(fl.count.flushes).ObserveDuration()
 	// Others rely on the flush from here on, so it continues if its caller gives up. After an abort
 	// (vfs.Abortable), as after a timeout, the next flush sends the changes again.
@@ -143,7 +170,7 @@ func (fl *flusher) flushWith(ctx context.Context, req vfs.Request, first session
 		}
 		err = cmp.Or(err, fl.checkResult(&ops[i], &results[i]))
 	}
-	fl.backlog.pace(b.Bytes(), time.Since(began))
+	fl.backlog.pace(b.Bytes(), time.Since(b.began))
 	fl.backlog.commit(s, &b, after)
 	return sent, err
 }
@@ -155,12 +182,14 @@ func (fl *flusher) checkResult(op *meta.Op, r *meta.Result) error {
 		return nil
 	}
 	fl.cfg.Log.Error("flushed operation refused", "inode", uint64(op.Ino), "kind", op.Kind, "why", r.Why)
-	return errs.E(errs.IO, "flush", "", "operation on inode %d refused: %s", op.Ino, r.Why)
+	fl.refusal = errs.E(errs.IO, "flush", "", "operation on inode %d refused: %s", op.Ino, r.Why)
+	return fl.refusal
 }
 
 // settle flushes if anything is pending.
 func (fl *flusher) settle(ctx context.Context, req vfs.Request) error {
 	if fl.backlog.clean() {
+		fl.awaitBarrier(ctx)
 		return nil
 	}
 	return fl.flush(ctx, req)
@@ -202,52 +231,23 @@ func (fl *flusher) packFiles(ctx context.Context, s session.State, from *batch, 
 		f.Ops = nil // left by a failed attempt
 	}
 	fl.sess.BeginStoring()
-	fl.packed = map[ids.BlockName][]byte{}
+	fl.packed = map[ids.BlockName]*journal.Block{}
 	if !fl.sess.Replaying() && !fl.cfg.Remote { // another site must recognize a replayed batch
 		fl.fold(ctx, from, files)
 	}
-	blocks := journal.Pack(files)
+	blocks := journal.Pack(files, from.awaited && !fl.cfg.distant() && from.FitsInline())
 	for _, f := range files {
 		from.inodes[f.Ino].content.foldIn -= f.Inline
+		fl.flushed.Add(uint64(f.Inline))
 	}
 	var wg sync.WaitGroup
-	var mu sync.Mutex // of fl.packed
-	storing := share{total: &fl.cfg.totals.storing}
-	ended := make(chan struct{}, len(blocks))
-	errc := make(chan error, len(blocks))
+	defer wg.Wait()
 	for _, f := range files {
 		if f.Bytes() >= storeFrom && fl.holes.Load() == 0 { // a hole is punched without the journal
 			wg.Go(func() { fl.kernel.storePages(ctx, from.inodes[f.Ino], f.Pending) })
 		}
 	}
-	for _, b := range blocks {
-		for storing.Load() >= blocksAtOnce && storing.total.Load() >= nodeBlocksAtOnce {
-			<-ended
-		}
-		storing.Add(1)
-		wg.Go(func() {
-			defer func() {
-				storing.Add(-1)
-				ended <- struct{}{}
-			}()
-			name, err := fl.store(ctx, s, fl.cfg.Blocks.Put, b.Data)
-			if err != nil {
-				errc <- err
-				return
-			}
-			b.Stored(name)
-			fl.progress.Step()
-			mu.Lock()
-			fl.packed[name] = b.Data
-			mu.Unlock()
-		})
-	}
-	wg.Wait()
-	close(errc)
-	if err := <-errc; err != nil {
-		return errs.Wrap(err, "store blocks", "")
-	}
-	return nil
+	return errs.Wrap(fl.storeBlocks(ctx, s, from, blocks), "store blocks", "")
 }
 
 // pack is packFiles that also returns all operations.

@@ -41,10 +41,11 @@ func newNameFlush(s session.State, b batch, slot *fusefs.Slot) *nameFlush {
 // flushNames flushes a batch with name changes. The caller holds backlog.turn.
 func (fl *flusher) flushNames(ctx context.Context, req vfs.Request, s session.State, b batch) error {
 	began := time.Now()
-	fl.unanswered = newNameFlush(s, b, fl.cfg.Memory.Take(slotFlush, uint64(fl.cfg.Group), uint64(s.ID), 0, b.End))
+	nf := newNameFlush(s, b, fl.cfg.Memory.Take(slotFlush, uint64(fl.cfg.Group), uint64(s.ID), 0, b.End))
+	fl.unanswered = nf
 	err := fl.resend(ctx, req, s)
 	if err == nil {
-		fl.backlog.pace(b.Bytes(), time.Since(began))
+		fl.backlog.pace(b.Bytes(), time.Since(nf.began))
 		fl.count.flushes.Observe(time.Since(began).Seconds())
 	}
 	return err

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
+	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -242,7 +243,7 @@ func TestShipWaitsForStoringNodes(t *testing.T) {
 	store := &few{blocks: w.b}
 	c.cfg.Blocks = store
 	ino, fh := w.file(c, "f")
-	w.write(c, ino, fh, 0, make([]byte, meta.MaxInline+1))
+	w.write(c, ino, fh, 0, make([]byte, journal.MaxSynced+1))
 	store.refuse.Store(3)
 	w.ok(c.Fsync(w.ctx, who, ino, fh, false))
 	if n := store.refuse.Load(); n != -1 {
@@ -250,7 +251,7 @@ func TestShipWaitsForStoringNodes(t *testing.T) {
 	}
 
 	const many = 1 << 40
-	w.write(c, ino, fh, 0, make([]byte, meta.MaxInline+2))
+	w.write(c, ino, fh, 0, make([]byte, journal.MaxSynced+2))
 	store.refuse.Store(many)
 	over := make(chan error, 1)
 	go func() { over <- c.Fsync(w.ctx, who, ino, fh, false) }()

@@ -37,15 +37,15 @@ func (fl *flusher) fold(ctx context.Context, from *batch, files []*journal.File)
 		if in.content.foldIn -= n; b == nil {
 			continue
 		}
-		name, err := fl.cfg.Blocks.Put(ctx, b.Data)
+		name, err := fl.cfg.Blocks.Put(ctx, b.AppendTo(nil))
 		if err != nil {
 			fl.cfg.Log.Debug("cannot move inline data to blocks", "inode", uint64(in.ino), "err", err)
 			in.content.foldIn = fl.foldAt
 			return
 		}
-		in.content.foldIn += len(b.Data)
+		in.content.foldIn += b.Size()
 		b.Stored(name)
-		fl.packed[name] = b.Data
+		fl.packed[name] = b
 		f.Ops = []meta.Op{op}
 		return
 	}

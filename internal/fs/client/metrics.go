@@ -10,12 +10,17 @@ import (
 
 // counts is what a client counts.
 type counts struct {
-	hits, misses, lost atomic.Uint64
-	flushes            prometheus.Histogram
+	hits, misses, lost   atomic.Uint64
+	flushes, othersBytes prometheus.Histogram
 }
 
 func newCounts() *counts {
-	return &counts{flushes: metric.Durations("unum_venus_ship_seconds", "Time to flush pending changes to durable storage; empty flushes are not counted.")}
+	return &counts{
+		flushes: metric.Durations("unum_venus_ship_seconds", "Time to flush pending changes to durable storage; empty flushes are not counted."),
+		othersBytes: prometheus.NewHistogram(prometheus.HistogramOpts{Name: "unum_fsync_others_bytes",
+			Help:    "Bytes of other files that an fsync or a synchronous write waited for. The buckets range from 0 to 64 MiB.",
+			Buckets: []float64{0, 64 << 10, 256 << 10, 1 << 20, 2 << 20, 4 << 20, 8 << 20, 16 << 20, 64 << 20}}),
+	}
 }
 
 // Collectors returns what the clients count, all volumes together.
@@ -44,6 +49,7 @@ func (t *Tree) Collectors() []prometheus.Collector {
 			return 0
 		})),
 		t.count.flushes,
+		t.count.othersBytes,
 		metric.Counter("unum_venus_cache_hits_total", "Inode and name accesses served under a lease that this node already held.", &t.count.hits),
 		metric.Counter("unum_venus_cache_misses_total", "Inode and name accesses that needed a request to the leader.", &t.count.misses),
 		metric.Counter("unum_venus_sessions_lost_total", "Sessions lost, or kept only for jobs; the lost changes are saved.", &t.count.lost),

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"syscall"
 	"time"
@@ -244,27 +243,6 @@ func (c *Client) Flush(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		c.locks.Close(req, lockable{h.in}, &h.locks, owner)
 	}
 	return h.check()
-}
-
-// Fsync makes everything this node did so far durable.
-func (c *Client) Fsync(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, _ bool) error {
-	ctx, cancel := c.sess.Uninterruptible(ctx, req)
-	defer cancel()
-	in, h := c.inodes.get(ino), c.handles.get(fh)
-	began := c.sess.Losses()
-	if err := cmp.Or(in.takeDamage(), h.check()); err != nil {
-		return err
-	}
-	err := cmp.Or(c.flusher.flush(ctx, req), in.takeDamage(), h.check())       // clears all three errors and returns the first
-	if err == nil && c.backlog.harmedSince(c.cfg.authors.Of(req.Pid), began) { // another caller may have taken the damage
-		return session.LostError()
-	}
-	return err
-}
-
-// FsyncDir is Fsync: names may be pending, and so may what they lead to.
-func (c *Client) FsyncDir(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, _ bool) error {
-	return c.Fsync(ctx, req, ino, 0, false)
 }
 
 // Read reads content under a lease.

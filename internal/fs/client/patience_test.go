@@ -43,7 +43,7 @@ func (b *unreachableBlocks) Get(ctx context.Context, name ids.BlockName) ([]byte
 func TestReadWaitsForItsBlock(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	writer, content := w.client(1), []byte(strings.Repeat("x", 200<<10))
+	writer, content := w.client(1), []byte(strings.Repeat("x", 600<<10))
 	ino, fh := w.file(writer, "f")
 	w.write(writer, ino, fh, 0, content)
 	w.ok(writer.Fsync(w.ctx, who, ino, fh, false))
@@ -72,7 +72,7 @@ func TestWaitingReadSeesOneVersion(t *testing.T) {
 	w.newLeader()
 	writer, reader := w.client(1), w.patientClient(2, &partitionedBlocks{Blocks: w.b, hub: w.hub})
 	ino, fh := w.file(writer, "f")
-	w.write(writer, ino, fh, 0, []byte(strings.Repeat("x", 200<<10)))
+	w.write(writer, ino, fh, 0, []byte(strings.Repeat("x", 600<<10)))
 	w.ok(writer.Fsync(w.ctx, who, ino, fh, false))
 	buf, done := make([]byte, 8), make(chan error, 1)
 	go func() {
@@ -170,7 +170,7 @@ func TestWaitingReadLeavesNoStalePages(t *testing.T) {
 	writer, reader := w.client(1), w.patientClient(2, &partitionedBlocks{Blocks: w.b, hub: w.hub})
 	reader.SetKernel(k)
 	ino, fh := w.file(writer, "f")
-	w.write(writer, ino, fh, 0, []byte(strings.Repeat("x", 200<<10)))
+	w.write(writer, ino, fh, 0, []byte(strings.Repeat("x", 600<<10)))
 	w.ok(writer.Fsync(w.ctx, who, ino, fh, false))
 	_, err := reader.Lookup(w.ctx, who, ids.RootInode, "f")
 	w.ok(err)

@@ -205,20 +205,6 @@ func (t *Tree) Flush(ctx context.Context, req vfs.Request, ino ids.Inode, fh, ow
 	return t.do(ctx, ino, func(c *Client) error { return c.Flush(ctx, req, ino, fh, owner) })
 }
 
-// Fsync makes everything this node did so far durable, in all volumes.
-func (t *Tree) Fsync(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, dataOnly bool) error {
-	return t.do(ctx, ino, func(c *Client) error {
-		return t.fsync(ctx, req, c, func() error { return c.Fsync(ctx, req, ino, fh, dataOnly) })
-	})
-}
-
-// FsyncDir is Fsync.
-func (t *Tree) FsyncDir(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, dataOnly bool) error {
-	return t.do(ctx, ino, func(c *Client) error {
-		return t.fsync(ctx, req, c, func() error { return c.FsyncDir(ctx, req, ino, fh, dataOnly) })
-	})
-}
-
 // Release ends a handle.
 func (t *Tree) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
 	if c := t.at(ino); c != nil {

@@ -38,9 +38,25 @@ func (fw *fileWriter) checkSpace(ctx context.Context, req vfs.Request, more int)
 	}
 	if fw.backlog.tooLarge() {
 		defer fw.cfg.yieldToRecalls(ctx, clock.Now())
+		if err := fw.awaitFlush(ctx); err != nil || !fw.backlog.tooLarge() {
+			return err
+		}
 		return fw.makeRoom(ctx, req)
 	}
 	return nil
+}
+
+// awaitFlush waits for the flush in progress, if there is one, which may make enough room.
+func (fw *fileWriter) awaitFlush(ctx context.Context) error {
+	if !fw.flusher.streams() {
+		return nil
+	}
+	defer fw.flusher.progress.Extend(ctx)()
+	err := fw.sess.Acquire(ctx, fw.backlog.turn, stillFlushing)
+	if err == nil {
+		<-fw.backlog.turn
+	}
+	return err
 }
 
 // makeRoom flushes on behalf of a write. It does not wait for a lost session's successor, because the recovery

@@ -32,11 +32,11 @@ func (fl *flusher) storeAgain(ctx context.Context, s session.State, ops []meta.O
 				continue
 			}
 			seen[*e.Block] = true
-			data, ok := fl.packed[*e.Block]
+			b, ok := fl.packed[*e.Block]
 			if !ok {
 				return 0, errs.E(errs.Corrupt, "store blocks again", "", "%x was not stored by this flush", e.Block[:8])
 			}
-			if _, err := fl.store(ctx, s, fl.cfg.Blocks.PutAgain, data); err != nil {
+			if _, err := fl.store(ctx, s, fl.cfg.Blocks.PutAgain, b.AppendTo(nil)); err != nil {
 				return 0, errs.Wrap(err, "store blocks again", "")
 			}
 		}

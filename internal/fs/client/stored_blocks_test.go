@@ -137,7 +137,7 @@ func TestStoredTooLongAgoWithName(t *testing.T) {
 func TestBasesOfMappedFiles(t *testing.T) {
 	w := newWoods(t)
 	a := w.first(2)
-	_, _ = w.written(a, strings.Repeat("committed", 20_000))
+	_, _ = w.written(a, strings.Repeat("committed", 70_000))
 	n := 0
 	w.ok(a.Bases(func(ids.BlockName) bool { n++; return true }))
 	if n == 0 {

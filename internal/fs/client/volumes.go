@@ -18,10 +18,6 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// othersWait is how long an fsync waits for the pending changes of other volumes. They should become durable too,
-// but a volume without a leader must not block the others.
-const othersWait = time.Second
-
 // Tree joins all volumes into the file system that the kernel sees. Each volume gets a client at its first use. An
 // inode's number selects the client (route.go), and mount entries link the volumes. The client of an idle volume
 // has no goroutines, and keeps only its counters and the inodes that the kernel knows.
@@ -352,35 +348,6 @@ func settle(ctx context.Context, req vfs.Request, cs []*Client) error {
 	}
 	wg.Wait()
 	return errors.Join(failed...)
-}
-
-// syncedWith lists the clients that an fsync in another one flushes. It omits those whose volume is down, because they
-// would delay every fsync on this node by othersWait.
-func (t *Tree) syncedWith(c *Client) []*Client {
-	return slices.DeleteFunc(t.unsettled(c), func(o *Client) bool { return o.sess.Parted() != 0 && o.sess.Missed() >= othersWait })
-}
-
-// fsync makes what this node did so far durable: f does so for the file's volume.
-func (t *Tree) fsync(ctx context.Context, req vfs.Request, c *Client, f func() error) error {
-	others := t.syncedWith(c)
-	if len(others) == 0 {
-		return f()
-	}
-	octx, cancel := context.WithTimeout(context.WithoutCancel(ctx), othersWait)
-	defer cancel()
-	done := make(chan error, 1)
-	go func() { done <- settle(octx, req, others) }()
-	err := f()
-	var oerr error
-	select {
-	case oerr = <-done:
-	case <-octx.Done(): // a flush that has begun continues
-		oerr = octx.Err()
-	}
-	if oerr != nil { // the changes stay pending, and their own fsync reports the error
-		t.cfg.Log.Warn("cannot flush other volumes during fsync", "err", oerr)
-	}
-	return err
 }
 
 // Ready reports whether there is a session with the root volume's leader.

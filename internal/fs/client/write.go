@@ -36,6 +36,9 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 	if err := c.writer.checkSpace(ctx, req, len(data)); err != nil {
 		return 0, err
 	}
+	if err := c.writer.awaitStoring(ctx, off, len(data)); err != nil {
+		return 0, err
+	}
 	var s session.State
 	n := need{strip: true}
 	past := h != nil && Direct(h.flags)
@@ -47,7 +50,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		n.end = off + uint64(len(data))
 	}
 	var older *bypass
-	err := c.writer.withinQuota(ctx, req, in, func() error {
+	attempt := func(admit func() error) error {
 		return c.writer.change(ctx, req, in, n, func(p *journal.Pending, done *logEntry) error {
 			s, _ = c.sess.Current()
 			if in.changedBefore(req) {
@@ -55,6 +58,9 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			}
 			if h.check() != nil { // a refusal may have come meanwhile, and an asynchronous write may outlive its thread
 				return session.LostError()
+			}
+			if err := admit(); err != nil {
+				return err
 			}
 			if w.Append {
 				off = in.attr.Size
@@ -74,18 +80,24 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 				c.backlog.attributeChange(c.cfg.authors.Of(req.Pid), ino, true)
 			}
 			c.writer.put(req, in, p, done, off, data, w)
+			c.flusher.storeAhead(s, in, p, off, off+uint64(len(data)))
 			return nil
 		})
-	})
+	}
+	err := c.writer.withinQuota(ctx, req, in, func() error { return c.writer.paced(ctx, in, len(data), attempt) })
 	if err != nil {
 		return 0, err
+	}
+	if !w.Sync && c.flusher.streams() && 2*c.backlog.uncut.Load() >= max(c.backlog.limit.Load(), 2*syncedBatch) {
+		c.backlog.hurry() // the writer fills the other half meanwhile
 	}
 	if past {
 		c.kernel.invalidateBypassed(ctx, in, off, len(data), older)
 	}
 	in.useUntilReplied(false)
 	if w.Sync && past {
-		if err := c.flusher.flushIn(ctx, req, s); err != nil {
+		others, err := c.syncFile(ctx, req, s, in)
+		if c.count.othersBytes.Observe(float64(others)); err != nil {
 			return 0, err
 		}
 		if err := h.check(); err != nil { // a refusal may have withdrawn the write
@@ -99,6 +111,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 func (fw *fileWriter) put(req vfs.Request, in *inode, p *journal.Pending, done *logEntry, off uint64, data []byte, w vfs.WriteInfo) {
 	kept, stays := fw.backlog.reserveEntry(done, off, data)
 	p.Write(off, kept, stays)
+	in.changes.NoteWrite(len(data))
 	in.attr.Size = max(in.attr.Size, off+uint64(len(data)))
 	in.modify(now())
 	in.kernel.keeps = in.attr.Size / perAnswer
@@ -143,7 +156,7 @@ func (fw *fileWriter) writeBack(ctx context.Context, req vfs.Request, in *inode,
 	return all, nil
 }
 
-// throttle delays the reply to a page write-back while the backlog is full, which slows the programs that
+// throttle delays the reply to a page write-back while the backlog or the batch is full, which slows the programs that
 // dirty pages. It does not if a revocation, a purge or an unmount is waiting for the pages.
 func (fw *fileWriter) throttle(ctx context.Context, in *inode, s session.State) {
 	wanted := func() bool {
@@ -152,7 +165,7 @@ func (fw *fileWriter) throttle(ctx context.Context, in *inode, s session.State) 
 		k := fw.kernel.mount.Load()
 		return in.hold.Revoking() || in.hold.Purging() || k != nil && (*k).Ending()
 	}
-	for fw.backlog.full() && !wanted() && fw.sess.Epoch() == s.Epoch && ctx.Err() == nil {
+	for (fw.backlog.full() || fw.overfills(in.ino, 0, 0)) && !wanted() && fw.sess.Epoch() == s.Epoch && ctx.Err() == nil {
 		fw.backlog.hurry()
 		clock.Sleep(ctx, heldBack)
 	}

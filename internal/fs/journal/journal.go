@@ -16,6 +16,8 @@ type Journal struct {
 	flushing []meta.Op // in the batch that is being committed
 	files    map[ids.Inode]struct{}
 	refused  map[ids.Inode]bool // since the last cut
+
+	movesDir, flushingDir bool // names or flushing may rename a directory
 }
 
 // Batch is the changes between two cuts, which are committed together.
@@ -33,6 +35,12 @@ func (j *Journal) AddName(op *meta.Op) (first bool) {
 	j.names = append(j.names, *op)
 	return len(j.names) == 1
 }
+
+// NoteDirectoryRename records that the last name change renames a directory.
+func (j *Journal) NoteDirectoryRename() { j.movesDir = true }
+
+// RenamesDirectory reports whether an uncommitted name change may rename a directory.
+func (j *Journal) RenamesDirectory() bool { return j.movesDir || j.flushingDir }
 
 // AddFile records that a file has pending changes.
 func (j *Journal) AddFile(ino ids.Inode) {
@@ -60,15 +68,17 @@ func (j *Journal) Cut() (names []meta.Op, files []ids.Inode) {
 	clear(j.files)
 	j.refused = nil
 	j.flushing, j.names = j.names, nil
+	j.flushingDir, j.movesDir = j.movesDir, false
 	return j.flushing, files
 }
 
 // Commit forgets the name changes of the batch.
-func (j *Journal) Commit() { j.flushing = nil }
+func (j *Journal) Commit() { j.flushing, j.flushingDir = nil, false }
 
 // Requeue puts the name changes of a failed batch back before the later ones, and returns their cost.
 func (j *Journal) Requeue() (cost int) {
 	cost = TotalCost(j.flushing)
+	j.flushingDir, j.movesDir = false, j.RenamesDirectory()
 	j.flushing, j.names = nil, append(j.flushing, j.names...)
 	return cost
 }
@@ -126,6 +136,15 @@ func (b *Batch) Bytes() (n int) {
 	return n
 }
 
+// FitsInline reports whether all content of the batch may travel in its log record.
+func (b *Batch) FitsInline() bool {
+	cost := TotalCost(b.Names)
+	for _, f := range b.Files {
+		cost += f.Cost()
+	}
+	return b.Bytes() <= MaxSynced && cost <= maxSyncedCost
+}
+
 // Lasting returns the files of the batch that outlast it; see Transient.
 func (b *Batch) Lasting() []*File {
 	transient := Transient(b.Names)
@@ -141,6 +160,33 @@ type Inode struct {
 	names int    // uncommitted name changes that affect the inode
 	since uint64 // those since the last cut that advance its version
 	named int64  // the time of the latest
+
+	synced  bool   // a program has synced the file
+	written uint64 // bytes since it last did
+}
+
+// Bytes returns the size of the uncommitted content.
+func (n *Inode) Bytes() (bytes int) {
+	for _, p := range [...]*Pending{n.Pending, n.Flushing} {
+		if p != nil {
+			bytes += p.Bytes()
+		}
+	}
+	return bytes
+}
+
+// NoteWrite counts written bytes.
+func (n *Inode) NoteWrite(bytes int) { n.written += uint64(bytes) }
+
+// NoteSync records that a program syncs the file, and returns the bytes written since one last did.
+func (n *Inode) NoteSync() (written uint64) {
+	written, n.written, n.synced = n.written, 0, true
+	return written
+}
+
+// SyncsWithin reports whether the file was synced within the last limit bytes, counting more that are about to be written.
+func (n *Inode) SyncsWithin(limit uint64, more int) bool {
+	return n.synced && n.written+uint64(more) <= limit
 }
 
 // Dirty reports whether changes to content or attributes are uncommitted.

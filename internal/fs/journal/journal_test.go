@@ -27,11 +27,11 @@ func (d *disk) grow(size uint64) {
 // store stores blocks, and says so.
 func (d *disk) store(blocks ...*Block) {
 	for _, b := range blocks {
-		if len(b.Data) > ids.MaxBlock {
-			d.t.Fatalf("a block of %d bytes", len(b.Data))
+		if b.Size() > ids.MaxBlock {
+			d.t.Fatalf("a block of %d bytes", b.Size())
 		}
 		name := ids.BlockName{byte(len(d.blocks)), byte(len(d.blocks) >> 8)}
-		d.blocks[name] = b.Data
+		d.blocks[name] = b.AppendTo(nil)
 		b.Stored(name)
 	}
 }
@@ -155,7 +155,7 @@ func TestFileAgainstBytes(t *testing.T) {
 				s.Ops = append(s.Ops, op)
 				folds++
 			}
-			bs := Pack([]*File{s})
+			bs := Pack([]*File{s}, (&Batch{Files: []*File{s}}).FitsInline() && rng.IntN(2) == 0)
 			d.store(bs...)
 			blocks, inline = blocks+len(bs), inline+s.Inline
 		}

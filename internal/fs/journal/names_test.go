@@ -167,7 +167,7 @@ func TestNamesAgainstVolume(t *testing.T) {
 					}
 				}
 				rng.Shuffle(len(share), func(i, j int) { share[i], share[j] = share[j], share[i] })
-				Pack(share)
+				Pack(share, false)
 				MergeTimes(share)
 				if ops := Arrange(done, share); len(ops) > 0 {
 					l.do(ops)

@@ -12,6 +12,10 @@ const (
 	// round in which blocks are stored; but each node writes it several times, and moves it to a
 	// block later. If there is more, all of it goes as blocks.
 	inlineBudget = 128 << 10
+	// MaxSynced replaces inlineBudget when a program waits for the flush, and then covers pieces of any size.
+	MaxSynced = 512 << 10
+	// maxSyncedCost bounds the rest of such a batch, so that it leaves as much of the record free as any other.
+	maxSyncedCost = 60 << 10
 	// SharedBlock is how large a block is that small pieces share: blocks cost each node memory, one by
 	// one. But who reads a single small file reads its block, and that stays until the last one goes.
 	SharedBlock = 128 << 10
@@ -34,8 +38,24 @@ type File struct {
 
 // Block is content that has no place in a log record. It has to be stored first.
 type Block struct {
-	Data []byte
-	in   []*meta.Extent // that are in it
+	Upload any // for the caller, of a block from Seal
+
+	parts [][]byte // of its bytes, which belong to a Pending or to extents
+	size  int
+	index uint64         // in its file, of a block from Seal
+	in    []*meta.Extent // that are in it
+}
+
+// Size returns the block's length.
+func (b *Block) Size() int { return b.size }
+
+// AppendTo appends the block's bytes to buf. They are available until its changes are committed or requeued.
+func (b *Block) AppendTo(buf []byte) []byte {
+	buf = slices.Grow(buf, b.size)
+	for _, part := range b.parts {
+		buf = append(buf, part...)
+	}
+	return buf
 }
 
 // Stored says under which name: the operations have it from then on.
@@ -47,22 +67,19 @@ func (b *Block) Stored(name ids.BlockName) {
 
 // Pack adds to each file the operations that make its changes durable, and returns the
 // blocks that have to be stored before. Small pieces of content travel inside the operations
-// if all of them fit into inlineBudget.
-func Pack(files []*File) []*Block {
+// if all of them fit into inlineBudget. With allInline all content does; see Batch.FitsInline.
+func Pack(files []*File, allInline bool) []*Block {
 	var blocks []*Block
 	shared, large := filler{most: SharedBlock, all: &blocks}, filler{most: ids.MaxBlock, all: &blocks}
-	all := make([][]run, len(files))
+	all, small := make([][]run, len(files)), 0
 	for i, f := range files {
 		all[i] = f.runs()
 		for _, r := range all[i] {
 			if r.n <= meta.MaxInline {
-				shared.left += r.n
-			} else {
-				large.left += r.n
+				small += r.n
 			}
 		}
 	}
-	inline := shared.left <= inlineBudget
 	for i, f := range files {
 		a := &f.Attr
 		f.Inline, f.Ops = 0, slices.Grow(f.Ops, 2) // mostly a write and its time
@@ -70,18 +87,20 @@ func Pack(files []*File) []*Block {
 			f.Ops = append(f.Ops, meta.Op{Kind: meta.OpSetAttr, Ino: f.Ino, Mask: meta.SetSize, Size: f.Cut})
 		}
 		if f.Grown {
-			runs := all[i]
-			es := make([]meta.Extent, len(runs))
-			for i, r := range runs {
-				es[i] = meta.Extent{Off: r.lo, Len: uint32(r.n)}
-				switch {
+			es := make([]meta.Extent, 0, len(all[i])) // blocks point into it, so it grows only if there are none
+			for _, r := range all[i] {
+				if allInline || r.n <= meta.MaxInline && small <= inlineBudget {
+					es, f.Inline = r.inline(es), f.Inline+r.n
+					continue
+				}
+				es = append(es, meta.Extent{Off: r.lo, Len: uint32(r.n)})
+				switch e, b := &es[len(es)-1], f.sealed[r.lo/ids.MaxBlock]; {
+				case b != nil:
+					b.in, blocks = []*meta.Extent{e}, append(blocks, b)
 				case r.n > meta.MaxInline:
-					large.add(r, &es[i])
-				case !inline:
-					shared.add(r, &es[i])
+					large.add(r, e)
 				default:
-					es[i].Data = slices.Concat(r.parts...)
-					f.Inline += r.n
+					shared.add(r, e)
 				}
 			}
 			for part := range slices.Chunk(es, maxPieces) {
@@ -106,22 +125,19 @@ func Pack(files []*File) []*Block {
 // filler puts pieces of content into blocks, one after the other.
 type filler struct {
 	most int       // bytes of a block
-	left int       // that are still to come
 	open *Block    // nil: none yet
 	all  *[]*Block // where new ones are listed
 }
 
 // add puts a run into a block, which e is to name.
 func (f *filler) add(r run, e *meta.Extent) {
-	if f.open == nil || len(f.open.Data)+r.n > f.most {
-		f.open = &Block{Data: make([]byte, 0, min(f.most, f.left))}
+	if f.open == nil || f.open.size+r.n > f.most {
+		f.open = &Block{}
 		*f.all = append(*f.all, f.open)
 	}
 	b := f.open
-	e.From, b.in, f.left = uint32(len(b.Data)), append(b.in, e), f.left-r.n
-	for _, part := range r.parts {
-		b.Data = append(b.Data, part...) // a copy: a slow disk may read it after the chunk has changed
-	}
+	e.From, b.in = uint32(b.size), append(b.in, e)
+	b.parts, b.size = append(b.parts, r.parts...), b.size+r.n
 }
 
 // Fold makes an operation that puts content which lies inside the metadata into a block, as
@@ -139,9 +155,9 @@ func Fold(ino ids.Inode, x Extents, most int) (op meta.Op, b *Block, inside int)
 	b = &Block{}
 	var es []meta.Extent
 	for _, r := range runs {
-		if n := min(r.n, ids.MaxBlock-len(b.Data)); n > 0 && len(es) < maxPieces {
-			es = append(es, meta.Extent{Off: r.lo, Len: uint32(n), From: uint32(len(b.Data))})
-			b.Data = append(b.Data, slices.Concat(r.parts...)[:n]...)
+		if n := min(r.n, ids.MaxBlock-b.size); n > 0 && len(es) < maxPieces {
+			es = append(es, meta.Extent{Off: r.lo, Len: uint32(n), From: uint32(b.size)})
+			b.parts, b.size = append(b.parts, slices.Concat(r.parts...)[:n]), b.size+n
 		}
 	}
 	for i := range es {

@@ -32,7 +32,8 @@ type Pending struct {
 	Mtime  int64  // the file's, when this was taken to be shipped; for the caller
 	chunks map[uint64]*chunk
 	bytes  int
-	pieces int // spans in all chunks
+	pieces int               // spans in all chunks
+	sealed map[uint64]*Block // by index in the file; nil for one that has changed since; see Seal
 }
 
 // Uncut is the cut of a file that was not cut: everything lies below it.
@@ -62,6 +63,7 @@ func (p *Pending) Cost() int {
 func (p *Pending) Write(off uint64, data []byte, stays bool) {
 	p.Grown = true
 	for len(data) > 0 {
+		p.unseal(off / ids.MaxBlock)
 		i := off / chunkSize
 		start, c := i*chunkSize, p.chunks[i]
 		if c == nil {
@@ -132,7 +134,9 @@ func (p *Pending) drop(lo, hi uint64) {
 				keep = append(keep, span{max(s.lo, hi), s.hi})
 				n -= s.hi - max(s.lo, hi)
 			}
-			p.bytes -= int(n)
+			if p.bytes -= int(n); n > 0 {
+				p.unseal(i * chunkSize / ids.MaxBlock)
+			}
 		}
 		p.pieces += len(keep) - len(c.spans)
 		if c.spans = keep; len(keep) == 0 {
@@ -186,6 +190,24 @@ type run struct {
 	lo    uint64
 	n     int
 	parts [][]byte // of the chunks that it lies in
+}
+
+// inline returns copies of the run as extents that carry their data.
+func (r run) inline(es []meta.Extent) []meta.Extent {
+	var data []byte
+	for _, part := range r.parts {
+		for len(part) > 0 {
+			if data == nil {
+				data = make([]byte, 0, min(r.n, meta.MaxInline))
+			}
+			n := min(len(part), cap(data)-len(data))
+			if data, part = append(data, part[:n]...), part[n:]; len(data) == cap(data) {
+				es = append(es, meta.Extent{Off: r.lo, Len: uint32(len(data)), Data: data})
+				r.lo, r.n, data = r.lo+uint64(len(data)), r.n-len(data), nil
+			}
+		}
+	}
+	return es
 }
 
 // runs returns what is set, in order.

@@ -133,7 +133,7 @@ func TestCostIsABound(t *testing.T) {
 	p.Write(1<<49, make([]byte, meta.MaxInline+1), false)
 	p.Set = 255
 	f := &File{Ino: most, Pending: p, Attr: meta.Attr{Mode: half, Uid: half, Gid: half, Size: most, Atime: -1 << 62, Mtime: -1 << 62, Ctime: 1 << 62}}
-	for _, b := range Pack([]*File{f}) {
+	for _, b := range Pack([]*File{f}, false) {
 		b.Stored(ids.BlockName{1})
 	}
 	sum := 0

@@ -65,25 +65,33 @@ func isRefused(ctx context.Context) bool {
 
 // Acquire takes a semaphore whose holder may be waiting for the session. why explains a timeout.
 func (s *Session) Acquire(ctx context.Context, semaphore chan<- struct{}, why string) error {
+	_, err := s.AcquireUnless(ctx, semaphore, nil, why)
+	return err
+}
+
+// AcquireUnless is Acquire that gives up without an error when needless is closed.
+func (s *Session) AcquireUnless(ctx context.Context, semaphore chan<- struct{}, needless <-chan struct{}, why string) (acquired bool, err error) {
 	for {
 		var recheck <-chan time.Time
 		_, changed := s.watch()
 		if !s.Alive() {
 			if isRefused(ctx) {
-				return LostError()
+				return false, LostError()
 			}
 			recheck = time.After(recheckEvery)
 		}
 		select {
 		case semaphore <- struct{}{}: // without ctx.Done, which makes the FUSE listener hand over
-			return nil
+			return true, nil
 		default:
 		}
 		select {
 		case semaphore <- struct{}{}:
-			return nil
+			return true, nil
+		case <-needless:
+			return false, nil
 		case <-ctx.Done():
-			return opctx.Err(ctx, why)
+			return false, opctx.Err(ctx, why)
 		case <-changed:
 		case <-recheck:
 		}

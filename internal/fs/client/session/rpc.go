@@ -309,3 +309,6 @@ func (s *Session) Collections() uint64 { return s.collections.Load() }
 
 // BeginStoring is called before a flush stores its blocks. Apply tells the log how old they can be.
 func (s *Session) BeginStoring() { s.stored.Store(s.collections.Load()) }
+
+// StoredSince follows BeginStoring for a block whose storing began earlier, when Collections had the given value.
+func (s *Session) StoredSince(collections uint64) { s.stored.Store(min(s.stored.Load(), collections)) }
