@@ -29,6 +29,24 @@ func (d aheadFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) 
 	return &aheadFile{File: f}, nil
 }
 
+// ReuseForWrite implements vfs.FS. The engine's first logs are short, so a log often outgrows the file that it reuses.
+func (d aheadFS) ReuseForWrite(old, name string, c vfs.DiskWriteCategory) (vfs.File, error) {
+	f, err := d.FS.ReuseForWrite(old, name, c)
+	if err != nil || c != engineLog {
+		return f, err
+	}
+	return &aheadFile{File: f, filled: writtenSize(f)}, nil
+}
+
+// writtenSize returns the size of a log that has just been opened, or 0 if it is unknown: that only costs needless work.
+func writtenSize(f vfs.File) int64 {
+	info, err := f.Stat()
+	if err != nil {
+		return 0
+	}
+	return info.Size()
+}
+
 // Unwrap implements vfs.FS.
 func (d aheadFS) Unwrap() vfs.FS { return d.FS }
 

@@ -2,8 +2,15 @@ package multiraft
 
 import (
 	"bytes"
+	"encoding/binary"
 	"io"
+	"log/slog"
+	"runtime"
+	"sync/atomic"
 	"testing"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/unum-os/unum/internal/base/disk"
 )
@@ -48,6 +55,69 @@ func TestLogIsFilledAhead(t *testing.T) {
 			t.Errorf("%s: %d bytes for %d written, %v", c.name, len(got), len(want), err)
 		}
 	}
+}
+
+// A sync costs a second flush of the disk if the file has grown since the last one. That must be rare,
+// also in the files that the engine uses again.
+func TestCommitsRarelyChangeTheLogsSize(t *testing.T) {
+	const commits = 10_000
+	fs := &growthFS{FS: disk.NewMem()}
+	db, _, err := openDB(aheadFS{thriftyFS{fs}}, "log", nil, nil, slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range commits {
+		if err := db.Set(binary.BigEndian.AppendUint32(nil, uint32(i)), make([]byte, 4096), pebble.Sync); err != nil {
+			t.Fatal(err)
+		}
+		for db.Metrics().Flush.NumInProgress > 0 { // so that its log can be reused, however slow the machine is
+			runtime.Gosched()
+		}
+	}
+	if err := db.Close(); err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("%d of %d syncs changed the file's metadata; %d logs were reused", fs.costly.Load(), commits, fs.reused.Load())
+	if fs.reused.Load() == 0 || fs.costly.Load() > commits/40 {
+		t.Fail()
+	}
+}
+
+// growthFS counts the syncs of the engine's logs that have to write the file's metadata.
+type growthFS struct {
+	disk.FS
+	costly, reused atomic.Int64
+}
+
+func (d *growthFS) Create(name string, c vfs.DiskWriteCategory) (disk.File, error) {
+	f, err := d.FS.Create(name, c)
+	if err != nil || c != engineLog {
+		return f, err
+	}
+	return &growthFile{File: f, fs: d}, nil
+}
+
+func (d *growthFS) ReuseForWrite(old, name string, c vfs.DiskWriteCategory) (disk.File, error) {
+	d.reused.Add(1)
+	f, err := d.FS.ReuseForWrite(old, name, c)
+	if err != nil {
+		return nil, err
+	}
+	return &growthFile{File: f, fs: d, size: writtenSize(f)}, nil
+}
+
+type growthFile struct {
+	disk.File
+	fs   *growthFS
+	size int64 // at the last sync
+}
+
+func (f *growthFile) SyncData() error {
+	if size := writtenSize(f.File); size != f.size {
+		f.size = size
+		f.fs.costly.Add(1)
+	}
+	return f.File.SyncData()
 }
 
 // noRoom is a file that cannot be filled ahead.

@@ -41,7 +41,7 @@ func thrifty(f vfs.File, c vfs.DiskWriteCategory) vfs.File {
 	if f == nil || c != engineLog {
 		return f
 	}
-	return &thriftyFile{File: f}
+	return &thriftyFile{File: f, taken: writtenSize(f)} // taking space again would make the next sync write the file system's journal
 }
 
 // thriftyFile is a log that is written from its beginning, by one goroutine.
