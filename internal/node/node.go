@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/member/health"
 	"github.com/unum-os/unum/internal/member/members"
 	"github.com/unum-os/unum/internal/node/apiserver"
 	"github.com/unum-os/unum/internal/node/halt"
@@ -181,6 +182,7 @@ func (n *Node) openUpkeep() {
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, Dir: n.cfg.dir(), RPC: n.ep, State: n.state, Catalog: n.catalog,
 		Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs, Authority: n.authority, Certificate: n.cert,
 		Recoverer: n.recovery, Leaver: n.leaver, Wake: n.wake,
+		Servers: n.store.servers, Stopping: n.shutdown.Begun, CheckHealth: n.checkFitToLead,
 	})
 	n.monitor = monitor.New(monitor.Config{
 		Self: n.id, Role: n.file.Role, Build: n.cfg.Build, Mount: n.cfg.Mount, Clock: n.cfg.Clock, File: n.file,
@@ -198,6 +200,16 @@ func (n *Node) openUpkeep() {
 		HasInbox:   func() bool { return n.mount.mounted.Load() && n.mount.fuse.HasInbox() },
 		HandOver:   n.unlessJobsEnd(n.HandOverForRestart), Restart: n.cfg.Restart,
 	})
+}
+
+// checkFitToLead returns a health condition that makes this node unhealthy, or may soon stop its Raft log.
+func (n *Node) checkFitToLead() error {
+	for _, c := range n.monitor.Conditions() {
+		if c.Severity == health.Error || c.Code == health.ReserveUsed {
+			return errs.E(errs.Busy, "", "", "%s", c.Text)
+		}
+	}
+	return nil
 }
 
 func (n *Node) apiConfig() apiserver.Config {
@@ -237,7 +249,7 @@ func (n *Node) newMetrics() (*metric.Server, error) {
 		cs = slices.Concat(cs, n.replicas.Host().Collectors(), n.gossip.Collectors(), n.finalizer.Collectors())
 	}
 	if n.file.Role == state.RoleStore {
-		cs = append(cs, n.serverCollectors()...)
+		cs = slices.Concat(cs, n.serverCollectors(), n.reconciler.Collectors())
 	}
 	if n.file.Role != state.RoleWitness {
 		cs = append(cs, n.cache.Collectors()...)

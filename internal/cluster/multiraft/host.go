@@ -136,7 +136,7 @@ type Host struct {
 	sending, filling chan struct{} // tokens for snapshots out and in
 	snapSeq          atomic.Uint64
 	contradictions   contradictions
-	syncs            atomic.Uint64
+	syncs            syncHistory
 
 	failed  chan struct{} // closed by the first fail
 	stopped chan struct{} // closed when Run has ended, or the host was closed without

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/prometheus/client_golang/prometheus"
 )
 
 // logWrite is one batch for the log, of all groups that had something while the
@@ -24,24 +23,20 @@ func (h *Host) newWrite() *logWrite { return &logWrite{b: h.logDB.NewBatch()} }
 
 // write puts lw on disk.
 func (h *Host) write(lw *logWrite) error {
-	o := pebble.NoSync
-	if lw.sync {
-		defer prometheus.NewTimer(h.count.syncs).ObserveDuration()
-		if !h.cfg.Hooks.plants(SkipSync) {
-			o = pebble.Sync
-		}
+	o, began := pebble.NoSync, time.Now()
+	if lw.sync && !h.cfg.Hooks.plants(SkipSync) {
+		o = pebble.Sync
 	}
 	if err := lw.b.Commit(o); err != nil {
 		return dbErr(err, "write", "raft log")
 	}
 	if lw.sync {
-		h.syncs.Add(1)
+		took := time.Since(began)
+		h.count.syncs.Observe(took.Seconds())
+		h.syncs.add(took)
 	}
 	return dbErr(lw.b.Close(), "write", "raft log")
 }
-
-// Syncs counts the synced writes of the log since New. While the count stands still, the host makes no new promise.
-func (h *Host) Syncs() uint64 { return h.syncs.Load() }
 
 // longWrite is how long a write may take before another goroutine does the worker's
 // steps. Shorter ones are not worth its waking.

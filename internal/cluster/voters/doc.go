@@ -19,6 +19,8 @@
 //   - A leader transfers leadership before it loses its seat.
 //   - The node that leads the most groups transfers one to a node that leads at least two fewer, so
 //     leaderships converge to a stable, even spread.
+//   - A volume's leadership moves to the node that makes most of its commits, and is then exempt from
+//     that spread (Affinity).
 //
 // Place and Plan choose the voters of volumes, which have no other replicas. Next then steps towards that target.
 //

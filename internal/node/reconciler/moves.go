@@ -24,7 +24,6 @@ type mover struct {
 	candidates []candidate
 	due        map[ids.Volume]attempt
 	running    map[ids.Volume]bool
-	spread     spreader
 }
 
 // attempt says when a volume is to be looked at.
@@ -64,7 +63,7 @@ func (rc *Reconciler) runMoves(ctx context.Context) {
 			}
 		}
 		if len(mv.running) == 0 {
-			mv.spread.start(ctx, rc, &workers)
+			rc.spread.start(ctx, rc, &workers)
 		}
 		var again <-chan time.Time
 		if len(mv.due) > 0 {
@@ -96,7 +95,7 @@ func (mv *mover) collect() {
 	cfg := &mv.rc.cfg
 	for _, g := range cfg.Replicas.TakeChanged() {
 		mark(g)
-		mv.spread.due.Store(true)
+		mv.rc.spread.due.Store(true)
 	}
 	changed, version, all := cfg.Catalog.VolumesChanged(mv.version)
 	for _, v := range changed {
@@ -107,7 +106,7 @@ func (mv *mover) collect() {
 		for _, g := range cfg.Replicas.All() {
 			mark(g)
 		}
-		mv.spread.due.Store(true)
+		mv.rc.spread.due.Store(true)
 	}
 	mv.version, mv.candidates = version, candidates
 }

@@ -16,6 +16,8 @@ import (
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
+	"github.com/unum-os/unum/internal/cluster/voters"
+	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/member/access"
 	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/member/datadir"
@@ -42,6 +44,11 @@ type Config struct {
 	Recoverer   *recovery.Recoverer
 	Leaver      *leave.Leaver
 	Wake        notify.Signal // triggers a pass
+
+	// Only a server node needs these.
+	Servers     *server.Servers
+	Stopping    func() bool  // whether the daemon has begun to stop
+	CheckHealth func() error // returns a condition that makes this node a bad leader
 }
 
 // Reconciler is the loop that moves the cluster towards its desired state.
@@ -59,7 +66,9 @@ type Reconciler struct {
 	mu     sync.Mutex             // only pass writes silent, so it reads without the lock
 	silent map[ids.Node]time.Time // since when a member has been unresponsive
 
-	plan planner // only the leader's round uses it
+	plan    planner // only the leader's round uses it
+	spread  spreader
+	writers *writerFollower
 
 	// Only pass uses these.
 	asked       time.Time // last membership check
@@ -69,7 +78,11 @@ type Reconciler struct {
 // New creates the Reconciler.
 func New(cfg Config) *Reconciler {
 	rc := &Reconciler{cfg: cfg, passed: notify.NewSignal(), plans: notify.NewSignal(), moves: notify.NewSignal(), silent: map[ids.Node]time.Time{}}
+	rc.writers = &writerFollower{rc: rc, records: map[ids.Group]*voters.Affinity{}}
 	cfg.RPC.Handle(methodLed, rc.serveLed)
+	if cfg.Role == state.RoleStore {
+		cfg.RPC.Handle(methodOffer, rc.writers.serveOffer)
+	}
 	return rc
 }
 
@@ -113,6 +126,7 @@ func (rc *Reconciler) Run(ctx context.Context) (damage error) {
 			rc.cfg.State.Loops().Run(ctx, leader.Loop{Name: "volume placement", Wake: rc.plans, Begin: func(*sync.WaitGroup) leader.Round { return (&volumePlanner{rc: rc}).round }})
 		})
 		alone.Go(func() { rc.runMoves(ctx) })
+		alone.Go(func() { rc.writers.run(ctx) })
 	}
 	for ctx.Err() == nil {
 		if rc.pass(ctx) {

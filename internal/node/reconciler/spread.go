@@ -28,13 +28,17 @@ const (
 const methodLed = "node.led"
 
 func (rc *Reconciler) serveLed(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
-	if clock.Now() < clock.Instant(rc.declining.Load()) {
+	if rc.declinesLeaderships() {
 		return nil, nil, errs.E(errs.Busy, "", "", "the daemon of %v is about to restart", rc.cfg.Self)
 	}
 	return rc.cfg.Replicas.Led(), nil, nil
 }
 
-// DeclineLeaderships keeps other nodes from spreading their leaderships to this one for some time.
+func (rc *Reconciler) declinesLeaderships() bool {
+	return clock.Now() < clock.Instant(rc.declining.Load())
+}
+
+// DeclineLeaderships keeps other nodes from moving their leaderships to this one for some time.
 func (rc *Reconciler) DeclineLeaderships(d time.Duration) {
 	rc.declining.Store(int64(clock.Now().Add(d)))
 }
@@ -64,7 +68,8 @@ func (s *spreader) start(ctx context.Context, rc *Reconciler, workers *sync.Wait
 }
 
 // spreadLeaders hands over volumes whose other voters lead fewer groups. The root volume and the cluster state stay,
-// because everything would wait for them. unsure means that a later attempt may find more to do.
+// because everything would wait for them, and so do the volumes whose main writer is this node.
+// unsure means that a later attempt may find more to do.
 func (rc *Reconciler) spreadLeaders(ctx context.Context) (transferred, unsure bool) {
 	self, led := rc.cfg.Self, rc.cfg.Replicas.Led()
 	if led < 2 {
@@ -92,7 +97,7 @@ func (rc *Reconciler) spreadLeaders(ctx context.Context) (transferred, unsure bo
 		if left == 0 || ctx.Err() != nil || len(counts) >= stores && even(counts, self) {
 			break
 		}
-		if v, _ := g.ID().Volume(); v == 0 || !g.IsLeader() {
+		if v, _ := g.ID().Volume(); v == 0 || !g.IsLeader() || rc.writers.keeps(g.ID()) {
 			continue
 		}
 		st := g.Status()
