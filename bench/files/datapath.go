@@ -133,17 +133,22 @@ func (c *cluster) stream() {
 func (c *cluster) syncBesideWriter() {
 	n := c.nodes[0]
 	c.awaitIdle()
-	large := c.labCommand("exec", append([]string{n.Name, "--"}, c.fioCommand("large", "--rw=write --bs=1M --size=512M --time_based --runtime=7")...)...)
+	large := c.labCommand("exec", append([]string{n.Name, "--"}, c.fioCommand("large", "--rw=write --bs=1M --size=512M --time_based --runtime=9")...)...)
 	if c.check(large.Start()); c.err != nil {
 		return
 	}
+	// Unum limits the backlog of large writers only once somebody syncs, so the first sync is counted apart.
 	before := c.metrics(n)
-	r := c.fio(n, "small", syncedSmall+briefly+" --startdelay=2 --thinktime=20ms")
+	c.fio(n, "small", syncedSmall+" --startdelay=2 --number_ios=2")
+	between := c.metrics(n)
+	r := c.fio(n, "small", syncedSmall+briefly+" --thinktime=20ms")
 	c.check(large.Wait())
 	c.report("beside", r.medianSync)
 	c.report("beside-worst", r.worstSync)
 	if c.side == "unum" {
-		c.report("beside-bytes", largestSince(before, c.metrics(n), "unum_fsync_others_bytes"))
+		const waited = "unum_fsync_others_bytes"
+		c.report("beside-first-bytes", largestSince(before, between, waited))
+		c.report("beside-bytes", largestSince(between, c.metrics(n), waited))
 	}
 	c.remove(n, "large")
 	c.remove(n, "small")

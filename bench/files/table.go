@@ -73,6 +73,7 @@ var rows = []row{
 	{"beside", "The same beside a large writer, median", per(1), synced},
 	{"beside-worst", "↳ longest", per(1), nil},
 	{"beside-bytes", "↳ others' data that a sync waits for, at most", inKiB, atMost(4 << 20)},
+	{"beside-first-bytes", "↳ the same for the first sync", inKiB, nil},
 	{"rounds", "Round trips for a synced 40 KiB by the main writer", as("%.0f"), atMost(1.49)},
 	{"sqlite", "SQLite transaction of one row", per(transactions), synced},
 	{"pgbench", "`pgbench` transaction, one client", per(1), synced},
