@@ -124,7 +124,7 @@ func (s *storeParts) openBlocks(undo *cleanup) (err error) {
 		voters := s.replicas.StateVoters()
 		s.layout.SetUnseated(&voters)
 	}
-	s.ep.Bulk(block.MethodGet) // small requests, large replies
+	s.ep.Bulk(block.MethodGet, block.MethodRead) // small requests, large replies
 	return nil
 }
 

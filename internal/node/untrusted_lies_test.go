@@ -124,6 +124,13 @@ func TestLyingClientCannotRead(t *testing.T) {
 	c.refused("link by number", c.apply(meta.Op{Kind: meta.OpLink, Ino: hidden, Parent: r.home, Name: "x"}))
 	c.refused("write by number", c.apply(meta.Op{Kind: meta.OpPunch, Ino: hidden, Len: 1}))
 	c.refused("block of a private file", c.call(server.MethodGet, server.GetRequest{Caller: k, Ino: private, Name: shared, Len: 6}, nil))
+	for _, from := range []uint32{6, 7, 1<<32 - 7} {
+		c.refused("range outside the file", c.call(server.MethodGet, server.GetRequest{Caller: k, Ino: public, Name: alias, From: from, Len: 6}, nil))
+	}
+	var tail server.GetReply
+	if r.ok(c.call(server.MethodGet, server.GetRequest{Caller: k, Ino: public, Name: alias, From: 4, Len: 1<<32 - 1}, &tail)); string(tail.Data) != "ic" {
+		t.Errorf("a range across the file's end has %q", tail.Data)
+	}
 	c.refused("reference by name", c.apply(write(own, shared, 0, 6)))
 	c.refused("reference beyond an alias", c.apply(write(own, alias, 0, 13)))
 	var put server.PutReply
@@ -131,7 +138,7 @@ func TestLyingClientCannotRead(t *testing.T) {
 	r.ok(r.liar().call(server.MethodPut, upload, &put))
 	upload.Ticket = put.Ticket
 	c.refused("another node's ticket", c.call(server.MethodPut, upload, nil))
-	for _, method := range []string{block.MethodGet, server.MethodExtents, server.MethodOpen, server.MethodSnapshot, server.MethodFence} {
+	for _, method := range []string{block.MethodGet, block.MethodRead, server.MethodExtents, server.MethodOpen, server.MethodSnapshot, server.MethodFence} {
 		_, err := c.node.ep.Call(ctx, n.id, method, map[int]any{1: shared}, nil, nil)
 		c.refused(method, err)
 	}

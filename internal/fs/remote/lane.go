@@ -9,11 +9,12 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
+	"github.com/unum-os/unum/internal/fs/server"
 )
 
 const (
 	// minPiece is the size of the first piece, and of the first after a failure, in bytes.
-	minPiece = 32 << 10
+	minPiece = server.MinPiece
 	// pieceTime is how long a piece should take. It leaves a renewal behind it enough of its time limit.
 	pieceTime = 600 * time.Millisecond
 	// maxTransfers bounds the blocks in transit in each direction.

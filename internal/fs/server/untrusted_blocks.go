@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/store/blockrange"
 )
 
 // A block can hold bytes of several users' files, so a client node never learns its name. It sees each extent as
@@ -156,21 +157,27 @@ func (r *request) get(ctx context.Context, q *GetRequest) (GetReply, error) {
 	if len(es) == 0 || es[0].Block == nil || r.keys.alias(*es[0].Block, es[0].From, es[0].Len) != q.Name {
 		return GetReply{}, errs.E(errs.NotFound, "get block", "", "inode %d has another block at offset %d", q.Ino, q.Off)
 	}
+	e := &es[0]
+	if q.From >= e.Len { // Len may reach beyond the end, which a client need not know
+		return GetReply{}, meta.NotPermitted("the range is outside the file's extent")
+	}
 	end, err := r.node.beginRead(ctx)
 	if err != nil {
 		return GetReply{}, err
 	}
 	defer end()
-	e := &es[0]
-	data, err := r.Storage.Get(ctx, *e.Block)
-	if errs.Has(err, errs.IO) || err == nil && int(e.From+e.Len) > len(data) {
+	data := make([]byte, min(q.Len, e.Len-q.From))
+	part := blockrange.Range{Name: *e.Block, From: e.From + q.From, Dst: data}
+	if q.Len >= MinPiece { // the client is downloading the extent
+		part.Expected = e.Len
+	}
+	err = blockrange.ReadOne(ctx, r.Storage, part)
+	if errs.Has(err, errs.IO) || errs.Has(err, errs.Corrupt) {
 		return GetReply{}, errs.E(errs.NotFound, "get block", "", "no storage node has the content of inode %d at offset %d", q.Ino, q.Off)
 	}
 	if err != nil {
 		return GetReply{}, err
 	}
-	data = data[e.From:][min(q.From, e.Len):e.Len]
-	data = data[:min(q.Len, uint32(len(data)))]
 	r.Gate.ChargeWork(r.who.Node, time.Duration(len(data)>>10)*costKiB)
 	return GetReply{Data: data, Size: e.Len}, nil
 }

@@ -44,8 +44,12 @@ type Status struct {
 // Ticket proves that a user has uploaded a block from a node to a volume. Only storage nodes can read it.
 type Ticket []byte
 
-// GetRequest asks for Len bytes, from byte From on, of the extent that holds byte Off of a file. An error of
-// class NotFound means that the extent there does not have the alias Name, or is stored nowhere.
+// MinPiece is the least Len, in bytes, of the requests with which a client downloads a whole extent.
+const MinPiece = 32 << 10
+
+// GetRequest asks for up to Len bytes, from byte From on, of the extent that holds byte Off of a file. An error of
+// class NotFound means that the extent there does not have the alias Name, or is stored nowhere. A From
+// outside the extent is refused.
 type GetRequest struct {
 	Caller
 	Ino  ids.Inode     `cbor:"3,keyasint"`

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/remote"
+	"github.com/unum-os/unum/internal/store/blockrange"
 	"github.com/unum-os/unum/internal/store/diskcache"
 )
 
@@ -127,10 +129,30 @@ func (b cachedBlocks) Get(ctx context.Context, alias ids.BlockName) ([]byte, err
 	return b.shared.disk.Wrap(missedBlock{b, alias}).Get(ctx, derive(alias, uint64(b.link)))
 }
 
+// ReadRanges implements blockrange.Reader. A range that is fetched without its block bypasses the shared cache.
+func (b cachedBlocks) ReadRanges(ctx context.Context, ranges []blockrange.Range) (failed int, err error) {
+	for i, r := range ranges {
+		cache := b.shared.disk.Wrap(missedBlock{b, r.Name})
+		r.Name = derive(r.Name, uint64(b.link))
+		if err := blockrange.ReadOne(ctx, cache, r); err != nil {
+			return i, err
+		}
+	}
+	return 0, nil
+}
+
 // missedBlock is the source of one block that this node's cache lacks.
 type missedBlock struct {
 	cachedBlocks
 	alias ids.BlockName
+}
+
+func (b missedBlock) ReadRanges(ctx context.Context, ranges []blockrange.Range) (failed int, err error) {
+	ranges = slices.Clone(ranges)
+	for i := range ranges {
+		ranges[i].Name = b.alias
+	}
+	return blockrange.Read(ctx, b.Blocks, ranges)
 }
 
 func (b missedBlock) Get(ctx context.Context, name ids.BlockName) ([]byte, error) {

@@ -4,10 +4,10 @@ import (
 	"context"
 	"syscall"
 
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/store/blockrange"
 )
 
 const (
@@ -61,6 +61,7 @@ func (t *Tree) readMoved(ctx context.Context, ino ids.Inode, off uint64, buf []b
 // read is one attempt of Read. If a block cannot be fetched it returns its name with the error.
 func (t *Tree) read(ctx context.Context, ino ids.Inode, off uint64, buf []byte) (int, *ids.BlockName, error) {
 	var parts []meta.Extent
+	var ranges []blockrange.Range
 	n := 0
 	err := t.see(ctx, ino, func(v meta.View, own ids.Inode) error {
 		a, err := v.GetAttr(own)
@@ -69,9 +70,15 @@ func (t *Tree) read(ctx context.Context, ino ids.Inode, off uint64, buf []byte) 
 		}
 		n = int(min(uint64(len(buf)), a.Size-off))
 		end := off + uint64(n)
+		access := t.streams.Classify(ino, off, end, a.Size)
 		return extents(v, own, off, func(e *meta.Extent) bool {
-			if e.Off < end {
-				parts = append(parts, e.Part(off, end))
+			if e.Off >= end {
+				return false
+			}
+			if p := e.Part(off, end); p.Block == nil {
+				parts = append(parts, p)
+			} else {
+				ranges = append(ranges, blockrange.Range{Name: *p.Block, From: p.From, Dst: buf[p.Off-off:][:p.Len], Expected: access.Expected(e.Len, p.End())})
 			}
 			return e.End() < end
 		})
@@ -81,18 +88,10 @@ func (t *Tree) read(ctx context.Context, ino ids.Inode, off uint64, buf []byte) 
 	}
 	clear(buf[:n])
 	for _, e := range parts {
-		dst, src := buf[e.Off-off:][:e.Len], e.Data
-		if e.Block != nil {
-			b, err := t.cfg.Blocks.Get(ctx, *e.Block)
-			if err != nil {
-				return 0, e.Block, err
-			}
-			if int(e.From)+len(dst) > len(b) {
-				return 0, nil, errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, but the metadata refers to %d", e.Block[:4], len(b), int(e.From)+len(dst))
-			}
-			src = b[e.From:]
-		}
-		copy(dst, src)
+		copy(buf[e.Off-off:][:e.Len], e.Data)
+	}
+	if i, err := blockrange.Read(ctx, t.cfg.Blocks, ranges); err != nil {
+		return 0, &ranges[i].Name, err
 	}
 	return n, nil, nil
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/store/blockrange"
 )
 
 // Name is what stands for the snapshots in the root of each volume.
@@ -52,6 +53,7 @@ type Tree struct {
 	cfg      Config
 	numbers  *numbers
 	versions sync.Map // of the mirrors' opened files, by alias
+	streams  blockrange.Streams
 
 	mu       sync.Mutex // guards what follows
 	listings map[uint64]*listing

@@ -30,13 +30,14 @@
 //
 //   - Ledger (ledger.go) makes every change to the claims, and updates those two accordingly.
 //   - localStore (local.go) writes and reads pieces, and has damaged ones replaced.
-//   - server (serve.go) answers the peers' gets and requests for confirmation.
+//   - server (serve.go, serve_ranges.go) answers the peers' gets and requests for confirmation.
 //   - receiver (serve_put.go) stores the peers' puts, and forwards large blocks to the next holder.
 //
 // The cluster's pieces:
 //
 //   - Client is a reader (get.go) and a writer (put.go), which share a cache. The writer
-//     sends large blocks along chains of their holders (chain.go, route.go).
+//     sends large blocks along chains of their holders (chain.go, route.go). A rangeReader
+//     (get_ranges.go) reads parts of blocks, and falls back on the reader.
 //   - census (census.go) asks the live nodes which pieces they have.
 //   - pieceMaker (piece_maker.go) produces a local copy or shard from the pieces elsewhere.
 //
@@ -58,9 +59,10 @@
 //
 // # Invariants
 //
-//   - Get returns bytes that match the name, or an error.
+//   - Get returns bytes that match the name, or an error. ReadRanges returns bytes that match
+//     the name or a checksum that is bound to it.
 //   - When Put returns nil, the block is durable: the required number of nodes have synced it.
-//   - No block is stored or sent unless it matches its name.
+//   - No whole block is stored or sent unless it matches its name.
 //   - A piece of a referenced block is dropped only after all designated nodes have confirmed
 //     theirs: TestNeverFewerCopies, TestStripesKeepRedundancy.
 //   - A piece is claimed before it is written or confirmed, and dropped only after the release of

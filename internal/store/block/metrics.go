@@ -14,7 +14,7 @@ func (s *Store) Collectors() []prometheus.Collector {
 		yield("store", float64(s.Ledger.damagedPieces()))
 		yield("peer", float64(s.reader.badPeer.Load()))
 	})
-	return slices.Concat([]prometheus.Collector{bad}, s.reader.metrics(), s.reader.cache.metrics(), s.writer.metrics(), s.receiver.metrics(), s.Repair.metrics(),
+	return slices.Concat([]prometheus.Collector{bad}, s.reader.metrics(), s.rangeReader.metrics(), s.reader.cache.metrics(), s.writer.metrics(), s.receiver.metrics(), s.Repair.metrics(),
 		s.repairer.list.metrics(), s.Collector.metrics(), s.Converter.metrics(), s.Scrubber.metrics())
 }
 
@@ -25,6 +25,15 @@ func (rd *reader) metrics() []prometheus.Collector {
 			yield("store", float64(rd.localReads.Load()))
 			yield("peer", float64(rd.peerReads.Load()))
 			yield("shards", float64(rd.decoded.Load()))
+		}),
+	}
+}
+
+func (rr *rangeReader) metrics() []prometheus.Collector {
+	return []prometheus.Collector{
+		metric.Counters("unum_block_range_bytes_total", "Bytes read as parts of blocks, by source: the local store or a peer.", "source", func(yield func(string, float64)) {
+			yield("store", float64(rr.localRangeBytes.Load()))
+			yield("peer", float64(rr.peerRangeBytes.Load()))
 		}),
 	}
 }

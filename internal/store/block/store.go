@@ -36,6 +36,7 @@ type Store struct {
 // Client reads and writes the blocks of all volumes.
 type Client struct {
 	*reader
+	*rangeReader
 	*writer
 }
 
@@ -47,6 +48,7 @@ func New(cfg Config) *Store {
 		cfg.RPC.HandleBorrowing(MethodPut, s.receiver.servePut)
 		cfg.RPC.Handle(methodAwait, s.receiver.serveAwait)
 		cfg.RPC.Handle(MethodGet, s.server.serveGet)
+		cfg.RPC.Handle(MethodRead, s.server.serveRead)
 		cfg.RPC.Handle(MethodHas, s.server.serveHas)
 		cfg.RPC.Handle(MethodSizes, s.server.serveSizes)
 		cfg.RPC.Handle(MethodCheck, s.Checker.serveCheck)
@@ -85,7 +87,7 @@ func assemble(cfg Config) *Store {
 	inventory := newInventory(e, ledger, list, schedule, activity)
 	status := &RepairStatus{env: e, local: local, ledger: ledger, list: list, journals: journals, inventory: inventory}
 	return &Store{
-		Client:    &Client{reader, writer},
+		Client:    &Client{reader, &rangeReader{env: e, blocks: reader}, writer},
 		Ledger:    ledger,
 		Journals:  journals,
 		Inventory: inventory,

@@ -4,5 +4,8 @@
 // page of the block. Every checksum also covers the block's name and the position of the bytes, so that bytes which
 // are intact but belong elsewhere do not match.
 //
+// A reader of a file asks Streams whether it reads in sequence, and passes that on in each Range. The source of the
+// blocks then decides whether to read the range alone, or to fetch and cache its whole block.
+//
 // All locks are leaves.
 package blockrange

@@ -28,29 +28,45 @@ type Blocks struct {
 func (c *Cache) Wrap(s Source) Blocks { return Blocks{c, s} }
 
 // Get asks memory, the disk and then the source.
-func (b Blocks) Get(ctx context.Context, name ids.BlockName) (_ []byte, err error) {
-	c := b.cache
+func (b Blocks) Get(ctx context.Context, name ids.BlockName) ([]byte, error) {
+	if data := b.cache.fromMemory(name); data != nil {
+		return data, nil
+	}
+	if data, ok := b.cache.Get(name, nil); ok {
+		b.cache.toMemory(name, data)
+		return data, nil
+	}
+	return b.fetch(ctx, name)
+}
+
+// fetch gets a block from the source, and caches it.
+func (b Blocks) fetch(ctx context.Context, name ids.BlockName) ([]byte, error) {
+	data, err := b.source.Get(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	b.cache.Put(name, data)
+	b.cache.toMemory(name, data)
+	return data, nil
+}
+
+func (c *Cache) fromMemory(name ids.BlockName) []byte {
 	c.mu.Lock()
-	e := c.memory.use(name)
+	defer c.mu.Unlock()
 	c.files.use(name)
-	c.mu.Unlock()
-	if e != nil {
-		return e.data, nil
+	if e := c.memory.use(name); e != nil {
+		return e.data
 	}
-	data, ok := c.Get(name, nil)
-	if !ok {
-		if data, err = b.source.Get(ctx, name); err != nil {
-			return nil, err
-		}
-		c.Put(name, data)
-	}
+	return nil
+}
+
+func (c *Cache) toMemory(name ids.BlockName, data []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.memory.add(&entry{name, occupied(int64(cap(data))), data})
 	for c.memory.bytes > maxMemory {
 		c.memory.remove(c.memory.oldest().name)
 	}
-	return data, nil
 }
 
 // Put stores a block at the source, and caches a copy.

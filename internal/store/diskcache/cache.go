@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/blockrange"
 )
 
 const (
@@ -38,9 +39,10 @@ type Config struct {
 
 // Cache is a node's disk cache. Its methods may be called concurrently, also before and after Run.
 type Cache struct {
-	cfg   Config
-	wake  chan struct{}
-	count counters
+	cfg    Config
+	wake   chan struct{}
+	count  counters
+	tables blockrange.Tables // of files; see ReadRange
 
 	mu       sync.Mutex
 	loaded   bool // files is complete; until then, Get asks the disk
@@ -49,11 +51,12 @@ type Cache struct {
 	queued   lru
 	memory   lru // see Blocks
 	reserved map[string]int64
+	demands  map[ids.BlockName]demand
 }
 
 // New returns a cache without touching the disk.
 func New(cfg Config) *Cache {
-	return &Cache{cfg: cfg, wake: make(chan struct{}, 1), reserved: map[string]int64{}}
+	return &Cache{cfg: cfg, wake: make(chan struct{}, 1), reserved: map[string]int64{}, demands: map[ids.BlockName]demand{}}
 }
 
 // Limit returns the configured size, which blocks and reservations share. The disk may have less space.
@@ -135,6 +138,7 @@ func (c *Cache) Remove(name ids.BlockName) {
 	c.unsynced.remove(name)
 	c.queued.remove(name)
 	c.mu.Unlock()
+	c.tables.Remove(name)
 	if onDisk {
 		c.removeFile(name)
 	}
@@ -194,7 +198,9 @@ func (c *Cache) writeNext() bool {
 	if c.makeRoom(e.size) {
 		err := c.writeFile(e.name, e.data)
 		c.report(err)
-		written = err == nil
+		if written = err == nil; written {
+			c.tables.Add(e.name, e.data)
+		}
 	}
 	c.mu.Lock()
 	keep := written && c.queued.has(e.name) // else it was removed meanwhile

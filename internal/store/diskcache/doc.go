@@ -3,7 +3,7 @@
 // # Invariants
 //
 //   - A name always stands for the same bytes, so no entry becomes stale.
-//   - Get returns only bytes that match a checksum of the name and the contents.
+//   - Get and ReadRange return only bytes that match a checksum of the name and the contents.
 //   - The files fit into the limit beside all reservations, and leave part of the disk free. The least
 //     recently used go first; modification times preserve that order across restarts.
 //   - Put never waits for the disk. Run writes in the background, and a block is skipped if it falls behind.
