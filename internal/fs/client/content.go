@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/store/blockrange"
 )
 
 // contentCache reads files. It caches ranges of their committed extents in each inode's contentState, and lays the
@@ -25,6 +26,7 @@ type contentCache struct {
 	sess   *session.Session
 	inodes *inodeTable
 
+	streams      blockrange.Streams
 	readingAhead atomic.Int32 // blocks that readAhead is fetching
 	incomplete   inodeSet     // files that completeExtents has to look at
 	trimAt       int          // tests set it to replace fileExtentsUpTo
@@ -103,7 +105,7 @@ func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, 
 		ctx, cancel = cc.sess.WithEpoch(ctx, epoch)
 		defer cancel()
 	}
-	if failed, err := cc.readPieces(ctx, req, pieces, buf, len(over) == 0); err != nil {
+	if failed, err := cc.readPieces(ctx, req, pieces, buf, cc.streams.Classify(in.ino, off, end, size), len(over) == 0); err != nil {
 		if cc.sess.Epoch() != epoch {
 			return 0, session.LostError()
 		}

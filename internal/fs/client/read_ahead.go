@@ -6,6 +6,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/store/blockrange"
 )
 
 const (
@@ -73,22 +74,24 @@ func (cc *contentCache) loadAhead(in *inode, from, to uint64) {
 
 // fetchBlocksAhead starts to fetch the blocks that begin in [from, to). The caller holds in.mu.
 func (cc *contentCache) fetchBlocksAhead(in *inode, from, to uint64) {
+	access := blockrange.Access{Sequential: true, FileSize: in.attr.Size}
 	for e := range in.content.extents.Range(from, to) {
 		if e.Block == nil || e.Off < from { // an earlier call or the reader has asked for it
+			continue
+		}
+		if cc.cfg.User == nil && access.Expected(e.Len, e.Off) < blockrange.LongExtent { // it will be read by range
 			continue
 		}
 		if !cc.reserveAhead() {
 			return
 		}
-		go cc.fetchAhead(&piece{name: *e.Block, at: Place{in.ino, e.Off, e.Len}})
+		go cc.fetchAhead(&piece{name: *e.Block, at: Place{in.ino, e.Off, e.Len}}, access)
 	}
 }
 
-func (cc *contentCache) fetchAhead(p *piece) {
+func (cc *contentCache) fetchAhead(p *piece, access blockrange.Access) {
 	defer cc.readingAhead.Add(-1)
 	ctx, cancel := opctx.Bounded(context.Background())
 	defer cancel()
-	if _, done, err := cc.borrow(ctx, p); err == nil { // otherwise the reader gets the error
-		done()
-	}
+	_ = cc.readPiece(ctx, p, access, nil) // the reader gets the error
 }
