@@ -240,7 +240,7 @@ func newWorld(t testing.TB) *world { return newTunedWorld(t, nil) }
 
 func newTunedWorld(t testing.TB, tune func(*server.Config)) *world {
 	ctx, cancel := context.WithCancel(context.Background())
-	h, err := multiraft.New(multiraft.Config{Self: 1, Dir: t.TempDir(), FS: logDisk(t), Transport: noT{}, Log: slog.New(slog.DiscardHandler)})
+	h, err := multiraft.New(multiraft.Config{Self: 1, Dir: t.TempDir(), FS: logDisk(t), Memory: 16 << 30, Transport: noT{}, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,8 +26,14 @@ func BenchmarkOverwrite(b *testing.B) {
 			w, r := newWorld(b), rand.New(rand.NewPCG(1, 0))
 			im := w.newImage("image", extents, 256, 0)
 			c := w.client(1)
+			c.flusher.foldAt = 64 << 10 // so that the smaller file is folded too
 			fh := w.open(c, im.ino)
 			w.wantExtents(c, im, 0, 1)
+			db := w.host.State()
+			w.ok(db.Flush())
+			for db.Metrics().Compact.NumInProgress > 0 { // these belong to the creation
+				time.Sleep(100 * time.Millisecond)
+			}
 			began, keys := processorTime(), kv.KeysRead()
 			for n := 1; b.Loop(); n++ {
 				if w.write(c, im.ino, fh, uint64(r.IntN(extents)*im.each), randomBytes(r, im.each)); n%16 == 0 {

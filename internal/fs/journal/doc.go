@@ -9,6 +9,7 @@
 // A Journal lists a volume's changes. A name change is the meta.Op that will commit it; changes of
 // extended attributes, of directory attributes and of locks count as name changes. A file's Pending
 // changes (truncation, content, attributes) are in its Inode, and overlay its committed extents.
+// An ExtentMap holds those for the ranges of a file that the node has loaded or written.
 //
 // A cut moves all changes into a Batch, which is then committed, requeued or withdrawn. A share (File)
 // is one file's part of a batch, and becomes operations on the volume. Small pieces of content

@@ -262,6 +262,7 @@ type extents struct {
 	it    kv.Iterator
 	off   uint64
 	valid bool
+	only  *Extent // instead of it: the single extent that is left
 }
 
 // extentsFrom returns the extents of ino that have a byte in [off, end), in
@@ -273,8 +274,17 @@ func (s *store) extentsFrom(ino ids.Inode, off, end uint64) *extents {
 		it := s.Overlay.Iter(lo, hi)
 		return &extents{s: s, it: it, off: off, valid: it.First()}
 	}
-	it := s.Present(lo, hi)
 	at := s.Key(tagExtent, uint64(ino), off)
+	// A page that is overwritten again is an extent already. Filters let a lookup skip most levels of the database,
+	// whereas a search reads each of them.
+	if end-off <= ids.MaxBlock {
+		if v, ok := s.Get(at); ok {
+			if e := s.decodeExtent(at, v); e.End() >= end {
+				return &extents{only: &e}
+			}
+		}
+	}
+	it := s.Present(lo, hi)
 	x := &extents{s: s, it: it, off: off}
 	// The one before may reach in; next skips it when it does not.
 	if x.valid = it.SeekLT(at); !x.valid {
@@ -283,17 +293,27 @@ func (s *store) extentsFrom(ino ids.Inode, off, end uint64) *extents {
 	return x
 }
 
+func (s *store) decodeExtent(key, value []byte) (e Extent) {
+	s.Decode(key, value, &e)
+	if r := e.check(); r.refused() {
+		stateName.Fail(errs.Corrupt, key, errors.New(r.why))
+	}
+	return e
+}
+
 func (x *extents) next() (Extent, bool) {
+	if e := x.only; x.it == nil {
+		if x.only = nil; e == nil {
+			return Extent{}, false
+		}
+		return *e, true
+	}
 	for x.valid {
 		v, err := x.it.ValueAndErr()
 		if err != nil {
 			stateName.FailRead(x.it.Key(), err)
 		}
-		var e Extent
-		x.s.Decode(x.it.Key(), v, &e)
-		if r := e.check(); r.refused() {
-			stateName.Fail(errs.Corrupt, x.it.Key(), errors.New(r.why))
-		}
+		e := x.s.decodeExtent(x.it.Key(), v)
 		x.valid = x.it.Next()
 		if e.End() > x.off {
 			return e, true
@@ -306,7 +326,11 @@ func (x *extents) next() (Extent, bool) {
 }
 
 // close frees the iterator; an error of the walk was seen by next.
-func (x *extents) close() { x.it.Close() }
+func (x *extents) close() {
+	if x.it != nil {
+		x.it.Close()
+	}
+}
 
 func checkXattrName(name string) refusal {
 	switch {
