@@ -45,7 +45,10 @@ type Collector struct {
 
 	collectedBytes atomic.Uint64
 	dropped        atomic.Int64  // bytes since the last cleaning
-	cleaned        atomic.Bool   // the last cleaning in this process succeeded
+	cleaned        atomic.Bool   // the last cleaning in this process succeeded, and was not lazy
+	cleanAgain     atomic.Int64  // the clock.Instant at which a lazy cleaning is repeated; 0 if the last was not
+	cleanedPuts    uint64        // the store's puts at the last cleaning; the token for the cleaning guards it
+	lazyUntil      clock.Instant // likewise
 	recoveries     atomic.Uint64 // calls of Recovering
 	audit          audit         // only the collection of claims.Unknown uses it
 	auditors       int           // replaces the constant in tests
@@ -72,6 +75,13 @@ func (gc *Collector) run(ctx context.Context) {
 			if gc.cfg.Claims.Sync() != nil {
 				return // Run reports it
 			}
+		}
+		if at := gc.cleanAgain.Load(); at != 0 && clock.Now() >= clock.Instant(at) && gc.cleanAgain.CompareAndSwap(at, 0) {
+			wg.Go(func() {
+				if _, err := gc.clean(ctx); err != nil && ctx.Err() == nil {
+					gc.log.Warn("cannot clean segments yet", "err", err)
+				}
+			})
 		}
 		for v, bytes := range gc.spared.release(gc.cfg.Kept, gc.times.again) {
 			gc.schedule.recordFreed(v, bytes)
@@ -443,7 +453,7 @@ func (gc *Collector) withoutLookalikes(pieces []segment.Name) (out []segment.Nam
 }
 
 // clean frees the space of dropped pieces. The store leaves less dead space as the disk fills, so that is also worth
-// doing when nothing was dropped.
+// doing when nothing was dropped. While new blocks keep coming, it cleans lazily, and comes back until they have stopped.
 func (gc *Collector) clean(ctx context.Context) (int64, error) {
 	if err := acquire(ctx, gc.cleaning); err != nil {
 		return 0, err
@@ -456,10 +466,18 @@ func (gc *Collector) clean(ctx context.Context) (int64, error) {
 	if dropped == 0 && gc.cleaned.Load() && !gc.schedule.urgent() && !gc.local.scarce() {
 		return 0, nil
 	}
-	if gc.cfg.Placement().Widest() > 0 && dropped*thoroughPart >= gc.cfg.Local.Stats().Bytes { // dropped copies are interleaved with the new shards
+	stats, lazy := gc.cfg.Local.Stats(), false
+	if stats.Puts != gc.cleanedPuts {
+		gc.cleanedPuts, gc.lazyUntil = stats.Puts, clock.Now().Add(gc.times.collect)
+	}
+	if gc.cfg.Placement().Widest() > 0 && dropped*thoroughPart >= stats.Bytes { // dropped copies are interleaved with the new shards
 		clean = gc.cfg.Local.CleanThoroughly
+	} else if lazy = clock.Now() < gc.lazyUntil; lazy {
+		clean = gc.cfg.Local.CleanLazily
 	}
 	freed, err := clean(ctx)
-	gc.cleaned.Store(err == nil)
+	if gc.cleaned.Store(err == nil && !lazy); lazy {
+		gc.cleanAgain.Store(int64(gc.lazyUntil))
+	}
 	return freed, err
 }

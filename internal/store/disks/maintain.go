@@ -55,6 +55,11 @@ func (w *Sweep) End() {
 // Clean frees the space of dropped blocks on all disks, and returns how many bytes that was.
 func (s *Set) Clean(ctx context.Context) (int64, error) { return s.clean(ctx, (*segment.Store).Clean) }
 
+// CleanLazily is Clean, but leaves more dead space on disks with ample room.
+func (s *Set) CleanLazily(ctx context.Context) (int64, error) {
+	return s.clean(ctx, (*segment.Store).CleanLazily)
+}
+
 // CleanThoroughly is Clean, but leaves as little dead space as on a full disk.
 func (s *Set) CleanThoroughly(ctx context.Context) (int64, error) {
 	return s.clean(ctx, (*segment.Store).CleanThoroughly)

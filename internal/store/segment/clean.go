@@ -22,7 +22,17 @@ const (
 	emptyStep   = 1024    // empty segments that are removed after one checkpoint
 	lastReserve = 1 << 20 // bytes of the file system that copies leave free at least
 	yields      = 4       // while others put blocks, copying rests so many times as long as it worked: it has the time
-	ample       = 8       // segments for which there must be room for that
+	ample       = 8       // segments for which there must be room for that, and for lazy cleaning
+	lazySlack   = 4       // segments' worth of dead bytes that lazy cleaning leaves in addition
+)
+
+// effort says how much dead space a cleaning may leave.
+type effort int
+
+const (
+	lazy effort = iota
+	normal
+	thorough
 )
 
 // Clean gives the disk space of forgotten blocks back: it removes segments in
@@ -32,12 +42,16 @@ const (
 // class Interrupted when ctx ends, NoSpace when the disk has no room for what
 // would have to be moved, Unavailable when the store is closed, or IO. One runs
 // at a time; another waits for it.
-func (s *Store) Clean(ctx context.Context) (int64, error) { return s.clean(ctx, false) }
+func (s *Store) Clean(ctx context.Context) (int64, error) { return s.clean(ctx, normal) }
+
+// CleanLazily is Clean, but leaves some segments' worth more while the disk has ample room. The blocks of a file that
+// is being overwritten die roughly in order, so the segments that they are leaving are about to become empty anyway.
+func (s *Store) CleanLazily(ctx context.Context) (int64, error) { return s.clean(ctx, lazy) }
 
 // CleanThoroughly is Clean, but leaves as little dead space as on a full disk.
-func (s *Store) CleanThoroughly(ctx context.Context) (int64, error) { return s.clean(ctx, true) }
+func (s *Store) CleanThoroughly(ctx context.Context) (int64, error) { return s.clean(ctx, thorough) }
 
-func (s *Store) clean(ctx context.Context, thorough bool) (int64, error) {
+func (s *Store) clean(ctx context.Context, how effort) (int64, error) {
 	select {
 	case s.cleaning <- struct{}{}:
 		defer func() { <-s.cleaning }()
@@ -48,7 +62,7 @@ func (s *Store) clean(ctx context.Context, thorough bool) (int64, error) {
 	failed := s.rotate() // and why segments could not be removed: others can
 	tried := map[uint32]bool{}
 	for {
-		victims, empty, err := s.victims(tried, thorough)
+		victims, empty, err := s.victims(tried, how)
 		if err == nil && empty {
 			err = s.beforeRemoval()
 		}
@@ -106,7 +120,7 @@ func interrupted(ctx context.Context, dir string) error {
 
 // victims chooses the segments to clean next, of those that were not tried: empty ones, or else, if too much is dead,
 // those that give the most for their cost. None: nothing is worth it.
-func (s *Store) victims(tried map[uint32]bool, thorough bool) (victims []uint32, empty bool, err error) {
+func (s *Store) victims(tried map[uint32]bool, how effort) (victims []uint32, empty bool, err error) {
 	free, err := s.free()
 	if err != nil {
 		return nil, false, errs.Wrap(err, "clean", s.dir)
@@ -143,8 +157,11 @@ func (s *Store) victims(tried map[uint32]bool, thorough bool) (victims []uint32,
 		return victims, true, nil
 	}
 	most := max(int64(deadShare*float64(size)), min(s.size, deadLeast))
+	if how == lazy && free-s.reserve >= ample*s.size {
+		most += lazySlack * s.size
+	}
 	enough := min(most, max(int64(fullShare*float64(size)), (free-s.reserve)/4)) // where room is scarce it is worth more copying
-	if thorough {
+	if how == thorough {
 		enough = int64(fullShare * float64(size))
 	}
 	if dead <= enough {

@@ -443,6 +443,21 @@ func TestCleanFullDiskOfLittle(t *testing.T) {
 	put(t, s, block(len(all), 50_000))
 }
 
+// Lazy cleaning removes empty segments, and copies nothing for a few that are partly dead, unless room is scarce.
+func TestCleanLazily(t *testing.T) {
+	d := &smallDisk{Mem: disk.NewMem(), size: 100 << 20}
+	s := open(t, Config{Dir: "/s", SegmentSize: 1 << 20, Reserve: 6 << 20, FS: d})
+	all := fill(t, s, 100, 100_000) // 10 segments
+	drop(s, all, func(i int) bool { return i >= 60 || i >= 10 && i%2 == 0 })
+	if n, err := s.CleanLazily(t.Context()); err != nil || n < 1_000_000 || s.Stats().Moved > 0 {
+		t.Fatalf("with ample room, %d bytes were given back: %v, %+v", n, err, s.Stats())
+	}
+	d.size = 20 << 20
+	if n, err := s.CleanLazily(t.Context()); err != nil || n < 1_000_000 {
+		t.Fatalf("with little room, %d bytes were given back: %v, %+v", n, err, s.Stats())
+	}
+}
+
 // Clean ends when its caller or the store wants it to.
 func TestCleanEnds(t *testing.T) {
 	d := disk.NewFailing(disk.NewMem(), disk.Fault{})

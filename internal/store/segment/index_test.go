@@ -669,7 +669,7 @@ func TestVictimsAmongPages(t *testing.T) {
 		s.usage.update(num, func(u *usage) { u.size, u.live = size, live })
 	}
 	s.stats.Segments = segments
-	if got, empty, err := s.victims(nil, false); err != nil || empty || !slices.Equal(got, slices.Sorted(maps.Keys(want))) {
+	if got, empty, err := s.victims(nil, normal); err != nil || empty || !slices.Equal(got, slices.Sorted(maps.Keys(want))) {
 		t.Errorf("victims %v, want %v: %v", got, want, err)
 	}
 	if n := len(slices.DeleteFunc(slices.Clone(s.usage.pages), func(p *page) bool { return p.summed })); n != 1 {
