@@ -2,7 +2,6 @@ package vm
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -82,31 +81,14 @@ func vmFault(c harness.MigrationLab, f harness.MigrationFault, step, holder stri
 func TestLinuxGuest(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.VM)
 	c := upForVMs(t)
-	if _, err := os.Stat("/opt/unum-guest/boot"); err != nil {
-		testenv.Missing(t, "needs the guest's kernel: scripts/deps full")
-	}
-	g := c.GuestDisk("linux", "tux")
+	g, address := linuxGuest(c, "tux")
 	own := strings.Fields(c.Must("n1", "getent hosts n1"))[0]
-	address := own[:strings.LastIndex(own, ".")] + ".210"
 	const create = "UNUM vm create tux --mem 192M "
 	g.Matches("n1", create+"--disk /unum/tux.img --net="+own, false, "uses it")
 	c.Must("n1", create+"--disk /unum/tux.img --net="+address)
 	job := placeOn(g, "n2")
 
-	type report struct{ found, synced, errors, gap int }
-	connect := func(where string) (ask func() report) {
-		cmd, in, out, errOut := c.StartCaller("exec python3 " + c.VMTestdata("peer.py") + " " + where)
-		return func() (r report) {
-			t.Helper()
-			fmt.Fprintln(in)
-			if _, err := fmt.Fscanln(out, &r.found, &r.synced, &r.errors, &r.gap); err != nil || r.errors != 0 {
-				in.Close()
-				cmd.Wait()
-				t.Fatalf("%+v, %v: %s\n%s", r, err, errOut, c.Must("n1", "UNUM logs "+job))
-			}
-			return r
-		}
-	}
+	connect := func(where string) func() report { return connectTo(c, job, where) }
 	ask := connect(address + " 7")
 	last := ask()
 	for i := range testenv.Pick(2, 2, 10) {

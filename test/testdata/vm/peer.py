@@ -1,4 +1,4 @@
-"""peer.py ADDRESS PORT: keeps one connection to the Linux guest (ledger.c) busy, and fails if it breaks.
+"""peer.py ADDRESS PORT: keeps one connection to the Linux guest (report.h) busy, and fails if it breaks.
 For each line of input it waits for newly synced blocks, and prints the guest's answer and the longest gap in ms."""
 import select, socket, sys, time
 
