@@ -129,7 +129,7 @@ func showRoom(out io.Writer, r view.RoomJSON, rest uint64) error {
 	}
 	fmt.Fprintln(w)
 	if rest > 0 {
-		fmt.Fprintf(w, "about %s of all CONTENT is what was removed or overwritten: it is freed in the background, normally within ten minutes\n", units.Bytes(rest))
+		fmt.Fprintf(w, "about %s of all CONTENT is what was removed or overwritten: it is freed in the background, normally within ten minutes, but partly overwritten blocks may stay until space is short\n", units.Bytes(rest))
 	}
 	fmt.Fprintf(w, "%s free for files; %s%s\n", units.Bytes(r.Free), copies, away)
 	return w.Flush()
@@ -153,7 +153,7 @@ func removed(r view.RoomJSON) uint64 {
 		}
 		needed += (v.Bytes + v.Snapshots) * min(uint64(v.Copies), nodes)
 	}
-	if held <= needed+max(needed*3/10, nodes*removedLeast) { // so much may stay permanently
+	if held <= needed+max(needed*3/10, nodes*removedLeast) { // so much may stay however short space is
 		return 0
 	}
 	return held - needed

@@ -3,11 +3,16 @@ package node
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -15,12 +20,28 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
+// fillingDisk has 100 GiB free, and 500 MiB once it is filled.
+type fillingDisk struct {
+	disk.FS
+	filled atomic.Bool
+}
+
+func (d *fillingDisk) GetDiskUsage(string) (pebblefs.DiskUsage, error) {
+	const total = 200 << 30
+	free := uint64(100 << 30)
+	if d.filled.Load() {
+		free = 500 << 20
+	}
+	return pebblefs.DiskUsage{AvailBytes: free, TotalBytes: total, UsedBytes: total - free}, nil
+}
+
 // An open image is overwritten at random while it is compacted, the leadership moves, and at last the leader restarts.
-// No copy is stored while a node is down, the image equals its model, and the disks end below 1.3 times its size.
+// No copy is stored while a node is down, the image equals its model, and the disks end below 1.6 times its size.
+// When other data then fills them, they shrink to 1.3 times, although the volume gets no command.
 func TestCompactionAcrossLeaders(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	ok := func(err error) {
 		t.Helper()
@@ -30,7 +51,8 @@ func TestCompactionAcrossLeaders(t *testing.T) {
 	}
 	const fold = 600 * time.Millisecond
 	cfg := config(t)
-	cfg.fold = fold
+	disks := &fillingDisk{FS: disk.Real}
+	cfg.fold, cfg.FS = fold, disks
 	ok(Found(cfg))
 	n1, stop1 := start(t, cfg)
 	settled(t, n1, 1)
@@ -38,7 +60,7 @@ func TestCompactionAcrossLeaders(t *testing.T) {
 	for range 2 {
 		_, cfg, stop := join(t, ctx, n1, state.RoleStore)
 		stop()
-		cfg.fold = fold
+		cfg.fold, cfg.FS = fold, disks
 		n, _ := start(t, cfg)
 		nodes = append(nodes, n)
 	}
@@ -93,13 +115,36 @@ func TestCompactionAcrossLeaders(t *testing.T) {
 	}
 	start(t, cfg)
 
-	for _, n := range nodes[1:] {
-		testenv.Await(t, "the disk holds at most 1.3 times the image", func() bool {
-			n.store.blocks.Collector.Reclaim(ctx, func() bool { return false }) // saves the wait for the next collection
-			return n.store.segments.Stats().Disk <= size*13/10
-		})
-		testenv.Await(t, "the collection is reported", func() bool { return n.store.blocks.Collector.Collected(0) != 0 })
+	shrinks := func(tenths int64) {
+		for _, n := range nodes[1:] {
+			testenv.Await(t, fmt.Sprintf("the disk holds at most %d tenths of the image", tenths), func() bool {
+				n.store.blocks.Collector.Reclaim(ctx, func() bool { return false }) // saves the wait for the next collection
+				return n.store.segments.Stats().Disk <= size*tenths/10
+			})
+			testenv.Await(t, "the collection is reported", func() bool { return n.store.blocks.Collector.Collected(0) != 0 })
+		}
 	}
+	shrinks(16)
+	dead := func() uint64 {
+		totals, err := meta.NewView(nodes[2].replicas.Host().State(), nodes[2].replicas.Root().Space()).BlockTotals()
+		ok(err)
+		return totals.Dead
+	}
+	const part = 5 * page // of each block: just under a third
+	for _, n := range []int{ids.MaxBlock, part} {
+		for off := 0; off < size; off += ids.MaxBlock {
+			write(off, n)
+		}
+		overwrite(0)
+	}
+	testenv.Await(t, "the dead bytes are known", func() bool { return dead() == size/ids.MaxBlock*part })
+	shrinks(16)
+	if dead() != size/ids.MaxBlock*part {
+		t.Errorf("compaction has left only %d dead bytes", dead())
+	}
+	disks.filled.Store(true)
+	testenv.Await(t, "compaction resumes", func() bool { return dead() < size/10 })
+	shrinks(13)
 	for _, n := range []*Node{nodes[2], nodes[1]} {
 		got := make([]byte, size)
 		_, err := n.fs.tree.Read(ctx, vfs.Request{}, ino, 0, 0, got)

@@ -408,7 +408,7 @@ func TestFoldSearchesLargeFile(t *testing.T) {
 	const bound, piece = 16 << 10, 4 << 10
 	im := w.newImage("f", 2*maxWhole, 16, 0)
 	a, b := w.client(1), w.client(2)
-	a.flusher.foldAt = bound
+	a.flusher.foldBeyond(bound)
 	fh := w.open(a, im.ino)
 	for i := range 16 {
 		w.write(a, im.ino, fh, uint64(im.extents*im.each+i*piece), bytes.Repeat([]byte{byte(i)}, piece))

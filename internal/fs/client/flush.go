@@ -42,11 +42,12 @@ type flusher struct {
 
 	lostSince func(clock.Instant) bool // reports whether pending changes were lost since then
 
-	atimes   atimes
-	progress opctx.Progress // counts stored blocks: slow disks must not fail the operations that wait for them
-	holes    atomic.Int64   // punches that may be in progress, including the previous process's; see fold
-	foldAt   int            // tests lower it
-	manual   atomic.Bool    // tests set it to stop background flushes
+	atimes      atimes
+	progress    opctx.Progress // counts stored blocks: slow disks must not fail the operations that wait for them
+	holes       atomic.Int64   // punches that may be in progress, including the previous process's; see fold
+	foldAt      int            // tests lower it
+	manual      atomic.Bool    // tests set it to stop background flushes
+	alwaysFolds bool           // tests set it to fold under any leader
 
 	syncs       syncQueue
 	slots       storeSlots
@@ -56,6 +57,7 @@ type flusher struct {
 	// Guarded by backlog.turn.
 	refusal    error // of an operation in the current batch
 	unanswered *nameFlush
+	inlined    inlinedFiles
 	packed     map[ids.BlockName]*journal.Block // the blocks of the current batch, in case they must be stored again
 }
 
@@ -232,10 +234,14 @@ func (fl *flusher) packFiles(ctx context.Context, s session.State, from *batch, 
 	}
 	fl.sess.BeginStoring()
 	fl.packed = map[ids.BlockName]*journal.Block{}
-	if !fl.sess.Replaying() && !fl.cfg.Remote { // another site must recognize a replayed batch
+	lags := fl.sess.PackingLags()
+	if (lags || fl.alwaysFolds) && !fl.sess.Replaying() && !fl.cfg.Remote { // another site must recognize a replayed batch
 		fl.fold(ctx, from, files)
 	}
-	blocks := journal.Pack(files, from.awaited && !fl.cfg.distant() && from.FitsInline())
+	blocks := journal.Pack(files, from.awaited && !lags && !fl.cfg.distant() && from.FitsInline())
+	if !lags && !fl.alwaysFolds {
+		fl.shedInline(files)
+	}
 	for _, f := range files {
 		from.inodes[f.Ino].content.foldIn -= f.Inline
 		fl.flushed.Add(uint64(f.Inline))

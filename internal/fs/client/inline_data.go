@@ -3,17 +3,66 @@ package client
 import (
 	"context"
 
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// foldAt is how many bytes of a file may be inline in the metadata before a flush starts to move them to blocks.
+// foldAt is how many bytes of a file may be inline in the metadata before a flush starts to move them to blocks, or in the cache.
 // Every node that reads the file must first fetch them and then hold them in memory. SQLite's log, which is
 // overwritten repeatedly, stays below the limit; in a block, overwritten data would keep its space.
 const foldAt = 4 << 20
 
-// fold moves older inline data of one file to a block if there is too much of it. Otherwise a file that grows in
-// small pieces would be stored entirely inline. The file's part of the flush then begins with an operation that
+// inlinedLeast is the fewest bytes for which a write counts in inlinedFiles, which bounds its lists.
+const inlinedLeast = 512
+
+// inlinedFiles remembers the files whose inline data the leader is about to move to blocks.
+type inlinedFiles struct {
+	recent, older []ids.Inode
+	bytes         int // that the recent ones have received
+}
+
+// shedInline keeps inline data from piling up in the cache while the leader moves it to blocks. Each time that flushes
+// have carried foldAt bytes, it sheds the files of the period before, which the leader has dealt with by then.
+func (fl *flusher) shedInline(files []*journal.File) {
+	l := &fl.inlined
+	for _, f := range files {
+		if f.Inline > 0 && f.Attr.Size > meta.MaxInline {
+			if l.bytes += max(f.Inline, inlinedLeast); len(l.recent) == 0 || l.recent[len(l.recent)-1] != f.Ino {
+				l.recent = append(l.recent, f.Ino)
+			}
+		}
+	}
+	if l.bytes < fl.foldAt {
+		return
+	}
+	for _, ino := range l.older {
+		if in := fl.inodes.awake(ino); in != nil {
+			fl.content.shedInline(in, fl.foldAt)
+		}
+	}
+	*l = inlinedFiles{older: l.recent}
+}
+
+// shedInline drops the inline data of an idle file, and that of a file in use if there are more than most bytes.
+func (cc *contentCache) shedInline(in *inode, most int) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	switch c := &in.content; {
+	case c.extents.InlineBytes() == 0:
+	case in.idle() && !c.loading():
+		in.dropContent()
+	case c.extents.InlineBytes() <= most:
+	case c.protected() && c.extents.Len() <= maxWhole: // lost changes need all extents, so they are replaced
+		c.usePaging().outdated = true
+		cc.incomplete.add(in)
+	default:
+		c.extents.ForgetInline()
+	}
+}
+
+// fold moves older inline data of one file to a block if there is too much of it, for a leader that does not. Otherwise
+// a file that grows in small pieces would be stored entirely inline. The file's part of the flush then begins with an operation that
 // rewrites the same bytes. A flush moves a whole block, which is more than it adds. A failure to move the data
 // does not fail the flush.
 //

@@ -13,8 +13,12 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
+
+// foldBeyond makes the client fold a file with more than n inline bytes, as if the leader did not.
+func (fl *flusher) foldBeyond(n int) { fl.foldAt, fl.alwaysFolds = n, true }
 
 // inside returns how much of a file lies inside the metadata.
 func (w *world) inside(ino ids.Inode) int {
@@ -56,7 +60,7 @@ func TestGrownFileIsFolded(t *testing.T) {
 	const bound, piece, pieces = 16 << 10, 1000, 60
 	w := newWorld(t)
 	a, b := w.client(1), w.client(2)
-	a.flusher.foldAt = bound
+	a.flusher.foldBeyond(bound)
 	for name, between := range map[string]func(ino ids.Inode, fh uint64, written []byte) uint64{
 		"alone":    func(_ ids.Inode, fh uint64, _ []byte) uint64 { return fh },
 		"followed": func(ino ids.Inode, fh uint64, written []byte) uint64 { w.same(b, ino, written); return fh },
@@ -97,9 +101,9 @@ func TestGrownFileIsFolded(t *testing.T) {
 
 // A fold fills a block, also when what else is written in small pieces lies before it.
 func TestFoldFillsABlock(t *testing.T) {
-	w := newWorld(t)
+	w := newTunedWorld(t, func(c *server.Config) { c.Blocks = nil })
 	c := w.client(1)
-	c.flusher.foldAt = ids.MaxBlock
+	c.flusher.foldBeyond(ids.MaxBlock)
 	ino, fh := w.file(c, "f")
 	want := make([]byte, 4096+100*meta.MaxInline)
 	for off := 4096; off < len(want); off += meta.MaxInline {
@@ -124,7 +128,7 @@ func TestFoldFillsABlock(t *testing.T) {
 func TestHoleIsNotFolded(t *testing.T) {
 	w := newWorld(t)
 	a, g := w.hasty()
-	a.flusher.foldAt = 1000
+	a.flusher.foldBeyond(1000)
 	ino, fh := w.file(a, "f")
 	want := bytes.Repeat([]byte("x"), 3000)
 	w.write(a, ino, fh, 0, want)
@@ -152,7 +156,7 @@ func TestNextProcessDoesNotFoldHoles(t *testing.T) {
 	w.until(func() bool { return w.rep.held.Load() > 0 })
 	w.rep.hold.Store(nil) // for what comes later
 	next := w.born(2, w.kill(a))
-	next.root.flusher.foldAt = 1000
+	next.root.flusher.foldBeyond(1000)
 	next.root.cfg.Blocks = store{w.b, func() error { // the content that it puts there was read before
 		free()
 		w.until(func() bool { return w.inside(ino) < 3000 })
@@ -175,7 +179,7 @@ func TestFoldAgainstBytes(t *testing.T) {
 	const size = 40_000
 	w := newWoods(t)
 	a, b := w.first(2), w.tree(3)
-	a.root.flusher.foldAt = 1000
+	a.root.flusher.foldBeyond(1000)
 	ino, fh := w.written(a, "")
 	rng := rand.New(rand.NewPCG(7, 8))
 	var want []byte
@@ -219,7 +223,7 @@ func TestFoldAgainstBytes(t *testing.T) {
 				w.until(a.port.dead.Load)
 			}
 			next := w.born(2, w.kill(a))
-			next.root.flusher.foldAt = a.root.flusher.foldAt
+			next.root.flusher.foldBeyond(a.root.flusher.foldAt)
 			go next.Run(w.ctx)
 			a = next
 			kills++
@@ -254,7 +258,7 @@ func (s store) Put(ctx context.Context, d []byte) (ids.BlockName, error) {
 func TestShipGoesWithoutFold(t *testing.T) {
 	w := newWorld(t)
 	c := w.client(1)
-	c.flusher.foldAt = 100
+	c.flusher.foldBeyond(100)
 	ino, fh := w.file(c, "f")
 	w.write(c, ino, fh, 0, make([]byte, 1000))
 	w.ok(c.Fsync(w.ctx, who, ino, fh, false))

@@ -326,7 +326,7 @@ func TestKilledWhileLosing(t *testing.T) {
 func TestNextProcessDoesNotFoldAgain(t *testing.T) {
 	w := newWoods(t)
 	a := w.first(2)
-	a.root.flusher.foldAt = 1000
+	a.root.flusher.foldBeyond(1000)
 	ino, fh := w.written(a, strings.Repeat("x", 3000))
 	w.ok(a.Fsync(w.ctx, who, ino, fh, false))
 	_, err := a.Write(w.ctx, who, ino, fh, 3000, []byte("more"), vfs.WriteInfo{})

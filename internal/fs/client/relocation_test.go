@@ -60,6 +60,8 @@ func (b *compactable) Room() uint64 {
 	return 1 << 40
 }
 
+func (*compactable) Ample() bool { return false }
+
 func (b *compactable) Collected() clock.Instant { return clock.Instant(b.collected.Load()) }
 
 // compacting replaces the leader with one that starts with a compaction pass.

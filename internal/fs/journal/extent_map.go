@@ -210,6 +210,18 @@ func (m *ExtentMap) ForgetBlocks() {
 	}
 }
 
+// ForgetInline forgets the ranges of the inline extents.
+func (m *ExtentMap) ForgetInline() {
+	if m.listed {
+		list := m.list
+		*m = ExtentMap{tree: newExtentTree()}
+		m.tree.fill(0, Uncut, list)
+	}
+	for _, e := range m.Inline() {
+		m.tree.delete(entryOf(e))
+	}
+}
+
 // Trim forgets entries outside the ranges of keep until Memory is at most limit. Successive calls go round the file.
 // Inline extents stay while they take at most half of the limit, because a fold needs them.
 func (m *ExtentMap) Trim(limit int, keep []Range) {

@@ -178,7 +178,7 @@ func TestExtentMapAgainstModel(t *testing.T) {
 						f.learn(during[i].Extents[0].Off, during[i].Extents[0].End())
 					}
 				}
-			case k < 98:
+			case k < 97:
 				keep, limit := Range{100, 110}, 60*entryMemory
 				m.Trim(limit, []Range{keep})
 				if m.Memory() > limit {
@@ -186,6 +186,11 @@ func TestExtentMapAgainstModel(t *testing.T) {
 				}
 				for off := range uint64(size + 1) {
 					f.known[off] = f.known[off] && (keep.Lo <= off && off < keep.Hi || m.Known(off, off+1))
+				}
+			case k < 98:
+				m.ForgetInline()
+				for off := range f.known {
+					f.known[off] = f.known[off] && !f.bytes[off].inline
 				}
 			case k < 99:
 				m.ForgetBlocks()

@@ -201,9 +201,10 @@ type indexer struct {
 	changed []*changedBlock
 	owners  []OwnerUsage // changes, modulo 2^64
 
-	removed    int    // references, deferred ones included
-	deferred   []byte // the record that is being filled
-	lastInline ids.Inode
+	removed  int    // references, deferred ones included
+	deferred []byte // the record that is being filled
+	inlined  []InlineWrite
+	nodes    map[ids.Inode]*node // the command's
 }
 
 // openIndex makes t maintain the volume's index, if it has one.
@@ -215,7 +216,7 @@ func (t *txn) openIndex() {
 }
 
 func (t *txn) attach(state indexState) {
-	t.indexer = &indexer{Writer: t.Writer, s: t.store, indexState: state, stored: state, step: t.most, entry: t.index}
+	t.indexer = &indexer{Writer: t.Writer, s: t.store, indexState: state, stored: state, step: t.most, entry: t.index, nodes: t.nodes}
 	t.Writer = t.indexer
 	t.room = min(t.room, maxKeptIndexed)
 }
@@ -271,7 +272,7 @@ func (t *txn) closeIndex() (due Chores) {
 	if x.behind() || (t.seen != nil || t.count != nil) && t.known().Remains > 0 {
 		due |= ChoreIndex
 	}
-	if x.complete() && (x.lastInline != 0 || x.Inline > 0 && !x.stored.complete()) {
+	if x.complete() && (len(x.inlined) > 0 || x.Inline > 0 && !x.stored.complete()) {
 		due |= ChorePack
 	}
 	if x.complete() && x.CompactionDue() {
@@ -344,10 +345,15 @@ func (x *indexer) add(source, value []byte) (r reference, holds bool) {
 }
 
 func (x *indexer) addInline(source []byte, size uint32) {
-	if x.Inline += uint64(size); inoOf(source[1:]) != x.lastInline {
-		x.lastInline = inoOf(source[1:])
-		x.s.Put(x.s.Key(tagInline, uint64(x.lastInline)), nil)
+	ino, off := inoOf(source[1:]), number(source[1:], 1)
+	if n := len(x.inlined); n == 0 || x.inlined[n-1].Ino != ino {
+		key := x.s.Key(tagInline, uint64(ino))
+		empty := x.nodes[ino] != nil && x.nodes[ino].stored.Bytes == 0 // saves a read for each new file
+		x.inlined = append(x.inlined, InlineWrite{Ino: ino, Older: !empty && (!x.complete() || x.s.Has(key))})
+		x.s.Put(key, nil)
 	}
+	x.Inline += uint64(size)
+	x.inlined[len(x.inlined)-1].add(Range{off, off + uint64(size)})
 }
 
 func (x *indexer) addReference(source []byte, r reference, mayExist bool) {

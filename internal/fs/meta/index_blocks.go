@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// deadPart is the dead bytes that compaction leaves in blocks: 1/deadPart of the live bytes. With the slack of
-	// the segments and of compactPart, disk use stays below 1.3 times the live data.
+	// deadPart is the dead bytes that compaction leaves in blocks when space is short: 1/deadPart of the live bytes.
+	// With the slack of the segments and of compactPart, disk use then stays below 1.3 times the live data.
 	deadPart = 12
 	// compactPart makes a compaction due after 1/compactPart of the live bytes or of the blocks have changed, so that
 	// a block which is overwritten in small pieces is not surveyed for each.
@@ -33,7 +33,7 @@ type BlockTotals struct {
 	Freed  uint64 `cbor:"10,keyasint,omitempty"` // bytes that these blocks have lost since the last compaction
 }
 
-// Excess returns how many dead bytes compaction should free.
+// Excess returns how many dead bytes compaction should free when space is short.
 func (t BlockTotals) Excess() uint64 { return t.Dead - min(t.Dead, t.Live/deadPart) }
 
 // CompactionDue reports whether enough has changed since the last compaction.

@@ -9,6 +9,7 @@ import (
 type Folded struct {
 	Ino   ids.Inode
 	Bytes uint64
+	Ctime int64 // the file's
 }
 
 // fold is Command.Fold. It changes what keys say and not what they mean, so nothing is kept for
@@ -20,8 +21,8 @@ func (t *txn) fold(folds []Fold) *Results {
 		if r.refused() || n.Attr.Version != f.Version { // whoever has changed it has told the leader
 			continue
 		}
-		if n := t.foldOne(f.Ino, &f.Extent); n > 0 {
-			t.folded = append(t.folded, Folded{f.Ino, n})
+		if moved := t.foldOne(f.Ino, &f.Extent); moved > 0 {
+			t.folded = append(t.folded, Folded{f.Ino, moved, n.Attr.Ctime})
 		}
 	}
 	return &Results{}

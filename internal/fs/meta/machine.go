@@ -94,7 +94,7 @@ func (m *Machine) apply(r pebble.Reader, w pebble.Writer, space Space, index uin
 	}
 	t.flush()
 	if x := t.indexer; x != nil {
-		res.Due = t.closeIndex()
+		res.Due, res.Inline = t.closeIndex(), t.inlineWrites()
 		if m.OnJournal != nil && x.Head != x.stored.Head {
 			m.OnJournal()
 		}

@@ -18,6 +18,13 @@ const (
 	tidySlack = 1 << 20
 )
 
+// ExtentSpace estimates the disk space of the extents of the inodes in [from, end), without reading them.
+func ExtentSpace(db *pebble.DB, space Space, from, end ids.Inode) (uint64, error) {
+	s := newStore(db, nil, space)
+	n, err := db.EstimateDiskUsage(s.Key(tagExtent, uint64(from)), s.Key(tagExtent, uint64(end)))
+	return n, errs.Wrap(err, "measure", "volume state")
+}
+
 // Tidy gives room back that the extents of files took before a fold, for the inodes in [from, end), and returns where
 // to go on: end if that was all. The database does so by itself where as much is written again as was
 // there. A fold writes a few bytes in the place of many, and these would stay below for ever.

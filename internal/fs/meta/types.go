@@ -439,4 +439,6 @@ type Results struct {
 	Work int `cbor:"-"`
 	// Due is what the leader has to do after the command. It is not stored.
 	Due Chores `cbor:"-"`
+	// Inline is where the command has put inline data, in a volume with an index. It is not stored.
+	Inline []InlineWrite `cbor:"-"`
 }

@@ -100,7 +100,7 @@ func (s *Server) observe() {
 	if s.lead != nil {
 		s.lead.end(errs.E(errs.NotLeader, "serve", "", "n%d leads group %d now", leader, s.cfg.Group))
 	}
-	s.lead, s.term, s.checked, s.collected = nil, term, 0, clock.Now()
+	s.lead, s.term, s.checked, s.collected, s.inline = nil, term, 0, clock.Now(), nil
 }
 
 // activate returns the leadership, which it starts if necessary, or nil. The caller holds s.mu.

@@ -17,7 +17,9 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 	if err != nil {
 		return ApplyReply{}, err
 	}
-	return l.mutations.apply(ctx, q)
+	r, err := l.mutations.apply(ctx, q)
+	r.Packing = s.cfg.Blocks != nil && l.upkeep.inline.keepsUp()
+	return r, err
 }
 
 // mutator commits the changes that clients send. It claims their inodes, proposes them, and tells the other parts what

@@ -18,9 +18,6 @@ import (
 // The index queues the blocks whose use has changed, and orders the surveyed ones by their emptiness.
 
 const (
-	// compactLooks is how often per Config.FoldAfter a due pass checks whether files keep changing. It waits for
-	// so many checks at most: more of the data dies in the meantime.
-	compactLooks = 6
 	// compactStep is about how many live bytes are copied at a time.
 	compactStep = 8 << 20
 	// compactRoom is how many bytes compaction may write before the old blocks are collected, out of the storage
@@ -36,6 +33,8 @@ type Compactable interface {
 	Sizes(ctx context.Context, names []ids.BlockName) ([]uint32, error)
 	// Room returns the free space for the volume's files, in bytes.
 	Room() uint64
+	// Ample reports whether there is so much free space that it is worth saving writes with it.
+	Ample() bool
 	// Collected returns when the last successful collection began.
 	Collected() clock.Instant
 }
@@ -61,21 +60,9 @@ func (u *upkeep) compact() (again bool, err error) {
 	if !ok {
 		return false, nil
 	}
-	var totals meta.BlockTotals
-	for looks := 0; ; looks++ {
-		last := totals
-		if totals, err = read(u.cfg.State, meta.View.BlockTotals); errs.Has(err, errs.Busy) { // the build wakes it
-			return false, nil
-		}
-		if err != nil || !totals.CompactionDue() {
-			return false, err
-		}
-		if totals == last || looks == compactLooks {
-			break
-		}
-		if !clock.Sleep(u.ctx, u.cfg.FoldAfter/compactLooks) {
-			return false, context.Cause(u.ctx)
-		}
+	totals, begin, err := u.awaitPass(blocks)
+	if !begin {
+		return false, err
 	}
 	defer u.count.compactions.Add(1)
 	p := pass{upkeep: u, blocks: blocks, budget: &u.copies, woke: time.Now()}
@@ -85,6 +72,7 @@ func (u *upkeep) compact() (again bool, err error) {
 	// What the pass could not deal with, such as a lost block, must not start another one by itself.
 	u.clearDue(meta.ChoreCompact, false)
 	totals, err = read(u.cfg.State, meta.View.BlockTotals)
+	u.compactionDue(totals) // for the dead bytes that it has tolerated
 	totals.Dead, totals.Queued = 0, totals.Queued-min(totals.Queued, p.unsized)
 	return totals.CompactionDue(), err
 }
@@ -111,12 +99,13 @@ func (p *pass) run(freed uint64) error {
 	}
 	if excess := totals.Excess(); excess > 0 {
 		p.room = p.budget.left(p.blocks)
+		tolerated := tolerated(totals, p.blocks)
 		err = p.pages(meta.View.SparseBlocks, func(page []meta.Survey) (bool, error) {
 			n := 0
-			for ; n < len(page) && excess > 0; n++ {
+			for ; n < len(page) && (excess > tolerated || excess > 0 && page[n].Dead >= page[n].Live); n++ {
 				excess -= min(excess, uint64(page[n].Dead))
 			}
-			return excess > 0, p.rewrite(page[:n])
+			return excess > 0 && n == len(page), p.rewrite(page[:n])
 		})
 	}
 	if err = cmp.Or(err, p.missed); err == nil && freed > 0 {
@@ -285,14 +274,17 @@ func (p *pass) step(sources []source) error {
 }
 
 // store packs spans into new blocks in the order of the files, and completes their moves. As in a client's
-// writes, small pieces share small blocks, because reading one piece fetches its whole block.
+// writes, small files share small blocks, because opening one fetches its whole block.
 func (p *pass) store(spans []span) error {
-	small := func(s span) bool { return len(s.data) <= meta.MaxInline }
+	small := func(s span) bool { return s.moves[0].Old.Off+uint64(len(s.data)) <= meta.MaxInline }
 	slices.SortFunc(spans, func(a, b span) int {
 		if small(a) != small(b) {
-			return cmp.Compare(len(a.data), len(b.data))
+			if small(a) {
+				return -1
+			}
+			return 1
 		}
-		return cmp.Or(cmp.Compare(a.moves[0].Ino, b.moves[0].Ino), cmp.Compare(a.moves[0].Old.Off, b.moves[0].Old.Off))
+		return cmp.Or(cmp.Compare(pageRank(a.data), pageRank(b.data)), cmp.Compare(a.moves[0].Ino, b.moves[0].Ino), cmp.Compare(a.moves[0].Old.Off, b.moves[0].Old.Off))
 	})
 	for len(spans) > 0 {
 		most := ids.MaxBlock

@@ -18,6 +18,7 @@
 //	sessionTable      sessions.go           the open sessions, and which detached ones block a request
 //	holdQueue         tx_hold.go            the inodes that prepared transactions hold
 //	dirHistory        name_history.go       who has changed which names lately
+//	writeGate         write_gate.go         delays the changes of files while their inline data is moved
 //	upkeep            upkeep.go             background work: index, snapshots, inline data, compaction
 //	fencer            fence.go              the fences of replaced jobs
 //	proposer          propose.go            the only way into the log
@@ -36,7 +37,7 @@
 //	transactions      tx.go                 the steps of transactions
 //
 // A part calls only the methods of parts above it in this list, and newLeadership shows which.
-// Four functions lead the other way: proposer.propose, sessionExpiry.takeFromAway,
+// Five functions lead the other way: proposer.propose, sessionExpiry.takeFromAway, Server.compactionDue,
 // Server.clientNode, and leadership.asClient, which gives clientGuard a user's view of the volume.
 // The session and detachedSession records are shared: several parts set their flags, under tenure.mu.
 //
@@ -74,10 +75,10 @@
 //
 // Locks are taken in this order:
 //
-//  1. hold.preparing or detachedSession.logTurn
+//  1. hold.preparing, detachedSession.logTurn or inlineQueue.turn
 //  2. ownReach.turn
 //  3. tenure.mu
-//  4. watchHub.eventMu, holdQueue.mu, upkeep.choreMu, lockDomains.domainMu or clientNode.mu
+//  4. watchHub.eventMu, holdQueue.mu, upkeep.choreMu, lockDomains.domainMu, clientNode.mu, writeGate.gateMu or inlineQueue.mu
 //
 // Those before tenure.mu are held across proposals. A part that embeds the tenure gives its own
 // mutex another name than mu, which would hide the shared one.

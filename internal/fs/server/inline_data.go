@@ -16,7 +16,7 @@ import (
 // Small files and small writes travel in the log, so their content comes to lie in the metadata, which
 // every storing node has whole. The leader moves it to blocks when nobody has changed the file for a
 // while: what is written again soon, as a database's pages are, would leave a block for each time.
-// Nobody's lease is asked for, since nobody can tell.
+// Nobody's lease is asked for, since nobody can tell. Files that receive much inline data do not wait: see inline_recent.go.
 
 const (
 	// foldAfter is how long nobody has changed a file whose content is moved, and how often there is
@@ -82,6 +82,7 @@ type folder struct {
 type bundle struct {
 	data  []byte
 	folds []meta.Fold
+	name  ids.BlockName // once it is stored
 }
 
 func (f *folder) all() error {
@@ -153,7 +154,11 @@ func (f *folder) file(ino ids.Inode) error {
 		return nil
 	}
 	file, list := meta.FileVersion{Ino: ino, Version: a.Version}, &f.packed
-	for off, more := uint64(0), true; more && err == nil; {
+	covered, queued := f.upkeep.inline.covers(ino)
+	for ; queued && err == nil; covered, queued = f.upkeep.inline.covers(ino) {
+		err = f.upkeep.foldOldest()
+	}
+	for off, more := uint64(0), !covered; more && err == nil; {
 		var r ExtentsReply
 		if a, r, err = state.lies(ino, off); errs.Has(err, errs.NotFound) {
 			return nil
@@ -170,6 +175,9 @@ func (f *folder) file(ino ids.Inode) error {
 		if more = r.More && len(r.Extents) > 0; more {
 			off = r.Extents[len(r.Extents)-1].End()
 		}
+	}
+	if list == &f.moving && a.Size > f.upkeep.inline.large && len(f.open.data) > 0 {
+		f.shut() // a rest would keep the file listed, and cost another walk
 	}
 	*list = append(*list, file)
 	return err
@@ -190,7 +198,7 @@ func (f *folder) move() error {
 	if err != nil {
 		return err
 	}
-	if err := f.store(); err != nil {
+	if err := f.upkeep.storeBundles(f.full); err != nil {
 		return err
 	}
 	var folds []meta.Fold
@@ -213,20 +221,21 @@ func (f *folder) move() error {
 	return f.upkeep.rest(&f.woke)
 }
 
-func (f *folder) store() error {
+// storeBundles stores the bundles as blocks, and enters their names.
+func (u *upkeep) storeBundles(bundles []*bundle) error {
 	var wg sync.WaitGroup
-	errc := make(chan error, len(f.full))
+	errc := make(chan error, len(bundles))
 	sem := make(chan struct{}, foldAtOnce)
-	for _, b := range f.full {
+	for _, b := range bundles {
 		sem <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-sem }()
-			name, err := f.upkeep.cfg.Blocks.PutWhole(f.upkeep.ctx, b.data)
-			if err != nil {
+			var err error
+			if b.name, err = u.cfg.Blocks.PutWhole(u.ctx, b.data); err != nil {
 				errc <- err
 			}
 			for i := range b.folds {
-				b.folds[i].Extent.Block = &name
+				b.folds[i].Extent.Block = &b.name
 			}
 		})
 	}

@@ -38,8 +38,8 @@ type leadership struct {
 	tx        *transactions
 }
 
-// newLeadership builds the parts from the bottom up. A part refers only to earlier ones, except through four
-// functions: propose, takeFromAway, clientNode and asClient.
+// newLeadership builds the parts from the bottom up. A part refers only to earlier ones, except through five
+// functions: propose, takeFromAway, clientNode, asClient and compactionDue.
 func newLeadership(s *Server, term uint64) *leadership {
 	t := newTenure(&s.cfg, s.count, term)
 	l := &leadership{tenure: t, s: s, proposer: new(proposer), expiry: new(sessionExpiry)}
@@ -49,7 +49,11 @@ func newLeadership(s *Server, term uint64) *leadership {
 	l.sessions = &sessionTable{tenure: t, byID: map[ids.Session]*session{}}
 	l.holds = &holdQueue{ctx: t.ctx}
 	l.dirs = &dirHistory{Changes: lease.Changes{Quiet: sharedFor}}
-	l.upkeep = &upkeep{tenure: t, propose: propose, collected: s.collected}
+	if s.inline == nil {
+		s.inline = newInlineQueue(s.cfg.FoldBlock)
+	}
+	l.upkeep = &upkeep{tenure: t, propose: propose, collected: s.collected, inline: s.inline, compactionDue: s.compactionDue,
+		gate: &writeGate{tenure: t, inFlight: map[*meta.Command]chan struct{}{}}}
 	l.fences = &fencer{tenure: t, propose: propose, sessions: l.sessions}
 	*l.proposer = proposer{tenure: t, sessions: l.sessions, fences: l.fences, upkeep: l.upkeep, clientNode: s.clientNode}
 

@@ -53,20 +53,25 @@ func (p *proposer) replicate(ctx context.Context, c *meta.Command) (*meta.Result
 	if len(b) > meta.MaxBatch {
 		return nil, errs.E(errs.TooLarge, "propose", "", "%d bytes, limit %d", len(b), meta.MaxBatch)
 	}
+	leave, err := p.upkeep.gate.enter(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
 	for {
 		res, _, err := p.cfg.Replica.Propose(ctx, b)
 		if err != nil && p.ctx.Err() != nil {
 			err = context.Cause(p.ctx)
 		}
 		if err != nil {
-			if ctx.Err() != nil {
+			if p.upkeep.inline.doubt(); ctx.Err() != nil {
 				p.upkeep.wakeAfterBarrier()
 			}
 			return nil, err
 		}
 		r, ok := res.(*meta.Results)
 		if ok {
-			p.upkeep.wake(r.Due)
+			p.upkeep.observe(r)
 		}
 		switch {
 		case !ok:

@@ -323,6 +323,7 @@ type ApplyReply struct {
 	Busy    bool          `cbor:"5,keyasint,omitempty"` // with Keep: it would have to wait for leases, so nothing was done by this request
 	Born    []uint64      `cbor:"4,keyasint,omitempty"` // with Own: of each inode that was created, Seq of the lease that the client has on it
 	Commit  *CommitReply  `cbor:"6,keyasint,omitempty"`
+	Packing bool          `cbor:"7,keyasint,omitempty"` // the leader moves inline data to blocks as fast as it comes, also that of busy files
 }
 
 // ReleaseRequest gives idle leases back.

@@ -84,7 +84,7 @@ type Config struct {
 	Clients *Clients            // nil: client nodes are not served
 	Missed  MissedFences        // nil: the volume misses no fence
 	// FoldAfter is how long content lies in the metadata, at least, before it is moved to blocks, and
-	// FoldBlock from how many bytes on it is a block. Zero: a minute, and 128 KiB.
+	// FoldBlock from how many bytes on it is a block. Zero: a minute, and 128 KiB. See also inlineLimits.
 	FoldAfter time.Duration
 	FoldBlock int
 	// DomainTerm replaces the constant of that name, unless it is zero.
@@ -103,6 +103,8 @@ type Server struct {
 	requests  atomic.Int32  // in progress
 	abandoned atomic.Int64  // the time of day of the last Servers.Abandoned
 
+	awaitsShortage atomic.Bool // compactWhenShort is running
+
 	hints       hints
 	clientNodes sync.Map // ids.Node to *clientNode
 
@@ -114,6 +116,7 @@ type Server struct {
 	used      clock.Instant // when a request last needed the leadership
 	peeked    clock.Instant // when the last peek arrived that may have got a lease
 	collected clock.Instant // for the next leadership of this term
+	inline    *inlineQueue  // likewise; nil before the first
 	dropped   bool
 }
 

@@ -31,7 +31,10 @@ type MetadataDisks interface {
 // scan. A chore has a goroutine and timers only while it is due.
 type upkeep struct {
 	*tenure
-	propose proposeFunc
+	propose       proposeFunc
+	gate          *writeGate
+	inline        *inlineQueue
+	compactionDue func(meta.BlockTotals) bool // Server.compactionDue
 
 	choreMu      sync.Mutex // a leaf
 	due, running meta.Chores
@@ -67,8 +70,17 @@ func (s *Server) upkeepDue() (bool, error) {
 		dropping, err1 := v.Dropping()
 		inline, err2 := v.InlineBytes()
 		totals, err3 := v.BlockTotals()
-		return len(dropping) > 0 || inline >= uint64(s.cfg.FoldBlock) || totals.CompactionDue(), errors.Join(err1, err2, err3)
+		return len(dropping) > 0 || inline >= uint64(s.cfg.FoldBlock) || s.compactionDue(totals), errors.Join(err1, err2, err3)
 	})
+}
+
+// observe starts the chores that a command has made due.
+func (u *upkeep) observe(r *meta.Results) {
+	due := r.Due
+	if u.cfg.Blocks != nil && u.inline.add(r.Inline) {
+		due |= choreRecent
+	}
+	u.wake(due)
 }
 
 // wake starts chores, or makes them run once more. The caller does not hold tenure.mu.
@@ -93,6 +105,7 @@ func (u *upkeep) wake(due meta.Chores) {
 		{meta.ChoreIndex, "update the index", u.updateIndex},
 		{meta.ChoreSnapshots, "delete snapshots", u.dropSnapshots},
 		{meta.ChorePack, "move inline data to blocks", u.fold},
+		{choreRecent, "move recent inline data to blocks", u.foldRecent},
 		{meta.ChoreCompact, "compact blocks", u.compact},
 	} {
 		if start&c.Chores != 0 {

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -28,6 +29,8 @@ type upkeepRig struct {
 	turn  chan struct{} // guards the rest
 	index uint64
 	sizes map[ids.BlockName]uint32
+
+	ample atomic.Bool // space is
 
 	full     bool // the data directories are
 	fails    int  // proposals until the leadership ends; 0: no limit
@@ -109,6 +112,7 @@ func (r *upkeepRig) Sizes(_ context.Context, names []ids.BlockName) (sizes []uin
 
 func (*upkeepRig) Near(context.Context, ids.BlockName) ([]byte, func(), bool) { return nil, nil, false }
 func (*upkeepRig) Room() uint64                                               { return 1 << 40 }
+func (r *upkeepRig) Ample() bool                                              { return r.ample.Load() }
 func (*upkeepRig) Collected() clock.Instant                                   { return 0 }
 
 func (r *upkeepRig) MetadataRoom() uint64 {
@@ -118,12 +122,17 @@ func (r *upkeepRig) MetadataRoom() uint64 {
 	return indexRoom
 }
 
-// lead runs a new leader, with f as its client, until it has no more chores or ends.
-func (r *upkeepRig) lead(f func(l *leadership)) (idle bool) {
-	s := New(Config{Replica: r, State: NewState(r.db, upkeepSpace), Blocks: r, Log: slog.New(slog.DiscardHandler)})
-	l := newLeadership(s, 1)
+// startChores returns a new leader that has taken over.
+func startChores(r Replica, db *pebble.DB, b Blocks) *leadership {
+	l := newLeadership(New(Config{Replica: r, State: NewState(db, upkeepSpace), Blocks: b, Log: slog.New(slog.DiscardHandler)}), 1)
 	close(l.ready)
 	l.upkeep.wake(meta.AllChores)
+	return l
+}
+
+// lead runs a new leader, with f as its client, until it has no more chores or ends.
+func (r *upkeepRig) lead(f func(l *leadership)) (idle bool) {
+	l := startChores(r, r.db, r)
 	f(l)
 	for range 1000 {
 		synctest.Wait()

@@ -13,6 +13,14 @@ import (
 	"github.com/unum-os/unum/internal/store/block"
 )
 
+const (
+	// amplePart: space is ample while the free bytes are 1/amplePart of the stored ones. That is more than compaction
+	// leaves dead in all volumes together.
+	amplePart = 3
+	// ampleLeast is the fewest free bytes that are ample, so that compaction starts well before a small disk is full.
+	ampleLeast = 512 << 20
+)
+
 // LeaderBlocks returns a volume's blocks as its leader uses them for compaction.
 func (sp *Space) LeaderBlocks(v ids.Volume) LeaderBlocks {
 	return LeaderBlocks{volumeBlocks{sp.cfg.Blocks, v}, sp}
@@ -42,6 +50,12 @@ func (b LeaderBlocks) Collected() clock.Instant { return b.space.cfg.Collector.C
 
 // Room returns the free space for the volume's files.
 func (b LeaderBlocks) Room() uint64 { return b.space.of(b.of).free - client.Reserve }
+
+// Ample implements server.Compactable.
+func (b LeaderBlocks) Ample() bool {
+	a := b.space.of(b.of)
+	return a.free-client.Reserve >= max(ampleLeast, a.used/amplePart)
+}
 
 // volumeBlocks adapts the block store for a volume's client.
 type volumeBlocks struct {

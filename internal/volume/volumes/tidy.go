@@ -21,6 +21,9 @@ const (
 	tidySpan = 1 << 12
 	// tidyLeast is the fewest moved bytes for which a span is read. Pebble's own compactions reclaim the rest.
 	tidyLeast = 1 << 20
+	// tidyFresh is how long after a file's last change its inline data is probably still in a memtable or in the
+	// newest tables, where Pebble's own work removes it.
+	tidyFresh = 10 * time.Second
 	// tidyDelay lets a burst of moves finish first.
 	tidyDelay = time.Minute
 	// tidyRest is how many times longer the tidier rests than it works.
@@ -50,7 +53,11 @@ func NewTidier(db *pebble.DB, log *slog.Logger) *Tidier {
 func (t *Tidier) Moved(files []meta.Folded) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	now := clock.Wall().UnixNano()
 	for _, f := range files {
+		if time.Duration(now-f.Ctime).Abs() < tidyFresh {
+			continue
+		}
 		t.spans[f.Ino-f.Ino%tidySpan] += f.Bytes
 		t.bytes += f.Bytes
 	}
@@ -85,15 +92,20 @@ func (t *Tidier) Run(ctx context.Context) error {
 			if bytes < tidyLeast {
 				continue
 			}
-			if err := t.tidy(ctx, first); err != nil && ctx.Err() == nil {
+			if err := t.tidy(ctx, first, bytes); err != nil && ctx.Err() == nil {
 				t.log.Warn("cannot compact the metadata", "volume", uint64(first.Volume()), "err", err)
 			}
 		}
 	}
 }
 
-func (t *Tidier) tidy(ctx context.Context, first ids.Inode) (err error) {
+// tidy reads a span only if the moved bytes can be half of its space, so that its work follows what has moved.
+func (t *Tidier) tidy(ctx context.Context, first ids.Inode, moved uint64) error {
 	space := multiraft.NewSpace(first.Volume().Group())
+	taken, err := meta.ExtentSpace(t.db, space, first, first+tidySpan)
+	if moved < taken/2 {
+		return err
+	}
 	for from, end := first, first+tidySpan; from != end && err == nil && ctx.Err() == nil; {
 		began := time.Now()
 		from, err = meta.Tidy(ctx, t.db, space, from, end)

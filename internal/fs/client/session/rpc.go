@@ -218,6 +218,7 @@ func (s *Session) Apply(ctx context.Context, req vfs.Request, first State, ops [
 		}
 		if err = s.call(ctx, server.MethodApply, q, &r); err == nil {
 			s.Step()
+			s.packingLags.Store(!r.Packing)
 			if r.Busy && o.Busy != nil {
 				*o.Busy = Sent{seq, len(ops), first.ID}
 				return r, st, false, ErrBusy

@@ -116,6 +116,7 @@ type Session struct {
 	collections atomic.Uint64 // the volume's last garbage collection, as last reported
 	stored      atomic.Uint64 // collections when the current flush began to store blocks; see meta.Command.Stored
 	relocations atomic.Uint64 // the volume's compactions, as last reported
+	packingLags atomic.Bool   // the last reply to Apply lacked Packing
 
 	losses atomic.Uint64 // see State
 
@@ -332,6 +333,10 @@ func (s *Session) Expires() clock.Instant { return clock.Instant(s.expires.Load(
 
 // Alive reports whether that time has not come.
 func (s *Session) Alive() bool { return clock.Now() < s.Expires() }
+
+// PackingLags reports whether the leader does not keep up with inline data. It may be unable to store blocks, or be of
+// release 0.4, which leaves busy files to their writers.
+func (s *Session) PackingLags() bool { return s.packingLags.Load() }
 
 // Relocations returns a counter that grows when compaction has moved content of the volume.
 func (s *Session) Relocations() uint64 { return s.relocations.Load() }
