@@ -14,6 +14,7 @@ import (
 	"unsafe"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/kv"
 	"github.com/unum-os/unum/internal/fs/journal"
@@ -214,6 +215,7 @@ func TestOverwriteDoesNotGrowWithExtents(t *testing.T) {
 
 // A file is changed between the leader's replies and their arrival, while hardly anything stays cached.
 func TestPagesAgainstModel(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	for _, release04 := range []bool{false, true} {
 		w, r := newWorld(t), rand.New(rand.NewPCG(ownSeed(t), 0))
