@@ -19,6 +19,8 @@ const (
 	maxQueued = 16 << 20
 	// writeSize is how much goes to the disk in one write.
 	writeSize = 1 << 20
+	// copyLimit is the size from which a payload gets a write of its own, which then costs less than copying it.
+	copyLimit = 128 << 10
 )
 
 // Block is a name and its bytes.
@@ -349,6 +351,11 @@ func (s *Store) write(a *active, run []*pending, end int64) error {
 	defer writeBuffers.Put(bp)
 	buf, off := (*bp)[:0], a.size
 	var zeros [align]byte
+	emit := func(b []byte) error {
+		_, err := a.file.WriteAt(b, off)
+		off += int64(len(b))
+		return err
+	}
 	for i, r := range run {
 		at := off + int64(len(buf))
 		h := record{name: r.Name, length: uint32(len(r.Data)), crc: r.crc, durable: uint32(a.size)}
@@ -359,16 +366,24 @@ func (s *Store) write(a *active, run []*pending, end int64) error {
 		}
 		r.at = entry{segment: a.num, off: uint32(at), len: h.payload(), crc: r.crc}
 		buf = appendRecord(buf, &h, s.id, a.num, at)
-		buf = append(buf, r.Data...)
+		if len(r.Data) < copyLimit {
+			buf = append(buf, r.Data...)
+		} else {
+			for _, b := range [][]byte{buf, r.Data} {
+				if err := emit(b); err != nil {
+					return s.failed(a, err)
+				}
+			}
+			buf = buf[:0]
+		}
 		buf = append(buf, r.table...)
 		buf = append(buf, zeros[:r.span()-recordSize-r.at.len.body()]...)
-		if len(buf) < writeSize && i < len(run)-1 {
+		if len(buf) == 0 || len(buf) < writeSize && i < len(run)-1 {
 			continue
 		}
-		if _, err := a.file.WriteAt(buf, off); err != nil {
+		if err := emit(buf); err != nil {
 			return s.failed(a, err)
 		}
-		off += int64(len(buf))
 		buf = buf[:0]
 	}
 	if err := disk.SyncData(a.file); err != nil {
