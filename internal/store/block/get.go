@@ -27,6 +27,7 @@ type reader struct {
 	cacheHits, localReads, peerReads, decoded atomic.Uint64 // blocks read, by source
 	badPeer                                   atomic.Uint64 // answers that were not the requested block
 	reading                                   atomic.Int64  // reads of the local store under way
+	backgroundLatency                         latency       // of the peers' answers to repair and other background work
 
 	mu      sync.Mutex
 	fetches map[ids.BlockName]*fetch
@@ -204,6 +205,9 @@ func (rd *reader) findOnce(ctx context.Context, name ids.BlockName, buf *[ids.Ma
 	var failures []error
 	var into []byte // buf, once this node has turned out to hold a shard
 	silent, delay, began := false, rd.times.hedge, time.Now()
+	if buf == nil { // background work fills the link by itself, and a hedge would halve what it gets of it
+		delay = max(delay, slower*rd.backgroundLatency.get())
+	}
 	for asked, left := 0, len(nodes); left > 0; {
 		more, hedged := 1, false
 		select {
@@ -255,7 +259,7 @@ func (rd *reader) findOnce(ctx context.Context, name ids.BlockName, buf *[ids.Ma
 			continue
 		}
 		if hedged {
-			delay = min(2*delay, slowestHedge*rd.times.hedge)
+			delay = max(delay, min(2*delay, slowestHedge*rd.times.hedge))
 		}
 		for ; more > 0 && asked < len(nodes); more-- {
 			n := nodes[asked]
@@ -342,9 +346,13 @@ func (rd *reader) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, b
 	}
 	ctx, cancel := context.WithTimeout(ctx, rd.times.call)
 	defer cancel()
+	asked := time.Now()
 	data, err := rd.cfg.RPC.Call(ctx, n, MethodGet, nameMsg{Name: name}, nil, nil)
 	if err != nil {
 		return nil, nil, errs.Wrap(err, "get block from", n.String())
+	}
+	if buf == nil {
+		rd.backgroundLatency.add(time.Since(asked))
 	}
 	if erasure.IsShard(name, data) {
 		if shards, err := erasure.Parse(name, data); err == nil {

@@ -285,9 +285,11 @@ func (e *env) sendBlock(ctx context.Context, n ids.Node, m putMsg, block *buffer
 	return len(answer) > 0, nil
 }
 
-// latency is a moving average of the calls that completed a put's quorum. One slow replica does not
+// latency is a moving average of the calls that completed a put's quorum, or a get. One slow replica does not
 // raise it, because its substitute answers first.
 type latency struct{ mean atomic.Int64 }
+
+func (l *latency) get() time.Duration { return time.Duration(l.mean.Load()) }
 
 // add may lose one of two concurrent samples, which an average tolerates.
 func (l *latency) add(took time.Duration) {
@@ -298,7 +300,7 @@ func (l *latency) add(took time.Duration) {
 // hedgeDelay is how long a put waits before it asks one more node. When all disks or links are slow,
 // a fixed delay would send every block to every node and slow them further.
 func (l *latency) hedgeDelay(t times) time.Duration {
-	return max(t.grace, min(3*time.Duration(l.mean.Load()), t.call/3))
+	return max(t.grace, min(slower*l.get(), t.call/3))
 }
 
 // quorumError is the error of a put that did not reach Need.
