@@ -33,12 +33,14 @@ type chains struct {
 
 	resentBytes atomic.Uint64 // sent by the writer in place of a forwarder
 
-	mu      sync.Mutex // also guards the hops of all routes
-	routes  map[uint64]*route
-	heading map[ids.Node]int  // blocks that were sent to each head and are unanswered
-	lagging map[ids.Node]bool // nodes that had not confirmed their last large block when its put succeeded
-	broken  map[edge]avoidance
-	latest  struct{ began, ended time.Time } // the last put of a large block that succeeded
+	mu       sync.Mutex // also guards the hops of all routes
+	routes   map[uint64]*route
+	heading  map[ids.Node]int  // blocks that were sent to each head and are unanswered
+	lagging  map[ids.Node]bool // nodes that had not confirmed their last large block when its put succeeded
+	broken   map[edge]avoidance
+	arrived  map[edge]time.Time               // when a block last arrived over each edge
+	headTook time.Duration                    // by the last head that confirmed a block
+	latest   struct{ began, ended time.Time } // the last put of a large block that succeeded
 }
 
 // edge is the way from a forwarder to its successor.
@@ -51,7 +53,8 @@ type avoidance struct {
 }
 
 func newChains(e *env, tasks *tasks) *chains {
-	return &chains{env: e, tasks: tasks, routes: map[uint64]*route{}, heading: map[ids.Node]int{}, lagging: map[ids.Node]bool{}, broken: map[edge]avoidance{}}
+	return &chains{env: e, tasks: tasks, routes: map[uint64]*route{}, heading: map[ids.Node]int{}, lagging: map[ids.Node]bool{}, broken: map[edge]avoidance{},
+		arrived: map[edge]time.Time{}}
 }
 
 // plan arranges the peers among holders in chains. The caller must deliver or end each hop of the route. The route of
@@ -112,6 +115,9 @@ func (cs *chains) serveForwarded(_ context.Context, from ids.Node, req, _ []byte
 	h := r.hopTo(m.To)
 	if h == nil || h.prev == nil || h.prev.node != from {
 		return nil, nil, errs.E(errs.Invalid, "report forwarded block", short(r.msg.Name), "%v was not asked to forward it to %v", from, m.To)
+	}
+	if m.Durable {
+		cs.arrived[edge{from, m.To}] = time.Now()
 	}
 	select {
 	case h.reports <- m:

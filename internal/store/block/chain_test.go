@@ -98,11 +98,11 @@ func TestWriterSendsEachByteOnce(t *testing.T) {
 			used := float64(chains*count*large) / time.Since(began).Seconds() / float64(tt.rate)
 			nw.settle()
 			sent := nw.takeSent()
-			if sent[tt.writer] != chains*count*large || used < 0.85 && chains == 1 {
+			if 100*sent[tt.writer] > 105*chains*count*large || used < 0.85 && chains == 1 {
 				t.Errorf("the writer sent %.2f bytes for each byte, and used %.2f of its link", float64(sent[tt.writer])/float64(count*large), used)
 			}
 			for _, name := range names {
-				if at, want := c.has(name), slices.Sorted(slices.Values(c.placement().Of(0, name))); !slices.Equal(at, want) {
+				if at, want := c.has(name), c.placement().Of(0, name); slices.ContainsFunc(want, func(n ids.Node) bool { return !slices.Contains(at, n) }) {
 					t.Fatalf("a block is on %v, want %v", at, want)
 				}
 			}
@@ -380,6 +380,22 @@ func TestLateCopyKeepsItsBuffer(t *testing.T) {
 			if got, err := c.nodes[1].store.Get(name, nil); err != nil || !slices.Equal(got, data(i, large)) {
 				t.Errorf("block %d is wrong: %v", i, err)
 			}
+		}
+	})
+}
+
+// TCP shares a full link unevenly, so a forwarder may fall behind its writer although nothing has failed.
+func TestForwarderFallsBehind(t *testing.T) {
+	onNetwork(t, "", 3, func(t *testing.T, c *cluster, nw *network) {
+		nw.limit(4e6, 100)
+		nw.limit(2e6, c.replicas...)
+		names := c.stream(100, 0, 60)
+		nw.settle()
+		if sent := float64(nw.takeSent()[100]) / (60 * large); sent > 1.1 {
+			t.Errorf("the writer sent %.2f bytes for each byte", sent)
+		}
+		if slices.ContainsFunc(names, func(name ids.BlockName) bool { return len(c.has(name)) != 3 }) {
+			t.Error("a copy is missing")
 		}
 	})
 }

@@ -35,7 +35,7 @@ type writer struct {
 }
 
 // Put stores data for a volume on all live replicas and returns its name when all have synced
-// it, or Need of all have and the rest have failed or been silent for 250 ms.
+// it, or Need of all have and the rest have failed or been silent for 250 ms (see route.grace).
 // Copies may still be on their way then: the caller must not change data any
 // more. It fails with class NoQuorum when fewer than Need can have it, NoSpace
 // when a needed one is full, TooLarge, or Timeout or Interrupted when ctx ends;
@@ -135,7 +135,7 @@ wait:
 				wr.putLatency.add(r.took)
 			}
 			if got == need && left > 0 {
-				t := time.NewTimer(wr.times.grace)
+				t := time.NewTimer(route.grace())
 				defer t.Stop()
 				grace = t.C
 			}

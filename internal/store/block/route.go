@@ -68,6 +68,17 @@ func (r *route) limit() time.Duration {
 	return r.times.call
 }
 
+// grace returns how long a put that has just reached its quorum waits for the other copies. On slow links each hop takes
+// long, and a writer that did not wait would fill the forwarders' queues.
+func (r *route) grace() time.Duration {
+	if len(r.hops) < 2 {
+		return r.times.grace
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return max(r.times.grace, min(r.headTook, time.Since(r.began)))
+}
+
 // deliver returns when the hop's node has the block durably, or cannot get it.
 func (r *route) deliver(ctx context.Context, h *hop) (result putResult) {
 	if h.prev != nil {
@@ -183,6 +194,9 @@ func (r *route) end(h *hop, err error) {
 		close(h.dropped)
 	}
 	if h.prev == nil {
+		if h.durable {
+			r.headTook = h.ended.Sub(r.began)
+		}
 		if r.heading[h.node]--; r.heading[h.node] == 0 {
 			delete(r.heading, h.node)
 		}
@@ -215,14 +229,27 @@ func (r *route) recordSuccess() {
 	}
 }
 
-// moving reports whether a copy is late only because the links are full. Another copy would then slow all down further.
-func (r *route) moving() bool { return slices.ContainsFunc(r.hops, r.hopMoving) }
+// moving reports whether a copy is late only because the links are full. A substitute would then slow all down further.
+func (r *route) moving() bool {
+	if len(r.hops) == 0 {
+		return false
+	}
+	r.mu.Lock()
+	overtaken := r.overtaken()
+	r.mu.Unlock()
+	return !overtaken && slices.ContainsFunc(r.hops, r.hopMoving)
+}
 
-// hopMoving is moving for one hop. It judges the transfer for which the hop waits, which may be a predecessor's.
+// overtaken reports whether a later block has been much faster, so that the slow link cannot be the writer's. The caller
+// holds mu.
+func (r *route) overtaken() bool {
+	return r.latest.began.After(r.began) && slower*r.latest.ended.Sub(r.latest.began) < time.Since(r.began)
+}
+
+// hopMoving reports whether the transfer for which a hop waits makes progress. That may be a predecessor's.
 func (r *route) hopMoving(h *hop) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now := time.Now()
 	if !h.ended.IsZero() {
 		return false
 	}
@@ -230,15 +257,19 @@ func (r *route) hopMoving(h *hop) bool {
 		if h.prev == nil {
 			return true // its goroutine has yet to run
 		}
-		if ended := h.prev.ended; !ended.IsZero() { // the writer cannot see this link, and expects it to be like the earlier ones
-			return h.prev.forwards && now.Sub(ended) < slower*ended.Sub(r.began)
+		if !h.prev.ended.IsZero() {
+			return r.forwardMoving(h)
 		}
 	}
-	if l := r.latest; l.began.After(r.began) && slower*l.ended.Sub(l.began) < now.Sub(r.began) {
-		return false // a later block was much faster, so the slow link is not the writer's
-	}
 	if delivered := r.cfg.RPC.Delivered(h.node); delivered >= h.delivered+minProgress {
-		h.delivered, h.moved = delivered, now
+		h.delivered, h.moved = delivered, time.Now()
 	}
-	return now.Sub(h.moved) < r.hedge/2 // so that those who look at the same time agree
+	return !r.overtaken() && time.Since(h.moved) < r.hedge/2 // half, so that those who look at the same time agree
+}
+
+// forwardMoving is hopMoving for a hop whose predecessor has ended. The writer cannot see that link, and expects blocks to
+// cross it about as fast as its own. The caller holds mu.
+func (r *route) forwardMoving(h *hop) bool {
+	silence := min(time.Since(h.prev.ended), time.Since(r.arrived[edge{h.prev.node, h.node}]))
+	return h.prev.forwards && silence < max(r.hedge/2, slower*h.prev.ended.Sub(r.began), slower*r.headTook)
 }
