@@ -35,8 +35,9 @@ type chains struct {
 
 	mu       sync.Mutex // also guards the hops of all routes
 	routes   map[uint64]*route
-	heading  map[ids.Node]int  // blocks that were sent to each head and are unanswered
-	lagging  map[ids.Node]bool // nodes that had not confirmed their last large block when its put succeeded
+	heading  map[ids.Node]int           // blocks that were sent to each head and are unanswered
+	hedging  map[ids.Node]chan struct{} // see hedgeTurn
+	lagging  map[ids.Node]bool          // nodes that had not confirmed their last large block when its put succeeded
 	broken   map[edge]avoidance
 	arrived  map[edge]time.Time               // when a block last arrived over each edge
 	headTook time.Duration                    // by the last head that confirmed a block
@@ -54,7 +55,7 @@ type avoidance struct {
 
 func newChains(e *env, tasks *tasks) *chains {
 	return &chains{env: e, tasks: tasks, routes: map[uint64]*route{}, heading: map[ids.Node]int{}, lagging: map[ids.Node]bool{}, broken: map[edge]avoidance{},
-		arrived: map[edge]time.Time{}}
+		arrived: map[edge]time.Time{}, hedging: map[ids.Node]chan struct{}{}}
 }
 
 // plan arranges the peers among holders in chains. The caller must deliver or end each hop of the route. The route of
@@ -124,6 +125,17 @@ func (cs *chains) serveForwarded(_ context.Context, from ids.Node, req, _ []byte
 	default: // a repetition
 	}
 	return nil, nil, nil
+}
+
+// hedgeTurn returns the semaphore that lets one seemingly stalled block at a time be sent to a node. After a real stall,
+// the blocks follow each other quickly. On a link that was only full, the others arrive while the first is queued.
+func (cs *chains) hedgeTurn(n ids.Node) chan struct{} {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if cs.hedging[n] == nil {
+		cs.hedging[n] = make(chan struct{}, 1)
+	}
+	return cs.hedging[n]
 }
 
 // avoid keeps an edge out of the next chains.

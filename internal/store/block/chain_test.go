@@ -399,3 +399,16 @@ func TestForwarderFallsBehind(t *testing.T) {
 		}
 	})
 }
+
+// When a full link loses packets, all connections stand still for a while, which looks like stalled heads.
+func TestPausedLinkCausesFewHedges(t *testing.T) {
+	onNetwork(t, "", 3, func(t *testing.T, c *cluster, nw *network) {
+		nw.limit(4e6, c.replicas...)
+		nw.up[1] = time.Now().Add(time.Second)
+		c.stream(1, 0, 12)
+		nw.settle()
+		if hedged := nw.takeSent()[1]/large - 12; hedged == 0 || hedged > 2 {
+			t.Errorf("%d blocks were sent twice", hedged)
+		}
+	})
+}

@@ -123,6 +123,7 @@ func (r *route) follow(ctx context.Context, h *hop) putResult {
 	look := time.NewTicker(r.hedge)
 	defer look.Stop()
 	way, dropped := edge{h.prev.node, h.node}, h.prev.dropped
+	var turn chan struct{}         // not nil while the hop seems stalled, and waits for its turn
 	var bypassed chan bypassResult // nil until the bypass has begun
 	for {
 		select {
@@ -139,9 +140,17 @@ func (r *route) follow(ctx context.Context, h *hop) putResult {
 		case <-dropped:
 			dropped = nil
 		case <-look.C:
+			if bypassed == nil && !r.hopMoving(h) {
+				turn = r.hedgeTurn(h.node)
+			}
+			continue
+		case turn <- struct{}{}:
 			if r.hopMoving(h) {
+				<-turn
+				turn = nil
 				continue
 			}
+			defer func(taken chan struct{}) { <-taken }(turn)
 		case b := <-bypassed:
 			if b.err == nil && b.sent && r.confirmed(h.prev) { // both nodes work, but not the way between them
 				r.avoid(way)
@@ -150,7 +159,7 @@ func (r *route) follow(ctx context.Context, h *hop) putResult {
 		case <-ctx.Done():
 			return putResult{err: gaveUp(ctx, "put block", r.msg.Name)}
 		}
-		if bypassed == nil {
+		if turn = nil; bypassed == nil {
 			bypassed = r.startBypass(ctx, h)
 		}
 	}
