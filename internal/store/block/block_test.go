@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -776,7 +777,7 @@ func TestHungReadKeepsItsBuffer(t *testing.T) {
 			t.Fatalf("%d bytes, %v", len(got), err)
 		}
 		done()
-		buf := spare.Get().(*[ids.MaxBlock]byte)
+		buf := (*[ids.MaxBlock]byte)(buffer.New(ids.MaxBlock).Data)
 		clear(buf[:])
 		goOn()
 		synctest.Wait()

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/erasure"
@@ -42,8 +43,8 @@ type fetch struct {
 	waiters int  // guarded by reader.mu
 	keep    bool // in the cache; guarded by reader.mu
 	cancel  context.CancelFunc
-	done    chan struct{} // closed when data and err are final
-	data    *held         // used once for each waiter
+	done    chan struct{}  // closed when data and err are final
+	data    *buffer.Buffer // has a reference for each waiter
 	err     error
 }
 
@@ -57,7 +58,7 @@ func (rd *reader) Get(ctx context.Context, name ids.BlockName) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return h.data, nil // and h is never let go
+	return h.Data, nil // and h is never released
 }
 
 // Borrow is Get for a caller that calls done when it no longer needs the bytes, whose memory is then reused. once says
@@ -67,7 +68,7 @@ func (rd *reader) Borrow(ctx context.Context, name ids.BlockName, once bool) (da
 	if err != nil {
 		return nil, nil, err
 	}
-	return h.data, h.release, nil
+	return h.Data, h.Release, nil
 }
 
 // Near is Borrow for a block that this node has; it reports whether there is one.
@@ -79,8 +80,8 @@ func (rd *reader) Near(ctx context.Context, name ids.BlockName) (data []byte, do
 	return data, done, err == nil
 }
 
-// get returns the block with one use, which the caller may release. keep says that the block is worth caching.
-func (rd *reader) get(ctx context.Context, name ids.BlockName, keep bool) (*held, error) {
+// get returns the block with one reference, which the caller may release. keep says that the block is worth caching.
+func (rd *reader) get(ctx context.Context, name ids.BlockName, keep bool) (*buffer.Buffer, error) {
 	rd.activity.record()
 	if h := rd.cache.get(name); h != nil {
 		rd.cacheHits.Add(1)
@@ -121,18 +122,22 @@ func (rd *reader) get(ctx context.Context, name ids.BlockName, keep bool) (*held
 // runFetch finds a block and hands it to the fetch's waiters. It also stores the block if repair wants it.
 func (rd *reader) runFetch(ctx context.Context, name ids.BlockName, f *fetch) {
 	defer f.cancel()
+	var memory *buffer.Buffer
 	var buf *[ids.MaxBlock]byte
 	if rd.cfg.Local != nil {
-		buf = spare.Get().(*[ids.MaxBlock]byte)
+		memory = buffer.New(ids.MaxBlock)
+		buf = (*[ids.MaxBlock]byte)(memory.Data)
 	}
 	got, err := rd.find(ctx, name, buf)
 	if f.err = err; err == nil {
-		f.data = hold(got.data, buf)
-		defer f.data.release()
+		f.data = hold(got.data, memory)
+		defer f.data.Release()
 	}
 	rd.mu.Lock()
 	if err == nil {
-		f.data.uses.Add(int32(f.waiters))
+		for range f.waiters {
+			f.data.Retain()
+		}
 		if f.keep {
 			rd.cache.put(name, f.data)
 		}
@@ -146,7 +151,7 @@ func (rd *reader) runFetch(ctx context.Context, name ids.BlockName, f *fetch) {
 		return
 	}
 	if of, wanted := rd.list.lookup(name); wanted { // repair need not fetch it again; if this fails it does
-		_ = rd.local.restoreCopy(of, name, f.data.data)
+		_ = rd.local.restoreCopy(of, name, f.data.Data)
 	}
 }
 
@@ -205,7 +210,7 @@ func (rd *reader) findOnce(ctx context.Context, name ids.BlockName, buf *[ids.Ma
 	var failures []error
 	var into []byte // buf, once this node has turned out to hold a shard
 	silent, delay, began := false, rd.times.hedge, time.Now()
-	if buf == nil { // background work fills the link by itself, and a hedge would halve what it gets of it
+	if buf == nil && rd.cfg.Local != nil { // background work fills the link by itself, and a hedge would halve what it gets of it
 		delay = max(delay, slower*rd.backgroundLatency.get())
 	}
 	for asked, left := 0, len(nodes); left > 0; {

@@ -33,8 +33,8 @@ func (rr *rangeReader) ReadRanges(ctx context.Context, ranges []blockrange.Range
 		r := &ranges[i]
 		if h := rr.blocks.cache.get(r.Name); h != nil {
 			rr.blocks.cacheHits.Add(1)
-			err := r.Fill(h.data)
-			if h.release(); err != nil {
+			err := r.Fill(h.Data)
+			if h.Release(); err != nil {
 				return i, err
 			}
 			q.states[i].done = true

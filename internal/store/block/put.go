@@ -162,7 +162,7 @@ wait:
 		wr.degraded.Add(1)
 	}
 	if wr.cfg.Local == nil { // what was written is often read, and there is no other copy near
-		wr.cache.put(name, hold(bytes.Clone(data), nil))
+		wr.cache.put(name, buffer.Of(bytes.Clone(data)))
 	}
 	return name, nil
 }

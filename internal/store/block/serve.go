@@ -40,12 +40,11 @@ type hasMsg struct {
 	Volume ids.Volume `cbor:"1,keyasint,omitempty"`
 }
 
-// server answers the peers' puts and gets, and their questions about the pieces on this node.
+// server answers the peers' gets, and their questions about the pieces on this node.
 type server struct {
 	*env
-	local    *localStore
-	ledger   *Ledger
-	activity *activity
+	local  *localStore
+	ledger *Ledger
 }
 
 func (sv *server) serveGet(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {

@@ -103,7 +103,7 @@ func assemble(cfg Config) *Store {
 		repairer: &repairer{env: e, local: local, ledger: ledger, list: list, schedule: schedule, census: census, maker: maker,
 			journals: journals, throttle: &throttle{activity: activity}},
 		census:   census,
-		server:   &server{env: e, local: local, ledger: ledger, activity: activity},
+		server:   &server{env: e, local: local, ledger: ledger},
 		receiver: newReceiver(e, local, ledger, tasks, activity),
 	}
 }
