@@ -26,8 +26,8 @@ func BenchmarkOverwrite(b *testing.B) {
 			w, r := newWorld(b), rand.New(rand.NewPCG(1, 0))
 			im := w.newImage("image", extents, 256, 0)
 			c := w.client(1)
-			c.flusher.foldAt = 64 << 10 // so that the smaller file is folded too
 			fh := w.open(c, im.ino)
+			w.ok(c.Fallocate(w.ctx, who, im.ino, fh, 0, 256<<20, 0)) // the leader folds only files of some size
 			w.wantExtents(c, im, 0, 1)
 			db := w.host.State()
 			w.ok(db.Flush())
