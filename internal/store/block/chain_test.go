@@ -390,6 +390,9 @@ func TestForwarderFallsBehind(t *testing.T) {
 		nw.limit(4e6, 100)
 		nw.limit(2e6, c.replicas...)
 		names := c.stream(100, 0, 60)
+		if late := c.nodes[100].stats().Degraded; late > 3 {
+			t.Errorf("the writer ran ahead of %d blocks", late)
+		}
 		nw.settle()
 		if sent := float64(nw.takeSent()[100]) / (60 * large); sent > 1.1 {
 			t.Errorf("the writer sent %.2f bytes for each byte", sent)

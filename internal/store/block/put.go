@@ -35,7 +35,7 @@ type writer struct {
 }
 
 // Put stores data for a volume on all live replicas and returns its name when all have synced
-// it, or Need of all have and the rest have failed or been silent for 250 ms (see route.grace).
+// it, or Need of all have and the rest have failed or been silent for 250 ms (see route.keepingUp).
 // Copies may still be on their way then: the caller must not change data any
 // more. It fails with class NoQuorum when fewer than Need can have it, NoSpace
 // when a needed one is full, TooLarge, or Timeout or Interrupted when ctx ends;
@@ -118,7 +118,7 @@ func (wr *writer) putOnce(ctx context.Context, v ids.Volume, block *buffer.Buffe
 	var failures []error
 	slow := time.NewTicker(hedge)
 	defer slow.Stop()
-	var grace <-chan time.Time
+	var grace <-chan time.Time // ticks once Need is reached
 wait:
 	for left > 0 && got+left+len(live) >= need {
 		select {
@@ -135,7 +135,7 @@ wait:
 				wr.putLatency.add(r.took)
 			}
 			if got == need && left > 0 {
-				t := time.NewTimer(route.grace())
+				t := time.NewTicker(wr.times.grace)
 				defer t.Stop()
 				grace = t.C
 			}
@@ -144,7 +144,9 @@ wait:
 				ask()
 			}
 		case <-grace:
-			break wait
+			if !route.keepingUp() {
+				break wait
+			}
 		case <-ctx.Done():
 			cancel()
 			return name, gaveUp(ctx, "put block", name)

@@ -17,6 +17,9 @@ const (
 	minProgress = 16 << 10
 	// slower is how many times as long as a comparable transfer one may take before it counts as stalled.
 	slower = 3
+	// chainCalls is how many times the limit of a call a forwarded block may take. It waits in several queues, and a
+	// timeout wastes what has been sent. Stalls are noticed long before.
+	chainCalls = 2
 )
 
 // route is the way of one block to its holders. Only its hops change after chains.plan.
@@ -60,23 +63,12 @@ func (r *route) hopTo(n ids.Node) *hop {
 	return nil
 }
 
-// limit returns how long the copies may take. After a forwarded call has timed out, the writer needs time for its own.
+// limit returns how long the copies may take.
 func (r *route) limit() time.Duration {
 	if len(r.hops) > 1 {
-		return 2 * r.times.call
+		return chainCalls * r.times.call
 	}
 	return r.times.call
-}
-
-// grace returns how long a put that has just reached its quorum waits for the other copies. On slow links each hop takes
-// long, and a writer that did not wait would fill the forwarders' queues.
-func (r *route) grace() time.Duration {
-	if len(r.hops) < 2 {
-		return r.times.grace
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return max(r.times.grace, min(r.headTook, time.Since(r.began)))
 }
 
 // deliver returns when the hop's node has the block durably, or cannot get it.
@@ -267,7 +259,7 @@ func (r *route) hopMoving(h *hop) bool {
 			return true // its goroutine has yet to run
 		}
 		if !h.prev.ended.IsZero() {
-			return r.forwardMoving(h)
+			return r.forwardMoving(h, r.hedge/2)
 		}
 	}
 	if delivered := r.cfg.RPC.Delivered(h.node); delivered >= h.delivered+minProgress {
@@ -276,9 +268,22 @@ func (r *route) hopMoving(h *hop) bool {
 	return !r.overtaken() && time.Since(h.moved) < r.hedge/2 // half, so that those who look at the same time agree
 }
 
-// forwardMoving is hopMoving for a hop whose predecessor has ended. The writer cannot see that link, and expects blocks to
-// cross it about as fast as its own. The caller holds mu.
-func (r *route) forwardMoving(h *hop) bool {
+// keepingUp reports whether a copy that is still being forwarded advances about as fast as the writer's own transfers. A
+// put then waits for it. A writer that ran ahead on full links would crowd out the forwarders until their calls time out.
+func (r *route) keepingUp() bool {
+	if len(r.hops) < 2 {
+		return false
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.ContainsFunc(r.hops, func(h *hop) bool {
+		return h.ended.IsZero() && h.prev != nil && h.prev.durable && r.forwardMoving(h, 0)
+	})
+}
+
+// forwardMoving reports whether blocks arrive from a hop's predecessor, which has ended. The writer cannot see that link,
+// and tolerates a silence of least, or of a few times what its own transfers take. The caller holds mu.
+func (r *route) forwardMoving(h *hop, least time.Duration) bool {
 	silence := min(time.Since(h.prev.ended), time.Since(r.arrived[edge{h.prev.node, h.node}]))
-	return h.prev.forwards && silence < max(r.hedge/2, slower*h.prev.ended.Sub(r.began), slower*r.headTook)
+	return h.prev.forwards && silence < max(least, slower*h.prev.ended.Sub(r.began), slower*r.headTook)
 }

@@ -162,7 +162,7 @@ func (rc *receiver) forward(m putMsg, block *buffer.Buffer) {
 	if m.Chain = nil; len(chain.Rest) > 1 {
 		m.Chain = &chainMsg{Writer: chain.Writer, Put: chain.Put, Rest: chain.Rest[1:]}
 	}
-	ctx, cancel := context.WithTimeout(rc.tasks.ctx, rc.times.call)
+	ctx, cancel := context.WithTimeout(rc.tasks.ctx, chainCalls*rc.times.call)
 	defer cancel()
 	var err error
 	if report.Forwards, err = rc.sendBlock(ctx, report.To, m, block); err == nil {
