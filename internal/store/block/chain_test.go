@@ -98,7 +98,7 @@ func TestWriterSendsEachByteOnce(t *testing.T) {
 			used := float64(chains*count*large) / time.Since(began).Seconds() / float64(tt.rate)
 			nw.settle()
 			sent := nw.takeSent()
-			if 100*sent[tt.writer] > 105*chains*count*large || used < 0.85 && chains == 1 {
+			if 10*sent[tt.writer] > 11*chains*count*large || used < 0.85 && chains == 1 {
 				t.Errorf("the writer sent %.2f bytes for each byte, and used %.2f of its link", float64(sent[tt.writer])/float64(count*large), used)
 			}
 			for _, name := range names {

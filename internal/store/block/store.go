@@ -43,7 +43,9 @@ type Client struct {
 // New makes a store, and registers its handlers. It starts nothing.
 func New(cfg Config) *Store {
 	s := assemble(cfg)
-	cfg.RPC.Handle(methodForwarded, s.writer.chains.serveForwarded)
+	if cfg.RPC != nil {
+		cfg.RPC.Handle(methodForwarded, s.writer.chains.serveForwarded)
+	}
 	if cfg.Local != nil {
 		cfg.RPC.HandleBorrowing(MethodPut, s.receiver.servePut)
 		cfg.RPC.Handle(methodAwait, s.receiver.serveAwait)
