@@ -56,6 +56,7 @@ type backlog struct {
 
 	uncut    atomic.Int64 // by how much bytes has grown since the last cut
 	reserved atomic.Int64 // what the writes in progress may add to that; see fileWriter.paced
+	stored   atomic.Int64 // bytes of blocks, ever
 	room     broadcast    // wakes the writers that are held back
 
 	// namesDue asks for the flush of the oldest pending name change. With a timer for each batch, those of flushed
@@ -88,8 +89,8 @@ type batch struct {
 	journal.Batch
 	inodes map[ids.Inode]*inode
 
-	awaited bool      // by a program's sync
-	began   time.Time // when the storing of its content did
+	awaited bool         // by a program's sync
+	began   progressMark // when the storing of its content did
 }
 
 // eachNamed calls f under the inode's lock, once for each of the name changes that affect it.
@@ -121,7 +122,22 @@ func (bl *backlog) clean() bool {
 	return bl.journal.Empty() && len(bl.turn) == 0
 }
 
-// pace adjusts the limit to the speed at which a batch was stored and committed, unless that was too small to tell.
+// progressMark is an instant, and backlog.stored at that instant.
+type progressMark struct {
+	at     time.Time
+	stored int64
+}
+
+func (bl *backlog) mark() progressMark { return progressMark{time.Now(), bl.stored.Load()} }
+
+// paceAfter is pace for a committed batch. It counts the blocks of its neighbours, which have shared the link with it,
+// except one that may have been nearly stored when it began.
+func (bl *backlog) paceAfter(b *batch) {
+	now := bl.mark()
+	bl.pace(max(b.Bytes(), int(now.stored-b.began.stored)-ids.MaxBlock), now.at.Sub(b.began.at))
+}
+
+// pace adjusts the limit to the speed of a flush, unless that was too small to tell.
 func (bl *backlog) pace(bytes int, took time.Duration) {
 	if 2*int64(bytes) >= bl.limit.Load() {
 		bl.limit.Store(int64(min(max(float64(bytes)*flushWithin.Seconds()/took.Seconds(), float64(bl.cfg.minBacklog())), maxDirty)))
@@ -265,7 +281,7 @@ func (bl *backlog) logChange(req vfs.Request, in *inode, p *journal.Pending, e *
 func (bl *backlog) takeBatch() (b batch) {
 	bl.cut.Lock()
 	defer bl.cut.Unlock()
-	b.End, b.began = bl.log.Cut(), time.Now()
+	b.End, b.began = bl.log.Cut(), bl.mark()
 	bl.uncut.Store(0)
 	bl.room.signal()
 	bl.ledger.Cut()

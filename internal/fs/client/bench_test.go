@@ -48,3 +48,13 @@ func BenchmarkCommit(b *testing.B) {
 		w.commit(batch, 0, guards, writes...)
 	}
 }
+
+// BenchmarkSyncedWrite appends to a log and syncs it, as a database does.
+func BenchmarkSyncedWrite(b *testing.B) {
+	w := newWorld(b)
+	f, page := w.durableFile(w.client(1), ids.RootInode, "log"), make([]byte, 4096)
+	for i := 0; b.Loop(); i++ {
+		w.ok(f.write(i%512*len(page), page))
+		w.ok(f.sync())
+	}
+}

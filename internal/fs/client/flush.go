@@ -172,7 +172,7 @@ func (fl *flusher) flushBatch(ctx context.Context, req vfs.Request, first sessio
 		}
 		err = cmp.Or(err, fl.checkResult(&ops[i], &results[i]))
 	}
-	fl.backlog.pace(b.Bytes(), time.Since(b.began))
+	fl.backlog.paceAfter(&b)
 	fl.backlog.commit(s, &b, after)
 	return sent, err
 }

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"sync"
-	"time"
 
 	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -74,7 +73,7 @@ func (fl *flusher) putter(buf *buffer.Buffer) (put func(context.Context, []byte)
 
 // upload is the storing of a block ahead of its flush.
 type upload struct {
-	began       time.Time
+	began       progressMark
 	collections uint64        // the volume's, before it began; see meta.Command.Stored
 	done        chan struct{} // closed when the following fields are set
 	stored      bool          // otherwise the flush stores the block, and reports the error
@@ -95,7 +94,7 @@ func (fl *flusher) storeAhead(s session.State, in *inode, p *journal.Pending, of
 		return
 	}
 	for _, b := range p.Seal(off, end) {
-		u := &upload{began: time.Now(), collections: fl.sess.Collections(), done: make(chan struct{})}
+		u := &upload{began: fl.backlog.mark(), collections: fl.sess.Collections(), done: make(chan struct{})}
 		b.Upload = u
 		fl.queuedAhead.Add(1)
 		go fl.runUpload(s, in, b, u)
@@ -131,6 +130,7 @@ func (fl *flusher) runUpload(s session.State, in *inode, b *journal.Block, u *up
 	u.name, err = put(ctx, buf.Data)
 	if u.stored = err == nil; u.stored {
 		fl.sess.Step()
+		fl.backlog.stored.Add(int64(b.Size()))
 		fl.progress.Step()
 	}
 }
@@ -141,7 +141,7 @@ func (fl *flusher) storeBlocks(ctx context.Context, s session.State, from *batch
 	for _, b := range blocks {
 		if u, ok := b.Upload.(*upload); ok {
 			fl.sess.StoredSince(u.collections)
-			if ahead = append(ahead, b); u.began.Before(from.began) {
+			if ahead = append(ahead, b); u.began.at.Before(from.began.at) {
 				from.began = u.began
 			}
 		} else {
@@ -222,6 +222,7 @@ func (fl *flusher) putBlocks(ctx context.Context, s session.State, blocks []*jou
 			b.Stored(name)
 			fl.progress.Step()
 			fl.flushed.Add(uint64(b.Size()))
+			fl.backlog.stored.Add(int64(b.Size()))
 			mu.Lock()
 			fl.packed[name] = b
 			mu.Unlock()

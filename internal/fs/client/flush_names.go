@@ -45,7 +45,7 @@ func (fl *flusher) flushNames(ctx context.Context, req vfs.Request, s session.St
 	fl.unanswered = nf
 	err := fl.resend(ctx, req, s)
 	if err == nil {
-		fl.backlog.pace(b.Bytes(), time.Since(nf.began))
+		fl.backlog.paceAfter(&nf.batch)
 		fl.count.flushes.Observe(time.Since(began).Seconds())
 	}
 	return err

@@ -163,6 +163,16 @@ func TestPendingSuitsTheLine(t *testing.T) {
 	}
 }
 
+// A batch that has shared the link with the next one's blocks must not make the link seem slower than it is.
+func TestPaceCountsOverlappingBatches(t *testing.T) {
+	bl := newWorld(t).manualClient(1).backlog
+	b := batch{began: progressMark{at: time.Now().Add(-time.Hour)}}
+	bl.stored.Store(3600 * 10 << 20)
+	if bl.paceAfter(&b); bl.limit.Load() < 14<<20 || bl.limit.Load() > 15<<20 {
+		t.Errorf("at 10 MiB/s, %d bytes may be pending", bl.limit.Load())
+	}
+}
+
 // Where nothing is left but the reserve, no file is made: its name would take from that.
 func TestFullDiskTakesNoNames(t *testing.T) {
 	w := newWorld(t)
