@@ -18,7 +18,9 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/blockrange"
 	"github.com/unum-os/unum/internal/store/diskcache"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/erasure"
+	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -365,4 +367,23 @@ func FuzzDecodeSpans(f *testing.F) {
 			t.Fatalf("accepted %v", spans)
 		}
 	})
+}
+
+func BenchmarkReadRange(b *testing.B) {
+	store, err := segment.Open(segment.Config{Dir: b.TempDir(), Paged: func() bool { return true }})
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer store.Close()
+	s := assemble(Config{Self: 1, Local: disks.Single(store), Placement: func() *placement.Map { return &placement.Map{} }})
+	ranges := []blockrange.Range{{From: page, Dst: make([]byte, page)}}
+	if err := store.Put(ranges[0].Name, data(1, ids.MaxBlock)); err != nil {
+		b.Fatal(err)
+	}
+	b.ReportAllocs()
+	for b.Loop() {
+		if _, err := s.ReadRanges(b.Context(), ranges); err != nil {
+			b.Fatal(err)
+		}
+	}
 }
