@@ -45,6 +45,7 @@ type mountParts struct {
 	sessions *sessionfs.Tree
 	fuse     *fusefs.Mount
 	mounted  atomic.Bool
+	founds   bool // this daemon creates the cluster
 	watch    *watch.Service
 	shared   *sharefs.Service // the gateways' view
 }
@@ -89,6 +90,7 @@ func (t *mountParts) committedAttr(ctx context.Context, ino ids.Inode) (a meta.A
 // layers above the mount.
 func (t *mountParts) open(undo *cleanup, status procfs.Config) (err error) {
 	f := t.fs
+	t.founds = t.file.Info().Founding
 	t.exports, err = hostfs.NewServer(hostfs.ServerConfig{RPC: t.ep, Root: "/", Log: t.log("exportfs"), Patience: t.catalog.Patience,
 		Access: func() hostfs.Access { return t.file.Info().Access },
 		Keep:   func(a hostfs.Access) error { return t.file.Update(func(d *datadir.Info) { d.Access = a }) }})
@@ -165,6 +167,11 @@ func (t *mountParts) run(ctx context.Context) error {
 			return nil
 		}
 	}
+	if t.founds { // before any program can change it
+		if err := t.prepareRoot(ctx); err != nil && ctx.Err() == nil {
+			t.cfg.Log.Warn("the root directory keeps mode 0755, with which paths may be slower for ordinary users", "err", err)
+		}
+	}
 	if !t.fs.kept.Inherited() {
 		err := os.MkdirAll(t.cfg.Mount, 0o755)
 		// A killed daemon's mount, which is there and answers nothing, is replaced.
@@ -185,6 +192,14 @@ func (t *mountParts) run(ctx context.Context) error {
 	defer ready.Wait()
 	defer over()
 	return t.fuse.Run(ctx)
+}
+
+// prepareRoot gives a new cluster's root directory its mode and group. The state machine's defaults are a format.
+func (t *mountParts) prepareRoot(ctx context.Context) error {
+	if err := t.fs.direct.SetAttr(ctx, ids.RootInode, fusefs.NewRootAttr()); err != nil {
+		return err
+	}
+	return t.fs.direct.Sync(ctx, ids.RootInode)
 }
 
 // handOverLimit bounds the flush before a daemon is replaced.

@@ -15,6 +15,8 @@ const (
 	// Fresh is where the numbers begin that the cluster gives out, to a person whose own is taken and as
 	// stand-ins: above what useradd, containers and directory services use, and below 1<<31.
 	Fresh = 2_100_000_000
+	// EmptyGroup is a GID that nobody has. Fresh - 1 is a stand-in on client nodes.
+	EmptyGroup = Fresh - 2
 	// nameless is where the tree numbers begin of local numbers that have no name on a node, and that are
 	// in the tree those of a person who has another there.
 	nameless = Fresh + MaxClaims
