@@ -31,8 +31,13 @@ func init() {
 
 // shapes are the ways in which the writers write; each is a file of its own per
 // node: a journal that grows, a file replaced by rename, a file overwritten in
-// place.
-var shapes = []string{"journal", "replaced", "overwritten"}
+// place, and an image.
+var shapes = []string{"journal", "replaced", "overwritten", "image"}
+
+// largeShape is a file of several blocks that is replaced by rename. One node writes it, just before the power goes.
+const largeShape = "large"
+
+func shapeOf(file string) string { return filepath.Base(filepath.Dir(file)) }
 
 // content is what generation n of a file holds: its number and bytes that
 // follow from both. Journals hold one generation after the other.
@@ -41,10 +46,13 @@ func content(file string, n uint64) []byte {
 	rng := rand.New(rand.NewChaCha8(seed))
 	size := 16 + rng.IntN(2000)
 	if rng.IntN(8) == 0 {
-		size = 200_000 + rng.IntN(300_000) // more than fits a log record
+		size = 40<<10 + rng.IntN(560<<10) // on both sides of what fits a log entry
 	}
-	if filepath.Base(filepath.Dir(file)) == "overwritten" {
+	switch shapeOf(file) {
+	case "overwritten":
 		size = 4096 // in place: never longer than its successor
+	case largeShape:
+		size = 5<<20 + rng.IntN(4<<20) // more than an fsync of another file waits for
 	}
 	b := make([]byte, size)
 	binary.LittleEndian.PutUint64(b, n)
@@ -63,7 +71,7 @@ func put(shape, file string, n uint64) (err error) {
 	switch shape {
 	case "journal":
 		flags |= os.O_APPEND
-	case "replaced":
+	case "replaced", largeShape:
 		name, flags = file+".new", flags|os.O_TRUNC
 	}
 	f, err := os.OpenFile(name, flags, 0o644)
@@ -71,13 +79,18 @@ func put(shape, file string, n uint64) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	if _, err := f.Write(content(file, n)); err != nil {
+	if shape == "image" {
+		err = overwriteImage(f, file, n)
+	} else {
+		_, err = f.Write(content(file, n))
+	}
+	if err != nil {
 		return err
 	}
-	if err := f.Sync(); err != nil {
+	if err := syncSomehow(f, n); err != nil {
 		return err
 	}
-	if shape != "replaced" {
+	if name == file {
 		return nil
 	}
 	if err := os.Rename(name, file); err != nil {
@@ -89,6 +102,23 @@ func put(shape, file string, n uint64) (err error) {
 		return err
 	}
 	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// syncSomehow syncs a file in one of the ways in which an fsync may find nothing left to do itself.
+func syncSomehow(f *os.File, n uint64) error {
+	switch n % 4 {
+	case 0: // another writer's commit may have the data, and be on its way
+		time.Sleep(rand.N(2 * time.Millisecond))
+	case 1: // the handle has written nothing
+		other, err := os.Open(f.Name())
+		if err != nil {
+			return err
+		}
+		return errors.Join(other.Sync(), other.Close())
+	case 2: // the second finds the file unchanged
+		return errors.Join(f.Sync(), f.Sync())
+	}
+	return f.Sync()
 }
 
 // found is a file as an audit finds it.
@@ -111,7 +141,7 @@ func writeWorker([]string) int {
 	var mu sync.Mutex
 	failed := false
 	for _, f := range start {
-		shape := filepath.Base(filepath.Dir(f.File))
+		shape := shapeOf(f.File)
 		wg.Go(func() {
 			if shape == "journal" && f.Torn > 0 {
 				st, err := os.Stat(f.File)
@@ -148,6 +178,9 @@ func writeWorker([]string) int {
 
 // audit looks at one file.
 func audit(file string) found {
+	if shapeOf(file) == "image" {
+		return auditImage(file)
+	}
 	f := found{File: file}
 	b, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -157,7 +190,7 @@ func audit(file string) found {
 		f.Bad = err.Error()
 		return f
 	}
-	journal := filepath.Base(filepath.Dir(file)) == "journal"
+	journal := shapeOf(file) == "journal"
 	for len(b) >= 16 {
 		n, size := binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])
 		if journal && n != f.Last+1 {
@@ -202,26 +235,104 @@ func others(nodes []string, but string) []string {
 // power while programs on each of them write: nothing that fsync (for a new
 // name, of its directory) acknowledged is missing, and nothing is there that was not
 // written. What each node did to several files and names without a sync is there
-// up to a moment, and not beyond it. Every other time one node goes first. In the torture tier the store is tended
-// meanwhile: see tended.
+// up to a moment, and not beyond it. Every other time one node goes first, and every fourth time the leader has just
+// moved to a writer. In the torture tier the store is tended meanwhile: see tended.
 func TestPowerLosses(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
-	rounds := 10
-	long := testenv.Runs(testenv.Torture)
-	if long {
-		rounds = 100
+	powerLosses(t, harness.Up, testenv.Pick(10, 10, 100), false)
+}
+
+// TestPowerLossesBeforeFinalize is the same in a cluster that still uses the formats of the latest release. Two more rounds
+// follow after the upgrade is finalized, on the same files.
+func TestPowerLossesBeforeFinalize(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
+	harness.Release(t, harness.LatestRelease)
+	testenv.ParallelAfterSetup(t)
+	powerLosses(t, harness.UpBeforeFinalize, testenv.Pick(4, 4, 30), true)
+}
+
+// writers are the write workers of one round, and what they have acknowledged.
+type writers struct {
+	c     *harness.Cluster
+	state map[string]found // before the round
+	wg    sync.WaitGroup   // ends when they have died
+
+	mu    sync.Mutex
+	acked map[string]uint64
+}
+
+// start has a node write files until it loses power.
+func (w *writers) start(node string, files ...string) {
+	t := w.c.T
+	t.Helper()
+	var start []found
+	for _, f := range files {
+		start = append(start, w.state[f])
 	}
+	in, err := json.Marshal(start)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := w.c.Worker(node, "write")
+	cmd.Stdin = bytes.NewReader(in)
+	var complaints bytes.Buffer
+	cmd.Stderr = &complaints
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	w.wg.Go(func() {
+		for s := bufio.NewScanner(out); s.Scan(); {
+			var f string
+			var g uint64
+			if _, err := fmt.Sscanf(s.Text(), "%s %d", &f, &g); err == nil && slices.Contains(files, f) { // else cut off with its writer
+				w.mu.Lock()
+				w.acked[f] = max(w.acked[f], g)
+				w.mu.Unlock()
+			}
+		}
+		io.Copy(io.Discard, out)
+		cmd.Wait() // killed with its node
+		if complaints.Len() > 0 {
+			t.Logf("%s: %s", node, complaints.Bytes())
+		}
+	})
+}
+
+// await waits until each of the files has so many new generations acknowledged.
+func (w *writers) await(generations uint64, files ...string) {
+	w.c.T.Helper()
+	var behind []string
+	if !harness.HoldsOften(90*time.Second, func() bool {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		behind = slices.DeleteFunc(slices.Clone(files), func(f string) bool { return w.acked[f] >= w.state[f].Last+generations })
+		return len(behind) == 0
+	}) {
+		w.c.T.Errorf("the writers of %v do not get on", behind)
+	}
+}
+
+func powerLosses(t *testing.T, up func(*testing.T, int, ...string) *harness.Cluster, rounds int, finalize bool) {
+	long := testenv.Runs(testenv.Torture)
 	if n, err := strconv.Atoi(os.Getenv("UNUM_ROUNDS")); err == nil {
 		rounds = n
 	}
+	finalizeAt := -1
+	if finalize {
+		finalizeAt, rounds = rounds, rounds+2
+	}
 	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
-	size := "2G"
-	if long { // in most rounds there is no time to give anything back
+	size := "4G"
+	if rounds > 10 { // in most rounds there is no time to give anything back
 		size = "8G"
 	}
-	c := harness.Up(t, 3, "--disk-size", size)
+	c := up(t, 3, "--disk-size", size)
 	nodes := []string{"n1", "n2", "n3"}
 	files := map[string][]string{}
 	var all []string
@@ -234,6 +345,9 @@ func TestPowerLosses(t *testing.T) {
 	for _, n := range nodes {
 		all = append(all, files[n]...)
 	}
+	small, large := slices.Clone(all), filepath.Join("/unum/load", largeShape, "file")
+	c.Must("n1", "mkdir "+filepath.Dir(large))
+	all = append(all, large)
 	state := map[string]found{}
 	for _, f := range all {
 		state[f] = found{File: f}
@@ -241,6 +355,17 @@ func TestPowerLosses(t *testing.T) {
 	total, did, kept, unsynced := 0, 0, 0, 0
 	store := tended{c: c, did: map[string]int{}}
 	for round := range rounds {
+		if round == finalizeAt {
+			c.Must("n1", "UNUM upgrade finalize")
+		}
+		w := &writers{c: c, state: state, acked: map[string]uint64{}}
+		early := "" // the file that has attracted the leader
+		if round%4 == 2 {
+			n := others(nodes, c.RootLeader("n1"))[rng.IntN(2)]
+			early = filepath.Join("/unum/load/overwritten", n)
+			w.start(n, early)
+			harness.Until(t, "the leader follows its writer", 2*time.Minute, func() bool { return c.RootLeader(n) == n })
+		}
 		doers := map[string]*doer{}
 		var dirs []string
 		for _, n := range nodes {
@@ -250,67 +375,10 @@ func TestPowerLosses(t *testing.T) {
 		for i, n := range nodes {
 			doers[n] = startSequence(c, t, n, dirs[i], rng.Uint64())
 		}
-		var wg sync.WaitGroup
-		var mu sync.Mutex
-		acked := map[string]uint64{}
-		enough := make(chan struct{})
-		remaining := len(all)
-		const each = 4 // acknowledged per file before the power goes
 		for _, n := range nodes {
-			var start []found
-			for _, f := range files[n] {
-				start = append(start, state[f])
-			}
-			in, err := json.Marshal(start)
-			if err != nil {
-				t.Fatal(err)
-			}
-			cmd := c.Worker(n, "write")
-			cmd.Stdin = bytes.NewReader(in)
-			var complaints bytes.Buffer
-			cmd.Stderr = &complaints
-			out, err := cmd.StdoutPipe()
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := cmd.Start(); err != nil {
-				t.Fatal(err)
-			}
-			wg.Go(func() {
-				for s := bufio.NewScanner(out); s.Scan(); {
-					var f string
-					var g uint64
-					if k, err := fmt.Sscanf(s.Text(), "%s %d", &f, &g); k != 2 {
-						continue // cut off with its writer
-					} else if err != nil {
-						continue
-					}
-					mu.Lock()
-					if _, known := state[f]; known && g > acked[f] {
-						acked[f] = g
-						total++
-						if g == state[f].Last+each {
-							if remaining--; remaining == 0 {
-								close(enough)
-							}
-						}
-					}
-					mu.Unlock()
-				}
-				io.Copy(io.Discard, out)
-				cmd.Wait() // killed with its node
-				if complaints.Len() > 0 {
-					t.Logf("round %d, %s: %s", round, n, complaints.Bytes())
-				}
-			})
+			w.start(n, others(files[n], early)...)
 		}
-		select {
-		case <-enough:
-		case <-time.After(90 * time.Second):
-			mu.Lock()
-			t.Errorf("round %d: the writers do not get on: %v", round, acked)
-			mu.Unlock()
-		}
+		w.await(4, small...)
 		for n, d := range doers {
 			harness.Until(t, "a sync of "+n+" is acknowledged", 60*time.Second, func() bool { _, acked := d.progress(); return acked > 0 })
 		}
@@ -318,6 +386,8 @@ func TestPowerLosses(t *testing.T) {
 		if long {
 			end = store.begin(t, round, rng)
 		}
+		w.start(nodes[rng.IntN(3)], large)
+		w.await(1, large)
 		time.Sleep(time.Duration(rng.IntN(300)) * time.Millisecond) // any moment
 		if first := nodes[rng.IntN(3)]; round%2 == 1 {
 			c.Lab("kill", first)
@@ -326,7 +396,7 @@ func TestPowerLosses(t *testing.T) {
 		} else {
 			c.Lab("kill", nodes...)
 		}
-		wg.Wait()
+		w.wg.Wait()
 		end()
 		c.Lab("start", nodes...)
 		on := nodes[round%3]
@@ -342,9 +412,11 @@ func TestPowerLosses(t *testing.T) {
 			if f.Bad != "" {
 				t.Errorf("round %d: %s: %s", round, f.File, f.Bad)
 			}
-			if f.Last < acked[f.File] {
-				t.Errorf("round %d: %s: generation %d was acknowledged, %d is there", round, f.File, acked[f.File], f.Last)
+			acked := max(w.acked[f.File], state[f.File].Last) // what an audit has seen is durable too
+			if f.Last < acked {
+				t.Errorf("round %d: %s: generation %d was acknowledged, %d is there", round, f.File, acked, f.Last)
 			}
+			total += int(acked - state[f.File].Last)
 			state[f.File] = f
 		}
 		out, err = c.Worker(on, "state", dirs...).Output()

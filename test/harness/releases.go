@@ -54,6 +54,21 @@ func UpRelease(t *testing.T, release string, nodes int, flags ...string) *Cluste
 	return c
 }
 
+// UpBeforeFinalize is Up for a cluster that the latest release has founded, and whose nodes all run bin/unum. It therefore
+// uses none of the new formats. Like Release, it may have to compile.
+func UpBeforeFinalize(t *testing.T, nodes int, flags ...string) *Cluster {
+	t.Helper()
+	c := UpRelease(t, Release(t, LatestRelease), nodes, flags...)
+	for _, n := range c.LabNodes() {
+		c.Replace(n.Name, c.Bin)
+	}
+	c.installed = ""
+	if status := c.Must("n1", "UNUM upgrade"); !strings.Contains(status, "is not finalized") {
+		t.Fatalf("unum upgrade: %s", status)
+	}
+	return c
+}
+
 // BinOn returns the path of the binary that is installed on a node.
 func (c *Cluster) BinOn(node string) string {
 	if c.installed == "" {

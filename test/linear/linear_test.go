@@ -106,7 +106,7 @@ func (s *recStorm) losses() map[string][][2]int64 {
 
 // startLinear starts a worker of the judge of files.
 func startLinear(c *harness.Cluster, r *recRecorder, node string) *recProcess {
-	return linearIn(c, 0, r, node)
+	return linearIn(c, 0, r, node, fmt.Sprint("-wide=", testenv.Runs(testenv.Full)))
 }
 
 // linearIn is linear for a directory that is in another volume than the root volume.
@@ -247,6 +247,17 @@ func linRun(t *testing.T) recRun {
 // only what a node had not shipped when it lost its session is lost (P3, P5).
 func TestLinearizable(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Files)
+	linearizable(t, harness.Up, linAllFaults())
+}
+
+// TestLinearizableBeforeFinalize is the same in a cluster that still uses the formats of the latest release.
+func TestLinearizableBeforeFinalize(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
+	linearizable(t, harness.UpBeforeFinalize, linAllFaults())
+}
+
+// linAllFaults returns the faults of storage nodes and of clients.
+func linAllFaults() []recFault {
 	ofClient := slices.Clone(linFaults)
 	for i := range ofClient {
 		f := &ofClient[i]
@@ -255,13 +266,13 @@ func TestLinearizable(t *testing.T) {
 	if !testenv.Runs(testenv.Torture) {
 		ofClient = slices.DeleteFunc(ofClient, func(f recFault) bool { return f.name != "client: cut" })
 	}
-	linearizable(t, slices.Concat(linFaults, ofClient))
+	return slices.Concat(linFaults, ofClient)
 }
 
 // TestLinearizableInPeace is the same without faults, and then no session is lost.
 func TestLinearizableInPeace(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
-	linearizable(t, nil)
+	linearizable(t, harness.Up, nil)
 }
 
 // TestLinearizableOnTwoNodes is small enough for an emulated machine. It records all kinds of operations, and then
@@ -297,17 +308,21 @@ func TestLinearizableOnTwoNodes(t *testing.T) {
 	}
 }
 
-func linearizable(t *testing.T, faults []recFault) {
+func linearizable(t *testing.T, up func(*testing.T, int, ...string) *harness.Cluster, faults []recFault) {
 	t.Helper()
 	run := linRun(t)
 	if len(faults) == 0 && !testenv.Runs(testenv.Torture) {
 		run.length, run.ops = run.length/3, run.ops/3
 	}
 	n := testenv.Seed(t)
-	c, client := harness.UpWithClient(t, 3)
+	c, client := up(t, 3, "--clients", "1"), "n4"
+	c.Lab("login")
 	c.Must("n1", "mkdir -m 777 /unum/linear && sync /unum/linear")
 	s := newStorm(t, c, []string{"n1", "n2", "n3", client}, n, run.longest, func(r *recRecorder, node string) *recProcess { return startLinear(c, r, node) })
 	s.clients = []string{client}
+	if testenv.Runs(testenv.Full) {
+		s.attractLeader()
+	}
 	var h *linHistory
 	if len(faults) > 0 && testenv.Runs(testenv.Full) {
 		h = s.blowWithOutages(faults, run)

@@ -102,7 +102,7 @@ func linRegisterAt(path string) linRegister {
 	if !shared {
 		return linRegister{path, 0, 8}
 	}
-	offset, _ := strconv.ParseInt(at, 10, 64) // from linCell
+	offset, _ := strconv.ParseInt(at, 10, 64) // from linCell or linWide
 	return linRegister{dir + name, offset, 8 * linCells}
 }
 
@@ -183,6 +183,7 @@ type linWork struct {
 	first int    // number of its first client
 	from  int64
 	cells bool // all operations are on the registers that share a page
+	wide  bool // some are on the wide registers
 	stop  chan struct{}
 
 	mu    sync.Mutex
@@ -212,6 +213,7 @@ func linWorker(args []string) int {
 	cached := f.String("cached", "", "directory to mount")
 	volume := f.Uint("volume", 0, "the volume of that directory")
 	f.BoolVar(&w.cells, "cells", false, "use only the registers that share a page")
+	f.BoolVar(&w.wide, "wide", false, "use the wide registers too")
 	if err := f.Parse(args); err != nil {
 		return 2
 	}
@@ -264,6 +266,9 @@ func linReadWorker(args []string) int {
 		for i := range linCells {
 			read(fmt.Sprintf("e%d/%s", e, linCell(i)), linRead, 0)
 		}
+		for i := range linWides {
+			read(fmt.Sprintf("e%d/%s", e, linWide(i)), linRead, 0)
+		}
 		for i := range linDirs {
 			read(fmt.Sprintf("e%d/d", e), linList, i)
 		}
@@ -309,6 +314,9 @@ func (w *linWork) client(id int) {
 					if op.Kind == linWrite && rng.IntN(2) == 0 {
 						op.Kind = linStore
 					}
+				}
+				if w.wide && key == "r1" && op.Kind != linStore && op.Kind != linLoad && rng.IntN(2) == 0 {
+					op.Key = fmt.Sprintf("e%d/%s", epoch, linWide(rng.IntN(linWides)))
 				}
 				if op.Kind == linStore {
 					op.By = []string{"", linByMunmap, linBySyncfs}[rng.IntN(3)]
@@ -433,7 +441,11 @@ func (w *linWork) do(op *linOp) {
 	op.Call = harness.MonotonicNow()
 	switch op.Kind {
 	case linWrite:
-		err = linPut(register, op.Value, op.Sync)
+		if register.offset >= linWideReach {
+			err = linPutWide(register, op.Value, op.Sync)
+		} else {
+			err = linPut(register, op.Value, op.Sync)
+		}
 	case linRead:
 		if op.Kept {
 			op.Value, err = w.getKept(register)
