@@ -312,7 +312,11 @@ func (t *txn) batch(c *Command) *Results {
 		return r
 	}
 	if acked > s.Acked {
-		t.clear(t.Key(tagDone, uint64(c.Session), s.Acked), t.Key(tagDone, uint64(c.Session), acked))
+		if first := t.Key(tagDone, uint64(c.Session), s.Acked); acked == s.Acked+1 { // as usual, and it needs no iterator
+			t.delete(first)
+		} else {
+			t.clear(first, t.Key(tagDone, uint64(c.Session), acked))
+		}
 		s.Acked = acked
 		t.save(t.Key(tagSession, uint64(c.Session)), s)
 	}
