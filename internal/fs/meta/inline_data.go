@@ -43,10 +43,8 @@ func (t *txn) foldOne(ino ids.Inode, to *Extent) (moved uint64) {
 		pieces = 0
 	}
 	shared := t.shared(ino)
-	it := t.extentsFrom(ino, to.Off, to.End())
-	defer it.close()
-	for e, ok := it.next(); ok; e, ok = it.next() {
-		if e.Data == nil || e.Off < to.Off || e.End() > to.End() { // it was moved before
+	for e := range t.inlineWithin(ino, Range{to.Off, to.End()}) {
+		if e.End() > to.End() {
 			continue
 		}
 		if pieces == 0 || shared || one.End() != e.Off {

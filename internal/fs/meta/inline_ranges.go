@@ -1,6 +1,9 @@
 package meta
 
 import (
+	"iter"
+	"slices"
+
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
@@ -41,18 +44,40 @@ func (t *txn) inlineWrites() (out []InlineWrite) {
 // InlineExtents returns the inline extents of a file that begin within the ranges, which are ascending and disjoint.
 func (v View) InlineExtents(ino ids.Inode, ranges []Range) (out []Extent, err error) {
 	defer kv.Catch(&err)
-	s := &v.s
-	lo := s.Key(tagExtent, uint64(ino))
-	it := s.Present(lo, kv.After(lo))
-	defer it.Close() // its errors are checked after each range
 	for _, r := range ranges {
-		it.SetBounds(s.Key(tagExtent, uint64(ino), r.Off), s.Key(tagExtent, uint64(ino), r.End))
-		x := extents{s: s, it: it, valid: it.First()}
-		for e, ok := x.next(); ok; e, ok = x.next() {
-			if e.Data != nil {
-				out = append(out, e)
+		out = slices.AppendSeq(out, v.s.inlineWithin(ino, r))
+	}
+	return out, nil
+}
+
+// inlineWithin yields the inline extents that begin within a range. As long as they follow each other from its start, it
+// looks them up: a lookup of a recent key ends in the memtable, whereas a search reads every level of the database.
+func (s *store) inlineWithin(ino ids.Inode, r Range) iter.Seq[Extent] {
+	return func(yield func(Extent) bool) {
+		recent := *s
+		if batch, ok := s.Reader.(*kv.BatchReader); ok { // its iterators read every level too
+			recent.Reader = batch.Reader
+		}
+		at := r.Off
+		for at < r.End {
+			var e Extent
+			if !recent.Load(s.Key(tagExtent, uint64(ino), at), &e) || e.check().refused() { // the search reports damage
+				break
+			}
+			if e.Data != nil && !yield(e) {
+				return
+			}
+			at = e.End()
+		}
+		if at >= r.End {
+			return
+		}
+		it := s.extentsFrom(ino, at, r.End)
+		defer it.close()
+		for e, ok := it.next(); ok; e, ok = it.next() {
+			if e.Data != nil && e.Off >= at && !yield(e) {
+				return
 			}
 		}
 	}
-	return out, nil
 }
