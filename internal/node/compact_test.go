@@ -115,9 +115,9 @@ func TestCompactionAcrossLeaders(t *testing.T) {
 	}
 	start(t, cfg)
 
-	shrinks := func(tenths int64) {
+	shrinks := func(tenths int64) { // cleaning is lazy for 20 s after the last put
 		for _, n := range nodes[1:] {
-			testenv.Await(t, fmt.Sprintf("the disk holds at most %d tenths of the image", tenths), func() bool {
+			testenv.AwaitWithin(t, 90*time.Second, fmt.Sprintf("the disk holds at most %d tenths of the image", tenths), func() bool {
 				n.store.blocks.Collector.Reclaim(ctx, func() bool { return false }) // saves the wait for the next collection
 				return n.store.segments.Stats().Disk <= size*tenths/10
 			})

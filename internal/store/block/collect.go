@@ -46,9 +46,9 @@ type Collector struct {
 	collectedBytes atomic.Uint64
 	dropped        atomic.Int64  // bytes since the last cleaning
 	cleaned        atomic.Bool   // the last cleaning in this process succeeded, and was not lazy
-	cleanAgain     atomic.Int64  // the clock.Instant at which a lazy cleaning is repeated; 0 if the last was not
-	cleanedPuts    uint64        // the store's puts at the last cleaning; the token for the cleaning guards it
-	lazyUntil      clock.Instant // likewise
+	postponed      atomic.Bool   // the last cleaning was lazy
+	puts           atomic.Uint64 // the store's, as last seen
+	lazyUntil      atomic.Int64  // a clock.Instant
 	recoveries     atomic.Uint64 // calls of Recovering
 	audit          audit         // only the collection of claims.Unknown uses it
 	auditors       int           // replaces the constant in tests
@@ -76,7 +76,7 @@ func (gc *Collector) run(ctx context.Context) {
 				return // Run reports it
 			}
 		}
-		if at := gc.cleanAgain.Load(); at != 0 && clock.Now() >= clock.Instant(at) && gc.cleanAgain.CompareAndSwap(at, 0) {
+		if !gc.receiving() && gc.postponed.Swap(false) {
 			wg.Go(func() {
 				if _, err := gc.clean(ctx); err != nil && ctx.Err() == nil {
 					gc.log.Warn("cannot clean segments yet", "err", err)
@@ -452,8 +452,16 @@ func (gc *Collector) withoutLookalikes(pieces []segment.Name) (out []segment.Nam
 	return out, nil
 }
 
+// receiving reports whether the store has got a new block lately. It is called at every tick, and so notices when.
+func (gc *Collector) receiving() bool {
+	if puts := gc.cfg.Local.Stats().Puts; gc.puts.Swap(puts) != puts {
+		gc.lazyUntil.Store(int64(clock.Now().Add(gc.times.collect)))
+	}
+	return clock.Now() < clock.Instant(gc.lazyUntil.Load())
+}
+
 // clean frees the space of dropped pieces. The store leaves less dead space as the disk fills, so that is also worth
-// doing when nothing was dropped. While new blocks keep coming, it cleans lazily, and comes back until they have stopped.
+// doing when nothing was dropped. While new blocks keep coming, it cleans lazily, and again when they have stopped.
 func (gc *Collector) clean(ctx context.Context) (int64, error) {
 	if err := acquire(ctx, gc.cleaning); err != nil {
 		return 0, err
@@ -467,17 +475,13 @@ func (gc *Collector) clean(ctx context.Context) (int64, error) {
 		return 0, nil
 	}
 	stats, lazy := gc.cfg.Local.Stats(), false
-	if stats.Puts != gc.cleanedPuts {
-		gc.cleanedPuts, gc.lazyUntil = stats.Puts, clock.Now().Add(gc.times.collect)
-	}
 	if gc.cfg.Placement().Widest() > 0 && dropped*thoroughPart >= stats.Bytes { // dropped copies are interleaved with the new shards
 		clean = gc.cfg.Local.CleanThoroughly
-	} else if lazy = clock.Now() < gc.lazyUntil; lazy {
+	} else if lazy = gc.receiving(); lazy {
 		clean = gc.cfg.Local.CleanLazily
 	}
 	freed, err := clean(ctx)
-	if gc.cleaned.Store(err == nil && !lazy); lazy {
-		gc.cleanAgain.Store(int64(gc.lazyUntil))
-	}
+	gc.cleaned.Store(err == nil && !lazy)
+	gc.postponed.Store(lazy)
 	return freed, err
 }
