@@ -57,6 +57,22 @@ func TestOfflineRefusals(t *testing.T) {
 	c.Prints("n1", "cat /unum/full/g", "small")
 }
 
+// TestOfflineSyncOfAnotherFile syncs an unchanged file before the laptop has noticed that its link is down. That must not
+// make it take other changes for durable, which it would then drop with its session.
+func TestOfflineSyncOfAnotherFile(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
+	c, laptop := harness.UpWithClient(t, 1)
+	c.OfflineVolume("work", "echo 0 > unchanged; echo 0 > f", laptop)
+	c.RunAsAna(laptop, "work", "echo 1 >> f; sync f unchanged") // the laptop now has the leases
+	c.Lab("cut", laptop)
+	c.RunAsAna(laptop, "work", "echo 2 >> f; sync unchanged")
+	c.AwaitOffline(laptop, "work", "offline")
+	c.Lab("heal")
+	c.AwaitOffline(laptop, "work", "connected")
+	anaSees(c, "n1", "work", "cat f", "0\n1\n2")
+}
+
 // TestOfflineUnsteadyLinks keeps a program at work while the link flaps, the laptop sleeps, the majority is lost and the
 // link becomes slow. The laptop's clock is a day behind.
 func TestOfflineUnsteadyLinks(t *testing.T) {

@@ -204,6 +204,9 @@ func (fl *flusher) onSettle(ctx context.Context, _ ids.Node, _ []byte) (any, err
 
 // store stores a block with Put or PutAgain. It retries for as long as the session lasts.
 func (fl *flusher) store(ctx context.Context, s session.State, put func(context.Context, []byte) (ids.BlockName, error), data []byte) (ids.BlockName, error) {
+	if fl.sess.Epoch() != s.Epoch { // data may be a copy of journal memory that another volume has reused since
+		return ids.BlockName{}, session.LostError()
+	}
 	ctx, cancel := fl.sess.WithEpoch(ctx, s.Epoch) // purge may be waiting for the caller
 	defer cancel()
 	for delay := backoff.New(session.RetryFirst, session.RetryMost); ; {

@@ -33,10 +33,14 @@ func (t *Tree) Fsync(ctx context.Context, req vfs.Request, ino ids.Inode, fh uin
 	})
 }
 
-// FsyncDir makes everything this node did so far durable, in all volumes. It stands in for syncfs, which the kernel
-// does not pass on.
+// FsyncAll is Fsync that flushes even if the file is durable, for a caller that then relies on the other changes.
+func (t *Tree) FsyncAll(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64) error {
+	return t.do(ctx, ino, func(c *Client) error { return t.fsyncAll(ctx, req, c, ino, fh) })
+}
+
+// FsyncDir is FsyncAll. It stands in for syncfs, which the kernel does not pass on.
 func (t *Tree) FsyncDir(ctx context.Context, req vfs.Request, ino ids.Inode, _ uint64, _ bool) error {
-	return t.do(ctx, ino, func(c *Client) error { return t.fsyncAll(ctx, req, c, ino, 0) })
+	return t.FsyncAll(ctx, req, ino, 0)
 }
 
 // fsyncDurable is Fsync for a file that needs no flush, and reports whether it is one. The kernel has written back the
@@ -182,10 +186,15 @@ func (c *Client) syncFile(ctx context.Context, req vfs.Request, s session.State,
 	in.mu.Lock()
 	own, written := uint64(in.changes.Bytes()), in.changes.NoteSync()
 	in.mu.Unlock()
-	if written <= 2*syncedBatch { // otherwise the caller is a large writer itself, and would only slow its like
+	// A large writer would only slow its like. So would the sync of a directory between two of its files, which
+	// therefore counts only if it has had to wait.
+	small := 0 < written && written <= 2*syncedBatch
+	if small {
 		c.cfg.totals.syncers.note(in.ino)
-		defer c.cfg.totals.syncers.note(in.ino)
 	}
 	waited, err := c.flusher.sync(ctx, req, s)
-	return waited - min(waited, own), err
+	if others = waited - min(waited, own); small || written == 0 && others > 0 {
+		c.cfg.totals.syncers.note(in.ino)
+	}
+	return others, err
 }

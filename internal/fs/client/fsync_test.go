@@ -257,6 +257,7 @@ func TestFsyncOfADurableFile(t *testing.T) {
 		{"two volumes have changes", after(func() error { return far.write(0, []byte("x")) }), true},
 		{"a directory", func() error { return tr.FsyncDir(w.ctx, who, dir.Attr.Ino, 0, false) }, true},
 		{"a directory, as a file", func() error { return tr.Fsync(w.ctx, who, dir.Attr.Ino, 0, false) }, true},
+		{"for an offline volume", func() error { return tr.FsyncAll(w.ctx, who, f.ino, f.fh) }, true},
 		{"by a gateway", func() error { return tr.Fsync(w.ctx, inProcess, f.ino, 0, false) }, true},
 	} {
 		w.ok(tr.Settle(w.ctx))
@@ -529,6 +530,45 @@ func TestFsyncBesideALargeWriter(t *testing.T) {
 			t.Errorf("volume %d: of %d fsyncs, %d have waited for others' data, and %d for too much", v, all, some, over)
 		}
 		w.same(tr, large.ino, data)
+	}
+}
+
+// A program that stores one large file after another, and syncs each with its directory, must not slow itself.
+func TestWhichSyncsLimitWriters(t *testing.T) {
+	for name, x := range map[string]struct {
+		size          int
+		file, dir     bool // what is synced
+		limitsWriters bool
+	}{
+		"a small file":                     {1, true, false, true},
+		"a large file":                     {2*syncedBatch + 1, true, false, false},
+		"a large file, then its directory": {2*syncedBatch + 1, true, true, false},
+		"a directory beside a writer":      {ids.MaxBlock, false, true, true},
+	} {
+		w := newWorld(t)
+		c := w.manualClient(2)
+		f := w.durableFile(c, ids.RootInode, "f")
+		if w.ok(f.write(0, noise(6, x.size))); x.file {
+			w.ok(f.sync())
+		}
+		if x.dir {
+			w.ok(c.FsyncDir(w.ctx, who, ids.RootInode, 0, false))
+		}
+		if limits := c.cfg.totals.syncers.last[0].ino != 0; limits != x.limitsWriters {
+			t.Errorf("the sync of %s: limits writers %v, want %v", name, limits, x.limitsWriters)
+		}
+	}
+}
+
+// The memory of a lost session's changes is reused, so what a late flush has copied from it must not leave the node.
+func TestLostSessionStoresNothing(t *testing.T) {
+	w := newWorld(t)
+	c := w.manualClient(2)
+	s, _ := c.sess.Current()
+	c.sess.Lose(s.Epoch, "a test")
+	_, err := c.flusher.store(w.ctx, s, w.b.Put, []byte("x"))
+	if !errs.Has(err, errs.IO) || w.b.count() > 0 {
+		t.Errorf("%d blocks were stored: %v", w.b.count(), err)
 	}
 }
 
