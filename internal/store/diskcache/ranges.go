@@ -2,6 +2,7 @@ package diskcache
 
 import (
 	"context"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -14,6 +15,10 @@ const (
 	// randomDiscount is how many times less the bytes of a random read count. Fetching its block then adds at most a
 	// quarter to the bytes that such reads have moved, even if the cache cannot keep it.
 	randomDiscount = 4
+	// A client or a site fetches a block whole once it has waited wholeAfter for at least leastWaits ranges of it. Over a
+	// long distance, each range takes nearly as long as the block.
+	wholeAfter = 250 * time.Millisecond
+	leastWaits = 16
 )
 
 // demand describes a block that has been read by range from other nodes.
@@ -58,12 +63,15 @@ func (c *Cache) readPages(r *blockrange.Range) bool {
 }
 
 // RecordRange counts a range that came from another node. Its block has at most size bytes.
-func (c *Cache) RecordRange(r *blockrange.Range, size int) {
+func (c *Cache) RecordRange(r *blockrange.Range, size int) { c.recordRange(r, size, 0) }
+
+// recordRange is RecordRange for a range that counts as at least so many bytes.
+func (c *Cache) recordRange(r *blockrange.Range, size, least int) {
 	weight := len(r.Dst)
 	if r.Expected == 0 {
 		weight /= randomDiscount
 	}
-	if c.cfg.Limit == 0 {
+	if weight = max(weight, least); c.cfg.Limit == 0 {
 		weight = 0
 	}
 	c.mu.Lock()
@@ -116,9 +124,11 @@ func (b Blocks) readRange(ctx context.Context, r *blockrange.Range) error {
 		}
 		return r.Fill(data)
 	}
+	began := time.Now()
 	err := blockrange.ReadOne(ctx, b.source, *r)
 	if err == nil {
-		c.RecordRange(r, ids.MaxBlock)
+		waited := min(time.Since(began), wholeAfter/leastWaits)
+		c.recordRange(r, ids.MaxBlock, int(waited*ids.MaxBlock/wholeAfter))
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -39,8 +40,9 @@ func (f meteredFile) ReadAt(b []byte, off int64) (int, error) {
 // oneBlock is a Source that counts the bytes that it sends.
 type oneBlock struct {
 	Source
-	data []byte
-	sent int
+	data  []byte
+	sent  int
+	delay time.Duration // of a range
 }
 
 func (s *oneBlock) Get(context.Context, ids.BlockName) ([]byte, error) {
@@ -49,6 +51,7 @@ func (s *oneBlock) Get(context.Context, ids.BlockName) ([]byte, error) {
 }
 
 func (s *oneBlock) ReadRanges(_ context.Context, ranges []blockrange.Range) (int, error) {
+	time.Sleep(s.delay)
 	s.sent += len(ranges[0].Dst)
 	return 0, ranges[0].Fill(s.data)
 }
@@ -95,4 +98,23 @@ func TestRanges(t *testing.T) {
 		read("a flipped page", 0, page, page+ids.MaxBlock+trailerSize)
 		read("a sequential read", page, ids.MaxBlock, 0)
 	})
+}
+
+// The longer a range takes, the sooner its block is fetched and cached.
+func TestDistantSourceIsAskedForFewRanges(t *testing.T) {
+	for delay, want := range map[time.Duration]int{time.Millisecond: 251, 50 * time.Millisecond: 16, time.Minute: 16} {
+		synctest.Test(t, func(t *testing.T) {
+			c, stop := start(t, config(disk.NewMem(), "/", 50))
+			defer stop()
+			source := &oneBlock{data: make([]byte, ids.MaxBlock), delay: delay}
+			for range 300 {
+				if err := blockrange.ReadOne(t.Context(), c.Wrap(source), blockrange.Range{Dst: make([]byte, 1)}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if source.sent != want+ids.MaxBlock {
+				t.Errorf("at %v for a range, %d bytes were sent; want %d and the block", delay, source.sent, want)
+			}
+		})
+	}
 }
