@@ -72,20 +72,22 @@ func (u *upkeep) compact() (again bool, err error) {
 	// What the pass could not deal with, such as a lost block, must not start another one by itself.
 	u.clearDue(meta.ChoreCompact, false)
 	totals, err = read(u.cfg.State, meta.View.BlockTotals)
-	u.compactionDue(totals) // for the dead bytes that it has tolerated
+	// If space has become short during the pass, nothing waits for that on behalf of the dead bytes that it has tolerated.
+	short := u.compactionDue(totals) && p.tolerated > 0 && !blocks.Ample()
 	totals.Dead, totals.Queued = 0, totals.Queued-min(totals.Queued, p.unsized)
-	return totals.CompactionDue(), err
+	return short || totals.CompactionDue(), err
 }
 
 // pass is one compaction of a volume.
 type pass struct {
-	upkeep  *upkeep
-	blocks  Compactable
-	budget  *budget
-	room    uint64 // bytes that it may still write
-	woke    time.Time
-	unsized uint64 // blocks whose size no node has told
-	missed  error  // why a block was skipped that a later pass may get
+	upkeep    *upkeep
+	blocks    Compactable
+	budget    *budget
+	room      uint64 // bytes that it may still write
+	woke      time.Time
+	unsized   uint64 // blocks whose size no node has told
+	tolerated uint64 // dead bytes that it leaves because space is ample
+	missed    error  // why a block was skipped that a later pass may get
 }
 
 // run surveys the queued blocks, and then rewrites the emptiest ones until the rest have few enough dead bytes.
@@ -99,10 +101,10 @@ func (p *pass) run(freed uint64) error {
 	}
 	if excess := totals.Excess(); excess > 0 {
 		p.room = p.budget.left(p.blocks)
-		tolerated := tolerated(totals, p.blocks)
+		p.tolerated = tolerated(totals, p.blocks)
 		err = p.pages(meta.View.SparseBlocks, func(page []meta.Survey) (bool, error) {
 			n := 0
-			for ; n < len(page) && (excess > tolerated || excess > 0 && page[n].Dead >= page[n].Live); n++ {
+			for ; n < len(page) && (excess > p.tolerated || excess > 0 && page[n].Dead >= page[n].Live); n++ {
 				excess -= min(excess, uint64(page[n].Dead))
 			}
 			return excess > 0 && n == len(page), p.rewrite(page[:n])

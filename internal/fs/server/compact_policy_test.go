@@ -1,9 +1,11 @@
 package server
 
 import (
+	"context"
 	"math/rand/v2"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -72,4 +74,41 @@ func TestCompactionOfRandomOverwrites(t *testing.T) {
 			t.Errorf("%d bytes were copied into %d blocks, for %d written: %+v", copied, stored, pages*page, totals)
 		}
 	})
+}
+
+// When space becomes short, during a pass or long after it, the leader frees what it has tolerated without a further command.
+func TestCompactionResumesByItself(t *testing.T) {
+	for _, duringPass := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			const files, full = 40, ids.MaxBlock
+			r := newUpkeepRig(t)
+			r.ample.Store(true)
+			r.old(files, func() meta.Extent { return meta.Extent{Len: full, Block: r.block(full)} })
+			r.run()
+			var punches []meta.Op
+			for i := range ids.Inode(files) {
+				punches = append(punches, meta.Op{Kind: meta.OpPunch, Ino: ids.RootInode + 1 + i, Len: full / 5})
+			}
+			punches[0].Len, r.fills = full*3/4, duringPass // only this block is worth copying at once
+			r.lead(func(l *leadership) {
+				ctx, stop := context.WithCancel(t.Context())
+				defer stop()
+				l.s.term, l.s.lead = l.term, l
+				go l.s.runner.run(ctx, func() {})
+				synctest.Wait()
+				if _, err := l.proposer.propose(l.ctx, &meta.Command{Session: 1, Ops: punches}); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(time.Hour)
+				if totals := r.totals(); !l.upkeep.idle() || totals.CompactionDue() == duringPass {
+					t.Errorf("short during the pass: %v; after an hour: %+v", duringPass, totals)
+				}
+				r.ample.Store(false)
+				time.Sleep(time.Minute)
+				if totals := r.totals(); totals.CompactionDue() {
+					t.Errorf("a minute after space has become short: %+v", totals)
+				}
+			})
+		})
+	}
 }

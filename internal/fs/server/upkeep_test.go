@@ -32,6 +32,7 @@ type upkeepRig struct {
 
 	ample atomic.Bool // space is
 
+	fills    bool // space stops being ample when a block is copied
 	full     bool // the data directories are
 	fails    int  // proposals until the leadership ends; 0: no limit
 	surveyed int  // blocks
@@ -86,7 +87,9 @@ func (r *upkeepRig) block(size int) *ids.BlockName {
 }
 
 func (r *upkeepRig) Put(_ context.Context, data []byte) (ids.BlockName, error) {
-	r.copied += len(data)
+	if r.copied += len(data); r.fills {
+		r.ample.Store(false)
+	}
 	return *r.block(len(data)), nil
 }
 
