@@ -44,3 +44,20 @@ func TestLeaderBoundsPages(t *testing.T) {
 		}
 	}
 }
+
+// A page that is loaded after the lease has ended, as by a read-ahead, does not keep its inode in memory.
+func TestPageWithoutLeaseIsNotFollowed(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	im := w.newImage("f", 5000, 128, 0)
+	c := w.client(1)
+	w.wantExtents(c, im, 0, 1)
+	in := c.inodes.get(im.ino)
+	_, err := c.leases.revoke(w.ctx, who, in)
+	w.ok(err)
+	w.ok(c.content.load(w.ctx, in, 0, 1))
+	defer in.mu.Unlock()
+	if x := &in.content.extents; x.Empty() || x.Complete() || !c.content.completeExtents(w.ctx, in) {
+		t.Errorf("%d extents are cached, and the file is looked at again", x.Len())
+	}
+}

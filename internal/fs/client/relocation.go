@@ -108,7 +108,7 @@ func (cc *contentCache) outdateExtents(in *inode) {
 func (cc *contentCache) completeExtents(ctx context.Context, in *inode) (done bool) {
 	c := &in.content
 	switch p := c.paging; {
-	case p == nil:
+	case p == nil, in.hold.Mode() == server.None: // a read may have loaded pages after a recall; the next lease drops them
 		return true
 	case c.extents.Empty():
 		return !c.loading()
