@@ -30,9 +30,6 @@ func TestBodiesAreReusedOnlyWhenReleased(t *testing.T) {
 		}
 	})
 	caller := n.start(1, nil, nil)
-	if got := caller.Delivered(2); got != 0 {
-		t.Errorf("%d bytes were delivered before the first call", got)
-	}
 	block := bytes.Repeat([]byte{7}, ids.MaxBlock)
 	for method, kept := range map[string]bool{"own": true, "retain": true, "borrow": false} {
 		if _, err := caller.Call(t.Context(), 2, method, nil, block, nil); err != nil {
@@ -42,5 +39,29 @@ func TestBodiesAreReusedOnlyWhenReleased(t *testing.T) {
 			t.Errorf("%s: want the body kept: %v", method, kept)
 		}
 	}
-	testenv.Await(t, "the blocks count as delivered", func() bool { return caller.Delivered(2) >= 3*ids.MaxBlock })
+}
+
+// Requests for reads share the bulk lane. They must not make a put that waits for the peer's disk seem to advance.
+func TestOnlyLargeCallsCountAsDelivered(t *testing.T) {
+	n := newLAN(t)
+	n.start(2, nil, func(e *Endpoint) {
+		e.Handle("m", func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) { return nil, nil, nil })
+	})
+	caller := n.start(1, nil, func(e *Endpoint) { e.Bulk("m") })
+	call := func(size int) {
+		if _, err := caller.Call(t.Context(), 2, "m", nil, make([]byte, size), nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if call(100); caller.Delivered(2) != 0 {
+		t.Errorf("%d bytes were delivered before the first large call", caller.Delivered(2))
+	}
+	call(ids.MaxBlock)
+	testenv.Await(t, "the block counts as delivered", func() bool { return caller.Delivered(2) >= ids.MaxBlock })
+	for range 10 {
+		call(bulkFrom / 2)
+	}
+	if got := caller.Delivered(2); got > ids.MaxBlock+bulkFrom {
+		t.Errorf("%d bytes count as delivered after one block and some small calls", got)
+	}
 }

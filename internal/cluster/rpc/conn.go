@@ -21,6 +21,8 @@ type rawConn struct {
 	heard atomic.Int64 // when bytes last came, nanoseconds after base
 	owed  atomic.Bool  // nothing has come since link.expect
 
+	written atomic.Uint64 // bytes passed to Write
+
 	mu   sync.Mutex // over w and held; held over writes to Conn, which close ends
 	w    *bufio.Writer
 	held bool
@@ -60,6 +62,7 @@ func (c *rawConn) Read(p []byte) (int, error) {
 func (c *rawConn) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.written.Add(uint64(len(p)))
 	if c.collecting {
 		c.collected = append(c.collected, p...)
 		c.count.sent.Add(uint64(len(p)))

@@ -258,8 +258,9 @@ func (e *Endpoint) Reached(n ids.Node) (addr string, when time.Time) {
 	return addr, when
 }
 
-// Delivered returns a count of the bytes that n's kernel has acknowledged on the bulk lane. While it grows, a large call
-// that takes long is waiting for the network, and not for n. It starts again at 0 with each connection.
+// Delivered returns a count of the bytes that n's kernel has acknowledged on the bulk lane, up to the end of the last large
+// call. While it grows, a large call that takes long is waiting for the network, and not for n. It starts again at 0
+// with each connection.
 func (e *Endpoint) Delivered(n ids.Node) uint64 {
 	ln := e.peer(n).lanes[laneBulk]
 	ln.mu.Lock()
@@ -272,7 +273,8 @@ func (e *Endpoint) Delivered(n ids.Node) uint64 {
 	if info == nil {
 		return 0
 	}
-	return info.Bytes_acked + uint64(info.Sacked)*uint64(info.Snd_mss) // the first stands still while a loss is repaired
+	acked := info.Bytes_acked + uint64(info.Sacked)*uint64(info.Snd_mss) // the first stands still while a loss is repaired
+	return min(acked, l.largeEnd.Load())
 }
 
 // Call sends a request to a node and waits for the answer, which is decoded

@@ -3,6 +3,7 @@ package rpc
 import (
 	"bufio"
 	"context"
+	"math"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -68,6 +69,8 @@ type link struct {
 	attended  atomic.Bool  // the peer's silence counts
 	tunnelled atomic.Bool  // tunnels have depended on it since the watch last looked
 	streams   func() int   // counts the open ones
+
+	largeEnd atomic.Uint64 // raw.written after the last large frame, and unlimited during one; see Endpoint.Delivered
 
 	waiting atomic.Int64             // answers or streams waited for
 	serving atomic.Int64             // streams served
@@ -144,9 +147,14 @@ func (l *link) write() {
 			return
 		}
 		var err error
+		large := false
 		for _, f := range buf {
 			if f.typ == frameNone {
 				continue
+			}
+			if len(f.body) > bulkFrom {
+				large = true
+				l.largeEnd.Store(math.MaxUint64)
 			}
 			if err = wire.WriteFrame(w, f.typ, f.header, f.body); err != nil {
 				break
@@ -161,6 +169,9 @@ func (l *link) write() {
 		if err != nil {
 			l.close(lost(l.peer, err))
 			return
+		}
+		if large {
+			l.largeEnd.Store(l.raw.written.Load())
 		}
 	}
 }
