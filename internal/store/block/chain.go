@@ -39,13 +39,16 @@ type chains struct {
 	hedging  map[ids.Node]chan struct{} // see hedgeTurn
 	lagging  map[ids.Node]bool          // nodes that had not confirmed their last large block when its put succeeded
 	broken   map[edge]avoidance
-	arrived  map[edge]time.Time               // when a block last arrived over each edge
+	arrived  map[edge]arrival                 // the last block that crossed each edge
 	headTook time.Duration                    // by the last head that confirmed a block
 	latest   struct{ began, ended time.Time } // the last put of a large block that succeeded
 }
 
 // edge is the way from a forwarder to its successor.
 type edge struct{ from, to ids.Node }
+
+// arrival says when a forwarded block was confirmed, and when its put began.
+type arrival struct{ at, began time.Time }
 
 // avoidance keeps an edge out of chains for a pause, which doubles while the edge keeps failing.
 type avoidance struct {
@@ -55,7 +58,7 @@ type avoidance struct {
 
 func newChains(e *env, tasks *tasks) *chains {
 	return &chains{env: e, tasks: tasks, routes: map[uint64]*route{}, heading: map[ids.Node]int{}, lagging: map[ids.Node]bool{}, broken: map[edge]avoidance{},
-		arrived: map[edge]time.Time{}, hedging: map[ids.Node]chan struct{}{}}
+		arrived: map[edge]arrival{}, hedging: map[ids.Node]chan struct{}{}}
 }
 
 // plan arranges the peers among holders in chains. The caller must deliver or end each hop of the route. The route of
@@ -118,7 +121,7 @@ func (cs *chains) serveForwarded(_ context.Context, from ids.Node, req, _ []byte
 		return nil, nil, errs.E(errs.Invalid, "report forwarded block", short(r.msg.Name), "%v was not asked to forward it to %v", from, m.To)
 	}
 	if m.Durable {
-		cs.arrived[edge{from, m.To}] = time.Now()
+		cs.arrived[edge{from, m.To}] = arrival{time.Now(), r.began}
 	}
 	select {
 	case h.reports <- m:

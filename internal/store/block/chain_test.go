@@ -203,6 +203,36 @@ func TestForwarderDiesAfterConfirming(t *testing.T) {
 	}
 }
 
+// A forwarder that restarts loses the blocks that it had yet to forward, and then forwards later ones as usual.
+func TestLaterBlocksDoNotHideALostOne(t *testing.T) {
+	onNetwork(t, "", 3, func(t *testing.T, c *cluster, nw *network) {
+		chain, later, began := c.chainOf(1), 2, time.Now()
+		for !slices.Equal(c.chainOf(later), chain) {
+			later++
+		}
+		nw.setFault(func(_ context.Context, way edge, _ string, _ []byte) error {
+			if way.from == chain[0] && time.Since(began) == 0 {
+				return errCut
+			}
+			return nil
+		})
+		var done atomic.Bool
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			for time.Sleep(defaultTimes.grace / 3); !done.Load(); time.Sleep(defaultTimes.grace / 3) {
+				if _, _, err := c.putLarge(100, later); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+		name, took, err := c.putLarge(100, 1)
+		done.Store(true)
+		if wg.Wait(); err != nil || took > 2*defaultTimes.grace || len(c.has(name)) != 3 {
+			t.Errorf("%v after %v, on %v", err, took, c.has(name))
+		}
+	})
+}
+
 // A member whose disk hangs still forwards, hides no other copy, and is not sent the block again.
 func TestChainMemberWithHungDisk(t *testing.T) {
 	for place := range 3 {

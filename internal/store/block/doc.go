@@ -73,7 +73,7 @@
 // # Lock order
 //
 //   - reader.mu, then tasks.mu or cache.mu.
-//   - chains.mu and receiver.mu are taken alone.
+//   - chains.mu, then the locks of RPC.Delivered. receiver.mu is taken alone.
 //   - Journals.saving, then Journals.mu or collectSchedule.mu.
 //   - Ledger.lockDrops, then the lock of the claims, then repairList.mu, then collectSchedule.mu.
 //     spared.mu is also taken under the lock of the claims.

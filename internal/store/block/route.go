@@ -284,6 +284,10 @@ func (r *route) keepingUp() bool {
 // forwardMoving reports whether blocks arrive from a hop's predecessor, which has ended. The writer cannot see that link,
 // and tolerates a silence of least, or of a few times what its own transfers take. The caller holds mu.
 func (r *route) forwardMoving(h *hop, least time.Duration) bool {
-	silence := min(time.Since(h.prev.ended), time.Since(r.arrived[edge{h.prev.node, h.node}]))
+	silence := time.Since(h.prev.ended)
+	// A forwarder sends in order, so a block that it got later shows only that this one, or its report, is lost.
+	if last := r.arrived[edge{h.prev.node, h.node}]; !last.began.After(h.prev.ended) {
+		silence = min(silence, time.Since(last.at))
+	}
 	return h.prev.forwards && silence < max(least, slower*h.prev.ended.Sub(r.began), slower*r.headTook)
 }
