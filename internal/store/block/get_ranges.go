@@ -121,14 +121,18 @@ type rangeBatch struct {
 }
 
 // run asks nodes until each range is done, and returns false if ctx ends first. Like a get, it asks the next node when
-// one fails or is slow.
+// one fails or is slow, and withdraws the requests that are still open at the end: they would keep a slow node's lane
+// from its puts.
 func (q *rangeQuery) run(ctx context.Context) bool {
+	calls, cancel := context.WithCancel(q.rr.blocks.tasks.ctx)
+	defer cancel()
 	q.answers = make(chan *rangeBatch, q.open*likelyHolders)
 	q.askAll()
 	delay, began := q.rr.times.hedge, time.Now()
 	hedge := time.NewTimer(delay)
 	defer hedge.Stop()
-	for q.startBatches(); q.open > 0; q.startBatches() {
+	for q.open > 0 {
+		q.startBatches(calls)
 		select {
 		case b := <-q.answers:
 			q.receive(b)
@@ -201,10 +205,10 @@ func (q *rangeQuery) add(n ids.Node, i int) {
 	q.states[i].due++
 }
 
-func (q *rangeQuery) startBatches() {
+func (q *rangeQuery) startBatches(ctx context.Context) {
 	rr, answers := q.rr, q.answers
 	for _, b := range q.batches {
-		if !rr.blocks.tasks.start(func() { rr.request(b); answers <- b }) {
+		if !rr.blocks.tasks.start(func() { rr.request(ctx, b); answers <- b }) {
 			answers <- b // getWhole says that the node is stopping
 		}
 	}
@@ -240,11 +244,11 @@ func (q *rangeQuery) receive(b *rangeBatch) {
 }
 
 // request gets a batch's answer.
-func (rr *rangeReader) request(b *rangeBatch) {
+func (rr *rangeReader) request(ctx context.Context, b *rangeBatch) {
 	if b.node == rr.cfg.Self {
 		rr.readLocal(b)
 	} else {
-		b.answer, b.err = rr.readPeer(b.node, b.spans)
+		b.answer, b.err = rr.readPeer(ctx, b.node, b.spans)
 	}
 }
 
@@ -268,8 +272,8 @@ func (rr *rangeReader) readLocal(b *rangeBatch) {
 }
 
 // readPeer returns a peer's answer, in which the ranges that fail their checksum are absent.
-func (rr *rangeReader) readPeer(n ids.Node, spans []span) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(rr.blocks.tasks.ctx, rr.times.call)
+func (rr *rangeReader) readPeer(ctx context.Context, n ids.Node, spans []span) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, rr.times.call)
 	defer cancel()
 	answer, err := rr.cfg.RPC.Call(ctx, n, MethodRead, nil, encodeSpans(spans), nil)
 	if err != nil {

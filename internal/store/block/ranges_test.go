@@ -213,17 +213,19 @@ func TestFlippedPageIsRepaired(t *testing.T) {
 }
 
 func TestFlippedPageChecksumIsMendedWithoutPeers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m, b := newMetered(t, true), data(1, 100_000)
-		m.put(1, b)
-		m.flip(1, b, len(b)+1)
-		if _, requests := m.cost(func() { m.wantRange(1, b, 10, 100, 0) }); requests > 0 || m.nodes[1].stats().BadLocal != 1 {
-			t.Fatalf("%d requests, %+v", requests, m.nodes[1].stats())
-		}
-		if got, _ := m.cost(func() { m.wantRange(1, b, 10, 100, 0) }); got != page+4 {
-			t.Fatalf("the next read costs %d bytes", got)
-		}
-	})
+	for at, want := range map[ids.Node]int{1: 0, 100: 1} { // requests, from a holder and from another node
+		synctest.Test(t, func(t *testing.T) {
+			m, b := newMetered(t, true), data(1, 100_000)
+			bad := m.nodes[at].reader.order(m.put(1, b))[0]
+			m.flip(bad, b, len(b)+1)
+			if _, requests := m.cost(func() { m.wantRange(at, b, 10, 100, 0) }); requests != want || m.nodes[bad].stats().BadLocal != 1 {
+				t.Fatalf("at %v: %d requests, %+v", at, requests, m.nodes[bad].stats())
+			}
+			if got, _ := m.cost(func() { m.wantRange(bad, b, 10, 100, 0) }); got != page+4 {
+				t.Fatalf("the next read costs %d bytes", got)
+			}
+		})
+	}
 }
 
 func TestRangeWithoutGoodCopyFails(t *testing.T) {
@@ -259,7 +261,6 @@ func TestRangesFailOver(t *testing.T) {
 				m, b := newMetered(t, true), data(1, 100_000)
 				name := m.put(1, b)
 				synctest.Wait()
-				defer m.nodes[100].Store.tasks.close()
 				fault(m, m.nodes[100].reader.order(name)[0])
 				began := time.Now()
 				if m.wantRange(100, b, 5000, 100, 0); time.Since(began) > defaultTimes.hedge {
@@ -271,6 +272,24 @@ func TestRangesFailOver(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestNeedlessRangeRequestIsWithdrawn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, b := newMetered(t, true), data(1, 100_000)
+		name := m.put(1, b)
+		synctest.Wait()
+		defer m.nodes[100].Store.tasks.close()
+		set(m.cluster, m.silent, m.nodes[100].reader.order(name)[0], true)
+		if _, ended := m.cost(func() { m.wantRange(100, b, 5000, 100, 0); synctest.Wait() }); ended != 2 {
+			t.Errorf("%d of 2 requests have ended", ended)
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if read, _ := m.cost(func() { m.nodes[1].server.serveRead(ctx, 100, nil, encodeSpans([]span{{name, 0, 100}})) }); read > 0 {
+			t.Errorf("a withdrawn request has read %d bytes", read)
+		}
+	})
 }
 
 func TestRangeOnHungDisk(t *testing.T) {

@@ -84,7 +84,7 @@ func (a rangeAnswer) served() bool        { return a.size() != sizeAbsent && a.s
 
 // serveRead sends only the requested bytes, with a checksum of their own. Whole pages with their stored checksums would
 // double the traffic of an unaligned read.
-func (sv *server) serveRead(_ context.Context, _ ids.Node, _, data []byte) (any, []byte, error) {
+func (sv *server) serveRead(ctx context.Context, _ ids.Node, _, data []byte) (any, []byte, error) {
 	spans, err := decodeSpans(data)
 	if err != nil {
 		return nil, nil, err
@@ -92,6 +92,9 @@ func (sv *server) serveRead(_ context.Context, _ ids.Node, _, data []byte) (any,
 	out := make([]byte, answerSize(spans))
 	rest := out
 	for _, s := range spans {
+		if ctx.Err() != nil { // each range may cost a whole block
+			return nil, nil, gaveUp(ctx, "read block", s.name)
+		}
 		var a rangeAnswer
 		a, rest = nextAnswer(rest, s)
 		if a.setSize(sv.local.readRange(&blockrange.Range{Name: s.name, From: s.from, Dst: a.data()})); a.served() {
