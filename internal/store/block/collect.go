@@ -76,12 +76,8 @@ func (gc *Collector) run(ctx context.Context) {
 				return // Run reports it
 			}
 		}
-		if !gc.receiving() && gc.postponed.Swap(false) {
-			wg.Go(func() {
-				if _, err := gc.clean(ctx); err != nil && ctx.Err() == nil {
-					gc.log.Warn("cannot clean segments yet", "err", err)
-				}
-			})
+		if !gc.receiving() || gc.postponed.Load() && gc.local.scarce() {
+			gc.resumeCleaning()
 		}
 		for v, bytes := range gc.spared.release(gc.cfg.Kept, gc.times.again) {
 			gc.schedule.recordFreed(v, bytes)
@@ -113,6 +109,7 @@ func (gc *Collector) Reclaim(ctx context.Context, enough func() bool) {
 	// The hint of the latest deletion may still be on its way.
 	gc.journals.readLatest(ctx)
 	for !enough() {
+		gc.resumeCleaning()
 		if freed, running := gc.schedule.backlog(); running == 0 && freed < reclaimBytes {
 			return
 		}
@@ -460,8 +457,17 @@ func (gc *Collector) receiving() bool {
 	return clock.Now() < clock.Instant(gc.lazyUntil.Load())
 }
 
+// resumeCleaning schedules what a lazy cleaning has left. Every collection ends with a cleaning, is repeated if that
+// fails, and is awaited by Reclaim. That of claims.Local asks no volume.
+func (gc *Collector) resumeCleaning() {
+	if gc.postponed.Swap(false) {
+		gc.schedule.hurry(claims.Local)
+	}
+}
+
 // clean frees the space of dropped pieces. The store leaves less dead space as the disk fills, so that is also worth
-// doing when nothing was dropped. While new blocks keep coming, it cleans lazily, and again when they have stopped.
+// doing when nothing was dropped. While new blocks keep coming, it cleans lazily, and again when they have stopped
+// or space is needed.
 func (gc *Collector) clean(ctx context.Context) (int64, error) {
 	if err := acquire(ctx, gc.cleaning); err != nil {
 		return 0, err
@@ -477,7 +483,7 @@ func (gc *Collector) clean(ctx context.Context) (int64, error) {
 	stats, lazy := gc.cfg.Local.Stats(), false
 	if gc.cfg.Placement().Widest() > 0 && dropped*thoroughPart >= stats.Bytes { // dropped copies are interleaved with the new shards
 		clean = gc.cfg.Local.CleanThoroughly
-	} else if lazy = gc.receiving(); lazy {
+	} else if lazy = gc.receiving() && !gc.schedule.urgent() && !gc.local.scarce(); lazy {
 		clean = gc.cfg.Local.CleanLazily
 	}
 	freed, err := clean(ctx)
