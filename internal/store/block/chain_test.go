@@ -95,9 +95,10 @@ func TestWriterSendsEachByteOnce(t *testing.T) {
 			count, chains := 360/(tt.copies+3), (tt.copies+maxChain-1)/maxChain
 			began := time.Now()
 			names := c.stream(tt.writer, 2, count)
-			used := float64(chains*count*large) / time.Since(began).Seconds() / float64(tt.rate)
 			nw.settle()
 			sent := nw.takeSent()
+			// Up to the writer's last byte. The way of the last blocks down their chains varies, and does not grow with the write.
+			used := float64(chains*count*large) / nw.up[tt.writer].Sub(began).Seconds() / float64(tt.rate)
 			if 10*sent[tt.writer] > 11*chains*count*large || used < 0.85 && chains == 1 {
 				t.Errorf("the writer sent %.2f bytes for each byte, and used %.2f of its link", float64(sent[tt.writer])/float64(count*large), used)
 			}
