@@ -98,13 +98,15 @@ func TestWriterFoldsForLaggingLeader(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newInlineStream(t, leader)
 			ino, fh := s.file(s.c, "log")
+			lagged := false // it may catch up at any time, when the writer has moved what it had queued
 			for i := range 200 {
 				s.add(ino, fh, []int{20 << 10, 60 << 10}[i%2])
+				lagged = lagged || s.c.sess.PackingLags()
 				if stored, _ := s.inline(); stored > 2200<<10 {
 					t.Fatalf("%d of %d bytes are inline", stored, len(s.models[ino]))
 				}
 			}
-			if !s.c.sess.PackingLags() {
+			if !lagged {
 				t.Error("the leader claims to keep up")
 			}
 			if down.Swap(false) {
