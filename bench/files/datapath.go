@@ -174,9 +174,10 @@ func (c *cluster) limitedLink() {
 	c.remove(n, "link")
 }
 
-// manyExtents compares the overwrites of two files that consist of a thousand and of a million separate pieces.
+// manyExtents compares the overwrites of two files that consist of a thousand and of a million separate pages.
+// Smaller pieces would flatter the small file, whose data would then never move from the metadata to blocks.
 func (c *cluster) manyExtents() {
-	const piece, overwrites = 512, 40_000
+	const piece, overwrites = 4096, 50_000
 	n := c.nodes[0]
 	overwrite := func(name string, extents int) (cpu float64) {
 		size := fmt.Sprintf(" --bs=%d --size=%d --end_fsync=1", piece, 2*piece*extents)
