@@ -44,8 +44,8 @@ func TestGuest(t *testing.T) {
 	g, _, stop := joinWith(t, ctx, n1, state.RoleStore, state.AsComputeOnly(nil))
 	settled(t, g, 3)
 	awaitVoters(t, g, 1, 2, 3)
-	put(t, ctx, g, 0, "from the guest", strings.Repeat("x", 100<<10))
-	put(t, ctx, n1, 0, "from another", strings.Repeat("y", 100<<10))
+	put(t, ctx, g, 0, "from the guest", strings.Repeat("x", blockSized))
+	put(t, ctx, n1, 0, "from another", strings.Repeat("y", blockSized))
 	holds(t, g, 0, 2)
 	testenv.Await(t, "the guest knows of both blocks", func() bool { _, of := has(t, g, 0); return of == 2 })
 	if have, _ := has(t, g, 0); have != 0 {
@@ -58,7 +58,7 @@ func TestGuest(t *testing.T) {
 	testenv.Await(t, "the guest and n1 go on", func() bool {
 		return !n1.gossip.IsAlive(2) && !g.gossip.IsAlive(2) && n1.layout.Witnessed() && g.layout.Witnessed()
 	})
-	put(t, ctx, g, 0, "with one disk", strings.Repeat("z", 100<<10))
+	put(t, ctx, g, 0, "with one disk", strings.Repeat("z", blockSized))
 	stop()
 	testenv.Await(t, "the guest is known to be off", func() bool { return !n1.gossip.IsAlive(3) })
 	for _, c := range n1.monitor.Conditions() {
@@ -119,13 +119,13 @@ func TestVolumeCopies(t *testing.T) {
 	}
 	set(2)
 	for i := range 20 {
-		put(t, ctx, n1, v, string(rune('a'+i)), strings.Repeat(string(rune('a'+i)), 100<<10))
+		put(t, ctx, n1, v, string(rune('a'+i)), strings.Repeat(string(rune('a'+i)), blockSized))
 	}
 	testenv.AwaitWithin(t, 2*time.Minute, "two nodes have each block", copies(2))
 	set(3)
 	testenv.Await(t, "three nodes have each block", copies(3))
 	set(1)
-	put(t, ctx, n2, 0, "in the root volume", strings.Repeat("r", 100<<10))
+	put(t, ctx, n2, 0, "in the root volume", strings.Repeat("r", blockSized))
 	testenv.Await(t, "all have what is in the root volume", func() bool {
 		for _, n := range nodes {
 			if have, of := has(t, n, 0); have != 1 || of != 1 {

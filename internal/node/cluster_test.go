@@ -429,7 +429,7 @@ func TestWithout(t *testing.T) {
 		t.Fatal(err)
 	}
 	v := addVolume(t, ctx, n1, "v")
-	put(t, ctx, n1, v, "f", strings.Repeat("x", 100<<10)) // too long for the log
+	put(t, ctx, n1, v, "f", strings.Repeat("x", blockSized))
 	holds(t, n2, v, 1)
 	known := func(n *Node) (blocks int) {
 		if err := n.replicas.WalkBlocks(func(_ ids.Volume, b ids.BlockName) bool { blocks++; return true }); err != nil {

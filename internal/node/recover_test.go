@@ -99,7 +99,7 @@ func (f *fleet) volume(on ids.Node, name string) ids.Volume {
 }
 
 // bulk is content that is too long for the log, so that it needs a block of its own.
-func bulk(name string) string { return strings.Repeat(name+" ", 100<<10/len(name)) }
+func bulk(name string) string { return strings.Repeat(name+" ", blockSized/(len(name)+1)) }
 
 // readsBulk checks the content of a file that was put with bulk.
 func readsBulk(t *testing.T, ctx context.Context, n *Node, v ids.Volume, name string) {

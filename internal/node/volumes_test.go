@@ -47,6 +47,9 @@ func put(t *testing.T, ctx context.Context, n *Node, v ids.Volume, name, data st
 	n.fs.tree.Release(e.Attr.Ino, o.Handle, 0, false)
 }
 
+// blockSized is a size of content that put stores as one block, because a log entry does not carry so much.
+const blockSized = 520 << 10
+
 // holds waits until a node's own replica of a volume has so many files.
 func holds(t *testing.T, n *Node, v ids.Volume, files uint64) {
 	t.Helper()
