@@ -25,6 +25,9 @@ const (
 	cacheBytes    = 4*memtableBytes + 16<<20
 	maxOpenFiles  = 256       // files that each database keeps open
 	maxCacheBytes = 512 << 20 // bytes of the cache on the largest machines, which withhold 1 GiB from jobs
+	// baseLevelBytes is the size of the level below L0. Random overwrites of a disk image rewrite all of that level
+	// every few memtables, so it must stay small however many extents there are.
+	baseLevelBytes = memtableBytes
 )
 
 // cacheSize gives the cache a 128th of the machine's memory. Jobs need the rest, and the kernel caches the compressed
@@ -42,8 +45,9 @@ func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, cleaner pebble.Cleaner
 		FormatMajorVersion:          pebble.FormatNewest,
 		MemTableSize:                memtableBytes,
 		MemTableStopWritesThreshold: 4,
-		L0CompactionThreshold:       8, // twice the defaults, because memtables are small
-		L0StopWritesThreshold:       24,
+		L0CompactionThreshold:       16, // four times the defaults, because memtables are small
+		L0StopWritesThreshold:       48,
+		LBaseMaxBytes:               baseLevelBytes,
 		MaxOpenFiles:                maxOpenFiles,
 		Logger:                      dbLogger{log, guarded},
 		EventListener: &pebble.EventListener{
@@ -57,6 +61,8 @@ func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, cleaner pebble.Cleaner
 		},
 	}
 	o.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // bits a key: whether a new name is there is asked for each
+	// Overwrites leave tombstones in every table. By default each such table would be merged into the last level at once.
+	o.Experimental.TombstoneDenseCompactionThreshold = 0.7
 	o.EnsureDefaults()
 	db, err := pebble.Open(dir, o)
 	if err != nil {
